@@ -185,7 +185,7 @@ fn newer_files_are_refused_as_such() {
         content["format"] = (content["format"].as_u64().unwrap() + 1).into();
         content["of the future"] = true.into();
         sealed["crc32c"] = crc32c::crc32c(content.to_string().as_bytes()).into();
-        refused(name, sealed.to_string().as_bytes(), "format 5, this version reads up to 4");
+        refused(name, sealed.to_string().as_bytes(), "format 5, but this version reads up to format 4");
     }
     let config = [bytes_of("file/config").as_slice(), b"of_the_future = 1\n"].concat();
     refused("file/config", &config, "of_the_future");
@@ -201,7 +201,7 @@ fn a_segment_of_a_newer_format_is_not_reported_as_damaged() {
         assert_eq!(segment[at], 1);
         segment[at] = 2;
     }
-    refused("log/segment", &segment, "format 2, this version reads up to 1");
+    refused("log/segment", &segment, "format 2, but this version reads up to format 1");
 }
 
 /// The layout of a handshake never changes, so that any two versions can tell each other that they differ.

@@ -80,8 +80,10 @@ impl Client {
 }
 
 fn parse(node: &str, json: &str) -> Result<Status> {
-    let defect =
-        |error| Error::Defect { node: node.into(), message: format!("cannot parse the cluster status that the node returned: {error}") };
+    let defect = |error| Error::Defect {
+        node: node.into(),
+        message: format!("cannot parse the cluster status that the node returned: {error}"),
+    };
     Status::from_json(json).map_err(defect)
 }
 

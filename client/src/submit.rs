@@ -89,7 +89,9 @@ impl Submission {
 
     fn into_request(self) -> Result<SubmitRequest> {
         if self.jobs.is_empty() == (self.array == 0) {
-            return Err(Error::invalid("a submission must contain either a list of jobs or a non-empty job array, but not both"));
+            return Err(Error::invalid(
+                "a submission must contain either a list of jobs or a non-empty job array, but not both",
+            ));
         }
         let bytes: usize = self.jobs.iter().map(|job| job.body.len()).sum();
         if bytes + self.task.body.len() > MESSAGE_BYTES_MAX {

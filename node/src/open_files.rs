@@ -13,7 +13,8 @@ const OF_EMPTY_REPLICA: u64 = 11;
 const SPARE: u64 = 256;
 /// How often open files are counted.
 const COUNT_EVERY: Duration = Duration::from_secs(2);
-const ADVICE: &str = "raise it with LimitNOFILE= in the node's systemd unit, `ulimit -Hn`, or a container's --ulimit nofile=";
+const ADVICE: &str =
+    "raise it with LimitNOFILE= in the node's systemd unit, `ulimit -Hn`, or a container's --ulimit nofile=";
 
 /// How many open files a node needs.
 pub struct Need {
@@ -115,7 +116,9 @@ pub async fn watch() {
             is_short = open >= limit - limit / if was_short { 5 } else { 10 };
             match (was_short, is_short) {
                 (false, true) => tracing::error!(open, limit, "the limit on open files is nearly reached: {ADVICE}"),
-                (true, false) => tracing::info!(open, limit, "the number of open files is safely below the limit again"),
+                (true, false) => {
+                    tracing::info!(open, limit, "the number of open files is safely below the limit again")
+                }
                 _ => {}
             }
         }

@@ -101,7 +101,7 @@ async fn a_running_cluster_keeps_its_queues_and_its_users_jobs() {
     for args in ["soak", "chaos", "overload", "broken-sites", "replay --choice"] {
         let mut bench = Command::new(program("moso-bench"));
         bench.args(args.split(' ')).arg("--data").arg(cluster.nodes.folder());
-        Program::start(&mut bench).end().await.refused(&[r#"holds the cluster "local""#]);
+        Program::start(&mut bench).end().await.refused(&[r#"contains the cluster "local""#]);
     }
 }
 

@@ -230,7 +230,7 @@ async fn people_find_what_failed_and_run_it_again() {
 
     // From the error to its jobs, which run again after a look at how many they are.
     browser.click("link text", "Errors").await;
-    browser.shows("What fails").await;
+    browser.shows("Failures").await;
     browser.click("css selector", "td.number a").await;
     browser.shows("Jobs").await;
     browser.click("css selector", "button[value=retry]").await;

@@ -191,7 +191,7 @@ async fn errors_have_codes_and_say_what_to_do() {
     moso.fails("jobs --state steady", USAGE, "activated").await;
     moso.fails("kill", USAGE, "--task").await;
     moso.fails("queue show none", NOT_FOUND, "none").await;
-    moso.fails("queue create Q", REFUSED, "`moso queue set Q KEY=VALUE` changes it").await;
+    moso.fails("queue create Q", REFUSED, "`moso queue set Q KEY=VALUE` to change it").await;
     moso.fails("queue set Q lease_ttl_ms=1", REFUSED, "lease_ttl_ms").await;
     moso.fails("queue set Q no_such=1", USAGE, "no_such").await;
     moso.fails("settings set archive_days 99999", USAGE, "3650").await;

@@ -194,7 +194,7 @@ async fn what_is_missing_is_named() {
     let wanted = ["done", "missing", "missing", "done"];
     eventually("the files' states", async || (states().await == wanted).then_some(())).await;
     let stuck = site.moso(&["data", "stuck", &id]).await;
-    assert!(stuck.stdout.contains("01.txt") && stuck.stdout.contains("and has 9"), "{stuck:?}");
+    assert!(stuck.stdout.contains("01.txt") && stuck.stdout.contains("but now has 9"), "{stuck:?}");
     assert_eq!(names(&site.path("out")), ["00.txt", "03.txt"]);
 
     let seen = site.moso(&["data", "where", "file:@/in"]).await;
@@ -202,8 +202,8 @@ async fn what_is_missing_is_named() {
     for (args, words) in [
         (&["--input", "@/none"][..], &["none"][..]),
         (&["--input", "s3://bucket/x"], &["s3:"]),
-        (&["--input", "@/in", "--output", "file:@/in"], &["write over the input"]),
-        (&["--input", "/etc/hostname"], &["no queue sees /etc"]),
+        (&["--input", "@/in", "--output", "file:@/in"], &["overwrite the input"]),
+        (&["--input", "/etc/hostname"], &["no queue has access to /etc"]),
         (&["--output", "file:@/out/x{stem}", "--count", "2"], &["{index}"]),
     ] {
         site.moso(&[&["submit", "--queue", "Q"], args, &["--", "true"]].concat()).await.refused(words);

@@ -70,7 +70,7 @@ async fn a_retry_with_a_new_command_leads_to_a_whole_merge_and_so_does_an_extens
     site.run(&format!("data get {task} @/got"), &[]).await.refused(&["merged nothing yet"]);
     site.run(&format!("retry {task} --memory 3M --error 1"), &[]).await.refused(&["whole tasks"]);
     site.run(&format!("retry {task} --build make"), &[]).await.refused(&["no build step"]);
-    site.run(&format!("retry {task} -- flock lock -c"), &["cat {input}"]).await.refused(&["an argument of its own"]);
+    site.run(&format!("retry {task} -- flock lock -c"), &["cat {input}"]).await.refused(&["a separate argument"]);
 
     let script = "[ $MOSO_MEMORY_MIB = 3 ] && cp {input} {output}";
     let retried = site.run(&format!("retry {task} --memory 3M --output json -- sh -c"), &[script]).await;
@@ -132,7 +132,7 @@ async fn a_follower_takes_outputs_as_they_come_where_they_are_seen() {
     let follower = site.cluster.task(second).await;
     assert_eq!(follower.ended_ms, 0);
     assert_eq!(site.cluster.job(follower.first_job_id).await.needs.unwrap().tags.len(), 2);
-    site.run(&format!("task extend {second}"), &[]).await.refused(&["extend that one"]);
+    site.run(&format!("task extend {second}"), &[]).await.refused(&["extend that task"]);
     site.write("go", "");
     site.ends(second, "done").await;
     assert_eq!(site.read("all"), "0\n1\n2\n", "in the order of the first task's inputs, though the first came last");
@@ -244,16 +244,16 @@ async fn a_merge_that_cannot_work_or_would_destroy_a_file_is_refused() {
     let site = site(2).await;
     site.write("mine", "precious");
     for (line, why) in [
-        ("--input @/in --merged @/all", "say where they write"),
-        ("--input @/in --output @/out --merged @/mine", "moso has not written"),
-        ("--input @/in --output @/out --merged @/in/00.txt", "write over the input"),
+        ("--input @/in --merged @/all", "specify an output location"),
+        ("--input @/in --output @/out --merged @/mine", "was created or modified outside moso"),
+        ("--input @/in --output @/out --merged @/in/00.txt", "overwrite the input"),
         ("--input @/in --output @/out --merged @/out/01.txt", "would both write"),
         ("--count 100000 --output @/out --merged @/all", "$MOSO_INPUTS"),
     ] {
         site.run(&format!("submit --queue Q {line} --merge"), &[CAT, "--", "true"]).await.refused(&[why]);
     }
     let silent = site.task("--input @/in -- true", &[]).await;
-    site.run(&format!("submit --queue Q --input task:{silent} -- true"), &[]).await.refused(&["no outputs to follow"]);
+    site.run(&format!("submit --queue Q --input task:{silent} -- true"), &[]).await.refused(&["no outputs to read"]);
     let task =
         site.task("--input @/in --output @/out --merged @/all", &[&["--merge", CAT, "--"], &COPY[..]].concat()).await;
     site.write("all", "precious too");
@@ -285,7 +285,7 @@ async fn an_input_that_was_rewritten_fails_its_job_and_a_retry_reads_it_as_it_is
     fs::File::open(site.path("in/01.txt")).unwrap().set_modified(earlier).unwrap();
     let _worker = site.worker();
     site.ends(task, "finished").await;
-    assert!(site.run(&format!("task {task}"), &[]).await.stdout.contains("01.txt has another time of modification"));
+    assert!(site.run(&format!("task {task}"), &[]).await.stdout.contains("01.txt has a different modification time"));
     site.run(&format!("retry {task} --output json"), &[]).await.json();
     site.ends(task, "done").await;
     assert_eq!(site.read("all"), "0\n9\n");

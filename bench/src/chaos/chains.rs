@@ -157,7 +157,8 @@ impl Chains {
         let (last, mut inputs) = (self.done(follower).await?, Vec::new());
         self.done(parent).await?;
         for job in (last.first_job_id..).take(last.jobs as usize) {
-            let details = patiently(|| client.job(job)).await.context("cannot read a job of the downstream task")?.details;
+            let details =
+                patiently(|| client.job(job)).await.context("cannot read a job of the downstream task")?.details;
             inputs.extend(serde_json::from_slice::<Output>(&details).context("invalid job output")?.inputs);
         }
         inputs.sort_unstable();
@@ -221,7 +222,10 @@ impl Chains {
             Step::Work { seed, file } => {
                 check(self.built.lock().contains(seed), "started before its build step");
                 let expected = content(*seed);
-                check(client.get_file(file, 0, expected.len() as u64).await? == expected, "read a file with the wrong content");
+                check(
+                    client.get_file(file, 0, expected.len() as u64).await? == expected,
+                    "read a file with the wrong content",
+                );
                 inputs.push(lease.index);
             }
             Step::Join => {

@@ -43,8 +43,10 @@ impl Site {
                 return Ok(());
             } else if started.elapsed() > self.recovery_max {
                 let (moves, node) = (client.status().await?.moves, wrong.map(|node| node.id));
-                self.problem(format!("the cluster has not fully recovered: pending moves: {moves:?}; node with missing, extra or \
-                     damaged replicas: {node:?}"));
+                self.problem(format!(
+                    "the cluster has not fully recovered: pending moves: {moves:?}; node with missing, extra or \
+                     damaged replicas: {node:?}"
+                ));
                 return Ok(());
             }
             self.pass(POLL).await?;

@@ -164,7 +164,11 @@ async fn operator(args: &Chaos, site: &Site) -> Result<Client> {
 /// Also returns the proxies that delay the workers.
 async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<(Load, Vec<Proxy>)> {
     let queue = Queue { lease_ttl_ms: LEASE_MS, heartbeat_ms: HEARTBEAT_MS, ..Queue::default() };
-    operator(args, site).await?.put_object(object_kind::QUEUE, QUEUE, &queue, None).await.context("cannot configure the queue")?;
+    operator(args, site)
+        .await?
+        .put_object(object_kind::QUEUE, QUEUE, &queue, None)
+        .await
+        .context("cannot configure the queue")?;
     let options = ClientOptions { call_deadline: CALL_DEADLINE, ..client_options(RETRY_BUDGET) };
     let client = Access::new(&site.cluster, "chaos", Role::Submitter)?.client_with(options.clone()).await?;
     let (mut access, mut proxies) = (Access::worker(&site.cluster)?, Vec::new());

@@ -91,7 +91,8 @@ impl Site {
         history: Arc<History>,
         rng: &mut StdRng,
     ) -> Result<Site> {
-        let temporary = tempfile::Builder::new().prefix("moso-chaos-").tempdir().context("cannot create a temporary directory")?;
+        let temporary =
+            tempfile::Builder::new().prefix("moso-chaos-").tempdir().context("cannot create a temporary directory")?;
         let folder = options.data.as_deref().unwrap_or(temporary.path());
         std::fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
         let folder = folder.canonicalize().with_context(|| folder.display().to_string())?;
@@ -159,7 +160,10 @@ impl Site {
         println!("           all shards serve again after {:.1} s", time.as_secs_f64());
         self.failovers_ms.push(time.as_millis() as u64);
         if time > self.failover_max {
-            self.problem(format!("failover took longer than --failover-max ({:?}) during {}", self.failover_max, self.title));
+            self.problem(format!(
+                "failover took longer than --failover-max ({:?}) during {}",
+                self.failover_max, self.title
+            ));
         }
     }
 
@@ -244,7 +248,10 @@ impl Site {
         let started = Instant::now();
         while let Err(why) = self.is_live().await {
             if started.elapsed() > self.recovery_max {
-                let problem = format!("the cluster has not recovered {:?} after the end of {}: {why}", self.recovery_max, self.title);
+                let problem = format!(
+                    "the cluster has not recovered {:?} after the end of {}: {why}",
+                    self.recovery_max, self.title
+                );
                 self.problem(problem);
                 break;
             }

@@ -59,7 +59,10 @@ pub(super) async fn run(stride: u32, ignored: Option<String>, bound: Duration) -
             }
         }
     }
-    ensure!(count > 0, "the node performs fewer than {stride} directory operations: specify a smaller value for --sweep");
+    ensure!(
+        count > 0,
+        "the node performs fewer than {stride} directory operations: specify a smaller value for --sweep"
+    );
     println!("ok: the cluster has recovered from {count} crashes");
     Ok(true)
 }

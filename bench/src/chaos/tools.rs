@@ -39,10 +39,14 @@ impl Tools {
             None => Ok(()),
         };
         let has_zones = args.zones.is_some_and(|zones| zones.min(nodes) >= 3);
-        let zones = if has_zones { Ok(()) } else { Err("it requires --zones 3 or more and at least 3 nodes".to_owned()) };
+        let zones =
+            if has_zones { Ok(()) } else { Err("it requires --zones 3 or more and at least 3 nodes".to_owned()) };
         let has_spare = nodes >= 3 && args.zones.is_none() && args.grow_to.is_none();
-        let spare =
-            if has_spare { Ok(()) } else { Err("it requires at least 3 nodes and cannot be combined with --zones or --grow-to".to_owned()) };
+        let spare = if has_spare {
+            Ok(())
+        } else {
+            Err("it requires at least 3 nodes and cannot be combined with --zones or --grow-to".to_owned())
+        };
         let mut tools = Tools {
             spare,
             has_optional: args.repairs,
@@ -107,7 +111,9 @@ fn strace() -> Result<(), String> {
     match scope.unwrap_or(0) {
         0 => Ok(()),
         1 if may_trace() => Ok(()),
-        scope => Err(format!("strace is not permitted to attach: {PTRACE_SCOPE} is {scope}; set it to 0, or run as root")),
+        scope => {
+            Err(format!("strace is not permitted to attach: {PTRACE_SCOPE} is {scope}; set it to 0, or run as root"))
+        }
     }
 }
 

@@ -196,7 +196,12 @@ async fn finish_all(run: Arc<Run<NoCounters>>, batch: u32, mut worker: impl Work
         let finished = unless_stopped(&run, GRACE, worker.finish(receipts)).await;
         run.release(count);
         let Some(finished) = finished.transpose().context("cannot finish jobs")? else { break };
-        ensure!(finished.len() == jobs.len(), "{} jobs were reported as finished, but the server replied for {}", jobs.len(), finished.len());
+        ensure!(
+            finished.len() == jobs.len(),
+            "{} jobs were reported as finished, but the server replied for {}",
+            jobs.len(),
+            finished.len()
+        );
         for ((mark, position), finished) in jobs.into_iter().zip(finished).filter(|((mark, _), _)| ours(mark)) {
             let job = number(batch, mark.record, position);
             match finished {

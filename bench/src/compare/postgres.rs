@@ -48,7 +48,8 @@ pub struct Postgres {
 
 impl Postgres {
     pub async fn open(args: &PeerArgs) -> Result<(Postgres, PeerServer)> {
-        let mut config: Config = args.url.parse().context("invalid --url: expected postgres://USER:PASSWORD@HOST:PORT/DATABASE")?;
+        let mut config: Config =
+            args.url.parse().context("invalid --url: expected postgres://USER:PASSWORD@HOST:PORT/DATABASE")?;
         config.application_name("moso-bench");
         if config.get_connect_timeout().is_none() {
             config.connect_timeout(CONNECT_TIMEOUT);

@@ -140,7 +140,10 @@ impl Peer for Rabbitmq {
         let channel = self.channel().await?;
         for queue in 0..self.queues {
             // Deleting a missing queue is no error.
-            channel.queue_delete(name(queue), QueueDeleteOptions::default()).await.context("cannot delete the queue")?;
+            channel
+                .queue_delete(name(queue), QueueDeleteOptions::default())
+                .await
+                .context("cannot delete the queue")?;
         }
         Ok(())
     }

@@ -31,7 +31,8 @@ fn key(queue: u32) -> String {
 
 impl Redis {
     pub async fn open(args: &PeerArgs) -> Result<(Redis, PeerServer)> {
-        let client = Client::open(args.url.as_str()).context("invalid --url: expected redis://[USER:PASSWORD@]HOST:PORT[/DB]")?;
+        let client = Client::open(args.url.as_str())
+            .context("invalid --url: expected redis://[USER:PASSWORD@]HOST:PORT[/DB]")?;
         let mut connection = connect(&client).await?;
         let about = about(&mut connection).await?;
         let redis = Redis { client, connection: connection.clone(), queues: args.load.queues };

@@ -39,7 +39,8 @@ impl Connection {
             request.headers_mut().insert(header::ACCEPT_ENCODING, HeaderValue::from_static("gzip"));
         }
         self.send.ready().await.with_context(|| format!("{} closed the connection", self.address))?;
-        let response = self.send.send_request(request).await.with_context(|| format!("request to {} failed", self.address))?;
+        let response =
+            self.send.send_request(request).await.with_context(|| format!("request to {} failed", self.address))?;
         let status = response.status();
         let body = Limited::new(response.into_body(), REPLY_BYTES_MAX).collect().await;
         let body = body.map_err(|error| anyhow!("{path}: {error}"))?.to_bytes();

@@ -83,7 +83,10 @@ async fn measure(common: &Common, args: &Against, targets: &[Target; 2]) -> Resu
                 "not every job ended exactly once: {balance:?}"
             );
         }
-        let now = [targets[0].cpu_time().await?, targets[1].cpu_time().await.context("cannot read the CPU time of the other version")?];
+        let now = [
+            targets[0].cpu_time().await?,
+            targets[1].cpu_time().await.context("cannot read the CPU time of the other version")?,
+        ];
         rounds.extend(before.replace(now).map(|before| Round { cpu: [now[0] - before[0], now[1] - before[1]], wall }));
     }
     Ok(rounds)

@@ -46,7 +46,8 @@ impl FailoverTest<'_> {
             run.spawn(finish_all(run.clone(), index, queues.clone(), 10));
         }
         let load = Load::new(queues, u32::MAX, 1, Bodies::new(report.seed, BODY));
-        let Status { cluster: view, open_shards: mut shards, .. } = run.client.status().await.context("cannot reach the cluster")?;
+        let Status { cluster: view, open_shards: mut shards, .. } =
+            run.client.status().await.context("cannot reach the cluster")?;
         // Other shards open while leaders move, but the probes must go on to those that are watched.
         load.set_shards(shards.clone());
         let (stop, sent) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU32::new(0)));

@@ -108,7 +108,8 @@ async fn measure(common: &Common, args: &Shares, target: &Target) -> Result<bool
         Report { shares: args.shares, users: args.users, queues: args.queues, slots: args.slots, ..Report::default() };
     (report.mean_off, report.most_off) = off(&targets, &samples[settled..]);
 
-    let smallest = targets.iter().min_by(|a, b| a.1.total_cmp(b.1)).context("at least one share is required")?.0.clone();
+    let smallest =
+        targets.iter().min_by(|a, b| a.1.total_cmp(b.1)).context("at least one share is required")?.0.clone();
     let before = samples.last().and_then(|(_, cores)| cores.get(&smallest).copied()).unwrap_or(0);
     let (old, changed_s) = (targets.clone(), started.elapsed().as_secs_f64());
     targets.entry(smallest.clone()).and_modify(|target| *target *= CHANGE);

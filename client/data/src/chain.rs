@@ -75,8 +75,10 @@ impl Written {
             }
             if target.local_folder().is_none() && !target.tells_inputs_apart() {
                 let file = target.folder.join(&target.name);
-                refuse!("jobs for inputs that arrive later could share the output {file}: put {{name}} or \
-                     {{index}} in its name");
+                refuse!(
+                    "jobs for inputs that arrive later could share the output {file}: put {{name}} or \
+                     {{index}} in its name"
+                );
             }
             // Any file can be the first of a job, and give its output the name.
             target.check_names(&split(SplitRule::files(1))?)?;

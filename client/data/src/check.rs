@@ -50,7 +50,10 @@ pub(crate) async fn warn_of_others(jobs: &Arc<Jobs>, targets: &Targets) -> Resul
         let merged = targets.merged.iter().flat_map(|merged| merged.names(jobs.count));
         let own = targets.of_work().flat_map(|target| target.names(&jobs, 0)).chain(merged);
         if let Some(other) = overwrite::other_output(&folder, own) {
-            tracing::warn!("outputs of earlier tasks, such as {}, will remain alongside this task's outputs", other.display());
+            tracing::warn!(
+                "outputs of earlier tasks, such as {}, will remain alongside this task's outputs",
+                other.display()
+            );
         }
         Ok(())
     })

@@ -75,7 +75,9 @@ impl Extension {
         let (task, staged, manifest) = self.open().await?;
         if manifest.as_ref().is_some_and(Manifest::has_inputs) {
             let id = self.task;
-            return Err(Error::Invalid(format!("the jobs of task {id} read input files: add files instead of a job count")));
+            return Err(Error::Invalid(format!(
+                "the jobs of task {id} read input files: add files instead of a job count"
+            )));
         }
         if manifest.as_ref().is_some_and(|manifest| !manifest.columns().is_empty()) {
             let id = self.task;
@@ -84,7 +86,10 @@ impl Extension {
             )));
         }
         if staged.events.is_some() {
-            return Err(Error::Invalid(format!("cannot extend task {}, which splits a fixed number of events among its jobs: submit a new task", self.task)));
+            return Err(Error::Invalid(format!(
+                "cannot extend task {}, which splits a fixed number of events among its jobs: submit a new task",
+                self.task
+            )));
         }
         manifest.iter().try_for_each(|manifest| check_writable(&task, manifest))?;
         let reply = self.client.extend(ExtendRequest { task_id: self.task, jobs, ..ExtendRequest::default() }).await?;
@@ -114,7 +119,10 @@ impl Extension {
     /// If the task has no watch, or has ended.
     pub async fn unwatch(&self) -> Result<()> {
         if self.client.task(self.task).await?.ended_ms > 0 {
-            refuse!("task {} has ended and is no longer watching for files: see `moso task {0}` for the reason", self.task);
+            refuse!(
+                "task {} has ended and is no longer watching for files: see `moso task {0}` for the reason",
+                self.task
+            );
         }
         self.client.amend(AmendRequest { task_id: self.task, ends_watch: true, ..AmendRequest::default() }).await?;
         Ok(())
@@ -150,7 +158,10 @@ impl Extension {
     async fn add_files(&mut self, only_settled: bool, files_max: usize) -> Result<Option<Extended>> {
         let (task, staged, manifest) = self.open().await?;
         let Some(manifest) = manifest.filter(Manifest::has_inputs) else {
-            return Err(Error::Invalid(format!("task {} reads no files: specify the number of jobs to add", self.task)));
+            return Err(Error::Invalid(format!(
+                "task {} reads no files: specify the number of jobs to add",
+                self.task
+            )));
         };
         let Some(source) = manifest.source() else {
             refuse!("task {} has no recorded input location: submit a new task for the new files", self.task);
@@ -201,8 +212,10 @@ impl Extension {
                  the file away, or rename it to process it as a new input. Then run `moso retry {id}` to continue"
             ),
             Some(path) => {
-                tracing::warn!("{path} has changed since it was added to task {id}: it is read again only if its \
-                     job is retried")
+                tracing::warn!(
+                    "{path} has changed since it was added to task {id}: it is read again only if its \
+                     job is retried"
+                )
             }
             None => {}
         }
@@ -250,7 +263,9 @@ impl Extension {
         let task = self.client.task(self.task).await?;
         if task.parent > 0 {
             let (id, parent) = (self.task, task.parent);
-            return Err(Error::Invalid(format!("task {id} reads the outputs of task {parent}: extend that task instead")));
+            return Err(Error::Invalid(format!(
+                "task {id} reads the outputs of task {parent}: extend that task instead"
+            )));
         }
         if !StagedCommand::is_body_type(&task.body_type) {
             return Ok((task, StagedCommand::default(), None));
@@ -280,7 +295,9 @@ impl Extension {
         let needs = self.client.job(job).await?.needs.unwrap_or_default().tags;
         let tags = locality::tags(queues, new, manifest.targets().of_work())?;
         match tags.iter().find(|tag| !needs.contains(tag)) {
-            Some(tag) => refuse!("this task's workers might not have access to {tag}: submit a new task for these files"),
+            Some(tag) => {
+                refuse!("this task's workers might not have access to {tag}: submit a new task for these files")
+            }
             None => Ok(()),
         }
     }

@@ -60,8 +60,10 @@ pub(crate) async fn work_body(client: &Client, task: &TaskView, watch: Option<u6
     let stored = match watch.or(watch_job(task)) {
         Some(job) => client.inputs(job).await?.body,
         None if task.jobs > 0 => client.job_with_body(task.first_job_id).await?.body,
-        None => refuse!("cannot determine the command of task {id} because it has no jobs yet: wait for one, or \
-             submit a new task"),
+        None => refuse!(
+            "cannot determine the command of task {id} because it has no jobs yet: wait for one, or \
+             submit a new task"
+        ),
     };
     match StagedCommand::decode(body_type, &stored) {
         Ok(body) => Ok((body, stored)),
@@ -75,7 +77,9 @@ pub(crate) async fn build_command(client: &Client, task: &TaskView) -> Result<Co
     let job = client.job_with_body(build.map_or(0, |step| step.first_job_id)).await?;
     match StagedCommand::decode(StagedCommand::STEP_BODY_TYPE, &job.body) {
         Ok(body) => Ok(body.command),
-        Err(_) => refuse!("the build of task {} is no longer kept: specify the build command with --build", task.task_id),
+        Err(_) => {
+            refuse!("the build of task {} is no longer kept: specify the build command with --build", task.task_id)
+        }
     }
 }
 

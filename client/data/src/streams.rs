@@ -50,8 +50,10 @@ impl Names<'_> {
     fn path(&self, pattern: &str) -> Result<PathBuf> {
         let fill = |part: &str| match expand(part, |word, _| self.of(word)) {
             name if name != part && (name.contains('/') || ["", ".", ".."].contains(&&*name)) => {
-                refuse!("{part} in {pattern} would expand to {name:?}, which is not a valid file name: use \
-                     {{index}} instead")
+                refuse!(
+                    "{part} in {pattern} would expand to {name:?}, which is not a valid file name: use \
+                     {{index}} instead"
+                )
             }
             name => Ok(name),
         };
@@ -64,8 +66,10 @@ impl Streams {
     pub(crate) fn parse(stdout: Option<&str>, stderr: Option<&str>, example: Names<'_>) -> Result<Streams> {
         let parse = |text: &str, ending: &str| {
             let Location::Path(path) = text.parse()? else {
-                refuse!("{text} is not a file system path: have the command write to {{output}}, or keep logs in a \
-                     bucket");
+                refuse!(
+                    "{text} is not a file system path: have the command write to {{output}}, or keep logs in a \
+                     bucket"
+                );
             };
             let mut unknown = None;
             expand(text, |word, _| example.of(word).or_else(|| unknown.replace(word.to_owned())));

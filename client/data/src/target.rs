@@ -128,7 +128,10 @@ impl Target {
         };
         if let Some(folder) = self.local_folder().filter(has_ending).filter(|folder| !folder.exists()) {
             let file = self.folder.join(&self.name);
-            tracing::warn!("{} is treated as a directory, and each job writes {file}; add a merge to get a single file", folder.display());
+            tracing::warn!(
+                "{} is treated as a directory, and each job writes {file}; add a merge to get a single file",
+                folder.display()
+            );
         }
     }
 
@@ -140,13 +143,17 @@ impl Target {
         for (index, name) in self.names(jobs, 0).take(compared).enumerate() {
             if matches!(&*name, "" | "." | "..") || name.contains('/') {
                 let example = if jobs.inputs.is_empty() { "{index}" } else { "{name}" };
-                refuse!("the output of job {index} would be named {name:?}: specify an output name, such as \
-                     {example}.out");
+                refuse!(
+                    "the output of job {index} would be named {name:?}: specify an output name, such as \
+                     {example}.out"
+                );
             }
             if let Some(other) = taken.get(&name) {
                 let (file, example) =
                     (self.folder.join(&name), if jobs.inputs.is_empty() { "{index}" } else { "{stem}.{index}" });
-                refuse!("jobs {other} and {index} would both write {file}: use a unique output name, such as {example}");
+                refuse!(
+                    "jobs {other} and {index} would both write {file}: use a unique output name, such as {example}"
+                );
             }
             taken.insert(name, index);
         }

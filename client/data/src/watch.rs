@@ -86,8 +86,10 @@ pub(crate) fn check_apart(words: &[String], targets: &Targets) -> Result<()> {
         };
         let streams = targets.of_streams();
         if let Some(folder) = targets.folders().chain(streams.iter().map(|to| &to.folder)).find(is_watched) {
-            refuse!("outputs in {folder} could be mistaken for new input files matching {word}: choose another \
-                 directory");
+            refuse!(
+                "outputs in {folder} could be mistaken for new input files matching {word}: choose another \
+                 directory"
+            );
         }
     }
     Ok(())

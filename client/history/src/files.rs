@@ -68,7 +68,10 @@ pub fn temporary() -> Result<TempDir> {
 
 /// Runs work on files outside the runtime's threads.
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other).map_err(Error::io("the operation was interrupted"))?
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(io::Error::other)
+        .map_err(Error::io("the operation was interrupted"))?
 }
 
 /// A temporary folder in which `*/*.parquet` and `*/_attempts/*.parquet` have each row of a history once,
@@ -103,7 +106,9 @@ impl Snapshot {
             })?;
         }
         if files == 0 {
-            return Err(Error::Invalid("the history has no files: no job has ended yet, or the history is stored elsewhere".into()));
+            return Err(Error::Invalid(
+                "the history has no files: no job has ended yet, or the history is stored elsewhere".into(),
+            ));
         }
         Ok(Snapshot(snapshot))
     }

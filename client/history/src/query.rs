@@ -76,7 +76,10 @@ impl Query {
         let states: Vec<_> = JobState::ALL.iter().filter(|state| state.is_final()).map(|state| state.name()).collect();
         for (at, (name, value)) in self.only.iter().enumerate() {
             if name == column::STATE && !states.contains(&value.as_str()) {
-                return Err(Error::Invalid(format!("{value:?} is not a final job state: use one of {}", states.join(", "))));
+                return Err(Error::Invalid(format!(
+                    "{value:?} is not a final job state: use one of {}",
+                    states.join(", ")
+                )));
             }
             if let Some((_, other)) = self.only[..at].iter().find(|other| other.0 == *name && other.1 != *value) {
                 return Err(Error::Invalid(format!(

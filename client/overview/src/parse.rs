@@ -93,9 +93,7 @@ fn unambiguous(text: &str) -> Result<(), String> {
             Err(format!("{text} could mean two numbers: write {whole}{rest} or {whole}{fraction}"))
         }
         [_, _] if text.contains('.') => Ok(()),
-        _ => Err(format!(
-            "{text} could mean two numbers: use a point for decimals, and no thousands separator"
-        )),
+        _ => Err(format!("{text} could mean two numbers: use a point for decimals, and no thousands separator")),
     }
 }
 
@@ -114,7 +112,9 @@ pub fn directory(text: &str) -> Result<String, String> {
         std::path::absolute(path)
     };
     let path = resolve().map_err(|error| format!("cannot resolve the directory {text:?}: {error}"))?;
-    path.into_os_string().into_string().map_err(|path| format!("the directory name {path:?} is not valid UTF-8: rename it"))
+    path.into_os_string()
+        .into_string()
+        .map_err(|path| format!("the directory name {path:?} is not valid UTF-8: rename it"))
 }
 
 #[cfg(test)]

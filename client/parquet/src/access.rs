@@ -26,7 +26,8 @@ pub fn prepare(folder: &Path) -> io::Result<()> {
     for entry in folder.read_dir().map_err(at(folder))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if !name.starts_with(DAY_PREFIX) && !name.starts_with('.') && name != "lost+found" {
-            let why = format!("it is open to all accounts, and moso will not restrict it because it also contains {name:?}");
+            let why =
+                format!("it is open to all accounts, and moso will not restrict it because it also contains {name:?}");
             return Err(at(folder)(io::Error::other(format!("{why}: use a dedicated directory for the history"))));
         }
     }

@@ -152,7 +152,10 @@ impl Day {
         // Others wait for the claim.
         self.keep_missing(rows, &mut || Ok(()))?;
         if (rows.len(), stamp_of_whole(self)) != before {
-            return Err(at(&self.path)(io::Error::new(io::ErrorKind::NotFound, "another node is writing the same jobs")));
+            return Err(at(&self.path)(io::Error::new(
+                io::ErrorKind::NotFound,
+                "another node is writing the same jobs",
+            )));
         }
         let known = Known { stamp: whole.is_some().then(|| stamp(&written)), bounds: None };
         let number = listing.next_number();

@@ -20,7 +20,10 @@ pub fn check(result: &crate::v1::JobResult) -> Result<(), (crate::Code, String)>
     let (output, errors, details) = (result.output.len(), result.errors.len(), result.details.len());
     if output > OUTPUT_BYTES_MAX || errors > ERRORS_MAX {
         let limits = format!("the limits are {OUTPUT_BYTES_MAX} bytes of output and {ERRORS_MAX} errors");
-        return Err((Code::TooLarge, format!("result too large: {limits}, but it has {output} bytes and {errors} errors")));
+        return Err((
+            Code::TooLarge,
+            format!("result too large: {limits}, but it has {output} bytes and {errors} errors"),
+        ));
     }
     let is_object = || serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&result.details).is_ok();
     if details > DETAILS_BYTES_MAX || details > 0 && !is_object() {

@@ -147,7 +147,7 @@ def test_an_exit_is_the_calls_exception(pool: moso.Executor) -> None:
     error = pool.submit(sys.exit, 3).exception()
     assert isinstance(error, SystemExit) and error.code == 3
     assert isinstance(pool.submit(raises, KeyboardInterrupt).exception(), KeyboardInterrupt)
-    assert "exited with 0 during the call" in str(pool.submit(os._exit, 0).exception())
+    assert "exited with code 0 during the call" in str(pool.submit(os._exit, 0).exception())
 
 
 def test_an_exit_can_be_returned_like_other_exceptions(pool: moso.Executor) -> None:
@@ -183,7 +183,7 @@ def test_a_call_that_holds_the_gil_for_longer_than_a_lease_runs_once(pool: moso.
 def test_a_value_may_be_as_large_as_the_limit_and_no_larger(pool: moso.Executor) -> None:
     most = LIMIT - (len(b"V" + pickles.dumps(bytes(1 << 20))) - (1 << 20))
     assert pool.submit(bytes, most).result() == bytes(most)
-    with pytest.raises(ValueError, match=f"has {LIMIT + 1} bytes, the limit is {LIMIT}: write it to a file"):
+    with pytest.raises(ValueError, match=f"is {LIMIT + 1} bytes, but the limit is {LIMIT}: write it to a file"):
         pool.submit(bytes, most + 1).result()
 
 

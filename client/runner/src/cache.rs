@@ -109,7 +109,9 @@ impl TaskCache {
             let archive = self.fetch(&name).await?;
             match self.client.get_file(&name, 0, STAMP_BYTES).await? == stamp {
                 true => Ok(archive),
-                false => Err(Error::Refused(format!("task {task} was rebuilt while its build output was being downloaded"))),
+                false => {
+                    Err(Error::Refused(format!("task {task} was rebuilt while its build output was being downloaded")))
+                }
             }
         };
         self.bundles.get(&format!("{name} {stamp:x}"), fetch).await

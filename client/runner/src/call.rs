@@ -63,8 +63,7 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
         _ = job.stopped() => return Ok(JobOutcome::cancelled()),
     };
     let line_end = function.iter().position(|&byte| byte == b'\n');
-    let setup =
-        function.slice(..line_end.ok_or_else(|| not_run("the job is not a Python function call").no_retry())?);
+    let setup = function.slice(..line_end.ok_or_else(|| not_run("the job is not a Python function call").no_retry())?);
     let gpus = host.gpus.take(counts::get(&job.counts, GPU)).ok_or_else(|| not_run("too few GPUs are free"))?;
     let (owner, queue, counts) = (job.owner.clone(), job.queue.clone(), job.counts.clone());
     let purpose = Purpose { owner, queue, needs: job.needs, counts, gpus: gpus.devices().to_vec(), setup };
@@ -120,7 +119,8 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
 async fn open_log(job: &Job, host: &Host, interpreter: &mut Interpreter) -> Option<Log> {
     let store = host.queues.get(&job.queue).and_then(LogStore::of_queue)?;
     let created = Box::pin(Log::create(&store, job, &host.cache)).await;
-    let (log, file) = created.inspect_err(|error| tracing::warn!("job {} is running without a log file: {error}", job.id)).ok()?;
+    let (log, file) =
+        created.inspect_err(|error| tracing::warn!("job {} is running without a log file: {error}", job.id)).ok()?;
     interpreter.printed.take_so_far(Some(file));
     Some(log)
 }

@@ -169,8 +169,9 @@ impl Host {
         let streams = stage.streams(job).await?;
         // On a machine that has no place for temporary files at all, most jobs still do their work.
         let lack = scratch.as_ref().err().map(|error| format!("could not create a scratch directory in {error}"));
-        let scratch =
-            scratch.inspect_err(|error| tracing::warn!("job {}: cannot create a scratch directory in {error}", job.id)).ok();
+        let scratch = scratch
+            .inspect_err(|error| tracing::warn!("job {}: cannot create a scratch directory in {error}", job.id))
+            .ok();
         let (path, started) = (scratch.as_ref().map(|scratch| &*scratch.path), Instant::now());
         let (mut ended, disk_kib) =
             stage.measure(path, Box::pin(self.run_process(job, stage, path, streams.as_ref()))).await;

@@ -40,7 +40,10 @@ impl Log {
             Ok(Ok(_)) => {}
             Ok(Err(error)) => tracing::warn!("the log of job {} is lost: {error}", job.id),
             Err(_) => {
-                tracing::warn!("the log of job {} is lost: the upload to {folder} timed out after {UPLOAD_TIMEOUT:?}", job.id)
+                tracing::warn!(
+                    "the log of job {} is lost: the upload to {folder} timed out after {UPLOAD_TIMEOUT:?}",
+                    job.id
+                )
             }
         }
         let _ = fs::remove_file(self.path);

@@ -64,7 +64,7 @@ pub(crate) fn outcome(ended: &Ended) -> JobOutcome {
             let text = match excess {
                 Excess::Own(mib) => format!("exceeded its memory of {mib} MiB"),
                 Excess::Workers(mib) => {
-                    format!("had no memory request and was using the most memory when the worker's {mib} MiB ran out")
+                    format!("asked for no memory, and took the most when the worker's {mib} MiB ran out")
                 }
             };
             JobOutcome::failed("worker", OUT_OF_MEMORY, text).error("exe", ended.exit_code, why(ended))

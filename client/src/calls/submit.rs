@@ -132,7 +132,9 @@ impl Calls {
         let keep = |name: String| async move {
             // The task is submitted, so this must not look like a failed submission.
             if let Err(error) = self.client.keep_file(&name, task).await {
-                tracing::warn!("cannot attach file {name} to task {task}, so it may expire if the task waits for days: {error}");
+                tracing::warn!(
+                    "cannot attach file {name} to task {task}, so it may expire if the task waits for days: {error}"
+                );
             }
         };
         stream::iter(names).for_each_concurrent(UPLOADS, keep).await;

@@ -60,7 +60,9 @@ impl Contexts {
     pub fn of_user() -> Result<Contexts> {
         let config = std::env::var_os("XDG_CONFIG_HOME").map(PathBuf::from).filter(|folder| folder.is_absolute());
         let config = config.or_else(|| Some(std::env::home_dir().filter(|home| home.is_absolute())?.join(".config")));
-        let homeless = || ConnectError::Login("cannot determine the directory for saved logins: set HOME or XDG_CONFIG_HOME".into());
+        let homeless = || {
+            ConnectError::Login("cannot determine the directory for saved logins: set HOME or XDG_CONFIG_HOME".into())
+        };
         Ok(Contexts::at(config.ok_or_else(homeless)?.join("moso")))
     }
 
@@ -91,7 +93,9 @@ impl Contexts {
         files::check_owner(&self.folder)?;
         let path = self.path(name, "json");
         match files::read_json::<Record>(&path)? {
-            Some(record) if !is_id(&record.id) => Err(files::failed(&path, "its ID is corrupt: log out and log in again")),
+            Some(record) if !is_id(&record.id) => {
+                Err(files::failed(&path, "its ID is corrupt: log out and log in again"))
+            }
             record => Ok(record.map(|record| self.context(name, record))),
         }
     }

@@ -64,7 +64,11 @@ impl Provider {
     pub async fn start(self, scope: Option<&str>) -> Result<DeviceLogin> {
         let failed = |why: Failure| ConnectError::Login(format!("cannot log in at {}: {why}", self.issuer()));
         let (oauth, document) = self.discover().await.map_err(failed)?;
-        let none = || Failure::Unavailable("the provider does not support the device flow: get a token another way and use --token-file".into());
+        let none = || {
+            Failure::Unavailable(
+                "the provider does not support the device flow: get a token another way and use --token-file".into(),
+            )
+        };
         let endpoint = document.device_authorization_endpoint.as_deref().ok_or_else(none).map_err(failed)?;
         let scopes = match scope.or(Some(&*self.offer.scope).filter(|scope| !scope.is_empty())) {
             Some(scope) => vec![scope.to_owned()],
@@ -82,7 +86,11 @@ impl Provider {
                 Ok(codes) => {
                     oauth.url(codes.address()).map_err(failed)?;
                     if tried > 0 {
-                        tracing::warn!("the provider rejected the scopes {:?}: using {:?} instead", scopes[0], scopes[tried]);
+                        tracing::warn!(
+                            "the provider rejected the scopes {:?}: using {:?} instead",
+                            scopes[0],
+                            scopes[tried]
+                        );
                     }
                     let (scope, started) = (scopes[tried].clone(), Instant::now());
                     return Ok(DeviceLogin { provider: self, oauth, codes, scope, verifier, started });

@@ -23,7 +23,10 @@ pub fn failed(path: &Path, error: impl Display) -> ConnectError {
 pub fn check_owner(folder: &Path) -> Result<()> {
     #[cfg(unix)]
     if folder.metadata().is_ok_and(|found| found.uid() != rustix::process::geteuid().as_raw()) {
-        return Err(failed(folder, "it belongs to another user: set HOME or XDG_CONFIG_HOME to a directory that you own"));
+        return Err(failed(
+            folder,
+            "it belongs to another user: set HOME or XDG_CONFIG_HOME to a directory that you own",
+        ));
     }
     Ok(())
 }
@@ -104,7 +107,12 @@ impl Lock {
             match Lock::try_take(path)? {
                 Some(lock) => return Ok(lock),
                 None if started.elapsed() < wait => tokio::time::sleep(LOCK_POLL).await,
-                None => return Err(failed(path, format!("another process has held this lock for {wait:?}; check for a suspended moso process"))),
+                None => {
+                    return Err(failed(
+                        path,
+                        format!("another process has held this lock for {wait:?}; check for a suspended moso process"),
+                    ));
+                }
             }
         }
     }

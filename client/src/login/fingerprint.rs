@@ -34,7 +34,8 @@ impl FromStr for Fingerprint {
             .map(|digits| std::array::from_fn(|at| (digits[2 * at] * 16 + digits[2 * at + 1]) as u8));
         bytes.map(Fingerprint).ok_or_else(|| {
             "expected 64 hexadecimal digits, as printed by `openssl x509 -in ca.pem -noout -fingerprint \
-             -sha256`".to_owned()
+             -sha256`"
+                .to_owned()
         })
     }
 }

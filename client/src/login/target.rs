@@ -254,8 +254,12 @@ fn explain(error: &std::io::Error) -> NoOffer {
     use rustls::Error::{InvalidCertificate, InvalidMessage};
     let help = match error.get_ref().and_then(|cause| cause.downcast_ref()) {
         Some(InvalidCertificate(UnknownIssuer | BadSignature)) => "its certificate was signed by a different CA",
-        Some(InvalidCertificate(_)) => "use a hostname listed in the node's certificate, and check this machine's clock",
-        Some(InvalidMessage(_)) => "the node does not use TLS. For a cluster without certificates, use --connect instead of logging in",
+        Some(InvalidCertificate(_)) => {
+            "use a hostname listed in the node's certificate, and check this machine's clock"
+        }
+        Some(InvalidMessage(_)) => {
+            "the node does not use TLS. For a cluster without certificates, use --connect instead of logging in"
+        }
         _ if error.kind() == ErrorKind::InvalidData => "is this the port of a node's API?",
         _ => return NoOffer::Later(error.to_string()),
     };

@@ -73,9 +73,10 @@ impl Router {
             jobs.extend(unpack::<Vec<u64>>(&reply)?);
         }
         if jobs.len() > BATCH_JOB_ATTEMPTS_MAX {
-            let text =
-                format!("more than {BATCH_JOB_ATTEMPTS_MAX} jobs have run in {name:?}: list the jobs of one task or \
-                     queue instead");
+            let text = format!(
+                "more than {BATCH_JOB_ATTEMPTS_MAX} jobs have run in {name:?}: list the jobs of one task or \
+                     queue instead"
+            );
             return Err(Fault::new(Code::TooLarge, text));
         }
         Ok(jobs)

@@ -69,8 +69,16 @@ fn placement(classes: &LiveClasses, (before, after): (&MetaView, &MetaView), now
         if old.gives_leases(now_ms) && !new.gives_leases(now_ms) {
             tally.insert((queue, "are running, and would keep running".to_owned()), jobs);
         } else if most != old.queue.max_running && (1..=jobs).contains(&most) {
-            tally.insert((queue, format!("are running, and would keep running; no new job would start \
-                 until fewer than {most} are running")), jobs);
+            tally.insert(
+                (
+                    queue,
+                    format!(
+                        "are running, and would keep running; no new job would start \
+                 until fewer than {most} are running"
+                    ),
+                ),
+                jobs,
+            );
         }
     }
 }

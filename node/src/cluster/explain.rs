@@ -185,7 +185,11 @@ fn job_gates(job: &JobView, now_ms: u64) -> [Gate; 4] {
     [
         open("not ended", job.ended_ms == 0, format!("it has ended as {state}{}", because(&job.reason))),
         open("dependencies", state != "waiting" || planned, format!("it waits for jobs {}", ids(&job.depends_on))),
-        open("hold", state != "throttled", format!("it is {held}; run `moso release --job {}` to release it", job.job_id)),
+        open(
+            "hold",
+            state != "throttled",
+            format!("it is {held}; run `moso release --job {}` to release it", job.job_id),
+        ),
         open("time", state != "defined" || wait_s == 0, format!("{next} starts in {wait_s} s")),
     ]
 }
@@ -213,7 +217,8 @@ fn turn(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher) -> String {
     let first = shards.iter().map(|shard| shard.rank).max().map_or(job.priority, priority_at);
     let (node_state, priority) = (dispatcher.node_state(), job.priority);
     let meta = node_state.meta.load();
-    let mut text = format!("jobs ready at {}: {ready}. The next job has priority {first}; this job has {priority}", queue.name);
+    let mut text =
+        format!("jobs ready at {}: {ready}. The next job has priority {first}; this job has {priority}", queue.name);
     if let Some(share) = meta.share(&job.share).filter(|_| meta.shares().len() > 1) {
         let rank = node_state.order.load().rank(share.id).saturating_add(1);
         text += &format!(". Its share {} is number {rank} of {} in line", share.name, meta.shares().len());

@@ -51,7 +51,9 @@ impl History {
     pub async fn finish(self) {
         self.stopping.send_replace(true);
         if tokio::time::timeout(LAST_WRITE, self.writer).await.is_err() {
-            tracing::warn!("writing to the history directory is too slow; the next shard leaders will write the remaining jobs");
+            tracing::warn!(
+                "writing to the history directory is too slow; the next shard leaders will write the remaining jobs"
+            );
         }
     }
 }

@@ -274,7 +274,9 @@ impl ClusterInfo {
         let waited = self.node_state.knows_cluster_since.get().map(Instant::elapsed).unwrap_or_default();
         founding::check(meta.level(), &nodes, waited)?;
         if self.leader(0) == 0 && self.node_state.outlook.load().health.leaderless.contains(&0) {
-            return Err("this node cannot reach the leader of the meta group, so its queues and users may be outdated".into());
+            return Err(
+                "this node cannot reach the leader of the meta group, so its queues and users may be outdated".into()
+            );
         }
         match self.node_state.shards.iter().find(|slot| self.leader(slot.shard) == 0) {
             Some(slot) => Err(format!("shard {} has no leader", slot.shard)),

@@ -28,7 +28,10 @@ impl Router {
             return Ok(());
         }
         if meta.level() < level::PLANS {
-            return Err(Fault::new(Code::Unavailable, "submitting to several queues is not available until all nodes are upgraded"));
+            return Err(Fault::new(
+                Code::Unavailable,
+                "submitting to several queues is not available until all nodes are upgraded",
+            ));
         }
         // This node may not have heard of new queues yet.
         let objects = self.meta_query(&MetaQueryCall::List { kind: kind::QUEUE.into() }).await?;
@@ -38,15 +41,19 @@ impl Router {
         if let Some(pattern) = without_queue(&name, &queues) {
             let shown = queues[..queues.len().min(NAMES_MAX)].join(", ");
             let more = if queues.len() > NAMES_MAX { " and others" } else { "" };
-            return Err(Fault::new(Code::NotFound, format!("no queue matches {pattern:?}; available queues: {shown}{more}")));
+            return Err(Fault::new(
+                Code::NotFound,
+                format!("no queue matches {pattern:?}; available queues: {shown}{more}"),
+            ));
         }
         if pools.contains(&&*name) {
             return Ok(());
         }
         if pools.len() >= POOLS_MAX {
-            let text =
-                format!("the limit of {POOLS_MAX} different queue lists has been reached: use an existing list, \
-                     such as *, or specify a single queue");
+            let text = format!(
+                "the limit of {POOLS_MAX} different queue lists has been reached: use an existing list, \
+                     such as *, or specify a single queue"
+            );
             return Err(Fault::new(Code::TooLarge, text));
         }
         let put = MetaCommand::Put {

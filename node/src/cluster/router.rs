@@ -73,9 +73,10 @@ impl Router {
             };
             if let Some(age) = self.node_state.outlook.load().unreached.age(shard).filter(|age| *age >= time) {
                 let (node, seconds) = (self.node_state.node, age.as_secs());
-                let message =
-                    format!("node {node} has been unable to reach the leader of shard {shard} for {seconds} s: see \
-                         `moso status`");
+                let message = format!(
+                    "node {node} has been unable to reach the leader of shard {shard} for {seconds} s: see \
+                         `moso status`"
+                );
                 return Err(Fault { message, ..fault });
             }
             tokio::time::sleep(PAUSE).await;

@@ -132,8 +132,9 @@ fn check_member(position: usize, member: &Value, errors: &mut Vec<String>) {
             "api" | "peer" | "http" | "zone" => {
                 errors.push(format!("members, entry {position}: {key} = {value}: must be a string in quotes"));
             }
-            _ => errors
-                .push(format!("members, entry {position}: {key}: unknown key; valid keys are node, api, peer, http, zone")),
+            _ => errors.push(format!(
+                "members, entry {position}: {key}: unknown key; valid keys are node, api, peer, http, zone"
+            )),
         }
     }
 }

@@ -83,7 +83,9 @@ impl Targets {
     fn check(&self, target: &str) -> Result<(), String> {
         let site = match domain(target) {
             Some(domain) => format!("@{}", domain.to_ascii_lowercase()),
-            None => Address::new(target).map_err(|why| format!("{target:.100}: {why} (an email address is also accepted)"))?.site(),
+            None => Address::new(target)
+                .map_err(|why| format!("{target:.100}: {why} (an email address is also accepted)"))?
+                .site(),
         };
         if self.allowed.contains(&site) {
             return Ok(());
@@ -191,7 +193,12 @@ mod tests {
         ] {
             assert!(notifier.check(bad).is_err(), "{bad}");
         }
-        assert!(Notifier::default().check("https://hooks.example.org/").unwrap_err().contains("notifications are not enabled"));
+        assert!(
+            Notifier::default()
+                .check("https://hooks.example.org/")
+                .unwrap_err()
+                .contains("notifications are not enabled")
+        );
         for wrong in ["hooks.example.org", "https://hooks.example.org/path", "*"] {
             assert!(Notifier::new(&config(wrong)).is_err(), "{wrong}");
         }

@@ -122,8 +122,10 @@ pub async fn load_roots(key: &'static str, ca: Option<PathBuf>) -> Result<Box<Ro
             }
         }
         if roots.is_empty() {
-            return Err(format!("no trusted CA certificates were found on this system: set {key} to a file that \
-                 contains the server's CA certificates"));
+            return Err(format!(
+                "no trusted CA certificates were found on this system: set {key} to a file that \
+                 contains the server's CA certificates"
+            ));
         }
         Ok(roots.into())
     };

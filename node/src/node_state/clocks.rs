@@ -92,7 +92,10 @@ impl NodeState {
             if off_ms.unsigned_abs() <= OFF_MS / 2 {
                 tracing::info!("the clock of node {node} agrees with the cluster's time again");
             } else {
-                tracing::warn!("{}: check time synchronization (NTP) on the machines", self.off_clock(node, off_ms, nodes));
+                tracing::warn!(
+                    "{}: check time synchronization (NTP) on the machines",
+                    self.off_clock(node, off_ms, nodes)
+                );
             }
         }
     }

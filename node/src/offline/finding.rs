@@ -33,12 +33,18 @@ impl fmt::Display for Remedy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Remedy::ReplaceNode => {
-                write!(f, "replace the node: keep this directory, and start the node with an empty directory and a \
-                     new node number")
+                write!(
+                    f,
+                    "replace the node: keep this directory, and start the node with an empty directory and a \
+                     new node number"
+                )
             }
             Remedy::ReplaceReplica(0) => {
-                write!(f, "replace the node: every node needs a replica of the meta group, and this node's replica \
-                     must not be used again")
+                write!(
+                    f,
+                    "replace the node: every node needs a replica of the meta group, and this node's replica \
+                     must not be used again"
+                )
             }
             Remedy::ReplaceReplica(shard) => write!(
                 f,

@@ -82,7 +82,9 @@ impl Recover {
         }
         if let Some((_, backup)) = older.as_ref().filter(|(_, backup)| backup.shards > shards) {
             let (has, advice) = (backup.shards, "restore the backup instead");
-            return Err(refuse(format!("the backup has {has} shards, but the directories have only {shards}: {advice}")));
+            return Err(refuse(format!(
+                "the backup has {has} shards, but the directories have only {shards}: {advice}"
+            )));
         }
         let old = |shard: u16| older.as_ref().and_then(|(dir, all)| Some((*dir, all.parts.get(usize::from(shard))?)));
         let is_ahead = |one: &BackupShard, other: &BackupShard| (one.term, one.index) > (other.term, other.index);
@@ -103,7 +105,8 @@ impl Recover {
             parts[0] = recovery.copy(old)?;
         }
         if !missing.is_empty() && !self.empty_missing {
-            let advice = "delete it, and run this command again with more directories, with --backup, or with --empty-missing";
+            let advice =
+                "delete it, and run this command again with more directories, with --backup, or with --empty-missing";
             return Err(refuse(format!("is incomplete, because no directory has the shards {missing:?}: {advice}")));
         }
         let now_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
@@ -135,7 +138,9 @@ impl<'a> Recovery<'a> {
             };
             if log.shards().is_empty() {
                 let node = folder.identity.node;
-                report += &format!("node {node}: its log is damaged or empty; any entries that existed only in that log are LOST\n");
+                report += &format!(
+                    "node {node}: its log is damaged or empty; any entries that existed only in that log are LOST\n"
+                );
             }
             survivors.push((folder, log));
         }
@@ -241,7 +246,9 @@ impl<'a> Recovery<'a> {
 fn replay<M: Records>(mut machine: M, shard: u16, store: &StateStore, log: &SegmentLog) -> Result<()> {
     let held = log.load(shard);
     let applied = store.applied().map(|(at, _)| at).filter(|at| at.index >= held.truncated.0);
-    let mut at = applied.ok_or_else(|| Error::damaged(shard, "state", 0, "entries are missing between the state and the start of the log"))?;
+    let mut at = applied.ok_or_else(|| {
+        Error::damaged(shard, "state", 0, "entries are missing between the state and the start of the log")
+    })?;
     while at.index < held.last_index {
         for entry in log.entries(shard, at.index + 1, held.last_index + 1, READ_BYTES)? {
             at = Applied { index: entry.index, term: entry.term };

@@ -261,7 +261,10 @@ async fn give(send: &Parts, part: Part) -> Result<(), Fault> {
     let part = v1::BackupPart { part: Some(part) };
     match tokio::time::timeout(TAKEN_WITHIN, send.send(Ok(part))).await {
         Ok(sent) => sent.map_err(|_| went_away()),
-        Err(_) => Err(Fault::new(Code::Timeout, format!("the client did not read the next chunk within {} s", TAKEN_WITHIN.as_secs()))),
+        Err(_) => Err(Fault::new(
+            Code::Timeout,
+            format!("the client did not read the next chunk within {} s", TAKEN_WITHIN.as_secs()),
+        )),
     }
 }
 
@@ -272,6 +275,7 @@ fn went_away() -> Fault {
 /// Runs work that waits for the disk.
 async fn on_disk<T: Send + 'static>(f: impl FnOnce() -> Result<T, Error> + Send + 'static) -> Result<T, Fault> {
     let result = tokio::task::spawn_blocking(f).await;
-    let result = result.map_err(|_| Fault::new(Code::Internal, "a backup thread exited unexpectedly: see the node's log"))?;
+    let result =
+        result.map_err(|_| Fault::new(Code::Internal, "a backup thread exited unexpectedly: see the node's log"))?;
     result.map_err(Error::into_fault)
 }

@@ -171,7 +171,12 @@ fn render(state: &HttpState) -> String {
     metrics::gauge!("moso_memory_in_flight_bytes").set(state.gate.memory.in_use_bytes() as f64);
     metrics::gauge!("moso_memory_limit_bytes").set(state.memory_limit_bytes as f64);
     let mut page = state.metrics.render();
-    add(&mut page, "moso_cpu_seconds_total", "CPU time since the node started", [(String::new(), own.cpu_us as f64 / 1e6)]);
+    add(
+        &mut page,
+        "moso_cpu_seconds_total",
+        "CPU time since the node started",
+        [(String::new(), own.cpu_us as f64 / 1e6)],
+    );
     add(
         &mut page,
         "moso_written_bytes_total",
@@ -276,7 +281,13 @@ fn of_queues(page: &mut String, node_state: &NodeState) {
         meta.queue(queue).into_iter().for_each(|queue| *counts.entry(queue.id).or_default() += 1);
     }
     rows("moso_queue_excluded", "1 if jobs fail in this queue but succeed in others", "queue", whole, &queue);
-    rows("moso_queue_excluded_machines", "machines on which jobs fail although they succeed elsewhere", "queue", machines, &queue);
+    rows(
+        "moso_queue_excluded_machines",
+        "machines on which jobs fail although they succeed elsewhere",
+        "queue",
+        machines,
+        &queue,
+    );
 }
 
 /// Adds a metric in Prometheus' text format. The exporter would show a shard forever, also once it has moved, and has

@@ -249,7 +249,12 @@ impl Node for ThisNode {
     async fn result(&self, shard: u16, result: JobResult) -> Result<bool, Fault> {
         let accepted = match self.router.result(shard, result).await? {
             Reply::Results(statuses) => statuses == [ResultStatus::Accepted],
-            other => return Err(Fault::new(Code::Internal, format!("unexpected response when reporting a job result: {other:?}"))),
+            other => {
+                return Err(Fault::new(
+                    Code::Internal,
+                    format!("unexpected response when reporting a job result: {other:?}"),
+                ));
+            }
         };
         let counters = &self.node_state().counters;
         Counters::add(if accepted { &counters.accepted } else { &counters.refused }, 1);

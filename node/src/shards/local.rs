@@ -111,8 +111,10 @@ impl LocalShards {
             let bytes = command.len();
             return Err(Fault::new(
                 Code::TooLarge,
-                format!("the request needs a log entry of {bytes} bytes, but the limit is {ENTRY_BYTES_MAX}: split \
-                     it into smaller requests"),
+                format!(
+                    "the request needs a log entry of {bytes} bytes, but the limit is {ENTRY_BYTES_MAX}: split \
+                     it into smaller requests"
+                ),
             ));
         }
         if is_submission(command)

@@ -278,7 +278,10 @@ fn balance<K: Kind>(peers: &crate::net::peer::Peers, group: &mut Group<K>, node_
 /// leader steps down.
 pub fn give_away(replica: &mut Replica, node_state: &NodeState, now_ms: u64) {
     if node_state.disk.must_not_lead(now_ms) && replica.step_down() {
-        tracing::error!(shard = replica.shard(), "the disk is not responding: this node is stepping down as the shard's leader");
+        tracing::error!(
+            shard = replica.shard(),
+            "the disk is not responding: this node is stepping down as the shard's leader"
+        );
         return;
     }
     if replica.serving_term().is_none() || replica.is_transferring() {

@@ -460,7 +460,9 @@ impl ShardQuery<'_> {
         let with_ended = filter.wants_ended();
         let after = match from {
             From::Ended(after) => after,
-            From::Attempts { .. } => return Err(Fault::new(Code::Invalid, "only jobs have attempts: list jobs instead of tasks")),
+            From::Attempts { .. } => {
+                return Err(Fault::new(Code::Invalid, "only jobs have attempts: list jobs instead of tasks"));
+            }
             From::Live(_) | From::Start => {
                 let start = if let From::Live(seq) = from { seq } else { 0 };
                 let (filter, meta) = (filter.clone(), self.meta.clone());

@@ -50,7 +50,9 @@ impl LocalReplicas {
         let table = view.shards();
         let (configured, founding) = (self.config.shards, view.growth().founding);
         if configured != founding {
-            let reason = format!("shards = {configured}: the cluster was created with {founding} shards; set shards = {founding}");
+            let reason = format!(
+                "shards = {configured}: the cluster was created with {founding} shards; set shards = {founding}"
+            );
             return Err(Error::Config(vec![reason]));
         }
         let (mut wanted_here, mut waiting) = (Vec::new(), Vec::new());

@@ -377,7 +377,8 @@ fn check_empty(path: &Path) -> Result<()> {
         let name = entry.map_err(unreadable)?.file_name();
         let name = name.to_string_lossy();
         if ![LOCK, "lost+found", &making].contains(&&*name) && !name.ends_with(".toml") {
-            let reason = format!("contains {name:?} but no {IDENTITY}: it is not a data directory, or files are missing");
+            let reason =
+                format!("contains {name:?} but no {IDENTITY}: it is not a data directory, or files are missing");
             return Err(refuse(path, reason));
         }
     }

@@ -232,7 +232,10 @@ impl Uploads {
             }
             Content::None => json!({"name": note, "expires_ms": expires_ms}),
             Content::Bytes(_) => {
-                return Err(Fault::new(Code::Unavailable, "this content can be stored only once all nodes are upgraded"));
+                return Err(Fault::new(
+                    Code::Unavailable,
+                    "this content can be stored only once all nodes are upgraded",
+                ));
             }
         };
         self.put_legacy(name, object.as_object().expect("it is one"), None, user).await

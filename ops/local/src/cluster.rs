@@ -492,7 +492,8 @@ fn find_binary(named: Option<&Path>) -> Result<PathBuf, LocalError> {
     let path = match named.or_else(|| std::env::var_os(BINARY_ENV).map(PathBuf::from)) {
         Some(path) => path,
         None => {
-            let program = std::env::current_exe().map_err(LocalError::io("cannot find the path of the current executable"))?;
+            let program =
+                std::env::current_exe().map_err(LocalError::io("cannot find the path of the current executable"))?;
             let mut folder = program.parent().unwrap_or(Path::new("."));
             if folder.ends_with("deps") || folder.ends_with("examples") {
                 folder = folder.parent().unwrap_or(folder);

@@ -81,7 +81,8 @@ impl Record {
         for member in &mut self.members {
             for address in [&mut member.api, &mut member.peer, &mut member.http, &mut member.panda] {
                 let port = ports.next().filter(|port| *port > 0);
-                let port = port.ok_or_else(|| LocalError::Options(format!("not enough valid ports starting at {first}")))?;
+                let port =
+                    port.ok_or_else(|| LocalError::Options(format!("not enough valid ports starting at {first}")))?;
                 *address = SocketAddr::from((Ipv4Addr::LOCALHOST, port)).to_string();
             }
         }

@@ -82,8 +82,10 @@ fn current_context() -> Option<String> {
 pub fn take_over_from_context() -> Result<Option<Starting>> {
     let Some(name) = current_context() else { return Ok(None) };
     let starting = Starting::announce()?;
-    eprintln!("moso: while this local cluster is running, commands use it instead of context {name}; run `moso \
-     context use {name}` to switch back");
+    eprintln!(
+        "moso: while this local cluster is running, commands use it instead of context {name}; run `moso \
+     context use {name}` to switch back"
+    );
     Ok(Some(starting))
 }
 

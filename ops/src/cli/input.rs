@@ -28,7 +28,11 @@ pub fn moment(text: &str) -> Result<u64, String> {
 
 /// An id, or `last`.
 pub fn id(text: &str) -> Result<u64, String> {
-    if text == "last" { Ok(LAST) } else { text.parse().map_err(|_| "invalid ID: expected a number or `last`".to_owned()) }
+    if text == "last" {
+        Ok(LAST)
+    } else {
+        text.parse().map_err(|_| "invalid ID: expected a number or `last`".to_owned())
+    }
 }
 
 /// An id, `last`, or a range of ids such as `5-9`.

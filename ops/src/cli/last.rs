@@ -96,7 +96,9 @@ fn find(client: &Client) -> Result<Last> {
     let known = client.addresses();
     let found = read_private(&private_file("last"))?.and_then(|text| serde_json::from_slice::<Last>(&text).ok());
     let found = found.filter(|last| last.addresses.iter().any(|address| known.contains(address)));
-    found.ok_or_else(|| Usage("you have not submitted a task to this cluster from this machine: specify an ID".into()).into())
+    found.ok_or_else(|| {
+        Usage("you have not submitted a task to this cluster from this machine: specify an ID".into()).into()
+    })
 }
 
 /// The job with this id; the last one of the task if that has several.

@@ -91,8 +91,10 @@ pub fn error(source: &str, code: impl std::fmt::Display, text: &str) -> String {
 pub fn meaning(error: &ErrorPair) -> Option<&'static str> {
     Some(match (&*error.source, error.code) {
         ("exe", 126) => "A shell exits with 126 if a program is not executable: try `chmod +x`",
-        ("exe", 127) => "A shell exits with 127 if a program is not found: install it on the worker, or upload it \
-         with `--send`",
+        ("exe", 127) => {
+            "A shell exits with 127 if a program is not found: install it on the worker, or upload it \
+         with `--send`"
+        }
         ("exe", 132) => "132 is SIGILL: the program may be built for a newer processor",
         ("exe", 134) => "134 is SIGABRT: the program aborted, for example after a failed assertion",
         ("exe", 135) => "135 is SIGBUS: a mapped file may have been truncated, or its disk is full",

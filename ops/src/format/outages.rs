@@ -14,9 +14,11 @@ pub fn downtime_text(outages: &Outages) -> Option<String> {
         format!("Downtime from {} until {}{reason}.\n", text::time(*from_ms), text::time(*until_ms))
     };
     let lines: String = outages.downtimes.iter().filter(|down| down.until_ms > text::now_ms()).map(line).collect();
-    (!lines.is_empty())
-        .then(|| lines + "During a downtime, unreachable workers keep their leases, but stop their jobs after \
-         --outage-grace.\n")
+    (!lines.is_empty()).then(|| {
+        lines
+            + "During a downtime, unreachable workers keep their leases, but stop their jobs after \
+         --outage-grace.\n"
+    })
 }
 
 pub fn overlap_text(allow: bool) -> &'static str {

@@ -93,7 +93,9 @@ impl Provisioner<'_> {
 
     pub async fn list(&self) -> Result<Vec<BatchJob>, String> {
         let printed = self.system.list().run(self.system).await?;
-        self.system.read_list(&printed).ok_or_else(|| format!("cannot parse the list of batch jobs: {}", words(&printed)))
+        self.system
+            .read_list(&printed)
+            .ok_or_else(|| format!("cannot parse the list of batch jobs: {}", words(&printed)))
     }
 
     pub async fn refresh_credentials(&mut self) -> anyhow::Result<()> {
@@ -133,7 +135,10 @@ impl Provisioner<'_> {
         }
         for name in stop {
             let failure = self.client.stop_workers(&name).await.err().map(|error| format!(", but {error}"));
-            self.tell("stop", format!("stopping worker {name} because all its jobs are failing{}", failure.unwrap_or_default()));
+            self.tell(
+                "stop",
+                format!("stopping worker {name} because all its jobs are failing{}", failure.unwrap_or_default()),
+            );
         }
         submit > 0
     }
@@ -145,7 +150,10 @@ impl Provisioner<'_> {
         }
         let printed = self.system.submit().run(self.system).await?;
         // If it was submitted nevertheless, the next list has it.
-        let id = self.system.read_id(&printed).ok_or_else(|| format!("the submit command printed no job ID: {}", words(&printed)))?;
+        let id = self
+            .system
+            .read_id(&printed)
+            .ok_or_else(|| format!("the submit command printed no job ID: {}", words(&printed)))?;
         (self.say)(&format!("submitted {} job {id}", self.system.name()));
         Ok(id)
     }

@@ -26,9 +26,7 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
         // The cluster does not select jobs by these conditions, so the request names their ids.
         let (jobs, has_older) = visit.search(&filter).await?;
         if has_older && !(filter.worker.is_empty() && filter.since.is_empty()) {
-            return Err(refuse(
-                "too many jobs to search by worker or time: add a task, queue or state to the filter",
-            ));
+            return Err(refuse("too many jobs to search by worker or time: add a task, queue or state to the filter"));
         }
         let jobs: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
         if jobs.is_empty() {

@@ -197,8 +197,10 @@ struct Machine {
 pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageError> {
     let Filter { selector, error, worker, since, .. } = visit.filter(ask).await?;
     if !worker.is_empty() || !since.is_empty() {
-        return Err(PageError::bad_request("this page cannot filter by `since` or `worker`: use the Since menu, or \
-         the History page for a worker"));
+        return Err(PageError::bad_request(
+            "this page cannot filter by `since` or `worker`: use the Since menu, or \
+         the History page for a worker",
+        ));
     }
     let since = if ask.field("since").is_empty() { "24h" } else { ask.field("since") };
     let time = parse::duration(since).map_err(PageError::bad_request)?;

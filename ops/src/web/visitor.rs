@@ -76,7 +76,10 @@ impl Authenticator {
         headers: &HeaderMap,
     ) -> Result<(Client, String), Result<Response, PageError>> {
         if ask.method != Method::GET && !is_from_here(headers) {
-            return Err(Err(PageError::new(StatusCode::FORBIDDEN, "request rejected: the form was submitted from another site")));
+            return Err(Err(PageError::new(
+                StatusCode::FORBIDDEN,
+                "request rejected: the form was submitted from another site",
+            )));
         }
         if let Some(provider) = self.provider.as_ref().filter(|_| ask.path == oidc::PATH) {
             return Err(self.by_provider(provider, ask, headers).await);
@@ -118,12 +121,16 @@ impl Authenticator {
         let pending: HashMap<_, _> = form_urlencoded::parse(pending.as_bytes()).collect();
         let field = |name| pending.get(name).map_or("", |value| value);
         if field("state").is_empty() || field("state") != ask.field("state") {
-            return self
-                .login(&PageRequest::of("/"), "the login expired or was started in another browser: try again".to_owned());
+            return self.login(
+                &PageRequest::of("/"),
+                "the login expired or was started in another browser: try again".to_owned(),
+            );
         }
         let to = on_this_site(field("to"));
         if error == "invalid_scope" && field("added_groups") == "true" {
-            tracing::warn!("the provider does not allow this client to request the scope wlcg.groups: logging in without it");
+            tracing::warn!(
+                "the provider does not allow this client to request the scope wlcg.groups: logging in without it"
+            );
             return Ok(self.to_provider(provider.start(false).await?, &to));
         }
         let mut reason = format!("{error} {}", ask.field("error_description"));

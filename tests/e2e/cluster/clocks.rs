@@ -98,7 +98,7 @@ async fn a_clock_that_was_years_ahead_does_no_lasting_harm_under_libfaketime() {
 
     clocks.set(1, 0);
     cluster.nodes.restart(1).await.unwrap();
-    logs(&cluster, 1, "is set back to the clock of node 1").await;
+    logs(&cluster, 1, "has been reset to the clock of node 1").await;
     assert_eq!(cluster.client.submit(first).await.unwrap().task_id, waiting.task_id);
     let mut session = cluster.session("w").await;
     for (queue, job) in [("Q", retried), ("LATER", waiting.first_job_id)] {
@@ -169,7 +169,7 @@ async fn an_upgrade_sets_back_a_time_that_was_left_ahead_under_libfaketime() {
     let submit = async |cluster: &Cluster| cluster.client.submit(Submission::new(task("Q")).array(1)).await;
     let (code, message) =
         refusal(eventually("a refusal", async || Some(submit(&cluster).await).filter(Result::is_err)).await);
-    assert!(code == Code::SubmissionExpired && message.contains("On node 1 it is 20"), "{message}");
+    assert!(code == Code::SubmissionExpired && message.contains("The time on node 1 is 20"), "{message}");
 
     clocks.set(1, 0);
     cluster.upgrade(1).await;

@@ -90,9 +90,9 @@ async fn the_check_reads_every_file_and_reports_all_mistakes_at_once() {
         "raft_tick_ms = 1.0",
         r#"belongs to node 2 of cluster "other", not to node 1"#,
         "does not match tls_key",
-        "no authority in tls_ca",
+        "not signed by any CA in tls_ca",
         "the certificate expired at",
-        "does not name the host 127.0.0.1",
+        "is not valid for 127.0.0.1",
         "token_keys: ",
         "session_keys = ",
         "token_issuers: one: ",
@@ -100,8 +100,8 @@ async fn the_check_reads_every_file_and_reports_all_mistakes_at_once() {
         "token_issuers: three: keys_ca",
         "rucio: cannot read",
         "mail_server: ",
-        "broken is not a folder",
-        "it is not a data folder",
+        "broken is not a directory",
+        "it is not a data directory",
     ];
     let expired = async || Some(start(&wrong, &["--check-config"]).await).filter(|run| run.stderr.contains("expired"));
     let found = eventually("the certificate has expired", expired).await;

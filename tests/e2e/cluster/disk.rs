@@ -135,7 +135,7 @@ async fn a_full_disk_stops_nobody_and_comes_back() {
     if cluster.nodes.check().is_err() {
         // The node waits a minute for space, then stops. On a slow machine that can happen here.
         let log = fs::read_to_string(cluster.nodes.log(2)).unwrap();
-        assert!(log.contains("free space, then start the node again"), "{log}");
+        assert!(log.contains("free some disk space, then start the node again"), "{log}");
         cluster.nodes.restart(2).await.unwrap();
     }
     load.progress(JOBS).await;

@@ -90,7 +90,7 @@ async fn nodes_that_join_under_load_get_shards_of_their_own() {
     let mut known = Known::make(&cluster).await;
     let mut cursor = cluster.client.list_ended(EndedRequest::default()).await.unwrap().cursor;
     let (code, message) = refusal(cluster.client.submit(in_shard(&cluster, 7)).await);
-    assert!(code == Code::Invalid && message.contains("names shard 7"), "{message}");
+    assert!(code == Code::Invalid && message.contains("refers to shard 7"), "{message}");
     let load = Load::start(&cluster).await;
     grow(&mut cluster, 5).await;
     until("the load reaches the added shards", async || load.accepted().iter().any(|r| r.task_id >> 40 > 6)).await;
@@ -181,7 +181,7 @@ async fn a_running_moso_up_gets_more_nodes_and_its_job_runs_on() {
     until("the job runs", async || folder.path().join("ran").exists()).await;
 
     for (more, words) in [
-        ("--nodes 3", "is running already, as process"),
+        ("--nodes 3", "is already running as process"),
         ("--nodes 2", "holds a cluster with 3 nodes, not 2"),
         ("--nodes 4 --insecure", "with other --shards or --insecure"),
         ("--nodes 4 --shards 3", "with other --shards or --insecure"),
@@ -203,7 +203,7 @@ async fn a_running_moso_up_gets_more_nodes_and_its_job_runs_on() {
 
     let nowhere = crate::common::nowhere();
     moso(&format!("cluster add-node 5 --api {nowhere} --peer {nowhere} --http {nowhere} --json")).await.json();
-    moso(&up("--nodes 5")).await.refused(&["a node 5 that `moso up` did not start"]);
+    moso(&up("--nodes 5")).await.refused(&["a node (number 5) that `moso up` did not start"]);
     assert!(!folder.path().join("d".repeat(120)).join("node-5.toml").exists());
     first.signal(Signal::SIGTERM);
     assert_eq!(first.end().await.code, Some(0));
@@ -230,7 +230,7 @@ async fn a_node_that_is_added_twice_or_at_anothers_address_is_pointed_out() {
         let line = format!("cluster add-node {node} --api {} --peer {} --http {}", first.api, first.peer, first.http);
         run(Command::new(program("moso")).args(["--connect", &first.api]).args(line.split(' '))).await
     };
-    add(1).await.refused(&["has a node 1 already"]);
+    add(1).await.refused(&["node 1 already exists"]);
     let twin = add(2).await;
     assert!(twin.code == Some(0) && twin.stderr.contains("is also the address of node 1"), "{twin:?}");
 }

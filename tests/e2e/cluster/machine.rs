@@ -151,7 +151,7 @@ async fn a_node_whose_folder_is_gone_acknowledges_nothing_and_says_why() {
         if part.is_empty() {
             client.submit(Submission::new(task("Q")).job("lost")).await.unwrap_err();
         }
-        assert!(logged(&cluster.nodes.log(1), "nothing more is acknowledged").await.contains(says));
+        assert!(logged(&cluster.nodes.log(1), "cannot accept any more writes").await.contains(says));
         assert_eq!(eventually("the node ends", async || cluster.nodes.take_ended(1).unwrap()).await.code(), Some(3));
     }
 }
@@ -181,7 +181,7 @@ async fn too_few_open_files_are_said_at_the_start() {
         if connections.len() < 100 {
             connections.push(tokio::net::TcpStream::connect(&cluster.nodes.addrs()[0]).await.unwrap());
         }
-        fs::read_to_string(&log).unwrap().contains("the limit of open files is nearly reached")
+        fs::read_to_string(&log).unwrap().contains("the limit on open files is nearly reached")
     })
     .await;
 }

@@ -217,7 +217,7 @@ async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
     load.progress(JOBS).await;
 
     let lowered = cluster.client.put_object(kind::SETTING, "feature_level", &Setting { value: 1 }, None).await;
-    assert!(lowered.unwrap_err().to_string().contains("raises the feature level itself"));
+    assert!(lowered.unwrap_err().to_string().contains("feature level is raised automatically"));
     assert!(cluster.nodes.stop_node(3).await.unwrap(), "node 3 did not stop cleanly");
     set_level(&cluster.nodes, 3, Some(1));
     cluster.nodes.start_node(3).unwrap();

@@ -91,7 +91,7 @@ async fn two_nodes_with_empty_disks_serve_nobody() {
     }
     let http = nodes.http_addrs().remove(1);
     until("node 2 listens", async || tokio::net::TcpStream::connect(&http).await.is_ok()).await;
-    until("it waits for node 1", async || http::get(&http, "/readyz").await.body.contains("node 1 has answered")).await;
+    until("it waits for node 1", async || http::get(&http, "/readyz").await.body.contains("node 1 confirms")).await;
     nodes.start_node(1).unwrap();
     for node in [2, 3] {
         until("the node is refused", async || nodes.data(node).join("REFUSED").exists()).await;

@@ -38,10 +38,10 @@ async fn a_cluster_s_folder_is_private_and_written_once() {
     assert_eq!(made["hosts"][2]["folder"], "grid/hosts/fd00::3");
     assert_eq!(folder.join("grid").metadata().unwrap().permissions().mode() & 0o777, 0o700);
     moso(folder, "cluster init grid --hosts b").await.refused(&["not empty"]);
-    moso(folder, "cluster install grid/ca").await.refused(&["must not reach other machines"]);
+    moso(folder, "cluster install grid/ca").await.refused(&["must not be copied to other machines"]);
 
     moso(folder, "cluster add-host grid d --offline").await.refused(&["--zone"]);
-    moso(folder, "cluster add-host grid a --zone x --offline").await.refused(&["is node 1 already"]);
+    moso(folder, "cluster add-host grid a --zone x --offline").await.refused(&["is already node 1"]);
     moso(folder, "cluster add-host grid a --zone x --offline --replace --output json").await.json();
     let config = moso(folder, "node --config grid/hosts/a/node.toml --print-config").await;
     let config: toml::Table = config.stdout.parse().unwrap();

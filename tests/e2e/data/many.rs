@@ -83,17 +83,17 @@ async fn jobs_print_to_their_own_files_which_replace_only_those_of_earlier_attem
         .await
         .refused(&["both write"]);
     let over_inputs = ["submit", "-q", "Q", "--input", "@/in", "--stdout", "@/in/{name}", "--overwrite", "--", "true"];
-    site.moso(&over_inputs).await.refused(&["over the input"]);
+    site.moso(&over_inputs).await.refused(&["overwrite the input"]);
 
     let watching =
         ["submit", "-q", "Q", "--watch", "1s", "--input", "@/in", "--stdout", "@/in/{name}.log", "--", "true"];
-    site.moso(&watching).await.refused(&["taken for new files"]);
+    site.moso(&watching).await.refused(&["mistaken for new input files"]);
     site.write("work/p.csv", "n,index\np,1\nq,1\n");
     let table = |more: &'static [&'static str]| {
         [&["submit", "-q", "Q", "--parameters", "p.csv"], more, &["--", "true"]].concat()
     };
-    site.moso(&table(&["--overwrite", "--stdout", "{n}.csv"])).await.refused(&["over the input"]);
-    site.moso(&table(&["--seed", "1"])).await.refused(&["comes twice"]);
+    site.moso(&table(&["--overwrite", "--stdout", "{n}.csv"])).await.refused(&["overwrite the input"]);
+    site.moso(&table(&["--seed", "1"])).await.refused(&["is a duplicate"]);
 
     site.write("work/commands", "echo one | tr a-z A-Z\r\n\r\nprintf '%s' \"$((1 + 1))\"\r\n");
     done("--queue Q --each-line commands --stdout lines/ --stderr /dev/null", &["sh", "-c", "{line}"]).await;

@@ -43,7 +43,7 @@ async fn an_output_is_whole_and_has_all_that_was_written_beside_it() {
     let job = site.cluster.task(task).await.first_job_id;
     until("the job waits for the writer", async || !site.cluster.job(job).await.waits.is_empty()).await;
     site.write("fail", "");
-    assert!(site.error_of(task).await.contains("failed with the code 42"));
+    assert!(site.error_of(task).await.contains("failed with exit code 42"));
     assert!(site.script("--output @/zipped", "cp {input} {output}; gzip {output}").await.contains("00.txt.gz"));
     assert!(site.script("--output @/pipe", "mkfifo {output}").await.contains("it is a pipe"));
     let changes = "cp {input} {output}; echo more >> {input}";
@@ -60,18 +60,18 @@ async fn a_name_that_is_taken_is_refused() {
     let before = site.read("out/00.txt");
     assert_eq!(site.script("--output @/out", first).await, "", "the same task may run again");
     assert_ne!(site.read("out/00.txt"), before);
-    site.refuses("--output @/out", "echo other > {output}", &["another command", "--overwrite"]).await;
-    site.refuses("--output @/out --files-per-job 2", first, &["another command or other inputs"]).await;
+    site.refuses("--output @/out", "echo other > {output}", &["a different command", "--overwrite"]).await;
+    site.refuses("--output @/out --files-per-job 2", first, &["a different command or inputs"]).await;
     let line = ["submit", "--queue", "Q", "--wait", "--output", "@/out", "--", "touch", "{output}"];
     assert!(site.moso(&line).await.stderr.contains("outputs of earlier tasks, such as"));
     site.write("out/01.txt", "edited");
-    site.refuses("--output @/out", first, &["01.txt, which moso has not written"]).await;
+    site.refuses("--output @/out", first, &["01.txt, which was created or modified outside moso"]).await;
     let task = site.submit(&format!("{ONCE} --output @/out --overwrite"), &["sh", "-c", "echo other > {output}"]).await;
     assert_eq!(site.error_of(task).await + &site.read("out/01.txt"), "other\n");
 
     site.write("copy/00.txt", "mine");
     let get = ["data", "get", &task.to_string(), "@/copy", "--overwrite"];
-    site.moso(&get[..4]).await.refused(&["00.txt, which moso has not written"]);
+    site.moso(&get[..4]).await.refused(&["00.txt, which was created or modified outside moso"]);
     assert_eq!(site.read("copy/00.txt"), "mine");
     assert_eq!((site.moso(&get).await.code, site.read("copy/00.txt")), (Some(0), "other\n".into()));
 

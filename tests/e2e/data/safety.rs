@@ -26,9 +26,9 @@ async fn what_appears_after_the_submission_is_not_replaced_either() {
     fs::remove_dir(site.path("two")).unwrap();
     symlink("in", site.path("two")).unwrap();
     let _worker = site.worker();
-    assert!(site.error_of(over_folder).await.contains("would replace a folder"));
-    assert!(site.error_of(over_input).await.contains("would write over the input"));
-    assert!(site.error_of(while_running).await.contains("would replace a folder"));
+    assert!(site.error_of(over_folder).await.contains("would replace a directory"));
+    assert!(site.error_of(over_input).await.contains("would overwrite the input"));
+    assert!(site.error_of(while_running).await.contains("would replace a directory"));
     let kept = ["one/00/notes", "in/00.txt", "three/00.txt/notes"].map(|name| site.read(name));
     assert_eq!(kept, ["precious", "0\n", "precious\n"]);
 }
@@ -39,7 +39,7 @@ async fn fetched_outputs_do_not_replace_the_inputs() {
     let _worker = site.worker();
     let task = site.submit("--queue Q --input @/in --output @/out", &["sh", "-c", "echo result > {output}"]).await;
     assert_eq!(site.error_of(task).await, "");
-    site.moso(&["data", "get", &task.to_string(), "@/in"]).await.refused(&["would write over the input"]);
+    site.moso(&["data", "get", &task.to_string(), "@/in"]).await.refused(&["would overwrite the input"]);
     assert_eq!(site.read("in/00.txt"), "0\n");
 }
 
@@ -65,7 +65,7 @@ async fn a_name_is_read_or_refused_but_never_run() {
     assert_eq!(site.error_of(site.submit("--queue Q --input @/in --output @/out", &wrapped).await).await, "");
     assert_eq!(site.read(&format!("out/{name}")), "data");
     let nested = ["submit", "--queue", "Q", "--input", "@/in", "--", "flock", "lock", "-c", "cat {input}"];
-    site.moso(&nested).await.refused(&["an argument of its own"]);
+    site.moso(&nested).await.refused(&["a separate argument"]);
     assert!(!names(&site.path("work")).contains(&"RAN".to_owned()));
 }
 

@@ -144,7 +144,7 @@ async fn s3_takes_any_key_and_size_and_keeps_what_is_not_mosos() {
 
     let other =
         ["submit", "--queue", "Q", "--input", "s3://bucket/out/run1", "--output", "s3://bucket/in", "--", "true"];
-    site.moso(&other).await.refused(&["s3://bucket/in/run1, which moso has not written"]);
+    site.moso(&other).await.refused(&["s3://bucket/in/run1, which was created or modified outside moso"]);
     let task = site.submit("--queue Q --max-attempts 1 --input s3://bucket/in/run1 --output @/new", &COPY).await;
     site.write("in/run1", "RUN1");
     site.rclone(&s3, &["copy", "in", "@/in"]).await;
@@ -238,7 +238,7 @@ async fn every_storage_gives_the_same_bytes_although_its_servers_stop() {
             until("jobs are about to end", async || runs() > limit).await;
             server.kill().await;
             site.write("limit", &(limit + 5).to_string());
-            until("the outage is shown", async || site.why(task).await.contains("waits out an outage")).await;
+            until("the outage is shown", async || site.why(task).await.contains("waiting for storage")).await;
             tokio::time::sleep(outage).await;
             server.run().await;
         }

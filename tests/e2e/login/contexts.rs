@@ -115,7 +115,7 @@ async fn a_login_is_private_and_outlives_its_files_and_its_node() {
     let files = [(&credentials.ca, "ca"), (&credentials.token, "token"), (&pair.cert, "cert"), (&pair.key, "key")];
     files.iter().for_each(|(from, name)| save_as_utf16(from, anna.at(name)));
     let login = format!("login {} --ca ca", cluster.nodes.addrs()[0]);
-    anna.run(&login).await.refused(&["no provider", "--token-file"]);
+    anna.run(&login).await.refused(&["no identity provider", "--token-file"]);
     anna.with("MOSO_TOKEN=wrong", &login).await.refused(&["malformed"]);
     assert_eq!(anna.json("context").await, serde_json::json!([]));
 
@@ -152,7 +152,7 @@ async fn an_authority_is_trusted_only_by_its_fingerprint() {
     let login = format!("login {} --token-file token", cluster.nodes.addrs()[0]);
     anna.run(&login).await.refused(&[&right, "--fingerprint"]);
     anna.run(&format!("{login} --fingerprint {wrong}")).await.refused(&[&right, &wrong]);
-    anna.run(&format!("{login} --ca {}", ca(&other))).await.refused(&["another authority"]);
+    anna.run(&format!("{login} --ca {}", ca(&other))).await.refused(&["a different CA"]);
     for answer in ["", "no", &wrong] {
         anna.answering(answer, &login).await.refused(&[&right, "No credentials were sent"]);
     }
@@ -171,7 +171,7 @@ async fn an_authority_is_trusted_only_by_its_fingerprint() {
     anna.json("login --token-file token").await;
     anna.run(&format!("login {}", as_operator(&other))).await.refused(&["another cluster", "--context"]);
     for name in ["up", "../x"] {
-        anna.run(&format!("{login} --context {name}")).await.refused(&["cannot be the name"]);
+        anna.run(&format!("{login} --context {name}")).await.refused(&["is not a valid context name"]);
     }
     assert_eq!(anna.json("context").await[0]["addresses"], serde_json::json!(cluster.nodes.addrs()));
 }
@@ -185,7 +185,7 @@ async fn commands_use_the_cluster_that_was_chosen_last() {
     anna.with(&of_cms, "login --output json").await.json();
     // The variables are for another cluster, so their token is not offered to this one.
     let login = format!("login {} --ca {}", atlas.nodes.addrs()[0], ca(&atlas));
-    anna.with(&of_cms, &login).await.refused(&["no provider"]);
+    anna.with(&of_cms, &login).await.refused(&["no identity provider"]);
     let run = anna.with(&of_cms, &format!("login {}", as_operator(&atlas))).await;
     assert!(run.code == Some(0) && run.stderr.contains("unset MOSO_CONNECT"), "{run:?}");
     for (variables, options, used) in [
@@ -202,7 +202,7 @@ async fn commands_use_the_cluster_that_was_chosen_last() {
     }
     let elsewhere = format!("tasks --connect {at_cms} --ca {}", ca(&cms));
     anna.run(&elsewhere).await.refused(&["authentication is required"]);
-    anna.run(&format!("{elsewhere} --context atlas")).await.refused(&["not the authority of context atlas"]);
+    anna.run(&format!("{elsewhere} --context atlas")).await.refused(&["not the CA of context atlas"]);
     anna.run("tasks --context lhcb").await.refused(&["atlas, cms"]);
 
     let up = Program::start(&mut anna.command("up --nodes 1 --shards 1"));

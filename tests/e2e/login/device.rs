@@ -103,7 +103,7 @@ async fn a_login_gives_a_strict_and_busy_provider_what_it_demands() {
     let site = Site::start(json!({ "client_id": "with-secret", "client_secret": "ab+cd/ef=" })).await;
     site.behave(json!({ "strict": true, "errors": ["down", "slow_down"] })).await;
     let run = site.log_in(&User::new(), "anna").await;
-    assert!(run.json()["renews"] == true && run.stderr.contains("refuses the scopes"), "{run:?}");
+    assert!(run.json()["renews"] == true && run.stderr.contains("rejected the scopes"), "{run:?}");
     let asked = site.seen("path", "/token").await;
     assert_eq!(asked[1]["error"], "slow_down");
     assert!(asked[2]["ms"].as_u64().unwrap() - asked[1]["ms"].as_u64().unwrap() >= 6_000, "{asked:?}");
@@ -142,7 +142,7 @@ async fn programs_share_a_rotating_refresh_token_until_the_provider_ends_the_log
     let revoke = json!({ "tokens_from_s": common::now_ms() / 1_000 });
     site.cluster.client.put_object("user", "anna", &revoke, None).await.unwrap();
     let refused = async || Some(anna.run("tasks").await).filter(|run| run.code != Some(0));
-    eventually("her token is refused", refused).await.refused(&["has ended", "moso login"]);
+    eventually("her token is refused", refused).await.refused(&["is no longer valid", "moso login"]);
 
     // The worker has waited, and takes the new login.
     site.behave(json!({ "tokenSeconds": 3_600, "lagSeconds": 0 })).await;

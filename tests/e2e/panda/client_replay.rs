@@ -276,7 +276,7 @@ impl Client<'_> {
             }
             // The recorded server ignored the new parameter.
             "retry" if last => {
-                let words = "command rejected: nFilesPerJob cannot change, because it decided how the task was split: \
+                let words = "command rejected: nFilesPerJob cannot be changed, because it determined how the task was split: \
                     submit a new task";
                 self.own(exchange, json!({"success": false, "message": words, "data": 4})).await;
             }
@@ -290,7 +290,7 @@ impl Client<'_> {
                 assert_eq!(found, recorded, "{}", exchange.title);
             }
             "upload_file_recovery_request" => {
-                let words = "file_server/upload_file_recovery_request is not served here";
+                let words = "file_server/upload_file_recovery_request is not supported by this server";
                 self.own(exchange, json!({"success": false, "message": words, "data": null})).await;
             }
             // No job has finished.

@@ -84,7 +84,7 @@ async fn slow_bodies_are_refused_and_old_uploads_deleted() {
     let addresses = cluster.nodes.panda_addrs();
     let head = "POST /api/v1/pilot/update_job HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 10\r\n\r\n";
     let cut = raw(&addresses[0], head, b"{").await.expect("the server answers before it hangs up");
-    assert_eq!((cut.code, cut.body.as_str()), (408, "ERROR : the body took more than 1s"));
+    assert_eq!((cut.code, cut.body.as_str()), (408, "ERROR : reading the request body timed out after 1s"));
     for name in ["jobO.x.tgz", "jobO.needed.tgz"] {
         let uploaded =
             http::upload(&addresses[1], "/api/v1/file_server/upload_cache_file", name, name.as_bytes(), "").await;

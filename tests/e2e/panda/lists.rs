@@ -45,8 +45,8 @@ async fn no_list_of_a_large_task_is_cut() {
 
     let id = with_jobs(100_001).await;
     for (call, success, words) in [
-        ("task/get_job_descriptions?", false, "more than the 10000 jobs"),
-        ("task/get_job_ids?", false, "more than the 100000 jobs"),
+        ("task/get_job_descriptions?", false, "more than 10000 jobs"),
+        ("task/get_job_ids?", false, "more than 100000 jobs"),
         ("task/get_details?", true, "only the first 100000"),
     ] {
         let reply = get(call, id).await;

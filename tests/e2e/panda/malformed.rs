@@ -32,8 +32,8 @@ fn cases() -> Vec<Case> {
         ("GET", "pilot/acquire_jobs?site_name=X", json!({}), false, "expecting POST, received GET"),
         ("POST", "pilot/get_job_status", json!({}), false, "expecting GET, received POST"),
         ("GET", "pilot/get_job_status?job_ids=x", json!({}), false, "must be of type list of int"),
-        ("POST", "job/submit", json!({"jobs": "[[]]"}), false, "not a specification"),
-        ("POST", "job/submit", json!({"jobs": "{"}), false, "'jobs' must be JSON"),
+        ("POST", "job/submit", json!({"jobs": "[[]]"}), false, "not a valid job specification"),
+        ("POST", "job/submit", json!({"jobs": "{"}), false, "'jobs' must be a JSON list"),
         ("POST", "job/submit", json!({"jobs": []}), false, "1 to 10000 jobs"),
         ("POST", "job/submit", json!({"jobs": [{"computingSite": "NONE"}]}), false, "NONE"),
         ("POST", "job/kill", json!({"job_ids": [1], "code": 1000}), false, "kill code"),
@@ -59,9 +59,9 @@ fn cases() -> Vec<Case> {
             "harvester/report_worker_statistics",
             json!({"harvester_id": "h", "panda_queue": "q", "statistics": "x"}),
             false,
-            "must be JSON",
+            "must be a JSON object",
         ),
-        ("POST", "harvester/add_target_slots", json!({}), false, "not served"),
+        ("POST", "harvester/add_target_slots", json!({}), false, "not supported by this server"),
     ]
 }
 

@@ -356,7 +356,7 @@ async fn the_same_name_with_other_steps_runs_what_has_not_finished() {
     let mut merged = built.clone();
     merged["mergeOutput"] = true.into();
     let refused = submit(&addresses[1], &merged).await;
-    assert!(refused["message"].as_str().unwrap().contains("add or remove the merging"), "{refused}");
+    assert!(refused["message"].as_str().unwrap().contains("add or remove the merge step"), "{refused}");
     assert_eq!(&submit(&addresses[2], &plain).await["data"], id, "a build that has finished can be left out");
     assert_eq!(end("finished").await, "-p x");
     is(id, "done").await;

@@ -121,7 +121,7 @@ async fn an_import_follows_its_source_and_keeps_what_operators_have_set() {
     queues["Q6"].as_object_mut().unwrap().remove("maxrss");
     queues.remove("Q7");
     save(&queues);
-    says(&cluster, &import, &["2 changed", "1 missing", "stays paused, not test"]).await;
+    says(&cluster, &import, &["2 changed", "1 missing", "stays paused (the source has test)"]).await;
     let states = [state("Q1").await, state("Q3").await, state("Q5").await, state("Q7").await];
     assert_eq!(states, ["online", "paused", "offline", "online"]);
     assert_eq!([&pilots_read(&cluster, "Q4").await["corecount"], &pilots_read(&cluster, "Q6").await["maxrss"]], [2, 0]);
@@ -164,13 +164,17 @@ async fn dry_runs_say_what_would_happen_to_jobs_and_a_queues_own_time_out_wins()
         all.as_array().unwrap().iter().map(one).collect::<Vec<_>>()
     };
     let before = version(&cluster).await;
-    let elsewhere = "A,B 50000 wait, and would be left to other queues of their pool";
-    let paused = ["A 1 run, and would go on", "A 3 wait, and no queue could start them any more", elsewhere];
+    let elsewhere = "A,B 50000 are waiting, and would be left to other queues in their pool";
+    let paused = [
+        "A 1 are running, and would keep running",
+        "A 3 are waiting, and no queue could start them any more",
+        elsewhere,
+    ];
     assert_eq!(told("queue pause A").await, paused);
     assert_eq!(told("queue set B max_memory_mib=4G").await, [elsewhere]);
     assert!(told("queue create C").await.is_empty());
     says(&cluster, "queue drain A --dry-run", &["brokeroff", "50000", "nothing was changed"]).await;
-    says(&cluster, "settings set archive_days 1 --dry-run", &["3 days", "deleted for good"]).await;
+    says(&cluster, "settings set archive_days 1 --dry-run", &["3 days", "deleted permanently"]).await;
     assert_eq!(json(&cluster, "settings get archive_days").await["value"], 3);
     assert_eq!(version(&cluster).await, before);
 
@@ -191,5 +195,5 @@ async fn dry_runs_say_what_would_happen_to_jobs_and_a_queues_own_time_out_wins()
     json(&cluster, "timeouts remove activated --queue A").await;
     let closed = async || cluster.task(own.task_id).await.counts.into_iter().find(|count| count.state == "closed");
     assert_eq!(eventually("the general row applies", closed).await.jobs, 3);
-    moso(&cluster, "timeouts remove activated --queue A").await.refused(&["no time-out"]);
+    moso(&cluster, "timeouts remove activated --queue A").await.refused(&["no timeout"]);
 }

@@ -131,13 +131,16 @@ async fn explain_says_why_a_job_does_not_run() {
     assert_eq!(closed_gate(&explain(id).await).0, "workers");
     cluster.client.put_object(kind::SHARE, "atlas", &Share { target: 1.0 }, None).await.unwrap();
     until("a job without a share is not the last", async || {
-        explain(id).await.gates.iter().any(|gate| gate.detail.contains("Undefined comes as number 1 of 2"))
+        explain(id).await.gates.iter().any(|gate| gate.detail.contains("Undefined is number 1 of 2 in line"))
     })
     .await;
 
     cluster.act(job(id), hold()).await;
     let held = explain(id).await;
-    assert_eq!(closed_gate(&held), ("hold", &*format!("it is held: looks wrong; `moso release --job {id}` ends that")));
+    assert_eq!(
+        closed_gate(&held),
+        ("hold", &*format!("it is held: looks wrong; run `moso release --job {id}` to release it"))
+    );
     assert!(held.verdict.contains("held"), "{}", held.verdict);
     cluster.act(job(id), Action::Release(Release {})).await;
 
@@ -151,7 +154,7 @@ async fn explain_says_why_a_job_does_not_run() {
     assert!(explain(id).await.verdict.contains("power cut"));
     takes_nothing(&mut session, "Q").await;
     cluster.queue_with("Q", Queue { state: QueueState::Test, ..Queue::default() }).await;
-    until("a queue in test refuses other jobs", async || explain(id).await.verdict.contains("test jobs only")).await;
+    until("a queue in test refuses other jobs", async || explain(id).await.verdict.contains("only test jobs")).await;
     cluster.queue("Q").await;
 
     let lease = take_one(&mut session, "Q").await;

@@ -25,7 +25,7 @@ async fn a_cap_is_never_exceeded_though_all_nodes_lease_at_once() {
     let uses_seats =
         || TaskSpec { needs: Some(Needs { tags: vec![seats.clone()], ..Needs::default() }), ..task("FREE") };
     let unknown = refusal(cluster.client.submit(Submission::new(uses_seats()).array(1)).await);
-    assert_eq!(unknown, (Code::NotFound, "nobody has set the limit seats".to_owned()));
+    assert_eq!(unknown, (Code::NotFound, "the limit seats is not defined".to_owned()));
     cluster
         .client
         .put_object(kind::USER, &seats, &User { max_running: CAP as u64, ..User::default() }, None)
@@ -181,7 +181,7 @@ async fn a_limit_holds_for_the_jobs_that_start_in_a_minute() {
     let id = jobs.iter().find(|job| job.queue == "Q" && job.state == "activated").unwrap().job_id;
     let told = until("the reason is told", async || {
         let why = cluster.client.explain(id).await.unwrap().verdict;
-        why.contains("at most 3 jobs that use database start in a minute")
+        why.contains("at most 3 jobs that use database may start per minute")
     });
     let (more, ()) = tokio::join!(session.lease(&["Q"], 10, Duration::from_secs(10)), told);
     assert_eq!(more.unwrap().len(), 0, "the jobs have ended, but their starts count");

@@ -26,7 +26,7 @@ async fn a_name_acts_on_exactly_one_task_of_the_user() {
     let cluster = Cluster::start().await;
     cluster.queue("Q").await;
     let theirs = cluster.submit_array(named("fit", "bob"), 2).await.task_id;
-    moso(&cluster, "kill fit").await.refused(&["no task of yours", &theirs.to_string()]);
+    moso(&cluster, "kill fit").await.refused(&["none of your tasks", &theirs.to_string()]);
     assert_eq!(moso(&cluster, "task fit --json").await.json()["task_id"], theirs);
 
     let own = cluster.submit_array(named("fit", "ann"), 3).await.task_id;

@@ -133,8 +133,8 @@ async fn a_successor_waits_until_the_failed_task_was_retried() {
     let lease = take(&mut session, "Q", 1).await.remove(0);
     report(&mut session, vec![failure(&lease, 7, "no disk")]).await;
     let told = format!(
-        "task {first} ended as failed: `moso retry {first}` runs what is missing, `moso release --task {next}` starts this \
-         one anyway"
+        "task {first} ended as failed: `moso retry {first}` reruns the unfinished jobs, or \
+         `moso release --task {next}` starts this task anyway"
     );
     assert_eq!(cluster.task(next).await.verdict, told);
     assert_eq!(cluster.client.explain(next + 1).await.unwrap().verdict, told);
@@ -198,7 +198,8 @@ async fn failures_pause_a_task_and_its_goal_ends_it() {
     let bad = |lease| failure(lease, 7, "no disk");
     report(&mut session, vec![good(&leases[0]), good(&leases[1]), bad(&leases[2]), bad(&leases[3])]).await;
     let paused = cluster.task(id).await;
-    let verdict = format!("2 of 4 jobs have failed, so the others are held: `moso release --task {id}` goes on");
+    let verdict =
+        format!("2 of 4 jobs have failed, so the others are held: run `moso release --task {id}` to continue");
     assert_eq!((paused.state.as_str(), &paused.verdict), ("paused", &verdict));
     let why = cluster.client.explain(id + 20).await.unwrap().verdict;
     assert!(why.contains("2 of 4 jobs have failed"), "{why}");
@@ -296,7 +297,7 @@ async fn new_files_of_a_folder_extend_their_task() {
         followed.stdout.contains("2 more jobs") && followed.stderr.matches("new files").count() == 2,
         "{followed:?}"
     );
-    moso(&cluster, &["task", "extend", &id, "--count", "1"]).await.refused(&["read files"]);
+    moso(&cluster, &["task", "extend", &id, "--count", "1"]).await.refused(&["read input files"]);
 }
 
 #[tokio::test]

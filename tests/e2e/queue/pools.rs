@@ -84,8 +84,11 @@ async fn a_job_that_failed_runs_elsewhere_if_it_can() {
     let job = submitted.unwrap().first_job_id;
     let lease = take_one(&mut first, "CERN").await;
     report(&mut first, vec![failure(&lease, 7, "no disk")]).await;
-    let left =
-        ("CERN", false, "it failed at CERN, so another queue takes it next, unless none like it starts there for 60 s");
+    let left = (
+        "CERN",
+        false,
+        "it failed at CERN, so its next attempt goes to another queue, unless no similar job starts there within 60 s",
+    );
     until("the other queue's workers are known", async || {
         queues(&cluster.client.explain(job).await.unwrap()).contains(&left)
     })
@@ -96,7 +99,7 @@ async fn a_job_that_failed_runs_elsewhere_if_it_can() {
 
     cluster.queue_with("CERN", Queue { state: QueueState::Offline, ..Queue::default() }).await;
     report(&mut second, vec![failure(&lease, 7, "no disk")]).await;
-    let back = "it failed at CERN-2, and runs there again: no other queue can take it now";
+    let back = "it failed at CERN-2, and will run there again because no other queue can take it now";
     until("there is no other queue", async || cluster.client.explain(job).await.unwrap().verdict == back).await;
     assert_eq!(take_one(&mut second, "CERN-2").await.attempt, 3);
 }

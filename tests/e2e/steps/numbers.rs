@@ -39,7 +39,7 @@ async fn a_simulation_gets_its_events_and_seeds_and_none_runs_without_them() {
     let task = site.task(line, &["--merge", CAT, "--", "sh", "-c", script]).await;
     site.ends(task, "done").await;
     assert_eq!(site.read("all"), "70 70 own 1 4\n71 71 own 5 4\n72 72 own 9 2\n");
-    site.run(&format!("task extend {task} --count 1"), &[]).await.refused(&["share its events"]);
+    site.run(&format!("task extend {task} --count 1"), &[]).await.refused(&["splits a fixed number of events"]);
 
     let seeded = site.task("--count 2 --seed 0", &["--", "sh", "-c", "echo {seed} {{events}} > @/seed{index}"]).await;
     site.ends(seeded, "done").await;

@@ -11,7 +11,7 @@ async fn files_are_taken_as_they_come_until_the_watch_is_ended() {
     let mut site = site(0).await;
     site.run("submit --queue Q --watch 1s --input @/in --output @/in/{stem}.out -- true", &[])
         .await
-        .refused(&["another folder"]);
+        .refused(&["another directory"]);
     let line = "--watch 1s --input @/in --output @/out --merged @/all";
     let task = site.task(line, &[&["--merge", CAT, "--"], &COPY[..]].concat()).await;
     let _worker = site.worker();
@@ -51,7 +51,8 @@ async fn a_watch_waits_for_a_folder_that_is_away_and_stops_at_a_file_that_has_ch
     let task = site.task("--watch 1s --input @/in --output @/out --", &COPY).await;
     until("the file is done", async || site.finished(task).await == 1).await;
     fs::rename(site.path("in"), site.path("away")).unwrap();
-    until("the task says so", async || site.cluster.task(task).await.verdict.contains("cannot look")).await;
+    until("the task says so", async || site.cluster.task(task).await.verdict.contains("checking for new files failed"))
+        .await;
     site.write("away/00.txt", "9\n");
     fs::rename(site.path("away"), site.path("in")).unwrap();
     site.ends(task, "finished").await;

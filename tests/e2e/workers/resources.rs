@@ -81,7 +81,7 @@ async fn each_job_has_an_empty_scratch_folder_or_is_told_why_not() {
 
     fs::remove_dir(folder.path()).unwrap();
     let errors = cluster.job_in(cluster.submit_array(task(), 1).await.first_job_id, "failed").await.errors;
-    assert!(errors[1].text.contains("no scratch folder"), "{errors:?}");
+    assert!(errors[1].text.contains("could not create a scratch directory"), "{errors:?}");
     run(command(&cluster, "--scratch").arg(folder.path())).await.refused(&[&folder.path().to_string_lossy()]);
 }
 

@@ -161,9 +161,10 @@ impl JobRecord {
                 let mut reports = self.reports.iter().filter(|report| report.attempt == *kept);
                 if !reports.any(|report| report.ns < lease.answered_ns) {
                     let sent_s = seconds(*sent_ns);
-                    let text =
-                        format!("job {job}: a heartbeat sent at {sent_s:.3} s renewed {kept}, but the job was leased \
-                             again: {lease}");
+                    let text = format!(
+                        "job {job}: a heartbeat sent at {sent_s:.3} s renewed {kept}, but the job was leased \
+                             again: {lease}"
+                    );
                     verdict.broke(Rule::LeaseBroken, lease.answered_ns, text);
                 }
             }
@@ -200,8 +201,10 @@ impl JobRecord {
         for Report { attempt, outcome, ns } in &self.accepted {
             let sent_ns = self.reports.iter().find(|report| report.attempt == *attempt).map(|report| report.ns);
             for lease in self.leases.iter().filter(|lease| lease.attempt.number > attempt.number) {
-                let text = format!("job {job}: the result {outcome:?} of {attempt} was accepted, but the job was leased again: \
-                     {lease}");
+                let text = format!(
+                    "job {job}: the result {outcome:?} of {attempt} was accepted, but the job was leased again: \
+                     {lease}"
+                );
                 if sent_ns.is_some_and(|sent_ns| lease.answered_ns < sent_ns) {
                     verdict.broke(Rule::StaleAccepted, *ns, text);
                 } else if *outcome == Outcome::Finished {
@@ -240,7 +243,11 @@ impl JobRecord {
             }
         }
         if let Some(later) = self.leases.iter().find(|lease| lease.attempt.number > end.number) {
-            verdict.broke(Rule::StaleAccepted, *ns, format!("job {job} was finished by {end}, but was leased again: {later}"));
+            verdict.broke(
+                Rule::StaleAccepted,
+                *ns,
+                format!("job {job} was finished by {end}, but was leased again: {later}"),
+            );
         }
     }
 }

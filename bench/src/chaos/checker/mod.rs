@@ -199,7 +199,11 @@ impl Checker {
         let known = submission.and_then(|id| self.submissions.get_mut(&id));
         match known {
             Some(record) => record.found.push(found),
-            None => self.verdict.broke(Rule::Phantom, found.ns, format!("task {} exists but was never submitted", found.task)),
+            None => self.verdict.broke(
+                Rule::Phantom,
+                found.ns,
+                format!("task {} exists but was never submitted", found.task),
+            ),
         }
     }
 

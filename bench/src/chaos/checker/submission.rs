@@ -86,7 +86,8 @@ impl SubmissionRecord {
         }
         for reply in &self.replies[1..] {
             if (reply.task, reply.first, reply.jobs) != (first.task, first.first, first.jobs) {
-                let text = format!("submission {id} got conflicting replies: task {} and task {}", first.task, reply.task);
+                let text =
+                    format!("submission {id} got conflicting replies: task {} and task {}", first.task, reply.task);
                 verdict.broke(Rule::SubmissionDoubled, reply.ns, text);
             }
         }
@@ -97,7 +98,10 @@ impl SubmissionRecord {
         }
         match self.found.first() {
             Some(found) if (found.task, found.first) != (first.task, first.first) => {
-                let text = format!("submission {id} was acknowledged as task {}, but is listed as task {}", first.task, found.task);
+                let text = format!(
+                    "submission {id} was acknowledged as task {}, but is listed as task {}",
+                    first.task, found.task
+                );
                 verdict.broke(Rule::SubmissionDoubled, found.ns, text);
             }
             Some(_) => {}

@@ -81,7 +81,10 @@ pub async fn await_parts(site: &mut Site) -> Result<()> {
             return Ok(());
         }
         if started.elapsed() > site.recovery_max {
-            site.problem(format!("after {:?}, some nodes still do not lead any open shard: {parts:?}", site.recovery_max));
+            site.problem(format!(
+                "after {:?}, some nodes still do not lead any open shard: {parts:?}",
+                site.recovery_max
+            ));
             return Ok(());
         }
         site.pass(POLL).await?;

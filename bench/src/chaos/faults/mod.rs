@@ -199,7 +199,11 @@ async fn fill_disk(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     if !ended {
         site.await_doctor(&[format!("node {node} has a disk that is nearly full")]).await?;
     }
-    site.disk.as_ref().context("no small disk is mounted")?.empty().context("cannot remove the file that fills the disk")?;
+    site.disk
+        .as_ref()
+        .context("no small disk is mounted")?
+        .empty()
+        .context("cannot remove the file that fills the disk")?;
     // A write that failed last may still end the node.
     let end = tokio::time::Instant::now() + DISK_END_AFTER;
     while !ended && tokio::time::Instant::now() < end {

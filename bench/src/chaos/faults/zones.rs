@@ -46,7 +46,9 @@ pub(super) async fn lose(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     let all = join_all((0..=shards).map(|shard| await_service(&client, shard)));
     match tokio::time::timeout(site.recovery_max, all).await {
         Ok(_) => site.served_again(began.elapsed()),
-        Err(_) => site.problem(format!("some shards are still unavailable {:?} after the loss of a zone", site.recovery_max)),
+        Err(_) => {
+            site.problem(format!("some shards are still unavailable {:?} after the loss of a zone", site.recovery_max))
+        }
     }
     site.pass(away).await
 }

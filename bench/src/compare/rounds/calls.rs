@@ -50,5 +50,7 @@ async fn figures(module: &str, folder: &Path, shards: u16, calls: u32) -> Result
         site.stop().await?;
     }
     let last = printed.lines().last().unwrap_or_default();
-    serde_json::from_str(last).map(Some).with_context(|| format!("cannot find the measurements in the output {printed:?}"))
+    serde_json::from_str(last)
+        .map(Some)
+        .with_context(|| format!("cannot find the measurements in the output {printed:?}"))
 }

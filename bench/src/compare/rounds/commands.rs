@@ -61,7 +61,12 @@ async fn rate(runner: &Runner, folder: &Path, shards: u16, mut jobs: u32, slots:
             std::fs::write(folder.join("commands.py"), include_str!("commands.py"))?;
             let args = ["commands.py", module, &jobs.to_string(), &slots.to_string()];
             let printed = output(Command::new("python3").args(args).current_dir(folder)).await?;
-            printed.lines().last().unwrap_or_default().parse().with_context(|| format!("cannot find the elapsed time in the output {printed:?}"))?
+            printed
+                .lines()
+                .last()
+                .unwrap_or_default()
+                .parse()
+                .with_context(|| format!("cannot find the elapsed time in the output {printed:?}"))?
         }
     };
     Ok(Some(f64::from(jobs) / seconds))

@@ -39,5 +39,9 @@ pub fn run(common: &Common, args: &Compare) -> Result<bool> {
 }
 
 fn folder(common: &Common) -> Result<TempDir> {
-    common.data.as_ref().map_or_else(tempfile::tempdir, tempfile::tempdir_in).context("cannot create a directory for the servers")
+    common
+        .data
+        .as_ref()
+        .map_or_else(tempfile::tempdir, tempfile::tempdir_in)
+        .context("cannot create a directory for the servers")
 }

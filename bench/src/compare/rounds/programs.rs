@@ -20,7 +20,9 @@ impl Site {
             LocalCluster::start(LocalOptions { data: Some(folder.into()), shards, ..LocalOptions::default() }).await?;
         let program = std::env::current_exe()?.with_file_name("moso");
         let mut site = Site { cluster, program, folder: folder.to_owned(), worker: None };
-        output(&mut site.moso("queue create bench")).await.context("`moso` must be in the same directory as `moso-bench`")?;
+        output(&mut site.moso("queue create bench"))
+            .await
+            .context("`moso` must be in the same directory as `moso-bench`")?;
         let mut worker = site.moso(&format!("worker --queue bench --slots {slots}"));
         site.worker = Some(worker.args(options).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
         Ok(site)

@@ -157,7 +157,10 @@ struct Run {
 
 impl Run {
     fn number(&self, pointer: &str) -> Result<f64> {
-        self.report.pointer(pointer).and_then(Value::as_f64).with_context(|| format!("the report has no field {pointer}"))
+        self.report
+            .pointer(pointer)
+            .and_then(Value::as_f64)
+            .with_context(|| format!("the report has no field {pointer}"))
     }
 
     fn cpu_us(&self) -> Result<f64> {

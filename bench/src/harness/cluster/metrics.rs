@@ -15,7 +15,8 @@ pub struct Metrics(BTreeMap<String, f64>);
 impl Metrics {
     pub async fn read(address: &str) -> Result<Metrics> {
         let page = async { Connection::open(address).await?.call(Method::GET, "/metrics", Vec::new()).await };
-        let page = tokio::time::timeout(PAGE, page).await.with_context(|| format!("cannot read metrics from {address}"))??;
+        let page =
+            tokio::time::timeout(PAGE, page).await.with_context(|| format!("cannot read metrics from {address}"))??;
         Ok(Metrics::parse(&page))
     }
 

@@ -72,7 +72,11 @@ impl Bystanders {
                 self.user.wait_for_task(task).await?;
             }
             let (jobs, count) = (tasks.len() as u64 * u64::from(BATCH), Count::of_tasks(&self.user, &tasks).await?);
-            ensure!(count.of(JobState::Finished) == jobs, "{jobs} jobs on healthy workers ended in these states: {:?}", count.states);
+            ensure!(
+                count.of(JobState::Finished) == jobs,
+                "{jobs} jobs on healthy workers ended in these states: {:?}",
+                count.states
+            );
             Ok(jobs)
         };
         timeout(bound, finished)

@@ -76,7 +76,8 @@ pub async fn run(common: &Common, args: &Counts) -> Result<bool> {
     let mut load = format!("nodes={} shards={} batch={} body={}", options.nodes, options.shards, args.batch, args.body);
     load.extend(args.waiting.map(|jobs| format!(" waiting={jobs}")));
     let budget = args.budget.as_deref().map(|path| budget(path, &load)).transpose()?.unwrap_or_default();
-    let target = Target::start(common, options).await.context("`counts` requires valgrind: install the valgrind package")?;
+    let target =
+        Target::start(common, options).await.context("`counts` requires valgrind: install the valgrind package")?;
     let measured = measure(common, args, &target, &folder).await;
     target.close(false).await?;
     let (per_job, per_second) = measured?;
@@ -110,7 +111,10 @@ async fn measure(common: &Common, args: &Counts, target: &Target, folder: &Path)
     let (run, queues) = (Run::new(target.client().await?, None), queue_names("bench", 2));
     make_queues(&run, &queues, &Queue::default()).await?;
     let (nodes, status) = (target.processes().await?, run.client.status().await?);
-    ensure!(!status.open_shards.is_empty(), "the nodes report no open shards: `counts` requires nodes of the same version as moso-bench");
+    ensure!(
+        !status.open_shards.is_empty(),
+        "the nodes report no open shards: `counts` requires nodes of the same version as moso-bench"
+    );
     let start_workers = |queue: &[String]| {
         (0..WORKERS as usize * nodes.len())
             .for_each(|index| run.spawn(finish_all(run.clone(), index, queue.to_vec(), args.batch)));
@@ -147,7 +151,11 @@ async fn measure(common: &Common, args: &Counts, target: &Target, folder: &Path)
         before = [messages, bytes_written(&nodes)?];
     }
     run.end().await?;
-    ensure!(run.ledger.balance().problems().count() == 0, "not every job ended exactly once: {:?}", run.ledger.balance());
+    ensure!(
+        run.ledger.balance().problems().count() == 0,
+        "not every job ended exactly once: {:?}",
+        run.ledger.balance()
+    );
     for (period, dump) in periods.iter_mut().zip(1..).skip(1) {
         for node in 1..=nodes.len() as u32 {
             let counted = callgrind::read(folder, node, dump)?;

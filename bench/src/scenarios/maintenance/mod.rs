@@ -44,7 +44,8 @@ pub async fn run(common: &Common, args: &Maintenance) -> Result<bool> {
     let options = common.hardened(common.own_cluster("upkeep")?);
     ensure!(options.nodes >= 3, "`upkeep` replaces a node, so it requires --nodes 3 or more");
     // Removed when this call ends or is dropped.
-    let temporary = tempfile::Builder::new().prefix("moso-upkeep-").tempdir().context("cannot create a temporary directory")?;
+    let temporary =
+        tempfile::Builder::new().prefix("moso-upkeep-").tempdir().context("cannot create a temporary directory")?;
     let folder = common.data.as_deref().unwrap_or(temporary.path());
     let report = measure(common, args, folder, options).await?;
     print!("{}", report.text());

@@ -150,12 +150,18 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
 
 impl Stage {
     async fn open(common: &Common, args: &Overload) -> Result<Stage> {
-        let cluster = LocalCluster::start(common.dedicated_cluster("overload")?).await.context("cannot start the local cluster")?;
-        let client = Client::connect_with(cluster.addrs(), client_options(common)).await.context("cannot reach the cluster")?;
+        let cluster = LocalCluster::start(common.dedicated_cluster("overload")?)
+            .await
+            .context("cannot start the local cluster")?;
+        let client =
+            Client::connect_with(cluster.addrs(), client_options(common)).await.context("cannot reach the cluster")?;
         let lease_ms = args.lease.as_millis() as u32;
         let held = Queue { lease_ttl_ms: lease_ms, heartbeat_ms: lease_ms / 4, ..Queue::default() };
         client.put_object(kind::QUEUE, HELD_QUEUE, &held, None).await.context("cannot configure the queue")?;
-        client.put_object(kind::QUEUE, FLOOD_QUEUE, &Queue::default(), None).await.context("cannot configure the queue")?;
+        client
+            .put_object(kind::QUEUE, FLOOD_QUEUE, &Queue::default(), None)
+            .await
+            .context("cannot configure the queue")?;
         let nodes = cluster.addrs().iter().map(|address| address.parse()).collect::<Result<_, _>>()?;
         let threads = Builder::new_multi_thread().worker_threads(common.threads.max(1)).enable_all().build();
         let open_shards = client.status().await.context("cannot reach the cluster")?.open_shards;

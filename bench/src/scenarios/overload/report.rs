@@ -70,7 +70,8 @@ impl Report {
             }
         }
         if self.told_when < 1.0 {
-            problems.push(format!("only a fraction ({:.4}) of the refusals included a 'retry after' time", self.told_when));
+            problems
+                .push(format!("only a fraction ({:.4}) of the refusals included a 'retry after' time", self.told_when));
         }
         if self.normal_after_s.is_none() {
             problems.push(format!("the cluster was not back to normal {recover_s} s after the load"));

@@ -41,7 +41,8 @@ pub async fn run(common: &Common, args: &Soak) -> Result<bool> {
     );
     let mut options = common.dedicated_cluster("soak")?;
     let LocalOptions { nodes, shards, .. } = options;
-    let temporary = tempfile::Builder::new().prefix("moso-soak-").tempdir().context("cannot create a temporary directory")?;
+    let temporary =
+        tempfile::Builder::new().prefix("moso-soak-").tempdir().context("cannot create a temporary directory")?;
     let folder = common.data.as_deref().unwrap_or(temporary.path());
     std::fs::create_dir_all(folder).with_context(|| folder.display().to_string())?;
     let folder = folder.canonicalize().with_context(|| folder.display().to_string())?;
@@ -85,13 +86,17 @@ struct SoakRun<'a> {
 
 impl<'a> SoakRun<'a> {
     async fn new(common: &'a Common, args: &'a Soak, cluster: &LocalCluster) -> Result<Self> {
-        let client = Client::connect_with(cluster.addrs(), client_options(common)).await.context("cannot reach the cluster")?;
+        let client =
+            Client::connect_with(cluster.addrs(), client_options(common)).await.context("cannot reach the cluster")?;
         let queues = queue_names("bench", args.queues);
         let run = Run::new(client, None);
         make_queues(&run, &queues, &Queue::default()).await?;
         if args.day.is_some() {
             let kept = Setting { value: ARCHIVE_DAYS.min };
-            run.client.put_object(kind::SETTING, ARCHIVE_DAYS.name, &kept, None).await.context("cannot set archive_days")?;
+            run.client
+                .put_object(kind::SETTING, ARCHIVE_DAYS.name, &kept, None)
+                .await
+                .context("cannot set archive_days")?;
         }
         let jobs = job_count(args.rate * args.minutes * 60.0)?;
         let load = Load::new(queues.clone(), jobs, args.batch, Bodies::new(common.seed, args.body));

@@ -103,7 +103,10 @@ impl Report {
         for trend in Self::trends() {
             let Some((second, last)) = trend.thirds(&self.rows) else { continue };
             if last > second * trend.flat {
-                self.problems.push(format!("{}: grew from {second:.1} in the middle third of the run to {last:.1} in the last third", trend.name));
+                self.problems.push(format!(
+                    "{}: grew from {second:.1} in the middle third of the run to {last:.1} in the last third",
+                    trend.name
+                ));
             }
         }
     }

@@ -179,8 +179,10 @@ pub fn pack_build(folder: &Path, attempt: u32) -> Result<Bytes> {
     {
         Err(error) if error.kind() == io::ErrorKind::FileTooLarge => {
             let most = BYTES_MAX >> 20;
-            refuse!("the build output is more than {most} MiB when packed: make the build delete files that the \
-                 jobs do not need")
+            refuse!(
+                "the build output is more than {most} MiB when packed: make the build delete files that the \
+                 jobs do not need"
+            )
         }
         packed => Ok(packed.context(|| "cannot pack the build output")?.0.into()),
     }

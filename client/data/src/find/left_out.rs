@@ -33,11 +33,17 @@ impl LeftOut {
     }
 
     pub fn unreadable(&self, name: impl Display) {
-        self.add("you do not have permission to read these inputs, so their jobs will fail unless the workers do", name);
+        self.add(
+            "you do not have permission to read these inputs, so their jobs will fail unless the workers do",
+            name,
+        );
     }
 
     pub fn lost(&self, name: impl Display) {
-        self.add("no site has these inputs, so each gets a separate job that will fail until the file is available", name);
+        self.add(
+            "no site has these inputs, so each gets a separate job that will fail until the file is available",
+            name,
+        );
     }
 
     pub fn again(&self, name: &str, kept: &str) {

@@ -246,10 +246,7 @@ pub(crate) async fn check_names(
     let first = first.min(names.len());
     // A worker writes each output to a folder first.
     if let Some(name) = names.iter().find(|name| name.len() > NAME_BYTES_MAX) {
-        refuse!(
-            "the output name {name} is {} bytes long, but the maximum is {NAME_BYTES_MAX}: shorten it",
-            name.len()
-        );
+        refuse!("the output name {name} is {} bytes long, but the maximum is {NAME_BYTES_MAX}: shorten it", name.len());
     }
     match folder {
         Location::Path(folder) => {

@@ -75,7 +75,10 @@ impl StreamFile {
 pub(super) fn check_streams(paths: &[PathBuf], inputs: &[Input], writer: Writer) -> Result<()> {
     let taken = in_parallel(paths, |path| match path.symlink_metadata() {
         Ok(found) if found.is_file() => Ok(Some(path.clone())),
-        Ok(_) => refuse!("{} is a directory, a link or a device: specify a regular file for stdout and stderr", path.display()),
+        Ok(_) => refuse!(
+            "{} is a directory, a link or a device: specify a regular file for stdout and stderr",
+            path.display()
+        ),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         Err(error) => Err(error).context(|| format!("cannot write {}", path.display())),
     })?;

@@ -29,7 +29,10 @@ pub(crate) fn check_stream_names(targets: &Targets, jobs: &Jobs, first: u32, wri
         for path in outputs.map(|output| output.to_string()).map(PathBuf::from).chain(streams.iter().cloned()) {
             match taken.insert(taken.hasher().hash_one(&path), index) {
                 Some(other) if other == index => {
-                    refuse!("{} would be both an output file and a job's stdout or stderr: rename one of them", path.display())
+                    refuse!(
+                        "{} would be both an output file and a job's stdout or stderr: rename one of them",
+                        path.display()
+                    )
                 }
                 Some(_) => refuse!(
                     "two jobs would both write {}: put {{index}} into the name",

@@ -115,7 +115,9 @@ fn what_somebody_has_changed_is_theirs() {
     fs::write(tree.at("file"), "edited").unwrap();
     fs::write(tree.at("folder/notes"), "precious").unwrap();
     for name in ["file", "own"] {
-        assert!(refusal(name, false).contains("was created or modified outside moso") && refusal(name, true).is_empty());
+        assert!(
+            refusal(name, false).contains("was created or modified outside moso") && refusal(name, true).is_empty()
+        );
     }
     assert!(["folder", "data/s1"].iter().all(|name| refusal(name, true).contains("would replace a directory")));
     assert_eq!(refusal("new", false), "", "it is empty");

@@ -36,10 +36,11 @@ impl Record<'_> {
             return Err(in_line(self.line, &"there is a space before a quoted value: remove the space"));
         }
         match is_open || !spanning.all(is_quoted) {
-            true => {
-                Err(in_line(self.line, &"a quotation mark is not closed: close it, or write \"\" for a literal \
-                     quotation mark inside a value"))
-            }
+            true => Err(in_line(
+                self.line,
+                &"a quotation mark is not closed: close it, or write \"\" for a literal \
+                     quotation mark inside a value",
+            )),
             false => Ok(()),
         }
     }

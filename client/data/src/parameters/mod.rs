@@ -80,10 +80,15 @@ impl Parameters {
         } else if values.iter().any(|value| value.as_ref().contains('\0')) {
             "a value contains a NUL character, which cannot be passed to a command".into()
         } else if bytes > ROW_BYTES_MAX {
-            format!("a job has {bytes} bytes of parameters, but the maximum is {ROW_BYTES_MAX}: use an input file \
-                 instead")
+            format!(
+                "a job has {bytes} bytes of parameters, but the maximum is {ROW_BYTES_MAX}: use an input file \
+                 instead"
+            )
         } else if self.text.len() + bytes > BYTES_MAX || self.len() == JOBS_MAX {
-            format!("a task can have at most {JOBS_MAX} jobs and {} MiB of parameters: submit several tasks", BYTES_MAX >> 20)
+            format!(
+                "a task can have at most {JOBS_MAX} jobs and {} MiB of parameters: submit several tasks",
+                BYTES_MAX >> 20
+            )
         } else {
             for value in values {
                 self.text += value.as_ref();

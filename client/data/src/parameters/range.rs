@@ -32,5 +32,7 @@ pub fn read(text: &str) -> Result<Parameters, String> {
 }
 
 fn number(text: &str) -> Result<u64, String> {
-    text.trim().parse().map_err(|_| format!("{text:?} is not a non-negative integer; expected a range such as 1-100:5,200"))
+    text.trim()
+        .parse()
+        .map_err(|_| format!("{text:?} is not a non-negative integer; expected a range such as 1-100:5,200"))
 }

@@ -32,16 +32,20 @@ impl Hazard {
     pub fn refusal(self, word: &str, name: &str, is_value: bool) -> Error {
         let (why, advice) = match self {
             Hazard::Character(character) => (
-                format!("contains the character {character:?}, which a program might interpret as code where \
-                     {{{word}}} is used"),
+                format!(
+                    "contains the character {character:?}, which a program might interpret as code where \
+                     {{{word}}} is used"
+                ),
                 format!(
                     "pass {{{word}}} as a separate argument, as in `python3 -c 'import sys; open(sys.argv[1])' \
                      {{{word}}}`"
                 ),
             ),
             Hazard::Split(character) => (
-                format!("contains the character {character:?}, so the script would split or expand {{{word}}} into \
-                     other names"),
+                format!(
+                    "contains the character {character:?}, so the script would split or expand {{{word}}} into \
+                     other names"
+                ),
                 "quote \"$x\" and \"$(…)\" and use `xargs -0`".to_owned(),
             ),
             Hazard::Comma => (
@@ -64,8 +68,11 @@ impl Hazard {
                 format!("write ./{{{word}}} or --option={{{word}}}, put `--` before it"),
             ),
         };
-        let (what, other) =
-            if is_value { ("value", "read the value from its environment variable") } else { ("name", "rename the file") };
+        let (what, other) = if is_value {
+            ("value", "read the value from its environment variable")
+        } else {
+            ("name", "rename the file")
+        };
         Error::Refused(format!("the {what} {name:?} {why}: {advice}, or {other}"))
     }
 }

@@ -128,7 +128,9 @@ fn check_spelling(text: &str, row: &[(String, String)]) -> Result<()> {
             && is_known(&name)
             && !is_known(heading)
         {
-            return Err(Error::Invalid(format!("the command uses {{{heading}}}: write {{{name}}} to refer to that column")));
+            return Err(Error::Invalid(format!(
+                "the command uses {{{heading}}}: write {{{name}}} to refer to that column"
+            )));
         }
     }
     Ok(())

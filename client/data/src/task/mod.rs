@@ -258,7 +258,8 @@ impl FileTask {
         self.check_settings()?;
         if let Some(total) = self.events {
             let jobs = total.div_ceil(self.rule.events);
-            let too_many = |_| Error::Invalid(format!("too many jobs for one task ({jobs}): increase the events per job"));
+            let too_many =
+                |_| Error::Invalid(format!("too many jobs for one task ({jobs}): increase the events per job"));
             self.array = Some(u32::try_from(jobs).map_err(too_many)?);
         }
         let parent = chain::parent(&self.inputs, self.rule)?;

@@ -110,7 +110,9 @@ impl FileTask {
             let source =
                 Source { words: words.collect::<Result<_>>()?, rule: self.rule, is_watched: self.watch.is_some() };
             if self.watch.is_some() && !source.fits() {
-                return Err(Error::Invalid("too many locations to watch: list them in a file and pass it as @FILE".into()));
+                return Err(Error::Invalid(
+                    "too many locations to watch: list them in a file and pass it as @FILE".into(),
+                ));
             }
             files = self.prepare(client, body, parent, &source.words).await?;
             let source = Some(source).filter(|source| !source.words.is_empty());

@@ -46,7 +46,9 @@ impl KeySet {
         let alone = keys.len() == 1;
         let keys: BTreeMap<_, _> = keys.into_iter().filter(|(id, _)| alone || !id.is_empty()).collect();
         if keys.is_empty() {
-            return Err(bad("it has no usable EdDSA, RS256 or ES256 key (if there are several keys, each needs an ID)".to_owned()));
+            return Err(bad(
+                "it has no usable EdDSA, RS256 or ES256 key (if there are several keys, each needs an ID)".to_owned(),
+            ));
         }
         Ok(KeySet { keys })
     }

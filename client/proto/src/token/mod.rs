@@ -155,8 +155,8 @@ pub fn claimed_issuer(token: &str) -> Result<String, TokenError> {
         iss: String,
     }
     let parts = Parts::of(short(token)?)?;
-    let claims: Issuer =
-        serde_json::from_slice(&parts.claims).map_err(|_| TokenError::Malformed("it does not specify an issuer".to_owned()))?;
+    let claims: Issuer = serde_json::from_slice(&parts.claims)
+        .map_err(|_| TokenError::Malformed("it does not specify an issuer".to_owned()))?;
     Ok(claims.iss)
 }
 

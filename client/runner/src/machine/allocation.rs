@@ -89,7 +89,9 @@ fn slurm_end(id: &str, variable: Variables<'_>) -> Option<Instant> {
         return now.checked_add(end.duration_since(SystemTime::now()).unwrap_or_default());
     }
     let Some(answer) = squeue(id) else {
-        tracing::warn!("`squeue` does not report when this batch job ends: use --time-limit so that jobs finish in time");
+        tracing::warn!(
+            "`squeue` does not report when this batch job ends: use --time-limit so that jobs finish in time"
+        );
         return None;
     };
     // The jobs of an array have the id of its last one too.

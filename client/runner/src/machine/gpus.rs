@@ -65,7 +65,10 @@ fn installed(root: &Path) -> Vec<String> {
     let (unread, nvidia): (Vec<String>, Vec<String>) =
         nvidia.filter_map(|text| field(&text, "GPU UUID:")).partition(|id| id.contains('?'));
     if !unread.is_empty() {
-        tracing::warn!("{} GPUs will not be used because the driver cannot access them: see `nvidia-smi`", unread.len());
+        tracing::warn!(
+            "{} GPUs will not be used because the driver cannot access them: see `nvidia-smi`",
+            unread.len()
+        );
     }
     let amd = texts("sys/class/kfd/kfd/topology/nodes", "properties")
         .filter(|text| field(text, "drm_render_minor ").is_some_and(|minor| may_use(format!("dri/renderD{minor}"))));

@@ -71,7 +71,10 @@ pub fn delete_in(parent: &Path, pause: Duration) {
 fn delete(path: &Path) {
     let attempts: Vec<PathBuf> = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     for (input, kept) in rescue::keep(&attempts) {
-        tracing::warn!("a job may have moved its input {} before its worker was killed: look for it in {kept:?}", input.display());
+        tracing::warn!(
+            "a job may have moved its input {} before its worker was killed: look for it in {kept:?}",
+            input.display()
+        );
     }
     if let Err(error) = remove_folder(path) {
         tracing::warn!("cannot delete {}, left behind by a killed worker: {error}", path.display());

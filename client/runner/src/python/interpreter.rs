@@ -103,7 +103,10 @@ impl Line {
         let (kind, has_children, cpu) = (head.get_u8(), head.get_u8() > 0, Duration::from_micros(head.get_u64_le()));
         let (text, value) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
         if kind > 3 || text.max(value) > VALUE_BYTES_MAX {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "the Python function wrote unexpected data to the worker's internal socket"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "the Python function wrote unexpected data to the worker's internal socket",
+            ));
         }
         let mut rest = vec![0; text + value];
         self.socket.read_exact(&mut rest).await?;

@@ -96,12 +96,14 @@ impl Inputs {
     /// Fails if the job may have read a mixture of two versions of a file. One that it has moved away is fine.
     pub async fn check_unchanged(&self) -> Result<()> {
         let shared = if self.must_stay && !self.shared.is_empty() { self.shared.clone() } else { return Ok(()) };
-        blocking(move || match shared.iter().find(|(path, then)| fs::metadata(path).is_ok_and(|now| version(&now) != *then)) {
-            Some((path, _)) => Err(Error::Refused(format!(
-                "the input {path} was changed while the job ran: retry once the file is fully written, or have \
+        blocking(move || {
+            match shared.iter().find(|(path, then)| fs::metadata(path).is_ok_and(|now| version(&now) != *then)) {
+                Some((path, _)) => Err(Error::Refused(format!(
+                    "the input {path} was changed while the job ran: retry once the file is fully written, or have \
                  the job modify a copy"
-            ))),
-            None => Ok(()),
+                ))),
+                None => Ok(()),
+            }
         })
         .await
     }

@@ -327,7 +327,10 @@ impl<'a> Stage<'a> {
             published.notes.extend(note("hidden and special files beside the output were not kept", dropped));
             if let Some((folder, sent)) = self.sent.clone() {
                 let made = blocking(move || Ok(all_in(&folder, &sent, false))).await?;
-                published.notes.extend(note("these files in the job's directory are not declared as outputs and were not kept", made));
+                published.notes.extend(note(
+                    "these files in the job's directory are not declared as outputs and were not kept",
+                    made,
+                ));
             }
             Ok(published)
         };
@@ -448,5 +451,7 @@ fn cannot(verb: &str, path: &Path, error: io::Error) -> Error {
 }
 
 pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send + 'static) -> Result<T> {
-    tokio::task::spawn_blocking(work).await.map_err(|error| Error::io("a file operation was interrupted", error.into()))?
+    tokio::task::spawn_blocking(work)
+        .await
+        .map_err(|error| Error::io("a file operation was interrupted", error.into()))?
 }

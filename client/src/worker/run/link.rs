@@ -75,7 +75,10 @@ impl Run {
         self.is_time_up |= why == Leaving::TimeIsUp;
         if why == Leaving::CutOff {
             let addresses = self.session.node().to_owned();
-            let unheard = Error::Unreachable { addresses, reason: "the node is not responding or is not recording results".into() };
+            let unheard = Error::Unreachable {
+                addresses,
+                reason: "the node is not responding or is not recording results".into(),
+            };
             self.failure.get_or_insert(self.unreached.take().unwrap_or(unheard));
             self.has_given_up = true;
         }

@@ -554,14 +554,13 @@ impl Run {
         let is_cut_off = ended.stop == Some(Stop::Fenced) || self.has_given_up;
         if result.outcome() == Outcome::Released && is_cut_off && has_run {
             result.set_outcome(Outcome::Failed);
-            let text = "the worker stopped the job because the cluster did not answer; the job is not retried \
-             because it may run only once".into();
+            let text = "its worker stopped it because the cluster did not answer, and it may run only once".into();
             result.errors.insert(0, ErrorPair { source: "jobDispatcher".into(), code: LOST_HEARTBEAT, text });
             result.errors.truncate(ERRORS_MAX);
         }
         // By this error the cluster knows that the job needs a worker that stays longer.
         if result.outcome() == Outcome::Released && self.is_time_up && ended.started_ms > 0 {
-            let text = format!("the worker reached its time limit after the job had run for {} s", took.as_secs());
+            let text = format!("its worker's time was up after it had run for {} s", took.as_secs());
             result.errors.insert(0, ErrorPair { source: "worker".into(), code: WALL_TIME, text });
             result.errors.truncate(ERRORS_MAX);
         }

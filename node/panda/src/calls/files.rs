@@ -75,7 +75,9 @@ async fn receive(
         if field.name() == Some("file") {
             let name = field.file_name().unwrap_or_default().rsplit('/').next().unwrap_or_default().to_owned();
             if names::is_own(&name) {
-                return Err(Refusal::new(format!("ERROR : file names like {name} are reserved by moso: choose another name")));
+                return Err(Refusal::new(format!(
+                    "ERROR : file names like {name} are reserved by moso: choose another name"
+                )));
             }
             return receive_file(service, &name, field, began, is_log).await;
         }
@@ -151,7 +153,8 @@ pub fn admit<'a>(service: &'a PandaService, headers: &HeaderMap) -> Result<Semap
     if length.is_some_and(|length| length > SOURCES_BYTES_MAX + (1 << 20)) {
         return Err(Refusal::new(format!("ERROR : Upload failure. Exceeded size limit {SOURCES_BYTES_MAX}")));
     }
-    let busy = || Refusal { is_retryable: true, ..Refusal::new("too many uploads in progress on this node: try again later") };
+    let busy =
+        || Refusal { is_retryable: true, ..Refusal::new("too many uploads in progress on this node: try again later") };
     service.uploads.admit().ok_or_else(busy)
 }
 

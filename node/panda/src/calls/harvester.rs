@@ -125,7 +125,9 @@ pub async fn report_worker_statistics(service: &PandaService, call: &Call) -> Re
     };
     match service.change(kind::PANDA_HARVESTER, id, id, set).await? {
         true => Ok(Done::says("OK")),
-        false => Err(Refusal::new(format!("{id} already has statistics for {QUEUES_MAX} queues, which is the maximum"))),
+        false => {
+            Err(Refusal::new(format!("{id} already has statistics for {QUEUES_MAX} queues, which is the maximum")))
+        }
     }
 }
 

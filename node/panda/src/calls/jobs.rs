@@ -231,7 +231,10 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
     // Jobs end at any moment, so these do not refuse the call.
     let (ended, live): (Vec<_>, Vec<_>) = jobs.into_iter().partition(|job| job.ended_ms > 0);
     if let ([], [job, ..]) = (&live[..], &ended[..]) {
-        return Err(Refusal::new(format!("job {} has already ended ({}): retry its task instead", job.job_id, job.state)));
+        return Err(Refusal::new(format!(
+            "job {} has already ended ({}): retry its task instead",
+            job.job_id, job.state
+        )));
     }
     for v1::JobView { owner, group, label, priority, share, .. } in &live {
         let (priority, share) = (Some(*priority), Some(share.as_str()));
@@ -241,7 +244,11 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
         reassign_one(service, call, job).await?;
     }
     Ok(match ended.first() {
-        Some(job) => Done::says(format!("{} of the jobs had already ended and were not reassigned (for example, job {})", ended.len(), job.job_id)),
+        Some(job) => Done::says(format!(
+            "{} of the jobs had already ended and were not reassigned (for example, job {})",
+            ended.len(),
+            job.job_id
+        )),
         None => Done::default(),
     })
 }
@@ -265,8 +272,10 @@ async fn reassign_one(service: &PandaService, call: &Call, job: &v1::JobView) ->
         let result = JobResult { seq, attempt, outcome: Outcome::Released, report, then: Some(Then::Elsewhere) };
         let result = JobResult { then: result.then.filter(|_| service.view().level() >= level::PLACEMENT), ..result };
         if !service.node.result(shard.0, result).await? && service.holds(id, attempt).await? {
-            let message =
-                format!("job {} was not reassigned and is still running at {}: try again, or kill it", id.0, job.worker);
+            let message = format!(
+                "job {} was not reassigned and is still running at {}: try again, or kill it",
+                id.0, job.worker
+            );
             return Err(Fault::new(Code::WrongState, message));
         }
     }

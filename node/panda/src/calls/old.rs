@@ -99,7 +99,9 @@ async fn get_status(service: &PandaService, call: &Call) -> Pairs {
     let (mut states, mut attempts) = (Vec::new(), Vec::new());
     let count = ids.split(',').count();
     if count > BULK_MAX {
-        return refused(&format!("'ids' has {count} items, and the limit is {BULK_MAX}: split the request into several calls"));
+        return refused(&format!(
+            "'ids' has {count} items, and the limit is {BULK_MAX}: split the request into several calls"
+        ));
     }
     for id in ids.split(',') {
         let job = match id.trim().parse() {

@@ -381,7 +381,10 @@ async fn update(service: &PandaService, caller: &Principal, args: &Args) -> Repl
 pub async fn update_jobs_bulk(service: &PandaService, call: &Call) -> Reply {
     let list = call.args.list("job_list")?;
     if list.len() > BULK_MAX {
-        return Err(Refusal::new(format!("Argument error: 'job_list' has {} items, but the limit is {BULK_MAX}", list.len())));
+        return Err(Refusal::new(format!(
+            "Argument error: 'job_list' has {} items, but the limit is {BULK_MAX}",
+            list.len()
+        )));
     }
     let each = list.into_iter().map(|one| async move {
         let reply = match one {

@@ -134,7 +134,10 @@ impl Args {
     pub fn ids(&self, name: &str, max: usize) -> Result<Vec<u64>, Refusal> {
         let list = self.list(name)?;
         if list.len() > max {
-            return Err(Refusal::new(format!("Argument error: '{name}' has {} items, but the limit is {max}", list.len())));
+            return Err(Refusal::new(format!(
+                "Argument error: '{name}' has {} items, but the limit is {max}",
+                list.len()
+            )));
         }
         let id = |value: &Value| whole(value).and_then(|id| u64::try_from(id).ok()).map(job_id);
         list.iter().map(|value| id(value).ok_or_else(|| mistyped(name, "list of int", value))).collect()

@@ -47,7 +47,12 @@ impl Reader {
     }
 
     pub async fn args(&self, headers: &HeaderMap, body: Body) -> Result<Args, BadBody> {
-        let slow = |_| BadBody::new(StatusCode::REQUEST_TIMEOUT, format!("reading the request body timed out after {:?}", self.time));
+        let slow = |_| {
+            BadBody::new(
+                StatusCode::REQUEST_TIMEOUT,
+                format!("reading the request body timed out after {:?}", self.time),
+            )
+        };
         tokio::time::timeout(self.time, self.read(headers, body)).await.map_err(slow)?
     }
 
@@ -66,7 +71,8 @@ impl Reader {
         let mut bytes = BytesMut::new();
         let mut permit = None;
         while let Some(next) = data.next().await {
-            let broken = |error| BadBody::new(StatusCode::BAD_REQUEST, format!("cannot read the request body: {error}"));
+            let broken =
+                |error| BadBody::new(StatusCode::BAD_REQUEST, format!("cannot read the request body: {error}"));
             let next = next.map_err(broken)?;
             if bytes.len() + next.len() > BODY_BYTES_MAX {
                 return Err(too_large());
@@ -93,8 +99,9 @@ fn inflate(bytes: Bytes) -> Result<Bytes, BadBody> {
     }
     let mut out = Vec::with_capacity(bytes.len().saturating_mul(3).min(BODY_BYTES_MAX));
     let mut from = MultiGzDecoder::new(&*bytes).take(BODY_BYTES_MAX as u64 + 1);
-    from.read_to_end(&mut out)
-        .map_err(|error| BadBody::new(StatusCode::BAD_REQUEST, format!("the request body is not gzip data: {error}")))?;
+    from.read_to_end(&mut out).map_err(|error| {
+        BadBody::new(StatusCode::BAD_REQUEST, format!("the request body is not gzip data: {error}"))
+    })?;
     if out.len() > BODY_BYTES_MAX {
         let message = format!("the body is too large: the limit is {BODY_BYTES_MAX} bytes after decompression");
         return Err(BadBody::new(StatusCode::PAYLOAD_TOO_LARGE, message));
@@ -127,7 +134,10 @@ fn pairs(bytes: &[u8]) -> Result<Args, BadBody> {
     let mut map = Map::new();
     for (count, (key, value)) in form_urlencoded::parse(bytes).enumerate() {
         if count == PAIRS_MAX {
-            return Err(BadBody::new(StatusCode::BAD_REQUEST, format!("the request has more than {PAIRS_MAX} arguments")));
+            return Err(BadBody::new(
+                StatusCode::BAD_REQUEST,
+                format!("the request has more than {PAIRS_MAX} arguments"),
+            ));
         }
         let value = Value::String(value.into_owned());
         match map.entry(key.into_owned()) {

@@ -159,7 +159,10 @@ fn check_wrapper(params: &Params) -> Result<(), Refusal> {
                 return Err(refuse(name, "set the software up in --exec, or run it in a container (--containerImage)"));
             }
             if !is_known {
-                return Err(refuse(name, "moso's wrapper does not support this option: do the equivalent in your --exec command"));
+                return Err(refuse(
+                    name,
+                    "moso's wrapper does not support this option: do the equivalent in your --exec command",
+                ));
             }
         }
     }

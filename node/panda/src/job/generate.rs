@@ -39,7 +39,9 @@ pub fn split_with(params: &Params, keeps_apart: bool, input_bytes: u64) -> Resul
                 "moso cannot look up the files of {dataset}: list them in the task (--pfnList, or the input's \
                  `files` key), or set `rucio` in the node configuration"
             ),
-            named => format!("none of the {named} input files is left after applying include, exclude, offset and nFiles"),
+            named => {
+                format!("none of the {named} input files is left after applying include, exclude, offset and nFiles")
+            }
         }));
     }
     let mut split_rule = SplitRule::of(params, &files)?;

@@ -27,9 +27,13 @@ pub(super) fn cap_gate(
             ("queue cap", running, of_jobs(format!("queue {}", queue.name), running))
         }
         Capped::User(name) | Capped::Starts(name) => match (name.strip_prefix(LIMIT), usage.jobs(name)) {
-            (Some(limit), running) => {
-                ("limit", running, format!("{running} jobs are using {limit}, which allows at most {cap}; an operator can raise the limit"))
-            }
+            (Some(limit), running) => (
+                "limit",
+                running,
+                format!(
+                    "{running} jobs are using {limit}, which allows at most {cap}; an operator can raise the limit"
+                ),
+            ),
             (None, running) if name.starts_with(GROUP) => ("group cap", running, of_jobs(whose(name), running)),
             (None, running) => ("user cap", running, of_jobs(whose(name), running)),
         },

@@ -63,7 +63,9 @@ impl Fitting {
     pub fn text(&self, queue: &QueueEntry, class: &ClassKey, node_state: &NodeState) -> String {
         let name = &queue.name;
         let failed = match self.best {
-            Err(_) if self.coming.is_some() => return format!("`moso provision` is starting suitable workers for {name}"),
+            Err(_) if self.coming.is_some() => {
+                return format!("`moso provision` is starting suitable workers for {name}");
+            }
             Ok(_) if self.waiting > 0 => return format!("{} requests for work are waiting at {name}", self.waiting),
             Ok(age_ms) => return format!("a suitable worker asked {name} for work {} s ago", age_ms / 1_000),
             Err(None) => {
@@ -80,7 +82,9 @@ impl Fitting {
             offers.map(value).max().unwrap_or(0)
         };
         let needs = match failed {
-            Mismatch::Body if *class.body_type == *pilot::BODY_TYPE => "is a pilot, which PanDA jobs require".to_owned(),
+            Mismatch::Body if *class.body_type == *pilot::BODY_TYPE => {
+                "is a pilot, which PanDA jobs require".to_owned()
+            }
             Mismatch::Body => format!("supports the job body type {:?}", class.body_type),
             Mismatch::Cores => format!("offers {} cores; the largest has {}", class.cores, most(|o| o.cores)),
             Mismatch::Memory => {
@@ -108,8 +112,11 @@ impl Fitting {
             Mismatch::Time => offer.remaining_s >= class.run_s(),
             _ => false,
         };
-        let others =
-            if self.offers.iter().any(has_enough) { " (not counting workers that fail another requirement)" } else { "" };
+        let others = if self.offers.iter().any(has_enough) {
+            " (not counting workers that fail another requirement)"
+        } else {
+            ""
+        };
         format!("no worker at {name} {needs}{others}")
     }
 

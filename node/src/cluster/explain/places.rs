@@ -28,8 +28,9 @@ pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Ve
         .find_map(|(place, to)| Some((place, to.as_ref().filter(|to| to.why == Why::Suspect)?)));
     if let Some((place, to)) = suspect.filter(|_| left.contains(&None)) {
         let (machine, every_s) = (&place.machine, to.wait_ms / 1_000);
-        let text =
-            format!("jobs keep failing on machine {machine}, so it gets only one job every {every_s} s until one succeeds");
+        let text = format!(
+            "jobs keep failing on machine {machine}, so it gets only one job every {every_s} s until one succeeds"
+        );
         gates.push(gate("failing", true, text));
     }
     let left: Option<Vec<Better>> = left.into_iter().collect();
@@ -44,9 +45,10 @@ pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Ve
             Why::Failed if class.avoid == queue.id && class.queue != queue.id => {
                 ("elsewhere", format!("it failed at {name}, so its next attempt goes to another queue"))
             }
-            Why::Failed => {
-                ("elsewhere", format!("it has already failed and recent jobs here failed too, so it is left for {other}"))
-            }
+            Why::Failed => (
+                "elsewhere",
+                format!("it has already failed and recent jobs here failed too, so it is left for {other}"),
+            ),
             Why::Far => ("near its input", format!("its input is at {}, so it is left for {other}", class.near)),
         };
         gates.push(gate(

@@ -111,7 +111,9 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
     let failed = |step: &Task| step.counts[JobState::Failed as usize] > 0 && !step.is_live();
     Some(match unregistered {
         Some(registration) => format!("not all outputs are registered yet: {}", registration.error),
-        _ if !refused.is_empty() => format!("not all outputs are registered (retry the task to register them): {refused}"),
+        _ if !refused.is_empty() => {
+            format!("not all outputs are registered (retry the task to register them): {refused}")
+        }
         _ if workflow.held => format!("it is held: run `moso release --task {id}` to continue"),
         _ if steps.build.is_some_and(failed) => format!("its build has failed: run `moso retry {id}` to build again"),
         _ if steps.merge.is_some_and(failed) => format!("its merge has failed: run `moso retry {id}` to merge again"),
@@ -119,7 +121,10 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         _ if workflow.watch.is_some() && !steps.has_seen_all() && !steps.work.is_paused() => watch_verdict(steps, id),
         _ if steps.has_ended() && steps.watch.is_some() && steps.work.jobs == 0 => "it has found no files".to_owned(),
         _ if steps.has_ended() && steps.unmerged() > 0 && steps.work.plan.as_ref()?.verdict.is_empty() => {
-            format!("the outputs of {} jobs are not merged: run `moso retry {id}` to complete the task", steps.unmerged())
+            format!(
+                "the outputs of {} jobs are not merged: run `moso retry {id}` to complete the task",
+                steps.unmerged()
+            )
         }
         _ if let Some(verdict) = transfer_verdict(steps.work, id) => verdict,
         _ => return parent_verdict(steps, id).filter(|_| !steps.work.is_paused()),
@@ -134,7 +139,9 @@ fn transfer_verdict(work: &Task, id: u64) -> Option<String> {
         return (!note.is_empty()).then(|| note.to_string());
     }
     let note = if note.is_empty() { "waiting for Rucio" } else { note };
-    Some(format!("its input is being transferred to {to}: {note}. Run `moso release --task {id}` to continue without it"))
+    Some(format!(
+        "its input is being transferred to {to}: {note}. Run `moso release --task {id}` to continue without it"
+    ))
 }
 
 fn watch_verdict(steps: Steps<'_>, id: u64) -> String {
@@ -157,14 +164,18 @@ fn parent_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
     let (other, taken, seen) = (parent.task, parent.batches.taken, parent.seen);
     Some(match seen.succeeded {
         _ if parent.is_set_back => {
-            format!("restoring a backup rolled back outputs of task {other} that this task had already read: submit \
-                 this task again")
+            format!(
+                "restoring a backup rolled back outputs of task {other} that this task had already read: submit \
+                 this task again"
+            )
         }
         Some(false) if parent.open => format!(
             "task {other} did not succeed: run `moso retry {other}` to rerun its unfinished jobs, or run `moso \
              release --task {id}` to continue with the existing outputs"
         ),
-        None if parent.open => format!("it reads the outputs of task {other} as they are produced; {} so far", seen.jobs),
+        None if parent.open => {
+            format!("it reads the outputs of task {other} as they are produced; {} so far", seen.jobs)
+        }
         _ if seen.jobs == 0 => format!("it received no outputs from task {other}"),
         _ if taken < seen.jobs || !parent.is_complete() => format!("it has read only {taken} outputs of task {other}"),
         Some(false) => format!("it has read the {taken} outputs of task {other}, which did not succeed"),

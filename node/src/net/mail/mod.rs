@@ -87,7 +87,8 @@ impl Server {
         let host = host.trim_matches(['[', ']']).to_owned();
         if host.is_empty() || domain(from).is_none() {
             return Err(
-                "mail_server and mail_from: expected a host name and an email address such as moso@example.org".to_owned()
+                "mail_server and mail_from: expected a host name and an email address such as moso@example.org"
+                    .to_owned(),
             );
         }
         Ok(Server { tls, host, port, credentials, current: AtomicUsize::new(0), from: from.to_owned() })

@@ -109,7 +109,10 @@ impl Shared {
             return Err(format!("node {node} speaks protocol {protocol}, node {} speaks {PROTOCOL}", own.node));
         }
         if *cluster != own.cluster {
-            return Err(format!("node {node} belongs to cluster {cluster:?}, but node {} belongs to {:?}", own.node, own.cluster));
+            return Err(format!(
+                "node {node} belongs to cluster {cluster:?}, but node {} belongs to {:?}",
+                own.node, own.cluster
+            ));
         }
         if store.has_other_backup_than(own.store) {
             return Err(format!(

@@ -45,7 +45,12 @@ pub fn verify(store: &StateStore, machine: &Machine, report: &mut Report<'_>, ar
     let live = machine.tasks_from(0).filter_map(|task| expected(task, task.created_ms));
     name_some(shard, &incomplete(&archive, live), "has ended jobs without a record in the archive", report);
     let ended = archive.tasks.iter().copied();
-    name_some(shard, &incomplete(&archive, ended), "has ended, but some of its jobs have no record in the archive", report);
+    name_some(
+        shard,
+        &incomplete(&archive, ended),
+        "has ended, but some of its jobs have no record in the archive",
+        report,
+    );
     verify_rows(store, machine, report)
 }
 
@@ -111,11 +116,6 @@ fn verify_rows(store: &StateStore, machine: &Machine, report: &mut Report<'_>) -
         })?;
         damage.map_or(Ok(()), Err)?;
     }
-    name_some(
-        shard,
-        &misplaced,
-        "has a status log row under the wrong day, or its number was never assigned",
-        report,
-    );
+    name_some(shard, &misplaced, "has a status log row under the wrong day, or its number was never assigned", report);
     Ok(())
 }

@@ -95,7 +95,8 @@ fn against_log(shard: u16, log: &SegmentLog, applied: Applied, report: &mut Repo
         let what = format!("the log was truncated at {cut}, but the state has applied only {}", applied.index);
         report.finding(location, what, Remedy::ReplaceReplica(shard));
     } else if applied.index > last {
-        let what = format!("the state has applied {}, but the log ends at {last}: the end of the log is lost", applied.index);
+        let what =
+            format!("the state has applied {}, but the log ends at {last}: the end of the log is lost", applied.index);
         report.finding(location, what, Remedy::ReplaceNode);
     } else if log.term(shard, applied.index).is_ok_and(|term| term != applied.term) {
         let what = format!("applied in term {}, but the log's entry has a different term", applied.term);

@@ -213,7 +213,9 @@ fn check_fields(name: &str, json: &str) -> Result<(), Fault> {
     let unset = [json!(0), json!(0.0), json!(false), json!(""), json!([])];
     let is_idle = |field: &str| field != "exempt" && !fields_of(name).contains(&field);
     match fields.iter().find(|(field, value)| is_idle(field) && !unset.contains(value)) {
-        Some((field, _)) => Err(invalid(format!("{name} has no field {field:?}; its fields are {}", fields_of(name).join(", ")))),
+        Some((field, _)) => {
+            Err(invalid(format!("{name} has no field {field:?}; its fields are {}", fields_of(name).join(", "))))
+        }
         None => Ok(()),
     }
 }

@@ -252,7 +252,10 @@ fn rule(rule: v1::RetryRule) -> Result<Rule, Fault> {
             Then::Memory { percent: memory.percent, most_mib: memory.most_mib }
         }
         Some(Asked::Memory(memory)) => {
-            return Err(invalid(format!("memory in a retry rule must be between 101 % and 10000 %, not {} %", memory.percent)));
+            return Err(invalid(format!(
+                "memory in a retry rule must be between 101 % and 10000 %, not {} %",
+                memory.percent
+            )));
         }
         _ => return Err(invalid("a retry rule must specify an action: stop, free, elsewhere or memory")),
     };

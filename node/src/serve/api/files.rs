@@ -80,7 +80,8 @@ impl FilesApi {
         {
             return Ok((Content::Bytes(bytes.clone()), None));
         }
-        let busy = || Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, "too many uploads in progress on this node") };
+        let busy =
+            || Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, "too many uploads in progress on this node") };
         let permit = self.uploads.admit().ok_or_else(busy)?;
         let file = self.uploads.receive(tokio_stream::iter(first).chain(rest), bytes_max, began).await;
         Ok((Content::File(file.map_err(|why| fault(why, bytes_max))?), Some(permit)))
@@ -96,8 +97,13 @@ impl FilesApi {
         match self.jobs.job(id, false).await {
             Ok(job) if is_held(&job) => Ok(job),
             Err(fault) if fault.code != Code::NotFound => Err(fault),
-            _ if is_value => Err(Fault::new(Code::Forbidden, "only the running attempt of a job may store its return value")),
-            _ => Err(Fault::new(Code::Forbidden, "only the running build job or watch job of a task may store a file for it")),
+            _ if is_value => {
+                Err(Fault::new(Code::Forbidden, "only the running attempt of a job may store its return value"))
+            }
+            _ => Err(Fault::new(
+                Code::Forbidden,
+                "only the running build job or watch job of a task may store a file for it",
+            )),
         }
     }
 
@@ -116,7 +122,10 @@ impl FilesApi {
         let file = self.uploads.stored(name).await?;
         let file = file.filter(|file| names::is_own(&file.name) && owns(who, file)).ok_or_else(|| missing(name))?;
         if file.is_submitted() || name == build_file(file.task) {
-            return Err(Fault::new(Code::WrongState, format!("{name} is part of a task and can only be deleted together with that task")));
+            return Err(Fault::new(
+                Code::WrongState,
+                format!("{name} is part of a task and can only be deleted together with that task"),
+            ));
         }
         self.uploads.remove(file.clone()).await.map(|()| file)
     }
@@ -218,9 +227,10 @@ impl Files for FilesApi {
     async fn list_files(&self, request: Request<v1::TaskRequest>) -> Result<Response<v1::FileList>, Status> {
         let (who, task_id) = (caller(&request)?, request.into_inner().task_id);
         if !self.jobs.may_see_files(&who, task_id).await.map_err(status_of)? {
-            let text =
-                format!("a provisioned worker may list the files of task {task_id} only while that task is running in \
-                     the worker's queue");
+            let text = format!(
+                "a provisioned worker may list the files of task {task_id} only while that task is running in \
+                     the worker's queue"
+            );
             return Err(status_of(Fault::new(Code::Forbidden, text)));
         }
         let own = self.of_task(task_id).await.map_err(status_of)?.into_iter().filter(|file| may_read(&who, file));

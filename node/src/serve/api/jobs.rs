@@ -238,7 +238,10 @@ impl JobsApi {
         {
             // Until all nodes are upgraded, running jobs are left alone.
             if !selector.states.is_empty() {
-                return Err(Fault::new(Code::Unavailable, "jobs to finish can be selected by state only once all nodes are upgraded"));
+                return Err(Fault::new(
+                    Code::Unavailable,
+                    "jobs to finish can be selected by state only once all nodes are upgraded",
+                ));
             }
             let waits = JobState::ALL.into_iter().filter(|state| !state.is_leased() && !state.is_final());
             (action, selector.states) = (Action::Kill(code), waits.map(|state| state.to_string()).collect());

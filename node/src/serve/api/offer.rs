@@ -69,7 +69,9 @@ pub async fn queues_of(
     let ids = names.iter().map(|name| meta.queue(name).map(|queue| queue.id).ok_or_else(|| unknown(kind::QUEUE, name)));
     let ids = ids.collect::<Result<_, _>>()?;
     match names.iter().find(|queue| is_pool(queue)) {
-        Some(pool) => Err(invalid(format!("a worker must specify each queue by name, not by a list or pattern such as {pool:?}"))),
+        Some(pool) => {
+            Err(invalid(format!("a worker must specify each queue by name, not by a list or pattern such as {pool:?}")))
+        }
         None => Ok(ids),
     }
 }
@@ -92,8 +94,9 @@ fn named(all: &Counts) -> Result<&Counts, Fault> {
     }
     match all.keys().all(|name| counts::is_name(name)) {
         true => Ok(all),
-        false => {
-            Err(invalid(format!("a resource name must consist of 1 to {} lowercase letters, digits or underscores", counts::NAME_BYTES_MAX)))
-        }
+        false => Err(invalid(format!(
+            "a resource name must consist of 1 to {} lowercase letters, digits or underscores",
+            counts::NAME_BYTES_MAX
+        ))),
     }
 }

@@ -42,7 +42,9 @@ impl ProvisioningApi {
         let offer = offer::offer(&worker)?;
         let queues = offer::queues_of(&worker, who, &self.router, &self.guard).await?;
         if request.note.len() > NOTE_BYTES_MAX || request.note.contains(char::is_control) {
-            return Err(invalid(format!("a note must be at most {NOTE_BYTES_MAX} bytes long and must not contain control characters")));
+            return Err(invalid(format!(
+                "a note must be at most {NOTE_BYTES_MAX} bytes long and must not contain control characters"
+            )));
         }
         let from = (who.user.to_string(), check::name("provisioner", &request.provisioner)?.to_owned());
         let (meta, node_state) = (placement_meta(&self.router).await?, &self.router.node_state);
@@ -58,7 +60,9 @@ impl ProvisioningApi {
     async fn token(&self, who: &Principal, request: v1::WorkerTokenRequest) -> Result<v1::WorkerToken, Fault> {
         let v1::WorkerTokenRequest { queues, lifetime_s } = request;
         if !(1..=TOKEN_LIFETIME_S_MAX).contains(&lifetime_s) {
-            return Err(invalid(format!("the lifetime of a worker token must be 1 to {TOKEN_LIFETIME_S_MAX} s, not {lifetime_s}")));
+            return Err(invalid(format!(
+                "the lifetime of a worker token must be 1 to {TOKEN_LIFETIME_S_MAX} s, not {lifetime_s}"
+            )));
         }
         let worker = v1::LeaseRequest { queues, ..v1::LeaseRequest::default() };
         offer::offer(&worker)?;
@@ -92,7 +96,9 @@ impl ProvisioningApi {
                     refusal = Some(self.guard.forbid(who, "worker", text));
                 }
                 Stopped::TooOld(name) => {
-                    let text = format!("the worker {name} runs a version that is too old to be stopped remotely: send it SIGTERM");
+                    let text = format!(
+                        "the worker {name} runs a version that is too old to be stopped remotely: send it SIGTERM"
+                    );
                     refusal = Some(Fault::new(Code::WrongState, text));
                 }
             }
@@ -100,7 +106,10 @@ impl ProvisioningApi {
         names.sort_unstable();
         match refusal {
             Some(fault) if names.is_empty() => Err(fault),
-            Some(fault) => Err(Fault::new(fault.code, format!("{}. {} other workers were told to stop", fault.message, names.len()))),
+            Some(fault) => Err(Fault::new(
+                fault.code,
+                format!("{}. {} other workers were told to stop", fault.message, names.len()),
+            )),
             None if names.is_empty() => {
                 Err(Fault::new(Code::NotFound, format!("no worker or machine {:?} is connected{unsure}", stop.name)))
             }

@@ -39,7 +39,9 @@ pub fn scope(selector: &v1::Selector, of: Of, meta: &MetaView, shards: u16) -> R
     let by_id = base.by_id;
     let known = |shard: Option<moso_proto::ShardId>, id: u64, what: &str| match shard.filter(|s| s.0 <= shards) {
         Some(shard) => Ok(shard.0),
-        None => Err(Fault::new(Code::NotFound, format!("there is no {what} {id}: the ID does not belong to any shard"))),
+        None => {
+            Err(Fault::new(Code::NotFound, format!("there is no {what} {id}: the ID does not belong to any shard")))
+        }
     };
     for &id in &selector.jobs {
         let shard = known(JobId(id).shard(), id, "job")?;

@@ -374,9 +374,10 @@ impl Guard {
         // Jobs can read the tokens of their workers and pilots, and must not be able to prolong them.
         if !(who.submitter || who.operator) && (1..now_s + u64::from(lifetime_s)).contains(&who.expires_s) {
             let left_s = who.expires_s.saturating_sub(now_s);
-            let text =
-                format!("your token expires in {left_s} s, and only submitters and operators can get a token that \
-                     lasts longer");
+            let text = format!(
+                "your token expires in {left_s} s, and only submitters and operators can get a token that \
+                     lasts longer"
+            );
             return Err(self.forbid(who, "worker", text));
         }
         self.did(

@@ -50,8 +50,9 @@ impl SessionKeys {
         let mut keys = BTreeMap::new();
         for (number, text) in file.keys {
             let bytes = unhex(&text).filter(|_| number > 0);
-            let bytes = bytes
-                .ok_or_else(|| format!("key {number}: must have {KEY_HEX} hexadecimal digits and a key number of 1 or higher"))?;
+            let bytes = bytes.ok_or_else(|| {
+                format!("key {number}: must have {KEY_HEX} hexadecimal digits and a key number of 1 or higher")
+            })?;
             keys.insert(number, hmac::Key::new(hmac::HMAC_SHA256, &bytes));
         }
         Ok(SessionKeys { keys })

@@ -196,7 +196,9 @@ impl Foreign {
     fn may_submit(&self) -> Result<bool, TokenError> {
         let text = |claim| self.rest.get(claim).and_then(|value| value.as_str());
         if let Some(version) = text("wlcg.ver").filter(|version| version.split('.').next() != Some("1")) {
-            return Err(TokenError::Claims(format!("wlcg.ver {version:.20?} is not supported: only version 1 is accepted")));
+            return Err(TokenError::Claims(format!(
+                "wlcg.ver {version:.20?} is not supported: only version 1 is accepted"
+            )));
         }
         let words = text("scope").unwrap_or_default().split(' ').filter_map(|word| word.split(':').next());
         let capabilities: Vec<&str> =
@@ -208,7 +210,9 @@ impl Foreign {
         if ["compute.create", "compute.modify", "compute.cancel"].into_iter().any(has) {
             return Ok(has("compute.create"));
         }
-        Err(TokenError::Claims("its scope does not include compute.create, compute.modify or compute.cancel".to_owned()))
+        Err(TokenError::Claims(
+            "its scope does not include compute.create, compute.modify or compute.cancel".to_owned(),
+        ))
     }
 }
 

@@ -36,7 +36,8 @@ impl Awaited {
     fn check(&self, job_id: u64, owner: &str) -> Result<(), Fault> {
         match self.owner.as_ref().filter(|caller| *caller != owner) {
             Some(caller) => {
-                let text = format!("user {caller} may not read the return value of job {job_id}: it belongs to {owner}");
+                let text =
+                    format!("user {caller} may not read the return value of job {job_id}: it belongs to {owner}");
                 Err(Fault::new(Code::Forbidden, text))
             }
             None => Ok(()),

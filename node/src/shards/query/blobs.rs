@@ -77,7 +77,8 @@ pub(super) async fn run(local: &LocalShards, shard: u16, mut call: BlobCall) -> 
     if let BlobCall::Read(content, n) = call {
         written(local, shard).await?;
         let chunk = on_disk(move || store.keyed(&rows::chunk(&content, n)).map_err(Error::into_fault)).await?;
-        return chunk.ok_or_else(|| Fault::new(Code::NotFound, "the file was replaced or deleted while it was being read"));
+        return chunk
+            .ok_or_else(|| Fault::new(Code::NotFound, "the file was replaced or deleted while it was being read"));
     }
     let (rounds, shard_ms) = on_reactor(local, shard, |s| (s.machine.blob_rounds(), s.machine.now_ms())).await?;
     let wall_ms = local.node_state.clock.wall_ms();
@@ -154,7 +155,10 @@ fn put(
     }
     if let Some(old) = &old {
         if old.owner != new.owner && old.note != new.note && !replaces_foreign {
-            return Err(Fault::new(Code::Conflict, format!("another user has already uploaded a different file named {}", old.name)));
+            return Err(Fault::new(
+                Code::Conflict,
+                format!("another user has already uploaded a different file named {}", old.name),
+            ));
         }
         // Whoever needed the name still does, and only its first owner may change what it stands for.
         (new.shards, new.task) = (old.shards.clone(), if new.task > 0 { new.task } else { old.task });

@@ -106,11 +106,17 @@ pub(super) async fn run(
         let (reply, rerun) = choose(&live, &archived, end, &call)?;
         let force = amendment.as_ref().map_or(Force::Never, |amendment| amendment.force);
         if force == Force::IfLive && !archived.lives {
-            return Err(Fault::new(Code::WrongState, "the task has ended: to change it, specify the change when you retry it"));
+            return Err(Fault::new(
+                Code::WrongState,
+                "the task has ended: to change it, specify the change when you retry it",
+            ));
         }
         let has_body = amendment.iter().flat_map(|amendment| &amendment.amend.steps).any(|step| !step.body.is_empty());
         if has_body && !archived.step().array {
-            return Err(Fault::new(Code::Invalid, "the task's jobs have different commands, so they cannot all be given the same new one"));
+            return Err(Fault::new(
+                Code::Invalid,
+                "the task's jobs have different commands, so they cannot all be given the same new one",
+            ));
         }
         let is_forced = force != Force::Never && (archived.lives || archived.task.workflow.is_some());
         // Without a change, the command is a retry, which also lets a live follower read on.

@@ -52,7 +52,9 @@ fn without_room_to_start_the_node_says_what_to_do() {
     drop(open(dir.path(), MIB));
     let limits = Limits { low: MIB, reserve: MIB };
     let refused = Disk::open(7, dir.path(), limits, 3_000, 1 << 60).err().unwrap();
-    assert!(matches!(&refused, Error::Folder { reason, .. } if reason.contains("free some space, then start the node")));
+    assert!(
+        matches!(&refused, Error::Folder { reason, .. } if reason.contains("free some space, then start the node"))
+    );
     assert!(!has_reserve(dir.path()), "it was deleted for the start");
 }
 

@@ -54,7 +54,8 @@ impl Space {
                 Err(error) => {
                     tracing::warn!(%error, what, tries, "the disk is full");
                     if !self.reclaimer.as_ref().is_some_and(|reclaimer| reclaimer.disk_is_full(tries)) {
-                        let reason = format!("{error}; free some disk space, then start the node again: nothing is lost");
+                        let reason =
+                            format!("{error}; free some disk space, then start the node again: nothing is lost");
                         return Err(Error::fatal(what, reason));
                     }
                 }

@@ -148,7 +148,9 @@ impl Authority {
     /// Creates a node's certificate, valid for connections to `hosts` (names or IP addresses).
     pub fn node(&self, node: u32, hosts: &[String], days: u32) -> Result<Pair> {
         if node == 0 || hosts.is_empty() {
-            return Err(CaError::new("a node certificate requires a node number of 1 or higher and at least one host name or IP address"));
+            return Err(CaError::new(
+                "a node certificate requires a node number of 1 or higher and at least one host name or IP address",
+            ));
         }
         let mut params = server_params(hosts)?;
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);

@@ -96,7 +96,12 @@ impl Authority {
         use rcgen::PublicKeyData as _;
         let key = KeyPair::from_pem(&read(&self.folder.join("ca.key"))?).map_err(failed)?.subject_public_key_info();
         let trusted = certificates_in(&read(&self.ca())?).map_err(CaError::new)?;
-        let missing = || CaError::new(format!("{} does not contain the certificate for ca.key: add it to the file", self.ca().display()));
+        let missing = || {
+            CaError::new(format!(
+                "{} does not contain the certificate for ca.key: add it to the file",
+                self.ca().display()
+            ))
+        };
         trusted.into_iter().filter(|one| one.key == key).max_by_key(|one| one.end_ms).ok_or_else(missing)
     }
 

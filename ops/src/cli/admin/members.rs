@@ -115,9 +115,7 @@ async fn add_node(client: &Client, node: u32, new: &Node, out: &Output) -> Resul
     let members = client.list_objects(kind::NODE).await?;
     match client.put_object(kind::NODE, &node.to_string(), new, Some(0)).await {
         Err(Error::Refused { code: Code::VersionMismatch, .. }) => {
-            bail!(
-                "node {node} already exists: to change its addresses, remove it and add it under a new number"
-            )
+            bail!("node {node} already exists: to change its addresses, remove it and add it under a new number")
         }
         added => drop(added?),
     }

@@ -48,8 +48,10 @@ pub async fn move_replica(client: &Client, shard: u16, (from, to): (u32, u32), w
         if !able(client).await?.contains(&to) {
             bail!("the move of shard {shard} was abandoned because node {to} is down or draining");
         }
-        say(format!("shard {shard} is already moving off node {to} again, because of rebalancing or because the move was \
-         cancelled"));
+        say(format!(
+            "shard {shard} is already moving off node {to} again, because of rebalancing or because the move was \
+         cancelled"
+        ));
     }
     Ok(())
 }
@@ -66,8 +68,10 @@ pub async fn cancel(client: &Client, shard: u16, wait: &Wait) -> Result<u32> {
         }
         tokio::time::sleep(POLL).await;
     }
-    bail!("cannot get the move's target from the leader of shard {shard}: move the replica back with `moso cluster \
-     move`")
+    bail!(
+        "cannot get the move's target from the leader of shard {shard}: move the replica back with `moso cluster \
+     move`"
+    )
 }
 
 pub async fn drain(client: &Client, node: u32, drain: bool) -> Result<()> {

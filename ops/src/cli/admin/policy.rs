@@ -174,8 +174,10 @@ impl Timeouts {
         let is_new = matches!(self, Timeouts::Set { action: None, limit, .. } if !limit.is_zero())
             && row.position(&table).is_none();
         if is_new && table.rows.iter().any(fails) {
-            out.cut("warning: this new timeout closes jobs, but other timeouts for this state retry them: use `--action \
-             fail` to retry them here too")?;
+            out.cut(
+                "warning: this new timeout closes jobs, but other timeouts for this state retry them: use `--action \
+             fail` to retry them here too",
+            )?;
         }
         if !row.dry_run {
             let changed = client.change_or_create_object(kind::TIMEOUTS, TIMEOUTS, |table| self.apply(table)).await?;

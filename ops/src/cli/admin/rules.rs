@@ -119,7 +119,9 @@ fn then(rule: &FaultRule) -> String {
         FaultThen::Free => "attempt does not count".to_owned(),
         FaultThen::Elsewhere => "retry in another queue".to_owned(),
         FaultThen::Memory { percent, most_mib: 0 } => format!("retry with {percent} % of the memory"),
-        FaultThen::Memory { percent, most_mib } => format!("retry with {percent} % of the memory, at most {most_mib} MiB"),
+        FaultThen::Memory { percent, most_mib } => {
+            format!("retry with {percent} % of the memory, at most {most_mib} MiB")
+        }
     };
     if rule.dry_run { format!("only counted: {then}") } else { then }
 }

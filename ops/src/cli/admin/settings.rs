@@ -69,8 +69,10 @@ fn check(schema: &Schema, value: u64) -> Result<()> {
 async fn try_out(client: &Client, out: &Output, schema: &Schema, value: u64) -> Result<()> {
     let Schema { name, unit, .. } = *schema;
     if name == setting::FEATURE_LEVEL.name {
-        bail!("the feature level cannot be set: the cluster raises it automatically once all nodes support the new \
-         level");
+        bail!(
+            "the feature level cannot be set: the cluster raises it automatically once all nodes support the new \
+         level"
+        );
     }
     let now = client.find_object::<Setting>(SETTING, name).await?.map_or(schema.default, |(setting, _)| setting.value);
     let effect = if now == value { None } else { effect(&client.cluster().await?, name, (now, value)) };
@@ -99,15 +101,17 @@ fn effect(cluster: &Cluster, name: &str, (now, value): (u64, u64)) -> Option<Str
         "audit_entries_max" => {
             (value < now).then(|| format!("all but the newest {value} entries would be deleted permanently"))
         }
-        "shard_jobs_max" => {
-            Some(format!("{} would refuse submissions; existing jobs are not affected", shards(&|shard| shard.live >= value)))
-        }
+        "shard_jobs_max" => Some(format!(
+            "{} would refuse submissions; existing jobs are not affected",
+            shards(&|shard| shard.live >= value)
+        )),
         "replicas" if value > cluster.nodes.len() as u64 => {
             Some(format!("the cluster has only {} nodes", cluster.nodes.len()))
         }
-        "replicas" if value > 0 => {
-            Some(format!("{} would change their number of replicas", shards(&|shard| shard.replicas.len() as u64 != value)))
-        }
+        "replicas" if value > 0 => Some(format!(
+            "{} would change their number of replicas",
+            shards(&|shard| shard.replicas.len() as u64 != value)
+        )),
         "body_bytes_max" | "user_tasks_max" | "user_files_mib" => {
             Some("applies only to new submissions and uploads".to_owned())
         }

@@ -264,7 +264,10 @@ impl Target {
         let selector = self.selector(client).await?;
         let mut found = selector.tasks.clone();
         if found.is_empty() || selector != (Selector { tasks: found.clone(), ..Selector::default() }) {
-            return Err(Usage("--followers needs --task or a TASK argument, and cannot be combined with other filters".into()).into());
+            return Err(Usage(
+                "--followers needs --task or a TASK argument, and cannot be combined with other filters".into(),
+            )
+            .into());
         }
         let mut followers: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         let pending = Selector { states: vec![TaskState::Pending.name().to_owned()], ..Selector::default() };

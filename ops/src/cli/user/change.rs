@@ -116,8 +116,6 @@ impl Change {
         };
         let id = self.task.one(client).await?;
         let reply = amendment.apply(client, id).await?;
-        out.show(&reply, |_| {
-            format!("task {id} updated; running jobs keep their old settings for the current attempt")
-        })
+        out.show(&reply, |_| format!("task {id} updated; running jobs keep their old settings for the current attempt"))
     }
 }

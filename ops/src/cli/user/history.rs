@@ -84,12 +84,14 @@ impl History {
             check_spelling(history, &query).await?;
         }
         if let Some(day) = history.future_days()?.first() {
-            say(format!("ignoring jobs dated {day:?} or later, which is in the future: either the clock was ahead \
-             when they were recorded, or this machine's clock is behind"));
+            say(format!(
+                "ignoring jobs dated {day:?} or later, which is in the future: either the clock was ahead \
+             when they were recorded, or this machine's clock is behind"
+            ));
         }
         let limit = self.limit.unwrap_or(if self.csv || out.is_json() { usize::MAX } else { GROUPS });
-        let cut =
-            (groups.len() > limit).then(|| format!("… and {} more: raise --limit (currently {limit})", groups.len() - limit));
+        let cut = (groups.len() > limit)
+            .then(|| format!("… and {} more: raise --limit (currently {limit})", groups.len() - limit));
         groups.truncate(limit);
         if self.csv {
             cut.into_iter().for_each(say);

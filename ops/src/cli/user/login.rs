@@ -160,9 +160,9 @@ impl Logout {
         let contexts = Contexts::of_user()?;
         let name = match self.name.or(given.context.clone()) {
             Some(name) => name,
-            None => {
-                contexts.current()?.ok_or_else(|| Usage("no context is selected: run `moso context` to list your contexts".into()))?
-            }
+            None => contexts
+                .current()?
+                .ok_or_else(|| Usage("no context is selected: run `moso context` to list your contexts".into()))?,
         };
         contexts.log_out(&name).await?;
         out.show(&serde_json::json!({ "name": name }), |_| format!("Logged out of {name}."))
@@ -240,7 +240,11 @@ fn list(contexts: &Contexts, given: &Discovery, out: &Output) -> Result<()> {
             let mark = if row.current { "*" } else { "" };
             table.row([&mark, &row.name, &row.cluster, &row.user, &end, &row.addresses.join(",")]);
         }
-        if rows.is_empty() { "You are not logged in to any cluster. Run `moso login HOST`.".to_owned() } else { table.render() }
+        if rows.is_empty() {
+            "You are not logged in to any cluster. Run `moso login HOST`.".to_owned()
+        } else {
+            table.render()
+        }
     })?;
     match used {
         Some(Source::Given) => out.note("These contexts are ignored while MOSO_CONNECT is set."),

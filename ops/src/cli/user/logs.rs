@@ -25,9 +25,11 @@ impl Logs {
         let job = super::jobs::find(client, self.job, false).await?;
         let attempt = self.attempt.unwrap_or(job.attempt);
         if attempt > job.attempt || self.attempt == Some(0) {
-            return Err(
-                Usage(format!("job {} has no attempt {attempt} (attempts so far: {})", job.job_id, job.attempt)).into()
-            );
+            return Err(Usage(format!(
+                "job {} has no attempt {attempt} (attempts so far: {})",
+                job.job_id, job.attempt
+            ))
+            .into());
         }
         let kept = job.attempts.iter().find(|kept| kept.number == attempt);
         let is_last = attempt == job.attempt && !job.output.is_empty();
@@ -47,10 +49,12 @@ impl Logs {
             // The job may have run at a queue that keeps no logs.
             Err(error) if !output.is_empty() => say(format!("this is only the end of the output: {error}")),
             Err(error) => return Err(error.into()),
-            Ok(None) if attempt == job.attempt || kept.is_some() => say(
-                "only the last 4 KiB of output are kept, unless the queue has a tag such as logs:file:/data/logs",
-            ),
-            Ok(None) => return Err(Usage(format!("no output is stored for attempt {attempt} of job {}", job.job_id)).into()),
+            Ok(None) if attempt == job.attempt || kept.is_some() => {
+                say("only the last 4 KiB of output are kept, unless the queue has a tag such as logs:file:/data/logs")
+            }
+            Ok(None) => {
+                return Err(Usage(format!("no output is stored for attempt {attempt} of job {}", job.job_id)).into());
+            }
         }
         if output.is_empty() {
             say(format!(

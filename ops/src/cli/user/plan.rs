@@ -77,8 +77,9 @@ fn rule(text: &str) -> Result<RetryRule, String> {
 }
 
 fn then(text: &str) -> Result<Then, String> {
-    let unknown =
-        || format!("unknown action {text:?}: expected stop, free, elsewhere, memory*2 or memory*2..16G (at most 16 GiB)");
+    let unknown = || {
+        format!("unknown action {text:?}: expected stop, free, elsewhere, memory*2 or memory*2..16G (at most 16 GiB)")
+    };
     match text {
         "stop" => Ok(Then::Stop(true)),
         "free" => Ok(Then::Free(true)),

@@ -271,7 +271,8 @@ impl Provision {
             gpus: self.gpus,
             time_s: self.time,
             folder: folder.path.clone(),
-            own_program: std::env::current_exe().context("cannot determine the path of the moso executable: specify --program")?,
+            own_program: std::env::current_exe()
+                .context("cannot determine the path of the moso executable: specify --program")?,
             program: self.program.clone(),
             arguments,
             files: options,
@@ -304,8 +305,11 @@ impl Provision {
         let state = std::env::var_os("XDG_STATE_HOME").map(PathBuf::from).filter(|path| path.is_absolute());
         let state = state.or_else(|| Some(std::env::home_dir()?.join(".local/state"))).map(|state| state.join("moso"));
         // Each has a subfolder, so that no file of the user's or of another provisioner is replaced.
-        let parent =
-            self.folder.clone().or(state).ok_or_else(|| Usage("cannot determine your home directory: specify --folder".into()))?;
+        let parent = self
+            .folder
+            .clone()
+            .or(state)
+            .ok_or_else(|| Usage("cannot determine your home directory: specify --folder".into()))?;
         let folder = std::path::absolute(parent.join(name))?;
         match folder.to_str().is_some_and(|text| !text.contains(|c: char| c.is_control() || "\"\\".contains(c))) {
             true => Ok(folder),

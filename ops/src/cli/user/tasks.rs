@@ -62,7 +62,8 @@ impl Task {
             Some(Action::Unwatch { task }) => {
                 let id = task.one(client).await?;
                 moso_data::Extension::new(client, id).unwatch().await?;
-                return out.show(&client.task(id).await?, |_| format!("task {id} will check for new files one last time"));
+                return out
+                    .show(&client.task(id).await?, |_| format!("task {id} will check for new files one last time"));
             }
             None => {}
         }

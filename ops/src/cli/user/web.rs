@@ -33,7 +33,10 @@ impl Web {
     pub async fn run(self, client: Client, out: &Output) -> Result<()> {
         let pair = self.tls_cert.zip(self.tls_key).map(|(cert, key)| Pair { cert, key });
         if pair.is_none() && !self.listen.ip().is_loopback() {
-            bail!("{} is not a loopback address: specify --tls-cert and --tls-key, or listen on 127.0.0.1", self.listen);
+            bail!(
+                "{} is not a loopback address: specify --tls-cert and --tls-key, or listen on 127.0.0.1",
+                self.listen
+            );
         }
         let site = Site::bind_as(self.listen, client, self.history, (pair, self.url, self.oidc)).await?;
         out.show(&serde_json::json!({ "address": site.address() }), |_| format!("{}\n", site.address()))?;

@@ -93,7 +93,8 @@ pub struct WorkerArgs {
 }
 
 fn time_limit(text: &str) -> Result<Duration, String> {
-    let too_short = format!("must be more than {} s, the time that a worker reserves for requeuing its jobs", END_MARGIN.as_secs());
+    let too_short =
+        format!("must be more than {} s, the time that a worker reserves for requeuing its jobs", END_MARGIN.as_secs());
     Some(input::duration(text)?).filter(|time| *time > END_MARGIN).ok_or(too_short)
 }
 

@@ -38,7 +38,9 @@ enum Command {
 impl Command {
     async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let (names, what) = match self {
-            Command::Drain { name } => (client.drain_workers(&name).await?, "will exit once its running jobs have ended"),
+            Command::Drain { name } => {
+                (client.drain_workers(&name).await?, "will exit once its running jobs have ended")
+            }
             Command::Stop { name } => (client.stop_workers(&name).await?, "will requeue its jobs and exit"),
         };
         out.show(&serde_json::json!({ "workers": names }), |_| {
@@ -69,7 +71,8 @@ impl Workers {
 
 fn show(list: &WorkerList) -> String {
     if list.workers.is_empty() {
-        return "no worker is connected (PanDA pilots are not listed); start one with `moso worker --queue NAME`".into();
+        return "no worker is connected (PanDA pilots are not listed); start one with `moso worker --queue NAME`"
+            .into();
     }
     let mut table =
         Table::new(["WORKER", "STATE", "JOBS", "OFFERS", "FREE", "TIME LEFT", "BATCH JOB", "QUEUES", "LAST HEARD"]);

@@ -193,10 +193,7 @@ fn reaching_the_time_limit_is_no_failure_but_dying_unused_is() {
         (plan.submit, planner.note(30))
     };
     assert_eq!(after(&[worker(1, |status| status.finished = 1)]).0, 5);
-    assert_eq!(
-        after(&[]),
-        (0, "Slurm job 1 ended before its worker connected; retrying after 10s".into())
-    );
+    assert_eq!(after(&[]), (0, "Slurm job 1 ended before its worker connected; retrying after 10s".into()));
 }
 
 #[test]

@@ -78,7 +78,7 @@ async fn groups(site: &Site) {
         jobs.extend(scatter(&site.submitter(name, &["higgs"]).await, own("GROUP", "higgs"), 2).await);
     }
     let leases = takes_only(&mut worker, "GROUP", 3).await;
-    explains(site, &jobs, &leases, "group cap", "group higgs may run 3 jobs at once, and runs 3").await;
+    explains(site, &jobs, &leases, "group cap", "group higgs may run 3 jobs at once and is running 3").await;
 
     let fay = site.submitter("fay", &["higgs", "top"]).await;
     let task_id = fay.submit(own("GROUP", "top"), 1).await.unwrap().task_id;
@@ -97,8 +97,8 @@ async fn cores(site: &Site) {
     let never = scatter(&wide, TaskSpec { needs: needs(11), ..own("CORES", "") }, 1).await;
     let jobs = scatter(&wide, TaskSpec { needs: needs(3), ..own("CORES", "") }, 6).await;
     let leases = takes_only(&mut worker, "CORES", 3).await;
-    explains(site, &jobs, &leases, "user cores", "may use 10 cores at once, and uses 9").await;
-    explains(site, &never, &leases, "user cores", "so it never starts").await;
+    explains(site, &jobs, &leases, "user cores", "may use 10 cores at once and is using 9").await;
+    explains(site, &never, &leases, "user cores", "so it will never start").await;
 
     let narrower = |task_id| amendment(task_id, StepChange { needs: needs(1), ..StepChange::default() }, false);
     let running = site.cluster.job(leases[0].job_id).await.task_id;

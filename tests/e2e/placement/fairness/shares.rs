@@ -66,7 +66,7 @@ async fn open_to(who: &Caller, group: &str) -> String {
 async fn rights(site: &Site, ann: &Caller, bob: &Caller) {
     let production = "Production Production/MC Production/Data";
     assert_eq!(open_to(ann, "").await, format!("Analysis {production} Express"));
-    site.run("share open Test").await.refused(&["always needs a right"]);
+    site.run("share open Test").await.refused(&["is always restricted"]);
 
     site.configure(&["share restrict Production", "user set group:prod shares=Production"]).await;
     assert_eq!(open_to(bob, "").await, "Analysis Express");

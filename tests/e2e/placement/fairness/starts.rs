@@ -87,7 +87,7 @@ fn without_share(way: Way) -> Expected {
 }
 
 fn without_room(way: Way) -> Expected {
-    if ADDING.contains(&way) { Refused(&["may have 1 live jobs"]) } else { Starts }
+    if ADDING.contains(&way) { Refused(&["is limited to 1 live jobs"]) } else { Starts }
 }
 
 /// Each live job of the owner's group: its share, and all else that a way may change.

@@ -156,9 +156,10 @@ fn checked(files: Vec<Input>) -> Result<Vec<Input>> {
     let is_unusable =
         |file: &&Input| file.path.contains(['\n', '\0']) || file.path.split('/').any(|part| matches!(part, "." | ".."));
     match files.iter().find(is_unusable) {
-        Some(file) => {
-            Err(Error::Refused(format!("the key of {:?} contains a line break or a `.` or `..` segment: rename it", file.path)))
-        }
+        Some(file) => Err(Error::Refused(format!(
+            "the key of {:?} contains a line break or a `.` or `..` segment: rename it",
+            file.path
+        ))),
         None => Ok(files),
     }
 }

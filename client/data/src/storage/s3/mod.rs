@@ -129,8 +129,11 @@ impl Bucket {
             _ => return Ok(()),
         }
         let file = self.read(key, version, &mut copy, patience).await?;
-        let advice =
-            if file.needs_md5() { "; if this server's ETags are not MD5 checksums, set MOSO_AWS_ETAG_IS_MD5=false" } else { "" };
+        let advice = if file.needs_md5() {
+            "; if this server's ETags are not MD5 checksums, set MOSO_AWS_ETAG_IS_MD5=false"
+        } else {
+            ""
+        };
         file.check(&copy.sums(), "the copy").map_err(|error| Error::Corrupt(format!("{error}{advice}")))
     }
 
@@ -174,7 +177,10 @@ impl Bucket {
         let head = match first {
             Some(head) if !is_whole && head.e_tag != now.e_tag => {
                 copy.restart();
-                return Err(Error::Storage { text: "the object was replaced in the meantime".into(), is_temporary: true });
+                return Err(Error::Storage {
+                    text: "the object was replaced in the meantime".into(),
+                    is_temporary: true,
+                });
             }
             Some(head) if !is_whole => head,
             first => first.insert(now),

@@ -137,7 +137,9 @@ impl Server {
             .and_then(|rest| rest.rsplit_once("--"))
             .filter(|_| settings.is_on("s3_express"));
         let start = match (settings.find("endpoint_url_s3").or(settings.find("endpoint_url")), zone) {
-            (Some(server), _) if !server.contains("://") => refuse!("the S3 server address {server} must start with https://"),
+            (Some(server), _) if !server.contains("://") => {
+                refuse!("the S3 server address {server} must start with https://")
+            }
             (Some(server), _) if is_hosted => server.trim_end_matches('/').to_owned(),
             (Some(server), _) if settings.find("addressing_style") == Some("virtual") => {
                 server.trim_end_matches('/').replacen("://", &format!("://{bucket}."), 1)

@@ -209,8 +209,9 @@ impl Source {
             Source::Cloud(cloud, has_worked) => {
                 let key = cloud.get_credential().await.inspect(|_| has_worked.store(true, Relaxed));
                 let failed = |error| Error::storage(&error, has_worked.load(Relaxed));
-                key.map(Some)
-                    .map_err(|error| failed(error).during("the cloud provider returned no credentials for S3 on this machine"))
+                key.map(Some).map_err(|error| {
+                    failed(error).during("the cloud provider returned no credentials for S3 on this machine")
+                })
             }
             Source::Own(last) => {
                 let mut last = last.lock().await;

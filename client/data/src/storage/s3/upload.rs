@@ -132,7 +132,9 @@ impl Upload<'_> {
         }
         let mut copy = Download::new(None);
         let read = self.bucket.read(self.key, 0, &mut copy, self.patience).await;
-        read.map_err(|error| error.during("the server reported a different MD5 checksum, and the object cannot be read back"))?;
+        read.map_err(|error| {
+            error.during("the server reported a different MD5 checksum, and the object cannot be read back")
+        })?;
         self.sums.check(&copy.sums(), "the object")
     }
 
@@ -264,6 +266,9 @@ impl Drop for Unfinished {
 async fn abort((bucket, key, id): (Bucket, String, String)) {
     let request = Request { method: Method::DELETE, key: &key, query: vec![("uploadId", id)], ..Request::default() };
     if let Err(error) = bucket.0.send(&request, &Patience::brief()).await {
-        tracing::warn!("cannot remove the parts of an incomplete upload to {} from the server: {error}", bucket.location(&key));
+        tracing::warn!(
+            "cannot remove the parts of an incomplete upload to {} from the server: {error}",
+            bucket.location(&key)
+        );
     }
 }

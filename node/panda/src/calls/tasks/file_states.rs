@@ -41,9 +41,11 @@ async fn with_states(service: &PandaService, task: &ClientTask, body: &TaskBody)
     };
     if body.follows {
         if jobs.len() > BULK_MAX {
-            let text =
-                format!("the task has {} jobs, but input files from a parent task can be listed for at most \
-                     {BULK_MAX} jobs", jobs.len());
+            let text = format!(
+                "the task has {} jobs, but input files from a parent task can be listed for at most \
+                     {BULK_MAX} jobs",
+                jobs.len()
+            );
             return Err(Refusal::new(text));
         }
         let mut all = Vec::new();
@@ -88,7 +90,9 @@ pub async fn get_datasets_and_files(service: &PandaService, call: &Call) -> Repl
 /// The files of a kind that the finished jobs have written, by dataset. Of a task that merges, the merged outputs.
 async fn written(service: &PandaService, task: &ClientTask, kind: &str) -> Result<Vec<Vec<Value>>, Refusal> {
     if task.body(service).await?.is_none() {
-        return Err(Refusal::new("cannot list the outputs of a task submitted before the cluster was upgraded: look them up in Rucio"));
+        return Err(Refusal::new(
+            "cannot list the outputs of a task submitted before the cluster was upgraded: look them up in Rucio",
+        ));
     }
     let steps = service.node.task(TaskId(task.id)).await?.steps;
     let finished = |role: step::Role| {

@@ -30,7 +30,9 @@ pub async fn get_job_ids(service: &PandaService, call: &Call) -> Reply {
     let ids: Vec<u64> = ids(&task, false).into_iter().flatten().take(JOBS_MAX + 1).collect();
     if ids.len() > JOBS_MAX {
         let remedy = format!("use `moso jobs --task {}`", task.id);
-        return Err(Refusal::new(format!("the task has more than {JOBS_MAX} jobs, which is the limit for this call: {remedy}")));
+        return Err(Refusal::new(format!(
+            "the task has more than {JOBS_MAX} jobs, which is the limit for this call: {remedy}"
+        )));
     }
     Ok(Done::with(ids))
 }
@@ -103,8 +105,9 @@ async fn metadata_of(service: &PandaService, id: u64) -> Result<Value, Fault> {
 /// A long list needs a permit while it is built.
 fn admit(service: &PandaService, length: usize) -> Result<Option<SemaphorePermit<'_>>, Fault> {
     (length > BULK_MAX).then(|| service.long_lists.try_acquire()).transpose().map_err(|_| {
-        let message =
-            format!("this node is already serving {LONG_LISTS_MAX} requests for more than {BULK_MAX} jobs: retry later");
+        let message = format!(
+            "this node is already serving {LONG_LISTS_MAX} requests for more than {BULK_MAX} jobs: retry later"
+        );
         Fault::new(Code::Busy, message)
     })
 }
@@ -123,6 +126,8 @@ fn check_length(length: usize, what: &str) -> Result<(), Refusal> {
 fn missing(found: usize, expected: usize) -> String {
     match expected.saturating_sub(found) {
         0 => String::new(),
-        missing => format!("{missing} of {expected} jobs are not listed: ended jobs are kept only for the period set by archive_days"),
+        missing => format!(
+            "{missing} of {expected} jobs are not listed: ended jobs are kept only for the period set by archive_days"
+        ),
     }
 }

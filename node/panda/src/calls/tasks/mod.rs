@@ -224,7 +224,10 @@ pub async fn get_details(service: &PandaService, call: &Call) -> Reply {
         let mut ids = job_lists::ids(&task, merges).into_iter().flatten();
         row[key] = ids.by_ref().take(JOBS_MAX).collect();
         if ids.next().is_some() {
-            message = format!("only the first {JOBS_MAX} job IDs are listed: run `moso jobs --task {}` to see them all", task.id);
+            message = format!(
+                "only the first {JOBS_MAX} job IDs are listed: run `moso jobs --task {}` to see them all",
+                task.id
+            );
         }
     }
     row["statistics"] = format!("finished:{},failed:{}", row["nFilesFinished"], row["nFilesFailed"]).into();

@@ -180,7 +180,9 @@ pub async fn changes(
 ) -> Result<v1::AmendRequest, Refusal> {
     let (params, mut request) = (&new.params, v1::AmendRequest::default());
     if !task.has_steps_for(params) {
-        return Err(reject("a retry cannot add a build step, skip a failed build step, or add or remove the merge step"));
+        return Err(reject(
+            "a retry cannot add a build step, skip a failed build step, or add or remove the merge step",
+        ));
     }
     // The task stays where it was moved, unless the retry names other sites.
     let excludes_others = params.get("excludedSite") != old.params.get("excludedSite");

@@ -104,8 +104,10 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
         None => false,
     };
     if follows && parent.as_ref().is_some_and(|parent| parent.legacy().is_some()) {
-        return Err(Refusal::new("the parent task was submitted before the cluster was upgraded: submit this task after the parent has \
-             ended"));
+        return Err(Refusal::new(
+            "the parent task was submitted before the cluster was upgraded: submit this task after the parent has \
+             ended",
+        ));
     }
     let (site, mut listed, has_steps) = (queue_of(&params), Listed::default(), service.node.has_steps().await);
     if let Some(catalogue) = &service.catalogue {

@@ -101,7 +101,8 @@ impl JobsApi {
         let whose = || name.strip_prefix(GROUP).map_or(format!("user {name}"), |group| format!("group {group}"));
         over.map_err(|over| match over {
             Over::Ever => {
-                let text = format!("{} is limited to {cap} live jobs, but this submission has {jobs}: submit fewer", whose());
+                let text =
+                    format!("{} is limited to {cap} live jobs, but this submission has {jobs}: submit fewer", whose());
                 Fault::new(Code::TooLarge, text)
             }
             Over::Now(has) => {

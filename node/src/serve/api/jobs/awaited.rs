@@ -25,8 +25,10 @@ impl JobsApi {
         let (shard, _) = self.job_shard(first[0])?;
         let run = |(first, jobs): (u64, u32)| match self.job_shard(first)? {
             (own, seq) if own == shard => Ok(seq..seq + u64::from(jobs)),
-            _ => Err(invalid(format!("job {first} is not in the same shard as the first job (shard {shard}): send a separate request \
-                 for each shard"))),
+            _ => Err(invalid(format!(
+                "job {first} is not in the same shard as the first job (shard {shard}): send a separate request \
+                 for each shard"
+            ))),
         };
         let jobs = first.into_iter().zip(jobs).map(run).collect::<Result<_, _>>()?;
         let owner = (!who.operator && !who.is_anyone()).then(|| who.user.to_string());

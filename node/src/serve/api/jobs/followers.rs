@@ -14,7 +14,11 @@ impl JobsApi {
         if !task.steps.is_empty()
             && let Err(fault) = self.resume_chains(task.task_id).await
         {
-            tracing::warn!(task = task.task_id, reason = fault.message, "cannot resume the downstream tasks; retry them manually");
+            tracing::warn!(
+                task = task.task_id,
+                reason = fault.message,
+                "cannot resume the downstream tasks; retry them manually"
+            );
         }
     }
 
@@ -26,7 +30,11 @@ impl JobsApi {
                 match self.resume(id).await {
                     Ok(resumed) => parents.extend(resumed.then_some(id)),
                     Err(fault) => {
-                        tracing::warn!(task = id, reason = fault.message, "cannot resume a downstream task; retry it manually")
+                        tracing::warn!(
+                            task = id,
+                            reason = fault.message,
+                            "cannot resume a downstream task; retry it manually"
+                        )
                     }
                 }
             }

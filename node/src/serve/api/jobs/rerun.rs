@@ -250,7 +250,8 @@ impl JobsApi {
         }
         let moves = amend.iter().flat_map(|amend| &amend.steps).any(|step| step.queue > 0);
         if task.ended_ms > 0 && !task.steps.is_empty() && !moves && task.queue.starts_with(DELETED_QUEUE) {
-            let text = format!("the queue of task {} no longer exists: retry the task in another queue (--to)", task.task_id);
+            let text =
+                format!("the queue of task {} no longer exists: retry the task in another queue (--to)", task.task_id);
             return Err(Fault::new(Code::NotFound, text));
         }
         let (shard, seq) = self.job_shard(task.task_id)?;

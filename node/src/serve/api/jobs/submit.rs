@@ -80,7 +80,9 @@ impl JobsApi {
         mut plan: v1::Plan,
     ) -> Result<(Submit, (OwnedSemaphorePermit, Held)), Fault> {
         if plan.inputs.is_some() && !request.jobs.is_empty() {
-            return Err(invalid("input sizes can be specified only for an array: add them to each job's disk requirement instead"));
+            return Err(invalid(
+                "input sizes can be specified only for an array: add them to each job's disk requirement instead",
+            ));
         }
         if self.meta().level() < level::PLACEMENT {
             check::without_estimates(&mut request, &mut plan);
@@ -170,8 +172,11 @@ impl JobsApi {
     async fn plan(&self, plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
         let Some(plan) = check::plan(plan)? else { return Ok(None) };
         if self.meta().level() < level::PLANS {
-            return Err(Fault::new(Code::Unavailable, "task dependencies, scouts, retry rules and other task policies are available only once all nodes \
-                 are upgraded"));
+            return Err(Fault::new(
+                Code::Unavailable,
+                "task dependencies, scouts, retry rules and other task policies are available only once all nodes \
+                 are upgraded",
+            ));
         }
         for &task in &plan.after {
             Box::pin(successors::read(&self.router, self.job_shard(task)?)).await?;

@@ -51,12 +51,12 @@ impl Tally {
             let reason = match why {
                 ActRefusal::Ended => "it has ended",
                 ActRefusal::Leased => "it is leased to a worker",
-                ActRefusal::NotHeld => {
-                    "it is neither held nor waiting for a start time, other tasks or scout jobs"
-                }
+                ActRefusal::NotHeld => "it is neither held nor waiting for a start time, other tasks or scout jobs",
                 ActRefusal::Same => "nothing would change",
-                ActRefusal::Full => "its shard has reached the limit on job classes (combinations of queue, share, owner and \
-                     requirements)",
+                ActRefusal::Full => {
+                    "its shard has reached the limit on job classes (combinations of queue, share, owner and \
+                     requirements)"
+                }
             };
             self.refuse(reason, count, ShardId(shard).id(example));
         }

@@ -23,10 +23,10 @@ const CHAIN_TASKS_MAX: usize = 16;
 
 fn pause_of(watch: &v1::Watch, plan: &v1::Plan) -> Result<u32, Fault> {
     match watch.every_s {
-        _ if plan.goal_permille > 0 || plan.scouts > 0 => {
-            Err(invalid("a task that watches for files cannot have a goal or scouts, because its jobs are created as \
-                 files arrive"))
-        }
+        _ if plan.goal_permille > 0 || plan.scouts > 0 => Err(invalid(
+            "a task that watches for files cannot have a goal or scouts, because its jobs are created as \
+                 files arrive",
+        )),
         1..=WATCH_S_MAX => Ok(watch.every_s),
         other => Err(invalid(format!("the watch interval must be 1 to {WATCH_S_MAX} s, not {other} s"))),
     }

@@ -36,7 +36,10 @@ pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup>
         let (head, part) = take(client, dir, shard).await?;
         let name = head.cluster;
         if cluster.get_or_insert_with(|| name.clone()) != &name {
-            bail!("shard {shard} belongs to cluster {name:?}, but the other shards belong to {:?}", cluster.unwrap_or_default());
+            bail!(
+                "shard {shard} belongs to cluster {name:?}, but the other shards belong to {:?}",
+                cluster.unwrap_or_default()
+            );
         }
         shards = shards.max(head.shards.try_into()?);
         if shard == 0 && parts.len() < shards.into() {
@@ -70,8 +73,10 @@ fn make_empty(dir: &Path) -> Result<()> {
     let what = || dir.display().to_string();
     private::create(dir).with_context(what)?;
     if std::fs::read_dir(dir).with_context(what)?.next().is_some() {
-        let reason =
-            format!("{} is not empty: choose another directory, or delete the remains of an interrupted backup", what());
+        let reason = format!(
+            "{} is not empty: choose another directory, or delete the remains of an interrupted backup",
+            what()
+        );
         return Err(Usage(reason).into());
     }
     // If the folder is somebody else's, the modes of what is put into it have to do.

@@ -74,7 +74,8 @@ pub async fn check(client: &Client, report: &mut Report) {
     let up: Vec<_> = cluster.nodes.iter().filter(|node| node.up).collect();
     let nodes = format!("{} of {} nodes of the cluster {} are up", up.len(), cluster.nodes.len(), cluster.cluster);
     if 2 * up.len() <= cluster.nodes.len() {
-        let text = format!("{nodes}, according to node {}. That node may itself be cut off from the others.", cluster.node);
+        let text =
+            format!("{nodes}, according to node {}. That node may itself be cut off from the others.", cluster.node);
         report.problem(text, "Run `moso doctor` on its machine.");
     } else if up.len() == cluster.nodes.len() {
         report.ok(format!("{nodes}."));
@@ -90,12 +91,18 @@ pub async fn check(client: &Client, report: &mut Report) {
         report.ok(format!("The last backup was made at {}.", text::time(at_ms)));
     }
     for (text, advice) in reach::faults(up.iter().map(|node| &node.api)).await {
-        report.problem(format!("{text} The cluster reports this node as up, and clients must be able to reach every node."), advice);
+        report.problem(
+            format!("{text} The cluster reports this node as up, and clients must be able to reach every node."),
+            advice,
+        );
     }
     let versions: BTreeSet<_> = up.iter().map(|node| node.version.as_str()).filter(|name| !name.is_empty()).collect();
     if versions.len() > 1 {
         let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
-        report.warning(format!("The nodes are running different versions: {versions}."), "New features become available once all nodes are upgraded.");
+        report.warning(
+            format!("The nodes are running different versions: {versions}."),
+            "New features become available once all nodes are upgraded.",
+        );
     }
     let single = cluster.shards.iter().filter(|shard| shard.shard != 0 && shard.replicas.len() == 1).count();
     if single > 0 && cluster.nodes.len() >= 3 {

@@ -38,7 +38,10 @@ pub async fn ready(config: &Config) -> Result<()> {
 pub async fn node(file: &Path, report: &mut Report) {
     let path = file.display();
     if std::fs::File::open(file).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
-        return report.warning(format!("The node was not checked: you do not have permission to read {path}."), "Run this with sudo.");
+        return report.warning(
+            format!("The node was not checked: you do not have permission to read {path}."),
+            "Run this with sudo.",
+        );
     }
     files(file, report);
     let Ok(config) = read(file) else { return };

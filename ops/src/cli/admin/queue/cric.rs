@@ -98,7 +98,9 @@ fn is_virtual(entry: &Value) -> bool {
 fn entry(name: &str, value: Value) -> Result<Entry, String> {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || b"._:-".contains(&byte);
     if !(1..=NAME_BYTES_MAX).contains(&name.len()) || !name.bytes().all(good) {
-        return Err(format!("a queue name must consist of 1 to {NAME_BYTES_MAX} letters, digits, '.', '_', ':' or '-'"));
+        return Err(format!(
+            "a queue name must consist of 1 to {NAME_BYTES_MAX} letters, digits, '.', '_', ':' or '-'"
+        ));
     }
     let Value::Object(mut fields) = value else { return Err("it is not a JSON object".into()) };
     // CRIC's other lists, such as that of storages, have the same form.
@@ -134,7 +136,9 @@ fn entry(name: &str, value: Value) -> Result<Entry, String> {
         entry.doubts.extend(near.map(|near| format!("{field:?} has no effect: did you mean {near}?")));
     }
     let resource = entry.data.get("panda_resource").and_then(Value::as_str).filter(|other| *other != name);
-    entry.doubts.extend(resource.map(|other| format!("Harvester calls this queue {other:?}, so it must have the same name in moso")));
+    entry.doubts.extend(
+        resource.map(|other| format!("Harvester calls this queue {other:?}, so it must have the same name in moso")),
+    );
     Ok(entry)
 }
 

@@ -51,7 +51,10 @@ pub fn unset(site: &Site, keys: &[String]) -> Result<Site> {
                 if default.is_number() { default.to_string() } else { default.as_str().unwrap_or_default().into() };
             site = set(&site, &[(key.clone(), default)], false)?;
         } else if site.is_imported(&field) {
-            return Err(Usage(format!("{field} was imported and cannot be unset: set another value, or change it at the source")).into());
+            return Err(Usage(format!(
+                "{field} was imported and cannot be unset: set another value, or change it at the source"
+            ))
+            .into());
         } else if site.data.remove(&field).is_some() {
             let source = site.imported.as_mut().and_then(|imported| imported.own.remove(&field));
             site.data.extend(source.filter(|value| !value.is_null()).map(|value| (field, value)));
@@ -70,9 +73,11 @@ fn readable(key: &str, text: &str) -> Result<(String, String)> {
         "max_memory_mib" => input::mebibytes(text).map_err(bad)?.to_string(),
         "until_ms" => match text.parse().or_else(|_| input::moment(text)).map_err(bad)? {
             past if (1..=text::now_ms()).contains(&past) => {
-                return Err(
-                    bad(format!("{} has passed: specify a duration such as 2h, or 0 for never", text::time(past))).into()
-                );
+                return Err(bad(format!(
+                    "{} has passed: specify a duration such as 2h, or 0 for never",
+                    text::time(past)
+                ))
+                .into());
             }
             time_ms => time_ms.to_string(),
         },
@@ -119,7 +124,9 @@ fn data_value(site: &Site, key: &str, text: &str, any: bool) -> Result<(String, 
         _ => return Err(bad(format!("{field} has no such subfield"))),
     };
     if field == "maxwdir" && value == 0 {
-        return Err(bad("pilots would treat 0 as no space available; use `moso queue unset` to restore the default".into()));
+        return Err(bad(
+            "pilots would treat 0 as no space available; use `moso queue unset` to restore the default".into()
+        ));
     }
     Ok((field, value))
 }

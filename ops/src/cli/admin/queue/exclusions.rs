@@ -79,7 +79,10 @@ impl Place {
 
     pub async fn include(self, client: &Client, out: &Output) -> Result<()> {
         if self.time.is_none() && !self.reason.is_empty() {
-            return Err(Usage("--reason needs --for: without it, the exclusion is just removed and no reason is stored".into()).into());
+            return Err(Usage(
+                "--reason needs --for: without it, the exclusion is just removed and no reason is stored".into(),
+            )
+            .into());
         }
         self.decide(client, self.time.map(|_| State::Included), out).await
     }

@@ -170,9 +170,11 @@ fn drained(site: &Site) -> Site {
 fn notes(site: &Site, entry: &Entry) -> Vec<String> {
     let own = site.imported.iter().flat_map(|imported| &imported.own);
     let differs = own.filter(|(field, source)| !source.is_null() && site.data.get(*field) != Some(*source));
-    let fields = differs.map(|(field, source)| format!("keeps its own {field} (the source has {:.40})", source.to_string()));
+    let fields =
+        differs.map(|(field, source)| format!("keeps its own {field} (the source has {:.40})", source.to_string()));
     let state = entry.state.filter(|state| *state != site.queue.state);
-    let state = state.map(|state| format!("stays {} (the source has {})", super::state(site.queue.state), super::state(state)));
+    let state =
+        state.map(|state| format!("stays {} (the source has {})", super::state(site.queue.state), super::state(state)));
     state.into_iter().chain(fields).chain(entry.doubts.iter().cloned()).collect()
 }
 

@@ -71,7 +71,10 @@ impl DowntimeArgs {
             return Ok(());
         };
         if until_ms <= from_ms.max(now_ms) {
-            return Err(format!("the downtime would end at {}: the end must be in the future and after the start", text::time(until_ms)));
+            return Err(format!(
+                "the downtime would end at {}: the end must be in the future and after the start",
+                text::time(until_ms)
+            ));
         }
         let days = (until_ms - from_ms).div_ceil(86_400_000);
         if days > DAYS_MAX {

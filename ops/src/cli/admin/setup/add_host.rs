@@ -51,7 +51,8 @@ impl AddHost {
     /// Admits the node and writes its files.
     pub async fn add(&self, folder: &Folder, given: &Discovery) -> Result<Member> {
         let nodes = folder.nodes()?;
-        let (model, config) = nodes.last().context("the `hosts` directory is empty: it must contain at least one node")?;
+        let (model, config) =
+            nodes.last().context("the `hosts` directory is empty: it must contain at least one node")?;
         let model = Files::read(&folder.of_host(model))?;
         let mut members: Vec<_> = nodes.iter().filter_map(|(_, config)| config.own_member().cloned()).collect();
         let port = |address: &str| host::split(address).map_or(0, |(_, port)| port);

@@ -69,7 +69,10 @@ impl Deploy {
             let own = moso_local::ca::certificates_in(&pem).unwrap_or_default().into_iter().next();
             let missing = config.own_member().zip(own).map(|(member, own)| folder::missing_hosts(member, &own.hosts));
             if let Some(name) = missing.unwrap_or_default().first() {
-                bail!("the certificate of node {} is not valid for {name}: run `moso cluster renew` first", config.node);
+                bail!(
+                    "the certificate of node {} is not valid for {name}: run `moso cluster renew` first",
+                    config.node
+                );
             }
         }
         let options = [(!self.no_start).then_some("--start"), self.overwrite.then_some("--overwrite")];
@@ -169,7 +172,9 @@ impl Ssh {
         match wait(&mut child)? {
             Some(0) => {}
             Some(SSH_FAILED) => bail!("`{} {host}` failed; see --ssh", self.ssh),
-            Some(NOT_FOUND) => bail!("moso is not installed on the remote host, or `{}` is not installed on this machine", self.ssh),
+            Some(NOT_FOUND) => {
+                bail!("moso is not installed on the remote host, or `{}` is not installed on this machine", self.ssh)
+            }
             _ => bail!("the installation failed; see the output above"),
         }
         if files.service == Service::Node && options.contains(&"--start") {

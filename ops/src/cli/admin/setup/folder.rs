@@ -84,7 +84,9 @@ impl Folder {
         nodes.sort_by_key(|(_, config)| config.node);
         if let Some(twins) = nodes.windows(2).find(|pair| pair[0].1.node == pair[1].1.node) {
             let (node, one, other) = (twins[0].1.node, &twins[0].0, &twins[1].0);
-            bail!("the directories of {one} and {other} are both for node {node}: move one out of the `hosts` directory");
+            bail!(
+                "the directories of {one} and {other} are both for node {node}: move one out of the `hosts` directory"
+            );
         }
         Ok(nodes)
     }
@@ -133,8 +135,12 @@ impl Folder {
         let mut copies = hosts.chain([self.of_workers(), self.of_web()]).map(|folder| folder.join("ca.pem"));
         match copies.find(|copy| copied.exists() && keys(copy).iter().any(|key| !known.contains(key))) {
             Some(copy) => {
-                bail!("{} contains a CA certificate that is missing from {}: add it to the second file, or remove it \
-                 from the first", copy.display(), own.display())
+                bail!(
+                    "{} contains a CA certificate that is missing from {}: add it to the second file, or remove it \
+                 from the first",
+                    copy.display(),
+                    own.display()
+                )
             }
             None => Ok(()),
         }

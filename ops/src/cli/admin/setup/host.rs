@@ -7,7 +7,10 @@ pub fn parse(text: &str) -> Result<String, String> {
     let text = text.trim();
     if let Ok(address) = text.trim_matches(['[', ']']).parse::<IpAddr>() {
         return match address.is_unspecified() {
-            true => Err("other machines cannot connect to a wildcard address: specify the machine's host name or IP address".into()),
+            true => Err(
+                "other machines cannot connect to a wildcard address: specify the machine's host name or IP address"
+                    .into(),
+            ),
             false => Ok(address.to_string()),
         };
     }

@@ -66,5 +66,7 @@ pub fn plain(text: &str) -> Result<String, String> {
 pub fn unwritable(folder: &str) -> Option<String> {
     let tops = ["/home", "/root", "/run/user", "/tmp", "/var/tmp", "/usr", "/etc", "/boot", "/efi"];
     let top = tops.into_iter().find(|top| std::path::Path::new(folder).starts_with(top))?;
-    Some(format!("the node's systemd unit keeps it from writing to {top}: choose a directory elsewhere, such as in /srv"))
+    Some(format!(
+        "the node's systemd unit keeps it from writing to {top}: choose a directory elsewhere, such as in /srv"
+    ))
 }

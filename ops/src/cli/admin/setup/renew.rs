@@ -38,8 +38,9 @@ impl Renew {
                 folder.follow_addresses(self.days)?;
                 let renewed = folder.authority.renew(self.days)?;
                 folder.distribute(self.days)?;
-                let copy =
-                    format!(" Run `moso cluster deploy {path}` to copy the new files to the hosts; no restart is needed.");
+                let copy = format!(
+                    " Run `moso cluster deploy {path}` to copy the new files to the hosts; no restart is needed."
+                );
                 let token = folder.operator_token();
                 let copy = if self.deploy { "" } else { &copy };
                 (renewed, format!("The tokens were also renewed: log in again with {}.{copy}", token.display()))

@@ -67,8 +67,10 @@ impl ReplaceHost {
             }
         };
         tokio::time::timeout(START_TIMEOUT, started).await.ok().with_context(|| {
-            format!("node {new} has not joined within {START_TIMEOUT:?}: run `moso doctor` on {host}, then repeat this \
-             command")
+            format!(
+                "node {new} has not joined within {START_TIMEOUT:?}: run `moso doctor` on {host}, then repeat this \
+             command"
+            )
         })?;
         old.retain(|node| *node != new);
         for &node in &old {

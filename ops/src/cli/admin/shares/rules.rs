@@ -97,7 +97,9 @@ pub async fn restrict(client: &Client, share: &str, is_restricted: bool) -> Resu
         rules.restricted.retain(|other| other != share);
         match rules.restriction(share) {
             _ if is_restricted => rules.restricted.push(share.to_owned()),
-            Some(TEST) => bail!("{TEST} is always restricted; to give everyone access, run `moso user set '*' shares={share}`"),
+            Some(TEST) => {
+                bail!("{TEST} is always restricted; to give everyone access, run `moso user set '*' shares={share}`")
+            }
             Some(whole) => bail!("{share} is a part of {whole}, which is restricted: open {whole} instead"),
             None => {}
         }

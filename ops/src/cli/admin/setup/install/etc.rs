@@ -136,7 +136,10 @@ fn same_authority(path: &Path, before: &str, text: &str) -> Result<()> {
     if before.is_empty() || before.iter().any(|old| new.iter().any(|new| new.key == old.key)) {
         return Ok(());
     }
-    bail!("{} belongs to another cluster, or comes from another run of `moso cluster init`. {OVERWRITE}", path.display())
+    bail!(
+        "{} belongs to another cluster, or comes from another run of `moso cluster init`. {OVERWRITE}",
+        path.display()
+    )
 }
 
 /// Otherwise an old copy of the cluster's folder would bring back certificates that are about to end.
@@ -144,7 +147,10 @@ fn not_older(path: &Path, before: &str, text: &str) -> Result<()> {
     let issued = |pem| Some(moso_local::ca::certificates_in(pem).ok()?.first()?.start_ms);
     match issued(before).zip(issued(text)) {
         Some((before, new)) if new < before => {
-            bail!("{} is newer than the file being installed: are you using an old copy of the directory? {OVERWRITE}", path.display())
+            bail!(
+                "{} is newer than the file being installed: are you using an old copy of the directory? {OVERWRITE}",
+                path.display()
+            )
         }
         _ => Ok(()),
     }

@@ -33,7 +33,9 @@ impl Install {
     pub fn run(self, out: &Output) -> Result<()> {
         let files = match self.folder.to_str() {
             // From `moso cluster deploy`.
-            Some("-") => Files::new(serde_json::from_reader(std::io::stdin()).context("expected the files as JSON on standard input")?)?,
+            Some("-") => Files::new(
+                serde_json::from_reader(std::io::stdin()).context("expected the files as JSON on standard input")?,
+            )?,
             _ => Files::read(&self.folder)?,
         };
         if !nix::unistd::geteuid().is_root() {
