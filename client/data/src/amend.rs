@@ -183,7 +183,7 @@ impl Amendment {
             work.bundle = Some(client.put_file(blocking(move || bundle::repack(&old, &paths)).await?).await?.name);
         }
         if work.manifest.as_ref().is_some_and(|name| !task.files.contains(name)) {
-            refuse!("task {id} was extended in the meantime: try again");
+            refuse!("task {id} was extended while this change was being made: try again");
         }
         if let Some(manifest) = manifest {
             tracing::warn!("input files of task {id} have changed; their current contents will be used");
@@ -229,7 +229,7 @@ impl Amendment {
                     check::merge(&command, &jobs, target, merged)?;
                     steps::merge_body(work, &command, merged)
                 }
-                (_, None) => refuse!("task {id} has no recorded merge destination: submit a new task"),
+                (_, None) => refuse!("cannot determine where task {id} writes its merged output: submit a new task"),
             };
             bodies.insert(role, body.encode());
         }

@@ -71,12 +71,12 @@ impl Written {
         for target in targets.of_work() {
             if is_same_folder(&target.folder, &self.folder) {
                 let folder = &self.folder;
-                refuse!("outputs in {folder} could replace inputs that arrive later: choose another directory");
+                refuse!("writing outputs to {folder} could overwrite future input files: choose another directory");
             }
             if target.local_folder().is_none() && !target.tells_inputs_apart() {
                 let file = target.folder.join(&target.name);
                 refuse!(
-                    "jobs for inputs that arrive later could share the output {file}: put {{name}} or \
+                    "several jobs could write the same output {file} as more inputs arrive: put {{name}} or \
                      {{index}} in its name"
                 );
             }

@@ -82,7 +82,7 @@ impl Extension {
         if manifest.as_ref().is_some_and(|manifest| !manifest.columns().is_empty()) {
             let id = self.task;
             return Err(Error::Invalid(format!(
-                "additional jobs of task {id} would have no parameters: submit a new task"
+                "cannot extend task {id}, because the new jobs would have no parameters: submit a new task"
             )));
         }
         if staged.events.is_some() {
@@ -164,7 +164,8 @@ impl Extension {
             )));
         };
         let Some(source) = manifest.source() else {
-            refuse!("task {} has no recorded input location: submit a new task for the new files", self.task);
+            refuse!("cannot determine where task {} reads its inputs from: submit a new task for the new \
+             files", self.task);
         };
         if self.watch.is_some() {
             watch::check_lists(&source.words).await?;

@@ -81,7 +81,7 @@ impl LogStore {
         match open_without_links(root, &job.task_id.to_string(), &name) {
             Ok(file) if file.metadata().is_ok_and(|metadata| metadata.is_file()) => Ok(file),
             Ok(_) | Err(Errno::LOOP | Errno::NOTDIR) => refuse!("{log} is not a log"),
-            Err(error) => Err(error.into()).context(|| format!("there is no log {log} on this machine")),
+            Err(error) => Err(error.into()).context(|| format!("the log file {log} does not exist on this machine")),
         }
     }
 }
@@ -110,7 +110,7 @@ mod tests {
         assert_eq!(std::io::read_to_string(store.open(&job, 2).await.unwrap()).unwrap(), "all");
         symlink(at("17/18.2.log"), at("17/18.3.log")).unwrap();
         symlink(at("17"), at("19")).unwrap();
-        for (task_id, attempt, why) in [(17, 3, "not a log"), (19, 2, "not a log"), (17, 4, "there is no log")] {
+        for (task_id, attempt, why) in [(17, 3, "not a log"), (19, 2, "not a log"), (17, 4, "does not exist on this machine")] {
             let error = store.open(&JobView { task_id, ..job.clone() }, attempt).await.unwrap_err();
             assert!(error.to_string().contains(why), "{error}");
         }

@@ -186,7 +186,7 @@ fn join(mut written: Vec<(u64, Outputs)>) -> Result<Outputs> {
         }
     }
     let Some(source) = written.first().map(|(_, outputs)| outputs.source) else {
-        refuse!("the cluster returned no jobs to read outputs from");
+        refuse!("cannot list the outputs: the cluster returned no jobs");
     };
     Ok(Outputs::new(written.into_iter().flat_map(|(_, outputs)| outputs.files).collect(), source))
 }

@@ -154,7 +154,7 @@ impl Jobs {
             let before = self.events.last().map_or(0, |last| last.first.saturating_add(last.count) - 1);
             for job in rule.portions(files) {
                 if self.ranges.len() == JOBS_MAX {
-                    refuse!("the task has more than {JOBS_MAX} jobs: give each job more to do");
+                    refuse!("the task has more than {JOBS_MAX} jobs: increase the files, size or events per job");
                 }
                 self.ranges.push(start + job.files.start..start + job.files.end);
                 self.events.extend((rule.events > 0).then(|| Events::of(&job, before)));

@@ -67,8 +67,8 @@ impl Streams {
         let parse = |text: &str, ending: &str| {
             let Location::Path(path) = text.parse()? else {
                 refuse!(
-                    "{text} is not a file system path: have the command write to {{output}}, or keep logs in a \
-                     bucket"
+                    "cannot write stdout or stderr to {text}, which is not a file system path: have the command \
+                     write to {{output}}, or configure the queue to store logs in a bucket"
                 );
             };
             let mut unknown = None;
@@ -78,7 +78,7 @@ impl Streams {
                 let columns =
                     parameters::listed(example.parameters) + if example.parameters.is_empty() { "" } else { ", " };
                 let known = format!("{columns}{files}{{index}}, {{job}}, {{task}} or {{attempt}}");
-                return Err(Error::Invalid(format!("{{{word}}} has no value in {text}: use {known}")));
+                return Err(Error::Invalid(format!("the placeholder {{{word}}} cannot be used in {text}: use {known}")));
             }
             let is_folder = text.ends_with('/') || path.is_dir();
             let path = if is_folder { path.join(format!("{{index}}.{ending}")) } else { path };

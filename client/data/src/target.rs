@@ -118,7 +118,8 @@ impl Target {
             [] => "{index}, as there are no input files".into(),
             _ => parameters::listed(row),
         };
-        Err(Error::Invalid(format!("{{{word}}} has no value in {file}: name the outputs using {known}")))
+        Err(Error::Invalid(format!("the placeholder {{{word}}} cannot be used in {file}: name the outputs using \
+         {known}")))
     }
 
     /// Warns if a new folder has a name such as `all.txt`, by which its owner may mean a file.
@@ -212,14 +213,14 @@ impl Merged {
         if jobs_per_job > 0 {
             let target = Target::parse(text, false)?;
             if !target.name.contains("{index}") {
-                return invalid("there will be several files, so put {index} into their name");
+                return invalid("the merge produces several files, so put {index} in the file name");
             }
             return Ok(Merged { target, jobs_per_job });
         }
         let location: Location = text.parse()?;
         let whole = location.to_string();
         let (folder, name) = match (&location, whole.rsplit_once('/')) {
-            _ if text.contains("{index}") => return invalid("there will be one file, so leave out {index}"),
+            _ if text.contains("{index}") => return invalid("the merge produces only one file, so leave out {index}"),
             (Location::S3 { key, .. }, _) if key.is_empty() => ("", String::new()),
             (_, Some((folder, name))) => (folder, name.to_owned()),
             // Names are unique in a scope, so the file cannot have that of its dataset.

@@ -53,7 +53,7 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
     let (function, arguments) = tokio::select! {
         biased;
         read = host.calls.read(job) => read.map_err(|error| {
-            let text = format!("cannot read the call: {error}");
+            let text = format!("cannot load the Python function call: {error}");
             if error.is_retryable() {
                 return JobOutcome::released().error("worker", STAGE_IN, text);
             }

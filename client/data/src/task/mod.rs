@@ -336,13 +336,13 @@ impl FileTask {
         } else if self.events.is_some() && (self.array.is_some() || !self.inputs.is_empty()) {
             "a total number of events cannot be combined with input files or an array size"
         } else if self.events == Some(0) || self.events.is_some() && self.rule.events == 0 {
-            "a task and each of its jobs need at least one event"
+            "the total number of events and the events per job must both be at least 1"
         } else if self.rule.events > 0 && self.events.is_none() && self.inputs.is_empty() {
             "events per job requires input files or a total number of events"
         } else if self.watch.is_some() && self.inputs.iter().all(|word| word.starts_with(chain::TASK)) {
             "only files can be watched: another task's outputs are already picked up as they are written"
         } else if self.merge.is_some() && self.output.is_none() {
-            "a merge reads the outputs of the jobs: specify an output location"
+            "cannot merge, because the jobs have no outputs: specify an output location"
         } else if !self.extra_outputs.is_empty() && self.output.is_none() {
             "extra outputs require a main output: specify its location"
         } else if self.key.as_ref().is_some_and(String::is_empty) {

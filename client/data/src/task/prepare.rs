@@ -69,7 +69,7 @@ impl FileTask {
         match std::path::absolute(path).ok().filter(|whole| whole.exists()) {
             Some(whole) => Ok(whole.to_string_lossy().into_owned()),
             None => Err(Error::Invalid(format!(
-                "there is no image {image:?} here: specify a local file, an absolute path on the workers, or \
+                "cannot find the container image {image:?}: specify a local file, an absolute path on the workers, or \
                  docker://NAME"
             ))),
         }

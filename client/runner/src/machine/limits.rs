@@ -54,7 +54,7 @@ impl Limits {
                 return (0..count).map(|at| at.to_string()).collect();
             }
             Some(count) if count as usize > found.len() => {
-                tracing::warn!("{count} GPUs cannot be offered: this worker may use only {}", found.len());
+                tracing::warn!("{count} GPUs were requested, but only {} are available to this worker", found.len());
             }
             Some(count) => found.truncate(count as usize),
             None => {}

@@ -112,7 +112,8 @@ class Script(types.ModuleType):
             if "'cloudpickle." not in str(error):
                 raise
             own = f"cloudpickle {cloudpickle.__version__} of {sys.executable}"
-            raise UnsuitableError(f"{own} cannot read the call ({error}): install the submitter's version") from None
+            advice = "install the cloudpickle version that the job was submitted with"
+            raise UnsuitableError(f"{own} cannot unpickle the function ({error}): {advice}") from None
 
     def __getattr__(self, name: str) -> object:
         for reader in reversed(self.__readers) if not name.startswith("__") else ():

@@ -69,7 +69,8 @@ pub async fn cancel(client: &Client, shard: u16, wait: &Wait) -> Result<u32> {
         tokio::time::sleep(POLL).await;
     }
     bail!(
-        "cannot get the move's target from the leader of shard {shard}: move the replica back with `moso cluster \
+        "cannot cancel the move, because the leader of shard {shard} did not report its destination: move the \
+         replica back with `moso cluster \
      move`"
     )
 }

@@ -198,7 +198,8 @@ async fn has_changed_inputs(client: &Client, request: &AgainRequest) -> bool {
 /// Changes whole tasks and retries them.
 async fn retry_changed(client: &Client, amendment: &Amendment, request: AgainRequest) -> Result<AgainReply> {
     let Some(mut tasks) = whole_tasks(&request) else {
-        let text = "changes apply only to whole tasks: specify the tasks without other filters or --dry-run (to \
+        let text = "settings can be changed only when retrying whole tasks: specify the tasks without other \
+         filters or --dry-run (to \
          change the queue, use --to)";
         return Err(Usage(text.into()).into());
     };

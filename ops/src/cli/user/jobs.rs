@@ -176,7 +176,7 @@ impl Jobs {
         if let Some(name) = &self.batch_job {
             self.filter.jobs = client.find_by_batch_job(name.trim()).await?.into_iter().map(|id| id..=id).collect();
             if self.filter.jobs.is_empty() {
-                let message = format!("no job is known to have run in the batch job {name:?}");
+                let message = format!("found no moso jobs that ran in the batch job {name:?}");
                 return Err(moso_client::Error::Refused { code: Code::NotFound, message }.into());
             }
         }

@@ -236,7 +236,7 @@ impl Provision {
         let settings = direct.settings()?;
         if self.worker_via.is_none() && settings.addresses.iter().all(|address| is_loopback(address)) {
             say(format!(
-                "only workers on this machine can reach {}: others need --worker-via",
+                "only workers on this machine can reach {}: use --worker-via to specify an address for remote workers",
                 settings.addresses.join(",")
             ));
         }

@@ -234,7 +234,7 @@ impl Planner {
             let known = earlier.unwrap_or_else(|| Known::new(job.clone(), now_s));
             let is_changed = known.job.state != job.state;
             if is_changed && job.state == State::Held {
-                self.fail(format!("{} has held a worker: {}", self.policy.system, job.reason), now_s);
+                self.fail(format!("{} put a worker's batch job on hold: {}", self.policy.system, job.reason), now_s);
             }
             let since_s = if is_changed { now_s } else { known.since_s };
             self.known.insert(job.id.clone(), Known { job, since_s, is_listed: true, ..known });

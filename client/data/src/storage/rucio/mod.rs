@@ -171,7 +171,7 @@ pub(crate) async fn check_unused(dataset: &Location, names: &[String], is_new: b
         && !server.known(scope, &[set.to_owned()]).await.map_err(failure)?.is_empty()
         && let Some(file) = files(scope, set).await?.first()
     {
-        refuse!("{dataset} has files already, such as {}: choose another name", file.path);
+        refuse!("{dataset} already contains files, such as {}: choose another dataset name", file.path);
     }
     let mut tried = BTreeSet::new();
     for batch in names.chunks(NAMES_MAX) {

@@ -178,7 +178,7 @@ impl Bucket {
             Some(head) if !is_whole && head.e_tag != now.e_tag => {
                 copy.restart();
                 return Err(Error::Storage {
-                    text: "the object was replaced in the meantime".into(),
+                    text: "the object was replaced during the operation".into(),
                     is_temporary: true,
                 });
             }

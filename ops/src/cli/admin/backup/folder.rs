@@ -50,7 +50,7 @@ pub fn sync(dir: &Path) -> Result<()> {
 /// Backups of earlier versions are open to all, and so is everything on some file systems.
 pub fn warn_if_open(dir: &Path) {
     if private::is_open(dir) && private::is_open(&dir.join(Backup::folder(0))) {
-        tracing::warn!("other accounts can read the jobs in {}: run `chmod 700` on it", dir.display());
+        tracing::warn!("other users on this machine can read the backup in {}: run `chmod 700` on it", dir.display());
     }
 }
 

@@ -74,7 +74,7 @@ fn readable(key: &str, text: &str) -> Result<(String, String)> {
         "until_ms" => match text.parse().or_else(|_| input::moment(text)).map_err(bad)? {
             past if (1..=text::now_ms()).contains(&past) => {
                 return Err(bad(format!(
-                    "{} has passed: specify a duration such as 2h, or 0 for never",
+                    "{} is in the past: specify a duration such as 2h, or 0 for never",
                     text::time(past)
                 ))
                 .into());
@@ -93,7 +93,7 @@ fn data_value(site: &Site, key: &str, text: &str, any: bool) -> Result<(String, 
     let now = site.pilot_data().remove(&field);
     let bad = |why: String| format!("{key}={text}: {why}");
     match field.as_str() {
-        _ if is_pool(&site.name) => return Err("a pool has no fields of its own: change those of its queues".into()),
+        _ if is_pool(&site.name) => return Err("cannot set fields on a pool: set them on its queues instead".into()),
         "status" => return Err(bad("this field is derived from the queue's state: set state instead".into())),
         IMPORT | "" => return Err(bad("this field cannot be set".into())),
         _ if type_of(&field).is_none() && now.is_none() && !any => return Err(unknown(site, key)),
@@ -185,7 +185,7 @@ mod tests {
             ("astorages={\"pr\":7}", "list of names"),
             ("status=offline", "set state"),
             ("maxwdir=0", "no space"),
-            ("until_ms=1700000000", "has passed"),
+            ("until_ms=1700000000", "is in the past"),
         ] {
             let error = with(&Site::new("Q"), line).unwrap_err();
             assert!(error.is::<Usage>() && error.to_string().contains(part), "{line}: {error}");

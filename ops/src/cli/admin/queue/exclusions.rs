@@ -146,7 +146,8 @@ impl Place {
             _ if known.contains(&given) => {}
             [whole] => return Ok(whole.clone()),
             _ => out.note(format!(
-                "no worker of {} is known on {given:?}: this will apply only to a machine with exactly that name",
+                "queue {} has no known worker on the machine {given:?}: this will apply only to a machine with \
+                 exactly that name",
                 self.name
             ))?,
         }

@@ -47,8 +47,8 @@ impl Plan {
                 let Some(merged) = both.and_then(|(before, installed)| merge(before, installed, &given)) else {
                     let path = path.display();
                     bail!(
-                        "{path} was changed on this machine, and differs from the new one: merge the two in the \
-                         cluster's directory. {OVERWRITE}"
+                        "{path} was changed on this machine, and differs from the file being installed: copy \
+                         your changes to the file in the cluster directory. {OVERWRITE}"
                     );
                 };
                 text = merged;
@@ -215,7 +215,7 @@ mod tests {
         assert_eq!(install(folder, "A=2\nB=1\n", "2", Ok(())).unwrap(), ["B=own\nA=2\n", "2"]);
         assert_eq!(install(folder, "A=3\nB=1\n", "3", Ok(())).unwrap(), ["B=own\nA=3\n", "3"]);
         assert!(env.is_symlink());
-        assert!(install(folder, "A=3\nB=2\n", "4", Ok(())).unwrap_err().to_string().contains("merge the two"));
+        assert!(install(folder, "A=3\nB=2\n", "4", Ok(())).unwrap_err().to_string().contains("copy your changes"));
         assert_eq!(now(folder), ["B=own\nA=3\n", "3"]);
     }
 }
