@@ -21,10 +21,10 @@ pub fn check(machine: &Machine) -> Result<(), String> {
     check_classes(machine)?;
     check_holders(machine)?;
     if let Some(seq) = machine.logged.keys().chain(machine.setbacks.keys()).find(|seq| machine.job(**seq).is_none()) {
-        return Err(format!("job {seq} has progress or setbacks, but is not live"));
+        return Err(format!("job {seq} is not live, but still has progress or failure records"));
     }
     if let Some(seq) = machine.failed_starts.keys().find(|seq| machine.task(**seq).is_none()) {
-        return Err(format!("task {seq} has failed starts, but is not live"));
+        return Err(format!("task {seq} is not live, but still has records of failed starts"));
     }
     check_totals(machine)
 }
@@ -76,7 +76,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("notification", memory.notices.values(), loaded.notices.values())?;
     same("usage", memory.usage.values(), loaded.usage.values())?;
     same("counter", memory.counters.values(), loaded.counters.values())?;
-    same("use of a queue", memory.queue_use.values(), loaded.queue_use.values())?;
+    same("queue usage", memory.queue_use.values(), loaded.queue_use.values())?;
     same("jump", memory.jumps.values(), loaded.jumps.values())?;
     same("progress", memory.logged.values(), loaded.logged.values())?;
     same("setback", memory.setbacks.values(), loaded.setbacks.values())?;
@@ -93,7 +93,7 @@ fn same<T: PartialEq + Debug>(
         match (memory.next(), loaded.next()) {
             (None, None) => return Ok(()),
             (memory, loaded) if memory == loaded => {}
-            (memory, loaded) => return Err(format!("a {what} is {memory:?} in memory, but {loaded:?} when loaded")),
+            (memory, loaded) => return Err(format!("{what} mismatch: {memory:?} in memory, but {loaded:?} in storage")),
         }
     }
 }
@@ -113,7 +113,7 @@ fn check_jobs(machine: &Machine) -> Result<(), String> {
             return fail("its task does not exist or does not include it");
         }
         if job.state.is_leased() && (job.attempt == 0 || job.ttl_ms == 0) {
-            return fail("it has a lease without attempt or time");
+            return fail("it is leased, but its attempt number or lease duration is zero");
         }
         if job.attempt > job.last_attempt || job.last_attempt > machine.leases_max() {
             return fail("it had more attempts than allowed");
@@ -139,7 +139,7 @@ fn check_jobs(machine: &Machine) -> Result<(), String> {
             return fail("its last change is in the future");
         }
         if job.kill > 0 && !job.state.is_leased() {
-            return fail("it was killed without a lease, but has not ended");
+            return fail("it was killed while not leased, so it should have ended");
         }
     }
     Ok(())
@@ -154,32 +154,32 @@ fn check_tasks(machine: &Machine) -> Result<(), String> {
         counts[task.rest_state as usize] += task.rest_len();
         let live = JobState::Finished as usize;
         if counts[..live] != task.counts[..live] {
-            return fail(&format!("its counts differ from a recount {counts:?}"));
+            return fail(&format!("its stored job counts differ from the actual counts {counts:?}"));
         }
         if task.counts.iter().sum::<u32>() != task.jobs {
             return fail("its counts do not add up to its number of jobs");
         }
         if end > machine.next_seq {
-            return fail("its numbers were never assigned");
+            return fail("it includes job numbers that were never assigned");
         }
         if !task.array && task.rest_len() > 0 {
-            return fail("it has jobs without a record, but is not an array");
+            return fail("it has unexpanded jobs, but is not an array");
         }
         if task.rest_ended().is_some() && task.rest_len() > 0 {
-            return fail("its jobs without a record have ended, but some are left");
+            return fail("its unexpanded jobs are marked as ended, but some are still pending");
         }
         let waits = |job: &Job| !job.state.is_leased();
         if task.too_many_failed() && machine.jobs.from(task.first()).take_while(|j| j.seq < end).any(waits) {
-            return fail("too many of its jobs have failed, but some wait to run");
+            return fail("it has exceeded its failure limit, but still has jobs waiting to run");
         }
         if !task.is_live() && task.role.is_none() {
-            return fail("all its jobs have ended, but it has not");
+            return fail("all of its jobs have ended, but the task is not marked as ended");
         }
         if task.is_live() && (task.next_stage().is_some() || task.stage() == Some(Stage::Reached)) {
-            return fail("so many of its jobs have ended that the others should be held or closed");
+            return fail("enough jobs have ended to trigger its policy, but the policy was not applied");
         }
         if task.rest.iter().any(|&(a, b)| a >= b || b > task.jobs) || task.rest.windows(2).any(|w| w[0].1 >= w[1].0) {
-            return fail("ranges of jobs without a record overlap or are empty");
+            return fail("its ranges of unexpanded jobs are empty, overlapping or out of bounds");
         }
     }
     Ok(())
@@ -189,7 +189,7 @@ fn check_tasks(machine: &Machine) -> Result<(), String> {
 fn check_workflows(machine: &Machine) -> Result<(), String> {
     let is_listed = |task: &Task| machine.workflow_of(task.seq).map(|found| found.steps().any(|seq| seq == task.seq));
     if let Some(task) = machine.tasks.values().find(|task| is_listed(task) != task.role.map(|_| true)) {
-        return Err(format!("task {}: it is a step without a workflow, or has a workflow's numbers", task.seq));
+        return Err(format!("task {}: it is a step without a workflow, or its ID is reserved for a workflow", task.seq));
     }
     for workflow in machine.workflows.values() {
         let fail = |what: &str| Err(format!("workflow {}: {what}: {workflow:?}", workflow.seq));
@@ -201,19 +201,19 @@ fn check_workflows(machine: &Machine) -> Result<(), String> {
             return fail("nothing is left to do, but it has not ended");
         }
         if is_blocked(steps.work) && !steps.build.is_some_and(Task::is_live) {
-            return fail("its work waits for a build that has ended");
+            return fail("its main step is waiting for a build step that has already ended");
         }
         if steps.merge.is_some_and(is_blocked) && steps.is_work_over() && steps.is_registered() {
-            return fail("its merge waits for work that is over");
+            return fail("its merge step is waiting for a main step that has already ended");
         }
         if steps.watch.is_some_and(|step| step.jobs - step.ended() > 1 || workflow.watches() && !step.is_live()) {
-            return fail("its watch has several jobs at a time, or none");
+            return fail("its watch step should have one live job, but has several or none");
         }
         if workflow.merge.as_ref().is_some_and(|merge| merge.batches.taken > steps.readable(steps.work)) {
-            return fail("it merges outputs that are not there");
+            return fail("its merge step has read more outputs than the main step has produced");
         }
         if machine.due_workflows.contains(&workflow.seq) != steps.is_due() {
-            return fail("its leader is wrongly told whether there is something to do");
+            return fail("its state does not match the index of workflows with pending work");
         }
     }
     Ok(())
@@ -233,14 +233,14 @@ fn check_dependencies(machine: &Machine) -> Result<(), String> {
             // Jobs that run although others failed do not wait for these to run again.
             if unmet != child.unmet as usize && !(task.run_dependents && child.unmet == 0) {
                 return Err(format!(
-                    "job {}: {unmet} jobs it depends on have not ended, but it counts {}",
+                    "job {}: it has {unmet} pending dependencies, but the stored count is {}",
                     child.seq, child.unmet
                 ));
             }
         }
     }
     match machine.jobs.from(0).find(|j| j.unmet > 0 && machine.tasks[&j.task].deps().is_none()) {
-        Some(job) => Err(format!("job {}: waits in a task without dependencies", job.seq)),
+        Some(job) => Err(format!("job {}: it is waiting for dependencies, but its task has none", job.seq)),
         None => Ok(()),
     }
 }
@@ -249,17 +249,17 @@ fn check_dependencies(machine: &Machine) -> Result<(), String> {
 fn check_totals(machine: &Machine) -> Result<(), String> {
     let unmade: u64 = machine.tasks.values().map(|t| u64::from(t.rest_len())).sum();
     if unmade != machine.unmade {
-        return Err(format!("{} jobs without a record are counted, but there are {unmade}", machine.unmade));
+        return Err(format!("the stored count of unexpanded jobs is {}, but the actual count is {unmade}", machine.unmade));
     }
     let bytes: usize = machine.tasks.values().map(|t| t.memory_bytes()).sum();
     if bytes != machine.task_bytes {
-        return Err(format!("{} bytes of tasks are counted, but there are {bytes}", machine.task_bytes));
+        return Err(format!("the recorded size of all tasks is {} bytes, but the actual size is {bytes}", machine.task_bytes));
     }
     if let Some((id, _)) = machine.known.iter().find(|(id, _)| submission_time_ms(id) < machine.dedup_floor_ms) {
-        return Err(format!("submission {id:?} is remembered, but too old"));
+        return Err(format!("submission {id:?} has expired, but is still in the deduplication table"));
     }
     if machine.known.len() > DEDUP_MAX {
-        return Err(format!("{} submissions are remembered", machine.known.len()));
+        return Err(format!("the deduplication table has {} submissions, but the limit is {DEDUP_MAX}", machine.known.len()));
     }
     Ok(())
 }
@@ -280,13 +280,13 @@ fn check_classes(machine: &Machine) -> Result<(), String> {
     for (id, class) in machine.classes.iter() {
         if refs.remove(&id.0).unwrap_or(0) != machine.classes.refs(id) {
             return Err(format!(
-                "class {}: it has {} references, but a recount differs",
+                "class {}: its stored reference count ({}) differs from the actual count",
                 id.0,
                 machine.classes.refs(id)
             ));
         }
         if counts.remove(&id.0).unwrap_or([0; STATES]) != class.counts {
-            return Err(format!("class {}: its counts {:?} differ from a recount", id.0, class.counts));
+            return Err(format!("class {}: its stored job counts {:?} differ from the actual counts", id.0, class.counts));
         }
     }
     match refs.keys().next() {
@@ -301,5 +301,5 @@ fn check_holders(machine: &Machine) -> Result<(), String> {
         *leases.entry(job.session).or_default() += 1;
     }
     let kept: BTreeMap<u64, u32> = machine.holders.iter().map(|(&s, h)| (s, h.leases)).collect();
-    if leases == kept { Ok(()) } else { Err(format!("sessions hold {leases:?}, but {kept:?} is kept")) }
+    if leases == kept { Ok(()) } else { Err(format!("the actual lease counts per session are {leases:?}, but the stored counts are {kept:?}")) }
 }

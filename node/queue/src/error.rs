@@ -10,7 +10,7 @@ pub enum Error {
     #[error("damaged {what} at byte {at}: replace this replica (its other copies are not affected)")]
     Damaged { what: &'static str, at: usize },
     /// Written by a newer version.
-    #[error("{what} has format {found}, this program reads up to {known}: upgrade this node")]
+    #[error("{what} has format {found}, but this version reads up to format {known}: upgrade this node")]
     NewerFormat { what: &'static str, found: u8, known: u8 },
 }
 

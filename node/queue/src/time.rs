@@ -123,7 +123,7 @@ impl Jumps {
 
 impl Stored for Jumps {
     type Key = ();
-    const WHAT: &'static str = "record of the time's jumps";
+    const WHAT: &'static str = "record of clock jumps";
 
     fn key(&self) {}
 

@@ -63,7 +63,7 @@ impl ReplicaConfig {
         } else if self.appends_in_flight_max == 0 {
             "appends_in_flight_max must be at least 1"
         } else if self.uncommitted_bytes_max < self.append_bytes_max.max(ENTRY_BYTES_MAX) {
-            "uncommitted_bytes_max must hold an append and an entry of the largest size"
+            "uncommitted_bytes_max must be at least append_bytes_max and at least the maximum entry size"
         } else if self.committed_bytes_max == 0 {
             "committed_bytes_max must be at least 1"
         } else {

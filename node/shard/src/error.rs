@@ -31,7 +31,7 @@ pub enum Error {
     },
 
     /// This replica does not lead. The caller must go to the leader, if it is known.
-    #[error("shard {shard} is not led here")]
+    #[error("this node is not the leader of shard {shard}")]
     NotLeader {
         shard: u16,
         /// The leader's replica id, as far as this replica knows.

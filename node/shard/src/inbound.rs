@@ -15,7 +15,7 @@ pub(crate) fn check(raft: &Raft<Storage>, message: &Message) -> Result<()> {
     check_envelope(raft, message)?;
     let led = matches!(message.get_msg_type(), MsgAppend | MsgHeartbeat | MsgSnapshot);
     if led && message.term == raft.term && ![raft::INVALID_ID, message.from].contains(&raft.leader_id) {
-        return Err(Error::Refused("from a second leader of one term"));
+        return Err(Error::Refused("the sender claims to be the leader, but this term already has another leader"));
     }
     match message.get_msg_type() {
         MsgAppend => check_append(message),
@@ -47,21 +47,21 @@ fn check_envelope(raft: &Raft<Storage>, message: &Message) -> Result<()> {
     let counters = [message.index, message.log_term, message.commit, message.commit_term, message.reject_hint];
     if !sent_by_replicas {
         // Local events, forwarded proposals and reads, and transfers requested from outside.
-        Err(Error::Refused("a message type that replicas do not send"))
+        Err(Error::Refused("the message type is not valid between replicas"))
     } else if message.to != raft.id {
-        Err(Error::Refused("meant for another replica"))
+        Err(Error::Refused("it is addressed to another replica"))
     } else if message.from == raft.id || message.from == 0 {
-        Err(Error::Refused("from an impossible sender"))
+        Err(Error::Refused("the sender's replica ID is invalid"))
     } else if raft.prs().get(message.from).is_none() && !from_later_members {
-        Err(Error::Refused("from a replica that is not a member"))
+        Err(Error::Refused("the sender is not a member of the shard"))
     } else if message.term == 0 || message.term > COUNTER_MAX || counters.iter().any(|counter| *counter > COUNTER_MAX) {
         Err(Error::Refused("a counter is out of range"))
     } else if message.context.len() > CONTEXT_BYTES_MAX {
         Err(Error::Refused("the context is too long"))
     } else if message.get_msg_type() != MsgAppend && !message.entries.is_empty() {
-        Err(Error::Refused("entries outside of an append"))
+        Err(Error::Refused("only append messages may contain log entries"))
     } else if message.request_snapshot != 0 || message.snapshot.is_some() != (message.get_msg_type() == MsgSnapshot) {
-        Err(Error::Refused("a snapshot outside of its message, or none in it"))
+        Err(Error::Refused("the message has an unexpected snapshot, or lacks a required one"))
     } else {
         Ok(())
     }
@@ -71,15 +71,15 @@ fn check_envelope(raft: &Raft<Storage>, message: &Message) -> Result<()> {
 /// 0 beyond its log, so an append that claims term 0 would match anywhere.
 fn check_append(message: &Message) -> Result<()> {
     if (message.index == 0) != (message.log_term == 0) || message.log_term > message.term {
-        return Err(Error::Refused("an append after an impossible index or term"));
+        return Err(Error::Refused("the append message has an invalid previous index or term"));
     }
     let (mut index, mut term) = (message.index, message.log_term);
     for entry in message.entries.iter() {
         if entry.index != index + 1 {
-            return Err(Error::Refused("an append with a gap"));
+            return Err(Error::Refused("the appended entries are not consecutive"));
         }
         if entry.term == 0 || entry.term < term || entry.term > message.term {
-            return Err(Error::Refused("an append with a term out of order"));
+            return Err(Error::Refused("the terms of the appended entries are out of order"));
         }
         check_entry(entry)?;
         (index, term) = (entry.index, entry.term);
@@ -89,12 +89,12 @@ fn check_append(message: &Message) -> Result<()> {
 
 fn check_entry(entry: &Entry) -> Result<()> {
     if entry.data.len() > ENTRY_BYTES_MAX || !entry.context.is_empty() {
-        return Err(Error::Refused("an entry that is too large"));
+        return Err(Error::Refused("a log entry is too large"));
     }
     match entry.get_entry_type() {
         EntryType::EntryNormal => Ok(()),
         EntryType::EntryConfChange | EntryType::EntryConfChangeV2 => {
-            decode_change(entry).map(drop).ok_or(Error::Refused("an unreadable configuration change"))
+            decode_change(entry).map(drop).ok_or(Error::Refused("a configuration change cannot be decoded"))
         }
     }
 }
@@ -107,13 +107,13 @@ fn check_snapshot(message: &Message) -> Result<()> {
     let members = metadata.get_conf_state();
     let lists = [&members.voters, &members.learners, &members.voters_outgoing];
     if metadata.index == 0 || metadata.index > COUNTER_MAX || metadata.term == 0 || metadata.term > message.term {
-        Err(Error::Refused("a snapshot with an impossible index or term"))
+        Err(Error::Refused("the snapshot has an invalid index or term"))
     } else if !snapshot.data.is_empty() {
-        Err(Error::Refused("a snapshot with data"))
+        Err(Error::Refused("a snapshot message must contain only metadata"))
     } else if members.voters.is_empty() || !lists.iter().any(|ids| ids.contains(&message.to)) {
-        Err(Error::Refused("a snapshot of a group without this replica"))
+        Err(Error::Refused("the snapshot does not list this replica as a member"))
     } else if has_repeats(members) {
-        Err(Error::Refused("a snapshot with a member named twice"))
+        Err(Error::Refused("the snapshot lists a member twice"))
     } else {
         Ok(())
     }
@@ -144,9 +144,9 @@ fn check_append_response(raft: &Raft<Storage>, message: &Message) -> Result<()> 
     }
     let matched = raft.prs().get(message.from).map_or(0, |progress| progress.matched);
     if !message.reject && message.index > raft.raft_log.last_index() {
-        Err(Error::Refused("an acknowledgement of entries that were not sent"))
+        Err(Error::Refused("it acknowledges entries that were never sent"))
     } else if message.reject && (message.index <= matched || message.reject_hint < matched) {
-        Err(Error::Refused("a rejection of what was acknowledged"))
+        Err(Error::Refused("it rejects entries that were already acknowledged"))
     } else {
         Ok(())
     }

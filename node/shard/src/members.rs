@@ -56,7 +56,7 @@ pub fn next(own: u64, now: &ConfState, wanted: &Members, progress: &[PeerProgres
     }
     if !promoted.is_empty() || !leaving.is_empty() {
         if !has_quorum(own, &wanted.voters, progress) {
-            return Step::Wait("too few of the replicas that should vote can be reached");
+            return Step::Wait("too few of the intended voting replicas are reachable");
         }
         let gone = |peer| match wanted.learners.contains(&peer) {
             true => (peer, ConfChangeType::AddLearnerNode),
@@ -79,7 +79,7 @@ fn hand_over(voters: &BTreeSet<u64>, wanted: &Members, promoted: &[u64], progres
     match stays.min_by_key(|p| (wanted.damaged.contains(&p.peer), p.lag)) {
         Some(heir) => Step::GiveAway(heir.peer),
         None if !promoted.is_empty() => change(promoted.iter().map(|&peer| (peer, ConfChangeType::AddNode))),
-        None => Step::Wait("no replica that stays can be reached"),
+        None => Step::Wait("none of the remaining replicas is reachable"),
     }
 }
 

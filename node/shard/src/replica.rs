@@ -230,7 +230,7 @@ impl Replica {
             return Err(self.busy("the leader's first entry is not committed"));
         }
         if self.raw.raft.pending_read_count() >= READS_PENDING_MAX {
-            return Err(self.busy("too many reads wait for a quorum"));
+            return Err(self.busy("too many reads are waiting for a quorum"));
         }
         self.raw.read_index(context.to_be_bytes().to_vec());
         Ok(())
@@ -244,12 +244,12 @@ impl Replica {
     pub fn transfer_leader(&mut self, peer: u64) -> Result<()> {
         self.check_leads()?;
         if peer == self.config.peer || !self.raw.raft.prs().conf().voters().contains(peer) {
-            return Err(Error::Refused("not another voter"));
+            return Err(Error::Refused("leadership can be transferred only to another voting replica"));
         }
         let ready =
             |progress: &PeerProgress| progress.peer == peer && progress.lag <= TRANSFER_LAG_MAX && progress.active;
         if !self.progress().iter().any(ready) {
-            return Err(self.busy("the peer lags or is silent"));
+            return Err(self.busy("the target replica is lagging or not responding"));
         }
         self.raw.transfer_leader(peer);
         Ok(())
@@ -274,9 +274,9 @@ impl Replica {
     /// `Busy` while entries are not persisted or committed ones were not handed out.
     pub fn campaign(&mut self) -> Result<()> {
         if self.is_behind() {
-            return Err(self.busy("entries wait to be persisted or applied"));
+            return Err(self.busy("some entries have not been persisted or applied yet"));
         }
-        self.raw.campaign().map_err(|_| self.busy("raft did not campaign"))
+        self.raw.campaign().map_err(|_| self.busy("Raft did not start an election"))
     }
 
     /// Reports that a message to `peer` was dropped, so that Raft resends its appends.

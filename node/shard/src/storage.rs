@@ -64,13 +64,13 @@ impl Durable {
     fn damage(&self, last_term: u64) -> Option<String> {
         let Durable { hard_state, applied, truncated, last_index, .. } = self;
         if truncated.index > *applied {
-            Some(format!("the log was truncated at {}, but only {applied} is applied", truncated.index))
+            Some(format!("the log was truncated at {}, but entries are applied only up to {applied}", truncated.index))
         } else if applied > last_index {
-            Some(format!("{applied} is applied, but the log ends at {last_index}"))
+            Some(format!("entry {applied} is applied, but the log ends at {last_index}"))
         } else if hard_state.commit > *last_index {
-            Some(format!("{} is committed, but the log ends at {last_index}", hard_state.commit))
+            Some(format!("entry {} is committed, but the log ends at {last_index}", hard_state.commit))
         } else if last_term > hard_state.term {
-            Some(format!("the log ends in term {last_term}, but the term is {}", hard_state.term))
+            Some(format!("the log ends in term {last_term}, but the current term is only {}", hard_state.term))
         } else {
             None
         }
@@ -189,7 +189,7 @@ impl Storage {
             .zip(low..high)
             .all(|(entry, index)| entry.index == index && self.terms.get(index) == Some(entry.term));
         if entries.is_empty() || entries.len() as u64 > high - low || !held {
-            let reason = format!("entries {low}..{high} are not what was written");
+            let reason = format!("entries {low}..{high} do not match what was written to the log");
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
         Ok(())

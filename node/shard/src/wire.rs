@@ -89,7 +89,7 @@ type Shared = Vec<(usize, Bytes)>;
 fn write_message(message: &Message) -> Result<(Vec<u8>, Shared)> {
     let kind = MESSAGE_KINDS.iter().find(|(_, kind)| *kind == message.get_msg_type());
     let Some((kind, _)) = kind else {
-        return Err(Error::Refused("a message type that replicas do not send"));
+        return Err(Error::Refused("the message type is not valid between replicas"));
     };
     check_encodable(message)?;
     let large = message.entries.iter().map(|entry| entry.data.len()).filter(|bytes| *bytes >= SHARED_BYTES_MIN);
@@ -124,7 +124,7 @@ fn write_message(message: &Message) -> Result<(Vec<u8>, Shared)> {
 /// `Malformed`.
 pub fn decode_message(mut bytes: Bytes) -> Result<Message> {
     if bytes.len() > MESSAGE_BYTES_MAX {
-        return Err(Error::Malformed("a message above the size limit"));
+        return Err(Error::Malformed("the message exceeds the size limit"));
     }
     read_version(&mut bytes)?;
     let kind = read_u8(&mut bytes)?;
@@ -146,7 +146,7 @@ pub fn decode_message(mut bytes: Bytes) -> Result<Message> {
     message.reject_hint = read_u64(&mut bytes)?;
     let count = read_u32(&mut bytes)? as usize;
     if context_bytes > CONTEXT_BYTES_MAX {
-        return Err(Error::Malformed("a context above the size limit"));
+        return Err(Error::Malformed("the message context exceeds the size limit"));
     }
     message.context = read_bytes(&mut bytes, context_bytes)?;
     // Checked before allocating memory for them.
@@ -155,7 +155,7 @@ pub fn decode_message(mut bytes: Bytes) -> Result<Message> {
     }
     let mut entries = Vec::with_capacity(count);
     for offset in 0..count as u64 {
-        let index = message.index.checked_add(1 + offset).ok_or(Error::Malformed("an index above the highest"))?;
+        let index = message.index.checked_add(1 + offset).ok_or(Error::Malformed("a log index is out of range"))?;
         entries.push(read_entry(&mut bytes, index)?);
     }
     message.set_entries(entries.into());
@@ -207,7 +207,7 @@ fn conf_state_bytes(conf_state: &ConfState) -> usize {
 fn check_encodable(message: &Message) -> Result<()> {
     let is_snapshot = message.get_msg_type() == MessageType::MsgSnapshot;
     if is_snapshot != message.snapshot.is_some() {
-        return Err(Error::Refused("a snapshot outside of its message, or none in it"));
+        return Err(Error::Refused("the message has an unexpected snapshot, or lacks a required one"));
     }
     let follows = |(offset, entry): (usize, &Entry)| entry.index.checked_sub(offset as u64 + 1) == Some(message.index);
     if message.context.len() > CONTEXT_BYTES_MAX
@@ -215,9 +215,9 @@ fn check_encodable(message: &Message) -> Result<()> {
         || message.entries.iter().any(|entry| entry.data.len() > ENTRY_BYTES_MAX)
         || message_bytes(message) > MESSAGE_BYTES_MAX
     {
-        Err(Error::Refused("a message beyond its limits"))
+        Err(Error::Refused("the message exceeds a size limit"))
     } else if !message.entries.iter().enumerate().all(follows) {
-        Err(Error::Refused("a message with a gap between its entries"))
+        Err(Error::Refused("the message's entries are not consecutive"))
     } else {
         Ok(())
     }
@@ -249,7 +249,7 @@ fn read_entry(bytes: &mut Bytes, index: u64) -> Result<Entry> {
     let term = read_u64(bytes)?;
     let length = read_u32(bytes)? as usize;
     if length > ENTRY_BYTES_MAX {
-        return Err(Error::Malformed("an entry above the size limit"));
+        return Err(Error::Malformed("a log entry exceeds the size limit"));
     }
     let data = read_bytes(bytes, length)?;
     Ok(Entry { entry_type: kind, term, index, data, ..Entry::default() })
@@ -304,7 +304,7 @@ fn read_bytes(bytes: &mut Bytes, length: usize) -> Result<Bytes> {
 }
 
 fn read_end(bytes: &impl Buf) -> Result<()> {
-    if bytes.has_remaining() { Err(Error::Malformed("bytes after the end")) } else { Ok(()) }
+    if bytes.has_remaining() { Err(Error::Malformed("unexpected trailing bytes")) } else { Ok(()) }
 }
 
 const SHORT: Error = Error::Malformed("the input is truncated");

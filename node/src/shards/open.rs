@@ -224,7 +224,7 @@ pub fn open_store(
     // Right after the bootstrap, the log has a truncation point although nothing was applied.
     let position = opened.iter().position(|(applied, _)| *applied >= cut || cut <= BOOTSTRAP.index);
     let Some(position) = position else {
-        let reason = format!("the log was truncated at {cut}, but the state reaches only {most}");
+        let reason = format!("the log was truncated at {cut}, but the stored state includes entries only up to {most}");
         return Err(Error::Damaged { shard, what: STATE_STORE, at: most, reason });
     };
     let (_, store) = opened.swap_remove(position);

@@ -219,7 +219,7 @@ impl StateStore {
                 return Err(Error::contract(self.shard, "the first commit has no configuration"));
             }
             (Some((last, _)), _) if applied.index < last.index => {
-                let reason = format!("commit at {} after {}", applied.index, last.index);
+                let reason = format!("out-of-order commit: index {} follows index {}", applied.index, last.index);
                 return Err(Error::contract(self.shard, reason));
             }
             _ => {}

@@ -38,7 +38,7 @@ pub fn entry_key(shard: u16, index: u64) -> [u8; ENTRY_KEY_BYTES] {
 pub fn check_entry(entry: &Entry) -> Result<(), &'static str> {
     let kind = entry.get_entry_type();
     if kind == EntryType::EntryNormal && !entry.context.is_empty() {
-        return Err("a normal entry has a context");
+        return Err("a normal log entry must not have a context field");
     }
     if entry.context.len() > ENTRY_CONTEXT_BYTES_MAX {
         return Err("the context is too large");

@@ -75,11 +75,11 @@ impl MetaCommand {
         let error = |text: String| MetaError::Command(text);
         let (&version, rest) = bytes.split_first().ok_or_else(|| error("it is empty".to_owned()))?;
         if version != VERSION {
-            return Err(error(format!("version {version}, this program knows {VERSION}")));
+            return Err(error(format!("it has format version {version}, but only version {VERSION} is supported")));
         }
         let (command, rest) = postcard::take_from_bytes(rest).map_err(|e| error(e.to_string()))?;
         if !rest.is_empty() {
-            return Err(error(format!("{} bytes follow it", rest.len())));
+            return Err(error(format!("it has {} unexpected trailing bytes", rest.len())));
         }
         Ok(command)
     }

@@ -57,7 +57,7 @@ pub(crate) struct QueueUse {
 
 impl Stored for QueueUse {
     type Key = u32;
-    const WHAT: &'static str = "record of a queue's use";
+    const WHAT: &'static str = "record of queue usage";
 
     fn key(&self) -> u32 {
         self.queue

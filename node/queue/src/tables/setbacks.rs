@@ -37,7 +37,7 @@ impl Setbacks {
 
 impl Stored for Setbacks {
     type Key = u64;
-    const WHAT: &'static str = "setbacks of a job";
+    const WHAT: &'static str = "record of a job's failures";
 
     fn key(&self) -> u64 {
         self.seq
@@ -58,7 +58,7 @@ pub struct FailedStarts {
 
 impl Stored for FailedStarts {
     type Key = u64;
-    const WHAT: &'static str = "failed starts of a task";
+    const WHAT: &'static str = "record of a task's failed starts";
 
     fn key(&self) -> u64 {
         self.task

@@ -64,7 +64,7 @@ impl Replica {
             Some(expected) if expected == offered => Ok(()),
             // The message changes nothing, but Raft's reply tells the leader how far this replica is.
             _ if offered.index <= self.committed_index() => Ok(()),
-            _ => Err(Error::Refused("a snapshot whose data has not been received")),
+            _ => Err(Error::Refused("the snapshot's data has not been received")),
         }
     }
 

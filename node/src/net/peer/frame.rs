@@ -136,7 +136,7 @@ impl Frame {
             HINTS => Frame::Hints(bytes),
             PING if bytes.is_empty() => Frame::Ping,
             PONG if bytes.is_empty() => Frame::Pong,
-            PING | PONG => return Err("a ping with a body"),
+            PING | PONG => return Err("a ping frame has an unexpected body"),
             _ => return Err("an unknown kind of frame"),
         })
     }
@@ -220,7 +220,7 @@ fn decode_messages(mut bytes: Bytes) -> Result<Vec<(u16, Bytes)>, &'static str> 
         let shard = bytes.get_u16_le();
         let length = bytes.get_u32_le() as usize;
         if length > bytes.len() {
-            return Err("a message that exceeds its frame");
+            return Err("a message extends past the end of its frame");
         }
         messages.push((shard, bytes.split_to(length)));
     }

@@ -140,7 +140,7 @@ fn the_archive_is_held_against_jobs_and_tasks() {
     one(&findings, &location, "two records", Remedy::ReplaceReplica(1));
     one(&findings, &location, "under the wrong day", Remedy::ReplaceReplica(1));
     one(&findings, "job or task 3", "has not ended, but is in the archive", Remedy::ReplaceReplica(1));
-    one(&findings, "job or task 1", "without a record in the archive", Remedy::ReplaceReplica(1));
+    one(&findings, "job or task 1", "have ended but are missing from the archive", Remedy::ReplaceReplica(1));
 }
 
 #[test]

@@ -229,7 +229,7 @@ pub fn input_sizes(sizes: v1::InputSizes) -> Result<InputSizes, Fault> {
     let (jobs, count, max) = (sizes.jobs.len(), sizes.mib.len(), v1::InputSizes::JOBS_MAX);
     if jobs != count || jobs > max {
         return Err(invalid(format!(
-            "inputs lists {jobs} jobs and {count} sizes: specify one size per job, for at most {max} jobs"
+            "`inputs` has {jobs} jobs and {count} sizes: specify one size per job, for at most {max} jobs"
         )));
     }
     Ok(InputSizes { usual_mib: sizes.usual_mib, larger: sizes.jobs.into_iter().zip(sizes.mib).collect() })

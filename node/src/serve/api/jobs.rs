@@ -240,7 +240,7 @@ impl JobsApi {
             if !selector.states.is_empty() {
                 return Err(Fault::new(
                     Code::Unavailable,
-                    "jobs to finish can be selected by state only once all nodes are upgraded",
+                    "the finish action can filter jobs by state only once all nodes are upgraded",
                 ));
             }
             let waits = JobState::ALL.into_iter().filter(|state| !state.is_leased() && !state.is_final());

@@ -228,7 +228,7 @@ impl Guard {
                 Subject::User(grants) => Arc::new(Principal::granted(grants)),
                 Subject::Node(_) => {
                     return Err(
-                        self.unauthenticated("node certificate", "a node's certificate does not identify a user")
+                        self.unauthenticated("a node's certificate cannot be used to authenticate as a user", "a node's certificate does not identify a user")
                     );
                 }
             },

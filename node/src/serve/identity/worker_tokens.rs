@@ -36,7 +36,7 @@ pub fn verify(keys: &SessionKeys, token: &str) -> Result<Option<Principal>, Toke
     let Some(claims) = signed.strip_prefix(&(BASE64.encode(HEADER) + ".")) else { return Ok(None) };
     let claims = BASE64.decode(claims).ok().and_then(|json| serde_json::from_slice(&json).ok());
     let Claims { sub, queues, iat, exp, key } =
-        claims.ok_or_else(|| TokenError::Malformed("its claims cannot be read".to_owned()))?;
+        claims.ok_or_else(|| TokenError::Malformed("the token's claims cannot be decoded".to_owned()))?;
     let secret = keys.find(key).map_err(|KeyMissing| TokenError::Fetching)?;
     let secret = secret.ok_or_else(|| TokenError::Key(format!("session key {key}")))?;
     let signature = BASE64.decode(signature).map_err(|_| TokenError::Signature)?;

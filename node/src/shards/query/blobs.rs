@@ -137,7 +137,7 @@ fn decide(store: &StateStore, call: BlobCall, now_ms: u64) -> Result<(Bytes, Blo
 }
 
 fn too_slow() -> Fault {
-    Fault::new(Code::Timeout, "the upload took too long, and was deleted")
+    Fault::new(Code::Timeout, "the upload took too long, so the partial file was deleted")
 }
 
 /// `upload`: the blob with the content, if one was named.

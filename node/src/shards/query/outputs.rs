@@ -51,7 +51,7 @@ impl ShardQuery<'_> {
             })
         };
         batch()
-            .ok_or_else(|| Fault::new(Code::NotFound, format!("there is no job {} that reads outputs", shard.id(job))))
+            .ok_or_else(|| Fault::new(Code::NotFound, format!("job {} does not exist, or does not read the outputs of other jobs", shard.id(job))))
     }
 
     /// The first jobs of a batch, and the body of their step.

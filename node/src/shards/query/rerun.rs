@@ -115,7 +115,7 @@ pub(super) async fn run(
         if has_body && !archived.step().array {
             return Err(Fault::new(
                 Code::Invalid,
-                "the task's jobs have different commands, so they cannot all be given the same new one",
+                "cannot change the task's command, because its jobs have different commands",
             ));
         }
         let is_forced = force != Force::Never && (archived.lives || archived.task.workflow.is_some());

@@ -137,7 +137,7 @@ impl Receiver {
         let snapshot = self.incoming.lock().get(&shard).cloned();
         snapshot
             .filter(|snapshot| snapshot.lock().offer.id == id)
-            .ok_or_else(|| busy("no such snapshot is being received: offer it again".into()))
+            .ok_or_else(|| busy("this node is not receiving that snapshot: restart the transfer".into()))
     }
 
     /// Appends a chunk to a file. It must start where the received bytes end.

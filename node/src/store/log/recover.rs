@@ -324,7 +324,7 @@ fn file_shard(index: &mut Index, shard: u16, held: Shard) -> Result<()> {
     let entry = index.shards.entry(shard).or_default();
     (entry.hard_state, entry.cut) = (held.hard_state, held.cut);
     if held.cut.0 > INDEX_MAX || held.entries.keys().next_back().is_some_and(|last| *last > INDEX_MAX) {
-        return Err(Error::damaged(shard, "log entry", held.cut.0, "above the highest index"));
+        return Err(Error::damaged(shard, "the log index is out of range", held.cut.0, "above the highest index"));
     }
     for ((at, location), expected) in held.entries.into_iter().zip(held.cut.0 + 1..) {
         if at != expected {

@@ -400,7 +400,7 @@ fn check_append(append: &ShardAppend<'_>, cut: u64, mut last: u64) -> Result<u64
     }
     for (entry, index) in append.entries.iter().zip(first..) {
         if entry.index != index {
-            return Err(Error::contract(shard, format!("a gap before entry {}", entry.index)));
+            return Err(Error::contract(shard, format!("log entries are missing before entry {}", entry.index)));
         }
         value::check_entry(entry).map_err(|reason| Error::contract(shard, format!("entry {index}: {reason}")))?;
     }
@@ -516,7 +516,7 @@ impl SegmentLog {
     /// entry, the log begins anew after it, as after a snapshot.
     pub fn truncate_prefix(&self, shard: u16, to_index: u64, term: u64) -> Result<()> {
         if to_index > INDEX_MAX {
-            return Err(Error::contract(shard, format!("{to_index} is above the highest index")));
+            return Err(Error::contract(shard, format!("log index {to_index} is out of range")));
         }
         let mut writer = self.writer.lock();
         self.index.lock().cut(shard, to_index, term);

@@ -42,8 +42,8 @@ async fn with_states(service: &PandaService, task: &ClientTask, body: &TaskBody)
     if body.follows {
         if jobs.len() > BULK_MAX {
             let text = format!(
-                "the task has {} jobs, but input files from a parent task can be listed for at most \
-                     {BULK_MAX} jobs",
+                "cannot list the input files that come from the parent task: this task has {} \
+                 jobs, and the limit is {BULK_MAX}",
                 jobs.len()
             );
             return Err(Refusal::new(text));

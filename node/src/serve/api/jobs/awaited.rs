@@ -19,7 +19,8 @@ impl JobsApi {
         let count: u64 = jobs.iter().copied().map(u64::from).sum();
         if first.len() != jobs.len() || jobs.contains(&0) || !(1..=AWAITED_MAX as u64).contains(&count) {
             return Err(invalid(format!(
-                "specify 1 to {AWAITED_MAX} jobs (got {count}), as ranges with a first ID and a length"
+                "a request can wait for 1 to {AWAITED_MAX} jobs (got {count}), and each job \
+                 range needs a first ID and a length"
             )));
         }
         let (shard, _) = self.job_shard(first[0])?;

@@ -81,7 +81,8 @@ impl JobsApi {
     ) -> Result<(Submit, (OwnedSemaphorePermit, Held)), Fault> {
         if plan.inputs.is_some() && !request.jobs.is_empty() {
             return Err(invalid(
-                "input sizes can be specified only for an array: add them to each job's disk requirement instead",
+                "input sizes are supported only for job arrays: for a list of jobs, include the \
+                 size of each job's input in its disk requirement",
             ));
         }
         if self.meta().level() < level::PLACEMENT {
