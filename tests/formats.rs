@@ -159,13 +159,25 @@ fn refused(name: &str, bytes: &[u8], word: &str) {
 
 #[test]
 fn newer_records_and_entries_are_refused_as_such() {
-    refused("entry/all", &newer("entry/all", 0), "format 10, this program reads up to 1: upgrade");
-    refused("record/job", &newer("record/job", 0), "format 11, this program reads up to 3: upgrade");
-    refused("record/task", &newer("record/task", 0), "format 10, this program reads up to 4: upgrade");
-    refused("record/ended_job", &newer("record/ended_job", 0), "format 11, this program reads up to 3: upgrade");
+    refused("entry/all", &newer("entry/all", 0), "format 10, but this version reads up to format 1: upgrade");
+    refused("record/job", &newer("record/job", 0), "format 11, but this version reads up to format 3: upgrade");
+    refused("record/task", &newer("record/task", 0), "format 10, but this version reads up to format 4: upgrade");
+    refused(
+        "record/ended_job",
+        &newer("record/ended_job", 0),
+        "format 11, but this version reads up to format 3: upgrade",
+    );
     // After the length of the task's part.
-    refused("record/ended_task", &newer("record/ended_task", 4), "format 10, this program reads up to 4: upgrade");
-    refused("meta/command-put_queue", &newer("meta/command-put_queue", 0), "version 10, this program knows 1");
+    refused(
+        "record/ended_task",
+        &newer("record/ended_task", 4),
+        "format 10, but this version reads up to format 4: upgrade",
+    );
+    refused(
+        "meta/command-put_queue",
+        &newer("meta/command-put_queue", 0),
+        "version 10, but only version 1 is supported",
+    );
     // After the lengths of key and value, and the key of one byte.
     refused("meta/records", &newer("meta/records", 2 + 1 + 4), "version 10");
 }

@@ -257,7 +257,7 @@ async fn data_go_from_folders_to_rucio_to_a_bucket_and_back() {
     let sites = site.moso(&["data", "where", "rucio:user.me:run7", "--output", "json"]).await.json();
     assert_eq!(sites, json!([{ "site": "CERN", "files": INPUTS, "of": INPUTS }]));
     let again = ["submit", "--queue", "Q", "--output", "rucio:user.me:run7", "--", "true"];
-    site.moso(&again).await.refused(&["has files already"]);
+    site.moso(&again).await.refused(&["already contains files"]);
     let written = site.moso(&["tasks", "--output", "json"]).await.json();
     let steps = written.as_array().unwrap().iter().flat_map(|task| task["steps"].as_array().unwrap());
     let closed: Vec<_> = steps.filter(|step| step["step"] == "close").map(|step| &step["counts"]).collect();

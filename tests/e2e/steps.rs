@@ -67,7 +67,7 @@ async fn a_retry_with_a_new_command_leads_to_a_whole_merge_and_so_does_an_extens
     let task = site.task(line, &["--merge", CAT, "--", "sh", "-c", "[ {index} != 1 ] && cp {input} {output}"]).await;
     assert_eq!(counts(&site.cluster.ended_task(task).await), [("failed", 1), ("finished", 4)].into());
     assert!(!site.path("out/all").exists(), "a part of the outputs is not merged");
-    site.run(&format!("data get {task} @/got"), &[]).await.refused(&["merged nothing yet"]);
+    site.run(&format!("data get {task} @/got"), &[]).await.refused(&["no merged output yet"]);
     site.run(&format!("retry {task} --memory 3M --error 1"), &[]).await.refused(&["whole tasks"]);
     site.run(&format!("retry {task} --build make"), &[]).await.refused(&["no build step"]);
     site.run(&format!("retry {task} -- flock lock -c"), &["cat {input}"]).await.refused(&["a separate argument"]);

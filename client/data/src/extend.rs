@@ -164,8 +164,11 @@ impl Extension {
             )));
         };
         let Some(source) = manifest.source() else {
-            refuse!("cannot determine where task {} reads its inputs from: submit a new task for the new \
-             files", self.task);
+            refuse!(
+                "cannot determine where task {} reads its inputs from: submit a new task for the new \
+             files",
+                self.task
+            );
         };
         if self.watch.is_some() {
             watch::check_lists(&source.words).await?;

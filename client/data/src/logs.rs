@@ -110,7 +110,9 @@ mod tests {
         assert_eq!(std::io::read_to_string(store.open(&job, 2).await.unwrap()).unwrap(), "all");
         symlink(at("17/18.2.log"), at("17/18.3.log")).unwrap();
         symlink(at("17"), at("19")).unwrap();
-        for (task_id, attempt, why) in [(17, 3, "not a log"), (19, 2, "not a log"), (17, 4, "does not exist on this machine")] {
+        for (task_id, attempt, why) in
+            [(17, 3, "not a log"), (19, 2, "not a log"), (17, 4, "does not exist on this machine")]
+        {
             let error = store.open(&JobView { task_id, ..job.clone() }, attempt).await.unwrap_err();
             assert!(error.to_string().contains(why), "{error}");
         }

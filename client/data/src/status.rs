@@ -366,8 +366,11 @@ impl TaskFiles {
             return self.fetch_unmerged(folder).await;
         }
         let Some(merged) = self.manifest.targets().merged.as_ref().filter(|_| !self.merges.is_empty()) else {
-            refuse!("task {} has no merged output yet: wait for the merge, or use the unmerged \
-             outputs", self.task.task_id)
+            refuse!(
+                "task {} has no merged output yet: wait for the merge, or use the unmerged \
+             outputs",
+                self.task.task_id
+            )
         };
         let names: BTreeSet<String> = self.merges.keys().map(|&index| merged.target.name(index, &[])).collect();
         let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.jobs().await? });

@@ -78,7 +78,9 @@ impl Streams {
                 let columns =
                     parameters::listed(example.parameters) + if example.parameters.is_empty() { "" } else { ", " };
                 let known = format!("{columns}{files}{{index}}, {{job}}, {{task}} or {{attempt}}");
-                return Err(Error::Invalid(format!("the placeholder {{{word}}} cannot be used in {text}: use {known}")));
+                return Err(Error::Invalid(format!(
+                    "the placeholder {{{word}}} cannot be used in {text}: use {known}"
+                )));
             }
             let is_folder = text.ends_with('/') || path.is_dir();
             let path = if is_folder { path.join(format!("{{index}}.{ending}")) } else { path };

@@ -57,8 +57,10 @@ async fn send_plain(client: &Client, task: TaskSubmission) -> Result<SubmitReply
     }
     for name in &task.files {
         if let Err(error) = client.keep_file(name, task_id).await {
-            tracing::warn!("cannot retain the uploaded files of task {task_id}, so they will expire in a few \
-             days: {error}");
+            tracing::warn!(
+                "cannot retain the uploaded files of task {task_id}, so they will expire in a few \
+             days: {error}"
+            );
         }
     }
     if let Some(notify) = notify

@@ -118,8 +118,10 @@ impl Target {
             [] => "{index}, as there are no input files".into(),
             _ => parameters::listed(row),
         };
-        Err(Error::Invalid(format!("the placeholder {{{word}}} cannot be used in {file}: name the outputs using \
-         {known}")))
+        Err(Error::Invalid(format!(
+            "the placeholder {{{word}}} cannot be used in {file}: name the outputs using \
+         {known}"
+        )))
     }
 
     /// Warns if a new folder has a name such as `all.txt`, by which its owner may mean a file.

@@ -62,8 +62,10 @@ pub(crate) async fn check_lists(words: &[String]) -> Result<()> {
         let lines = lines(list).await.map_err(|error| error.during(format!("cannot read the list {list}")))?;
         let is_whole = |line: &String| ["/", "file:", "s3:", "rucio:"].iter().any(|start| line.starts_with(start));
         if let Some(line) = lines.iter().find(|line| !is_whole(line)) {
-            refuse!("the list {list} contains the relative path {line}, which workers cannot resolve: use an \
-             absolute path");
+            refuse!(
+                "the list {list} contains the relative path {line}, which workers cannot resolve: use an \
+             absolute path"
+            );
         }
     }
     Ok(())

@@ -127,8 +127,10 @@ async fn copy_day(folder: &Path, name: &str, remote: &Remote) -> Result<usize> {
         }
         return Ok(changed.len() + foreign.len());
     }
-    let why = format!("gave up after {ATTEMPTS} attempts because another process kept changing the file: copy \
-     to this bucket less often");
+    let why = format!(
+        "gave up after {ATTEMPTS} attempts because another process kept changing the file: copy \
+     to this bucket less often"
+    );
     Err(Error::Io { what: format!("{name} in the bucket"), error: io::Error::other(why) })
 }
 

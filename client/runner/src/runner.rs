@@ -320,8 +320,10 @@ impl Runner {
             self.worker(&folder, self.limits.offers(Resources { disk_mib, ..this_machine() }, allowed), gpus.len());
         let mut cgroups = Cgroups::prepare();
         let guard = self.guard.map_or_else(Guard::start, Guard::start_program);
-        let guard = guard.map_err(failed("cannot start the watchdog process, which cleans up jobs if this \
-         worker is killed"))?;
+        let guard = guard.map_err(failed(
+            "cannot start the watchdog process, which cleans up jobs if this \
+         worker is killed",
+        ))?;
         if let Some(cgroups) = cgroups.as_mut().filter(|_| enforced.memory_mib > 0)
             && let Err(error) = cgroups.reserve_for_worker(u64::from(enforced.memory_mib) << 10, &guard)
         {

@@ -93,7 +93,9 @@ fn same<T: PartialEq + Debug>(
         match (memory.next(), loaded.next()) {
             (None, None) => return Ok(()),
             (memory, loaded) if memory == loaded => {}
-            (memory, loaded) => return Err(format!("{what} mismatch: {memory:?} in memory, but {loaded:?} in storage")),
+            (memory, loaded) => {
+                return Err(format!("{what} mismatch: {memory:?} in memory, but {loaded:?} in storage"));
+            }
         }
     }
 }
@@ -189,7 +191,10 @@ fn check_tasks(machine: &Machine) -> Result<(), String> {
 fn check_workflows(machine: &Machine) -> Result<(), String> {
     let is_listed = |task: &Task| machine.workflow_of(task.seq).map(|found| found.steps().any(|seq| seq == task.seq));
     if let Some(task) = machine.tasks.values().find(|task| is_listed(task) != task.role.map(|_| true)) {
-        return Err(format!("task {}: it is a step without a workflow, or its ID is reserved for a workflow", task.seq));
+        return Err(format!(
+            "task {}: it is a step without a workflow, or its ID is reserved for a workflow",
+            task.seq
+        ));
     }
     for workflow in machine.workflows.values() {
         let fail = |what: &str| Err(format!("workflow {}: {what}: {workflow:?}", workflow.seq));
@@ -249,17 +254,26 @@ fn check_dependencies(machine: &Machine) -> Result<(), String> {
 fn check_totals(machine: &Machine) -> Result<(), String> {
     let unmade: u64 = machine.tasks.values().map(|t| u64::from(t.rest_len())).sum();
     if unmade != machine.unmade {
-        return Err(format!("the stored count of unexpanded jobs is {}, but the actual count is {unmade}", machine.unmade));
+        return Err(format!(
+            "the stored count of unexpanded jobs is {}, but the actual count is {unmade}",
+            machine.unmade
+        ));
     }
     let bytes: usize = machine.tasks.values().map(|t| t.memory_bytes()).sum();
     if bytes != machine.task_bytes {
-        return Err(format!("the recorded size of all tasks is {} bytes, but the actual size is {bytes}", machine.task_bytes));
+        return Err(format!(
+            "the recorded size of all tasks is {} bytes, but the actual size is {bytes}",
+            machine.task_bytes
+        ));
     }
     if let Some((id, _)) = machine.known.iter().find(|(id, _)| submission_time_ms(id) < machine.dedup_floor_ms) {
         return Err(format!("submission {id:?} has expired, but is still in the deduplication table"));
     }
     if machine.known.len() > DEDUP_MAX {
-        return Err(format!("the deduplication table has {} submissions, but the limit is {DEDUP_MAX}", machine.known.len()));
+        return Err(format!(
+            "the deduplication table has {} submissions, but the limit is {DEDUP_MAX}",
+            machine.known.len()
+        ));
     }
     Ok(())
 }
@@ -286,7 +300,10 @@ fn check_classes(machine: &Machine) -> Result<(), String> {
             ));
         }
         if counts.remove(&id.0).unwrap_or([0; STATES]) != class.counts {
-            return Err(format!("class {}: its stored job counts {:?} differ from the actual counts", id.0, class.counts));
+            return Err(format!(
+                "class {}: its stored job counts {:?} differ from the actual counts",
+                id.0, class.counts
+            ));
         }
     }
     match refs.keys().next() {
@@ -301,5 +318,9 @@ fn check_holders(machine: &Machine) -> Result<(), String> {
         *leases.entry(job.session).or_default() += 1;
     }
     let kept: BTreeMap<u64, u32> = machine.holders.iter().map(|(&s, h)| (s, h.leases)).collect();
-    if leases == kept { Ok(()) } else { Err(format!("the actual lease counts per session are {leases:?}, but the stored counts are {kept:?}")) }
+    if leases == kept {
+        Ok(())
+    } else {
+        Err(format!("the actual lease counts per session are {leases:?}, but the stored counts are {kept:?}"))
+    }
 }

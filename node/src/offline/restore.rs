@@ -229,9 +229,9 @@ impl RestoredState<'_> {
                 )));
             }
             let (new, table) = (bootstrap::bootstrap(config), bootstrap::shard_table(config, backup.shards));
-            machine
-                .bootstrap_from_backup(backup.time_ms, &new.cluster, &new.nodes, &table)
-                .map_err(|reason| self.refuse(format!("its configuration objects cannot be used in the new cluster: {reason}")))?;
+            machine.bootstrap_from_backup(backup.time_ms, &new.cluster, &new.nodes, &table).map_err(|reason| {
+                self.refuse(format!("its configuration objects cannot be used in the new cluster: {reason}"))
+            })?;
             for (key, value) in machine.take_dirty() {
                 match value {
                     Some(value) => batch.put_record(&key, &value),

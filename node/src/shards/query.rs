@@ -311,7 +311,10 @@ async fn answer(asked: ShardQuery<'_>, query: QueryCall) -> Result<Bytes, Fault>
             Ok(Command::Act { action, targets, .. }) => {
                 Ok(pack(&on_reactor(local, shard, move |s| s.machine.would_act(&action, &targets)).await?))
             }
-            _ => Err(Fault::new(Code::Internal, "internal error: expected a job action from another node, but got a different command")),
+            _ => Err(Fault::new(
+                Code::Internal,
+                "internal error: expected a job action from another node, but got a different command",
+            )),
         },
         QueryCall::Await(awaited) => Ok(Box::pin(asked.awaited(awaited)).await?.encode_to_vec().into()),
         QueryCall::Rerun(call) => Ok(rerun::run(local, shard, call, None).await?.pack()),
@@ -330,7 +333,10 @@ async fn answer(asked: ShardQuery<'_>, query: QueryCall) -> Result<Bytes, Fault>
         }
         QueryCall::Extend(command) => match Command::decode(command.into()) {
             Ok(Command::Extend(extend)) => Ok(pack(&extend::run(local, shard, *extend).await?)),
-            _ => Err(Fault::new(Code::Internal, "internal error: expected a task extension from another node, but got a different command")),
+            _ => Err(Fault::new(
+                Code::Internal,
+                "internal error: expected a task extension from another node, but got a different command",
+            )),
         },
         QueryCall::Order { tasks, from_ms, skip, limit } => {
             let kind = if tasks { EndedKind::Task } else { EndedKind::Job };

@@ -190,8 +190,11 @@ impl Authenticator {
             return Ok(self.own.clone());
         }
         let options = self.own.options();
-        let Some(tls) = &options.tls else { return Err("invalid access key: open the URL that `moso web` \
-         printed".into()) };
+        let Some(tls) = &options.tls else {
+            return Err("invalid access key: open the URL that `moso web` \
+         printed"
+                .into());
+        };
         let known = self.visitors.lock().await.get(secret).cloned();
         if let Some((client, accepted)) = known {
             // Much of a page comes from the shared cache, so the nodes would not see this token otherwise.

@@ -42,7 +42,7 @@ async fn a_job_that_has_outlasted_a_worker_waits_for_one_that_stays_longer() {
     assert_eq!(ended.json()["released"], 1, "{ended:?}");
     let view = cluster.job_in(job, "activated").await;
     assert!(view.needs.as_ref().is_some_and(|needs| (1..35).contains(&needs.expected_s)), "{view:?}");
-    assert!(view.log.iter().any(|row| row.reason.contains("the worker reached its time limit")), "{view:?}");
+    assert!(view.log.iter().any(|row| row.reason.contains("its worker's time was up")), "{view:?}");
     assert_eq!(cluster.job(long).await.attempt, 0);
 
     let _longer = start(&cluster, "--time-limit 2h");

@@ -60,8 +60,11 @@ impl Scratches {
             Some(space) if space.f_files > 0 && space.f_favail < FREE_INODES_MIN => "fewer than 16 free inodes",
             _ => return Ok(()),
         };
-        Err(format!("no space left: the disk that holds the scratch directory {} is full \
-         ({lacks})", self.parent.display()))
+        Err(format!(
+            "no space left: the disk that holds the scratch directory {} is full \
+         ({lacks})",
+            self.parent.display()
+        ))
     }
 
     /// Fails if no folder can be made.

@@ -108,7 +108,8 @@ fn verify_shard(log: &SegmentLog, shard: u16, report: &mut Report<'_>) {
         report.finding(location(held.last_index), what, Remedy::ReplaceNode);
     }
     if state.commit > held.last_index {
-        let what = format!("entry {} is committed, but the log ends before it: the end of the log is lost", state.commit);
+        let what =
+            format!("entry {} is committed, but the log ends before it: the end of the log is lost", state.commit);
         report.finding(location(held.last_index), what, Remedy::ReplaceNode);
     }
 }

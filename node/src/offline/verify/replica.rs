@@ -47,7 +47,11 @@ pub fn verify(
         [&conf.voters, &conf.learners, &conf.voters_outgoing].iter().any(|ids| ids.contains(&replica.peer))
     });
     if !members_ok {
-        report.finding(&location, format_args!("replica {} is missing from its own list of shard members", replica.peer), remedy);
+        report.finding(
+            &location,
+            format_args!("replica {} is missing from its own list of shard members", replica.peer),
+            remedy,
+        );
     }
     if let Some(log) = log {
         against_log(shard, log, applied, report);

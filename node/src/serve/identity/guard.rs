@@ -227,9 +227,10 @@ impl Guard {
             (None, Some(Ok(named))) => match &named.subject {
                 Subject::User(grants) => Arc::new(Principal::granted(grants)),
                 Subject::Node(_) => {
-                    return Err(
-                        self.unauthenticated("a node's certificate cannot be used to authenticate as a user", "a node's certificate does not identify a user")
-                    );
+                    return Err(self.unauthenticated(
+                        "a node's certificate cannot be used to authenticate as a user",
+                        "a node's certificate does not identify a user",
+                    ));
                 }
             },
             (None, Some(Err(reason))) => return Err(self.unauthenticated("certificate", reason)),

@@ -50,8 +50,12 @@ impl ShardQuery<'_> {
                 None => Batch { task: shard.id(steps.work.seq), role: Some(Role::Work), jobs },
             })
         };
-        batch()
-            .ok_or_else(|| Fault::new(Code::NotFound, format!("job {} does not exist, or does not read the outputs of other jobs", shard.id(job))))
+        batch().ok_or_else(|| {
+            Fault::new(
+                Code::NotFound,
+                format!("job {} does not exist, or does not read the outputs of other jobs", shard.id(job)),
+            )
+        })
     }
 
     /// The first jobs of a batch, and the body of their step.

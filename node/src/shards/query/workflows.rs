@@ -77,7 +77,12 @@ pub(super) async fn run(asked: ShardQuery<'_>, call: WorkflowCall) -> Result<Byt
     Ok(match call {
         WorkflowCall::SubmitUnique(command) => match Command::decode(command) {
             Ok(Command::SubmitWorkflow(submit)) => pack(&asked.submit_unique(submit).await?),
-            _ => return Err(Fault::new(Code::Internal, "internal error: expected a submission from another node, but got a different command")),
+            _ => {
+                return Err(Fault::new(
+                    Code::Internal,
+                    "internal error: expected a submission from another node, but got a different command",
+                ));
+            }
         },
         WorkflowCall::Amend(call, amendment) => rerun::run(local, shard, *call, Some(amendment)).await?.pack(),
         WorkflowCall::Priorities(step) => pack(&priorities::of_step(local, shard, step).await?),

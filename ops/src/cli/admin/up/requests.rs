@@ -46,8 +46,13 @@ pub async fn ask(folder: &Path, request: &Request) -> Result<Option<u32>> {
         write(&mut stream, request).await?;
         read::<Answer>(&mut stream).await
     };
-    let answer = asked.await.with_context(|| format!("the `moso up` process running in {} did not \
-     answer", folder.display()))?;
+    let answer = asked.await.with_context(|| {
+        format!(
+            "the `moso up` process running in {} did not \
+     answer",
+            folder.display()
+        )
+    })?;
     answer.map(Some).map_err(|refusal| anyhow!(refusal))
 }
 
