@@ -36,7 +36,7 @@ fn main() -> ExitCode {
     if args.keeps_running()
         && let Err(error) = moso_node::hangup::survive()
     {
-        tracing::warn!(%error, "SIGHUP will end this process");
+        tracing::warn!(%error, "cannot install a SIGHUP handler, so SIGHUP will terminate this process");
     }
     // For the login provider; connections to nodes name their own. This fails only if it was done before.
     let _ = rustls::crypto::ring::default_provider().install_default();

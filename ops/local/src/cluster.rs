@@ -469,7 +469,7 @@ fn matching(record: Record, options: &LocalOptions, folder: &Path) -> Result<Rec
     if record.secure != options.secure {
         let (with, how) = if record.secure { ("with", "without") } else { ("without", "with") };
         return Err(LocalError::Options(format!(
-            "{} holds a cluster {with} certificates: choose another directory, or start it {how} --insecure",
+            "{} contains a cluster created {with} certificates: choose another directory, or start it {how} --insecure",
             folder.display()
         )));
     }
@@ -477,7 +477,7 @@ fn matching(record: Record, options: &LocalOptions, folder: &Path) -> Result<Rec
         && record.clone().at_ports(first)? != record
     {
         return Err(LocalError::Options(format!(
-            "{} holds a cluster whose first node is at {}: choose another directory, or leave out --port",
+            "{} contains a cluster whose first node listens on {}: choose another directory, or leave out --port",
             folder.display(),
             record.members[0].api
         )));

@@ -26,7 +26,7 @@ pub fn current(objects: Vec<(String, Exclusion)>) -> Vec<Decision> {
 pub fn summary(all: &[Decision], queue: &str) -> String {
     let excluded: Vec<_> = all.iter().filter(|one| one.queue == queue && one.excludes()).collect();
     match (excluded.iter().find(|one| one.machine.is_empty()), &excluded[..]) {
-        (Some(whole), _) if whole.exclusion.state == State::Failing => "excluded: jobs fail there".to_owned(),
+        (Some(whole), _) if whole.exclusion.state == State::Failing => "excluded after job failures".to_owned(),
         (Some(_), _) => "excluded by an operator".to_owned(),
         (None, []) => String::new(),
         (None, [one]) => format!("the machine {} is excluded", one.machine),

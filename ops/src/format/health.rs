@@ -97,7 +97,7 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
         ),
         (
             node.up && health.history_fails,
-            "cannot write the history",
+            "cannot write the job history",
             "See the node's log for the cause, and fix it before archived jobs expire (archive_days).",
         ),
     ];

@@ -30,7 +30,7 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
         }
         let jobs: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
         if jobs.is_empty() {
-            return Err(refuse("none of the newest jobs matches the filter"));
+            return Err(refuse("no recent jobs match the filter"));
         }
         filter = Selector { jobs, ..Selector::default() }.into();
     }

@@ -198,8 +198,8 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageEr
     let Filter { selector, error, worker, since, .. } = visit.filter(ask).await?;
     if !worker.is_empty() || !since.is_empty() {
         return Err(PageError::bad_request(
-            "this page cannot filter by `since` or `worker`: use the Since menu, or \
-         the History page for a worker",
+            "this page cannot filter by `since` or `worker`: use the Since menu, or filter by worker on the \
+             History page",
         ));
     }
     let since = if ask.field("since").is_empty() { "24h" } else { ask.field("since") };

@@ -158,7 +158,8 @@ impl Visit<'_> {
     pub async fn history_sums(&self, query: &Query) -> Result<Option<Arc<Groups>>, PageError> {
         let mut columns = query.by.iter().chain(query.only.iter().map(|(column, _)| column));
         if !self.own && columns.any(|column| column == "error" || column == "log_url") {
-            let text = "only a job's owner can see its error messages and log URLs: use error_source and error_code";
+            let text = "only a job's owner can see its error messages and log URLs: use the error_source and \
+             error_code columns instead";
             return Err(PageError::new(StatusCode::FORBIDDEN, text));
         }
         let (wide, wanted) = widened(query);

@@ -53,7 +53,7 @@ impl Pair {
                 *acceptor = renewed;
                 format!("loaded the certificate {}", self.cert.display())
             }
-            Err(error) => format!("the old certificate stays in use: {error:#}"),
+            Err(error) => format!("cannot reload the certificate; still using the old one: {error:#}"),
         };
         // The terminal may be closed.
         let _ = writeln!(io::stderr(), "moso: {line}");

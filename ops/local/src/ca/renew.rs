@@ -56,7 +56,7 @@ impl Authority {
         let web = web.exists().then(|| first(&web)).transpose()?;
         if nodes.is_empty() && web.is_none() {
             let folder = self.folder.display();
-            return Err(CaError::new(format!("{folder} has no certificates to renew: `moso ca node` creates one")));
+            return Err(CaError::new(format!("{folder} has no certificates to renew: create one with `moso ca node`")));
         }
         self.check_token_key()?;
         let mut files = Vec::new();
@@ -84,7 +84,7 @@ impl Authority {
         match (id, KeySet::from_json(read(&self.token_keys())?.as_bytes())) {
             (Ok(id), Ok(keys)) if keys.has(&id) => Ok(()),
             _ => Err(CaError::new(format!(
-                "{} lacks the public key of {}: both files must come from the same CA",
+                "{} does not contain the public key for {}: both files must come from the same CA",
                 self.token_keys().display(),
                 file.display()
             ))),
@@ -149,7 +149,7 @@ mod tests {
         let [own, other] = [0, 1].map(|at| Authority::init(folders[at].path(), "grid").unwrap());
         own.node(1, &["a".into()], 1).unwrap();
         std::fs::copy(other.folder.join("token.key"), own.folder.join("token.key")).unwrap();
-        assert!(own.renew(1).unwrap_err().to_string().contains("lacks the public key"));
+        assert!(own.renew(1).unwrap_err().to_string().contains("does not contain the public key"));
     }
 
     #[test]

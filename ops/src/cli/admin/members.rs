@@ -129,5 +129,5 @@ async fn add_node(client: &Client, node: u32, new: &Node, out: &Output) -> Resul
             ));
         }
     }
-    out.show(new, |_| format!("node {node} may join; start it with join = true\n"))
+    out.show(new, |_| format!("node {node} can now join the cluster; start it with join = true\n"))
 }

@@ -30,7 +30,8 @@ pub async fn remove_node(client: &Client, node: u32, wait: &Wait) -> Result<()> 
     }
     emptied(client, node, wait).await?;
     if !is_empty(&table(client).await?.0, node) {
-        bail!("node {node} is being drained, but is not removed yet: repeat `moso cluster remove-node {node}` later");
+        bail!("node {node} cannot be removed until it has finished draining: run `moso cluster remove-node \
+         {node}` again later");
     }
     match client.delete_object(kind::NODE, &node.to_string(), None).await {
         // An earlier request has deleted the node, and its reply was lost.
@@ -49,7 +50,7 @@ pub async fn move_replica(client: &Client, shard: u16, (from, to): (u32, u32), w
             bail!("the move of shard {shard} was abandoned because node {to} is down or draining");
         }
         say(format!(
-            "shard {shard} is already moving off node {to} again, because of rebalancing or because the move was \
+            "shard {shard} is now moving away from node {to}: either the cluster is rebalancing or the move was \
          cancelled"
         ));
     }
@@ -69,7 +70,7 @@ pub async fn cancel(client: &Client, shard: u16, wait: &Wait) -> Result<u32> {
         tokio::time::sleep(POLL).await;
     }
     bail!(
-        "cannot cancel the move, because the leader of shard {shard} did not report its destination: move the \
+        "cannot cancel the move, because the leader of shard {shard} did not report the destination node: move the \
          replica back with `moso cluster \
      move`"
     )

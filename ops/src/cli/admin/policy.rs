@@ -175,8 +175,8 @@ impl Timeouts {
             && row.position(&table).is_none();
         if is_new && table.rows.iter().any(fails) {
             out.cut(
-                "warning: this new timeout closes jobs, but other timeouts for this state retry them: use `--action \
-             fail` to retry them here too",
+                "warning: unlike other timeouts for this state, the new one closes jobs without retrying them: \
+                 use `--action fail` to retry them",
             )?;
         }
         if !row.dry_run {

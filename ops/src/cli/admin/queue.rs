@@ -149,7 +149,7 @@ impl Queue {
                     _ => edit::set(site, &fields, new_field),
                 };
                 if target.name.is_empty() {
-                    return Err(Usage("a queue needs a name".into()).into());
+                    return Err(Usage("a queue name is required".into()).into());
                 }
                 target.change(client, out, create).await
             }

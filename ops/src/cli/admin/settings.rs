@@ -62,7 +62,7 @@ fn check(schema: &Schema, value: u64) -> Result<()> {
     let Schema { name, unit, min, max, .. } = schema;
     match (*min..=*max).contains(&value) {
         true => Ok(()),
-        false => Err(Usage(format!("{name} must be {min} to {max} {unit}, not {value}")).into()),
+        false => Err(Usage(format!("{name} must be between {min} and {max} {unit}, not {value}")).into()),
     }
 }
 

@@ -110,7 +110,7 @@ impl Up {
             Ok(added) => added,
             Err(_) => {
                 out.note(
-                    "waiting for the `moso up` that runs in this directory; if it is suspended, resume it with \
+                    "waiting for the `moso up` process running in this directory; if it is suspended, resume it with \
                      `fg`",
                 )?;
                 asked.await
@@ -118,7 +118,7 @@ impl Up {
         };
         let added = added?.filter(|added| *added > 0).ok_or(in_use)?;
         out.show(&json!({ "nodes": nodes, "added": added }), |_| {
-            format!("the running cluster has {nodes} nodes now; run `moso cluster` to follow the rebalancing\n")
+            format!("the running cluster now has {nodes} nodes; run `moso cluster` to follow the rebalancing\n")
         })
     }
 }
@@ -195,7 +195,7 @@ async fn grow(cluster: &mut LocalCluster, request: &Request) -> Result<u32> {
         && request.insecure == cluster.credentials().is_none();
     ensure!(
         fits,
-        "the cluster in {folder} is already running with other --shards or --insecure options: use the same \
+        "the cluster in {folder} is already running with different --shards or --insecure options: use the same \
          options, or choose another directory"
     );
     Ok(cluster.grow_to(request.nodes, request.port).await?)

@@ -69,7 +69,8 @@ impl Changes {
             Amendment::default().needs(needs).queue(self.to.unwrap_or_default()).share(share.unwrap_or_default());
         amendment = self.priority.into_iter().fold(amendment, Amendment::priority);
         if self.step.is_some() && amendment == Amendment::default() {
-            let text = "--step requires a change of resources, queue or share; to change the build or merge command, \
+            let text = "--step can only be used when changing the resources, queue or share; to change the \
+             build or merge command, \
                         use --build or --merge without --step";
             return Err(Usage(text.into()).into());
         }

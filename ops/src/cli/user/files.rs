@@ -142,7 +142,7 @@ pub fn report(task: &Submitted) {
         say(format!("{} files ({}) in {} jobs", task.files, text::bytes(task.bytes), task.reply.jobs));
     }
     for (dataset, site) in &task.transfers {
-        say(format!("{dataset} is not complete at {site}: the jobs wait until Rucio has copied it"));
+        say(format!("{dataset} is not complete at {site}: the jobs will wait until Rucio has copied it"));
     }
 }
 

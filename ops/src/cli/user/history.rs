@@ -156,7 +156,7 @@ async fn check_spelling(history: &moso_history::History, query: &Query) -> Resul
         if let Some(other) =
             known.iter().find(|other| other.to_lowercase() == value.to_lowercase() && !known.contains(value))
         {
-            return Err(Usage(format!("no job has {column}={value}, but some have {column}={other}")).into());
+            return Err(Usage(format!("no job has {column}={value}; did you mean {column}={other}?")).into());
         }
     }
     Ok(())

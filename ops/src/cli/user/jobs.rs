@@ -92,7 +92,7 @@ pub async fn warn_of_case(client: &Client, selector: &Selector) {
         names.into_iter().find(|(given, known)| given != known && given.to_lowercase() == known.to_lowercase())
     {
         say(format!(
-            "nothing matches {given:?}, but there is {known:?}: user, group and label names are case-sensitive"
+            "nothing matches {given:?} (did you mean {known:?}?): user, group and label names are case-sensitive"
         ));
     }
 }

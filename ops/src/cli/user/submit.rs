@@ -163,12 +163,13 @@ impl Submit {
         let task = key.iter().fold(steps.add_to(image.into_iter().fold(task, FileTask::image)), FileTask::key);
         let submitted = files.add_to(client, many.add_to(task, &argv)?).await?.submit(client).await?;
         match key.filter(|_| submitted.reply.repeated) {
-            Some(key) => say(format!("task {} already has the key {key:?}: nothing new was submitted", submitted.id())),
+            Some(key) => say(format!("task {} was already submitted with the key {key:?}: nothing new was \
+             submitted", submitted.id())),
             None => files::report(&submitted),
         }
         let reply = submitted.reply;
         if let Err(error) = last::remember(client, &reply) {
-            tracing::debug!(%error, "`last` will not find the task");
+            tracing::debug!(%error, "cannot save the task ID, so `last` will not refer to this task");
         }
         if !wait {
             out.show(&reply, |reply| reply.task_id.to_string())?;

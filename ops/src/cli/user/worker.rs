@@ -99,7 +99,7 @@ fn time_limit(text: &str) -> Result<Duration, String> {
 }
 
 fn outage_grace(text: &str) -> Result<Duration, String> {
-    let too_long = format!("must be at most {} days, the longest that a lease allows", OUTAGE_GRACE_S_MAX / 86_400);
+    let too_long = format!("must be at most {} days, the maximum lease duration", OUTAGE_GRACE_S_MAX / 86_400);
     Some(input::timeout(text)?).filter(|time| time.as_secs() <= u64::from(OUTAGE_GRACE_S_MAX)).ok_or(too_long)
 }
 

@@ -14,7 +14,7 @@ pub(super) fn wasted(known: &Known, system: &str) -> String {
     let what = match known {
         Known { is_stopped: true, .. } => "was stopped, because all its jobs failed",
         Known { is_silent: true, .. } => "has ended, and its worker was killed without warning",
-        Known { has_connected: true, .. } => "ended without its worker receiving a job",
+        Known { has_connected: true, .. } => "ended before its worker received a job",
         _ => "ended before its worker connected",
     };
     let reason = if known.job.reason.is_empty() { String::new() } else { format!(" ({})", known.job.reason) };

@@ -63,7 +63,7 @@ pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup>
         let mut record = LastBackup::default();
         record.bytes = backup.parts.iter().map(BackupShard::bytes).sum();
         if let Err(error) = client.put_object(kind::BACKUP, LastBackup::NAME, &record, None).await {
-            tracing::warn!("the backup is complete, but the cluster could not record its time: {error}");
+            tracing::warn!("the backup is complete, but the cluster could not record when it was taken: {error}");
         }
     }
     Ok(backup)
@@ -74,7 +74,7 @@ fn make_empty(dir: &Path) -> Result<()> {
     private::create(dir).with_context(what)?;
     if std::fs::read_dir(dir).with_context(what)?.next().is_some() {
         let reason = format!(
-            "{} is not empty: choose another directory, or delete the remains of an interrupted backup",
+            "{} is not empty: choose another directory, or delete its contents if they are from an interrupted backup",
             what()
         );
         return Err(Usage(reason).into());

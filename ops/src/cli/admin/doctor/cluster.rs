@@ -106,7 +106,7 @@ pub async fn check(client: &Client, report: &mut Report) {
     }
     let single = cluster.shards.iter().filter(|shard| shard.shard != 0 && shard.replicas.len() == 1).count();
     if single > 0 && cluster.nodes.len() >= 3 {
-        report.warning(format!("{single} shards are on one disk only."), "Run `moso settings set replicas 3`.");
+        report.warning(format!("{single} shards have only one replica."), "Run `moso settings set replicas 3`.");
     }
     let queues = cluster.queues.iter().filter(|queue| !is_pool(&queue.queue));
     for queue in queues.filter(|queue| queue.ready > 0 && queue.leased + queue.waiting_workers == 0).take(QUEUES_MAX) {

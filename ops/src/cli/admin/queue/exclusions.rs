@@ -80,7 +80,7 @@ impl Place {
     pub async fn include(self, client: &Client, out: &Output) -> Result<()> {
         if self.time.is_none() && !self.reason.is_empty() {
             return Err(Usage(
-                "--reason needs --for: without it, the exclusion is just removed and no reason is stored".into(),
+                "--reason requires --for: without --for, the exclusion is removed and no reason is stored".into(),
             )
             .into());
         }
@@ -115,7 +115,7 @@ impl Place {
             let place = Decision { queue: self.name.clone(), machine, exclusion: Exclusion::default() }.place();
             let place = text::plain(&place);
             said += &format!(
-                "{place} gets jobs now. It will be excluded if they keep failing there; use `--for TIME` to \
+                "{place} can now receive jobs. It will be excluded if jobs keep failing there; use `--for TIME` to \
                  prevent that.\n"
             );
         }
@@ -132,7 +132,8 @@ impl Place {
         let given = match self.machine.as_deref().map(|given| machine_of(given.trim())) {
             None => return Ok(String::new()),
             Some("") => {
-                return Err(Usage("--machine needs a host name; leave it out for the whole queue".into()).into());
+                return Err(Usage("--machine needs a host name; omit the option to select the whole \
+                 queue".into()).into());
             }
             Some(given) => exclusion::split(&exclusion::name(&self.name, given)).1.to_owned(),
         };

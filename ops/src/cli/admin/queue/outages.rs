@@ -79,7 +79,8 @@ impl DowntimeArgs {
         let days = (until_ms - from_ms).div_ceil(86_400_000);
         if days > DAYS_MAX {
             return Err(format!(
-                "the downtime would last {days} days, but the limit is {DAYS_MAX}: give an earlier end (m means minutes, M months)"
+                "the downtime would last {days} days, but the limit is {DAYS_MAX}: specify an earlier end time \
+                 (m means minutes, M months)"
             ));
         }
         all.retain(|down| down.from_ms != from_ms);

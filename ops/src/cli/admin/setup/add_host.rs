@@ -60,13 +60,13 @@ impl AddHost {
         let used = folder.authority.nodes()?.into_iter().chain([config.node]).max().unwrap_or(0);
         let mut own = init::member(used + 1, &self.host, ports.unwrap_or_default(), &self.zone);
         if self.zone.is_empty() && members.iter().any(|member| !member.zone.is_empty()) {
-            bail!("the other nodes have zones: specify the zone of {} with --zone", self.host);
+            bail!("the other nodes are assigned to zones: specify the zone of {} with --zone", self.host);
         }
         if !self.offline {
             members = admit(&connect(folder, &members, given).await?, &mut own, &nodes, self.replace).await?;
         } else if let Some(old) = members.iter().find(|member| member.peer == own.peer).filter(|_| !self.replace) {
             bail!(
-                "{} is already node {}. If it has lost its disk, remove that node and use --replace",
+                "{} is already registered as node {}. If it has lost its disk, remove that node and use --replace",
                 self.host,
                 old.node
             );
@@ -123,7 +123,8 @@ async fn admit(client: &Client, own: &mut Member, written: &[(String, Config)], 
         let has_run = client.cluster().await?.nodes.iter().any(|view| view.id == node && !view.version.is_empty());
         if has_run || written.iter().any(|(_, config)| config.node == node) {
             bail!(
-                "{peer} is already node {node}: start it with `moso cluster deploy`. If it has lost its disk, \
+                "{peer} is already registered as node {node}: start it with `moso cluster deploy`. If it has \
+                 lost its disk, \
                  run `moso cluster replace-host` or use --replace"
             );
         }

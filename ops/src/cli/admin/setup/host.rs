@@ -26,7 +26,7 @@ pub fn parse(text: &str) -> Result<String, String> {
     if name.len() <= 253 && name.split('.').all(is_label) && !ends_in_digits {
         Ok(name)
     } else if name.contains('@') {
-        Err("specify only the host; set the user with `moso cluster deploy --ssh 'ssh -l USER'`".into())
+        Err("specify the host without a user name; set the user with `moso cluster deploy --ssh 'ssh -l USER'`".into())
     } else if name.contains(':') {
         Err("specify only the host, without a scheme or port; set the port with --port".into())
     } else {

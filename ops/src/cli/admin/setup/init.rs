@@ -99,7 +99,7 @@ impl Init {
         }
         if !zones.is_empty() && zones.len() != hosts.len() {
             let counts = format!("--zones has {} entries, but --hosts has {}", zones.len(), hosts.len());
-            return Err(Usage(format!("{counts}: give a zone for each host, in the same order")).into());
+            return Err(Usage(format!("{counts}: specify a zone for each host, in the same order")).into());
         }
         let numbers = if self.numbers.is_empty() { (1..=hosts.len() as u32).collect() } else { self.numbers.clone() };
         if numbers.len() != hosts.len() || numbers.iter().collect::<BTreeSet<_>>().len() != hosts.len() {
@@ -127,7 +127,7 @@ impl Init {
         let word = |path: &std::path::Path| text::shell_word(&path.to_string_lossy());
         let (path, ca, token) = (word(&folder.path), word(&folder.authority.ca()), word(&folder.operator_token()));
         let alone = match members.len() {
-            1 | 2 => "With fewer than three hosts, each job is on one disk only.\n",
+            1 | 2 => "With fewer than three hosts, each job is stored on only one disk.\n",
             _ => "",
         };
         format!(

@@ -67,6 +67,6 @@ pub fn unwritable(folder: &str) -> Option<String> {
     let tops = ["/home", "/root", "/run/user", "/tmp", "/var/tmp", "/usr", "/etc", "/boot", "/efi"];
     let top = tops.into_iter().find(|top| std::path::Path::new(folder).starts_with(top))?;
     Some(format!(
-        "the node's systemd unit keeps it from writing to {top}: choose a directory elsewhere, such as in /srv"
+        "the node's systemd unit prevents it from writing to {top}: choose a directory elsewhere, such as in /srv"
     ))
 }

@@ -58,7 +58,8 @@ impl ReplaceHost {
             }
             let sent = self.ssh.send_all(&[Target { folder: folder.of_host(&host), host: host.clone() }], &["--start"]);
             sent.ok().with_context(|| {
-                format!("cannot start node {new} on {host}: fix that and repeat this command, or remove node {new}")
+                format!("cannot start node {new} on {host}: fix the problem and run this command again, or \
+                 remove node {new}")
             })?;
         }
         let started = async {
@@ -77,6 +78,6 @@ impl ReplaceHost {
             out.note(format!("node {new} is taking over the replicas of node {node}"))?;
             remove_node(&client, node, &self.wait).await?;
         }
-        out.show(&json!({ "node": new, "host": host, "removed": old }), |_| format!("{host} is node {new} now.\n"))
+        out.show(&json!({ "node": new, "host": host, "removed": old }), |_| format!("{host} is now node {new}.\n"))
     }
 }

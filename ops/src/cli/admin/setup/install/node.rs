@@ -27,7 +27,7 @@ pub fn check(config: &str, has_run: bool, overwrite: bool) -> Result<()> {
     let has_any = has_data(&data) || before.as_ref().is_some_and(|before| has_data(&folder(before, "data")));
     match before {
         Some(before) if name(&before) != is && has_data(&data) && folder(&before, "data") == data => bail!(
-            "this machine is already {}, but these files are for {is}. Check whether two host names point to \
+            "this machine is already set up as {}, but these files are for {is}. Check whether two host names point to \
              this machine. Stop the existing node and empty {data} only if that node has been removed from its \
              cluster or is being replaced",
             name(&before)
