@@ -60,7 +60,7 @@ async fn run(cli: &Cli) -> Result<bool> {
         matches!(cli.command, Command::Chaos(_) | Command::Running(_) | Command::Survive(_) | Command::Maintenance(_));
     anyhow::ensure!(
         has_production || !common.production,
-        "--production is only for chaos, running, survive and upkeep"
+        "--production can only be used with `chaos`, `running`, `survive` and `upkeep`"
     );
     match &cli.command {
         Command::Lifecycle(args) => lifecycle::run(common, args).await,

@@ -34,7 +34,7 @@ pub struct Trace {
 
 /// Files whose name ends in `.gz` are unpacked. More than 1 % broken lines are an error.
 pub fn read_file(path: &Path) -> Result<Trace> {
-    let file = File::open(path).with_context(|| format!("{} cannot be opened", path.display()))?;
+    let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let packed = path.extension().is_some_and(|e| e.eq_ignore_ascii_case("gz"));
     let trace =
@@ -53,7 +53,7 @@ pub fn read(name: &str, mut from: impl BufRead) -> Result<Trace> {
             break;
         }
         if bytes == LINE_BYTES_MAX {
-            bail!("line {number} is longer than {LINE_BYTES_MAX} bytes: this is not a trace");
+            bail!("line {number} is longer than {LINE_BYTES_MAX} bytes: this is not a valid trace file");
         }
         if number == 1 && (line.starts_with(&[0xff, 0xfe]) || line.starts_with(&[0xfe, 0xff])) {
             bail!("the file is UTF-16 text; save it as UTF-8");

@@ -37,7 +37,7 @@ fn a_node_that_hangs_under_libfaketime_does_not_hang_the_run() {
     let (code, printed) = run(clock_jump().args(["--bound", "1s"]).env("MOSO_NODE", node));
     assert_eq!(code, Some(2), "{printed}");
     assert!(
-        printed.contains("clock-jump is not available") && printed.contains("a node does not start with"),
+        printed.contains("clock-jump is not available") && printed.contains("cannot start a node with"),
         "{printed}"
     );
 }

@@ -101,7 +101,7 @@ impl Chains {
         let (lease_ttl_ms, heartbeat_ms) = (super::LEASE_MS, super::HEARTBEAT_MS);
         let queue = Queue { lease_ttl_ms, heartbeat_ms, max_running: QUEUE_MAX as u64, ..Queue::default() };
         let limit = User { max_running: LIMIT_MAX as u64, ..User::default() };
-        operator.put_object(kind::USER, LIMIT, &limit, None).await.context("cannot set the limit")?;
+        operator.put_object(kind::USER, LIMIT, &limit, None).await.context("cannot set the limit on running jobs")?;
         operator.put_object(kind::QUEUE, QUEUE, &queue, None).await.context("cannot configure the queue")?;
         Ok(Chains { load, hook, has_steps, built: Mutex::default(), spans: Mutex::default(), checked: 0.into() })
     }
@@ -245,7 +245,7 @@ impl Chains {
         let limited = most_at_once(spans.iter().filter(|(.., is_limited)| *is_limited));
         for (found, max, of) in [(most_at_once(spans.iter()), QUEUE_MAX, "queue"), (limited, LIMIT_MAX, "limit")] {
             if found > max {
-                self.load.problem(format!("{found} jobs ran at once, but their {of} allows {max}"));
+                self.load.problem(format!("{found} jobs ran at once, but their {of} allows only {max}"));
             }
         }
         self.checked.load(Relaxed)

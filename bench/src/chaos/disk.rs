@@ -50,7 +50,7 @@ impl SmallDisk {
 impl Drop for SmallDisk {
     fn drop(&mut self) {
         if let Err(why) = unmount(&self.folder) {
-            eprintln!("{} could not be unmounted: {why}", self.folder.display());
+            eprintln!("cannot unmount {}: {why}", self.folder.display());
         }
     }
 }

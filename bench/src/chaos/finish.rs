@@ -33,7 +33,7 @@ async fn left(site: &Site) -> Result<u64, String> {
     site.is_live().await?;
     let mut live = 0;
     for node in site.members() {
-        let view = site.cluster.view(node).await.ok_or_else(|| format!("node {node} does not answer"))?;
+        let view = site.cluster.view(node).await.ok_or_else(|| format!("node {node} is not responding"))?;
         if let Some(shard) = view.shards.iter().find(|shard| shard.lag > 0) {
             return Err(format!("a replica of shard {} is {} entries behind", shard.shard, shard.lag));
         }

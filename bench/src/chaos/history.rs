@@ -109,7 +109,7 @@ pub struct Event {
 }
 
 pub fn read(path: &Path) -> Result<Vec<Event>> {
-    let file = File::open(path).with_context(|| format!("{} cannot be read", path.display()))?;
+    let file = File::open(path).with_context(|| format!("cannot read {}", path.display()))?;
     let mut events = Vec::new();
     for (number, line) in BufReader::new(file).lines().enumerate() {
         let at = || format!("{}, line {}", path.display(), number + 1);
@@ -138,7 +138,7 @@ impl History {
         let file = match path {
             Some(path) => {
                 let file = File::create(path);
-                Some(BufWriter::new(file.with_context(|| format!("{} cannot be written", path.display()))?))
+                Some(BufWriter::new(file.with_context(|| format!("cannot write {}", path.display()))?))
             }
             None => None,
         };
@@ -172,7 +172,7 @@ impl History {
             log.failed.get_or_insert(error);
         }
         match log.failed.take() {
-            Some(error) => Err(error).context("the history file cannot be written"),
+            Some(error) => Err(error).context("cannot write the history file"),
             None => Ok(std::mem::take(&mut log.events)),
         }
     }

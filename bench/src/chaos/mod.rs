@@ -239,7 +239,7 @@ async fn disturb(
             bag.shuffle(rng);
         }
         let Some(kind) = bag.pop() else { anyhow::bail!("no fault kinds are available to inject") };
-        faults::make(kind, site, rng).await.with_context(|| format!("the fault {kind} failed"))?;
+        faults::make(kind, site, rng).await.with_context(|| format!("cannot inject the {kind} fault"))?;
         site.heal()?;
         site.recover().await?;
         made += 1;
@@ -271,7 +271,7 @@ async fn conclude(
     (report.operations, report.chains) = (*load.operations.lock(), crowd.chains.finish());
     let read = async { finish::read(&operator(args, site).await?, load).await }.await;
     if let Err(error) = &read {
-        site.problem(format!("the jobs could not be listed at the end: {error:#}"));
+        site.problem(format!("cannot list the jobs at the end of the run: {error:#}"));
     }
     let events = load.history.finish()?;
     report.take_history(&events);

@@ -168,7 +168,7 @@ impl Site {
     }
 
     pub fn clocks(&self) -> Result<&Clocks> {
-        self.hooks.clocks.as_ref().context("the nodes' clocks cannot be set: libfaketime is not loaded")
+        self.hooks.clocks.as_ref().context("cannot set the nodes' clocks: libfaketime is not loaded")
     }
 
     pub fn draw_node(&self, rng: &mut StdRng) -> u32 {
@@ -249,7 +249,7 @@ impl Site {
         while let Err(why) = self.is_live().await {
             if started.elapsed() > self.recovery_max {
                 let problem = format!(
-                    "the cluster has not recovered {:?} after the end of {}: {why}",
+                    "the cluster did not recover within {:?} after the end of {}: {why}",
                     self.recovery_max, self.title
                 );
                 self.problem(problem);
@@ -271,12 +271,12 @@ impl Site {
             if !self.cluster.is_ready(node).await {
                 return Err(format!("node {node} is not ready"));
             }
-            let view = self.cluster.view(node).await.ok_or_else(|| format!("node {node} does not answer"))?;
+            let view = self.cluster.view(node).await.ok_or_else(|| format!("node {node} is not responding"))?;
             if let Some(shard) = view.shards.iter().find(|shard| shard.leader == 0) {
                 return Err(format!("node {node} does not know the leader of shard {}", shard.shard));
             }
             if let Some(down) = view.nodes.iter().find(|node| !node.up) {
-                return Err(format!("node {node} does not see node {}", down.id));
+                return Err(format!("node {node} cannot reach node {}", down.id));
             }
         }
         Ok(())
@@ -305,7 +305,7 @@ impl Site {
             let tail = self.cluster.log_tail(node);
             let title = self.title.clone();
             self.problem(format!(
-                "node {node} exited by itself ({status}) during {title}; the end of its log:\n{tail}"
+                "node {node} exited unexpectedly ({status}) during {title}; the end of its log:\n{tail}"
             ));
         }
         Ok(())

@@ -77,7 +77,7 @@ fn take(load: &Load, id: SubmissionId, reply: moso_client::Result<moso_client::v
             Try::Acknowledged
         }
         Err(Error::Refused { code, message }) => {
-            tracing::debug!(%id, %code, message, "a submission is refused");
+            tracing::debug!(%id, %code, message, "a submission was rejected");
             load.history.add(What::SubmitFail { submission: id, code: code.name().to_owned() });
             Try::Refused
         }

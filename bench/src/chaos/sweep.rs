@@ -87,7 +87,7 @@ async fn trial(power: Arc<Power>, (step, loses_power): (u32, bool)) -> Result<bo
         let between = submit().await?;
         timed(back.args(["cluster", "remove-node", "2"])).await?;
         for job in [before, between] {
-            ensure!(client.job_with_body(job).await?.body == BODY, "job {job} has lost its body");
+            ensure!(client.job_with_body(job).await?.body == BODY, "the body of job {job} differs from the one submitted");
         }
         Ok(())
     };

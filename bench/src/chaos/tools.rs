@@ -35,7 +35,7 @@ impl Tools {
         let untried = || "not selected with --kinds".to_owned();
         let links = match args.grow_to {
             Some(_) => Err("network faults cannot be combined with --grow-to".to_owned()),
-            None if nodes < 2 => Err("a single node has no links to others".to_owned()),
+            None if nodes < 2 => Err("a single node has no network links to disrupt".to_owned()),
             None => Ok(()),
         };
         let has_zones = args.zones.is_some_and(|zones| zones.min(nodes) >= 3);
@@ -105,7 +105,7 @@ impl Tools {
 
 fn strace() -> Result<(), String> {
     let tried = quiet(Command::new("strace").args(["-qq", "-o", "/dev/null", "-e", "trace=none", "true"]));
-    tried.map_err(|why| format!("strace is needed: install the package strace ({why})"))?;
+    tried.map_err(|why| format!("strace is required: install the strace package ({why})"))?;
     // Without root only ancestors may attach, and strace is no ancestor of a node.
     let scope = std::fs::read_to_string(PTRACE_SCOPE).ok().and_then(|text| text.trim().parse::<u32>().ok());
     match scope.unwrap_or(0) {
@@ -155,16 +155,16 @@ fn quiet(command: &mut Command) -> Result<(), String> {
 fn run_within(command: &mut Command, timeout: Duration) -> Result<(), String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
-    let mut child = child.map_err(|error| format!("{name} cannot be started: {error}"))?;
+    let mut child = child.map_err(|error| format!("cannot start {name}: {error}"))?;
     let started = Instant::now();
     while matches!(child.try_wait(), Ok(None)) {
         if started.elapsed() > timeout {
             let _ = child.kill().and_then(|()| child.wait());
-            return Err(format!("{name} did not end within {timeout:?}"));
+            return Err(format!("{name} did not exit within {timeout:?}"));
         }
         std::thread::sleep(POLL);
     }
-    let output = child.wait_with_output().map_err(|error| format!("the output of {name} cannot be read: {error}"))?;
+    let output = child.wait_with_output().map_err(|error| format!("cannot read the output of {name}: {error}"))?;
     if output.status.success() {
         return Ok(());
     }
@@ -192,7 +192,7 @@ mod tests {
     #[test]
     fn a_tool_that_hangs_or_fails_is_an_error() {
         let hung = run_within(Command::new("sleep").arg("600"), POLL).unwrap_err();
-        assert_eq!(hung, "sleep did not end within 10ms");
+        assert_eq!(hung, "sleep did not exit within 10ms");
         let failed = quiet(Command::new("sh").args(["-c", "echo not allowed >&2; exit 3"])).unwrap_err();
         assert!(failed.ends_with("not allowed"), "{failed}");
     }

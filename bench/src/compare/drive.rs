@@ -154,7 +154,7 @@ async fn connect<P: Peer>(args: &Lifecycle, peer: &P) -> Result<(Vec<P::Submitte
 }
 
 async fn within<T>(timeout: Duration, reply: impl Future<Output = Result<T>>) -> Result<T> {
-    tokio::time::timeout(timeout, reply).await.context("the server does not answer")?
+    tokio::time::timeout(timeout, reply).await.context("the server is not responding")?
 }
 
 async fn submit_all(run: Arc<Run<NoCounters>>, load: Arc<Load>, mut submitter: impl Submitter) -> Result<()> {
@@ -198,7 +198,7 @@ async fn finish_all(run: Arc<Run<NoCounters>>, batch: u32, mut worker: impl Work
         let Some(finished) = finished.transpose().context("cannot finish jobs")? else { break };
         ensure!(
             finished.len() == jobs.len(),
-            "{} jobs were reported as finished, but the server replied for {}",
+            "{} jobs were reported as finished, but the server's reply covers {} jobs",
             jobs.len(),
             finished.len()
         );

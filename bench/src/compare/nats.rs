@@ -56,7 +56,8 @@ impl Nats {
         let name = stream(queue);
         // Creating an existing stream with the same settings is no error, so look first.
         if self.context.get_stream(&name).await.is_ok() {
-            bail!("stream {name} exists: another run is under way, or one was killed; --replace deletes the streams");
+            bail!("stream {name} already exists (another run is in progress or was killed): use \
+                 --replace to delete the streams");
         }
         let config = Config {
             name: name.clone(),
@@ -67,7 +68,8 @@ impl Nats {
             ..Config::default()
         };
         let made = self.context.create_stream(config).await.with_context(|| {
-            format!("stream {name}: the server needs JetStream (-js) and at least {replicas} nodes for --replicas")
+            format!("cannot create stream {name}: NATS must run with JetStream (-js) on at least \
+                 {replicas} nodes (--replicas)")
         })?;
         let config = pull::Config {
             durable_name: Some(CONSUMER.to_owned()),
@@ -94,7 +96,7 @@ async fn connect(url: &str) -> Result<Client> {
 fn advice(kind: ConnectErrorKind) -> &'static str {
     match kind {
         ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation => {
-            "the server rejected the user or password in --url: nats://USER:PASSWORD@HOST:PORT"
+            "the server rejected the user or password in --url (format: nats://USER:PASSWORD@HOST:PORT)"
         }
         ConnectErrorKind::ServerParse => "--url: nats://[USER:PASSWORD@]HOST:PORT",
         ConnectErrorKind::Dns | ConnectErrorKind::TimedOut | ConnectErrorKind::Io => {
@@ -194,7 +196,7 @@ impl Worker for Jobs {
         let mut jobs = Vec::with_capacity(max);
         while let Some(message) = messages.next().await {
             let message = message.map_err(|error| anyhow!(error)).context("delivery failed")?.message;
-            let receipt = message.reply.context("a delivery cannot be acknowledged")?;
+            let receipt = message.reply.context("cannot acknowledge a delivered message")?;
             jobs.push(Leased { body: message.payload, receipt });
         }
         self.empty = jobs.is_empty();

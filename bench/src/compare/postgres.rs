@@ -62,7 +62,8 @@ impl Postgres {
         match client.batch_execute(MAKE).await {
             Ok(()) => Ok((Postgres { config, client }, about)),
             Err(error) if error.code() == Some(&SqlState::DUPLICATE_SCHEMA) => {
-                bail!("schema {SCHEMA} exists: another run is under way, or one was killed; --replace drops the schema")
+                bail!("schema {SCHEMA} already exists (another run is in progress or was killed): use \
+                     --replace to drop the schema")
             }
             Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 Err(anyhow!(error).context("the user must be allowed to create schemas in the database"))
@@ -166,7 +167,7 @@ impl Submitter for Submissions {
         let bodies: Vec<&[u8]> = bodies.iter().map(|body| &body[..]).collect();
         let made = self.client.execute(&self.submit, &[&queue, &bodies]).await?;
         if made != bodies.len() as u64 {
-            bail!("{} jobs were submitted, {made} acknowledged", bodies.len());
+            bail!("{} jobs were submitted, but the server acknowledged {made}", bodies.len());
         }
         Ok(())
     }

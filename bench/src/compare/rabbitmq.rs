@@ -54,7 +54,8 @@ impl Rabbitmq {
     async fn make(&self, queue: u32, replicas: u8) -> Result<()> {
         let name = name(queue);
         if self.count(queue).await.is_ok() {
-            bail!("queue {name} exists: another run is under way, or one was killed; --replace deletes the queues");
+            bail!("queue {name} already exists (another run is in progress or was killed): use \
+                 --replace to delete the queues");
         }
         let mut arguments = FieldTable::default();
         arguments.insert("x-queue-type".into(), lapin::types::AMQPValue::LongString("quorum".into()));
@@ -81,7 +82,7 @@ impl Rabbitmq {
 async fn connect(url: &str) -> Result<Connection> {
     let properties = ConnectionProperties::default().with_connection_name("moso-bench".into());
     let connection = tokio::time::timeout(CONNECT_TIMEOUT, Connection::connect(url, properties)).await;
-    let connection = connection.context("the server does not answer at the host and port of --url")?;
+    let connection = connection.context("the server specified by --url is not responding")?;
     connection.map_err(|error| {
         let advice = advice(error.kind());
         anyhow!(error).context(advice)
@@ -97,7 +98,7 @@ fn advice(kind: &ErrorKind) -> &'static str {
             "the virtual host in --url does not exist, or this user has no access"
         }
         ErrorKind::IOError(_) => "cannot reach the server: is it running at the host and port in --url?",
-        _ => "the server refused the connection; --url: amqp://USER:PASSWORD@HOST:PORT[/VHOST]",
+        _ => "the server refused the connection: check that --url has the form amqp://USER:PASSWORD@HOST:PORT[/VHOST]",
     }
 }
 
@@ -167,7 +168,7 @@ impl Submitter for Submissions {
         for confirm in confirms {
             let confirmation = confirm.await.context("a published message was not confirmed")?;
             ensure!(confirmation.is_ack(), "the server rejected a message");
-            ensure!(confirmation.take_message().is_none(), "queue {name} is gone");
+            ensure!(confirmation.take_message().is_none(), "queue {name} no longer exists");
         }
         Ok(())
     }
@@ -206,7 +207,7 @@ impl Worker for Jobs {
 
     async fn finish(&mut self, jobs: Vec<u64>) -> Result<Vec<bool>> {
         // Delivery tags rise, so the last one acknowledges all jobs of the lease.
-        let last = jobs.iter().copied().max().context("nothing to finish")?;
+        let last = jobs.iter().copied().max().context("cannot acknowledge an empty batch of jobs")?;
         let options = BasicAckOptions { multiple: jobs.len() > 1 };
         self.channel.basic_ack(last, options).await.context("acknowledgement failed")?;
         Ok(vec![true; jobs.len()])

@@ -43,7 +43,7 @@ impl Redis {
             let exists: bool = redis::cmd("EXISTS").arg(key(queue)).query_async(&mut connection).await?;
             ensure!(
                 !exists,
-                "key {} exists: another run is under way, or one was killed; --replace deletes the keys",
+                "key {} already exists (another run is in progress or was killed): use --replace to delete the keys",
                 key(queue)
             );
         }

@@ -176,7 +176,7 @@ fn start(commands: Vec<Command>, ports: &[u16], url: String) -> Result<Servers> 
     for mut command in commands {
         let program = command.get_program().to_string_lossy().into_owned();
         let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        servers.processes.push(process.with_context(|| format!("{program} cannot be started: is it installed?"))?);
+        servers.processes.push(process.with_context(|| format!("cannot start {program}: is it installed?"))?);
     }
     let until = Instant::now() + READY;
     while !ports.iter().all(|port| std::net::TcpStream::connect(("127.0.0.1", *port)).is_ok()) {

@@ -45,7 +45,7 @@ pub fn publish<C>(common: &Common, outcome: &Outcome<C>, title: &str) -> Result<
         picture::write(path, title, |seconds| format!("{seconds} s"), &panels)?;
     }
     if let Some(path) = &common.hdr {
-        let file = std::fs::File::create(path).with_context(|| format!("{} cannot be written", path.display()))?;
+        let file = std::fs::File::create(path).with_context(|| format!("cannot write {}", path.display()))?;
         outcome.run.latencies.write_text(std::io::BufWriter::new(file))?;
     }
     Ok(())

@@ -37,7 +37,7 @@ pub fn write(path: &Path, title: &str, label: impl Fn(f64) -> String, panels: &[
     let area = SVGBackend::with_string(&mut svg, (WIDTH, height)).into_drawing_area();
     plot(&area, title, &label, panels).map_err(|error| anyhow!("cannot draw the chart: {error}"))?;
     drop(area);
-    std::fs::write(path, svg).with_context(|| format!("{} cannot be written", path.display()))
+    std::fs::write(path, svg).with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn plot(

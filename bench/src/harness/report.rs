@@ -17,7 +17,7 @@ const SITES_SHOWN: usize = 10;
 pub fn write_json(common: &Common, report: &impl Serialize) -> Result<()> {
     let Some(path) = &common.json else { return Ok(()) };
     let json = serde_json::to_string_pretty(report)?;
-    std::fs::write(path, json + "\n").with_context(|| format!("{} cannot be written", path.display()))
+    std::fs::write(path, json + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -195,8 +195,8 @@ impl Report {
         let (asked, interrupted) = (self.jobs, self.interrupted.unwrap_or(0));
         let mut problem = |wrong: bool, text: String| self.problem(wrong, text);
         problem(interrupted > 0, format!("{interrupted} running jobs were interrupted"));
-        problem(count.missing > 0, format!("{} jobs unknown to the cluster", count.missing));
-        problem(count.ended() != asked, format!("the cluster reports that {} of {asked} jobs ended", count.ended()));
+        problem(count.missing > 0, format!("the cluster has no record of {} jobs", count.missing));
+        problem(count.ended() != asked, format!("the cluster reports that {} jobs ended, expected {asked}", count.ended()));
         let unseen = asked.saturating_sub(balance.finished + balance.failed);
         let finished = count.of(JobState::Finished);
         // Ends whose acknowledgement never arrived may be of either kind.
@@ -222,7 +222,7 @@ impl Report {
         self.stale_refused = balance.stale;
         self.problems.extend(balance.problems());
         let asked = self.jobs;
-        self.problem(balance.submitted != asked, format!("{} of {asked} jobs submitted", balance.submitted));
+        self.problem(balance.submitted != asked, format!("{} jobs were submitted, expected {asked}", balance.submitted));
     }
 
     fn problem(&mut self, wrong: bool, text: String) {

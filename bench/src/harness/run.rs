@@ -245,7 +245,7 @@ impl Run {
         let reply = self.client.submit(submission).await.context("submission failed")?;
         let now_us = self.now_us();
         if reply.jobs != jobs {
-            bail!("{jobs} jobs were submitted, {} acknowledged", reply.jobs);
+            bail!("{jobs} jobs were submitted, but the cluster acknowledged {}", reply.jobs);
         }
         self.latencies.record(Step::Submit, intended_us, now_us);
         self.ledger.submit(reply.first_job_id, jobs);

@@ -75,7 +75,7 @@ impl FailoverTest<'_> {
         }
         stop.store(true, Relaxed);
         let ended = run.wait_until(self.timeout, |_| Arc::strong_count(&probes) == 1).await;
-        ensure!(ended, "submissions are still under way after {:?}", self.timeout);
+        ensure!(ended, "submissions are still in progress after {:?}", self.timeout);
         Ok(u64::from(sent.load(Relaxed)))
     }
 

@@ -79,8 +79,8 @@ async fn step(common: &Common, args: &Growth, at: u64) -> Result<Step> {
     ensure!(report.ok, "{}", report.text());
     Ok(Step {
         at,
-        jobs_per_s: report.jobs_per_s.context("no job has ended")?,
-        cpu_us_per_job: report.server.cpu_us_per_job.context("the nodes report no CPU time")?,
+        jobs_per_s: report.jobs_per_s.context("no jobs finished during the measurement")?,
+        cpu_us_per_job: report.server.cpu_us_per_job.context("the nodes did not report their CPU time")?,
         disk_bytes_per_job: report.server.disk_bytes_per_job.unwrap_or(0.0),
     })
 }

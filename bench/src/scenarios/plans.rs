@@ -119,7 +119,7 @@ async fn move_all(client: &Client, from: &str, to: &str, jobs: u32) -> Result<f6
     let action = Some(Action::Move(Move { queue: to.to_owned() }));
     let started = Instant::now();
     let moved = client.act(ActRequest { selector, action, ..ActRequest::default() }).await?.changed;
-    ensure!(moved >= u64::from(jobs), "only {moved} of {jobs} jobs moved");
+    ensure!(moved >= u64::from(jobs), "only {moved} of {jobs} jobs were moved to the other queue");
     Ok(started.elapsed().as_secs_f64())
 }
 

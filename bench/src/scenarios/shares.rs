@@ -181,7 +181,7 @@ fn draw(
     targets: &[(f64, BTreeMap<String, f64>)],
     changed: &str,
 ) -> Result<()> {
-    ensure!(!samples.is_empty(), "nothing was measured");
+    ensure!(!samples.is_empty(), "no samples were collected during the run");
     let wanted: Vec<_> =
         targets.iter().map(|(from_s, all)| (*from_s, parts(all.iter().map(|(name, t)| (name.clone(), *t))))).collect();
     let names = wanted[0].1.keys().filter(|name| *name != changed).take(DRAWN);

@@ -122,7 +122,8 @@ impl JobRecord {
         for Lease { given, answered_ns, .. } in &self.leases {
             if (given.submission, given.task, given.index) != (submission, task, index) {
                 let text = format!(
-                    "job {job} has index {index} in task {task} (submission {submission}), but its lease has index {} \
+                    "job {job} is listed with index {index} in task {task} (submission \
+                         {submission}), but its lease has index {} \
                      in task {} (submission {})",
                     given.index, given.task, given.submission
                 );
@@ -181,7 +182,7 @@ impl JobRecord {
                 // undecided.
                 let mut reports = self.reports.iter().filter(|report| report.attempt.session == holder.attempt.session);
                 if !reports.any(|report| report.ns < lease.answered_ns) {
-                    let text = format!("job {job} was leased again too soon: {holder}; {lease}");
+                    let text = format!("job {job} was leased again before its previous lease expired: {holder}; {lease}");
                     verdict.broke(Rule::LeaseCutShort, lease.answered_ns, text);
                 }
             }
@@ -202,7 +203,8 @@ impl JobRecord {
             let sent_ns = self.reports.iter().find(|report| report.attempt == *attempt).map(|report| report.ns);
             for lease in self.leases.iter().filter(|lease| lease.attempt.number > attempt.number) {
                 let text = format!(
-                    "job {job}: the result {outcome:?} of {attempt} was accepted, but the job was leased again: \
+                    "job {job}: the result {outcome:?} of {attempt} was accepted, so the job should \
+                         not have been leased again: \
                      {lease}"
                 );
                 if sent_ns.is_some_and(|sent_ns| lease.answered_ns < sent_ns) {
@@ -223,7 +225,7 @@ impl JobRecord {
             verdict.broke(Rule::Doubled, *ns, format!("job {job} is listed {} times", self.found.len()));
         }
         if state != "finished" {
-            verdict.broke(Rule::NotEnded, *ns, format!("job {job} is {state} instead of finished ({end})"));
+            verdict.broke(Rule::NotEnded, *ns, format!("job {job} should have finished, but its state is {state} ({end})"));
             return;
         }
         let success = |report: &&Report| report.outcome == Outcome::Finished;
@@ -246,7 +248,7 @@ impl JobRecord {
             verdict.broke(
                 Rule::StaleAccepted,
                 *ns,
-                format!("job {job} was finished by {end}, but was leased again: {later}"),
+                format!("job {job} was leased again even though {end} had finished it: {later}"),
             );
         }
     }

@@ -217,7 +217,7 @@ impl Checker {
         }
         for (job, owner) in &owners {
             if self.jobs.get(job).is_none_or(|record| record.found.is_empty()) {
-                let text = format!("job {job} of submission {} is missing at the end", owner.submission);
+                let text = format!("job {job} of submission {} is missing at the end of the run", owner.submission);
                 self.verdict.broke(Rule::Lost, 0, text);
             }
         }

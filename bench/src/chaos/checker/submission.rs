@@ -64,7 +64,7 @@ impl SubmissionRecord {
         if let Some(found) = self.found.first() {
             // Every attempt was refused, which must have no effect.
             if self.tries > 0 && self.failed == self.tries {
-                let text = format!("submission {id} was refused, yet task {} exists", found.task);
+                let text = format!("submission {id} was rejected but still created task {}", found.task);
                 verdict.broke(Rule::Phantom, found.ns, text);
             }
             if found.jobs != self.jobs {
@@ -72,7 +72,7 @@ impl SubmissionRecord {
                     format!("submission {id} requested {} jobs, but task {} has {}", self.jobs, found.task, found.jobs);
                 verdict.broke(Rule::WrongJob, found.ns, text);
             } else if found.finished != found.jobs {
-                let text = format!("task {} reports {} of {} jobs as finished", found.task, found.finished, found.jobs);
+                let text = format!("task {} reports only {} of {} jobs as finished", found.task, found.finished, found.jobs);
                 verdict.broke(Rule::NotEnded, found.ns, text);
             }
         }
@@ -106,7 +106,7 @@ impl SubmissionRecord {
             }
             Some(_) => {}
             None => {
-                let text = format!("task {} of submission {id} is missing at the end", first.task);
+                let text = format!("task {} of submission {id} is missing at the end of the run", first.task);
                 verdict.broke(Rule::Lost, first.ns, text);
             }
         }

@@ -50,7 +50,7 @@ pub(super) async fn replace(site: &mut Site, rng: &mut StdRng) -> Result<()> {
         }
         site.pass(POLL).await?;
     }
-    site.problem(format!("shard {shard} has no new replica on node {node} after {DONE_MAX:?}"));
+    site.problem(format!("the new replica of shard {shard} on node {node} is still not ready after {DONE_MAX:?}"));
     Ok(())
 }
 

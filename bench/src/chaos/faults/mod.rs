@@ -112,7 +112,7 @@ async fn restart(site: &mut Site) -> Result<()> {
         let started = Instant::now();
         while !site.cluster.is_ready(node).await {
             if started.elapsed() > READY_MAX {
-                site.problem(format!("node {node} is not ready {READY_MAX:?} after its restart"));
+                site.problem(format!("node {node} did not become ready within {READY_MAX:?} of restarting"));
                 break;
             }
             site.pass(POLL).await?;
@@ -185,14 +185,14 @@ async fn reset(site: &mut Site, rng: &mut StdRng) -> Result<()> {
 /// The disk of one node fills up, and later has space again. The node may exit, and is then restarted.
 async fn fill_disk(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     let time = site.draw_hold(rng, DISK_FULL_S);
-    let node = site.disk.as_ref().context("no small disk is mounted")?.node;
+    let node = site.disk.as_ref().context("the tmpfs for simulating a full disk is not mounted")?.node;
     site.begin_for(FaultKind::DiskFull, format!("node {node}"), time);
-    let disk = site.disk.as_ref().context("no small disk is mounted")?;
+    let disk = site.disk.as_ref().context("the tmpfs for simulating a full disk is not mounted")?;
     let end = tokio::time::Instant::now() + time;
     let mut ended = false;
     while tokio::time::Instant::now() < end {
         // Filling memory takes some hundred milliseconds.
-        tokio::task::block_in_place(|| disk.fill()).context("the small disk cannot be filled")?;
+        tokio::task::block_in_place(|| disk.fill()).context("cannot fill the tmpfs to simulate a full disk")?;
         ended |= site.cluster.take_ended(node)?.is_some();
         tokio::time::sleep(FILL_EVERY).await;
     }
@@ -201,9 +201,9 @@ async fn fill_disk(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     }
     site.disk
         .as_ref()
-        .context("no small disk is mounted")?
+        .context("the tmpfs for simulating a full disk is not mounted")?
         .empty()
-        .context("cannot remove the file that fills the disk")?;
+        .context("cannot remove the file used to fill the disk")?;
     // A write that failed last may still end the node.
     let end = tokio::time::Instant::now() + DISK_END_AFTER;
     while !ended && tokio::time::Instant::now() < end {
@@ -231,7 +231,7 @@ async fn set_clock(site: &mut Site, node: u32, offset_s: i64) -> Result<()> {
     let started = Instant::now();
     // A single node has no other clock to compare with, and `Site::pass` has reported a node that exited.
     while site.cluster.nodes() > 1 && site.cluster.pid(node).is_some() {
-        let page = site.cluster.metrics(node).await.with_context(|| format!("node {node} does not answer"));
+        let page = site.cluster.metrics(node).await.with_context(|| format!("node {node} is not responding"));
         let off_s = page.map(|page| Metrics::parse(&page).get("moso_clock_off_ms") / 1e3);
         match off_s {
             Ok(off_s) if (off_s - offset_s as f64).abs() < CLOCK_JUMP_S as f64 / 2.0 => {
@@ -240,7 +240,8 @@ async fn set_clock(site: &mut Site, node: u32, offset_s: i64) -> Result<()> {
             }
             _ if started.elapsed() < CLOCK_SEEN_MAX => site.pass(CLOCK_POLL).await?,
             _ => bail!(
-                "the clock of node {node} was set to {offset_s:+} s, but after {CLOCK_SEEN_MAX:?} it reports {:+.0} s",
+                "the clock of node {node} was shifted by {offset_s:+} s, but after \
+                     {CLOCK_SEEN_MAX:?} it reports {:+.0} s",
                 off_s?
             ),
         }

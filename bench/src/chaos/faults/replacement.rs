@@ -50,7 +50,7 @@ pub(super) async fn replace(kind: FaultKind, site: &mut Site, rng: &mut StdRng) 
     for node in leaving {
         let line = format!("cluster remove-node {node} --timeout {}s", 3 * site.recovery_max.as_secs());
         if let Err(error) = timed(operator_command(&site.cluster)?.args(line.split(' '))).await {
-            site.problem(format!("node {node} cannot be removed: {error:#}"));
+            site.problem(format!("cannot remove node {node}: {error:#}"));
         }
         wipe(site, node)?;
         site.removed.push(node);

@@ -53,7 +53,7 @@ pub(super) async fn error(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     tracer.detach().await;
     match ended {
         Some(status) if status.success() => {
-            site.problem(format!("node {node} exited with success although a sync failed"))
+            site.problem(format!("node {node} exited with status 0 even though a disk sync failed"))
         }
         Some(_) => {}
         None if failed == 0 => {
@@ -87,7 +87,7 @@ impl Tracer {
             .stderr(Stdio::null())
             .kill_on_drop(true)
             .spawn()
-            .context("strace cannot be started")?;
+            .context("cannot start strace")?;
         Ok(Tracer { child, log })
     }
 

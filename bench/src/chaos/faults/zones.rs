@@ -67,7 +67,7 @@ async fn await_spread(site: &mut Site, client: &Client) -> Result<u16> {
             return Ok(table.replicas.len() as u16);
         }
         if started.elapsed() > site.recovery_max {
-            bail!("the replicas are not spread over the zones after {:?}", site.recovery_max);
+            bail!("the replicas are still not spread across the zones after {:?}", site.recovery_max);
         }
         site.pass(POLL).await?;
     }

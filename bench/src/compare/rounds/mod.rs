@@ -18,7 +18,7 @@ pub fn run(common: &Common, args: &Compare) -> Result<bool> {
     let names: Vec<&str> = queues::names().chain(commands::names()).chain(calls::names()).collect();
     ensure!(
         names.iter().any(|name| args.wants(name)),
-        "--only matches no server; the servers are: {}",
+        "--only does not match any server; available servers: {}",
         names.join("; ")
     );
     let parts = if args.tables.is_empty() { Part::value_variants() } else { &args.tables };

@@ -40,7 +40,7 @@ impl Clocks {
         let new = path.with_extension("new");
         // Renamed, so that a half-written offset is never read.
         let written = std::fs::write(&new, format!("{offset_s:+}\n")).and_then(|()| std::fs::rename(&new, &path));
-        written.with_context(|| format!("{} cannot be written", path.display()))
+        written.with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// Remembers a node's process, whose shared memory may have to be removed.
@@ -97,7 +97,7 @@ pub async fn working_faketime(timeout: Duration) -> Result<PathBuf, String> {
         cluster.pid(1).into_iter().for_each(|pid| clocks.saw(pid));
         anyhow::Ok(started?)
     };
-    start.await.map_err(|error| format!("a node does not start with {}: {error:#}", library.display()))?;
+    start.await.map_err(|error| format!("cannot start a node with {} preloaded: {error:#}", library.display()))?;
     Ok(library)
 }
 
@@ -108,7 +108,7 @@ fn faketime() -> Result<PathBuf, String> {
     }
     let found = FAKETIME_FOLDERS.iter().flat_map(|folder| expand(folder)).map(|folder| folder.join(FAKETIME_LIBRARY));
     found.into_iter().find(|path| path.is_file()).ok_or_else(|| {
-        format!("{FAKETIME_LIBRARY} is needed: install the package libfaketime, or set {FAKETIME_ENV} to its path")
+        format!("{FAKETIME_LIBRARY} is required: install the libfaketime package, or set {FAKETIME_ENV} to its path")
     })
 }
 

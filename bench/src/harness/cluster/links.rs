@@ -113,7 +113,7 @@ pub struct Proxy {
 impl Proxy {
     pub async fn open(distance: Duration) -> Result<Proxy> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
-        let listener = listener.context("a proxy cannot be opened on loopback")?;
+        let listener = listener.context("cannot start a proxy on the loopback interface")?;
         let (address, link) = (listener.local_addr()?, Arc::new(Link { distance, ..Link::default() }));
         let listener = tokio::spawn(listen(listener, link.clone()));
         Ok(Proxy { address, link, listener })

@@ -108,7 +108,7 @@ impl Target {
     }
 
     pub async fn local(&self) -> Result<MutexGuard<'_, LocalCluster>> {
-        Ok(self.own.as_ref().context("the cluster was not started by moso-bench")?.lock().await)
+        Ok(self.own.as_ref().context("this operation requires a cluster started by moso-bench")?.lock().await)
     }
 
     /// A new client. If the cluster was started here, it has only the rights of `access`.
@@ -276,7 +276,7 @@ pub async fn await_steps(client: &Client, wait: Duration) -> Result<()> {
             {
                 sleep(Duration::from_millis(100)).await
             }
-            found => return found.map(drop).context("tasks with steps are not available"),
+            found => return found.map(drop).context("cannot confirm that the cluster supports multi-step tasks"),
         }
     }
 }

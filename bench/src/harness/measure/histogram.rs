@@ -107,7 +107,7 @@ impl Latencies {
             }
             Ok(())
         };
-        write(&mut to).context("the percentiles cannot be written")
+        write(&mut to).context("cannot write the percentiles")
     }
 }
 

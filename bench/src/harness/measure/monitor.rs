@@ -125,7 +125,7 @@ impl<C: Counted> Monitor<C> {
         match self.run.client.counters().await {
             Ok(Some(cluster)) => self.meter.lock().observe(&cluster),
             Ok(None) => {}
-            Err(error) => tracing::warn!(%error, "the nodes' counters cannot be read"),
+            Err(error) => tracing::warn!(%error, "cannot read the nodes' counters"),
         }
     }
 

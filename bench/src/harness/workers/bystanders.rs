@@ -66,7 +66,7 @@ impl Bystanders {
     pub async fn finish(&mut self, bound: Duration) -> Result<u64> {
         self.fleet.handlers.finish.send_replace(true);
         let finished = async {
-            let tasks = self.submitter.join_next().await.context("the jobs have finished already")???;
+            let tasks = self.submitter.join_next().await.context("the jobs have already finished")???;
             for &task in &tasks {
                 self.fleet.check()?;
                 self.user.wait_for_task(task).await?;
@@ -74,14 +74,14 @@ impl Bystanders {
             let (jobs, count) = (tasks.len() as u64 * u64::from(BATCH), Count::of_tasks(&self.user, &tasks).await?);
             ensure!(
                 count.of(JobState::Finished) == jobs,
-                "{jobs} jobs on healthy workers ended in these states: {:?}",
+                "all {jobs} jobs on healthy workers should have succeeded, but their states are: {:?}",
                 count.states
             );
             Ok(jobs)
         };
         timeout(bound, finished)
             .await
-            .with_context(|| format!("the jobs of healthy workers have not ended after {bound:?}"))?
+            .with_context(|| format!("the jobs on healthy workers did not finish within {bound:?}"))?
     }
 
     pub fn interruptions(&self) -> BTreeMap<u64, Interruption> {

@@ -143,6 +143,6 @@ impl Fleet {
     /// Fails if a worker has ended.
     pub fn check(&mut self) -> Result<()> {
         let Some(ended) = self.workers.try_join_next() else { return Ok(()) };
-        bail!("a worker ended early: {:?}", ended??)
+        bail!("a worker exited early: {:?}", ended??)
     }
 }

@@ -67,7 +67,7 @@ pub async fn hold_with(worker: Worker, handlers: Arc<Handlers>, run: Arc<Run>) -
         report = &mut working => report?.refused,
         () = drain_until_stopped => return Ok(()),
     };
-    ensure!(refused == 0, "the cluster refused {refused} results of a worker");
+    ensure!(refused == 0, "the cluster rejected {refused} results from a worker");
     // A worker tells only by its return that its results are recorded.
     ended.lock().iter().for_each(|(id, mark, due_us)| run.ended(*id, mark, Ending::Finished, *due_us, run.now_us()));
     Ok(())

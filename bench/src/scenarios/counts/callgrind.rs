@@ -32,7 +32,7 @@ pub struct Counted {
 /// Has a node write what it has counted since the last time.
 pub async fn dump(pid: u32) -> Result<()> {
     let vgdb = Command::new("vgdb").arg(format!("--pid={pid}")).arg("dump").output().await;
-    let vgdb = vgdb.context("cannot run vgdb: install the package valgrind")?;
+    let vgdb = vgdb.context("cannot run vgdb: install the valgrind package")?;
     ensure!(vgdb.status.success(), "vgdb failed: {}", String::from_utf8_lossy(&vgdb.stderr).trim());
     Ok(())
 }
@@ -41,7 +41,7 @@ pub async fn dump(pid: u32) -> Result<()> {
 pub fn read(folder: &Path, node: u32, dump: usize) -> Result<Counted> {
     let path = folder.join(format!("node-{node}.{dump}"));
     let text = std::fs::read_to_string(&path).with_context(|| path.display().to_string())?;
-    parse(&text).with_context(|| format!("{} has no totals of instructions and system calls", path.display()))
+    parse(&text).with_context(|| format!("{} does not contain instruction and system call totals", path.display()))
 }
 
 fn parse(text: &str) -> Option<Counted> {

@@ -96,7 +96,7 @@ pub async fn run(common: &Common, args: &Counts) -> Result<bool> {
 fn budget(path: &Path, load: &str) -> Result<Figures> {
     let text = moso_proto::text::read(path).with_context(|| path.display().to_string())?;
     let mut all: BTreeMap<String, Figures> = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
-    all.remove(load).with_context(|| format!("{} has no budget for {load:?}: add one", path.display()))
+    all.remove(load).with_context(|| format!("{} does not define a performance budget for the workload {load:?}: add one", path.display()))
 }
 
 /// What the nodes did between two dumps.
@@ -197,7 +197,7 @@ fn bytes_written(nodes: &[(u32, String)]) -> Result<f64> {
         let path = format!("/proc/{pid}/io");
         let text = std::fs::read_to_string(&path).with_context(|| path.clone())?;
         let bytes = text.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse::<f64>().ok());
-        bytes.with_context(|| format!("{path} has no write_bytes"))
+        bytes.with_context(|| format!("{path} has no write_bytes field"))
     };
     nodes.iter().map(of).sum()
 }

@@ -139,7 +139,7 @@ async fn wait_until_emptied(client: &Client, node: u32) -> Result<()> {
 async fn replace(cluster: &mut LocalCluster, client: &Client) -> Result<f64> {
     cluster.kill(LOST)?;
     let data = cluster.data(LOST);
-    std::fs::remove_dir_all(&data).with_context(|| format!("{} cannot be removed", data.display()))?;
+    std::fs::remove_dir_all(&data).with_context(|| format!("cannot remove {}", data.display()))?;
     let started = Instant::now();
     let new = cluster.add_node()?;
     client.put_object(kind::NODE, &new.to_string(), &cluster.object(new)?, None).await?;

@@ -135,7 +135,7 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
     let held = u64::from(args.held);
     let ended = run.wait_ended(TIMEOUT, held).await;
     run.end().await?;
-    ensure!(ended, "the results of the held jobs were not acknowledged within {TIMEOUT:?}");
+    ensure!(ended, "the results of the long-running jobs were not acknowledged within {TIMEOUT:?}");
     report.heartbeats = run.heartbeats.spread();
     report.results = run.latencies.of(Step::Finish).spread();
     report.leases_lost = run.leases_lost.get() + run.ledger.balance().fenced;

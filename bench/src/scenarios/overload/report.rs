@@ -66,7 +66,7 @@ impl Report {
         }
         for Memory { node, peak_mib, limit_mib } in &self.memory {
             if peak_mib > limit_mib {
-                problems.push(format!("node {node} used {peak_mib} MiB, its limit is {limit_mib}"));
+                problems.push(format!("node {node} used {peak_mib} MiB of memory, exceeding its limit of {limit_mib} MiB"));
             }
         }
         if self.told_when < 1.0 {
@@ -74,7 +74,7 @@ impl Report {
                 .push(format!("only a fraction ({:.4}) of the refusals included a 'retry after' time", self.told_when));
         }
         if self.normal_after_s.is_none() {
-            problems.push(format!("the cluster was not back to normal {recover_s} s after the load"));
+            problems.push(format!("the cluster did not recover within {recover_s} s after the load stopped"));
         }
         self.problems.extend(problems);
         self.ok = self.problems.is_empty();
@@ -141,7 +141,7 @@ mod tests {
         };
         assert_eq!(wrong(|_| {}), "");
         assert!(wrong(|r| r.leases_lost = 1).contains("leases"));
-        assert!(wrong(|r| r.memory[0].peak_mib = 21).contains("limit is 20"));
+        assert!(wrong(|r| r.memory[0].peak_mib = 21).contains("limit of 20"));
         assert!(wrong(|r| r.told_when = 0.999).contains("retry after"));
         assert!(wrong(|r| r.normal_after_s = None).contains("10 s"));
     }

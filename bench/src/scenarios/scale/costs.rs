@@ -81,7 +81,7 @@ costs! {
 impl Costs {
     /// The costs in a file; those that it does not name keep their defaults.
     pub fn read(path: &Path) -> Result<Costs> {
-        let text = std::fs::read_to_string(path).with_context(|| format!("{} cannot be read", path.display()))?;
+        let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {}", path.display()))?;
         Costs::parse(&text).with_context(|| format!("invalid costs file {}", path.display()))
     }
 

@@ -200,7 +200,7 @@ mod tests {
     fn impossible_sizes_are_named() {
         let (common, args) = parse("--nodes 10 --running 1e11 --workers 1e9 --memory-gb 1");
         let text = text(&compute(&common, &args, Costs::default()));
-        assert!(text.contains("worker sessions a node") && text.contains("GB of memory"), "{text}");
+        assert!(text.contains("worker sessions per node") && text.contains("GB of memory"), "{text}");
         assert_eq!(cases("--heartbeat 1ms --workers 1e9")[0].highest_jobs_per_s, None);
     }
 }

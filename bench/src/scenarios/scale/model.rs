@@ -135,10 +135,10 @@ impl<'a> Model<'a> {
             found.push(format!("{} nodes; the maximum is {MEMBERS_MAX}", self.nodes));
         }
         if sessions > SESSIONS_MAX {
-            found.push(format!("{sessions:.0} worker sessions a node; the maximum is {SESSIONS_MAX}"));
+            found.push(format!("{sessions:.0} worker sessions per node; the maximum is {SESSIONS_MAX}"));
         }
         if memory_gb > self.args.memory_gb {
-            found.push(format!("{memory_gb:.1} GB of memory a node; a node has {}", self.args.memory_gb));
+            found.push(format!("{memory_gb:.1} GB of memory per node; each node has only {} GB", self.args.memory_gb));
         }
         found
     }

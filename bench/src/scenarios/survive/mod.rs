@@ -73,7 +73,7 @@ pub async fn run(common: &Common, args: &Survive) -> Result<bool> {
         let is_harmless = args.faults == [Disruption::Kill] && args.upgrade_from.is_none();
         ensure!(
             cluster.is_new() || is_harmless,
-            "--data contains a cluster that these faults could damage: use an empty directory"
+            "the --data directory contains a cluster that this test could damage: use an empty directory"
         );
         operator.put_object(kind::QUEUE, &queue, &Queue::default(), None).await?;
         let workers = Workers::start(args, Access::worker(&cluster)?, &queue).await?;

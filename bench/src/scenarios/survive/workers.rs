@@ -87,7 +87,7 @@ impl Workers {
             }
             Workers::Programs { children, directory, .. } => {
                 if let Some(status) = children.iter_mut().find_map(|child| child.try_wait().ok()?) {
-                    bail!("a worker ended early: {status}");
+                    bail!("a worker exited early: {status}");
                 }
                 Ok(count_processes(&fs::read_to_string(directory.path().join("starts"))?))
             }
