@@ -77,7 +77,7 @@ fn read(text: &str) -> Result<Entries> {
             };
             all.into_iter().zip(1..).map(named).collect::<Result<_>>()?
         }
-        (None, other) => bail!("the input contains no queues: expected a JSON object or array, found \
+        (None, other) => bail!("the input contains no queues: expected queue definitions, found \
          {:.200}", other.to_string()),
     };
     let mut entries = Entries::new();
