@@ -22,7 +22,7 @@ const CASES: [(&str, i32, &str); 22] = [
     (r#"-i "['in1']" -p "grep%20-q%20one%20%25IN""#, 0, ""),
     (r#"-i "in1,in2" -p "test%20%25IN%20=%20in1,in2" --writeInputToTxt IN:list -o "{'list': 'u.list'}""#, 0, "u.list"),
     (r#"-i "['in1']" --inMap "{'IN': ['in1'], 'IN2': ['in2']}" -p "test%20%25IN%25IN2%20=%20in1in2""#, 0, ""),
-    (r#"-i "['in3']" -p true"#, 41, "in3 is not here"),
+    (r#"-i "['in3']" -p true"#, 41, "in3 was not found"),
     (r#"-p "exit%207""#, 7, "ended with 7"),
     (r#"-p "echo%20one;cat%20no-table""#, 1, "ended with 1: one | cat: no-table: No such file or directory"),
     (r#"-p "kill%20-9%20%24%24""#, 137, "ended with 137"),
@@ -31,7 +31,7 @@ const CASES: [(&str, i32, &str); 22] = [
     (r#"--merge "{'m': ['in1', 'in2']}" -j true"#, 102, "did not write m"),
     (r#"-p "echo%20x%20%3EuserJobMetadata.json""#, 102, "is not JSON"),
     (r#"-p "echo%20{}%20%3EuserJobMetadata.json""#, 0, "jobReport.json"),
-    (r#"-i "['a;touch RAN']" --givenPFN -p "cat%20%25IN""#, 41, "would run"),
+    (r#"-i "['a;touch RAN']" --givenPFN -p "cat%20%25IN""#, 41, "contains special shell characters"),
     (r"--no-such-option", 2, "wrong arguments"),
 ];
 

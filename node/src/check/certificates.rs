@@ -102,7 +102,7 @@ fn check_authority(config: &Config, chain: &Chain, authorities: Chain) -> Result
     match verify(KeyUsage::server_auth()).and_then(|()| has_peers.then(KeyUsage::client_auth).map_or(Ok(()), verify)) {
         Ok(()) => Ok(()),
         Err(Error::CertNotValidYet { not_before, .. }) => {
-            Err(format!("it is valid only from {}: check this machine's clock", date(not_before)))
+            Err(format!("it is not valid until {}: check this machine's clock", date(not_before)))
         }
         Err(Error::UnknownIssuer | Error::InvalidSignatureForPublicKey) => {
             Err(format!("it is not signed by any CA in tls_ca = {}", config.tls_ca.display()))

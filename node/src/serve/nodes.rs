@@ -151,7 +151,7 @@ impl Calls {
             call::SNAPSHOT_OFFER | call::SNAPSHOT_CHUNK | call::SNAPSHOT_DONE => self.snapshot(shard, kind, body).await,
             call::META_COMMAND => Ok(pack(&self.local.meta_command(body).await?)),
             call::META_QUERY => Ok(pack(&query::run_meta(&self.local, unpack(&body)?).await?)),
-            other => Err(Fault::new(Code::Internal, format!("another node sent a call of unknown kind {other}"))),
+            other => Err(Fault::new(Code::Internal, format!("another node sent a request of unknown type {other}"))),
         }
     }
 
@@ -167,7 +167,7 @@ impl Calls {
                 Ok(pack(&receiver.offer(shard, local, unpack(&body)?)?))
             }
             call::SNAPSHOT_CHUNK => {
-                let short = || Fault::new(Code::Internal, "incomplete part of a snapshot");
+                let short = || Fault::new(Code::Internal, "received a truncated snapshot chunk");
                 let (&length, rest) = body.split_first().ok_or_else(short)?;
                 let (head, bytes) = rest.split_at_checked(usize::from(length)).ok_or_else(short)?;
                 receiver.chunk(shard, unpack(head)?, bytes)?;

@@ -164,7 +164,7 @@ impl Sandboxes {
         let mut file =
             OpenOptions::new().create(true).write(true).truncate(chunk.at == 0).open(&path).map_err(failed)?;
         if file.metadata().map_err(failed)?.len() != chunk.at {
-            return Err(Fault::new(Code::Invalid, "a chunk of an uploaded file does not follow the previous one"));
+            return Err(Fault::new(Code::Invalid, "a chunk of an uploaded file arrived out of order"));
         }
         file.seek(SeekFrom::End(0)).and_then(|_| file.write_all(&chunk.bytes)).map_err(failed)?;
         if end < chunk.size {
@@ -173,7 +173,7 @@ impl Sandboxes {
         file.sync_all().map_err(failed)?;
         if digest(&path).map_err(failed)? != chunk.hash {
             let _ = fs::remove_file(&path);
-            return Err(Fault::new(Code::Invalid, "an uploaded file was damaged on its way between nodes"));
+            return Err(Fault::new(Code::Invalid, "an uploaded file was damaged in transit between nodes"));
         }
         self.name(&path, &chunk.hash)?;
         Ok(true)
@@ -220,7 +220,7 @@ impl Sandboxes {
             return Ok(());
         }
         let why = last.map(|fault| fault.message).unwrap_or_default();
-        let message = format!("only {have} of {} nodes have the file, {needed} are needed: {why}", voters.len());
+        let message = format!("only {have} of {} nodes have the file, but {needed} are required: {why}", voters.len());
         Err(Fault { retry_after_ms: 1_000, ..Fault::new(Code::Unavailable, message) })
     }
 
@@ -253,7 +253,7 @@ impl Sandboxes {
             }
         }
         if <Hash>::from(incoming.hash.clone().finalize()) != *hash {
-            return Err(Fault::new(Code::Internal, format!("node {node} sent a file with a different hash")));
+            return Err(Fault::new(Code::Internal, format!("node {node} sent a file that does not match the expected hash")));
         }
         let store = self.clone();
         on_disk(move || store.finish(incoming).map(drop)).await
@@ -305,7 +305,7 @@ fn read_chunk(path: &Path, at: u64) -> io::Result<ChunkReply> {
 
 /// Runs work that waits for the disk.
 pub async fn on_disk<T: Send + 'static>(work: impl FnOnce() -> Result<T, Fault> + Send + 'static) -> Result<T, Fault> {
-    let panicked = |_| Err(Fault::new(Code::Internal, "handling an uploaded file failed: see the node's log"));
+    let panicked = |_| Err(Fault::new(Code::Internal, "cannot process an uploaded file: see the node's log"));
     tokio::task::spawn_blocking(work).await.unwrap_or_else(panicked)
 }
 

@@ -100,7 +100,7 @@ pub async fn report_worker_statistics(service: &PandaService, call: &Call) -> Re
     let text = call.args.text("statistics")?;
     if text.len() > STATISTICS_BYTES_MAX {
         return Err(Refusal::new(format!(
-            "Argument error: 'statistics' may have at most {STATISTICS_BYTES_MAX} bytes"
+            "Argument error: 'statistics' must not exceed {STATISTICS_BYTES_MAX} bytes"
         )));
     }
     let figures: Map<String, Value> = serde_json::from_str(text)
@@ -108,7 +108,7 @@ pub async fn report_worker_statistics(service: &PandaService, call: &Call) -> Re
     // The number of the queue's new workers depends on them.
     if !call.caller.may_work(&queue) {
         return Err(Refusal::new(format!(
-            "{} may not report workers of {queue}: that needs the role worker:{queue}",
+            "{} may not report workers for {queue}: the role worker:{queue} is required",
             call.caller.user
         )));
     }

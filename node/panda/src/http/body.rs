@@ -120,7 +120,7 @@ fn parse(headers: &HeaderMap, bytes: Bytes) -> Result<Args, BadBody> {
     }
     match serde_json::from_slice(&bytes) {
         Ok(Value::Object(map)) => Ok(Args { map, texts: false }),
-        Ok(_) => Err(BadBody::new(StatusCode::BAD_REQUEST, "the body is JSON, but not an object")),
+        Ok(_) => Err(BadBody::new(StatusCode::BAD_REQUEST, "the request body must be a JSON object")),
         Err(error) => Err(BadBody::new(StatusCode::BAD_REQUEST, format!("the body is not JSON: {error}"))),
     }
 }

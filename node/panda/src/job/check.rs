@@ -43,8 +43,8 @@ const IDLE: [(&str, &str); 10] = [
 
 /// What moso cannot do, and what to do instead.
 const REFUSED: [(&str, &str); 13] = [
-    ("scoutSuccessRate", "the other jobs run once half of the scouts have finished"),
-    ("log_merge", "only outputs are merged: remove --mergeLog"),
+    ("scoutSuccessRate", "the rate is fixed: the remaining jobs run once half of the scout jobs have finished"),
+    ("log_merge", "logs cannot be merged: remove --mergeLog"),
     ("nGBPerMergeJob", "moso does not know the sizes of files beforehand: each merge job takes the outputs of 50 jobs"),
     ("preproSpec waitInput", "moso cannot look up files by run or event: list the input files with --pfnList"),
     ("tgtNumEventsPerJob maxEventsPerJob", "use nEventsPerJob"),
@@ -58,7 +58,7 @@ const REFUSED: [(&str, &str); 13] = [
     ("loadXML", "specify the options on the command line instead"),
     (
         "hpoWorkflow hpoRequestData segmentedWork segmentSpecs maxNumJobs totNumJobs",
-        "submit a task for each set of points",
+        "submit a separate task for each set of hyperparameter points",
     ),
     ("osMatching cloud nucleus", "choose the queue with --site"),
     ("nEventsPerWorker useJobCloning fineGrainedProc nJumboJobs", "there is no event service: use nEventsPerJob"),
@@ -95,7 +95,7 @@ pub fn check(params: &Params) -> Result<(), Refusal> {
             return Err(refuse(name, instead));
         }
         if !has(DONE, name) && !IDLE.iter().any(|(names, _)| has(names, name)) {
-            return Err(refuse(name, "it is unknown, so remove it"));
+            return Err(refuse(name, "it is unknown to moso; remove it"));
         }
     }
     let shared = |item: &Params| SECONDARY.into_iter().find(|key| item.get(*key).is_some_and(is_set));
@@ -156,7 +156,7 @@ fn check_wrapper(params: &Params) -> Result<(), Refusal> {
             let name = word.split('=').next().unwrap_or(word);
             let is_known = ["", "="].iter().any(|end| RUN_GEN.contains(&format!("\"{}{end}\"", &name[2..])));
             if has(SETUP, name) {
-                return Err(refuse(name, "set the software up in --exec, or run it in a container (--containerImage)"));
+                return Err(refuse(name, "set up the software in --exec, or run it in a container (--containerImage)"));
             }
             if !is_known {
                 return Err(refuse(

@@ -81,7 +81,7 @@ def transfer(url, name, key=None):
             say(f"{url}, try {number}: {error}")
             if number < TRIES:
                 time.sleep(5 * number)
-    end(EXIT_SANDBOX, f"{os.path.basename(url)} cannot be {'uploaded' if key else 'fetched'}")
+    end(EXIT_SANDBOX, f"cannot {'upload' if key else 'download'} {os.path.basename(url)}")
 
 
 def unpack(name, folder):
@@ -125,7 +125,7 @@ def find_inputs(names, given, top, run):
             found.append(remote[name])
             continue
         if not os.path.exists(source):
-            end(EXIT_INPUT, f"the input file {name} is not here")
+            end(EXIT_INPUT, f"the input file {name} was not found")
         if not os.path.lexists(target):
             os.symlink(source, target)
         found.append(name)
@@ -205,7 +205,7 @@ def await_writers(outputs: "list[str]", run: str) -> None:
         if now != before:
             before, since = now, time.monotonic()
         elif time.monotonic() - since > WRITER_IDLE:
-            end(EXIT_OUTPUT, f"the command has ended, but a process keeps {os.path.basename(min(now))} open for writing")
+            end(EXIT_OUTPUT, f"the command has ended, but a process still has {os.path.basename(min(now))} open for writing")
         time.sleep(0.2)
 
 
@@ -369,7 +369,7 @@ def main():
     for stream, names in streams.items():
         inputs = ",".join(find_inputs(names, given, top, run))
         if re.search(rf"%{stream}\b", command) and re.search(r"[$`;|<>'\"\\\n]", inputs):
-            end(EXIT_INPUT, f"a name in %{stream} would run as a part of the command: rename it, or use --writeInputToTxt: {inputs}")
+            end(EXIT_INPUT, f"a file name in %{stream} contains special shell characters: rename the file, or use --writeInputToTxt: {inputs}")
         command = re.sub(rf"%{stream}\b", literal(inputs), command)
         if stream in listings:
             with open(os.path.join(run, listings[stream]), "w") as listing:

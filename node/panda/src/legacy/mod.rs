@@ -377,7 +377,8 @@ pub fn ranges(numbers: impl Iterator<Item = u32>) -> Vec<(u32, u32)> {
 
 fn forgotten() -> Refusal {
     Refusal::new(
-        "the archive no longer records which jobs of the task have finished: submit those that you need as a new task",
+        "the archive no longer records which jobs of the task have finished: submit the jobs that you want to rerun \
+         as a new task",
     )
 }
 

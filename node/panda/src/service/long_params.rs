@@ -72,7 +72,7 @@ impl PandaService {
             return Ok(params.clone());
         }
         let damaged = |code, error: &dyn std::fmt::Display| {
-            Fault::new(code, format!("the parameters of a task cannot be read: {error}"))
+            Fault::new(code, format!("cannot read the task's parameters: {error}"))
         };
         let bytes = match file_of(&short) {
             Some(hash) => {

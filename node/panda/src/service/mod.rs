@@ -76,7 +76,7 @@ impl Call {
         match named {
             None => Ok(NOBODY.to_owned()),
             Some(name) => caller::clean_name(name)
-                .ok_or_else(|| Refusal::new("the owner's name is too long or has control characters")),
+                .ok_or_else(|| Refusal::new("the owner's name is too long or contains control characters")),
         }
     }
 }
@@ -159,7 +159,7 @@ impl PandaService {
             return Ok(());
         }
         let text =
-            format!("PanDA's API needs feature level {}, but the cluster is at {now}: upgrade all nodes", level::PANDA);
+            format!("PanDA's API needs feature level {}, but the cluster is only at level {now}: upgrade all nodes", level::PANDA);
         Err(reply::refuse(&Fault { retry_after_ms: 1_000, ..Fault::new(Code::Unavailable, text) }))
     }
 

@@ -67,7 +67,7 @@ impl AdminApi {
         check::name("name", &name)?;
         let max = if kind == kind::SHARDS { TABLE_BYTES_MAX } else { JSON_BYTES_MAX };
         if json.len() > max {
-            let message = format!("the object has {} bytes, at most {max} are allowed", json.len());
+            let message = format!("the object is {} bytes, but at most {max} are allowed", json.len());
             return Err(Fault::new(Code::TooLarge, message));
         }
         if !delete && [kind::USER, kind::ACCOUNT].contains(&kind.as_str()) {
@@ -98,7 +98,8 @@ impl AdminApi {
         let query = MetaQueryCall::Get { kind: kind::SHARDS.into(), name: SHARDS_NAME.into() };
         let found = self.router.meta_query(&query).await?.pop().map_or(expected, |table| table.version);
         if found != expected {
-            let message = format!("the shard table has version {found}, not version {expected}: read it again");
+            let message = format!("the shard table is at version {found}, not version {expected} as expected: reload \
+             it and try again");
             return Err(Fault::new(Code::VersionMismatch, message));
         }
         Ok(())
@@ -135,7 +136,8 @@ impl AdminApi {
         let now = self.router.node_state.meta.load().level();
         if since > now {
             let message =
-                format!("{kind} {name} needs feature level {since}, but the cluster is at {now}: upgrade all nodes");
+                format!("{kind} {name} needs feature level {since}, but the cluster is only at level {now}: upgrade \
+                 all nodes");
             return Err(Fault::new(Code::Unavailable, message));
         }
         Ok(())

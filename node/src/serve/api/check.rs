@@ -28,7 +28,7 @@ fn too_large(message: String) -> Fault {
 /// Refuses texts that are too long or contain control characters.
 pub fn name<'a>(field: &str, value: &'a str) -> Result<&'a str, Fault> {
     if value.len() > NAME_BYTES_MAX {
-        return Err(too_large(format!("{field} has {} bytes, at most {NAME_BYTES_MAX} are allowed", value.len())));
+        return Err(too_large(format!("{field} is {} bytes long, but at most {NAME_BYTES_MAX} are allowed", value.len())));
     }
     if value.chars().any(char::is_control) {
         return Err(invalid(format!("{field} contains a control character")));
@@ -46,7 +46,7 @@ pub fn priority(value: i32) -> Result<i32, Fault> {
 
 pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
     if needs.cores > CORES_MAX {
-        return Err(invalid(format!("cores {} exceeds the maximum of {CORES_MAX}", needs.cores)));
+        return Err(invalid(format!("the number of cores ({}) exceeds the maximum of {CORES_MAX}", needs.cores)));
     }
     if needs.wall_time_s > WALL_TIME_S_MAX {
         return Err(invalid(format!("wall_time_s {} exceeds the maximum of {WALL_TIME_S_MAX} s", needs.wall_time_s)));
@@ -77,7 +77,7 @@ pub fn needs(base: &ClassKey, needs: &v1::Needs) -> Result<ClassKey, Fault> {
 pub fn near(near: Vec<v1::Near>, jobs: u32) -> Result<Vec<Run>, Fault> {
     let check = |what: &str, count: usize, max: usize| match count <= max {
         true => Ok(()),
-        false => Err(too_large(format!("`near` has too many {what}: {count}, the maximum is {max}"))),
+        false => Err(too_large(format!("`near` has too many {what}: {count} (the maximum is {max})"))),
     };
     check("ranges", near.len(), NEAR_RANGES_MAX)?;
     let mut runs = Vec::with_capacity(near.len());
@@ -131,7 +131,7 @@ pub fn sent_id(bytes: &[u8]) -> Result<[u8; 16], Fault> {
 /// Makes the command for a submission. `queue` and `share` are numbers.
 pub fn submit(request: v1::SubmitRequest, queue: u32, share: u32, body_bytes_max: usize) -> Result<Submit, Fault> {
     let submission = submission_id(&request.submission_id)?;
-    let spec = request.task.ok_or_else(|| invalid("task is missing"))?;
+    let spec = request.task.ok_or_else(|| invalid("the submission does not specify a task"))?;
     counts(&request.jobs, request.array)?;
     let label = if spec.label.is_empty() { LABEL_DEFAULT } else { name("label", &spec.label)? };
     let base = ClassKey {
@@ -147,7 +147,7 @@ pub fn submit(request: v1::SubmitRequest, queue: u32, share: u32, body_bytes_max
     let body = |at: &str, bytes: usize| {
         if bytes > body_bytes_max {
             return Err(too_large(format!(
-                "{at} has {bytes} bytes, at most {body_bytes_max} are allowed (setting body_bytes_max)"
+                "{at} is {bytes} bytes, but at most {body_bytes_max} are allowed (setting body_bytes_max)"
             )));
         }
         Ok(bytes)
@@ -162,7 +162,7 @@ pub fn submit(request: v1::SubmitRequest, queue: u32, share: u32, body_bytes_max
         total += job.body.len();
         edges += job.depends_on.len();
         if job.depends_on.len() > PARENTS_MAX || edges > SUBMISSION_EDGES_MAX {
-            return Err(too_large(format!("more than {SUBMISSION_EDGES_MAX} dependencies in one submission")));
+            return Err(too_large(format!("a submission cannot have more than {SUBMISSION_EDGES_MAX} dependencies")));
         }
         let own = job.needs.map(|own| needs(&base, &own).map(Box::new)).transpose()?;
         let job_priority = job.priority.map(priority).transpose()?;
@@ -211,7 +211,7 @@ pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
     }
     for (field, part) in [("goal_permille", goal), ("pause_permille", pause_permille)] {
         if part > 1_000 {
-            return Err(invalid(format!("{field} {part} exceeds the maximum of 1000 (all jobs)")));
+            return Err(invalid(format!("{field} {part} exceeds the maximum of 1000, which means 100% of the jobs")));
         }
     }
     let rules: Vec<Rule> = rules.into_iter().map(rule).collect::<Result<_, _>>()?;

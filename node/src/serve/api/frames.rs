@@ -85,7 +85,7 @@ pub type Measured = BTreeMap<u16, (Vec<(u64, u32, Used)>, Vec<(u64, u32, String)
 pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
     let v1::Measures { jobs, attempts, cpu_ms, memory_peak_kib, waits } = measures.unwrap_or_default();
     if [attempts.len(), cpu_ms.len(), memory_peak_kib.len()] != [jobs.len(); 3] {
-        return Err(invalid("the lists of measurements differ in length"));
+        return Err(invalid("the lists in a resource usage report must all have the same length"));
     }
     let mut by_shard = Measured::new();
     for (at, &job) in jobs.iter().enumerate() {
@@ -116,7 +116,7 @@ pub fn read(result: v1::JobResult, level: u32) -> Result<JobResult, Fault> {
             v1::ReleaseCause::NotStarted => Outcome::NotStarted,
         },
         (Ok(v1::Outcome::Cancelled), _) => Outcome::Cancelled,
-        _ => return Err(invalid("the outcome is not one of finished, failed, released, cancelled")),
+        _ => return Err(invalid("the outcome must be finished, failed, released or cancelled")),
     };
     moso_proto::result::check(&result).map_err(|(code, message)| Fault::new(code, message))?;
     let output = match &result.value {

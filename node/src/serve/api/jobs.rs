@@ -95,7 +95,7 @@ impl JobsApi {
 
     pub(super) fn full(&self, what: &str) -> Fault {
         Counters::add(&self.router.node_state.counters.shed, 1);
-        busy(&format!("too many {what} at this node: try again later"), self.gate.refusals.retry_after_ms())
+        busy(&format!("too many {what} on this node: try again later"), self.gate.refusals.retry_after_ms())
     }
 
     /// Counts a client that is disconnected because it does not read.
@@ -347,7 +347,7 @@ impl JobsApi {
                         other => {
                             return Err(Fault::new(
                                 Code::Internal,
-                                format!("unexpected answer to an action: {other:?}"),
+                                format!("unexpected response to a job action: {other:?}"),
                             ));
                         }
                     }
@@ -437,7 +437,7 @@ fn selected(selector: &v1::Selector) -> String {
 }
 
 fn decode<M: prost::Message + Default>(bytes: Bytes) -> Result<M, Fault> {
-    M::decode(bytes).map_err(|e| Fault::new(Code::Internal, format!("cannot decode another node's answer: {e}")))
+    M::decode(bytes).map_err(|e| Fault::new(Code::Internal, format!("cannot decode another node's response: {e}")))
 }
 
 pub(crate) fn decode_all<M: prost::Message + Default>(items: Vec<Vec<u8>>) -> Result<Vec<M>, Fault> {
@@ -468,7 +468,7 @@ fn action(action: Option<v1::act_request::Action>) -> Result<Action, Fault> {
         Asked::Hold(hold) => Action::Hold(hold.reason.into()),
         Asked::Release(_) => Action::Release,
         Asked::Retry(retry) if retry.attempts > ATTEMPTS_MAX => {
-            return Err(invalid(format!("{} attempts exceeds the maximum of {ATTEMPTS_MAX}", retry.attempts)));
+            return Err(invalid(format!("the number of attempts ({}) exceeds the maximum of {ATTEMPTS_MAX}", retry.attempts)));
         }
         Asked::Retry(retry) => Action::Retry(if retry.attempts == 0 { 3 } else { retry.attempts }),
         Asked::Priority(priority) => Action::Priority(check::priority(priority.priority)?),

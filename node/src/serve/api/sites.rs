@@ -42,7 +42,7 @@ impl SitesApi {
                 return Err(invalid(format!("a dry run is not supported for {kind:?}, only for {}", KINDS.join(", "))));
             }
             if json.len() > JSON_BYTES_MAX {
-                let text = format!("{kind} {name} has {} bytes, at most {JSON_BYTES_MAX} are allowed", json.len());
+                let text = format!("{kind} {name} is {} bytes, but at most {JSON_BYTES_MAX} are allowed", json.len());
                 return Err(Fault::new(Code::TooLarge, text));
             }
         }
@@ -70,7 +70,7 @@ pub(super) async fn meta_at_level(router: &Router, needed: u32, what: &str) -> R
     match meta.level() {
         now if now >= needed => Ok(meta),
         now => {
-            let text = format!("{what} needs feature level {needed}, but the cluster is at {now}: upgrade all nodes");
+            let text = format!("{what} needs feature level {needed}, but the cluster is only at level {now}: upgrade all nodes");
             Err(Fault::new(Code::WrongState, text))
         }
     }

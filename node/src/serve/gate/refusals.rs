@@ -57,10 +57,10 @@ impl Reason {
             Reason::Address => "too many connections from your address: reuse existing connections",
             Reason::Silent => "the connection timed out before its first request",
             Reason::Idle => "the connection was idle for too long",
-            Reason::SlowReader => "the reply was not read in time",
+            Reason::SlowReader => "the client did not read the response in time",
             Reason::SlowRequest => "the request did not arrive in time",
             Reason::Memory => "this node has no memory left for requests: try again later",
-            Reason::Submissions => "too many submissions at this node: try again later",
+            Reason::Submissions => "too many submissions in progress on this node: try again later",
         }
     }
 }

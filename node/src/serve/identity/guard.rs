@@ -330,7 +330,7 @@ impl Guard {
         }
         rates.take(&principal.user, per_s, cost, self.clock.mono_ms()).map_err(|retry_after_ms| {
             let text = format!(
-                "user {} is limited to {per_s} {what} per second at this node: try again later",
+                "user {} is limited to {per_s} {what} per second on this node: try again later",
                 principal.user
             );
             let fault = Fault { retry_after_ms, ..Fault::new(Code::Busy, text) };

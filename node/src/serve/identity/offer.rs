@@ -37,7 +37,8 @@ fn provider(issuer: &Issuer, login: &Login) -> Result<LoginProvider, String> {
     let bytes: usize = authorities.iter().map(|certificate| certificate.len()).sum();
     if bytes > PROVIDER_CA_BYTES_MAX {
         return Err(format!(
-            "ca has {bytes} bytes of certificates, at most {PROVIDER_CA_BYTES_MAX} are allowed: keep only the \
+            "`ca` contains {bytes} bytes of certificates, but at most {PROVIDER_CA_BYTES_MAX} are allowed: keep only \
+             the \
              provider's CA certificate"
         ));
     }

@@ -51,7 +51,7 @@ impl SessionKeys {
         for (number, text) in file.keys {
             let bytes = unhex(&text).filter(|_| number > 0);
             let bytes = bytes.ok_or_else(|| {
-                format!("key {number}: must have {KEY_HEX} hexadecimal digits and a key number of 1 or higher")
+                format!("key {number}: the key must be {KEY_HEX} hexadecimal digits, and its number must be at least 1")
             })?;
             keys.insert(number, hmac::Key::new(hmac::HMAC_SHA256, &bytes));
         }

@@ -43,7 +43,7 @@ impl Keys {
             None => remote(None),
             Some(address) if address.contains("://") => remote(Some(address)),
             Some(_) if issuer.keys_ca.is_some() => {
-                Err("keys_ca is only for keys that are fetched from an https:// URL".to_owned())
+                Err("keys_ca applies only to keys that are fetched from an https:// URL".to_owned())
             }
             Some(path) => key_file(Path::new(path)).map(|keys| Keys::File(path.into(), Arc::new(keys))),
         };
@@ -181,7 +181,8 @@ fn sound(granted: Granted) -> Result<Granted, TokenError> {
     }
     if groups.len() > GROUPS_MAX || !groups.iter().all(|group| is_name(group)) {
         let text =
-            format!("there must be at most {GROUPS_MAX} groups, with names of printable characters without spaces");
+            format!("there must be at most {GROUPS_MAX} groups, and their names must consist of printable characters \
+             without spaces");
         return Err(TokenError::Claims(text));
     }
     Ok(granted)

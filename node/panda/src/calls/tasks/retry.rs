@@ -131,7 +131,7 @@ pub async fn rerun(
     };
     match jobs {
         0 if !task.follows() => {
-            Err(refused(WRONG_STATE, format!("command rejected: all jobs of jediTaskID={} have finished", task.id)))
+            Err(refused(WRONG_STATE, format!("command rejected: all jobs of jediTaskID={} have finished, so there is nothing to retry", task.id)))
         }
         jobs => Ok(jobs),
     }

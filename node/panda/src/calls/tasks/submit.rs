@@ -128,7 +128,7 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
     if !has_steps && let Some(queues) = preference.as_pool(&service.sites(&body.site)) {
         body.site = queues;
     }
-    let brought = |to| format!("input is not at the task's sites: jobs wait until Rucio has copied it to {to}");
+    let brought = |to| format!("input is not at the task's sites: jobs will wait until Rucio has copied it to {to}");
     notes.extend(preference.bring_to.iter().map(brought));
     notes.extend(needs::note(&body, &defaults));
     let waits = body.params.get("noWaitParent").is_none_or(|value| *value != true);

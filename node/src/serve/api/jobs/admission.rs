@@ -128,7 +128,7 @@ impl JobsApi {
             retry_after_ms: 5_000,
             ..Fault::new(
                 Code::Busy,
-                format!("shard {shard} is full: it has {live} jobs, the limit is {max}. Try again later"),
+                format!("shard {shard} is full: it has {live} jobs, and the limit is {max}. Try again later"),
             )
         })
     }

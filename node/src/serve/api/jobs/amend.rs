@@ -189,7 +189,7 @@ impl JobsApi {
         let checked = check::needs(&ClassKey::default(), &needs)?;
         let body_max = self.meta().setting(&setting::BODY_BYTES_MAX) as usize;
         if body.len() > body_max {
-            return Err(invalid(format!("the body has {} bytes, the maximum is {body_max}", body.len())));
+            return Err(invalid(format!("the job body is {} bytes, but the maximum is {body_max}", body.len())));
         }
         priority.map(check::priority).transpose()?;
         // Other work must not get what an operator has granted to the present one.

@@ -33,7 +33,7 @@ impl JobsApi {
         };
         let jobs = first.into_iter().zip(jobs).map(run).collect::<Result<_, _>>()?;
         let owner = (!who.operator && !who.is_anyone()).then(|| who.user.to_string());
-        let _watch = self.watches.try_acquire().map_err(|_| self.full("calls that wait for jobs"))?;
+        let _watch = self.watches.try_acquire().map_err(|_| self.full("requests waiting for jobs"))?;
         let (call, mut stopping) = (QueryCall::Await(Awaited { jobs, wait_ms, owner }), self.stopping.clone());
         tokio::select! {
             reply = self.router.query(shard, &call) => match reply {

@@ -74,7 +74,7 @@ impl JobsApi {
         }
         let body_max = meta.setting(&setting::BODY_BYTES_MAX) as usize;
         if body.len() > body_max {
-            return Err(invalid(format!("the body has {} bytes, the maximum is {body_max}", body.len())));
+            return Err(invalid(format!("the job body is {} bytes, but the maximum is {body_max}", body.len())));
         }
         let queue = meta.queue(&view.queue).ok_or_else(|| unknown(kind::QUEUE, &view.queue))?;
         let (steps, view) = self.step_changes(who, view, of_panda.clone().unwrap_or_default(), Way::Extend).await?;

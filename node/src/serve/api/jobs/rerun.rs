@@ -23,7 +23,7 @@ pub(super) const FAILED: [JobState; 3] = [JobState::Failed, JobState::Cancelled,
 const UNKNOWN: &str = "it does not exist, or is no longer in the archive";
 const FINISHED: &str = "it has finished";
 const BLOCKED: &str = "a job that it depends on has failed: retry that job, and this one will be retried too";
-const GONE: &str = "its command is no longer kept";
+const GONE: &str = "its command is no longer stored";
 
 /// What a call has done so far.
 #[derive(Default)]
@@ -60,7 +60,7 @@ impl JobsApi {
             return Err(invalid(EMPTY));
         }
         if attempts > ATTEMPTS_MAX {
-            return Err(invalid(format!("{attempts} attempts exceeds the maximum of {ATTEMPTS_MAX}")));
+            return Err(invalid(format!("the number of attempts ({attempts}) exceeds the maximum of {ATTEMPTS_MAX}")));
         }
         if self.meta().level() < level::AGAIN {
             return Err(Fault::new(Code::Unavailable, "ended jobs can be retried only once all nodes are upgraded"));

@@ -67,7 +67,7 @@ impl JobsApi {
         match (1..=Box::pin(self.router.growth()).await?.usable).contains(&shard.0) {
             true => Ok(shard),
             false => Err(invalid(format!(
-                "submission_id refers to shard {shard}, which the cluster does not have: submit again with a new ID"
+                "submission_id refers to shard {shard}, which does not exist: submit again with a new ID"
             ))),
         }
     }
@@ -92,7 +92,7 @@ impl JobsApi {
         let jobs = request.array.max(u32::try_from(request.jobs.len()).unwrap_or(u32::MAX));
         self.fill_in(who, &mut request);
         let admitted = self.admit(request.encoded_len())?;
-        let spec = request.task.as_ref().ok_or_else(|| invalid("task is missing"))?;
+        let spec = request.task.as_ref().ok_or_else(|| invalid("the submission does not specify a task"))?;
         if spec.allow_overlap {
             Box::pin(meta_at_level(&self.router, level::OUTAGES, "allow_overlap")).await?;
         }
@@ -141,7 +141,7 @@ impl JobsApi {
                 self.count_submission(jobs, repeated);
                 Ok(v1::SubmitReply { task_id: shard.id(task), first_job_id: shard.id(task + 1), jobs, repeated })
             }
-            other => Err(Fault::new(Code::Internal, format!("unexpected answer to a submission: {other:?}"))),
+            other => Err(Fault::new(Code::Internal, format!("unexpected response to a submission: {other:?}"))),
         }
     }
 

@@ -125,14 +125,15 @@ impl JobsApi {
     ) -> Result<(u32, u32), Fault> {
         if request.array > 0 || plan.goal_permille > 0 || plan.scouts > 0 {
             return Err(invalid(
-                "a task that follows another task cannot have a count, goal or scouts, because its jobs are \
+                "a task that processes another task's outputs cannot have a job count, a goal or scouts, because its \
+                 jobs are \
                  created as outputs arrive",
             ));
         }
         let (id, view) = (parent.task_id, self.task(parent.task_id).await?);
         if view.steps.is_empty() {
             return Err(invalid(format!(
-                "the cluster does not keep the outputs of task {id}, so no task can follow it"
+                "the cluster does not keep the outputs of task {id}, so another task cannot use them as input"
             )));
         }
         if !who.may_read(&view.owner, &view.group) {
@@ -186,7 +187,7 @@ impl JobsApi {
 
     fn notify_targets(&self, targets: Vec<String>) -> Result<Vec<Box<str>>, Fault> {
         if targets.len() > TARGETS_MAX {
-            let text = format!("too many notification targets: {}, the maximum is {TARGETS_MAX}", targets.len());
+            let text = format!("too many notification targets: {} (the maximum is {TARGETS_MAX})", targets.len());
             return Err(Fault::new(Code::TooLarge, text));
         }
         let check = |target: String| self.router.node_state.notifier.check(&target).map(|()| target.into());
@@ -204,7 +205,7 @@ impl JobsApi {
         if names.len() > FILES_MAX {
             return Err(Fault::new(
                 Code::TooLarge,
-                format!("too many files: {}, the maximum is {FILES_MAX}", names.len()),
+                format!("too many files: {} (the maximum is {FILES_MAX})", names.len()),
             ));
         }
         let keep = async |name: String| {

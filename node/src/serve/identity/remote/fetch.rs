@@ -44,7 +44,7 @@ pub fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, String> {
     let wrong = |why: String| format!("invalid OpenID Connect configuration of {issuer}: {why}");
     let Document { issuer: named, jwks_uri } = serde_json::from_slice(document).map_err(|e| wrong(e.to_string()))?;
     if named != issuer {
-        return Err(wrong(format!("it belongs to {named:.200?}")));
+        return Err(wrong(format!("it specifies a different issuer, {named:.200?}")));
     }
     at(&jwks_uri)?;
     Ok(jwks_uri)
@@ -99,7 +99,7 @@ mod tests {
         let issuer = "https://idp.example/";
         let document = br#"{"issuer": "https://idp.example/", "jwks_uri": "https://idp.example/jwk", "more": [1]}"#;
         assert_eq!(jwks_uri(document, issuer).unwrap(), "https://idp.example/jwk");
-        assert!(jwks_uri(document, "https://idp.example").unwrap_err().contains("it belongs to"));
+        assert!(jwks_uri(document, "https://idp.example").unwrap_err().contains("it specifies a different issuer"));
         for bad in [
             &b"{}"[..],
             b"",
