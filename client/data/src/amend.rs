@@ -219,12 +219,13 @@ impl Amendment {
                     body.fills |= placeholders::check_words(&body, has_inputs, &jobs.parameters.row(0), &targets)?;
                     if body.fills && task.body_type == Command::BODY_TYPE {
                         refuse!(
-                            "task {id} was submitted without placeholders: use $MOSO_ARRAY_INDEX, or submit a new task"
+                            "task {id} was submitted without placeholders, so its new command cannot contain \
+                             any: use $MOSO_ARRAY_INDEX, or submit a new task"
                         );
                     }
                     placeholders::check(&body, &jobs, 0, &targets).map(|()| body)?
                 }
-                (Role::Watch | Role::Close, _) => refuse!("the {} step runs no command", role.name()),
+                (Role::Watch | Role::Close, _) => refuse!("the {} step does not run a command", role.name()),
                 (_, Some((target, merged))) => {
                     check::merge(&command, &jobs, target, merged)?;
                     steps::merge_body(work, &command, merged)

@@ -76,7 +76,7 @@ impl Extension {
         if manifest.as_ref().is_some_and(Manifest::has_inputs) {
             let id = self.task;
             return Err(Error::Invalid(format!(
-                "the jobs of task {id} read input files: add files instead of a job count"
+                "the jobs of task {id} read input files: specify the files to add instead of a number of jobs"
             )));
         }
         if manifest.as_ref().is_some_and(|manifest| !manifest.columns().is_empty()) {
@@ -159,7 +159,7 @@ impl Extension {
         let (task, staged, manifest) = self.open().await?;
         let Some(manifest) = manifest.filter(Manifest::has_inputs) else {
             return Err(Error::Invalid(format!(
-                "task {} reads no files: specify the number of jobs to add",
+                "task {} has no input files: specify the number of jobs to add",
                 self.task
             )));
         };
@@ -217,7 +217,7 @@ impl Extension {
             ),
             Some(path) => {
                 tracing::warn!(
-                    "{path} has changed since it was added to task {id}: it is read again only if its \
+                    "{path} has changed since it was added to task {id}: it will be read again only if its \
                      job is retried"
                 )
             }

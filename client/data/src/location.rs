@@ -88,7 +88,7 @@ impl FromStr for Location {
         // Quotes around a pattern keep the shell from doing this.
         let home = path.strip_prefix("~/").zip(std::env::home_dir()).filter(|_| !std::path::Path::new("~").exists());
         match absolute(home.map_or_else(|| path.into(), |(rest, home)| home.join(rest)))
-            .context(|| format!("cannot make {path} absolute"))?
+            .context(|| format!("cannot convert {path} to an absolute path"))?
         {
             path if path.to_str().is_none() => refuse!("the path {path:?} is not UTF-8: rename it"),
             path => Ok(Location::Path(path)),

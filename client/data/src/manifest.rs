@@ -166,7 +166,7 @@ impl Manifest {
     pub async fn open(client: &Client, name: &str) -> Result<Manifest> {
         let begin = client.get_file(name, 0, HEAD_BYTES).await?;
         let (head, start) =
-            read_head(&begin).ok_or_else(|| Error::Damaged(format!("{name} is not a list of files")))?;
+            read_head(&begin).ok_or_else(|| Error::Damaged(format!("the upload {name} is not a valid file list")))?;
         let (last, last_rows) = Default::default();
         Ok(Manifest { client: client.clone(), name: name.to_owned(), head, start, last, last_rows })
     }
@@ -267,7 +267,7 @@ impl Manifest {
 
     /// The part with a job, and the job's position there.
     async fn part_of(&self, index: u32) -> Result<(Part, usize)> {
-        let missing = || Error::Damaged(format!("the list of files has no entry for job {index}"));
+        let missing = || Error::Damaged(format!("the task's file list has no entry for job {index}"));
         let number =
             self.head.parts.partition_point(|&(first, ..)| first <= index).checked_sub(1).ok_or_else(missing)?;
         let (part, at) = (self.part(number).await?, (index - self.head.parts[number].0) as usize);
@@ -336,7 +336,7 @@ fn unpack<T: serde::de::DeserializeOwned>(packed: &[u8]) -> Result<T> {
     let mut text = Vec::new();
     let unpacked = GzDecoder::new(packed).take(PART_BYTES_MAX).read_to_end(&mut text);
     let value = unpacked.and_then(|_| Ok(serde_json::from_slice(&text)?));
-    value.map_err(|error| Error::Damaged(format!("the list of files is damaged: {error}")))
+    value.map_err(|error| Error::Damaged(format!("the task's file list is damaged: {error}")))
 }
 
 #[cfg(test)]

@@ -254,8 +254,8 @@ impl TaskFiles {
         let known = records.values().filter(|job| job.state == finished).count() + merges.len();
         if known < counted {
             refuse!(
-                "{counted} jobs of task {id} have finished, but the cluster has records of only {known}: check the \
-                 task's output location"
+                "the cluster has records of only {known} of the {counted} finished jobs of task {id}: look for \
+                 the files in the task's output location"
             );
         }
         Ok(TaskFiles { client: client.clone(), task, manifest, records, merges, overwrites: false })
@@ -387,7 +387,7 @@ impl TaskFiles {
     /// The same as [`fetch_outputs`](Self::fetch_outputs).
     pub async fn fetch_unmerged(&self, folder: &Path) -> Result<Fetched> {
         let Some(target) = self.manifest.output() else {
-            refuse!("the jobs of task {} write no files", self.task.task_id)
+            refuse!("the jobs of task {} have no output files", self.task.task_id)
         };
         let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.jobs().await? });
         self.fetch_work(Some(target), &jobs, folder).await

@@ -55,7 +55,7 @@ pub(crate) fn watch_job(task: &TaskView) -> Option<u64> {
 pub(crate) async fn work_body(client: &Client, task: &TaskView, watch: Option<u64>) -> Result<(StagedCommand, Bytes)> {
     let (id, body_type) = (task.task_id, &task.body_type);
     if body_type != Command::BODY_TYPE && !StagedCommand::is_body_type(body_type) {
-        return Err(Error::Invalid(format!("the jobs of task {id} run no command: their body type is {body_type:?}")));
+        return Err(Error::Invalid(format!("the jobs of task {id} do not run a command: their body type is {body_type:?}")));
     }
     let stored = match watch.or(watch_job(task)) {
         Some(job) => client.inputs(job).await?.body,
@@ -67,7 +67,7 @@ pub(crate) async fn work_body(client: &Client, task: &TaskView, watch: Option<u6
     };
     match StagedCommand::decode(body_type, &stored) {
         Ok(body) => Ok((body, stored)),
-        Err(_) => refuse!("the command of task {id} is no longer kept: submit a new task"),
+        Err(_) => refuse!("the cluster no longer stores the command of task {id}: submit a new task"),
     }
 }
 
@@ -78,7 +78,7 @@ pub(crate) async fn build_command(client: &Client, task: &TaskView) -> Result<Co
     match StagedCommand::decode(StagedCommand::STEP_BODY_TYPE, &job.body) {
         Ok(body) => Ok(body.command),
         Err(_) => {
-            refuse!("the build of task {} is no longer kept: specify the build command with --build", task.task_id)
+            refuse!("the cluster no longer stores the build command of task {}: specify it with --build", task.task_id)
         }
     }
 }

@@ -34,7 +34,7 @@ impl Target {
             |path: &str| Some(path.trim_end_matches('/')).filter(|path| !path.is_empty()).unwrap_or("/").parse();
         match (whole.rsplit_once('/'), location) {
             (Some((path, _)), _) if ["{name}", "{stem}", "{index}"].iter().any(|word| path.contains(word)) => {
-                refuse!("{text}: only the name of the file can differ between jobs, not its directory")
+                refuse!("{text}: placeholders that vary by job are allowed only in the file name, not in the directory")
             }
             (Some((path, name)), _) if name.contains('{') => Ok(Target { folder: folder(path)?, name: name.into() }),
             // Names are unique in a scope, so an output cannot have that of its input.
@@ -101,7 +101,7 @@ impl Target {
     pub(crate) fn check_words(&self, has_inputs: bool, row: &[(String, String)]) -> Result<()> {
         let (file, folder) = (self.folder.join(&self.name), self.folder.to_string());
         if expand(&folder, |word, _| parameters::value(row, word).map(|_| String::new())) != folder {
-            refuse!("{file}: only the name of the file can differ between jobs, not its directory");
+            refuse!("{file}: placeholders that vary by job are allowed only in the file name, not in the directory");
         }
         let mut unknown = None;
         expand(&self.name, |word, _| {

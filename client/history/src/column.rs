@@ -47,7 +47,7 @@ impl Column {
                 _ => {
                     let names: Vec<_> = names.collect();
                     Err(Error::Invalid(format!(
-                        "there is no column {name}: use day, hour, minute, {}",
+                        "there is no column {name}; valid columns are day, hour, minute, {}",
                         names.join(", ")
                     )))
                 }

@@ -107,7 +107,7 @@ impl Snapshot {
         }
         if files == 0 {
             return Err(Error::Invalid(
-                "the history has no files: no job has ended yet, or the history is stored elsewhere".into(),
+                "no history files found: no job has ended yet, or the history is stored elsewhere".into(),
             ));
         }
         Ok(Snapshot(snapshot))

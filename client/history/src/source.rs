@@ -36,7 +36,8 @@ impl History {
     pub async fn of_cluster(client: &Client) -> Result<History> {
         match client.cluster().await?.history {
             folder if folder.is_empty() => Err(Error::Invalid(
-                "the node keeps no history: set `history` in its configuration file, or specify a history directory"
+                "job history is not enabled on this node: set `history` in its configuration file, or specify a \
+                 history directory"
                     .into(),
             )),
             folder => History::open(folder),

@@ -90,10 +90,10 @@ fn unambiguous(text: &str) -> Result<(), String> {
                 digits if digits == rest => format!(".{rest}0"),
                 digits => format!(".{digits}"),
             };
-            Err(format!("{text} could mean two numbers: write {whole}{rest} or {whole}{fraction}"))
+            Err(format!("{text} is ambiguous: write {whole}{rest} or {whole}{fraction}"))
         }
         [_, _] if text.contains('.') => Ok(()),
-        _ => Err(format!("{text} could mean two numbers: use a point for decimals, and no thousands separator")),
+        _ => Err(format!("{text} is ambiguous: use a point for decimals, and no thousands separator")),
     }
 }
 
@@ -139,7 +139,7 @@ mod tests {
             assert_eq!(number(text), Ok(value));
         }
         for text in ["1,000", "1.000", "1,5", "33.333", "1 000", "1.000,5", "1,000.5", "1.000.000", "-1.000"] {
-            assert!(number(text).unwrap_err().contains("could mean two"), "{text}");
+            assert!(number(text).unwrap_err().contains("is ambiguous"), "{text}");
             assert!(target(text).is_err() && duration(&format!("{text}s")).is_err(), "{text}");
         }
         assert!(number("1.500").unwrap_err().ends_with("write 1500 or 1.5"));

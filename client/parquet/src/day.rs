@@ -154,7 +154,7 @@ impl Day {
         if (rows.len(), stamp_of_whole(self)) != before {
             return Err(at(&self.path)(io::Error::new(
                 io::ErrorKind::NotFound,
-                "another node is writing the same jobs",
+                "another node is writing the same jobs to the history",
             )));
         }
         let known = Known { stamp: whole.is_some().then(|| stamp(&written)), bounds: None };

@@ -205,7 +205,7 @@ def resume(feeder: Feeder, task: _native.NamedMap, digest: Digest, name: str) ->
     feeder.has_jobs(first, end)
     feeder.is_done = feeder.peek() is None
     if feeder.is_done and not was_whole:
-        log.warning("moso: the map %r had more input when it was first started", name)
+        log.warning("moso: the map %r has fewer input items now than when it was first started", name)
 
 
 class Results:

@@ -133,7 +133,7 @@ class Task:
                     yield from returned
                 warner.waits_for(first + read)
         if not is_whole:
-            raise Incomplete(f"only {jobs} jobs of task {self.id} were submitted so far: run its map again to submit the rest")
+            raise Incomplete(f"only {jobs} jobs of task {self.id} have been submitted: run its map again to submit the rest")
 
 
 def task(which: int | str, *, client: Client | None = None) -> Task:

@@ -39,7 +39,7 @@ impl Arrival {
         let count = |wanted: Arrival| all.iter().filter(|arrival| **arrival == wanted).count();
         let mut text = format!("{} of {} files are at {storage}", count(Arrival::There), all.len());
         if let files @ 1.. = count(Arrival::OnItsWay) {
-            text += &format!(", {files} on their way");
+            text += &format!(", {files} in transit");
         }
         if let files @ 1.. = count(Arrival::Queued) {
             text += &format!(", {files} queued (the transfer limit is {max} at a time)");
@@ -71,7 +71,7 @@ impl Rucio {
         let (room, mut asked) = (max.saturating_sub(coming.len()), Vec::new());
         let mut arrival = |file: &FileName| {
             let copies = states.get(file).filter(|copies| copies.values().any(|state| state == "AVAILABLE"));
-            let Some(copies) = copies else { return Arrival::Stuck(format!("no site has {}", file.1)) };
+            let Some(copies) = copies else { return Arrival::Stuck(format!("{} is not available at any site", file.1)) };
             match (copies.get(storage).map(String::as_str), stuck.get(file)) {
                 (Some("AVAILABLE"), _) => Arrival::There,
                 (_, Some(why)) => Arrival::Stuck(why.clone()),

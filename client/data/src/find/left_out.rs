@@ -41,7 +41,8 @@ impl LeftOut {
 
     pub fn lost(&self, name: impl Display) {
         self.add(
-            "no site has these inputs, so each gets a separate job that will fail until the file is available",
+            "these inputs are not available at any site, so each gets a separate job that will fail until the \
+             file is available",
             name,
         );
     }

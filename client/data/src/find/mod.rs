@@ -52,7 +52,7 @@ pub(crate) async fn search(words: &[impl AsRef<str>], rule: SplitRule, may_be_em
             Some(list) => {
                 let lines = lines(list).await.map_err(|error| error.during(format!("cannot read the list {list}")))?;
                 if lines.is_empty() && !may_be_empty {
-                    refuse!("the list {list} has no files");
+                    refuse!("the file list {list} is empty");
                 }
                 let added = add_all(&lines, rule, may_be_empty, &left, &mut found).await;
                 added.map_err(|error| error.during(format!("in the list {list}")))?;
@@ -119,7 +119,7 @@ async fn add_all(
 async fn at_server(location: Location, may_be_empty: bool, left: Arc<LeftOut>) -> Result<Found> {
     let mut files = storage::list(&location).await?;
     match &files[..] {
-        [] if !may_be_empty => refuse!("{location} has no files"),
+        [] if !may_be_empty => refuse!("{location} contains no files"),
         [file] if file.path == location.to_string() => Ok(Found::File(files.remove(0))),
         _ if may_be_empty || !matches!(location, Location::Rucio { .. }) => Ok(Found::Sample(files, Vec::new())),
         _ => {

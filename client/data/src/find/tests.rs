@@ -96,7 +96,7 @@ async fn what_cannot_be_read_or_is_left_out_is_named() {
         "empty/sub/a",
     ]);
     for (word, why) in
-        [("dead/*", "dead/b is a link to gone"), ("loop", "loop/b is a link to b"), ("empty", "empty has no files")]
+        [("dead/*", "dead/b is a link to gone"), ("loop", "loop/b is a link to b"), ("empty", "empty contains no files")]
     {
         assert!(tree.jobs(&["in", word]).await.starts_with(why), "{word}");
     }

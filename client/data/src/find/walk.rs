@@ -24,11 +24,11 @@ pub fn find(path: &Path, may_be_empty: bool, left: &LeftOut) -> Result<Found> {
         Ok(found) if found.is_file() => return walk.input(path, &found).map(Found::File),
         Ok(found) if found.is_dir() => match walk.files(walk.matching(path, "*")?, true)? {
             files if files.is_empty() && !may_be_empty => {
-                refuse!("{name} has no files; use `DIR/**/*` to include subdirectories")
+                refuse!("{name} contains no files; use `DIR/**/*` to include subdirectories")
             }
             files => files,
         },
-        Ok(_) => refuse!("{name} is a pipe, a socket or a device, which workers cannot read: write it to a file"),
+        Ok(_) => refuse!("{name} is a pipe, a socket or a device, which workers cannot read: save its contents to a regular file"),
         Err(error) if !is_pattern(name) || path.is_symlink() => {
             return Err(Error::io(format!("cannot read {name}"), error));
         }
@@ -181,6 +181,6 @@ fn entries(folder: &Path) -> Result<Vec<DirEntry>> {
 fn text(path: &Path) -> Result<&str> {
     match path.to_str() {
         Some(text) if !text.contains(['\n', '\0']) => Ok(text),
-        _ => refuse!("the name {path:?} is not UTF-8, or has a line break: rename the file"),
+        _ => refuse!("the name {path:?} is not valid UTF-8 or contains a line break: rename the file"),
     }
 }

@@ -35,7 +35,7 @@ pub(crate) fn check_stream_names(targets: &Targets, jobs: &Jobs, first: u32, wri
                     )
                 }
                 Some(_) => refuse!(
-                    "two jobs would both write {}: put {{index}} into the name",
+                    "two jobs would both write {}: put {{index}} in the file name",
                     path.to_string_lossy().replace(&u64::MAX.to_string(), "{task}")
                 ),
                 None => {}

@@ -39,7 +39,7 @@ pub fn read(text: &str) -> Result<Parameters> {
         }
         one if one.len() == 1 && has_lists(one[0]) => {
             return Err(Error::Invalid(
-                "expected an array with an object for each job, not one object with lists".into(),
+                "expected an array with an object for each job, but found a single object containing lists".into(),
             ));
         }
         lines => lines,

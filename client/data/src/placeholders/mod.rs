@@ -106,8 +106,8 @@ pub(crate) fn check_words(
                 (Owner::Moso, true) if !parameters.is_empty() && !word.starts_with("output") => {
                     let known = parameters::listed(parameters);
                     return Err(Error::Invalid(format!(
-                        "the command uses {{{word}}}, but its parameters are {known}: use one of these, or write \
-                         {{{{{word}}}}} for the literal text"
+                        "the command uses {{{word}}}, which is not a parameter of this task: use one of \
+                         {known}, or write {{{{{word}}}}} for the literal text"
                     )));
                 }
                 (Owner::Moso, true) => return Err(without_value(word)),

@@ -368,7 +368,7 @@ fn a_word_that_names_no_parameter_is_refused() {
         let (body, row) = (moso_client::Command::new(argv.to_vec()).into(), [("top_mass".into(), "1".into())]);
         check_words(&body, false, &row, &Targets::default()).map_err(|error| error.to_string())
     };
-    assert!(checked(&["fit", "{top_mas}"]).unwrap_err().contains("its parameters are {top_mass}"));
+    assert!(checked(&["fit", "{top_mas}"]).unwrap_err().contains("use one of {top_mass}"));
     assert!(checked(&["printf", "x\\t{top_mas}"]).is_err());
     assert!(checked(&["fit", "{top mass}"]).unwrap_err().contains("write {top_mass}"));
     for argv in

@@ -112,7 +112,7 @@ pub async fn put(files: &[Upload], attempt: &Attempt, patience: &Patience) -> Re
                 Output::of_version(&file.file(), bytes, version)
             }
             location @ Location::Rucio { .. } => Output::new(&location, sizes.pop()),
-            Location::Path(_) => refuse!("{} is neither a bucket nor a dataset", file.folder),
+            Location::Path(_) => refuse!("{} is not an S3 location or a Rucio dataset", file.folder),
         });
     }
     written.reverse();
@@ -124,7 +124,7 @@ pub(crate) async fn list(location: &Location) -> Result<Vec<Input>> {
     let patience = Patience::brief();
     let listed = patience.retry(|| async {
         match location {
-            Location::Path(_) => refuse!("{location} is neither a bucket nor a dataset"),
+            Location::Path(_) => refuse!("{location} is not an S3 location or a Rucio dataset"),
             Location::S3 { bucket, key } => Bucket::open(bucket)?.matching(key).await,
             Location::Rucio { scope, name } => rucio::files(scope, name).await,
         }

@@ -47,12 +47,12 @@ impl Sums {
     pub fn check(&self, copy: &Sums, place: &str) -> Result<()> {
         let hex = |md5| format!("{:032x}", u128::from_be_bytes(md5));
         let text = match (self.bytes.zip(copy.bytes), self.adler32.zip(copy.adler32), self.md5.zip(copy.md5)) {
-            (Some((all, has)), ..) if all != has => format!("wrong size: {place} has {has} of the file's {all} bytes"),
+            (Some((all, has)), ..) if all != has => format!("wrong size: {place} is {has} bytes, expected {all}"),
             (_, Some((own, has)), _) if own != has => {
                 format!("{place} has the checksum {has:08x} instead of {own:08x}")
             }
             (.., Some((own, has))) if own != has => {
-                format!("{place} has the MD5 {} instead of {}", hex(has), hex(own))
+                format!("{place} has the MD5 checksum {} instead of {}", hex(has), hex(own))
             }
             _ => return Ok(()),
         };

@@ -332,13 +332,13 @@ impl FileTask {
         {
             "parameters determine the number of jobs: omit input files, events and the array size"
         } else if self.parameters.as_ref().is_some_and(Parameters::is_empty) {
-            "the parameters have no rows, so the task would have no jobs"
+            "the parameter table has no rows, so the task would have no jobs"
         } else if self.events.is_some() && (self.array.is_some() || !self.inputs.is_empty()) {
             "a total number of events cannot be combined with input files or an array size"
         } else if self.events == Some(0) || self.events.is_some() && self.rule.events == 0 {
             "the total number of events and the events per job must both be at least 1"
         } else if self.rule.events > 0 && self.events.is_none() && self.inputs.is_empty() {
-            "events per job requires input files or a total number of events"
+            "splitting by events requires input files or a total number of events"
         } else if self.watch.is_some() && self.inputs.iter().all(|word| word.starts_with(chain::TASK)) {
             "only files can be watched: another task's outputs are already picked up as they are written"
         } else if self.merge.is_some() && self.output.is_none() {

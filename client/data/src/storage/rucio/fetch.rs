@@ -119,12 +119,12 @@ impl Fetch<'_> {
             return Ok(Error::Storage { text, is_temporary: false });
         }
         if !all.states.values().any(|state| state == "AVAILABLE") {
-            refuse!("Rucio lists no site that has the file");
+            refuse!("according to Rucio, the file is not available at any site");
         }
         let named: Vec<&str> = all.addresses.keys().filter_map(|address| address.split('?').next()).collect();
         refuse!(
-            "this machine cannot read any copy of the file: it supports mounted directories, WebDAV and root:// \
-             (with xrdcp), but Rucio lists {}",
+            "this machine cannot read any copy of the file: it supports only mounted directories, WebDAV and \
+             root:// (with xrdcp), and the copies are at {}",
             named.join(", ")
         )
     }

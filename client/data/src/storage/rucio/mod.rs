@@ -199,7 +199,7 @@ fn has_untried(name: &str, tried: &mut BTreeSet<(bool, u32)>) -> bool {
 
 fn name_taken(scope: &str, name: &str) -> Error {
     Error::Refused(format!(
-        "Rucio has another file named {scope}:{name}, and names must be unique within a scope: rename the outputs, \
-         for example by including the dataset name"
+        "Rucio already has a different file named {scope}:{name}, and names must be unique within a scope: \
+         rename the outputs, for example by including the dataset name"
     ))
 }

@@ -238,8 +238,8 @@ fn usable<'a>(protocols: &'a [Protocol], rse: &str) -> Result<Vec<&'a Protocol>>
     usable.sort_by_key(|protocol| xroot::reaches(&start(protocol)));
     if usable.is_empty() {
         let text = format!(
-            "this machine cannot write to {rse}: it supports mounted directories, WebDAV and root:// (with xrdcp), \
-             but the storage offers {}",
+            "this machine cannot write to {rse}: it supports only mounted directories, WebDAV and root:// (with \
+             xrdcp), and the storage is only accessible through {}",
             protocols.iter().map(start).collect::<Vec<_>>().join(", ")
         );
         return Err(Error::Storage { text, is_temporary: false });

@@ -47,7 +47,7 @@ impl Settings {
         let profile = settings.find("profile").or(settings.find("default_profile")).unwrap_or("default");
         let general = config.remove(&format!("profile {profile}")).or_else(|| config.remove(profile));
         if profile != "default" && general.is_none() && !keys.contains_key(profile) && !settings.has("access_key_id") {
-            refuse!("the AWS profile {profile} is neither in ~/.aws/config nor in ~/.aws/credentials");
+            refuse!("the AWS profile {profile} was not found in ~/.aws/config or ~/.aws/credentials");
         }
         let mut found = keys.remove(profile).unwrap_or_default().over(general.unwrap_or_default());
         let services = found.find("services").and_then(|name| config.remove(&format!("services {name}")));
@@ -124,8 +124,8 @@ impl Settings {
         } else if self.has("access_key_id") || self.has("credential_process") {
             return Ok(Source::Own(tokio::sync::Mutex::default()));
         } else if !self.has_role() {
-            let text = "there are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put them \
-                        into ~/.aws/credentials. For a public bucket, set AWS_SKIP_SIGNATURE=true";
+            let text = "no credentials found for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or add them \
+             to ~/.aws/credentials. For a public bucket, set AWS_SKIP_SIGNATURE=true";
             return Err(Error::Storage { text: text.into(), is_temporary: false });
         }
         let known =
@@ -164,7 +164,7 @@ impl Settings {
         serde_json::from_slice(&ran.stdout).map_err(|_| {
             let said = String::from_utf8_lossy(&ran.stderr);
             let text =
-                format!("the credential_process of the AWS profile printed no key ({}): {}", ran.status, said.trim());
+                format!("the credential_process of the AWS profile did not return an access key ({}): {}", ran.status, said.trim());
             Error::Storage { text, is_temporary: false }
         })
     }

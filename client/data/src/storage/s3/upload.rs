@@ -108,7 +108,7 @@ impl Upload<'_> {
                 let request = Request { method: Method::DELETE, key: &key, ..Request::default() };
                 let deleted = self.bucket.0.send(&request, self.patience).await?;
                 deleted.map_err(|failure| {
-                    Error::from(failure).during(format!("cannot delete {key}, which is out of date"))
+                    Error::from(failure).during(format!("cannot delete the outdated output {key}"))
                 })?;
             }
         }
@@ -133,7 +133,7 @@ impl Upload<'_> {
         let mut copy = Download::new(None);
         let read = self.bucket.read(self.key, 0, &mut copy, self.patience).await;
         read.map_err(|error| {
-            error.during("the server reported a different MD5 checksum, and the object cannot be read back")
+            error.during("the server reported an unexpected MD5 checksum, and the object cannot be read back to verify it")
         })?;
         self.sums.check(&copy.sums(), "the object")
     }

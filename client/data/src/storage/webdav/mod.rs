@@ -55,7 +55,7 @@ impl Doors {
         // Without a length, a connection that breaks looks like the end of the file.
         match file.bytes.filter(|all| (is_part || !has_length) && (before + 1..*all).contains(&to.bytes())) {
             Some(all) => {
-                let text = format!("{server} has sent only {} of the file's {all} bytes", to.bytes());
+                let text = format!("{server} sent only {} of the file's {all} bytes", to.bytes());
                 Err(Error::Storage { text, is_temporary: true })
             }
             None => Ok(()),

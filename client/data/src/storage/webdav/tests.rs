@@ -94,7 +94,7 @@ async fn an_upload_that_is_not_stored_whole_fails() {
         ("/lost", "reports it as missing"),
         ("/cut", "4 of the file's 9 bytes"),
         ("/damaged", "checksum 00000001"),
-        ("/portal", "/portal has 0 of the file's 9 bytes"),
+        ("/portal", "/portal is 0 bytes, expected 9"),
         ("/page", "/page has the checksum"),
         ("/secret", "cannot read back the upload"),
     ] {
