@@ -92,7 +92,7 @@ async fn an_upload_that_is_not_stored_whole_fails() {
         ("/nowhere", "status 307"),
         ("/loop", "more than 10 times"),
         ("/lost", "reports it as missing"),
-        ("/cut", "4 of the file's 9 bytes"),
+        ("/cut", "is 4 bytes, expected 9"),
         ("/damaged", "checksum 00000001"),
         ("/portal", "/portal is 0 bytes, expected 9"),
         ("/page", "/page has the checksum"),
