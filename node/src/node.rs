@@ -401,7 +401,7 @@ fn open_disk(config: &Config, data: &std::path::Path) -> Result<Disk, Error> {
 
 async fn run_reactor(reactor: Reactor, failed: UnboundedSender<Error>) {
     if let Err(error) = reactor.run().await {
-        tracing::error!(%error, "a reactor failed; stopping the node");
+        tracing::error!(%error, "a thread that runs shards failed; stopping the node");
         let _ = failed.send(error);
     }
 }

@@ -53,10 +53,10 @@ fn placement(classes: &LiveClasses, (before, after): (&MetaView, &MetaView), now
         *running.entry(class.queue).or_default() += leased(states);
         let (old, new) = (queues_for(class, before, now_ms), queues_for(class, after, now_ms));
         let text = match (old.is_empty(), new.is_empty()) {
-            (false, true) => "are waiting, and no queue could start them any more",
+            (false, true) => "are waiting, and no queue would be able to start them",
             (true, false) => "are waiting, and would be able to start again",
             _ if old.iter().any(|queue| !new.contains(queue)) => {
-                "are waiting, and would be left to other queues in their pool"
+                "are waiting, and would have to run at other queues in their pool"
             }
             _ if old != new => "are waiting, and could start at more queues",
             _ => continue,

@@ -38,7 +38,7 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
     let mut gates = Vec::from(job_gates(job, now_ms));
     gates.extend(plan_gates(job, dispatcher).await);
     let of_queue = match meta.queue(&job.queue) {
-        None => vec![gate("queue", false, format!("its queue {} does not exist any more", job.queue))],
+        None => vec![gate("queue", false, format!("its queue {} no longer exists", job.queue))],
         Some(pool) if pool.is_pool() => pool_gates(job, pool, &meta, dispatcher).await,
         Some(queue) => queue_gates(job, queue, dispatcher).await.0,
     };

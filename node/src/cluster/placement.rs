@@ -101,7 +101,7 @@ async fn announce(config: &Config, router: &Router, view: &MetaView) {
         return;
     };
     let node = Node { api: own.api.clone(), peer: own.peer.clone(), http: own.http.clone(), ..node };
-    tracing::info!(api = node.api, peer = node.peer, http = node.http, "this node has new addresses");
+    tracing::info!(api = node.api, peer = node.peer, http = node.http, "this node's addresses have changed");
     put(router, kind::NODE, &name, serde_json::to_string(&node).expect("texts are JSON"), Some(version)).await;
 }
 

@@ -31,7 +31,7 @@ impl Address {
     /// What is wrong with the URL.
     pub fn new(text: &str) -> Result<Address, String> {
         if text.len() > ADDRESS_BYTES_MAX {
-            return Err(format!("it has {} bytes, the maximum is {ADDRESS_BYTES_MAX}", text.len()));
+            return Err(format!("it is too long: {} bytes, the maximum is {ADDRESS_BYTES_MAX}", text.len()));
         }
         let url = Url::parse(text).ok().filter(|url| ["http", "https"].contains(&url.scheme()));
         let url = url.ok_or("it must be a URL that begins with https://")?;

@@ -63,7 +63,7 @@ impl NodeState {
             let reason = match refusal.get() {
                 Some(refusal) => refusal,
                 None if *joins => "try another node",
-                None => "a new cluster waits until all of its nodes are running",
+                None => "a new cluster starts only when all of its nodes are running",
             };
             let message = format!("node {} has not joined the cluster yet: {reason}", self.node);
             return Err(Fault { retry_after_ms: 100, ..Fault::new(Code::Unavailable, message) });

@@ -56,10 +56,10 @@ impl fmt::Display for Remedy {
                 "do not start these nodes: keep the directories, compare `moso-node dump --shard {shard} --state` \
                  of each, and replace the replica that differs from the others"
             ),
-            Remedy::CheckDisk => write!(f, "nothing is lost; check the disk and the memory, one of which is failing"),
+            Remedy::CheckDisk => write!(f, "nothing is lost; the disk or the memory is failing, so check both"),
             Remedy::AsSaid => write!(f, "correct this, then verify again"),
             Remedy::Upgrade => {
-                write!(f, "change nothing, and verify again with the version of moso-node that wrote it")
+                write!(f, "leave the directory unchanged, and verify it again with the version of moso-node that wrote it")
             }
         }
     }

@@ -44,7 +44,7 @@ impl AnyMachine {
                 .apply(entry.data.clone(), &mut Effects::default(), &mut Vec::new())
                 .map_err(|error| damaged_record(shard, entry.index, &error)),
             AnyMachine::Meta(machine) => {
-                let short = || Error::damaged(shard, "log entry", entry.index, "too short for a meta group entry");
+                let short = || Error::damaged(shard, "log entry", entry.index, "the meta group log entry is too short");
                 let (time, command) = entry.data.split_first_chunk::<8>().ok_or_else(short)?;
                 machine.apply(u64::from_le_bytes(*time), command)?;
                 Ok(())

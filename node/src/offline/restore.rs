@@ -158,7 +158,7 @@ fn copy_file(from: &Path, to: &Path, file: &BackupFile) -> Result<()> {
     }
     if bytes != file.bytes {
         let than = if bytes > file.bytes { "more than" } else { "less than" };
-        return Err(refuse(format!("has {than} the {} bytes of the original", file.bytes)));
+        return Err(refuse(format!("has the wrong size: {than} the expected {} bytes", file.bytes)));
     }
     if crc != file.crc32c {
         return Err(refuse("is damaged: wrong checksum. Use another copy of the backup".to_owned()));
@@ -187,11 +187,11 @@ fn check_state(store: &StateStore, part: &BackupShard, from: &Path) -> Result<Ap
     let applied = Applied { index: part.index, term: part.term };
     let found = store.applied().map(|(applied, _)| applied);
     if found != Some(applied) {
-        return refuse(format!("its state is at {found:?}, not at index {} and term {}", part.index, part.term));
+        return refuse(format!("its last applied entry is {found:?}; expected index {} and term {}", part.index, part.term));
     }
     let digest = figures(part.shard, store)?.digest;
     if part.digest() != Some(digest) {
-        return refuse(format!("its state has the digest {digest:016x}, but the original has {}", part.digest));
+        return refuse(format!("its state does not match the original: digest {digest:016x}, expected {}", part.digest));
     }
     Ok(applied)
 }

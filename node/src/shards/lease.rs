@@ -292,7 +292,7 @@ fn bodies(store: &StateStore, jobs: &[LeasedJob]) -> Result<Vec<Bytes>, Error> {
         // This does not prove damage, because the job may have ended since it was leased.
         Body::Stored(at) => found.next().flatten().ok_or_else(|| Error::Read {
             what: "the body of a job",
-            reason: format!("the state in {} has no body {at}", store.dir().display()),
+            reason: format!("the state store in {} does not contain job body {at}", store.dir().display()),
         }),
     };
     jobs.iter().map(body).collect()
@@ -336,7 +336,7 @@ mod tests {
             (tempfile::tempdir().unwrap(), crate::store::SharedRocks::new(&Default::default()).unwrap());
         let store = StateStore::open(dir.path(), 1, &shared).unwrap();
         let error = bodies(&store, &[LeasedJob { body: Body::Stored(5), ..job(5) }]).unwrap_err();
-        assert!(error.to_string().contains("has no body 5"), "{error}");
+        assert!(error.to_string().contains("does not contain job body 5"), "{error}");
     }
 
     #[tokio::test]

@@ -186,7 +186,7 @@ impl Shared {
         let start = self.clock.read();
         self.disk.pulse.begin(start.mono_ms);
         if let Err(error) = write(&self.log, tasks) {
-            tracing::error!(%error, "the log could not be written; stopping the node, because the disk's content is unknown");
+            tracing::error!(%error, "cannot write the log; stopping the node because its data on disk may be incomplete");
             crate::store::presence::end_after(&error);
         }
         self.disk.pulse.end();

@@ -30,7 +30,7 @@ pub fn load_machine(shard: u16, store: &StateStore) -> Result<Machine, Error> {
             shard,
             what: "submission",
             at: 0,
-            reason: format!("{} bytes instead of 16", bytes.len()),
+            reason: format!("expected 16 bytes, found {}", bytes.len()),
         })?;
         machine.load_submission(submission, record);
         Ok(())

@@ -150,7 +150,7 @@ impl Opener<'_> {
             // The replica joined and waits for its first snapshot.
             None if logged.last_index == 0 => (Applied::default(), logged),
             None => {
-                let reason = format!("the log ends at {}, but the state is empty", logged.last_index);
+                let reason = format!("the state is empty, although the log has entries up to {}", logged.last_index);
                 return Err(Error::Damaged { shard, what: STATE_STORE, at: 0, reason });
             }
         };
@@ -224,7 +224,7 @@ pub fn open_store(
     // Right after the bootstrap, the log has a truncation point although nothing was applied.
     let position = opened.iter().position(|(applied, _)| *applied >= cut || cut <= BOOTSTRAP.index);
     let Some(position) = position else {
-        let reason = format!("the log was truncated at {cut}, but the stored state includes entries only up to {most}");
+        let reason = format!("entries are missing: the log was truncated at {cut}, but the stored state ends at {most}");
         return Err(Error::Damaged { shard, what: STATE_STORE, at: most, reason });
     };
     let (_, store) = opened.swap_remove(position);

@@ -145,7 +145,7 @@ impl StateStore {
                 known: STATE_FORMAT,
             }),
             Some(Ok(_)) => Ok(()),
-            Some(Err(_)) => Err(Error::damaged(self.shard, what, 0, "not four bytes long")),
+            Some(Err(_)) => Err(Error::damaged(self.shard, what, 0, "the value is not 4 bytes long")),
             None if has_data => Err(Error::damaged(self.shard, what, 0, "missing")),
             None => {
                 let mut writes = WriteBatch::default();

@@ -180,7 +180,7 @@ pub fn decode_conf_state(key: &[u8], bytes: &[u8]) -> Decoded<ConfState> {
         auto_leave,
         ..ConfState::default()
     };
-    if rest.is_empty() { Ok(conf_state) } else { Err("longer than it should be") }
+    if rest.is_empty() { Ok(conf_state) } else { Err("the configuration has unexpected trailing bytes") }
 }
 
 fn start(body_bytes: usize) -> Vec<u8> {

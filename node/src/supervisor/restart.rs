@@ -54,7 +54,7 @@ impl FailingTasks {
             };
             let Some(failure) = ended else { return };
             self.set(name, true);
-            tracing::error!("the background task {name:?} {failure}; it restarts in {backoff:?}");
+            tracing::error!("the background task {name:?} {failure}; restarting it in {backoff:?}");
             sleep(backoff).await;
             backoff = BACKOFF_MAX.min(backoff * 2);
         }

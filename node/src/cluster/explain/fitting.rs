@@ -98,7 +98,7 @@ impl Fitting {
             Mismatch::Count => self.lacking_count(class),
             Mismatch::Time => {
                 let most = grouped(most(|o| o.remaining_s));
-                format!("has {} s of run time left; the most that any has is {most} s", grouped(class.run_s()))
+                format!("has {} s of run time left; the longest remaining time is {most} s", grouped(class.run_s()))
             }
             Mismatch::ResourceType => format!("accepts jobs of resource type {}", class.resource_type),
             Mismatch::Tags => self.lacking_tags(class),

@@ -54,7 +54,7 @@ pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Ve
         gates.push(gate(
             gate_name,
             false,
-            format!("{cause}, unless no similar job starts there within {} s", wait_ms / 1_000),
+            format!("{cause}; it may run here if no similar job starts there within {} s", wait_ms / 1_000),
         ));
     }
     gates

@@ -132,7 +132,7 @@ impl Writer {
                         }
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "cannot write the history; will retry");
+                        tracing::warn!(%error, "cannot write the history files; will retry");
                         self.waiting.insert((day, table), rows);
                     }
                 }
@@ -150,7 +150,7 @@ impl Writer {
                 Ok(Some((shard, page))) => page.into_iter().for_each(|record| self.push(table, shard, record)),
                 Ok(None) => break,
                 Err(error) => {
-                    tracing::warn!(%error, "cannot read the archive for the history; will retry");
+                    tracing::warn!(%error, "cannot read archived jobs to write them to the history files; will retry");
                     break;
                 }
             }
@@ -171,7 +171,7 @@ impl Writer {
             Table::Jobs => EndedJob::decode(seq, record).map(|ended| self.push_job(shard, &ended, meta)),
         };
         if let Err(error) = pushed {
-            tracing::error!(error = %damaged_record(shard, seq, &error), "a row is missing from the history");
+            tracing::error!(error = %damaged_record(shard, seq, &error), "the history omits a damaged record");
         }
     }
 

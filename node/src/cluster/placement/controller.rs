@@ -68,7 +68,7 @@ impl Controller {
         let Some(command) = growth::next(view, &reports.collect()) else { return false };
         tracing::info!(?command, "growth");
         let made = self.router.meta_command(command.encode().into()).await;
-        made.inspect_err(|fault| tracing::info!(error = %fault.message, "a change was rejected")).is_ok()
+        made.inspect_err(|fault| tracing::info!(error = %fault.message, "a metadata update was rejected")).is_ok()
     }
 
     /// The nodes that may get replicas.

@@ -17,6 +17,6 @@ pub async fn put(router: &Router, kind: &str, name: &str, json: String, expected
     let command =
         MetaCommand::Put { kind: kind.into(), name: name.into(), json, expected_version, author: AUTHOR.into() };
     if let Err(fault) = router.meta_command(command.encode().into()).await {
-        tracing::info!(kind, name, error = %fault.message, "a change was rejected");
+        tracing::info!(kind, name, error = %fault.message, "a metadata update was rejected");
     }
 }

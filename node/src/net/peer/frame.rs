@@ -78,7 +78,7 @@ pub enum ReadError {
     Malformed(&'static str),
 }
 
-const INCOMPLETE: ReadError = ReadError::Malformed("an incomplete frame");
+const INCOMPLETE: ReadError = ReadError::Malformed("incomplete frame");
 
 impl From<io::Error> for ReadError {
     fn from(_: io::Error) -> Self {
@@ -115,7 +115,7 @@ impl Frame {
 
     /// Decodes kind and body. Bodies are slices of `bytes`.
     fn decode(mut bytes: Bytes) -> Result<Frame, &'static str> {
-        const SHORT: &str = "a frame that is too short for its type";
+        const SHORT: &str = "the frame is too short for its type";
         let kind = bytes.try_get_u8().map_err(|_| SHORT)?;
         Ok(match kind {
             HELLO => Frame::Hello(Handshake::decode(bytes)?),
@@ -137,7 +137,7 @@ impl Frame {
             PING if bytes.is_empty() => Frame::Ping,
             PONG if bytes.is_empty() => Frame::Pong,
             PING | PONG => return Err("a ping frame has an unexpected body"),
-            _ => return Err("an unknown kind of frame"),
+            _ => return Err("unknown frame type"),
         })
     }
 }
@@ -155,7 +155,7 @@ impl Handshake {
     }
 
     fn decode(mut bytes: Bytes) -> Result<Handshake, &'static str> {
-        const SHORT: &str = "a handshake that is too short";
+        const SHORT: &str = "the handshake is too short";
         let protocol = bytes.try_get_u16_le().map_err(|_| SHORT)?;
         let node = bytes.try_get_u32_le().map_err(|_| SHORT)?;
         let to = bytes.try_get_u32_le().map_err(|_| SHORT)?;
@@ -163,9 +163,9 @@ impl Handshake {
         let length = usize::from(bytes.try_get_u8().map_err(|_| SHORT)?);
         let cluster = bytes.get(..length).ok_or(SHORT)?;
         if length > CLUSTER_NAME_BYTES_MAX {
-            return Err("a cluster name that is too long");
+            return Err("the cluster name is too long");
         }
-        let cluster = std::str::from_utf8(cluster).map_err(|_| "a cluster name that is not UTF-8")?.to_owned();
+        let cluster = std::str::from_utf8(cluster).map_err(|_| "the cluster name is not valid UTF-8")?.to_owned();
         bytes.advance(length);
         // Version 1 did not send it.
         let level = bytes.try_get_u32_le().unwrap_or(level::FIRST);
@@ -215,7 +215,7 @@ fn decode_messages(mut bytes: Bytes) -> Result<Vec<(u16, Bytes)>, &'static str> 
             return Err("too many messages in a frame");
         }
         if bytes.len() < MESSAGE_HEAD_BYTES {
-            return Err("a message that is too short");
+            return Err("a message in the frame is too short");
         }
         let shard = bytes.get_u16_le();
         let length = bytes.get_u32_le() as usize;
@@ -253,12 +253,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         self.read_head().await?;
         let length = self.head(0) as usize;
         if length == 0 || length > self.bytes_max {
-            return Err(ReadError::Malformed("an invalid frame length"));
+            return Err(ReadError::Malformed("invalid frame length"));
         }
         let crc = self.head(4);
         let bytes = self.read_frame(length).await?;
         if crc::of(&bytes) != crc {
-            return Err(ReadError::Malformed("a wrong checksum"));
+            return Err(ReadError::Malformed("wrong checksum"));
         }
         Frame::decode(bytes).map_err(ReadError::Malformed)
     }

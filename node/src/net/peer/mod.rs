@@ -85,7 +85,7 @@ pub enum CallError {
     #[error("cannot reach the node")]
     Unreachable,
     /// The queue for the node is full, or it runs too many calls. The call had no effect. Retry later.
-    #[error("too many calls to the node")]
+    #[error("too many pending requests to the node")]
     Busy,
     /// The call may have taken effect.
     #[error("the node did not answer in time")]

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 /// Decodes time and commands of an entry.
 pub fn decode(shard: u16, entry: Bytes) -> Result<(u64, Vec<Value>), String> {
     if shard == 0 {
-        let (time, command) = entry.split_first_chunk::<8>().ok_or("too short for a meta group entry")?;
+        let (time, command) = entry.split_first_chunk::<8>().ok_or("the meta group log entry is too short")?;
         let command = MetaCommand::decode(command).map_err(|error| error.to_string())?;
         return Ok((u64::from_le_bytes(*time), vec![meta(&command)]));
     }

@@ -112,8 +112,8 @@ fn bodies_are_held_against_jobs() {
         batch.put_body(5, b"of an ended job");
     });
     let (findings, _) = verified(&[path]);
-    one(&findings, "shard 1, job or task 3", "has no body", Remedy::ReplaceReplica(1));
-    one(&findings, "shard 1, job or task 5", "still has a body", Remedy::ReplaceReplica(1));
+    one(&findings, "shard 1, job or task 3", "body is missing", Remedy::ReplaceReplica(1));
+    one(&findings, "shard 1, job or task 5", "body was not deleted", Remedy::ReplaceReplica(1));
     assert_eq!(findings.len(), 2);
 }
 

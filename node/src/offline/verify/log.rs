@@ -92,7 +92,7 @@ fn verify_shard(log: &SegmentLog, shard: u16, report: &mut Report<'_>) {
         };
         for entry in entries {
             if entry.term < last_term {
-                let what = format!("its term is {}, but the previous entry's term is {last_term}", entry.term);
+                let what = format!("its term ({}) is lower than the previous entry's term ({last_term})", entry.term);
                 report.finding(location(entry.index), what, Remedy::ReplaceNode);
             }
             last_term = entry.term;
@@ -104,7 +104,7 @@ fn verify_shard(log: &SegmentLog, shard: u16, report: &mut Report<'_>) {
     }
     let state = &held.hard_state;
     if state.term < last_term {
-        let what = format!("the last vote was in term {}, but the log ends in term {last_term}", state.term);
+        let what = format!("the last vote's term ({}) is lower than the last log entry's term ({last_term})", state.term);
         report.finding(location(held.last_index), what, Remedy::ReplaceNode);
     }
     if state.commit > held.last_index {
@@ -120,7 +120,7 @@ fn decodes(shard: u16, entry: &Entry) -> std::result::Result<(), String> {
         return Ok(());
     }
     if shard == 0 {
-        let (_, command) = entry.data.split_first_chunk::<8>().ok_or("too short for a meta group entry")?;
+        let (_, command) = entry.data.split_first_chunk::<8>().ok_or("the meta group log entry is too short")?;
         return MetaCommand::decode(command).map(drop).map_err(|error| error.to_string());
     }
     let all = || -> std::result::Result<(), moso_queue::Error> {

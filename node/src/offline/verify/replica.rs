@@ -96,14 +96,14 @@ fn against_log(shard: u16, log: &SegmentLog, applied: Applied, report: &mut Repo
     let location = format!("shard {shard}, index {}", applied.index);
     let (cut, last) = (held.truncated.0, held.last_index);
     if cut > applied.index {
-        let what = format!("the log was truncated at {cut}, but the state has applied only {}", applied.index);
+        let what = format!("entries are missing: the log was truncated at {cut}, but the last applied entry is {}", applied.index);
         report.finding(location, what, Remedy::ReplaceReplica(shard));
     } else if applied.index > last {
         let what =
-            format!("the state has applied {}, but the log ends at {last}: the end of the log is lost", applied.index);
+            format!("entry {} was applied, but the log ends at {last}: the end of the log is lost", applied.index);
         report.finding(location, what, Remedy::ReplaceNode);
     } else if log.term(shard, applied.index).is_ok_and(|term| term != applied.term) {
-        let what = format!("applied in term {}, but the log's entry has a different term", applied.term);
+        let what = format!("the applied entry's term ({}) does not match the term in the log", applied.term);
         report.finding(location, what, Remedy::ReplaceReplica(shard));
     }
 }
@@ -146,7 +146,7 @@ fn verify_bodies(store: &StateStore, machine: &Machine, report: &mut Report<'_>)
         }
         Ok(())
     })?;
-    for (what, which) in [("has not ended, but has no body", missing), ("has ended, but still has a body", orphans)] {
+    for (what, which) in [("has not ended, but its stored body is missing", missing), ("has ended, but its stored body was not deleted", orphans)] {
         name_some(shard, &which, what, report);
     }
     Ok(())

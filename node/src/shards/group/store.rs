@@ -228,12 +228,12 @@ pub fn remove(store: Arc<StateStore>) {
             std::thread::sleep(Duration::from_millis(50));
         }
         if let Err(error) = crate::store::folders::discard_state(&dir) {
-            tracing::warn!(dir = %dir.display(), %error, "cannot remove an old state");
+            tracing::warn!(dir = %dir.display(), %error, "cannot remove an old state directory");
         }
     };
     let thread = std::thread::Builder::new().name("remover".into()).spawn(wait_and_remove);
     if let Err(error) = thread {
-        tracing::warn!(%error, "cannot remove an old state; will retry at the next start");
+        tracing::warn!(%error, "cannot remove an old state directory; will retry at the next start");
     }
 }
 

@@ -113,7 +113,7 @@ pub async fn sweep_batch_jobs(local: &LocalShards, shard: u16, span_ms: u64) -> 
     let reader = store.clone();
     let due = on_disk(move || {
         let rows = reader.first_keyed(batch::checked_before(before_ms), SWEEP_ROWS).map_err(Error::into_fault)?;
-        rows.iter().map(|(_, row)| decode_value(row, "row of a batch job").map_err(damaged)).collect()
+        rows.iter().map(|(_, row)| decode_value(row, "batch job record").map_err(damaged)).collect()
     });
     let due: Vec<Checked> = due.await?;
     if due.is_empty() {

@@ -58,7 +58,7 @@ pub struct Keep {
 
 fn get(store: &StateStore, name: &str) -> Result<Option<Blob>, Fault> {
     let row = store.keyed(&rows::blob(name)).map_err(Error::into_fault)?;
-    row.map(|row| decode_value(&row, "description of a blob").map_err(damaged)).transpose()
+    row.map(|row| decode_value(&row, "uploaded file's metadata").map_err(damaged)).transpose()
 }
 
 fn listed(store: &StateStore, keys: Range<Vec<u8>>) -> Result<Vec<Blob>, Fault> {

@@ -17,7 +17,7 @@ pub(super) async fn run(local: &LocalShards, shard: u16, mut extend: Extend) -> 
         let read = move || {
             let found = store.ended(EndedKind::Task, seq, 0..=u16::MAX).map_err(Error::into_fault)?;
             let (_, record) = found.ok_or_else(|| not_found("task", ShardId(shard).id(seq)))?;
-            let gone = || Fault::new(Code::NotFound, "the task's command is no longer kept: submit a new task");
+            let gone = || Fault::new(Code::NotFound, "the task's command is no longer stored: submit a new task");
             let body =
                 store.body(seq).map_err(Error::into_fault)?.or(replaced.then(Default::default)).ok_or_else(gone)?;
             Ok(Box::new((EndedTask::decode(seq, record).map_err(damaged)?, body)))

@@ -17,7 +17,7 @@ async fn read(local: &LocalShards, shard: u16, task: u64) -> Result<Option<Notic
         return Ok(Some(notices));
     }
     let row = on_disk(move || store.keyed(&rows::ended_notices(task)).map_err(Error::into_fault)).await?;
-    row.map(|row| decode_value(&row, "record of notifications").map_err(damaged)).transpose()
+    row.map(|row| decode_value(&row, "notification record").map_err(damaged)).transpose()
 }
 
 /// Adds its notifications to a workflow that is about to be reopened.

@@ -108,7 +108,7 @@ pub(super) async fn run(
         if force == Force::IfLive && !archived.lives {
             return Err(Fault::new(
                 Code::WrongState,
-                "the task has ended: to change it, specify the change when you retry it",
+                "the task has ended: it can only be changed as part of a retry",
             ));
         }
         let has_body = amendment.iter().flat_map(|amendment| &amendment.amend.steps).any(|step| !step.body.is_empty());

@@ -197,13 +197,13 @@ impl Receiver {
         for (at, part) in snapshot.files.iter().enumerate() {
             let (name, bytes) = &snapshot.offer.files[at];
             if part.held != *bytes {
-                return Err(damaged(format!("{name} has {} of {bytes} bytes", part.held)));
+                return Err(damaged(format!("{name} is incomplete: received {} of {bytes} bytes", part.held)));
             }
             let crc = checksum(&snapshot.part.join(name))?;
             if checksums.get(at) != Some(&crc) {
-                return Err(damaged(format!("{name} has a wrong checksum")));
+                return Err(damaged(format!("{name} has the wrong checksum")));
             }
-            part.file.sync_all().map_err(|error| Error::io(format!("syncing {name} of a snapshot"), error))?;
+            part.file.sync_all().map_err(|error| Error::io(format!("syncing snapshot file {name}"), error))?;
         }
         let whole = store::snapshot_dir(&self.data, shard, snapshot.offer.to, snapshot.offer.index);
         // An earlier leader has sent the same state, which may be in use. If it is just being removed, the leader's
@@ -224,7 +224,7 @@ impl Receiver {
         store.verify()?;
         let found = store.applied().map(|(applied, conf)| (applied.index, applied.term, conf));
         if found != Some((offer.index, offer.term, offer.conf_state())) {
-            let reason = format!("it contains {found:?}, which is not what the sender offered");
+            let reason = format!("it contains {found:?}, which does not match what the sender announced");
             return Err(Error::Damaged { shard, what: "snapshot", at: offer.index, reason });
         }
         let at = Position { index: offer.index, term: offer.term };

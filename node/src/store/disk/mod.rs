@@ -205,7 +205,7 @@ impl Disk {
             match write() {
                 Err(error) if error.is_no_space() && !self.stopping.load(Ordering::Relaxed) => {
                     if !std::mem::replace(&mut told, true) {
-                        tracing::error!(%error, "the disk is full: trying again until there is space");
+                        tracing::error!(%error, "the disk is full: retrying until space is available");
                     }
                     self.store_found_full();
                     std::thread::sleep(2 * TRY_EVERY);

@@ -60,8 +60,8 @@ impl Found {
             tracing::warn!(
                 file = %path.display(),
                 at,
-                "the last block of the Raft log was damaged, and is restored from its copy; unless the power failed, \
-                 check the disk"
+                "the last block of the Raft log was damaged, and was restored from its copy; check the disk unless \
+                 there was a power failure"
             );
         }
         Ok(bytes)
@@ -138,7 +138,7 @@ fn newest(
         let bytes = newest.get_mut().bytes(dir, access)?;
         let (last, end) = end_of(&newest.get().head, &bytes);
         if let Some(later) = batch_behind(&newest.get().head, &bytes, end) {
-            tracing::error!(end, later, "a batch of the Raft log is damaged, although a later batch is valid");
+            tracing::error!(end, later, "a batch in the middle of the Raft log is damaged");
             return Err(damaged(dir, newest.get().slot, end));
         }
         if tail::is_one_bit_off(&newest.get().head, &bytes, end) {
@@ -324,7 +324,7 @@ fn file_shard(index: &mut Index, shard: u16, held: Shard) -> Result<()> {
     let entry = index.shards.entry(shard).or_default();
     (entry.hard_state, entry.cut) = (held.hard_state, held.cut);
     if held.cut.0 > INDEX_MAX || held.entries.keys().next_back().is_some_and(|last| *last > INDEX_MAX) {
-        return Err(Error::damaged(shard, "the log index is out of range", held.cut.0, "above the highest index"));
+        return Err(Error::damaged(shard, "log index", held.cut.0, "the index exceeds the maximum"));
     }
     for ((at, location), expected) in held.entries.into_iter().zip(held.cut.0 + 1..) {
         if at != expected {

@@ -238,7 +238,7 @@ impl SegmentLog {
             None => {
                 let slot = writer.next_slot;
                 writer.next_slot += 1;
-                let file = self.space.retrying("creating a file of the Raft log", || self.open_slot(slot))?;
+                let file = self.space.retrying("creating a Raft log file", || self.open_slot(slot))?;
                 (slot, Arc::new(file))
             }
         };
@@ -248,7 +248,7 @@ impl SegmentLog {
         let path = slot_path(&self.dir, slot);
         writer.direct = Direct::open(&path, self.segment_bytes);
         let present = file.try_clone().and_then(|file| Present::new(path, file));
-        writer.present = Some(present.map_err(|error| Error::fatal("opening a file of the Raft log", error))?);
+        writer.present = Some(present.map_err(|error| Error::fatal("opening a Raft log file", error))?);
         let mut index = self.index.lock();
         let segment = Segment { file: file.clone(), slot, end: HEAD_BYTES, live: 0 };
         index.segments.insert(writer.head.number, segment);
@@ -287,7 +287,7 @@ impl SegmentLog {
         for (shard, at, location) in index.entries_in(&sparse) {
             // A damaged entry stays where it is. Whoever reads it will report it.
             let Ok(value) = read_value(index, shard, at, &location) else {
-                tracing::error!(shard, index = at, segment = location.segment, "an entry of the log cannot be copied");
+                tracing::error!(shard, index = at, segment = location.segment, "cannot copy a Raft log entry");
                 continue;
             };
             Item::Moved(at, &value).encode(shard, &mut writer.batch);
@@ -324,7 +324,7 @@ impl SegmentLog {
         drop(index);
         for (slot, _) in spares.give_up(self.space.is_low()) {
             if let Err(error) = std::fs::remove_file(slot_path(&self.dir, slot)) {
-                tracing::warn!(%error, slot, "cannot delete an unused file of the Raft log");
+                tracing::warn!(%error, slot, "cannot delete an unused Raft log file");
             }
         }
         Ok(())
@@ -333,7 +333,7 @@ impl SegmentLog {
     /// Prepares for a batch of about `bytes` bytes. Begins a new segment if the newest has no room.
     fn gather(&self, writer: &mut Writer, bytes: usize) -> Result<Vec<Done<'static>>> {
         if self.read_only {
-            return Err(Error::contract(0, "the log is open for reading only"));
+            return Err(Error::contract(0, "the log was opened read-only"));
         }
         let room = self.segment_bytes.saturating_sub(writer.at);
         // A segment's first batch repeats the older ones.
@@ -367,7 +367,7 @@ impl SegmentLog {
             let last = &mut lasts[at].1;
             if let Some((index, _)) = append.restart {
                 if index <= cut || index > INDEX_MAX {
-                    let reason = format!("log restarted at {index}, but already truncated to {cut}");
+                    let reason = format!("cannot restart the log at {index}: it is already truncated to {cut}");
                     return Err(Error::contract(append.shard, reason));
                 }
                 (cut, *last) = (index, index);
@@ -389,13 +389,13 @@ fn check_append(append: &ShardAppend<'_>, cut: u64, mut last: u64) -> Result<u64
     let shard = append.shard;
     if let Some(from) = append.truncate_suffix_from {
         if from <= cut {
-            return Err(Error::contract(shard, format!("entry {from} is already truncated")));
+            return Err(Error::contract(shard, format!("entry {from} was already removed from the log")));
         }
         last = last.min(from - 1);
     }
     let Some(first) = append.entries.first().map(|entry| entry.index) else { return Ok(last) };
     if first <= cut || first > last + 1 || last > INDEX_MAX - append.entries.len() as u64 {
-        let reason = format!("entry {first} appended to a log that holds {}..{}", cut + 1, last + 1);
+        let reason = format!("cannot append entry {first}: the log contains entries {}..{}", cut + 1, last + 1);
         return Err(Error::contract(shard, reason));
     }
     for (entry, index) in append.entries.iter().zip(first..) {
@@ -478,7 +478,7 @@ impl SegmentLog {
         let held = index.shards.get(&shard);
         let (cut, last) = held.map_or((0, 0), |held| (held.cut.0, held.last()));
         let Some(held) = held.filter(|_| low > cut && low < high && high <= last + 1) else {
-            let reason = format!("entries {low}..{high} requested from a log that holds {}..{}", cut + 1, last + 1);
+            let reason = format!("cannot read entries {low}..{high}: the log contains only {}..{}", cut + 1, last + 1);
             return Err(Error::contract(shard, reason));
         };
         let mut entries = Vec::new();
@@ -507,7 +507,7 @@ impl SegmentLog {
             _ => held
                 .and_then(|held| held.location(at))
                 .map(|location| location.term)
-                .ok_or_else(|| Error::contract(shard, format!("the log does not hold entry {at}"))),
+                .ok_or_else(|| Error::contract(shard, format!("the log does not contain entry {at}"))),
         }
     }
 

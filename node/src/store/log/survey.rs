@@ -83,13 +83,13 @@ fn look(path: PathBuf, bytes: &mut Vec<u8>) -> (Surveyed, Option<Head>) {
     }
     file.torn = head.begins(bytes, file.end);
     if let Some(later) = batch_behind(&head, bytes, file.end) {
-        file.damage.push((file.end, format!("a batch has a wrong checksum, and a valid one follows at byte {later}")));
+        file.damage.push((file.end, format!("a batch has the wrong checksum; the next valid batch is at byte {later}")));
         file.torn = false;
     } else if tail::is_one_bit_off(&head, bytes, file.end) {
         file.damage.push((file.end, "one bit of the last batch is wrong".into()));
         file.torn = false;
     } else if file.end < last_block::synced_end(&head, bytes) {
-        file.damage.push((file.end, "batches that were synced are missing from here on".into()));
+        file.damage.push((file.end, "data that was synced to disk is missing after this position".into()));
         (file.torn, file.restored) = (false, None);
     }
     (file, Some(head))
@@ -104,7 +104,7 @@ fn placed(mut file: Surveyed, head: Option<Head>, newest: u64, needed: &mut BTre
             file.part = Use::Needed(head.number);
             file.torn = false;
             if file.end < end {
-                file.damage.push((file.end, format!("the segment should end at byte {end}")));
+                file.damage.push((file.end, format!("the segment is truncated: it should end at byte {end}")));
             }
         }
         // This segment was begun, but its first batch was never completed, unless that batch is damaged.

@@ -104,7 +104,7 @@ pub(super) enum Direction {
 
 impl StateStore {
     pub(super) fn row<'a>(&self, key: &[u8], value: &'a [u8]) -> Result<Row<'a>> {
-        Row::decode(key, value).ok_or_else(|| Error::damaged(self.shard, "archive key", 0, "wrong key or pack"))
+        Row::decode(key, value).ok_or_else(|| Error::damaged(self.shard, "archive key", 0, "invalid key or value"))
     }
 
     /// The days of the archive among these, in this direction.
