@@ -76,7 +76,7 @@ impl ShardCopy {
             return Err(defect(self.shard, &format!("{} arrived out of order", file.name)));
         }
         if crc32c::crc32c(&chunk.data) != chunk.crc32c {
-            return Err(defect(self.shard, &format!("{} has a wrong checksum at offset {}", file.name, self.at)));
+            return Err(defect(self.shard, &format!("{} has an incorrect checksum at offset {}", file.name, self.at)));
         }
         self.at += bytes;
         Ok(Some((self.file, chunk.data)))

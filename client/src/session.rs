@@ -404,7 +404,7 @@ impl Session {
         if self.unacked.len() + turn.results.len() > UNACKED_MAX {
             return Err(Error::Unavailable {
                 code: Code::Busy,
-                message: format!("{UNACKED_MAX} results are not acknowledged yet"),
+                message: format!("too many results are waiting to be acknowledged (the limit is {UNACKED_MAX})"),
                 retry_after: None,
             });
         }

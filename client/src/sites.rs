@@ -44,7 +44,8 @@ pub(crate) fn below_level(status: Status, level: u32) -> Status {
     if status.code() != tonic::Code::Unimplemented {
         return status;
     }
-    let mut status = Status::failed_precondition(format!("this needs feature level {level}: upgrade all nodes"));
+    let mut status =
+        Status::failed_precondition(format!("this operation requires feature level {level}: upgrade all nodes"));
     status.metadata_mut().insert(META_CODE, MetadataValue::from_static(Code::WrongState.name()));
     status
 }

@@ -106,8 +106,9 @@ impl StagedCommand {
         match body_type {
             Command::BODY_TYPE => Command::decode(body).map(Self::from).map_err(|error| BadBody(error.to_string())),
             Self::BODY_TYPE | Self::STEP_BODY_TYPE => {
-                let staged: Self = serde_json::from_slice(body)
-                    .map_err(|error| BadBody(format!("the body is not a command with files: {error}")))?;
+                let staged: Self = serde_json::from_slice(body).map_err(|error| {
+                    BadBody(format!("cannot parse the job body as a command with input or output files: {error}"))
+                })?;
                 let runs_command = staged.closes.is_none() && staged.brings.is_none() && staged.watches.is_none();
                 match runs_command && staged.command.argv.first().is_none_or(String::is_empty) {
                     true => Err(BadBody("the job body does not specify a program".into())),
@@ -144,7 +145,7 @@ mod tests {
         assert_eq!(StagedCommand::decode(Command::BODY_TYPE, &command.encode()).unwrap(), command.into());
         for (body_type, body, why) in [
             ("panda", "{}", "not job bodies of type \"panda\""),
-            (StagedCommand::BODY_TYPE, "[", "not a command with files"),
+            (StagedCommand::BODY_TYPE, "[", "as a command with input or output files"),
             (StagedCommand::BODY_TYPE, r#"{"argv":[],"list":"x"}"#, "does not specify a program"),
         ] {
             assert!(StagedCommand::decode(body_type, body.as_bytes()).unwrap_err().to_string().contains(why), "{body}");

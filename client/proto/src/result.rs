@@ -22,7 +22,7 @@ pub fn check(result: &crate::v1::JobResult) -> Result<(), (crate::Code, String)>
         let limits = format!("the limits are {OUTPUT_BYTES_MAX} bytes of output and {ERRORS_MAX} errors");
         return Err((
             Code::TooLarge,
-            format!("result too large: {limits}, but it has {output} bytes and {errors} errors"),
+            format!("result too large: it has {output} bytes of output and {errors} errors ({limits})"),
         ));
     }
     let is_object = || serde_json::from_slice::<serde_json::Map<String, serde_json::Value>>(&result.details).is_ok();

@@ -73,7 +73,9 @@ impl ShardTable {
     /// A message if the shard is already changing, if `from` has no replica or `to` has one, or if none would remain.
     pub fn replace(&mut self, shard: u16, from: Option<u32>, to: Option<u32>) -> Result<(), String> {
         if self.leaving.contains_key(&shard) {
-            return Err(format!("shard {shard} is changing its replicas already: try again once it is done"));
+            return Err(format!(
+                "a replica change is already in progress for shard {shard}: try again when it has finished"
+            ));
         }
         self.redirect(shard, from, to)
     }
@@ -99,14 +101,14 @@ impl ShardTable {
             None => None,
         };
         if to.is_none() && (at.is_none() || self.replicas[place].len() == 1) {
-            return Err(format!("shard {shard} must keep a replica"));
+            return Err(format!("shard {shard} must keep at least one replica"));
         }
         // One replica is missing until the new one has a copy of the state.
         if from == to && self.replicas[place].len() < 3 && !self.leaving.contains_key(&shard) {
             return Err(format!("shard {shard} has too few replicas to rebuild one in place: move it to another node"));
         }
         let last = self.last_incarnation.max(FOUNDING_INCARNATION);
-        let next = last.checked_add(1).ok_or("no incarnations are left")?;
+        let next = last.checked_add(1).ok_or("the cluster has run out of replica IDs")?;
         let mut leaving = self.leaving(shard).to_vec();
         // A node has only its newest replica of a shard, so an older one must never be taken back.
         leaving.retain(|&replica| Some(node_of(replica)) != from);
@@ -114,7 +116,8 @@ impl ShardTable {
         leaving.extend(at.map(|at| self.wanted(shard)[at]));
         if leaving.len() > LEAVING_MAX {
             return Err(format!(
-                "{LEAVING_MAX} replicas are leaving shard {shard} already: move it back to one of their nodes"
+                "{LEAVING_MAX} replicas are already being removed from shard {shard}: move the shard back to a node \
+                 that holds one of them"
             ));
         }
         self.spell_out();
@@ -197,7 +200,7 @@ mod tests {
         table.replace(1, Some(2), Some(4)).unwrap();
         assert_eq!(table.wanted(1), [replica_id(1, 1), replica_id(4, 2), replica_id(3, 1)]);
         assert_eq!(table.leaving(1), [replica_id(2, 1)]);
-        assert!(table.replace(1, Some(3), Some(5)).unwrap_err().contains("changing"));
+        assert!(table.replace(1, Some(3), Some(5)).unwrap_err().contains("already in progress"));
         table.settle(1);
         table.replace(1, Some(4), Some(2)).unwrap();
         assert_eq!(table.wanted(1)[1], replica_id(2, 3), "an id is never reused");

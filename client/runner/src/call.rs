@@ -205,7 +205,9 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
         .map_err(|error| not_run(format!("the job is not a Python function call: {error}")))?;
     let program = host.pythons.iter().find(|own| own.version == python);
     let program = &program
-        .ok_or_else(|| JobOutcome::not_started(format!("this worker has no Python {python} with cloudpickle")))?
+        .ok_or_else(|| {
+            JobOutcome::not_started(format!("this worker does not have Python {python} with cloudpickle installed"))
+        })?
         .program;
     let command = Command { env, ..Command::new([program, "-c", SERVE, &VALUE_BYTES_MAX.to_string()]) };
     host.check_space(job).map_err(JobOutcome::not_started)?;

@@ -53,7 +53,7 @@ pub async fn suspend_when_unconfirmed(job: &Job, suspension: &Suspension) -> Inf
         tracing::warn!("job {} is suspended until the cluster confirms its lease", job.id);
         suspension.set(true);
         job.confirmed().await;
-        tracing::warn!("job {} is resumed", job.id);
+        tracing::warn!("job {} has resumed", job.id);
         suspension.set(false);
     }
 }

@@ -36,7 +36,8 @@ impl NamedMap {
             Some(task) => {
                 Self::body_of(client, task).await?.filter(|_| task.body_type == spec.body_type).ok_or_else(|| {
                     conflict(format!(
-                        "task {} already uses the name {:?} but is not a compatible map: choose another name",
+                        "task {} already uses the name {:?} and cannot be resumed by this map() call: choose \
+                         another name",
                         task.task_id, spec.name
                     ))
                 })?
@@ -108,7 +109,7 @@ impl NamedMap {
                 // A repeat of this very submission is answered like one of its key.
                 if reply.repeated && !client.task(reply.task_id).await?.files.contains(&call.list) {
                     return Err(conflict(format!(
-                        "another process has just started the map {:?} as task {}",
+                        "another process has just started a map() call named {:?} as task {}",
                         task.key, reply.task_id
                     )));
                 }

@@ -132,13 +132,13 @@ fn check_jobs(machine: &Machine) -> Result<(), String> {
             return fail("its reason does not match its state");
         }
         if job.unmet > 0 && !matches!(job.state, JobState::Waiting | JobState::Throttled) {
-            return fail("it is no longer waiting, but jobs it depends on have not ended");
+            return fail("it was released before the jobs it depends on had ended");
         }
         if job.state == JobState::Activated && job.attempt >= job.last_attempt {
             return fail("it is ready, but has no attempts left");
         }
         if job.changed_ms > machine.now_ms || job.leased_ms > machine.now_ms || job.started_ms > machine.now_ms {
-            return fail("its last change is in the future");
+            return fail("its modification time is in the future");
         }
         if job.kill > 0 && !job.state.is_leased() {
             return fail("it was killed while not leased, so it should have ended");
@@ -203,7 +203,7 @@ fn check_workflows(machine: &Machine) -> Result<(), String> {
         };
         let is_blocked = |step: &Task| step.is_live() && step.stage() == Some(Stage::Blocked);
         if steps.is_over() && !steps.needs_registration() {
-            return fail("nothing is left to do, but it has not ended");
+            return fail("it has no work left, but is not marked as ended");
         }
         if is_blocked(steps.work) && !steps.build.is_some_and(Task::is_live) {
             return fail("its main step is waiting for a build step that has already ended");

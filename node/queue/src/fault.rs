@@ -25,7 +25,9 @@ impl Fault {
             retry_after_ms: 100,
             ..Fault::new(
                 Code::NotLeader,
-                format!("shard {shard} has no leader that responds; it is safe to repeat the call"),
+                format!(
+                    "shard {shard} has no leader, or its leader is not responding; it is safe to retry the request"
+                ),
             )
         }
     }

@@ -161,7 +161,7 @@ fn check_heartbeat(raft: &Raft<Storage>, message: &Message) -> Result<()> {
             shard: raft.store().shard(),
             peer: raft.id,
             reason: format!(
-                "replica {} expects entry {} here, but the log ends at {last}",
+                "replica {} expects this replica to have entry {}, but the log ends at {last}",
                 message.from, message.commit
             ),
         });

@@ -79,7 +79,7 @@ impl Machine for Objects {
         changed: &mut Changed,
         replies: &mut Vec<MetaReply>,
     ) -> Result<(), String> {
-        let (time, command) = entry.split_first_chunk::<HEAD>().ok_or("a meta entry is too short")?;
+        let (time, command) = entry.split_first_chunk::<HEAD>().ok_or("a metadata log entry is too short")?;
         let reply = self.objects.apply(u64::from_le_bytes(*time), command).map_err(|error| error.to_string())?;
         self.unwritten.extend(self.objects.take_dirty());
         replies.push(reply);

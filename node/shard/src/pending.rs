@@ -42,7 +42,7 @@ impl<T> Pending<T> {
     /// # Panics
     /// If there is no room.
     pub fn push(&mut self, position: Position, waiter: T) {
-        assert!(self.has_room(), "{} clients are waiting already", self.max);
+        assert!(self.has_room(), "{} clients are already waiting", self.max);
         let kept = self.waiting.partition_point(|(at, _)| at.index < position.index);
         self.aborted.extend(self.waiting.drain(kept..).map(|(_, waiter)| waiter));
         self.waiting.push_back((position, waiter));

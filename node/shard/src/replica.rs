@@ -133,7 +133,7 @@ impl Replica {
                 return Ok(());
             }
             MessageType::MsgAppend if self.is_joining() && message.index == 0 => {
-                return Err(Error::Refused("a joining replica needs a snapshot, not the start of the log"));
+                return Err(Error::Refused("a new replica must receive a snapshot before any log entries"));
             }
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote if !self.may_vote_on(&message) => {
                 return Ok(());
@@ -161,7 +161,7 @@ impl Replica {
         let mut message = Message { from: self.config.peer, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(vec![Entry { data, ..Entry::default() }].into());
-        self.raw.raft.step(message).map_err(|_| self.busy("too many bytes are not yet committed"))?;
+        self.raw.raft.step(message).map_err(|_| self.busy("too much data is waiting to be committed"))?;
         Ok(self.last_proposed())
     }
 
@@ -174,7 +174,7 @@ impl Replica {
         self.check_leads()?;
         if self.raw.raft.has_pending_conf() {
             // raft would silently propose an empty entry instead.
-            return Err(self.busy("an earlier configuration change is not applied"));
+            return Err(self.busy("an earlier configuration change has not been applied yet"));
         }
         let own = |single: &raft::eraftpb::ConfChangeSingle| {
             single.node_id == self.config.peer && single.get_change_type() != ConfChangeType::AddNode
@@ -201,13 +201,13 @@ impl Replica {
         let step = members::next(self.config.peer, &self.conf_state(), wanted, &self.progress());
         // It was proposed for other members, before the move was cancelled.
         if step == Step::Done && self.raw.raft.has_pending_conf() {
-            return Some(Step::Wait("an earlier change is not yet applied"));
+            return Some(Step::Wait("an earlier change has not been applied yet"));
         }
         if step == Step::Done && self.committed_index() <= self.members_until {
             if self.last_index() <= self.members_until {
                 drop(self.propose_entry(Bytes::new()));
             }
-            return Some(Step::Wait("the change is not yet on the disks of a majority"));
+            return Some(Step::Wait("the change has not yet been persisted by a majority of replicas"));
         }
         // If this is refused, for example because an earlier change is in progress, the next call tries again.
         match &step {
@@ -227,7 +227,7 @@ impl Replica {
     pub fn read_index(&mut self, context: u64) -> Result<()> {
         self.check_leads()?;
         if !self.raw.raft.commit_to_current_term() {
-            return Err(self.busy("the leader's first entry is not committed"));
+            return Err(self.busy("the new leader has not committed its first log entry yet"));
         }
         if self.raw.raft.pending_read_count() >= READS_PENDING_MAX {
             return Err(self.busy("too many reads are waiting for a quorum"));

@@ -130,7 +130,7 @@ pub fn decode_message(mut bytes: Bytes) -> Result<Message> {
     let kind = read_u8(&mut bytes)?;
     let kind = MESSAGE_KINDS.iter().find(|(number, _)| *number == kind);
     let Some((_, kind)) = kind else {
-        return Err(Error::Malformed("an unknown message type"));
+        return Err(Error::Malformed("unknown message type"));
     };
     let mut message = Message::default();
     message.set_msg_type(*kind);
@@ -151,7 +151,7 @@ pub fn decode_message(mut bytes: Bytes) -> Result<Message> {
     message.context = read_bytes(&mut bytes, context_bytes)?;
     // Checked before allocating memory for them.
     if count > APPEND_ENTRIES_MAX || count > bytes.len() / ENTRY_HEADER_BYTES {
-        return Err(Error::Malformed("more entries than the message can hold"));
+        return Err(Error::Malformed("the entry count is too large for the size of the message"));
     }
     let mut entries = Vec::with_capacity(count);
     for offset in 0..count as u64 {
@@ -177,7 +177,7 @@ pub fn encode_conf_state(conf_state: &ConfState, out: &mut Vec<u8>) {
     out.put_u8(VERSION);
     out.put_u8(u8::from(conf_state.auto_leave));
     for ids in [&conf_state.voters, &conf_state.learners, &conf_state.voters_outgoing, &conf_state.learners_next] {
-        assert!(ids.len() <= MEMBERS_MAX, "more members than a shard may have");
+        assert!(ids.len() <= MEMBERS_MAX, "the message lists too many shard members");
         out.put_u16_le(ids.len() as u16);
         ids.iter().for_each(|id| out.put_u64_le(*id));
     }
@@ -260,18 +260,18 @@ fn read_entry_kind(bytes: &mut Bytes) -> Result<EntryType> {
         0 => Ok(EntryType::EntryNormal),
         1 => Ok(EntryType::EntryConfChange),
         2 => Ok(EntryType::EntryConfChangeV2),
-        _ => Err(Error::Malformed("an unknown entry type")),
+        _ => Err(Error::Malformed("unknown entry type")),
     }
 }
 
 fn read_version(bytes: &mut impl Buf) -> Result<()> {
-    if read_u8(bytes)? == VERSION { Ok(()) } else { Err(Error::Malformed("an unknown version")) }
+    if read_u8(bytes)? == VERSION { Ok(()) } else { Err(Error::Malformed("unknown format version")) }
 }
 
 fn read_ids(bytes: &mut &[u8]) -> Result<Vec<u64>> {
     let count = usize::from(bytes.try_get_u16_le().map_err(|_| SHORT)?);
     if count > MEMBERS_MAX || count > bytes.len() / 8 {
-        return Err(Error::Malformed("more members than a shard may have"));
+        return Err(Error::Malformed("the message lists too many shard members"));
     }
     (0..count).map(|_| read_u64(bytes)).collect()
 }
@@ -280,7 +280,7 @@ fn read_bool(bytes: &mut impl Buf) -> Result<bool> {
     match read_u8(bytes)? {
         0 => Ok(false),
         1 => Ok(true),
-        _ => Err(Error::Malformed("a flag that is neither 0 nor 1")),
+        _ => Err(Error::Malformed("a flag is neither 0 nor 1")),
     }
 }
 

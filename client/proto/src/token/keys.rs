@@ -35,11 +35,11 @@ impl KeySet {
     pub fn from_json(json: &[u8]) -> Result<KeySet, TokenError> {
         let bad = |text: String| TokenError::KeyFile(format!("invalid set of public keys (JWKS): {text}"));
         if json.len() > KEY_SET_BYTES_MAX {
-            return Err(bad(format!("it has {} bytes, at most {KEY_SET_BYTES_MAX} are allowed", json.len())));
+            return Err(bad(format!("it is {} bytes, but the limit is {KEY_SET_BYTES_MAX}", json.len())));
         }
         let set: File = serde_json::from_slice(json).map_err(|error| bad(error.to_string()))?;
         if set.keys.len() > KEYS_MAX {
-            return Err(bad(format!("it has {} keys, at most {KEYS_MAX} are allowed", set.keys.len())));
+            return Err(bad(format!("it has {} keys, but at most {KEYS_MAX} are allowed", set.keys.len())));
         }
         let keys: Vec<_> = set.keys.into_iter().filter_map(usable).collect();
         // Tokens need not name the only key.

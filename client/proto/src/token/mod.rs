@@ -34,7 +34,7 @@ pub enum TokenError {
     #[error("the token's issuer {0:?} is not trusted here")]
     Issuer(String),
     /// Its key is unknown.
-    #[error("the token's key {0:?} is unknown here")]
+    #[error("the token's key {0:?} is not known to this cluster")]
     Key(String),
     /// The issuer's keys are being fetched, so the token may be valid.
     #[error("the keys of the token's issuer are being fetched: try again later")]
@@ -170,7 +170,7 @@ pub fn claimed_key(token: &str) -> Result<String, TokenError> {
 
 fn short(token: &str) -> Result<&str, TokenError> {
     if token.len() > TOKEN_BYTES_MAX {
-        let text = format!("it has {} bytes, at most {TOKEN_BYTES_MAX} are allowed", token.len());
+        let text = format!("it is {} bytes, but the limit is {TOKEN_BYTES_MAX}", token.len());
         return Err(TokenError::Malformed(text));
     }
     Ok(token)

@@ -72,7 +72,7 @@ fn delete(path: &Path) {
     let attempts: Vec<PathBuf> = fs::read_dir(path).into_iter().flatten().flatten().map(|entry| entry.path()).collect();
     for (input, kept) in rescue::keep(&attempts) {
         tracing::warn!(
-            "a job may have moved its input {} before its worker was killed: look for it in {kept:?}",
+            "a worker was killed, and one of its jobs may have moved the input file {}: look for the file in {kept:?}",
             input.display()
         );
     }

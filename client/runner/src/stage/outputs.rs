@@ -159,8 +159,8 @@ fn with_those_beside(asked: Vec<Output>, inputs: &[Input], own: &[PathBuf]) -> R
         (all.len() - asked.len(), all.iter().map(|output| output.file().to_string().len()).sum::<usize>());
     if beside > BESIDE_MAX || bytes > PATHS_BYTES_MAX {
         return Err(Error::Refused(format!(
-            "the job wrote {beside} files beside {{output}} whose paths total {bytes} bytes, but the limits are \
-             {BESIDE_MAX} files and {PATHS_BYTES_MAX} bytes: create {{output}} as a directory and write them there"
+            "the job wrote too many extra files next to {{output}} ({beside} files, limit {BESIDE_MAX}; total path \
+             length {bytes} bytes, limit {PATHS_BYTES_MAX}): create {{output}} as a directory and write them there"
         )));
     }
     Ok((all, dropped))

@@ -132,7 +132,7 @@ impl Run {
     }
 
     pub(super) fn on_no_wire(&mut self, error: Error) {
-        tracing::warn!(session = self.session.number(), %error, "no node accepts the session");
+        tracing::warn!(session = self.session.number(), %error, "cannot open a session with any node");
         if self.is_final(&error) || self.control() >= Control::Abort {
             self.held.stop_all();
             self.failure.get_or_insert(error);

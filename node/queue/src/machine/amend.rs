@@ -18,7 +18,9 @@ impl Amend {
         let brings = |change: &StepChange| change.role() == Role::Work && fingerprint(&change.body) == now;
         match old == now || self.steps.iter().any(brings) {
             true => Ok(()),
-            false => Err(Refusal::new(Code::Conflict, "the task was changed or extended meanwhile: try again")),
+            false => {
+                Err(Refusal::new(Code::Conflict, "the task was changed or extended by another request: try again"))
+            }
         }
     }
 

@@ -40,7 +40,10 @@ impl Machine {
     fn check_blobs(&self, BlobChange { rounds, remove, add, chunk, quota_bytes }: &BlobChange) -> Result<(), Refusal> {
         let current = self.blob_rounds();
         if remove.iter().chain(add).any(|blob| rounds[blob.set()] != current[blob.set()]) {
-            return Err(Refusal::new(Code::VersionMismatch, "a file may have changed meanwhile: read it again"));
+            return Err(Refusal::new(
+                Code::VersionMismatch,
+                "a file may have been changed by another request: try again",
+            ));
         }
         chunk.iter().try_for_each(|(content, ..)| self.check_id(content))?;
         let Some(new) = add else { return Ok(()) };

@@ -24,7 +24,10 @@ impl Machine {
         if let Some(ended) = ended {
             self.rounds += 1;
             if !self.reopen(*ended, effects) {
-                return Reply::Refused(Refusal::new(Code::Internal, "the task's record does not fit this shard"));
+                return Reply::Refused(Refusal::new(
+                    Code::Internal,
+                    "cannot reopen the task: its archived record is inconsistent with this shard",
+                ));
             }
         }
         let is_watched = amend.as_ref().is_some_and(|amend| amend.by_watch.is_some());
@@ -52,13 +55,16 @@ impl Machine {
         self.check_id(&extend.submission)?;
         let ended = extend.ended.as_ref().filter(|_| extend.round == self.rounds).map(|ended| &ended.0);
         let Some(task) = self.task(extend.task).or(ended.map(|ended| &ended.task)) else {
-            return refuse(Code::VersionMismatch, "the task has ended: read the archive again".into());
+            return refuse(
+                Code::VersionMismatch,
+                "the task ended while the request was being processed: try again".into(),
+            );
         };
         let id = self.shard.id(task.seq);
         if !task.array {
             return refuse(
                 Code::Invalid,
-                format!("the jobs of task {id} differ, so it cannot have more: submit a new task"),
+                format!("task {id} cannot be extended because it is not a job array: submit a new task"),
             );
         }
         let workflow = self.workflow_of(task.seq).or(ended.and_then(|ended| Some(&ended.workflow.as_ref()?.workflow)));
@@ -72,7 +78,10 @@ impl Machine {
         }
         let steps = self.steps(task.seq).or(ended.and_then(|ended| ended.steps()));
         if steps.and_then(|steps| steps.close).is_some_and(|close| close.jobs > 0) {
-            return refuse(Code::WrongState, format!("task {id} has begun to close its outputs: submit a new task"));
+            return refuse(
+                Code::WrongState,
+                format!("task {id} cannot be extended because its output datasets are being closed: submit a new task"),
+            );
         }
         if let Some(amend) = &extend.amend {
             self.check_watcher(task.seq, amend)?;
@@ -83,13 +92,17 @@ impl Machine {
             return refuse(Code::Conflict, text);
         }
         if extend.jobs == 0 || extend.jobs > task.spare() {
-            let text = format!("task {id} can have {} more jobs, not {}: submit a new task", task.spare(), extend.jobs);
+            let text = format!(
+                "task {id} can be extended by at most {} jobs, but {} were requested: submit a new task",
+                task.spare(),
+                extend.jobs
+            );
             return refuse(Code::TooLarge, text);
         }
         if task.plan.as_ref().is_some_and(|plan| plan.ended.len() >= ENDED_MAX)
             || workflow.is_some_and(Workflow::is_full)
         {
-            return refuse(Code::TooLarge, format!("task {id} was extended too often: submit a new task"));
+            return refuse(Code::TooLarge, format!("task {id} has been extended too many times: submit a new task"));
         }
         if self.live() + u64::from(extend.jobs) > LIVE_JOBS_MAX
             || !self.classes.has_room_for(ended.iter().flat_map(|ended| ended.parts()).map(|(_, key)| &**key))

@@ -112,7 +112,7 @@ impl Machine {
                     _ => {
                         return Reply::Refused(Refusal::new(
                             Code::VersionMismatch,
-                            "the task has changed: read it again",
+                            "the task was changed by another request: try again",
                         ));
                     }
                 };
@@ -122,7 +122,7 @@ impl Machine {
                 notices.add(&add);
                 if notices.targets.len() > TARGETS_MAX {
                     let count = notices.targets.len();
-                    let text = format!("too many targets for messages: {count}, the maximum is {TARGETS_MAX}");
+                    let text = format!("too many notification targets: {count} (the maximum is {TARGETS_MAX})");
                     return Reply::Refused(Refusal::new(Code::TooLarge, text));
                 }
                 // Whoever has read the targets of an ended workflow would bring back the old ones.

@@ -37,7 +37,10 @@ impl Machine {
             self.reopen(*ended, effects)
         });
         if reopens != reopened || !self.tasks.contains_key(&task) {
-            return Reply::Refused(Refusal::new(Code::VersionMismatch, "the task has ended: read the archive again"));
+            return Reply::Refused(Refusal::new(
+                Code::VersionMismatch,
+                "the task ended while the request was being processed: try again",
+            ));
         }
         let retries = reopens || amend.is_none() || !jobs.is_empty();
         amend.iter().for_each(|amend| self.build_again(task, amend, effects));
@@ -97,7 +100,7 @@ impl Machine {
         amend: Option<&Amend>,
     ) -> Result<(), Refusal> {
         if self.level < level::AGAIN || round != self.rounds {
-            let message = "other jobs have run again in the meantime: read the archive again";
+            let message = "the request conflicted with a concurrent retry of other jobs: try again";
             return Err(Refusal::new(Code::VersionMismatch, message));
         }
         let steps = ended.iter().flat_map(|ended| ended.parts()).map(|(_, key)| &**key);
@@ -108,7 +111,7 @@ impl Machine {
         let workflow = self.workflow_of(task).or(ended.and_then(|ended| Some(&ended.workflow.as_ref()?.workflow)));
         amend.iter().try_for_each(|amend| amend.check_replaced(workflow))?;
         match workflow.is_some_and(|workflow| workflow.is_full()) {
-            true => Err(Refusal::new(Code::TooLarge, "the task was retried too often: submit a new task")),
+            true => Err(Refusal::new(Code::TooLarge, "the task has been retried too many times: submit a new task")),
             false => Ok(()),
         }
     }

@@ -62,7 +62,8 @@ impl Machine {
         let known = self.known.get(submission)?;
         if known.content != content {
             let task = self.shard.id(known.task);
-            let text = format!("this submission id made task {task} with other content; pick a new id");
+            let text =
+                format!("this submission ID was already used for task {task} with different content: use a new ID");
             return Some(Reply::Refused(Refusal::new(Code::Conflict, text)));
         }
         Some(Reply::Submitted { task: known.task, jobs: known.jobs, repeated: true })
@@ -76,23 +77,29 @@ impl Machine {
             return Err(Refusal::new(
                 Code::Invalid,
                 format!(
-                    "expires_at_ms {} is not after the present time, {} ms: give a later one, or {CHECK_CLOCKS}",
+                    "expires_at_ms {} is not in the future (the time is now {} ms): specify a later time, or \
+                     {CHECK_CLOCKS}",
                     submit.expires_at_ms, self.now_ms
                 ),
             ));
         }
         let count = if submit.array > 0 { submit.array as usize } else { submit.jobs.len() };
         if count == 0 || (submit.array > 0 && !submit.jobs.is_empty()) {
-            return Err(Refusal::new(Code::Invalid, "a submission has either jobs or an array of at least one"));
+            return Err(Refusal::new(
+                Code::Invalid,
+                "a submission must contain either a list of jobs or a non-empty job array, but not both",
+            ));
         }
         if submit.array > ARRAY_JOBS_MAX || submit.jobs.len() > SUBMISSION_JOBS_MAX {
             return Err(Refusal::new(
                 Code::TooLarge,
-                format!("at most {SUBMISSION_JOBS_MAX} jobs, or an array of {ARRAY_JOBS_MAX}, in one submission"),
+                format!(
+                    "a submission can contain at most {SUBMISSION_JOBS_MAX} jobs, or an array of {ARRAY_JOBS_MAX} jobs"
+                ),
             ));
         }
         if self.next_seq + count as u64 + 1 > SEQ_MAX {
-            return Err(Refusal::new(Code::Busy, "this shard has used up its job numbers"));
+            return Err(Refusal::new(Code::Busy, "this shard has run out of job IDs"));
         }
         if self.live() + count as u64 > LIVE_JOBS_MAX {
             return Err(Refusal::new(
@@ -104,7 +111,7 @@ impl Machine {
         if !self.classes.has_room_for(keys) {
             return Err(Refusal::new(
                 Code::Busy,
-                "this shard has no room for another class of jobs (queue, share, owner, needs)",
+                "this shard has too many distinct combinations of queue, share, owner and job requirements",
             ));
         }
         dependencies(submit)
@@ -120,8 +127,8 @@ impl Machine {
             return Err(Refusal::new(
                 Code::SubmissionExpired,
                 format!(
-                    "the submission id was picked at {picked} ms, repeats are recognised from {} ms on: \
-                     pick a new id, or {CHECK_CLOCKS}",
+                    "the submission ID has expired (its timestamp is {picked} ms, and the oldest accepted is {} \
+                     ms): use a new ID, or {CHECK_CLOCKS}",
                     floor_ms
                 ),
             ));
@@ -129,7 +136,7 @@ impl Machine {
         if picked > self.now_ms.saturating_add(CLOCK_AHEAD_MAX_MS) {
             return Err(Refusal::new(
                 Code::Invalid,
-                format!("the submission id starts with a time more than an hour ahead: {CHECK_CLOCKS}"),
+                format!("the timestamp in the submission ID is more than an hour in the future: {CHECK_CLOCKS}"),
             ));
         }
         Ok(())
@@ -283,7 +290,10 @@ fn dependencies(submit: &Submit) -> Result<Dependencies, Refusal> {
             if parent as usize >= count {
                 return Err(Refusal::new(
                     Code::Invalid,
-                    format!("job {child} depends on job {parent}, but there are {count} jobs"),
+                    format!(
+                        "job {child} depends on job {parent}, which does not exist: the submission has only {count} \
+                         jobs, numbered from 0"
+                    ),
                 ));
             }
             edges.push((parent, child as u32));
@@ -292,7 +302,7 @@ fn dependencies(submit: &Submit) -> Result<Dependencies, Refusal> {
     if edges.len() > SUBMISSION_EDGES_MAX {
         return Err(Refusal::new(
             Code::TooLarge,
-            format!("at most {SUBMISSION_EDGES_MAX} dependencies in one submission"),
+            format!("a submission can contain at most {SUBMISSION_EDGES_MAX} dependencies"),
         ));
     }
     let deps = Dependencies::new(edges);
@@ -303,7 +313,7 @@ fn dependencies(submit: &Submit) -> Result<Dependencies, Refusal> {
     if let Some((parent, child)) = deps.edges().iter().find(|(parent, child)| *child < scouts && *parent >= scouts) {
         return Err(Refusal::new(
             Code::Invalid,
-            format!("job {child} is a scout, but depends on job {parent}, which runs after the scouts"),
+            format!("job {child} is a scout job and must run first, so it cannot depend on non-scout job {parent}"),
         ));
     }
     Ok(deps)

@@ -28,10 +28,11 @@ pub fn check_rebuild(table: &ShardTable, shard: u16, node: u32, health: &Health)
     let votes = |other: &&u32| **other != node && health.up.contains(other) && !health.lost.contains(&(shard, **other));
     let (left, majority) = (nodes.iter().filter(votes).count(), nodes.len() / 2 + 1);
     let reason = if table.leaving.contains_key(&shard) {
-        "the shard is changing its replicas: wait until that is done".to_owned()
+        "a replica change is in progress: wait for it to finish".to_owned()
     } else if left < majority {
         format!(
-            "{left} of the shard's {} replicas would be left, but it needs {majority}: start or replace the other nodes first",
+            "{left} of the shard's {} replicas would be left, and a majority requires {majority}: start or replace \
+             the other nodes first",
             nodes.len()
         )
     } else if nodes.iter().filter(votes).all(|other| health.damaged.contains(&(shard, *other))) {

@@ -163,12 +163,12 @@ pub fn check_queue(queue: &QueueEntry, meta: &MetaView, now_ms: u64) -> Result<(
         return Ok(());
     }
     let reason = match queue.queue.reason.as_str() {
-        _ if queue.is_pool() => "all queues that it stands for are offline or drain",
+        _ if queue.is_pool() => "all queues in this pool are offline or draining",
         "" if queue.queue.state == QueueState::Offline => "it is offline",
-        "" => "it drains",
+        "" => "it is draining",
         reason => reason,
     };
-    let text = format!("queue {} takes no jobs at the moment: {reason}", queue.name);
+    let text = format!("queue {} is not accepting jobs at the moment: {reason}", queue.name);
     let fault = Fault { retry_after_ms: CLOSED_RETRY_MS, ..Fault::new(Code::Unavailable, text) };
     Err(Denied { check: Check::Queue, fault })
 }

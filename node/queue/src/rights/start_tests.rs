@@ -129,11 +129,11 @@ fn a_ban_holds_whoever_asks_but_operators_can_move_the_jobs_away() {
 fn a_closed_queue_gives_its_state_if_nobody_gave_a_reason() {
     for (json, reason) in [
         (r#"{"state":"offline"}"#, "it is offline"),
-        (r#"{"state":"brokeroff"}"#, "it drains"),
+        (r#"{"state":"brokeroff"}"#, "it is draining"),
         (r#"{"state":"offline","reason":"power cut"}"#, "power cut"),
     ] {
         let meta = view(level::PLACEMENT, &[(kind::QUEUE, "CERN", json)]);
         let denied = check_queue(meta.queue("CERN").unwrap(), &meta, 0).unwrap_err();
-        assert_eq!(denied.fault.message, format!("queue CERN takes no jobs at the moment: {reason}"));
+        assert_eq!(denied.fault.message, format!("queue CERN is not accepting jobs at the moment: {reason}"));
     }
 }

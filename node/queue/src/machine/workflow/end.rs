@@ -82,7 +82,10 @@ impl Machine {
 
     pub(super) fn forget(&mut self, round: u64, ended: Vec<(Workflow, u64)>, effects: &mut Effects) -> Reply {
         if round != self.rounds {
-            return Reply::Refused(Refusal::new(Code::VersionMismatch, "tasks have run again: read them again"));
+            return Reply::Refused(Refusal::new(
+                Code::VersionMismatch,
+                "the request conflicted with a concurrent retry of a task: try again",
+            ));
         }
         // A retry that has read one of these tasks must not bring it back.
         self.rounds += 1;

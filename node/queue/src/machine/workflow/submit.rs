@@ -46,7 +46,7 @@ impl Machine {
         match self.workflows.range(below..).map(|(_, other)| other).find(is_same) {
             None if self.counters().ended_keyed >= below => Err(Refusal::new(
                 Code::VersionMismatch,
-                "a task with a key has ended meanwhile: look for the key again",
+                "a task that may have the same key ended during this submission: try again",
             )),
             same => Ok(same.map(|same| same.seq)),
         }
@@ -56,7 +56,10 @@ impl Machine {
         let SubmitWorkflow { work, build, merge, watch, close, options } = submit;
         let steps = || std::iter::once(work).chain(build).chain(merge).chain(watch).chain(close);
         if options.registers && (watch.is_some() || close.is_some()) || watch.is_some() && options.parent.is_some() {
-            return Err(Refusal::new(Code::Invalid, "a task that follows another, or is PanDA's, cannot watch"));
+            return Err(Refusal::new(
+                Code::Invalid,
+                "a PanDA task or a task that reads another task's outputs cannot watch for new files",
+            ));
         }
         if steps().any(|step| !step.jobs.is_empty()) {
             return Err(Refusal::new(Code::Invalid, "the steps of a task must be arrays"));
@@ -67,10 +70,13 @@ impl Machine {
             false => self.check_submission(work)?,
         };
         if self.next_seq + (5 << ROOM_MAX) > SEQ_MAX {
-            return Err(Refusal::new(Code::Busy, "this shard has used up its job numbers"));
+            return Err(Refusal::new(Code::Busy, "this shard has run out of job IDs"));
         }
         if !self.classes.has_room_for(steps().map(|step| &step.class)) {
-            return Err(Refusal::new(Code::Busy, "this shard has no room for another class of jobs"));
+            return Err(Refusal::new(
+                Code::Busy,
+                "this shard has too many distinct combinations of queue, share, owner and job requirements",
+            ));
         }
         let (owner, quota) = (&work.class.owner, options.quota);
         match self.usage.get(owner).map_or(0, |usage| usage.workflows) {
@@ -78,8 +84,8 @@ impl Machine {
             kept => Err(Refusal::new(
                 Code::TooLarge,
                 format!(
-                    "user {owner} has {kept} live and recent tasks in this shard, the maximum is {quota}: wait until \
-                     old ones are forgotten, or ask an operator to raise user_tasks_max"
+                    "user {owner} has {kept} live and recent tasks in this shard, and the maximum is {quota}: wait \
+                     until old ones expire, or ask an operator to raise user_tasks_max"
                 ),
             )),
         }

@@ -60,7 +60,7 @@ impl Machine {
         let watch = steps.and_then(|steps| steps.watch).map(|step| step.seq);
         match self.jobs.get(job) {
             Some(job) if Some(job.task) == watch && job.attempt == attempt && job.state.is_leased() => Ok(()),
-            _ => Err(Refusal::new(Code::WrongState, "the task takes no more files from this job")),
+            _ => Err(Refusal::new(Code::WrongState, "the task no longer accepts files from this job")),
         }
     }
 }
