@@ -119,8 +119,7 @@ fn runtime(threads: usize) -> std::io::Result<Runtime> {
 }
 
 fn metrics() -> Result<PrometheusHandle, Error> {
-    let failed =
-        |error: String| Error::Io { what: "setting up metrics".into(), source: std::io::Error::other(error) };
+    let failed = |error: String| Error::Io { what: "setting up metrics".into(), source: std::io::Error::other(error) };
     PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &BUCKETS)
         .map_err(|e| failed(e.to_string()))?

@@ -331,7 +331,7 @@ async fn jobs_wait_until_rucio_has_copied_their_files() {
     let id = task.to_string();
     until("the reason is told", async || {
         let stuck = site.moso(&["data", "stuck", &id]).await.stdout;
-        stuck.contains("run7: 0 of 3 files are at BNL, 3 on their way")
+        stuck.contains("run7: 0 of 3 files are at BNL, 3 in transit")
     })
     .await;
     // Rucio's own daemons would copy the files.

@@ -211,7 +211,7 @@ async fn duckdb_finds_each_job_once_in_a_bucket_that_several_folders_are_copied_
     let bucket = "s3://bucket/history";
     let copy = async |folder: &Path| run(history(folder, &["--copy", bucket])).await.json()["copied"].as_u64().unwrap();
     let count = async || run(history(bucket, &COUNT)).await.json();
-    run(history(bucket, &COUNT)).await.refused(&["no files"]);
+    run(history(bucket, &COUNT)).await.refused(&["no history files"]);
 
     let [one, two] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (one, two) = (one.path(), two.path());

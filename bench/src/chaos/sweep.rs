@@ -87,7 +87,10 @@ async fn trial(power: Arc<Power>, (step, loses_power): (u32, bool)) -> Result<bo
         let between = submit().await?;
         timed(back.args(["cluster", "remove-node", "2"])).await?;
         for job in [before, between] {
-            ensure!(client.job_with_body(job).await?.body == BODY, "the body of job {job} differs from the one submitted");
+            ensure!(
+                client.job_with_body(job).await?.body == BODY,
+                "the body of job {job} differs from the one submitted"
+            );
         }
         Ok(())
     };

@@ -56,8 +56,10 @@ impl Nats {
         let name = stream(queue);
         // Creating an existing stream with the same settings is no error, so look first.
         if self.context.get_stream(&name).await.is_ok() {
-            bail!("stream {name} already exists (another run is in progress or was killed): use \
-                 --replace to delete the streams");
+            bail!(
+                "stream {name} already exists (another run is in progress or was killed): use \
+                 --replace to delete the streams"
+            );
         }
         let config = Config {
             name: name.clone(),
@@ -68,8 +70,10 @@ impl Nats {
             ..Config::default()
         };
         let made = self.context.create_stream(config).await.with_context(|| {
-            format!("cannot create stream {name}: NATS must run with JetStream (-js) on at least \
-                 {replicas} nodes (--replicas)")
+            format!(
+                "cannot create stream {name}: NATS must run with JetStream (-js) on at least \
+                 {replicas} nodes (--replicas)"
+            )
         })?;
         let config = pull::Config {
             durable_name: Some(CONSUMER.to_owned()),

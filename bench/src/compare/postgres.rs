@@ -62,8 +62,10 @@ impl Postgres {
         match client.batch_execute(MAKE).await {
             Ok(()) => Ok((Postgres { config, client }, about)),
             Err(error) if error.code() == Some(&SqlState::DUPLICATE_SCHEMA) => {
-                bail!("schema {SCHEMA} already exists (another run is in progress or was killed): use \
-                     --replace to drop the schema")
+                bail!(
+                    "schema {SCHEMA} already exists (another run is in progress or was killed): use \
+                     --replace to drop the schema"
+                )
             }
             Err(error) if error.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) => {
                 Err(anyhow!(error).context("the user must be allowed to create schemas in the database"))

@@ -54,8 +54,10 @@ impl Rabbitmq {
     async fn make(&self, queue: u32, replicas: u8) -> Result<()> {
         let name = name(queue);
         if self.count(queue).await.is_ok() {
-            bail!("queue {name} already exists (another run is in progress or was killed): use \
-                 --replace to delete the queues");
+            bail!(
+                "queue {name} already exists (another run is in progress or was killed): use \
+                 --replace to delete the queues"
+            );
         }
         let mut arguments = FieldTable::default();
         arguments.insert("x-queue-type".into(), lapin::types::AMQPValue::LongString("quorum".into()));

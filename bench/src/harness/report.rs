@@ -196,7 +196,10 @@ impl Report {
         let mut problem = |wrong: bool, text: String| self.problem(wrong, text);
         problem(interrupted > 0, format!("{interrupted} running jobs were interrupted"));
         problem(count.missing > 0, format!("the cluster has no record of {} jobs", count.missing));
-        problem(count.ended() != asked, format!("the cluster reports that {} jobs ended, expected {asked}", count.ended()));
+        problem(
+            count.ended() != asked,
+            format!("the cluster reports that {} jobs ended, expected {asked}", count.ended()),
+        );
         let unseen = asked.saturating_sub(balance.finished + balance.failed);
         let finished = count.of(JobState::Finished);
         // Ends whose acknowledgement never arrived may be of either kind.
@@ -222,7 +225,10 @@ impl Report {
         self.stale_refused = balance.stale;
         self.problems.extend(balance.problems());
         let asked = self.jobs;
-        self.problem(balance.submitted != asked, format!("{} jobs were submitted, expected {asked}", balance.submitted));
+        self.problem(
+            balance.submitted != asked,
+            format!("{} jobs were submitted, expected {asked}", balance.submitted),
+        );
     }
 
     fn problem(&mut self, wrong: bool, text: String) {

@@ -63,7 +63,10 @@ impl Site<'_> {
 }
 
 pub async fn run(args: &Pages) -> Result<bool> {
-    let (address, key) = args.address.split_once("/?key=").context("invalid address: specify the full URL printed by `moso web`, including ?key=")?;
+    let (address, key) = args
+        .address
+        .split_once("/?key=")
+        .context("invalid address: specify the full URL printed by `moso web`, including ?key=")?;
     let site = Site { address: address.trim_start_matches("http://"), key };
     let (paths, mut connection) = (site.paths().await?, site.browser().await?);
     println!("{:<40}{:>8}{:>8}", "page", "ms", "KiB");

@@ -286,7 +286,10 @@ fn report(common: &Common, args: &Panda, bench: &Bench, took: Duration, calls: u
     }
     let ok = refused == 0 && finished >= u64::from(args.jobs);
     out["ok"] = ok.into();
-    println!("{}", if ok { "every job ended once" } else { "WRONG: a pilot's request was rejected, or a job did not finish" });
+    println!(
+        "{}",
+        if ok { "every job ended once" } else { "WRONG: a pilot's request was rejected, or a job did not finish" }
+    );
     write_json(common, &out)?;
     Ok(ok)
 }

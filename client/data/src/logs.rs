@@ -80,7 +80,9 @@ impl LogStore {
         };
         match open_without_links(root, &job.task_id.to_string(), &name) {
             Ok(file) if file.metadata().is_ok_and(|metadata| metadata.is_file()) => Ok(file),
-            Ok(_) | Err(Errno::LOOP | Errno::NOTDIR) => refuse!("{log} is not a log file: expected a regular file with no symlinks in its path"),
+            Ok(_) | Err(Errno::LOOP | Errno::NOTDIR) => {
+                refuse!("{log} is not a log file: expected a regular file with no symlinks in its path")
+            }
             Err(error) => Err(error.into()).context(|| format!("the log file {log} does not exist on this machine")),
         }
     }

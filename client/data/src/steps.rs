@@ -55,7 +55,9 @@ pub(crate) fn watch_job(task: &TaskView) -> Option<u64> {
 pub(crate) async fn work_body(client: &Client, task: &TaskView, watch: Option<u64>) -> Result<(StagedCommand, Bytes)> {
     let (id, body_type) = (task.task_id, &task.body_type);
     if body_type != Command::BODY_TYPE && !StagedCommand::is_body_type(body_type) {
-        return Err(Error::Invalid(format!("the jobs of task {id} do not run a command: their body type is {body_type:?}")));
+        return Err(Error::Invalid(format!(
+            "the jobs of task {id} do not run a command: their body type is {body_type:?}"
+        )));
     }
     let stored = match watch.or(watch_job(task)) {
         Some(job) => client.inputs(job).await?.body,

@@ -26,14 +26,20 @@ pub fn prepare(folder: &Path) -> io::Result<()> {
     for entry in folder.read_dir().map_err(at(folder))? {
         let name = entry?.file_name().to_string_lossy().into_owned();
         if !name.starts_with(DAY_PREFIX) && !name.starts_with('.') && name != "lost+found" {
-            let why =
-                format!("it is accessible to all users, and moso will not change its permissions because it \
-                 also contains {name:?}");
+            let why = format!(
+                "it is accessible to all users, and moso will not change its permissions because it \
+                 also contains {name:?}"
+            );
             return Err(at(folder)(io::Error::other(format!("{why}: use a dedicated directory for the history"))));
         }
     }
     std::fs::set_permissions(folder, Permissions::from_mode(mode & !OTHERS)).map_err(|error| {
-        at(folder)(io::Error::new(error.kind(), format!("it is accessible to all users, and its permissions cannot be changed ({error}): run `chmod o=` on it")))
+        at(folder)(io::Error::new(
+            error.kind(),
+            format!(
+                "it is accessible to all users, and its permissions cannot be changed ({error}): run `chmod o=` on it"
+            ),
+        ))
     })
 }
 

@@ -367,7 +367,7 @@ pub struct Node {
 pub enum ObjectError {
     /// Unknown kind.
     #[error(
-        "unknown object kind {0:?}; valid kinds are queue, share, user, timeouts, setting, node, shards, panda_queue"
+        "no kind of object is named {0:?}; there are queue, share, user, timeouts, setting, node, shards, panda_queue"
     )]
     Kind(String),
     /// The JSON does not match the kind.

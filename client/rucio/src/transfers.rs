@@ -71,7 +71,9 @@ impl Rucio {
         let (room, mut asked) = (max.saturating_sub(coming.len()), Vec::new());
         let mut arrival = |file: &FileName| {
             let copies = states.get(file).filter(|copies| copies.values().any(|state| state == "AVAILABLE"));
-            let Some(copies) = copies else { return Arrival::Stuck(format!("{} is not available at any site", file.1)) };
+            let Some(copies) = copies else {
+                return Arrival::Stuck(format!("{} is not available at any site", file.1));
+            };
             match (copies.get(storage).map(String::as_str), stuck.get(file)) {
                 (Some("AVAILABLE"), _) => Arrival::There,
                 (_, Some(why)) => Arrival::Stuck(why.clone()),

@@ -86,9 +86,13 @@ pub fn moves_led_here(state: &NodeState, peers: &Peers) -> Vec<Move> {
         let failed = failed_snapshot.filter(|(peer, _)| new.contains(peer));
         (one.is_stuck, one.waits_for) = match (one.to.iter().copied().find(is_down), failed, step) {
             (Some(node), ..) => (true, format!("node {node} cannot be reached from node {}", state.node)),
-            (_, Some((peer, error)), _) => (true, format!("copying the shard to node {} failed: {error}", node_of(peer))),
+            (_, Some((peer, error)), _) => {
+                (true, format!("copying the shard to node {} failed: {error}", node_of(peer)))
+            }
             (.., Some(Step::Wait(reason))) => (!has_majority, reason.to_owned()),
-            (.., Some(Step::GiveAway(peer))) => (false, format!("leadership is being transferred to node {}", node_of(peer))),
+            (.., Some(Step::GiveAway(peer))) => {
+                (false, format!("leadership is being transferred to node {}", node_of(peer)))
+            }
             (.., Some(Step::Change(_))) => (false, "the shard's membership is being changed".to_owned()),
             (.., Some(Step::Done) | None) => (false, "the meta group has not answered yet".to_owned()),
         };

@@ -59,7 +59,10 @@ impl fmt::Display for Remedy {
             Remedy::CheckDisk => write!(f, "nothing is lost; the disk or the memory is failing, so check both"),
             Remedy::AsSaid => write!(f, "correct this, then verify again"),
             Remedy::Upgrade => {
-                write!(f, "leave the directory unchanged, and verify it again with the version of moso-node that wrote it")
+                write!(
+                    f,
+                    "leave the directory unchanged, and verify it again with the version of moso-node that wrote it"
+                )
             }
         }
     }

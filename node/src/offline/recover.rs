@@ -107,7 +107,9 @@ impl Recover {
         if !missing.is_empty() && !self.empty_missing {
             let advice =
                 "delete it, and run this command again with more directories, with --backup, or with --empty-missing";
-            return Err(refuse(format!("is incomplete, because none of the directories contains shards {missing:?}: {advice}")));
+            return Err(refuse(format!(
+                "is incomplete, because none of the directories contains shards {missing:?}: {advice}"
+            )));
         }
         let now_ms = std::time::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
         let time_ms = parts.iter().map(|part| part.time_ms).filter(|time| *time > 0).max().unwrap_or(now_ms);

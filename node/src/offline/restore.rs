@@ -187,11 +187,17 @@ fn check_state(store: &StateStore, part: &BackupShard, from: &Path) -> Result<Ap
     let applied = Applied { index: part.index, term: part.term };
     let found = store.applied().map(|(applied, _)| applied);
     if found != Some(applied) {
-        return refuse(format!("its last applied entry is {found:?}; expected index {} and term {}", part.index, part.term));
+        return refuse(format!(
+            "its last applied entry is {found:?}; expected index {} and term {}",
+            part.index, part.term
+        ));
     }
     let digest = figures(part.shard, store)?.digest;
     if part.digest() != Some(digest) {
-        return refuse(format!("its state does not match the original: digest {digest:016x}, expected {}", part.digest));
+        return refuse(format!(
+            "its state does not match the original: digest {digest:016x}, expected {}",
+            part.digest
+        ));
     }
     Ok(applied)
 }

@@ -84,7 +84,10 @@ impl BackupsApi {
         let shard = self.source.led_here(shard)?;
         let permit = self.permits.clone().try_acquire_owned().map_err(|_| Fault {
             retry_after_ms: 2_000,
-            ..Fault::new(Code::Busy, format!("this node is already creating {BACKUPS_MAX} backup snapshots, which is the limit"))
+            ..Fault::new(
+                Code::Busy,
+                format!("this node is already creating {BACKUPS_MAX} backup snapshots, which is the limit"),
+            )
         })?;
         let store = self.source.confirmed(shard).await?;
         let dir = store::outgoing_dir(&self.source.data).join(format!("backup-{shard}-{:016x}", rand::random::<u64>()));

@@ -224,7 +224,8 @@ pub fn open_store(
     // Right after the bootstrap, the log has a truncation point although nothing was applied.
     let position = opened.iter().position(|(applied, _)| *applied >= cut || cut <= BOOTSTRAP.index);
     let Some(position) = position else {
-        let reason = format!("entries are missing: the log was truncated at {cut}, but the stored state ends at {most}");
+        let reason =
+            format!("entries are missing: the log was truncated at {cut}, but the stored state ends at {most}");
         return Err(Error::Damaged { shard, what: STATE_STORE, at: most, reason });
     };
     let (_, store) = opened.swap_remove(position);

@@ -253,7 +253,10 @@ impl Sandboxes {
             }
         }
         if <Hash>::from(incoming.hash.clone().finalize()) != *hash {
-            return Err(Fault::new(Code::Internal, format!("node {node} sent a file that does not match the expected hash")));
+            return Err(Fault::new(
+                Code::Internal,
+                format!("node {node} sent a file that does not match the expected hash"),
+            ));
         }
         let store = self.clone();
         on_disk(move || store.finish(incoming).map(drop)).await

@@ -25,8 +25,11 @@ const REFUSED: [(&[&str], &str); 5] = [
         &["--array", "-a", "--nodes", "-N", "--ntasks", "-n"],
         "each batch job runs one worker; use --max-workers to set the number of workers",
     ),
-    (&["--wait", "-W", "--wrap", "--test-only"], "the provisioner submits its own script, and does not wait for \
-     the batch job to finish"),
+    (
+        &["--wait", "-W", "--wrap", "--test-only"],
+        "the provisioner submits its own script, and does not wait for \
+     the batch job to finish",
+    ),
 ];
 /// `sbatch` would prefer these variables to the script's lines.
 const OVERRIDING: [&str; 9] = [

@@ -183,8 +183,8 @@ async fn a_running_moso_up_gets_more_nodes_and_its_job_runs_on() {
     for (more, words) in [
         ("--nodes 3", "is already running as process"),
         ("--nodes 2", "holds a cluster with 3 nodes, not 2"),
-        ("--nodes 4 --insecure", "with other --shards or --insecure"),
-        ("--nodes 4 --shards 3", "with other --shards or --insecure"),
+        ("--nodes 4 --insecure", "with different --shards or --insecure"),
+        ("--nodes 4 --shards 3", "with different --shards or --insecure"),
         ("--nodes 4 --port 1", "leave out --port"),
     ] {
         moso(&up(more)).await.refused(&[words]);

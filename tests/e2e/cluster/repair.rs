@@ -73,8 +73,11 @@ async fn a_replica_without_a_readable_state_votes_until_it_can_be_rebuilt() {
         cluster.nodes.view(1).await.is_some_and(|view| view.nodes[1].damaged_replicas == [1] && !view.nodes[2].up)
     })
     .await;
-    until("the repair waits", async || fs::read_to_string(cluster.nodes.log(2)).unwrap().contains("it needs 2")).await;
-    moso(&address, &["cluster", "move", "1", "--from", "2", "--to", "2"]).await.refused(&["it needs 2"]);
+    until("the repair waits", async || {
+        fs::read_to_string(cluster.nodes.log(2)).unwrap().contains("a majority requires 2")
+    })
+    .await;
+    moso(&address, &["cluster", "move", "1", "--from", "2", "--to", "2"]).await.refused(&["a majority requires 2"]);
 
     cluster.nodes.restart(3).await.unwrap();
     until("the replica is rebuilt", async || is_rebuilt(&cluster).await).await;

@@ -41,7 +41,7 @@ async fn a_cluster_s_folder_is_private_and_written_once() {
     moso(folder, "cluster install grid/ca").await.refused(&["must not be copied to other machines"]);
 
     moso(folder, "cluster add-host grid d --offline").await.refused(&["--zone"]);
-    moso(folder, "cluster add-host grid a --zone x --offline").await.refused(&["is already node 1"]);
+    moso(folder, "cluster add-host grid a --zone x --offline").await.refused(&["is already registered as node 1"]);
     moso(folder, "cluster add-host grid a --zone x --offline --replace --output json").await.json();
     let config = moso(folder, "node --config grid/hosts/a/node.toml --print-config").await;
     let config: toml::Table = config.stdout.parse().unwrap();

@@ -81,7 +81,7 @@ async fn a_name_in_rucio_belongs_to_the_job_that_wrote_it_first() {
         site.submit(&format!("{} --after {first}", line("second")), &["sh", "-c", "echo other > {output}"]).await;
     let _worker = site.worker();
     assert_eq!(site.error_of(first).await, "");
-    assert!(site.error_of(second).await.contains("Rucio has another file named user.me:00.hist"));
+    assert!(site.error_of(second).await.contains("Rucio already has a different file named user.me:00.hist"));
     let third = format!("submit {} -- true", line("third"));
     site.moso(&third.split(' ').collect::<Vec<_>>()).await.refused(&["another file named user.me:00.hist"]);
     assert_eq!(site.moso(&["data", "get", &first.to_string(), "@/copy"]).await.code, Some(0));

@@ -77,7 +77,7 @@ async fn a_broken_queue_and_a_broken_machine_are_excluded_and_come_back() {
     let shown = moso(&cluster, "queue show B").await.stdout;
     assert!(shown.contains("the last with exe 1 (job ") && !shown.contains("no <disk>"), "{shown}");
     let site = Site::start(&cluster).await;
-    assert!(site.page("/").await.body.contains("B is excluded, because jobs fail there."));
+    assert!(site.page("/").await.body.contains("B is excluded after job failures."));
     let page = site.page("/queue?name=A").await.body;
     assert!(page.contains("The machine bad at A gets only single jobs") && !page.contains("<disk>"), "{page}");
     // A job without a spare attempt is not taken as a probe.

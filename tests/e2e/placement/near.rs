@@ -84,9 +84,9 @@ async fn input_is_brought_within_a_sites_limit_until_the_transfer_sticks() {
     let rules =
         "out = sorted(r['name'][-1] for r in c.list_replication_rules({'rse_expression': 'BNL'}) if r['expires_at'])";
     let first = submit("user.mock.first", "Q_BNL", 3).await;
-    says(&grid.cluster, first + 1, "0 of 3 files are at BNL, 2 on their way, 1 wait").await;
+    says(&grid.cluster, first + 1, "0 of 3 files are at BNL, 2 in transit, 1 queued").await;
     let second = submit("user.mock.second", "Q_BNL", 4).await;
-    says(&grid.cluster, second + 1, "0 of 4 files are at BNL, 2 on their way, 2 wait").await;
+    says(&grid.cluster, second + 1, "0 of 4 files are at BNL, 2 in transit, 2 queued").await;
     assert_eq!(grid.python(rules).await, json!(["0", "1"]));
     grid.cluster.act(whole(second), Action::Release(Release {})).await;
     grid.cluster.job_in(second + 4, "activated").await;
@@ -100,7 +100,7 @@ async fn input_is_brought_within_a_sites_limit_until_the_transfer_sticks() {
         .await;
     let job = acquired_at(&address, "Q_BNL").await;
     assert!(job["inFiles"] == "user.mock.in.0" && job["ddmEndPointIn"] == "BNL", "{job}");
-    says(&grid.cluster, first + 2, "0 of 2 files are at BNL, 2 on their way").await;
+    says(&grid.cluster, first + 2, "0 of 2 files are at BNL, 2 in transit").await;
     assert_eq!(grid.python(rules).await, json!(["0", "1", "2"]));
 
     let anywhere = submit("user.mock.anywhere", "", 2).await;

@@ -103,7 +103,7 @@ async fn an_import_follows_its_source_and_keeps_what_operators_have_set() {
     json(&cluster, "queue create OWN").await;
     json(&cluster, "queue create Q2 maxrss=4000").await;
     let before = version(&cluster).await;
-    says(&cluster, &format!("{import} --dry-run"), &["299 created, 1 changed", "keeps its own maxrss"]).await;
+    says(&cluster, &format!("{import} --dry-run"), &["299 created, 1 changed", "keeps the locally set maxrss"]).await;
     assert_eq!(version(&cluster).await, before);
     says(&cluster, &import, &["299 created, 1 changed"]).await;
     let data = pilots_read(&cluster, "Q1").await;
@@ -164,10 +164,10 @@ async fn dry_runs_say_what_would_happen_to_jobs_and_a_queues_own_time_out_wins()
         all.as_array().unwrap().iter().map(one).collect::<Vec<_>>()
     };
     let before = version(&cluster).await;
-    let elsewhere = "A,B 50000 are waiting, and would be left to other queues in their pool";
+    let elsewhere = "A,B 50000 are waiting, and would have to run at other queues in their pool";
     let paused = [
         "A 1 are running, and would keep running",
-        "A 3 are waiting, and no queue could start them any more",
+        "A 3 are waiting, and no queue would be able to start them",
         elsewhere,
     ];
     assert_eq!(told("queue pause A").await, paused);

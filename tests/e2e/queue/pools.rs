@@ -87,7 +87,7 @@ async fn a_job_that_failed_runs_elsewhere_if_it_can() {
     let left = (
         "CERN",
         false,
-        "it failed at CERN, so its next attempt goes to another queue, unless no similar job starts there within 60 s",
+        "it failed at CERN, so its next attempt goes to another queue; it may run here if no similar job starts there within 60 s",
     );
     until("the other queue's workers are known", async || {
         queues(&cluster.client.explain(job).await.unwrap()).contains(&left)

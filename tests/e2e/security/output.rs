@@ -29,5 +29,5 @@ async fn the_error_of_a_failed_attempt_is_for_its_owner() {
     let mut logs = Command::new(program("moso"));
     logs.args(["--connect", &cluster.nodes.addrs()[0], "--ca"]).arg(ca).args(["logs", &job.to_string()]);
     let logs = run(logs.env("MOSO_TOKEN", token(&cluster, "bob", &[], &["submitter"]))).await;
-    assert!(logs.stdout.is_empty() && logs.stderr.contains("withheld: only anna"), "{logs:?}");
+    assert!(logs.stdout.is_empty() && logs.stderr.contains("permission to see it: only anna"), "{logs:?}");
 }

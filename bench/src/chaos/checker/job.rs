@@ -182,7 +182,8 @@ impl JobRecord {
                 // undecided.
                 let mut reports = self.reports.iter().filter(|report| report.attempt.session == holder.attempt.session);
                 if !reports.any(|report| report.ns < lease.answered_ns) {
-                    let text = format!("job {job} was leased again before its previous lease expired: {holder}; {lease}");
+                    let text =
+                        format!("job {job} was leased again before its previous lease expired: {holder}; {lease}");
                     verdict.broke(Rule::LeaseCutShort, lease.answered_ns, text);
                 }
             }
@@ -225,7 +226,11 @@ impl JobRecord {
             verdict.broke(Rule::Doubled, *ns, format!("job {job} is listed {} times", self.found.len()));
         }
         if state != "finished" {
-            verdict.broke(Rule::NotEnded, *ns, format!("job {job} should have finished, but its state is {state} ({end})"));
+            verdict.broke(
+                Rule::NotEnded,
+                *ns,
+                format!("job {job} should have finished, but its state is {state} ({end})"),
+            );
             return;
         }
         let success = |report: &&Report| report.outcome == Outcome::Finished;

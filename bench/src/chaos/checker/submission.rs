@@ -72,7 +72,8 @@ impl SubmissionRecord {
                     format!("submission {id} requested {} jobs, but task {} has {}", self.jobs, found.task, found.jobs);
                 verdict.broke(Rule::WrongJob, found.ns, text);
             } else if found.finished != found.jobs {
-                let text = format!("task {} reports only {} of {} jobs as finished", found.task, found.finished, found.jobs);
+                let text =
+                    format!("task {} reports only {} of {} jobs as finished", found.task, found.finished, found.jobs);
                 verdict.broke(Rule::NotEnded, found.ns, text);
             }
         }

@@ -44,7 +44,9 @@ pub(super) async fn lose_power(kind: FaultKind, site: &mut Site, rng: &mut StdRn
         let text = fs::read_to_string(log)?;
         let loss =
             text.get(known..).unwrap_or(&text).lines().find(|line| LOSSES.iter().any(|words| line.contains(words)));
-        loss.into_iter().for_each(|line| site.problem(format!("data that was already synced to disk was lost in a power failure: {line}")));
+        loss.into_iter().for_each(|line| {
+            site.problem(format!("data that was already synced to disk was lost in a power failure: {line}"))
+        });
     }
     Ok(())
 }
@@ -55,7 +57,10 @@ pub(super) async fn corrupt(site: &mut Site, rng: &mut StdRng) -> Result<()> {
     site.await_whole(&client(site).await?).await?;
     site.begin(FaultKind::Corrupt, format!("node {node}"));
     site.cluster.stop_node(node).await?;
-    let table = tables(&site.cluster.data(node))?.choose(&mut rng).cloned().context("the node has no database table files to corrupt")?;
+    let table = tables(&site.cluster.data(node))?
+        .choose(&mut rng)
+        .cloned()
+        .context("the node has no database table files to corrupt")?;
     let (file, mut byte) = (File::options().read(true).write(true).open(&table)?, [0]);
     file.read_exact_at(&mut byte, 8).and_then(|()| file.write_all_at(&[byte[0] ^ 1], 8))?;
     File::create(table.with_file_name("SCRUBBED"))?.set_modified(UNIX_EPOCH)?;

@@ -96,7 +96,9 @@ pub async fn run(common: &Common, args: &Counts) -> Result<bool> {
 fn budget(path: &Path, load: &str) -> Result<Figures> {
     let text = moso_proto::text::read(path).with_context(|| path.display().to_string())?;
     let mut all: BTreeMap<String, Figures> = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
-    all.remove(load).with_context(|| format!("{} does not define a performance budget for the workload {load:?}: add one", path.display()))
+    all.remove(load).with_context(|| {
+        format!("{} does not define a performance budget for the workload {load:?}: add one", path.display())
+    })
 }
 
 /// What the nodes did between two dumps.

@@ -66,7 +66,8 @@ impl Report {
         }
         for Memory { node, peak_mib, limit_mib } in &self.memory {
             if peak_mib > limit_mib {
-                problems.push(format!("node {node} used {peak_mib} MiB of memory, exceeding its limit of {limit_mib} MiB"));
+                problems
+                    .push(format!("node {node} used {peak_mib} MiB of memory, exceeding its limit of {limit_mib} MiB"));
             }
         }
         if self.told_when < 1.0 {

@@ -35,8 +35,7 @@ impl Host {
         command.args(["worker-host", "--threads", "1"]).stdin(Stdio::piped()).stdout(Stdio::piped());
         // Otherwise thousands of workers would warn that they reconnect.
         command.env("RUST_LOG", std::env::var("RUST_LOG").unwrap_or("error".into()));
-        let mut child =
-            command.process_group(0).kill_on_drop(true).spawn().context("cannot start a worker process")?;
+        let mut child = command.process_group(0).kill_on_drop(true).spawn().context("cannot start a worker process")?;
         let (requests, replies) = child.stdin.take().zip(child.stdout.take()).expect("both are pipes");
         Ok(Host { _child: child, requests, replies: BufReader::new(replies).lines() })
     }

@@ -128,7 +128,10 @@ impl<'a> Site<'a> {
     pub async fn await_hook(&self) -> Result<()> {
         let (mut told, mut since) = (self.told(), Instant::now());
         while told < self.hooked() {
-            ensure!(since.elapsed() < self.timeout, "timed out waiting for task completion notifications: received only {told}");
+            ensure!(
+                since.elapsed() < self.timeout,
+                "timed out waiting for task completion notifications: received only {told}"
+            );
             tokio::time::sleep(Duration::from_millis(100)).await;
             if self.told() > told {
                 (told, since) = (self.told(), Instant::now());

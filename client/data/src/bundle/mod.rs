@@ -102,7 +102,12 @@ fn layout(paths: &[PathBuf]) -> Result<BTreeMap<PathBuf, Entry>> {
                 None => drop(places.insert(place.clone(), Entry { path: path.clone(), is_link })),
                 Some((_, file)) if file.as_ref() == Some(real) || is_link => {}
                 Some((other, _)) => {
-                    refuse!("{} and {} would both be sent under the name {}: rename one of them", other.path.display(), path.display(), place.display())
+                    refuse!(
+                        "{} and {} would both be sent under the name {}: rename one of them",
+                        other.path.display(),
+                        path.display(),
+                        place.display()
+                    )
                 }
             }
         }

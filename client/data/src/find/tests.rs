@@ -95,9 +95,11 @@ async fn what_cannot_be_read_or_is_left_out_is_named() {
         "in/.moso/x",
         "empty/sub/a",
     ]);
-    for (word, why) in
-        [("dead/*", "dead/b is a link to gone"), ("loop", "loop/b is a link to b"), ("empty", "empty contains no files")]
-    {
+    for (word, why) in [
+        ("dead/*", "dead/b is a link to gone"),
+        ("loop", "loop/b is a link to b"),
+        ("empty", "empty contains no files"),
+    ] {
         assert!(tree.jobs(&["in", word]).await.starts_with(why), "{word}");
     }
     let left = LeftOut::default();

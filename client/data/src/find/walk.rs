@@ -28,7 +28,9 @@ pub fn find(path: &Path, may_be_empty: bool, left: &LeftOut) -> Result<Found> {
             }
             files => files,
         },
-        Ok(_) => refuse!("{name} is a pipe, a socket or a device, which workers cannot read: save its contents to a regular file"),
+        Ok(_) => refuse!(
+            "{name} is a pipe, a socket or a device, which workers cannot read: save its contents to a regular file"
+        ),
         Err(error) if !is_pattern(name) || path.is_symlink() => {
             return Err(Error::io(format!("cannot read {name}"), error));
         }

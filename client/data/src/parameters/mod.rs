@@ -76,7 +76,12 @@ impl Parameters {
     pub fn push(&mut self, values: &[impl AsRef<str>]) -> Result<()> {
         let bytes: usize = values.iter().map(|value| value.as_ref().len()).sum();
         let why = if values.len() != self.names.len() {
-            format!("found {} values, but expected {}, one for each column ({})", values.len(), self.names.len(), self.names.join(", "))
+            format!(
+                "found {} values, but expected {}, one for each column ({})",
+                values.len(),
+                self.names.len(),
+                self.names.join(", ")
+            )
         } else if values.iter().any(|value| value.as_ref().contains('\0')) {
             "a value contains a NUL character, which cannot be passed to a command".into()
         } else if bytes > ROW_BYTES_MAX {

@@ -99,9 +99,7 @@ pub async fn report_worker_statistics(service: &PandaService, call: &Call) -> Re
     let queue = call.args.loose_name("panda_queue");
     let text = call.args.text("statistics")?;
     if text.len() > STATISTICS_BYTES_MAX {
-        return Err(Refusal::new(format!(
-            "Argument error: 'statistics' must not exceed {STATISTICS_BYTES_MAX} bytes"
-        )));
+        return Err(Refusal::new(format!("Argument error: 'statistics' must not exceed {STATISTICS_BYTES_MAX} bytes")));
     }
     let figures: Map<String, Value> = serde_json::from_str(text)
         .map_err(|error| Refusal::new(format!("Type error: 'statistics' must be a JSON object: {error}")))?;

@@ -105,7 +105,10 @@ fn specs(call: &Call) -> Result<Vec<Spec>, Refusal> {
         _ => call.args.list("jobs")?,
     };
     if list.is_empty() || list.len() > SUBMISSION_JOBS_MAX {
-        return Err(Refusal::new(format!("a submission must contain 1 to {SUBMISSION_JOBS_MAX} jobs, not {}", list.len())));
+        return Err(Refusal::new(format!(
+            "a submission must contain 1 to {SUBMISSION_JOBS_MAX} jobs, not {}",
+            list.len()
+        )));
     }
     let read = |(at, job): (usize, &Value)| {
         let spec = match job {

@@ -68,7 +68,9 @@ fn patterns(item: &Params, name: &str) -> Result<Option<RegexSet>, Refusal> {
         return Ok(None);
     }
     let set = RegexSet::new(text.split(','));
-    set.map(Some).map_err(|error| Refusal::new(format!("an input's {name} option must contain valid regular expressions: {error}")))
+    set.map(Some).map_err(|error| {
+        Refusal::new(format!("an input's {name} option must contain valid regular expressions: {error}"))
+    })
 }
 
 /// The files of an input that its parameters select.

@@ -30,7 +30,9 @@ impl PandaService {
     pub async fn add_legacy_inputs(&self, lease: &Lease, body: &TaskBody, job: &mut Spec) -> Result<(), Fault> {
         let task = LegacyTask::load(self, body.task.unwrap_or(0)).await?;
         let listed = task.filter(|task| task.parts.iter().any(|part| part.task == lease.task_id));
-        let task = listed.ok_or_else(|| Fault::new(Code::Unavailable, "the task that this merge job belongs to has not been saved yet"))?;
+        let task = listed.ok_or_else(|| {
+            Fault::new(Code::Unavailable, "the task that this merge job belongs to has not been saved yet")
+        })?;
         let params = task.params(self).await?;
         let merged = TaskPart { positions: body.positions.clone(), ..TaskPart::of(Role::Merge) };
         let share = share(&params) as usize;

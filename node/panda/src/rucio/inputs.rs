@@ -162,7 +162,9 @@ impl Catalogue {
         if let Some(text) = note("input files not available at any site", &lost).filter(|_| lost.len() > LOST_MAX) {
             return Err(Refusal::new(format!("{text}. At most {LOST_MAX} input files may be missing")));
         }
-        listed.notes.extend(note("these inputs were skipped because files from later attempts have replaced them", &earlier));
+        listed
+            .notes
+            .extend(note("these inputs were skipped because files from later attempts have replaced them", &earlier));
         listed.notes.extend(note(
             "no site has these inputs, so their jobs will fail; retry the task once they are available",
             &lost,

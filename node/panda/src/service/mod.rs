@@ -158,8 +158,10 @@ impl PandaService {
         if now >= level::PANDA {
             return Ok(());
         }
-        let text =
-            format!("PanDA's API needs feature level {}, but the cluster is only at level {now}: upgrade all nodes", level::PANDA);
+        let text = format!(
+            "PanDA's API needs feature level {}, but the cluster is only at level {now}: upgrade all nodes",
+            level::PANDA
+        );
         Err(reply::refuse(&Fault { retry_after_ms: 1_000, ..Fault::new(Code::Unavailable, text) }))
     }
 

@@ -117,7 +117,9 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         _ if workflow.held => format!("it is held: run `moso release --task {id}` to continue"),
         _ if steps.build.is_some_and(failed) => format!("its build has failed: run `moso retry {id}` to build again"),
         _ if steps.merge.is_some_and(failed) => format!("its merge has failed: run `moso retry {id}` to merge again"),
-        _ if steps.close.is_some_and(failed) => format!("its closing job has failed: run `moso retry {id}` to rerun it"),
+        _ if steps.close.is_some_and(failed) => {
+            format!("its closing job has failed: run `moso retry {id}` to rerun it")
+        }
         _ if workflow.watch.is_some() && !steps.has_seen_all() && !steps.work.is_paused() => watch_verdict(steps, id),
         _ if steps.has_ended() && steps.watch.is_some() && steps.work.jobs == 0 => "it has found no files".to_owned(),
         _ if steps.has_ended() && steps.unmerged() > 0 && steps.work.plan.as_ref()?.verdict.is_empty() => {

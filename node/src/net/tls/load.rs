@@ -174,7 +174,11 @@ pub(crate) fn read_pem(key: &str, path: &Path) -> Result<Vec<u8>, String> {
 fn read_bytes(key: &str, path: &Path) -> Result<Vec<u8>, String> {
     let length = std::fs::metadata(path).map_err(|error| wrong(key, path, error))?.len();
     if length > FILE_BYTES_MAX {
-        return Err(wrong(key, path, format!("the file is too large: {length} bytes, the maximum is {FILE_BYTES_MAX}")));
+        return Err(wrong(
+            key,
+            path,
+            format!("the file is too large: {length} bytes, the maximum is {FILE_BYTES_MAX}"),
+        ));
     }
     std::fs::read(path).map_err(|error| wrong(key, path, error))
 }

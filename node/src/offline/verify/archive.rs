@@ -39,7 +39,11 @@ pub fn verify(store: &StateStore, machine: &Machine, report: &mut Report<'_>, ar
     name_some(shard, &alive, "has not ended, but is in the archive", report);
     name_some(shard, &archive.misplaced, "is archived under the wrong day, or its number was never assigned", report);
     if archive.jobs.len() as u64 > machine.ended_jobs() {
-        let what = format!("the archive contains more jobs ({}) than have ended ({})", archive.jobs.len(), machine.ended_jobs());
+        let what = format!(
+            "the archive contains more jobs ({}) than have ended ({})",
+            archive.jobs.len(),
+            machine.ended_jobs()
+        );
         report.finding(format_args!("shard {shard}"), what, Remedy::ReplaceReplica(shard));
     }
     let live = machine.tasks_from(0).filter_map(|task| expected(task, task.created_ms));

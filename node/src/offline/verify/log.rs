@@ -104,7 +104,8 @@ fn verify_shard(log: &SegmentLog, shard: u16, report: &mut Report<'_>) {
     }
     let state = &held.hard_state;
     if state.term < last_term {
-        let what = format!("the last vote's term ({}) is lower than the last log entry's term ({last_term})", state.term);
+        let what =
+            format!("the last vote's term ({}) is lower than the last log entry's term ({last_term})", state.term);
         report.finding(location(held.last_index), what, Remedy::ReplaceNode);
     }
     if state.commit > held.last_index {

@@ -96,7 +96,10 @@ fn against_log(shard: u16, log: &SegmentLog, applied: Applied, report: &mut Repo
     let location = format!("shard {shard}, index {}", applied.index);
     let (cut, last) = (held.truncated.0, held.last_index);
     if cut > applied.index {
-        let what = format!("entries are missing: the log was truncated at {cut}, but the last applied entry is {}", applied.index);
+        let what = format!(
+            "entries are missing: the log was truncated at {cut}, but the last applied entry is {}",
+            applied.index
+        );
         report.finding(location, what, Remedy::ReplaceReplica(shard));
     } else if applied.index > last {
         let what =
@@ -146,7 +149,10 @@ fn verify_bodies(store: &StateStore, machine: &Machine, report: &mut Report<'_>)
         }
         Ok(())
     })?;
-    for (what, which) in [("has not ended, but its stored body is missing", missing), ("has ended, but its stored body was not deleted", orphans)] {
+    for (what, which) in [
+        ("has not ended, but its stored body is missing", missing),
+        ("has ended, but its stored body was not deleted", orphans),
+    ] {
         name_some(shard, &which, what, report);
     }
     Ok(())

@@ -98,8 +98,10 @@ impl AdminApi {
         let query = MetaQueryCall::Get { kind: kind::SHARDS.into(), name: SHARDS_NAME.into() };
         let found = self.router.meta_query(&query).await?.pop().map_or(expected, |table| table.version);
         if found != expected {
-            let message = format!("the shard table is at version {found}, not version {expected} as expected: reload \
-             it and try again");
+            let message = format!(
+                "the shard table is at version {found}, not version {expected} as expected: reload \
+             it and try again"
+            );
             return Err(Fault::new(Code::VersionMismatch, message));
         }
         Ok(())
@@ -135,9 +137,10 @@ impl AdminApi {
         };
         let now = self.router.node_state.meta.load().level();
         if since > now {
-            let message =
-                format!("{kind} {name} needs feature level {since}, but the cluster is only at level {now}: upgrade \
-                 all nodes");
+            let message = format!(
+                "{kind} {name} needs feature level {since}, but the cluster is only at level {now}: upgrade \
+                 all nodes"
+            );
             return Err(Fault::new(Code::Unavailable, message));
         }
         Ok(())

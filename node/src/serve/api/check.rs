@@ -28,7 +28,10 @@ fn too_large(message: String) -> Fault {
 /// Refuses texts that are too long or contain control characters.
 pub fn name<'a>(field: &str, value: &'a str) -> Result<&'a str, Fault> {
     if value.len() > NAME_BYTES_MAX {
-        return Err(too_large(format!("{field} is {} bytes long, but at most {NAME_BYTES_MAX} are allowed", value.len())));
+        return Err(too_large(format!(
+            "{field} is {} bytes long, but at most {NAME_BYTES_MAX} are allowed",
+            value.len()
+        )));
     }
     if value.chars().any(char::is_control) {
         return Err(invalid(format!("{field} contains a control character")));

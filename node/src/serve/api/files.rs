@@ -46,7 +46,9 @@ impl FilesApi {
     ) -> Result<StoredFile, Fault> {
         match made_by {
             Some(attempt) => drop(self.running(who, attempt, is_value).await?),
-            None if is_value => return Err(invalid("uploading a return value requires a job ID and an attempt number")),
+            None if is_value => {
+                return Err(invalid("uploading a return value requires a job ID and an attempt number"));
+            }
             None if who.submitter || who.operator => {}
             None => return Err(Fault::new(Code::Forbidden, "uploading files requires permission to submit tasks")),
         }

@@ -468,7 +468,10 @@ fn action(action: Option<v1::act_request::Action>) -> Result<Action, Fault> {
         Asked::Hold(hold) => Action::Hold(hold.reason.into()),
         Asked::Release(_) => Action::Release,
         Asked::Retry(retry) if retry.attempts > ATTEMPTS_MAX => {
-            return Err(invalid(format!("the number of attempts ({}) exceeds the maximum of {ATTEMPTS_MAX}", retry.attempts)));
+            return Err(invalid(format!(
+                "the number of attempts ({}) exceeds the maximum of {ATTEMPTS_MAX}",
+                retry.attempts
+            )));
         }
         Asked::Retry(retry) => Action::Retry(if retry.attempts == 0 { 3 } else { retry.attempts }),
         Asked::Priority(priority) => Action::Priority(check::priority(priority.priority)?),

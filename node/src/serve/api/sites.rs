@@ -70,7 +70,9 @@ pub(super) async fn meta_at_level(router: &Router, needed: u32, what: &str) -> R
     match meta.level() {
         now if now >= needed => Ok(meta),
         now => {
-            let text = format!("{what} needs feature level {needed}, but the cluster is only at level {now}: upgrade all nodes");
+            let text = format!(
+                "{what} needs feature level {needed}, but the cluster is only at level {now}: upgrade all nodes"
+            );
             Err(Fault::new(Code::WrongState, text))
         }
     }

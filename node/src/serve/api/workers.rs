@@ -159,7 +159,10 @@ impl WorkersApi {
         let (pushes, mut pushed) = mpsc::channel(PUSHES);
         let ticket = self.sessions.open(own, pushes).ok_or_else(|| Fault {
             retry_after_ms: 5_000,
-            ..Fault::new(Code::Busy, format!("this node has reached its limit of {STREAMS_MAX} sessions: connect to another node"))
+            ..Fault::new(
+                Code::Busy,
+                format!("this node has reached its limit of {STREAMS_MAX} sessions: connect to another node"),
+            )
         })?;
         let seen = self.router.node_state.registry.comes(own, worker.clone(), self.now_ms());
         let session = Arc::new(Session {

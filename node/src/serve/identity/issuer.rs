@@ -89,7 +89,10 @@ pub(super) fn read_issuers(path: &Path) -> Result<Vec<Issuer>, String> {
     let bytes = crate::net::tls::read_file("token_issuers", path)?;
     let mut issuers: Vec<Issuer> = serde_json::from_slice(&bytes).map_err(|error| wrong(error.to_string()))?;
     if issuers.len() > TOKEN_ISSUERS_MAX {
-        return Err(wrong(format!("the file lists {} issuers, but at most {TOKEN_ISSUERS_MAX} are allowed", issuers.len())));
+        return Err(wrong(format!(
+            "the file lists {} issuers, but at most {TOKEN_ISSUERS_MAX} are allowed",
+            issuers.len()
+        )));
     }
     for issuer in &mut issuers {
         if issuer.issuer.is_empty() || issuer.audience.is_empty() {

@@ -180,9 +180,10 @@ fn sound(granted: Granted) -> Result<Granted, TokenError> {
         ));
     }
     if groups.len() > GROUPS_MAX || !groups.iter().all(|group| is_name(group)) {
-        let text =
-            format!("there must be at most {GROUPS_MAX} groups, and their names must consist of printable characters \
-             without spaces");
+        let text = format!(
+            "there must be at most {GROUPS_MAX} groups, and their names must consist of printable characters \
+             without spaces"
+        );
         return Err(TokenError::Claims(text));
     }
     Ok(granted)

@@ -106,10 +106,7 @@ pub(super) async fn run(
         let (reply, rerun) = choose(&live, &archived, end, &call)?;
         let force = amendment.as_ref().map_or(Force::Never, |amendment| amendment.force);
         if force == Force::IfLive && !archived.lives {
-            return Err(Fault::new(
-                Code::WrongState,
-                "the task has ended: it can only be changed as part of a retry",
-            ));
+            return Err(Fault::new(Code::WrongState, "the task has ended: it can only be changed as part of a retry"));
         }
         let has_body = amendment.iter().flat_map(|amendment| &amendment.amend.steps).any(|step| !step.body.is_empty());
         if has_body && !archived.step().array {

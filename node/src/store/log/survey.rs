@@ -83,7 +83,8 @@ fn look(path: PathBuf, bytes: &mut Vec<u8>) -> (Surveyed, Option<Head>) {
     }
     file.torn = head.begins(bytes, file.end);
     if let Some(later) = batch_behind(&head, bytes, file.end) {
-        file.damage.push((file.end, format!("a batch has the wrong checksum; the next valid batch is at byte {later}")));
+        file.damage
+            .push((file.end, format!("a batch has the wrong checksum; the next valid batch is at byte {later}")));
         file.torn = false;
     } else if tail::is_one_bit_off(&head, bytes, file.end) {
         file.damage.push((file.end, "one bit of the last batch is wrong".into()));

@@ -248,7 +248,7 @@ mod tests {
             ("name,value,parent\nx,\"1,000\",\n", "write 1000 or 1"),
             ("name;value;parent\nx;1,000;\n", "write 1000 or 1"),
             ("name;value;parent\nx;1.000;\n", "write 1000 or 1"),
-            ("name,value,parent\nx,\"1,5\",\n", "could mean two"),
+            ("name,value,parent\nx,\"1,5\",\n", "is ambiguous"),
             ("name,value,parent\nx,1,5,\n", "more cells"),
             ("name,parent,value\nx,,1,000\n", "more cells"),
             ("name,value,parent\nx,1,y\ny,1,x\n", "cycle"),

@@ -30,8 +30,10 @@ pub async fn remove_node(client: &Client, node: u32, wait: &Wait) -> Result<()> 
     }
     emptied(client, node, wait).await?;
     if !is_empty(&table(client).await?.0, node) {
-        bail!("node {node} cannot be removed until it has finished draining: run `moso cluster remove-node \
-         {node}` again later");
+        bail!(
+            "node {node} cannot be removed until it has finished draining: run `moso cluster remove-node \
+         {node}` again later"
+        );
     }
     match client.delete_object(kind::NODE, &node.to_string(), None).await {
         // An earlier request has deleted the node, and its reply was lost.

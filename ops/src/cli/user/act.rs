@@ -209,8 +209,11 @@ async fn retry_changed(client: &Client, amendment: &Amendment, request: AgainReq
     for (done, &task) in tasks.iter().enumerate() {
         let reply = match amendment.retry(client, task, request.attempts).await {
             Err(error) if done > 0 => {
-                let text = format!("retried {}, then failed to retry task {task} and skipped any remaining \
-                 tasks", text::ids(&tasks[..done]));
+                let text = format!(
+                    "retried {}, then failed to retry task {task} and skipped any remaining \
+                 tasks",
+                    text::ids(&tasks[..done])
+                );
                 return Err(anyhow::Error::new(error).context(text));
             }
             reply => reply?,

@@ -47,8 +47,10 @@ impl Logs {
             Ok(Some(log)) => return out.copy(io::BufReader::new(log)),
             _ if is_web(url) => say(format!("the whole log is at {}", url.escape_debug())),
             // The job may have run at a queue that keeps no logs.
-            Err(error) if !output.is_empty() => say(format!("showing only the end of the output, because the \
-             full log cannot be read: {error}")),
+            Err(error) if !output.is_empty() => say(format!(
+                "showing only the end of the output, because the \
+             full log cannot be read: {error}"
+            )),
             Err(error) => return Err(error.into()),
             Ok(None) if attempt == job.attempt || kept.is_some() => {
                 say("only the last 4 KiB of output are kept, unless the queue has a tag such as logs:file:/data/logs")

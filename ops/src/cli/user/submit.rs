@@ -163,8 +163,11 @@ impl Submit {
         let task = key.iter().fold(steps.add_to(image.into_iter().fold(task, FileTask::image)), FileTask::key);
         let submitted = files.add_to(client, many.add_to(task, &argv)?).await?.submit(client).await?;
         match key.filter(|_| submitted.reply.repeated) {
-            Some(key) => say(format!("task {} was already submitted with the key {key:?}: nothing new was \
-             submitted", submitted.id())),
+            Some(key) => say(format!(
+                "task {} was already submitted with the key {key:?}: nothing new was \
+             submitted",
+                submitted.id()
+            )),
             None => files::report(&submitted),
         }
         let reply = submitted.reply;

@@ -163,8 +163,11 @@ impl Settings {
         let ran = command.output().context(|| "cannot run the credential_process of the AWS profile")?;
         serde_json::from_slice(&ran.stdout).map_err(|_| {
             let said = String::from_utf8_lossy(&ran.stderr);
-            let text =
-                format!("the credential_process of the AWS profile did not return an access key ({}): {}", ran.status, said.trim());
+            let text = format!(
+                "the credential_process of the AWS profile did not return an access key ({}): {}",
+                ran.status,
+                said.trim()
+            );
             Error::Storage { text, is_temporary: false }
         })
     }

@@ -133,7 +133,9 @@ impl Upload<'_> {
         let mut copy = Download::new(None);
         let read = self.bucket.read(self.key, 0, &mut copy, self.patience).await;
         read.map_err(|error| {
-            error.during("the server reported an unexpected MD5 checksum, and the object cannot be read back to verify it")
+            error.during(
+                "the server reported an unexpected MD5 checksum, and the object cannot be read back to verify it",
+            )
         })?;
         self.sums.check(&copy.sums(), "the object")
     }

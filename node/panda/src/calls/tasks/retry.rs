@@ -130,9 +130,10 @@ pub async fn rerun(
         }
     };
     match jobs {
-        0 if !task.follows() => {
-            Err(refused(WRONG_STATE, format!("command rejected: all jobs of jediTaskID={} have finished, so there is nothing to retry", task.id)))
-        }
+        0 if !task.follows() => Err(refused(
+            WRONG_STATE,
+            format!("command rejected: all jobs of jediTaskID={} have finished, so there is nothing to retry", task.id),
+        )),
         jobs => Ok(jobs),
     }
 }

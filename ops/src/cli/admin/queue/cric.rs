@@ -77,8 +77,11 @@ fn read(text: &str) -> Result<Entries> {
             };
             all.into_iter().zip(1..).map(named).collect::<Result<_>>()?
         }
-        (None, other) => bail!("the input contains no queues: expected queue definitions, found \
-         {:.200}", other.to_string()),
+        (None, other) => bail!(
+            "the input contains no queues: expected queue definitions, found \
+         {:.200}",
+            other.to_string()
+        ),
     };
     let mut entries = Entries::new();
     for (name, value) in named.into_iter().filter(|(_, value)| !is_virtual(value)) {

@@ -135,8 +135,10 @@ fn data_value(site: &Site, key: &str, text: &str, any: bool) -> Result<(String, 
 fn part<'a>(mut value: &'a mut Value, path: &[&str]) -> Result<&'a mut Value, String> {
     for name in path {
         if name.is_empty() || !(value.is_object() || value.is_null()) {
-            return Err(format!("cannot set subfield {name:?} on {value}: a subfield needs a non-empty name, and \
-             its parent must be a JSON object"));
+            return Err(format!(
+                "cannot set subfield {name:?} on {value}: a subfield needs a non-empty name, and \
+             its parent must be a JSON object"
+            ));
         }
         value = &mut value[*name];
     }

@@ -132,8 +132,12 @@ impl Place {
         let given = match self.machine.as_deref().map(|given| machine_of(given.trim())) {
             None => return Ok(String::new()),
             Some("") => {
-                return Err(Usage("--machine needs a host name; omit the option to select the whole \
-                 queue".into()).into());
+                return Err(Usage(
+                    "--machine needs a host name; omit the option to select the whole \
+                 queue"
+                        .into(),
+                )
+                .into());
             }
             Some(given) => exclusion::split(&exclusion::name(&self.name, given)).1.to_owned(),
         };

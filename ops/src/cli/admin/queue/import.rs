@@ -84,8 +84,13 @@ impl Import {
         match rows.iter().filter(|row| row.outcome == "skipped").collect::<Vec<_>>()[..] {
             [] => Ok(()),
             ref all @ [row, ..] => {
-                bail!("skipped {} of the queues; the first was {:?}: \
-                 {}", all.len(), row.queue, plain(&row.notes.join("; ")))
+                bail!(
+                    "skipped {} of the queues; the first was {:?}: \
+                 {}",
+                    all.len(),
+                    row.queue,
+                    plain(&row.notes.join("; "))
+                )
             }
         }
     }
@@ -171,9 +176,13 @@ fn drained(site: &Site) -> Site {
 fn notes(site: &Site, entry: &Entry) -> Vec<String> {
     let own = site.imported.iter().flat_map(|imported| &imported.own);
     let differs = own.filter(|(field, source)| !source.is_null() && site.data.get(*field) != Some(*source));
-    let fields =
-        differs.map(|(field, source)| format!("keeps the locally set {field} (the source has \
-         {:.40})", source.to_string()));
+    let fields = differs.map(|(field, source)| {
+        format!(
+            "keeps the locally set {field} (the source has \
+         {:.40})",
+            source.to_string()
+        )
+    });
     let state = entry.state.filter(|state| *state != site.queue.state);
     let state =
         state.map(|state| format!("stays {} (the source has {})", super::state(site.queue.state), super::state(state)));

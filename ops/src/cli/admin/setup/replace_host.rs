@@ -58,8 +58,10 @@ impl ReplaceHost {
             }
             let sent = self.ssh.send_all(&[Target { folder: folder.of_host(&host), host: host.clone() }], &["--start"]);
             sent.ok().with_context(|| {
-                format!("cannot start node {new} on {host}: fix the problem and run this command again, or \
-                 remove node {new}")
+                format!(
+                    "cannot start node {new} on {host}: fix the problem and run this command again, or \
+                 remove node {new}"
+                )
             })?;
         }
         let started = async {

@@ -100,8 +100,10 @@ pub async fn restrict(client: &Client, share: &str, is_restricted: bool) -> Resu
             Some(TEST) => {
                 bail!("{TEST} is always restricted; to give everyone access, run `moso user set '*' shares={share}`")
             }
-            Some(whole) => bail!("{share} belongs to the restricted share {whole}: remove the restriction from \
-             {whole} instead"),
+            Some(whole) => bail!(
+                "{share} belongs to the restricted share {whole}: remove the restriction from \
+             {whole} instead"
+            ),
             None => {}
         }
         Ok(())

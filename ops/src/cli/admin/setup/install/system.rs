@@ -23,7 +23,8 @@ pub fn account(service: Service) -> Result<User> {
         let options = ["--system", "--user-group", "--no-create-home", "--shell", "/usr/sbin/nologin", "--home-dir"];
         run("useradd", &[&options[..], &[home, name]].concat())?;
     }
-    let user = User::from_name(name)?.with_context(|| format!("the system account {name} does not exist: create it"))?;
+    let user =
+        User::from_name(name)?.with_context(|| format!("the system account {name} does not exist: create it"))?;
     // As systemd does at the start; the check of the configuration comes before that.
     let is_empty =
         || Ok::<_, std::io::Error>(std::fs::read_dir(home)?.flatten().all(|one| one.file_name() == "lost+found"));
