@@ -212,6 +212,18 @@ pub fn seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u64, D::Erro
 /// # Errors
 /// See [`TokenError`].
 pub fn verify<C: serde::de::DeserializeOwned>(token: &str, expected: &Expected<'_>) -> Result<C, TokenError> {
+    verify_at(token, expected, now_s())
+}
+
+/// Like [`verify`], but at the Unix time `now_s` instead of the time of the system clock.
+///
+/// # Errors
+/// See [`TokenError`].
+pub fn verify_at<C: serde::de::DeserializeOwned>(
+    token: &str,
+    expected: &Expected<'_>,
+    now_s: u64,
+) -> Result<C, TokenError> {
     let parts = Parts::of(short(token)?)?;
     let header = &parts.header;
     let named = ALGORITHMS.iter().find(|known| known.0 == header.alg).map(|known| known.1);
@@ -239,7 +251,6 @@ pub fn verify<C: serde::de::DeserializeOwned>(token: &str, expected: &Expected<'
     if !here {
         return Err(TokenError::Audience);
     }
-    let now_s = now_s();
     if claims.exp.saturating_add(LEEWAY_S) <= now_s {
         return Err(TokenError::Expired);
     }

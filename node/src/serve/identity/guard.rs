@@ -150,7 +150,7 @@ impl Security {
         if let Some(worker) = worker_tokens::verify(&self.session_keys.load(), token)? {
             return Ok(Arc::new(worker));
         }
-        let granted = self.tokens.load().check(token)?;
+        let granted = self.tokens.load().check(token, now_s)?;
         let (issued_s, expires_s) = (granted.issued_s, granted.expires_s + LEEWAY_S);
         let principal = Arc::new(Principal { issued_s, expires_s, ..Principal::granted(&granted.grants) });
         self.checked.put(digest, expires_s, principal.clone(), now_s);

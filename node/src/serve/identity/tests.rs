@@ -58,13 +58,15 @@ fn groups_of_another_issuer_become_groups_and_roles() {
     let tokens = read(folder.path()).unwrap();
     let groups = json!(["/atlas", "/atlas/higgs", "/atlas/higgs/production", "/atlas/pilots"]);
     let token = key.sign_any(&claims(json!({ "preferred_username": "anna", "wlcg.groups": groups }))).unwrap();
-    let anna = Principal::granted(&tokens.check(&token).unwrap().grants);
+    let anna = Principal::granted(&tokens.check(&token, now_s()).unwrap().grants);
     assert_eq!(&*anna.user, "anna");
     assert!(anna.may_submit("anna", "higgs") && anna.may_submit("anna", "/atlas") && !anna.may_submit("anna", "top"));
     assert!(anna.may_steer("bob", "higgs") && !anna.may_steer("bob", "/atlas") && !anna.operator);
     assert!(anna.may_work("CERN") && !anna.may_work("RAL"));
     let token = json!({ "preferred_username": "olga", "wlcg.groups": ["/atlas/moso"] });
-    assert!(Principal::granted(&tokens.check(&key.sign_any(&claims(token)).unwrap()).unwrap().grants).operator);
+    assert!(
+        Principal::granted(&tokens.check(&key.sign_any(&claims(token)).unwrap(), now_s()).unwrap().grants).operator
+    );
 }
 
 #[test]
@@ -72,7 +74,7 @@ fn tokens_of_another_issuer_are_checked_as_the_own_ones() {
     let folder = tempfile::tempdir().unwrap();
     let key = issuer(folder.path(), json!({ "user_prefix": "atlas:" }));
     let tokens = read(folder.path()).unwrap();
-    let check = |more: Value| tokens.check(&key.sign_any(&claims(more)).unwrap());
+    let check = |more: Value| tokens.check(&key.sign_any(&claims(more)).unwrap(), now_s());
     assert_eq!(check(json!({})).unwrap().grants.user, "atlas:b1946ac9");
     assert_eq!(check(json!({ "aud": ["else", "moso.example"] })).unwrap().grants.user, "atlas:b1946ac9");
     assert_eq!(check(json!({ "aud": "else" })).unwrap_err(), TokenError::Audience);
@@ -81,6 +83,11 @@ fn tokens_of_another_issuer_are_checked_as_the_own_ones() {
     assert!(matches!(check(json!({ "iss": "moso://prod", "aud": "moso://prod" })).unwrap_err(), TokenError::Issuer(_)));
     assert_eq!(check(json!({ "exp": now_s() - 100 })).unwrap_err(), TokenError::Expired);
     assert_eq!(check(json!({ "nbf": now_s() + 100 })).unwrap_err(), TokenError::Early);
+    // The cluster's time counts, even if this node's system clock is a day off.
+    for time_s in [now_s() - 86_400, now_s() + 86_400] {
+        let token = key.sign_any(&claims(json!({ "nbf": time_s, "exp": time_s + 600 }))).unwrap();
+        tokens.check(&token, time_s).unwrap();
+    }
     for bad in [
         json!({ "sub": "a b" }),
         json!({ "sub": "a\nb" }),
@@ -109,7 +116,7 @@ fn capabilities_decide_where_a_token_has_any() {
         ("compute.create", "2.0", None),
     ] {
         let token = key.sign_any(&claims(json!({ "scope": scope, "wlcg.ver": version }))).unwrap();
-        let granted = tokens.check(&token).map(|granted| Principal::granted(&granted.grants).submitter);
+        let granted = tokens.check(&token, now_s()).map(|granted| Principal::granted(&granted.grants).submitter);
         assert_eq!(granted.ok(), submits, "{scope} {version}");
     }
 }
@@ -145,7 +152,10 @@ fn a_token_whose_keys_are_not_fetched_yet_is_to_come_again() {
     for keys in [json!("https://atlas.example/jwks"), json!(null)] {
         let key = issuer(folder.path(), json!({ "keys": keys, "keys_ca": "ca.pem" }));
         let tokens = read(folder.path()).unwrap();
-        assert_eq!(tokens.check(&key.sign_any(&claims(json!({}))).unwrap()).unwrap_err(), TokenError::Fetching);
+        assert_eq!(
+            tokens.check(&key.sign_any(&claims(json!({}))).unwrap(), now_s()).unwrap_err(),
+            TokenError::Fetching
+        );
         assert_eq!((tokens.key_files().count(), tokens.remote().count()), (0, 1));
         // Reading the files again keeps the keys that were already fetched.
         let mut again = read(folder.path()).unwrap();

@@ -6,7 +6,7 @@ use super::remote::{Found, Pace, RemoteKeys};
 use crate::model::limits::TOKENS_CACHED_MAX;
 use moso_proto::grant::{Grants, Role, audience, is_name};
 use moso_proto::token::{
-    ALGORITHMS, Algorithm, Claims, Expected, KeySet, TokenError, claimed_issuer, claimed_key, seconds, verify,
+    ALGORITHMS, Algorithm, Claims, Expected, KeySet, TokenError, claimed_issuer, claimed_key, seconds, verify_at,
 };
 use moso_proto::v1::LoginProvider;
 use parking_lot::Mutex;
@@ -149,7 +149,7 @@ impl Tokens {
         }
     }
 
-    pub fn check(&self, token: &str) -> Result<Granted, TokenError> {
+    pub fn check(&self, token: &str, now_s: u64) -> Result<Granted, TokenError> {
         let issuer = claimed_issuer(token)?;
         let own = audience(&self.cluster);
         if issuer == own
@@ -157,7 +157,7 @@ impl Tokens {
         {
             let audience = std::slice::from_ref(&own);
             let expected = Expected { issuer: &own, audience, algorithms: &[Algorithm::EdDSA], keys };
-            let Claims { sub, groups, roles, iat, exp, .. } = verify(token, &expected)?;
+            let Claims { sub, groups, roles, iat, exp, .. } = verify_at(token, &expected, now_s)?;
             let grants = Grants { user: sub, groups, roles };
             return sound(Granted { grants, issued_s: iat, expires_s: exp });
         }
@@ -166,7 +166,7 @@ impl Tokens {
         let Trusted { issuer, algorithms, keys } = trusted;
         let keys = &keys.find(&claimed_key(token)?)?;
         let expected = Expected { issuer: &issuer.issuer, audience: &issuer.audience, algorithms, keys };
-        let claims: Foreign = verify(token, &expected)?;
+        let claims: Foreign = verify_at(token, &expected, now_s)?;
         sound(issuer.granted(&claims)?)
     }
 }
