@@ -117,7 +117,7 @@ fn specs(call: &Call) -> Result<Vec<Spec>, Refusal> {
             _ => None,
         };
         spec.ok_or_else(|| {
-            Refusal::new(format!("job {at} is not a valid job specification: send a list of its fields and files"))
+            Refusal::new(format!("job {at} is not a valid job specification: use PanDA's client to serialise the job"))
         })
     };
     list.iter().enumerate().map(read).collect()

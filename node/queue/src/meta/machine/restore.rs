@@ -23,7 +23,7 @@ impl MetaMachine {
         shards: &ShardTable,
     ) -> Result<(), String> {
         if self.cluster().is_empty() {
-            return Err("there are no objects: the cluster was never created".to_owned());
+            return Err("the backup contains no configuration, because its cluster was never created".to_owned());
         }
         // The incarnations are left out, so that no id can be mistaken for an old replica's.
         let table = ShardTable { replicas: shards.replicas.clone(), ..ShardTable::default() };

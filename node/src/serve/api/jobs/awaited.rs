@@ -27,7 +27,7 @@ impl JobsApi {
         let run = |(first, jobs): (u64, u32)| match self.job_shard(first)? {
             (own, seq) if own == shard => Ok(seq..seq + u64::from(jobs)),
             _ => Err(invalid(format!(
-                "job {first} is not in the same shard as the first job (shard {shard}): send a separate request \
+                "job {first} is not in shard {shard}, unlike the request's first job: send a separate request \
                  for each shard"
             ))),
         };
