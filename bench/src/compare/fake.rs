@@ -169,7 +169,7 @@ async fn a_run_that_cannot_go_on_says_why() {
     let idle_queue = SMALL.replace("--workers 5", "--workers 2");
     for (args, fault, text) in [
         (SMALL, Some(Fault::Double), "1 jobs ended twice"),
-        (SMALL, Some(Fault::Refuse), "submission: no more today"),
+        (SMALL, Some(Fault::Refuse), "submission failed: no more today"),
         (&idle_queue, None, "--workers 3"),
     ] {
         let error = run(args, fault).await.0.err().map(|error| format!("{error:#}"));

@@ -217,7 +217,7 @@ mod tests {
         }
         assert!(parsed("run7").unwrap().ends_with("/run7"));
         for (text, why) in [
-            ("gsiftp://x", "not in gsiftp:"),
+            ("gsiftp://x", "unsupported scheme gsiftp"),
             ("file:run7", "absolute path"),
             ("s3://", "BUCKET"),
             ("rucio:x", "SCOPE"),

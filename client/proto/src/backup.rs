@@ -260,7 +260,7 @@ mod tests {
         }
         assert!(refused(|b| b.parts[2].files.swap(0, 1)).contains("order"));
         assert!(refused(|b| b.parts[2].files[1] = b.parts[2].files[0].clone()).contains("twice"));
-        assert!(refused(|b| b.parts[0].files.iter_mut().for_each(|f| f.bytes = u64::MAX)).contains("bytes"));
+        assert!(refused(|b| b.parts[0].files.iter_mut().for_each(|f| f.bytes = u64::MAX)).contains("total size"));
         assert!(refused(|b| b.parts[0].files.clear()).contains("no files"));
         assert!(refused(|b| b.parts[0].digest.truncate(8)).contains("digest"));
         assert!(refused(|b| b.parts[0].index = 0).contains("index"));

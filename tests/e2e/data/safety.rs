@@ -83,7 +83,7 @@ async fn a_name_in_rucio_belongs_to_the_job_that_wrote_it_first() {
     assert_eq!(site.error_of(first).await, "");
     assert!(site.error_of(second).await.contains("Rucio already has a different file named user.me:00.hist"));
     let third = format!("submit {} -- true", line("third"));
-    site.moso(&third.split(' ').collect::<Vec<_>>()).await.refused(&["another file named user.me:00.hist"]);
+    site.moso(&third.split(' ').collect::<Vec<_>>()).await.refused(&["a different file named user.me:00.hist"]);
     assert_eq!(site.moso(&["data", "get", &first.to_string(), "@/copy"]).await.code, Some(0));
     assert_eq!(site.read("copy/00.hist"), "attempt 1\n");
 }

@@ -174,7 +174,7 @@ async fn an_outage_of_rucio_delays_the_end_of_a_task() {
     let mut nowhere = parameters("user.mock.x", "user.mock.in");
     nowhere["task_parameters"]["destination"] = "NOWHERE".into();
     let refused = post(&addresses[0], "/api/v1/task/submit", &nowhere).await.json();
-    assert!(refused["message"].as_str().unwrap().contains("no storage NOWHERE"), "{refused}");
+    assert!(refused["message"].as_str().unwrap().contains("no writable storage element NOWHERE"), "{refused}");
     let report = json!({"x": {"guid": "g", "fsize": 1}}).to_string();
     let unknown =
         json!({"job_id": 1_u64 << 40, "attempt_nr": 1, "job_status": "finished", "job_output_report": report});

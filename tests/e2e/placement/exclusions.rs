@@ -79,7 +79,7 @@ async fn a_broken_queue_and_a_broken_machine_are_excluded_and_come_back() {
     let site = Site::start(&cluster).await;
     assert!(site.page("/").await.body.contains("B is excluded after job failures."));
     let page = site.page("/queue?name=A").await.body;
-    assert!(page.contains("The machine bad at A gets only single jobs") && !page.contains("<disk>"), "{page}");
+    assert!(page.contains("bad at A has received only single probe jobs") && !page.contains("<disk>"), "{page}");
     // A job without a spare attempt is not taken as a probe.
     let own = cluster.submit_one(TaskSpec { priority: 1, retry: common::retry(1, 0), ..common::task("B") }).await;
     assert!(moso(&cluster, &format!("explain {own}")).await.stdout.contains("moso queue include B"));

@@ -141,7 +141,7 @@ async fn lists_of_queues_are_checked_and_are_no_queues() {
     let submit = async |queue: &str| cluster.client.submit(Submission::new(task(queue)).array(1)).await;
     submit("*").await.unwrap();
     for (queue, code, part) in [
-        ("CERN*,RAL", Code::NotFound, "no queue matches \"RAL\"; there are BNL, CERN, CERN-2"),
+        ("CERN*,RAL", Code::NotFound, "no queue matches \"RAL\"; available queues: BNL, CERN, CERN-2"),
         ("BNL,!B*", Code::NotFound, "BNL,!B*"),
         ("CERN/*", Code::NotFound, "CERN/*"),
     ] {

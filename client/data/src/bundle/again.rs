@@ -141,6 +141,6 @@ mod tests {
         assert_eq!(found(&["lib", "lib/fit"], &["lib/fit"], &["fit", "lib/fit"]).unwrap(), ["new", "new"]);
         assert_eq!(found(&["conf", "lib"], &["lib/conf"], &["conf", "lib/conf"]).unwrap(), ["old", "new"]);
         assert_eq!(found(&["conf"], &["other/conf"], &["conf"]).unwrap(), ["new"]);
-        assert!(found(&["lib"], &["other/fit"], &[]).unwrap_err().to_string().contains("under the path lib/fit"));
+        assert!(found(&["lib"], &["other/fit"], &[]).unwrap_err().to_string().contains("send it as lib/fit"));
     }
 }

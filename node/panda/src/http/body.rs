@@ -203,6 +203,6 @@ mod tests {
         let body = Body::from_stream(futures::StreamExt::chain(stream, futures::stream::pending()));
         let refused = Reader::new(Duration::from_millis(20)).args(&HeaderMap::new(), body).await.unwrap_err();
         assert_eq!(refused.code, StatusCode::REQUEST_TIMEOUT);
-        assert!(refused.message.contains("more than 20ms"), "{}", refused.message);
+        assert!(refused.message.contains("timed out after 20ms"), "{}", refused.message);
     }
 }

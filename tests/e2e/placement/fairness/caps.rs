@@ -119,7 +119,7 @@ async fn live_jobs(site: &Site) {
     let hal = site.caller(token, Duration::ZERO).await;
     let outside = gil.submit(own("LIVE", ""), 4).await.unwrap().task_id;
     let change = StepChange { group: Some("small".into()), ..StepChange::default() };
-    says(gil.client.amend(amendment(outside, change, false)).await, "group small may have 3 live jobs");
+    says(gil.client.amend(amendment(outside, change, false)).await, "group small is limited to 3 live jobs");
     // Other nodes hear of the first jobs a moment later.
     let refusal = eventually("the group is full", async || hal.submit(own("LIVE", "small"), 2).await.err()).await;
     assert!(refusal.contains("group small has"), "{refusal}");
