@@ -106,7 +106,7 @@ pub use net::wire::NodeRef;
 pub use options::ClientOptions;
 pub use session::{Session, SessionOptions, Turn};
 pub use settings::{Settings, Source};
-pub use staged::{BadBody, JobKind, StagedCommand};
+pub use staged::{BadBody, StagedCommand, StagedKind};
 pub use submit::Submission;
 pub use worker::job::{Job, Phase, Stop};
 pub use worker::lifetime::Leaving;

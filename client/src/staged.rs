@@ -71,7 +71,7 @@ pub struct StagedCommand {
 /// What a [`StagedCommand`] tells its worker to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum JobKind<'a> {
+pub enum StagedKind<'a> {
     /// Run the command as part of the task's main work.
     Work,
     /// Run the command, and store the job's directory for the task's other jobs.
@@ -117,32 +117,32 @@ impl StagedCommand {
     pub const STEP_BODY_TYPE: &'static str = "command in steps";
 
     /// What the worker does. If the fields name several kinds, those that run no command take precedence.
-    pub fn kind(&self) -> JobKind<'_> {
+    pub fn kind(&self) -> StagedKind<'_> {
         match self {
-            Self { closes: Some(dataset), also_closes, .. } => JobKind::Close { dataset, others: also_closes },
-            Self { watches: Some(seconds), .. } => JobKind::Watch { unchanged_s: *seconds },
-            Self { brings: Some((dataset, site)), .. } => JobKind::Transfer { dataset, site },
-            Self { builds: true, .. } => JobKind::Build,
-            Self { merges_to: Some((folder, name)), .. } => JobKind::Merge { folder, name },
-            _ => JobKind::Work,
+            Self { closes: Some(dataset), also_closes, .. } => StagedKind::Close { dataset, others: also_closes },
+            Self { watches: Some(seconds), .. } => StagedKind::Watch { unchanged_s: *seconds },
+            Self { brings: Some((dataset, site)), .. } => StagedKind::Transfer { dataset, site },
+            Self { builds: true, .. } => StagedKind::Build,
+            Self { merges_to: Some((folder, name)), .. } => StagedKind::Merge { folder, name },
+            _ => StagedKind::Work,
         }
     }
 
     /// Replaces the [kind](Self::kind), and keeps everything else.
     #[must_use]
-    pub fn with_kind(self, kind: JobKind<'_>) -> Self {
+    pub fn with_kind(self, kind: StagedKind<'_>) -> Self {
         let also_closes = Vec::new();
         let work =
             Self { closes: None, also_closes, watches: None, brings: None, builds: false, merges_to: None, ..self };
         match kind {
-            JobKind::Work => work,
-            JobKind::Build => Self { builds: true, ..work },
-            JobKind::Merge { folder, name } => Self { merges_to: Some((folder.into(), name.into())), ..work },
-            JobKind::Close { dataset, others } => {
+            StagedKind::Work => work,
+            StagedKind::Build => Self { builds: true, ..work },
+            StagedKind::Merge { folder, name } => Self { merges_to: Some((folder.into(), name.into())), ..work },
+            StagedKind::Close { dataset, others } => {
                 Self { closes: Some(dataset.into()), also_closes: others.to_vec(), ..work }
             }
-            JobKind::Watch { unchanged_s } => Self { watches: Some(unchanged_s), ..work },
-            JobKind::Transfer { dataset, site } => Self { brings: Some((dataset.into(), site.into())), ..work },
+            StagedKind::Watch { unchanged_s } => Self { watches: Some(unchanged_s), ..work },
+            StagedKind::Transfer { dataset, site } => Self { brings: Some((dataset.into(), site.into())), ..work },
         }
     }
 
@@ -175,7 +175,8 @@ impl StagedCommand {
                 let staged: Self = serde_json::from_slice(body).map_err(|error| {
                     BadBody(format!("cannot parse the job body as a command with input or output files: {error}"))
                 })?;
-                let runs_command = matches!(staged.kind(), JobKind::Work | JobKind::Build | JobKind::Merge { .. });
+                let runs_command =
+                    matches!(staged.kind(), StagedKind::Work | StagedKind::Build | StagedKind::Merge { .. });
                 match runs_command && staged.command.argv.first().is_none_or(String::is_empty) {
                     true => Err(BadBody("the job body does not specify a program".into())),
                     false => Ok(staged),
@@ -209,12 +210,12 @@ mod tests {
     fn each_kind_replaces_the_previous_one_and_survives_encoding() {
         let (mut body, others) = (StagedCommand::from(Command::new(["true"])), ["b".to_owned()]);
         for kind in [
-            JobKind::Close { dataset: "a", others: &others },
-            JobKind::Watch { unchanged_s: 5 },
-            JobKind::Transfer { dataset: "a", site: "CERN" },
-            JobKind::Build,
-            JobKind::Merge { folder: "/out", name: "all" },
-            JobKind::Work,
+            StagedKind::Close { dataset: "a", others: &others },
+            StagedKind::Watch { unchanged_s: 5 },
+            StagedKind::Transfer { dataset: "a", site: "CERN" },
+            StagedKind::Build,
+            StagedKind::Merge { folder: "/out", name: "all" },
+            StagedKind::Work,
         ] {
             body = body.with_kind(kind.clone());
             assert_eq!(StagedCommand::decode(body.body_type(), &body.encode()).unwrap().kind(), kind);

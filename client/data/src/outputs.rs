@@ -6,7 +6,7 @@ use crate::location::{Input, Location};
 use crate::manifest::Manifest;
 use bytes::Bytes;
 use moso_client::v1::{Inputs, JobOutput};
-use moso_client::{Client, JobKind, StagedCommand};
+use moso_client::{Client, StagedCommand, StagedKind};
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -124,7 +124,7 @@ impl Outputs {
     pub async fn read_by(client: &Client, job: u64) -> Result<Outputs> {
         let inputs = client.inputs(job).await?;
         let body = StagedCommand::decode(&inputs.body_type, &inputs.body).unwrap_or_default();
-        let merges_all = matches!(body.kind(), JobKind::Merge { name, .. } if !name.contains("{index}"));
+        let merges_all = matches!(body.kind(), StagedKind::Merge { name, .. } if !name.contains("{index}"));
         let (mut manifest, mut written) = (None, Vec::with_capacity(inputs.jobs.len()));
         for job in &inputs.jobs {
             let mut outputs = match serde_json::from_slice::<Outputs>(&job.details) {

@@ -4,7 +4,7 @@ use crate::error::{Error, Result, refuse};
 use crate::target::Merged;
 use bytes::Bytes;
 use moso_client::v1::{Needs, RetryPolicy, StepSpec, TaskView};
-use moso_client::{Client, Command, JobKind, StagedCommand};
+use moso_client::{Client, Command, StagedCommand, StagedKind};
 use moso_proto::step::Role;
 
 /// The step that merges the outputs of a task's jobs, once these have succeeded. In its command, `{inputs}` stands for
@@ -87,7 +87,7 @@ pub(crate) async fn build_command(client: &Client, task: &TaskView) -> Result<Co
 
 /// The step that looks for new files. A file system or server may be away for a week.
 pub(crate) fn watching(tags: Vec<String>, every_s: u32) -> StepSpec {
-    let body = StagedCommand::default().with_kind(JobKind::Watch { unchanged_s: every_s });
+    let body = StagedCommand::default().with_kind(StagedKind::Watch { unchanged_s: every_s });
     let retry = RetryPolicy {
         max_attempts: 1_000,
         backoff_initial_ms: 2_000,
@@ -101,20 +101,20 @@ pub(crate) fn watching(tags: Vec<String>, every_s: u32) -> StepSpec {
 /// The step that closes these datasets. `None`: there are none.
 pub(crate) fn closing(mut datasets: impl Iterator<Item = String>) -> Option<StepSpec> {
     let (first, others) = (datasets.next()?, Vec::from_iter(datasets));
-    let body = StagedCommand::default().with_kind(JobKind::Close { dataset: &first, others: &others });
+    let body = StagedCommand::default().with_kind(StagedKind::Close { dataset: &first, others: &others });
     Some(StepSpec { body_type: body.body_type().into(), body: body.encode(), ..StepSpec::default() })
 }
 
 /// The body of the build that prepares this work.
 pub(crate) fn build_body(work: &StagedCommand, command: &Command) -> StagedCommand {
-    beside(work, command).with_kind(JobKind::Build)
+    beside(work, command).with_kind(StagedKind::Build)
 }
 
 /// The body of the jobs that merge the outputs of this work.
 pub(crate) fn merge_body(work: &StagedCommand, command: &Command, merged: &Merged) -> StagedCommand {
     let mut body = beside(work, command);
     (body.uses_build, body.reads_outputs) = (work.uses_build, true);
-    body.with_kind(JobKind::Merge { folder: &merged.target.folder.to_string(), name: &merged.target.name })
+    body.with_kind(StagedKind::Merge { folder: &merged.target.folder.to_string(), name: &merged.target.name })
 }
 
 /// A command with the files that were sent along, and the work's folder and variables unless it sets its own.

@@ -6,7 +6,7 @@ use crate::parameters;
 use crate::split::Jobs;
 use crate::streams::Streams;
 use crate::text::expand;
-use moso_client::{JobKind, StagedCommand};
+use moso_client::{StagedCommand, StagedKind};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -50,7 +50,7 @@ impl Target {
     /// # Errors
     /// If the body names no location.
     pub fn of_merge(body: &StagedCommand) -> Result<Option<Target>> {
-        let JobKind::Merge { folder, name } = body.kind() else { return Ok(None) };
+        let StagedKind::Merge { folder, name } = body.kind() else { return Ok(None) };
         Ok(Some(Target { folder: folder.parse()?, name: name.to_owned() }))
     }
 

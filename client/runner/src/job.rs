@@ -12,7 +12,7 @@ use crate::process::{Cause, Ended, Process};
 use crate::shortage::{cannot_start, is_shortage, says_disk_is_full};
 use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
-use moso_client::{Client, Code, Command, Job, JobKind, JobOutcome, Phase, StagedCommand, Stop};
+use moso_client::{Client, Code, Command, Job, JobOutcome, Phase, StagedCommand, StagedKind, Stop};
 use moso_data::outputs::Outputs;
 use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
@@ -54,9 +54,9 @@ async fn run_body(job: &Job, host: &Host) -> Attempt {
     let staged = StagedCommand::decode(&job.body_type, &job.body)
         .map_err(|error| JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry())?;
     match staged.kind() {
-        JobKind::Close { dataset, others } => Box::pin(close(job, [&[dataset.to_owned()], others].concat())).await,
-        JobKind::Watch { unchanged_s } => Box::pin(look(job, &host.cache.client, unchanged_s)).await,
-        JobKind::Transfer { dataset, site } => Box::pin(bring(job, &host.cache.client, dataset, site)).await,
+        StagedKind::Close { dataset, others } => Box::pin(close(job, [&[dataset.to_owned()], others].concat())).await,
+        StagedKind::Watch { unchanged_s } => Box::pin(look(job, &host.cache.client, unchanged_s)).await,
+        StagedKind::Transfer { dataset, site } => Box::pin(bring(job, &host.cache.client, dataset, site)).await,
         _ => host.run_command(job, staged).await,
     }
 }

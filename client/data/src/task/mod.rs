@@ -9,7 +9,7 @@ use crate::split::SplitRule;
 use crate::steps::{self, Merge};
 use crate::{chain, storage, submission};
 use moso_client::v1::{self, Needs, Plan, RetryPolicy, StepSpec, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
-use moso_client::{Client, Command, JobKind, StagedCommand, Submission};
+use moso_client::{Client, Command, StagedCommand, StagedKind, Submission};
 use moso_proto::Requirement;
 use prepare::Files;
 use std::collections::BTreeSet;
@@ -393,7 +393,7 @@ impl FileTask {
 
 /// A task of one job, which waits until a dataset is at a site. It uses the worker's credentials for Rucio.
 fn bringing(task: &TaskSpec, dataset: &Location, site: &str) -> Submission {
-    let body = StagedCommand::default().with_kind(JobKind::Transfer { dataset: &dataset.to_string(), site });
+    let body = StagedCommand::default().with_kind(StagedKind::Transfer { dataset: &dataset.to_string(), site });
     let retry = RetryPolicy {
         max_attempts: storage::rucio::ARRIVAL_CHECKS_MAX,
         backoff_initial_ms: 5_000,

@@ -14,7 +14,7 @@ use crate::process::open_files::Reservation;
 use crate::rescue;
 use crate::shortage::is_due_to_shortage;
 use inputs::Inputs;
-use moso_client::{Command, Job, JobKind, JobOutcome, StagedCommand};
+use moso_client::{Command, Job, JobOutcome, StagedCommand, StagedKind};
 use moso_data::outputs::Outputs;
 use moso_data::overwrite::{Writer, remove_folder};
 use moso_data::parameters::{self, Row};
@@ -93,7 +93,7 @@ impl<'a> Stage<'a> {
             error => failed(error),
         };
         let has_files = staged.manifest.is_some() || staged.reads_outputs;
-        if has_files || staged.bundle.is_some() || staged.kind() == JobKind::Build || staged.uses_build {
+        if has_files || staged.bundle.is_some() || staged.kind() == StagedKind::Build || staged.uses_build {
             Box::pin(stage.stage_in(job, &staged)).await.map_err(failed)?;
         }
         // Checked again later. A job whose result could not be kept need not run.
@@ -210,7 +210,7 @@ impl<'a> Stage<'a> {
         for (label, target) in targets {
             let name = target.name_with(job.index, &self.inputs.files, &self.parameters);
             // The inputs of a follower are not all known at its submission, when the names of outputs are checked.
-            let may_collide = staged.reads_outputs && staged.kind() == JobKind::Work && !target.tells_inputs_apart();
+            let may_collide = staged.reads_outputs && staged.kind() == StagedKind::Work && !target.tells_inputs_apart();
             let input = self.inputs.files.first().filter(|_| may_collide).map_or("", |input| &input.path);
             let writer = Writer::of(staged).job(&[&name, input]);
             let written = self.prepare_output(&target, &own)?.join(&name);
@@ -254,11 +254,11 @@ impl<'a> Stage<'a> {
 
     /// Lets the job run in a copy of the files that were sent along, or of what the build has made of them.
     async fn unpack(&mut self, job: &Job, staged: &StagedCommand, own: &Path) -> Result<()> {
-        let is_build = staged.kind() == JobKind::Build;
+        let is_build = staged.kind() == StagedKind::Build;
         let archive = match &staged.bundle {
             _ if staged.uses_build => Some(self.cache.build(job.task).await?),
             // Files that are sent again are named only in the body of the work, since a merge may have no job yet.
-            Some(own) if matches!(staged.kind(), JobKind::Merge { .. }) => {
+            Some(own) if matches!(staged.kind(), StagedKind::Merge { .. }) => {
                 let work = self.cache.client.inputs(job.id).await?;
                 let name = StagedCommand::decode(&work.body_type, &work.body).ok().and_then(|work| work.bundle);
                 Some(self.cache.bundle(name.as_ref().unwrap_or(own)).await?)
