@@ -60,3 +60,10 @@ pub const BACKUPS: u32 = 9;
 /// Since this level, nodes compare the ready jobs of all shards, tasks can limit their running jobs, GPUs count in caps
 /// and shares, and calls between nodes have an encoding that can grow.
 pub const SCHEDULER: u32 = 9;
+
+/// Since this level, plain tasks can have a unique key, tasks carry a trace context, and a job can ask to run again
+/// after a delay.
+pub const TYPED_JOBS: u32 = 9;
+
+/// Since this level, an update about a task's parent is ignored if the task was resumed after the update was prepared.
+pub const PARENT_ROUNDS: u32 = 9;
