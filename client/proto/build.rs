@@ -9,7 +9,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 #[cfg(feature = "messages")]
 fn compile() -> Result<(), Box<dyn std::error::Error>> {
-    let names = ["jobs", "tasks", "workers", "admin", "sites", "provision", "backup", "files", "login", "calls"];
+    let names =
+        ["jobs", "tasks", "workers", "admin", "sites", "provision", "backup", "files", "login", "calls", "schedules"];
     let files = protox::compile(names.map(|name| format!("{name}.proto")), ["proto"])?;
     let mut config = prost_build_driver::configure()
         .build_client(cfg!(feature = "client"))

@@ -67,3 +67,6 @@ pub const TYPED_JOBS: u32 = 9;
 
 /// Since this level, an update about a task's parent is ignored if the task was resumed after the update was prepared.
 pub const PARENT_ROUNDS: u32 = 9;
+
+/// Since this level, shards keep schedules and submit their tasks.
+pub const SCHEDULES: u32 = 9;

@@ -127,6 +127,25 @@ impl Shape for v1::TaskSubmission {
     ];
 }
 
+impl Shape for v1::ScheduleSpec {
+    const LISTS: &'static [List] = &[
+        list(&[6, 1, 3], 1_000, "jobs"),
+        list(&[6, 1, 2, 8, 6], 1_000, "tags"),
+        list(&[6, 1, 3, 3, 6], 1_000, "tags of jobs"),
+        list(&[6, 2, 4], 1_000, "rules"),
+        list(&[6, 3, 3, 6], 1_000, "tags of the build"),
+        list(&[6, 3, 6], 1_000, "rules of the build"),
+        list(&[6, 4, 1, 3, 6], 1_000, "tags of the merge"),
+        list(&[6, 4, 1, 6], 1_000, "rules of the merge"),
+        list(&[6, 7], 1_000, "files"),
+        list(&[6, 8], 1_000, "targets"),
+        list(&[6, 9, 1, 3, 6], 1_000, "tags of the watch"),
+        list(&[6, 9, 1, 6], 1_000, "rules of the watch"),
+        list(&[6, 10, 3, 6], 1_000, "tags of the closing job"),
+        list(&[6, 10, 6], 1_000, "rules of the closing job"),
+    ];
+}
+
 impl Shape for v1::AmendRequest {
     const LISTS: &'static [List] =
         &[list(&[2], 100, "steps"), list(&[2, 6, 6], 1_000, "tags"), list(&[3], 1_000, "files")];
@@ -151,6 +170,7 @@ without_lists! {
     JobRequest TaskRequest PutObjectRequest ObjectKey ClusterRequest BackupRequest AuditRequest AuditList WorkersRequest
     SubmitReply SubmitAnswers JobView JobList TaskView TaskList Explanation ActReply AgainReply NodeFrame Object
     ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
+    ScheduleKey PauseScheduleRequest ListSchedulesRequest ScheduleList ScheduleView
     NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest MaxRunningRequest TaskIds
     DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers AwaitRequest JobEnds WorkerToken
 }
