@@ -82,6 +82,7 @@ mod options;
 mod partial;
 mod provision;
 mod query;
+pub mod schedules;
 mod session;
 mod settings;
 mod sites;

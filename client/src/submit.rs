@@ -9,7 +9,9 @@ use crate::net::submission_id::SubmissionId;
 use crate::query::shard_of_task;
 use bytes::Bytes;
 use moso_proto::id::shard_of_submission;
-use moso_proto::v1::{ExtendRequest, JobSpec, Needs, Plan, PlanRequest, SubmitReply, SubmitRequest, TaskSpec};
+use moso_proto::v1::{
+    ExtendRequest, JobSpec, Needs, Plan, PlanRequest, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission,
+};
 use moso_proto::{Code, MESSAGE_BYTES_MAX, level};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
@@ -102,6 +104,12 @@ impl Submission {
         let texts = [&task.name, &task.queue, &task.owner, &task.group, &task.share, &task.label, &task.body_type];
         let texts: usize = texts.into_iter().chain([&task.campaign, &task.processing_type]).map(String::len).sum();
         self.jobs.iter().map(job).sum::<usize>() + texts + tags(&task.needs) + task.body.len() + 4 * EACH
+    }
+
+    /// The task that a schedule submits. The cluster gives each period an ID of its own.
+    pub(crate) fn into_template(mut self) -> Result<TaskSubmission> {
+        let plan = self.plan.take();
+        Ok(TaskSubmission { work: Some(self.into_request()?), plan, ..TaskSubmission::default() })
     }
 
     /// Each attempt fills in the ID.

@@ -1,0 +1,152 @@
+//! Creates, lists and changes schedules.
+
+use super::info::ScheduleInfo;
+use super::spec::ScheduleSpec;
+use crate::client::Client;
+use crate::error::Result;
+use crate::net::pool::{Connection, Node};
+use crate::sites::below_level;
+use crate::submit::Submission;
+use moso_proto::v1::schedules_client::SchedulesClient;
+use moso_proto::v1::{ListSchedulesRequest, PauseScheduleRequest, ScheduleKey, TaskSubmission};
+use moso_proto::{MESSAGE_BYTES_MAX, level};
+use tonic::Status;
+
+/// The largest page of schedules that a node returns.
+const PAGE: u32 = 1_000;
+
+impl Client {
+    /// Creates a schedule that submits this task periodically, or replaces the owner's schedule of the same name. A
+    /// replaced schedule keeps its counters and stays paused if it was, so a service can call this at every start.
+    ///
+    /// # Errors
+    /// [`Code::Invalid`](crate::Code::Invalid) for a wrong cron expression or time zone, or a task with a start time,
+    /// deadline, key or dependency. [`Code::WrongState`](crate::Code::WrongState) below feature level 9.
+    pub async fn put_schedule(&self, spec: ScheduleSpec, submission: Submission) -> Result<ScheduleInfo> {
+        self.put_task_schedule(spec, submission.into_template()?).await
+    }
+
+    /// Like [`put_schedule`](Self::put_schedule), for a task with steps, files or notifications.
+    ///
+    /// # Errors
+    /// The same as [`put_schedule`](Self::put_schedule).
+    pub async fn put_task_schedule(&self, spec: ScheduleSpec, mut task: TaskSubmission) -> Result<ScheduleInfo> {
+        if let Some(task) = task.work.as_mut().and_then(|work| work.task.as_mut()).filter(|task| task.owner.is_empty())
+        {
+            task.owner = default_owner(self);
+        }
+        let put = |node: Node, call| async move { stub(&node).put_schedule(call).await.map_err(too_old) };
+        Ok(self.call(None, spec.into_request(task), put).await?.into())
+    }
+
+    /// A handle for the caller's schedule with this name. This does not contact the cluster.
+    pub fn schedule(&self, name: impl Into<String>) -> ScheduleHandle {
+        ScheduleHandle { client: self.clone(), key: ScheduleKey { owner: default_owner(self), name: name.into() } }
+    }
+
+    /// All schedules of one owner or of everybody, sorted by owner and name.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn schedules(&self, owner: Option<&str>) -> Result<Vec<ScheduleInfo>> {
+        let (mut all, mut cursor) = self.schedule_page(owner, PAGE, None).await?;
+        while cursor.is_some() {
+            let (page, next) = self.schedule_page(owner, PAGE, cursor.as_deref()).await?;
+            all.extend(page);
+            cursor = next;
+        }
+        Ok(all)
+    }
+
+    /// A page of up to 1,000 [`schedules`](Self::schedules), and the cursor of the next page if there is one.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn schedule_page(
+        &self,
+        owner: Option<&str>,
+        limit: u32,
+        cursor: Option<&str>,
+    ) -> Result<(Vec<ScheduleInfo>, Option<String>)> {
+        let (owner, cursor) = (owner.unwrap_or_default().into(), cursor.unwrap_or_default().into());
+        let list = |node: Node, call| async move { stub(&node).list_schedules(call).await.map_err(too_old) };
+        let page = self.call(None, ListSchedulesRequest { owner, limit, cursor }, list).await?;
+        Ok((page.schedules.into_iter().map(Into::into).collect(), Some(page.cursor).filter(|next| !next.is_empty())))
+    }
+}
+
+/// Refers to a schedule by its owner and name; see [`Client::schedule`].
+#[derive(Clone)]
+#[must_use]
+pub struct ScheduleHandle {
+    client: Client,
+    key: ScheduleKey,
+}
+
+impl std::fmt::Debug for ScheduleHandle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("ScheduleHandle").field(&self.key.owner).field(&self.key.name).finish()
+    }
+}
+
+impl ScheduleHandle {
+    /// Refers to another user's schedule of this name instead. An empty owner means the caller.
+    pub fn owner(mut self, owner: impl Into<String>) -> Self {
+        let owner = owner.into();
+        self.key.owner = if owner.is_empty() { default_owner(&self.client) } else { owner };
+        self
+    }
+
+    /// The schedule's current state.
+    ///
+    /// # Errors
+    /// [`Code::NotFound`](crate::Code::NotFound) if there is no such schedule.
+    pub async fn info(&self) -> Result<ScheduleInfo> {
+        let get = |node: Node, call| async move { stub(&node).get_schedule(call).await.map_err(too_old) };
+        Ok(self.client.call(None, self.key.clone(), get).await?.into())
+    }
+
+    /// Stops submitting tasks. Tasks that were already submitted continue.
+    ///
+    /// # Errors
+    /// As for [`info`](Self::info), and [`Code::Forbidden`](crate::Code::Forbidden) if the caller may not change it.
+    pub async fn pause(&self) -> Result<ScheduleInfo> {
+        self.set_paused(true).await
+    }
+
+    /// Continues with the next period. Periods that passed during the pause get no task.
+    ///
+    /// # Errors
+    /// The same as [`pause`](Self::pause).
+    pub async fn resume(&self) -> Result<ScheduleInfo> {
+        self.set_paused(false).await
+    }
+
+    /// Removes the schedule and returns its last state. Tasks that were already submitted continue.
+    ///
+    /// # Errors
+    /// The same as [`pause`](Self::pause). If a reply is lost, the repeated call may report that the schedule is gone.
+    pub async fn remove(&self) -> Result<ScheduleInfo> {
+        let remove = |node: Node, call| async move { stub(&node).remove_schedule(call).await.map_err(too_old) };
+        Ok(self.client.call(None, self.key.clone(), remove).await?.into())
+    }
+
+    async fn set_paused(&self, paused: bool) -> Result<ScheduleInfo> {
+        let ScheduleKey { owner, name } = self.key.clone();
+        let pause = |node: Node, call| async move { stub(&node).pause_schedule(call).await.map_err(too_old) };
+        Ok(self.client.call(None, PauseScheduleRequest { owner, name, paused }, pause).await?.into())
+    }
+}
+
+/// Empty with TLS, because the cluster then knows the caller.
+fn default_owner(client: &Client) -> String {
+    if client.options().tls.is_none() { client.options().author.clone() } else { String::new() }
+}
+
+fn stub(node: &Node) -> SchedulesClient<Connection> {
+    SchedulesClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+fn too_old(status: Status) -> Status {
+    below_level(status, level::SCHEDULES)
+}
