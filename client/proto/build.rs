@@ -12,6 +12,8 @@ fn compile() -> Result<(), Box<dyn std::error::Error>> {
     let names =
         ["jobs", "tasks", "workers", "admin", "sites", "provision", "backup", "files", "login", "calls", "schedules"];
     let files = protox::compile(names.map(|name| format!("{name}.proto")), ["proto"])?;
+    let descriptors = std::path::Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin");
+    std::fs::write(descriptors, protox::prost::Message::encode_to_vec(&files))?;
     let mut config = prost_build_driver::configure()
         .build_client(cfg!(feature = "client"))
         .build_server(cfg!(feature = "server"))
@@ -24,6 +26,7 @@ fn compile() -> Result<(), Box<dyn std::error::Error>> {
     for view in [
         "Needs",
         "JobView",
+        "JobProgress",
         "Attempt",
         "JobList",
         "TaskView",

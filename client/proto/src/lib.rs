@@ -25,7 +25,7 @@ pub use cluster::{backup, health, level, setting, shards, view};
 pub use grpc::shape;
 #[cfg(any(feature = "client", feature = "server"))]
 pub use grpc::{codec, corked};
-pub use job::{call, counts, history, result, rules, split, state, step};
+pub use job::{call, counts, history, progress, result, rules, split, state, step};
 pub use site::{exclusion, pilot, pool, queue_data, worker};
 
 pub use auth::secret::Secret;
@@ -41,6 +41,10 @@ pub use tag::BadTag;
 pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/moso.v1.rs"));
 }
+
+/// The encoded `FileDescriptorSet` of the API, for server reflection.
+#[cfg(feature = "server")]
+pub static FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
 /// Maximum size of a gRPC message in either direction, bytes: twice a full submission (4 MiB of bodies) or lease reply.
 pub const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;

@@ -6,12 +6,15 @@ use crate::worker::confirmation::Confirmation;
 use crate::worker::job::{Job, Phase, Progress, Stop};
 use crate::worker::suspects;
 use moso_proto::counts::{self, Counts};
-use moso_proto::v1::{CommandKind, Ending, Heartbeat, HeartbeatReply, JobCommand, Lease, Measures, Resources};
+use moso_proto::progress::REPORTS_MAX;
+use moso_proto::v1::{
+    CommandKind, Ending, Heartbeat, HeartbeatReply, JobCommand, Lease, Measures, ProgressReport, Resources,
+};
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Maximum number of jobs whose waiting one heartbeat reports.
 const WAITS_MAX: usize = 256;
@@ -19,6 +22,10 @@ const WAITS_MAX: usize = 256;
 const ENDINGS_MAX: usize = 256;
 /// Shortest heartbeat interval, whatever a lease asks for.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
+/// Shortest time between a heartbeat and an early one that reports progress.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+/// The same for each job held, because a heartbeat lists them all.
+const PROGRESS_INTERVAL_PER_JOB: Duration = Duration::from_millis(1);
 
 struct Entry {
     attempt: u32,
@@ -83,6 +90,8 @@ pub(crate) struct Held {
     grace: Duration,
     grace_end: Option<Instant>,
     is_in_outage: bool,
+    last_heartbeat: Option<Instant>,
+    progress_changed: Arc<Notify>,
 }
 
 impl Held {
@@ -155,6 +164,8 @@ impl Held {
             cpu_ms: AtomicU64::new(0),
             memory_peak_kib: AtomicU64::new(0),
             waits: Default::default(),
+            work: Default::default(),
+            changed: self.progress_changed.clone(),
         });
         let ttl = Duration::from_millis(lease.ttl_ms.into());
         let confirmation = Arc::new(Confirmation::new(ttl, granted));
@@ -218,6 +229,7 @@ impl Held {
     /// The next heartbeat. It includes every lease except those known to be lost.
     pub fn heartbeat(&mut self, now: Instant) -> Heartbeat {
         self.seq += 1;
+        self.last_heartbeat = Some(now);
         if self.open.len() == HEARTBEATS_OPEN_MAX {
             self.open.pop_front();
         }
@@ -248,8 +260,25 @@ impl Held {
             let waits =
                 progress.waits.lock().ok().and_then(|text| text.clone()).filter(|_| measures.waits.len() < WAITS_MAX);
             measures.waits.extend(waits.map(|text| moso_proto::v1::Wait { job_id: *id, attempt: *attempt, text }));
+            if measures.progress.len() < REPORTS_MAX
+                && let Some(work) = progress.work.lock().ok().and_then(|work| work.as_deref().cloned())
+            {
+                measures.progress.push(ProgressReport { job_id: *id, attempt: *attempt, progress: Some(work) });
+            }
         }
         measures
+    }
+
+    /// The earliest time for a heartbeat that reports new progress. `None` while a heartbeat is unanswered, so that
+    /// progress adds no load to a cluster that is slow already.
+    pub fn progress_at(&self, now: Instant) -> Option<Instant> {
+        let interval = PROGRESS_INTERVAL.max(PROGRESS_INTERVAL_PER_JOB * self.entries.len() as u32);
+        self.open.is_empty().then(|| self.last_heartbeat.map_or(now, |last| last + interval))
+    }
+
+    /// Waits until a job's progress has changed since this last completed. Cancel-safe.
+    pub async fn progress_changed(&self) {
+        self.progress_changed.notified().await;
     }
 
     /// Processes the answer to a heartbeat: leases that it does not report as lost were valid when the heartbeat was
@@ -411,9 +440,36 @@ mod tests {
             attempts: vec![1],
             cpu_ms: vec![2_000],
             memory_peak_kib: vec![300],
-            waits: Vec::new(),
+            ..Measures::default()
         };
         assert_eq!(held.measures(), measures);
+    }
+
+    #[test]
+    fn progress_is_sent_early_at_a_limited_rate_and_then_repeated() {
+        use futures::FutureExt;
+
+        let (mut held, now) = (Held::default(), Instant::now());
+        let lease = Lease { job_id: 1, attempt: 2, ..Lease::default() };
+        let Taken::New(job) = held.insert(lease, now, 1) else { panic!("the lease is new") };
+        job.set_progress(1, 10, "");
+        assert!(held.progress_changed().now_or_never().is_some());
+        assert_eq!(held.progress_at(now), Some(now));
+        job.set_progress(1, 10, "");
+        assert!(held.progress_changed().now_or_never().is_none(), "nothing has changed");
+
+        job.set_progress(2, 10, &"€".repeat(100));
+        let progress = Some(moso_proto::v1::JobProgress { done: 2, total: 10, message: "€".repeat(66) });
+        for _ in 0..2 {
+            let seq = held.heartbeat(now).seq;
+            assert_eq!(
+                held.measures().progress,
+                [ProgressReport { job_id: 1, attempt: 2, progress: progress.clone() }]
+            );
+            assert_eq!(held.progress_at(now), None);
+            held.answered(&HeartbeatReply { seq, ..HeartbeatReply::default() });
+            assert_eq!(held.progress_at(now), Some(now + PROGRESS_INTERVAL));
+        }
     }
 
     #[test]

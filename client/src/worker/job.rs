@@ -3,11 +3,12 @@
 use super::confirmation::Confirmation;
 use bytes::Bytes;
 use moso_proto::counts::Counts;
-use moso_proto::v1::{Lease, Resources};
+use moso_proto::progress::MESSAGE_BYTES_MAX;
+use moso_proto::v1::{JobProgress, Lease, Resources};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 /// Maximum length of what a job says about its waiting, bytes.
 const WAITS_BYTES_MAX: usize = 1_000;
@@ -45,6 +46,10 @@ pub(crate) struct Progress {
     pub cpu_ms: AtomicU64,
     pub memory_peak_kib: AtomicU64,
     pub waits: Mutex<Option<String>>,
+    /// Boxed, because most jobs report none.
+    pub work: Mutex<Option<Box<JobProgress>>>,
+    /// Tells the worker that `work` has changed.
+    pub changed: Arc<Notify>,
 }
 
 /// A leased job.
@@ -195,9 +200,24 @@ impl Job {
         self.memory_limit_mib.unwrap_or(self.needs.memory_mib)
     }
 
-    /// Reports the job's progress with the next heartbeat. Initially it is [`Phase::Running`].
+    /// Reports the job's phase with the next heartbeat. Initially it is [`Phase::Running`].
     pub fn set_phase(&self, phase: Phase) {
         self.progress.phase.store(phase as u8, Ordering::Relaxed);
+    }
+
+    /// Reports that `done` of `total` units of work are complete. Pass 0 as `total` if it is unknown. The message is
+    /// truncated to 200 bytes.
+    ///
+    /// `moso job` and the web UI show the progress until the attempt ends. This method does not wait, and may be called
+    /// in a loop: the worker sends only the latest value, about once a second.
+    pub fn set_progress(&self, done: u64, total: u64, message: &str) {
+        let message = message[..message.floor_char_boundary(MESSAGE_BYTES_MAX)].to_owned();
+        let new = JobProgress { done, total, message };
+        let mut work = self.progress.work.lock().unwrap_or_else(PoisonError::into_inner);
+        if work.as_deref() != Some(&new) {
+            **work.get_or_insert_default() = new;
+            self.progress.changed.notify_one();
+        }
     }
 
     /// Reports with the next heartbeats what holds up the job, such as the outage of a storage, in up to 1,000 bytes.

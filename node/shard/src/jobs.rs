@@ -24,6 +24,7 @@ use moso_queue::dispatch::ready::Popped;
 use moso_queue::machine::unwritten::Changes;
 use moso_queue::records::command::{Command, EntryBuilder, Reply, ResultStatus, is_submission};
 use moso_queue::records::effect::{Jump, Signal};
+use moso_queue::records::job::WorkDone;
 use moso_queue::{ClassId, Effects, Machine, ReadyIndex, Unwritten};
 use std::ops::Range;
 use std::sync::Arc;
@@ -347,6 +348,13 @@ impl<T> Core<Jobs, T> {
             if jobs.job(seq).is_some_and(|job| job.attempt == attempt && job.session == session) {
                 jobs.set_waits(seq, text);
             }
+        }
+    }
+
+    /// Records how much of their work the jobs of a heartbeat have done.
+    pub fn set_work_done(&mut self, session: u64, reports: Vec<(u64, u32, WorkDone)>) {
+        for (seq, attempt, work) in reports {
+            self.machine.jobs.set_work_done(session, seq, attempt, work);
         }
     }
 

@@ -1,6 +1,6 @@
 //! Heartbeats between nodes.
 
-use moso_queue::records::job::Used;
+use moso_queue::records::job::{Used, WorkDone};
 use serde::{Deserialize, Serialize};
 
 /// Heartbeats of a session for one shard.
@@ -16,6 +16,9 @@ pub struct HeartbeatCall {
     pub waits: Vec<(u64, u32, String)>,
     /// The address of the log of a pilot's job, which is the only one in `measured`.
     pub log_url: String,
+    /// The progress of jobs in `beats`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub work_done: Vec<(u64, u32, WorkDone)>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -114,6 +114,8 @@ pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView) -> v1::JobView {
         let progress = machine.progress(job).unwrap_or_default();
         Used { cpu_ms: view.cpu_ms, memory_peak_kib: view.memory_peak_kib } = progress.used;
         view.waits = machine.jobs().waits(job).to_owned();
+        let work = machine.jobs().work_done(job).cloned();
+        view.progress = work.map(|work| v1::JobProgress { done: work.done, total: work.total, message: work.message });
     } else if let Some(setbacks) = machine.setbacks(job.seq).filter(|setbacks| !setbacks.obstacle.is_empty()) {
         view.waits = format!("its last worker could not start it: {}", setbacks.obstacle);
     }

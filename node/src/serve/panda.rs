@@ -240,6 +240,7 @@ impl Node for ThisNode {
             settled: None,
             measured,
             waits: Vec::new(),
+            work_done: Vec::new(),
             log_url: log_url.to_owned(),
         };
         let HeartbeatAnswer { lost, kill, .. } = self.router.heartbeat(job.shard()?.0, call).await?;

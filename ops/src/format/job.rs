@@ -7,7 +7,7 @@ use moso_data::JobFiles;
 use moso_proto::JobState;
 use moso_proto::counts;
 use moso_proto::pilot::error;
-use moso_proto::v1::{Attempt, ErrorPair, JobView, Needs};
+use moso_proto::v1::{Attempt, ErrorPair, JobProgress, JobView, Needs};
 use serde_json::{Value, json};
 
 /// The job as JSON, with output and body as text instead of lists of numbers.
@@ -51,6 +51,7 @@ pub fn details(job: &JobView) -> String {
         ("step", &if job.step.is_empty() { String::new() } else { format!("{}, index {}", job.step, job.index) }),
         ("state", &job.state),
         ("reason", &job.reason),
+        ("progress", &job.progress.as_ref().map(progress).unwrap_or_default()),
         ("held up", &job.waits),
         ("attempt", &format!("{} of {}", job.attempt, job.max_attempts)),
         ("queue", &job.queue),
@@ -77,6 +78,16 @@ pub fn details(job: &JobView) -> String {
         ("log", &job.log_url),
         ("exit code", &if has_exit_code(job) { job.exit_code.to_string() } else { String::new() }),
     ])
+}
+
+/// A running job's progress, such as `3 of 8 (37%): resizing`.
+pub fn progress(JobProgress { done, total, message }: &JobProgress) -> String {
+    let amount = match (u128::from(*done) * 100).checked_div(u128::from(*total)) {
+        Some(percent) => format!("{done} of {total} ({percent}%)"),
+        None if *done == 0 && !message.is_empty() => return message.clone(),
+        None => format!("{done} done"),
+    };
+    if message.is_empty() { amount } else { format!("{amount}: {message}") }
 }
 
 /// An error with its source and code, unless its text tells these.
@@ -186,4 +197,18 @@ pub fn needs(needs: Option<&Needs>) -> String {
     .flatten()
     .collect::<Vec<_>>()
     .join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_shows_only_what_is_known() {
+        let shown = |done, total, message: &str| progress(&JobProgress { done, total, message: message.into() });
+        assert_eq!(shown(3, 8, "resizing"), "3 of 8 (37%): resizing");
+        assert_eq!(shown(3, 0, ""), "3 done");
+        assert_eq!(shown(0, 0, "loading"), "loading");
+        assert!(shown(u64::MAX, u64::MAX, "").ends_with("(100%)"));
+    }
 }

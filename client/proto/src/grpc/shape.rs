@@ -60,6 +60,7 @@ impl Shape for v1::WorkerFrame {
         list(&[4, 17], 1_000, "endings"),
         list(&[4, 18], 1_000, "counts"),
         list(&[4, 19], 1_000, "counts"),
+        list(&[6, 6], crate::progress::REPORTS_MAX, "progress reports"),
         list(&[7, 2], 1_000, "counts"),
         list(&[7, 3], 1_000, "counts"),
     ];

@@ -3,6 +3,7 @@
 pub mod call;
 pub mod counts;
 pub mod history;
+pub mod progress;
 pub mod requirements;
 #[cfg(feature = "messages")]
 mod resources;

@@ -41,6 +41,8 @@ enum Event {
     Wire(Result<Wire>),
     Done(Vec<Done>),
     Control,
+    /// A job has new progress, which may be sent at this time.
+    Progress(Instant),
     Wake,
 }
 
@@ -211,8 +213,11 @@ impl Run {
     }
 
     async fn next_event(&mut self) -> Event {
-        let wake = tokio::time::Instant::from_std(self.wake_at(Instant::now()));
-        let Run { session, connecting, handlers, control, .. } = self;
+        let now = Instant::now();
+        let wake = tokio::time::Instant::from_std(self.wake_at(now));
+        let progress_at = self.held.progress_at(now).unwrap_or(self.heartbeat_at);
+        let is_early = progress_at < self.heartbeat_at;
+        let Run { held, session, connecting, handlers, control, .. } = self;
         let link = async {
             match connecting {
                 Some(connecting) => Event::Wire(connecting.await),
@@ -223,6 +228,7 @@ impl Run {
             event = link => event,
             Some(done) = handlers.done.recv() => Event::Done(done),
             Ok(()) = control.changed() => Event::Control,
+            () = held.progress_changed(), if is_early => Event::Progress(progress_at),
             () = tokio::time::sleep_until(wake) => Event::Wake,
         }
     }
@@ -239,6 +245,7 @@ impl Run {
                     self.held.stop_all();
                 }
             }
+            Event::Progress(at) => self.heartbeat_at = at,
             Event::Wake => {}
         }
     }

@@ -41,7 +41,7 @@ use crate::machine::tables::{
 };
 use crate::records::command::{Command, Reply, read_entry};
 use crate::records::effect::Effects;
-use crate::records::job::{Job, Progress, Reason, Report};
+use crate::records::job::{Job, Progress, Reason, Report, WorkDone};
 use crate::records::notice::Notices;
 use crate::records::task::Task;
 use crate::records::time::Jumps;
@@ -226,6 +226,10 @@ impl Machine {
     /// Records what holds up a job's current attempt. Empty: nothing. That is volatile too.
     pub fn set_waits(&mut self, seq: u64, text: String) {
         self.jobs.set_waits(seq, text);
+    }
+    /// Records how much of its work an attempt has done, if the session holds it. That is volatile too.
+    pub fn set_work_done(&mut self, session: u64, seq: u64, attempt: u32, work: WorkDone) {
+        self.jobs.set_work_done(session, seq, attempt, work);
     }
     pub fn job(&self, seq: u64) -> Option<&Job> {
         self.jobs.get(seq)

@@ -321,6 +321,15 @@ pub struct Used {
     pub memory_peak_kib: u64,
 }
 
+/// How much of its work a running attempt has done, according to the job itself. This is never stored.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WorkDone {
+    pub done: u64,
+    /// 0: unknown.
+    pub total: u64,
+    pub message: String,
+}
+
 /// A worker's report at the end of an attempt.
 #[derive(Clone, Default, PartialEq)]
 pub struct Report {

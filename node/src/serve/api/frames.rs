@@ -10,7 +10,7 @@ use moso_proto::{Code, JobId, level, v1};
 use moso_queue::Fault;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
 use moso_queue::records::command::{JobResult, Outcome, Reply, ResultStatus};
-use moso_queue::records::job::{Report, Used};
+use moso_queue::records::job::{Report, Used, WorkDone};
 use moso_queue::records::plan::Then;
 use std::collections::BTreeMap;
 
@@ -79,11 +79,19 @@ pub fn settle(
 const WAITS_MAX: usize = 256;
 
 /// What a worker says about its running jobs, by shard.
-pub type Measured = BTreeMap<u16, (Vec<(u64, u32, Used)>, Vec<(u64, u32, String)>)>;
+pub type Measured = BTreeMap<u16, ShardMeasures>;
 
-/// Reads the resource usage that a worker reports for its running jobs, and what they wait for.
+/// The part of [`Measured`] for one shard. Each item begins with a job's number and attempt.
+#[derive(Debug, Default)]
+pub struct ShardMeasures {
+    pub used: Vec<(u64, u32, Used)>,
+    pub waits: Vec<(u64, u32, String)>,
+    pub work_done: Vec<(u64, u32, WorkDone)>,
+}
+
+/// Reads the resource usage that a worker reports for its running jobs, their progress, and what they wait for.
 pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
-    let v1::Measures { jobs, attempts, cpu_ms, memory_peak_kib, waits } = measures.unwrap_or_default();
+    let v1::Measures { jobs, attempts, cpu_ms, memory_peak_kib, waits, progress } = measures.unwrap_or_default();
     if [attempts.len(), cpu_ms.len(), memory_peak_kib.len()] != [jobs.len(); 3] {
         return Err(invalid("the lists in a resource usage report must all have the same length"));
     }
@@ -91,13 +99,20 @@ pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
     for (at, &job) in jobs.iter().enumerate() {
         if let Some(shard) = JobId(job).shard() {
             let used = Used { cpu_ms: cpu_ms[at], memory_peak_kib: memory_peak_kib[at] };
-            by_shard.entry(shard.0).or_default().0.push((JobId(job).seq(), attempts[at], used));
+            by_shard.entry(shard.0).or_default().used.push((JobId(job).seq(), attempts[at], used));
         }
     }
     for v1::Wait { job_id, attempt, text } in waits.into_iter().take(WAITS_MAX) {
         if let Some(shard) = JobId(job_id).shard() {
             let text = moso_queue::base::codec::cut(&text, moso_queue::base::limits::TEXT_BYTES_MAX).to_owned();
-            by_shard.entry(shard.0).or_default().1.push((JobId(job_id).seq(), attempt, text));
+            by_shard.entry(shard.0).or_default().waits.push((JobId(job_id).seq(), attempt, text));
+        }
+    }
+    for v1::ProgressReport { job_id, attempt, progress } in progress {
+        if let (Some(shard), Some(v1::JobProgress { done, total, message })) = (JobId(job_id).shard(), progress) {
+            let message = moso_queue::base::codec::cut(&message, moso_proto::progress::MESSAGE_BYTES_MAX).to_owned();
+            let work = WorkDone { done, total, message };
+            by_shard.entry(shard.0).or_default().work_done.push((JobId(job_id).seq(), attempt, work));
         }
     }
     Ok(by_shard)

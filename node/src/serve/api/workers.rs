@@ -6,7 +6,9 @@ mod leasing;
 mod progress;
 
 use super::caller::{caller, over_now};
-use super::frames::{Measured, fault_of, measured, merge, push_into, read, refusal, settle, split, tobekilled};
+use super::frames::{
+    Measured, ShardMeasures, fault_of, measured, merge, push_into, read, refusal, settle, split, tobekilled,
+};
 use super::{check, offer};
 use crate::cluster::dispatch::{Dispatcher, Leases};
 use crate::cluster::router::Router;
@@ -320,7 +322,7 @@ impl Session {
             parts.push(self.results(frame.results)?, bytes);
         }
         if let Some(heartbeat) = frame.heartbeat {
-            let bytes = heartbeat.encoded_len();
+            let bytes = heartbeat.encoded_len() + frame.measures.as_ref().map_or(0, prost::Message::encoded_len);
             parts.push(self.heartbeat(heartbeat, measured(frame.measures)?, frame.drained)?, bytes);
         }
         if let Some(request) = frame.lease {
@@ -379,20 +381,12 @@ impl Session {
             let _permit = permit;
             reply.settled = settled.is_some();
             let asked = by_shard.into_iter().map(|(shard, beats)| {
-                let (router, (measured, waits)) = (&router, measured.remove(&shard).unwrap_or_default());
-                async move {
-                    let jobs: Vec<u64> = beats.iter().map(|b| b.0).collect();
-                    (
-                        shard,
-                        jobs,
-                        router
-                            .heartbeat(
-                                shard,
-                                HeartbeatCall { session, beats, settled, measured, waits, log_url: String::new() },
-                            )
-                            .await,
-                    )
-                }
+                let ShardMeasures { used: measured, waits, work_done } = measured.remove(&shard).unwrap_or_default();
+                let jobs: Vec<u64> = beats.iter().map(|b| b.0).collect();
+                let call =
+                    HeartbeatCall { session, beats, settled, measured, waits, log_url: String::new(), work_done };
+                let router = &router;
+                async move { (shard, jobs, router.heartbeat(shard, call).await) }
             });
             let mut commands = Vec::new();
             for (shard, jobs, answer) in futures::future::join_all(asked).await {

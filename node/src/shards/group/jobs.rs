@@ -323,11 +323,12 @@ impl Group<JobShard> {
                 let _ = reply.send(self.core().sure(now_ms).then(|| self.collect(&call, now_ms)).flatten());
             }
             Request::Own(JobRequest::Heartbeat { call, reply }) => {
-                let HeartbeatCall { session, beats, settled, measured, waits, log_url } = call;
+                let HeartbeatCall { session, beats, settled, measured, waits, log_url, work_done } = call;
                 let answer = self.raft.core().heartbeat(session, &beats, settled, cx.clock.mono_ms());
                 if answer.is_some() {
                     self.measured(session, measured, &log_url, cx.clock.wall_ms());
                     self.raft.core().waiting(session, &beats, waits);
+                    self.raft.core().set_work_done(session, work_done);
                 }
                 let _ = reply.send(answer);
             }

@@ -8,6 +8,7 @@ use moso_proto::v1::JobView;
 pub fn redact(job: &mut JobView) {
     (job.output, job.details, job.body, job.waits, job.log_url) = Default::default();
     job.errors.iter_mut().for_each(|error| error.text.clear());
+    job.progress.iter_mut().for_each(|progress| progress.message.clear());
     for batch in &mut job.batch_jobs {
         (batch.stdout, batch.stderr, batch.batch_log, batch.message) = Default::default();
     }
@@ -27,7 +28,7 @@ pub fn redact(job: &mut JobView) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use moso_proto::v1::{Attempt, ErrorPair, StatusChange};
+    use moso_proto::v1::{Attempt, ErrorPair, JobProgress, StatusChange};
 
     #[test]
     fn reasons_stay_and_what_the_job_printed_is_removed() {
@@ -49,6 +50,7 @@ mod tests {
             attempts: vec![Attempt { output: "SECRET".into(), errors: errors.clone(), ..Attempt::default() }],
             errors,
             log: log.into(),
+            progress: Some(JobProgress { done: 1, total: 2, message: "SECRET".into() }),
             ..JobView::default()
         };
         redact(&mut job);

@@ -4,7 +4,7 @@
 use super::Marks;
 use crate::machine::tables::Loading;
 use crate::records::effect::Effects;
-use crate::records::job::{Job, Progress};
+use crate::records::job::{Job, Progress, WorkDone};
 use std::collections::BTreeMap;
 
 const PAGE: usize = 128;
@@ -12,6 +12,8 @@ const CHUNK: usize = 1_024;
 const NONE: u32 = u32::MAX;
 /// Maximum number of jobs of which a shard knows what holds them up. An outage may concern all that run.
 const WAITS_MAX: usize = 10_000;
+/// Maximum number of jobs whose [`WorkDone`] a shard keeps, which limits that memory to about 30 MB.
+const WORK_DONE_MAX: usize = 100_000;
 
 /// Live jobs of a shard.
 #[derive(Default)]
@@ -25,6 +27,8 @@ pub struct Slots {
     progress: BTreeMap<u64, Progress>,
     /// Volatile: attempts, and what holds them up.
     waits: BTreeMap<u64, (u32, String)>,
+    /// Volatile: attempts, and how much of their work they have done.
+    work_done: BTreeMap<u64, (u32, WorkDone)>,
     marks: Marks<u64>,
 }
 
@@ -173,7 +177,8 @@ impl Slots {
             self.spare = self.pages.remove(&number);
         }
         self.free.push(slot);
-        if !self.progress.is_empty() || !self.waits.is_empty() {
+        if !self.progress.is_empty() || !self.waits.is_empty() || !self.work_done.is_empty() {
+            self.work_done.remove(&seq);
             self.progress.remove(&seq);
             self.waits.remove(&seq);
         }
@@ -205,6 +210,20 @@ impl Slots {
     pub fn waits(&self, job: &Job) -> &str {
         let said = self.waits.get(&job.seq).filter(|(attempt, _)| job.state.is_leased() && *attempt == job.attempt);
         said.map_or("", |(_, text)| text)
+    }
+
+    pub(crate) fn set_work_done(&mut self, session: u64, seq: u64, attempt: u32, work: WorkDone) {
+        let is_held = |job: &Job| job.state.is_leased() && job.attempt == attempt && job.session == session;
+        let has_room = self.work_done.len() < WORK_DONE_MAX || self.work_done.contains_key(&seq);
+        if has_room && self.get(seq).is_some_and(is_held) {
+            self.work_done.insert(seq, (attempt, work));
+        }
+    }
+
+    /// How much of its work a running job has done, as far as this replica knows.
+    pub fn work_done(&self, job: &Job) -> Option<&WorkDone> {
+        let (attempt, work) = self.work_done.get(&job.seq)?;
+        (job.state.is_leased() && *attempt == job.attempt).then_some(work)
     }
 
     pub fn has_waits(&self) -> bool {
@@ -243,6 +262,7 @@ impl Slots {
             + self.free.capacity() * 4
             + self.pages.len() * (size_of::<Page>() + 32)
             + self.progress.len() * 128
+            + self.work_done.len() * (96 + moso_proto::progress::MESSAGE_BYTES_MAX)
             + self.waits.len() * crate::base::limits::TEXT_BYTES_MAX
     }
 

@@ -129,7 +129,7 @@ frozen! {
     Member { session, name, node, silent, since_ms, heard_ms, jobs, last_request } absent { status };
     InputSizes { usual_mib, larger };
     Workers { waiting, offers } appended { notes };
-    HeartbeatCall { session, beats, settled } appended { measured, waits, log_url };
+    HeartbeatCall { session, beats, settled } appended { measured, waits, log_url } absent { work_done };
     HeartbeatAnswer { lost, kill, settled };
 }
 
