@@ -14,11 +14,13 @@ use crate::net::runtime::listen;
 use crate::net::tls::{Port, Tls};
 use crate::node_state::sessions::Sessions;
 use crate::serve::api::admin::AdminApi;
-use crate::serve::api::caller::identify;
+use crate::serve::api::caller::{identify, mark_public};
 use crate::serve::api::files::FilesApi;
+use crate::serve::api::health::HealthApi;
 use crate::serve::api::jobs::JobsApi;
-use crate::serve::api::login::{LoginApi, mark_public};
+use crate::serve::api::login::LoginApi;
 use crate::serve::api::provisioning::ProvisioningApi;
+use crate::serve::api::reflection;
 use crate::serve::api::sites::SitesApi;
 use crate::serve::api::workers::WorkersApi;
 use crate::serve::backup::BackupsApi;
@@ -56,6 +58,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tonic::service::InterceptorLayer;
+use tonic_health::pb::health_server::HealthServer;
 use tower::util::MapRequestLayer;
 
 /// The ports for clients, bound but not served yet.
@@ -208,8 +211,9 @@ async fn serve_api(
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
     let sites = SitesServer::new(SitesApi { router: router.clone(), guard: guard.clone() });
-    let admin = AdminServer::new(AdminApi::new(router, guard.clone(), info));
-    // Its request is empty, and callers without credentials may send no more.
+    let admin = AdminServer::new(AdminApi::new(router, guard.clone(), info.clone()));
+    // These requests are small, and callers without credentials may send no more.
+    let health = HealthServer::new(HealthApi::new(info)).max_decoding_message_size(CALL_HEAD_BYTES as usize);
     let login = LoginServer::new(LoginApi(guard.clone())).max_decoding_message_size(CALL_HEAD_BYTES as usize);
     tonic::transport::Server::builder()
         .max_concurrent_streams(Some(STREAMS_MAX))
@@ -232,6 +236,9 @@ async fn serve_api(
         .add_service(WorkerTokensServer::new(provisioning.clone()))
         .add_service(ProvisioningServer::new(provisioning))
         .add_service(login)
+        .add_service(health)
+        .add_service(reflection::v1())
+        .add_service(reflection::v1alpha())
         .add_service(BackupsServer::new(backups))
         .add_service(FilesServer::new(files))
         .serve_with_incoming_shutdown(lines, async move { drop(stopping.wait_for(|s| *s).await) })

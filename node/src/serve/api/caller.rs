@@ -1,6 +1,5 @@
 //! Identifies callers before a service sees the call.
 
-use super::login::Public;
 use crate::net::tls::Caller;
 use crate::serve::gate::connection::Connection;
 use crate::serve::identity::Guard;
@@ -10,10 +9,25 @@ use moso_queue::Fault;
 use moso_queue::leader::rights::{Principal, Queues};
 use moso_queue::meta::MetaView;
 use std::sync::Arc;
+use tonic::codegen::http;
 use tonic::{Request, Status};
 
 /// Metadata key of tokens, as `Bearer TOKEN`.
 const AUTHORIZATION: &str = "authorization";
+/// The calls that need no credentials.
+const PUBLIC_PATHS: [&str; 3] =
+    ["/moso.v1.Login/GetLoginOffer", "/grpc.health.v1.Health/Check", "/grpc.health.v1.Health/Watch"];
+
+#[derive(Clone, Copy)]
+struct Public;
+
+/// Marks the calls that need no credentials, because [`identify`] does not see a call's path.
+pub fn mark_public<B>(mut request: http::Request<B>) -> http::Request<B> {
+    if PUBLIC_PATHS.contains(&request.uri().path()) {
+        request.extensions_mut().insert(Public);
+    }
+    request
+}
 
 /// Puts the caller's [`Principal`] into the request, or refuses it.
 pub fn identify(guard: &Guard, mut request: Request<()>) -> Result<Request<()>, Status> {

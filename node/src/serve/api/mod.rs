@@ -8,10 +8,12 @@ pub mod files;
 pub mod fingerprint;
 #[doc(hidden)]
 pub mod frames;
+pub mod health;
 pub mod jobs;
 pub mod login;
 mod offer;
 pub mod provisioning;
+pub mod reflection;
 pub mod selector;
 pub mod sites;
 mod tasks;

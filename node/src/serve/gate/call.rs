@@ -46,6 +46,8 @@ impl Kind {
             // It mostly waits, and its reply is small for a list.
             "AwaitJobs" => Kind { bytes: 4 * STREAM_BYTES, ..question },
             "DryRun" | "FindDownstream" | "ListAttempts" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
+            // A reply holds the descriptor of a whole `.proto` file.
+            "ServerReflectionInfo" => Kind { share: share::LISTS, bytes: 4 * STREAM_BYTES, stream: true, ..question },
             _ => question,
         }
     }
