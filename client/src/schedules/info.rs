@@ -21,6 +21,8 @@ pub struct ScheduleInfo {
     pub overlap: Overlap,
     /// What happens after an outage.
     pub missed: Missed,
+    /// How many milliseconds the jobs of each task may wait before they are closed.
+    pub expires_after_ms: Option<u64>,
     /// Whether the schedule is paused.
     pub paused: bool,
     /// The group of its tasks.
@@ -75,6 +77,7 @@ impl From<ScheduleView> for ScheduleInfo {
             time_zone: if view.time_zone.is_empty() { "UTC".into() } else { view.time_zone },
             overlap,
             missed,
+            expires_after_ms: Some(view.expires_after_ms).filter(|ms| *ms > 0),
             paused: view.paused,
             group: view.group,
             queue: view.queue,

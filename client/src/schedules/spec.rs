@@ -3,6 +3,7 @@
 use moso_proto::v1::{self, MissedPolicy, OverlapPolicy, TaskSubmission};
 use serde::Serialize;
 use std::str::FromStr;
+use std::time::Duration;
 
 /// What happens to a period that begins before the schedule's previous task has ended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
@@ -67,6 +68,8 @@ pub struct ScheduleSpec {
     pub overlap: Overlap,
     /// What happens after an outage.
     pub missed: Missed,
+    /// How long the jobs of each task may wait before they are closed. `None`: for ever.
+    pub expires_after: Option<Duration>,
 }
 
 impl ScheduleSpec {
@@ -78,6 +81,7 @@ impl ScheduleSpec {
             time_zone: "UTC".into(),
             overlap: Overlap::default(),
             missed: Missed::default(),
+            expires_after: None,
         }
     }
 
@@ -96,6 +100,11 @@ impl ScheduleSpec {
         ScheduleSpec { missed, ..self }
     }
 
+    /// Closes the jobs of each task that are not running after this time.
+    pub fn expires_after(self, time: Duration) -> Self {
+        ScheduleSpec { expires_after: Some(time), ..self }
+    }
+
     pub(super) fn into_request(self, task: TaskSubmission) -> v1::ScheduleSpec {
         let overlap = match self.overlap {
             Overlap::Skip => OverlapPolicy::Skip,
@@ -105,7 +114,18 @@ impl ScheduleSpec {
             Missed::RunOnce => MissedPolicy::RunOnce,
             Missed::Skip => MissedPolicy::Skip,
         };
+        // The API reads 0 as no deadline.
+        let expires_after_ms =
+            self.expires_after.map_or(0, |time| time.as_millis().try_into().unwrap_or(u64::MAX).max(1));
         let ScheduleSpec { name, cron, time_zone, .. } = self;
-        v1::ScheduleSpec { name, cron, time_zone, overlap: overlap.into(), missed: missed.into(), task: Some(task) }
+        v1::ScheduleSpec {
+            name,
+            cron,
+            time_zone,
+            overlap: overlap.into(),
+            missed: missed.into(),
+            task: Some(task),
+            expires_after_ms,
+        }
     }
 }

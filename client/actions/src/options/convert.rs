@@ -2,7 +2,8 @@
 
 use super::TaskOptions;
 use crate::array::Indices;
-use moso_client::Command;
+use moso_client::schedules::{ScheduleInfo, ScheduleSpec};
+use moso_client::{Client, Command};
 use moso_data::{Error, FileTask, Merge, Parameters, Result, SplitRule};
 use moso_overview::{names, text};
 use moso_proto::Requirement;
@@ -54,6 +55,16 @@ impl TaskOptions {
         task = with(task, self.stdout, FileTask::stdout);
         task = with(task, self.stderr, FileTask::stderr);
         Ok(task.inputs(self.input).overwrite(self.overwrite))
+    }
+
+    /// Creates or replaces a schedule that submits this task periodically.
+    ///
+    /// # Errors
+    /// The same as [`into_task`](Self::into_task) and [`FileTask::schedule`].
+    pub async fn schedule(mut self, client: &Client, spec: ScheduleSpec) -> Result<ScheduleInfo> {
+        // With an empty name, the tasks are named after the schedule instead of the program.
+        self.name.get_or_insert_default();
+        self.into_task()?.schedule(client, spec).await
     }
 
     /// Only what all jobs have in common, for callers that create the jobs themselves. Options for files, steps and

@@ -1,5 +1,6 @@
 //! Submits a task with the files that it sends along, reads and writes.
 
+mod periodic;
 mod prepare;
 
 use crate::error::{Error, Result};
@@ -253,6 +254,26 @@ impl FileTask {
     /// if two jobs would write the same file, if an output would replace what it may not, or if a file's name
     /// could run as a part of the command. A build, a merge, a key and following need a cluster without older nodes.
     pub async fn submit(mut self, client: &Client) -> Result<Submitted> {
+        let parent = self.normalize(client)?;
+        // Asked first, because the checks of the files may fail on what the first task has done to them.
+        if let Some(key) = &self.key
+            && let Some(reply) = submission::with_key(client, &self.spec.owner, key).await?
+        {
+            return Ok(Submitted { reply, ..Submitted::default() });
+        }
+        let (task, files) = self.assemble(client, parent).await?;
+        let reply = submission::send(client, task, files.near_queues).await?;
+        let (inputs, transfers) = (&files.jobs.inputs, files.transfers);
+        Ok(Submitted {
+            reply,
+            files: inputs.len() as u64,
+            bytes: inputs.iter().map(|input| input.bytes).sum(),
+            transfers,
+        })
+    }
+
+    /// Checks the settings and fills in those that follow from others. Returns the task whose outputs this one reads.
+    fn normalize(&mut self, client: &Client) -> Result<Option<u64>> {
         self.check_settings()?;
         if let Some(total) = self.events {
             let jobs = total.div_ceil(self.rule.events);
@@ -265,12 +286,11 @@ impl FileTask {
         if self.spec.owner.is_empty() && client.options().tls.is_none() {
             self.spec.owner.clone_from(&client.options().author);
         }
-        // Asked first, because the checks of the files may fail on what the first task has done to them.
-        if let Some(key) = &self.key
-            && let Some(reply) = submission::with_key(client, &self.spec.owner, key).await?
-        {
-            return Ok(Submitted { reply, ..Submitted::default() });
-        }
+        Ok(parent)
+    }
+
+    /// Stores the task's files, starts the transfers that it must wait for, and builds its submission.
+    async fn assemble(mut self, client: &Client, parent: Option<u64>) -> Result<(TaskSubmission, Files)> {
         let (mut task, mut files) = (TaskSubmission::default(), Files::default());
         let mut array = self.array.unwrap_or(1);
         if let Some(mut body) = self.staged(parent)? {
@@ -295,14 +315,7 @@ impl FileTask {
         task.work = Some(SubmitRequest { task: Some(self.spec.clone()), array, ..SubmitRequest::default() });
         task.plan = (self.plan != Plan::default()).then_some(self.plan);
         (task.key, task.notify) = (self.key.unwrap_or_default(), self.notify);
-        let reply = submission::send(client, task, files.near_queues).await?;
-        let (inputs, transfers) = (&files.jobs.inputs, files.transfers);
-        Ok(Submitted {
-            reply,
-            files: inputs.len() as u64,
-            bytes: inputs.iter().map(|input| input.bytes).sum(),
-            transfers,
-        })
+        Ok((task, files))
     }
 
     fn has_manifest(&self) -> bool {

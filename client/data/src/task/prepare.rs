@@ -201,7 +201,7 @@ impl FileTask {
         self.rule.events > 0 || self.watch.is_some() && (self.inputs.len() > 1 || self.inputs.iter().any(has_folders))
     }
 
-    fn targets(&self) -> Result<Targets> {
+    pub(super) fn targets(&self) -> Result<Targets> {
         let (row, input) = (self.example_row(), [Input::new("x", 0)]);
         let inputs = if self.inputs.is_empty() { &[] } else { &input[..] };
         let example = Names { inputs, parameters: &row, ..Names::default() };
