@@ -17,7 +17,7 @@ pub struct Site {
 }
 
 /// `moso` with the rights of the cluster's creator.
-fn moso(cluster: &Cluster) -> Command {
+pub fn moso(cluster: &Cluster) -> Command {
     let mut command = Command::new(program("moso"));
     command.args(["--connect", &cluster.nodes.addrs().join(",")]);
     if let Some(credentials) = cluster.nodes.credentials() {

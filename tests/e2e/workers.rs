@@ -2,6 +2,7 @@
 
 mod lifetime;
 pub mod outages;
+mod progress;
 mod resources;
 mod trouble;
 

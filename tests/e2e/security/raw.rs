@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::transport::{Endpoint, Uri};
+use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Request, Status, Streaming};
 
 /// The oldest version of TLS that nodes accept.
@@ -62,6 +62,17 @@ async fn ask(ca: &Path, address: &str, verb: &str, path: &str, json: &str, token
     http::exchange(stream, &head, json.as_bytes()).await.expect("the server answers")
 }
 
+/// A gRPC connection to a node, counted from 0.
+pub async fn channel(cluster: &Cluster, node: usize) -> Channel {
+    let address = cluster.nodes.addrs()[node].clone();
+    let config = config(&cluster.nodes.credentials().unwrap().ca, b"h2");
+    let connector = tower::service_fn(move |_: Uri| {
+        let (config, address) = (config.clone(), address.clone());
+        async move { connect(config, &address).await.map(TokioIo::new) }
+    });
+    Endpoint::from_static("http://node").connect_with_connector(connector).await.unwrap()
+}
+
 pub fn hello(session: u64, key: u32) -> Hello {
     Hello { session, worker: "raw".into(), key }
 }
@@ -81,13 +92,7 @@ impl Worker {
 
     /// Opens a session with a node, counted from 0.
     pub async fn open_at(cluster: &Cluster, node: usize, token: &str, hello: Hello) -> Self {
-        let address = cluster.nodes.addrs()[node].clone();
-        let config = config(&cluster.nodes.credentials().unwrap().ca, b"h2");
-        let connector = tower::service_fn(move |_: Uri| {
-            let (config, address) = (config.clone(), address.clone());
-            async move { connect(config, &address).await.map(TokioIo::new) }
-        });
-        let channel = Endpoint::from_static("http://node").connect_with_connector(connector).await.unwrap();
+        let channel = channel(cluster, node).await;
         let (out, queue) = mpsc::channel(16);
         out.send(WorkerFrame { hello: Some(hello), ..WorkerFrame::default() }).await.unwrap();
         let mut request = Request::new(ReceiverStream::new(queue));
