@@ -76,6 +76,7 @@ async fn pages_show_what_happens_and_text_stays_text() {
         "/users",
         "/user?name=ann",
         "/shares",
+        "/schedules",
         "/history",
         "/cluster",
         "/audit",

@@ -21,7 +21,8 @@ use moso_client::Discovery;
 use output::{Output, Wanted};
 use std::ffi::OsStr;
 use user::{
-    act, data, history, jobs, login, logs, notify, provision, status, submit, tasks, wait, watch, web, worker, workers,
+    act, data, history, jobs, login, logs, notify, provision, schedule, status, submit, tasks, wait, watch, web,
+    worker, workers,
 };
 
 /// moso: a job queue for computing sites, without a central database.
@@ -43,8 +44,8 @@ pub struct Args {
     connect: Vec<String>,
     #[command(flatten)]
     identity: connect::Identity,
-    /// Output format: text or json. With `submit`, this option also sets the jobs' output directory, such as
-    /// file:/data/out.
+    /// Output format: text or json. With `submit` and `schedule create`, this option also sets the jobs' output
+    /// directory, such as file:/data/out.
     #[arg(long, short, global = true, value_name = "FORMAT|LOCATION", default_value = "text", display_order = 900)]
     output: Vec<Wanted>,
     /// Print results as JSON; the same as --output json.
@@ -106,6 +107,12 @@ enum Command {
     Settings(settings::Settings),
     /// Submit a task: a command, run once or many times.
     Submit(Box<submit::Submit>),
+    /// Submit a task periodically; list, pause and remove schedules.
+    #[command(alias = "schedules")]
+    Schedule {
+        #[command(subcommand)]
+        command: Option<schedule::Schedule>,
+    },
     /// Run jobs of a queue as processes on this machine.
     ///
     /// The worker takes jobs that fit its free cores, memory, disk space and GPUs. Inside a Slurm or HTCondor job, it
@@ -229,6 +236,9 @@ async fn run_async(mut args: Args) -> Result<()> {
     if let Some(location) = location {
         match &mut args.command {
             Command::Submit(submit) => submit.files.output = Some(location),
+            Command::Schedule { command: Some(schedule::Schedule::Create(create)) } => {
+                create.task.files.output = Some(location);
+            }
             _ => return Err(exit::Usage(format!("--output {location}: expected text or json")).into()),
         }
     }
@@ -282,6 +292,9 @@ impl Command {
             Command::Rules { command } => command.unwrap_or(rules::Rules::Show).run(&client, out).await,
             Command::Settings(settings) => settings.run(&client, out).await,
             Command::Submit(submit) => submit.run(&client, out).await,
+            Command::Schedule { command } => {
+                command.unwrap_or(schedule::Schedule::List { owner: None }).run(&client, out).await
+            }
             Command::Provision(provision) => provision.run(&client, cluster, out).await,
             Command::Task(task) => task.run(&client, out).await,
             Command::Tasks(tasks) => tasks.run(&client, out).await,

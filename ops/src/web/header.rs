@@ -3,10 +3,11 @@
 use std::any::Any;
 
 /// The pages of the menu, each with the beginning of the paths that belong to it.
-const MENU: [(&str, &str, &str); 11] = [
+const MENU: [(&str, &str, &str); 12] = [
     ("Now", "/", "//"),
     ("Tasks", "/tasks", "/task"),
     ("Jobs", "/jobs", "/job"),
+    ("Schedules", "/schedules", "/schedules"),
     ("Errors", "/errors", "/errors"),
     ("Queues", "/queues", "/queue"),
     ("Workers", "/workers", "/worker"),

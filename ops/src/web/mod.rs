@@ -18,6 +18,7 @@ mod oidc;
 mod people;
 mod queues;
 mod reply_cache;
+mod schedules;
 mod sessions;
 mod show;
 mod tasks;
@@ -258,6 +259,7 @@ impl Visit<'_> {
             (&Method::GET, ["jobs"]) => ask.show(&jobs::list(self, ask).await?),
             (&Method::GET, ["job", id]) => ask.show(&jobs::one(self, number(id)?).await?),
             (&Method::GET, ["job", id, "log"]) => jobs::log(self, ask, number(id)?).await,
+            (&Method::GET, ["schedules"]) => ask.show(&schedules::list(self, ask).await?),
             (&Method::GET, ["errors"]) => ask.show(&errors::page(self, ask).await?),
             (&Method::GET, ["queues"]) => ask.show(&queues::list(self, ask).await?),
             (&Method::GET, ["queue"]) => ask.show(&queues::one(self, ask.field("name")).await?),

@@ -1,6 +1,7 @@
 //! The nodes' replies, cached for a moment, so that many readers cost them no more than one.
 
 use super::Visit;
+use moso_client::schedules::ScheduleInfo;
 use moso_client::{Client, Error};
 use moso_data::JobFiles;
 use moso_overview::names;
@@ -231,6 +232,17 @@ impl Visit<'_> {
 
     pub async fn job(&self, id: u64) -> Result<JobView, Error> {
         self.replies.get((&self.secret, "job", id), self.client.job(id)).await
+    }
+
+    /// An empty owner selects everybody, and an empty cursor the first page.
+    pub async fn schedules(
+        &self,
+        owner: &str,
+        limit: u32,
+        cursor: &str,
+    ) -> Result<(Vec<ScheduleInfo>, Option<String>), Error> {
+        let page = self.client.schedule_page(Some(owner), limit, Some(cursor));
+        self.replies.get((&self.secret, "schedules", owner, limit, cursor), page).await
     }
 
     /// How a job was submitted.

@@ -14,6 +14,7 @@ pub mod notify;
 mod partial;
 mod plan;
 pub mod provision;
+pub mod schedule;
 pub mod status;
 mod steps;
 pub mod submit;

@@ -136,25 +136,19 @@ pub struct Submit {
     notify: Vec<String>,
     /// Wait until the task has ended. Exits with status 1 unless all jobs succeeded or --goal was reached.
     #[arg(long)]
-    wait: bool,
+    pub wait: bool,
     /// Command and arguments, run without a shell and without standard input.
     #[arg(last = true, value_name = "COMMAND")]
     argv: Vec<String>,
 }
 
 impl Submit {
-    pub async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
-        let (plan, files) = (std::mem::take(&mut self.plan), std::mem::take(&mut self.files));
+    pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let (wait, key) = (self.wait, self.task_key.clone());
-        files.warn_unused(&self.argv);
         if matches!(input::task(&self.name), Ok(last::Named::Ids(_))) {
             say(format!("the name {} looks like a task ID, so commands will not find this task by name", self.name));
         }
-        self.queue = names::queue(client, &self.queue).await;
-        let mut options = self.options()?;
-        plan.add_to(client, &mut options).await?;
-        files.add_to(client, &mut options).await?;
-        let submitted = options.into_task()?.submit(client).await?;
+        let submitted = self.resolve(client).await?.into_task()?.submit(client).await?;
         match key.filter(|_| submitted.reply.repeated) {
             Some(key) => say(format!(
                 "task {} was already submitted with the key {key:?}: nothing new was \
@@ -174,6 +168,17 @@ impl Submit {
         }
         out.note(reply.task_id.to_string())?;
         wait::until_ended(client, reply.task_id, out).await
+    }
+
+    /// All options of the task, with the names of queues and tasks looked up.
+    pub async fn resolve(mut self, client: &Client) -> Result<TaskOptions> {
+        let (plan, files) = (std::mem::take(&mut self.plan), std::mem::take(&mut self.files));
+        files.warn_unused(&self.argv);
+        self.queue = names::queue(client, &self.queue).await;
+        let mut options = self.options()?;
+        plan.add_to(client, &mut options).await?;
+        files.add_to(client, &mut options).await?;
+        Ok(options)
     }
 
     /// The options that can be read without asking the cluster.
