@@ -3,6 +3,7 @@
 use super::filter::{Filter, address};
 use super::reply_cache::TaskNames;
 use super::{PageError, PageRequest, Visit, show};
+use crate::format::payload::Payload;
 use crate::format::{job as jobs, states, text};
 use askama::Template;
 use axum::body::Body;
@@ -163,6 +164,7 @@ pub struct JobPage {
     /// Whether whole logs are kept.
     logs: bool,
     files: Option<JobFiles>,
+    typed: Option<Payload>,
     #[serde(skip)]
     tasks: TaskNames,
 }
@@ -183,10 +185,10 @@ pub struct Attempt {
 
 pub async fn one(visit: &Visit<'_>, id: u64) -> Result<JobPage, PageError> {
     let (job, explanation) = tokio::try_join!(visit.job(id), visit.explain(id))?;
-    let (files, tasks) = tokio::join!(visit.files(&job), visit.task_names([job.task_id]));
+    let (files, typed, tasks) = tokio::join!(visit.files(&job), visit.payload(&job), visit.task_names([job.task_id]));
     let (attempts, logs) =
         (attempts(&job.log), !LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?.is_empty());
-    Ok(JobPage { job, explanation, attempts, logs, files: files?, tasks })
+    Ok(JobPage { job, explanation, attempts, logs, files: files?, typed: typed?, tasks })
 }
 
 /// The whole output of an attempt, as text.

@@ -1,6 +1,7 @@
 //! The nodes' replies, cached for a moment, so that many readers cost them no more than one.
 
 use super::Visit;
+use crate::format::payload::Payload;
 use moso_client::schedules::ScheduleInfo;
 use moso_client::{Client, Error};
 use moso_data::JobFiles;
@@ -243,6 +244,11 @@ impl Visit<'_> {
     ) -> Result<(Vec<ScheduleInfo>, Option<String>), Error> {
         let page = self.client.schedule_page(Some(owner), limit, Some(cursor));
         self.replies.get((&self.secret, "schedules", owner, limit, cursor), page).await
+    }
+
+    pub async fn payload(&self, job: &JobView) -> Result<Option<Payload>, Error> {
+        let payload = async { Ok(Payload::of(&self.client, job).await) };
+        self.replies.get_for(STEADY, (&self.secret, "payload", job.job_id, job.ended_ms), payload).await
     }
 
     /// How a job was submitted.

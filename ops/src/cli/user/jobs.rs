@@ -5,6 +5,7 @@ use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
 use crate::format::job::{details, last_change, memory, outcome, reason, to_json};
+use crate::format::payload::Payload;
 use crate::format::task::awaited_outputs;
 use crate::format::{states, terminal, text};
 use anyhow::Result;
@@ -45,7 +46,12 @@ impl Job {
         if let Some(files) = &files {
             json["files"] = json!(files);
         }
-        out.show(&json, |_| show(&job, files.as_ref()))
+        let mut shown = show(&job, files.as_ref());
+        if let Some(typed) = Payload::of(client, &job).await {
+            shown = format!("{}\n\n{}", shown.trim_end(), typed.details());
+            json["typed"] = json!(typed);
+        }
+        out.show(&json, |_| shown)
     }
 }
 
@@ -56,6 +62,14 @@ pub async fn files_of(client: &Client, job: &JobView) -> Option<JobFiles> {
         return None;
     }
     JobFiles::of(client, &client.task(job.task_id).await.ok()?, job.job_id).await.ok()?
+}
+
+/// The payload and value of a task that consists of one typed job.
+pub async fn payload_of(client: &Client, task: &TaskView) -> Option<Payload> {
+    if task.jobs != 1 || !Payload::is_kind(&task.body_type) {
+        return None;
+    }
+    Payload::of(client, &client.job(task.first_job_id).await.ok()?).await
 }
 
 /// The job with an id that a user has typed.

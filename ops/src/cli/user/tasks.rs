@@ -75,7 +75,12 @@ impl Task {
         if task.ended_ms == 0 {
             value["progress"] = serde_json::json!(progress);
         }
-        out.show(&value, |_| format!("{}\n\n{failure}", show(&task, &progress).trim_end()).trim_end().to_owned())
+        let mut shown = show(&task, &progress);
+        if let Some(typed) = jobs::payload_of(client, &task).await {
+            shown = format!("{}\n\n{}", shown.trim_end(), typed.details());
+            value["typed"] = serde_json::json!(typed);
+        }
+        out.show(&value, |_| format!("{}\n\n{failure}", shown.trim_end()).trim_end().to_owned())
     }
 }
 

@@ -1,0 +1,73 @@
+//! The payload and the returned value of a typed job.
+
+use super::text;
+use moso_client::Client;
+use moso_proto::v1::JobView;
+use moso_proto::{JobState, pilot};
+use serde::Serialize;
+use std::time::Duration;
+
+/// More would bury the rest of the job in a terminal or on a page.
+const SHOWN_BYTES_MAX: usize = 4 << 10;
+
+/// Both are JSON, unless they are too long and end with a note that says so.
+#[derive(Clone, Debug, Serialize)]
+pub struct Payload {
+    pub kind: String,
+    pub payload: String,
+    pub value: Option<String>,
+}
+
+impl Payload {
+    /// Whether jobs of this body type may be typed jobs.
+    pub fn is_kind(body_type: &str) -> bool {
+        !moso_runner::BODY_TYPES.contains(&body_type) && body_type != pilot::BODY_TYPE
+    }
+
+    /// `None`: the job is not a typed job, is another user's, or cannot be read.
+    pub async fn of(client: &Client, job: &JobView) -> Option<Payload> {
+        // The audit log would record an attempt to read another user's job.
+        let is_foreign = client.options().tls.is_some() && client.user().is_some_and(|user| user != job.owner);
+        if is_foreign || !Payload::is_kind(&job.body_type) {
+            return None;
+        }
+        let JobView { body_type: kind, body, .. } = client.job_with_body(job.job_id).await.ok()?;
+        serde_json::from_slice::<serde::de::IgnoredAny>(&body).ok()?;
+        let value = if job.state == JobState::Finished.name() { value(client, job.job_id).await } else { None };
+        Some(Payload { kind, payload: shortened(&body), value })
+    }
+
+    pub fn details(&self) -> String {
+        let value = self.value.as_deref().unwrap_or_default();
+        text::fields([("kind", &self.kind), ("payload", &self.payload), ("returned", &value)])
+    }
+}
+
+async fn value(client: &Client, job: u64) -> Option<String> {
+    let only = job..job + 1;
+    let data = client.await_jobs(std::slice::from_ref(&only), Duration::ZERO).await.ok()?.pop()?.value?;
+    if data.file.is_empty() {
+        return Some(shortened(&data.bytes));
+    }
+    Some(shortened(&client.get_file(&data.file, 0, SHOWN_BYTES_MAX as u64 + 1).await.ok()?))
+}
+
+fn shortened(bytes: &[u8]) -> String {
+    let start = String::from_utf8_lossy(&bytes[..bytes.len().min(SHOWN_BYTES_MAX)]);
+    match bytes.len() > SHOWN_BYTES_MAX {
+        true => format!("{start}… (only the first {SHOWN_BYTES_MAX} bytes are shown)"),
+        false => start.into_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_payload_says_that_it_is_incomplete() {
+        let longest = "x".repeat(SHOWN_BYTES_MAX);
+        assert_eq!(shortened(longest.as_bytes()), longest);
+        assert!(shortened("€".repeat(SHOWN_BYTES_MAX).as_bytes()).ends_with("4096 bytes are shown)"));
+    }
+}
