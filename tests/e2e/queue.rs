@@ -7,4 +7,5 @@ mod jobs;
 mod messages;
 mod plans;
 mod pools;
+mod schedules;
 mod wishes;

@@ -28,11 +28,13 @@ impl Payload {
     pub async fn of(client: &Client, job: &JobView) -> Option<Payload> {
         // The audit log would record an attempt to read another user's job.
         let is_foreign = client.options().tls.is_some() && client.user().is_some_and(|user| user != job.owner);
-        if is_foreign || !Payload::is_kind(&job.body_type) {
+        if is_foreign {
             return None;
         }
         let JobView { body_type: kind, body, .. } = client.job_with_body(job.job_id).await.ok()?;
-        serde_json::from_slice::<serde::de::IgnoredAny>(&body).ok()?;
+        if !Payload::is_kind(&kind) || serde_json::from_slice::<serde::de::IgnoredAny>(&body).is_err() {
+            return None;
+        }
         let value = if job.state == JobState::Finished.name() { value(client, job.job_id).await } else { None };
         Some(Payload { kind, payload: shortened(&body), value })
     }
