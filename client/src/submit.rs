@@ -8,7 +8,7 @@ use crate::net::stubs::jobs;
 use crate::net::submission_id::SubmissionId;
 use crate::query::shard_of_task;
 use bytes::Bytes;
-use moso_proto::id::shard_of_submission;
+use moso_proto::id::{shard_of_submission, shard_of_unique_key};
 use moso_proto::v1::{
     ExtendRequest, JobSpec, Needs, Plan, PlanRequest, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission,
 };
@@ -103,6 +103,8 @@ impl Submission {
         let task = &self.task;
         let texts = [&task.name, &task.queue, &task.owner, &task.group, &task.share, &task.label, &task.body_type];
         let texts: usize = texts.into_iter().chain([&task.campaign, &task.processing_type]).map(String::len).sum();
+        let trace = task.trace_context.as_ref().map_or(0, |trace| trace.traceparent.len() + trace.tracestate.len());
+        let texts = texts + task.unique_key.len() + trace;
         self.jobs.iter().map(job).sum::<usize>() + texts + tags(&task.needs) + task.body.len() + 4 * EACH
     }
 
@@ -138,6 +140,9 @@ impl Client {
 
     /// Submits a task with its jobs. When this returns, a majority of the shard's replicas has recorded all of them.
     ///
+    /// If a live task has the same [`unique_key`](TaskSpec::unique_key), nothing is created. The reply then describes
+    /// that task, and has [`duplicate`](SubmitReply::duplicate) set.
+    ///
     /// # Errors
     /// See [`Error`]. After [`Error::Unavailable`] or [`Error::Unreachable`] the task may or may not exist. It is safe
     /// to submit a clone of the same submission, which returns the first task's id.
@@ -149,7 +154,10 @@ impl Client {
         let plan = submission.plan.take();
         let request = submission.into_request()?;
         let shards = self.pool().shards();
-        let shard = (shards > 0).then(|| shard_of_submission(&id.current(self.pool()), shards).0);
+        let shard = (shards > 0).then(|| match request.task.as_ref().filter(|task| !task.unique_key.is_empty()) {
+            Some(task) => shard_of_unique_key(&task.queue, &task.unique_key, shards).0,
+            None => shard_of_submission(&id.current(self.pool()), shards).0,
+        });
         // Calls are boxed, because every small submission would otherwise carry their size.
         if plan.is_some() {
             let request = PlanRequest { request: Some(request), plan };
@@ -208,6 +216,8 @@ fn check_level(task: &TaskSpec, now: u32) -> Result<()> {
     let fields = [
         (task.max_running > 0, "a limit on running jobs", level::SCHEDULER),
         (task.allow_overlap, "allow_overlap", level::OUTAGES),
+        (!task.unique_key.is_empty(), "a unique key", level::TYPED_JOBS),
+        (task.trace_context.is_some(), "a trace context", level::TYPED_JOBS),
     ];
     let Some((_, what, needed)) = fields.into_iter().find(|(is_set, _, needed)| *is_set && now < *needed) else {
         return Ok(());
@@ -225,7 +235,12 @@ mod tests {
     fn fields_that_older_nodes_drop_are_refused() {
         let plain = TaskSpec::default;
         assert!(check_level(&plain(), 0).is_ok());
-        for task in [TaskSpec { max_running: 2, ..plain() }, TaskSpec { allow_overlap: true, ..plain() }] {
+        for task in [
+            TaskSpec { max_running: 2, ..plain() },
+            TaskSpec { allow_overlap: true, ..plain() },
+            TaskSpec { unique_key: "k".into(), ..plain() },
+            TaskSpec { trace_context: Some(Default::default()), ..plain() },
+        ] {
             assert_eq!(check_level(&task, level::PLACEMENT).unwrap_err().code(), Some(Code::WrongState));
             assert!(check_level(&task, level::SCHEDULER).is_ok());
         }

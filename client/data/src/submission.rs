@@ -15,6 +15,7 @@ pub(crate) async fn with_key(client: &Client, owner: &str, key: &str) -> Result<
         first_job_id: task.first_job_id,
         jobs: task.jobs,
         repeated: true,
+        duplicate: false,
     }))
 }
 

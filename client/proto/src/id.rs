@@ -120,6 +120,12 @@ pub fn shard_of_name(owner: &str, name: &str, shards: u16) -> ShardId {
     shard_of_bytes(owner.as_bytes().iter().chain(&[0]).chain(name.as_bytes()), shards)
 }
 
+/// The shard of the plain tasks with a unique key, among the `shards` with which the cluster was created. The owner plays
+/// no part, because a client may not know under which name it is authenticated.
+pub fn shard_of_unique_key(queue: &str, key: &str, shards: u16) -> ShardId {
+    shard_of_name(queue, key, shards)
+}
+
 fn shard_of_bytes<'a>(bytes: impl IntoIterator<Item = &'a u8>, shards: u16) -> ShardId {
     debug_assert!(shards > 0);
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;

@@ -45,7 +45,7 @@ impl Script {
         self.submissions.push(request);
         match self.refusals.pop_front() {
             Some(status) => Err(status),
-            None => Ok(SubmitReply { task_id: 17, first_job_id: 18, jobs, repeated }),
+            None => Ok(SubmitReply { task_id: 17, first_job_id: 18, jobs, repeated, duplicate: false }),
         }
     }
 }

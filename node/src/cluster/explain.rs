@@ -182,7 +182,11 @@ fn job_gates(job: &JobView, now_ms: u64) -> [Gate; 4] {
     let planned = PLANNED.iter().any(|reason| job.reason == reason.text());
     let wait_s = job.ready_ms.saturating_sub(now_ms).div_ceil(1_000);
     let held = job.log.iter().rev().find(|row| row.state == "throttled").map_or("held", |row| &row.reason);
-    let next = if job.attempt > 0 { "its next attempt" } else { "it" };
+    let next = match job.attempt {
+        0 => "it",
+        _ if job.reason == Reason::Postponed.text() => "it asked to run again later, and",
+        _ => "its next attempt",
+    };
     [
         open("not ended", job.ended_ms == 0, format!("it has ended as {state}{}", because(&job.reason))),
         open("dependencies", state != "waiting" || planned, format!("it waits for jobs {}", ids(&job.depends_on))),

@@ -44,6 +44,7 @@ pub struct LeasedJob {
     pub memory_limit_mib: Option<u32>,
     pub allows_overlap: bool,
     pub lost_workers: u32,
+    pub trace: Option<Arc<Trace>>,
     pub body_type: Arc<str>,
     /// Only if its worker needs it.
     pub owner: Option<Arc<str>>,
@@ -261,6 +262,7 @@ pub(crate) mod tests {
             memory_limit_mib: None,
             allows_overlap: false,
             lost_workers: 0,
+            trace: None,
             body_type: "".into(),
             owner: None,
             wall_time_s: 0,

@@ -159,10 +159,11 @@ impl LocalShards {
                 Err(_) => break,
             };
             for (job, body) in step.iter().zip(bodies) {
-                if bytes + body.len() > BODIES_BYTES_MAX && !leases.is_empty() {
+                let size = body.len() + job.trace.as_ref().map_or(0, |trace| trace.bytes());
+                if bytes + size > BODIES_BYTES_MAX && !leases.is_empty() {
                     break 'steps;
                 }
-                bytes += body.len();
+                bytes += size;
                 leases.push(lease(shard, job, body, queue, overlap));
             }
         }
@@ -216,6 +217,10 @@ fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry, queue_all
         runs_once: job.runs_once,
         allows_overlap: job.allows_overlap || queue_allows_overlap,
         lost_workers: job.lost_workers,
+        trace_context: job.trace.as_ref().map(|trace| v1::TraceContext {
+            traceparent: trace.parent.to_string(),
+            tracestate: trace.state.to_string(),
+        }),
         memory_limit_mib: job.memory_limit_mib,
         outage_grace_s: if job.has_named_limit { 0 } else { moso_proto::worker::OUTAGE_GRACE_S_MAX },
     }

@@ -18,7 +18,8 @@ pub use segments::write_folder;
 use moso_queue::base::codec::encode_value;
 use moso_queue::machine::tables::{FailedStarts, Setbacks};
 use moso_queue::records::command::{Command, JobResult, Outcome, Submit, Update};
-use moso_queue::records::workflow::Reopened;
+use moso_queue::records::origin::{Origin, Trace, UniqueKey};
+use moso_queue::records::workflow::{Outputs, Reopened};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
@@ -38,18 +39,38 @@ pub struct Sample {
 /// folder of this version.
 fn added() -> Vec<(&'static str, Vec<u8>)> {
     let returned = |outcome| JobResult { seq: 2, attempt: 1, outcome, report: None, then: None };
-    let results = [Outcome::Declined, Outcome::NotStarted].map(returned).into();
+    let results =
+        [Outcome::Declined, Outcome::NotStarted, Outcome::Postponed { delay_ms: 30_000 }].map(returned).into();
+    let key =
+        UniqueKey { key: "cat.png".into(), owner: "anna".into(), queue: "images".into(), body_type: "resize".into() };
+    let trace = Trace { parent: "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".into(), state: "a=1".into() };
+    let keyed = Submit { origin: Origin::new(Some(key), Some(trace)), array: 1, ..Submit::default() };
+    let keyed = Command::Submit(keyed.into());
+    let seen = Outputs { jobs: 4, last_ms: 1_800_000_000_000, succeeded: Some(true) };
     let limited = Submit { max_running: 20, array: 1_000, ..Submit::default() };
     let overlapping = Submit { allows_overlap: true, array: 1, ..Submit::default() };
     vec![
         ("command/results-returned", Command::Results { session: 7, results }.to_bytes()),
+        ("command/submit-origin", keyed.to_bytes()),
+        ("record/task-origin", records::task_of(&keyed)),
+        (
+            "command/update-parent_ended",
+            Command::Update(Update::ParentEnded { round: 3, task: 1, seen }.into()).to_bytes(),
+        ),
         ("command/submit-limit", Command::Submit(limited.into()).to_bytes()),
         ("command/update-limit", Command::Update(Update::MaxRunning { task: 1, max_running: 5 }.into()).to_bytes()),
         ("command/update-resumed", Command::Update(Update::Resumed(Reopened { task: 1, round: 3 }).into()).to_bytes()),
         ("command/submit-overlap", Command::Submit(overlapping.into()).to_bytes()),
         (
             "record/setbacks",
-            encode_value(&Setbacks { seq: 2, ignored: 5, returns: 4, obstacle: "no space".into(), lost_workers: 3 }),
+            encode_value(&Setbacks {
+                seq: 2,
+                ignored: 5,
+                returns: 4,
+                obstacle: "no space".into(),
+                lost_workers: 3,
+                postponements: 1,
+            }),
         ),
         ("record/failed_starts", encode_value(&FailedStarts { task: 1, count: 4, since_ms: 1_800_000_000_000 })),
     ]

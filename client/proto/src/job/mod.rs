@@ -14,3 +14,5 @@ mod sizes;
 pub mod split;
 pub mod state;
 pub mod step;
+#[cfg(feature = "messages")]
+mod trace;

@@ -8,6 +8,8 @@ pub const DETAILS_BYTES_MAX: usize = 256 * 1024;
 pub const ERRORS_MAX: usize = 8;
 /// Maximum size of an error's text in bytes. Longer texts are truncated.
 pub const ERROR_TEXT_BYTES_MAX: usize = 1024;
+/// Longest delay that a job can request before it runs again, ms: 30 days. It stays in the nodes' memory meanwhile.
+pub const RETRY_AFTER_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
 /// Checks whether a node can store a result.
 ///
@@ -35,5 +37,31 @@ pub fn check(result: &crate::v1::JobResult) -> Result<(), (crate::Code, String)>
         let rule = format!("the value in a result is limited to {VALUE_INLINE_BYTES_MAX} bytes");
         return Err((Code::TooLarge, format!("{rule}, but this one is {value} bytes: store it as a file")));
     }
-    Ok(())
+    match result.retry_after_ms {
+        Some(_) if result.outcome() != crate::v1::Outcome::Released => {
+            Err((Code::Invalid, "retry_after_ms can be set only if the outcome is RELEASED".into()))
+        }
+        Some(ms) if ms > RETRY_AFTER_MS_MAX => {
+            let limit = format!("the maximum of {RETRY_AFTER_MS_MAX} ms (30 days)");
+            Err((Code::Invalid, format!("the retry delay of {ms} ms exceeds {limit}: ask for a shorter delay")))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Turns a request for a delayed retry into a failed attempt if the cluster's feature `level` does not support it. The
+/// task's backoff then applies, whereas a plain release would run the job again and again without a pause.
+#[cfg(feature = "messages")]
+pub fn fit_to_level(result: &mut crate::v1::JobResult, level: u32) {
+    use crate::{level::TYPED_JOBS, v1};
+
+    let Some(ms) = result.retry_after_ms.take_if(|_| level < TYPED_JOBS) else { return };
+    let text = format!(
+        "the job asked to run again after {ms} ms, which needs feature level {TYPED_JOBS}, but the cluster is only at \
+         level {level}: upgrade all nodes"
+    );
+    result.set_outcome(v1::Outcome::Failed);
+    result.no_retry = false;
+    result.errors.insert(0, v1::ErrorPair { source: "moso".into(), code: 1, text });
+    result.errors.truncate(ERRORS_MAX);
 }

@@ -5,7 +5,7 @@ pub mod start;
 #[cfg(test)]
 mod start_tests;
 
-pub use redact::redact;
+pub use redact::{redact, redact_task};
 
 use moso_proto::grant::{Grants, Role};
 use std::collections::BTreeSet;

@@ -95,7 +95,7 @@ impl Machine {
             Action::Retry(attempts) => {
                 let last_attempt = job.last_attempt.saturating_add(*attempts).min(self.leases_max());
                 self.jobs.edit(seq).expect("just looked at").last_attempt = last_attempt;
-                if job.state == JobState::Defined && job.reason == Reason::BackOff {
+                if job.state == JobState::Defined && matches!(job.reason, Reason::BackOff | Reason::Postponed) {
                     self.make_ready(seq, 0, Reason::None, effects);
                 }
             }

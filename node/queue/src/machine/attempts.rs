@@ -46,7 +46,7 @@ impl Machine {
         if self.level < level::PLACEMENT {
             return;
         }
-        let given_back = matches!(reason, Reason::Released | Reason::Unheld);
+        let given_back = matches!(reason, Reason::Released | Reason::Unheld | Reason::Postponed);
         let state = if given_back { JobState::Closed } else { JobState::Failed };
         let mut progress = self.take_progress(job);
         let attempt = with_progress(self.end_of(job, (state, reason), report), &progress);
@@ -54,7 +54,7 @@ impl Machine {
         // After `Unheld` too: the worker may have read the lease just after it said that it holds no more.
         // Likewise a pilot may still report if the server has ended its attempt.
         let is_by_server = report.errors.first().is_some_and(|(source, ..)| **source == *pilot::SERVER);
-        if is_by_server || !matches!(reason, Reason::WorkerFailed | Reason::Released) {
+        if is_by_server || !matches!(reason, Reason::WorkerFailed | Reason::Released | Reason::Postponed) {
             progress.used.cpu_ms = report.cpu_ms;
             self.logged.insert(Logged { progress, lost_at: Some((key.queue, (**worker).into())) });
         }

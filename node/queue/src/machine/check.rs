@@ -16,6 +16,7 @@ use std::iter::once;
 pub fn check(machine: &Machine) -> Result<(), String> {
     check_jobs(machine)?;
     check_tasks(machine)?;
+    check_unique_keys(machine)?;
     check_workflows(machine)?;
     check_dependencies(machine)?;
     check_classes(machine)?;
@@ -102,6 +103,20 @@ fn same<T: PartialEq + Debug>(
     }
 }
 
+fn check_unique_keys(machine: &Machine) -> Result<(), String> {
+    let keyed = || machine.tasks_from(0).filter_map(|task| Some((task.seq, task.unique_key()?)));
+    for (seq, key) in keyed() {
+        let holder = machine.tasks.with_key(key).map(|task| task.seq);
+        if holder != Some(seq) {
+            return Err(format!("task {seq} is live, but its unique key is held by {holder:?}"));
+        }
+    }
+    if keyed().count() != machine.tasks.keys_taken() {
+        return Err("the unique key of an ended task was not freed".into());
+    }
+    Ok(())
+}
+
 fn check_jobs(machine: &Machine) -> Result<(), String> {
     let mut last = 0;
     for job in machine.jobs.from(0) {
@@ -123,7 +138,7 @@ fn check_jobs(machine: &Machine) -> Result<(), String> {
             return fail("it had more attempts than allowed");
         }
         let reason_fits = match job.state {
-            JobState::Defined => matches!(job.reason, Reason::NotBefore | Reason::BackOff),
+            JobState::Defined => matches!(job.reason, Reason::NotBefore | Reason::BackOff | Reason::Postponed),
             JobState::Waiting if job.unmet > 0 => job.reason == Reason::Parents,
             JobState::Waiting => machine.tasks[&job.task].closed((job.seq - job.task - 1) as u32) == Some(job.reason),
             JobState::Throttled => job.reason == Reason::Held,

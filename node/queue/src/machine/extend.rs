@@ -109,7 +109,7 @@ impl Machine {
         {
             return refuse(Code::Busy, "this shard has no room for more jobs".into());
         }
-        Ok(())
+        self.check_key_is_free(ended)
     }
 
     /// Adds array jobs without a record. Returns the number of the first one.

@@ -2,7 +2,7 @@
 
 use super::Machine;
 use super::attempts::has_run;
-use crate::base::limits::{ATTEMPTS_MAX, PLACE_KEPT_ATTEMPTS, RETURNS_LOGGED_MAX};
+use crate::base::limits::{ATTEMPTS_MAX, PLACE_KEPT_ATTEMPTS};
 use crate::records::class::ClassKey;
 use crate::records::command::{Outcome, Reply};
 use crate::records::effect::Effects;
@@ -146,9 +146,7 @@ impl Machine {
             return self.end_job(seq, state, reason, report, effects);
         }
         let wait = return_wait_ms.unwrap_or_else(|| task.retry.wait_ms(seq, job.attempt - self.ignored_leases(seq)));
-        if matches!(outcome, Outcome::Declined | Outcome::NotStarted)
-            && self.setbacks(seq).is_some_and(|so_far| so_far.returns > RETURNS_LOGGED_MAX)
-        {
+        if self.is_too_frequent_to_log(seq, outcome) {
             self.logged.remove(&seq);
         } else {
             self.log_attempt(&job, reason, job.last_attempt == last_attempt, &report, effects);
@@ -159,6 +157,8 @@ impl Machine {
         if job.reason == Reason::Held || self.tasks[&job.task].is_paused() {
             self.set_state(seq, JobState::Throttled, Reason::Held, effects);
             self.jobs.edit(seq).expect("just set").ready_ms = ready_ms;
+        } else if reason == Reason::Postponed {
+            self.make_ready(seq, ready_ms, reason, effects);
         } else {
             self.make_ready(seq, ready_ms, Reason::BackOff, effects);
             if given_back && !has_run(&job, &report) && job.attempt <= PLACE_KEPT_ATTEMPTS {

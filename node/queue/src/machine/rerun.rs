@@ -103,6 +103,7 @@ impl Machine {
             let message = "the request conflicted with a concurrent retry of other jobs: try again";
             return Err(Refusal::new(Code::VersionMismatch, message));
         }
+        self.check_key_is_free(ended)?;
         let steps = ended.iter().flat_map(|ended| ended.parts()).map(|(_, key)| &**key);
         let keys = jobs.iter().map(|(job, _)| &*job.key).chain(steps);
         if !self.classes.has_room_for(keys) || self.live() + jobs.len() as u64 > LIVE_JOBS_MAX {
@@ -114,6 +115,18 @@ impl Machine {
             true => Err(Refusal::new(Code::TooLarge, "the task has been retried too many times: submit a new task")),
             false => Ok(()),
         }
+    }
+
+    /// Refuses to reopen a task whose unique key another task has taken since.
+    pub(super) fn check_key_is_free(&self, ended: Option<&EndedTask>) -> Result<(), Refusal> {
+        let Some(EndedTask { task, .. }) = ended else { return Ok(()) };
+        let holder = task.unique_key().and_then(|key| self.tasks.with_key(key));
+        let Some(other) = holder.filter(|holder| holder.seq != task.seq) else { return Ok(()) };
+        let (id, other) = (self.shard.id(task.seq), self.shard.id(other.seq));
+        let text = format!(
+            "task {id} cannot run again while task {other} has the same unique key: wait for that task to end, or kill it"
+        );
+        Err(Refusal::new(Code::Conflict, text))
     }
 
     /// Makes an ended task live again. `false`: no such task can have ended here.

@@ -66,6 +66,10 @@ impl Machine {
                 };
                 self.end_attempt(seq, Reason::WorkerFailed, report, result.outcome, then, effects);
             }
+            Outcome::Postponed { .. } if leased => {
+                self.failed_starts.remove(&task);
+                self.end_attempt(seq, Reason::Postponed, report, result.outcome, None, effects);
+            }
             outcome if leased && outcome.gives_back() => {
                 let then = result.then.filter(|then| *then == Then::Elsewhere && self.level >= level::PLACEMENT);
                 self.end_attempt(seq, Reason::Released, report, outcome, then, effects);

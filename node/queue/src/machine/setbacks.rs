@@ -1,7 +1,7 @@
 //! Counts a job's returns and lost workers, which decide how long it waits and whether it is held.
 
 use super::Machine;
-use crate::base::limits::{self, NOT_STARTED_MAX, NOT_STARTED_MS_MIN, RETURN_WAIT_MS_MAX};
+use crate::base::limits::{self, NOT_STARTED_MAX, NOT_STARTED_MS_MIN, RETURN_WAIT_MS_MAX, RETURNS_LOGGED_MAX};
 use crate::machine::tables::{FailedStarts, Setbacks};
 use crate::records::command::{Action, Outcome};
 use crate::records::effect::Effects;
@@ -28,9 +28,16 @@ impl Machine {
         let job = self.jobs.edit(seq).expect("the caller holds a live job");
         job.last_attempt = (job.last_attempt + 1).min(most);
         let held_ms = self.now_ms.saturating_sub(job.leased_ms);
-        let Some(setbacks) = self.edit_setbacks(seq) else { return 0 };
+        let asked_ms = if let Outcome::Postponed { delay_ms } = outcome { u64::from(delay_ms) } else { 0 };
+        let Some(setbacks) = self.edit_setbacks(seq) else { return asked_ms };
         setbacks.ignored += 1;
         match outcome {
+            Outcome::Postponed { .. } => {
+                setbacks.forget_returns();
+                setbacks.lost_workers = 0;
+                setbacks.postponements += 1;
+                return asked_ms;
+            }
             Outcome::NotStarted => {
                 setbacks.obstacle = report.errors.first().map(|(_, _, text)| text.clone()).unwrap_or_default();
             }
@@ -45,6 +52,15 @@ impl Machine {
         }
         setbacks.returns += 1;
         setbacks.interval_ms().saturating_sub(held_ms)
+    }
+
+    /// Whether so many of the job's attempts have ended in this way that no more of them are recorded.
+    pub(super) fn is_too_frequent_to_log(&self, seq: u64, outcome: Outcome) -> bool {
+        self.setbacks(seq).is_some_and(|so_far| match outcome {
+            Outcome::Declined | Outcome::NotStarted => so_far.returns > RETURNS_LOGGED_MAX,
+            Outcome::Postponed { .. } => so_far.postponements > RETURNS_LOGGED_MAX,
+            _ => false,
+        })
     }
 
     /// Holds all jobs of a task that no worker can start. Holding them one by one would take so long that a large task

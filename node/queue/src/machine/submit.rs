@@ -40,6 +40,10 @@ impl Machine {
         if let Some(reply) = self.repeated(&submit.submission, submit.content) {
             return reply;
         }
+        if let Some(live) = submit.unique_key().and_then(|key| self.tasks.with_key(key)) {
+            // The ID is not remembered, so a flood of duplicates cannot crowd out the IDs of real submissions.
+            return Reply::Duplicate { task: live.seq, jobs: live.jobs };
+        }
         match self.check_submission(&submit) {
             Ok(deps) => self.accept(submit, deps, effects),
             Err(refusal) => Reply::Refused(refusal),

@@ -22,27 +22,30 @@ pub use workflow::{
 
 /// How an attempt ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(u8)]
 pub enum Outcome {
-    Finished = 1,
+    Finished,
     /// Retried while attempts remain.
-    Failed = 2,
+    Failed,
     /// Returned without having run. The attempt does not count.
-    Released = 3,
+    Released,
     /// Stopped because the node said so.
-    Cancelled = 4,
+    Cancelled,
     /// Failed, and not to be retried.
-    FailedForGood = 5,
+    FailedForGood,
     /// Like `Released`, but the job waits if this keeps happening. From feature level 9 on.
-    Declined = 6,
+    Declined,
     /// Like `Declined`, because the worker could not start the job. If this keeps happening, the job is held.
-    NotStarted = 7,
+    NotStarted,
+    /// The job has asked to run again after a delay. The attempt does not count. From feature level 9 on.
+    Postponed {
+        delay_ms: u32,
+    },
 }
 
 impl Outcome {
     /// Whether the job is returned without using up an attempt.
     pub fn gives_back(self) -> bool {
-        matches!(self, Outcome::Released | Outcome::Declined | Outcome::NotStarted)
+        matches!(self, Outcome::Released | Outcome::Declined | Outcome::NotStarted | Outcome::Postponed { .. })
     }
 }
 
@@ -247,4 +250,9 @@ pub enum Reply {
     /// Done, for the leader's own commands.
     Done,
     Refused(Refusal),
+    /// Nothing was submitted, because this live task has the same unique key.
+    Duplicate {
+        task: u64,
+        jobs: u32,
+    },
 }

@@ -60,6 +60,8 @@ pub enum Reason {
     StepFailed = 21,
     /// Waits until input has been copied to a storage.
     Transfer = 22,
+    /// Its last attempt asked for a delay. From feature level 9 on.
+    Postponed = 23,
 }
 
 /// Final state and sub-status of a job that is killed before it runs, as in PanDA's killJob.
@@ -98,13 +100,14 @@ impl Reason {
             Reason::EarlierStep => "waits for an earlier step of its task",
             Reason::StepFailed => "an earlier step of its task did not succeed",
             Reason::Transfer => "waits for input that is on its way",
+            Reason::Postponed => "asked to run again later",
         }
     }
 
     /// The reason with this stored number.
     pub fn from_number(number: u8) -> Option<Self> {
         use Reason::*;
-        const ALL: [Reason; 23] = [
+        const ALL: [Reason; 24] = [
             None,
             Parents,
             NotBefore,
@@ -128,6 +131,7 @@ impl Reason {
             EarlierStep,
             StepFailed,
             Transfer,
+            Postponed,
         ];
         ALL.get(usize::from(number)).copied()
     }

@@ -9,6 +9,7 @@ pub mod ended;
 pub mod job;
 pub mod near;
 pub mod notice;
+pub mod origin;
 pub mod plan;
 mod rest_end;
 pub mod rows;

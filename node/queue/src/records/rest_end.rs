@@ -6,6 +6,8 @@ use moso_proto::JobState;
 
 /// The last change of the array jobs without a record: how they have ended, or since when they are in their state.
 #[derive(Clone, Copy, Debug, PartialEq)]
+// Padding would make every task larger than 256 bytes.
+#[repr(Rust, packed(2))]
 pub struct RestEnd {
     pub state: JobState,
     pub code: u8,

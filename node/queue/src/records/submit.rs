@@ -1,6 +1,7 @@
 //! The description of a new task and its jobs.
 
 use super::class::ClassKey;
+use super::origin::{Origin, UniqueKey};
 use super::plan::Plan;
 use crate::base::hash::mix;
 use bytes::Bytes;
@@ -48,9 +49,15 @@ pub struct Submit {
     pub jobs: Vec<SubmitJob>,
     /// `None`: all jobs may run at once. The machine sets its stage.
     pub plan: Option<Box<Plan>>,
+    /// From feature level 9 on.
+    pub origin: Option<Box<Origin>>,
 }
 
 impl Submit {
+    pub fn unique_key(&self) -> Option<&UniqueKey> {
+        self.origin.as_ref()?.unique_key.as_deref()
+    }
+
     /// Number of its jobs.
     pub fn count(&self) -> u32 {
         if self.array > 0 { self.array } else { self.jobs.len() as u32 }

@@ -8,12 +8,14 @@ pub(crate) mod rest;
 use super::class::{ClassId, ClassKey};
 use super::dependencies::Dependencies;
 use super::job::Reason;
+use super::origin::{Origin, Trace, UniqueKey};
 use super::plan::{Plan, Stage};
 use super::submit::Submit;
 use crate::base::limits::ATTEMPTS_MAX;
 use moso_proto::state::STATES;
 use moso_proto::step::Role;
 use moso_proto::{JobState, TaskState};
+use std::sync::Arc;
 
 pub use super::rest_end::RestEnd;
 pub use super::submit::RetryPolicy;
@@ -65,6 +67,8 @@ pub struct Task {
     pub plan: Option<Box<Plan>>,
     /// Set if this is a step of a workflow: an array with a plan, which may be empty, and stays until all steps end.
     pub role: Option<Role>,
+    /// Private, because the key is indexed and must not change.
+    origin: Option<Box<Origin>>,
 }
 
 // Most tasks have one job, so a task costs about as much as two jobs. It must not grow by accident.
@@ -94,6 +98,7 @@ impl Task {
             array,
             room,
             role: None,
+            origin: submit.origin.clone(),
             rest: if array && jobs > 0 { vec![(0, jobs)] } else { Vec::new() },
             rest_state: match submit.plan {
                 Some(_) => JobState::Waiting,
@@ -122,6 +127,14 @@ impl Task {
     /// Maximum number of its jobs that run at once; 0: no limit. The leader enforces this when it chooses jobs.
     pub fn max_running(&self) -> u32 {
         self.max_running
+    }
+
+    pub fn unique_key(&self) -> Option<&Arc<UniqueKey>> {
+        self.origin.as_ref()?.unique_key.as_ref()
+    }
+
+    pub fn trace(&self) -> Option<&Arc<Trace>> {
+        self.origin.as_ref()?.trace.as_ref()
     }
 
     /// Number of its first job.
@@ -270,7 +283,8 @@ impl Task {
     pub fn memory_bytes(&self) -> usize {
         let (deps, plan) =
             (self.deps.as_ref().map_or(0, |d| d.memory_bytes()), self.plan.as_ref().map_or(0, |p| p.memory_bytes()));
-        size_of::<Task>() + self.name.len() + self.body_type.len() + deps + plan
+        let origin = self.origin.as_deref().map_or(0, Origin::memory_bytes);
+        size_of::<Task>() + self.name.len() + self.body_type.len() + deps + plan + origin
     }
 }
 

@@ -7,6 +7,7 @@ use crate::scripts::START_MS;
 use moso_proto::JobState;
 use moso_queue::records::command::{self, Action, JobResult, Outcome, Submit, SubmitJob, Target};
 use moso_queue::records::job::Report;
+use moso_queue::records::origin::{Origin, UniqueKey};
 use moso_queue::records::plan::{InputSizes, Pause, Plan, Rule, Step, Then};
 use moso_queue::records::task::RetryPolicy;
 use moso_queue::{ClassKey, Machine};
@@ -76,6 +77,7 @@ pub enum Command {
     /// submit jobs=3 depends="1<0,2<1" (job 1 waits for job 0, ...); submit array=10 attempts=5 scouts=2 after=7,8
     /// on=137:200 (after exit code 137, twice the memory) on=2:stop on=3:free on=4:elsewhere goal=950 pause=300
     /// pause_after=10 memory=2000 default_memory=true disk=100 expected=60 type=SCORE input=5000 larger=3:9000
+    /// unique=KEY body_type=resize
     Submit(#[arg(key, many, optional)] BTreeMap<String, String>),
     /// lease 2 3 session=7 ttl=60s worker=w7
     Lease {
@@ -99,7 +101,7 @@ pub enum Command {
         #[arg(key, optional)]
         attempt: Option<u32>,
     },
-    /// result finished 2 3; also failed, released, cancelled, failed_for_good
+    /// result finished 2 3; also failed, released, cancelled, failed_for_good, retry_after_30s
     Result {
         outcome: String,
         jobs: Vec<u64>,
@@ -355,6 +357,9 @@ impl Command {
             "not_started" => Outcome::NotStarted,
             "cancelled" => Outcome::Cancelled,
             "failed_for_good" => Outcome::FailedForGood,
+            other if let Some(delay) = other.strip_prefix("retry_after_") => {
+                Outcome::Postponed { delay_ms: delay.parse::<Span>()?.0.try_into()? }
+            }
             other => return Err(format!("no outcome {other}").into()),
         };
         let held_by = jobs.first().and_then(|&seq| machine.job(seq)).map_or(7, |job| job.session);
@@ -459,11 +464,19 @@ pub fn submit(mut fields: Fields, now_ms: u64, number: u64) -> Result<Submit, Bo
         run_dependents: fields.take("run_dependents", false)?,
         max_running: fields.take("max_running", 0)?,
         max_failed: fields.take("max_failed", 0)?,
+        body_type: fields.take("body_type", String::new())?.into(),
         plan: plan(&mut fields)?,
         array: fields.take("array", 0)?,
         jobs: vec![SubmitJob::default(); fields.take("jobs", 0)?],
         ..Submit::default()
     };
+    let unique_key = fields.0.remove("unique").map(|key| UniqueKey {
+        key: key.into(),
+        owner: submit.class.owner.clone(),
+        queue: submit.class.queue.to_string().into(),
+        body_type: submit.body_type.clone(),
+    });
+    submit.origin = Origin::new(unique_key, None);
     for edge in fields.take("depends", List::default())?.0 {
         let (child, parent) = edge.split_once('<').ok_or("depends=child<parent,...")?;
         let child = submit.jobs.get_mut(child.parse::<usize>()?).ok_or("no such job")?;

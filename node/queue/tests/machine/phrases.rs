@@ -26,8 +26,8 @@ use moso_proto::step::Role;
 use moso_queue::Machine;
 use moso_queue::records::blob::{Blob, BlobChange};
 use moso_queue::records::command::{
-    Action, Amend, Command, Extend, Input, MergeOptions, ParentOptions, StepChange, Submit, SubmitWorkflow, Update,
-    WorkflowOptions,
+    Action, Amend, Command, Extend, Input, MergeOptions, ParentOptions, Rerun, StepChange, Submit, SubmitWorkflow,
+    Update, WorkflowOptions,
 };
 use moso_queue::records::workflow::{FINISH_CODE, Outputs, fingerprint};
 use std::error::Error;
@@ -103,6 +103,23 @@ impl Context<'_> {
                 update(Update::Arrived { task, waits_from: fields.maybe("waits_from")?, files: 0, note: "".into() })
             }
             "limit" => update(Update::MaxRunning { task, max_running: fields.take("to", 0)? }),
+            "parent_ended" => {
+                let seen = Outputs { jobs: fields.take("jobs", 0)?, last_ms: 0, succeeded: Some(true) };
+                update(Update::ParentEnded { round: machine.rounds(), task, seen })
+            }
+            "resume" => {
+                let amend = Some(Box::new(Amend { follows_on: true, ..Amend::default() }));
+                let (round, actor) = (machine.rounds(), "moso".into());
+                Command::Rerun(Box::new(Rerun {
+                    round,
+                    task,
+                    ended: None,
+                    jobs: Vec::new(),
+                    attempts: 0,
+                    actor,
+                    amend,
+                }))
+            }
             "set_back" => update(Update::Parent { task, seen: None }),
             "registered" => {
                 let jobs: Vec<u32> = fields.texts("jobs")?.iter().map(|n| n.parse()).collect::<Result<_, _>>()?;

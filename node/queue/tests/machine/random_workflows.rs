@@ -253,6 +253,9 @@ pub fn command() -> impl Strategy<Value = Command> {
             Command::Blobs(Box::new(BlobChange { remove, add, chunk, quota_bytes, ..BlobChange::default() }))
         }),
         1 => (task(), 0..3u32).prop_map(|(task, max_running)| update(Update::MaxRunning { task, max_running })),
+        1 => (task(), 0..3u64, 0..9u32, any::<bool>()).prop_map(|(task, round, jobs, succeeded)| {
+            update(Update::ParentEnded { round, task, seen: Outputs { jobs, last_ms: 0, succeeded: Some(succeeded) } })
+        }),
         1 => (task(), 0..3u64).prop_map(|(task, round)| update(Update::Resumed(Reopened { task, round }))),
         1 => task().prop_map(|task| update(Update::Stalled { task })),
         1 => (action(), task()).prop_map(|(action, task)| {

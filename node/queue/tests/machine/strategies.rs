@@ -14,6 +14,7 @@ use moso_queue::records::command::{
 };
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{EndedJob, Job, Report};
+use moso_queue::records::origin::{Origin, Trace, UniqueKey};
 use moso_queue::records::plan::{InputSizes, Pause, Plan, Rule, Step, Then};
 use moso_queue::records::task::RetryPolicy;
 use proptest::collection::vec;
@@ -213,6 +214,7 @@ pub fn submit() -> impl Strategy<Value = Submit> {
                 array,
                 jobs,
                 plan: plan.map(Box::new),
+                origin: Origin::new(None, (id % 4 == 1).then(|| Trace { parent: "p".into(), state: "s".into() })),
             }
         },
     )
@@ -245,6 +247,17 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// A plain task, which often has one of two unique keys.
+fn plain_submit() -> impl Strategy<Value = Submit> {
+    (submit(), option::weighted(0.4, "[ab]")).prop_map(|(mut submit, key)| {
+        if let Some(key) = key {
+            submit.origin.get_or_insert_default().unique_key =
+                Some(UniqueKey { key: key.into(), ..UniqueKey::default() }.into());
+        }
+        submit
+    })
+}
+
 pub fn outcome() -> impl Strategy<Value = Outcome> {
     prop::sample::select(vec![
         Outcome::Finished,
@@ -253,6 +266,8 @@ pub fn outcome() -> impl Strategy<Value = Outcome> {
         Outcome::Released,
         Outcome::Declined,
         Outcome::NotStarted,
+        Outcome::Postponed { delay_ms: 0 },
+        Outcome::Postponed { delay_ms: 2_000 },
         Outcome::Cancelled,
         Outcome::FailedForGood,
     ])
@@ -339,7 +354,7 @@ pub fn command() -> impl Strategy<Value = Command> {
         then: None,
     });
     prop_oneof![
-        4 => submit().prop_map(|submit| Command::Submit(Box::new(submit))),
+        4 => plain_submit().prop_map(|submit| Command::Submit(Box::new(submit))),
         6 => (SESSIONS, text(), 0..9_000u32, any::<u32>(), seqs()).prop_map(
             |(session, worker, ttl_ms, request, jobs)| {
                 Command::Lease { session, worker, ttl_ms, request, queue: request % 4, jobs }

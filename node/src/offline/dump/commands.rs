@@ -82,6 +82,7 @@ fn submission(submit: &Submit) -> Value {
         "array": submit.array,
         "body_bytes": bodies,
         "dependencies": dependencies,
+        "origin": submit.origin,
     })
 }
 

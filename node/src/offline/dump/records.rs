@@ -124,6 +124,8 @@ fn task_line(what: &'static str, shard: u16, task: &Task) -> Line {
         .with_some("array", task.array)
         .with_some("unmade", task.rest_len())
         .with("name", &*task.name)
+        .with_some("unique_key", task.unique_key().map(|unique| &*unique.key))
+        .with_some("traceparent", task.trace().map(|trace| &*trace.parent))
         .with("priority", task.priority)
         .with("created_ms", task.created_ms)
         .with_some("ended_ms", task.ended_ms)

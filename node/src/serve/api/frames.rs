@@ -119,12 +119,17 @@ pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
 }
 
 /// Checks and converts a worker's result. What nodes at the cluster's feature `level` could not read is left out.
-pub fn read(result: v1::JobResult, level: u32) -> Result<JobResult, Fault> {
+pub fn read(mut result: v1::JobResult, level: u32) -> Result<JobResult, Fault> {
+    moso_proto::result::check(&result).map_err(|(code, message)| Fault::new(code, message))?;
+    moso_proto::result::fit_to_level(&mut result, level);
     let outcome = match (v1::Outcome::try_from(result.outcome), result.no_retry) {
         (Ok(v1::Outcome::Finished), _) => Outcome::Finished,
         (Ok(v1::Outcome::Failed), false) => Outcome::Failed,
         (Ok(v1::Outcome::Failed), true) => Outcome::FailedForGood,
         (Ok(v1::Outcome::Released), _) => match result.release_cause() {
+            _ if let Some(ms) = result.retry_after_ms => {
+                Outcome::Postponed { delay_ms: ms.try_into().unwrap_or(u32::MAX) }
+            }
             _ if level < level::OUTAGES => Outcome::Released,
             v1::ReleaseCause::Routine => Outcome::Released,
             v1::ReleaseCause::Declined => Outcome::Declined,
@@ -133,7 +138,6 @@ pub fn read(result: v1::JobResult, level: u32) -> Result<JobResult, Fault> {
         (Ok(v1::Outcome::Cancelled), _) => Outcome::Cancelled,
         _ => return Err(invalid("the outcome must be finished, failed, released or cancelled")),
     };
-    moso_proto::result::check(&result).map_err(|(code, message)| Fault::new(code, message))?;
     let output = JobOutput { printed: result.output, value: result.value }.encode();
     let report = Report {
         exit_code: result.exit_code,
@@ -235,6 +239,22 @@ mod tests {
         let mut out = v1::NodeFrame::default();
         merge(&mut out, lease(1, &[]));
         assert_eq!(out, lease(1, &[]));
+    }
+
+    #[test]
+    fn a_retry_delay_is_checked_and_becomes_a_failure_in_an_older_cluster() {
+        let outcome = |outcome: v1::Outcome, ms, level| {
+            let result = v1::JobResult { outcome: outcome as i32, retry_after_ms: Some(ms), ..Default::default() };
+            read(result, level).map(|result| result.outcome).map_err(|fault| fault.code)
+        };
+        let (max, now) = (moso_proto::result::RETRY_AFTER_MS_MAX, level::TYPED_JOBS);
+        assert_eq!(
+            outcome(v1::Outcome::Released, max, now),
+            Ok(Outcome::Postponed { delay_ms: max.try_into().unwrap() })
+        );
+        assert_eq!(outcome(v1::Outcome::Released, max + 1, now), Err(Code::Invalid));
+        assert_eq!(outcome(v1::Outcome::Finished, 5, now), Err(Code::Invalid));
+        assert_eq!(outcome(v1::Outcome::Released, 5, now - 1), Ok(Outcome::Failed));
     }
 
     #[test]

@@ -22,6 +22,7 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
         allows_overlap: task.allows_overlap,
         memory_limit_mib: task.memory_limit_mib(class),
         lost_workers: machine.setbacks(seq).map_or(0, |setbacks| setbacks.lost_workers),
+        trace: task.trace().cloned(),
         has_named_limit: class.requirements().limit_keys().next().is_some(),
         body_type: (*task.body_type).into(),
         owner: (*task.body_type == *moso_proto::call::PYTHON).then(|| class.owner.clone()),

@@ -165,6 +165,7 @@ fn show(task: &TaskView, progress: &Progress) -> String {
         ("task", &task.task_id),
         ("name", &task.name),
         ("key", &task.key),
+        ("unique key", &task.unique_key),
         ("state", &task.state),
         ("stopped by", &task.stopped_by),
         ("waits for", &text::ids(&task.after)),

@@ -6,6 +6,7 @@ use crate::base::limits::{
 };
 use crate::records::command::{Submit, SubmitJob};
 use crate::records::near::Run;
+use crate::records::origin::{Origin, Trace, UniqueKey};
 use crate::records::plan::{AFTER_MAX, InputSizes, PAUSE_AFTER, Pause, Plan, RULES_MAX, Rule, SCOUTS_MAX, Then};
 use crate::records::task::RetryPolicy;
 use crate::{ClassKey, Fault};
@@ -177,6 +178,7 @@ pub(super) fn task(
         cores: 1,
         ..ClassKey::default()
     };
+    let origin = origin(&spec)?;
     let class = needs(&base, &spec.needs.unwrap_or_default())?;
     let body = |at: &str, bytes: usize| {
         if bytes > body_bytes_max {
@@ -226,7 +228,22 @@ pub(super) fn task(
         array: 0,
         jobs,
         plan: None,
+        origin,
     })
+}
+
+fn origin(spec: &v1::TaskSpec) -> Result<Option<Box<Origin>>, Fault> {
+    let key = name("unique_key", &spec.unique_key)?;
+    let unique_key = (!key.is_empty()).then(|| UniqueKey {
+        key: key.into(),
+        owner: spec.owner.as_str().into(),
+        queue: spec.queue.as_str().into(),
+        body_type: spec.body_type.as_str().into(),
+    });
+    let Some(context) = &spec.trace_context else { return Ok(Origin::new(unique_key, None)) };
+    context.check().map_err(|(code, message)| Fault::new(code, message))?;
+    let trace = Trace { parent: context.traceparent.as_str().into(), state: context.tracestate.as_str().into() };
+    Ok(Origin::new(unique_key, Some(trace)))
 }
 
 /// Checks and converts a plan. `None`: the plan has no conditions.

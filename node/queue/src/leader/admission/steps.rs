@@ -104,6 +104,11 @@ fn check_shape(task: &v1::TaskSubmission, work: &v1::SubmitRequest, plan: &v1::P
     if !work.jobs.is_empty() {
         return Err(invalid("the main step of a multi-step task must be an array, not a list of jobs"));
     }
+    if work.task.as_ref().is_some_and(|spec| !spec.unique_key.is_empty()) {
+        return Err(invalid(
+            "a task with steps, files or notifications cannot have a unique_key: set its `key` instead",
+        ));
+    }
     let needs_all_jobs = plan.goal_permille > 0 || plan.scouts > 0;
     if task.watch.is_some() && needs_all_jobs {
         return Err(invalid(

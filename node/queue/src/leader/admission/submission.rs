@@ -146,6 +146,12 @@ fn check_level(spec: &v1::TaskSpec, plan: Option<&Plan>, now: u32) -> Result<(),
     if spec.allow_overlap {
         check::level("allow_overlap", level::OUTAGES, now)?;
     }
+    if !spec.unique_key.is_empty() {
+        check::level("a unique key", level::TYPED_JOBS, now)?;
+    }
+    if spec.trace_context.is_some() {
+        check::level("a trace context", level::TYPED_JOBS, now)?;
+    }
     if spec.max_running > 0 {
         check::level("a limit on running jobs", level::SCHEDULER, now)?;
     }

@@ -74,6 +74,23 @@ fn permissions_and_names_are_checked() {
     assert!(plain(request(|spec| spec.needs = tagged("limit:db"))).is_ok());
 }
 
+fn trace() -> v1::TraceContext {
+    let traceparent = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".into();
+    v1::TraceContext { traceparent, tracestate: String::new() }
+}
+
+#[test]
+fn unique_keys_and_trace_contexts_are_checked() {
+    assert_eq!(plain(request(|_| ())).unwrap().origin, None);
+    let keyed = request(|spec| (spec.unique_key, spec.body_type) = ("k".into(), "resize".into()));
+    let submit = plain(keyed.clone()).unwrap();
+    let key = submit.unique_key().unwrap();
+    assert_eq!([&*key.key, &*key.owner, &*key.queue, &*key.body_type], ["k", "anna", "Q", "resize"]);
+    refused(task(None, |task| task.work = Some(keyed)), "cannot have a unique_key");
+    refused(plain(request(|spec| spec.unique_key = "k".repeat(257))), "unique_key is 257 bytes");
+    refused(plain(request(|spec| spec.trace_context = Some(Default::default()))), "traceparent");
+}
+
 #[test]
 fn options_need_their_feature_level() {
     let at = |level, request: &v1::SubmitRequest, plan: &v1::Plan| {
@@ -84,6 +101,8 @@ fn options_need_their_feature_level() {
         (level::PLANS, request(|_| ()), 1),
         (level::OUTAGES, request(|spec| spec.allow_overlap = true), 0),
         (level::SCHEDULER, request(|spec| spec.max_running = 1), 0),
+        (level::TYPED_JOBS, request(|spec| spec.unique_key = "k".into()), 0),
+        (level::TYPED_JOBS, request(|spec| spec.trace_context = Some(trace())), 0),
     ] {
         let plan = v1::Plan { scouts, ..Default::default() };
         assert_eq!(at(level, &request, &plan).unwrap().plan.is_some(), scouts > 0);

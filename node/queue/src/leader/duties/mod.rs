@@ -14,6 +14,7 @@ use crate::records::rows;
 use crate::records::workflow::{Outputs, Reopened, Steps};
 use crate::{ClassKey, Machine};
 use bytes::Bytes;
+use moso_proto::level;
 
 /// What the duties depend on besides the shard's state.
 #[derive(Clone, Copy)]
@@ -38,16 +39,19 @@ pub struct Following {
     pub parent: u64,
     pub seen: Outputs,
     may_grow: bool,
+    /// [`Machine::rounds`] before the parent is read. `None`: older replicas could not check it.
+    round: Option<u64>,
 }
 
 pub fn due(machine: &Machine, facts: Facts<'_>) -> Due {
+    let round = (machine.level() >= level::PARENT_ROUNDS).then_some(machine.rounds());
     let following = machine.due_workflows().filter_map(|steps| {
         let parent = steps.workflow.parent.as_ref().filter(|parent| parent.open)?;
         let class = &machine.classes().get(steps.work.class).key;
         // The owner's other live jobs may be waiting for this task, so an idle one always goes on.
         let is_full = steps.work.is_live() && is_at_live_limit(class, facts);
         let may_grow = !is_full && !facts.meta.is_banned(&class.owner, &class.group);
-        Some(Following { task: steps.work.seq, parent: parent.task, seen: parent.seen, may_grow })
+        Some(Following { task: steps.work.seq, parent: parent.task, seen: parent.seen, may_grow, round })
     });
     Due { following: following.collect(), reopened: machine.reopened().collect() }
 }
@@ -62,7 +66,13 @@ impl Following {
     /// What to record, given the parent's current [`outputs`].
     pub fn update(&self, now: Option<Outputs>) -> Option<Update> {
         let grows = now.is_some_and(|now| now.jobs > self.seen.jobs);
-        (now != Some(self.seen) && (self.may_grow || !grows)).then_some(Update::Parent { task: self.task, seen: now })
+        let update = match (self.round, now) {
+            (Some(round), Some(seen)) if seen.succeeded.is_some() => {
+                Update::ParentEnded { round, task: self.task, seen }
+            }
+            _ => Update::Parent { task: self.task, seen: now },
+        };
+        (now != Some(self.seen) && (self.may_grow || !grows)).then_some(update)
     }
 }
 
@@ -106,7 +116,7 @@ pub fn resume(record: EndedTask, parent_now: Outputs, round: u64, meta: &MetaVie
     let seen = steps.workflow.parent.as_ref()?.seen;
     let may_miss_outputs = match seen.succeeded {
         Some(_) => (seen.jobs, seen.succeeded) != (parent_now.jobs, parent_now.succeeded),
-        // An update with the parent's earlier end may be in the log, but not applied yet.
+        // An update with the parent's earlier end may be on its way. The new round makes it stale.
         None => !steps.has_ended(),
     };
     // Reopening a task that was stopped or has failed would be a retry that its owner did not ask for.

@@ -74,8 +74,8 @@ fn bans_and_live_limits_stop_growth() {
 
 #[test]
 fn only_news_is_recorded_and_a_blocked_task_gets_no_more_jobs() {
-    let free = Following { task: TASK, parent: PARENT, seen: seen(1, None), may_grow: true };
-    assert_eq!(due_in(&shard(level::LEVEL, free.seen, false)).following, [free]);
+    let free = Following { task: TASK, parent: PARENT, seen: seen(1, None), may_grow: true, round: None };
+    assert_eq!(due_in(&shard(level::STEPS, free.seen, false)).following, [free]);
     let blocked = Following { may_grow: false, ..free };
     assert_eq!((free.update(Some(free.seen)), blocked.update(Some(seen(2, None)))), (None, None));
     for (task, now) in [(free, Some(seen(2, None))), (blocked, Some(seen(1, Some(true)))), (blocked, None)] {
@@ -119,6 +119,21 @@ fn resuming_undoes_an_earlier_end_that_was_still_being_committed() {
     assert!(due_in(&machine).following.is_empty());
     apply(&mut machine, Command::Rerun(Box::new(rerun)));
     assert_eq!(due_in(&machine).following[0].seen, seen(1, None));
+}
+
+#[test]
+fn an_end_that_was_read_before_the_task_was_resumed_is_ignored() {
+    let mut machine = shard(level::LEVEL, seen(1, None), false);
+    let end = |machine: &Machine, jobs| {
+        Command::Update(due_in(machine).following[0].update(Some(seen(jobs, Some(true)))).unwrap().into())
+    };
+    let late = end(&machine, 1);
+    let rerun = resume(record(&machine), seen(1, None), machine.rounds(), &MetaView::default()).unwrap();
+    apply(&mut machine, Command::Rerun(Box::new(rerun)));
+    apply(&mut machine, late);
+    let current = end(&machine, 2);
+    apply(&mut machine, current);
+    assert_eq!((due_in(&machine).following.len(), machine.task(TASK).unwrap().jobs), (0, 2));
 }
 
 #[test]

@@ -1,8 +1,16 @@
-//! Removes from a job's view what only those may see who [may read](super::Principal::may_read) the job.
+//! Removes from views what only those may see who [may read](Principal::may_read) the job or task.
 
+use super::Principal;
 use crate::records::job::Reason;
 use moso_proto::JobState;
-use moso_proto::v1::JobView;
+use moso_proto::v1::{JobView, TaskView};
+
+/// Hides a task's unique key from other users, because keys are often taken from the payload.
+pub fn redact_task(task: &mut TaskView, who: &Principal) {
+    if !who.may_read(&task.owner, &task.group) {
+        task.unique_key.clear();
+    }
+}
 
 /// Clears the job's body, and everything that its program or its worker wrote.
 pub fn redact(job: &mut JobView) {

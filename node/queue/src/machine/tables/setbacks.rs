@@ -19,6 +19,8 @@ pub struct Setbacks {
     pub obstacle: Box<str>,
     /// Workers in a row that fell silent while they had the job.
     pub lost_workers: u32,
+    /// How often the job has asked to run again later.
+    pub postponements: u32,
 }
 
 impl Setbacks {

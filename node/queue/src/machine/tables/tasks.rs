@@ -3,13 +3,17 @@
 use super::Marks;
 use crate::machine::tables::Loading;
 use crate::records::effect::Effects;
+use crate::records::origin::UniqueKey;
 use crate::records::task::Task;
 use moso_proto::JobState;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 #[derive(Default)]
 pub(crate) struct Tasks {
     tasks: BTreeMap<u64, Box<Task>>,
+    /// Not stored: a key is taken exactly as long as its task is in this table.
+    by_key: BTreeMap<Arc<UniqueKey>, u64>,
     marks: Marks<u64>,
 }
 
@@ -54,17 +58,36 @@ impl Tasks {
             effects.bodies.push((task.seq, body.into()));
         }
         self.marks.add(task.seq);
+        self.add(task);
+    }
+
+    fn add(&mut self, task: Task) {
+        if let Some(key) = task.unique_key() {
+            self.by_key.insert(key.clone(), task.seq);
+        }
         self.tasks.insert(task.seq, Box::new(task));
+    }
+
+    /// The live task that has this key.
+    pub fn with_key(&self, key: &UniqueKey) -> Option<&Task> {
+        self.tasks.get(self.by_key.get(key)?).map(|task| &**task)
+    }
+
+    pub fn keys_taken(&self) -> usize {
+        self.by_key.len()
     }
 
     pub fn remove(&mut self, seq: u64) -> Option<Task> {
         let task = self.tasks.remove(&seq)?;
+        if let Some(key) = task.unique_key() {
+            self.by_key.remove(key);
+        }
         self.marks.add(seq);
         Some(*task)
     }
 
     pub fn load(&mut self, task: Task, _: Loading) {
-        self.tasks.insert(task.seq, Box::new(task));
+        self.add(task);
     }
 
     /// Counts a job that was loaded. Its task must have been loaded before.

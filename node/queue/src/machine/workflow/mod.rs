@@ -274,6 +274,11 @@ impl Machine {
                 }
                 self.touch(task);
             }
+            Update::ParentEnded { round, task, seen } if round == self.rounds => {
+                return self.update(Update::Parent { task, seen: Some(seen) }, effects);
+            }
+            // The leader reads the parent again.
+            Update::ParentEnded { .. } => {}
             Update::Registered { task, jobs, closed, error, refused } if self.workflows.contains_key(&task) => {
                 let (workflow, mut finished) = (&self.workflows[&task], [0; 3]);
                 for (&role, finished) in Role::ALL.iter().zip(&mut finished) {

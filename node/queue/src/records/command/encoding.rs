@@ -39,6 +39,8 @@ const BLOBS: u8 = 19;
 /// A change of blobs that stores a chunk. Only this is refused when the disk is nearly full.
 const CHUNK: u8 = 20;
 const PROGRESS: u8 = 23;
+/// A submission whose other fields are followed by an origin, and optionally by a plan.
+const SUBMIT_ORIGIN: u8 = 28;
 
 impl Command {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -129,7 +131,7 @@ impl Command {
     pub fn decode(bytes: Bytes) -> Result<Self, Error> {
         let mut get = Get::new(bytes, "command");
         let command = match get.u8()? {
-            kind @ (SUBMIT | SUBMIT_PLAN) => Command::Submit(Box::new(get_submit(kind, &mut get)?)),
+            kind @ (SUBMIT | SUBMIT_PLAN | SUBMIT_ORIGIN) => Command::Submit(Box::new(get_submit(kind, &mut get)?)),
             kind @ (LEASE | LEASE_AT) => {
                 let queue = if kind == LEASE_AT { get.u32()? } else { 0 };
                 let (session, ttl_ms, request, worker) = (get.u64()?, get.u32()?, get.u32()?, get.str()?);
@@ -183,7 +185,7 @@ impl Command {
 
 /// Whether the command adds work or data, so that it is the first to be turned away.
 pub fn is_submission(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(&(SUBMIT | SUBMIT_PLAN | EXTEND | SUBMIT_WORKFLOW | CHUNK)))
+    matches!(encoded.first(), Some(&(SUBMIT | SUBMIT_PLAN | SUBMIT_ORIGIN | EXTEND | SUBMIT_WORKFLOW | CHUNK)))
 }
 
 pub fn has_results(encoded: &[u8]) -> bool {
@@ -195,8 +197,16 @@ pub fn is_action(encoded: &[u8]) -> bool {
 }
 
 pub fn encode_submit(submit: &Submit, out: &mut Vec<u8>) {
-    out.put_u8(if submit.plan.is_some() { SUBMIT_PLAN } else { SUBMIT });
+    out.put_u8(match (&submit.origin, &submit.plan) {
+        (Some(_), _) => SUBMIT_ORIGIN,
+        (None, Some(_)) => SUBMIT_PLAN,
+        (None, None) => SUBMIT,
+    });
     submit.encode(out);
+    if let Some(origin) = &submit.origin {
+        out.put_bytes(&encode_value(origin));
+        out.put_u8(submit.plan.is_some().into());
+    }
     if let Some(plan) = &submit.plan {
         plan.encode(out);
     }
@@ -207,6 +217,11 @@ fn get_submit(kind: u8, get: &mut Get) -> Result<Submit, Error> {
     match kind {
         SUBMIT => Ok(submit),
         SUBMIT_PLAN => Ok(Submit { plan: Some(Box::new(Plan::decode(get)?)), ..submit }),
+        SUBMIT_ORIGIN => {
+            let origin = Some(decode_value(&get.bytes()?, "command")?);
+            let plan = if get.bool()? { Some(Box::new(Plan::decode(get)?)) } else { None };
+            Ok(Submit { plan, origin, ..submit })
+        }
         _ => Err(get.damaged()),
     }
 }
@@ -339,6 +354,7 @@ impl Submit {
             array,
             jobs,
             plan: None,
+            origin: None,
         })
     }
 }
@@ -505,7 +521,20 @@ fn put_result(out: &mut Vec<u8>, result: &JobResult) {
     out.put_u64(result.seq);
     out.put_u32(result.attempt);
     let (report, then) = (u8::from(result.report.is_some()), u8::from(result.then.is_some()));
-    out.put_u8(result.outcome as u8 | (report * REPORT) | (then * THEN));
+    let outcome = match result.outcome {
+        Outcome::Finished => 1,
+        Outcome::Failed => 2,
+        Outcome::Released => 3,
+        Outcome::Cancelled => 4,
+        Outcome::FailedForGood => 5,
+        Outcome::Declined => 6,
+        Outcome::NotStarted => 7,
+        Outcome::Postponed { .. } => 8,
+    };
+    out.put_u8(outcome | (report * REPORT) | (then * THEN));
+    if let Outcome::Postponed { delay_ms } = result.outcome {
+        out.put_u32(delay_ms);
+    }
     if let Some(report) = &result.report {
         report.encode(out);
     }
@@ -524,6 +553,7 @@ fn get_result(get: &mut Get) -> Result<JobResult, Error> {
         5 => Outcome::FailedForGood,
         6 => Outcome::Declined,
         7 => Outcome::NotStarted,
+        8 => Outcome::Postponed { delay_ms: get.u32()? },
         _ => return Err(get.damaged()),
     };
     let report = if byte & REPORT != 0 { Some(Box::new(Report::decode(get)?)) } else { None };

@@ -169,6 +169,9 @@ pub enum Update {
     MaxRunning { task: u64, max_running: u32 },
     /// The downstream tasks of a reopened task were resumed. From feature level 9 on.
     Resumed(Reopened),
+    /// Like `Parent`, for a parent that has ended. It is ignored if the round has changed since the parent was read,
+    /// because the parent may have been reopened, and the task resumed. From feature level 9 on.
+    ParentEnded { round: u64, task: u64, seen: Outputs },
 }
 
 /// How a task has ended.

@@ -7,6 +7,7 @@ use crate::base::error::Error;
 use crate::records::class::ClassId;
 use crate::records::dependencies::{Dependencies, get_pairs, put_pairs};
 use crate::records::near::Near;
+use crate::records::origin::Origin;
 use crate::records::plan::{Plan, Stage};
 use bytes::Bytes;
 use moso_proto::JobState;
@@ -20,9 +21,10 @@ const FORMAT_PLAN: u8 = 2;
 const FORMAT_ROOM: u8 = 3;
 /// Also has a [`Task::role`].
 const FORMAT_STEP: u8 = 4;
-/// Bits that say that a task has dependencies, and that [`Task::near`] follows.
+/// Bits that say that a task has dependencies, and that [`Task::near`] and an [`Origin`] follow.
 const DEPS: u8 = 1;
 const NEAR: u8 = 2;
+const ORIGIN: u8 = 4;
 
 impl Task {
     /// Encodes the record, without dependencies. Only final states are counted; the others follow from the jobs.
@@ -63,8 +65,12 @@ impl Task {
             Some(end) => end.encode(out),
         }
         put_pairs(out, &self.rest);
-        out.put_u8(if self.deps.is_some() { DEPS } else { 0 } | if self.near().is_some() { NEAR } else { 0 });
+        let bit = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
+        out.put_u8(
+            bit(DEPS, self.deps.is_some()) | bit(NEAR, self.near().is_some()) | bit(ORIGIN, self.origin.is_some()),
+        );
         self.near().iter().for_each(|near| out.put_bytes(&encode_value(near)));
+        self.origin.iter().for_each(|origin| out.put_bytes(&encode_value(origin)));
         if self.room > 0 {
             out.put_u8(self.room);
             out.put_u8(u8::from(self.plan.is_some()));
@@ -121,7 +127,7 @@ impl Task {
             state => Some(RestEnd::decode(state, &mut get)?),
         };
         let rest = get_pairs(&mut get)?;
-        let (deps, near) = decode_extras(&mut get)?;
+        let (deps, near, origin) = decode_extras(&mut get)?;
         let (room, plan, role) = decode_plan(format, near, &mut get)?;
         get.end()?;
         let task = Task {
@@ -150,6 +156,7 @@ impl Task {
             deps,
             plan,
             role,
+            origin,
         };
         if task.is_sound() { Ok(task) } else { Err(get.damaged()) }
     }
@@ -166,21 +173,23 @@ impl Task {
             && (self.role.is_none() || self.array && self.plan.is_some() && self.deps.is_none())
             && (self.role.is_some() || self.stage() != Some(Stage::Blocked))
             && self.near().is_none_or(|near| self.array && near.is_sound(self.jobs))
+            && (self.role.is_none() || self.unique_key().is_none())
             && ranges_fit(&self.rest, self.jobs)
             && self.counts.iter().map(|&n| u64::from(n)).sum::<u64>() <= u64::from(self.jobs)
     }
 }
 
-/// Dependencies, which are left empty, and [`Task::near`].
-type Extras = (Option<Box<Dependencies>>, Option<Box<Near>>);
+/// Dependencies, which are left empty, [`Task::near`] and the origin.
+type Extras = (Option<Box<Dependencies>>, Option<Box<Near>>, Option<Box<Origin>>);
 
 fn decode_extras(get: &mut Get) -> Result<Extras, Error> {
     let has = get.u8()?;
-    if has > DEPS | NEAR {
+    if has > DEPS | NEAR | ORIGIN {
         return Err(get.damaged());
     }
     let near = if has & NEAR != 0 { Some(decode_value(&get.bytes()?, "task record")?) } else { None };
-    Ok(((has & DEPS != 0).then(Box::default), near))
+    let origin = if has & ORIGIN != 0 { Some(decode_value(&get.bytes()?, "task record")?) } else { None };
+    Ok(((has & DEPS != 0).then(Box::default), near, origin))
 }
 
 /// The end of a record: [`Task::room`], plan and role.

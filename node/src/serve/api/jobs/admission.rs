@@ -68,6 +68,15 @@ impl JobsApi {
         self.check_live(meta, &group, jobs.into()).inspect_err(withdraw)
     }
 
+    /// Stops counting jobs as live that were [charged](Self::charge), but not created. They still count towards the rate.
+    pub(super) fn refund(&self, meta: &MetaView, (owner, group): (&str, &str), jobs: u32) {
+        let live = &self.router.node_state.live;
+        live.withdraw(owner, jobs.into());
+        if let Some(group) = meta.group_name(group) {
+            live.withdraw(&group, jobs.into());
+        }
+    }
+
     /// Refuses a start of jobs that keep a share or a priority to which the caller has no right.
     pub(super) fn may_keep(
         &self,

@@ -7,6 +7,7 @@ use crate::shards::query::ShardCall;
 use futures::future::join_all;
 use moso_proto::{Code, level, v1};
 use moso_queue::Fault;
+use moso_queue::leader::rights::redact_task;
 use moso_queue::leader::rights::{Principal, redact};
 use moso_queue::records::time::Position;
 use std::marker::PhantomData;
@@ -58,6 +59,7 @@ impl JobsApi {
         if tasks {
             list.tasks = self.next_ends::<v1::TaskView>(&mut positions, limit).await?;
             list.tasks.sort_by_key(|task: &v1::TaskView| task.ended_ms);
+            list.tasks.iter_mut().for_each(|task| redact_task(task, who));
         } else {
             list.jobs = self.next_ends::<v1::JobView>(&mut positions, limit).await?;
             list.jobs.sort_by_key(|job: &v1::JobView| job.ended_ms);

@@ -71,7 +71,13 @@ impl JobsApi {
                 if view.ended_ms > 0 || repeated {
                     self.resume_followers(&view).await;
                 }
-                Ok(v1::SubmitReply { task_id, first_job_id: ShardId(shard).id(before + 1), jobs, repeated })
+                Ok(v1::SubmitReply {
+                    task_id,
+                    first_job_id: ShardId(shard).id(before + 1),
+                    jobs,
+                    repeated,
+                    duplicate: false,
+                })
             }
             other => Err(Fault::new(Code::Internal, format!("unexpected response when extending the task: {other:?}"))),
         }

@@ -134,7 +134,8 @@ impl JobsApi {
         while let Some(cursor) = next {
             let request = v1::ListRequest { selector: Some(selector.clone()), limit: PAGE_MAX, cursor };
             let (jobs, cursor) = self.list::<v1::JobView>(request).await?;
-            let waits = |job: &v1::JobView| job.reason == Reason::BackOff.text();
+            let waits =
+                |job: &v1::JobView| job.reason == Reason::BackOff.text() || job.reason == Reason::Postponed.text();
             let jobs: Vec<u64> = jobs.into_iter().filter(waits).map(|job| job.job_id).collect();
             done.jobs.extend(&jobs);
             self.act_on_all(&v1::Selector { jobs, ..v1::Selector::default() }, act, &mut done.tally).await?;
@@ -270,6 +271,7 @@ impl JobsApi {
         }
         // A task that was named by its jobs has not been read.
         let whole = if call.jobs.is_empty() { Some(task.clone()) } else { self.task(task.task_id).await.ok() };
+        let has_key = whole.as_ref().is_some_and(|whole| !whole.unique_key.is_empty());
         let (before, dry_run) = (done.tally.changed, call.dry_run);
         for step in steps {
             let force = if builds && is_build(&step) { Force::Always } else { Force::Never };
@@ -279,7 +281,16 @@ impl JobsApi {
                 .flat_map(|some| &mut some.amend.steps)
                 .for_each(|change| change.again &= is_build(&step));
             let call = RerunCall { task: JobId(step.first_job_id).seq() - 1, ..call.clone() };
-            self.rerun_step(shard, call, amendment, done).await?;
+            let failures = step.counts.iter().filter(|count| failed(count)).map(|count| u64::from(count.jobs));
+            let jobs = failures.sum::<u64>().max(call.jobs.len() as u64);
+            match self.rerun_step(shard, call, amendment, done).await {
+                // Another task has taken its unique key. The other tasks of the call may pass.
+                Err(fault) if fault.code == Code::Conflict && has_key => {
+                    done.tally.deny(fault, jobs, task.task_id);
+                    return Ok(());
+                }
+                result => result?,
+            }
         }
         if let Some(amend) = amend.filter(|_| goes_on && !builds && done.tally.changed == before) {
             let call = RerunCall { task: seq, ended_ms: 0..0, ..call };

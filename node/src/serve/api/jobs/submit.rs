@@ -6,7 +6,7 @@ use crate::node_state::Counters;
 use crate::serve::api::fingerprint;
 use crate::serve::gate::{Held, share};
 use crate::serve::status::invalid;
-use moso_proto::id::shard_of_submission;
+use moso_proto::id::{shard_of_submission, shard_of_unique_key};
 use moso_proto::object::kind;
 use moso_proto::pool::is_pool;
 use moso_proto::{Code, ShardId, level, v1};
@@ -44,13 +44,20 @@ impl JobsApi {
             Box::pin(self.router.has_steps()).await;
         }
         let _reserved = self.reserve(request.encoded_len())?;
-        let shard = self.shard_of_submission(&request.submission_id).await?;
+        let shard = match request.task.as_ref().filter(|spec| !spec.unique_key.is_empty()) {
+            Some(spec) => shard_of_unique_key(&spec.queue, &spec.unique_key, self.router.node_state.shards.founding()),
+            None => self.shard_of_submission(&request.submission_id).await?,
+        };
         let meta = self.fetch_prerequisites(who, &request, Vec::new()).await?;
         let submit = admit(request, plan, self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
         self.check_dependencies(&submit).await?;
         self.check_shard_capacity(shard, &meta)?;
         self.charge(who, &meta, (&submit.class.owner, &submit.class.group), submit.count())?;
-        self.submitted(shard, self.router.submit(shard.0, fingerprint::encode(&submit).into()).await?)
+        let reply = self.router.submit(shard.0, fingerprint::encode(&submit).into()).await?;
+        if matches!(reply, Reply::Duplicate { .. }) {
+            self.refund(&meta, (&submit.class.owner, &submit.class.group), submit.count());
+        }
+        self.submitted(shard, reply)
     }
 
     /// The shard to which a submission id leads.
@@ -100,13 +107,13 @@ impl JobsApi {
     }
 
     pub(super) fn submitted(&self, shard: ShardId, reply: Reply) -> Result<v1::SubmitReply, Fault> {
-        match reply {
-            Reply::Submitted { task, jobs, repeated } => {
-                self.count_submission(jobs, repeated);
-                Ok(v1::SubmitReply { task_id: shard.id(task), first_job_id: shard.id(task + 1), jobs, repeated })
-            }
-            other => Err(Fault::new(Code::Internal, format!("unexpected response to a submission: {other:?}"))),
-        }
+        let (task, jobs, repeated, duplicate) = match reply {
+            Reply::Submitted { task, jobs, repeated } => (task, jobs, repeated, false),
+            Reply::Duplicate { task, jobs } => (task, jobs, false, true),
+            other => return Err(Fault::new(Code::Internal, format!("unexpected response to a submission: {other:?}"))),
+        };
+        self.count_submission(jobs, repeated || duplicate);
+        Ok(v1::SubmitReply { task_id: shard.id(task), first_job_id: shard.id(task + 1), jobs, repeated, duplicate })
     }
 
     pub(super) fn count_submission(&self, jobs: u32, repeated: bool) {

@@ -5,6 +5,7 @@
 use super::JobsApi;
 use moso_proto::{Code, JobState, v1};
 use moso_queue::Fault;
+use moso_queue::leader::rights::redact_task;
 use moso_queue::leader::rights::{Principal, Queues};
 
 impl JobsApi {
@@ -26,20 +27,22 @@ impl JobsApi {
         Ok(false)
     }
 
-    /// The task, without the files that the caller may not see.
+    /// The task, without the files and the key that the caller may not see.
     pub(super) async fn task_for(&self, who: &Principal, id: u64) -> Result<v1::TaskView, Fault> {
         let mut task = self.task(id).await?;
         if !task.files.is_empty() && !self.may_see_files(who, id).await? {
             task.files.clear();
         }
+        redact_task(&mut task, who);
         Ok(task)
     }
 }
 
-/// Removes the names of files from a list. A worker has no use for them there.
+/// Removes other users' keys from a list. For a worker, also removes the names of files, which it does not need there.
 pub(in crate::serve) fn list_for(who: &Principal, mut list: v1::TaskList) -> v1::TaskList {
     if who.sponsor.is_some() {
         list.tasks.iter_mut().for_each(|task| task.files.clear());
     }
+    list.tasks.iter_mut().for_each(|task| redact_task(task, who));
     list
 }
