@@ -5,6 +5,7 @@ use crate::login::Renewal;
 use crate::net::pool::{Connector, Node, Pool};
 use crate::net::stubs::admin;
 use crate::net::submissions::Submissions;
+use crate::net::waiters::Waiters;
 use crate::options::ClientOptions;
 use moso_proto::health::Status;
 use moso_proto::v1::{ClusterReply, ClusterRequest};
@@ -25,6 +26,7 @@ pub struct Client {
 struct Inner {
     pool: Pool,
     submissions: Submissions,
+    waiters: Waiters,
     options: ClientOptions,
     /// Renews the token, if it is a context's.
     renewal: Option<Arc<Renewal>>,
@@ -61,7 +63,13 @@ impl Client {
     ) -> Result<(Self, Cluster)> {
         let pool = Pool::new(addresses, options.discover, connector)?;
         let client = Client {
-            inner: Arc::new(Inner { pool, submissions: Submissions::default(), options, renewal }),
+            inner: Arc::new(Inner {
+                pool,
+                submissions: Submissions::default(),
+                waiters: Waiters::default(),
+                options,
+                renewal,
+            }),
             missing: None,
         };
         // Claimed here, so that the first call below does not fetch the list a second time.
@@ -99,6 +107,10 @@ impl Client {
 
     pub(crate) fn submissions(&self) -> &Submissions {
         &self.inner.submissions
+    }
+
+    pub(crate) fn waiters(&self) -> &Waiters {
+        &self.inner.waiters
     }
 
     /// Updates the list of nodes and leaders in the background if it is old. Tries once, because later calls try again.

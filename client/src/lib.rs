@@ -90,6 +90,7 @@ mod staged;
 mod status;
 mod submit;
 mod tasks;
+pub mod typed;
 mod user;
 mod watch;
 mod worker;
@@ -109,6 +110,8 @@ pub use session::{Session, SessionOptions, Turn};
 pub use settings::{Settings, Source};
 pub use staged::{BadBody, StagedCommand, StagedKind};
 pub use submit::Submission;
+#[doc(inline)]
+pub use typed::{JobHandle, JobKind, JobOptions, JobState, JobStatus, OutputError, Queue, TraceContext};
 pub use worker::job::{Job, Phase, Stop};
 pub use worker::lifetime::Leaving;
 pub use worker::machine::{control_group_limits, this_machine};

@@ -3,6 +3,7 @@
 use super::PAUSE;
 use crate::client::Client;
 use crate::error::Result;
+use crate::net::waiters::Source;
 use crate::query::shard_of_task;
 use moso_proto::call::AWAITED_MAX;
 use moso_proto::v1::JobEnd;
@@ -59,6 +60,20 @@ async fn ask(client: &Client, jobs: &[Range<u64>], wait: Duration) -> Result<Vec
             Ok(Vec::new())
         }
         answered => answered,
+    }
+}
+
+impl Source for Client {
+    async fn ends(&self, jobs: &[u64], wait: Duration) -> Result<Vec<JobEnd>> {
+        let jobs = runs(jobs.iter().copied());
+        ask(self, &jobs, wait).await
+    }
+}
+
+impl Client {
+    /// Waits for one job, sharing requests with this client's other callers.
+    pub(crate) async fn wait_for_end(&self, job: u64) -> Result<JobEnd> {
+        self.waiters().wait(self, job).await
     }
 }
 

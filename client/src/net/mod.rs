@@ -7,4 +7,5 @@ pub mod stubs;
 pub mod submission_id;
 pub mod submissions;
 pub mod tls;
+pub mod waiters;
 pub mod wire;

@@ -40,6 +40,7 @@ impl Client {
     }
 
     /// A handle for the caller's schedule with this name. This does not contact the cluster.
+    #[must_use]
     pub fn schedule(&self, name: impl Into<String>) -> ScheduleHandle {
         ScheduleHandle { client: self.clone(), key: ScheduleKey { owner: default_owner(self), name: name.into() } }
     }
@@ -77,7 +78,6 @@ impl Client {
 
 /// Refers to a schedule by its owner and name; see [`Client::schedule`].
 #[derive(Clone)]
-#[must_use]
 pub struct ScheduleHandle {
     client: Client,
     key: ScheduleKey,
@@ -91,6 +91,7 @@ impl std::fmt::Debug for ScheduleHandle {
 
 impl ScheduleHandle {
     /// Refers to another user's schedule of this name instead. An empty owner means the caller.
+    #[must_use]
     pub fn owner(mut self, owner: impl Into<String>) -> Self {
         let owner = owner.into();
         self.key.owner = if owner.is_empty() { default_owner(&self.client) } else { owner };
@@ -139,7 +140,7 @@ impl ScheduleHandle {
 }
 
 /// Empty with TLS, because the cluster then knows the caller.
-fn default_owner(client: &Client) -> String {
+pub(crate) fn default_owner(client: &Client) -> String {
     if client.options().tls.is_none() { client.options().author.clone() } else { String::new() }
 }
 

@@ -15,5 +15,6 @@ mod info;
 mod spec;
 
 pub use calls::ScheduleHandle;
+pub(crate) use calls::default_owner;
 pub use info::ScheduleInfo;
 pub use spec::{Missed, Overlap, ScheduleSpec};

@@ -85,6 +85,7 @@ pub struct Job {
     allows_overlap: bool,
     memory_limit_mib: Option<u32>,
     pub(super) lost_workers: u32,
+    pub(crate) trace_context: Option<Box<moso_proto::v1::TraceContext>>,
 }
 
 impl Job {
@@ -115,6 +116,7 @@ impl Job {
             allows_overlap: lease.allows_overlap,
             memory_limit_mib: lease.memory_limit_mib,
             lost_workers: lease.lost_workers,
+            trace_context: lease.trace_context.map(Box::new),
         }
     }
 

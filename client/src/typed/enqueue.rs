@@ -1,0 +1,61 @@
+//! Enqueues one job.
+
+use super::handle::JobHandle;
+use super::kind::JobKind;
+use super::options::{JobOptions, option_setters};
+use super::queue::Queue;
+use super::request::{Request, payload, request_setters};
+use crate::error::Result;
+use futures::future::BoxFuture;
+
+impl Queue {
+    /// Enqueues a job when the returned builder is awaited. By then, a majority of replicas has stored the job.
+    /// Concurrent calls share network messages and log entries.
+    ///
+    /// # Errors
+    /// [`Code::TooLarge`](crate::Code::TooLarge) if the payload exceeds the cluster's setting `body_bytes_max`.
+    ///
+    /// The client retries for its [retry budget](crate::ClientOptions::retry_budget) without creating duplicates. If it
+    /// then returns a [retryable](crate::Error::is_retryable) error, or if the future is dropped, the job may or may
+    /// not exist.
+    pub fn enqueue<K: JobKind>(&self, job: K) -> Enqueue<K> {
+        Enqueue { job, options: K::options(), request: Request::new(self) }
+    }
+}
+
+/// The builder that [`Queue::enqueue`] returns.
+#[derive(Debug)]
+#[must_use = "the job is not enqueued until you `.await` this"]
+pub struct Enqueue<K> {
+    job: K,
+    options: JobOptions,
+    request: Request,
+}
+
+impl<K: JobKind> Enqueue<K> {
+    option_setters!(options);
+    request_setters!();
+
+    /// Enqueues nothing if a job with the same key, kind, queue and owner has not ended yet. The call then returns that
+    /// job, for which [`JobHandle::is_duplicate`] is true. The key is freed when its job ends, successfully or not.
+    ///
+    /// A key has 1 to 256 bytes. The cluster must have feature level 9.
+    pub fn unique_key(mut self, key: impl ToString) -> Self {
+        self.request.unique_key = Some(key.to_string());
+        self
+    }
+}
+
+impl<K: JobKind> IntoFuture for Enqueue<K> {
+    type Output = Result<JobHandle<K>>;
+    type IntoFuture = BoxFuture<'static, Self::Output>;
+
+    fn into_future(self) -> Self::IntoFuture {
+        let Enqueue { job, options, request } = self;
+        let payload = payload(&job);
+        Box::pin(async move {
+            let reply = request.submit::<K>(&options, &[payload?]).await?;
+            Ok(JobHandle::submitted(request.queue.client, &reply, 0))
+        })
+    }
+}

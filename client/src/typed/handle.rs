@@ -1,0 +1,130 @@
+//! Follows and controls a job that has been enqueued.
+
+use super::kind::JobKind;
+use super::queue::Queue;
+use super::status::{JobStatus, OutputError, returned_value};
+use crate::client::Client;
+use crate::error::{Error, Result};
+use moso_proto::Code;
+use moso_proto::v1::act_request::Action;
+use moso_proto::v1::{ActRefusal, ActRequest, AgainRequest, Kill, Selector, SubmitReply};
+use std::fmt;
+use std::marker::PhantomData;
+
+/// A job in the cluster. Dropping the handle does not affect the job.
+pub struct JobHandle<K> {
+    client: Client,
+    id: u64,
+    task_id: u64,
+    is_duplicate: bool,
+    kind: PhantomData<fn() -> K>,
+}
+
+impl Queue {
+    /// Returns a handle for the job with this [ID](JobHandle::id), for example in another process. It also finds a job
+    /// that was moved to another queue.
+    ///
+    /// # Errors
+    /// [`Code::NotFound`] if the cluster does not have the job, and [`Code::Invalid`] if the job is of another kind.
+    pub async fn job<K: JobKind>(&self, id: u64) -> Result<JobHandle<K>> {
+        let job = self.client.job(id).await?;
+        if job.body_type != K::NAME {
+            return Err(Error::invalid(format!("job {id} is of kind {:?}, not {:?}", job.body_type, K::NAME)));
+        }
+        Ok(JobHandle { client: self.client.clone(), id, task_id: job.task_id, is_duplicate: false, kind: PhantomData })
+    }
+}
+
+impl<K: JobKind> JobHandle<K> {
+    pub(super) fn submitted(client: Client, reply: &SubmitReply, index: u64) -> Self {
+        let (id, task_id) = (reply.first_job_id + index, reply.task_id);
+        JobHandle { client, id, task_id, is_duplicate: reply.duplicate, kind: PhantomData }
+    }
+
+    /// The job's ID, which `moso job` and [`Queue::job`] accept.
+    pub fn id(&self) -> u64 {
+        self.id
+    }
+
+    /// The ID of the task that contains the job.
+    pub fn task_id(&self) -> u64 {
+        self.task_id
+    }
+
+    /// Whether the job already existed with the same [unique key](super::Enqueue::unique_key).
+    pub fn is_duplicate(&self) -> bool {
+        self.is_duplicate
+    }
+
+    /// Waits until the job has ended, and returns what its handler returned. Only the job's owner and operators may
+    /// call this.
+    ///
+    /// The wait continues through retries of the job and outages of the cluster. To limit it, use
+    /// [`tokio::time::timeout`]; dropping the future does not affect the job. Concurrent calls on one client share a
+    /// single request for each shard.
+    ///
+    /// # Errors
+    /// See [`OutputError`].
+    pub async fn output(&self) -> std::result::Result<K::Output, OutputError> {
+        let value = returned_value(self.client.wait_for_end(self.id).await?)?;
+        let bytes = self.client.read_data(value).await?;
+        let json: &[u8] = if bytes.is_empty() { b"null" } else { &bytes };
+        serde_json::from_slice(json).map_err(|error| OutputError::Decode { id: self.id, error })
+    }
+
+    /// Returns the job's current state, progress and latest error.
+    ///
+    /// # Errors
+    /// [`Code::NotFound`] if the cluster no longer keeps the job.
+    pub async fn status(&self) -> Result<JobStatus> {
+        JobStatus::of(self.client.job(self.id).await?)
+    }
+
+    /// Cancels the job, like `moso kill`. If it is running, its worker stops the handler. A job that has already ended
+    /// is left unchanged.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] if the caller may not cancel the job.
+    pub async fn cancel(&self) -> Result<()> {
+        let action = Some(Action::Kill(Kill::default()));
+        let reply = self.client.act(ActRequest { selector: self.selector(), action, ..ActRequest::default() }).await?;
+        if reply.changed > 0 || self.status().await?.state.has_ended() {
+            return Ok(());
+        }
+        self.check_refusals("cancel", &reply.refused)
+    }
+
+    /// Runs a failed or cancelled job again under the same ID, like `moso retry`. A job that is waiting for its next
+    /// attempt becomes ready at once. Returns `false` if there was nothing to retry.
+    ///
+    /// # Errors
+    /// [`Error::Refused`] with the reason if the job cannot run again.
+    pub async fn retry(&self) -> Result<bool> {
+        let reply = self.client.again(AgainRequest { selector: self.selector(), ..AgainRequest::default() }).await?;
+        if reply.changed > 0 {
+            return Ok(true);
+        }
+        self.check_refusals("retry", &reply.refused).map(|()| false)
+    }
+
+    fn selector(&self) -> Option<Selector> {
+        Some(Selector { jobs: vec![self.id], ..Selector::default() })
+    }
+
+    fn check_refusals(&self, action: &str, refusals: &[ActRefusal]) -> Result<()> {
+        let Some(ActRefusal { reason, .. }) = refusals.first() else { return Ok(()) };
+        Err(Error::Refused { code: Code::WrongState, message: format!("cannot {action} job {}: {reason}", self.id) })
+    }
+}
+
+impl<K> Clone for JobHandle<K> {
+    fn clone(&self) -> Self {
+        JobHandle { client: self.client.clone(), ..*self }
+    }
+}
+
+impl<K: JobKind> fmt::Debug for JobHandle<K> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("JobHandle").field("kind", &K::NAME).field("id", &self.id).finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,78 @@
+//! The trait that makes a Rust type a job.
+
+use super::options::JobOptions;
+use crate::error::{Error, Result};
+use crate::{Command, StagedCommand};
+use moso_proto::{call, pilot};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The body types that `moso worker` and PanDA's pilots take. They would try to run the payload.
+const RESERVED_NAMES: [&str; 5] =
+    [Command::BODY_TYPE, StagedCommand::BODY_TYPE, StagedCommand::STEP_BODY_TYPE, call::PYTHON, pilot::BODY_TYPE];
+
+/// A kind of job. A value of the type is the job's payload, which is stored as JSON.
+///
+/// ```
+/// use moso_client::{JobKind, JobOptions};
+/// use std::time::Duration;
+///
+/// #[derive(serde::Serialize, serde::Deserialize)]
+/// struct Resize {
+///     url: String,
+///     width: u32,
+/// }
+///
+/// impl JobKind for Resize {
+///     const NAME: &str = "resize";
+///     type Output = u64;
+///
+///     fn options() -> JobOptions {
+///         JobOptions::new().timeout(Duration::from_mins(5))
+///     }
+/// }
+/// ```
+pub trait JobKind: Serialize + DeserializeOwned + Send + 'static {
+    /// The name by which workers select the job's handler. It is stored with each job, so keep it when you rename the
+    /// type. It must not be empty or one of moso's own body types, such as `command`.
+    const NAME: &'static str;
+
+    /// What the handler returns.
+    type Output: Serialize + DeserializeOwned + Send + 'static;
+
+    /// The default options for jobs of this kind. Options that are set when a job is enqueued take precedence.
+    fn options() -> JobOptions {
+        JobOptions::new()
+    }
+}
+
+pub(crate) fn check_name<K: JobKind>() -> Result<()> {
+    if K::NAME.is_empty() || RESERVED_NAMES.contains(&K::NAME) {
+        return Err(Error::invalid(format!(
+            "the job kind name {:?} is reserved by moso: choose another JobKind::NAME for {}",
+            K::NAME,
+            std::any::type_name::<K>()
+        )));
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[derive(Serialize, serde::Deserialize)]
+    struct Named<const N: usize>;
+
+    impl<const N: usize> JobKind for Named<N> {
+        const NAME: &str = ["resize", "command", ""][N];
+        type Output = ();
+    }
+
+    #[test]
+    fn reserved_names_are_refused() {
+        assert!(check_name::<Named<0>>().is_ok());
+        assert!(check_name::<Named<1>>().is_err());
+        assert!(check_name::<Named<2>>().is_err());
+    }
+}

@@ -1,0 +1,25 @@
+//! Jobs as Rust types. Start with [`Client::queue`](crate::Client::queue).
+//!
+//! A typed job is an ordinary job whose body type is its [kind's name](JobKind::NAME), and whose body and return value
+//! are JSON. Programs in other languages can therefore enqueue and run the same jobs.
+
+mod bulk;
+mod enqueue;
+mod handle;
+mod kind;
+mod options;
+mod queue;
+mod request;
+mod schedule;
+mod status;
+mod trace;
+
+pub use bulk::{EnqueueAll, EnqueueAllError};
+pub use enqueue::Enqueue;
+pub use handle::JobHandle;
+pub use kind::JobKind;
+pub use options::JobOptions;
+pub use queue::Queue;
+pub use schedule::Schedule;
+pub use status::{JobState, JobStatus, OutputError, Progress};
+pub use trace::TraceContext;
