@@ -112,8 +112,9 @@ pub use staged::{BadBody, StagedCommand, StagedKind};
 pub use submit::Submission;
 #[doc(inline)]
 pub use typed::{JobHandle, JobKind, JobOptions, JobState, JobStatus, OutputError, Queue, TraceContext};
-pub use worker::job::{Job, Phase, Stop};
+pub use worker::job::{Job, Phase};
 pub use worker::lifetime::Leaving;
 pub use worker::machine::{control_group_limits, this_machine};
 pub use worker::outcome::JobOutcome;
+pub use worker::signal::Stop;
 pub use worker::{Worker, WorkerHandle, WorkerReport};

@@ -1,11 +1,15 @@
 //! Calls the user's functions on the user's runtime, on behalf of the worker's main loop.
 
+use super::cancel::unless_stopped;
 use super::job::Job;
 use super::lifetime::Leaving;
 use super::outcome::JobOutcome;
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
+use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
@@ -36,6 +40,7 @@ impl Handlers {
 /// The future serves calls until the [`Handlers`] are dropped. Dropping it aborts the running jobs.
 pub(super) fn serve<Fut>(
     handler: impl Fn(Job) -> Fut,
+    cancel_grace: Option<Duration>,
     on_leave: impl Fn(Leaving),
 ) -> (Handlers, impl Future<Output = ()>)
 where
@@ -47,7 +52,10 @@ where
         loop {
             tokio::select! {
                 call = called.recv() => match call {
-                    Some(Call::Start(jobs)) => jobs.into_iter().for_each(|job| start(&handler, job, &mut tasks)),
+                    Some(Call::Start(jobs)) => jobs.into_iter().for_each(|job| match cancel_grace {
+                        Some(grace) => start(&|job| cancellable(&handler, job, grace), job, &mut tasks),
+                        None => start(&handler, job, &mut tasks),
+                    }),
                     Some(Call::Leave(why)) => on_leave(why),
                     None => return,
                 },
@@ -75,6 +83,15 @@ where
         };
         (id, attempt, outcome.unwrap_or_else(|panic| panicked(&*panic)))
     });
+}
+
+fn cancellable<F, Fut>(handler: &F, job: Job, grace: Duration) -> BoxFuture<'static, JobOutcome>
+where
+    F: Fn(Job) -> Fut,
+    Fut: Future<Output = JobOutcome> + Send + 'static,
+{
+    let run = handler(job.clone());
+    Box::pin(async move { unless_stopped(&job, grace, pin!(run)).await.unwrap_or_else(JobOutcome::cancelled) })
 }
 
 fn panicked(panic: &(dyn Any + Send)) -> JobOutcome {

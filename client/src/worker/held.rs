@@ -3,7 +3,8 @@
 
 use crate::limits::HEARTBEATS_OPEN_MAX;
 use crate::worker::confirmation::Confirmation;
-use crate::worker::job::{Job, Phase, Progress, Stop};
+use crate::worker::job::{Job, Phase, Progress};
+use crate::worker::signal::{self, Stop};
 use crate::worker::suspects;
 use moso_proto::counts::{self, Counts};
 use moso_proto::progress::REPORTS_MAX;
@@ -14,7 +15,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 /// Maximum number of jobs whose waiting one heartbeat reports.
 const WAITS_MAX: usize = 256;
@@ -43,7 +44,9 @@ struct Entry {
     since: u64,
     /// 0: the job is prefetched.
     started_ms: u64,
-    stop: watch::Sender<Option<Stop>>,
+    /// When the job times out, if the worker enforces that.
+    deadline: Option<Instant>,
+    stop: signal::Sender,
     progress: Arc<Progress>,
 }
 
@@ -55,6 +58,7 @@ pub(crate) struct Ended {
     pub needs: Resources,
     pub counts: Counts,
     pub stop: Option<Stop>,
+    pub is_timed_out: bool,
     pub progress: Arc<Progress>,
 }
 
@@ -86,6 +90,8 @@ pub(crate) struct Held {
     seq: u64,
     /// No lease becomes unconfirmed and no job is fenced before this time; `None`: there are no jobs.
     fence: Option<Instant>,
+    /// No job times out before this time.
+    next_deadline: Option<Instant>,
     /// The worker's grace period. A lease may allow less.
     grace: Duration,
     grace_end: Option<Instant>,
@@ -158,7 +164,8 @@ impl Held {
             Some(_) => return Taken::Busy,
             None => {}
         }
-        let (stop, stopped) = watch::channel(None);
+        let stop = signal::Sender::default();
+        let stopped = stop.subscribe();
         let progress = Arc::new(Progress {
             phase: AtomicU8::new(Phase::Running as u8),
             cpu_ms: AtomicU64::new(0),
@@ -183,6 +190,7 @@ impl Held {
             grace,
             since: self.seq + 1,
             started_ms: now_ms,
+            deadline: None,
             stop,
             progress: progress.clone(),
         };
@@ -201,6 +209,32 @@ impl Held {
         }
     }
 
+    /// Sets when a job times out.
+    pub fn set_deadline(&mut self, id: u64, deadline: Instant) {
+        if let Some(entry) = self.entries.get_mut(&id) {
+            entry.deadline = Some(deadline);
+            self.next_deadline = Some(self.next_deadline.map_or(deadline, |next| next.min(deadline)));
+        }
+    }
+
+    /// When to call [`time_out`](Self::time_out) next.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.next_deadline
+    }
+
+    /// Stops every job whose deadline has passed.
+    pub fn time_out(&mut self, now: Instant) {
+        if self.next_deadline.is_none_or(|next| next > now) {
+            return;
+        }
+        for entry in self.entries.values_mut() {
+            if entry.deadline.take_if(|deadline| *deadline <= now).is_some() {
+                entry.stop.time_out();
+            }
+        }
+        self.next_deadline = self.entries.values().filter_map(|entry| entry.deadline).min();
+    }
+
     /// Removes a job that has ended. `None` if this attempt is not held.
     pub fn remove(&mut self, id: u64, attempt: u32) -> Option<Ended> {
         if self.entries.get(&id)?.attempt != attempt {
@@ -211,9 +245,9 @@ impl Held {
         if self.entries.is_empty() {
             (self.fence, self.is_in_outage) = (None, false);
         }
-        let stop = *entry.stop.borrow();
+        let signal::State { stop, is_timed_out, .. } = entry.stop.state();
         let Entry { started_ms, spare_attempt, runs_once, needs, counts, progress, .. } = entry;
-        Some(Ended { started_ms, spare_attempt, runs_once, needs, counts, stop, progress })
+        Some(Ended { started_ms, spare_attempt, runs_once, needs, counts, stop, is_timed_out, progress })
     }
 
     /// The shortest interval that a lease asks for; `None`: there are no jobs.
@@ -236,7 +270,7 @@ impl Held {
         self.open.push_back((self.seq, now));
         let mut beat = Heartbeat { seq: self.seq, ..Heartbeat::default() };
         for (id, entry) in &self.entries {
-            if *entry.stop.borrow() != Some(Stop::Lost) {
+            if entry.stop.state().stop != Some(Stop::Lost) {
                 beat.jobs.push(*id);
                 beat.attempts.push(entry.attempt);
                 let phase = if entry.started_ms > 0 { entry.progress.phase.load(Ordering::Relaxed) } else { 0 };
@@ -288,7 +322,7 @@ impl Held {
             // The node sent this unasked, because these leases have just ended. If it meant an earlier attempt, the
             // current one expires and is retried.
             for entry in reply.lost.iter().filter_map(|id| self.entries.get(id)) {
-                entry.tell(Stop::Lost);
+                entry.stop.send(Stop::Lost);
             }
             return;
         }
@@ -301,7 +335,7 @@ impl Held {
             if let Some(entry) = self.entries.get(id)
                 && entry.since <= reply.seq
             {
-                entry.tell(Stop::Lost);
+                entry.stop.send(Stop::Lost);
             }
         }
         let mut unknown: Vec<u64> = reply.unknown.clone();
@@ -347,7 +381,7 @@ impl Held {
             self.is_in_outage |= until <= now && now < at;
             if at > now {
                 next = Some(next.map_or(at, |next: Instant| next.min(at)));
-            } else if entry.tell(Stop::Fenced) {
+            } else if entry.stop.send(Stop::Fenced) {
                 fenced += 1;
             }
         }
@@ -366,14 +400,14 @@ impl Held {
         if let Some(entry) = self.entries.get(&command.job_id)
             && entry.attempt == command.attempt
         {
-            entry.tell(stop);
+            entry.stop.send(stop);
         }
     }
 
     /// Stops every job.
     pub fn stop_all(&mut self) {
         for entry in self.entries.values() {
-            entry.tell(Stop::Shutdown);
+            entry.stop.send(Stop::Shutdown);
         }
     }
 }
@@ -381,22 +415,6 @@ impl Held {
 impl Entry {
     fn grace_end(&self) -> Option<Instant> {
         (!self.grace.is_zero()).then(|| self.confirmation.until() + self.grace)
-    }
-
-    /// Tells the job to stop, unless it was told before. Only a gentle kill can be followed by another reason, and any
-    /// reason by the loss of the lease, because then no result may be sent. Returns whether the job was told.
-    fn tell(&self, stop: Stop) -> bool {
-        self.stop.send_if_modified(|told| {
-            let is_new = match told {
-                None | Some(Stop::SoftKilled) => *told != Some(stop),
-                Some(Stop::Lost) => false,
-                Some(_) => stop == Stop::Lost,
-            };
-            if is_new {
-                *told = Some(stop);
-            }
-            is_new
-        })
     }
 }
 
@@ -470,6 +488,22 @@ mod tests {
             held.answered(&HeartbeatReply { seq, ..HeartbeatReply::default() });
             assert_eq!(held.progress_at(now), Some(now + PROGRESS_INTERVAL));
         }
+    }
+
+    #[test]
+    fn a_job_times_out_unless_it_was_stopped_before() {
+        let (mut held, now, s) = (Held::default(), Instant::now(), Duration::from_secs);
+        let [first, second] = [1, 2].map(|job_id| {
+            let lease = Lease { job_id, ..Lease::default() };
+            let Taken::New(job) = held.insert(lease, now, 1) else { panic!("the lease is new") };
+            held.set_deadline(job_id, now + s(job_id));
+            job
+        });
+        held.time_out(now + s(1));
+        assert_eq!((first.stop(), second.stop(), held.next_deadline()), (Some(Stop::Killed), None, Some(now + s(2))));
+        held.stop_all();
+        held.time_out(now + s(2));
+        assert_eq!((first.is_timed_out(), second.is_timed_out(), held.next_deadline()), (true, false, None));
     }
 
     #[test]

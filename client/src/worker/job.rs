@@ -1,6 +1,7 @@
 //! A leased job, as the worker's closure sees it.
 
 use super::confirmation::Confirmation;
+use super::signal::{Signal, Stop};
 use bytes::Bytes;
 use moso_proto::counts::Counts;
 use moso_proto::progress::MESSAGE_BYTES_MAX;
@@ -8,26 +9,10 @@ use moso_proto::v1::{JobProgress, Lease, Resources};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 /// Maximum length of what a job says about its waiting, bytes.
 const WAITS_BYTES_MAX: usize = 1_000;
-
-/// Why a job must stop.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Stop {
-    /// It was killed gently: it should end soon, and may save its work.
-    SoftKilled,
-    /// It was killed, or its task has ended.
-    Killed,
-    /// The lease was lost. The job may be running elsewhere, and its result will not be sent.
-    Lost,
-    /// No heartbeat was acknowledged for three quarters of the lease and any
-    /// [grace period](crate::Worker::outage_grace), so the job may run elsewhere.
-    Fenced,
-    /// The worker is shutting down.
-    Shutdown,
-}
 
 /// A job's progress, shown to users.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,7 +54,8 @@ pub struct Job {
     pub body_type: String,
     /// Describes the work.
     pub body: Bytes,
-    /// Longest run time, which the closure must enforce. `None`: no limit.
+    /// Longest run time, which the closure must enforce unless [the worker does](crate::Worker::enforce_timeouts).
+    /// `None`: no limit.
     pub wall_time: Option<Duration>,
     /// What the job may use, according to its submitter. 0: not stated.
     pub needs: Resources,
@@ -77,11 +63,12 @@ pub struct Job {
     pub counts: Counts,
     /// Only of [calls of Python functions](moso_proto::call::PYTHON); otherwise empty.
     pub owner: Box<str>,
-    stop: watch::Receiver<Option<Stop>>,
+    stop: Arc<Signal>,
     progress: Arc<Progress>,
     confirmation: Arc<Confirmation>,
     grace: Duration,
     runs_once: bool,
+    spare_attempt: bool,
     allows_overlap: bool,
     memory_limit_mib: Option<u32>,
     pub(super) lost_workers: u32,
@@ -91,7 +78,7 @@ pub struct Job {
 impl Job {
     pub(crate) fn new(
         lease: Lease,
-        stop: watch::Receiver<Option<Stop>>,
+        stop: Arc<Signal>,
         progress: Arc<Progress>,
         confirmation: Arc<Confirmation>,
         grace: Duration,
@@ -113,6 +100,7 @@ impl Job {
             confirmation,
             grace,
             runs_once: lease.runs_once,
+            spare_attempt: lease.spare_attempt,
             allows_overlap: lease.allows_overlap,
             memory_limit_mib: lease.memory_limit_mib,
             lost_workers: lease.lost_workers,
@@ -132,18 +120,29 @@ impl Job {
     }
 
     async fn stopped_unless(&self, ignored: impl Fn(Stop) -> bool) -> Stop {
-        let mut stop = self.stop.clone();
-        let told = stop.wait_for(|stop| stop.is_some_and(|stop| !ignored(stop)));
-        match told.await {
-            Ok(told) => told.expect("waited for a reason"),
-            // The worker was dropped, so nobody sends heartbeats.
-            Err(_) => Stop::Shutdown,
-        }
+        self.stop
+            .wait_for(|state| state.stop.filter(|stop| !ignored(*stop)).or(state.is_closed.then_some(Stop::Shutdown)))
+            .await
     }
 
     /// Why the job must stop, if it must.
     pub fn stop(&self) -> Option<Stop> {
-        *self.stop.borrow()
+        self.stop.state().stop
+    }
+
+    /// Whether [`stopped`](Self::stopped) would return at once.
+    pub(crate) fn must_stop(&self) -> bool {
+        let state = self.stop.state();
+        state.stop.is_some() || state.is_closed
+    }
+
+    /// Whether the job got [`Stop::Killed`] because the worker [enforced its timeout](crate::Worker::enforce_timeouts).
+    pub fn is_timed_out(&self) -> bool {
+        self.stop.state().is_timed_out
+    }
+
+    pub(crate) fn is_last_attempt(&self) -> bool {
+        !self.spare_attempt
     }
 
     /// Whether the lease is confirmed, so that no other worker can have the job. A heartbeat confirms it for three
@@ -172,11 +171,10 @@ impl Job {
 
     /// Waits until the lease is no longer [confirmed](Self::is_confirmed).
     pub async fn unconfirmed(&self) {
-        let mut stop = self.stop.clone();
         while self.is_confirmed() {
             tokio::select! {
                 () = tokio::time::sleep_until(self.confirmation.until().into()) => {}
-                Ok(()) = stop.changed() => {}
+                _ = self.stop.wait_for(|state| state.stop.filter(|stop| matches!(stop, Stop::Lost | Stop::Fenced))) => {}
             }
         }
     }

@@ -1,6 +1,8 @@
 //! Workers lease jobs, run an async closure for each, and report the results.
 
+pub(crate) mod cancel;
 mod confirmation;
+mod control;
 mod doubt;
 mod handlers;
 pub(crate) mod held;
@@ -11,14 +13,18 @@ pub(crate) mod outcome;
 mod prefetch;
 mod restraint;
 mod run;
+pub(crate) mod signal;
 mod suspects;
 mod thread;
 mod withheld;
+
+pub use control::WorkerHandle;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::net::wire::NodeRef;
 use crate::session::SessionOptions;
+use control::Control;
 use job::Job;
 use lifetime::{Leaving, Lifetime};
 use moso_proto::counts::Counts;
@@ -30,49 +36,6 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
-
-/// Commands from a [`WorkerHandle`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Control {
-    Run,
-    Drain,
-    Abort,
-    Evict,
-}
-
-/// Stops a running [`Worker`].
-#[derive(Clone, Debug)]
-pub struct WorkerHandle {
-    control: Arc<watch::Sender<Control>>,
-}
-
-impl WorkerHandle {
-    /// Stops leasing jobs. [`Worker::run`] returns once the running ones have ended and their results are recorded.
-    pub fn drain(&self) {
-        self.raise(Control::Drain);
-    }
-
-    /// Does the same as [`drain`](Self::drain), and also tells every job to stop with
-    /// [`Stop::Shutdown`](crate::Stop::Shutdown). Jobs that return [`JobOutcome::cancelled`] or
-    /// [`JobOutcome::released`] go to another worker.
-    pub fn abort(&self) {
-        self.raise(Control::Abort);
-    }
-
-    /// Like [`abort`](Self::abort), when a batch system is about to kill this process. It also returns the jobs whose
-    /// outcome is still [withheld](JobOutcome::unless_evicted_within).
-    pub fn evict(&self) {
-        self.raise(Control::Evict);
-    }
-
-    fn raise(&self, to: Control) {
-        self.control.send_if_modified(|now| {
-            let is_new = *now < to;
-            *now = to.max(*now);
-            is_new
-        });
-    }
-}
 
 /// Number of jobs that a worker has run, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -132,6 +95,9 @@ pub struct Worker {
     counts: Counts,
     lifetime: Lifetime,
     outage_grace: Duration,
+    enforces_timeouts: bool,
+    cancel_grace: Option<Duration>,
+    shutdown_timeout: Option<Duration>,
     allocation: Option<Allocation>,
     on_leave: Arc<dyn Fn(Leaving) + Send + Sync>,
     free_disk: Option<Arc<dyn Fn() -> Option<u32> + Send + Sync>>,
@@ -152,6 +118,9 @@ impl Worker {
             counts: Counts::new(),
             lifetime: Lifetime::default(),
             outage_grace: Duration::ZERO,
+            enforces_timeouts: false,
+            cancel_grace: None,
+            shutdown_timeout: None,
             allocation: None,
             on_leave: Arc::new(|_| {}),
             free_disk: None,
@@ -225,6 +194,27 @@ impl Worker {
         self
     }
 
+    /// Sends [`Stop::Killed`](crate::Stop::Killed) to a job that exceeds its [wall time](Job::wall_time). That attempt
+    /// then fails, whatever the closure returns. By default, the wall time is left to the closure.
+    pub fn enforce_timeouts(mut self) -> Self {
+        self.enforces_timeouts = true;
+        self
+    }
+
+    /// Drops a job's future if it is still running this long after it was told to [stop at once](Job::stopped_at_once),
+    /// as if it had returned [`JobOutcome::cancelled`]. By default, the worker waits for the future.
+    pub fn cancel_grace(mut self, time: Duration) -> Self {
+        self.cancel_grace = Some(time);
+        self
+    }
+
+    /// [Aborts](WorkerHandle::abort) this long after [`WorkerHandle::drain`]. After an abort, the worker also gives up
+    /// on a cluster that has not answered for 10 s. By default, there is no timeout.
+    pub fn shutdown_timeout(mut self, time: Duration) -> Self {
+        self.shutdown_timeout = Some(time);
+        self
+    }
+
     /// The batch job in which the worker runs, for people and provisioners.
     pub fn allocation(mut self, allocation: Allocation) -> Self {
         self.allocation = Some(allocation);
@@ -287,6 +277,10 @@ impl Worker {
         self
     }
 
+    pub(crate) fn request_mut(&mut self) -> &mut LeaseRequest {
+        &mut self.request
+    }
+
     /// Returns a handle that stops the worker.
     pub fn handle(&self) -> WorkerHandle {
         WorkerHandle { control: self.control.clone() }
@@ -309,7 +303,7 @@ impl Worker {
         }
         let (thread, on_leave) = (thread::shared()?, self.on_leave.clone());
         self.client.pool().move_to(&thread);
-        let (handlers, serving) = handlers::serve(handler, move |why| on_leave(why));
+        let (handlers, serving) = handlers::serve(handler, self.cancel_grace, move |why| on_leave(why));
         let main_loop = async move {
             let session = self.client.session(self.session.clone()).await?;
             Run::new(self, session, handlers).until_drained().await

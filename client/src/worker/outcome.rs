@@ -2,12 +2,14 @@
 
 use crate::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX, OUTPUT_BYTES_MAX};
 use bytes::Bytes;
-use moso_proto::pilot::error::NOT_RUN;
+use moso_proto::pilot::error::{NOT_RUN, WALL_TIME};
 use moso_proto::v1::{Data, ErrorPair, JobResult, Outcome, ReleaseCause};
 use std::time::Duration;
 
 /// The worker's error code for a result that no node would accept.
 const INVALID_RESULT: i32 = 2;
+/// The longest delay that nodes accept.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// How a job ended, with the details to record.
 ///
@@ -16,16 +18,26 @@ const INVALID_RESULT: i32 = 2;
 pub struct JobOutcome {
     result: JobResult,
     pub(super) withheld: Duration,
+    pub(super) is_bare: bool,
 }
 
 impl JobOutcome {
     fn new(outcome: Outcome) -> Self {
-        JobOutcome { result: JobResult { outcome: outcome.into(), ..JobResult::default() }, withheld: Duration::ZERO }
+        JobOutcome {
+            result: JobResult { outcome: outcome.into(), ..JobResult::default() },
+            withheld: Duration::ZERO,
+            is_bare: false,
+        }
     }
 
     /// Success.
     pub fn finished() -> Self {
         Self::new(Outcome::Finished)
+    }
+
+    /// Success with nothing to record. A very short job then omits its start time too, so that nodes store no report.
+    pub(crate) fn finished_bare() -> Self {
+        JobOutcome { is_bare: true, ..Self::finished() }
     }
 
     /// Failed. The job is retried while it has attempts left. `source` names the part that failed (`exe`, `worker`, …),
@@ -45,6 +57,23 @@ impl JobOutcome {
     /// 20 minutes in which none of them has run.
     pub fn not_started(reason: impl Into<String>) -> Self {
         Self::released_for(ReleaseCause::NotStarted).error("worker", NOT_RUN, reason)
+    }
+
+    /// Runs the job again after a delay, which is capped at 30 days. The attempt does not count. A cluster below feature
+    /// level 9 treats this like [`released`](Self::released).
+    pub fn retry_after(delay: Duration) -> Self {
+        let mut outcome = Self::released();
+        outcome.result.retry_after_ms = Some(delay.min(RETRY_AFTER_MAX).as_millis() as u64);
+        outcome
+    }
+
+    /// Turns any outcome into a timeout, and keeps what may explain it.
+    pub(super) fn timed_out(self) -> Self {
+        let JobResult { errors, output, cpu_ms, memory_peak_kib, .. } = self.result;
+        let mut outcome = Self::failed("worker", WALL_TIME, "timed out: exceeded its wall time");
+        outcome.result = JobResult { output, cpu_ms, memory_peak_kib, ..outcome.result };
+        outcome.result.errors.extend(errors.into_iter().take(ERRORS_MAX - 1));
+        outcome
     }
 
     pub(super) fn released_for(cause: ReleaseCause) -> Self {

@@ -1,6 +1,7 @@
 //! Accepts or returns new leases, and starts their jobs.
 
 use super::{Run, unix_ms};
+use crate::worker::handlers::Call;
 use crate::worker::held::Taken;
 use crate::worker::job::Job;
 use crate::worker::outcome::JobOutcome;
@@ -23,7 +24,7 @@ impl Run {
         } else if !reply.leases.is_empty() {
             self.lease_backoff.reset();
             self.restraint.leased(now);
-            self.lease_after = now;
+            (self.lease_after, self.leased_at) = (now, now);
         } else if self.asked_ahead {
             self.prefetch.ran_dry();
         } else if now.duration_since(self.asked_at) < EMPTY_FAST {
@@ -37,6 +38,7 @@ impl Run {
         if has_new && reply.leases.iter().all(|lease| self.held.conflicts_with(lease, self.slots())) {
             self.lease_after = now + suspects::DECLINE_PAUSE;
         }
+        self.starting.reserve(reply.leases.len().min(self.slots()));
         for lease in reply.leases {
             self.on_lease(lease, granted, now);
         }
@@ -79,6 +81,19 @@ impl Run {
             true => self.delayed.push_back((now + suspects::START_DELAY, job)),
             false => self.starting.push(job),
         }
+    }
+
+    /// Passes the starting jobs to the handlers. Their timeouts count from now.
+    pub(super) fn hand_over(&mut self, now: Instant) {
+        if self.starting.is_empty() {
+            return;
+        }
+        for job in &self.starting {
+            if let Some(limit) = job.wall_time.filter(|_| self.worker.enforces_timeouts) {
+                self.held.set_deadline(job.id, now + limit);
+            }
+        }
+        self.handlers.call(Call::Start(std::mem::take(&mut self.starting)));
     }
 
     pub(super) fn start_delayed(&mut self, now: Instant) {

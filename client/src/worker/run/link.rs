@@ -19,6 +19,8 @@ const MOVE_MAX: Duration = Duration::from_secs(1);
 const LAST_HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often a worker asks its node for the others, at most. They may all have been replaced by the time that it needs one.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// How long a worker with a shutdown timeout waits for the cluster after an abort. This is enough for a failover.
+const SHUTDOWN_CUT_OFF: Duration = Duration::from_secs(10);
 
 impl Run {
     /// The loop runs at least as often as it sends heartbeats or requests, so this needs no timer.
@@ -56,7 +58,25 @@ impl Run {
         self.connect_after_backoff();
     }
 
+    pub(super) fn on_control(&mut self, now: Instant) {
+        let timeout = self.worker.shutdown_timeout;
+        match self.control() {
+            Control::Run | Control::Retire => {}
+            Control::Drain => self.abort_at = timeout.and_then(|timeout| now.checked_add(timeout)),
+            Control::Abort | Control::Evict => {
+                self.held.stop_all();
+                if timeout.is_some() && !self.has_given_up {
+                    let cut_off = self.worker.lifetime.cut_off_timeout.get_or_insert(SHUTDOWN_CUT_OFF);
+                    *cut_off = SHUTDOWN_CUT_OFF.min(*cut_off);
+                }
+            }
+        }
+    }
+
     pub(super) fn leave_if_due(&mut self, now: Instant) {
+        if self.abort_at.take_if(|at| *at <= now).is_some() {
+            self.worker.handle().abort();
+        }
         let is_cut_off = self.connecting.is_some() || self.session.unacked() > 0 || self.held.is_in_outage();
         let has_results = !self.results.is_empty() || !self.withheld.is_empty() || self.session.unacked() > 0;
         let has_work_to_save = self.control() < Control::Abort && (has_results || !self.held.is_empty());
@@ -83,7 +103,7 @@ impl Run {
             self.has_given_up = true;
         }
         let waits = matches!(why, Leaving::Idle | Leaving::Drained);
-        self.worker.handle().raise(if waits { Control::Drain } else { Control::Abort });
+        self.worker.handle().raise(if waits { Control::Retire } else { Control::Abort });
     }
 
     pub(super) fn on_fault(&mut self, fault: Fault, now: Instant) {

@@ -11,7 +11,7 @@ use crate::net::retry::Backoff;
 use crate::net::wire::Wire;
 use crate::session::Session;
 use crate::worker::doubt::Doubt;
-use crate::worker::handlers::{Call, Done, Handlers};
+use crate::worker::handlers::{Done, Handlers};
 use crate::worker::held::Held;
 use crate::worker::job::Job;
 use crate::worker::lifetime::Leaving;
@@ -23,8 +23,10 @@ use futures::future::BoxFuture;
 use moso_proto::counts::Counts;
 use moso_proto::v1::{JobResult, NodeFrame, Resources, WorkerStatus};
 use std::collections::VecDeque;
+use std::pin::{Pin, pin};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use tokio::sync::watch;
+use tokio::time::Sleep;
 
 /// Without an answer to a recalled request after this time, the node must have forgotten it.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -72,6 +74,9 @@ pub(super) struct Run {
     results_since: Option<Instant>,
     withheld: Withheld,
     asked_at: Instant,
+    /// When jobs last arrived, and how long the last job to end had run.
+    leased_at: Instant,
+    last_run_time: Duration,
     /// The last request was for jobs to prefetch.
     asked_ahead: bool,
     /// What it offered for each job.
@@ -96,6 +101,8 @@ pub(super) struct Run {
     /// The worker waits no longer for the cluster to record its results.
     has_given_up: bool,
     is_time_up: bool,
+    /// When the shutdown timeout ends.
+    abort_at: Option<Instant>,
     /// What the node was last told, when to look whether that still holds, and when that was last done.
     status: Option<WorkerStatus>,
     status_at: Option<Instant>,
@@ -141,6 +148,8 @@ impl Run {
             results_since: None,
             withheld: Withheld::default(),
             asked_at: now,
+            leased_at: now,
+            last_run_time: Duration::MAX,
             asked_ahead: false,
             offered: Default::default(),
             offers_more: false,
@@ -156,6 +165,7 @@ impl Run {
             unreached: None,
             has_given_up: false,
             is_time_up: false,
+            abort_at: None,
             status: None,
             status_at: Some(now),
             status_checked_at: now,
@@ -164,31 +174,37 @@ impl Run {
     }
 
     pub async fn until_drained(mut self) -> Result<WorkerReport> {
+        let mut timer = pin!(tokio::time::sleep(Duration::ZERO));
         while !self.is_done() {
-            self.move_if_due(Instant::now());
-            self.refresh_nodes_if_due(Instant::now());
-            self.send_turn(Instant::now()).await;
+            let now = Instant::now();
+            self.move_if_due(now);
+            self.refresh_nodes_if_due(now);
+            self.send_turn(now).await;
             self.leave_if_due(Instant::now());
-            let event = self.next_event().await;
+            if self.has_given_up && self.is_done() {
+                break;
+            }
+            let event = self.next_event(timer.as_mut()).await;
+            let now = Instant::now();
             if !matches!(event, Event::Wake) {
-                self.check_status(Instant::now());
+                self.check_status(now);
             }
-            self.on_event(event, Instant::now()).await;
+            self.on_event(event, now).await;
+            let now = Instant::now();
             while let Ok(done) = self.handlers.done.try_recv() {
-                done.into_iter().for_each(|done| self.on_done(done, Instant::now()));
+                done.into_iter().for_each(|done| self.on_done(done, now));
             }
-            while let Some(result) = self.withheld.pop(self.control() == Control::Evict, Instant::now()) {
-                self.push(result, Instant::now());
+            while let Some(result) = self.withheld.pop(self.control() == Control::Evict, now) {
+                self.push(result, now);
             }
-            let fenced = self.held.fence(Instant::now());
+            let fenced = self.held.fence(now);
             if fenced > 0 {
                 tracing::warn!(fenced, "stopping jobs because their heartbeats are not answered");
             }
-            self.start_delayed(Instant::now());
-            self.start_prefetched(Instant::now());
-            if !self.starting.is_empty() {
-                self.handlers.call(Call::Start(std::mem::take(&mut self.starting)));
-            }
+            self.held.time_out(now);
+            self.start_delayed(now);
+            self.start_prefetched(now);
+            self.hand_over(now);
         }
         if self.connecting.is_none()
             && !self.has_given_up
@@ -212,9 +228,13 @@ impl Run {
         idle && (reported || hopeless)
     }
 
-    async fn next_event(&mut self) -> Event {
+    async fn next_event(&mut self, mut timer: Pin<&mut Sleep>) -> Event {
         let now = Instant::now();
         let wake = tokio::time::Instant::from_std(self.wake_at(now));
+        // Setting a timer can cost a system call, whereas waking up early does no harm.
+        if wake < timer.deadline() || timer.is_elapsed() {
+            timer.as_mut().reset(wake);
+        }
         let progress_at = self.held.progress_at(now).unwrap_or(self.heartbeat_at);
         let is_early = progress_at < self.heartbeat_at;
         let Run { held, session, connecting, handlers, control, .. } = self;
@@ -229,7 +249,7 @@ impl Run {
             Some(done) = handlers.done.recv() => Event::Done(done),
             Ok(()) = control.changed() => Event::Control,
             () = held.progress_changed(), if is_early => Event::Progress(progress_at),
-            () = tokio::time::sleep_until(wake) => Event::Wake,
+            () = timer => Event::Wake,
         }
     }
 
@@ -240,11 +260,7 @@ impl Run {
             Event::Wire(Ok(wire)) => self.on_wire(wire, now).await,
             Event::Wire(Err(error)) => self.on_no_wire(error),
             Event::Done(done) => done.into_iter().for_each(|done| self.on_done(done, now)),
-            Event::Control => {
-                if self.control() >= Control::Abort {
-                    self.held.stop_all();
-                }
-            }
+            Event::Control => self.on_control(now),
             Event::Progress(at) => self.heartbeat_at = at,
             Event::Wake => {}
         }

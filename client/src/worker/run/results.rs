@@ -3,7 +3,8 @@
 use super::{Run, unix_ms};
 use crate::limits::ERRORS_MAX;
 use crate::worker::handlers::Done;
-use crate::worker::job::{Progress, Stop};
+use crate::worker::job::Progress;
+use crate::worker::signal::Stop;
 use moso_proto::pilot::error::WALL_TIME;
 use moso_proto::v1::{ErrorPair, JobResult, Outcome, ReleaseCause, ResultAck};
 use std::sync::atomic::Ordering;
@@ -11,11 +12,15 @@ use std::time::{Duration, Instant};
 
 /// PanDA's dispatcher error, which the cluster gives when a lease expires.
 const LOST_HEARTBEAT: i32 = 100;
+/// The start time of a shorter job adds nothing to its end time, given that they come from different clocks.
+const START_WORTH_RECORDING: Duration = Duration::from_millis(10);
 
 impl Run {
     pub(super) fn on_done(&mut self, (id, attempt, outcome): Done, now: Instant) {
         let ended = self.held.remove(id, attempt).expect("a job is held until its task has ended");
         let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
+        let outcome = if ended.is_timed_out { outcome.timed_out() } else { outcome };
+        self.last_run_time = took;
         self.offer_again(&ended, took);
         self.prefetch.ended(took, outcome.outcome() == Outcome::Finished && ended.spare_attempt, now);
         if ended.stop == Some(Stop::Lost) {
@@ -23,7 +28,8 @@ impl Run {
             return;
         }
         let pause = outcome.withheld;
-        let mut result = outcome.into_result(id, attempt, ended.started_ms);
+        let started_ms = if outcome.is_bare && took < START_WORTH_RECORDING { 0 } else { ended.started_ms };
+        let mut result = outcome.into_result(id, attempt, started_ms);
         // The job was not killed, so another worker should run it.
         if result.outcome() == Outcome::Cancelled && matches!(ended.stop, Some(Stop::Fenced | Stop::Shutdown)) {
             result.set_outcome(Outcome::Released);
@@ -57,7 +63,7 @@ impl Run {
     pub(super) fn push(&mut self, mut result: JobResult, now: Instant) {
         if result.release_cause() == ReleaseCause::NotStarted {
             self.restraint.not_started(now);
-        } else if result.outcome() == Outcome::Released && self.is_draining() {
+        } else if result.outcome() == Outcome::Released && result.retry_after_ms.is_none() && self.is_draining() {
             result.set_release_cause(ReleaseCause::Routine);
         }
         match result.outcome() {

@@ -28,6 +28,8 @@ impl Run {
         self.held
             .fence_at()
             .into_iter()
+            .chain(self.held.next_deadline())
+            .chain(self.abort_at)
             .chain(self.prefetch.deadline())
             .chain(self.withheld.deadline())
             .chain(self.delayed.front().map(|(at, _)| *at))
@@ -75,7 +77,10 @@ impl Run {
     }
 
     fn ask_at(&self) -> Instant {
-        self.restraint.until().map_or(self.lease_after, |until| until.max(self.lease_after))
+        // If the new jobs will probably end at once, one frame can carry their results and a request for all slots.
+        let expects_results = self.last_run_time <= LINGER && !self.held.is_empty() && self.prefetch.len() == 0;
+        let results_at = expects_results.then(|| self.leased_at + LINGER);
+        self.restraint.until().into_iter().chain(results_at).fold(self.lease_after, Instant::max)
     }
 
     /// Whether heartbeats are needed.
