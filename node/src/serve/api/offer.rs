@@ -15,15 +15,19 @@ use moso_queue::leader::rights::Principal;
 
 /// Maximum queues in one lease request.
 const QUEUES_MAX: usize = 1_000;
+/// Maximum body types in one lease request. A service has one for each kind of job, and dispatch searches them all.
+const BODY_TYPES_MAX: usize = 256;
 
 pub fn offer(request: &v1::LeaseRequest) -> Result<WorkerOffer, Fault> {
     if request.queues.is_empty() {
         return Err(invalid("a lease request must specify at least one queue"));
     }
-    if request.queues.len() > QUEUES_MAX || request.tags.len().max(request.body_types.len()) > TAGS_MAX {
+    if request.queues.len() > QUEUES_MAX || request.tags.len() > TAGS_MAX || request.body_types.len() > BODY_TYPES_MAX {
         return Err(Fault::new(
             Code::TooLarge,
-            format!("a lease request may have at most {QUEUES_MAX} queues, {TAGS_MAX} tags and {TAGS_MAX} body types"),
+            format!(
+                "a lease request may have at most {QUEUES_MAX} queues, {TAGS_MAX} tags and {BODY_TYPES_MAX} body types"
+            ),
         ));
     }
     let sorted = |what, names: &[String]| {
