@@ -68,7 +68,7 @@ pub struct Job {
     confirmation: Arc<Confirmation>,
     grace: Duration,
     runs_once: bool,
-    spare_attempt: bool,
+    pub(crate) spare_attempt: bool,
     allows_overlap: bool,
     memory_limit_mib: Option<u32>,
     pub(super) lost_workers: u32,
@@ -139,10 +139,6 @@ impl Job {
     /// Whether the job got [`Stop::Killed`] because the worker [enforced its timeout](crate::Worker::enforce_timeouts).
     pub fn is_timed_out(&self) -> bool {
         self.stop.state().is_timed_out
-    }
-
-    pub(crate) fn is_last_attempt(&self) -> bool {
-        !self.spare_attempt
     }
 
     /// Whether the lease is confirmed, so that no other worker can have the job. A heartbeat confirms it for three

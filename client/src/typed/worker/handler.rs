@@ -1,0 +1,126 @@
+//! Runs a typed handler for a leased job: decodes the payload, and turns the handler's result into an outcome.
+
+use super::context::{Context, Shared, cancelled};
+use super::error::{INVALID_OUTPUT, INVALID_PAYLOAD, JobError};
+use crate::typed::kind::JobKind;
+use crate::typed::trace::JobTrace;
+use crate::worker::cancel::unless_stopped;
+use crate::worker::job::Job;
+use crate::worker::outcome::JobOutcome;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use moso_proto::Code;
+use moso_proto::call::VALUE_INLINE_BYTES_MAX;
+use moso_proto::v1::Data;
+use std::any::TypeId;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+const NULL: &[u8] = b"null";
+
+/// A handler with its types erased. The duration is the time that it gets to return after a cancellation.
+pub(super) type Handler = Box<dyn Fn(Job, Duration) -> BoxFuture<'static, JobOutcome> + Send + Sync>;
+
+/// A handler's output as JSON. `None` stands for `null`, which is not stored.
+type Encoded = Result<Option<Bytes>, JobError>;
+
+pub(super) fn from_async<K, S, F, Fut>(handler: F, shared: Arc<Shared<S>>) -> Handler
+where
+    K: JobKind,
+    S: Send + Sync + 'static,
+    F: Fn(K, Context<S>) -> Fut + Send + Sync + 'static,
+    Fut: Future<Output = Result<K::Output, JobError>> + Send + 'static,
+{
+    let handler = Arc::new(handler);
+    Box::new(move |job, grace| {
+        let (handler, trace) = (handler.clone(), JobTrace::new(K::NAME, &job));
+        let ctx = Context { job: Arc::new(job), shared: shared.clone() };
+        Box::pin(trace.scope(async move {
+            let output = {
+                let run = pin!(async { encode::<K>(handler(payload(&ctx)?, ctx.clone()).await?) });
+                unless_stopped(&ctx.job, grace, run).await
+            };
+            conclude(&ctx, output.unwrap_or_else(|| Err(cancelled())), grace).await
+        }))
+    })
+}
+
+pub(super) fn from_blocking<K, S, F>(handler: F, shared: Arc<Shared<S>>) -> Handler
+where
+    K: JobKind,
+    S: Send + Sync + 'static,
+    F: Fn(K, Context<S>) -> Result<K::Output, JobError> + Send + Sync + 'static,
+{
+    let handler = Arc::new(handler);
+    Box::new(move |job, grace| {
+        let (handler, trace) = (handler.clone(), JobTrace::new(K::NAME, &job));
+        let ctx = Context { job: Arc::new(job), shared: shared.clone() };
+        let run = {
+            let (ctx, trace) = (ctx.clone(), trace.clone());
+            move || trace.sync_scope(|| encode::<K>(handler(payload(&ctx)?, ctx)?))
+        };
+        Box::pin(trace.scope(async move {
+            // A thread cannot be interrupted. Waiting for it keeps the slot and the lease, so that no other attempt overlaps.
+            match tokio::task::spawn_blocking(run).await {
+                Ok(output) => conclude(&ctx, output, grace).await,
+                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                // The runtime is shutting down.
+                Err(_) => JobOutcome::released(),
+            }
+        }))
+    })
+}
+
+/// Decodes the payload, unless the job was cancelled while it waited for a thread.
+fn payload<K: JobKind, S>(ctx: &Context<S>) -> Result<K, JobError> {
+    ctx.check_cancelled()?;
+    serde_json::from_slice(&ctx.job.body).map_err(|error| {
+        JobError::permanent_with_code(INVALID_PAYLOAD, format!("cannot decode the payload of `{}`: {error}", K::NAME))
+    })
+}
+
+fn encode<K: JobKind>(output: K::Output) -> Encoded {
+    if TypeId::of::<K::Output>() == TypeId::of::<()>() {
+        return Ok(None);
+    }
+    let json = serde_json::to_vec(&output).map_err(|error| {
+        JobError::permanent_with_code(INVALID_OUTPUT, format!("cannot encode the output of `{}`: {error}", K::NAME))
+    })?;
+    Ok((json != NULL).then(|| json.into()))
+}
+
+async fn conclude<S>(ctx: &Context<S>, output: Encoded, grace: Duration) -> JobOutcome {
+    let value = match output {
+        Ok(None) => return JobOutcome::finished_bare(),
+        Ok(Some(bytes)) if bytes.len() <= VALUE_INLINE_BYTES_MAX => Ok(Data { bytes, ..Data::default() }),
+        // Boxing keeps this rare case out of the future that every job allocates.
+        Ok(Some(bytes)) => Box::pin(upload(ctx, bytes, grace)).await,
+        Err(error) => Err(error),
+    };
+    match value {
+        Ok(value) => JobOutcome::finished().value(value),
+        // The error is probably a consequence of the cancellation, whose cause decides what happens to the job.
+        Err(error) if ctx.is_cancelled() => {
+            tracing::info!(%error, "the handler stopped after a cancellation");
+            JobOutcome::cancelled()
+        }
+        Err(error) => {
+            if error.retry_delay().is_none() {
+                tracing::warn!(%error, permanent = error.is_permanent(), "the attempt failed");
+            }
+            error.into_outcome()
+        }
+    }
+}
+
+async fn upload<S>(ctx: &Context<S>, bytes: Bytes, grace: Duration) -> Result<Data, JobError> {
+    let store = pin!(ctx.client().store_value(&ctx.job, bytes));
+    unless_stopped(&ctx.job, grace, store).await.ok_or_else(cancelled)?.map_err(|error| {
+        let message = format!("cannot store the output: {error}");
+        match error.code() {
+            Some(Code::TooLarge) => JobError::permanent_with_code(INVALID_OUTPUT, message),
+            _ => JobError::new(message),
+        }
+    })
+}

@@ -1,0 +1,123 @@
+use super::handler::{Handler, from_async, from_blocking};
+use super::{Context, JobError, TestJob};
+use crate::typed::kind::JobKind;
+use crate::worker::outcome::JobOutcome;
+use anyhow::Context as _;
+use futures::future::BoxFuture;
+use moso_proto::v1::Outcome;
+use std::error::Error;
+use std::sync::Barrier;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout};
+
+const GRACE: Duration = Duration::from_millis(5);
+
+#[derive(serde::Serialize, serde::Deserialize)]
+struct Case(u32);
+
+impl JobKind for Case {
+    const NAME: &str = "case";
+    type Output = Option<u32>;
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot load")]
+struct Outer(#[source] std::io::Error);
+
+fn load() -> Result<u32, Outer> {
+    Err(Outer(std::io::Error::other("disk full")))
+}
+
+fn start<S>(handler: &Handler, test: &TestJob<S>, body: &'static str) -> BoxFuture<'static, JobOutcome> {
+    let mut job = test.job.clone();
+    job.body = body.into();
+    handler(job, GRACE)
+}
+
+#[tokio::test]
+async fn results_become_outcomes() {
+    let test = TestJob::new();
+    let handler = from_async(
+        |job: Case, _| async move {
+            match job.0 {
+                0 => Ok(Some(load()?)),
+                1 => Ok(Some(load().map_err(Box::<dyn Error + Send + Sync>::from)?)),
+                2 => Ok(Some(load().context("no image")?)),
+                3 => Ok(Some(load().map_err(JobError::permanent)?)),
+                4 => Err(JobError::retry_after(Duration::from_secs(3))),
+                5 => Ok(None),
+                number => Ok(Some(number)),
+            }
+        },
+        test.context().shared,
+    );
+    let run = async |body| start(&handler, &test, body).await.result().clone();
+    for (body, text, is_permanent) in [
+        ("0", "cannot load: disk full", false),
+        ("1", "cannot load: disk full", false),
+        ("2", "no image: cannot load: disk full", false),
+        ("3", "cannot load: disk full", true),
+        ("true", "cannot decode the payload of `case`: invalid type: boolean", true),
+    ] {
+        let result = run(body).await;
+        assert_eq!((result.outcome(), result.no_retry), (Outcome::Failed, is_permanent));
+        assert!(result.errors[0].text.starts_with(text), "{result:?}");
+    }
+    let (later, null) = (run("4").await, run("5").await);
+    assert_eq!((later.outcome(), later.retry_after_ms), (Outcome::Released, Some(3_000)));
+    assert_eq!((null.outcome(), null.value), (Outcome::Finished, None));
+    assert_eq!(run("42").await.value.expect("a value").bytes, "42");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_handler_is_dropped_after_its_grace_period() {
+    let test = TestJob::new();
+    let handler = from_async(
+        |_: Case, ctx| async move {
+            ctx.cancelled().await;
+            ctx.set_progress(1, 2, "cleaning up");
+            std::future::pending().await
+        },
+        test.context().shared,
+    );
+    let mut running = start(&handler, &test, "0");
+    assert!(timeout(Duration::from_secs(60), &mut running).await.is_err());
+    test.cancel();
+    let cancelled_at = Instant::now();
+    assert_eq!(running.await, JobOutcome::cancelled());
+    assert!(cancelled_at.elapsed() >= GRACE);
+    assert_eq!(test.progress(), Some((1, 2, "cleaning up".into())));
+}
+
+#[tokio::test]
+async fn a_cancelled_blocking_handler_is_awaited() {
+    let test = TestJob::with_state((Notify::new(), Barrier::new(2)));
+    let block = |_: Case, ctx: Context<(Notify, Barrier)>| {
+        let (started, resume) = ctx.state();
+        started.notify_one();
+        resume.wait();
+        ctx.check_cancelled().map(|()| None)
+    };
+    let mut running = tokio::spawn(start(&from_blocking(block, test.context().shared), &test, "0"));
+    let (started, resume) = test.state();
+    started.notified().await;
+    test.cancel();
+    let early = timeout(GRACE * 10, &mut running).await;
+    resume.wait();
+    assert!(early.is_err());
+    assert_eq!(running.await.expect("no panic"), JobOutcome::cancelled());
+}
+
+#[tokio::test]
+async fn a_test_context_outlives_its_job() {
+    let ctx = TestJob::new().attempt(3).last_attempt().context();
+    assert_eq!((ctx.attempt(), ctx.is_last_attempt(), ctx.is_cancelled()), (3, true, false));
+    assert_eq!(ctx.confirmed().await, Ok(()));
+}
+
+#[test]
+fn a_job_must_stop_when_its_worker_is_dropped() {
+    let job = TestJob::new().job;
+    assert!(job.must_stop());
+}
