@@ -4,6 +4,7 @@ mod grpc;
 mod issuer;
 mod output;
 pub mod raw;
+mod unique_keys;
 mod workers;
 
 use crate::common::{self, Cluster, eventually, result, task, until};

@@ -11,6 +11,7 @@ use moso_queue::dispatch::pick::{LeaseFilter, Recipient};
 use moso_queue::dispatch::ready::Popped;
 use moso_queue::meta::Object;
 use moso_queue::records::command::{Command, JobResult, Outcome, Reply, is_submission};
+use moso_queue::records::origin::Trace;
 use moso_queue::{Fault, Machine};
 use moso_shard::jobs::{HeartbeatReply, Jobs, Wait};
 use moso_shard::objects::Objects;

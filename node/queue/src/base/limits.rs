@@ -65,7 +65,8 @@ pub const PLACE_KEPT_ATTEMPTS: u32 = 3;
 pub const ATTEMPTS_MAX: u32 = 1_000;
 /// Longest wait of a job that workers keep returning, ms.
 pub const RETURN_WAIT_MS_MAX: u64 = 30_000;
-/// Number of returns in a row that a job's status log records. Otherwise the log could grow without limit.
+/// Number of returns in a row, and of requests for a delay, that a job's status log records. Otherwise the log could
+/// grow without limit.
 pub const RETURNS_LOGGED_MAX: u32 = 100;
 /// A task's jobs are held once workers have failed to start them this many times, while none has run.
 pub const NOT_STARTED_MAX: u32 = 50;

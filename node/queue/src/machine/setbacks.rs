@@ -120,3 +120,27 @@ impl Machine {
         self.setbacks.edit(&seq)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::command::{Command, JobResult, Submit};
+
+    #[test]
+    fn postponing_uses_no_attempts_and_leaves_a_bounded_log() {
+        let (mut machine, mut effects) = (Machine::new(moso_proto::ShardId(1)), Effects::default());
+        (machine.level, machine.now_ms) = (level::TYPED_JOBS, 1_000);
+        machine.apply_command(Command::Submit(Submit { array: 1, ..Submit::default() }.into()), &mut effects);
+        let report = Some(Box::new(Report { cpu_ms: 1, ..Report::default() }));
+        for attempt in 1..=2 * limits::ATTEMPTS_MAX {
+            effects.clear();
+            machine.lease((7, "w"), 1_000, attempt, 0, &[2], &mut effects);
+            let outcome = Outcome::Postponed { delay_ms: 0 };
+            let result = JobResult { seq: 2, attempt, outcome, report: report.clone(), then: None };
+            machine.results(7, vec![result], &mut effects);
+            let job = machine.job(2).unwrap();
+            assert_eq!((job.state, job.last_attempt - attempt), (JobState::Activated, 3));
+            assert_eq!([effects.changes.is_empty(), effects.attempts.is_empty()], [attempt > RETURNS_LOGGED_MAX; 2]);
+        }
+    }
+}

@@ -62,6 +62,9 @@ impl Machine {
                 "a PanDA task or a task that reads another task's outputs cannot watch for new files",
             ));
         }
+        if steps().any(|step| step.unique_key().is_some()) {
+            return Err(Refusal::new(Code::Invalid, "a task with steps cannot have a unique_key"));
+        }
         if steps().any(|step| !step.jobs.is_empty()) {
             return Err(Refusal::new(Code::Invalid, "the steps of a task must be arrays"));
         }

@@ -7,8 +7,7 @@ use crate::shards::query::ShardCall;
 use futures::future::join_all;
 use moso_proto::{Code, level, v1};
 use moso_queue::Fault;
-use moso_queue::leader::rights::redact_task;
-use moso_queue::leader::rights::{Principal, redact};
+use moso_queue::leader::rights::{Principal, redact, redact_task};
 use moso_queue::records::time::Position;
 use std::marker::PhantomData;
 

@@ -5,8 +5,7 @@
 use super::JobsApi;
 use moso_proto::{Code, JobState, v1};
 use moso_queue::Fault;
-use moso_queue::leader::rights::redact_task;
-use moso_queue::leader::rights::{Principal, Queues};
+use moso_queue::leader::rights::{Principal, Queues, redact_task};
 
 impl JobsApi {
     /// Whether the caller may learn the names of a task's files.
