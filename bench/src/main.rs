@@ -19,11 +19,10 @@ mod scenarios;
 
 use anyhow::{Context, Result};
 use args::{Cli, Command};
-use clap::Parser;
 use harness::cluster::until_interrupted;
 use scenarios::{
-    against, broken_sites, choice, counts, growth, latency, lifecycle, maintenance, overload, pages, panda, plans,
-    replay, rest, running, scale, shares, soak, survive, tasks, wide_jobs,
+    against, broken_sites, choice, cleanup, counts, growth, latency, lifecycle, maintenance, merge, overload, pages,
+    panda, plans, replay, rest, running, scale, shares, soak, survive, tasks, wide_jobs,
 };
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -37,12 +36,15 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 const LOG: &str = "warn,lapin=off,moso_client::worker::run::link=error";
 
 fn main() -> ExitCode {
-    let cli = Cli::parse();
+    let mut cli = Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
+    for warning in cli.common.invocation.warnings() {
+        eprintln!("moso-bench: warning: {warning}");
+    }
     let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(LOG));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(cli.common.threads.max(1)).enable_all().build();
-    match runtime.context("cannot start the async runtime").and_then(|runtime| runtime.block_on(run(&cli))) {
+    match runtime.context("cannot start the async runtime").and_then(|runtime| runtime.block_on(run(&mut cli))) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::from(1),
         Err(error) => {
@@ -54,7 +56,8 @@ fn main() -> ExitCode {
 
 /// Returns whether every check passed. `until_interrupted` drops a command on Ctrl-C, which ends the processes it
 /// started; the other commands handle Ctrl-C themselves.
-async fn run(cli: &Cli) -> Result<bool> {
+async fn run(cli: &mut Cli) -> Result<bool> {
+    cli.common.find_cluster()?;
     let common = &cli.common;
     let has_production =
         matches!(cli.command, Command::Chaos(_) | Command::Running(_) | Command::Survive(_) | Command::Maintenance(_));
@@ -74,6 +77,8 @@ async fn run(cli: &Cli) -> Result<bool> {
         Command::BrokenSites(args) => broken_sites::run(common, args).await,
         Command::WideJobs(args) => wide_jobs::run(common, args).await,
         Command::Shares(args) => shares::run(common, args).await,
+        Command::Merge(args) => merge::run(common, args),
+        Command::Cleanup(args) => cleanup::run(common, args).await,
         Command::Pages(args) => pages::run(args).await,
         Command::Panda(args) => panda::run(common, args).await,
         Command::Tasks(args) => tasks::run(common, args).await,

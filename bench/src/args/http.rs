@@ -18,7 +18,7 @@ pub struct Pages {
 
 #[derive(Clone, Debug, Args)]
 pub struct Panda {
-    /// Addresses of the PanDA ports of the cluster specified with --connect
+    /// Addresses of the PanDA ports of the running cluster
     #[arg(long = "fronts", value_delimiter = ',', value_name = "HOST:PORT")]
     pub panda_addresses: Vec<String>,
     /// Number of jobs for the pilots to fetch and finish

@@ -1,18 +1,25 @@
 //! The command line.
 
 mod chaos;
+mod common;
+mod effect;
 mod fault_kind;
+mod help;
 mod http;
+mod invocation;
 mod loads;
 mod peers;
 mod placement;
+mod runs;
 mod scale;
 mod sizes;
 mod survive;
 
 pub use chaos::Chaos;
+pub use common::Common;
 pub use fault_kind::FaultKind;
 pub use http::{Pages, Panda};
+pub use invocation::Invocation;
 pub use loads::{Latency, Lifecycle, Overload, QUEUES_SERVED, Replay, Running};
 #[cfg(any(test, feature = "peers"))]
 pub use peers::Kind;
@@ -20,13 +27,12 @@ pub use peers::Kind;
 pub use peers::Part;
 pub use peers::{BareNode, Compare, Peer};
 pub use placement::{BrokenSites, WideJobs};
+pub use runs::{Cleanup, Merge};
 pub use scale::Scale;
 pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Rest, Shares, Soak, Tasks, name_of};
 pub use survive::{Disruption, Survive};
 
-use clap::{Args, Parser, Subcommand};
-use moso_local::{LocalCluster, LocalOptions};
-use std::path::PathBuf;
+use clap::{Parser, Subcommand};
 use std::time::Duration;
 
 /// Generate load, measure, replay traces and inject faults against a moso cluster
@@ -37,102 +43,6 @@ pub struct Cli {
     pub common: Common,
     #[command(subcommand)]
     pub command: Command,
-}
-
-/// Options of every command.
-#[derive(Clone, Debug, Args)]
-pub struct Common {
-    /// Addresses of a running cluster (host:port,…); by default, a local cluster is started
-    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT")]
-    pub connect: Vec<String>,
-    /// Number of nodes in the local cluster (default: 3); for `scale`, the cluster sizes to model
-    #[arg(long, global = true, value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    pub nodes: Vec<u32>,
-    /// Number of shards in the local cluster (default: 6); for `scale`, the shard counts to model
-    #[arg(long, global = true, value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4_095))]
-    pub shards: Vec<u16>,
-    /// Data directory of the local cluster; a temporary directory by default
-    #[arg(long, global = true, value_name = "DIR")]
-    pub data: Option<PathBuf>,
-    /// Start the cluster with TLS and tokens
-    #[arg(long, global = true)]
-    pub tls: bool,
-    /// Start the cluster with production settings: TLS and tokens, 64 shards, 4 reactors and 4 API threads (for chaos,
-    /// running, survive and upkeep)
-    #[arg(long, global = true, conflicts_with = "connect")]
-    pub production: bool,
-    /// CA certificate (PEM) of the cluster specified with --connect
-    #[arg(long, global = true, value_name = "FILE")]
-    pub ca: Option<PathBuf>,
-    /// Token file for the cluster specified with --connect
-    #[arg(long, global = true, value_name = "FILE", requires = "ca")]
-    pub token_file: Option<PathBuf>,
-    /// Leave the local cluster running at the end, until Ctrl-C
-    #[arg(long, global = true)]
-    pub keep: bool,
-    /// Write the report as JSON
-    #[arg(long, global = true, value_name = "FILE")]
-    pub json: Option<PathBuf>,
-    /// Write an SVG chart of queued, running and ended jobs over time
-    #[arg(long, global = true, value_name = "FILE")]
-    pub svg: Option<PathBuf>,
-    /// Write all latency percentiles (text, HdrHistogram's format)
-    #[arg(long, global = true, value_name = "FILE")]
-    pub hdr: Option<PathBuf>,
-    /// Random seed
-    #[arg(long, global = true, default_value_t = 1)]
-    pub seed: u64,
-    /// Number of load generator threads
-    #[arg(long, global = true, default_value_t = 2)]
-    pub threads: usize,
-    /// Timeout: give up when no job has made progress for this long
-    #[arg(long = "patience", value_name = "PATIENCE", global = true, default_value = "180s", value_parser = duration)]
-    pub timeout: Duration,
-    /// How long to wait before reading the nodes' counters, which are updated with a delay
-    #[arg(long, global = true, default_value = "1500ms", value_parser = duration)]
-    pub settle: Duration,
-}
-
-impl Common {
-    /// The cluster of a command that cannot use a running one.
-    pub fn own_cluster(&self, command: &str) -> anyhow::Result<LocalOptions> {
-        anyhow::ensure!(self.connect.is_empty(), "{command} starts its own cluster and cannot be used with --connect");
-        let (nodes, shards) = self.size()?;
-        let (data, cluster) = (self.data.clone(), command.to_owned());
-        Ok(LocalOptions { nodes, shards, data, cluster, ..LocalOptions::default() })
-    }
-
-    /// Like [`own_cluster`](Self::own_cluster), for a command that changes settings, clocks or queues with fixed names.
-    pub fn dedicated_cluster(&self, name: &str) -> anyhow::Result<LocalOptions> {
-        let found = self.data.as_deref().map(LocalCluster::name_in).transpose()?.flatten();
-        if let Some(other) = found.filter(|found| found != name) {
-            anyhow::bail!(
-                "--data contains the cluster {other:?}, which this command could damage: use an empty directory"
-            );
-        }
-        self.own_cluster(name)
-    }
-
-    /// Applies `--tls` and `--production`.
-    pub fn hardened(&self, mut options: LocalOptions) -> LocalOptions {
-        options.secure = self.tls || self.production;
-        if self.production {
-            options.env.extend(["MOSO_NODE_REACTORS", "MOSO_NODE_API_THREADS"].map(|name| (name.into(), "4".into())));
-        }
-        options
-    }
-
-    pub fn size(&self) -> anyhow::Result<(u32, u16)> {
-        let (nodes, shards) = (self.nodes.as_slice(), self.shards.as_slice());
-        anyhow::ensure!(
-            nodes.len() <= 1 && shards.len() <= 1,
-            "only `scale` takes several values for --nodes and --shards"
-        );
-        Ok((
-            nodes.first().copied().unwrap_or(3),
-            shards.first().copied().unwrap_or(if self.production { 64 } else { 6 }),
-        ))
-    }
 }
 
 #[derive(Clone, Debug, Subcommand)]
@@ -192,6 +102,10 @@ pub enum Command {
     Tasks(Tasks),
     /// Measure the page load times of a running `moso web`, and the load that its users put on the nodes
     Pages(Pages),
+    /// Combine the JSON reports of several load generators
+    Merge(Merge),
+    /// List or remove the queues, shares and jobs that killed runs left on a cluster
+    Cleanup(Cleanup),
 }
 
 /// Reads `250ms`, `20s`, `1.5m` or `2h`; a plain number is seconds.
@@ -230,7 +144,7 @@ fn body_bytes(text: &str) -> Result<usize, String> {
 /// Reads a command line without the name of the program.
 #[cfg(test)]
 pub fn parse(args: &str) -> Result<Cli, clap::Error> {
-    Cli::try_parse_from(["moso-bench"].into_iter().chain(args.split_whitespace()))
+    Cli::read(["moso-bench"].into_iter().chain(args.split_whitespace()))
 }
 
 #[cfg(test)]

@@ -19,6 +19,12 @@ pub enum Kind {
     Bare,
 }
 
+impl Kind {
+    pub fn has_replicas(self) -> bool {
+        matches!(self, Kind::Nats | Kind::Rabbitmq)
+    }
+}
+
 /// The same load on other servers.
 #[derive(Clone, Debug, Args)]
 pub struct Compare {

@@ -158,16 +158,17 @@ async fn within<T>(timeout: Duration, reply: impl Future<Output = Result<T>>) ->
 }
 
 async fn submit_all(run: Arc<Run<NoCounters>>, load: Arc<Load>, mut submitter: impl Submitter) -> Result<()> {
-    while let Some(batch) = load.take().await {
+    while let Some(due) = load.take(&run).await {
         if run.is_stopped() {
             break;
         }
-        let intended_us = run.now_us();
+        let (batch, intended_us) = (due.batch, due.at_us);
         let bodies = load.make(run.number, batch, intended_us);
         let queue = load.queue_of(batch) as u32;
         let Some(submitted) = unless_stopped(&run, GRACE, submitter.submit(queue, &bodies)).await else { break };
         submitted.context("submission failed")?;
         run.latencies.record(Step::Submit, intended_us, run.now_us());
+        due.acknowledged(&run);
         run.ledger.submit(number(load.batch, batch, 0), bodies.len() as u32);
     }
     Ok(())

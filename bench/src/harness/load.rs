@@ -5,6 +5,7 @@ use crate::args::QUEUES_SERVED;
 use crate::harness::cluster::namespace::LABEL;
 use crate::harness::ledger::Ending;
 use crate::harness::mark::{Bodies, Mark};
+use crate::harness::pace::Pace;
 use crate::harness::run::{Jobs, Run};
 use crate::harness::workers::account::{Account, LEASE_WAIT_MS};
 use crate::harness::workers::worker::{Work, drive, lease_request};
@@ -17,8 +18,7 @@ use moso_proto::id::{ShardId, name_shard};
 use moso_proto::object::{Queue, kind};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
-use std::time::Duration;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 const MAKING: usize = 64;
 
@@ -34,7 +34,24 @@ pub struct Load {
     shards: Mutex<Vec<u16>>,
     /// Batches a second, counted from the first; `None`: as fast as they are acknowledged.
     rate: Option<f64>,
-    started: OnceLock<Instant>,
+    pace: OnceLock<Arc<Pace<u32>>>,
+}
+
+/// A batch that is to be submitted now.
+pub struct Due {
+    pub batch: u32,
+    /// The time from which its latency counts.
+    pub at_us: u64,
+    /// With a fixed rate: when the submitter asked for the batch, and when it got it.
+    paced: Option<(u64, u64)>,
+}
+
+impl Due {
+    pub fn acknowledged<C>(self, run: &Run<C>) {
+        if let Some((ready_us, sent_us)) = self.paced {
+            run.pacing.record(self.at_us, ready_us, sent_us, run.now_us());
+        }
+    }
 }
 
 impl Load {
@@ -43,8 +60,8 @@ impl Load {
     }
 
     pub fn at_rate(rate: Option<f64>, queues: Vec<String>, jobs: u32, batch: u32, bodies: Bodies) -> Arc<Load> {
-        let (next, ahead_ms, started) = (AtomicU32::new(0), AtomicU64::new(0), OnceLock::new());
-        Arc::new(Load { queues, jobs, batch, bodies, next, ahead_ms, shards: Mutex::default(), rate, started })
+        let (next, ahead_ms, pace) = (AtomicU32::new(0), AtomicU64::new(0), OnceLock::new());
+        Arc::new(Load { queues, jobs, batch, bodies, next, ahead_ms, shards: Mutex::default(), rate, pace })
     }
 
     pub fn batches(&self) -> u32 {
@@ -52,16 +69,16 @@ impl Load {
     }
 
     /// The next batch, once it is due.
-    pub async fn take(&self) -> Option<u32> {
-        let batch = self.next.fetch_add(1, Relaxed);
-        if batch >= self.batches() {
-            return None;
-        }
-        if let Some(rate) = self.rate {
-            let started = *self.started.get_or_init(Instant::now);
-            sleep_until(started + Duration::from_secs_f64(f64::from(batch) / rate)).await;
-        }
-        Some(batch)
+    pub async fn take<C>(&self, run: &Run<C>) -> Option<Due> {
+        let ready_us = run.now_us();
+        let Some(rate) = self.rate else {
+            let batch = self.next.fetch_add(1, Relaxed);
+            return (batch < self.batches()).then_some(Due { batch, at_us: ready_us, paced: None });
+        };
+        let schedule = (0..self.batches()).map(move |batch| (ready_us + (f64::from(batch) * 1e6 / rate) as u64, batch));
+        let pace = self.pace.get_or_init(|| Pace::start(run.moment(0).into_std(), schedule));
+        let (at_us, batch) = pace.next().await?;
+        Some(Due { batch, at_us, paced: Some((ready_us, run.now_us())) })
     }
 
     /// A batch as one task. Its bodies contain the time at which it is due.
@@ -149,12 +166,12 @@ pub fn served(queues: &[String], index: usize, sessions: usize) -> &[String] {
 }
 
 pub async fn submit_all(run: Arc<Run>, load: Arc<Load>) -> Result<()> {
-    while let Some(batch) = load.take().await {
+    while let Some(due) = load.take(&run).await {
         if run.is_stopped() {
             break;
         }
-        let now_us = run.now_us();
-        run.submit(load.submission(run.number, batch, now_us), now_us).await?;
+        run.submit(load.submission(run.number, due.batch, due.at_us), due.at_us).await?;
+        due.acknowledged(&run);
     }
     Ok(())
 }
@@ -210,6 +227,15 @@ impl Work for Finisher {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_batch_that_is_taken_late_keeps_its_due_time() {
+        let (run, load) = (Run::new((), None), Load::at_rate(Some(1e3), queue_names("q", 1), 2, 1, Bodies::new(1, 24)));
+        let first = load.take(&run).await.unwrap();
+        tokio::time::sleep_until(run.moment(first.at_us + 20_000)).await;
+        assert_eq!(load.take(&run).await.unwrap().at_us, first.at_us + 1_000);
+        assert!(load.take(&run).await.is_none());
+    }
 
     #[test]
     fn every_queue_is_served() {

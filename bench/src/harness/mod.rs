@@ -15,4 +15,5 @@ pub mod pace;
 pub mod picture;
 pub mod report;
 pub mod run;
+mod setup;
 pub mod workers;

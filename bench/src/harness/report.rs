@@ -3,8 +3,9 @@
 use crate::args::Common;
 use crate::harness::check::Count;
 use crate::harness::ledger::Balance;
-use crate::harness::measure::histogram::{Percentiles, Step};
+use crate::harness::measure::histogram::{Histograms, Percentiles, Step};
 use crate::harness::measure::monitor::Seen;
+use crate::harness::measure::rate::Rate;
 use crate::harness::run::Run;
 use anyhow::{Context, Result};
 use moso_proto::JobState;
@@ -16,7 +17,9 @@ const SITES_SHOWN: usize = 10;
 
 pub fn write_json(common: &Common, report: &impl Serialize) -> Result<()> {
     let Some(path) = &common.json else { return Ok(()) };
-    let json = serde_json::to_string_pretty(report)?;
+    let mut report = serde_json::to_value(report)?;
+    super::setup::add_to(&mut report, common);
+    let json = serde_json::to_string_pretty(&report)?;
     std::fs::write(path, json + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
@@ -64,6 +67,11 @@ pub struct Report {
     pub states: BTreeMap<String, u64>,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub latency_ms: BTreeMap<&'static str, Percentiles>,
+    #[serde(skip_serializing_if = "is_default")]
+    pub histograms: Histograms,
+    /// Set if the submissions followed a schedule.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rate: Option<Rate>,
     #[serde(skip_serializing_if = "is_default")]
     pub server: Server,
     pub generator: Generator,
@@ -186,6 +194,8 @@ impl Report {
         self.peak_running = run.running_peak();
         let step = |step: Step| Some((step.name(), run.latencies.percentiles(step)?));
         self.latency_ms = Step::ALL.into_iter().filter_map(step).collect();
+        self.histograms = run.latencies.histograms();
+        self.rate = run.pacing.rate();
         self.sites = run.by_site();
     }
 
@@ -259,16 +269,12 @@ impl Report {
                 line(name, format!("{rate:.0} jobs/s"));
             }
         }
+        if let Some(rate) = &self.rate {
+            line("schedule", rate.to_string());
+        }
         line("peak running", self.peak_running.to_string());
         for (step, p) in Step::ALL.into_iter().filter_map(|s| Some((s.name(), self.latency_ms.get(s.name())?))) {
-            let name = format!("{step} latency");
-            line(
-                &name,
-                format!(
-                    "p50 {:.1}  p90 {:.1}  p99 {:.1}  p99.9 {:.1}  max {:.1} ms",
-                    p.p50, p.p90, p.p99, p.p999, p.max
-                ),
-            );
+            line(&format!("{step} latency"), p.to_string());
         }
         self.server_text(&mut line);
         self.site_text(&mut line);

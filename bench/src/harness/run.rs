@@ -5,6 +5,7 @@ use crate::harness::ledger::{Ending, Ledger};
 use crate::harness::mark::Mark;
 use crate::harness::measure::flow::Flow;
 use crate::harness::measure::histogram::{Latencies, Step, Times};
+use crate::harness::measure::rate::Pacing;
 use crate::harness::pace::Pace;
 use anyhow::{Context, Result, bail};
 use moso_bench::workload::Workload;
@@ -26,6 +27,7 @@ pub struct Run<C = Client> {
     pub client: C,
     pub ledger: Ledger,
     pub latencies: Latencies,
+    pub pacing: Pacing,
     /// Times from sending a heartbeat to its reply.
     pub heartbeats: Times,
     pub flow: Flow,
@@ -61,6 +63,7 @@ impl<C> Run<C> {
             client,
             ledger: Ledger::new(),
             latencies: Latencies::default(),
+            pacing: Pacing::default(),
             heartbeats: Times::default(),
             flow: Flow::new(),
             number: rand::random(),
@@ -231,8 +234,13 @@ impl Run {
                         () = run.stopped() => None,
                     }
                 };
+                let mut ready_us = run.now_us();
                 while let Some((due_us, jobs)) = next().await {
+                    let sent_us = run.now_us();
                     run.submit(jobs, due_us).await?;
+                    let done_us = run.now_us();
+                    run.pacing.record(due_us, ready_us, sent_us, done_us);
+                    ready_us = done_us;
                 }
                 Ok(())
             });

@@ -77,6 +77,9 @@ async fn measure(common: &Common, args: &Against, targets: &[Target; 2]) -> Resu
             lifecycle::drive(common, load, &run, &queues).await;
             wall[side] += start.elapsed();
             run.end().await?;
+            if let Some(rate) = run.pacing.rate().filter(|rate| rate.missed) {
+                println!("{rate}");
+            }
             let (balance, ended) = (run.ledger.balance(), run.ledger.ended.get());
             ensure!(
                 ended == u64::from(load.jobs) && balance.problems().count() == 0,

@@ -58,7 +58,7 @@ struct Grid {
 pub async fn run(common: &Common, args: &BrokenSites) -> Result<bool> {
     ensure!(
         common.connect.is_empty(),
-        "`broken-sites` cannot be used with --connect because it changes cluster settings"
+        "`broken-sites` cannot be used with --connect or --login because it changes cluster settings"
     );
     common.dedicated_cluster("bench")?;
     let workload = replay::workload(common, args.trace.as_deref(), args.jobs)?;

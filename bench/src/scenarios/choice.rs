@@ -18,7 +18,7 @@ const GAIN: f64 = 20.0;
 
 /// Replays the trace twice, and prints how long jobs waited each time.
 pub async fn run(common: &Common, args: &Replay) -> Result<bool> {
-    ensure!(common.connect.is_empty(), "--choice cannot be used with --connect because it closes queues");
+    ensure!(common.connect.is_empty(), "--choice cannot be used with --connect or --login because it closes queues");
     common.dedicated_cluster("bench")?;
     let mut workload = replay::workload(common, args.trace.as_deref(), args.jobs)?;
     shuffle(&mut workload, common.seed);

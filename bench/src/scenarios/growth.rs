@@ -8,7 +8,7 @@ use crate::harness::report::write_json;
 use crate::scenarios::lifecycle;
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt, TryStreamExt};
-use moso_client::{Client, NodeRef, SessionOptions};
+use moso_client::{NodeRef, SessionOptions};
 use moso_proto::object::{Queue, kind};
 use serde::Serialize;
 use std::time::Duration;
@@ -77,6 +77,9 @@ async fn step(common: &Common, args: &Growth, at: u64) -> Result<Step> {
     target.close(false).await?;
     let report = outcome?.report;
     ensure!(report.ok, "{}", report.text());
+    if let Some(rate) = report.rate.filter(|rate| rate.missed) {
+        println!("{rate}");
+    }
     Ok(Step {
         at,
         jobs_per_s: report.jobs_per_s.context("no jobs finished during the measurement")?,
@@ -89,7 +92,7 @@ async fn step(common: &Common, args: &Growth, at: u64) -> Result<Step> {
 async fn idle_sessions(target: &Target, count: u32) -> Result<JoinSet<()>> {
     target.client().await?.put_object(kind::QUEUE, IDLE_QUEUE, &Queue::default(), None).await?;
     let open = async |number: u32| {
-        let client = Client::connect(target.addresses().to_vec()).await?;
+        let client = target.client().await?;
         let options = SessionOptions { worker: format!("idle-{number}"), node: Some(NodeRef::Index(number as usize)) };
         let session = client.session(options).await?;
         anyhow::Ok((client, session))

@@ -4,12 +4,14 @@
 pub mod against;
 pub mod broken_sites;
 pub mod choice;
+pub mod cleanup;
 pub mod counts;
 mod failover;
 pub mod growth;
 pub mod latency;
 pub mod lifecycle;
 pub mod maintenance;
+pub mod merge;
 pub mod overload;
 pub mod pages;
 pub mod panda;

@@ -5,8 +5,8 @@ use crate::args::{Common, Panda};
 use crate::harness::cluster::namespace::LABEL;
 use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::counter::Counter;
-use crate::harness::http::Connection;
-use crate::harness::measure::histogram::{Spread, Times};
+use crate::harness::http::{Connection, Connector};
+use crate::harness::measure::histogram::{Spread, Times, encode_all};
 use crate::harness::report::write_json;
 use anyhow::{Context, Result, ensure};
 use flate2::Compression;
@@ -31,6 +31,7 @@ const STEPS: [&str; 3] = ["acquire", "running", "finished"];
 
 struct Bench {
     addresses: Vec<String>,
+    connector: Connector,
     /// Queues for the cycles, for running jobs, and for idle pilots.
     cycles: String,
     running: String,
@@ -56,6 +57,7 @@ impl Bench {
 
     async fn call(&self, connection: &mut Connection, call: &str, body: &Value) -> Result<Value> {
         self.calls.add(1);
+        connection.bearer = self.connector.bearer()?;
         let mut bytes = body.to_string().into_bytes();
         if !self.old {
             let reply = connection.call(Method::POST, &format!("/api/v1/pilot/{call}"), bytes).await?;
@@ -97,11 +99,16 @@ impl Bench {
         Ok(command == "NULL")
     }
 
-    async fn cycles(self: Arc<Self>, pilot: u32, jobs: u64) -> Result<()> {
-        let mut connection = Connection::open(self.address(pilot)).await?;
+    async fn cycles(self: Arc<Self>, pilot: u32, jobs: u64, patience: Duration) -> Result<()> {
+        let mut connection = self.connector.open(self.address(pilot)).await?;
+        let mut progress = (0, Instant::now());
         while self.finished.get() < jobs {
             let since = Instant::now();
             let Some(&job) = self.acquire(&mut connection, &self.cycles, 1).await?.first() else {
+                if progress.0 != self.finished.get() {
+                    progress = (self.finished.get(), since);
+                }
+                ensure!(progress.1.elapsed() < patience, "no pilot got a job for {patience:?}: check --fronts");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };
@@ -122,7 +129,7 @@ impl Bench {
     async fn idle(self: Arc<Self>, pilot: u32, every: Duration) -> Result<()> {
         tokio::time::sleep(every.mul_f64(rand::random::<f64>())).await;
         while !self.stop.load(Ordering::Relaxed) {
-            let mut connection = Connection::open(self.address(pilot)).await?;
+            let mut connection = self.connector.open(self.address(pilot)).await?;
             self.acquire(&mut connection, &self.empty, 1).await?;
             drop(connection);
             tokio::time::sleep(every.mul_f64(0.5 + rand::random::<f64>())).await;
@@ -132,7 +139,7 @@ impl Bench {
 
     /// Takes jobs and reports each as running once per `every`, one request at a time.
     async fn hold(self: Arc<Self>, pilot: u32, jobs: u32, every: Duration, ready: Arc<Counter>) -> Result<()> {
-        let mut connection = Connection::open(self.address(pilot)).await?;
+        let mut connection = self.connector.open(self.address(pilot)).await?;
         let mut held: Vec<Job> = Vec::with_capacity(jobs as usize);
         while held.len() < jobs as usize {
             let more = self.acquire(&mut connection, &self.running, BULK.min(jobs - held.len() as u32)).await?;
@@ -193,6 +200,11 @@ async fn all(tasks: &mut JoinSet<Result<()>>) -> Result<()> {
     Ok(())
 }
 
+/// Fails if a background pilot has failed, since the load would then be lower than reported.
+fn check(tasks: &mut JoinSet<Result<()>>) -> Result<()> {
+    tasks.try_join_next().map_or(Ok(()), |task| task.context("a pilot failed")?)
+}
+
 /// `true`: every job ended once, and no pilot was told otherwise.
 pub async fn run(common: &Common, args: &Panda) -> Result<bool> {
     on_cluster(common, async |target| cycles_on(common, args, target).await).await
@@ -214,6 +226,7 @@ async fn cycles_on(common: &Common, args: &Panda, target: &Target) -> Result<boo
     }
     let bench = Arc::new(Bench {
         addresses,
+        connector: Connector::new(client.options())?,
         cycles,
         running,
         empty,
@@ -239,6 +252,7 @@ async fn measure(common: &Common, args: &Panda, client: &Client, bench: &Arc<Ben
     }
     let deadline = Instant::now() + common.timeout;
     while ready.get() < u64::from(args.running) {
+        check(&mut others)?;
         ensure!(Instant::now() < deadline, "the running jobs were not leased in time");
         tokio::time::sleep(PAUSE).await;
     }
@@ -249,7 +263,7 @@ async fn measure(common: &Common, args: &Panda, client: &Client, bench: &Arc<Ben
     if args.jobs > 0 {
         let mut pilots = JoinSet::new();
         for pilot in 0..args.pilots {
-            pilots.spawn(bench.clone().cycles(pilot, args.jobs.into()));
+            pilots.spawn(bench.clone().cycles(pilot, args.jobs.into(), common.timeout));
         }
         all(&mut pilots).await?;
     } else {
@@ -258,6 +272,7 @@ async fn measure(common: &Common, args: &Panda, client: &Client, bench: &Arc<Ben
     let took = since.elapsed();
     let used = cpu_us(common, client).await?.saturating_sub(cpu);
     let calls = bench.calls.get().saturating_sub(calls);
+    check(&mut others)?;
     bench.stop.store(true, Ordering::Relaxed);
     others.abort_all();
     report(common, args, bench, took, calls, used)
@@ -285,6 +300,7 @@ fn report(common: &Common, args: &Panda, bench: &Bench, took: Duration, calls: u
         }
     }
     let ok = refused == 0 && finished >= u64::from(args.jobs);
+    out["histograms"] = json!(encode_all(STEPS.into_iter().zip(&bench.latencies)));
     out["ok"] = ok.into();
     println!(
         "{}",

@@ -61,6 +61,10 @@ pub fn workload(common: &Common, trace: Option<&Path>, jobs: Option<u32>) -> Res
 }
 
 pub async fn run(common: &Common, args: &Replay) -> Result<bool> {
+    ensure!(
+        args.kill_every.is_none() || common.connect.is_empty(),
+        "--kill-every cannot be used with --connect or --login because it kills nodes"
+    );
     // The trace is read before a cluster is started, so that a mistake is reported at once.
     let workload = Arc::new(workload(common, args.trace.as_deref(), args.jobs)?);
     let measure = async |target: &Target| command(common, args, target, workload.clone(), None).await;
@@ -89,10 +93,6 @@ pub async fn command(
     grid: Option<Grid>,
 ) -> Result<Outcome> {
     let jobs = workload.records.len() as u64 * u64::from(args.amplify);
-    ensure!(
-        args.kill_every.is_none() || target.is_own(),
-        "--kill-every cannot be used with --connect because it kills nodes"
-    );
     let run = Run::new(target.client().await?, Some(workload.clone()));
     // The report has the names of the trace, which may also be those of real queues.
     let sites = workload.sites.iter().map(|site| target.namespace.name(site)).collect();

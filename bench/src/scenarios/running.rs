@@ -50,7 +50,10 @@ pub async fn run(common: &Common, args: &Running) -> Result<bool> {
 }
 
 pub async fn command(common: &Common, args: &Running, target: &Target) -> Result<Outcome> {
-    ensure!(target.is_own() || !args.failover, "--failover cannot be used with --connect because it kills nodes");
+    ensure!(
+        target.is_own() || !args.failover,
+        "--failover cannot be used with --connect or --login because it kills nodes"
+    );
     let (held, through) = (u64::from(args.jobs), u64::from(args.through));
     let jobs = held + through;
     let queues = queue_names(&target.namespace.name("bench-held"), args.queues);
@@ -100,6 +103,7 @@ pub async fn command(common: &Common, args: &Running, target: &Target) -> Result
     let mut outcome = conclude(run, monitor, report, &all).await?;
     // These figures are meaningless over a run that mostly waits.
     outcome.report.jobs_per_s = None;
+    outcome.report.rate = None;
     outcome.report.server.cpu_us_per_job = None;
     Ok(outcome)
 }

@@ -68,8 +68,13 @@ async fn measure(common: &Common, args: &Shares, target: &Target) -> Result<bool
     let mut rng = StdRng::seed_from_u64(common.seed);
     let shares: Vec<String> =
         (0..args.shares).map(|share| target.namespace.name(&format!("part-{share:02}"))).collect();
+    // The target of `Undefined` follows the smallest other target, so the run must not add a smaller one.
+    let existing = run.client.find_objects::<Share>(kind::SHARE).await?;
+    let top_level =
+        existing.iter().filter(|(name, share)| name != "Undefined" && !name.contains('/') && share.target > 0.0);
+    let unit = top_level.map(|(_, share)| share.target).reduce(f64::min).unwrap_or(1.0);
     let mut targets: BTreeMap<String, f64> =
-        shares.iter().map(|share| (share.clone(), f64::from(rng.random_range(1..=20)))).collect();
+        shares.iter().map(|share| (share.clone(), unit * f64::from(rng.random_range(1..=20)))).collect();
     for (name, &target) in &targets {
         run.client.put_object(kind::SHARE, name, &Share { target }, None).await?;
     }
@@ -95,7 +100,7 @@ async fn measure(common: &Common, args: &Shares, target: &Target) -> Result<bool
     let watch = async |seconds: u32, samples: &mut Vec<Sample>| {
         let until = Instant::now() + Duration::from_secs(seconds.into());
         while Instant::now() < until {
-            samples.push((started.elapsed().as_secs_f64(), cores(&run.client).await?));
+            samples.push((started.elapsed().as_secs_f64(), cores(&run.client, &shares).await?));
             sleep(POLL).await;
         }
         anyhow::Ok(())
@@ -148,9 +153,14 @@ async fn submit(common: &Common, args: &Shares, run: &Run, queues: &[String], sh
     Ok(())
 }
 
-async fn cores(client: &Client) -> Result<BTreeMap<String, u64>> {
+/// Leaves out the shares of real users and of other runs.
+async fn cores(client: &Client, shares: &[String]) -> Result<BTreeMap<String, u64>> {
     let counts = client.count_live(CountRequest { by_share: true, ..CountRequest::default() }).await?;
-    Ok(counts.into_iter().map(|count| (count.share, count.cores)).collect())
+    Ok(counts
+        .into_iter()
+        .filter(|count| shares.contains(&count.share))
+        .map(|count| (count.share, count.cores))
+        .collect())
 }
 
 /// Each amount as a percentage of their sum.

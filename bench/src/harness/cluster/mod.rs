@@ -5,18 +5,21 @@ pub mod clock;
 pub mod links;
 pub mod metrics;
 pub mod namespace;
+mod reach;
 
 use crate::args::Common;
 use crate::harness::counter::Counter;
 use access::Access;
 use anyhow::{Context, Result, anyhow};
-use moso_client::{Client, ClientOptions, Code, Error, TlsOptions, Token};
+use futures::FutureExt as _;
+use moso_client::{Client, ClientOptions, Code, Discovery, Error, TlsOptions, Token};
 use moso_local::{LocalCluster, LocalOptions};
 use moso_proto::object::{Node, ShardTable, kind};
 use namespace::Namespace;
 use nix::time::clock_getcpuclockid;
 use nix::unistd::Pid;
 use rand::{Rng, SeedableRng, rngs::StdRng};
+use std::panic::AssertUnwindSafe;
 use std::path::Path;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
@@ -27,6 +30,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 const DOWN: Duration = Duration::from_secs(2);
 /// How long a call of the cleanup is retried. The run may have ended because the cluster is down.
 const CLEANUP_RETRIES: Duration = Duration::from_secs(15);
+/// How long the cleanup ignores signals. Programs such as `timeout` send theirs twice.
+const REPEATED_SIGNAL: Duration = Duration::from_secs(1);
 
 /// Ctrl-C and SIGTERM end the command with an error.
 pub async fn until_interrupted<T>(command: impl Future<Output = Result<T>>) -> Result<T> {
@@ -38,8 +43,9 @@ pub async fn until_interrupted<T>(command: impl Future<Output = Result<T>>) -> R
     }
 }
 
-/// Runs a command on the cluster named with `--connect`, or on one that is started for it and stopped afterwards.
+/// Runs a command on the cluster named with `--connect` or `--login`, or on one that is started for it and stopped afterwards.
 pub async fn on_cluster(common: &Common, command: impl AsyncFnOnce(&Target) -> Result<bool>) -> Result<bool> {
+    reach::announce(common);
     on_target(common, Target::open(common).await?, command).await
 }
 
@@ -49,11 +55,20 @@ pub async fn on_target(
     target: Target,
     command: impl AsyncFnOnce(&Target) -> Result<bool>,
 ) -> Result<bool> {
-    let done = until_interrupted(command(&target)).await;
-    // The result stands, whether or not this succeeds.
-    if let Err(error) = until_interrupted(target.clean_up()).await {
-        let left = target.namespace.name("*");
-        eprintln!("moso-bench: cannot clean up ({error:#}): delete the queues and shares matching {left} manually");
+    until_interrupted(reach::inspect(common, &target)).await?;
+    // Even printing panics if the output is a closed pipe, and the cleanup must still follow.
+    let command = AssertUnwindSafe(command(&target)).catch_unwind();
+    let done =
+        until_interrupted(command.map(|done| done.unwrap_or_else(|_| Err(anyhow!("the command panicked"))))).await;
+    let done = done.map_err(reach::explain_refusal);
+    let cleaned = tokio::select! {
+        cleaned = target.clean_up() => cleaned,
+        interrupted = sleep(REPEATED_SIGNAL).then(|()| until_interrupted(std::future::pending())) => interrupted,
+    };
+    // The result stands, whether or not the cleanup succeeds.
+    if let Err(error) = cleaned {
+        let run = target.namespace.run();
+        eprintln!("moso-bench: cannot clean up ({error:#}): run `moso-bench cleanup {run}` on the same cluster");
     }
     let closed = target.close(common.keep && done.is_ok()).await;
     let ok = done?;
@@ -69,6 +84,8 @@ pub struct Target {
     addresses: Vec<String>,
     own: Option<Mutex<LocalCluster>>,
     options: ClientOptions,
+    /// Supplies the addresses and credentials with `--login`.
+    discovery: Option<Discovery>,
     pub namespace: Namespace,
     pub kills: Counter,
 }
@@ -85,14 +102,15 @@ impl Target {
             options.env.extend(env);
             return Target::start(common, options).await;
         }
-        let options = ClientOptions {
-            tls: common.ca.clone().map(|ca| TlsOptions { ca, ..TlsOptions::default() }),
-            token: common.token_file.clone().map(Token::File),
-            ..client_options(common)
-        };
+        let mut options = client_options(common);
+        if common.discovery.is_none() {
+            options.tls = common.ca.clone().map(|ca| TlsOptions { ca, ..TlsOptions::default() });
+            options.token = common.token_file.clone().map(Token::File);
+        }
         Ok(Target {
             addresses: common.connect.clone(),
             own: None,
+            discovery: common.discovery.clone(),
             options,
             namespace: Namespace::random(),
             kills: Counter::default(),
@@ -104,7 +122,14 @@ impl Target {
         let (addresses, options) = (cluster.addrs(), cluster.client_options(client_options(common)));
         // `--data` may name the directory of a cluster that has real work.
         let namespace = if cluster.is_new() { Namespace::default() } else { Namespace::random() };
-        Ok(Target { addresses, own: Some(Mutex::new(cluster)), options, namespace, kills: Counter::default() })
+        Ok(Target {
+            addresses,
+            own: Some(Mutex::new(cluster)),
+            options,
+            discovery: None,
+            namespace,
+            kills: Counter::default(),
+        })
     }
 
     pub async fn local(&self) -> Result<MutexGuard<'_, LocalCluster>> {
@@ -144,9 +169,16 @@ impl Target {
     }
 
     pub async fn client(&self) -> Result<Client> {
-        let addresses = self.addresses.iter().cloned();
-        let client = Client::connect_with(addresses, self.options.clone()).await;
-        client.context("cannot reach the cluster")
+        self.connect(self.options.retry_budget).await
+    }
+
+    async fn connect(&self, retry_budget: Duration) -> Result<Client> {
+        let options = ClientOptions { retry_budget, ..self.options.clone() };
+        let client = match &self.discovery {
+            Some(discovery) => discovery.connect(options).await,
+            None => Client::connect_with(self.addresses.clone(), options).await.map_err(Into::into),
+        };
+        client.context("cannot connect to the cluster")
     }
 
     pub fn addresses(&self) -> &[String] {
@@ -217,9 +249,7 @@ impl Target {
         if !self.namespace.has_prefix() {
             return Ok(());
         }
-        let options = ClientOptions { retry_budget: CLEANUP_RETRIES, ..self.options.clone() };
-        let client = Client::connect_with(self.addresses.iter().cloned(), options).await;
-        self.namespace.remove(&client.context("cannot connect")?).await
+        self.namespace.remove(&self.connect(CLEANUP_RETRIES).await?).await
     }
 
     /// Stops the cluster if it was started here; with `keep` only after Ctrl-C.

@@ -2,9 +2,12 @@
 //! delay (no coordinated omission).
 
 use anyhow::{Context, Result};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use hdrhistogram::Histogram;
+use hdrhistogram::serialization::{Deserializer, Serializer as _, V2DeflateSerializer};
 use parking_lot::Mutex;
 use serde::Serialize;
+use std::collections::BTreeMap;
 use std::io::Write;
 use std::time::Duration;
 
@@ -47,6 +50,16 @@ pub struct Percentiles {
     pub max: f64,
 }
 
+impl std::fmt::Display for Percentiles {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let Percentiles { p50, p90, p99, p999, max } = self;
+        write!(f, "p50 {p50:.1}  p90 {p90:.1}  p99 {p99:.1}  p99.9 {p999:.1}  max {max:.1} ms")
+    }
+}
+
+/// [Encoded](Times::encode) histograms by the name of their step.
+pub type Histograms = BTreeMap<String, String>;
+
 #[derive(Debug, Default)]
 pub struct Latencies {
     steps: [Times; 4],
@@ -64,51 +77,57 @@ impl Latencies {
 
     /// `None` if the step was never recorded.
     pub fn percentiles(&self, step: Step) -> Option<Percentiles> {
-        let histogram = self.of(step).0.lock();
-        let ms = |quantile: f64| histogram.value_at_quantile(quantile) as f64 / 1_000.0;
-        (!histogram.is_empty()).then(|| Percentiles {
-            p50: ms(0.5),
-            p90: ms(0.9),
-            p99: ms(0.99),
-            p999: ms(0.999),
-            max: histogram.max() as f64 / 1_000.0,
-        })
+        self.of(step).percentiles()
+    }
+
+    pub fn histograms(&self) -> Histograms {
+        encode_all(Step::ALL.map(|step| (step.name(), self.of(step))))
     }
 
     pub fn reset(&self) {
         self.steps.iter().for_each(|step| step.0.lock().reset());
     }
 
-    /// The text format of HdrHistogram's plotters, in ms.
-    pub fn write_text(&self, mut to: impl Write) -> Result<()> {
-        let write = |to: &mut dyn Write| -> std::io::Result<()> {
-            for step in Step::ALL {
-                let histogram = self.of(step).0.lock();
-                if histogram.is_empty() {
-                    continue;
-                }
-                writeln!(to, "# {}, ms", step.name())?;
-                writeln!(to, "{:>12} {:>14} {:>10} {:>14}", "Value", "Percentile", "TotalCount", "1/(1-Percentile)")?;
-                let mut total = 0;
-                for point in histogram.iter_quantiles(5) {
-                    total += point.count_since_last_iteration();
-                    let value = point.value_iterated_to() as f64 / 1_000.0;
-                    let quantile = point.quantile_iterated_to();
-                    let inverse = 1.0 / (1.0 - quantile);
-                    writeln!(to, "{value:>12.3} {quantile:>14.12} {total:>10} {inverse:>14.2}")?;
-                }
-                writeln!(
-                    to,
-                    "#[Mean = {:.3}, StdDeviation = {:.3}]",
-                    histogram.mean() / 1_000.0,
-                    histogram.stdev() / 1_000.0
-                )?;
-                writeln!(to, "#[Max = {:.3}, Total count = {}]\n", histogram.max() as f64 / 1_000.0, histogram.len())?;
-            }
-            Ok(())
-        };
-        write(&mut to).context("cannot write the percentiles")
+    pub fn write_text(&self, to: impl Write) -> Result<()> {
+        write_tables(Step::ALL.map(|step| (step.name(), self.of(step))), to)
     }
+}
+
+/// Leaves out the steps that were never recorded.
+pub fn encode_all<'a>(steps: impl IntoIterator<Item = (&'a str, &'a Times)>) -> Histograms {
+    let recorded = steps.into_iter().filter(|(_, times)| !times.0.lock().is_empty());
+    recorded.map(|(name, times)| (name.to_owned(), times.encode())).collect()
+}
+
+/// The text format of HdrHistogram's plotters, in ms.
+pub fn write_tables<'a>(steps: impl IntoIterator<Item = (&'a str, &'a Times)>, mut to: impl Write) -> Result<()> {
+    let write = |to: &mut dyn Write| -> std::io::Result<()> {
+        for (name, times) in steps {
+            let histogram = times.0.lock();
+            if histogram.is_empty() {
+                continue;
+            }
+            writeln!(to, "# {name}, ms")?;
+            writeln!(to, "{:>12} {:>14} {:>10} {:>14}", "Value", "Percentile", "TotalCount", "1/(1-Percentile)")?;
+            let mut total = 0;
+            for point in histogram.iter_quantiles(5) {
+                total += point.count_since_last_iteration();
+                let value = point.value_iterated_to() as f64 / 1_000.0;
+                let quantile = point.quantile_iterated_to();
+                let inverse = 1.0 / (1.0 - quantile);
+                writeln!(to, "{value:>12.3} {quantile:>14.12} {total:>10} {inverse:>14.2}")?;
+            }
+            writeln!(
+                to,
+                "#[Mean = {:.3}, StdDeviation = {:.3}]",
+                histogram.mean() / 1_000.0,
+                histogram.stdev() / 1_000.0
+            )?;
+            writeln!(to, "#[Max = {:.3}, Total count = {}]\n", histogram.max() as f64 / 1_000.0, histogram.len())?;
+        }
+        Ok(())
+    };
+    write(&mut to).context("cannot write the percentiles")
 }
 
 #[derive(Debug)]
@@ -132,6 +151,32 @@ impl Default for Times {
 impl Times {
     pub fn record(&self, took: Duration) {
         self.0.lock().saturating_record((took.as_micros() as u64).clamp(1, LONGEST_US));
+    }
+
+    /// The times in µs, in HdrHistogram's compressed V2 format and Base64, as in its log files.
+    pub fn encode(&self) -> String {
+        let mut bytes = Vec::new();
+        V2DeflateSerializer::new().serialize(&*self.0.lock(), &mut bytes).expect("the counts fit in 63 bits");
+        BASE64_STANDARD.encode(bytes)
+    }
+
+    pub fn add_encoded(&self, encoded: &str) -> Result<()> {
+        let other: Histogram<u64> =
+            Deserializer::new().deserialize(&mut BASE64_STANDARD.decode(encoded)?.as_slice())?;
+        Ok(self.0.lock().add(other)?)
+    }
+
+    /// `None` if nothing was recorded.
+    pub fn percentiles(&self) -> Option<Percentiles> {
+        let histogram = self.0.lock();
+        let ms = |quantile: f64| histogram.value_at_quantile(quantile) as f64 / 1_000.0;
+        (!histogram.is_empty()).then(|| Percentiles {
+            p50: ms(0.5),
+            p90: ms(0.9),
+            p99: ms(0.99),
+            p999: ms(0.999),
+            max: histogram.max() as f64 / 1_000.0,
+        })
     }
 
     pub fn mean_s(&self) -> f64 {

@@ -4,3 +4,4 @@ pub mod flow;
 pub mod histogram;
 pub mod meter;
 pub mod monitor;
+pub mod rate;

@@ -2,12 +2,11 @@
 
 use crate::args::Common;
 use crate::harness::measure::meter::{Meter, Used};
+use crate::harness::measure::rate::own_cpu_us;
 use crate::harness::run::Run;
 use indicatif::{ProgressBar, ProgressStyle};
 use moso_client::Client;
 use moso_proto::view::Cluster;
-use nix::sys::resource::{UsageWho, getrusage};
-use nix::sys::time::TimeValLike;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -172,11 +171,4 @@ fn sample<C>(run: &Run<C>, started: Instant) -> Sample {
         running,
         ended,
     }
-}
-
-fn own_cpu_us() -> u64 {
-    getrusage(UsageWho::RUSAGE_SELF).map_or(0, |usage| {
-        let used = usage.user_time() + usage.system_time();
-        used.num_microseconds().unsigned_abs()
-    })
 }

@@ -180,10 +180,10 @@ fn separate(quiet: &Period, busy: &Period) -> (Figures, Figures) {
 /// Sends each submission to the next open shard. Random ones would share the followers' work now more, now less.
 async fn submit_in_turns(run: &Run, load: &Load, status: &Status) -> Result<()> {
     let mut shards = status.open_shards.iter().cycle();
-    while let (Some(batch), Some(shard)) = (load.take().await, shards.next()) {
+    while let (Some(due), Some(shard)) = (load.take(run).await, shards.next()) {
         let id = name_shard(run.client.submission_id(), ShardId(*shard));
-        let (submission, jobs) = load.submission(run.number, batch, run.now_us());
-        run.submit((submission.with_id(id), jobs), run.now_us()).await?;
+        let (submission, jobs) = load.submission(run.number, due.batch, due.at_us);
+        run.submit((submission.with_id(id), jobs), due.at_us).await?;
     }
     Ok(())
 }

@@ -49,12 +49,13 @@ running jobs interrupted  {interrupted}
 phase                                    s  requests  failed   p50 ms   p99 ms   max ms
 "
         );
-        for PhaseReport { phase, seconds, requests, failed, failures, p50_ms, p99_ms, max_ms } in &self.phases {
+        for PhaseReport { phase, seconds, requests, failed, failures, p50_ms, p99_ms, max_ms, rate } in &self.phases {
             // Writing to a string cannot fail.
             let _ = writeln!(
                 out,
                 "{phase:<34}{seconds:>8.1}{requests:>10}{failed:>8}{p50_ms:>9.1}{p99_ms:>9.1}{max_ms:>9.1}"
             );
+            out.extend(rate.filter(|rate| rate.missed).map(|rate| format!("    {rate}\n")));
             for failure in failures {
                 let _ = writeln!(out, "    {failure}");
             }

@@ -3,6 +3,7 @@
 
 use crate::harness::cluster::access::Access;
 use crate::harness::measure::histogram::{Spread, Times};
+use crate::harness::measure::rate::{Pacing, Rate};
 use anyhow::{Context, Result};
 use moso_client::v1::TaskSpec;
 use moso_client::{Client, Job, JobOutcome, Submission, Worker, WorkerHandle, WorkerReport};
@@ -35,12 +36,14 @@ pub struct PhaseReport {
     pub p50_ms: f64,
     pub p99_ms: f64,
     pub max_ms: f64,
+    pub rate: Option<Rate>,
 }
 
 struct Phase {
     name: String,
     since: Instant,
     latencies: Times,
+    pacing: Pacing,
     failed: u64,
     failures: Vec<String>,
 }
@@ -48,14 +51,31 @@ struct Phase {
 impl Phase {
     fn new(name: &str) -> Self {
         let latencies = Times::default();
-        Phase { name: name.to_owned(), since: Instant::now(), latencies, failed: 0, failures: Vec::new() }
+        Phase {
+            name: name.to_owned(),
+            since: Instant::now(),
+            latencies,
+            pacing: Pacing::default(),
+            failed: 0,
+            failures: Vec::new(),
+        }
     }
 
     fn report(self) -> PhaseReport {
         let Spread { count, p50_ms, p99_ms, max_ms } = self.latencies.spread();
-        let Phase { name, since, failed, failures, .. } = self;
+        let Phase { name, since, failed, failures, pacing, .. } = self;
         let seconds = since.elapsed().as_secs_f64();
-        PhaseReport { phase: name, seconds, requests: count, failed, failures, p50_ms, p99_ms, max_ms }
+        PhaseReport {
+            phase: name,
+            seconds,
+            requests: count,
+            failed,
+            failures,
+            p50_ms,
+            p99_ms,
+            max_ms,
+            rate: pacing.rate(),
+        }
     }
 }
 
@@ -85,14 +105,19 @@ impl Traffic {
         }
         // Each user makes two requests per round.
         let round = Duration::from_secs_f64(2.0 * f64::from(USERS) / rate);
+        let started = Instant::now();
+        let us = move |time: Instant| (time - started).as_micros() as u64;
         for number in 0..USERS {
-            let first = Instant::now() + round.mul_f64(f64::from(number) / f64::from(USERS));
+            let first = started + round.mul_f64(f64::from(number) / f64::from(USERS));
             let (client, phase, stop) = (client.clone(), traffic.phase.clone(), traffic.stop.clone());
             traffic.users.push(tokio::spawn(async move {
                 let mut due = first;
                 while !stop.load(Relaxed) {
+                    let ready = Instant::now();
                     tokio::time::sleep_until(due).await;
+                    let sent = Instant::now();
                     use_cluster(&client, &phase, due).await;
+                    phase.lock().pacing.record(us(due), us(ready), us(sent), us(Instant::now()));
                     due += round;
                 }
             }));

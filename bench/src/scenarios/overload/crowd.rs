@@ -51,6 +51,7 @@ struct Shared {
     tally: Arc<Tally>,
     connecting: Semaphore,
     interval: Duration,
+    started: Instant,
     stop: AtomicBool,
 }
 
@@ -69,7 +70,14 @@ impl Crowd {
         let connecting = Semaphore::new(CONNECTING);
         let members: Vec<Behaviour> =
             plan.members.iter().flat_map(|&(behaviour, count)| std::iter::repeat_n(behaviour, count)).collect();
-        let shared = Arc::new(Shared { plan, tally, connecting, interval, stop: AtomicBool::new(false) });
+        let shared = Arc::new(Shared {
+            plan,
+            tally,
+            connecting,
+            interval,
+            started: Instant::now(),
+            stop: AtomicBool::new(false),
+        });
         let mut crowd = Crowd { shared: shared.clone(), members: JoinSet::new() };
         for (index, behaviour) in members.into_iter().enumerate() {
             crowd.members.spawn(member(shared.clone(), index, behaviour));
@@ -122,6 +130,8 @@ async fn submit(
     // The first submissions of all connections are spread over the interval.
     let mut due = tokio::time::Instant::now() + shared.interval.mul_f64(rand::rng().random_range(0.0..1.0));
     while !caller.is_broken() && (behaviour == Behaviour::Open || caller.ready().await) {
+        let ready = Instant::now();
+        let was_due = if behaviour == Behaviour::Eager { ready } else { due.into_std() };
         if behaviour != Behaviour::Eager {
             tokio::time::sleep_until(due).await;
             // A generator that lags does not catch up.
@@ -136,8 +146,12 @@ async fn submit(
             shared.tally.lost.add(1);
             break;
         };
-        let (tally, sent) = (shared.tally.clone(), Instant::now());
-        let answered = async move { tally.answered(read_reply(response).await, sent.elapsed()) };
+        let (tally, started, sent) = (shared.tally.clone(), shared.started, Instant::now());
+        let answered = async move {
+            tally.answered(read_reply(response).await, was_due.elapsed());
+            let us = |time: Instant| (time - started).as_micros() as u64;
+            tally.pacing.record(us(was_due), us(ready), us(sent), us(Instant::now()));
+        };
         match behaviour {
             Behaviour::Open => drop(replies.spawn(answered)),
             _ => answered.await,

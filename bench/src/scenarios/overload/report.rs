@@ -3,6 +3,7 @@
 use super::nodes::Memory;
 use super::tally::Tally;
 use crate::harness::measure::histogram::Spread;
+use crate::harness::measure::rate::Rate;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -18,6 +19,7 @@ pub struct Report {
     /// Submissions that were to be offered.
     pub asked_per_s: f64,
     pub offered_per_s: f64,
+    pub rate: Option<Rate>,
     pub carried_per_s: f64,
     pub refused_per_s: f64,
     /// Share of the refusals that named a time to retry after.
@@ -27,7 +29,7 @@ pub struct Report {
     pub connections_ended: u64,
     /// Times that a connection could not be opened.
     pub unconnected: u64,
-    /// Times from submission to reply.
+    /// Times from when a submission was due to its reply.
     pub answers: Spread,
     pub held: u64,
     pub leases_lost: u64,
@@ -56,6 +58,7 @@ impl Report {
         self.unanswered = tally.lost.get();
         self.connections_ended = tally.ended.get();
         self.unconnected = tally.unconnected.get();
+        self.rate = Some(tally.pacing.judge(self.asked_per_s, self.offered_per_s));
         self.answers = tally.times.spread();
     }
 
@@ -96,6 +99,9 @@ impl Report {
         line("carried before", format!("{capacity_per_s:.0} submissions/s"));
         line("asked for", format!("{asked_per_s:.0}/s from {connections} connections"));
         line("offered", format!("{offered_per_s:.0}/s ({factor:.1}-fold), {open_peak} connections at most"));
+        if let Some(rate) = self.rate.filter(|rate| rate.missed) {
+            line("schedule", rate.to_string());
+        }
         line("carried", format!("{:.0}/s", self.carried_per_s));
         line("refused", format!("{:.0}/s, {told:.2} % with a time to retry after", self.refused_per_s));
         line("without reply", self.unanswered.to_string());

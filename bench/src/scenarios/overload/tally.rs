@@ -3,6 +3,7 @@
 use super::caller::Reply;
 use crate::harness::counter::Counter;
 use crate::harness::measure::histogram::Times;
+use crate::harness::measure::rate::Pacing;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,8 +22,9 @@ pub struct Tally {
     pub open: Arc<()>,
     /// Connections closed by a node.
     pub ended: Counter,
-    /// Times from submission to reply.
+    /// Times from when a submission was due to its reply.
     pub times: Times,
+    pub pacing: Pacing,
 }
 
 impl Tally {

@@ -138,6 +138,7 @@ impl<'a> SoakRun<'a> {
         };
         report.seconds = started.elapsed().as_secs_f64();
         run.end().await?;
+        report.rate = run.pacing.rate();
         if !all_ended {
             report.problems.push(format!("no progress for {:?}", self.common.timeout));
         }

@@ -2,6 +2,7 @@
 
 use crate::args::{Common, Soak};
 use crate::harness::ledger::Balance;
+use crate::harness::measure::rate::Rate;
 use crate::harness::picture::{self, Panel};
 use anyhow::Result;
 use serde::Serialize;
@@ -79,6 +80,7 @@ pub(super) struct Report {
     pub stale_refused: u64,
     pub problems: Vec<String>,
     pub rows: Vec<Row>,
+    pub rate: Option<Rate>,
 }
 
 impl Report {
@@ -144,6 +146,7 @@ impl Report {
             self.doubled,
             self.stale_refused
         );
+        out.extend(self.rate.map(|rate| format!("{rate}\n")));
         for trend in Self::trends() {
             if let Some((second, last)) = trend.thirds(&self.rows) {
                 let what = if trend.most { "most" } else { "median" };

@@ -20,7 +20,7 @@ use std::time::Instant;
 
 /// `true`: every task with a web hook was reported, and the meta groups have not changed.
 pub async fn run(common: &Common, args: &Tasks) -> Result<bool> {
-    ensure!(common.connect.is_empty() && !common.tls, "`tasks` cannot be used with --connect or --tls");
+    ensure!(common.connect.is_empty() && !common.tls, "`tasks` cannot be used with --connect, --login or --tls");
     let (small, large) = (start(common, "small").await?, start(common, "large").await?);
     let done = until_interrupted(measure(common, args, [&small, &large])).await;
     let closed = join(small.0.close(false), large.0.close(common.keep && done.is_ok())).await;

@@ -1,0 +1,153 @@
+//! The options that all commands share, and the cluster that they select.
+
+use super::{Invocation, duration};
+use clap::Args;
+use moso_client::{Discovery, Source};
+use moso_local::{LocalCluster, LocalOptions};
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Options of every command.
+#[derive(Clone, Debug, Args)]
+pub struct Common {
+    /// Addresses of a running cluster (host:port,…); by default, a local cluster is started
+    #[arg(long, global = true, value_delimiter = ',', value_name = "HOST:PORT")]
+    pub connect: Vec<String>,
+    /// Load the running cluster that the `moso` command uses: that of MOSO_CONNECT, `moso login` or `moso up`
+    #[arg(long, global = true)]
+    pub login: bool,
+    /// Load the running cluster of this saved login (see `moso context`); implies --login
+    #[arg(long, global = true, value_name = "NAME")]
+    pub context: Option<String>,
+    /// Number of nodes in the local cluster (default: 3); for `scale`, the cluster sizes to model
+    #[arg(long, global = true, value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub nodes: Vec<u32>,
+    /// Number of shards in the local cluster (default: 6); for `scale`, the shard counts to model
+    #[arg(long, global = true, value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4_095))]
+    pub shards: Vec<u16>,
+    /// Data directory of the local cluster; a temporary directory by default
+    #[arg(long, global = true, value_name = "DIR")]
+    pub data: Option<PathBuf>,
+    /// Start the cluster with TLS and tokens
+    #[arg(long, global = true)]
+    pub tls: bool,
+    /// Start the cluster with production settings: TLS and tokens, 64 shards, 4 reactors and 4 API threads (for chaos,
+    /// running, survive and upkeep)
+    #[arg(long, global = true, conflicts_with = "connect")]
+    pub production: bool,
+    /// CA certificate (PEM) of the running cluster
+    #[arg(long, global = true, value_name = "FILE")]
+    pub ca: Option<PathBuf>,
+    /// File with an operator's token for the running cluster
+    #[arg(long, global = true, value_name = "FILE")]
+    pub token_file: Option<PathBuf>,
+    /// Leave the local cluster running at the end, until Ctrl-C
+    #[arg(long, global = true)]
+    pub keep: bool,
+    /// Write the report as JSON
+    #[arg(long, global = true, value_name = "FILE")]
+    pub json: Option<PathBuf>,
+    /// Write an SVG chart of queued, running and ended jobs over time
+    #[arg(long, global = true, value_name = "FILE")]
+    pub svg: Option<PathBuf>,
+    /// Write all latency percentiles (text, HdrHistogram's format)
+    #[arg(long, global = true, value_name = "FILE")]
+    pub hdr: Option<PathBuf>,
+    /// Random seed
+    #[arg(long, global = true, default_value_t = 1)]
+    pub seed: u64,
+    /// Number of load generator threads
+    #[arg(long, global = true, default_value_t = 2)]
+    pub threads: usize,
+    /// Timeout: give up when no job has made progress for this long
+    #[arg(long = "patience", value_name = "PATIENCE", global = true, default_value = "180s", value_parser = duration)]
+    pub timeout: Duration,
+    /// How long to wait before reading the nodes' counters, which are updated with a delay
+    #[arg(long, global = true, default_value = "1500ms", value_parser = duration)]
+    pub settle: Duration,
+    /// How to connect with `--login`.
+    #[arg(skip)]
+    pub discovery: Option<Discovery>,
+    #[arg(skip)]
+    pub invocation: Arc<Invocation>,
+}
+
+impl Common {
+    pub fn uses_login(&self) -> bool {
+        self.login || self.context.is_some()
+    }
+
+    /// Applies `--login`. Afterwards, `connect` is empty only if a local cluster is to be started.
+    pub fn find_cluster(&mut self) -> anyhow::Result<()> {
+        if !self.uses_login() || !self.invocation.has_effect("login") {
+            anyhow::ensure!(self.token_file.is_none() || self.ca.is_some(), "--token-file requires --ca");
+            return Ok(());
+        }
+        anyhow::ensure!(!self.production, "--production starts a cluster and cannot be used with --login or --context");
+        let mut discovery = Discovery::from_env();
+        if self.context.is_some() {
+            // The environment may describe another cluster, which must not get the load.
+            discovery = Discovery::default();
+            discovery.context.clone_from(&self.context);
+        }
+        if !self.connect.is_empty() {
+            discovery.addresses.clone_from(&self.connect);
+        }
+        discovery.ca = self.ca.clone().or(discovery.ca);
+        discovery.token_file = self.token_file.clone().or(discovery.token_file);
+        let settings = discovery.settings()?;
+        anyhow::ensure!(!settings.addresses.is_empty(), "{} has no addresses: log in again", settings.source);
+        // The run stays on its cluster if the user switches to another context meanwhile.
+        match settings.source {
+            Source::Context(name) => discovery.context = Some(name),
+            Source::Local => discovery.context = Some(moso_client::login::LOCAL.to_owned()),
+            _ => {}
+        }
+        (self.connect, self.discovery) = (settings.addresses, Some(discovery));
+        Ok(())
+    }
+
+    /// The cluster of a command that cannot use a running one.
+    pub fn own_cluster(&self, command: &str) -> anyhow::Result<LocalOptions> {
+        anyhow::ensure!(
+            self.connect.is_empty(),
+            "{command} starts its own cluster and cannot be used with --connect or --login"
+        );
+        let (nodes, shards) = self.size()?;
+        let (data, cluster) = (self.data.clone(), command.to_owned());
+        Ok(LocalOptions { nodes, shards, data, cluster, ..LocalOptions::default() })
+    }
+
+    /// Like [`own_cluster`](Self::own_cluster), for a command that changes settings, clocks or queues with fixed names.
+    pub fn dedicated_cluster(&self, name: &str) -> anyhow::Result<LocalOptions> {
+        let found = self.data.as_deref().map(LocalCluster::name_in).transpose()?.flatten();
+        if let Some(other) = found.filter(|found| found != name) {
+            anyhow::bail!(
+                "--data contains the cluster {other:?}, which this command could damage: use an empty directory"
+            );
+        }
+        self.own_cluster(name)
+    }
+
+    /// Applies `--tls` and `--production`.
+    pub fn hardened(&self, mut options: LocalOptions) -> LocalOptions {
+        options.secure = self.tls || self.production;
+        if self.production {
+            options.env.extend(["MOSO_NODE_REACTORS", "MOSO_NODE_API_THREADS"].map(|name| (name.into(), "4".into())));
+        }
+        options
+    }
+
+    pub fn size(&self) -> anyhow::Result<(u32, u16)> {
+        let (nodes, shards) = (self.nodes.as_slice(), self.shards.as_slice());
+        anyhow::ensure!(
+            nodes.len() <= 1 && shards.len() <= 1,
+            "only `scale` takes several values for --nodes and --shards"
+        );
+        Ok((
+            nodes.first().copied().unwrap_or(3),
+            shards.first().copied().unwrap_or(if self.production { 64 } else { 6 }),
+        ))
+    }
+}
