@@ -111,7 +111,10 @@ pub use settings::{Settings, Source};
 pub use staged::{BadBody, StagedCommand, StagedKind};
 pub use submit::Submission;
 #[doc(inline)]
-pub use typed::{JobHandle, JobKind, JobOptions, JobState, JobStatus, OutputError, Queue, TraceContext};
+pub use typed::{
+    Context, JobError, JobHandle, JobKind, JobOptions, JobState, JobStatus, OutputError, Queue, TestJob, TraceContext,
+    TypedWorker,
+};
 pub use worker::job::{Job, Phase};
 pub use worker::lifetime::Leaving;
 pub use worker::machine::{control_group_limits, this_machine};

@@ -13,6 +13,7 @@ mod request;
 mod schedule;
 mod status;
 mod trace;
+mod worker;
 
 pub use bulk::{EnqueueAll, EnqueueAllError};
 pub use enqueue::Enqueue;
@@ -23,3 +24,4 @@ pub use queue::Queue;
 pub use schedule::Schedule;
 pub use status::{JobState, JobStatus, OutputError, Progress};
 pub use trace::TraceContext;
+pub use worker::{Context, JobError, TestJob, TypedWorker};

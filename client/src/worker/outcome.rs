@@ -3,13 +3,12 @@
 use crate::limits::{ERROR_TEXT_BYTES_MAX, ERRORS_MAX, OUTPUT_BYTES_MAX};
 use bytes::Bytes;
 use moso_proto::pilot::error::{NOT_RUN, WALL_TIME};
+use moso_proto::result::RETRY_AFTER_MS_MAX;
 use moso_proto::v1::{Data, ErrorPair, JobResult, Outcome, ReleaseCause};
 use std::time::Duration;
 
 /// The worker's error code for a result that no node would accept.
 const INVALID_RESULT: i32 = 2;
-/// The longest delay that nodes accept.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(30 * 86_400);
 
 /// How a job ended, with the details to record.
 ///
@@ -60,10 +59,10 @@ impl JobOutcome {
     }
 
     /// Runs the job again after a delay, which is capped at 30 days. The attempt does not count. A cluster below feature
-    /// level 9 treats this like [`released`](Self::released).
+    /// level 9 cannot delay the job, so there the attempt fails with that reason.
     pub fn retry_after(delay: Duration) -> Self {
         let mut outcome = Self::released();
-        outcome.result.retry_after_ms = Some(delay.min(RETRY_AFTER_MAX).as_millis() as u64);
+        outcome.result.retry_after_ms = Some(delay.as_millis().min(RETRY_AFTER_MS_MAX.into()) as u64);
         outcome
     }
 

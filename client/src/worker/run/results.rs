@@ -5,6 +5,7 @@ use crate::limits::ERRORS_MAX;
 use crate::worker::handlers::Done;
 use crate::worker::job::Progress;
 use crate::worker::signal::Stop;
+use moso_proto::level;
 use moso_proto::pilot::error::WALL_TIME;
 use moso_proto::v1::{ErrorPair, JobResult, Outcome, ReleaseCause, ResultAck};
 use std::sync::atomic::Ordering;
@@ -14,6 +15,8 @@ use std::time::{Duration, Instant};
 const LOST_HEARTBEAT: i32 = 100;
 /// The start time of a shorter job adds nothing to its end time, given that they come from different clocks.
 const START_WORTH_RECORDING: Duration = Duration::from_millis(10);
+/// How often a worker checks the feature level while that is too low for its results.
+const LEVEL_REFRESH: Duration = Duration::from_secs(1);
 
 impl Run {
     pub(super) fn on_done(&mut self, (id, attempt, outcome): Done, now: Instant) {
@@ -30,6 +33,10 @@ impl Run {
         let pause = outcome.withheld;
         let started_ms = if outcome.is_bare && took < START_WORTH_RECORDING { 0 } else { ended.started_ms };
         let mut result = outcome.into_result(id, attempt, started_ms);
+        let is_postponed = result.retry_after_ms.is_some();
+        if is_postponed {
+            self.fit_to_level(&mut result, now);
+        }
         // The job was not killed, so another worker should run it.
         if result.outcome() == Outcome::Cancelled && matches!(ended.stop, Some(Stop::Fenced | Stop::Shutdown)) {
             result.set_outcome(Outcome::Released);
@@ -37,14 +44,14 @@ impl Run {
         // Had the cluster noticed the silence first, it would not have run the job again either.
         let has_run = ended.has_had_its_run() && result.release_cause() != ReleaseCause::NotStarted;
         let is_cut_off = ended.stop == Some(Stop::Fenced) || self.has_given_up;
-        if result.outcome() == Outcome::Released && is_cut_off && has_run {
+        if result.outcome() == Outcome::Released && is_cut_off && has_run && !is_postponed {
             result.set_outcome(Outcome::Failed);
             let text = "its worker stopped it because the cluster did not answer, and it may run only once".into();
             result.errors.insert(0, ErrorPair { source: "jobDispatcher".into(), code: LOST_HEARTBEAT, text });
             result.errors.truncate(ERRORS_MAX);
         }
         // By this error the cluster knows that the job needs a worker that stays longer.
-        if result.outcome() == Outcome::Released && self.is_time_up && ended.started_ms > 0 {
+        if result.outcome() == Outcome::Released && self.is_time_up && ended.started_ms > 0 && !is_postponed {
             let text = format!("its worker's time was up after it had run for {} s", took.as_secs());
             result.errors.insert(0, ErrorPair { source: "worker".into(), code: WALL_TIME, text });
             result.errors.truncate(ERRORS_MAX);
@@ -57,6 +64,16 @@ impl Run {
         match pause.is_zero() {
             true => self.push(result, now),
             false => self.withheld.push(result, now + pause),
+        }
+    }
+
+    /// Older nodes would drop a retry delay, and run the job again at once.
+    fn fit_to_level(&mut self, result: &mut JobResult, now: Instant) {
+        let known = self.worker.client.pool().feature_level();
+        if (level::FIRST..level::TYPED_JOBS).contains(&known) {
+            moso_proto::result::fit_to_level(result, known);
+            // The cluster may have been upgraded since the client last asked.
+            self.refresh_at = self.refresh_at.min(now + LEVEL_REFRESH);
         }
     }
 
