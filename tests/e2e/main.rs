@@ -21,5 +21,6 @@ mod scripts;
 mod security;
 mod steps;
 mod tutorial;
+mod typed;
 mod web;
 mod workers;

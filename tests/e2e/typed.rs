@@ -1,0 +1,4 @@
+//! The typed Rust API.
+
+mod enqueue;
+mod handlers;
