@@ -1,4 +1,4 @@
-//! Submits an array of commands and watches the task: `cargo run --example submit -- HOST:PORT QUEUE`.
+//! Submits an array of commands and watches the task: `cargo run --example submit -- QUEUE`.
 
 use futures::StreamExt;
 use moso_client::v1::TaskSpec;
@@ -6,14 +6,12 @@ use moso_client::{Client, Command, Submission};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut args = std::env::args().skip(1);
-    let (Some(node), Some(queue)) = (args.next(), args.next()) else {
-        return Err("usage: submit HOST:PORT QUEUE".into());
-    };
-    let client = Client::connect([node]).await?;
+    let queue = std::env::args().nth(1).ok_or("usage: submit QUEUE")?;
+    let client = Client::from_env().await?;
     let task = TaskSpec {
         name: "example".into(),
         queue,
+        priority: 1000,
         body_type: Command::BODY_TYPE.into(),
         body: Command::new(["echo", "hello"]).encode(),
         ..TaskSpec::default()

@@ -1,15 +1,12 @@
 //! Runs jobs with a text as body, and prints it. Ends with Ctrl-C, after its current jobs. `cargo run --example worker
-//! -- HOST:PORT QUEUE`
+//! -- QUEUE`
 
 use moso_client::{Client, Job, JobOutcome, Worker};
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut args = std::env::args().skip(1);
-    let (Some(node), Some(queue)) = (args.next(), args.next()) else {
-        return Err("usage: worker HOST:PORT QUEUE".into());
-    };
-    let client = Client::connect([node]).await?;
+    let queue = std::env::args().nth(1).ok_or("usage: worker QUEUE")?;
+    let client = Client::from_env().await?;
     let worker = Worker::new(&client).queue(queue).slots(4).name("example");
     let handle = worker.handle();
     tokio::spawn(async move {

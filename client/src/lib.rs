@@ -1,64 +1,61 @@
 //! The moso client, for programs that submit or run jobs.
 //!
-//! A [`Client`] needs to know only some nodes of a cluster. It discovers the others and the shards' leaders, and
-//! retries calls when that is safe: each submission has an id by which the cluster recognises repeats.
+//! Define a [`JobKind`], enqueue its values on a [`Queue`], and run them with a [`TypedWorker`]:
 //!
 //! ```no_run
-//! use moso_client::{Client, Command, Submission, v1::TaskSpec};
+//! use moso_client::{Client, JobKind};
+//! use std::time::Duration;
 //!
-//! # async fn example() -> moso_client::Result<()> {
-//! let client = Client::connect(["127.0.0.1:7001", "127.0.0.1:7011"]).await?;
-//! let task = TaskSpec {
-//!     queue: "CERN".into(),
-//!     body_type: Command::BODY_TYPE.into(),
-//!     body: Command::new(["simulate", "--events", "1000"]).encode(),
-//!     ..TaskSpec::default()
-//! };
-//! let reply = client.submit(Submission::new(task).array(500)).await?;
-//! println!("task {}", reply.task_id);
-//! # Ok(())
-//! # }
+//! #[derive(serde::Serialize, serde::Deserialize)]
+//! struct Measure {
+//!     path: String,
+//! }
+//!
+//! impl JobKind for Measure {
+//!     const NAME: &str = "measure";
+//!     type Output = u64;
+//! }
+//!
+//! #[tokio::main]
+//! async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//!     let files = Client::from_env().await?.queue("files");
+//!
+//!     // Workers usually run in other processes, on any number of machines.
+//!     let worker = files.worker().slots(8).handle(|job: Measure, _ctx| async move {
+//!         Ok(tokio::fs::metadata(&job.path).await?.len())
+//!     });
+//!     tokio::spawn(worker.run());
+//!
+//!     let job = files.enqueue(Measure { path: "/etc/hosts".into() }).timeout(Duration::from_mins(5)).await?;
+//!     println!("{} bytes", job.output().await?);
+//!     Ok(())
+//! }
 //! ```
 //!
-//! [`Client::from_env`] finds the cluster and the caller's credentials as the command `moso` does. With explicit
-//! addresses on a cluster that requires authentication, set [`ClientOptions::tls`] to the certificate of the cluster's
-//! authority, and identify yourself with a [`Token`] or a user's certificate. Files are read again when they change.
+//! The guide in `client/docs/rust.md` builds a complete service.
 //!
-//! A [`Worker`] leases jobs and runs an async closure for each. It takes care of heartbeats, kill signals, lost leases,
-//! results and retries.
+//! # Connecting
 //!
-//! ```no_run
-//! use moso_client::{Client, Job, JobOutcome, Worker};
+//! [`Client::from_env`] finds the cluster and the caller's credentials in the same way as the `moso` command. To name
+//! them yourself, use [`Client::connect_with`] with [`ClientOptions::tls`] and a [`Token`] or a user certificate. A
+//! client discovers the other nodes, follows changes of leader, and retries calls when that is safe.
 //!
-//! # async fn simulate(body: &[u8]) -> bool { true }
-//! # async fn example() -> moso_client::Result<()> {
-//! let client = Client::connect(["127.0.0.1:7001"]).await?;
-//! Worker::new(&client)
-//!     .queue("CERN")
-//!     .slots(8)
-//!     .run(|job: Job| async move {
-//!         tokio::select! {
-//!             _ = job.stopped() => JobOutcome::cancelled(),
-//!             good = simulate(&job.body) => match good {
-//!                 true => JobOutcome::finished(),
-//!                 false => JobOutcome::failed("simulate", 1, "no events"),
-//!             },
-//!         }
-//!     })
-//!     .await?;
-//! # Ok(())
-//! # }
-//! ```
+//! # The low-level API
 //!
-//! Programs that hold many leases without a task for each use a [`Session`].
+//! A [`Submission`] describes any task, including arrays of [`Command`]s and jobs with dependencies. A [`Worker`] runs
+//! a closure for each job's raw body, and a [`Session`] manages leases directly.
 //!
 //! Three crates build on this one: `moso-data` submits tasks over files, `moso-runner` runs jobs as processes, and
-//! `moso-history` sums up ended jobs.
+//! `moso-history` computes statistics about ended jobs.
+//!
+//! # Cargo features
+//!
+//! - `opentelemetry` makes each job's span a child of the span that enqueued it; see [`TraceContext`].
 //!
 //! # Compatibility
 //!
 //! The types in [`v1`] are generated from the API's messages, and later versions add fields to them. Build them with
-//! `..Default::default()` and match them with `..`, as the examples do, so that your program keeps compiling.
+//! `..Default::default()` and match them with `..`, so that your program keeps compiling.
 
 #![warn(missing_docs)]
 
@@ -121,3 +118,18 @@ pub use worker::machine::{control_group_limits, this_machine};
 pub use worker::outcome::JobOutcome;
 pub use worker::signal::Stop;
 pub use worker::{Worker, WorkerHandle, WorkerReport};
+
+/// Compiles the Rust examples in the manual.
+#[cfg(doctest)]
+mod manual {
+    #[doc = include_str!("../../README.md")]
+    mod readme {}
+    #[doc = include_str!("../docs/rust.md")]
+    mod guide {}
+    #[doc = include_str!("../docs/rust-jobs.md")]
+    mod jobs {}
+    #[doc = include_str!("../docs/rust-workers.md")]
+    mod workers {}
+    #[doc = include_str!("../docs/rust-low-level.md")]
+    mod low_level {}
+}
