@@ -21,6 +21,13 @@ impl Queue {
     pub fn enqueue<K: JobKind>(&self, job: K) -> Enqueue<K> {
         Enqueue { job, options: K::options(), request: Request::new(self) }
     }
+
+    /// Like [`enqueue`](Self::enqueue), for a kind whose name is known only at run time. It replaces [`JobKind::NAME`].
+    pub fn enqueue_as<K: JobKind>(&self, kind: impl Into<String>, job: K) -> Enqueue<K> {
+        let mut enqueue = self.enqueue(job);
+        enqueue.request.kind = Some(kind.into());
+        enqueue
+    }
 }
 
 /// The builder that [`Queue::enqueue`] returns.

@@ -27,9 +27,17 @@ impl Queue {
     /// # Errors
     /// [`Code::NotFound`] if the cluster does not have the job, and [`Code::Invalid`] if the job is of another kind.
     pub async fn job<K: JobKind>(&self, id: u64) -> Result<JobHandle<K>> {
+        self.job_as(K::NAME, id).await
+    }
+
+    /// Like [`job`](Self::job), for a kind whose name is known only at run time. It replaces [`JobKind::NAME`].
+    ///
+    /// # Errors
+    /// The same as for [`job`](Self::job).
+    pub async fn job_as<K: JobKind>(&self, kind: &str, id: u64) -> Result<JobHandle<K>> {
         let job = self.client.job(id).await?;
-        if job.body_type != K::NAME {
-            return Err(Error::invalid(format!("job {id} is of kind {:?}, not {:?}", job.body_type, K::NAME)));
+        if job.body_type != kind {
+            return Err(Error::invalid(format!("job {id} is of kind {:?}, not {kind:?}", job.body_type)));
         }
         Ok(JobHandle { client: self.client.clone(), id, task_id: job.task_id, is_duplicate: false, kind: PhantomData })
     }

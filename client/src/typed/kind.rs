@@ -46,13 +46,9 @@ pub trait JobKind: Serialize + DeserializeOwned + Send + 'static {
     }
 }
 
-pub(crate) fn check_name<K: JobKind>() -> Result<()> {
-    if K::NAME.is_empty() || RESERVED_NAMES.contains(&K::NAME) {
-        return Err(Error::invalid(format!(
-            "the job kind name {:?} is reserved by moso: choose another JobKind::NAME for {}",
-            K::NAME,
-            std::any::type_name::<K>()
-        )));
+pub(crate) fn check_name(name: &str) -> Result<()> {
+    if name.is_empty() || RESERVED_NAMES.contains(&name) {
+        return Err(Error::invalid(format!("the job kind name {name:?} is reserved by moso: choose another name")));
     }
     Ok(())
 }
@@ -61,18 +57,8 @@ pub(crate) fn check_name<K: JobKind>() -> Result<()> {
 mod tests {
     use super::*;
 
-    #[derive(Serialize, serde::Deserialize)]
-    struct Named<const N: usize>;
-
-    impl<const N: usize> JobKind for Named<N> {
-        const NAME: &str = ["resize", "command", ""][N];
-        type Output = ();
-    }
-
     #[test]
     fn reserved_names_are_refused() {
-        assert!(check_name::<Named<0>>().is_ok());
-        assert!(check_name::<Named<1>>().is_err());
-        assert!(check_name::<Named<2>>().is_err());
+        assert_eq!(["resize", "command", ""].map(|name| check_name(name).is_ok()), [true, false, false]);
     }
 }

@@ -1,6 +1,6 @@
 //! A named queue, which is the entry point of the typed API.
 
-use super::kind::{JobKind, check_name};
+use super::kind::check_name;
 use super::options::JobOptions;
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -73,9 +73,9 @@ impl Queue {
         Ok(())
     }
 
-    pub(super) fn spec<K: JobKind>(&self, options: &JobOptions) -> Result<TaskSpec> {
-        check_name::<K>()?;
-        Ok(TaskSpec { queue: self.name().to_owned(), owner: default_owner(&self.client), ..options.spec(K::NAME)? })
+    pub(super) fn spec(&self, kind: &str, options: &JobOptions) -> Result<TaskSpec> {
+        check_name(kind)?;
+        Ok(TaskSpec { queue: self.name().to_owned(), owner: default_owner(&self.client), ..options.spec(kind)? })
     }
 }
 

@@ -15,6 +15,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 #[derive(Debug)]
 pub(super) struct Request {
     pub queue: Queue,
+    /// Replaces [`JobKind::NAME`].
+    pub kind: Option<String>,
     /// The earliest start, as the time since the Unix epoch.
     pub not_before: Duration,
     pub unique_key: Option<String>,
@@ -50,7 +52,7 @@ impl Request {
     pub fn new(queue: &Queue) -> Self {
         // The caller has not asked for this context, so it must not make an older cluster refuse the job.
         let trace = TraceContext::current().filter(|_| queue.client.pool().feature_level() >= level::TYPED_JOBS);
-        Request { queue: queue.clone(), not_before: Duration::ZERO, unique_key: None, trace }
+        Request { queue: queue.clone(), kind: None, not_before: Duration::ZERO, unique_key: None, trace }
     }
 
     pub fn start_after(&mut self, time: SystemTime, delay: Duration) {
@@ -83,7 +85,7 @@ impl Request {
             not_before_ms: self.not_before.as_millis().try_into().unwrap_or(u64::MAX),
             unique_key: self.unique_key.clone().unwrap_or_default(),
             trace_context: self.trace.as_ref().map(TraceContext::to_message),
-            ..self.queue.spec::<K>(options)?
+            ..self.queue.spec(self.kind.as_deref().unwrap_or(K::NAME), options)?
         })
     }
 }

@@ -71,7 +71,7 @@ impl<K: JobKind> IntoFuture for Schedule<K> {
     fn into_future(self) -> Self::IntoFuture {
         let Schedule { queue, spec, job, options } = self;
         Box::pin(async move {
-            let task = TaskSpec { name: options.name.clone().unwrap_or_default(), ..queue.spec::<K>(&options)? };
+            let task = TaskSpec { name: options.name.clone().unwrap_or_default(), ..queue.spec(K::NAME, &options)? };
             let submission = Submission::new(task).job(payload(&job)?);
             queue.ensure().await?;
             let declared = queue.client.put_schedule(spec, submission).await?;

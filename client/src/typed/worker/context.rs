@@ -38,6 +38,11 @@ impl<S> Context<S> {
         self.job.id
     }
 
+    /// The name of the job's kind. It is empty in a test context.
+    pub fn kind(&self) -> &str {
+        &self.job.body_type
+    }
+
     /// The id of the task that the job belongs to.
     pub fn task_id(&self) -> u64 {
         self.job.task

@@ -34,7 +34,7 @@ where
 {
     let handler = Arc::new(handler);
     Box::new(move |job, grace| {
-        let (handler, trace) = (handler.clone(), JobTrace::new(K::NAME, &job));
+        let (handler, trace) = (handler.clone(), JobTrace::new(&job.body_type, &job));
         let ctx = Context { job: Arc::new(job), shared: shared.clone() };
         Box::pin(trace.scope(async move {
             let output = {
@@ -54,7 +54,7 @@ where
 {
     let handler = Arc::new(handler);
     Box::new(move |job, grace| {
-        let (handler, trace) = (handler.clone(), JobTrace::new(K::NAME, &job));
+        let (handler, trace) = (handler.clone(), JobTrace::new(&job.body_type, &job));
         let ctx = Context { job: Arc::new(job), shared: shared.clone() };
         let run = {
             let (ctx, trace) = (ctx.clone(), trace.clone());
@@ -76,7 +76,10 @@ where
 fn payload<K: JobKind, S>(ctx: &Context<S>) -> Result<K, JobError> {
     ctx.check_cancelled()?;
     serde_json::from_slice(&ctx.job.body).map_err(|error| {
-        JobError::permanent_with_code(INVALID_PAYLOAD, format!("cannot decode the payload of `{}`: {error}", K::NAME))
+        JobError::permanent_with_code(
+            INVALID_PAYLOAD,
+            format!("cannot decode the payload of `{}`: {error}", ctx.kind()),
+        )
     })
 }
 

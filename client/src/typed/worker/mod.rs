@@ -96,7 +96,7 @@ pub struct TypedWorker<S = ()> {
 struct Setup {
     client: Client,
     worker: Worker,
-    handlers: BTreeMap<&'static str, Handler>,
+    handlers: BTreeMap<String, Handler>,
     cancel_grace: Duration,
     shutdown_triggers: Vec<BoxFuture<'static, ()>>,
     handles_signals: bool,
@@ -120,8 +120,19 @@ impl<S: Send + Sync + 'static> TypedWorker<S> {
         F: Fn(K, Context<S>) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = std::result::Result<K::Output, JobError>> + Send + 'static,
     {
+        self.handle_as(K::NAME, handler)
+    }
+
+    /// Like [`handle`](Self::handle), but `kind` replaces [`JobKind::NAME`]. Use it for a name that is known only at run
+    /// time, or to keep serving the former name of a kind.
+    pub fn handle_as<K, F, Fut>(self, kind: &str, handler: F) -> Self
+    where
+        K: JobKind,
+        F: Fn(K, Context<S>) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = std::result::Result<K::Output, JobError>> + Send + 'static,
+    {
         let handler = handler::from_async(handler, self.shared.clone());
-        self.register::<K>(handler)
+        self.register(kind, handler)
     }
 
     /// Adds a handler that computes or blocks, and therefore runs on tokio's blocking thread pool.
@@ -134,14 +145,13 @@ impl<S: Send + Sync + 'static> TypedWorker<S> {
         F: Fn(K, Context<S>) -> std::result::Result<K::Output, JobError> + Send + Sync + 'static,
     {
         let handler = handler::from_blocking(handler, self.shared.clone());
-        self.register::<K>(handler)
+        self.register(K::NAME, handler)
     }
 
-    fn register<K: JobKind>(mut self, handler: Handler) -> Self {
-        let earlier = self.setup.handlers.insert(K::NAME, handler);
-        let duplicate =
-            earlier.map(|_| Error::invalid(format!("the worker has two handlers for the kind `{}`", K::NAME)));
-        self.setup.error = self.setup.error.or(check_name::<K>().err()).or(duplicate);
+    fn register(mut self, kind: &str, handler: Handler) -> Self {
+        let earlier = self.setup.handlers.insert(kind.to_owned(), handler);
+        let duplicate = earlier.map(|_| Error::invalid(format!("the worker has two handlers for the kind `{kind}`")));
+        self.setup.error = self.setup.error.or(check_name(kind).err()).or(duplicate);
         self
     }
 
@@ -249,7 +259,7 @@ impl Setup {
             triggers.spawn(listening.map_err(|error| Error::invalid(format!("cannot listen for signals: {error}")))?);
         }
         let (handle, request) = (worker.handle(), worker.request_mut());
-        request.body_types = handlers.keys().map(|kind| (*kind).to_owned()).collect();
+        request.body_types = handlers.keys().cloned().collect();
         tokio::select! {
             prepared = prepare(&client, &request.queues) => prepared?,
             () = handle.stopping() => return Ok(WorkerReport::default()),
