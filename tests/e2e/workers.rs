@@ -3,6 +3,7 @@
 mod lifetime;
 pub mod outages;
 mod progress;
+mod python;
 mod resources;
 mod trouble;
 

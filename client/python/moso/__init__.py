@@ -6,7 +6,8 @@
         print(list(pool.map(abs, [-1, -2])))
 
 `Executor` runs functions, `submit` commands over files, `task` finds either again, `history` sums up what has ended, and `worker`
-pulls jobs. All find the cluster as the command `moso` does, unless they are given a `Client`.
+pulls jobs. `Queue` enqueues and runs jobs with JSON payloads.
+All find the cluster as the command `moso` does, unless they are given a `Client`.
 """
 
 import importlib
@@ -19,13 +20,14 @@ from .errors import Error, Incomplete, JobFailed, NotFound, RemoteError, Unavail
 
 if TYPE_CHECKING:
     from .executor import Executor
+    from .queues import Context, JobHandle, PermanentError, Queue, QueueWorker, RetryAfter
     from .tasks import Task, history, submit, submit_jobs, task
     from .workers import Job, Worker, worker
 else:
 
     def __getattr__(name: str) -> object:
         """Loads these at their first use, because cloudpickle and logging take most of the time of an import."""
-        for module in ("executor", "tasks", "workers") if name in __all__ else ():
+        for module in ("queues", "executor", "tasks", "workers") if name in __all__ else ():
             if name in vars(found := importlib.import_module(f".{module}", __name__)):
                 return globals().setdefault(name, getattr(found, name))
         raise AttributeError(f"module 'moso' has no attribute {name!r}")
@@ -36,13 +38,19 @@ else:
 
 __all__ = [
     "Client",
+    "Context",
     "Error",
     "Executor",
     "Incomplete",
     "Job",
     "JobFailed",
+    "JobHandle",
     "NotFound",
+    "PermanentError",
+    "Queue",
+    "QueueWorker",
     "RemoteError",
+    "RetryAfter",
     "Task",
     "Unavailable",
     "Worker",

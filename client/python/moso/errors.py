@@ -14,7 +14,10 @@ class Unavailable(Error):
 
 
 class JobFailed(Error):
-    """A job has ended without a value or an exception: it was killed, ran out of time or memory, or its Python crashed."""
+    """A job has ended without a value or an exception: it was killed, ran out of time or memory, or its Python crashed.
+
+    `JobHandle.output` raises it for every job that has failed or was cancelled.
+    """
 
 
 class Incomplete(Error):

@@ -1,10 +1,11 @@
 //! Turns the crates' errors into the package's exceptions.
 
-use moso_client::{Code, ConnectError};
+use moso_client::{Code, ConnectError, OutputError};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
 pyo3::import_exception!(moso.errors, Error);
+pyo3::import_exception!(moso.errors, JobFailed);
 pyo3::import_exception!(moso.errors, NotFound);
 pyo3::import_exception!(moso.errors, Unavailable);
 
@@ -15,12 +16,23 @@ pub enum Failure {
     Cluster(moso_client::Error),
     /// An argument is wrong.
     Invalid(String),
+    JobFailed(String),
     Other(String),
 }
 
 impl From<moso_client::Error> for Failure {
     fn from(error: moso_client::Error) -> Self {
         Failure::Cluster(error)
+    }
+}
+
+impl From<OutputError> for Failure {
+    fn from(error: OutputError) -> Self {
+        match error {
+            OutputError::Client(error) => error.into(),
+            OutputError::Failed { .. } | OutputError::Cancelled { .. } => Failure::JobFailed(error.to_string()),
+            error => Failure::Other(error.to_string()),
+        }
     }
 }
 
@@ -65,6 +77,7 @@ impl From<Failure> for PyErr {
             Failure::Cluster(error) if error.code() == Some(Code::NotFound) => NotFound::new_err(error.to_string()),
             Failure::Cluster(error) => Error::new_err(error.to_string()),
             Failure::Invalid(text) => PyValueError::new_err(text),
+            Failure::JobFailed(text) => JobFailed::new_err(text),
             Failure::Other(text) => Error::new_err(text),
         }
     }

@@ -4,6 +4,8 @@
 mod calls;
 mod client;
 mod error;
+mod handler;
+mod queue;
 mod runtime;
 mod spec;
 mod tasks;
@@ -15,6 +17,8 @@ mod _native {
     use super::{
         calls::{Calls, Ends, InOrder, NamedMap},
         client::Client,
+        handler::TypedJob,
+        queue::Queue,
         worker::{Job, Worker},
     };
 

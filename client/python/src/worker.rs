@@ -2,22 +2,32 @@
 
 use crate::client::Client;
 use crate::error::Failure;
+use crate::handler::{self, TypedJob};
+use crate::queue::duration;
 use crate::runtime::{self, Local, Running, wait};
 use crate::spec::parsed;
 use moso_client::v1::LeaseRequest;
-use moso_client::{JobOutcome, WorkerHandle};
+use moso_client::{JobOutcome, WorkerHandle, WorkerReport};
 use moso_overview::parse;
 use moso_proto::pilot::error::{STAGE_OUT, WALL_TIME};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use std::sync::{Arc, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 /// The numbers of jobs that have finished and failed.
 type Report = moso_client::Result<(u64, u64)>;
 /// What a job has returned, and the text of its exception.
 type Answer = (Option<Vec<u8>>, Option<String>);
+
+/// A job on its way to one of Python's threads.
+#[derive(IntoPyObject)]
+#[expect(clippy::large_enum_variant, reason = "the value is unpacked at once")]
+pub enum Leased {
+    Plain(Job),
+    Typed(TypedJob),
+}
 
 #[pyclass(frozen, module = "moso._native")]
 pub struct Job {
@@ -45,6 +55,10 @@ impl Job {
         self.job.is_confirmed()
     }
 
+    fn set_progress(&self, done: u64, total: u64, message: String) {
+        self.job.set_progress(done, total, &message);
+    }
+
     fn end(&self, value: Option<Vec<u8>>, error: Option<String>) {
         if let Some(answer) = self.answer.lock().unwrap_or_else(PoisonError::into_inner).take() {
             // The worker may have ended.
@@ -53,9 +67,9 @@ impl Job {
     }
 }
 
-async fn run(client: moso_client::Client, job: moso_client::Job, threads: mpsc::UnboundedSender<Job>) -> JobOutcome {
+async fn run(client: moso_client::Client, job: moso_client::Job, threads: mpsc::UnboundedSender<Leased>) -> JobOutcome {
     let ((answer, answered), began) = (oneshot::channel(), Instant::now());
-    let _ = threads.send(Job { job: job.clone(), began, answer: Some(answer).into() });
+    let _ = threads.send(Leased::Plain(Job { job: job.clone(), began, answer: Some(answer).into() }));
     let Ok((value, error)) = answered.await else { return JobOutcome::released() };
     // A function that returns early because it must stop has not done its work.
     if job.stop().is_some() {
@@ -75,13 +89,29 @@ async fn run(client: moso_client::Client, job: moso_client::Job, threads: mpsc::
 
 struct Work {
     handle: WorkerHandle,
-    jobs: Arc<Mutex<mpsc::UnboundedReceiver<Job>>>,
+    jobs: Arc<Mutex<mpsc::UnboundedReceiver<Leased>>>,
     ended: Arc<Mutex<mpsc::Receiver<Report>>>,
     _running: Running,
 }
 
 #[pyclass(frozen, module = "moso._native")]
 pub struct Worker(Local<Work>);
+
+impl Worker {
+    fn start(
+        py: Python<'_>,
+        handle: WorkerHandle,
+        jobs: mpsc::UnboundedReceiver<Leased>,
+        run: impl Future<Output = moso_client::Result<WorkerReport>> + Send + 'static,
+    ) -> PyResult<Self> {
+        let (end, ended) = mpsc::channel(1);
+        let running = runtime::spawn(py, async move {
+            let _ = end.send(run.await.map(|report| (report.finished, report.failed))).await;
+        })?;
+        let (jobs, ended) = (Arc::new(jobs.into()), Arc::new(ended.into()));
+        Ok(Worker(Local::new(Work { handle, jobs, ended, _running: running })))
+    }
+}
 
 #[pymethods]
 impl Worker {
@@ -97,23 +127,43 @@ impl Worker {
         let (client, (body_type, tags)) = (client.get(py)?, offer);
         let grace = parsed("outage_grace", outage_grace.as_deref(), parse::duration)?;
         let offer = LeaseRequest { body_types: vec![body_type], tags, ..LeaseRequest::default() };
-        let ((threads, jobs), (end, ended)) = (mpsc::unbounded_channel(), mpsc::channel(1));
+        let (threads, jobs) = mpsc::unbounded_channel();
         let worker = queues.into_iter().fold(moso_client::Worker::new(&client), moso_client::Worker::queue);
         let worker = worker.slots(slots).offer(offer).outage_grace(grace);
-        let handle = worker.handle();
-        let running = runtime::spawn(py, async move {
-            let report = worker.run(move |job| run(client.clone(), job, threads.clone())).await;
-            let _ = end.send(report.map(|report| (report.finished, report.failed))).await;
-        })?;
-        Ok(Worker(Local::new(Work {
-            handle,
-            jobs: Arc::new(jobs.into()),
-            ended: Arc::new(ended.into()),
-            _running: running,
-        })))
+        Worker::start(py, worker.handle(), jobs, worker.run(move |job| run(client.clone(), job, threads.clone())))
     }
 
-    fn next(&self, py: Python<'_>) -> PyResult<Option<Job>> {
+    #[staticmethod]
+    fn typed(
+        py: Python<'_>,
+        client: &Client,
+        queue: String,
+        slots: usize,
+        offer: (Vec<String>, Vec<String>),
+        outage_grace: Option<String>,
+        shutdown_timeout: Option<String>,
+    ) -> PyResult<Self> {
+        let ((kinds, tags), (threads, jobs)) = (offer, mpsc::unbounded_channel());
+        // A thread cannot be interrupted, so a cancelled job keeps its slot until its function returns.
+        let mut worker = client.get(py)?.queue(queue).worker().slots(slots).cancel_grace(Duration::MAX);
+        for kind in kinds {
+            let threads = threads.clone();
+            worker =
+                worker.handle_as(&kind, move |payload, context| handler::handle(payload, context, threads.clone()));
+        }
+        for tag in tags {
+            worker = worker.tag(tag);
+        }
+        if let Some(time) = outage_grace {
+            worker = worker.outage_grace(duration("outage_grace", &time)?);
+        }
+        if let Some(time) = shutdown_timeout {
+            worker = worker.shutdown_timeout(duration("shutdown_timeout", &time)?);
+        }
+        Worker::start(py, worker.shutdown_handle(), jobs, worker.run())
+    }
+
+    fn next(&self, py: Python<'_>) -> PyResult<Option<Leased>> {
         let jobs = self.0.get()?.jobs.clone();
         wait(py, async move { Ok(jobs.lock().await.recv().await) })
     }

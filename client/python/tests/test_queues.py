@@ -1,0 +1,111 @@
+"""Jobs with a kind and a JSON payload."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import moso
+import pytest
+from conftest import Queue, printed, until
+
+
+@contextlib.contextmanager
+def serving(queue: Queue, **handlers: Callable[[Any, moso.Context], object]) -> Iterator[moso.Queue]:
+    """Runs a worker with a worker's token, and yields the queue as a submitter sees it."""
+    worker = moso.Queue(queue.name, client=moso.Client(token_file=queue.cluster.worker)).worker(slots=2)
+    for kind, handler in handlers.items():
+        worker.handle(kind)(handler)
+    with ThreadPoolExecutor() as thread:
+        running = thread.submit(worker.run)
+        try:
+            yield moso.Queue(queue.name)
+        finally:
+            worker.stop(at_once=True)
+            running.result()
+
+
+def test_json_arrives_unchanged_and_other_kinds_stay_queued(queue: Queue) -> None:
+    with serving(queue, echo=lambda payload, _: payload) as jobs:
+        other = jobs.enqueue("other")
+        for payload in [None, 0, {"é": [2**100, 0.1, True]}, "x" * 5000]:
+            assert jobs.job("echo", jobs.enqueue("echo", payload).id).output() == payload
+        assert other.status() == {"state": "ready", "attempt": 0, "progress": None, "last_error": None}
+    shown = queue.cluster.run("job", other.id)
+    assert (shown["priority"], shown["max_attempts"]) == (1000, 10)
+
+
+def test_the_exception_decides_whether_a_job_is_retried(queue: Queue) -> None:
+    def fail(how: str, context: moso.Context) -> object:
+        if how == "set":
+            return {1}
+        raise {"final": moso.PermanentError("gone"), "typo": moso.RetryAfter("soon")}[how]
+
+    cases = [("final", "gone", 1), ("set", "cannot encode", 1), ("typo", "soon", 2), ("bug", "KeyError", 2)]
+    with serving(queue, fail=fail) as jobs:
+        for how, message, attempts in cases:
+            job = jobs.enqueue("fail", how, max_attempts=2, backoff=(0, 0))
+            with pytest.raises(moso.JobFailed, match=message):
+                job.output()
+            assert job.status()["attempt"] == attempts
+
+
+def test_retry_after_waits_and_uses_no_attempt(queue: Queue) -> None:
+    starts: list[float] = []
+
+    def later(_: None, context: moso.Context) -> float:
+        starts.append(time.monotonic())
+        if len(starts) == 1:
+            raise moso.RetryAfter(0.5)
+        return starts[1] - starts[0]
+
+    with serving(queue, later=later) as jobs:
+        assert jobs.enqueue("later", max_attempts=1).output() > 0.4
+
+
+def test_a_long_job_shows_progress_and_is_told_to_stop(queue: Queue) -> None:
+    def hang(_: None, context: moso.Context) -> None:
+        context.set_progress(1, 2, "half")
+        until(lambda: context.must_stop)
+
+    with serving(queue, hang=hang) as jobs:
+        late, job = jobs.enqueue("hang", timeout=1, max_attempts=1), jobs.enqueue("hang")
+        assert until(lambda: job.status()["progress"]) == {"done": 1, "total": 2, "message": "half"}
+        job.cancel()
+        with pytest.raises(moso.JobFailed, match="cancelled"):
+            job.output()
+        with pytest.raises(moso.JobFailed, match=r"failed: .*time"):
+            late.output()
+
+
+def test_a_delayed_job_holds_its_unique_key_until_it_ends(queue: Queue) -> None:
+    jobs = moso.Queue(queue.name)
+    first, second = (jobs.enqueue("mail", delay="1h", unique_key="ann") for _ in range(2))
+    assert (second.id, second.is_duplicate, first.is_duplicate) == (first.id, True, False)
+    assert first.status()["state"] == "waiting"
+    with pytest.raises(TimeoutError):
+        first.output(timeout=0.05)
+    first.cancel()
+    assert jobs.enqueue("mail", unique_key="ann").id != first.id
+
+
+def test_mistakes_are_refused(queue: Queue) -> None:
+    jobs = moso.Queue(queue.name)
+    with pytest.raises(moso.Error, match="reserved"):
+        jobs.enqueue("command")
+    with pytest.raises(ValueError, match="JSON"):
+        jobs.enqueue("sum", float("nan"))
+    with pytest.raises(ValueError, match="no handler"):
+        jobs.worker().run()
+
+
+def test_the_example_prints_what_it_says(queue: Queue) -> None:
+    (example,) = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[1] / "docs/queues.md").read_text(), re.DOTALL)
+    output = printed(example, env={**os.environ, "MOSO_TOKEN_FILE": str(queue.cluster.operator)})
+    assert output.splitlines() == re.findall(r"print\(.*\) +# (.*)", example)
