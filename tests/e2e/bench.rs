@@ -1,9 +1,12 @@
 //! Short runs of `moso-bench`, which checks its own results, and of the attacks.
 
-use crate::common::{Cluster, Program, program, task};
+use crate::common::{Cluster, Program, program, task, until};
+use moso_client::proto::grant::{Grants, Role};
 use moso_client::proto::object::{Queue, QueueState, kind};
-use moso_client::v1::TaskSpec;
+use moso_client::v1::{Selector, TaskSpec};
+use moso_local::LocalOptions;
 use moso_needs::needs;
+use nix::sys::signal::Signal;
 use serde_json::Value;
 use std::path::Path;
 use std::time::Duration;
@@ -102,6 +105,64 @@ async fn a_running_cluster_keeps_its_queues_and_its_users_jobs() {
         let mut bench = Command::new(program("moso-bench"));
         bench.args(args.split(' ')).arg("--data").arg(cluster.nodes.folder());
         Program::start(&mut bench).end().await.refused(&[r#"contains the cluster "local""#]);
+    }
+}
+
+#[tokio::test]
+async fn two_generators_load_a_secure_cluster_and_their_reports_are_merged() {
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, secure: true, ..LocalOptions::default() }).await;
+    let (folder, secure) = (tempfile::tempdir().unwrap(), cluster.nodes.credentials().unwrap());
+    let address = &cluster.nodes.addrs()[0];
+    let start = |args: &str| {
+        let mut bench = Command::new(program("moso-bench"));
+        bench.args(args.split(' ')).args(["--settle", "0s", "--patience", "2m", "--connect", address]);
+        Program::start(bench.current_dir(&folder).env("MOSO_CA", &secure.ca).env("MOSO_TOKEN_FILE", &secure.token))
+    };
+    // The environment's credentials are used only on request.
+    start("latency").end().await.refused(&["requires TLS", "--ca"]);
+    let user = Grants { user: "ann".into(), groups: Vec::new(), roles: vec![Role::Submitter] };
+    std::fs::write(folder.path().join("ann"), secure.authority().unwrap().token(user, DEADLINE).unwrap()).unwrap();
+    start("latency --login --token-file ann").end().await.refused(&["the operator role is required"]);
+
+    let pilots = format!("panda --login --jobs 10 --pilots 2 --nodes 5 --fronts {}", cluster.nodes.panda_addrs()[0]);
+    for generator in ["a", "b"].map(|report| start(&format!("{pilots} --json {report}"))) {
+        let run = generator.end().await;
+        assert_eq!(run.code, Some(0), "{run:?}");
+        assert!(run.stderr.contains(address) && run.stderr.contains("--nodes has no effect"), "{run:?}");
+    }
+    assert_eq!(start("merge a b --json both").end().await.code, Some(0));
+    let both = read(&folder.path().join("both"));
+    assert!(both["cycles"] == 20 && both["latency_ms"]["acquire"]["p99"].is_f64(), "{both}");
+    let setup = &both["reports"][0]["setup"]["cluster"];
+    assert!(setup["tls"] == true && setup["nodes"] == 1, "{setup}");
+}
+
+#[tokio::test]
+async fn a_terminated_run_cleans_up_and_a_killed_one_can_be_removed() {
+    let cluster = Cluster::single().await;
+    let start = |args: &str| {
+        let mut bench = Command::new(program("moso-bench"));
+        bench.args(args.split(' ')).args(["--settle", "0s", "--patience", "2m"]);
+        Program::start(bench.args(["--connect", &cluster.nodes.addrs()[0]]))
+    };
+    let waiting =
+        async || cluster.list(Selector { states: vec!["activated".into()], ..Selector::default() }, 1_000).await;
+    cluster.queue("bench-1").await;
+    let before = cluster.client.list_objects(kind::QUEUE).await.unwrap();
+    for signal in [Signal::SIGTERM, Signal::SIGKILL] {
+        let bench = start("lifecycle --phases --batch 1 --rate 200 --queues 2 --warmup 0");
+        until("jobs are submitted", async || !waiting().await.is_empty()).await;
+        bench.signal(signal);
+        let ended = bench.end().await;
+        if signal == Signal::SIGKILL {
+            let listed = start("cleanup").end().await.stdout;
+            let (run, _) = listed.split_once(' ').unwrap();
+            assert!(listed.lines().count() == 1 && ended.stderr.contains(run), "{listed} {ended:?}");
+            start("cleanup bench").end().await.refused(&["no run"]);
+            assert_eq!(start(&format!("cleanup {run}")).end().await.code, Some(0));
+        }
+        assert_eq!(cluster.client.list_objects(kind::QUEUE).await.unwrap(), before, "{ended:?}");
+        assert!(waiting().await.is_empty(), "{ended:?}");
     }
 }
 

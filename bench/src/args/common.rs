@@ -86,9 +86,11 @@ impl Common {
         }
         anyhow::ensure!(!self.production, "--production starts a cluster and cannot be used with --login or --context");
         let mut discovery = Discovery::from_env();
-        if self.context.is_some() {
-            // The environment may describe another cluster, which must not get the load.
+        // As in `moso`, an option that names a cluster wins over the variables that describe another.
+        if self.context.is_some() && self.connect.is_empty() && !discovery.addresses.is_empty() {
             discovery = Discovery::default();
+        }
+        if self.context.is_some() || !self.connect.is_empty() {
             discovery.context.clone_from(&self.context);
         }
         if !self.connect.is_empty() {

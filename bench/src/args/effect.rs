@@ -6,7 +6,8 @@ use super::{Axis, Cli, Command};
 fn ignored_by(command: &str) -> &'static str {
     match command {
         "panda" | "plans" | "tasks" => "svg hdr seed",
-        "shares" | "wide-jobs" | "broken-sites" => "svg hdr settle",
+        "shares" | "wide-jobs" | "broken-sites" | "typed" => "svg hdr settle",
+        "capacity" => "svg hdr",
         "survive" => "seed settle",
         "chaos" => "keep svg hdr patience settle",
         "growth" => "data keep hdr",
@@ -47,7 +48,6 @@ pub fn lacking(cli: &Cli, command: &str, option: &str, is_common: bool) -> Optio
         Command::Chaos(args) if args.sweep.is_some() && !among("sweep ignore-syncs bound threads") => "with --sweep",
         Command::Chaos(args) if args.faults.is_some() && among("minutes") => "with --faults",
         Command::Growth(args) if among(set_by(args.axis)) => "with this --axis",
-        Command::Against(_) if among("warmup") => "on `against`, whose first round is the warm-up",
         Command::Peer(args) if !args.kind.has_replicas() && among("replicas") => "with this --kind",
         Command::Scale(_) if among("no-simulation") => "because nothing is simulated",
         Command::Scale(args) if args.calibrate && among(NOT_CALIBRATED) => "with --calibrate",

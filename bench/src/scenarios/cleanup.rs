@@ -2,7 +2,7 @@
 
 use crate::args::{Cleanup, Common};
 use crate::harness::cluster::namespace::Namespace;
-use crate::harness::cluster::on_cluster;
+use crate::harness::cluster::{Target, on_target, reach};
 use anyhow::{Result, ensure};
 use moso_client::Client;
 use moso_proto::object::kind;
@@ -15,7 +15,11 @@ pub async fn run(common: &Common, args: &Cleanup) -> Result<bool> {
         !common.connect.is_empty() || common.data.is_some(),
         "specify the cluster to clean up with --login, --connect or --data"
     );
-    on_cluster(common, async |target| clean(&target.client().await?, args).await.map(|()| true)).await
+    reach::announce(common);
+    let mut target = Target::open(common).await?;
+    // This command creates nothing, so it is not a run itself.
+    target.namespace = Namespace::default();
+    on_target(common, target, async |target| clean(&target.client().await?, args).await.map(|()| true)).await
 }
 
 async fn clean(client: &Client, args: &Cleanup) -> Result<()> {

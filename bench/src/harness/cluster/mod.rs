@@ -5,7 +5,7 @@ pub mod clock;
 pub mod links;
 pub mod metrics;
 pub mod namespace;
-mod reach;
+pub mod reach;
 
 use crate::args::Common;
 use crate::harness::counter::Counter;
@@ -179,10 +179,6 @@ impl Target {
             None => Client::connect_with(self.addresses.clone(), options).await.map_err(Into::into),
         };
         client.context("cannot connect to the cluster")
-    }
-
-    pub fn addresses(&self) -> &[String] {
-        &self.addresses
     }
 
     pub fn is_own(&self) -> bool {
