@@ -32,21 +32,21 @@ case $(uname -s)-$machine in
     *) fail "packages are made on Linux for x86_64 or aarch64, not on $(uname -s) for $machine" ;;
 esac
 
-# The oldest glibc with which a program starts.
-glibc_of() { objdump -p "$1" | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -V | tail -n 1; }
+# The oldest glibc with which all given programs start.
+glibc_of() { objdump -p "$@" | grep -o 'GLIBC_[0-9.]*' | cut -d_ -f2 | sort -V | tail -n 1; }
 
-# The shared libraries that a program needs.
-libraries_of() { objdump -p "$1" | awk '$1 == "NEEDED" { print $2 }'; }
+# The shared libraries that the given programs need.
+libraries_of() { objdump -p "$@" | awk '$1 == "NEEDED" { print $2 }' | sort -u; }
 
-# Why a program does not start everywhere with the oldest glibc; nothing if it does.
+# Why the given programs do not start everywhere with the oldest glibc; nothing if they do.
 why_not_portable() {
     local glibc
-    glibc=$(glibc_of "$1")
+    glibc=$(glibc_of "$@")
     [[ $(printf '%s\n' "$glibc" "$oldest_glibc" | sort -V | tail -n 1) == "$oldest_glibc" ]] || echo "it needs glibc $glibc"
-    libraries_of "$1" | sed -E '/^(ld-linux|lib(c|m|dl|pthread|rt|util|gcc_s)\.so)/d; s/^/it needs /'
+    libraries_of "$@" | sed -E '/^(ld-linux|lib(c|m|dl|pthread|rt|util|gcc_s)\.so)/d; s/^/it needs /'
     # manylinux_2_28 promises the libgcc of GCC 7.
-    objdump -p "$1" | awk '$NF ~ /^GCC_/ && substr($NF, 5) + 0 > 7 { print "it needs " $NF }'
-    objdump -p "$1" | awk '$1 == "RPATH" || $1 == "RUNPATH" { print "it looks for libraries in " $2 }'
+    objdump -p "$@" | awk '$NF ~ /^GCC_/ && substr($NF, 5) + 0 > 7 { print "it needs " $NF }'
+    objdump -p "$@" | awk '$1 == "RPATH" || $1 == "RUNPATH" { print "it looks for libraries in " $2 }'
 }
 
 # pack FOLDER OWNER NAME…: prints a tar file that does not depend on who makes it, or when.

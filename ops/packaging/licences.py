@@ -21,7 +21,8 @@ def notices(crate: Path) -> list[str]:
 
 
 def main() -> None:
-    tree = cargo("tree", "-p", "moso", "-p", "moso-python", "--edges", "normal,no-proc-macro", "--prefix", "none")
+    shipped = ["-p", "moso", "-p", "moso-bench", "-p", "moso-python"]
+    tree = cargo("tree", *shipped, "--edges", "normal,no-proc-macro", "--prefix", "none")
     linked = {tuple(line.split()[:2]) for line in tree.splitlines() if line}
     packages = json.loads(cargo("metadata", "--format-version", "1"))["packages"]
     lines = ["moso contains these libraries. The texts of their licences follow.", ""]

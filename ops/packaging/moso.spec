@@ -41,6 +41,7 @@ set -e
 %files
 %dir /etc/moso
 /usr/bin/moso
+/usr/bin/moso-bench
 /usr/bin/moso-node
 /usr/lib/systemd/system/moso-*.service
 /usr/share/moso

@@ -66,7 +66,8 @@ def contents(tree: Path, module: Path, tag: str) -> Iterator[tuple[str, bytes]]:
         if file.suffix in (".py", ".pyi", ".typed"):
             yield f"moso/{file.name}", file.read_bytes()
     yield "moso/_native.abi3.so", module.read_bytes()
-    yield f"{NAME}.data/scripts/moso", (tree / "bin/moso").read_bytes()
+    for program in ("moso", "moso-bench"):
+        yield f"{NAME}.data/scripts/{program}", (tree / "bin" / program).read_bytes()
     yield f"{NAME}.data/scripts/moso-node", NODE
     for file in sorted((tree / "share").rglob("*")):
         if file.is_file():
@@ -98,10 +99,10 @@ def write_wheel(tree: Path, module: Path, folder: Path, platform: str, level: in
 
 
 def compile_all() -> tuple[str, str]:
-    """Returns the paths of the program and of the module."""
+    """Returns the directory of the programs and the path of the module."""
     if sys.platform != "linux" or not shutil.which("cargo"):
         sys.exit(NEEDS)
-    build = ["cargo", "build", "--release", "--locked", "-p", "moso", "-p", "moso-python"]
+    build = ["cargo", "build", "--release", "--locked", "-p", "moso", "-p", "moso-bench", "-p", "moso-python"]
     build += ["--message-format", "json-render-diagnostics"]
     try:
         subprocess.run([ROOT / "ops/rocksdb", "--optimised"], check=True)
@@ -109,15 +110,15 @@ def compile_all() -> tuple[str, str]:
     except subprocess.CalledProcessError as error:
         sys.exit(f"{error.cmd[0]} failed. {NEEDS}")
     files = {Path(file).name: file for line in lines for file in json.loads(line).get("filenames", [])}
-    return files["moso"], files["libmoso_python.so"]
+    return str(Path(files["moso"]).parent), files["libmoso_python.so"]
 
 
 def build_wheel(wheel_directory, config_settings=None, metadata_directory=None) -> str:
     if config_settings:
         sys.exit(f"moso's build has no settings, but got {', '.join(config_settings)}. Cargo's variables apply.")
     with tempfile.TemporaryDirectory() as tree:
-        (program, built), module = compile_all(), Path(tree, "module")
-        subprocess.run([ROOT / "ops/packaging/tree", program, tree, "--strip-debug"], check=True)
+        (programs, built), module = compile_all(), Path(tree, "module")
+        subprocess.run([ROOT / "ops/packaging/tree", programs, tree, "--strip-debug"], check=True)
         subprocess.run(["strip", "--strip-debug", "-o", module, built], check=True)
         return write_wheel(Path(tree), module, Path(wheel_directory), sysconfig.get_platform().replace("-", "_"), 1)
 
