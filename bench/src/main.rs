@@ -21,8 +21,8 @@ use anyhow::{Context, Result};
 use args::{Cli, Command};
 use harness::cluster::until_interrupted;
 use scenarios::{
-    against, broken_sites, choice, cleanup, counts, growth, latency, lifecycle, maintenance, merge, overload, pages,
-    panda, plans, replay, rest, running, scale, shares, soak, survive, tasks, wide_jobs,
+    against, broken_sites, capacity, choice, cleanup, counts, growth, latency, lifecycle, maintenance, merge, overload,
+    pages, panda, plans, replay, rest, running, scale, shares, soak, survive, tasks, typed, wide_jobs,
 };
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -32,8 +32,8 @@ use tracing_subscriber::EnvFilter;
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// RabbitMQ's client logs an error when it asks whether a queue exists and it does not. Workers warn whenever a fault
-/// makes them reconnect.
-const LOG: &str = "warn,lapin=off,moso_client::worker::run::link=error";
+/// makes them reconnect, and whenever a handler of `chaos` fails on purpose.
+const LOG: &str = "warn,lapin=off,moso_client::worker::run::link=error,moso_client::typed::worker::handler=error";
 
 fn main() -> ExitCode {
     let mut cli = Cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
@@ -59,13 +59,17 @@ fn main() -> ExitCode {
 async fn run(cli: &mut Cli) -> Result<bool> {
     cli.common.find_cluster()?;
     let common = &cli.common;
-    let has_production =
-        matches!(cli.command, Command::Chaos(_) | Command::Running(_) | Command::Survive(_) | Command::Maintenance(_));
+    let has_production = matches!(
+        cli.command,
+        Command::Capacity(_) | Command::Chaos(_) | Command::Running(_) | Command::Survive(_) | Command::Maintenance(_)
+    );
     anyhow::ensure!(
         has_production || !common.production,
-        "--production can only be used with `chaos`, `running`, `survive` and `upkeep`"
+        "--production can only be used with `capacity`, `chaos`, `running`, `survive` and `upkeep`"
     );
     match &cli.command {
+        Command::Capacity(args) => capacity::run(common, args).await,
+        Command::Typed(args) => typed::run(common, args).await,
         Command::Lifecycle(args) => lifecycle::run(common, args).await,
         Command::Running(args) => running::run(common, args).await,
         Command::Survive(args) => survive::run(common, args).await,

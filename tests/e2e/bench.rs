@@ -187,6 +187,26 @@ async fn two_versions_are_compared_in_turns() {
 }
 
 #[tokio::test]
+async fn the_typed_api_is_compared_with_lifecycle() {
+    let printed = passes("moso-bench", "typed --nodes 1 --batch 1,5 --rounds 2 --run 10ms --target 0").await;
+    assert_eq!(printed.matches("PASS: the median ratio").count(), 2, "{printed}");
+}
+
+/// Neither verdict depends on the machine's speed: the latency of a single batch cannot grow, and is never zero.
+#[tokio::test]
+async fn capacity_is_judged_by_the_latency_limit_when_jobs_outlast_the_test() {
+    let load = "capacity --nodes 1 --tls --batch 2 --job-duration 5m --backlog 9 --workers 2 --seconds 1 --warmup 0 --settle 0s";
+    let passing = format!("{load} --rate 2 --latency-limit 5m");
+    let mut search = Command::new(program("moso-bench"));
+    search.args(format!("{load} --rate 4 --latency-limit 0s --search").split(' '));
+    let (passed, failed) =
+        tokio::join!(passes("moso-bench", &passing), Program::start(&mut search).end_within(DEADLINE));
+    assert!(passed.contains("2 of 2 jobs") && passed.contains("PASS: the cluster carries 2 jobs/s"), "{passed}");
+    assert!(failed.code == Some(1) && failed.stdout.contains("FAIL: at 2 jobs/s"), "{failed:?}");
+    assert!(!failed.stdout.contains("WRONG"), "{failed:?}");
+}
+
+#[tokio::test]
 async fn a_node_at_rest_is_measured() {
     let folder = tempfile::tempdir().unwrap();
     let json = folder.path().join("report.json");
@@ -250,7 +270,7 @@ async fn nothing_is_lost_or_done_twice_under_faults() {
         assert_eq!(report["faults"][kind]["faults"], 1, "{report}");
     }
     assert!(report["interrupted"] == 0 && report["healthy_jobs"].as_u64() > Some(0), "{report}");
-    assert!(report["chains"].as_u64().unwrap() > 0, "{report}");
+    assert!(report["chains"].as_u64().unwrap() > 0 && report["typed_jobs"].as_u64().unwrap() > 0, "{report}");
     let verdict = |key: &str| report["verdict"][key].as_u64().unwrap();
     let jobs = verdict("jobs");
     assert!(jobs > 0 && verdict("successes") + verdict("successes_unseen") >= jobs, "{report}");

@@ -32,8 +32,8 @@ pub struct Common {
     /// Start the cluster with TLS and tokens
     #[arg(long, global = true)]
     pub tls: bool,
-    /// Start the cluster with production settings: TLS and tokens, 64 shards, 4 reactors and 4 API threads (for chaos,
-    /// running, survive and upkeep)
+    /// Start the cluster with production settings: TLS and tokens, 64 shards, 4 reactors and 4 API threads (for
+    /// capacity, chaos, running, survive and upkeep)
     #[arg(long, global = true, conflicts_with = "connect")]
     pub production: bool,
     /// CA certificate (PEM) of the running cluster

@@ -1,5 +1,6 @@
 //! The command line.
 
+mod capacity;
 mod chaos;
 mod common;
 mod effect;
@@ -14,7 +15,9 @@ mod runs;
 mod scale;
 mod sizes;
 mod survive;
+mod typed;
 
+pub use capacity::Capacity;
 pub use chaos::Chaos;
 pub use common::Common;
 pub use fault_kind::FaultKind;
@@ -31,6 +34,7 @@ pub use runs::{Cleanup, Merge};
 pub use scale::Scale;
 pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Rest, Shares, Soak, Tasks, name_of};
 pub use survive::{Disruption, Survive};
+pub use typed::Typed;
 
 use clap::{Parser, Subcommand};
 use std::time::Duration;
@@ -47,6 +51,8 @@ pub struct Cli {
 
 #[derive(Clone, Debug, Subcommand)]
 pub enum Command {
+    /// Test whether a cluster carries your load, or search for the highest rate that it carries
+    Capacity(Capacity),
     /// Measure throughput: pass jobs through submit, lease and finish as fast as possible
     Lifecycle(Lifecycle),
     /// Keep jobs running with heartbeats, and measure the load on the nodes
@@ -67,6 +73,8 @@ pub enum Command {
     /// Compare CPU time per job with another version, by alternating short runs on two clusters
     #[command(mut_arg("jobs", |jobs| jobs.default_value("4000").help("Number of jobs per run")))]
     Against(Against),
+    /// Compare the rate of the typed Rust API with that of `lifecycle`
+    Typed(Typed),
     /// Count the nodes' instructions, system calls, allocations, messages and bytes per job (needs valgrind)
     Counts(Counts),
     /// Measure the CPU usage of idle nodes in clusters of several sizes

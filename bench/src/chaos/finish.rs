@@ -3,6 +3,7 @@
 use super::history::{SubmissionId, What};
 use super::load::Load;
 use super::site::Site;
+use super::typed;
 use crate::harness::check::list;
 use anyhow::{Context, Result};
 use moso_client::Client;
@@ -43,7 +44,12 @@ async fn left(site: &Site) -> Result<u64, String> {
 }
 
 pub(super) async fn read(client: &Client, load: &Load) -> Result<()> {
-    let (queue, history) = (&load.queue, &load.history);
+    read_queue(client, load, &load.queue).await?;
+    read_queue(client, load, typed::QUEUE).await
+}
+
+async fn read_queue(client: &Client, load: &Load, queue: &str) -> Result<()> {
+    let history = &load.history;
     let tasks = async |request| client.list_tasks(request).await.map(|page| (page.tasks, page.cursor));
     let found = |task: TaskView| {
         let submission = SubmissionId::try_from(task.name).ok();
@@ -59,7 +65,8 @@ pub(super) async fn read(client: &Client, load: &Load) -> Result<()> {
         let known = worker.split_once(':').and_then(|(_, name)| load.sessions.lock().get(name).copied());
         // A success that arrives after its lease has expired is recorded without the name.
         let is_unknown = worker.is_empty() && client.options().tls.is_some();
-        let session = if is_unknown { 0 } else { known.unwrap_or(session) };
+        // Typed workers do not reveal their sessions.
+        let session = if is_unknown || queue == typed::QUEUE { 0 } else { known.unwrap_or(session) };
         history.add(What::FoundJob { job, task, state, attempt, session });
     };
     list(queue, jobs, found).await.context("cannot list jobs")

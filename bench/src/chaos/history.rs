@@ -85,6 +85,11 @@ pub enum What {
     ResultOk { session: u64, job: u64, attempt: u32, outcome: Outcome },
     ResultFail { session: u64, job: u64, attempt: u32, code: String },
     ResultUnknown { session: u64, job: u64, attempt: u32 },
+    // A typed handler sees neither its worker's requests nor their replies. `worker` takes the place of the session.
+    HandlerStarted { worker: u64, lease: Leased },
+    HandlerReturned { worker: u64, job: u64, attempt: u32, outcome: Outcome },
+    // A producer has read the output of this attempt, so its result was accepted.
+    OutputRead { worker: u64, job: u64, attempt: u32 },
     // A worker disappears; whatever it has under way will never be answered.
     WorkerDied { session: u64 },
     // A job of a healthy `Worker` was stopped or started again at `at_ns`. This is recorded at the end of the run.

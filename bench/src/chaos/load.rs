@@ -15,7 +15,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 /// More attempts than any run needs, so that every job can succeed.
-const ATTEMPTS: u32 = 1_000;
+pub(super) const ATTEMPTS: u32 = 1_000;
 /// Maximum number of bytes of a body after the submission's id.
 const BODY_MAX: usize = 512;
 const TASK_JOBS_MAX: u32 = 10;

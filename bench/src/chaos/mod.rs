@@ -7,6 +7,7 @@
 //! | `power`, `sweep` | power losses, and crashes at every step of a node's life |
 //! | `health` | whether `moso doctor` is right, and the cluster is whole |
 //! | `load`, `submitter`, `worker` | its clients |
+//! | `typed` | clients that use the typed API |
 //! | `chains` | tasks with steps, their workers, and their checks |
 //! | `history`, `checker` | what the clients did and were told, and whether it is consistent |
 //! | `usage` | whether the cluster's history has the CPU time that workers reported |
@@ -27,6 +28,7 @@ mod site;
 mod submitter;
 mod sweep;
 mod tools;
+mod typed;
 mod usage;
 mod worker;
 
@@ -132,7 +134,9 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
     // With fewer nodes or with zones, faults of any kind may take a majority.
     let mixed = nodes >= 3 && args.zones.is_none();
     let mut bystanders = Bystanders::start(&site.cluster, &operator(args, &site).await?, mixed).await?;
-    let mut crowd = Crowd::start(args, &load, Arc::new(chains), common.seed);
+    let access = Access::worker(&site.cluster)?;
+    let typed_workers = try_join_all((0..typed::WORKERS).map(|_| access.client())).await?;
+    let mut crowd = Crowd::start(args, &load, Arc::new(chains), typed_workers, common.seed);
     let began = Instant::now();
     disturb(args, &kinds, &mut site, &load, &mut rng, &mut report.calm).await?;
     (report.seconds, report.zone_failovers_ms) = (began.elapsed().as_secs_f64(), site.failovers_ms.clone());
@@ -164,11 +168,10 @@ async fn operator(args: &Chaos, site: &Site) -> Result<Client> {
 /// Also returns the proxies that delay the workers.
 async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<(Load, Vec<Proxy>)> {
     let queue = Queue { lease_ttl_ms: LEASE_MS, heartbeat_ms: HEARTBEAT_MS, ..Queue::default() };
-    operator(args, site)
-        .await?
-        .put_object(object_kind::QUEUE, QUEUE, &queue, None)
-        .await
-        .context("cannot configure the queue")?;
+    let operator = operator(args, site).await?;
+    for name in [QUEUE, typed::QUEUE] {
+        operator.put_object(object_kind::QUEUE, name, &queue, None).await.context("cannot configure the queue")?;
+    }
     let options = ClientOptions { call_deadline: CALL_DEADLINE, ..client_options(RETRY_BUDGET) };
     let client = Access::new(&site.cluster, "chaos", Role::Submitter)?.client_with(options.clone()).await?;
     let (mut access, mut proxies) = (Access::worker(&site.cluster)?, Vec::new());
@@ -189,7 +192,7 @@ struct Crowd {
 }
 
 impl Crowd {
-    fn start(args: &Chaos, load: &Arc<Load>, chains: Arc<Chains>, seed: u64) -> Crowd {
+    fn start(args: &Chaos, load: &Arc<Load>, chains: Arc<Chains>, typed_workers: Vec<Client>, seed: u64) -> Crowd {
         let mut seeds = StdRng::seed_from_u64(seed.wrapping_add(1));
         let (mut submitters, mut workers) = (JoinSet::new(), JoinSet::new());
         for _ in 0..args.submitters {
@@ -204,6 +207,12 @@ impl Crowd {
         }
         for _ in 0..CHAINS {
             submitters.spawn(chains.clone().submit(seeds.random()));
+        }
+        for _ in 0..typed::PRODUCERS {
+            submitters.spawn(typed::produce(load.clone(), seeds.random()));
+        }
+        for client in typed_workers {
+            workers.spawn(typed::work(load.clone(), client, seeds.random()));
         }
         Crowd { submitters, workers, chains }
     }
@@ -256,7 +265,10 @@ async fn conclude(
     load.enter(Phase::Drain);
     let ended = async { while crowd.submitters.join_next().await.is_some() {} };
     if tokio::time::timeout(args.bound, ended).await.is_err() {
-        site.problem(format!("a submission or task chain was still incomplete {:?} after the last fault", args.bound));
+        site.problem(format!(
+            "a submission, typed job or task chain was still incomplete {:?} after the last fault",
+            args.bound
+        ));
         crowd.submitters.shutdown().await;
     }
     let drained = finish::drain(site, args.bound).await?;

@@ -60,6 +60,8 @@ pub(super) struct Report {
     pub workers_died: u64,
     /// Tasks with steps whose follower has read each input once.
     pub chains: u64,
+    /// Jobs of the typed API whose output was read.
+    pub typed_jobs: u64,
     /// Acknowledged jobs or tasks that are missing at the end.
     pub lost: u64,
     /// Jobs with two successes or two records, and submissions with two tasks.
@@ -89,6 +91,7 @@ impl Report {
                 What::ResultUnknown { .. } => self.results_unknown += 1,
                 What::ResultFail { code, .. } => *self.results_refused.entry(code.clone()).or_default() += 1,
                 What::WorkerDied { .. } => self.workers_died += 1,
+                What::OutputRead { .. } => self.typed_jobs += 1,
                 _ => {}
             }
         }
@@ -117,7 +120,7 @@ impl Report {
 
     fn write(&self, out: &mut String) -> std::fmt::Result {
         let Report { seed, nodes, shards, seconds, drain_seconds, submits_refused, results_refused, .. } = self;
-        let Report { submits_unknown, leases_unknown, results_unknown, workers_died, chains, .. } = self;
+        let Report { submits_unknown, leases_unknown, results_unknown, workers_died, chains, typed_jobs, .. } = self;
         let Operations { submits, leases, heartbeats, results } = self.operations;
         let Calm { times, seconds: calm_seconds, per_s, slowest_per_s, .. } = self.calm;
         let Verdict { jobs, jobs_unacknowledged, successes, successes_unseen, leases_again, .. } = self.verdict;
@@ -133,6 +136,7 @@ successes   {successes} acknowledged, {successes_unseen} recorded but never ackn
 no reply   {submits_unknown} submissions, {leases_unknown} lease requests, {results_unknown} results; {workers_died} workers died
 refused     submissions {submits_refused:?}, results {results_refused:?}
 chains      {chains} tasks with steps, each with a follower that has read every input once
+typed API   {typed_jobs} jobs whose output was read
 drained     every job ended {drain_seconds:.1} s after the load
 "
         )?;

@@ -3,6 +3,7 @@
 
 pub mod against;
 pub mod broken_sites;
+pub mod capacity;
 pub mod choice;
 pub mod cleanup;
 pub mod counts;
@@ -24,4 +25,5 @@ pub mod shares;
 pub mod soak;
 pub mod survive;
 pub mod tasks;
+pub mod typed;
 pub mod wide_jobs;

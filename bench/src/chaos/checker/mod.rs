@@ -8,7 +8,7 @@ mod submission;
 #[cfg(test)]
 mod tests;
 
-use super::history::{Event, SubmissionId, What};
+use super::history::{Event, Outcome, SubmissionId, What};
 use crate::args::FaultKind;
 use job::{Attempt, JobRecord};
 use serde::Serialize;
@@ -149,7 +149,15 @@ impl Checker {
                     self.jobs.entry(job).or_default().kept(Attempt { number, session: *session }, sent_ns);
                 }
             }
-            &What::ResultInvoke { session, job, attempt: number, outcome } => {
+            // The lease may have been requested at any time since the run began.
+            What::HandlerStarted { worker, lease } => {
+                self.jobs.entry(lease.job).or_default().leased(lease, *worker, 0, ns)
+            }
+            &What::OutputRead { worker: session, job, attempt: number } => {
+                self.jobs.entry(job).or_default().accepted(Attempt { number, session }, Outcome::Finished, ns);
+            }
+            &What::ResultInvoke { session, job, attempt: number, outcome }
+            | &What::HandlerReturned { worker: session, job, attempt: number, outcome } => {
                 self.jobs.entry(job).or_default().reported(Attempt { number, session }, outcome, ns);
             }
             &What::ResultOk { session, job, attempt: number, outcome } => {

@@ -1,7 +1,7 @@
 //! Histories with planted violations, each found by exactly its rule, and unusual ones that break none.
 
 use super::*;
-use crate::chaos::history::{Leased, Outcome};
+use crate::chaos::history::Leased;
 
 const A: u64 = 0xa;
 const B: u64 = 0xb;
@@ -306,4 +306,19 @@ fn only_a_job_without_grace_may_be_interrupted_and_only_while_a_majority_is_down
         let verdict = check(&events.map(|(s, what)| Event { ns: s * second, what }));
         assert_eq!((verdict.broken(Rule::Interrupted), verdict.interrupted_without_grace), counts, "{kind} {at_s}");
     }
+}
+
+#[test]
+fn typed_handlers_and_outputs_follow_the_same_rules() {
+    let broken = |handled: &[u32], read: u32, found: u32| {
+        let story = handled.iter().fold(Story::submitted(), |story, &attempt| {
+            let lease = Leased { job: JOB, attempt, task: TASK, index: 0, submission: SUBMISSION, ttl_ms: 0 };
+            let returned = What::HandlerReturned { worker: A, job: JOB, attempt, outcome: Outcome::Finished };
+            story.then(What::HandlerStarted { worker: A, lease }).then(returned)
+        });
+        story.then(What::OutputRead { worker: A, job: JOB, attempt: read }).found(found, 0).broken()
+    };
+    assert_eq!(broken(&[1, 2], 2, 2), []);
+    assert_eq!(broken(&[1, 1], 1, 1), [Rule::AttemptReused]);
+    assert_eq!(broken(&[1, 2], 1, 2), [Rule::LeasedAfterEnd, Rule::ForeignEnd]);
 }
