@@ -70,6 +70,9 @@ fn fixed(part: u64) {
         ("workflows: ends notified", 40),
         ("workflows: forgotten", 10),
         ("workflows: refused, version_mismatch", 20),
+        ("schedules: fired", 100),
+        ("schedules: fired after a clock correction", 5),
+        ("schedules: stale decisions", 20),
         ("Blobs", 200),
     ];
     for (what, least) in least {

@@ -84,6 +84,8 @@ pub struct ShardSlot {
     pub pending: AtomicBool,
     /// The leader has something to do for workflows or notifications.
     pub has_effects: AtomicBool,
+    /// When the leader must next look at its schedules, Unix ms.
+    pub schedules_wake_ms: AtomicU64,
     /// Index up to which the log may be truncated, according to the leader: every replica has these entries on disk, or
     /// is sent a snapshot.
     pub matched: AtomicU64,
@@ -113,6 +115,7 @@ impl ShardSlot {
             applied: Default::default(),
             pending: Default::default(),
             has_effects: Default::default(),
+            schedules_wake_ms: u64::MAX.into(),
             matched: Default::default(),
             ended: Default::default(),
             named: Default::default(),

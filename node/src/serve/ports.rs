@@ -44,6 +44,7 @@ use moso_proto::v1::files_server::FilesServer;
 use moso_proto::v1::jobs_server::JobsServer;
 use moso_proto::v1::login_server::LoginServer;
 use moso_proto::v1::provisioning_server::ProvisioningServer;
+use moso_proto::v1::schedules_server::SchedulesServer;
 use moso_proto::v1::sites_server::SitesServer;
 use moso_proto::v1::tasks_server::TasksServer;
 use moso_proto::v1::worker_tokens_server::WorkerTokensServer;
@@ -138,6 +139,7 @@ impl Ports {
         let upload_life = Duration::from_secs(config.panda_upload_s);
         let jobs =
             JobsApi::new(services.router.clone(), services.guard.clone(), upload_life, gate.clone(), stop.clone());
+        background.restarting("schedules", &jobs, JobsApi::run_schedules);
         let (service, uploads) = panda_and_uploads(&services, rucio, config, jobs.clone());
         let files = FilesApi { uploads, jobs: jobs.clone(), router: services.router.clone() };
         let may_end = is_told_to_stop(&stop);
@@ -202,6 +204,7 @@ async fn serve_api(
     let attempts = AttemptsServer::new(jobs.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
+    let schedules = SchedulesServer::new(jobs.clone());
     let jobs = JobsServer::new(jobs)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
@@ -229,6 +232,7 @@ async fn serve_api(
         .layer(InterceptorLayer::new(move |request| identify(&guard, request)))
         .add_service(jobs)
         .add_service(tasks)
+        .add_service(schedules)
         .add_service(attempts)
         .add_service(workers)
         .add_service(admin)

@@ -7,6 +7,7 @@ mod counts;
 mod jobs;
 mod lists;
 mod meta;
+mod schedules;
 mod single;
 mod tasks;
 mod window;

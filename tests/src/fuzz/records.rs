@@ -8,7 +8,7 @@ use moso_queue::machine::check;
 use moso_queue::records::command::{Command, EntryBuilder, read_entry};
 use moso_queue::{Effects, Machine};
 
-pub(super) const KINDS: [&str; 15] = [
+pub(super) const KINDS: [&str; 16] = [
     "job",
     "task",
     "class",
@@ -24,6 +24,7 @@ pub(super) const KINDS: [&str; 15] = [
     "checked",
     "setbacks",
     "failed_starts",
+    "schedule",
 ];
 
 /// Reads the bytes as the sample `name`. Each value has one encoding.

@@ -3,10 +3,11 @@
 //! A sample consists of the kind of call, the length of the request in four bytes, the request, and the reply.
 
 use super::Value;
+use super::schedules::schedule;
 use bytes::Bytes;
 use moso_node::model::rpc::{Call, Format};
 use moso_node::shards::calls;
-use moso_node::shards::calls::{FindDownstream, Receive, ResumeTask};
+use moso_node::shards::calls::{FindDownstream, GetSchedule, ListSchedules, Receive, ResumeTask};
 use moso_queue::Fault;
 use moso_queue::records::workflow::Outputs;
 
@@ -150,6 +151,8 @@ pub(super) fn samples() -> impl Iterator<Item = (String, Vec<u8>)> {
     let parent = Outputs { jobs: 3, last_ms: 9, succeeded: Some(true) };
     in_both_formats.chain([
         current("FindDownstream", &FindDownstream { upstream: [5, 6].into() }, &vec![7, 8]),
+        current("GetSchedule", &GetSchedule { key: schedule().key }, &Some(schedule())),
+        current("ListSchedules", &ListSchedules { from: schedule().key, one_owner: true, limit: 9 }, &vec![schedule()]),
         current("ResumeTask", &ResumeTask { task: 7, parent }, &()),
     ])
 }

@@ -135,6 +135,7 @@ impl Case {
         if self.seed % 5 == 4 {
             plan.add_wrong_clocks(self.seed % 20 == 19);
         }
+        plan.schedules = matches!(self.seed % 10, 3 | 4);
         plan.last_is_added = self.seed % 11 == 3 && plan.replicas >= 3;
         for what in &self.trims {
             trim::apply(&mut plan, what);

@@ -10,7 +10,7 @@ use super::members_log::MembersLog;
 use super::state::Keyed;
 use super::stored::Stored;
 use super::violation::{Check, Violation};
-use super::workflows::Ledger;
+use super::workflows::{Ledger, Periods};
 use super::{Env, rules};
 use crate::ensure_that;
 use bytes::Bytes;
@@ -65,6 +65,7 @@ pub struct Oracle {
     ended_tasks: BTreeMap<u64, Vec<u8>>,
     gates: Gates,
     pub ledger: Ledger,
+    periods: Periods,
     /// Bodies of all jobs and arrays.
     bodies: BTreeMap<u64, Bytes>,
     submissions: BTreeMap<[u8; 16], (u64, u32)>,
@@ -91,6 +92,7 @@ impl Oracle {
             ended_tasks: BTreeMap::new(),
             gates: Gates::default(),
             ledger: Ledger::default(),
+            periods: Periods::default(),
             bodies: BTreeMap::new(),
             submissions: BTreeMap::new(),
             invoked: BTreeSet::new(),
@@ -265,7 +267,7 @@ impl Oracle {
             (Command::Submit(submit), Reply::Submitted { task, jobs, repeated }) => {
                 self.check_submitted((submit.submission, submit.content), (*task, *jobs), *repeated)?;
             }
-            (Command::SubmitWorkflow(_), Reply::Submitted { .. }) => {}
+            (Command::SubmitWorkflow(_) | Command::Schedule(_), Reply::Submitted { .. }) => {}
             (Command::Extend(extend), Reply::Submitted { .. }) if self.ledger.has(extend.task) => {}
             // A repeat is still recognised after its task was forgotten.
             (Command::Extend(extend), Reply::Submitted { repeated: true, .. })
@@ -301,6 +303,7 @@ impl Oracle {
             _ => ensure_that!("reply fits command", false, "{reply:?}"),
         }
         self.gates.applied(command, reply)?;
+        self.periods.applied(env, &self.machine, command, reply)?;
         self.ledger.applied(env, (&self.machine, &self.stored.records.keyed), command, reply)?;
         self.ledger.ended(env, effects)?;
         self.check_ends(env, command, effects)?;

@@ -138,6 +138,8 @@ plan! { |rng|
     level: u32 = one_of(rng, [level::FIRST, level::LEVEL, level::LEVEL, level::LEVEL]),
     /// Whether there are tasks with steps, and blobs.
     workflows: bool = false,
+    /// Whether there are periodic tasks.
+    schedules: bool = false,
     /// Whether clocks are wrong by hours or years.
     wrong_clocks: bool = false,
     /// Whether the cluster gets to the newest feature level only when the faults end.

@@ -35,7 +35,7 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
             consequence || (from.is_none() && matches!(to, Waiting | Defined | Throttled | Activated))
         }
         Command::Prune { .. } | Command::Progress(_) | Command::Level(_) | Command::Extend(_) => false,
-        Command::SubmitWorkflow(_) | Command::Update(_) | Command::Blobs(_) => false,
+        Command::SubmitWorkflow(_) | Command::Update(_) | Command::Blobs(_) | Command::Schedule(_) => false,
     }
 }
 

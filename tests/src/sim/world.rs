@@ -40,6 +40,9 @@ impl World {
         if env.plan.workflows {
             clients.extend(workflows::clients(clients.len()));
         }
+        if env.plan.schedules {
+            clients.push(workflows::scheduler(clients.len()));
+        }
         World { env, watch, nodes, clients, acked_before_calm: 0, over: false }
     }
 
@@ -166,6 +169,9 @@ impl World {
             }
             if let Some(steps) = machine.workflows_below("", u64::MAX).next().and_then(|task| machine.steps(task)) {
                 return Err(format!("shard {shard}: a workflow has not ended: {steps:?}"));
+            }
+            if let Some(schedule) = machine.schedules().next() {
+                return Err(format!("shard {shard}: a schedule has not fired since the faults ended: {schedule:?}"));
             }
             if let Some(reopened) = machine.reopened().next() {
                 return Err(format!("shard {shard}: downstream tasks were not resumed: {reopened:?}"));

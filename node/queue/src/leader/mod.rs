@@ -8,4 +8,5 @@ pub mod leases;
 pub mod ready_jobs;
 pub(crate) mod rerun;
 pub mod rights;
+pub mod schedules;
 pub mod select;

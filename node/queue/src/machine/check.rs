@@ -27,6 +27,10 @@ pub fn check(machine: &Machine) -> Result<(), String> {
     if let Some(seq) = machine.failed_starts.keys().find(|seq| machine.task(**seq).is_none()) {
         return Err(format!("task {seq} is no longer live, but its records of failed job starts were not deleted"));
     }
+    if let Some(schedule) = machine.schedules().find(|s| s.after_ms > machine.now_ms || s.last_task >= machine.next_seq)
+    {
+        return Err(format!("schedule {:?} is ahead of the shard's time or task numbers", schedule.key));
+    }
     check_totals(machine)
 }
 
@@ -60,12 +64,14 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
             setbacks: _,
             failed_starts: _,
             reopened: _,
+            schedules: _,
+            schedule_wakes,
             by_owner,
             due_workflows,
             due_notices,
             touched,
         } = machine;
-        let indexes = (by_owner, due_workflows, due_notices, touched);
+        let indexes = (by_owner, due_workflows, due_notices, schedule_wakes, touched);
         (shard, now_ms, next_seq, ended_jobs, dedup_floor_ms, level, rounds, unmade, task_bytes, indexes)
     }
     let stored = |job: &Job| Job { beat_ms: 0, phase: 0, reserved: false, ..*job };
@@ -84,6 +90,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("setback", memory.setbacks.values(), loaded.setbacks.values())?;
     same("failed start", memory.failed_starts.values(), loaded.failed_starts.values())?;
     same("reopened task", memory.reopened.values(), loaded.reopened.values())?;
+    same("schedule", memory.schedules(), loaded.schedules())?;
     same("session", memory.holders.iter(), loaded.holders.iter())
 }
 

@@ -181,6 +181,10 @@ impl Machine {
                 let task = self.notices.load(key, value, Loading)?;
                 self.index_notices(task);
             }
+            Some(&rows::SCHEDULE) => {
+                let key = self.schedules.load(key, value, Loading)?;
+                self.index_schedule(key);
+            }
             Some(&rows::USAGE) => drop(self.usage.load(key, value, Loading)?),
             Some(&rows::QUEUE_USE) => drop(self.queue_use.load(key, value, Loading)?),
             Some(&rows::JUMPS) => self.jumps.load(key, value, Loading)?,

@@ -25,6 +25,7 @@ mod reclass;
 mod refusal;
 mod rerun;
 mod results;
+mod schedules;
 mod setbacks;
 mod submit;
 pub mod tables;
@@ -43,6 +44,7 @@ use crate::records::command::{Command, Reply, read_entry};
 use crate::records::effect::Effects;
 use crate::records::job::{Job, Progress, Reason, Report, WorkDone};
 use crate::records::notice::Notices;
+use crate::records::schedule::{Schedule, ScheduleKey};
 use crate::records::task::Task;
 use crate::records::time::Jumps;
 use crate::records::workflow::{Reopened, Workflow};
@@ -86,10 +88,12 @@ pub struct Machine {
     pub(crate) setbacks: Records<Setbacks>,
     pub(crate) failed_starts: Records<FailedStarts>,
     pub(crate) reopened: Records<Reopened>,
-    /// Indexes of live workflows and notifications. Loading rebuilds them.
+    pub(crate) schedules: Records<Schedule>,
+    /// Indexes of live workflows, notifications and schedules. Loading rebuilds them.
     pub(crate) by_owner: BTreeSet<(Arc<str>, u64)>,
     pub(crate) due_workflows: BTreeSet<u64>,
     pub(crate) due_notices: BTreeSet<u64>,
+    pub(crate) schedule_wakes: BTreeSet<(u64, ScheduleKey)>,
     /// Tasks that the current command has changed. Empty between commands.
     pub(crate) touched: BTreeSet<u64>,
 }
@@ -121,9 +125,11 @@ impl Machine {
             setbacks: Records::default(),
             failed_starts: Records::default(),
             reopened: Records::default(),
+            schedules: Records::default(),
             by_owner: BTreeSet::new(),
             due_workflows: BTreeSet::new(),
             due_notices: BTreeSet::new(),
+            schedule_wakes: BTreeSet::new(),
             touched: BTreeSet::new(),
         }
     }
@@ -153,6 +159,7 @@ impl Machine {
         self.setbacks.take_marks(effects);
         self.failed_starts.take_marks(effects);
         self.reopened.take_marks(effects);
+        self.schedules.take_marks(effects);
         Ok(())
     }
 
@@ -182,6 +189,7 @@ impl Machine {
             Command::SubmitWorkflow(submit) => self.submit_workflow(*submit, effects),
             Command::Update(update) => self.update(*update, effects),
             Command::Blobs(change) => self.change_blobs(*change, effects),
+            Command::Schedule(command) => self.change_schedule(*command, effects),
         }
     }
 
@@ -290,6 +298,7 @@ impl Machine {
             + self.holders.len() * 96
             + (self.logged.len() + self.setbacks.len()) * 192
             + (self.workflows.len() + self.notices.len()) * 512
+            + self.schedules.len() * 2_048
     }
 
     /// A fingerprint of the replicated state that does not depend on its order in memory. Replicas with the same
@@ -326,7 +335,12 @@ impl Machine {
         tables
             .into_iter()
             .chain([self.queue_use.digest(), self.jumps.digest(), self.logged.digest()])
-            .chain([self.setbacks.digest(), self.failed_starts.digest(), self.reopened.digest()])
+            .chain([
+                self.setbacks.digest(),
+                self.failed_starts.digest(),
+                self.reopened.digest(),
+                self.schedules.digest(),
+            ])
             .fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
     }
 }

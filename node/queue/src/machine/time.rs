@@ -51,6 +51,7 @@ impl Machine {
             return self.jumps.insert(jumps);
         }
         self.move_records(|time_ms| jumps.moved_ms(time_ms, from_ms, to_ms));
+        self.set_back_schedules();
         // If the floor stayed in the future, no client with a right clock could submit until then.
         if self.dedup_floor_ms > to_ms + JUMP_MS {
             jumps.forgotten_ms = jumps.forgotten_ms.max(self.dedup_floor_ms);

@@ -9,6 +9,7 @@ use crate::records::blob::BlobChange;
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Progress, Report};
 use crate::records::plan::{Step, Then};
+use crate::records::schedule::ScheduleCommand;
 use bytes::Bytes;
 use moso_proto::{Code, JobState};
 use serde::{Deserialize, Serialize};
@@ -201,6 +202,8 @@ pub enum Command {
     SubmitWorkflow(Box<SubmitWorkflow>),
     Update(Box<Update>),
     Blobs(Box<BlobChange>),
+    /// From feature level 9 on.
+    Schedule(Box<ScheduleCommand>),
 }
 
 /// The verdict on a result.

@@ -13,6 +13,7 @@ pub mod origin;
 pub mod plan;
 mod rest_end;
 pub mod rows;
+pub mod schedule;
 mod submit;
 pub mod task;
 pub mod time;

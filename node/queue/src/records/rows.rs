@@ -12,6 +12,7 @@
 //!                 08 | seq                      returns and lost workers of a job
 //!                 09 | seq                      failures to start a task's jobs
 //!                 0a | seq                      reopened workflow whose downstream tasks must be resumed
+//!                 0b | owner 0 | name 0         schedule
 //! workflows       10 | seq                      ended job
 //!                 11 | step | n u32             end time and number of the n-th job of a step that finished
 //!                 12 | seq                      ended workflow
@@ -69,17 +70,18 @@ pub(crate) const PROGRESS: u8 = 7;
 pub(crate) const SETBACKS: u8 = 8;
 pub(crate) const FAILED_STARTS: u8 = 9;
 pub(crate) const REOPENED: u8 = 10;
+pub(crate) const SCHEDULE: u8 = 11;
 
 /// The rows that [`Machine::load_row`](crate::Machine::load_row) needs.
 pub fn loaded() -> Range<Vec<u8>> {
-    vec![WORKFLOW]..vec![REOPENED + 1]
+    vec![WORKFLOW]..vec![SCHEDULE + 1]
 }
 
 pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {
     [&[kind][..], &number.to_be_bytes()].concat()
 }
 
-fn named(kind: u8, names: &[&str]) -> Vec<u8> {
+pub(crate) fn named(kind: u8, names: &[&str]) -> Vec<u8> {
     let mut key = vec![kind];
     names.iter().for_each(|name| key.extend(name.bytes().chain([0])));
     key

@@ -11,6 +11,7 @@ mod print;
 mod print_rows;
 mod random;
 mod random_workflows;
+mod schedules;
 mod scripts;
 mod store;
 mod strategies;

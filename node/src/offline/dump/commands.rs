@@ -4,6 +4,7 @@ use super::hex;
 use bytes::Bytes;
 use moso_queue::meta::MetaCommand;
 use moso_queue::records::command::{Command, JobResult, Submit, Target, read_entry};
+use moso_queue::records::schedule::{Change, Verdict};
 use serde_json::{Value, json};
 
 /// Decodes time and commands of an entry.
@@ -59,12 +60,22 @@ fn shown(command: &Command) -> Value {
             let (work, key) = (submission(&submit.work), &submit.options.key);
             json!({ "work": work, "build": build, "merge": merge, "watch": watch, "close": close, "key": key })
         }
+        Command::Schedule(command) => json!({ "schedule": command.key, "change": schedule_change(&command.change) }),
         Command::Update(update) => json!({ "update": update }),
         Command::Blobs(change) => {
             let chunk =
                 change.chunk.as_ref().map(|(_, number, bytes)| json!({ "number": number, "bytes": bytes.len() }));
             json!({ "blob": change.add, "remove": change.remove, "chunk": chunk })
         }
+    }
+}
+
+/// Leaves out bodies, as for submissions.
+fn schedule_change(change: &Change) -> Value {
+    match change {
+        Change::Put(new) => json!({ "cron": new.cron, "time_zone": new.time_zone, "task_bytes": new.template.len() }),
+        Change::Advance(advance, Verdict::Submit(task)) => json!({ "fire": advance, "task_bytes": task.len() }),
+        other => json!(other),
     }
 }
 

@@ -14,6 +14,7 @@ use moso_queue::Machine;
 use moso_queue::meta::MetaMachine;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{EndedJob, Job};
+use moso_queue::records::schedule::Schedule;
 use moso_queue::records::task::Task;
 use std::collections::BTreeSet;
 use std::io;
@@ -78,6 +79,9 @@ fn dump_machine(machine: &Machine, printer: &mut Printer<'_>) -> io::Result<()> 
     for task in machine.tasks_from(0) {
         printer.print(&task_line("task", shard, task))?;
     }
+    for schedule in machine.schedules() {
+        printer.print(&schedule_line(shard, schedule))?;
+    }
     let mut sessions = BTreeSet::new();
     for job in machine.jobs().from(0) {
         printer.print(&job_line("job", shard, job))?;
@@ -94,6 +98,20 @@ fn dump_machine(machine: &Machine, printer: &mut Printer<'_>) -> io::Result<()> 
         printer.print(&line)?;
     }
     Ok(())
+}
+
+fn schedule_line(shard: u16, schedule: &Schedule) -> Line {
+    Line::new("schedule")
+        .with("shard", shard)
+        .with("owner", &*schedule.key.owner)
+        .with("name", &*schedule.key.name)
+        .with("cron", &*schedule.definition.cron)
+        .with("time_zone", &*schedule.definition.time_zone)
+        .with("paused", schedule.paused)
+        .with("after_ms", schedule.after_ms)
+        .with("wake_ms", schedule.wake_ms)
+        .with_some("last_task", schedule.last_task)
+        .with_some("error", schedule.error.as_ref().map_or("", |(_, text)| text))
 }
 
 fn job_line(what: &'static str, shard: u16, job: &Job) -> Line {

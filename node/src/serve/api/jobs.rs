@@ -16,6 +16,7 @@ mod max_running;
 mod newest;
 mod partial;
 mod rerun;
+mod schedules;
 mod service;
 mod submissions;
 mod submit;

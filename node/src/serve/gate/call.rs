@@ -35,7 +35,7 @@ impl Kind {
     fn of(path: &str) -> Kind {
         let question = Kind { share: share::READS, bytes: QUESTION_BYTES, stream: false, submits: false };
         match path.rsplit('/').next().unwrap_or_default() {
-            "Submit" | "SubmitPlan" | "Extend" | "SubmitTask" => {
+            "Submit" | "SubmitPlan" | "Extend" | "SubmitTask" | "PutSchedule" => {
                 Kind { share: share::SUBMISSIONS, bytes: CALL_BYTES, submits: true, ..question }
             }
             "SubmitStream" => Kind { share: share::SUBMISSIONS, bytes: STREAM_BYTES, stream: true, ..question },
@@ -45,7 +45,9 @@ impl Kind {
             | "Cluster" | "FindTasks" | "GetInputs" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
             // It mostly waits, and its reply is small for a list.
             "AwaitJobs" => Kind { bytes: 4 * STREAM_BYTES, ..question },
-            "DryRun" | "FindDownstream" | "ListAttempts" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
+            "DryRun" | "FindDownstream" | "ListAttempts" | "ListSchedules" => {
+                Kind { share: share::LISTS, bytes: LIST_BYTES, ..question }
+            }
             // A reply holds the descriptor of a whole `.proto` file.
             "ServerReflectionInfo" => Kind { share: share::LISTS, bytes: 4 * STREAM_BYTES, stream: true, ..question },
             _ => question,

@@ -7,6 +7,7 @@ mod compat;
 mod jobs;
 mod lists;
 mod nodes;
+mod schedules;
 mod table;
 mod tasks;
 #[cfg(test)]
@@ -17,5 +18,6 @@ pub use commands::*;
 pub use jobs::*;
 pub use lists::*;
 pub use nodes::*;
+pub use schedules::*;
 pub use table::{Read, Receive, Write, decode, is_proposal, is_read_or_write};
 pub use tasks::*;

@@ -1,7 +1,7 @@
 //! The kind and the reply type of every call.
 
 use super::compat::OldFormat;
-use super::{blobs::*, commands::*, jobs::*, lists::*, nodes::*, tasks::*};
+use super::{blobs::*, commands::*, jobs::*, lists::*, nodes::*, schedules::*, tasks::*};
 use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
 use crate::model::compat::kind;
 use crate::model::rpc::{Call, Format, named, protobuf, raw};
@@ -17,6 +17,7 @@ use moso_queue::meta::Object;
 use moso_queue::records::blob::Blob;
 use moso_queue::records::command::Reply;
 use moso_queue::records::notice::Notices;
+use moso_queue::records::schedule::Schedule;
 use moso_queue::records::workflow::Outputs;
 use moso_uploads::{Chunk, ChunkRequest};
 use std::collections::BTreeSet;
@@ -128,6 +129,8 @@ calls! {
     96 Read: CountClassesIn => Classes;
     97 Read: Awaited => v1::JobEnds as protobuf;
     98 Read: FindDownstream => Vec<u64>;
+    110 Read: GetSchedule => Option<Schedule>;
+    111 Read: ListSchedules => Vec<Schedule>;
 
     192 Write: RerunCall => RerunReply;
     193 Write: ExtendTask => Reply;

@@ -21,6 +21,7 @@ use moso_queue::dispatch::quotas::ShardQuotas;
 use moso_queue::dispatch::ready::Popped;
 use moso_queue::dispatch::usage::Usage;
 use moso_queue::leader::leases::{Grant, grant, pick_from_task, ready, ttl_ms, usage, used_of};
+use moso_queue::leader::schedules;
 use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::class::Numbers;
@@ -275,6 +276,7 @@ impl Group<JobShard> {
         ready.keys().for_each(|&queue| drop(node_state.busy.get_or_insert(queue)));
         slot.ready.store(Arc::new(ready));
         slot.has_effects.store(leads && machine.has_effects_due(), Ordering::Relaxed);
+        slot.schedules_wake_ms.store(schedules::wake_ms(machine), Ordering::Relaxed);
         slot.pending.store(self.core().has_pending(), Ordering::Relaxed);
     }
 

@@ -166,6 +166,12 @@ impl ShardCall for BlobsOfTask {
 impl ShardCall for IsBlobKept {
     async fn run(self, asked: ShardQuery<'_>) -> Result<bool, Fault> {
         let keys = rows::by_blob(&self.name, 0)..rows::by_blob(&self.name, u64::MAX);
+        let by_schedule = on_reactor(asked.local, asked.shard, move |s| {
+            s.machine.schedules().flat_map(|schedule| &schedule.definition.files).any(|name| **name == *self.name)
+        });
+        if by_schedule.await? {
+            return Ok(true);
+        }
         asked.read_store(move |store| Ok(!store.first_keyed(keys, 1).map_err(Error::into_fault)?.is_empty())).await
     }
 }

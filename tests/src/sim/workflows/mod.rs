@@ -5,6 +5,7 @@
 //! leader.rs              what leaders do outside the log: follow parents, register, notify, forget
 //! reads.rs proposer.rs   what these read in a shard, and how their commands get there, often late or twice
 //! ledger.rs              the checks: a record of its own of every task
+//! schedules.rs           periodic tasks, with their own client and checks
 //! ```
 
 mod leader;
@@ -12,11 +13,13 @@ mod ledger;
 mod owner;
 mod proposer;
 mod reads;
+mod schedules;
 mod uploader;
 
 use super::calls::Client;
 pub use ledger::{Ledger, check_followers};
 use proposer::Proposer;
+pub use schedules::Periods;
 
 /// The clients, with numbers from `first` on.
 pub fn clients(first: usize) -> [Box<dyn Client>; 3] {
@@ -25,4 +28,9 @@ pub fn clients(first: usize) -> [Box<dyn Client>; 3] {
         Box::new(Proposer::new(first + 1, leader::decide)),
         Box::new(Proposer::new(first + 2, uploader::decide)),
     ]
+}
+
+/// The client that declares and fires schedules.
+pub fn scheduler(number: usize) -> Box<dyn Client> {
+    Box::new(Proposer::new(number, schedules::decide))
 }

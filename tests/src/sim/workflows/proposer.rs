@@ -58,7 +58,9 @@ impl Client for Proposer {
         env.cover.count(&format!("workflows: refused, {}", refusal.code));
         // A stale read, a quota, a task that takes no more jobs, or a leader's clock that is far from the client's.
         let codes = [Code::VersionMismatch, Code::TooLarge, Code::WrongState, Code::SubmissionExpired, Code::Invalid];
-        ensure_that!("submission refused for a reason", codes.contains(&refusal.code), "{refusal:?}");
+        // A late command may name a schedule that was removed.
+        let is_removed = env.plan.schedules && refusal.code == Code::NotFound;
+        ensure_that!("submission refused for a reason", is_removed || codes.contains(&refusal.code), "{refusal:?}");
         Ok(())
     }
 

@@ -41,6 +41,7 @@ const CHUNK: u8 = 20;
 const PROGRESS: u8 = 23;
 /// A submission whose other fields are followed by an origin, and optionally by a plan.
 const SUBMIT_ORIGIN: u8 = 28;
+const SCHEDULE: u8 = 30;
 
 impl Command {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -122,6 +123,7 @@ impl Command {
             }
             Command::SubmitWorkflow(submit) => submit.encode(out),
             Command::Progress(all) => put_value(out, PROGRESS, all),
+            Command::Schedule(command) => put_value(out, SCHEDULE, command),
             Command::Update(update) => put_value(out, UPDATE, update),
             Command::Blobs(change) => put_value(out, if change.chunk.is_some() { CHUNK } else { BLOBS }, change),
         }
@@ -165,6 +167,7 @@ impl Command {
             LEVEL => Command::Level(get.u32()?),
             SUBMIT_WORKFLOW => Command::SubmitWorkflow(Box::new(SubmitWorkflow::decode(&mut get)?)),
             PROGRESS => Command::Progress(decode_value(&get.bytes()?, "command")?),
+            SCHEDULE => Command::Schedule(decode_value(&get.bytes()?, "command")?),
             UPDATE => Command::Update(decode_value(&get.bytes()?, "command")?),
             kind @ (BLOBS | CHUNK) => match decode_value::<Box<BlobChange>>(&get.bytes()?, "command")? {
                 change if change.chunk.is_some() == (kind == CHUNK) => Command::Blobs(change),

@@ -2,7 +2,7 @@
 
 mod layouts;
 
-use super::{blobs::*, commands::*, jobs::*, lists::*, nodes::*, tasks::*};
+use super::{blobs::*, commands::*, jobs::*, lists::*, nodes::*, schedules::*, tasks::*};
 use crate::model::calls::HeartbeatCall;
 use crate::model::compat::kind;
 use crate::model::compat::layout::{self, Frozen};
@@ -104,3 +104,5 @@ old_formats! {
 
 impl OldFormat for FindDownstream {}
 impl OldFormat for ResumeTask {}
+impl OldFormat for GetSchedule {}
+impl OldFormat for ListSchedules {}

@@ -1,0 +1,173 @@
+//! The service for schedules.
+
+mod firing;
+
+use super::{JobsApi, PAGE};
+use crate::serve::api::caller::caller;
+use crate::serve::api::check;
+use crate::serve::api::sites::meta_at_level;
+use crate::serve::status::invalid;
+use crate::shards::calls::{GetSchedule, ListSchedules};
+use futures::{StreamExt as _, TryStreamExt as _};
+use moso_proto::v1::{self, schedules_server::Schedules};
+use moso_proto::{ShardId, level};
+use moso_queue::leader::rights::Principal;
+use moso_queue::leader::rights::start::{Start, Way};
+use moso_queue::leader::schedules;
+use moso_queue::records::schedule::{Change, Schedule, ScheduleKey};
+use moso_queue::{Fault, Reply};
+use tonic::{Request, Response, Status};
+
+/// Maximum number of schedules on a page, which must fit into a message.
+const PAGE_MAX: u32 = 1_000;
+/// Number of shards that a list reads at a time. Each may return a whole page.
+const SHARDS_AT_ONCE: usize = 8;
+/// Number of upcoming periods in the view of a single schedule.
+const PERIODS_SHOWN: usize = 5;
+
+type Answer<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl Schedules for JobsApi {
+    async fn put_schedule(&self, request: Request<v1::ScheduleSpec>) -> Answer<v1::ScheduleView> {
+        let who = caller(&request)?;
+        self.show_schedule(&who, self.declare_schedule(&who, request.into_inner()).await)
+    }
+
+    async fn get_schedule(&self, request: Request<v1::ScheduleKey>) -> Answer<v1::ScheduleView> {
+        let (who, v1::ScheduleKey { owner, name }) = (caller(&request)?, request.into_inner());
+        self.show_schedule(&who, self.schedule(&who, &owner, &name).await)
+    }
+
+    async fn list_schedules(&self, request: Request<v1::ListSchedulesRequest>) -> Answer<v1::ScheduleList> {
+        let who = caller(&request)?;
+        self.answer(self.schedule_page(&who, request.into_inner()).await)
+    }
+
+    async fn pause_schedule(&self, request: Request<v1::PauseScheduleRequest>) -> Answer<v1::ScheduleView> {
+        let (who, v1::PauseScheduleRequest { owner, name, paused }) = (caller(&request)?, request.into_inner());
+        let (verb, change) = if paused { ("pause", Change::Pause) } else { ("resume", Change::Resume) };
+        let before = self.steer_schedule(&who, &owner, &name, verb, change).await;
+        self.show_schedule(&who, before.map(|before| Schedule { paused, ..before }))
+    }
+
+    async fn remove_schedule(&self, request: Request<v1::ScheduleKey>) -> Answer<v1::ScheduleView> {
+        let (who, v1::ScheduleKey { owner, name }) = (caller(&request)?, request.into_inner());
+        self.show_schedule(&who, self.steer_schedule(&who, &owner, &name, "remove", Change::Remove).await)
+    }
+}
+
+impl JobsApi {
+    async fn needs_schedules(&self) -> Result<(), Fault> {
+        meta_at_level(&self.router, level::SCHEDULES, "a schedule").await.map(drop)
+    }
+
+    fn shard_of_schedule(&self, key: &ScheduleKey) -> ShardId {
+        self.shard_of_key(&key.owner, &key.name)
+    }
+
+    fn schedule_view(&self, who: &Principal, schedule: &Schedule, periods: usize) -> v1::ScheduleView {
+        schedules::view(schedule, self.shard_of_schedule(&schedule.key), who, self.clock.wall_ms(), periods)
+    }
+
+    fn show_schedule(&self, who: &Principal, schedule: Result<Schedule, Fault>) -> Answer<v1::ScheduleView> {
+        self.answer(schedule.map(|schedule| self.schedule_view(who, &schedule, PERIODS_SHOWN)))
+    }
+
+    async fn schedule(&self, who: &Principal, owner: &str, name: &str) -> Result<Schedule, Fault> {
+        self.needs_schedules().await?;
+        let owner = check::name("owner", if owner.is_empty() { &who.user } else { owner })?;
+        let call = GetSchedule { key: ScheduleKey::new(owner, check::name("name", name)?) };
+        let found = self.router.query(self.shard_of_schedule(&call.key).0, &call).await?;
+        found.ok_or_else(|| call.key.not_found().into())
+    }
+
+    async fn declare_schedule(&self, who: &Principal, spec: v1::ScheduleSpec) -> Result<Schedule, Fault> {
+        self.needs_schedules().await?;
+        let now_ms = self.clock.wall_ms();
+        let (key, definition) = schedules::define(spec, who, now_ms)?;
+        // This task is never submitted. Admitting it checks the caller's rights and the template, and keeps the files.
+        self.admit_scheduled(who, &key, schedules::task_for(&key, &definition, now_ms, now_ms, [0; 16])?).await?;
+        self.change_schedule(who, &key, "put", Change::Put(definition)).await?;
+        self.schedule(who, &key.owner, &key.name).await
+    }
+
+    /// Pauses, resumes or removes a schedule, and returns it as it was before.
+    async fn steer_schedule(
+        &self,
+        who: &Principal,
+        owner: &str,
+        name: &str,
+        verb: &str,
+        change: Change,
+    ) -> Result<Schedule, Fault> {
+        let schedule = self.schedule(who, owner, name).await?;
+        let (owner, group) = (&*schedule.key.owner, &*schedule.definition.group);
+        if !who.may_steer(owner, group) {
+            let text = format!("user {} may not {verb} the schedule {name:?}: it belongs to {owner}", who.user);
+            return Err(self.guard.forbid(who, "jobs of others", text));
+        }
+        if change == Change::Resume {
+            let start = Start { way: Way::Release, owner, group, label: "", priority: None, share: None, queue: None };
+            self.may_start(who, &self.meta(), &start, 0)?;
+        }
+        self.change_schedule(who, &schedule.key, verb, change).await?;
+        Ok(schedule)
+    }
+
+    async fn change_schedule(
+        &self,
+        who: &Principal,
+        key: &ScheduleKey,
+        verb: &str,
+        change: Change,
+    ) -> Result<(), Fault> {
+        let command = schedules::command(key.clone(), change).to_bytes().into();
+        if let Reply::Refused(refusal) = self.router.command(self.shard_of_schedule(key).0, command).await? {
+            return Err(refusal.into());
+        }
+        if who.user != key.owner {
+            self.guard.did(&who.user, verb, format!("schedule {} of {}", key.name, key.owner), "done".into());
+        }
+        Ok(())
+    }
+
+    async fn schedule_page(
+        &self,
+        who: &Principal,
+        request: v1::ListSchedulesRequest,
+    ) -> Result<v1::ScheduleList, Fault> {
+        self.needs_schedules().await?;
+        let owner = check::name("owner", &request.owner)?;
+        let from = match request.cursor.as_str() {
+            "" => ScheduleKey::new(owner, ""),
+            cursor => read_cursor(cursor)
+                .filter(|key| owner.is_empty() || *key.owner == *owner)
+                .ok_or_else(|| invalid("the cursor is not from this list of schedules: start again without one"))?,
+        };
+        let limit = if request.limit == 0 { PAGE } else { request.limit.min(PAGE_MAX) } as usize;
+        // The extra schedule is the first of the next page.
+        let call = ListSchedules { from, one_owner: !owner.is_empty(), limit: limit + 1 };
+        let shards = futures::stream::iter(1..=self.router.node_state.shards.founding());
+        let mut replies = shards.map(|shard| self.router.query(shard, &call)).buffer_unordered(SHARDS_AT_ONCE);
+        let mut page: Vec<Schedule> = Vec::new();
+        while let Some(more) = replies.try_next().await? {
+            page.extend(more);
+            page.sort_by(|a, b| a.key.cmp(&b.key));
+            page.truncate(call.limit);
+        }
+        let cursor = page.get(limit).map(|next| write_cursor(&next.key)).unwrap_or_default();
+        let schedules = page.iter().take(limit).map(|schedule| self.schedule_view(who, schedule, 1)).collect();
+        Ok(v1::ScheduleList { schedules, cursor })
+    }
+}
+
+fn write_cursor(key: &ScheduleKey) -> String {
+    format!("{}.{}{}", key.owner.len(), key.owner, key.name)
+}
+
+fn read_cursor(cursor: &str) -> Option<ScheduleKey> {
+    let (length, names) = cursor.split_once('.')?;
+    let (owner, name) = names.split_at_checked(length.parse().ok()?)?;
+    Some(ScheduleKey::new(check::name("owner", owner).ok()?, check::name("name", name).ok()?))
+}

@@ -1,0 +1,120 @@
+//! Schedules: their owner, the leader that fires them, and the check that no period gets two tasks.
+//!
+//! Once the faults have ended, the owner removes a schedule only after it has fired again, and a run ends only when no
+//! schedule is left. So a schedule that a failover or a wrong clock has silenced fails the run.
+
+use crate::ensure_that;
+use crate::sim::Env;
+use crate::sim::objects::{QUEUE_NAMES, USUAL, WITH_BAN};
+use crate::sim::submitter::pick;
+use crate::sim::time::EPOCH_MS;
+use crate::sim::violation::Check;
+use crate::sim::watch::Watch;
+use moso_proto::{level, v1};
+use moso_queue::leader::admission::{Facts, Rejection};
+use moso_queue::leader::rights::Principal;
+use moso_queue::leader::schedules::{self, Decision, Firing};
+use moso_queue::meta::MetaView;
+use moso_queue::records::schedule::{Change, ScheduleKey, Verdict};
+use moso_queue::{Command, Fault, Machine, Reply};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Names and cron expressions.
+const SCHEDULES: [(&str, &str); 2] = [("fast", "* * * * * *"), ("slow", "*/5 * * * * *")];
+
+pub fn decide(env: &mut Env, watch: &mut Watch, shard: u16) -> Vec<Command> {
+    let machine = watch.oracle(shard).machine();
+    if machine.level() < level::SCHEDULES {
+        return Vec::new();
+    }
+    // The node that decides need not have the clock of the node that stamps the entry.
+    let wall_ms = if env.once_in(2) { env.client_wall_ms() } else { machine.now_ms() + env.within((0, 2_000)) };
+    let meta: &MetaView = if !env.calm && env.once_in(8) { &WITH_BAN } else { &USUAL };
+    let advances = schedules::due(machine, wall_ms).map(|due| match due.decide() {
+        Decision::Propose(command) => command,
+        Decision::Fire(firing) => firing.command(admit(&firing, meta, wall_ms)),
+    });
+    advances.chain(if env.calm { wind_up(env, machine) } else { Vec::from_iter(steer(env, machine)) }).collect()
+}
+
+fn admit(firing: &Firing, meta: &MetaView, now_ms: u64) -> Result<Command, Fault> {
+    let who = &schedules::submitter(&firing.schedule, meta)?;
+    schedules::admit_scheduled(firing.task()?, Facts { who, meta, now_ms }).map_err(|why| match why {
+        Rejection::Unfit(fault) => fault,
+        Rejection::Denied(denied) => denied.fault,
+    })
+}
+
+fn steer(env: &mut Env, machine: &Machine) -> Option<Command> {
+    let (name, cron) = *pick(env, &SCHEDULES);
+    let key = ScheduleKey::new("ann", name);
+    let change = match (machine.schedule(&key), env.within((0, 19))) {
+        (None, _) | (_, 0..=1) => declare(env, name, cron),
+        (Some(schedule), _) if schedule.paused => Change::Resume,
+        (_, 2) => Change::Pause,
+        (_, 3) => Change::Remove,
+        _ => return None,
+    };
+    Some(schedules::command(key, change))
+}
+
+fn declare(env: &mut Env, name: &str, cron: &str) -> Change {
+    let queue = (*pick(env, &QUEUE_NAMES)).into();
+    let task = Some(v1::TaskSpec { queue, body_type: "text".into(), body: "array".into(), ..Default::default() });
+    let work = Some(v1::SubmitRequest { task, array: 1, ..Default::default() });
+    let spec = v1::ScheduleSpec {
+        name: name.into(),
+        cron: cron.into(),
+        overlap: env.once_in(2).into(),
+        missed: env.once_in(2).into(),
+        task: Some(v1::TaskSubmission { work, ..Default::default() }),
+        ..Default::default()
+    };
+    let who = Principal { user: "ann".into(), submitter: true, ..Principal::default() };
+    Change::Put(schedules::define(spec, &who, EPOCH_MS).expect("the schedule is valid").1)
+}
+
+fn wind_up(env: &Env, machine: &Machine) -> Vec<Command> {
+    // Until the clocks are corrected, a period that fired during the faults may look like a later one.
+    let since_calm = machine.now_ms().saturating_sub(env.now_ms.saturating_sub(env.plan.faulty_ms))..=machine.now_ms();
+    let changes = machine.schedules().filter_map(|schedule| {
+        let change = match schedule.paused {
+            true => Change::Resume,
+            false => since_calm.contains(&schedule.last_period_ms).then_some(Change::Remove)?,
+        };
+        Some(schedules::command(schedule.key.clone(), change))
+    });
+    changes.collect()
+}
+
+/// The periods for which each schedule of a shard has created a task.
+#[derive(Default)]
+pub struct Periods(BTreeMap<ScheduleKey, BTreeSet<u64>>);
+
+impl Periods {
+    /// Checks a command that `machine` has applied.
+    pub fn applied(&mut self, env: &mut Env, machine: &Machine, command: &Command, reply: &Reply) -> Check {
+        let Command::Schedule(command) = command else { return Ok(()) };
+        match (&command.change, reply) {
+            (Change::Remove, _) => drop(self.0.remove(&command.key)),
+            (Change::Advance(advance, Verdict::Submit(_)), &Reply::Submitted { task, repeated, .. }) => {
+                env.cover.count("schedules: fired");
+                if machine.jumps().era() > 0 {
+                    env.cover.count("schedules: fired after a clock correction");
+                }
+                let periods = self.0.entry(command.key.clone()).or_default();
+                ensure_that!("one task per period", periods.insert(advance.period_ms), "{advance:?}");
+                ensure_that!("no task before its period", advance.period_ms <= machine.now_ms(), "{advance:?}");
+                let schedule = machine.schedule(&command.key);
+                let is_recorded = schedule.is_some_and(|schedule| {
+                    !schedule.paused && (schedule.last_task, schedule.fired_periods) == (task, periods.len() as u64)
+                });
+                let is_created = !repeated && machine.task(task).is_some();
+                ensure_that!("a schedule advances with its task", is_recorded && is_created, "{schedule:?}");
+            }
+            (Change::Advance(..), Reply::Refused(_)) => env.cover.count("schedules: stale decisions"),
+            _ => {}
+        }
+        Ok(())
+    }
+}
