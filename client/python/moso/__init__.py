@@ -6,7 +6,7 @@
         print(list(pool.map(abs, [-1, -2])))
 
 `Executor` runs functions, `submit` commands over files, `task` finds either again, `history` sums up what has ended, and `worker`
-pulls jobs. `Queue` enqueues and runs jobs with JSON payloads.
+pulls jobs. `Queue` enqueues and runs jobs with JSON payloads, and `schedule` submits a command periodically.
 All find the cluster as the command `moso` does, unless they are given a `Client`.
 """
 
@@ -20,6 +20,7 @@ from .errors import Error, Incomplete, JobFailed, NotFound, RemoteError, Unavail
 
 if TYPE_CHECKING:
     from .executor import Executor
+    from .periodic import Schedule, get_schedule, schedule, schedules
     from .queues import Context, JobHandle, PermanentError, Queue, QueueWorker, RetryAfter
     from .tasks import Task, history, submit, submit_jobs, task
     from .workers import Job, Worker, worker
@@ -27,7 +28,7 @@ else:
 
     def __getattr__(name: str) -> object:
         """Loads these at their first use, because cloudpickle and logging take most of the time of an import."""
-        for module in ("queues", "executor", "tasks", "workers") if name in __all__ else ():
+        for module in ("periodic", "queues", "executor", "tasks", "workers") if name in __all__ else ():
             if name in vars(found := importlib.import_module(f".{module}", __name__)):
                 return globals().setdefault(name, getattr(found, name))
         raise AttributeError(f"module 'moso' has no attribute {name!r}")
@@ -51,11 +52,15 @@ __all__ = [
     "QueueWorker",
     "RemoteError",
     "RetryAfter",
+    "Schedule",
     "Task",
     "Unavailable",
     "Worker",
     "__version__",
+    "get_schedule",
     "history",
+    "schedule",
+    "schedules",
     "submit",
     "submit_jobs",
     "task",

@@ -10,6 +10,7 @@ from typing import Any, TypeVar, Union
 
 from . import _native
 from .client import Client, native
+from .periodic import Missed, Overlap, Schedule, encode_timing
 from .threads import RunningJob, ThreadedWorker, check_regular, summary
 from .waiting import log
 
@@ -176,6 +177,37 @@ class Queue:
             "tags": _words(tags),
         }
         return JobHandle(self._native, kind, *self._native.enqueue(kind, _json(payload), _json(options)))
+
+    def schedule(
+        self,
+        name: str,
+        cron: str,
+        kind: str,
+        payload: object = None,
+        *,
+        time_zone: str = "UTC",
+        overlap: Overlap = "skip",
+        missed: Missed = "run-once",
+        expires_after: Duration | None = None,
+        timeout: Duration | None = None,
+        priority: int | None = None,
+        max_attempts: int | None = None,
+        backoff: tuple[Duration, Duration] | None = None,
+        tags: Sequence[str] = (),
+    ) -> Schedule:
+        """Creates a schedule that enqueues a job periodically, or replaces your schedule of the same name.
+
+        The arguments mean the same as in `moso.schedule` and `enqueue`. It is safe to call this at every start.
+        """
+        timing = encode_timing(name, cron, time_zone, overlap, missed, expires_after)
+        options = {
+            "timeout": _optional(timeout),
+            "priority": priority,
+            "max_attempts": max_attempts,
+            "backoff": None if backoff is None else [_duration(time) for time in backoff],
+            "tags": _words(tags),
+        }
+        return Schedule(self._client, json.loads(self._native.schedule(timing, kind, _json(payload), _json(options))))
 
     def job(self, kind: str, id: int) -> JobHandle:
         """Returns a handle for a job that was enqueued earlier, without contacting the cluster."""

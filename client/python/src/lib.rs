@@ -7,6 +7,7 @@ mod error;
 mod handler;
 mod queue;
 mod runtime;
+mod schedule;
 mod spec;
 mod tasks;
 mod worker;
@@ -19,6 +20,7 @@ mod _native {
         client::Client,
         handler::TypedJob,
         queue::Queue,
+        schedule::Schedules,
         worker::{Job, Worker},
     };
 

@@ -3,6 +3,7 @@
 use crate::client::Client;
 use crate::error::Result;
 use crate::runtime::within;
+use crate::schedule::read_timing;
 use crate::spec::parsed;
 use moso_client::JobKind;
 use moso_overview::parse;
@@ -37,6 +38,26 @@ pub fn duration(name: &str, text: &str) -> Result<Duration> {
     parsed(name, Some(text), parse::duration)
 }
 
+/// Sets the options that the builders of a job and of a schedule have in common.
+macro_rules! with_options {
+    ($builder:expr, $options:ident) => {{
+        let mut job = $builder;
+        if let Some(timeout) = $options.timeout {
+            job = job.timeout(duration("timeout", &timeout)?);
+        }
+        if let Some(priority) = $options.priority {
+            job = job.priority(priority);
+        }
+        if let Some(attempts) = $options.max_attempts {
+            job = job.max_attempts(attempts);
+        }
+        if let Some((initial, max)) = $options.backoff {
+            job = job.backoff(duration("backoff", &initial)?, duration("backoff", &max)?);
+        }
+        $options.tags.into_iter().fold(job, |job, tag| job.tag(tag))
+    }};
+}
+
 #[pyclass(frozen, module = "moso._native")]
 pub struct Queue {
     client: Py<Client>,
@@ -67,23 +88,27 @@ impl Queue {
             if let Some(delay) = options.delay {
                 job = job.delay(duration("delay", &delay)?);
             }
-            if let Some(timeout) = options.timeout {
-                job = job.timeout(duration("timeout", &timeout)?);
-            }
             if let Some(key) = options.unique_key {
                 job = job.unique_key(key);
             }
-            if let Some(priority) = options.priority {
-                job = job.priority(priority);
-            }
-            if let Some(attempts) = options.max_attempts {
-                job = job.max_attempts(attempts);
-            }
-            if let Some((initial, max)) = options.backoff {
-                job = job.backoff(duration("backoff", &initial)?, duration("backoff", &max)?);
-            }
-            let job = options.tags.into_iter().fold(job, |job, tag| job.tag(tag)).await?;
+            let job = with_options!(job, options).await?;
             Ok((job.id(), job.is_duplicate()))
+        })
+    }
+
+    fn schedule(
+        &self,
+        py: Python<'_>,
+        timing: String,
+        kind: String,
+        payload: String,
+        options: String,
+    ) -> PyResult<String> {
+        self.ask(py, |queue| async move {
+            let options: Options = serde_json::from_str(&options)?;
+            let schedule = queue.schedule_as(kind, read_timing(&timing)?, Json(RawValue::from_string(payload)?));
+            let schedule = with_options!(schedule, options).await?;
+            Ok(serde_json::to_string(&schedule.info().await?)?)
         })
     }
 

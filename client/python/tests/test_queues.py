@@ -36,6 +36,9 @@ def test_json_arrives_unchanged_and_other_kinds_stay_queued(queue: Queue) -> Non
         other = jobs.enqueue("other")
         for payload in [None, 0, {"é": [2**100, 0.1, True]}, "x" * 5000]:
             assert jobs.job("echo", jobs.enqueue("echo", payload).id).output() == payload
+        job = jobs.enqueue("echo", [1])
+        job.output()
+        assert queue.cluster.run("job", job.id)["typed"] == {"kind": "echo", "payload": "[1]", "value": "[1]"}
         assert other.status() == {"state": "ready", "attempt": 0, "progress": None, "last_error": None}
     shown = queue.cluster.run("job", other.id)
     assert (shown["priority"], shown["max_attempts"]) == (1000, 10)

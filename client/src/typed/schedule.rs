@@ -20,7 +20,12 @@ impl Queue {
     /// # Errors
     /// See [`Client::put_schedule`](crate::Client::put_schedule).
     pub fn schedule<K: JobKind>(&self, name: impl Into<String>, cron: impl Into<String>, job: K) -> Schedule<K> {
-        Schedule { queue: self.clone(), spec: ScheduleSpec::new(name, cron), job, options: K::options() }
+        self.schedule_as(K::NAME, ScheduleSpec::new(name, cron), job)
+    }
+
+    /// Like [`schedule`](Self::schedule), for a kind whose name is known only at run time.
+    pub fn schedule_as<K: JobKind>(&self, kind: impl Into<String>, spec: ScheduleSpec, job: K) -> Schedule<K> {
+        Schedule { queue: self.clone(), kind: kind.into(), spec, job, options: K::options() }
     }
 
     /// Lists the schedules of all owners that submit to this queue. To change one, use
@@ -40,6 +45,7 @@ impl Queue {
 #[must_use = "the schedule is not declared until you `.await` this"]
 pub struct Schedule<K> {
     queue: Queue,
+    kind: String,
     spec: ScheduleSpec,
     job: K,
     options: JobOptions,
@@ -61,6 +67,11 @@ impl<K: JobKind> Schedule<K> {
         Schedule { spec: self.spec.missed(missed), ..self }
     }
 
+    /// Closes each job that is not running this long after it was enqueued. By default, it waits for ever.
+    pub fn expires_after(self, time: std::time::Duration) -> Self {
+        Schedule { spec: self.spec.expires_after(time), ..self }
+    }
+
     option_setters!(options);
 }
 
@@ -69,9 +80,9 @@ impl<K: JobKind> IntoFuture for Schedule<K> {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        let Schedule { queue, spec, job, options } = self;
+        let Schedule { queue, kind, spec, job, options } = self;
         Box::pin(async move {
-            let task = TaskSpec { name: options.name.clone().unwrap_or_default(), ..queue.spec(K::NAME, &options)? };
+            let task = TaskSpec { name: options.name.clone().unwrap_or_default(), ..queue.spec(&kind, &options)? };
             let submission = Submission::new(task).job(payload(&job)?);
             queue.ensure().await?;
             let declared = queue.client.put_schedule(spec, submission).await?;

@@ -28,7 +28,7 @@ impl Payload {
     pub async fn of(client: &Client, job: &JobView) -> Option<Payload> {
         // The audit log would record an attempt to read another user's job.
         let is_foreign = client.options().tls.is_some() && client.user().is_some_and(|user| user != job.owner);
-        if is_foreign {
+        if is_foreign || !Payload::is_kind(&job.body_type) {
             return None;
         }
         let JobView { body_type: kind, body, .. } = client.job_with_body(job.job_id).await.ok()?;
