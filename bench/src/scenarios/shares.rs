@@ -13,7 +13,7 @@ use anyhow::{Context, Result, ensure};
 use moso_bench::swf;
 use moso_client::v1::{CountRequest, TaskSpec};
 use moso_client::{Client, Submission};
-use moso_proto::object::{Queue, SHARE_UNDEFINED, Share, kind};
+use moso_proto::object::{Queue, Share, kind};
 use rand::{Rng, SeedableRng, rngs::StdRng};
 use serde::Serialize;
 use std::collections::BTreeMap;
@@ -71,7 +71,7 @@ async fn measure(common: &Common, args: &Shares, target: &Target) -> Result<bool
     // The target of `Undefined` follows the smallest other target, so the run must not add a smaller one.
     let existing = run.client.find_objects::<Share>(kind::SHARE).await?;
     let top_level =
-        existing.iter().filter(|(name, share)| name != SHARE_UNDEFINED && !name.contains('/') && share.target > 0.0);
+        existing.iter().filter(|(name, share)| name != "Undefined" && !name.contains('/') && share.target > 0.0);
     let unit = top_level.map(|(_, share)| share.target).reduce(f64::min).unwrap_or(1.0);
     let mut targets: BTreeMap<String, f64> =
         shares.iter().map(|share| (share.clone(), unit * f64::from(rng.random_range(1..=20)))).collect();
