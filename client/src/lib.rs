@@ -59,44 +59,32 @@
 
 #![warn(missing_docs)]
 
-mod admin;
-mod backup;
+mod bodies;
 pub mod calls;
 mod client;
-mod command;
-mod connect;
-mod discover;
+mod cluster;
+mod discovery;
 mod error;
-mod files;
+mod jobs;
 pub mod limits;
-mod lists;
 #[cfg(unix)]
 pub mod local;
 pub mod login;
 mod net;
-mod objects;
 mod options;
-mod partial;
-mod provision;
-mod query;
 pub mod schedules;
 mod session;
-mod settings;
-mod sites;
-mod staged;
-mod status;
-mod submit;
-mod tasks;
 pub mod typed;
-mod user;
-mod watch;
 mod worker;
 
-pub use backup::ShardCopy;
+pub use bodies::command::{BadCommand, Command};
+pub use bodies::staged::{BadBody, StagedCommand, StagedKind};
 pub use client::Client;
-pub use command::{BadCommand, Command};
-pub use discover::{ConnectError, Discovery, is_loopback};
+pub use cluster::backup::ShardCopy;
+pub use discovery::discover::{ConnectError, Discovery, is_loopback};
+pub use discovery::settings::{Settings, Source};
 pub use error::{Error, Result};
+pub use jobs::submit::Submission;
 pub use moso_proto as proto;
 pub use moso_proto::v1;
 pub use moso_proto::{Code, Secret};
@@ -104,9 +92,6 @@ pub use net::tls::{TlsOptions, Token};
 pub use net::wire::NodeRef;
 pub use options::ClientOptions;
 pub use session::{Session, SessionOptions, Turn};
-pub use settings::{Settings, Source};
-pub use staged::{BadBody, StagedCommand, StagedKind};
-pub use submit::Submission;
 #[doc(inline)]
 pub use typed::{
     Context, JobError, JobHandle, JobKind, JobOptions, JobState, JobStatus, OutputError, Queue, TestJob, TraceContext,

@@ -1,6 +1,6 @@
 //! The file in which `moso up` leaves the address of its cluster, and other private files of the user beside it.
 
-use crate::discover::{ConnectError, Discovery};
+use crate::discovery::discover::{ConnectError, Discovery};
 use rustix::process::{Pid, geteuid, test_kill_process};
 use serde::{Deserialize, Serialize};
 use std::io;

@@ -3,8 +3,8 @@
 use super::PAUSE;
 use crate::client::Client;
 use crate::error::Result;
+use crate::jobs::query::shard_of_task;
 use crate::net::waiters::Source;
-use crate::query::shard_of_task;
 use moso_proto::call::AWAITED_MAX;
 use moso_proto::v1::JobEnd;
 use std::collections::{BTreeMap, VecDeque};

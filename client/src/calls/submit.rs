@@ -3,8 +3,8 @@
 use super::patiently;
 use crate::client::Client;
 use crate::error::Result;
-use crate::query::shard_of_task;
-use crate::submit::Submission;
+use crate::jobs::query::shard_of_task;
+use crate::jobs::submit::Submission;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_proto::v1::{Call, Data, JobSpec, TaskSpec};

@@ -3,9 +3,9 @@
 use super::patiently;
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::jobs::query::shard_of_task;
+use crate::jobs::tasks::upgraded;
 use crate::net::stubs::tasks;
-use crate::query::shard_of_task;
-use crate::tasks::upgraded;
 use crate::worker::job::Job;
 use bytes::Bytes;
 use moso_proto::Code;

@@ -16,7 +16,7 @@ use super::files::{self, Lock};
 use super::provider::REQUEST_TIME;
 use super::refresh::Stored;
 use super::{Claims, Result};
-use crate::discover::ConnectError;
+use crate::discovery::discover::ConnectError;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};

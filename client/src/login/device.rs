@@ -2,7 +2,7 @@
 
 use super::provider::{Document, Failure, OAuth, Tokens};
 use super::{Provider, Result, printable};
-use crate::discover::ConnectError;
+use crate::discovery::discover::ConnectError;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use moso_proto::v1::LoginProvider;

@@ -6,7 +6,7 @@ use super::provider::TokenKind;
 use super::refresh::Stored;
 use super::{Claims, Context, Contexts, Fingerprint, Granted, Result, Target, files, printable};
 use crate::client::Client;
-use crate::discover::ConnectError;
+use crate::discovery::discover::ConnectError;
 use crate::net::pool::Connector;
 use crate::net::tls::{self, Bearer, Tls, Token};
 use crate::options::ClientOptions;

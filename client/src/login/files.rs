@@ -1,7 +1,7 @@
 //! Private files that several processes read and write at once.
 
 use super::Result;
-use crate::discover::ConnectError;
+use crate::discovery::discover::ConnectError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Display;

@@ -36,7 +36,7 @@ pub use provider::Provider;
 pub(crate) use renewal::Renewal;
 pub use target::{Target, Unconfirmed, node_address};
 
-use crate::discover::ConnectError;
+use crate::discovery::discover::ConnectError;
 
 type Result<T> = std::result::Result<T, ConnectError>;
 

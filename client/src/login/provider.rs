@@ -1,7 +1,7 @@
 //! Requests to an OpenID Connect provider.
 
 use super::printable;
-use crate::discover::is_loopback;
+use crate::discovery::discover::is_loopback;
 use crate::net::tls;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;

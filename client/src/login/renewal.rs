@@ -5,7 +5,7 @@
 
 use super::refresh::{AT_START, Reason, Stored, WHILE_RUNNING};
 use super::{Context, Result, files, now_s};
-use crate::discover::ConnectError;
+use crate::discovery::discover::ConnectError;
 use crate::error::Error;
 use crate::net::tls::Bearer;
 use moso_proto::Code;

@@ -1,7 +1,7 @@
 //! The cluster to log in to, and why its authority is trusted.
 
 use super::{Context, Contexts, Fingerprint, Provider, Result, printable};
-use crate::discover::ConnectError;
+use crate::discovery::discover::ConnectError;
 use crate::error::Error;
 use crate::net::pool::Connector;
 use crate::net::retry::{Backoff, Failure};

@@ -3,10 +3,10 @@
 use super::info::ScheduleInfo;
 use super::spec::ScheduleSpec;
 use crate::client::Client;
+use crate::cluster::sites::below_level;
 use crate::error::Result;
+use crate::jobs::submit::Submission;
 use crate::net::pool::{Connection, Node};
-use crate::sites::below_level;
-use crate::submit::Submission;
 use moso_proto::v1::schedules_client::SchedulesClient;
 use moso_proto::v1::{ListSchedulesRequest, PauseScheduleRequest, ScheduleKey, TaskSubmission};
 use moso_proto::{MESSAGE_BYTES_MAX, level};

@@ -1,11 +1,11 @@
 //! Tasks with steps, files and notifications.
 
 use crate::client::Client;
+use crate::cluster::sites::below_level;
 use crate::error::Result;
+use crate::jobs::query::shard_of_task;
 use crate::net::stubs::tasks;
 use crate::net::submission_id::SubmissionId;
-use crate::query::shard_of_task;
-use crate::sites::below_level;
 use moso_proto::v1::{
     AgainReply, AmendRequest, FindRequest, Inputs, InputsRequest, MaxRunningRequest, SubmitReply, TaskIds, TaskList,
     TaskSubmission, TaskView,

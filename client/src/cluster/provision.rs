@@ -1,9 +1,9 @@
 //! For those who start and stop workers.
 
 use crate::client::Client;
+use crate::cluster::sites::{below_level, too_old};
 use crate::error::Result;
 use crate::net::pool::{Connection, Node};
-use crate::sites::{below_level, too_old};
 use moso_proto::v1::provisioning_client::ProvisioningClient;
 use moso_proto::v1::worker_tokens_client::WorkerTokensClient;
 use moso_proto::v1::{Demand, DemandRequest, Leave, StopWorkersRequest, WorkerTokenRequest};

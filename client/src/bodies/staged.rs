@@ -1,6 +1,6 @@
 //! Jobs that run a command line with files, which their worker stages in and out.
 
-use crate::command::Command;
+use crate::bodies::command::Command;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use std::ops::Not;

@@ -1,6 +1,6 @@
 //! Decides where each setting of a connection comes from: the caller, a context, or the local cluster.
 
-use crate::discover::{ConnectError, Discovery, is_loopback};
+use crate::discovery::discover::{ConnectError, Discovery, is_loopback};
 use crate::login::{Claims, Context, Contexts, LOCAL};
 use crate::net::tls::{TlsOptions, Token, token_text};
 use crate::options::ClientOptions;

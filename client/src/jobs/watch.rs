@@ -2,9 +2,9 @@
 
 use crate::client::Client;
 use crate::error::Result;
+use crate::jobs::query::shard_of_task;
 use crate::net::retry::{Failure, Tries};
 use crate::net::stubs::jobs;
-use crate::query::shard_of_task;
 use futures::stream::{BoxStream, StreamExt, unfold};
 use moso_proto::TaskState;
 use moso_proto::v1::{TaskRequest, TaskView};

@@ -1,11 +1,11 @@
 //! Connects to the cluster that a [`Discovery`] names.
 
 use crate::client::Client;
-use crate::discover::{ConnectError, Discovery};
+use crate::discovery::discover::{ConnectError, Discovery};
+use crate::discovery::settings::{Defaults, Settings};
 use crate::login::Renewal;
 use crate::net::pool::Connector;
 use crate::options::ClientOptions;
-use crate::settings::{Defaults, Settings};
 
 impl Client {
     /// Connects to the cluster that the command `moso` would use: the one in `MOSO_CONNECT`, or else that of

@@ -2,11 +2,11 @@
 
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::jobs::query::shard_of_task;
 use crate::limits::SUBMISSION_SHARED_BYTES_MAX;
 use crate::net::pool::new_id;
 use crate::net::stubs::jobs;
 use crate::net::submission_id::SubmissionId;
-use crate::query::shard_of_task;
 use bytes::Bytes;
 use moso_proto::id::{shard_of_submission, shard_of_unique_key};
 use moso_proto::v1::{

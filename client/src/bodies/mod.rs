@@ -1,0 +1,4 @@
+//! The job bodies that `moso worker` runs.
+
+pub mod command;
+pub mod staged;

@@ -1,0 +1,9 @@
+//! Calls about the cluster itself: its status, objects, users, workers and backups.
+
+pub mod admin;
+pub mod backup;
+pub mod objects;
+pub mod provision;
+pub mod sites;
+pub mod status;
+pub mod user;

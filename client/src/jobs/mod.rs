@@ -1,0 +1,9 @@
+//! Calls that submit, read and change jobs and tasks.
+
+pub mod files;
+pub mod lists;
+pub mod partial;
+pub mod query;
+pub mod submit;
+pub mod tasks;
+pub mod watch;
