@@ -37,8 +37,8 @@ impl fmt::Display for Trial {
         let Facts { jobs_due, jobs_in_time, .. } = self.facts;
         line("started in time", format!("{jobs_in_time} of {jobs_due} jobs ({:.2} %)", self.facts.percent_in_time()))?;
         for (name, latency) in [("submit latency", self.submit_ms), ("dispatch latency", self.dispatch_ms)] {
-            if let Some(Percentiles { p50, p90, p99, p999, max }) = latency {
-                line(name, format!("p50 {p50:.1}  p90 {p90:.1}  p99 {p99:.1}  p99.9 {p999:.1}  max {max:.1} ms"))?;
+            if let Some(percentiles) = latency {
+                line(name, percentiles.to_string())?;
             }
         }
         line("peak running", self.peak_running.to_string())?;

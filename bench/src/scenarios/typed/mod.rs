@@ -4,7 +4,7 @@ mod load;
 
 use super::lifecycle;
 use crate::args::{Common, Lifecycle, Typed};
-use crate::harness::cluster::{Target, on_target};
+use crate::harness::cluster::{Target, on_cluster};
 use crate::harness::load::{make_queues, queue_names};
 use crate::harness::report::write_json;
 use crate::harness::run::Run;
@@ -55,8 +55,8 @@ struct Comparison {
 
 /// Returns whether the typed API reached the target at every batch size.
 pub async fn run(common: &Common, args: &Typed) -> Result<bool> {
-    let target = Target::start(common, common.hardened(common.dedicated_cluster("typed")?)).await?;
-    on_target(common, target, async |target| {
+    ensure!(common.connect.is_empty(), "typed starts its own cluster and cannot be used with --connect or --login");
+    on_cluster(common, async |target| {
         let queues = queue_names(&target.namespace.name("bench"), args.load(1, 1).queues);
         let (client, workers) = (target.client().await?, target.client().await?);
         make_queues(&Run::new(client.clone(), None), &queues, &Queue::default()).await?;
