@@ -31,7 +31,7 @@ fn load() -> Result<u32, Outer> {
 
 fn start<S>(handler: &Handler, test: &TestJob<S>, body: &'static str) -> BoxFuture<'static, JobOutcome> {
     let mut job = test.job.clone();
-    job.body = body.into();
+    (job.body_type, job.body) = (Case::NAME.into(), body.into());
     handler(job, GRACE)
 }
 
