@@ -107,6 +107,7 @@ impl TaskOptions {
             max_running: self.running_limit()?,
             body_type,
             body,
+            ..TaskSpec::default()
         })
     }
 
