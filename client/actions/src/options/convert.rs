@@ -95,8 +95,6 @@ impl TaskOptions {
             processing_type: self.processing_type.clone(),
             label: self.label.clone(),
             allow_overlap: self.allow_overlap,
-            unique_key: String::new(),
-            trace_context: None,
             priority: self.priority.unwrap_or(DEFAULT_PRIORITY),
             needs: Some(self.needs()),
             retry: self.retry_policy()?,
