@@ -31,7 +31,12 @@ pub struct Submission {
 impl Submission {
     /// A task without jobs. Add some with [`jobs`](Self::jobs), [`job`](Self::job) or [`array`](Self::array).
     pub fn new(task: TaskSpec) -> Self {
-        Submission { id: Arc::default(), task, jobs: Vec::new(), array: 0, plan: None }
+        Self::sharing_id(task, Arc::default())
+    }
+
+    /// Like [`new`](Self::new), for a caller that builds the same submission again instead of keeping a clone.
+    pub(crate) fn sharing_id(task: TaskSpec, id: Arc<SubmissionId>) -> Self {
+        Submission { id, task, jobs: Vec::new(), array: 0, plan: None }
     }
 
     /// Adds jobs, each with its own body. They get consecutive ids in this order.

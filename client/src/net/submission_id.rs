@@ -17,8 +17,10 @@ struct State {
     id: Option<[u8; 16]>,
     /// The program knows the ID, and may submit it elsewhere.
     is_fixed: bool,
-    /// Attempts that were not definitely refused, including those in progress and those that were cancelled.
+    /// Attempts that were not definitely refused as busy, including those in progress and those that were cancelled.
     maybe_stored: u64,
+    /// How many of those got a final refusal.
+    refused: u64,
 }
 
 impl State {
@@ -60,11 +62,19 @@ impl SubmissionId {
 
     /// Records the failure of an attempt.
     pub fn failed(&self, status: &Status, pool: &Pool) {
+        let code = status.metadata().get(META_CODE).and_then(|name| name.to_str().ok()?.parse::<Code>().ok());
         // A proxy or an older node may answer "busy" after it has passed the submission on.
-        let is_busy = status.metadata().get(META_CODE).is_some_and(|code| *code == Code::Busy.name());
-        if is_busy && pool.feature_level() >= level::SCHEDULER {
+        if code == Some(Code::Busy) && pool.feature_level() >= level::SCHEDULER {
             self.lock().maybe_stored -= 1;
+        } else if code.is_some_and(|code| !code.is_retryable() && code != Code::Internal) {
+            self.lock().refused += 1;
         }
+    }
+
+    /// Whether any attempt may have created the task. The refusal of a retry says nothing about earlier attempts.
+    pub fn may_be_stored(&self) -> bool {
+        let state = self.lock();
+        state.maybe_stored > state.refused
     }
 }
 

@@ -1,9 +1,9 @@
 //! Lets any number of callers wait for jobs with one request for each shard, because nodes limit waiting requests.
 
 use crate::error::Result;
-use moso_proto::JobId;
 use moso_proto::call::AWAITED_MAX;
 use moso_proto::v1::JobEnd;
+use moso_proto::{Code, JobId};
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -100,7 +100,10 @@ impl<S: Source> Poller<S> {
         while let Some(page) = pages.pop() {
             match self.source.ends(page, std::mem::take(&mut wait)).await {
                 Ok(ends) => ends.into_iter().for_each(|end| self.answer(end.job_id, &Ok(end))),
-                Err(error) if page.len() == 1 => self.answer(page[0], &Err(error)),
+                Err(error) if page.len() == 1 || error.code() == Some(Code::Unauthenticated) => {
+                    let refusal = Err(error);
+                    page.iter().for_each(|&job| self.answer(job, &refusal));
+                }
                 // A single job of another user fails the whole request, so find out which callers are affected.
                 Err(_) => pages.extend(page.chunks(page.len().div_ceil(2))),
             }
@@ -125,6 +128,7 @@ mod tests {
 
     const LIVE: u64 = (1 << 40) + 1;
     const FOREIGN: u64 = LIVE + 10_000;
+    const LOGGED_OUT: u64 = FOREIGN - 1;
     const ENDED: u64 = FOREIGN + 1;
 
     /// Counts its requests. The jobs from `ENDED` on have ended.
@@ -137,6 +141,8 @@ mod tests {
             self.0.fetch_add(1, Ordering::Relaxed);
             if jobs.contains(&FOREIGN) {
                 return Err(Error::invalid("not yours"));
+            } else if jobs.contains(&LOGGED_OUT) {
+                return Err(Error::Refused { code: Code::Unauthenticated, message: "the token has expired".into() });
             } else if jobs.iter().all(|&job| job < ENDED) {
                 sleep(wait).await;
             }
@@ -153,6 +159,14 @@ mod tests {
             assert_eq!(end.unwrap().ok().map(|end| end.job_id), (job != FOREIGN).then_some(job));
         }
         assert!(shard.0.load(Ordering::Relaxed) < 40);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_expired_token_fails_all_callers_with_one_request() {
+        let (waiters, shard) = (Waiters::default(), Shard::default());
+        let ends = join_all((LOGGED_OUT - 100..=LOGGED_OUT).map(|job| waiters.register(&shard, job)));
+        assert!(timeout(WAIT_LONG, ends).await.unwrap().iter().all(|end| matches!(end, Ok(Err(_)))));
+        assert_eq!(shard.0.load(Ordering::Relaxed), 1);
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,10 +6,12 @@ use super::options::{JobOptions, option_setters};
 use super::queue::Queue;
 use super::request::{Request, payload, request_setters};
 use crate::error::{Error, Result};
+use crate::net::submission_id::SubmissionId;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use std::fmt;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 /// Maximum number of jobs in a batch. A task lives in one shard, so smaller batches spread the work over more nodes.
 const BATCH_JOBS_MAX: usize = 1_000;
@@ -56,13 +58,14 @@ impl<K: JobKind> IntoFuture for EnqueueAll<K> {
             let mut enqueued = Vec::with_capacity(payloads.len());
             while enqueued.len() < payloads.len() {
                 let batch = first_batch(&payloads[enqueued.len()..]);
-                match request.submit::<K>(&options, batch).await {
+                let id = Arc::new(SubmissionId::default());
+                match request.submit::<K>(&options, batch, &id).await {
                     Ok(reply) => {
                         let handle = |index| JobHandle::submitted(request.queue.client.clone(), &reply, index);
                         enqueued.extend((0..batch.len() as u64).map(handle));
                     }
                     Err(error) => {
-                        let uncertain = if matches!(error, Error::Refused { .. }) { 0 } else { batch.len() };
+                        let uncertain = if id.may_be_stored() { batch.len() } else { 0 };
                         return Err(EnqueueAllError { enqueued, uncertain, error });
                     }
                 }

@@ -7,6 +7,7 @@ use super::queue::Queue;
 use super::request::{Request, payload, request_setters};
 use crate::error::Result;
 use futures::future::BoxFuture;
+use std::sync::Arc;
 
 impl Queue {
     /// Enqueues a job when the returned builder is awaited. By then, a majority of replicas has stored the job.
@@ -61,7 +62,7 @@ impl<K: JobKind> IntoFuture for Enqueue<K> {
         let Enqueue { job, options, request } = self;
         let payload = payload(&job);
         Box::pin(async move {
-            let reply = request.submit::<K>(&options, &[payload?]).await?;
+            let reply = request.submit::<K>(&options, &[payload?], &Arc::default()).await?;
             Ok(JobHandle::submitted(request.queue.client, &reply, 0))
         })
     }

@@ -6,6 +6,7 @@
 mod bulk;
 mod enqueue;
 mod handle;
+mod json;
 mod kind;
 mod options;
 mod queue;

@@ -6,9 +6,11 @@ use super::queue::Queue;
 use super::trace::TraceContext;
 use crate::Submission;
 use crate::error::{Error, Result};
+use crate::net::submission_id::SubmissionId;
 use bytes::Bytes;
 use moso_proto::v1::{SubmitReply, TaskSpec};
 use moso_proto::{Code, level, setting};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The settings of one call, as opposed to the [`JobOptions`] that a kind or a schedule can have too.
@@ -60,10 +62,16 @@ impl Request {
     }
 
     /// Looks for the queue only after a refusal, so that the usual case costs a single submission.
-    pub async fn submit<K: JobKind>(&self, options: &JobOptions, payloads: &[Bytes]) -> Result<SubmitReply> {
+    pub async fn submit<K: JobKind>(
+        &self,
+        options: &JobOptions,
+        payloads: &[Bytes],
+        id: &Arc<SubmissionId>,
+    ) -> Result<SubmitReply> {
         let mut may_create = true;
         loop {
-            let submission = payloads.iter().cloned().fold(Submission::new(self.spec::<K>(options)?), Submission::job);
+            let task = Submission::sharing_id(self.spec::<K>(options)?, id.clone());
+            let submission = payloads.iter().cloned().fold(task, Submission::job);
             match self.queue.client.submit(submission).await {
                 Err(Error::Refused { code: Code::NotFound, .. }) if may_create => may_create = false,
                 Err(Error::Refused { code: Code::TooLarge, message })
@@ -92,7 +100,7 @@ impl Request {
 
 /// Encodes a job, and refuses a payload that no cluster accepts. Only the nodes know this cluster's own limit.
 pub(super) fn payload<K: JobKind>(job: &K) -> Result<Bytes> {
-    let payload = serde_json::to_vec(job).map_err(|error| {
+    let payload = super::json::encode(job).map_err(|error| {
         Error::invalid(format!("cannot encode the payload of a {:?} job as JSON: {error}", K::NAME))
     })?;
     let (bytes, limit) = (payload.len() as u64, &setting::BODY_BYTES_MAX);

@@ -26,7 +26,7 @@ impl TraceContext {
     /// [`Code::Invalid`](crate::Code::Invalid) if `traceparent` is malformed.
     pub fn new(traceparent: &str, tracestate: &str) -> Result<Self> {
         let mut headers = v1::TraceContext {
-            traceparent: traceparent.trim().to_ascii_lowercase(),
+            traceparent: as_version_00(traceparent.trim().to_ascii_lowercase()),
             tracestate: tracestate.to_owned(),
         };
         if headers.check().is_err() {
@@ -67,6 +67,17 @@ impl TraceContext {
 
     pub(super) fn to_message(&self) -> v1::TraceContext {
         (*self.0).clone()
+    }
+}
+
+/// Later versions may append fields and define flags. The standard says to pass on only what version 00 has.
+fn as_version_00(traceparent: String) -> String {
+    let byte = |hex: &str| u8::from_str_radix(hex, 16).ok().filter(|_| hex.len() == 2 && !hex.starts_with('+'));
+    let mut fields = traceparent.split('-');
+    let [version, trace, span, flags] = [(); 4].map(|()| fields.next().unwrap_or_default());
+    match (byte(version), byte(flags)) {
+        (Some(0x01..=0xfe), Some(flags)) => format!("00-{trace}-{span}-{:02x}", flags & 1),
+        _ => traceparent,
     }
 }
 
@@ -122,6 +133,13 @@ mod tests {
         assert_eq!((context.traceparent(), context.tracestate()), (PARENT, ""));
         assert_eq!(context.trace_id(), "4bf92f3577b34da6a3ce929d0e0e4736");
         assert!(TraceContext::new(&PARENT[1..], "a=b").is_err());
+    }
+
+    #[test]
+    fn only_a_later_version_may_have_more_fields() {
+        let extended = |version: &str| TraceContext::new(&format!("{version}{}-more", &PARENT[2..]), "");
+        assert_eq!(extended("cc").unwrap().traceparent(), PARENT);
+        assert!(extended("00").is_err() && extended("ff").is_err());
     }
 
     #[tokio::test]

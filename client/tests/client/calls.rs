@@ -156,3 +156,29 @@ async fn objects_carry_their_author_and_expectation() {
     assert_eq!(seen[0].expected_version, Some(0));
     assert_eq!(seen[0].author, "tester");
 }
+
+#[tokio::test]
+async fn a_refusal_after_a_lost_answer_neither_hides_nor_doubles_jobs() {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Ping;
+    impl moso_client::JobKind for Ping {
+        const NAME: &str = "ping";
+        type Output = ();
+    }
+
+    let node = Node::start().await;
+    let queue = Client::connect([node.address.clone()]).await.unwrap().queue("pings-*");
+    let enqueue = || within(queue.enqueue_all([Ping, Ping]).into_future());
+    node.refuse(status(Code::Forbidden, None, None));
+    assert_eq!(enqueue().await.unwrap_err().uncertain, 0);
+
+    node.refuse(tonic::Status::aborted("the stream breaks"));
+    node.refuse(status(Code::Forbidden, None, None));
+    assert_eq!(enqueue().await.unwrap_err().uncertain, 2);
+
+    node.refuse(tonic::Status::aborted("the stream breaks"));
+    node.refuse(status(Code::NotFound, None, None));
+    enqueue().await.unwrap();
+    let sent = node.submissions();
+    assert_eq!(sent[3].submission_id, sent[5].submission_id);
+}

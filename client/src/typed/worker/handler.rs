@@ -2,6 +2,7 @@
 
 use super::context::{Context, Shared, cancelled};
 use super::error::{INVALID_OUTPUT, INVALID_PAYLOAD, JobError};
+use crate::typed::json::{self, NULL};
 use crate::typed::kind::JobKind;
 use crate::typed::trace::JobTrace;
 use crate::worker::cancel::unless_stopped;
@@ -16,8 +17,6 @@ use std::any::TypeId;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-
-const NULL: &[u8] = b"null";
 
 /// A handler with its types erased. The duration is the time that it gets to return after a cancellation.
 pub(super) type Handler = Box<dyn Fn(Job, Duration) -> BoxFuture<'static, JobOutcome> + Send + Sync>;
@@ -87,7 +86,7 @@ fn encode<K: JobKind>(output: K::Output) -> Encoded {
     if TypeId::of::<K::Output>() == TypeId::of::<()>() {
         return Ok(None);
     }
-    let json = serde_json::to_vec(&output).map_err(|error| {
+    let json = json::encode(&output).map_err(|error| {
         JobError::permanent_with_code(INVALID_OUTPUT, format!("cannot encode the output of `{}`: {error}", K::NAME))
     })?;
     Ok((json != NULL).then(|| json.into()))
