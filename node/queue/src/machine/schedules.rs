@@ -82,13 +82,14 @@ impl Machine {
     }
 
     fn redefine_schedule(&mut self, mut old: Schedule, definition: Definition) {
-        if old.definition == definition {
+        // The new definition has just been admitted, so an error is out of date and an open period is tried at once.
+        if old.definition == definition && old.error.is_none() {
             return;
         }
         if old.definition.cron != definition.cron || old.definition.time_zone != definition.time_zone {
             (old.after_ms, old.fired) = (self.now_ms, Fired::default());
         }
-        self.store_schedule(Schedule { definition, wake_ms: 0, ..old });
+        self.store_schedule(Schedule { definition, wake_ms: 0, error: None, ..old });
     }
 
     fn advance_schedule(

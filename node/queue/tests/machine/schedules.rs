@@ -174,6 +174,37 @@ fn an_owner_cannot_fill_a_shard() {
     assert!(!put("ann", OWNER_SCHEDULES_MAX) && put("ann", 0) && put("an", 0));
 }
 
+/// A shard at minute 10, whose task for that period has been refused.
+fn failing() -> Shard {
+    let mut shard = Shard::new();
+    shard.step(&Step::Put { every: 10, overlap: false, skip: false });
+    shard.step(&Step::Run { minutes: 10, locked: true, jobs: None });
+    assert!(shard.machine.schedule(&key()).unwrap().error.is_some());
+    shard
+}
+
+#[test]
+fn a_period_that_was_due_before_an_outage_does_not_displace_the_latest() {
+    let mut shard = failing();
+    shard.set_clock(START_MS + 11 * MINUTE_MS);
+    // The new leader decides before it has written an entry.
+    shard.now_ms = START_MS + 1_003 * MINUTE_MS;
+    shard.decide(false, 1);
+    shard.step(&Step::Run { minutes: 3, locked: false, jobs: None });
+    assert_eq!(shard.fired, [1_000]);
+}
+
+#[test]
+fn declaring_a_failing_schedule_again_clears_its_error_and_retries_at_once() {
+    for (every, fired) in [(10, vec![10]), (20, vec![])] {
+        let mut shard = failing();
+        shard.step(&Step::Put { every, overlap: false, skip: false });
+        shard.decide(false, 1);
+        assert_eq!(shard.machine.schedule(&key()).unwrap().error, None);
+        assert_eq!(shard.fired, fired);
+    }
+}
+
 fn steps() -> impl Strategy<Value = Step> {
     prop_oneof![
         4 => (1..30u64, prop::bool::weighted(0.2)).prop_map(|(minutes, locked)| Step::Run { minutes, locked, jobs: None }),

@@ -29,8 +29,10 @@ impl Calendar {
             return Err(invalid(&format!("the number of fields is {fields}")));
         }
         // As in Vixie cron, lists and ranges are fixed times too. Sloppy ranges are steps such as `0/15`.
-        let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true).build();
-        let cron = parser.parse(cron).map_err(|error| match is_word {
+        let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true);
+        // In crontab(5), both day fields must match if either starts with `*`. By default, croner excepts `*/2`.
+        let needs_both_days = cron.split_whitespace().rev().step_by(2).take(2).any(|day| day.starts_with('*'));
+        let cron = parser.dom_and_dow(needs_both_days).build().parse(cron).map_err(|error| match is_word {
             true => invalid("this word is not supported"),
             false => invalid(error.to_string().trim_end_matches('.')),
         })?;

@@ -39,12 +39,13 @@ pub fn wake_ms(machine: &Machine) -> u64 {
 
 /// The schedules that need a decision when the leader's clock shows `wall_ms`, the longest waiting first.
 pub fn due(machine: &Machine, wall_ms: u64) -> impl Iterator<Item = Due> {
-    // The shard's time stands still between entries. A clock that has leapt counts only once the shard has noted that.
-    let shard_ms = machine.now_ms();
-    let now_ms = if wall_ms.abs_diff(shard_ms) > JUMP_MS { shard_ms } else { wall_ms.max(shard_ms) };
+    // The shard's time stands still between entries. If the clock has leapt, nothing is due until the shard has noted
+    // that: a decision at the old time would submit a task for a period that may be long over.
+    let now_ms = wall_ms.max(machine.now_ms());
+    let has_leapt = now_ms - machine.now_ms() > JUMP_MS;
     machine
         .active_schedules()
-        .take_while(move |schedule| schedule.wake_ms <= now_ms)
+        .take_while(move |schedule| !has_leapt && schedule.wake_ms <= now_ms)
         .filter(move |schedule| machine.jumps().due_ms(schedule.wake_ms, START_DOUBT_MS) <= now_ms)
         .map(move |schedule| Due {
             schedule: schedule.clone(),

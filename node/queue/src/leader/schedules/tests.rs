@@ -62,6 +62,13 @@ fn searching_backwards_finds_the_same_periods() {
 }
 
 #[test]
+fn the_day_fields_combine_as_in_crontab() {
+    assert_eq!(periods("0 12 1,15 * mon", "2025-01-01"), ["01T1100", "06T1100", "13T1100"]);
+    assert_eq!(periods("0 12 */2 * mon", "2025-01-01"), ["13T1100", "27T1100", "03T1100"]);
+    assert_eq!(periods("0 0 12 1-3 * */2", "2025-01-01"), ["02T1100", "01T1100", "02T1100"]);
+}
+
+#[test]
 fn sunday_has_its_usual_spellings() {
     for cron in ["0 0 * * 0", "0 0 * * 7", "0 0 0 * jAn Sun", "@Weekly"] {
         assert_eq!(periods(cron, "2025-01-01"), ["04T2300", "11T2300", "18T2300"], "{cron}");

@@ -23,10 +23,13 @@ const PAUSE: Duration = Duration::from_millis(100);
 const BATCH: usize = 64;
 /// Timeout for admitting a task, which may need other shards. The shard's next batch waits meanwhile.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(5);
+const REFUSED_METRIC: &str = "moso_scheduled_tasks_refused_total";
 
 impl JobsApi {
     /// Runs until the node stops. A slow shard does not delay the others.
     pub async fn run_schedules(self) {
+        // Without a first value of zero, a rate would miss the first refusal.
+        metrics::counter!(REFUSED_METRIC).increment(0);
         let (mut batches, mut busy) = (FuturesUnordered::new(), BTreeSet::<u16>::new());
         let mut next_check = self.clock.beat_after(PAUSE);
         loop {
@@ -57,7 +60,9 @@ impl JobsApi {
     }
 
     async fn advance_schedule(&self, shard: u16, due: Due) {
-        let command = match due.decide() {
+        let decision = due.decide();
+        let is_firing = matches!(decision, Decision::Fire(_));
+        let command = match decision {
             Decision::Propose(command) => command,
             Decision::Fire(firing) => {
                 let admitted = timeout(ADMISSION_TIMEOUT, self.admit_firing(&firing)).await.unwrap_or_else(|_| {
@@ -69,6 +74,7 @@ impl JobsApi {
         };
         match self.router.command_once(shard, command.to_bytes().into()).await {
             Ok(Reply::Submitted { jobs, repeated, .. }) => self.count_submission(jobs, repeated),
+            Ok(Reply::Done) if is_firing => metrics::counter!(REFUSED_METRIC).increment(1),
             Ok(_) => {}
             Err(fault) => tracing::debug!(shard, reason = fault.message, "cannot advance a schedule; will retry"),
         }
