@@ -83,7 +83,7 @@ async fn run(cli: &mut Cli) -> Result<bool> {
         Command::Shares(args) => shares::run(common, args).await,
         Command::Merge(args) => merge::run(common, args),
         Command::Cleanup(args) => cleanup::run(common, args).await,
-        Command::Pages(args) => pages::run(args).await,
+        Command::Pages(args) => pages::run(common, args).await,
         Command::Panda(args) => panda::run(common, args).await,
         Command::Tasks(args) => tasks::run(common, args).await,
         Command::Peer(args) => compare::peer(common, args).await,

@@ -26,7 +26,7 @@ make_deb() {
 
 deb_control() {
     local depends
-    depends="libc6 (>= $(glibc_of "$tree"/bin/moso{,-bench})), libgcc-s1 | libgcc1, passwd"
+    depends="libc6 (>= $(glibc_of "$tree"/bin/*)), libgcc-s1 | libgcc1, passwd"
     [[ $(libraries_of "$tree/bin/moso") != *libstdc++* ]] || depends+=", libstdc++6"
     cat <<END
 Package: moso

@@ -40,9 +40,7 @@ set -e
 
 %files
 %dir /etc/moso
-/usr/bin/moso
-/usr/bin/moso-bench
-/usr/bin/moso-node
+/usr/bin/moso*
 /usr/lib/systemd/system/moso-*.service
 /usr/share/moso
 /usr/share/bash-completion/completions/moso

@@ -67,7 +67,8 @@ def contents(tree: Path, module: Path, tag: str) -> Iterator[tuple[str, bytes]]:
             yield f"moso/{file.name}", file.read_bytes()
     yield "moso/_native.abi3.so", module.read_bytes()
     for program in ("moso", "moso-bench"):
-        yield f"{NAME}.data/scripts/{program}", (tree / "bin" / program).read_bytes()
+        if (tree / "bin" / program).exists():
+            yield f"{NAME}.data/scripts/{program}", (tree / "bin" / program).read_bytes()
     yield f"{NAME}.data/scripts/moso-node", NODE
     for file in sorted((tree / "share").rglob("*")):
         if file.is_file():

@@ -296,3 +296,16 @@ async fn nothing_is_lost_in_power_losses() {
     let args = "chaos --kinds power-loss,power-loss-all --faults 2 --calm 1s --hold-max 1s --job-max 1s --min-rate 0";
     assert!(passes("moso-bench", args).await.contains("power-loss-all"));
 }
+
+#[tokio::test]
+async fn the_pages_of_a_web_ui_with_tls_are_timed() {
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, secure: true, ..LocalOptions::default() }).await;
+    let secure = cluster.nodes.credentials().unwrap();
+    let pair = secure.authority().unwrap().web(&["127.0.0.1".to_owned()], 1).unwrap();
+    let tls = ["--tls-cert", pair.cert.to_str().unwrap(), "--tls-key", pair.key.to_str().unwrap()];
+    let site = crate::web::Site::start_with(&cluster, &tls).await;
+    let args = format!("pages https://{}/?key={} --readers 2 --seconds 1", site.address, site.key);
+    Program::start(Command::new(program("moso-bench")).args(args.split(' '))).end().await.refused(&["requires --ca"]);
+    let printed = passes("moso-bench", &format!("{args} --ca {}", secure.ca.display())).await;
+    assert!(printed.contains("2 readers cost the nodes"), "{printed}");
+}

@@ -36,7 +36,7 @@ pub struct Common {
     /// capacity, chaos, running, survive and upkeep)
     #[arg(long, global = true, conflicts_with = "connect")]
     pub production: bool,
-    /// CA certificate (PEM) of the running cluster
+    /// CA certificate (PEM) of the running cluster; for `pages`, that of the web UI
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// File with an operator's token for the running cluster

@@ -19,7 +19,7 @@ fn ignored_by(command: &str) -> &'static str {
         "scale" => "connect login context ca token-file data keep hdr",
         "peer" => "connect login context ca token-file nodes shards data tls keep settle",
         "compare" => "connect login context ca token-file nodes tls keep json svg hdr seed threads patience settle",
-        "pages" => "connect login context ca token-file nodes shards data tls keep json svg hdr seed patience settle",
+        "pages" => "connect login context token-file nodes shards data tls keep json svg hdr seed patience settle",
         "merge" => "connect login context ca token-file nodes shards data tls keep svg seed threads patience settle",
         _ => "",
     }
@@ -35,7 +35,8 @@ pub fn lacking(cli: &Cli, command: &str, option: &str, is_common: bool) -> Optio
     let can_connect = !ignored_by(command).contains("connect");
     let when = match &cli.command {
         _ if is_running && can_connect && among("nodes shards data tls keep") => "on a running cluster",
-        _ if !is_running && among("ca token-file") => "without --connect or --login",
+        Command::Pages(args) if !args.address.starts_with("https://") && among("ca") => "without an https address",
+        _ if !is_running && can_connect && among("ca token-file") => "without --connect or --login",
         Command::Panda(args) if args.jobs > 0 && among("seconds") => "unless --jobs is 0",
         Command::Panda(args) if args.jobs == 0 && among("pilots") => "with --jobs 0",
         Command::Panda(args) if args.running == 0 && among("heartbeat") => "without --running",
@@ -84,6 +85,8 @@ mod tests {
             ("--shards 4 lifecycle --connect localhost:1", "--shards has no effect on a running cluster"),
             ("latency --context prod --keep", "--keep has no effect on a running cluster"),
             ("latency --ca ca.pem", "--ca has no effect without --connect or --login"),
+            ("pages https://localhost/?key=k --ca ca.pem", ""),
+            ("pages http://localhost/?key=k --ca ca.pem", "--ca has no effect without an https address"),
             ("soak --tls", "--tls has no effect on `soak`"),
             ("scale --nodes 9 --login", "--login has no effect on `scale`"),
             ("panda --seconds 60", "--seconds has no effect unless --jobs is 0"),

@@ -224,9 +224,20 @@ impl Run {
         streams: u32,
         submissions: impl Iterator<Item = (u64, Jobs)> + Send + 'static,
     ) -> Arc<Pace<Jobs>> {
+        self.submit_when_due_or(streams, submissions, Err)
+    }
+
+    /// Like [`submit_when_due`](Self::submit_when_due), but a failed submission ends only its stream if `on_error`
+    /// returns `Ok`.
+    pub fn submit_when_due_or(
+        self: &Arc<Self>,
+        streams: u32,
+        submissions: impl Iterator<Item = (u64, Jobs)> + Send + 'static,
+        on_error: impl Fn(anyhow::Error) -> Result<()> + Clone + Send + 'static,
+    ) -> Arc<Pace<Jobs>> {
         let pace = Pace::start(self.started, submissions);
         for _ in 0..streams {
-            let (run, pace) = (self.clone(), pace.clone());
+            let (run, pace, on_error) = (self.clone(), pace.clone(), on_error.clone());
             self.spawn(async move {
                 let next = async || {
                     tokio::select! {
@@ -237,7 +248,9 @@ impl Run {
                 let mut ready_us = run.now_us();
                 while let Some((due_us, jobs)) = next().await {
                     let sent_us = run.now_us();
-                    run.submit(jobs, due_us).await?;
+                    if let Err(error) = run.submit(jobs, due_us).await {
+                        return on_error(error);
+                    }
                     let done_us = run.now_us();
                     run.pacing.record(due_us, ready_us, sent_us, done_us);
                     ready_us = done_us;

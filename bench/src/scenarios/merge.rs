@@ -25,6 +25,10 @@ impl Merged {
             .ok()
             .context("it has no histograms: use a report of capacity, lifecycle, latency, running, replay or panda")?;
         ensure!(!self.reports.contains(&report), "the same report was given twice");
+        ensure!(
+            report["trials"][1].is_null(),
+            "searches reach their highest rates at different times: run each generator at a fixed --rate"
+        );
         let (command, first) = (&report["command"], &self.reports.first().unwrap_or(&report)["command"]);
         ensure!(command == first, "it is a report of {command}, but the first one is of {first}");
         for (step, encoded) in histograms {
@@ -133,6 +137,7 @@ mod tests {
         merged.add(report(1, 1, 0)).unwrap();
         for (bad, reason) in [
             (report(1, 1, 0), "twice"),
+            (json!({"command": "capacity", "histograms": {}, "trials": [{}, {}]}), "fixed --rate"),
             (json!([]), "no histograms"),
             (json!({"command": "panda", "histograms": {}}), "the first one"),
             (json!({"command": "latency", "histograms": {"submit": "AAAA"}}), "damaged"),

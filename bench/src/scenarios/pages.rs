@@ -1,11 +1,13 @@
 //! Times the pages of a running `moso web`, and finds out what many readers cost the nodes.
 
-use crate::args::Pages;
-use crate::harness::http::Connection;
+use crate::args::{Common, Pages};
+use crate::harness::http::{Connection, Connector};
 use anyhow::{Context, Result};
 use futures::future::try_join_all;
 use http::Method;
+use moso_client::{ClientOptions, TlsOptions};
 use serde_json::Value;
+use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, sleep_until};
 
@@ -15,13 +17,30 @@ const LOADS: usize = 5;
 const REFRESH: Duration = Duration::from_secs(2);
 
 struct Site<'a> {
-    address: &'a str,
+    address: String,
     key: &'a str,
+    connector: Connector,
 }
 
-impl Site<'_> {
+impl<'a> Site<'a> {
+    fn new(url: &'a str, ca: Option<&Path>) -> Result<Self> {
+        let (origin, key) = url
+            .split_once("/?key=")
+            .context("invalid address: specify the full URL printed by `moso web`, including ?key=")?;
+        let (host, default_port, tls) = match origin.strip_prefix("https://") {
+            Some(host) => {
+                let ca = ca.context("an https address requires --ca with the CA of the web UI's certificate")?;
+                (host, 443, Some(TlsOptions { ca: ca.to_owned(), ..TlsOptions::default() }))
+            }
+            None => (origin.trim_start_matches("http://"), 80, None),
+        };
+        let has_port = host.contains(':') && !host.ends_with(']');
+        let address = if has_port { host.to_owned() } else { format!("{host}:{default_port}") };
+        Ok(Site { address, key, connector: Connector::new(&ClientOptions { tls, ..ClientOptions::default() })? })
+    }
+
     async fn open(&self) -> Result<Connection> {
-        let mut connection = Connection::open(self.address).await?;
+        let mut connection = self.connector.open(&self.address).await?;
         connection.bearer = Some(self.key.to_owned());
         Ok(connection)
     }
@@ -62,12 +81,8 @@ impl Site<'_> {
     }
 }
 
-pub async fn run(args: &Pages) -> Result<bool> {
-    let (address, key) = args
-        .address
-        .split_once("/?key=")
-        .context("invalid address: specify the full URL printed by `moso web`, including ?key=")?;
-    let site = Site { address: address.trim_start_matches("http://"), key };
+pub async fn run(common: &Common, args: &Pages) -> Result<bool> {
+    let site = Site::new(&args.address, common.ca.as_deref())?;
     let (paths, mut connection) = (site.paths().await?, site.browser().await?);
     println!("{:<40}{:>8}{:>8}", "page", "ms", "KiB");
     for path in &paths {

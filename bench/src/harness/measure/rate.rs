@@ -82,7 +82,7 @@ impl Pacing {
         Some(totals.judge(per_s(planned_us), per_s(took_us)))
     }
 
-    /// For a load that skips late submissions, and therefore counts its rates itself.
+    /// For a load that ends at a fixed time, and therefore counts its rates itself.
     pub fn judge(&self, asked_per_s: f64, achieved_per_s: f64) -> Rate {
         self.0.lock().judge(asked_per_s, achieved_per_s)
     }

@@ -3,6 +3,7 @@
 //! `plan`, `verdict` and `search` are pure. `trial` and `jobs` apply the load.
 
 mod jobs;
+mod overload;
 mod plan;
 mod report;
 mod search;

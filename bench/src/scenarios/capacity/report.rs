@@ -46,6 +46,7 @@ impl fmt::Display for Trial {
             line("all nodes", format!("{cores:.2} cores, {} MiB", self.nodes_rss_mib))?;
         }
         line("generator", format!("{:.2} cores", self.generator_cores))?;
+        self.facts.overload.iter().try_for_each(|reason| line("overload", reason.clone()))?;
         self.facts.problems.iter().try_for_each(|problem| line("WRONG", problem.clone()))?;
         line(if self.verdict == Verdict::Passed { "passed" } else { "failed" }, self.verdict.reason().to_owned())
     }

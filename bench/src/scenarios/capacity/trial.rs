@@ -1,6 +1,7 @@
 //! Applies one rate to the cluster, and measures what happens.
 
 use super::jobs::Jobs;
+use super::overload::Overload;
 use super::plan::Plan;
 use super::report::Trial;
 use super::threads::Threads;
@@ -16,8 +17,8 @@ use crate::harness::measure::monitor::Monitor;
 use crate::harness::report::Report;
 use crate::harness::run::Run;
 use crate::harness::workers::fleet;
-use anyhow::{Context, Result, ensure};
-use futures::future::try_join_all;
+use anyhow::{Context, Result};
+use futures::future::join_all;
 use futures::{StreamExt, TryStreamExt, stream};
 use moso_client::Client;
 use moso_proto::JobState;
@@ -74,7 +75,8 @@ impl<'a> Testbed<'a> {
         let queue = self.target.namespace.name(&format!("capacity-{number}"));
         self.make_queue(&queue).await?;
         let run = Run::new(self.submitter.clone(), None);
-        let jobs = self.start_workers(&run, &queue, plan).await?;
+        let overload = Overload::default();
+        let jobs = self.start_workers(&run, &queue, plan, &overload).await?;
 
         let total = u64::from(plan.initial_jobs + plan.batches() * plan.batch);
         let monitor = Monitor::start(common, &run, "capacity", total).await;
@@ -84,27 +86,38 @@ impl<'a> Testbed<'a> {
         let cutoff = run.moment(end_us) + args.latency_limit;
         jobs.begin_us.send_replace(Some(begin_us));
         let (load, run_number) = (self.load(&queue, plan.batches() * plan.batch), run.number);
-        let batches = (0..plan.batches()).take_while(move |_| tokio::time::Instant::now() < cutoff).map(move |batch| {
+        let (for_schedule, for_errors) = (overload.clone(), overload.clone());
+        let continues = move |_: &u32| tokio::time::Instant::now() < cutoff && for_schedule.reason().is_none();
+        let batches = (0..plan.batches()).take_while(continues).map(move |batch| {
             let due_us = begin_us + plan.due_us(batch);
             (due_us, load.submission(run_number, batch, due_us))
         });
-        let pace = run.submit_when_due(args.submitters, batches);
-        // These waits end early if the run fails, which `end` then reports.
-        let _ = timeout_at(run.moment(begin_us + plan.due_us(plan.warmup_batches)), run.stopped()).await;
+        let pace = run.submit_when_due_or(args.submitters, batches, move |error| for_errors.absorb(error));
+        // These waits end early if the run fails, which `end` then reports, or if the cluster is overloaded.
+        let is_overloaded = |_: &Run| overload.reason().is_some();
+        let _ = timeout_at(
+            run.moment(begin_us + plan.due_us(plan.warmup_batches)),
+            run.wait_until(Duration::MAX, is_overloaded),
+        )
+        .await;
         run.latencies.reset();
-        let _ = timeout_at(run.moment(end_us), run.stopped()).await;
+        let _ = timeout_at(run.moment(end_us), run.wait_until(Duration::MAX, is_overloaded)).await;
         let is_saturated = threads.any_saturated();
-        let _ = timeout_at(cutoff, run.wait_until(Duration::MAX, |run| run.ledger.leases.get() >= total)).await;
+        let is_decided = |run: &Run| is_overloaded(run) || run.ledger.leases.get() >= total;
+        let _ = timeout_at(cutoff, run.wait_until(Duration::MAX, is_decided)).await;
         let peak_running = run.running_peak();
         let seen = monitor.finish().await;
 
         jobs.finish.send_replace(true);
-        let is_over = |run: &Run| Arc::strong_count(&pace) == 1 && run.ledger.ended.get() >= run.ledger.submitted.get();
+        // Submissions time out by themselves. One that succeeded after the workers had stopped would look lost.
+        run.wait_until(Duration::MAX, |_| Arc::strong_count(&pace) == 1).await;
+        let is_over =
+            |run: &Run| run.ledger.ended.get() >= run.ledger.submitted.get() && run.ledger.balance().lost == 0;
         run.wait_until(common.timeout, is_over).await;
         run.end().await?;
         let mut checked = Report::new("capacity", common.seed, run.ledger.submitted.get());
         checked.interrupted = Some(jobs.interrupted.get());
-        checked.checked(&run.ledger.balance(), &check::count(&run, &[queue]).await?);
+        checked.checked(&overload.adjust(run.ledger.balance()), &check::count(&run, &[queue]).await?);
 
         let facts = Facts {
             jobs_due: (plan.measured_batches * plan.batch).into(),
@@ -112,6 +125,7 @@ impl<'a> Testbed<'a> {
             latency_growth_ms: jobs.latency_growth_ms(),
             generator_limited: is_saturated || run.pacing.rate().is_some_and(|rate| rate.generator_limited),
             slots_full: args.slots.is_some_and(|slots| peak_running >= u64::from(slots) * u64::from(args.workers)),
+            overload: overload.reason().map(str::to_owned),
             problems: checked.problems,
         };
         let cores = |cpu_us: u64| cpu_us as f64 / 1e6 / seen.seconds;
@@ -130,16 +144,20 @@ impl<'a> Testbed<'a> {
         })
     }
 
-    /// Returns once the initial jobs are running.
-    async fn start_workers(&self, run: &Arc<Run>, queue: &str, plan: Plan) -> Result<Arc<Jobs>> {
+    /// Returns once the initial jobs are running, or have overloaded the cluster.
+    async fn start_workers(&self, run: &Arc<Run>, queue: &str, plan: Plan, overload: &Overload) -> Result<Arc<Jobs>> {
         let (jobs, initial) = (Jobs::new(run.clone(), self.args, plan), plan.initial_jobs);
         for (number, client) in (0..).zip(&self.workers) {
             run.spawn(jobs.clone().work(fleet::worker(client, number, plan.slots).queue(queue), self.common.timeout));
         }
-        self.fill(run, queue, initial).await.with_context(|| format!("cannot submit the first {initial} jobs"))?;
+        if let Err(error) = self.fill(run, queue, initial).await {
+            return overload.absorb(error.context(format!("cannot submit the first {initial} jobs"))).map(|()| jobs);
+        }
         let all_run = run.wait_until(self.common.timeout, |run| run.running() >= u64::from(initial)).await;
         run.check()?;
-        ensure!(all_run, "this load keeps {initial} jobs running, but the cluster started only {}", run.running());
+        if !all_run {
+            overload.record(format!("this load keeps {initial} jobs running, but only {} started", run.running()));
+        }
         Ok(jobs)
     }
 
@@ -155,6 +173,6 @@ impl<'a> Testbed<'a> {
     async fn fill(&self, run: &Arc<Run>, queue: &str, jobs: u32) -> Result<()> {
         let (load, batch_bytes) = (self.load(queue, jobs), self.args.batch as usize * self.args.body);
         let streams = (FILLING_BYTES / batch_bytes).clamp(1, self.args.submitters as usize);
-        try_join_all((0..streams).map(|_| submit_all(run.clone(), load.clone()))).await.map(drop)
+        join_all((0..streams).map(|_| submit_all(run.clone(), load.clone()))).await.into_iter().collect()
     }
 }

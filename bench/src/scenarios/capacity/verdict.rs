@@ -20,6 +20,8 @@ pub struct Facts {
     pub generator_limited: bool,
     /// All the slots set with `--slots` were busy at some time.
     pub slots_full: bool,
+    /// Why the trial ended early, if the cluster did not take its jobs.
+    pub overload: Option<String>,
     /// Jobs that were lost, doubled or interrupted.
     pub problems: Vec<String>,
 }
@@ -30,6 +32,7 @@ pub enum Verdict {
     Passed,
     TooSlow,
     FallingBehind,
+    Overloaded,
     SlotsLimited,
     GeneratorLimited,
     Incorrect,
@@ -47,6 +50,8 @@ impl Facts {
         let falls_behind = self.latency_growth_ms > (GROWTH_MAX * half_ms).max(NOISE_MS);
         if !self.problems.is_empty() {
             Verdict::Incorrect
+        } else if self.overload.is_some() {
+            Verdict::Overloaded
         } else if !is_late && !falls_behind {
             Verdict::Passed
         } else if self.generator_limited {
@@ -67,6 +72,7 @@ impl Verdict {
             Verdict::Passed => "the jobs started in time, and none was lost or doubled",
             Verdict::TooSlow => "too many jobs started late",
             Verdict::FallingBehind => "the latency kept growing, so a longer test would exceed the limit",
+            Verdict::Overloaded => "the cluster did not accept or start jobs within --patience",
             Verdict::SlotsLimited => "jobs waited while all slots were busy; raise --workers or --slots",
             Verdict::GeneratorLimited => {
                 "the generator was the limit, so the cluster may carry more; give the generator its own machine, \
@@ -107,6 +113,11 @@ mod tests {
         assert_eq!(judge(1_000, true), Verdict::Passed);
         assert_eq!(judge(10, true), Verdict::GeneratorLimited);
         assert_eq!(judge(10, false), Verdict::SlotsLimited);
+    }
+
+    #[test]
+    fn a_failed_submission_fails_the_rate() {
+        assert_eq!(Facts { overload: Some("busy".into()), ..in_time(999) }.judge(99.0, 20), Verdict::Overloaded);
     }
 
     #[test]

@@ -128,19 +128,12 @@ async fn submit(
     let _open = shared.tally.open.clone();
     let mut replies = JoinSet::new();
     // The first submissions of all connections are spread over the interval.
-    let mut due = tokio::time::Instant::now() + shared.interval.mul_f64(rand::rng().random_range(0.0..1.0));
+    let mut due = Instant::now() + shared.interval.mul_f64(rand::rng().random_range(0.0..1.0));
     while !caller.is_broken() && (behaviour == Behaviour::Open || caller.ready().await) {
-        let ready = Instant::now();
-        let was_due = if behaviour == Behaviour::Eager { ready } else { due.into_std() };
-        if behaviour != Behaviour::Eager {
-            tokio::time::sleep_until(due).await;
-            // A generator that lags does not catch up.
-            due = (due + shared.interval).max(tokio::time::Instant::now());
-        }
-        while replies.try_join_next().is_some() {}
-        if replies.len() >= OPEN_MAX {
-            continue;
-        }
+        let [was_due, ready] = match behaviour {
+            Behaviour::Eager => [Instant::now(); 2],
+            _ => next_slot(&mut due, shared.interval, &mut replies).await,
+        };
         shared.tally.offered.add(1);
         let Ok(response) = caller.submit(requests) else {
             shared.tally.lost.add(1);
@@ -158,6 +151,19 @@ async fn submit(
         }
     }
     Ok(())
+}
+
+/// Waits until the next submission can be sent. Returns when it was due, and when the connection had room for it. A late
+/// submission keeps its time, so that a stall counts in the latency of every submission that it delays.
+async fn next_slot(due: &mut Instant, interval: Duration, replies: &mut JoinSet<()>) -> [Instant; 2] {
+    while replies.try_join_next().is_some() {}
+    if replies.len() >= OPEN_MAX {
+        replies.join_next().await;
+    }
+    let (was_due, ready) = (*due, Instant::now());
+    tokio::time::sleep_until(was_due.into()).await;
+    *due += interval;
+    [was_due, ready]
 }
 
 /// Requests lists and never reads them, until the node closes the connection.
@@ -190,4 +196,21 @@ async fn half(shared: &Shared, node: SocketAddr, from: IpAddr, requests: &mut Re
         tokio::time::sleep(RECONNECT_PAUSE).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn submissions_that_a_stall_delays_keep_their_due_times() {
+        let (first, interval) = (Instant::now(), Duration::from_millis(1));
+        let (mut due, stall) = (first, interval * 20);
+        let mut replies: JoinSet<()> = (0..OPEN_MAX).map(|_| tokio::time::sleep(stall)).collect();
+        for slot in 0..3_u32 {
+            let [was_due, ready] = next_slot(&mut due, interval, &mut replies).await;
+            assert_eq!(was_due, first + interval * slot);
+            assert!(ready >= first + stall);
+        }
+    }
 }
