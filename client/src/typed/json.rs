@@ -6,11 +6,11 @@ use serde_json::{Error, Result};
 pub(super) const NULL: &[u8] = b"null";
 
 pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
-    let json = serde_json::to_vec(value)?;
-    if json.windows(NULL.len()).any(|window| window == NULL) {
+    let json = serde_json::to_string(value)?;
+    if json.contains("null") {
         value.serialize(FiniteCheck)?;
     }
-    Ok(json)
+    Ok(json.into_bytes())
 }
 
 /// A serializer that writes nothing, and fails at the first float that is not finite.
