@@ -158,6 +158,9 @@ pub fn unmade_job(
 pub fn ended_job(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobView {
     let mut view = base(shard, &ended.job, ended.step, &ended.key, meta);
     view.created_ms = ended.created_ms;
+    if *ended.key.body_type != *ClassKey::UNTYPED {
+        view.body_type = ended.key.body_type.to_string();
+    }
     view.ended_ms = ended.ended_ms;
     view.worker = ended.worker.to_string();
     let Report { exit_code, errors, output, cpu_ms, memory_peak_kib, disk_peak_kib, started_ms, details } =
