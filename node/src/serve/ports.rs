@@ -216,7 +216,8 @@ async fn serve_api(
     let sites = SitesServer::new(SitesApi { router: router.clone(), guard: guard.clone() });
     let admin = AdminServer::new(AdminApi::new(router, guard.clone(), info.clone()));
     // These requests are small, and callers without credentials may send no more.
-    let health = HealthServer::new(HealthApi::new(info)).max_decoding_message_size(CALL_HEAD_BYTES as usize);
+    let health =
+        HealthServer::new(HealthApi::new(info, stopping.clone())).max_decoding_message_size(CALL_HEAD_BYTES as usize);
     let login = LoginServer::new(LoginApi(guard.clone())).max_decoding_message_size(CALL_HEAD_BYTES as usize);
     tonic::transport::Server::builder()
         .max_concurrent_streams(Some(STREAMS_MAX))

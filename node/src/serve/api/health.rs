@@ -9,7 +9,7 @@ use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tonic::{Request, Response, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_server::Health;
@@ -25,15 +25,22 @@ pub struct HealthApi {
     info: Arc<ClusterInfo>,
     services: Arc<[String]>,
     watchers: Arc<Semaphore>,
+    is_closing: watch::Receiver<bool>,
 }
 
 impl HealthApi {
-    pub fn new(info: Arc<ClusterInfo>) -> Self {
-        HealthApi { info, services: reflection::service_names().into(), watchers: Semaphore::new(WATCHERS_MAX).into() }
+    pub fn new(info: Arc<ClusterInfo>, is_closing: watch::Receiver<bool>) -> Self {
+        HealthApi {
+            info,
+            services: reflection::service_names().into(),
+            watchers: Semaphore::new(WATCHERS_MAX).into(),
+            is_closing,
+        }
     }
 
     fn is_stopping(&self) -> bool {
-        self.info.node_state.draining.load(Relaxed)
+        // A node without peers closes its ports without draining first.
+        self.info.node_state.draining.load(Relaxed) || *self.is_closing.borrow()
     }
 
     /// All services share the status of the node, which has the empty name.
