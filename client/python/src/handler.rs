@@ -2,7 +2,6 @@
 
 use crate::error::Failure;
 use crate::queue::{Json, duration};
-use crate::worker::Leased;
 use moso_client::{Context, JobError};
 use pyo3::prelude::*;
 use serde_json::value::RawValue;
@@ -10,9 +9,9 @@ use tokio::sync::mpsc;
 
 type Answer = Result<Box<RawValue>, JobError>;
 
-pub async fn handle(payload: Json, context: Context, threads: mpsc::UnboundedSender<Leased>) -> Answer {
+pub async fn handle(payload: Json, context: Context, threads: mpsc::UnboundedSender<impl From<TypedJob>>) -> Answer {
     let (answer, mut answers) = mpsc::channel(1);
-    let _ = threads.send(Leased::Typed(TypedJob { payload, context: context.clone(), answer }));
+    let _ = threads.send(TypedJob { payload, context: context.clone(), answer }.into());
     let answer = answers.recv().await.ok_or("the handler's thread has ended")?;
     // A function that returns early because it must stop has not done its work.
     context.check_cancelled()?;

@@ -29,6 +29,12 @@ pub enum Leased {
     Typed(TypedJob),
 }
 
+impl From<TypedJob> for Leased {
+    fn from(job: TypedJob) -> Self {
+        Leased::Typed(job)
+    }
+}
+
 #[pyclass(frozen, module = "moso._native")]
 pub struct Job {
     job: moso_client::Job,

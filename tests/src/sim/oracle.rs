@@ -2,6 +2,7 @@
 //! of attempts, leases, ends and submissions against which each command is checked.
 
 mod clocks;
+mod periods;
 mod recount;
 
 use super::gates::Gates;
@@ -10,7 +11,7 @@ use super::members_log::MembersLog;
 use super::state::Keyed;
 use super::stored::Stored;
 use super::violation::{Check, Violation};
-use super::workflows::{Ledger, Periods};
+use super::workflows::Ledger;
 use super::{Env, rules};
 use crate::ensure_that;
 use bytes::Bytes;
@@ -22,6 +23,7 @@ use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::{ArchivedTask, Effects, Machine};
 use moso_shard::{BOOTSTRAP, Entry, EntryType, Position};
+use periods::Periods;
 pub use recount::{is_upload, recount};
 use std::collections::{BTreeMap, BTreeSet};
 

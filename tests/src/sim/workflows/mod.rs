@@ -5,7 +5,7 @@
 //! leader.rs              what leaders do outside the log: follow parents, register, notify, forget
 //! reads.rs proposer.rs   what these read in a shard, and how their commands get there, often late or twice
 //! ledger.rs              the checks: a record of its own of every task
-//! schedules.rs           periodic tasks, with their own client and checks
+//! schedules.rs           periodic tasks, with their own client
 //! ```
 
 mod leader;
@@ -19,7 +19,6 @@ mod uploader;
 use super::calls::Client;
 pub use ledger::{Ledger, check_followers};
 use proposer::Proposer;
-pub use schedules::Periods;
 
 /// The clients, with numbers from `first` on.
 pub fn clients(first: usize) -> [Box<dyn Client>; 3] {

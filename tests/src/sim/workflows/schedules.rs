@@ -1,23 +1,20 @@
-//! Schedules: their owner, the leader that fires them, and the check that no period gets two tasks.
+//! Schedules: their owner, and the leader that fires them.
 //!
 //! Once the faults have ended, the owner removes a schedule only after it has fired again, and a run ends only when no
 //! schedule is left. So a schedule that a failover or a wrong clock has silenced fails the run.
 
-use crate::ensure_that;
 use crate::sim::Env;
 use crate::sim::objects::{QUEUE_NAMES, USUAL, WITH_BAN};
 use crate::sim::submitter::pick;
 use crate::sim::time::EPOCH_MS;
-use crate::sim::violation::Check;
 use crate::sim::watch::Watch;
 use moso_proto::{level, v1};
 use moso_queue::leader::admission::{Facts, Rejection};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::schedules::{self, Decision, Firing};
 use moso_queue::meta::MetaView;
-use moso_queue::records::schedule::{Change, ScheduleKey, Verdict};
-use moso_queue::{Command, Fault, Machine, Reply};
-use std::collections::{BTreeMap, BTreeSet};
+use moso_queue::records::schedule::{Change, ScheduleKey};
+use moso_queue::{Command, Fault, Machine};
 
 /// Names and cron expressions.
 const SCHEDULES: [(&str, &str); 2] = [("fast", "* * * * * *"), ("slow", "*/5 * * * * *")];
@@ -85,36 +82,4 @@ fn wind_up(env: &Env, machine: &Machine) -> Vec<Command> {
         Some(schedules::command(schedule.key.clone(), change))
     });
     changes.collect()
-}
-
-/// The periods for which each schedule of a shard has created a task.
-#[derive(Default)]
-pub struct Periods(BTreeMap<ScheduleKey, BTreeSet<u64>>);
-
-impl Periods {
-    /// Checks a command that `machine` has applied.
-    pub fn applied(&mut self, env: &mut Env, machine: &Machine, command: &Command, reply: &Reply) -> Check {
-        let Command::Schedule(command) = command else { return Ok(()) };
-        match (&command.change, reply) {
-            (Change::Remove, _) => drop(self.0.remove(&command.key)),
-            (Change::Advance(advance, Verdict::Submit(_)), &Reply::Submitted { task, repeated, .. }) => {
-                env.cover.count("schedules: fired");
-                if machine.jumps().era() > 0 {
-                    env.cover.count("schedules: fired after a clock correction");
-                }
-                let periods = self.0.entry(command.key.clone()).or_default();
-                ensure_that!("one task per period", periods.insert(advance.period_ms), "{advance:?}");
-                ensure_that!("no task before its period", advance.period_ms <= machine.now_ms(), "{advance:?}");
-                let schedule = machine.schedule(&command.key);
-                let is_recorded = schedule.is_some_and(|schedule| {
-                    !schedule.paused && (schedule.last_task, schedule.fired_periods) == (task, periods.len() as u64)
-                });
-                let is_created = !repeated && machine.task(task).is_some();
-                ensure_that!("a schedule advances with its task", is_recorded && is_created, "{schedule:?}");
-            }
-            (Change::Advance(..), Reply::Refused(_)) => env.cover.count("schedules: stale decisions"),
-            _ => {}
-        }
-        Ok(())
-    }
 }
