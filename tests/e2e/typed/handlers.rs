@@ -73,7 +73,8 @@ async fn a_worker_reports_the_results_of_its_own_kinds() {
 
     let unhandled = queue.enqueue(Block).await.unwrap();
     tokio::spawn(worker.slots(2).queue("other").run());
-    let invalid = cluster.submit_one(TaskSpec { body_type: "step".into(), body: "\"Fly\"".into(), ..task("Q") }).await;
+    let invalid = TaskSpec { body_type: "step".into(), body: "\"Fly\"".into(), ..task("Q") };
+    let invalid = cluster.submit_array(invalid, 1).await.first_job_id;
     assert_fails(&cluster, invalid, 1, "unknown variant `Fly`").await;
     assert_fails(&cluster, queue.enqueue(Step::Panic).max_attempts(1).await.unwrap().id(), 1, "out of ink").await;
 
