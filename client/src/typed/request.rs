@@ -13,6 +13,11 @@ use moso_proto::{Code, level, setting};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+/// A longer delay is a mistake, such as a Unix time in milliseconds that was read as seconds.
+const DELAY_YEARS_MAX: u64 = 100;
+/// A year of 365.25 days.
+const YEAR_S: u64 = 31_557_600;
+
 /// The settings of one call, as opposed to the [`JobOptions`] that a kind or a schedule can have too.
 #[derive(Debug)]
 pub(super) struct Request {
@@ -28,13 +33,14 @@ pub(super) struct Request {
 /// Defines the setters of a builder's field `request`.
 macro_rules! request_setters {
     () => {
-        /// Delays the start by at least this long from now.
+        /// Delays the start by at least this long from now. A delay of more than 100 years is refused.
         pub fn delay(mut self, delay: std::time::Duration) -> Self {
             self.request.start_after(std::time::SystemTime::now(), delay);
             self
         }
 
-        /// Delays the start until this time. A time in the past causes no delay.
+        /// Delays the start until this time. A time in the past causes no delay, and one more than 100 years ahead is
+        /// refused.
         pub fn run_at(mut self, time: impl Into<std::time::SystemTime>) -> Self {
             self.request.start_after(time.into(), std::time::Duration::ZERO);
             self
@@ -90,12 +96,28 @@ impl Request {
             return Err(Error::invalid("the unique key of a job must not be empty"));
         }
         Ok(TaskSpec {
-            not_before_ms: self.not_before.as_millis().try_into().unwrap_or(u64::MAX),
+            not_before_ms: start_ms(self.not_before)?,
             unique_key: self.unique_key.clone().unwrap_or_default(),
             trace_context: self.trace.as_ref().map(TraceContext::to_message),
             ..self.queue.spec(self.kind.as_deref().unwrap_or(K::NAME), options)?
         })
     }
+}
+
+/// Converts the earliest start to Unix milliseconds, unless it is too far ahead.
+fn start_ms(not_before: Duration) -> Result<u64> {
+    if not_before.is_zero() {
+        return Ok(0);
+    }
+    let delay_s = not_before.saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default()).as_secs();
+    if delay_s > DELAY_YEARS_MAX * YEAR_S {
+        return Err(Error::invalid(format!(
+            "the job would start in about {} years, which exceeds the limit of {DELAY_YEARS_MAX} years: check the unit of \
+             its delay or start time",
+            delay_s.div_ceil(YEAR_S)
+        )));
+    }
+    Ok(not_before.as_millis().try_into().unwrap_or(u64::MAX))
 }
 
 /// Encodes a job, and refuses a payload that no cluster accepts. Only the nodes know this cluster's own limit.
@@ -119,4 +141,20 @@ fn too_large<K: JobKind>(detail: &str) -> Error {
         K::NAME
     );
     Error::Refused { code: Code::TooLarge, message }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_start_too_far_ahead_is_refused() {
+        let (now, year) = (UNIX_EPOCH.elapsed().unwrap(), Duration::from_secs(YEAR_S));
+        for start in [Duration::ZERO, year, now + year * 99] {
+            assert_eq!(u128::from(start_ms(start).unwrap()), start.as_millis());
+        }
+        for start in [now + year * 101, now * 1_000, Duration::MAX] {
+            assert!(start_ms(start).unwrap_err().to_string().contains("the limit of 100 years"));
+        }
+    }
 }

@@ -46,6 +46,8 @@ struct Entry {
     started_ms: u64,
     /// When the job times out, if the worker enforces that.
     deadline: Option<Instant>,
+    /// The timeout from which the deadline follows.
+    timeout_s: u32,
     stop: signal::Sender,
     progress: Arc<Progress>,
 }
@@ -191,6 +193,7 @@ impl Held {
             since: self.seq + 1,
             started_ms: now_ms,
             deadline: None,
+            timeout_s: 0,
             stop,
             progress: progress.clone(),
         };
@@ -210,9 +213,11 @@ impl Held {
     }
 
     /// Sets when a job times out.
-    pub fn set_deadline(&mut self, id: u64, deadline: Instant) {
+    pub fn set_deadline(&mut self, id: u64, now: Instant, timeout: Duration) {
         if let Some(entry) = self.entries.get_mut(&id) {
+            let deadline = now + timeout;
             entry.deadline = Some(deadline);
+            entry.timeout_s = timeout.as_secs().try_into().unwrap_or(u32::MAX);
             self.next_deadline = Some(self.next_deadline.map_or(deadline, |next| next.min(deadline)));
         }
     }
@@ -227,9 +232,12 @@ impl Held {
         if self.next_deadline.is_none_or(|next| next > now) {
             return;
         }
-        for entry in self.entries.values_mut() {
+        for (&job, entry) in &mut self.entries {
             if entry.deadline.take_if(|deadline| *deadline <= now).is_some() {
                 entry.stop.time_out();
+                if entry.stop.state().is_timed_out {
+                    tracing::warn!(job, attempt = entry.attempt, "the job timed out after {} s", entry.timeout_s);
+                }
             }
         }
         self.next_deadline = self.entries.values().filter_map(|entry| entry.deadline).min();
@@ -421,6 +429,7 @@ impl Entry {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::worker::test_log::warnings;
 
     const TTL: Duration = Duration::from_secs(60);
 
@@ -496,13 +505,14 @@ mod tests {
         let [first, second] = [1, 2].map(|job_id| {
             let lease = Lease { job_id, ..Lease::default() };
             let Taken::New(job) = held.insert(lease, now, 1) else { panic!("the lease is new") };
-            held.set_deadline(job_id, now + s(job_id));
+            held.set_deadline(job_id, now, s(job_id));
             job
         });
-        held.time_out(now + s(1));
+        let log = warnings(|| held.time_out(now + s(1)));
+        assert!(log.contains("the job timed out after 1 s job=1"), "{log}");
         assert_eq!((first.stop(), second.stop(), held.next_deadline()), (Some(Stop::Killed), None, Some(now + s(2))));
         held.stop_all();
-        held.time_out(now + s(2));
+        assert_eq!(warnings(|| held.time_out(now + s(2))), "");
         assert_eq!((first.is_timed_out(), second.is_timed_out(), held.next_deadline()), (true, false, None));
     }
 

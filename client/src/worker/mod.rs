@@ -15,6 +15,8 @@ mod restraint;
 mod run;
 pub(crate) mod signal;
 mod suspects;
+#[cfg(test)]
+mod test_log;
 mod thread;
 mod withheld;
 

@@ -61,6 +61,11 @@ impl JobOutcome {
     /// Runs the job again after a delay, which is capped at 30 days. The attempt does not count. A cluster below feature
     /// level 9 cannot delay the job, so there the attempt fails with that reason.
     pub fn retry_after(delay: Duration) -> Self {
+        if delay > Duration::from_millis(RETRY_AFTER_MS_MAX) {
+            tracing::warn!(
+                "the retry delay of {delay:?} exceeds the limit of 30 days, so the job will wait for 30 days"
+            );
+        }
         let mut outcome = Self::released();
         outcome.result.retry_after_ms = Some(delay.as_millis().min(RETRY_AFTER_MS_MAX.into()) as u64);
         outcome
@@ -202,5 +207,15 @@ mod tests {
         assert_eq!(result.errors.len(), ERRORS_MAX);
         assert!(result.errors[0].text.len() <= ERROR_TEXT_BYTES_MAX);
         assert_eq!((result.job_id, result.attempt, result.started_ms), (1, 2, 3));
+    }
+
+    #[test]
+    fn a_capped_retry_delay_is_logged() {
+        for (delay, is_capped) in [(Duration::from_millis(RETRY_AFTER_MS_MAX), false), (Duration::MAX, true)] {
+            let log = crate::worker::test_log::warnings(|| {
+                assert_eq!(JobOutcome::retry_after(delay).result.retry_after_ms, Some(RETRY_AFTER_MS_MAX));
+            });
+            assert_eq!(log.contains("the limit of 30 days"), is_capped, "{log}");
+        }
     }
 }

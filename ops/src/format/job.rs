@@ -7,8 +7,12 @@ use moso_data::JobFiles;
 use moso_proto::JobState;
 use moso_proto::counts;
 use moso_proto::pilot::error;
-use moso_proto::v1::{Attempt, ErrorPair, JobProgress, JobView, Needs};
+use moso_proto::v1::{Attempt, ErrorPair, JobProgress, JobView, Needs, StatusChange};
 use serde_json::{Value, json};
+
+/// The reasons that nodes give for an attempt whose job was returned to the queue without having failed.
+const RETURNED: [&str; 3] =
+    ["given back by its worker", "asked to run again later", "its lease never reached the worker"];
 
 /// The job as JSON, with output and body as text instead of lists of numbers.
 pub fn to_json(job: &JobView) -> Value {
@@ -78,6 +82,22 @@ pub fn details(job: &JobView) -> String {
         ("log", &job.log_url),
         ("exit code", &if has_exit_code(job) { job.exit_code.to_string() } else { String::new() }),
     ])
+}
+
+/// The job's status log for display. The log records a returned attempt as `failed`, although the attempt itself is
+/// `closed`, and it ends with the planned activation of a delayed job, which has not happened.
+pub fn history(job: &JobView) -> Vec<StatusChange> {
+    let mut rows = job.log.clone();
+    if job.state != JobState::Activated.name() && job.ready_ms > job.leased_ms {
+        rows.pop_if(|row| row.state == JobState::Activated.name());
+    }
+    // The last row of an ended job has the state of the job, not of an attempt.
+    for row in rows.iter_mut().rev().skip(usize::from(job.ended_ms > 0)) {
+        if row.state == JobState::Failed.name() && RETURNED.iter().any(|reason| row.reason.starts_with(*reason)) {
+            row.state = JobState::Closed.name().to_owned();
+        }
+    }
+    rows
 }
 
 /// A running job's progress, such as `3 of 8 (37%): resizing`.
@@ -202,6 +222,21 @@ pub fn needs(needs: Option<&Needs>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_history_has_no_false_failures_or_future_events() {
+        let shown = |state: &str, reason: &str| {
+            let log = vec![
+                StatusChange { state: "failed".into(), reason: reason.into(), ..StatusChange::default() },
+                StatusChange { state: "activated".into(), time_ms: 9, ..StatusChange::default() },
+            ];
+            let job = JobView { state: state.into(), leased_ms: 1, ready_ms: 9, log, ..JobView::default() };
+            history(&job).into_iter().map(|row| row.state).collect::<Vec<_>>()
+        };
+        assert_eq!(shown("defined", "asked to run again later"), ["closed"]);
+        assert_eq!(shown("activated", "given back by its worker: shutdown"), ["closed", "activated"]);
+        assert_eq!(shown("defined", "lost heartbeat"), ["failed"]);
+    }
 
     #[test]
     fn progress_shows_only_what_is_known() {

@@ -161,6 +161,8 @@ pub struct JobPage {
     job: JobView,
     explanation: Explanation,
     attempts: Vec<Attempt>,
+    #[serde(skip)]
+    history: Vec<StatusChange>,
     /// Whether whole logs are kept.
     logs: bool,
     files: Option<JobFiles>,
@@ -186,9 +188,10 @@ pub struct Attempt {
 pub async fn one(visit: &Visit<'_>, id: u64) -> Result<JobPage, PageError> {
     let (job, explanation) = tokio::try_join!(visit.job(id), visit.explain(id))?;
     let (files, typed, tasks) = tokio::join!(visit.files(&job), visit.payload(&job), visit.task_names([job.task_id]));
+    let history = jobs::history(&job);
     let (attempts, logs) =
-        (attempts(&job.log), !LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?.is_empty());
-    Ok(JobPage { job, explanation, attempts, logs, files: files?, typed: typed?, tasks })
+        (attempts(&history), !LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?.is_empty());
+    Ok(JobPage { job, explanation, attempts, history, logs, files: files?, typed: typed?, tasks })
 }
 
 /// The whole output of an attempt, as text.

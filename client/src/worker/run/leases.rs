@@ -90,7 +90,7 @@ impl Run {
         }
         for job in &self.starting {
             if let Some(limit) = job.wall_time.filter(|_| self.worker.enforces_timeouts) {
-                self.held.set_deadline(job.id, now + limit);
+                self.held.set_deadline(job.id, now, limit);
             }
         }
         self.handlers.call(Call::Start(std::mem::take(&mut self.starting)));

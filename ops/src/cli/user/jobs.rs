@@ -4,7 +4,7 @@ use super::partial::Partial;
 use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
-use crate::format::job::{details, last_change, memory, outcome, reason, to_json};
+use crate::format::job::{details, history, last_change, memory, outcome, reason, to_json};
 use crate::format::payload::Payload;
 use crate::format::task::awaited_outputs;
 use crate::format::{states, terminal, text};
@@ -343,7 +343,7 @@ fn show(job: &JobView, files: Option<&JobFiles>) -> String {
     shown += &attempts(job);
     if !job.log.is_empty() {
         let mut table = Table::new(["TIME", "STATE", "TRY", "BY", "REASON"]);
-        for change in &job.log {
+        for change in history(job) {
             table.row([&text::time(change.time_ms), &change.state, &change.attempt, &change.who, &change.reason]);
         }
         shown += &format!("\n{}", table.render());

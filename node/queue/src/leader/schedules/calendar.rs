@@ -28,6 +28,7 @@ impl Calendar {
         if !is_word && !(5..=6).contains(&fields) {
             return Err(invalid(&format!("the number of fields is {fields}")));
         }
+        check_steps(cron)?;
         // As in Vixie cron, lists and ranges are fixed times too. Sloppy ranges are steps such as `0/15`.
         let parser = CronParser::builder().fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true);
         // In crontab(5), both day fields must match if either starts with `*`. By default, croner excepts `*/2`.
@@ -73,6 +74,24 @@ impl Calendar {
     fn local(&self, time_ms: u64) -> Option<ZonedDateTime> {
         Some(timestamp(time_ms)?.to_zoned_datetime(self.zone.clone()))
     }
+}
+
+/// Refuses a step that is larger than its field. It would match only its first value, so `*/90` minutes would be hourly.
+fn check_steps(cron: &str) -> Result<(), Fault> {
+    // The last field comes first, because the seconds are optional.
+    let sizes = [("day of week", 7), ("month", 12), ("day of month", 31), ("hour", 24), ("minute", 60), ("second", 60)];
+    for (field, (name, size)) in cron.split_whitespace().rev().zip(sizes) {
+        let mut steps = field.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u64>().ok());
+        if let Some(step) = steps.find(|step| *step > size) {
+            let text = format!(
+                "the step {step} in the {name} field of {cron:?} exceeds the maximum of {size}, because steps restart in \
+                 each field: use a larger unit, as in \"0 */2 * * *\" for every 120 minutes, or list the times in one or \
+                 more schedules"
+            );
+            return Err(Fault::new(Code::Invalid, text));
+        }
+    }
+    Ok(())
 }
 
 /// A period as it appears in the name of its task. It is in UTC, because a local time can occur twice.

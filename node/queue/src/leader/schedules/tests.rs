@@ -111,3 +111,22 @@ fn templates_and_webhooks_are_private() {
     let targets = |who| view(&schedule, ShardId(1), &who, 0, 1).task.map(|task| task.notify.len());
     assert_eq!([user("ann"), user("bob"), Principal::sponsored("ann", &[])].map(targets), [Some(1), Some(0), None]);
 }
+
+#[test]
+fn a_step_must_fit_its_field() {
+    for (cron, field) in [
+        ("*/61 * * * * *", "second"),
+        ("*/90 * * * *", "minute"),
+        ("0 5,10-50/300 * * * *", "minute"),
+        ("0 */36 * * *", "hour"),
+        ("0 0 */45 * *", "day of month"),
+        ("0 0 1 1/13 *", "month"),
+        ("0 0 * * */14", "day of week"),
+    ] {
+        let Err(fault) = Calendar::parse(cron, "") else { panic!("{cron} was accepted") };
+        assert!(fault.message.contains(&format!("in the {field} field")), "{}", fault.message);
+    }
+    for cron in ["*/60 * * * * *", "*/60 * * * *", "0 */24 * * *", "0 0 1 */12 *"] {
+        assert!(Calendar::parse(cron, "").is_ok(), "{cron}");
+    }
+}
