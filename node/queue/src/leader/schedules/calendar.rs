@@ -24,6 +24,7 @@ impl Calendar {
             );
             Fault::new(Code::Invalid, text)
         };
+        check_dialect(cron)?;
         let (fields, is_word) = (cron.split_whitespace().count(), cron.trim().starts_with('@'));
         if !is_word && !(5..=6).contains(&fields) {
             return Err(invalid(&format!("the number of fields is {fields}")));
@@ -92,6 +93,26 @@ fn check_steps(cron: &str) -> Result<(), Fault> {
         }
     }
     Ok(())
+}
+
+/// Refuses the forms of other schedulers that would be misread, or that the parser rejects without advice.
+fn check_dialect(cron: &str) -> Result<(), Fault> {
+    let weekdays = cron.split_whitespace().last().unwrap_or_default();
+    let has_numbered_weekday = weekdays.split([',', '-']).any(|day| day.starts_with(|c: char| c.is_ascii_digit()));
+    let is_reversed = |range: &str| {
+        let Some((from, to)) = range.split_once('-') else { return false };
+        matches!((from.parse::<u32>(), to.parse::<u32>()), (Ok(from), Ok(to)) if from > to && to > 0)
+    };
+    let problem = if cron.contains("TZ=") {
+        "contains a time zone: pass the zone separately, for example with --time-zone"
+    } else if cron.contains('?') && has_numbered_weekday {
+        "is ambiguous, because day 1 is Sunday in Quartz and Monday in crontab: use names such as mon-fri"
+    } else if cron.split([' ', '\t', ',', '/']).any(is_reversed) {
+        "contains a range that ends before it starts: split it, as in 22-23,0-2"
+    } else {
+        return Ok(());
+    };
+    Err(Fault::new(Code::Invalid, format!("the cron expression {cron:?} {problem}")))
 }
 
 /// A period as it appears in the name of its task. It is in UTC, because a local time can occur twice.

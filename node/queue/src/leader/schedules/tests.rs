@@ -113,6 +113,22 @@ fn templates_and_webhooks_are_private() {
 }
 
 #[test]
+fn other_dialects_are_refused_with_advice() {
+    for (cron, advice) in [
+        ("0 0 12 ? * 2-6", "Quartz"),
+        ("0 0 12 ? * 6#3", "Quartz"),
+        ("CRON_TZ=Asia/Tokyo 0 3 * * *", "--time-zone"),
+        ("0 22-2/2 * * *", "split it"),
+    ] {
+        let Err(fault) = Calendar::parse(cron, "") else { panic!("{cron} was accepted") };
+        assert!(fault.message.contains(advice), "{}", fault.message);
+    }
+    for cron in ["0 0 12 ? * fri#3", "0 0 12 1 * ?", "0 12 * * 2-6"] {
+        assert!(Calendar::parse(cron, "").is_ok(), "{cron}");
+    }
+}
+
+#[test]
 fn a_step_must_fit_its_field() {
     for (cron, field) in [
         ("*/61 * * * * *", "second"),
