@@ -38,7 +38,8 @@ def test_json_arrives_unchanged_and_other_kinds_stay_queued(queue: Queue) -> Non
             assert jobs.job("echo", jobs.enqueue("echo", payload).id).output() == payload
         job = jobs.enqueue("echo", [1])
         job.output()
-        assert queue.cluster.run("job", job.id)["typed"] == {"kind": "echo", "payload": "[1]", "value": "[1]"}
+        assert queue.cluster.run("job", job.id)["typed"] == {"kind": "echo", "payload": None, "value": "[1]"}
+        assert queue.cluster.run("job", other.id)["typed"] == {"kind": "other", "payload": "null", "value": None}
         assert other.status() == {"state": "ready", "attempt": 0, "progress": None, "last_error": None}
     shown = queue.cluster.run("job", other.id)
     assert (shown["priority"], shown["max_attempts"]) == (1000, 10)

@@ -8,8 +8,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The body types that `moso worker` and PanDA's pilots take. They would try to run the payload.
-const RESERVED_NAMES: [&str; 5] =
-    [Command::BODY_TYPE, StagedCommand::BODY_TYPE, StagedCommand::STEP_BODY_TYPE, call::PYTHON, pilot::BODY_TYPE];
+const RESERVED_NAMES: [&str; 6] = [
+    Command::BODY_TYPE,
+    StagedCommand::BODY_TYPE,
+    StagedCommand::STEP_BODY_TYPE,
+    call::PYTHON,
+    pilot::BODY_TYPE,
+    "none",
+];
 
 /// A kind of job. A value of the type is the job's payload, which is stored as JSON.
 ///

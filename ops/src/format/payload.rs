@@ -14,7 +14,8 @@ const SHOWN_BYTES_MAX: usize = 4 << 10;
 #[derive(Clone, Debug, Serialize)]
 pub struct Payload {
     pub kind: String,
-    pub payload: String,
+    /// `None` once the job has succeeded, because the cluster then deletes its body.
+    pub payload: Option<String>,
     pub value: Option<String>,
 }
 
@@ -32,16 +33,15 @@ impl Payload {
             return None;
         }
         let JobView { body_type: kind, body, .. } = client.job_with_body(job.job_id).await.ok()?;
-        if !Payload::is_kind(&kind) || serde_json::from_slice::<serde::de::IgnoredAny>(&body).is_err() {
-            return None;
-        }
-        let value = if job.state == JobState::Finished.name() { value(client, job.job_id).await } else { None };
-        Some(Payload { kind, payload: shortened(&body), value })
+        let (payload, is_finished) = (json_text(&body), job.state == JobState::Finished.name());
+        let value = if is_finished { value(client, job.job_id).await } else { None };
+        (payload.is_some() || is_finished && body.is_empty()).then_some(Payload { kind, payload, value })
     }
 
     pub fn details(&self) -> String {
         let value = self.value.as_deref().unwrap_or_default();
-        text::fields([("kind", &self.kind), ("payload", &self.payload), ("returned", &value)])
+        let payload = self.payload.as_deref().unwrap_or("deleted when the job succeeded");
+        text::fields([("kind", &self.kind), ("payload", &payload), ("returned", &value)])
     }
 }
 
@@ -49,9 +49,15 @@ async fn value(client: &Client, job: u64) -> Option<String> {
     let only = job..job + 1;
     let data = client.await_jobs(std::slice::from_ref(&only), Duration::ZERO).await.ok()?.pop()?.value?;
     if data.file.is_empty() {
-        return Some(shortened(&data.bytes));
+        return json_text(&data.bytes);
     }
-    Some(shortened(&client.get_file(&data.file, 0, SHOWN_BYTES_MAX as u64 + 1).await.ok()?))
+    json_text(&client.get_file(&data.file, 0, SHOWN_BYTES_MAX as u64 + 1).await.ok()?)
+}
+
+/// The text to show, if the bytes are JSON or the start of a long JSON value.
+fn json_text(bytes: &[u8]) -> Option<String> {
+    let error = serde_json::from_slice::<serde::de::IgnoredAny>(bytes).err();
+    error.is_none_or(|error| error.is_eof() && bytes.len() > SHOWN_BYTES_MAX).then(|| shortened(bytes))
 }
 
 fn shortened(bytes: &[u8]) -> String {
