@@ -68,7 +68,7 @@ fn fixed(part: u64) {
         ("workflows: followers checked", 4),
         ("workflows: extended by a watch", 1),
         ("workflows: ends notified", 40),
-        ("workflows: forgotten", 10),
+        ("workflows: forgotten", 5),
         ("workflows: refused, version_mismatch", 20),
         ("schedules: fired", 100),
         ("schedules: fired after a clock correction", 5),

@@ -7,7 +7,8 @@ use moso_proto::{call, pilot};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// The body types that `moso worker` and PanDA's pilots take. They would try to run the payload.
+/// The body types that `moso worker` and PanDA's pilots take. They would try to run the payload. Nodes use the last
+/// name for jobs without a body type.
 const RESERVED_NAMES: [&str; 6] = [
     Command::BODY_TYPE,
     StagedCommand::BODY_TYPE,
