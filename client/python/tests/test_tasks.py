@@ -36,7 +36,7 @@ def test_a_task_over_files_is_followed_mended_and_found_again(
     with pytest.raises(moso.Error, match="not a function call"):
         next(task.results())
     with pytest.raises(moso.NotFound):
-        moso.task("other")
+        moso.task("never-submitted")
     rows = until(lambda: [row for row in moso.history(by=["queue"], where={"task": task}) if row["finished"] == 2])
     assert rows[0]["queue"] == queue.name
 
