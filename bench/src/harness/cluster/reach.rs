@@ -10,7 +10,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-/// Time limit for the first answer of a running cluster, so that a wrong address is reported soon.
+/// Time limit for the first answer with a saved login, so that a stale login is reported soon. `--connect` waits longer,
+/// because scripts rely on that while their cluster starts.
 const FIRST_ANSWER: Duration = Duration::from_secs(10);
 /// The first byte of a TLS alert, with which a TLS server answers plain text.
 const TLS_ALERT: u8 = 0x15;
@@ -29,7 +30,7 @@ pub fn announce(common: &Common) {
 
 /// Checks that the cluster answers, and records its setup for the report.
 pub async fn inspect(common: &Common, target: &Target) -> Result<()> {
-    let is_patient = target.is_own() || common.invocation.is_given("patience");
+    let is_patient = target.discovery.is_none() || common.invocation.is_given("patience");
     let has_ca = match &target.discovery {
         Some(discovery) => discovery.settings()?.tls.is_some(),
         None => target.options.tls.is_some(),
