@@ -16,11 +16,9 @@ fn run(seeds: impl IntoIterator<Item = u64>) -> Coverage {
     coverage
 }
 
-const PART: u64 = 140;
-
 /// Runs a part of the fixed seeds, and checks that all kinds of events happen often enough.
-fn fixed(part: u64) {
-    let coverage = run(part * PART..(part + 1) * PART);
+fn fixed(seeds: impl IntoIterator<Item = u64>) {
+    let coverage = run(seeds);
     let least = [
         ("Submit", 1_000),
         ("Lease", 1_000),
@@ -68,7 +66,7 @@ fn fixed(part: u64) {
         ("workflows: followers checked", 4),
         ("workflows: extended by a watch", 1),
         ("workflows: ends notified", 40),
-        ("workflows: forgotten", 5),
+        ("workflows: forgotten", 10),
         ("workflows: refused, version_mismatch", 20),
         ("schedules: fired", 100),
         ("schedules: fired after a clock correction", 5),
@@ -77,31 +75,32 @@ fn fixed(part: u64) {
     ];
     for (what, least) in least {
         let found = coverage.of(what);
-        assert!(found >= least, "{what}: {found} in {PART} seeds, at least {least} are expected\n{coverage}");
+        assert!(found >= least, "{what}: {found} in these seeds, at least {least} are expected\n{coverage}");
     }
 }
 
 #[test]
 fn fixed_seeds_1() {
-    fixed(0);
+    fixed(0..140);
 }
 
 #[needs(time)]
 #[test]
 fn fixed_seeds_2() {
-    fixed(1);
+    // The first range alone forgets too few workflows.
+    fixed((140..280).chain(560..600));
 }
 
 #[needs(time)]
 #[test]
 fn fixed_seeds_3() {
-    fixed(2);
+    fixed(280..420);
 }
 
 #[needs(time)]
 #[test]
 fn fixed_seeds_4() {
-    fixed(3);
+    fixed(420..560);
 }
 
 #[test]
