@@ -173,7 +173,7 @@ def test_only_the_owner_reads_a_value(queue: Queue) -> None:
 
 def test_a_map_returns_every_value_once_although_a_node_and_a_worker_are_killed(queue: Queue) -> None:
     workers, nodes, found = [queue.start_worker(), queue.start_worker()], queue.cluster.nodes, []
-    calls = int(os.environ.get("CALLS", "2000"))
+    calls = int(os.environ.get("CALLS", "10000"))
     for value in queue.pool().map(hex, iter(range(calls)), buffersize=calls // 10):
         found.append(value)
         # One of the nodes leads the map's shard.

@@ -217,7 +217,7 @@ MEMORY = """
 import moso, resource, sys
 with moso.Executor(queue=sys.argv[1]) as pool:
     for calls in 10_000, 1_000_000:
-        assert sum(pool.map(abs, (n for n in range(calls)), chunksize=500, buffersize=20)) == calls * (calls - 1) // 2
+        assert sum(pool.map(abs, (n for n in range(calls)), chunksize=100, buffersize=100)) == calls * (calls - 1) // 2
         print(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
 """
 
