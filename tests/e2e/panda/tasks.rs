@@ -166,17 +166,17 @@ async fn scouts_run_first() {
     .await;
     let said = call(&addresses[1], "retry", json!({"task_id": id})).await;
     assert!(said["message"].as_str().unwrap().contains("1000 job(s)"), "{said}");
-    let mut memory = Vec::new();
-    for job in 0..11 {
-        let scout = acquired(&addresses[1]).await;
-        memory.push(scout["minRamCount"].clone());
-        if job < 5 {
-            let used = json!({"job_status": "finished", "max_rss": 3_000 * 1_024});
-            update(&addresses[0], &scout, used).await;
-        }
+    // All scouts are taken first, because the jobs that they release could overtake one that still waits.
+    let mut scouts = Vec::new();
+    for _ in 0..10 {
+        scouts.push(acquired(&addresses[1]).await);
+    }
+    assert!(scouts.iter().all(|scout| scout["minRamCount"] == 2_000), "{scouts:?}");
+    for scout in &scouts[..5] {
+        update(&addresses[0], scout, json!({"job_status": "finished", "max_rss": 3_000 * 1_024})).await;
     }
     // Expected: the scouts' 3,000 MiB plus 10 %, rounded up to 64 MiB.
-    assert_eq!((&memory[0], &memory[10]), (&json!(2_000), &json!(3_328)), "{memory:?}");
+    assert_eq!(acquired(&addresses[1]).await["minRamCount"], 3_328);
     let other = submit(&addresses[0], &task("user.ann.others/", json!({"nJobs": 11}))).await["data"].clone();
     assert_eq!(call(&addresses[2], "avalanche", json!({"task_id": other})).await["success"], true);
     assert_ne!(shown(&addresses[0], &other).await.0, "scouting");
