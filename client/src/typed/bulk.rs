@@ -4,7 +4,7 @@ use super::handle::JobHandle;
 use super::kind::JobKind;
 use super::options::{JobOptions, option_setters};
 use super::queue::Queue;
-use super::request::{Request, payload, request_setters};
+use super::request::{Request, append_payload, request_setters};
 use crate::error::{Error, Result};
 use crate::net::submission_id::SubmissionId;
 use bytes::Bytes;
@@ -27,7 +27,7 @@ impl Queue {
     /// # Errors
     /// The call stops at the first batch that fails. [`EnqueueAllError`] says which jobs were enqueued.
     pub fn enqueue_all<K: JobKind>(&self, jobs: impl IntoIterator<Item = K>) -> EnqueueAll<K> {
-        let payloads = jobs.into_iter().map(|job| payload(&job)).collect();
+        let payloads = encode_all(jobs.into_iter());
         EnqueueAll { payloads, options: K::options(), request: Request::new(self), kind: PhantomData }
     }
 }
@@ -73,6 +73,21 @@ impl<K: JobKind> IntoFuture for EnqueueAll<K> {
             Ok(enqueued)
         })
     }
+}
+
+/// The payloads are slices of one buffer, since growing a buffer for each costs as much as encoding them.
+fn encode_all<K: JobKind>(jobs: impl Iterator<Item = K>) -> Result<Vec<Bytes>> {
+    let (expected, mut buffer, mut ranges) = (jobs.size_hint().0, Vec::new(), Vec::new());
+    for job in jobs {
+        let start = buffer.len();
+        append_payload(&mut buffer, &job)?;
+        ranges.push(start..buffer.len());
+        if start == 0 {
+            buffer.reserve(buffer.len().saturating_mul(expected).min(BATCH_BYTES_MAX));
+        }
+    }
+    let buffer = Bytes::from(buffer);
+    Ok(ranges.into_iter().map(|range| buffer.slice(range)).collect())
 }
 
 fn first_batch(payloads: &[Bytes]) -> &[Bytes] {

@@ -1,16 +1,32 @@
 //! Encodes payloads and outputs. `serde_json` alone writes NaN and infinity as `null`, which would arrive as `None`.
 
 use serde::ser::{self, Error as _, Serialize, Serializer};
+use serde_json::ser::Formatter;
 use serde_json::{Error, Result};
+use std::io;
 
 pub(super) const NULL: &[u8] = b"null";
 
 pub(super) fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
-    let json = serde_json::to_string(value)?;
-    if json.contains("null") {
-        value.serialize(FiniteCheck)?;
+    let mut json = Vec::with_capacity(128);
+    append(&mut json, value)?;
+    Ok(json)
+}
+
+pub(super) fn append(buffer: &mut Vec<u8>, value: &impl Serialize) -> Result<()> {
+    let mut has_null = false;
+    value.serialize(&mut serde_json::Serializer::with_formatter(buffer, NullWatch(&mut has_null)))?;
+    if has_null { value.serialize(FiniteCheck) } else { Ok(()) }
+}
+
+/// Formats compactly, and notes whether it wrote a `null`.
+struct NullWatch<'a>(&'a mut bool);
+
+impl Formatter for NullWatch<'_> {
+    fn write_null<W: ?Sized + io::Write>(&mut self, writer: &mut W) -> io::Result<()> {
+        *self.0 = true;
+        writer.write_all(NULL)
     }
-    Ok(json.into_bytes())
 }
 
 /// A serializer that writes nothing, and fails at the first float that is not finite.

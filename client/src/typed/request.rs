@@ -120,19 +120,26 @@ fn start_ms(not_before: Duration) -> Result<u64> {
     Ok(not_before.as_millis().try_into().unwrap_or(u64::MAX))
 }
 
-/// Encodes a job, and refuses a payload that no cluster accepts. Only the nodes know this cluster's own limit.
 pub(super) fn payload<K: JobKind>(job: &K) -> Result<Bytes> {
-    let payload = super::json::encode(job).map_err(|error| {
+    let mut buffer = Vec::with_capacity(128);
+    append_payload(&mut buffer, job)?;
+    Ok(buffer.into())
+}
+
+/// Encodes a job, and refuses a payload that no cluster accepts. Only the nodes know this cluster's own limit.
+pub(super) fn append_payload<K: JobKind>(buffer: &mut Vec<u8>, job: &K) -> Result<()> {
+    let start = buffer.len();
+    super::json::append(buffer, job).map_err(|error| {
         Error::invalid(format!("cannot encode the payload of a {:?} job as JSON: {error}", K::NAME))
     })?;
-    let (bytes, limit) = (payload.len() as u64, &setting::BODY_BYTES_MAX);
+    let (bytes, limit) = ((buffer.len() - start) as u64, &setting::BODY_BYTES_MAX);
     if bytes > limit.max {
         return Err(too_large::<K>(&format!(
             "it is {bytes} bytes, but the setting {} allows {} by default and {} at most",
             limit.name, limit.default, limit.max
         )));
     }
-    Ok(payload.into())
+    Ok(())
 }
 
 fn too_large<K: JobKind>(detail: &str) -> Error {
