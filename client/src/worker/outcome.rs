@@ -34,7 +34,7 @@ impl JobOutcome {
         Self::new(Outcome::Finished)
     }
 
-    /// Success with nothing to record. A very short job then omits its start time too, so that nodes store no report.
+    /// Success with nothing to record, not even the start time, so that nodes store no report.
     pub(crate) fn finished_bare() -> Self {
         JobOutcome { is_bare: true, ..Self::finished() }
     }

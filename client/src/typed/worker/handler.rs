@@ -16,7 +16,10 @@ use moso_proto::v1::Data;
 use std::any::TypeId;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+
+/// The start time of a shorter job adds nothing to its end time, given that they come from different clocks.
+const START_WORTH_RECORDING: Duration = Duration::from_millis(10);
 
 /// A handler with its types erased. The duration is the time that it gets to return after a cancellation.
 pub(super) type Handler = Box<dyn Fn(Job, Duration) -> BoxFuture<'static, JobOutcome> + Send + Sync>;
@@ -36,11 +39,12 @@ where
         let (handler, trace) = (handler.clone(), JobTrace::new(&job.body_type, &job));
         let ctx = Context { job: Arc::new(job), shared: shared.clone() };
         Box::pin(trace.scope(async move {
+            let started = Instant::now();
             let output = {
                 let run = pin!(async { encode::<K>(handler(payload(&ctx)?, ctx.clone()).await?) });
                 unless_stopped(&ctx.job, grace, run).await
             };
-            conclude(&ctx, output.unwrap_or_else(|| Err(cancelled())), grace).await
+            conclude(&ctx, output.unwrap_or_else(|| Err(cancelled())), started, grace).await
         }))
     })
 }
@@ -60,9 +64,10 @@ where
             move || trace.sync_scope(|| encode::<K>(handler(payload(&ctx)?, ctx)?))
         };
         Box::pin(trace.scope(async move {
+            let started = Instant::now();
             // A thread cannot be interrupted. Waiting for it keeps the slot and the lease, so that no other attempt overlaps.
             match tokio::task::spawn_blocking(run).await {
-                Ok(output) => conclude(&ctx, output, grace).await,
+                Ok(output) => conclude(&ctx, output, started, grace).await,
                 Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                 // The runtime is shutting down.
                 Err(_) => JobOutcome::released(),
@@ -92,9 +97,10 @@ fn encode<K: JobKind>(output: K::Output) -> Encoded {
     Ok((json != NULL).then(|| json.into()))
 }
 
-async fn conclude<S>(ctx: &Context<S>, output: Encoded, grace: Duration) -> JobOutcome {
+async fn conclude<S>(ctx: &Context<S>, output: Encoded, started: Instant, grace: Duration) -> JobOutcome {
     let value = match output {
-        Ok(None) => return JobOutcome::finished_bare(),
+        Ok(None) if started.elapsed() < START_WORTH_RECORDING => return JobOutcome::finished_bare(),
+        Ok(None) => return JobOutcome::finished(),
         Ok(Some(bytes)) if bytes.len() <= VALUE_INLINE_BYTES_MAX => Ok(Data { bytes, ..Data::default() }),
         // Boxing keeps this rare case out of the future that every job allocates.
         Ok(Some(bytes)) => Box::pin(upload(ctx, bytes, grace)).await,

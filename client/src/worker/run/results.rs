@@ -13,8 +13,6 @@ use std::time::{Duration, Instant};
 
 /// PanDA's dispatcher error, which the cluster gives when a lease expires.
 const LOST_HEARTBEAT: i32 = 100;
-/// The start time of a shorter job adds nothing to its end time, given that they come from different clocks.
-const START_WORTH_RECORDING: Duration = Duration::from_millis(10);
 /// How often a worker checks the feature level while that is too low for its results.
 const LEVEL_REFRESH: Duration = Duration::from_secs(1);
 
@@ -31,7 +29,7 @@ impl Run {
             return;
         }
         let pause = outcome.withheld;
-        let started_ms = if outcome.is_bare && took < START_WORTH_RECORDING { 0 } else { ended.started_ms };
+        let started_ms = if outcome.is_bare { 0 } else { ended.started_ms };
         let mut result = outcome.into_result(id, attempt, started_ms);
         let is_postponed = result.retry_after_ms.is_some();
         if is_postponed {
