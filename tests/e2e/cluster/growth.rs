@@ -4,9 +4,10 @@ use super::backup::{moso, restored};
 use crate::common::load::Load;
 use crate::common::{Cluster, Program, eventually, program, refusal, run, task, until};
 use moso_client::proto::id::{ShardId, name_shard};
+use moso_client::proto::level;
 use moso_client::proto::object::kind;
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{EndedRequest, Selector, SubmitReply, SubmitRequest, TaskSubmission};
+use moso_client::v1::{EndedRequest, Selector, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
 use moso_client::{Code, Submission};
 use moso_local::LocalOptions;
 use moso_needs::needs;
@@ -44,17 +45,24 @@ async fn with_key(cluster: &Cluster, key: usize) -> u64 {
     cluster.client.submit_task(task).await.unwrap().task_id
 }
 
-/// Submissions as released clients make them, and tasks with keys.
-struct Known(Vec<(Submission, SubmitReply)>, Vec<u64>);
+async fn with_unique_key(cluster: &Cluster, key: usize) -> SubmitReply {
+    let spec = TaskSpec { unique_key: format!("unique-{key}"), ..task(QUEUE) };
+    cluster.client.submit(Submission::new(spec).job("x")).await.unwrap()
+}
+
+/// Submissions as released clients make them, tasks with keys, and tasks with unique keys.
+struct Known(Vec<(Submission, SubmitReply)>, Vec<u64>, Vec<u64>);
 
 impl Known {
     async fn make(cluster: &Cluster) -> Known {
-        let mut known = Known(Vec::new(), Vec::new());
+        cluster.has_level(level::TYPED_JOBS).await;
+        let mut known = Known(Vec::new(), Vec::new(), Vec::new());
         for key in 0..8 {
             let submission = Submission::new(task(QUEUE)).job("x");
             let id = submission.id();
             known.add(cluster, submission.with_id(id)).await;
             known.1.push(with_key(cluster, key).await);
+            known.2.push(with_unique_key(cluster, key).await.task_id);
         }
         known
     }
@@ -73,8 +81,12 @@ impl Known {
         for (key, task) in self.1.iter().enumerate() {
             assert_eq!(with_key(cluster, key).await, *task);
         }
+        for (key, task) in self.2.iter().enumerate() {
+            let again = with_unique_key(cluster, key).await;
+            assert_eq!((again.duplicate, again.task_id), (true, *task));
+        }
         let listed = cluster.list(Selector { queue: QUEUE.into(), ..Selector::default() }, 1_000).await;
-        assert_eq!(listed.len(), self.0.len() + self.1.len());
+        assert_eq!(listed.len(), self.0.len() + self.1.len() + self.2.len());
     }
 }
 
@@ -110,6 +122,13 @@ async fn nodes_that_join_under_load_get_shards_of_their_own() {
         page.jobs.into_iter().find(|job| job.job_id == last.first_job_id)
     })
     .await;
+    let leader = eventually("the shard of a unique key has a leader", async || {
+        let shards = cluster.client.cluster().await.ok()?.shards;
+        Some(shards[(known.2[0] >> 40) as usize].leader).filter(|node| *node > 0)
+    })
+    .await;
+    cluster.nodes.kill(leader).unwrap();
+    assert_eq!(with_unique_key(&cluster, 0).await.task_id, known.2[0]);
 }
 
 #[needs(time)]
