@@ -7,12 +7,9 @@ use moso_data::JobFiles;
 use moso_proto::JobState;
 use moso_proto::counts;
 use moso_proto::pilot::error;
+use moso_proto::reason::RETURNED;
 use moso_proto::v1::{Attempt, ErrorPair, JobProgress, JobView, Needs, StatusChange};
 use serde_json::{Value, json};
-
-/// The reasons that nodes give for an attempt whose job was returned to the queue without having failed.
-const RETURNED: [&str; 3] =
-    ["given back by its worker", "asked to run again later", "its lease never reached the worker"];
 
 /// The job as JSON, with output and body as text instead of lists of numbers.
 pub fn to_json(job: &JobView) -> Value {
@@ -95,6 +92,15 @@ pub fn history(job: &JobView) -> Vec<StatusChange> {
     for row in rows.iter_mut().rev().skip(usize::from(job.ended_ms > 0)) {
         if row.state == JobState::Failed.name() && RETURNED.iter().any(|reason| row.reason.starts_with(*reason)) {
             row.state = JobState::Closed.name().to_owned();
+        }
+    }
+    // An activation belongs to the attempt that follows it, but the log gives the latest one the previous number.
+    let mut next_attempt = job.attempt + 1;
+    for row in rows.iter_mut().rev() {
+        if row.state == JobState::Sent.name() {
+            next_attempt = row.attempt;
+        } else if row.state == JobState::Activated.name() {
+            row.attempt = next_attempt.min(row.attempt + 1);
         }
     }
     rows
@@ -236,6 +242,18 @@ mod tests {
         assert_eq!(shown("defined", "asked to run again later"), ["closed"]);
         assert_eq!(shown("activated", "given back by its worker: shutdown"), ["closed", "activated"]);
         assert_eq!(shown("defined", "lost heartbeat"), ["failed"]);
+    }
+
+    #[test]
+    fn an_activation_has_the_number_of_the_attempt_that_follows() {
+        let log = [("defined", 0), ("activated", 1), ("sent", 1), ("failed", 1), ("activated", 1), ("sent", 2)]
+            .map(|(state, attempt)| StatusChange { state: state.into(), attempt, ..StatusChange::default() });
+        let shown = |state: &str, attempt: u32, rows: usize| {
+            let job = JobView { state: state.into(), attempt, log: log[..rows].to_vec(), ..JobView::default() };
+            history(&job).into_iter().map(|row| row.attempt).collect::<Vec<_>>()
+        };
+        assert_eq!(shown("activated", 1, 5), [0, 1, 1, 1, 2]);
+        assert_eq!(shown("sent", 2, 6), [0, 1, 1, 1, 2, 2]);
     }
 
     #[test]

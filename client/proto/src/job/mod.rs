@@ -4,6 +4,7 @@ pub mod call;
 pub mod counts;
 pub mod history;
 pub mod progress;
+pub mod reason;
 pub mod requirements;
 #[cfg(feature = "messages")]
 mod resources;

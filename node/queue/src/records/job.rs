@@ -8,8 +8,8 @@ use crate::base::codec::{Get, Put};
 use crate::base::error::Error;
 use crate::records::class::ClassId;
 use bytes::Bytes;
-use moso_proto::JobState;
 use moso_proto::step::Role;
+use moso_proto::{JobState, reason};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -88,11 +88,11 @@ impl Reason {
             Reason::Killed => "killed",
             Reason::LostHeartbeat => "lost heartbeat",
             Reason::TimedOut => "time-out",
-            Reason::Released => "given back by its worker",
+            Reason::Released => reason::RELEASED,
             Reason::ToReassign => "toreassign",
             Reason::TaskDone => "taskdone",
             Reason::WorkerFailed => "failed at its worker",
-            Reason::Unheld => "its lease never reached the worker",
+            Reason::Unheld => reason::UNHELD,
             Reason::AfterTasks => "waits for other tasks",
             Reason::Scouts => "waits for the first jobs of its task",
             Reason::ScoutsFailed => "the first jobs of its task failed",
@@ -100,7 +100,7 @@ impl Reason {
             Reason::EarlierStep => "waits for an earlier step of its task",
             Reason::StepFailed => "an earlier step of its task did not succeed",
             Reason::Transfer => "waits for input that is on its way",
-            Reason::Postponed => "asked to run again later",
+            Reason::Postponed => reason::POSTPONED,
         }
     }
 
