@@ -2,7 +2,9 @@
 
 use crate::common::load::Load;
 use crate::common::{self, Cluster, DEADLINE, Program, http, program, result, run, task, until};
+use moso_client::proto::level;
 use moso_client::proto::view::NodeView;
+use moso_client::schedules::ScheduleSpec;
 use moso_client::v1::Outcome;
 use moso_client::{Client, ClientOptions, Code, Submission};
 use moso_local::{LocalCluster, LocalOptions};
@@ -46,6 +48,11 @@ async fn a_node_whose_disk_is_low_refuses_submissions_and_lets_jobs_end() {
     let mut cluster = Cluster::start_with(options.clone()).await;
     cluster.queue("Q").await;
     cluster.submit_one(task("Q")).await;
+    cluster.has_level(level::SCHEDULES).await;
+    let declare = async |client: &Client, name: &str| {
+        client.put_schedule(ScheduleSpec::new(name, "0 0 1 1 *"), Submission::new(task("Q")).job("x")).await
+    };
+    declare(&cluster.client, "old").await.unwrap();
     cluster.nodes.stop().await.unwrap();
     // No disk has that much free space.
     let low = LocalOptions { env: env(&[("DISK_LOW_MIB", "1048576")]), ..options };
@@ -56,6 +63,13 @@ async fn a_node_whose_disk_is_low_refuses_submissions_and_lets_jobs_end() {
     for words in ["the disk of node 1 is nearly full", "try again later", "must free space for"] {
         assert!(refused.to_string().contains(words), "{refused}");
     }
+    let refused = declare(&alone, "new").await.unwrap_err();
+    assert!(refused.code() == Some(Code::Busy) && refused.to_string().contains("nearly full"), "{refused}");
+    declare(&cluster.client, "old").await.unwrap();
+    let schedule = cluster.client.schedule("old").owner("ann");
+    schedule.pause().await.unwrap();
+    assert!(schedule.remove().await.unwrap().paused);
+    assert_eq!(cluster.client.schedules(None).await.unwrap(), []);
     assert!(node(&cluster.client, 1).await.disk_low);
     assert_eq!(cluster.metric(1, "moso_disk_low").await, 1.0);
     assert_eq!(http::get(&cluster.nodes.http_addrs()[0], "/readyz").await.code, 200);

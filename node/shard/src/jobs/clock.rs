@@ -57,6 +57,7 @@ impl ShardClock {
             Ok(Command::SubmitWorkflow(submit)) => Some(submit.work.submission),
             Ok(Command::Extend(extend)) => Some(extend.submission),
             Ok(Command::Blobs(change)) => change.chunk.map(|(content, ..)| content),
+            Ok(Command::Schedule(_)) => return,
             _ => None,
         };
         self.client_ms = id.as_ref().map(submission_time_ms);

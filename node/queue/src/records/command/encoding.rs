@@ -188,7 +188,15 @@ impl Command {
 
 /// Whether the command adds work or data, so that it is the first to be turned away.
 pub fn is_submission(encoded: &[u8]) -> bool {
-    matches!(encoded.first(), Some(&(SUBMIT | SUBMIT_PLAN | SUBMIT_ORIGIN | EXTEND | SUBMIT_WORKFLOW | CHUNK)))
+    match encoded {
+        [SUBMIT | SUBMIT_PLAN | SUBMIT_ORIGIN | EXTEND | SUBMIT_WORKFLOW | CHUNK, ..] => true,
+        // The value follows its length and format. It starts with the owner, the name and the variant of the change, of
+        // which `Put` is the first. Decoding the rest would copy the template.
+        [SCHEDULE, _, _, _, _, _, value @ ..] => {
+            matches!(postcard::from_bytes::<(&str, &str, u32)>(value), Ok((_, _, 0)))
+        }
+        _ => false,
+    }
 }
 
 pub fn has_results(encoded: &[u8]) -> bool {

@@ -10,12 +10,13 @@ use crate::serve::status::invalid;
 use crate::shards::calls::{GetSchedule, ListSchedules};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_proto::v1::{self, schedules_server::Schedules};
-use moso_proto::{ShardId, level};
+use moso_proto::{Code, ShardId, level};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::rights::start::{Start, Way};
 use moso_queue::leader::schedules;
 use moso_queue::records::schedule::{Change, Schedule, ScheduleKey};
 use moso_queue::{Fault, Reply};
+use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 /// Maximum number of schedules on a page, which must fit into a message.
@@ -84,12 +85,20 @@ impl JobsApi {
 
     async fn declare_schedule(&self, who: &Principal, spec: v1::ScheduleSpec) -> Result<Schedule, Fault> {
         self.needs_schedules().await?;
+        let _reserved = self.reserve(spec.encoded_len())?;
         let now_ms = self.clock.wall_ms();
         let (key, definition) = schedules::define(spec, who, now_ms)?;
         // This task is never submitted. Admitting it checks the caller's rights and the template, and keeps the files.
         self.admit_scheduled(who, &key, schedules::task_for(&key, &definition, now_ms, now_ms, [0; 16])?).await?;
-        self.change_schedule(who, &key, "put", Change::Put(definition)).await?;
-        self.schedule(who, &key.owner, &key.name).await
+        match self.change_schedule(who, &key, "put", Change::Put(definition.clone())).await {
+            Ok(()) => self.schedule(who, &key.owner, &key.name).await,
+            // A service that declares its schedules at every start must be able to restart while a disk is nearly full.
+            Err(fault) if fault.code == Code::Busy => {
+                let stored = self.schedule(who, &key.owner, &key.name).await.ok();
+                stored.filter(|stored| stored.definition == definition).ok_or(fault)
+            }
+            Err(fault) => Err(fault),
+        }
     }
 
     /// Pauses, resumes or removes a schedule, and returns it as it was before.
