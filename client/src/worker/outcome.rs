@@ -15,7 +15,8 @@ const INVALID_RESULT: i32 = 2;
 /// If its [value](Self::value) or [details](Self::details) are invalid, the job fails with that reason and is not retried.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JobOutcome {
-    result: JobResult,
+    /// Boxed because an outcome is moved through several futures and a channel.
+    result: Box<JobResult>,
     pub(super) withheld: Duration,
     pub(super) is_bare: bool,
 }
@@ -23,7 +24,7 @@ pub struct JobOutcome {
 impl JobOutcome {
     fn new(outcome: Outcome) -> Self {
         JobOutcome {
-            result: JobResult { outcome: outcome.into(), ..JobResult::default() },
+            result: Box::new(JobResult { outcome: outcome.into(), ..JobResult::default() }),
             withheld: Duration::ZERO,
             is_bare: false,
         }
@@ -73,9 +74,9 @@ impl JobOutcome {
 
     /// Turns any outcome into a timeout, and keeps what may explain it.
     pub(super) fn timed_out(self) -> Self {
-        let JobResult { errors, output, cpu_ms, memory_peak_kib, .. } = self.result;
+        let JobResult { errors, output, cpu_ms, memory_peak_kib, .. } = *self.result;
         let mut outcome = Self::failed("worker", WALL_TIME, "timed out: exceeded its wall time");
-        outcome.result = JobResult { output, cpu_ms, memory_peak_kib, ..outcome.result };
+        *outcome.result = JobResult { output, cpu_ms, memory_peak_kib, ..*outcome.result };
         outcome.result.errors.extend(errors.into_iter().take(ERRORS_MAX - 1));
         outcome
     }
@@ -165,7 +166,7 @@ impl JobOutcome {
     }
 
     pub(crate) fn into_result(self, job_id: u64, attempt: u32, started_ms: u64) -> JobResult {
-        let mut result = JobResult { job_id, attempt, started_ms, ..self.result };
+        let mut result = JobResult { job_id, attempt, started_ms, ..*self.result };
         if let Err((_, text)) = moso_proto::result::check(&result) {
             (result.details, result.value) = (Bytes::new(), None);
             result.errors.truncate(ERRORS_MAX - 1);

@@ -288,8 +288,7 @@ async fn prepare(client: &Client, queues: &[String]) -> Result<()> {
             return Err(Error::Refused { code: Code::WrongState, message });
         }
     }
-    for name in queues {
-        client.queue(name.as_str()).ensure().await?;
-    }
+    let queues: Vec<_> = queues.iter().map(|name| client.queue(name)).collect();
+    futures::future::try_join_all(queues.iter().map(crate::Queue::ensure)).await?;
     Ok(())
 }
