@@ -3,6 +3,8 @@
 use crate::host::Stopping;
 use crate::process::memory::Excess;
 use crate::process::{Cause, Ended};
+use bytes::Bytes;
+use moso_client::limits::OUTPUT_BYTES_MAX;
 use moso_client::{JobOutcome, Stop};
 use moso_proto::pilot::error::{OUT_OF_MEMORY, STAGE_OUT, WALL_TIME};
 use nix::sys::signal::Signal;
@@ -13,6 +15,7 @@ use tokio::sync::watch;
 const SAME_SIGNAL: Duration = Duration::from_millis(500);
 /// A job that has succeeded waits only for this part of its run time, because its slot is idle meanwhile.
 const SAME_SIGNAL_PART: u32 = 200;
+const STDERR_SEPARATOR: &str = "\n[moso: the standard error ended as above; some output is omitted here]\n";
 
 /// An outcome, or as `Err` a failure that is not the command's own.
 pub(crate) type Attempt = Result<JobOutcome, JobOutcome>;
@@ -54,7 +57,7 @@ pub(crate) fn outcome(ended: &Ended) -> JobOutcome {
             "killed for a lack of memory",
         )
         .error("exe", ended.exit_code, why(ended)),
-        Cause::Exited => JobOutcome::failed("exe", ended.exit_code, why(ended)),
+        Cause::Exited => failure(ended),
         Cause::WallTime => JobOutcome::failed("worker", WALL_TIME, "exceeded its wall time").error(
             "exe",
             ended.exit_code,
@@ -75,14 +78,41 @@ pub(crate) fn outcome(ended: &Ended) -> JobOutcome {
 }
 
 pub(crate) fn with_usage(outcome: JobOutcome, ended: &Ended) -> JobOutcome {
-    outcome.exit_code(ended.exit_code).output(ended.output.clone()).usage(ended.cpu, ended.memory_peak_kib)
+    outcome.exit_code(ended.exit_code).output(kept_output(ended)).usage(ended.cpu, ended.memory_peak_kib)
 }
 
-/// How the command ended and its last line, by which people and retry rules tell failures apart.
+fn failure(ended: &Ended) -> JobOutcome {
+    let outcome = JobOutcome::failed("exe", ended.exit_code, why(ended));
+    match (last_line(&ended.stderr), last_line(&ended.output)) {
+        // Some programs warn on the standard error and then print the real cause to the standard output.
+        (Some(error), Some(last)) if !last.ends_with(&error) => {
+            outcome.error("exe", ended.exit_code, format!("{}: {last} (end of standard output)", ended.exit()))
+        }
+        _ => outcome,
+    }
+}
+
+/// How the command ended and its last message, by which people and retry rules tell failures apart.
 fn why(ended: &Ended) -> String {
-    let output = String::from_utf8_lossy(&ended.output);
-    let last = output.lines().map(str::trim).rfind(|line| !line.is_empty());
+    let last = last_line(&ended.stderr).or_else(|| last_line(&ended.output));
     last.map_or_else(|| ended.exit(), |last| format!("{}: {last}", ended.exit()))
+}
+
+fn last_line(output: &[u8]) -> Option<String> {
+    String::from_utf8_lossy(output).lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned)
+}
+
+/// The end of the output. If later output has displaced the standard error of a failed job, that is put in front.
+fn kept_output(ended: &Ended) -> Bytes {
+    let is_displaced = |line: String| !String::from_utf8_lossy(&ended.output).contains(&line);
+    if ended.exit_code == 0
+        || ended.output.len() < OUTPUT_BYTES_MAX
+        || !last_line(&ended.stderr).is_some_and(is_displaced)
+    {
+        return ended.output.clone();
+    }
+    let front = [ended.stderr.trim_ascii_end(), STDERR_SEPARATOR.as_bytes()].concat();
+    [&front, &ended.output[front.len()..]].concat().into()
 }
 
 #[cfg(test)]
@@ -96,6 +126,7 @@ mod tests {
             exit_code,
             signal: (exit_code > 128).then_some(exit_code - 128),
             output: "printed\nno table\n\n".into(),
+            stderr: Bytes::new(),
             cpu: Duration::from_millis(1_500),
             memory_peak_kib: 2_048,
             left: None,
@@ -114,6 +145,16 @@ mod tests {
         let error = &result.errors[0];
         assert_eq!((error.source.as_str(), error.code, error.text.as_str()), ("exe", 3, "exit code 3: no table"));
         assert_eq!(result.output, "printed\nno table\n\n");
+    }
+
+    #[test]
+    fn the_standard_error_explains_a_failure_even_if_much_output_follows() {
+        let output = "is fine\n".repeat(OUTPUT_BYTES_MAX / 8).into();
+        let outcome = outcome(&Ended { output, stderr: "fit.pl:\nnegative mass\n".into(), ..ended(Cause::Exited, 1) });
+        let texts: Vec<&str> = outcome.result().errors.iter().map(|error| error.text.as_str()).collect();
+        assert_eq!(texts, ["exit code 1: negative mass", "exit code 1: is fine (end of standard output)"]);
+        let output = &outcome.result().output;
+        assert!(output.starts_with(b"fit.pl:\nnegative mass\n[moso") && output.ends_with(b"is fine\n"), "{output:?}");
     }
 
     #[tokio::test]

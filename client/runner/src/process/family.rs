@@ -36,8 +36,8 @@ pub struct Family {
     pub mark: Option<String>,
     /// Ids of processes, and of the groups that these lead.
     pub ids: BTreeSet<i32>,
-    /// The device and inode of the pipe for their output.
-    pub pipe: Option<(u64, u64)>,
+    /// The device and inode of each pipe for their output.
+    pub pipes: Vec<(u64, u64)>,
     /// Processes that were members earlier, with their start times, because an id may have been reused since.
     pub seen: BTreeSet<(i32, u64)>,
 }
@@ -46,19 +46,21 @@ impl Family {
     /// Whether a process shows one of the signs.
     pub fn has(&self, pid: i32) -> bool {
         let Some(stat) = stat(pid) else { return false };
-        let prints = |pipe| {
+        let prints = || {
             let file = |descriptor| std::fs::metadata(format!("/proc/{pid}/fd/{descriptor}"));
             // The link is read first, since a file on a network may not answer.
             let is_pipe = |descriptor| {
                 let link = std::fs::read_link(format!("/proc/{pid}/fd/{descriptor}"));
                 link.is_ok_and(|link| link.is_relative())
             };
-            [1, 2].into_iter().any(|at| is_pipe(at) && file(at).is_ok_and(|file| (file.dev(), file.ino()) == pipe))
+            [1, 2]
+                .into_iter()
+                .any(|at| is_pipe(at) && file(at).is_ok_and(|file| self.pipes.contains(&(file.dev(), file.ino()))))
         };
         self.ids.contains(&pid)
             || self.ids.contains(&stat.pgrp)
             || self.seen.contains(&(pid, stat.starttime))
-            || self.pipe.is_some_and(prints)
+            || !self.pipes.is_empty() && prints()
             || self.mark.as_ref().is_some_and(|mark| is_marked(pid, mark))
     }
 

@@ -34,15 +34,15 @@ pub struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// Starts a command whose output goes to this pipe.
-    pub fn start(command: &mut Command, pipe: &Metadata, guard: Option<&'a Guard>) -> io::Result<Self> {
+    /// Starts a command whose output goes to these pipes.
+    pub fn start(command: &mut Command, pipes: &[Metadata], guard: Option<&'a Guard>) -> io::Result<Self> {
         let mark = family::new_mark(guard.map_or("", Guard::mark));
         let child = orphans::start_job(command.env(MARK, &mark).process_group(0))?;
         open_files::restore_for(&child);
         let pid = Pid::from_raw(child.id() as i32);
         guard.inspect(|guard| guard.add_group(pid));
-        let pipe = Some((pipe.dev(), pipe.ino()));
-        let family = Family { mark: Some(mark), ids: [pid.as_raw()].into(), pipe, ..Family::default() };
+        let pipes = pipes.iter().map(|pipe| (pipe.dev(), pipe.ino())).collect();
+        let family = Family { mark: Some(mark), ids: [pid.as_raw()].into(), pipes, ..Family::default() };
         Ok(Group { child, pid, family, guard, started: Instant::now(), is_empty: false, is_reaped: false })
     }
 

@@ -84,6 +84,8 @@ pub struct Ended {
     pub signal: Option<i32>,
     /// The end of its standard output and standard error, mixed.
     pub output: Bytes,
+    /// The end of its standard error alone. It is empty if either stream [went to a file](Process::prints_to).
+    pub stderr: Bytes,
     /// User and system time, including that of children for which it has waited.
     pub cpu: Duration,
     /// Largest sample of the resident memory of all its processes together. 0: it ended too soon to be measured.
@@ -274,8 +276,8 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         suspension,
     } = process;
     let started = Instant::now();
-    let (mut group, pipe) = spawn(command, &env, (input, files), guard)?;
-    let mut printed = Printed::new(pipe, log);
+    let (mut group, pipe, stderr) = spawn(command, &env, (input, files), guard)?;
+    let mut printed = Printed::new(pipe, log).with_stderr(stderr);
     let (mut exit, mut rest) = (Exit::of(&group.child)?, Rest::new(&outputs, idle_max, &on_wait));
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
     let (mut cause, mut kill_at, mut used) = (Cause::Exited, None, (Duration::ZERO, 0));
@@ -342,7 +344,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     if started.elapsed() >= SAMPLE_FIRST {
         used.0 = used.0.max(usage::cpu_of(group.pid.as_raw()) + rest.cpu().max(group.detached_usage().0));
     }
-    let (output, (left, is_cut)) = (last_words(printed, &group).await, rest.end());
+    let ((output, stderr), (left, is_cut)) = (last_words(printed, &group).await, rest.end());
     let cause = memory.as_ref().and_then(Watch::killed).filter(|_| cause == Cause::Exited).map_or(cause, Cause::Memory);
     let is_killed = cause == Cause::Exited && exit_code == 128 + Signal::SIGKILL as i32;
     let has_lacked = || kills_before.flatten().is_some_and(|before| oom::kills() > Some(before));
@@ -350,7 +352,19 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     // The last growth falls between two looks.
     let limit_kib = if let Cause::Memory(Excess::Own(mib)) = cause { u64::from(mib) << 10 } else { 0 };
     let (cpu, memory_peak_kib) = (used.0, used.1.max(group.end()).max(limit_kib));
-    Ok(Ended { cause, exit_code, signal, output, cpu, memory_peak_kib, left, is_cut, lacked_memory, catches_sigterm })
+    Ok(Ended {
+        cause,
+        exit_code,
+        signal,
+        output,
+        stderr,
+        cpu,
+        memory_peak_kib,
+        left,
+        is_cut,
+        lacked_memory,
+        catches_sigterm,
+    })
 }
 
 /// Looks whether a job has too much memory.
@@ -370,7 +384,7 @@ async fn look(
 }
 
 /// The end of the output of a job whose first process has ended.
-async fn last_words(mut printed: Printed, group: &Group<'_>) -> Bytes {
+async fn last_words(mut printed: Printed, group: &Group<'_>) -> (Bytes, Bytes) {
     if printed.has_writers() {
         group.kill_rest();
         // A process that was not found may keep the pipe open. Dropping the group then searches for it.
@@ -394,16 +408,28 @@ fn grace(stop: Stop) -> Duration {
     }
 }
 
-/// Starts the command with standard output and standard error in one pipe, unless they have files.
+/// Starts the command with a pipe for its output. If neither stream has a file, the standard error gets a second pipe.
 fn spawn<'a>(
     command: &Command,
     env: &[(&str, String)],
     (input, files): (Option<OwnedFd>, [Option<&File>; 2]),
     guard: Option<&'a Guard>,
-) -> io::Result<(Group<'a>, pipe::Receiver)> {
-    let (printed, output) = io::pipe()?;
-    let printed = File::from(OwnedFd::from(printed));
-    let (pipe, printed) = (printed.metadata()?, pipe::Receiver::from_file(printed)?);
+) -> io::Result<(Group<'a>, pipe::Receiver, Option<pipe::Receiver>)> {
+    let mut pipes = Vec::new();
+    let mut new_pipe = || -> io::Result<(pipe::Receiver, Stdio)> {
+        let (reader, writer) = io::pipe()?;
+        let reader = File::from(OwnedFd::from(reader));
+        pipes.push(reader.metadata()?);
+        rustix::io::ioctl_fionbio(&reader, true)?;
+        Ok((pipe::Receiver::from_file_unchecked(reader)?, writer.into()))
+    };
+    let (printed, output) = new_pipe()?;
+    let (stdout, stderr, errors) = match files {
+        [None, None] => new_pipe().map(|(errors, stderr)| (output, stderr, Some(errors)))?,
+        [None, Some(stderr)] => (output, stderr.try_clone()?.into(), None),
+        [Some(stdout), None] => (stdout.try_clone()?.into(), output, None),
+        [Some(stdout), Some(stderr)] => (stdout.try_clone()?.into(), stderr.try_clone()?.into(), None),
+    };
     let (program, args) = command
         .argv
         .split_first()
@@ -412,8 +438,6 @@ fn spawn<'a>(
     for name in &*OWN_SETTINGS {
         process.env_remove(name);
     }
-    let [stdout, stderr] = files
-        .map(|file| file.map_or_else(|| output.try_clone().map(Stdio::from), |file| file.try_clone().map(Stdio::from)));
     process
         .args(args)
         // Shells correct this variable, but other programs would take the worker's directory for their own.
@@ -422,12 +446,12 @@ fn spawn<'a>(
         .envs(&command.env)
         .envs(env.iter().map(|(name, value)| (name, value)))
         .stdin(input.map_or_else(Stdio::null, Stdio::from))
-        .stdout(stdout?)
-        .stderr(stderr?);
+        .stdout(stdout)
+        .stderr(stderr);
     if let Some(folder) = &command.cwd {
         process.current_dir(folder);
     }
-    Ok((Group::start(&mut process, &pipe, guard)?, printed))
+    Ok((Group::start(&mut process, &pipes, guard)?, printed, errors))
 }
 
 /// A directory in the form that POSIX requires of `PWD`: absolute, and without `.` or `..`.

@@ -63,6 +63,7 @@ async fn ends(pid: u32) {
 #[tokio::test]
 async fn exit_code_and_both_outputs_are_kept() {
     let ended = within(run_shell("echo out; echo err >&2; exit 3")).await;
+    assert_eq!(ended.stderr, "err\n");
     assert_eq!((ended.cause, ended.exit_code), (Cause::Exited, 3));
     assert_eq!(text(&ended), "out\nerr\n");
     assert_eq!(within(run_shell("exit 0")).await.exit_code, 0);
