@@ -6,9 +6,10 @@ use crate::error::Result;
 use crate::jobs::query::shard_of_task;
 use crate::net::stubs::tasks;
 use crate::net::submission_id::SubmissionId;
+use moso_proto::step::Role;
 use moso_proto::v1::{
-    AgainReply, AmendRequest, FindRequest, Inputs, InputsRequest, MaxRunningRequest, SubmitReply, TaskIds, TaskList,
-    TaskSubmission, TaskView,
+    AgainReply, AmendRequest, FindRequest, Inputs, InputsRequest, MaxRunningRequest, StepBody, StepBodyRequest,
+    SubmitReply, TaskIds, TaskList, TaskSubmission, TaskView,
 };
 use moso_proto::{Code, META_CODE, level};
 use tonic::metadata::MetadataValue;
@@ -63,6 +64,17 @@ impl Client {
         }
         let shard = shard_of_task(request.task_id);
         self.call(shard, request, |node, call| async move { tasks(&node).amend(call).await.map_err(upgraded) }).await
+    }
+
+    /// What a step of a task runs, even if it has no jobs yet.
+    ///
+    /// # Errors
+    /// [`Code::NotFound`] if the task has no such step, or was not submitted with [`submit_task`](Self::submit_task).
+    pub async fn step_body(&self, task_id: u64, step: Role) -> Result<StepBody> {
+        let get = |node, call| async move {
+            tasks(&node).get_step_body(call).await.map_err(|status| below_level(status, level::BODY_TYPE_CHANGES))
+        };
+        self.call(shard_of_task(task_id), StepBodyRequest { task_id, step: step.name().into() }, get).await
     }
 
     /// Changes how many of a task's jobs may run at once; 0 removes the limit. Running jobs continue even if they

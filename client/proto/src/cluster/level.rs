@@ -70,3 +70,6 @@ pub const PARENT_ROUNDS: u32 = 9;
 
 /// Since this level, shards keep schedules and submit their tasks.
 pub const SCHEDULES: u32 = 9;
+
+/// Since this level, a change of a task can replace the body type of its steps.
+pub const BODY_TYPE_CHANGES: u32 = 9;

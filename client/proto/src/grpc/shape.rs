@@ -173,6 +173,7 @@ without_lists! {
     ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
     ScheduleKey PauseScheduleRequest ListSchedulesRequest ScheduleList ScheduleView
     NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest MaxRunningRequest TaskIds
+    StepBodyRequest StepBody
     DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers AwaitRequest JobEnds WorkerToken
 }
 

@@ -34,6 +34,13 @@ impl Amend {
             key.queue = if change.queue > 0 { change.queue } else { key.queue };
             ended.job.priority = change.priority.unwrap_or(ended.job.priority);
         }
+        if let Some(body_type) = self.body_type(role) {
+            Arc::make_mut(&mut ended.key).body_type = body_type.into();
+        }
+    }
+
+    fn body_type(&self, step: Role) -> Option<&str> {
+        self.body_types.iter().find(|(role, _)| *role == step).map(|(_, body_type)| &**body_type)
     }
 }
 
@@ -56,6 +63,9 @@ impl Machine {
                 None => (change.role() == Role::Work).then_some(seq),
             };
             if let Some(step) = step.filter(|step| self.tasks.contains_key(step)) {
+                if let Some(body_type) = amend.body_type(change.role()) {
+                    self.set_body_type(step, body_type, effects);
+                }
                 self.amend_step(step, change, actor, effects);
             }
         }
@@ -97,6 +107,18 @@ impl Machine {
             workflow.body = fingerprint(&body);
         }
         effects.bodies.push((seq, body));
+    }
+
+    /// The classes change too, so that only workers that understand the new type get the jobs.
+    fn set_body_type(&mut self, seq: u64, body_type: &str, effects: &mut Effects) {
+        let Some(step) = self.tasks.edit_if(seq, |step| step.array && *step.body_type != *body_type) else { return };
+        self.task_bytes -= step.memory_bytes();
+        step.body_type = body_type.into();
+        self.task_bytes += step.memory_bytes();
+        self.reclass_task(seq, |key| key.body_type = body_type.into(), effects);
+        for job in self.jobs_of(seq).map(|job| job.seq).collect::<Vec<_>>() {
+            self.reclass(job, |key| key.body_type = body_type.into(), effects);
+        }
     }
 
     fn amend_step(&mut self, seq: u64, change: &StepChange, actor: &str, effects: &mut Effects) {

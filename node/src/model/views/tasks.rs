@@ -178,6 +178,10 @@ fn parent_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
             "task {other} did not succeed: run `moso retry {other}` to rerun its unfinished jobs, or run `moso \
              release --task {id}` to continue with the existing outputs"
         ),
+        // The parent may not have been looked at yet, so a count of 0 could be wrong.
+        None if parent.open && seen.jobs == 0 => {
+            format!("it reads the outputs of task {other} as they become available")
+        }
         None if parent.open => {
             format!("it reads the outputs of task {other} as they are produced; {} so far", seen.jobs)
         }

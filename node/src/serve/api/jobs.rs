@@ -4,6 +4,7 @@ mod act;
 mod admission;
 mod amend;
 mod awaited;
+mod bodies;
 mod compat;
 mod downstream;
 mod ended;

@@ -23,6 +23,11 @@ impl Tasks for JobsApi {
         self.answer(self.change_max_running(&who, request.into_inner()).await)
     }
 
+    async fn get_step_body(&self, request: Request<v1::StepBodyRequest>) -> Result<Response<v1::StepBody>, Status> {
+        let who = caller(&request)?;
+        self.answer(self.step_body_for(&who, request.into_inner()).await)
+    }
+
     async fn get_inputs(&self, request: Request<v1::InputsRequest>) -> Result<Response<v1::Inputs>, Status> {
         let who = caller(&request)?;
         self.answer(self.inputs_for(&who, request.into_inner()).await)

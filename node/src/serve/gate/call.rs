@@ -42,7 +42,9 @@ impl Kind {
             "PutFile" => Kind { share: share::SUBMISSIONS, bytes: STREAM_BYTES, stream: true, ..question },
             "Session" => Kind { share: share::RUNNING, bytes: STREAM_BYTES, stream: true, ..question },
             "ListJobs" | "ListTasks" | "ListEnded" | "ListObjects" | "ListWorkers" | "CountLive" | "History"
-            | "Cluster" | "FindTasks" | "GetInputs" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
+            | "Cluster" | "FindTasks" | "GetInputs" | "GetStepBody" => {
+                Kind { share: share::LISTS, bytes: LIST_BYTES, ..question }
+            }
             // It mostly waits, and its reply is small for a list.
             "AwaitJobs" => Kind { bytes: 4 * STREAM_BYTES, ..question },
             "DryRun" | "FindDownstream" | "ListAttempts" | "ListSchedules" => {

@@ -267,11 +267,39 @@ impl SubmitWorkflow {
 
 /// An amendment ends its command, so commands without one are encoded as before.
 fn put_amend(out: &mut Vec<u8>, amend: Option<&Amend>) {
-    amend.into_iter().for_each(|amend| out.put_bytes(&encode_value(amend)));
+    let Some(all @ Amend { steps, files, note, replaces, by_watch, ends_watch, follows_on, inputs, near, body_types }) =
+        amend
+    else {
+        return;
+    };
+    // Nodes below feature level 9 know only these fields.
+    let older = (steps, files, note, replaces, by_watch, ends_watch, follows_on, inputs, near);
+    out.put_bytes(&if body_types.is_empty() { encode_value(&older) } else { encode_value(all) });
 }
 
 fn get_amend(get: &mut Get) -> Result<Option<Box<Amend>>, Error> {
-    if get.left() == 0 { Ok(None) } else { decode_value(&get.bytes()?, "command").map(Some) }
+    if get.left() == 0 {
+        return Ok(None);
+    }
+    let bytes = get.bytes()?;
+    if let Some(all) = decode_value::<Amend>(&bytes, "command").ok().filter(|all| !all.body_types.is_empty()) {
+        return Ok(Some(Box::new(all)));
+    }
+    let (steps, files, note, replaces, by_watch, ends_watch, follows_on, inputs, near) =
+        decode_value(&bytes, "command")?;
+    let body_types = Vec::new();
+    Ok(Some(Box::new(Amend {
+        steps,
+        files,
+        note,
+        replaces,
+        by_watch,
+        ends_watch,
+        follows_on,
+        inputs,
+        near,
+        body_types,
+    })))
 }
 
 /// Writes the fingerprint into an encoded submission, after kind and id.

@@ -92,6 +92,9 @@ pub struct Amend {
     pub inputs: Option<InputSizes>,
     /// What the jobs of an extension prefer.
     pub near: Vec<Run>,
+    /// The steps whose new body has another type. From feature level 9 on.
+    #[serde(default)]
+    pub body_types: Vec<(Role, Box<str>)>,
 }
 
 /// Empty texts and zeros change nothing.

@@ -46,8 +46,10 @@ impl JobsApi {
             return Err(invalid(format!("task {task_id} does not watch for files")));
         }
         let way = if retry { Way::Retry } else { Way::Change };
+        let body_types = self.new_body_types(&task, &steps).await?;
         let (steps, task) = self.step_changes(who, task, steps, way).await?;
-        let mut amend = Amend { steps, replaces: replaced(&task, &replaces), ends_watch, ..Amend::default() };
+        let mut amend =
+            Amend { steps, replaces: replaced(&task, &replaces), ends_watch, body_types, ..Amend::default() };
         amend.files = self.new_files(who, &task, ShardId(shard), files, any_files).await?;
         let actor = check::name("actor", who.name_or(&actor))?.to_owned();
         let call = RerunCall { task: seq, attempts, actor, ..RerunCall::default() };
@@ -174,7 +176,19 @@ impl JobsApi {
         change: v1::StepChange,
         way: Way,
     ) -> Result<StepChange, Fault> {
-        let v1::StepChange { step, body, queue, share, priority, needs, again, group, label, jobs_per_job } = change;
+        let v1::StepChange {
+            step,
+            body,
+            queue,
+            share,
+            priority,
+            needs,
+            again,
+            group,
+            label,
+            jobs_per_job,
+            body_type: _,
+        } = change;
         let has = |role: &Role| *role == Role::Work || task.steps.iter().any(|step| step.step == role.name());
         let role = Role::named(&step).filter(has);
         let role = role.ok_or_else(|| invalid(format!("task {} has no step {step:?}", task.task_id)))?;
