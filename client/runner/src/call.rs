@@ -9,17 +9,15 @@ use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
 use crate::process::printed::Printed;
 use crate::process::suspension::Suspension;
 use crate::process::{Cause, Ended, Process};
-use crate::python::interpreter::{Interpreter, Line, Purpose, Reply, SERVE, Usage};
+use crate::python::interpreter::{Interpreter, Line, Purpose, Reply, Usage};
+use crate::python::setup::Setup;
 use crate::shortage::cannot_start;
 use bytes::Bytes;
 use moso_client::v1::Outcome;
 use moso_client::{Code, Command, Job, JobOutcome, Stop};
 use moso_data::LogStore;
-use moso_proto::call::VALUE_BYTES_MAX;
 use moso_proto::counts::{self, GPU};
 use moso_proto::pilot::error::{NOT_RUN, STAGE_IN, STAGE_OUT};
-use serde::Deserialize;
-use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::os::fd::OwnedFd;
@@ -36,14 +34,6 @@ use tokio::time::Instant;
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 /// How long an interpreter may live on after its socket has broken or was closed.
 const END_WAIT: Duration = Duration::from_secs(5);
-
-/// The part of a [`Purpose::setup`] that the worker needs.
-#[derive(Deserialize)]
-struct Setup {
-    python: String,
-    #[serde(default)]
-    env: BTreeMap<String, String>,
-}
 
 fn not_run(why: impl ToString) -> JobOutcome {
     JobOutcome::failed("worker", NOT_RUN, why.to_string())
@@ -107,11 +97,7 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
                 return returned(job, host, ended, value).await;
             }
             Err(Ok(ended)) => return broken(host, Ended { output, ..ended }).await,
-            // The worker has chosen the program and its directory, unlike those of a command.
-            Err(Err(error)) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied) => {
-                return Err(JobOutcome::not_started(format!("cannot start Python: {error}")));
-            }
-            Err(Err(error)) => return Err(cannot_start("Python", &error)),
+            Err(Err(error)) => return Err(Setup::parse(&purpose.setup)?.cannot_start(&error)),
         }
     }
 }
@@ -201,15 +187,7 @@ async fn converse(
 
 #[expect(clippy::result_large_err, reason = "the caller returns it as it is")]
 fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Result<Interpreter, JobOutcome> {
-    let Setup { python, env } = serde_json::from_slice(&purpose.setup)
-        .map_err(|error| not_run(format!("the job is not a Python function call: {error}")))?;
-    let program = host.pythons.iter().find(|own| own.version == python);
-    let program = &program
-        .ok_or_else(|| {
-            JobOutcome::not_started(format!("this worker does not have Python {python} with cloudpickle installed"))
-        })?
-        .program;
-    let command = Command { env, ..Command::new([program, "-c", SERVE, &VALUE_BYTES_MAX.to_string()]) };
+    let command = Setup::parse(&purpose.setup)?.command(&host.pythons)?;
     host.check_space(job).map_err(JobOutcome::not_started)?;
     let started = || {
         let ((socket, its_socket), (printed, its_output)) = (UnixStream::pair()?, io::pipe()?);

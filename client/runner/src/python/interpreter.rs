@@ -17,8 +17,6 @@ use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-/// The program that an interpreter runs.
-pub const SERVE: &str = include_str!("serve.py");
 const REPLY_HEAD_BYTES: usize = 18;
 
 /// What the calls of one interpreter have in common.

@@ -2,13 +2,17 @@
 
 pub mod idle;
 pub mod interpreter;
+pub mod setup;
 
 use crate::process::Process;
 use moso_client::Command;
 use moso_proto::call::python_tag;
 use std::time::Duration;
 
-const PROBE: &str = "import sys, cloudpickle; print('\\n%d.%d' % sys.version_info[:2], sys.executable)";
+const PROBE: &str =
+    "import sys, cloudpickle; print('\\n%d.%d' % sys.version_info[:2], cloudpickle.__version__, sys.executable)";
+/// The Python package pickles with this major version of cloudpickle. Older ones cannot read a script's functions.
+const CLOUDPICKLE_MAJOR: u32 = 3;
 /// A Python on a busy shared file system is slow to start.
 const PROBE_TIME: Duration = Duration::from_secs(60);
 
@@ -55,12 +59,19 @@ impl Python {
         let ended = ended.map_err(|error| format!("cannot start {program}: {error}"))?;
         let output = String::from_utf8_lossy(&ended.output);
         let last = output.lines().next_back().unwrap_or_default();
-        let (version, path) = last.split_once(' ').filter(|_| ended.exit_code == 0).ok_or_else(|| {
-            format!(
+        let (0, &[version, cloudpickle, path]) = (ended.exit_code, &last.splitn(3, ' ').collect::<Vec<_>>()[..]) else {
+            return Err(format!(
                 "{program} cannot run function calls ({}: {last}): Python with the cloudpickle package is required",
                 ended.exit()
-            )
-        })?;
+            ));
+        };
+        let major = cloudpickle.split('.').next().and_then(|major| major.parse::<u32>().ok());
+        if major.is_some_and(|major| major < CLOUDPICKLE_MAJOR) {
+            tracing::warn!(
+                "{path} has cloudpickle {cloudpickle}, so calls of functions that are defined in a script are left to \
+                 other workers: install cloudpickle {CLOUDPICKLE_MAJOR}"
+            );
+        }
         Ok(Python { version: version.to_owned(), program: path.to_owned() })
     }
 

@@ -1,13 +1,16 @@
 """Runs the calls that a worker sends, one after the other. It needs cloudpickle, but not moso's package.
 
-usage: python -c SOURCE LIMIT     LIMIT: of a value, in bytes; standard input is a socket to the worker
+usage: python -c SOURCE PROVENANCE LIMIT
+
+PROVENANCE is the source of `provenance.py`, and LIMIT the maximum size of a value in bytes.
+Standard input is a socket to the worker.
 
 A request has the numbers of REQUEST, a function unless it is the last one again, and the pickle of its arguments: a tuple of
 positional and named ones, or a list of positional ones for several calls. A function is a line of JSON with the setup, a line
 that names its executor, and its pickle.
 
 A reply has the numbers of REPLY, the text of an exception, and a value. That begins with a letter: V for one pickled value, L
-for a list of them, E for an exception as `raised` describes it.
+for a list of them, E for an exception as `raised` describes it. If the setup asks for it, a report of `provenance.py` may follow.
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ import time
 import traceback
 import types
 from collections.abc import Callable
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 import cloudpickle
 
@@ -56,6 +59,20 @@ TRACEBACK_MAX = 100_000
 LIMIT = int(sys.argv.pop())
 STARTED = time.time()
 NO_SCRIPT = types.ModuleType("__main__")
+VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
+
+if TYPE_CHECKING:
+    import provenance
+else:
+    provenance = types.ModuleType("provenance")
+    exec(sys.argv.pop(), vars(provenance))  # noqa: S102
+
+if sys.version_info >= (3, 14):
+    import multiprocessing
+
+    # Only a forked process has the functions that came with the call, and fork is no longer the default. After
+    # `set_start_method`, a call could not choose another method.
+    vars(multiprocessing.context)["_default_context"]._default_context = multiprocessing.get_context("fork")
 
 
 def rebuilt(kind: type[BaseException], base: Any, arguments: tuple[object, ...], state: dict[str, object]) -> object:
@@ -124,7 +141,8 @@ class Script(types.ModuleType):
         raise AttributeError(f"{name!r} was not sent to the worker: only the parts of the script that the function uses are sent")
 
 
-def call(function: bytes, arguments: bytes) -> bytes:
+def call(function: bytes, arguments: bytes) -> tuple[str, bytes]:
+    """Returns a line about the failure that the value stands for, which is usually empty, and the value."""
     # Unpickled for each job, so that none sees what another has done to the function's variables or to its classes.
     getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_ID", {}).clear()
     sys.modules["__main__"] = load = Script()
@@ -135,15 +153,24 @@ def call(function: bytes, arguments: bytes) -> bytes:
         sys.modules["__main__"] = NO_SCRIPT
 
 
-def value_of(run: Callable[..., object], given: Any) -> bytes:
+def value_of(run: Callable[..., object], given: Any) -> tuple[str, bytes]:
+    result: Any = None
     if isinstance(given, list):
         value = b"L" + dumps([run(*positional) for positional in given])
     else:
-        value = b"V" + dumps(run(*given[0], **given[1]))
+        value = b"V" + dumps(result := run(*given[0], **given[1]))
     if len(value) > LIMIT:
         advice = "write it to a file and return the file name"
         raise ValueError(f"the return value is {len(value)} bytes, but the limit is {LIMIT}: {advice}")
-    return value
+    # A Parsl app returns its exception instead of raising it.
+    has_failed = type(result).__name__ == "RemoteExceptionWrapper" and type(result).__module__ == "parsl.app.errors"
+    return summary(result.get_exception()) if has_failed else "", value
+
+
+def summary(error: BaseException) -> str:
+    with contextlib.suppress(Exception):
+        return f"{type(error).__qualname__}: {str(error)[:1000]}".removesuffix(": ")
+    return type(error).__qualname__
 
 
 def raised(error: BaseException) -> tuple[str, bytes]:
@@ -154,9 +181,7 @@ def raised(error: BaseException) -> tuple[str, bytes]:
     text = "".join(traceback.format_exception(type(error), error, frames))
     if len(text) > TRACEBACK_MAX:
         text = f"{text[: TRACEBACK_MAX // 2]}\n...\n{text[-TRACEBACK_MAX // 2 :]}"
-    line, whole = type(error).__qualname__, None
-    with contextlib.suppress(Exception):
-        line = f"{line}: {str(error)[:1000]}".removesuffix(": ")
+    line, whole = summary(error), None
     with contextlib.suppress(Exception):
         pickled = dumps(error)
         whole = pickled if len(pickled) < LIMIT // 2 else None
@@ -211,6 +236,7 @@ class Surroundings:
         self.scratch, self.umask = os.getcwd(), os.umask(0o077)
         self.executors: set[bytes] = set()
         sys.path[:0] = [folder for folder in setup["path"] if folder not in sys.path]
+        self.provenance = provenance.Provenance(setup["modules"]) if "modules" in setup else None
 
     def is_outdated_for(self, executor: bytes) -> bool:
         """Whether a module has changed since the start. It is checked at an executor's first call."""
@@ -227,11 +253,15 @@ class Surroundings:
         return False
 
     def enter(self) -> None:
+        if (version := self.setup.get("version", VERSION)) != VERSION:
+            advice = "functions cannot be sent to another minor version, so choose another interpreter with python="
+            raise RuntimeError(f"{sys.executable} is Python {VERSION} on this worker, but the caller has {version}: {advice}")
         os.umask(self.umask)
         try:
             os.chdir(self.setup["cwd"])
-        except OSError:
+        except OSError as error:
             if self.setup["needs_cwd"]:
+                error.strerror = f"this worker cannot enter the call's working directory: {error.strerror}"
                 raise
             os.chdir(self.scratch)
         os.environ["PWD"] = os.getcwd()
@@ -252,7 +282,7 @@ def serve() -> None:
     requests, replies = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(0), "wb")
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     pid, streams, surroundings, function = os.getpid(), (sys.stdout, sys.stderr), None, b""
-    variables = Variables()
+    variables, executor = Variables(), b""
     sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]
     while len(head := requests.read(REQUEST.size)) == REQUEST.size:
         *numbers, function_bytes, argument_bytes = REQUEST.unpack(head)
@@ -266,7 +296,8 @@ def serve() -> None:
         try:
             if surroundings and kind != OUTDATED:
                 surroundings.enter()
-                value = call(function, arguments)
+                line, value = call(function, arguments)
+                kind = RAISED if line else RETURNED
         except UnsuitableError as error:
             kind, line = UNSUITABLE, str(error)
         except BaseException as error:
@@ -280,6 +311,9 @@ def serve() -> None:
         if os.getpid() != pid:
             # The call has forked, and its child must not answer too.
             os._exit(kind)
+        report = surroundings.provenance.report(executor) if value and surroundings and surroundings.provenance else b""
+        if len(value) + len(report) <= LIMIT:
+            value += report
         text = line.encode(errors="replace")
         replies.write(REPLY.pack(kind, has_children(), (time.process_time_ns() - began) // 1000, len(text), len(value)) + text)
         replies.write(value)

@@ -1,0 +1,105 @@
+"""Finds out which code the calls of an interpreter have imported, so that the caller can compare it with its own.
+
+A report follows the pickle in a value, where readers that do not know it ignore it. It is JSON, followed by its length in four
+bytes (little-endian) and the letter R. A pickle itself ends with a full stop.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import os
+import sys
+from typing import Any
+
+STANDARD_LIBRARY = os.path.dirname(os.__file__)
+
+
+def lines(*paths: str) -> list[str]:
+    """Reads the first of these files that exists."""
+    for path in paths:
+        with contextlib.suppress(OSError), open(path, encoding="utf-8", errors="replace") as file:
+            return file.read().splitlines()
+    return []
+
+
+@functools.cache
+def distributions(directory: str) -> dict[str, str]:
+    """The paths of the installed distributions' metadata, by name. `importlib.metadata` would read all of it, which is slow."""
+    entries = (os.path.splitext(entry) for entry in os.listdir(directory) if entry.endswith((".dist-info", ".egg-info")))
+    return {stem.partition("-")[0].lower(): f"{directory}/{stem}{suffix}" for stem, suffix in entries}
+
+
+@functools.cache
+def providers(directory: str) -> dict[str, str]:
+    """The distribution of each top-level module, such as scikit_learn for sklearn."""
+    return {
+        line.partition("/")[0].partition(".")[0]: name
+        for name, path in distributions(directory).items()
+        for line in lines(f"{path}/top_level.txt", f"{path}/RECORD")
+    }
+
+
+def version_of(module: str) -> dict[str, str]:
+    """The name and version of the distribution that an imported top-level module belongs to, if there is one."""
+    with contextlib.suppress(AttributeError, LookupError, TypeError, OSError):
+        # Lazy modules would load at the first look at an attribute.
+        attributes = object.__getattribute__(sys.modules[module], "__dict__")
+        directory = os.path.dirname(attributes["__file__"])
+        directory = os.path.dirname(directory) if "__path__" in attributes else directory
+        if directory != STANDARD_LIBRARY:
+            name = module.lower() if module.lower() in distributions(directory) else providers(directory)[module]
+            path = distributions(directory)[name]
+            for line in lines(f"{path}/METADATA", f"{path}/PKG-INFO", path):
+                if line.startswith("Version:"):
+                    return {name: line.removeprefix("Version:").strip()}
+    return {}
+
+
+def digest_of(path: str) -> str:
+    """Must agree with `Sources.module` in the Python package."""
+    import ast
+    import hashlib
+
+    with open(path, "rb") as file:
+        return hashlib.sha256(ast.dump(ast.parse(file.read())).encode()).hexdigest()
+
+
+class Provenance:
+    def __init__(self, expected: dict[str, str]) -> None:
+        """`expected` has the digests that the user's modules had when a named map was submitted."""
+        self.expected = expected
+        self.edited: set[str] = set()
+        self.modules = set(sys.modules)
+        self.packages: dict[str, str] = {}
+        # The executors that have been told of all these packages.
+        self.informed: set[bytes] = set()
+        if expected:
+            sys.meta_path.insert(0, self)
+
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> None:
+        """Checks a file at the time of its import, because it may be edited again while the call runs."""
+        if name not in self.expected:
+            return
+        finders = [finder for finder in sys.meta_path[sys.meta_path.index(self) + 1 :] if hasattr(finder, "find_spec")]
+        spec = next(filter(None, (finder.find_spec(name, path, target) for finder in finders)), None)
+        # The import itself reports a file that cannot be read.
+        with contextlib.suppress(OSError, SyntaxError, ValueError):
+            if spec and spec.origin and digest_of(spec.origin) != self.expected[name]:
+                self.edited.add(name)
+
+    def report(self, executor: bytes) -> bytes:
+        """Every value names the edited modules, but an executor is told of the packages only when there are new ones."""
+        if len(sys.modules) != len(self.modules):
+            known, self.modules = self.modules, set(sys.modules)
+            for name in self.modules - known:
+                if "." not in name and not name.startswith("_") and (found := version_of(name)):
+                    self.packages.update(found)
+                    self.informed.clear()
+        packages = {} if executor in self.informed else self.packages
+        self.informed.add(executor)
+        if not packages and not self.edited:
+            return b""
+        report = json.dumps({"python": sys.executable, "packages": packages, "edited": sorted(self.edited)}).encode()
+        return report + len(report).to_bytes(4, "little") + b"R"
