@@ -1,5 +1,6 @@
 //! The variables that tell a job who it is and what it may use.
 
+use crate::machine::login;
 use crate::machine::scratch::MISSING;
 use moso_client::{Command, Job};
 use std::path::Path;
@@ -44,6 +45,7 @@ pub fn add_to(command: &mut Command, job: &Job, index: String, scratch: Option<&
         let own = with_cpus(all, cpus);
         env.entry(TRES.to_owned()).or_insert(own);
     }
+    login::withhold(env, &job.owner);
     let own = [
         ("MOSO_JOB_ID", job.id.to_string()),
         ("MOSO_TASK_ID", job.task.to_string()),

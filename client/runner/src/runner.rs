@@ -240,6 +240,12 @@ impl Runner {
         self
     }
 
+    /// Takes only this user's jobs.
+    pub fn owner(mut self, user: impl Into<String>) -> Self {
+        self.offer.owner = user.into();
+        self
+    }
+
     /// Offers a tag. The queues' tags for folders that this machine has are offered anyway.
     pub fn tag(mut self, tag: impl Into<String>) -> Self {
         self.offer.tags.push(tag.into());

@@ -61,6 +61,10 @@ pub enum ConnectError {
 }
 
 impl Discovery {
+    /// The value of `MOSO_TOKEN` that stands for no token, and rules out the credentials of `moso login` and `moso up`.
+    /// Older clients send it as a token, so they do not use saved credentials either.
+    pub const NO_TOKEN: &'static str = "none";
+
     /// Reads the environment variables. An empty variable counts as unset.
     pub fn from_env() -> Self {
         Self::from_variables(|name| std::env::var_os(name))

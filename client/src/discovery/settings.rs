@@ -51,6 +51,16 @@ impl Settings {
         Claims::of(&token_text(self.token.as_ref()?).ok()?)?.expires()
     }
 
+    /// The user that the saved login or the token names. It is not verified, and empty if it cannot be read. `None`: there
+    /// is neither.
+    pub fn user(&self) -> Option<String> {
+        let of_token = |token: &Token| Claims::of(&token_text(token).ok()?)?.user();
+        match &self.login {
+            Some(context) => Some(context.user().to_owned()),
+            None => self.token.as_ref().map(|token| of_token(token).unwrap_or_default()),
+        }
+    }
+
     /// Whether a provider renews the token before it expires.
     pub fn renews(&self) -> bool {
         self.login.as_ref().is_some_and(Context::renews)
@@ -161,6 +171,14 @@ impl Discovery {
                  MOSO_CA, or select a saved login with --context"
             )));
         }
+        let withheld = token.take_if(|token| matches!(token, Token::Text(text) if text.expose() == Self::NO_TOKEN));
+        if withheld.is_some() && tls.as_ref().is_some_and(|tls| tls.identity.is_none()) {
+            return Err(ConnectError::Login(
+                "no credentials: MOSO_TOKEN is `none`, which keeps a job from using another user's login on its \
+                 worker; set MOSO_TOKEN_FILE to a file with your own token"
+                    .into(),
+            ));
+        }
         Ok(Settings { source, addresses, tls, token, login })
     }
 }
@@ -209,6 +227,16 @@ mod tests {
         let (_, options) = resolve(&[("MOSO_CERT", "c"), ("MOSO_KEY", "k")]).unwrap();
         assert!(options.token.is_none() && options.tls.unwrap().identity.is_some());
         assert!(matches!(resolve(&[("MOSO_CERT", "c")]), Err(ConnectError::Invalid(_))));
+    }
+
+    #[test]
+    fn the_token_none_rules_out_saved_credentials_but_not_the_callers_own() {
+        let none = ("MOSO_TOKEN", Discovery::NO_TOKEN);
+        assert!(matches!(resolve(&[none]), Err(ConnectError::Login(_))));
+        let (_, options) = resolve(&[none, ("MOSO_TOKEN_FILE", "own")]).unwrap();
+        assert!(matches!(options.token, Some(Token::File(file)) if file.as_os_str() == "own"));
+        assert!(resolve(&[none, ("MOSO_CERT", "c"), ("MOSO_KEY", "k")]).unwrap().1.token.is_none());
+        assert!(resolve(&[none, ("MOSO_CONNECT", "localhost:1")]).unwrap().1.token.is_none());
     }
 
     #[test]

@@ -4,4 +4,5 @@ pub mod allocation;
 pub mod gpus;
 pub mod leftovers;
 pub mod limits;
+pub mod login;
 pub mod scratch;

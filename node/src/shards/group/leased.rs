@@ -25,7 +25,7 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
         trace: task.trace().cloned(),
         has_named_limit: class.requirements().limit_keys().next().is_some(),
         body_type: (*task.body_type).into(),
-        owner: (*task.body_type == *moso_proto::call::PYTHON).then(|| class.owner.clone()),
+        owner: runs_as_process(&task.body_type).then(|| class.owner.clone()),
         wall_time_s: class.wall_time_s,
         run_s: class.run_s(),
         priority: job.priority,
@@ -33,4 +33,9 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
         counts: class.counts(),
         queue: class.queue,
     })
+}
+
+/// Whether this is one of the body types of `moso worker`, which keeps the processes of different owners apart.
+fn runs_as_process(body_type: &str) -> bool {
+    matches!(body_type, "command" | "command with files" | "command in steps" | moso_proto::call::PYTHON)
 }

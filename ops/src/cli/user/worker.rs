@@ -81,6 +81,9 @@ pub struct WorkerArgs {
     /// Take only jobs with this label, such as user, managed, test or unified.
     #[arg(long, default_value = "", hide_default_value = true)]
     label: String,
+    /// Take only this user's jobs, so that nobody else's code runs under the worker's account.
+    #[arg(long, value_name = "USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    owner: Option<String>,
     /// Tag that this machine offers; may be repeated.
     #[arg(long = "tag")]
     tags: Vec<String>,
@@ -154,6 +157,7 @@ impl WorkerArgs {
             if self.cut_off_timeout.is_some() { Runner::cut_off_timeout } else { Runner::patient_cut_off_timeout };
         runner = self.or_default(self.cut_off_timeout).into_iter().fold(runner, cut_off);
         runner = self.allocation.into_iter().fold(runner.label(self.label), Runner::allocation);
+        runner = self.owner.into_iter().fold(runner, Runner::owner);
         runner = self.gpus.into_iter().fold(runner, Runner::gpus);
         runner = self.resources.into_iter().fold(runner, |runner, (name, count)| runner.count(&name, count));
         runner = self.scratch.into_iter().fold(runner, Runner::folder);
