@@ -171,7 +171,7 @@ impl Discovery {
                  MOSO_CA, or select a saved login with --context"
             )));
         }
-        let withheld = token.take_if(|token| matches!(token, Token::Text(text) if text.expose() == Self::NO_TOKEN));
+        let withheld = token.take_if(|token| matches!(token, Token::Text(text) if text.reveal() == Self::NO_TOKEN));
         if withheld.is_some() && tls.as_ref().is_some_and(|tls| tls.identity.is_none()) {
             return Err(ConnectError::Login(
                 "no credentials: MOSO_TOKEN is `none`, which keeps a job from using another user's login on its \
