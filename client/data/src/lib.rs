@@ -116,7 +116,7 @@ pub use manifest::Manifest;
 pub use parameters::Parameters;
 pub use split::{Events, JOB_FILES_MAX, SplitRule};
 pub use status::{FileState, FileStatus, JobFiles, RowStatus, Stuck, TaskFiles};
-pub use steps::Merge;
+pub use steps::{Merge, command_of};
 pub use target::Target;
 pub use task::{FileTask, Submitted};
 pub use text::decode_text;

@@ -62,15 +62,20 @@ pub(crate) async fn work_body(client: &Client, task: &TaskView, watch: Option<u6
     let stored = match watch.or(watch_job(task)) {
         Some(job) => client.inputs(job).await?.body,
         None if task.jobs > 0 => client.job_with_body(task.first_job_id).await?.body,
-        None => refuse!(
-            "cannot determine the command of task {id} because it has no jobs yet: wait for one, or \
-             submit a new task"
-        ),
+        None => client.step_body(id, Role::Work).await?.body,
     };
     match StagedCommand::decode(body_type, &stored) {
         Ok(body) => Ok((body, stored)),
         Err(_) => refuse!("the cluster no longer stores the command of task {id}: submit a new task"),
     }
+}
+
+/// The current command of a task's work, or of its first job if each job has its own.
+///
+/// # Errors
+/// If the task runs no command, the caller may not read it, or the cluster no longer stores it.
+pub async fn command_of(client: &Client, task: &TaskView) -> Result<Command> {
+    Ok(work_body(client, task, None).await?.0.command)
 }
 
 /// What the build of a task runs.

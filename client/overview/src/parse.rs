@@ -8,8 +8,36 @@ use std::time::Duration;
 /// Maximum duration: a date this far ahead can still be printed.
 const DURATION_MAX: Duration = Duration::from_secs(100 * 365 * 86_400);
 
-/// `10m`, `2h`, `1h30m`, `90s`.
+/// A duration with units, such as `90s` or `1h30m`, or in Slurm's notation, such as `02:00:00` or `1-12`.
 pub fn duration(text: &str) -> Result<Duration, String> {
+    match slurm_seconds(text.trim()) {
+        Some(seconds) => offset(&format!("{seconds}s")),
+        None => offset(text),
+    }
+}
+
+/// Reads `M:S`, `H:M:S`, `D-H`, `D-H:M` and `D-H:M:S`.
+fn slurm_seconds(text: &str) -> Option<u64> {
+    let number = |text: &str| text.parse::<u32>().ok().filter(|_| !text.starts_with('+')).map(u64::from);
+    let (days, clock) = match text.split_once('-') {
+        Some((days, clock)) => (Some(number(days)?), clock),
+        None => (None, text),
+    };
+    let parts = clock.split(':').map(number).collect::<Option<Vec<_>>>()?;
+    let units: &[u64] = match (days, parts.len()) {
+        (None, 2) => &[60, 1],
+        (None, 3) | (Some(_), 1..=3) => &[3_600, 60, 1],
+        _ => return None,
+    };
+    Some(days.unwrap_or(0) * 86_400 + parts.iter().zip(units).map(|(part, unit)| part * unit).sum::<u64>())
+}
+
+/// A distance from now, such as `10m`. It needs units, because `14:30` would be meant as a time of day here.
+pub fn offset(text: &str) -> Result<Duration, String> {
+    // Slurm reads a bare number as minutes, while HTCondor, PanDA and the Python package read it as seconds.
+    if let Ok(number @ 1..) = text.parse::<u64>() {
+        return Err(format!("the unit is missing: write {number}m for minutes, or {number}s for seconds"));
+    }
     // humantime would read `1 5m` as 15 minutes.
     for number in text.split(|c: char| !c.is_ascii_digit() && !"., ".contains(c)) {
         unambiguous(number.trim())?;
@@ -33,7 +61,7 @@ pub fn seconds(text: &str) -> Result<u32, String> {
 
 /// A point in time in Unix ms, from a wait such as `10m` or a date such as `2030-01-31T12:00:00Z`.
 pub fn moment(text: &str) -> Result<u64, String> {
-    if let Ok(wait) = duration(text) {
+    if let Ok(wait) = offset(text) {
         return Ok(now_ms().saturating_add(wait.as_millis() as u64));
     }
     let time = humantime::parse_rfc3339_weak(text)
@@ -43,18 +71,22 @@ pub fn moment(text: &str) -> Result<u64, String> {
         .map_err(|_| "must not be before 1970".to_owned())
 }
 
-/// Parses `500M`, `2G`, `1T`, or a number of MiB; returns MiB.
+/// Parses `500M`, `1.5G`, `2gb`, or a whole number of MiB. Returns MiB, rounded up.
 pub fn mebibytes(text: &str) -> Result<u32, String> {
-    let text = text.trim_end_matches("iB").trim_end_matches('B');
-    let (digits, factor) = match text.char_indices().last() {
-        Some((end, 'M' | 'm')) => (&text[..end], 1),
-        Some((end, 'G' | 'g')) => (&text[..end], 1024),
-        Some((end, 'T' | 't')) => (&text[..end], 1024 * 1024),
-        _ => (text, 1),
+    let expected = || "expected a size such as 500M, 1.5G or 1T, or a number of MiB".to_owned();
+    let text = text.trim().trim_end_matches("iB").trim_end_matches('B').to_ascii_lowercase();
+    let (digits, unit) = text.split_at(text.find(char::is_alphabetic).unwrap_or(text.len()));
+    let factor = match unit {
+        "" => return digits.parse().map_err(|_| expected()),
+        "k" | "kb" | "kib" => 1.0 / 1024.0,
+        "m" | "mb" | "mib" => 1.0,
+        "g" | "gb" | "gib" => 1024.0,
+        "t" | "tb" | "tib" => 1024.0 * 1024.0,
+        _ => return Err(expected()),
     };
-    let number: u32 =
-        digits.parse().map_err(|_| "expected a size such as 500M, 2G or 1T, or a number of MiB".to_owned())?;
-    number.checked_mul(factor).ok_or_else(|| "too large".to_owned())
+    unambiguous(digits.trim())?;
+    let number = digits.trim().parse::<f64>().ok().filter(|number| number.is_sign_positive()).ok_or_else(expected)?;
+    u32::try_from((number * factor).ceil() as u64).map_err(|_| "too large".to_owned())
 }
 
 /// `fpga=2`.
@@ -143,6 +175,26 @@ mod tests {
         assert_eq!(directory("./../run/"), Ok(format!("{}/run", here.rsplit_once('/').unwrap().0)));
         assert_eq!(directory("link/.."), Ok(format!("{here}/link/..")), "only the worker knows where a link leads");
         assert!(directory("").is_err());
+    }
+
+    #[test]
+    fn times_and_sizes_are_read_as_in_slurm() {
+        for (slurm, own) in
+            [("02:00:00", "2h"), ("90:30", "90m30s"), ("1-12", "36h"), ("1-0:30", "1d30m"), ("2-01:02:03", "49h2m3s")]
+        {
+            assert_eq!(duration(slurm).unwrap(), duration(own).unwrap());
+            assert!(offset(slurm).is_err() && moment(slurm).is_err(), "{slurm} may be a date or a time of day");
+        }
+        for text in ["1:", ":1", "-1:00", "1-", "1-2-3", "1:2:3:4", "1:+2", "99999-0"] {
+            assert!(duration(text).is_err(), "{text}");
+        }
+        assert!(duration("30").unwrap_err().contains("30m for minutes"));
+        for (text, mib) in [("1.5G", 1_536), ("2gb", 2_048), ("2 GB", 2_048), ("0.1G", 103), ("1025K", 2), ("0", 0)] {
+            assert_eq!(mebibytes(text), Ok(mib), "{text}");
+        }
+        for text in ["1.5", "1,5G", "1.500G", "-1G", "1e3M", "infG", "1P"] {
+            assert!(mebibytes(text).is_err(), "{text}");
+        }
     }
 
     #[test]

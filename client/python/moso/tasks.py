@@ -232,7 +232,8 @@ def submit(
         merge: A command that merges `{inputs}` into `{output}`, and where that is.
         key: Makes a repeat harmless: your task with this key is returned, if the cluster remembers one.
     """
-    _at_most_one(count=count, array=array, parameters=parameters, each_line=each_line, input=input)
+    _at_most_one(count=count, array=array, input=input)
+    _at_most_one(count=count, parameters=parameters, each_line=each_line, input=input)
     _at_most_one(size_per_job=size_per_job, time_per_job=time_per_job)
     inputs = None if input is None or isinstance(input, Task) else words(input)
     if inputs == []:

@@ -95,6 +95,6 @@ pub async fn history(
         Some(client) => History::of_cluster(&client).await?,
         None => History::open(folder.unwrap_or_default())?,
     };
-    let query = Query::by(by).only_all(only).since(parsed("since", Some(since), parse::duration)?);
+    let query = Query::by(by).only_all(only).since(parsed("since", Some(since), parse::offset)?);
     Ok(serde_json::to_string(&query.objects(&history.sum(&query).await?))?)
 }

@@ -1,7 +1,7 @@
 //! Parses what users type: durations, sizes, points in time, assignments.
 
 use super::last::{LAST, Named};
-pub use crate::format::parse::{count, duration, mebibytes, moment, seconds};
+pub use crate::format::parse::{count, duration, mebibytes, moment, offset, seconds};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 

@@ -45,7 +45,7 @@ impl Named {
         Ok(newest.task_id)
     }
 
-    /// The tasks to act on. A name must be that of exactly one of the user's own.
+    /// The tasks to act on. A name must leave no doubt about which of the user's own is meant.
     pub async fn to_change(&self, client: &Client) -> Result<Vec<u64>> {
         let name = match self {
             Named::Ids(ids) => return ids.clone().map(|id| task(client, id)).collect(),
@@ -53,6 +53,11 @@ impl Named {
         };
         let (why, found) = match own(client, name).await? {
             found if found.len() == 1 => return Ok(vec![found[0].task_id]),
+            // Submitting a task again after it failed must not make its name useless.
+            found if found.len() > 1 && found[1..].iter().all(|older| older.ended_ms > 0 && !older.succeeded) => {
+                say(format!("{} tasks are named {name:?}; using the newest, {}", found.len(), found[0].task_id));
+                return Ok(vec![found[0].task_id]);
+            }
             found if found.is_empty() => {
                 (format!("none of your tasks is named {name:?}"), names::named(client, "", name).await?)
             }

@@ -203,7 +203,7 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageEr
         ));
     }
     let since = if ask.field("since").is_empty() { "24h" } else { ask.field("since") };
-    let time = parse::duration(since).map_err(PageError::bad_request)?;
+    let time = parse::offset(since).map_err(PageError::bad_request)?;
     let (failed, complete) = visit.failed(&selector, time).await?;
     let wanted = |failed: &&Failed| error.is_empty() || failed.pattern == error || failed.code == error;
     let failed: Vec<&Failed> = failed.iter().filter(wanted).collect();

@@ -56,7 +56,7 @@ pub fn parse(line: &str) -> Result<Filter, String> {
             "label" => &mut selector.label,
             "error" => &mut error,
             "worker" => &mut worker,
-            "since" => parse::duration(&value).map(|_| &mut since)?,
+            "since" => parse::offset(&value).map(|_| &mut since)?,
             _ => return Err(format!("unknown filter key {key:?}: use {KEYS}")),
         };
         if !text.is_empty() {
@@ -91,7 +91,7 @@ impl Filter {
 
     /// The Unix time from which on jobs and tasks are wanted.
     pub fn since_ms(&self) -> u64 {
-        parse::duration(&self.since).map_or(0, |time| text::now_ms().saturating_sub(time.as_millis() as u64))
+        parse::offset(&self.since).map_or(0, |time| text::now_ms().saturating_sub(time.as_millis() as u64))
     }
 }
 

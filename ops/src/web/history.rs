@@ -91,8 +91,7 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Page
     let and = Some(or("and", "")).filter(|and| *and != by).unwrap_or_default();
     let only = filter::conditions(&line).and_then(|all| all.into_iter().map(conditions::plain).collect());
     let only: Vec<_> = only.map_err(PageError::bad_request)?;
-    let time =
-        parse::duration(&since).map_err(PageError::bad_request)?.max(conditions::reach(&only).unwrap_or_default());
+    let time = parse::offset(&since).map_err(PageError::bad_request)?.max(conditions::reach(&only).unwrap_or_default());
     let &(figure, title, value) = FIGURES.iter().find(|(name, ..)| *name == ask.field("show")).unwrap_or(&FIGURES[0]);
     let columns = [step(time), &by, &and].into_iter().filter(|column| !column.is_empty());
     let query = Query::by(columns).only_all(only).since(time);

@@ -14,7 +14,7 @@ use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use std::time::Instant;
 
 const SESSION: &str = "/moso.v1.Workers/Session";
-const METHODS: [&str; 33] = [
+const METHODS: [&str; 34] = [
     "Jobs/Submit",
     "Jobs/SubmitStream",
     "Jobs/Extend",
@@ -33,6 +33,7 @@ const METHODS: [&str; 33] = [
     "Tasks/Amend",
     "Tasks/SetMaxRunning",
     "Tasks/GetInputs",
+    "Tasks/GetStepBody",
     "Tasks/FindTasks",
     "Tasks/FindDownstream",
     "Tasks/AwaitJobs",

@@ -18,7 +18,7 @@ pub use segments::write_folder;
 
 use moso_queue::base::codec::encode_value;
 use moso_queue::machine::tables::{FailedStarts, Setbacks};
-use moso_queue::records::command::{Command, JobResult, Outcome, Submit, Update};
+use moso_queue::records::command::{Amend, Command, JobResult, Outcome, Rerun, Submit, Update};
 use moso_queue::records::origin::{Origin, Trace, UniqueKey};
 use moso_queue::records::workflow::{Outputs, Reopened};
 use std::path::{Path, PathBuf};
@@ -48,10 +48,13 @@ fn added() -> Vec<(&'static str, Vec<u8>)> {
     let keyed = Submit { origin: Origin::new(Some(key), Some(trace)), array: 1, ..Submit::default() };
     let keyed = Command::Submit(keyed.into());
     let seen = Outputs { jobs: 4, last_ms: 1_800_000_000_000, succeeded: Some(true) };
+    let body_types = vec![(moso_proto::step::Role::Work, "command with files".into())];
+    let retyped = Rerun { task: 1, amend: Some(Amend { body_types, ..Amend::default() }.into()), ..Rerun::default() };
     let limited = Submit { max_running: 20, array: 1_000, ..Submit::default() };
     let overlapping = Submit { allows_overlap: true, array: 1, ..Submit::default() };
     vec![
         ("command/results-returned", Command::Results { session: 7, results }.to_bytes()),
+        ("command/again-body_type", Command::Rerun(retyped.into()).to_bytes()),
         ("command/submit-origin", keyed.to_bytes()),
         ("record/task-origin", records::task_of(&keyed)),
         (

@@ -26,11 +26,18 @@ impl TaskOptions {
             tracing::warn!("{warning}");
         }
         let mut task = FileTask::new(self.spec()?).plan(self.plan()).split(self.split_rule());
-        match self.array.map(|array| array.indices) {
-            Some(Indices::Count(jobs)) => task = task.array(jobs),
-            Some(Indices::Ranges(ranges)) => task = task.parameters(Parameters::from_range(&ranges)?),
-            None => {}
-        }
+        task = match (self.array.map(|array| array.indices), self.parameters) {
+            (None, table) => with(task, table, FileTask::parameters),
+            (Some(Indices::Count(jobs)), None) => task.array(jobs),
+            (Some(Indices::Ranges(ranges)), None) => task.parameters(Parameters::from_range(&ranges)?),
+            (Some(Indices::Ranges(rows)), Some(table)) => {
+                task.parameters(table.select(&Parameters::from_range(&rows)?)?)
+            }
+            (Some(Indices::Count(_)), Some(_)) => {
+                let text = "specify a job count or parameters, not both; to select rows, use a range such as 0-4";
+                return Err(Error::Invalid(text.into()));
+            }
+        };
         if let Some(total) = self.events {
             task = task.events(total, self.events_per_job.unwrap_or(0));
         }
@@ -46,7 +53,6 @@ impl TaskOptions {
         task = with(task, self.key, FileTask::key);
         task = with(task, self.notify, FileTask::notify);
         task = with(task, self.image, FileTask::image);
-        task = with(task, self.parameters, FileTask::parameters);
         task = with(task, self.follows, FileTask::follow);
         task = with(task, self.seed, FileTask::seed);
         task = with(task, self.send, FileTask::send);
@@ -127,7 +133,6 @@ impl TaskOptions {
         let splits_events = self.events_per_job.is_some();
         let conflicts = [
             (self.argv.is_empty() == self.body.is_none(), "specify either a command or a body"),
-            (self.array.is_some() && self.parameters.is_some(), "specify an array or parameters, not both"),
             (!self.after.is_empty() && !self.after_any.is_empty(), "specify after or after_any, not both"),
             (splits_files && splits_events, "events_per_job cannot be combined with files_per_job or size_per_job"),
             (self.pause_after > 0 && self.pause_permille == 0, "pause_after needs pause_on"),

@@ -180,6 +180,26 @@ impl Parameters {
         }
     }
 
+    /// The rows at the positions in the column `index` of `numbers`, counted from 0. They keep that column, so that
+    /// their jobs have the same `{index}` and seed as with the whole table.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if there is no such row, or this table has a column `index` of its own.
+    pub fn select(&self, numbers: &Parameters) -> Result<Self> {
+        if position(&self.row(0), INDEX).is_some() {
+            return Err(Error::Invalid("cannot select rows by number: rename the table's column `index`".into()));
+        }
+        let mut table = Parameters::new(self.names.iter().map(String::as_str).chain([INDEX]))?;
+        for row in (0..numbers.len()).map(|at| numbers.row(at as u32)) {
+            let number = value(&row, INDEX).unwrap_or_default();
+            let at = number.parse::<usize>().ok().filter(|at| *at < self.len()).ok_or_else(|| {
+                Error::Invalid(format!("there is no row {number}: the table has {} rows, counted from 0", self.len()))
+            })?;
+            table.push(&self.values(at).chain([number]).collect::<Vec<_>>())?;
+        }
+        Ok(Parameters { file: self.file.clone(), ..table })
+    }
+
     /// The names of the columns.
     pub fn names(&self) -> &[String] {
         &self.names

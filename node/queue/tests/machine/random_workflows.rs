@@ -206,7 +206,11 @@ pub fn amend() -> impl Strategy<Value = Amend> {
         },
     );
     (vec(change, 0..3), option::of(names()), option::of(text()), any::<bool>(), near()).prop_map(
-        |(steps, files, note, ends_watch, near)| Amend { steps, files, note, ends_watch, near, ..Amend::default() },
+        |(steps, files, note, ends_watch, near)| {
+            let retyped = steps.iter().filter(|change| change.body.iter().any(|byte| byte % 2 == 0));
+            let body_types = retyped.map(|change| (change.role(), "another type".into())).collect();
+            Amend { steps, files, note, ends_watch, near, body_types, ..Amend::default() }
+        },
     )
 }
 

@@ -15,7 +15,7 @@ const PAGE: u32 = 1_000;
 #[derive(Debug, Args)]
 pub struct Audit {
     /// Only entries from the last TIME, such as 2h.
-    #[arg(long, value_parser = input::duration, value_name = "TIME")]
+    #[arg(long, value_parser = input::offset, value_name = "TIME")]
     since: Option<Duration>,
     /// Show only this user's actions, including failed attempts.
     #[arg(long, default_value = "")]

@@ -38,7 +38,7 @@ pub enum Rules {
         /// Rules to try out. Default: the cluster's current rules.
         file: Option<PathBuf>,
         /// Only attempts that ended within this time.
-        #[arg(long, default_value = "1d", value_parser = input::duration)]
+        #[arg(long, default_value = "1d", value_parser = input::offset)]
         since: Duration,
     },
 }

@@ -96,10 +96,10 @@ pub struct Retry {
     #[arg(long, value_name = "CODE", allow_negative_numbers = true)]
     error: Option<i32>,
     /// Only jobs that ended within this time, such as 2h.
-    #[arg(long, value_parser = input::duration, value_name = "TIME")]
+    #[arg(long, value_parser = input::offset, value_name = "TIME")]
     since: Option<Duration>,
     /// Only jobs that ended longer ago than this.
-    #[arg(long, value_parser = input::duration, value_name = "TIME")]
+    #[arg(long, value_parser = input::offset, value_name = "TIME")]
     before: Option<Duration>,
     /// Number of additional attempts; also applies to jobs that have not ended. Default: ended jobs get their original
     /// number of attempts again.

@@ -31,7 +31,7 @@ pub struct History {
     #[arg(long = "where", value_parser = condition, value_name = "COLUMN=VALUE")]
     only: Vec<(String, String)>,
     /// How far to look back, such as 24h or 30d. Default: 7d, or back to the day specified in --where.
-    #[arg(long, value_parser = input::duration, value_name = "TIME")]
+    #[arg(long, value_parser = input::offset, value_name = "TIME")]
     since: Option<Duration>,
     /// Maximum number of groups to show; those with the most jobs are kept. Default: 30, or all with --csv or --json.
     #[arg(long)]

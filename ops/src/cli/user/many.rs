@@ -11,16 +11,17 @@ use std::path::PathBuf;
 #[derive(Debug, Default, Args)]
 pub struct ManyArgs {
     /// Run the command N times, or once for each index in a range such as 1-100:5,200. `{index}` in the command expands
-    /// to the job's index: 0 to N-1, or a value from the range. A suffix such as %20 sets --max-running.
+    /// to the job's index: 0 to N-1, or a value from the range. A suffix such as %20 sets --max-running. With
+    /// --each-line or --parameters, a range selects rows, counted from 0.
     #[arg(long, visible_alias = "count", value_name = "N|RANGE")]
     array: Option<Array>,
     /// Run the command once for each non-blank line of a file; `-` reads standard input. `{line}` expands to the line
     /// as a single argument; use `sh -c {line}` to run it as a command.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["array", "input", "events_per_job", "body_file"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["input", "events_per_job", "body_file"])]
     each_line: Option<PathBuf>,
     /// Run the command once for each row of a CSV file, or each object of a JSON file. `{NAME}` stands for the value in
     /// the column NAME.
-    #[arg(long, visible_alias = "params", value_name = "FILE", conflicts_with_all = ["array", "each_line", "input", "events_per_job", "body_file"])]
+    #[arg(long, visible_alias = "params", value_name = "FILE", conflicts_with_all = ["each_line", "input", "events_per_job", "body_file"])]
     parameters: Option<PathBuf>,
 }
 
@@ -33,12 +34,14 @@ impl ManyArgs {
             (_, Some(file)) => Parameters::read(&file)?,
             (None, None) => return Ok(()),
         };
-        let (row, jobs) = (table.row(0), text::counted(table.len() as u64, "job"));
+        let noun = if options.array.is_some() { "row" } else { "job" };
+        let (row, jobs) = (table.row(0), text::counted(table.len() as u64, noun));
         let words: Vec<String> = table.names().iter().map(|name| format!("{{{name}}}")).collect();
         say(format!("{jobs} with {}", words.join(", ")));
-        if !placeholders::uses_parameters(&options.argv, &row)
-            && !options.argv.iter().any(|word| word.contains("MOSO_PARAM_") || word.starts_with('{'))
-        {
+        let is_unused = !placeholders::uses_parameters(&options.argv, &row);
+        if is_unused && options.argv.iter().any(|word| word.contains("{}")) {
+            say(format!("{{}} is not a placeholder, and is passed as it is: did you mean {}?", words[0]));
+        } else if is_unused && !options.argv.iter().any(|word| word.contains("MOSO_PARAM_") || word.starts_with('{')) {
             say(format!(
                 "the command has no parameter placeholder; make sure that it reads environment variables such as ${}",
                 parameters::variable(&row, 0)

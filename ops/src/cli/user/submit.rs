@@ -63,7 +63,7 @@ pub struct Submit {
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     cores: u32,
     /// Memory per job, such as 2G or 500M. A job that uses more fails.
-    #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
+    #[arg(long, alias = "mem", default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
     memory: u32,
     /// Scratch space per job, such as 20G. Default: the size of the input files copied for the job.
     #[arg(long, default_value = "0", hide_default_value = true, value_parser = input::mebibytes, value_name = "SIZE")]
@@ -78,8 +78,8 @@ pub struct Submit {
     /// with --send.
     #[arg(long, conflicts_with = "body_file")]
     image: Option<String>,
-    /// Maximum run time of each job, such as 2h.
-    #[arg(long, value_parser = input::seconds, value_name = "TIME")]
+    /// Maximum run time of each job, such as 2h or 02:00:00.
+    #[arg(long, alias = "time", value_parser = input::seconds, value_name = "TIME")]
     wall_time: Option<u32>,
     /// PanDA's resource type, such as SCORE or MCORE.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TYPE")]

@@ -12,7 +12,7 @@ use crate::format::text::fields;
 use crate::format::{states, text};
 use anyhow::Result;
 use clap::{Args, Subcommand};
-use moso_client::Client;
+use moso_client::{Client, Command};
 use moso_overview::names;
 use moso_overview::progress::Progress;
 use moso_proto::v1::{Selector, TaskView};
@@ -76,12 +76,26 @@ impl Task {
             value["progress"] = serde_json::json!(progress);
         }
         let mut shown = show(&task, &progress);
+        if let Some(Command { argv, cwd, .. }) = command_of(client, &task).await {
+            let line = argv.iter().map(|word| text::quoted(word)).collect::<Vec<_>>().join(" ");
+            let rows = fields([("command", &line), ("directory", &cwd.as_deref().unwrap_or_default())]);
+            shown = format!("{}\n\n{rows}", shown.trim_end());
+            value["command"] = serde_json::json!({ "argv": argv, "cwd": cwd });
+        }
         if let Some(typed) = jobs::payload_of(client, &task).await {
             shown = format!("{}\n\n{}", shown.trim_end(), typed.details());
             value["typed"] = serde_json::json!(typed);
         }
         out.show(&value, |_| format!("{}\n\n{failure}", shown.trim_end()).trim_end().to_owned())
     }
+}
+
+/// What the task's jobs run. Another user's command is not requested, because the audit log would record a refusal.
+async fn command_of(client: &Client, task: &TaskView) -> Option<Command> {
+    if client.options().tls.is_some() && client.user().is_some_and(|user| user != task.owner) {
+        return None;
+    }
+    moso_data::command_of(client, task).await.ok().filter(|command| !command.argv.is_empty())
 }
 
 #[derive(Debug, Args)]

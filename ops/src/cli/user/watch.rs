@@ -21,7 +21,7 @@ pub struct Watch {
     #[arg(long)]
     tasks: bool,
     /// Start this far in the past, such as 2h. Default: now.
-    #[arg(long, value_parser = input::duration, value_name = "TIME")]
+    #[arg(long, value_parser = input::offset, value_name = "TIME")]
     since: Option<Duration>,
     /// File that stores the position, so that a later call continues from there.
     #[arg(long, value_name = "FILE")]
