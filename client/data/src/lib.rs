@@ -87,7 +87,6 @@ pub mod locality;
 mod location;
 mod logs;
 mod manifest;
-mod mend;
 pub mod outputs;
 pub mod overwrite;
 pub mod parameters;

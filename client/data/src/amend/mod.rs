@@ -1,9 +1,11 @@
 //! Changes what the jobs of a task run and need.
 
+mod inputs;
+
 use crate::error::{Error, Result, blocking, refuse};
 use crate::manifest::Manifest;
 use crate::split::Jobs;
-use crate::{bundle, check, mend, placeholders, steps};
+use crate::{bundle, check, placeholders, steps};
 use bytes::Bytes;
 use moso_client::v1::{AgainReply, AmendRequest, Needs, StepChange, TaskView};
 use moso_client::{Client, Code, Command, StagedCommand};
@@ -129,7 +131,7 @@ impl Amendment {
     /// # Errors
     /// If a call of the cluster fails.
     pub async fn finds_changed_inputs(&self, client: &Client, task: u64) -> Result<bool> {
-        Ok(mend::manifest(client, &client.task(task).await?, self.input_roots.clone()).await?.is_some())
+        Ok(inputs::manifest(client, &client.task(task).await?, self.input_roots.clone()).await?.is_some())
     }
 
     async fn ask(&self, client: &Client, task: u64, retry: bool, attempts: u32) -> Result<AgainReply> {
@@ -147,7 +149,7 @@ impl Amendment {
         if let Some(role) = self.commands.keys().chain(&self.only).find(|role| !steps::has(&task, **role)) {
             return Err(Error::Invalid(format!("task {task_id} has no {} step", role.name())));
         }
-        let mended = if retry { mend::manifest(client, &task, self.input_roots.clone()).await? } else { None };
+        let mended = if retry { inputs::manifest(client, &task, self.input_roots.clone()).await? } else { None };
         let (mut bodies, mut replaces, mut steps, mut files) = (BTreeMap::new(), Bytes::new(), Vec::new(), Vec::new());
         if mended.is_some() || !self.sent.is_empty() || !self.commands.is_empty() {
             let (before, stored) = steps::work_body(client, &task, None).await?;
