@@ -19,7 +19,7 @@ import tarfile
 import tempfile
 import time
 import zipfile
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 if sys.version_info >= (3, 11):  # noqa: UP036 - pip runs this with the Python of the user
@@ -43,11 +43,15 @@ NEEDS = (
 )
 # 1980, where the time of zip files begins.
 ZIP_EPOCH = 315_532_800
+# What builds add to an unpacked source distribution.
+GENERATED = ("target", "dist", "__pycache__", "rocksdb.toml", "PKG-INFO")
+
+Files = Iterable[tuple[str, bytes]]
 
 
 def metadata() -> bytes:
     fields = [
-        ("Metadata-Version", "2.1"),
+        ("Metadata-Version", "2.2"),
         ("Name", PROJECT["name"]),
         ("Version", VERSION),
         ("Summary", PROJECT["description"]),
@@ -61,11 +65,27 @@ def metadata() -> bytes:
     return head.encode() + b"\n" + (ROOT / PROJECT["readme"]).read_bytes()
 
 
-def contents(tree: Path, module: Path, tag: str) -> Iterator[tuple[str, bytes]]:
-    for file in sorted(PACKAGE.iterdir()):
-        if file.suffix in (".py", ".pyi", ".typed"):
-            yield f"moso/{file.name}", file.read_bytes()
-    yield "moso/_native.abi3.so", module.read_bytes()
+def package_files(module: Path) -> dict[str, Path]:
+    sources = {file.name: file for file in sorted(PACKAGE.iterdir()) if file.suffix in (".py", ".pyi", ".typed")}
+    return {**sources, "_native.abi3.so": module}
+
+
+def copied(module: Path) -> Files:
+    return ((f"moso/{name}", file.read_bytes()) for name, file in package_files(module).items())
+
+
+def linked(module: Path) -> Files:
+    """Links to the package's files. With `client/python` itself on the module path, `tests` and `src` would be modules too."""
+    package = ROOT / "target/editable/moso"
+    shutil.rmtree(package, ignore_errors=True)
+    package.mkdir(parents=True)
+    for name, file in package_files(module).items():
+        (package / name).symlink_to(file)
+    return [("moso.pth", os.fsencode(package.parent) + b"\n")]
+
+
+def contents(tree: Path, package: Files, tag: str) -> Files:
+    yield from package
     for program in ("moso", "moso-bench"):
         if (tree / "bin" / program).exists():
             yield f"{NAME}.data/scripts/{program}", (tree / "bin" / program).read_bytes()
@@ -78,7 +98,7 @@ def contents(tree: Path, module: Path, tag: str) -> Iterator[tuple[str, bytes]]:
     yield f"{NAME}.dist-info/WHEEL", f"Wheel-Version: 1.0\nGenerator: moso\nRoot-Is-Purelib: false\nTag: {tag}\n".encode()
 
 
-def write_wheel(tree: Path, module: Path, folder: Path, platform: str, level: int) -> str:
+def write_wheel(tree: Path, package: Files, folder: Path, platform: str, level: int) -> str:
     """Packs what `ops/packaging/tree` has collected and the Python package, and returns the name of the file."""
     tag = f"cp39-abi3-{platform}"
     name = f"{NAME}-{tag}.whl"
@@ -91,7 +111,7 @@ def write_wheel(tree: Path, module: Path, folder: Path, platform: str, level: in
             wheel.writestr(entry, data, zipfile.ZIP_DEFLATED, level)
 
         record = ""
-        for path, data in contents(tree, module, tag):
+        for path, data in contents(tree, package, tag):
             add(path, data)
             digest = base64.urlsafe_b64encode(hashlib.sha256(data).digest()).rstrip(b"=").decode()
             record += f"{path},sha256={digest},{len(data)}\n"
@@ -114,14 +134,23 @@ def compile_all() -> tuple[str, str]:
     return str(Path(files["moso"]).parent), files["libmoso_python.so"]
 
 
-def build_wheel(wheel_directory, config_settings=None, metadata_directory=None) -> str:
+def compile_wheel(directory: str, config_settings: "dict[str, str] | None", is_editable: bool) -> str:
     if config_settings:
         sys.exit(f"moso's build has no settings, but got {', '.join(config_settings)}. Cargo's variables apply.")
     with tempfile.TemporaryDirectory() as tree:
         (programs, built), module = compile_all(), Path(tree, "module")
         subprocess.run([ROOT / "ops/packaging/tree", programs, tree, "--strip-debug"], check=True)
         subprocess.run(["strip", "--strip-debug", "-o", module, built], check=True)
-        return write_wheel(Path(tree), module, Path(wheel_directory), sysconfig.get_platform().replace("-", "_"), 1)
+        package = linked(Path(built)) if is_editable else copied(module)
+        return write_wheel(Path(tree), package, Path(directory), sysconfig.get_platform().replace("-", "_"), 1)
+
+
+def build_wheel(wheel_directory, config_settings=None, metadata_directory=None) -> str:
+    return compile_wheel(wheel_directory, config_settings, is_editable=False)
+
+
+def build_editable(wheel_directory, config_settings=None, metadata_directory=None) -> str:
+    return compile_wheel(wheel_directory, config_settings, is_editable=True)
 
 
 def prepare_metadata_for_build_wheel(metadata_directory, config_settings=None) -> str:
@@ -132,8 +161,22 @@ def prepare_metadata_for_build_wheel(metadata_directory, config_settings=None) -
     return folder.name
 
 
+prepare_metadata_for_build_editable = prepare_metadata_for_build_wheel
+
+
+def source_files() -> Iterator[str]:
+    if (ROOT / ".git").exists() and shutil.which("git"):
+        yield from subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, encoding="utf-8").split("\0")[:-1]
+        return
+    for parent, directories, files in os.walk(ROOT):
+        names = sorted(name for name in directories + files if name not in GENERATED and name != ".git")
+        paths = [Path(parent, name) for name in names if not os.path.exists(f"{parent}/{name}/pyvenv.cfg")]
+        directories[:] = [path.name for path in paths if path.is_dir() and not path.is_symlink()]
+        yield from (str(path.relative_to(ROOT)) for path in paths if path.name not in directories)
+
+
 def build_sdist(sdist_directory, config_settings=None) -> str:
-    files = subprocess.check_output(["git", "ls-files", "-z"], cwd=ROOT, encoding="utf-8").split("\0")[:-1]
+    files = list(source_files())
     with tarfile.open(Path(sdist_directory, f"{NAME}.tar.gz"), "w:gz") as archive:
         for file in files:
             archive.add(ROOT / file, f"{NAME}/{file}")
@@ -144,4 +187,4 @@ def build_sdist(sdist_directory, config_settings=None) -> str:
 
 
 if __name__ == "__main__":
-    write_wheel(Path(sys.argv[1]), Path(sys.argv[2]), Path(sys.argv[3]), sys.argv[4], int(sys.argv[5]))
+    write_wheel(Path(sys.argv[1]), copied(Path(sys.argv[2])), Path(sys.argv[3]), sys.argv[4], int(sys.argv[5]))
