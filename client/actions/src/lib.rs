@@ -13,5 +13,5 @@ mod retry;
 pub use array::Array;
 pub use kill::Kill;
 pub use moso_data::{Error, Result};
-pub use options::TaskOptions;
+pub use options::{TaskOptions, here_by_default};
 pub use retry::{retry, retry_within};

@@ -1,6 +1,9 @@
 //! The options of a new task.
 
 mod convert;
+mod here;
+
+pub use here::here_by_default;
 
 use crate::array::Array;
 #[cfg(doc)]
@@ -47,6 +50,9 @@ pub struct TaskOptions {
     pub env: BTreeMap<String, String>,
     /// The command's working directory, as an absolute path.
     pub cwd: Option<String>,
+    /// See [`FileTask::here`]. Default: [`here_by_default`]. Without either, a command that seems to need it gets a
+    /// warning.
+    pub here: Option<bool>,
     /// A body type and a body, instead of a command.
     #[serde(skip)]
     pub body: Option<(String, Vec<u8>)>,

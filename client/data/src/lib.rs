@@ -79,6 +79,7 @@ pub mod bundle;
 mod chain;
 mod check;
 mod copy;
+pub mod environment;
 mod error;
 mod extend;
 mod find;

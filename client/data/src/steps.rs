@@ -1,6 +1,7 @@
 //! The steps before and after the work of a task.
 
 use crate::error::{Error, Result, refuse};
+use crate::placeholders::common_directory;
 use crate::target::Merged;
 use bytes::Bytes;
 use moso_client::v1::{Needs, RetryPolicy, StepSpec, TaskView};
@@ -125,9 +126,11 @@ pub(crate) fn merge_body(work: &StagedCommand, command: &Command, merged: &Merge
 /// A command with the files that were sent along, and the work's folder and variables unless it sets its own.
 fn beside(work: &StagedCommand, command: &Command) -> StagedCommand {
     let env = work.command.env.clone().into_iter().chain(command.env.clone()).collect();
-    let cwd = command.cwd.clone().or_else(|| work.command.cwd.clone());
+    let shared = |cwd: &str| if work.fills_cwd { common_directory(cwd) } else { cwd.to_owned() };
+    let cwd = command.cwd.clone().or_else(|| work.command.cwd.as_deref().map(shared));
     let mut body = StagedCommand::from(Command { argv: command.argv.clone(), env, cwd });
     body.bundle.clone_from(&work.bundle);
+    body.inherited.clone_from(&work.inherited);
     body.image.clone_from(&work.image);
     (body.digest, body.overwrites) = (work.digest, work.overwrites);
     body

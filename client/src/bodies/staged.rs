@@ -3,6 +3,7 @@
 use crate::bodies::command::Command;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::ops::Not;
 
 /// A command with files: the body of jobs with its [body type](StagedCommand::body_type), encoded as JSON. The crate
@@ -66,6 +67,13 @@ pub struct StagedCommand {
     /// The container image in which the command runs: a path on the worker, or an address such as `docker://debian`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The submitter's environment variables. They replace all of the worker's, except those that describe its machine.
+    /// The command's own variables take precedence.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inherited: Option<BTreeMap<String, String>>,
+    /// The command's working directory contains placeholders.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub fills_cwd: bool,
 }
 
 /// What a [`StagedCommand`] tells its worker to do.
@@ -115,6 +123,9 @@ impl StagedCommand {
     /// The body type of commands that depend on another step or task, write several outputs, or get events, seeds, an
     /// image or escapes. Older workers would run them without these, and refuse this type.
     pub const STEP_BODY_TYPE: &'static str = "command in steps";
+    /// The body type of commands that use [`inherited`](Self::inherited) or [`fills_cwd`](Self::fills_cwd). Older
+    /// workers would ignore these fields, and do not take this type.
+    pub const ENVIRONMENT_BODY_TYPE: &'static str = "command with environment";
 
     /// What the worker does. If the fields name several kinds, those that run no command take precedence.
     pub fn kind(&self) -> StagedKind<'_> {
@@ -148,6 +159,9 @@ impl StagedCommand {
 
     /// The type with which this body must be submitted.
     pub fn body_type(&self) -> &'static str {
+        if self.inherited.is_some() || self.fills_cwd {
+            return Self::ENVIRONMENT_BODY_TYPE;
+        }
         let is_step = self.builds || self.uses_build || self.reads_outputs || self.merges_to.is_some();
         let is_step = is_step || self.watches.is_some() || !self.also_closes.is_empty() || self.image.is_some();
         let is_numbered = self.seed.is_some() || self.events.is_some() || self.fills;
@@ -156,7 +170,7 @@ impl StagedCommand {
 
     /// Whether bodies of this type are commands with files.
     pub fn is_body_type(body_type: &str) -> bool {
-        [Self::BODY_TYPE, Self::STEP_BODY_TYPE].contains(&body_type)
+        [Self::BODY_TYPE, Self::STEP_BODY_TYPE, Self::ENVIRONMENT_BODY_TYPE].contains(&body_type)
     }
 
     /// Encodes the command as a body.
@@ -171,7 +185,7 @@ impl StagedCommand {
     pub fn decode(body_type: &str, body: &[u8]) -> Result<Self, BadBody> {
         match body_type {
             Command::BODY_TYPE => Command::decode(body).map(Self::from).map_err(|error| BadBody(error.to_string())),
-            Self::BODY_TYPE | Self::STEP_BODY_TYPE => {
+            _ if Self::is_body_type(body_type) => {
                 let staged: Self = serde_json::from_slice(body).map_err(|error| {
                     BadBody(format!("cannot parse the job body as a command with input or output files: {error}"))
                 })?;
@@ -204,6 +218,9 @@ mod tests {
         let follower = StagedCommand { reads_outputs: true, ..plain };
         assert_eq!(follower.body_type(), StagedCommand::STEP_BODY_TYPE);
         assert_eq!(StagedCommand::decode(follower.body_type(), &follower.encode()).unwrap(), follower);
+        let stored = br#"{"argv":["true"],"cwd":"/run{index}","inherited":{"A":"1"},"fills_cwd":true}"#;
+        let here = StagedCommand::decode("command with environment", stored).unwrap();
+        assert_eq!((here.body_type(), &here.encode()[..]), (StagedCommand::ENVIRONMENT_BODY_TYPE, &stored[..]));
     }
 
     #[test]

@@ -9,10 +9,11 @@ use serde::de::DeserializeOwned;
 
 /// The body types that `moso worker` and PanDA's pilots take. They would try to run the payload. Nodes use the last
 /// name for jobs without a body type.
-const RESERVED_NAMES: [&str; 6] = [
+const RESERVED_NAMES: [&str; 7] = [
     Command::BODY_TYPE,
     StagedCommand::BODY_TYPE,
     StagedCommand::STEP_BODY_TYPE,
+    StagedCommand::ENVIRONMENT_BODY_TYPE,
     call::PYTHON,
     pilot::BODY_TYPE,
     "none",

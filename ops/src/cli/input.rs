@@ -59,6 +59,15 @@ pub fn assignment(text: &str) -> Result<(String, String), String> {
     }
 }
 
+/// An environment variable: `NAME=VALUE`, or `NAME` alone for its value in this process.
+pub fn variable(text: &str) -> Result<(String, String), String> {
+    if text.is_empty() || text.contains('=') {
+        return assignment(text);
+    }
+    let value = std::env::var_os(text).ok_or("this variable is not set: export it, or specify NAME=VALUE")?;
+    Ok((text.to_owned(), value.into_string().map_err(|_| "the value of this variable is not valid UTF-8")?))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -109,5 +118,7 @@ mod tests {
         assert_eq!(assignment("a=b=c"), Ok(("a".into(), "b=c".into())));
         assert_eq!(assignment("a="), Ok(("a".into(), String::new())));
         assert!(assignment("a").is_err() && assignment("=b").is_err());
+        assert_eq!(variable("PATH"), Ok(("PATH".into(), std::env::var("PATH").unwrap())));
+        assert!(variable("NOT SET").unwrap_err().contains("export it"));
     }
 }

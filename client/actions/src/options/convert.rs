@@ -25,7 +25,7 @@ impl TaskOptions {
         if let Some(warning) = self.unused_option() {
             tracing::warn!("{warning}");
         }
-        let mut task = FileTask::new(self.spec()?).plan(self.plan()).split(self.split_rule());
+        let mut task = FileTask::new(self.spec()?).plan(self.plan()).split(self.split_rule()).here(self.runs_here()?);
         task = match (self.array.map(|array| array.indices), self.parameters) {
             (None, table) => with(task, table, FileTask::parameters),
             (Some(Indices::Count(jobs)), None) => task.array(jobs),

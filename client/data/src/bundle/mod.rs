@@ -157,14 +157,31 @@ fn add(archive: &mut Archive, place: &Path, Entry { path, is_link }: &Entry) -> 
         header.set_mode(0o777);
         return archive.append_link(&mut header, place, Path::new(&up).join(place.file_name().unwrap_or_default()));
     }
-    match fs::metadata(path)?.is_dir() {
+    match fs::metadata(path).map_err(|error| unreadable_in(path).unwrap_or(error))?.is_dir() {
         true => archive.append_dir_all(place, path).map_err(|error| match error.raw_os_error() {
             Some(code) if code == rustix::io::Errno::LOOP.raw_os_error() => {
                 io::Error::other("it contains a symlink to a parent directory: delete the link")
             }
-            _ => error,
+            _ => unreadable_in(path).unwrap_or(error),
         }),
         false => archive.append_path_with_name(path, place),
+    }
+}
+
+/// Finds the file that could not be packed, because the archive's errors do not name it.
+fn unreadable_in(path: &Path) -> Option<io::Error> {
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("cannot read {}: {error}", path.display()));
+    match fs::metadata(path) {
+        Err(_) if path.is_symlink() => {
+            Some(io::Error::other(format!("{} is a broken symlink: fix or delete it", path.display())))
+        }
+        Err(error) => Some(named(error)),
+        Ok(found) if found.is_dir() => match fs::read_dir(path) {
+            Ok(entries) => entries.flatten().find_map(|entry| unreadable_in(&entry.path())),
+            Err(error) => Some(named(error)),
+        },
+        Ok(found) if found.is_file() => File::open(path).err().map(named),
+        Ok(_) => None,
     }
 }
 
@@ -255,5 +272,7 @@ mod tests {
         fs::write(at("fit.py"), "other").unwrap();
         assert!(pack(&[at("fit.py"), at("src/fit.py")]).unwrap_err().to_string().contains("the same name"));
         assert!(pack(&[at("none")]).unwrap_err().to_string().contains("none"));
+        std::os::unix::fs::symlink("nowhere", at("src/tools/old.so")).unwrap();
+        assert!(pack(&[at("src")]).unwrap_err().to_string().contains("tools/old.so is a broken symlink"));
     }
 }

@@ -15,6 +15,7 @@
 //! Some names are refused although they are quoted: see `evaluation` and `hazard`.
 
 mod braces;
+mod directory;
 mod evaluation;
 mod hazard;
 mod language;
@@ -33,6 +34,7 @@ use moso_client::StagedCommand;
 use shell::{Position, Quote};
 use std::collections::BTreeMap;
 
+pub(crate) use directory::{common_directory, fills_cwd};
 pub(crate) use length::check_length;
 pub use length::move_long_scripts;
 

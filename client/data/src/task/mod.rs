@@ -45,6 +45,7 @@ pub struct FileTask {
     stderr: Option<String>,
     sent: Vec<PathBuf>,
     image: Option<String>,
+    is_here: bool,
     build: Option<Command>,
     merge: Option<Merge>,
     key: Option<String>,
@@ -92,6 +93,7 @@ impl FileTask {
             stderr: None,
             sent: Vec::new(),
             image: None,
+            is_here: false,
             build: None,
             merge: None,
             key: None,
@@ -213,6 +215,13 @@ impl FileTask {
     /// that the workers see or that is [sent](Self::send), or an address such as `docker://debian:13`.
     pub fn image(mut self, image: impl Into<String>) -> Self {
         self.image = Some(image.into());
+        self
+    }
+
+    /// Runs the jobs, and the build and merge, with this process's [environment](crate::environment). They also run in
+    /// its working directory, unless the command has one or files are [sent](Self::send).
+    pub fn here(mut self, is_here: bool) -> Self {
+        self.is_here = is_here;
         self
     }
 

@@ -2,7 +2,8 @@
 
 use super::FileTask;
 use crate::chain::{self, Written};
-use crate::error::{Error, Result, blocking};
+use crate::environment::Environment;
+use crate::error::{Error, IoContext as _, Result, blocking};
 use crate::find::{absolute, search};
 use crate::location::{Input, Location};
 use crate::manifest::{self, Source};
@@ -43,7 +44,7 @@ impl FileTask {
     pub(super) fn staged(&self, parent: Option<u64>) -> Result<Option<StagedCommand>> {
         let is_numbered = self.events.is_some() || self.seed.is_some();
         let is_staged = self.has_manifest() || !self.sent.is_empty() || self.build.is_some() || is_numbered;
-        let is_staged = is_staged || self.image.is_some();
+        let is_staged = is_staged || self.image.is_some() || self.is_here;
         let mut body = match Command::decode(&self.spec.body) {
             Ok(command) if is_staged || self.spec.body_type == Command::BODY_TYPE => StagedCommand::from(command),
             Err(error) if is_staged => return Err(Error::Invalid(error.to_string())),
@@ -55,7 +56,23 @@ impl FileTask {
         (body.seed, body.events) =
             (self.seed, (self.rule.events > 0).then_some((self.events.unwrap_or(0), self.rule.events)));
         body.fills = placeholders::check_words(&body, !self.inputs.is_empty(), &self.example_row(), &self.targets()?)?;
-        Ok((is_staged || body.fills).then_some(body))
+        body.fills_cwd =
+            placeholders::fills_cwd(body.command.cwd.as_deref(), !self.inputs.is_empty(), &self.example_row());
+        if self.is_here {
+            self.inherit(&mut body)?;
+        }
+        Ok((is_staged || body.fills || body.fills_cwd).then_some(body))
+    }
+
+    /// Gives the jobs this process's environment and, unless they have another, its working directory.
+    fn inherit(&self, body: &mut StagedCommand) -> Result<()> {
+        Environment::current().apply_to(body);
+        if body.command.cwd.is_none() && self.sent.is_empty() {
+            let directory = std::env::current_dir().context(|| "cannot determine the current directory")?;
+            let invalid = |path| Error::Invalid(format!("the directory name {path:?} is not valid UTF-8: rename it"));
+            body.command.cwd = Some(directory.into_os_string().into_string().map_err(invalid)?);
+        }
+        Ok(())
     }
 
     /// The name by which workers find an image. One that this machine lacks may be on theirs.
@@ -93,6 +110,7 @@ impl FileTask {
         let inputs = (inputs, places, stamp::digest(&files), self.rule.files, self.rule.bytes);
         let sent: Vec<_> = self.sent.iter().map(|path| std::path::absolute(path).unwrap_or_default()).collect();
         let sent: Vec<_> = sent.iter().map(|path| path.to_string_lossy()).collect();
+        // Inherited variables do not count, because some differ from one login to the next.
         let Command { argv, env, cwd } = &body.command;
         let mut all = vec![serde_json::json!([argv, env, cwd, inputs, sent, body.seed, body.events]).to_string()];
         all.extend(self.parameters.iter().map(|parameters| parameters.digest().to_string()));

@@ -117,11 +117,19 @@ pub struct Submit {
     pub files: FileArgs,
     #[command(flatten)]
     steps: StepArgs,
-    /// Environment variable for the command; may be repeated.
-    #[arg(long = "env", value_parser = input::assignment, value_name = "NAME=VALUE")]
+    /// Run the command as in your shell: in the current directory, which the workers must be able to access, and with
+    /// your environment variables, except likely secrets and those that describe this machine. Set MOSO_HERE=1 to make
+    /// this your default.
+    #[arg(long, overrides_with = "no_here", conflicts_with = "body_file")]
+    here: bool,
+    /// Run the command in the worker's directory and environment, whatever MOSO_HERE says, and without warnings.
+    #[arg(long)]
+    no_here: bool,
+    /// Environment variable for the command; may be repeated. NAME alone passes its current value.
+    #[arg(long = "env", value_parser = input::variable, value_name = "NAME[=VALUE]")]
     env: Vec<(String, String)>,
     /// Directory to run the command in; must exist on the workers. A relative path is resolved against your current
-    /// directory.
+    /// directory. May contain `{index}`, `{name}`, `{stem}` and parameters.
     #[arg(long, value_name = "DIR", value_parser = moso_overview::parse::directory)]
     cwd: Option<String>,
     /// File containing the job body (payload) to submit instead of a command.
@@ -203,6 +211,7 @@ impl Submit {
         options.argv = self.argv;
         options.env = self.env.into_iter().collect();
         options.cwd = self.cwd;
+        options.here = (self.here || self.no_here).then_some(self.here);
         options.image = self.image;
         options.cores = self.cores;
         options.memory_mib = self.memory;
@@ -255,6 +264,14 @@ mod tests {
     fn running_jobs_are_limited_in_either_notation() {
         for line in ["--array 1-9%2 -- true", "--count 9 --max-running 2 -- true"] {
             assert_eq!(task(line).unwrap().max_running, 2, "{line}");
+        }
+    }
+
+    #[test]
+    fn the_last_of_here_and_no_here_wins() {
+        for (flags, here) in [("", None), ("--no-here --here", Some(true)), ("--here --no-here", Some(false))] {
+            let line = Line::parse_from(format!("submit --queue Q {flags} -- true").split_whitespace());
+            assert_eq!(line.submit.options().unwrap().here, here, "{flags}");
         }
     }
 

@@ -1,0 +1,100 @@
+//! The environment variables that a job inherits from its submitter; see [`FileTask::here`](crate::FileTask::here).
+
+mod names;
+mod secrets;
+#[cfg(test)]
+mod tests;
+
+pub use names::is_machine_specific;
+
+use moso_client::StagedCommand;
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::sync::{Mutex, PoisonError};
+
+/// An environment of more bytes gets a warning, because it nearly fills the default limit of 64 KiB for a body.
+const LARGE_BYTES: usize = 60_000;
+
+/// A process's environment, divided into the variables that jobs inherit and those that are left out.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Environment {
+    /// The variables that jobs inherit.
+    pub variables: BTreeMap<String, String>,
+    /// The names of likely secrets. They are left out, because a job's variables are stored and backed up.
+    pub secrets: Vec<String>,
+    /// The names of variables that are left out because they are not UTF-8.
+    pub not_utf8: Vec<String>,
+}
+
+impl Environment {
+    /// The environment of this process.
+    pub fn current() -> Self {
+        Self::new(std::env::vars_os())
+    }
+
+    /// Filters variables. moso's own settings and [machine-specific](is_machine_specific) ones are dropped silently.
+    pub fn new(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Self {
+        let mut environment = Self::default();
+        for (raw_name, value) in BTreeMap::from_iter(variables) {
+            let name = raw_name.to_string_lossy().into_owned();
+            if name.starts_with("MOSO_") || is_machine_specific(&name) {
+                continue;
+            }
+            match raw_name.to_str().and(value.to_str()) {
+                None => environment.not_utf8.push(name),
+                Some(value) if secrets::is_likely(&name, value) => environment.secrets.push(name),
+                Some(value) => _ = environment.variables.insert(name, value.to_owned()),
+            }
+        }
+        environment
+    }
+
+    /// Makes a command inherit the variables, and logs warnings about those that are left out. A command that runs in
+    /// an image does not inherit search paths and the like, which would hide the image's software.
+    pub fn apply_to(&self, body: &mut StagedCommand) {
+        // A workflow engine submits thousands of tasks from one environment.
+        static LAST_WARNINGS: Mutex<Vec<String>> = Mutex::new(Vec::new());
+        let warnings = self.warnings(&body.command.env);
+        let mut last = LAST_WARNINGS.lock().unwrap_or_else(PoisonError::into_inner);
+        for warning in warnings.iter().filter(|warning| !last.contains(warning)) {
+            tracing::warn!("{warning}");
+        }
+        *last = warnings;
+
+        let mut variables = self.variables.clone();
+        variables.retain(|name, _| !body.command.env.contains_key(name));
+        variables.retain(|name, _| body.image.is_none() || !names::selects_software(name));
+        body.inherited = Some(variables);
+    }
+
+    /// What the submitter should know, unless they have set the variable explicitly.
+    fn warnings(&self, explicit: &BTreeMap<String, String>) -> Vec<String> {
+        let list = |names: &[String]| {
+            let names = names.iter().filter(|name| !explicit.contains_key(*name));
+            let names: Vec<_> = names.map(|name| name.escape_debug().to_string()).collect();
+            (!names.is_empty()).then(|| names.join(", "))
+        };
+        let mut warnings = Vec::new();
+        if let Some(names) = list(&self.secrets) {
+            warnings.push(format!(
+                "left out variables that look like secrets: {names}. To pass one anyway, add --env NAME; its value is \
+                 then stored in the cluster and its backups"
+            ));
+        }
+        if let Some(names) = list(&self.not_utf8) {
+            warnings.push(format!("left out variables that are not valid UTF-8: {names}"));
+        }
+        let bytes = serde_json::to_vec(&self.variables).map_or(0, |json| json.len());
+        if bytes > LARGE_BYTES
+            && let Some((largest, _)) = self.variables.iter().max_by_key(|(_, value)| value.len())
+        {
+            warnings.push(format!(
+                "your environment takes {bytes} bytes of the job's body. If the cluster refuses the task, unset large \
+                 variables such as {}, or ask an operator to raise the setting body_bytes_max",
+                largest.escape_debug()
+            ));
+        }
+        warnings
+    }
+}

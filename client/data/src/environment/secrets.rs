@@ -1,0 +1,45 @@
+//! Guesses whether an environment variable holds a secret. In doubt it says yes: the user is told, and can pass the
+//! variable explicitly.
+
+use super::names::matches;
+
+/// Words of a name that always indicate a secret.
+const SECRET_WORDS: &str = "*PASSWORD *PASSWD *PASSPHRASE *SECRET SECRET* *TOKEN *APIKEY *ACCESSKEY SSHPASS";
+/// Words that also occur in ordinary settings, such as `MAX_TOKENS=512` or `X509_USER_KEY=/home/ann/key.pem`.
+const AMBIGUOUS_WORDS: &str =
+    "KEY KEYS TOKENS PASS PWD PW PAT AUTH AUTHORIZATION CREDENTIAL* CREDS COOKIE JWT DSN WEBHOOK";
+/// Names that at most say where a secret is, or how it is used.
+const HARMLESS_NAMES: &str = "*_FILE *_PATH *_DIR *_TYPE *_HOST BASH_FUNC_* GIT_CONFIG_KEY_*";
+/// The API keys of widely used services.
+const KNOWN_KEYS: &str = "ghp_* gho_* ghs_* ghu_* github_pat_* glpat-* sk-* sk_live_* xox* hf_* pypi-* AKIA* ASIA*";
+/// Parts of private keys, connection strings and HTTP headers, in lower case.
+const SECRET_TEXTS: [&str; 7] = ["private key-----", "password=", "secret=", "token=", "api_key=", ";pwd=", "bearer "];
+/// Generated keys have at least this many bytes.
+const KEY_BYTES_MIN: usize = 20;
+
+pub(super) fn is_likely(name: &str, value: &str) -> bool {
+    !value.is_empty() && (has_secret_name(&name.to_ascii_uppercase(), value) || has_secret_value(value))
+}
+
+fn has_secret_name(name: &str, value: &str) -> bool {
+    let has = |words| name.split(|c: char| !c.is_ascii_alphabetic()).any(|word| matches(words, word));
+    // Base64 may start with a slash, but has no dots.
+    let is_file = value.starts_with('/') && value.contains('.');
+    let is_setting = is_file || value.parse::<u16>().is_ok() || value.parse::<bool>().is_ok();
+    !matches(HARMLESS_NAMES, name) && (has(SECRET_WORDS) || has(AMBIGUOUS_WORDS) && !is_setting)
+}
+
+fn has_secret_value(value: &str) -> bool {
+    let lower = value.to_ascii_lowercase();
+    let is_jwt = |word: &str| word.starts_with("eyJ") && word.matches('.').count() >= 2;
+    SECRET_TEXTS.iter().any(|text| lower.contains(text))
+        || value.len() >= KEY_BYTES_MIN && matches(KNOWN_KEYS, value)
+        || value.split(|c: char| !c.is_ascii_alphanumeric() && !"._-".contains(c)).any(is_jwt)
+        || value.split("://").skip(1).any(has_credentials)
+}
+
+/// Whether the part of a URL after its scheme has a password, or a token in place of the user's name.
+fn has_credentials(url: &str) -> bool {
+    let authority = url.split(['/', ' ']).next().unwrap_or_default();
+    authority.rsplit_once('@').is_some_and(|(user, _)| user.contains(':') || user.len() >= KEY_BYTES_MIN)
+}
