@@ -14,6 +14,12 @@ Sent: TypeAlias = tuple[int, int, int, list[tuple[int, str]]]
 
 VERSION: str
 
+def here_by_default() -> bool | None:
+    """What `MOSO_HERE` says."""
+
+def inherited_variables(explicit: dict[str, str]) -> dict[str, str]:
+    """The variables that jobs inherit with `here=True`, besides the explicit ones. Warns about those that are left out."""
+
 class Client:
     def __init__(self, addresses: list[str], context: str | None, token: str | None, files: list[_Path | None]) -> None:
         """`files`: the authority's certificate, the token, and the user's certificate and key."""

@@ -200,6 +200,7 @@ def submit(
     build: str | Sequence[Path] | None = None,
     send: Path | Iterable[Path] | None = None,
     image: Path | None = None,
+    here: bool | None = None,
     env: Mapping[str, str] | None = None,
     cwd: Path | None = None,
     stdout: Path | None = None,
@@ -230,6 +231,7 @@ def submit(
         input: The files that the jobs read, or a task whose outputs they read. `{input}` in the command stands for a job's.
         output: Where the jobs write. `{output}` in the command stands for a job's file.
         merge: A command that merges `{inputs}` into `{output}`, and where that is.
+        here: Run the command in this process's directory and environment. Default: only if `MOSO_HERE=1` is set.
         key: Makes a repeat harmless: your task with this key is returned, if the cluster remembers one.
     """
     _at_most_one(count=count, array=array, input=input)
@@ -268,6 +270,7 @@ def submit(
         build=build,
         send=send,
         image=image,
+        here=here,
         env=env,
         cwd=cwd,
         stdout=stdout,

@@ -3,6 +3,7 @@
 
 mod calls;
 mod client;
+mod environment;
 mod error;
 mod handler;
 mod queue;
@@ -18,6 +19,7 @@ mod _native {
     use super::{
         calls::{Calls, Ends, InOrder, NamedMap},
         client::Client,
+        environment::{here_by_default, inherited_variables},
         handler::TypedJob,
         queue::Queue,
         schedule::Schedules,

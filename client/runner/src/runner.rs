@@ -33,6 +33,15 @@ use tokio::sync::watch;
 /// How long before the end of its time a runner stops its jobs: they get ten seconds, and then it reports them.
 pub const END_MARGIN: Duration = Duration::from_secs(20);
 /// The types of body that a runner can run.
+pub const ALL_BODY_TYPES: &[&str] = &[
+    moso_client::Command::BODY_TYPE,
+    StagedCommand::BODY_TYPE,
+    StagedCommand::STEP_BODY_TYPE,
+    StagedCommand::ENVIRONMENT_BODY_TYPE,
+    moso_proto::call::PYTHON,
+];
+/// The types of body that older runners can run too. Its length is part of the API, so new types are added only to
+/// [`ALL_BODY_TYPES`].
 pub const BODY_TYPES: [&str; 4] = [
     moso_client::Command::BODY_TYPE,
     StagedCommand::BODY_TYPE,
@@ -367,7 +376,8 @@ impl Runner {
 
     /// The worker that leases the jobs, with what each of them may use and what all may.
     fn worker(&self, folder: &Path, (each, all): (Resources, Resources), gpus: usize) -> Worker {
-        let (Resources { cores, memory_mib, disk_mib }, body_types) = (each, BODY_TYPES.map(str::to_owned).into());
+        let (Resources { cores, memory_mib, disk_mib }, body_types) =
+            (each, ALL_BODY_TYPES.iter().copied().map(str::to_owned).collect());
         let offer = LeaseRequest { cores, memory_mib, disk_mib, body_types, ..self.offer.clone() };
         let name = format!("{}:{}", self.name.clone().unwrap_or_else(host_name), std::process::id());
         let mut worker =

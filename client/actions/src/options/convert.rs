@@ -132,6 +132,7 @@ impl TaskOptions {
         let splits_files = self.files_per_job.is_some() || self.bytes_per_job.is_some();
         let splits_events = self.events_per_job.is_some();
         let conflicts = [
+            (self.here == Some(true) && self.body.is_some(), "here needs a command, not a body"),
             (self.argv.is_empty() == self.body.is_none(), "specify either a command or a body"),
             (!self.after.is_empty() && !self.after_any.is_empty(), "specify after or after_any, not both"),
             (splits_files && splits_events, "events_per_job cannot be combined with files_per_job or size_per_job"),

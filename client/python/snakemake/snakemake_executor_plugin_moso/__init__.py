@@ -4,6 +4,7 @@
 
 import contextlib
 import math
+import os
 import uuid
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
@@ -42,6 +43,10 @@ class ExecutorSettings(ExecutorSettingsBase):
     queue: Optional[str] = field(  # noqa: UP045, FA100, RUF100
         default=None,
         metadata={"help": "Queue for rules without the resource moso_queue, or patterns such as 'CERN*,BNL'. Default: any queue"},
+    )
+    here: bool = field(
+        default=False,
+        metadata={"help": "Run rules with your environment variables, as `moso submit --here` does. MOSO_HERE=1 does the same"},
     )
 
 
@@ -105,6 +110,9 @@ class Executor(RemoteExecutor):
             self.client: moso.Client = moso.Client()
         except moso.Error as error:
             raise WorkflowError(f"moso: {error}") from None
+        active = os.environ.get("VIRTUAL_ENV") or os.environ.get("CONDA_PREFIX")
+        if active and not self.executor_settings.here and not os.environ.get("MOSO_HERE"):
+            self.logger.warning(f"moso: rules will use the workers' programs: add --moso-here to use your environment {active}")
 
     def get_job_exec_prefix(self, job: JobExecutorInterface) -> str:
         return "" if self.shared_folder() else 'cd "$MOSO_SCRATCH"'
@@ -119,8 +127,17 @@ class Executor(RemoteExecutor):
         env = {**self.envvars(), COMMAND: self.format_job_exec(job)}
         self.tasks[key] = None
         try:
-            name, folder = self.get_jobname(job), self.shared_folder()
-            task = moso.submit(f'eval "${COMMAND}"', name=name, key=key, env=env, cwd=folder, client=self.client, **options)
+            task = moso.submit(
+                f'eval "${COMMAND}"',
+                name=self.get_jobname(job),
+                key=key,
+                here=self.executor_settings.here or None,
+                env=env,
+                # Without a shared directory, the command itself changes to the job's scratch directory.
+                cwd=self.shared_folder() or "/",
+                client=self.client,
+                **options,
+            )
         except (moso.Error, ValueError) as error:
             raise WorkflowError(f"{job.name}: cannot submit the job to moso: {error}") from None
         self.tasks[key] = task

@@ -20,7 +20,7 @@ use moso_proto::Requirement;
 use moso_proto::counts::{Counts, GPU};
 use moso_proto::object::{Queue, kind::QUEUE};
 use moso_proto::v1::{LeaseRequest, Resources};
-use moso_runner::{BODY_TYPES, END_MARGIN, Python, has_container_runtime};
+use moso_runner::{ALL_BODY_TYPES, END_MARGIN, Python, has_container_runtime};
 use std::io::Write as _;
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
@@ -219,7 +219,7 @@ impl Provision {
         Ok(LeaseRequest {
             queues: self.queues.clone(),
             tags,
-            body_types: BODY_TYPES.map(str::to_owned).into(),
+            body_types: ALL_BODY_TYPES.iter().copied().map(str::to_owned).collect(),
             ..LeaseRequest::default()
         })
     }
