@@ -52,6 +52,13 @@ class Digest:
     def add(self, arguments: object) -> None:
         self.hash.update(self.of(arguments))
 
+    def modules(self, arguments: object) -> dict[str, str]:
+        """The digests of the user's modules that the function and these arguments need. It does not change `value`."""
+        other = Digest("", {})
+        other.sources = self.sources
+        other.add(arguments)
+        return {name: code.hex() for name, (code, _) in self.sources.read.items() if code}
+
     def difference(self, before: bytes) -> str:
         """Says what an earlier `value` was made of, if it is not this one."""
         parts = enumerate(self.fixed.items())
@@ -140,6 +147,8 @@ def travels(module: types.ModuleType) -> bool:
 
 def members(kind: type) -> list[tuple[str, object]]:
     all_of = {name: getattr(own, "__func__", getattr(own, "fget", own)) for name, own in vars(kind).items()}
+    # Since Python 3.14, annotations are a function that refers to the whole namespace of the class, including line numbers.
+    all_of = {name: own for name, own in all_of.items() if name not in ("__annotate__", "__annotate_func__")}
     own = {name: own for name, own in all_of.items() if isinstance(own, types.FunctionType) or not is_added(name)}
     if isinstance(kind, enum.EnumMeta):
         own.update({name: member.value for name, member in dict[str, Any](kind.__members__).items()})

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import concurrent.futures
+import itertools
 import operator
 import os
 import time
@@ -43,6 +44,8 @@ class Executor(concurrent.futures.Executor):
         client: The cluster. Default: that of `moso up`, `moso login` or the variables `MOSO_…`.
         env: Environment variables for the calls.
         cwd: Their working folder. Default: this process's, or a temporary one on a worker that lacks it.
+        python: The interpreter or virtual environment that runs the calls, such as `sys.executable`. The workers must see it at
+            the same path. Default: the worker's own Python.
         options: `queue`, `cores`, `memory`, `gpus`, `wall_time` and the other `moso.options.Options`.
     """
 
@@ -53,12 +56,14 @@ class Executor(concurrent.futures.Executor):
         client: Client | None = None,
         env: Mapping[str, str] | None = None,
         cwd: str | os.PathLike[str] | None = None,
+        python: str | os.PathLike[str] | None = None,
         **options: Unpack[Options],
     ) -> None:
         if max_workers is not None and operator.index(max_workers) <= 0:
             raise ValueError("max_workers must be greater than 0")
         self._most, self._max_workers = max_workers, max_workers or CALLS_AT_ONCE
-        self._options, self._setup = encode(options, python=pickles.PYTHON), Setup(env or {}, cwd)
+        self._setup = Setup(env or {}, cwd, python)
+        self._options = encode(options, python=None if self._setup.interpreter else pickles.PYTHON)
         self._client, self._is_closed = native(client), False
         self._work = self._new_work()
 
@@ -135,15 +140,18 @@ class Executor(concurrent.futures.Executor):
     def _resume(self, name: str, fn: Callable[..., T], calls: Iterator[tuple[Any, ...]], chunksize: int, jobs: int) -> maps.Feeder:
         from .digests import Digest
 
+        # `python` and `python3` in one directory are the same installation.
+        python = [os.path.dirname(self._setup.interpreter)] if self._setup.interpreter else []
         fixed: dict[str, object] = {
             "a different function (or different variables or modules used by it)": fn,
             "a different chunksize": chunksize,
-            "a different env": sorted(self._setup.env.items()),
+            "a different env or python": [*sorted(self._setup.env.items()), *python],
             "a different working directory (cwd)": self._setup.folder(),
         }
-        digest = Digest(name, fixed)
-        task = _native.NamedMap(self._client, self._options, name, self._setup.of_function(fn, digest.classes), jobs)
-        feeder = maps.Feeder(calls, chunksize, maps.Named(task, digest), _native.InOrder(self._client))
+        digest, first = Digest(name, fixed), list(itertools.islice(calls, 1))
+        function = self._setup.of_function(fn, digest.classes, digest.modules(first))
+        task = _native.NamedMap(self._client, self._options, name, function, jobs)
+        feeder = maps.Feeder(itertools.chain(first, calls), chunksize, maps.Named(task, digest), _native.InOrder(self._client))
         maps.resume(feeder, task, digest, name)
         return feeder
 

@@ -39,7 +39,7 @@ def runner(name: str) -> Callable[[Any], Any]:
 
 
 def checked(options: dict[str, Any]) -> dict[str, Any]:
-    encode(cast(Options, {name: value for name, value in options.items() if name not in ("client", "env", "cwd")}))
+    encode(cast(Options, {name: value for name, value in options.items() if name not in ("client", "env", "cwd", "python")}))
     return options
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import threading
 from collections.abc import Callable, Mapping
@@ -32,7 +33,7 @@ class MosoExecutor(ParslExecutor):
 
     Args:
         label, storage_access, working_dir, remote_monitoring_radio: As for Parsl's own executors.
-        client, env, cwd, options: As for `moso.Executor`. Only an app can give its jobs moso's `label`.
+        client, env, cwd, python, options: As for `moso.Executor`. Only an app can give its jobs moso's `label`.
     """
 
     def __init__(  # type: ignore[misc]  # `label` is also one of the options.
@@ -45,13 +46,15 @@ class MosoExecutor(ParslExecutor):
         client: Client | None = None,
         env: Mapping[str, str] | None = None,
         cwd: str | os.PathLike[str] | None = None,
+        python: str | os.PathLike[str] | None = None,
         **options: Unpack[Options],
     ) -> None:
         super().__init__()
         encode(cast(Options, options))
         self.label, self.storage_access, self.working_dir = label, storage_access, working_dir
         self.remote_monitoring_radio = remote_monitoring_radio
-        self._client, self._env, self._cwd, self._options = client, env, cwd, options
+        self._client, self._options = client, options
+        self._executor = functools.partial(Executor, env=env, cwd=cwd, python=python)
         self._lock, self._is_closed = threading.Lock(), False
         # By their needs, the last used one last.
         self._pools: dict[str, Executor] = {}
@@ -79,7 +82,7 @@ class MosoExecutor(ParslExecutor):
 
     def _pool(self, options: Options) -> Executor:
         needs = encode(options)
-        pool = self._pools.pop(needs, None) or Executor(client=self._client, env=self._env, cwd=self._cwd, **options)
+        pool = self._pools.pop(needs, None) or self._executor(client=self._client, **options)
         self._pools[needs] = pool
         if len(self._pools) > POOLS:
             self._pools.pop(next(iter(self._pools))).shutdown(wait=False)

@@ -13,8 +13,11 @@ from typing import Any, ClassVar
 
 import cloudpickle
 
+from . import lazy_annotations
+
 PYTHON = f"{sys.version_info.major}.{sys.version_info.minor}"
 PROTOCOL = 5
+HAS_LAZY_ANNOTATIONS = sys.version_info >= (3, 14)
 # Pickle takes these by itself, several times as fast.
 PLAIN = frozenset([type(None), bool, int, float, str, bytes])
 # Those that have travelled by value, by their `id`.
@@ -83,7 +86,8 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
             # What a call wrote to its copy would never reach the file, so the copy is read-only.
             numpy = sys.modules["numpy"]
             return numpy.asarray, (numpy.array(value),), False, None, None, numpy.ndarray.setflags
-        reduced = super().reducer_override(value)
+        reduce = super().reducer_override
+        reduced = lazy_annotations.reduce(value, reduce) if HAS_LAZY_ANNOTATIONS else reduce(value)
         if reduced is not NotImplemented and isinstance(value, type):
             _sent_classes[id(value)] = value
             make, arguments, *rest = reduced

@@ -1,26 +1,31 @@
-"""The variables, the working folder and the user's own modules, which a call finds on its worker."""
+"""The interpreter, the variables, the working directory and the user's own modules, which a call finds on its worker."""
 
 from __future__ import annotations
 
 import functools
 import json
 import os
+import shutil
 import site
 import sys
 from collections.abc import Callable, Mapping
 from types import ModuleType
 
+from .options import Path
 from .pickles import PYTHON, Classes, dumps
 
 
 class Setup:
     """What an executor's functions find around them on a worker."""
 
-    def __init__(self, env: Mapping[str, str], cwd: str | os.PathLike[str] | None) -> None:
+    def __init__(self, env: Mapping[str, str], cwd: Path | None, python: Path | None) -> None:
         for name, value in env.items():
             if not isinstance(name, str) or not isinstance(value, str):
                 raise TypeError(f"env must map strings to strings, not {name!r} to {value!r}")
         self.env, self.cwd = dict(env), None if cwd is None else os.path.abspath(cwd)
+        self.interpreter = None if python is None else find_interpreter(os.fspath(python))
+        # Unlike `env`, these may differ when a named map is resumed.
+        self.inherited = {} if self.interpreter is None else variables_of(self.interpreter)
         self.last: tuple[object, bytes] = (None, b"")
         # How many modules there were, and the user's own among them with their specifications, which a reload replaces.
         self.modules: tuple[int, dict[str, object]] = (0, {})
@@ -34,7 +39,7 @@ class Setup:
         count, own = self.modules
         is_reloaded = any(spec_of(sys.modules.get(name)) is not spec for name, spec in own.items())
         if is_reloaded or not self.executor:
-            self.executor = os.urandom(8).hex().encode()
+            self.executor = new_name()
         if is_reloaded or count != len(sys.modules):
             modules = sys.modules.copy()
             self.modules = (len(modules), {name: spec for name, module in modules.items() if is_own(spec := spec_of(module))})
@@ -45,15 +50,56 @@ class Setup:
         now = (self.folder(), list(sys.path), self.executor)
         before, head = self.last
         if before != now:
-            setup = {"python": PYTHON, "env": self.env, "cwd": now[0], "needs_cwd": self.cwd is not None, "path": own_folders()}
-            head = b"%b\n%b\n" % (json.dumps(setup, sort_keys=True).encode(), self.executor)
+            head = self.encode({}, self.executor)
             self.last = (now, head)
         return head
 
-    def of_function(self, function: Callable[..., object], classes: Classes | None = None) -> bytes:
+    def encode(self, modules: dict[str, str], executor: bytes) -> bytes:
+        setup = {
+            **({"python": PYTHON} if self.interpreter is None else {"interpreter": self.interpreter, "version": PYTHON}),
+            "env": {**self.inherited, **self.env},
+            "cwd": self.folder(),
+            "needs_cwd": self.cwd is not None,
+            "path": own_folders(),
+            "modules": modules,
+        }
+        return b"%b\n%b\n" % (json.dumps(setup, sort_keys=True).encode(), executor)
+
+    def of_function(
+        self, function: Callable[..., object], classes: Classes | None = None, modules: dict[str, str] | None = None
+    ) -> bytes:
+        """`modules` has the digests of the user's modules, which workers compare with the files that they import."""
         if not callable(function):
             raise TypeError(f"{type(function).__name__!r} object is not callable")
-        return self.head() + dumps(function, classes)
+        return (self.encode(modules, new_name()) if modules else self.head()) + dumps(function, classes)
+
+
+def new_name() -> bytes:
+    return os.urandom(8).hex().encode()
+
+
+def find_interpreter(given: str) -> str:
+    """Makes the path absolute. Resolving symbolic links would leave the virtual environment."""
+    path = os.path.expanduser(given)
+    if os.path.isdir(path):
+        path = os.path.join(path, "bin", "python")
+    found = path if os.sep in path else shutil.which(path)
+    if not found:
+        advice = "pass sys.executable, or the path of an interpreter or a virtual environment"
+        raise ValueError(f"python={given!r} is not a program on the PATH: {advice}")
+    return os.path.abspath(found)
+
+
+def variables_of(interpreter: str) -> dict[str, str]:
+    """Makes an interpreter find its own packages instead of the worker's. Python treats an empty variable as unset."""
+    if interpreter != os.path.abspath(sys.executable):
+        return {"PYTHONPATH": "", "PYTHONHOME": "", "PYTHONNOUSERSITE": "1"}
+    return {
+        "PYTHONPATH": os.pathsep.join(os.path.abspath(own) for own in os.environ.get("PYTHONPATH", "").split(os.pathsep) if own),
+        "PYTHONHOME": os.environ.get("PYTHONHOME", ""),
+        "PYTHONNOUSERSITE": "" if site.ENABLE_USER_SITE else "1",
+        "PYTHONUSERBASE": site.getuserbase(),
+    }
 
 
 def own_folders() -> list[str]:

@@ -9,6 +9,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
+from . import mismatches
 from .errors import Error, JobFailed, RemoteError, RemoteTraceback
 from .pickles import loads
 
@@ -59,6 +60,8 @@ def unpickled(end: Fetched) -> list[Any]:
         state, why = failure
         raise JobFailed(f"job {job} {'has' if state == 'failed' else 'is'} {state}: {why}" if state else why)
     kind, pickled = value[:1], memoryview(value)[1:]
+    if value.endswith(b"R") and kind in b"VLE":
+        mismatches.check_report(job, value)
     if kind == b"V":
         return [loads(pickled)]
     if kind == b"L":
@@ -85,6 +88,8 @@ def exception(job: int, line: str, traceback: str, whole: bytes | None) -> BaseE
     with contextlib.suppress(Exception):
         found = None if whole is None else loads(whole)
         error = found if isinstance(found, BaseException) else error
+    if isinstance(error, ModuleNotFoundError):
+        mismatches.check_missing(job, error)
     traceback = FRAME_WITHOUT_SOURCE.sub(with_source, traceback)
     # A frozen data class would refuse an assignment.
     BaseException.__setattr__(error, "__cause__", RemoteTraceback(f"in job {job}\n{traceback.rstrip()}"))

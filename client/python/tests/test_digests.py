@@ -92,6 +92,24 @@ def test_a_digest_does_not_depend_on_the_order_of_a_set() -> None:
     assert printed(SETS, 5) != same
 
 
+ANNOTATED = """
+import abc, dataclasses, typing
+from moso.digests import Digest
+class Shape(abc.ABC):
+    sides: int
+class Pair(typing.NamedTuple):
+    left: int
+@dataclasses.dataclass
+class Point:
+    x: int
+print(Digest("map", {"": (Shape, Pair(1), Point(1))}).value().hex())
+"""
+
+
+def test_a_digest_of_annotated_classes_does_not_depend_on_their_lines() -> None:
+    assert printed(ANNOTATED) == printed(f"# A comment.\n{ANNOTATED}") != printed(ANNOTATED.replace("left", "right"))
+
+
 CLASSES = """
 import dataclasses, enum, moso, sys
 class Quality(enum.Enum):
@@ -132,7 +150,7 @@ def test_a_refusal_says_what_differs(queue: Queue, tmp_path: Path) -> None:
     queue.pool().map(abs, [1, 2], name="same")
     with pytest.raises(moso.Error, match=r"with a different working directory \(cwd\):"):
         queue.pool(cwd=tmp_path).map(abs, [1, 2], name="same")
-    with pytest.raises(moso.Error, match="with a different chunksize and a different env:"):
+    with pytest.raises(moso.Error, match="with a different chunksize and a different env or python:"):
         queue.pool(env={"A": "1"}).map(abs, [1, 2], name="same", chunksize=2)
     with pytest.raises(moso.Error, match="with other arguments:"):
         queue.pool().map(abs, [1, 3], name="same")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -47,7 +48,7 @@ def call(number):
 def load(number):
     return -number
 def train(other):
-    with multiprocessing.get_context("fork").Pool(2) as pool:
+    with multiprocessing.Pool(2) as pool:
         return pickle.dumps(Model(pool.map(call, [2, 3]) + pool.map(other, [4])))
 print(pickle.loads(moso.Executor(queue=sys.argv[1]).submit(train, load).result()))
 """
@@ -95,3 +96,23 @@ def test_the_programs_of_a_call_know_its_job(queue: Queue) -> None:
     for _ in range(2):
         call: Any = pool.submit(subprocess.check_output, ["printenv", "MOSO_JOB_ID"], text=True)
         assert int(call.result()) == call.job
+
+
+ANNOTATIONS = """
+import dataclasses, moso, sys, threading
+LOCK = threading.Lock()
+class Cuts:
+    mass: float
+@dataclasses.dataclass
+class Node:
+    next: "Missing"
+def fields(node: "Missing"):
+    return node, Cuts.__annotations__
+print(*moso.Executor(queue=sys.argv[1]).submit(fields, Node(None)).result())
+"""
+
+
+def test_annotations_travel_even_if_their_names_are_undefined(queue: Queue) -> None:
+    queue.start_worker()
+    source = ANNOTATIONS.replace('"', "") if sys.version_info >= (3, 14) else ANNOTATIONS
+    assert printed(source, queue.name) == "Node(next=None) {'mass': <class 'float'>}\n"

@@ -1,7 +1,9 @@
 """What Parsl's own tests cannot know of `MosoExecutor`."""
 
+import os
 import threading
 
+import moso
 import parsl
 import pytest
 from moso.parsl_executor import POOLS, MosoExecutor
@@ -35,6 +37,16 @@ def test_needs_of_an_app_override_them(kernel):
     needs = {"queue": "second", "cores": 3, "memory": 700, "wall_time": 90, "gpus": 2}
     seen = look(parsl_resource_specification=needs).result()
     assert_has(seen, queue="second", cores=3, memory=700, disk=10, seconds=90, gpus=2)
+
+
+def test_the_job_of_a_failed_app_fails(kernel):
+    @parsl.python_app
+    def fail():
+        raise ValueError(os.environ["MOSO_TASK_ID"]) from KeyError("mass")
+
+    error = fail().exception()
+    assert isinstance(error, ValueError) and isinstance(error.__cause__, KeyError)
+    assert [job["error"] for job in moso.task(str(error)).errors()] == [f"ValueError: {error}"]
 
 
 def test_wrong_needs_are_refused(kernel):

@@ -101,5 +101,6 @@ class Provenance:
         self.informed.add(executor)
         if not packages and not self.edited:
             return b""
-        report = json.dumps({"python": sys.executable, "packages": packages, "edited": sorted(self.edited)}).encode()
+        fields = {"python": sys.executable, "executor": executor.decode(), "packages": packages, "edited": sorted(self.edited)}
+        report = json.dumps(fields).encode()
         return report + len(report).to_bytes(4, "little") + b"R"
