@@ -47,6 +47,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("client/proto/src", &[]),
     ("client/src", &["limits", "error", "bodies"]),
     ("client/rucio/src", &[]),
+    ("client/tls/src", &[]),
     ("client/python/src", &[]),
     ("node/queue/src", &["base", "records", "meta", "dispatch", "machine", "leader"]),
     ("node/shard/src", &[]),

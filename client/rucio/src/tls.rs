@@ -5,12 +5,12 @@ use crate::credentials::{self, Identity};
 use crate::error::{Error, Result};
 use crate::settings::{Settings, variable};
 use moso_proto::text::pem;
+use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use rustls::{ClientConfig, RootCertStore, SignatureScheme};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -20,32 +20,28 @@ const GRID_AUTHORITIES: &str = "/etc/grid-security/certificates";
 
 /// Makes a client that shows the certificate which `find` names.
 pub(crate) fn client(settings: &Settings, find: fn(&Settings) -> Option<Identity>) -> Result<reqwest::ClientBuilder> {
-    let mut tls = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| Error::Settings(error.to_string()))?
-        .with_root_certificates(authorities(settings)?)
-        .with_client_cert_resolver(Arc::new(Renewed(settings.clone(), find)));
+    let mut tls =
+        moso_tls::trusting(authorities(settings)?).with_client_cert_resolver(Arc::new(Renewed(settings.clone(), find)));
     // A resumed session shows no certificate, so the server would keep an expired proxy or lose its chain.
     tls.resumption = rustls::client::Resumption::disabled();
     Ok(reqwest::Client::builder().connect_timeout(SILENCE).tls_backend_preconfigured(tls))
 }
 
-fn authorities(settings: &Settings) -> Result<RootCertStore> {
-    let mut store = RootCertStore::empty();
-    store.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+fn authorities(settings: &Settings) -> Result<Vec<CertificateDer<'static>>> {
     let grid = variable("X509_CERT_DIR").map_or_else(|| GRID_AUTHORITIES.into(), PathBuf::from);
-    let of_grid = store.add_parsable_certificates(certificates(&grid).unwrap_or_default()).0;
+    let mut trusted = certificates(&grid).unwrap_or_default();
     if let Some(path) = settings.path("ca_cert") {
         match certificates(&path) {
-            Ok(found) => drop(store.add_parsable_certificates(found)),
+            Ok(found) => trusted.extend(found),
             // Rucio's client does not look there then.
-            Err(_) if of_grid > 0 => {}
+            Err(_) if !trusted.is_empty() => {}
             Err(error) => {
                 return Err(Error::Settings(format!("cannot read Rucio's ca_cert {}: {error}", path.display())));
             }
         }
     }
-    Ok(store)
+    trusted.extend(moso_tls::system_certificates());
+    Ok(trusted)
 }
 
 /// The certificates in a file, or in the files of a folder.

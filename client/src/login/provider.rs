@@ -2,14 +2,12 @@
 
 use super::printable;
 use crate::discovery::discover::is_loopback;
-use crate::net::tls;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use moso_proto::v1::LoginProvider;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::redirect::Policy;
 use reqwest::{Method, RequestBuilder, StatusCode, Url};
-use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -185,13 +183,13 @@ impl OAuth {
     }
 
     fn request(&self, method: Method, url: &str) -> Result<RequestBuilder, Failure> {
-        let (url, mut roots) = (self.url(url)?, RootCertStore::empty());
+        let (url, mut roots) = (self.url(url)?, Vec::new());
         if url.scheme() == "https" {
             let own = self.authorities.iter().filter_map(|der| BASE64_STANDARD.decode(der).ok());
-            roots.add_parsable_certificates(own.map(CertificateDer::from));
-            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+            roots.extend(own.map(CertificateDer::from));
+            roots.extend(moso_tls::system_certificates());
         }
-        let tls = tls::builder().with_root_certificates(roots).with_no_client_auth();
+        let tls = moso_tls::trusting(roots).with_no_client_auth();
         // A redirect could take the refresh token anywhere.
         let client = reqwest::Client::builder().tls_backend_preconfigured(tls).redirect(Policy::none());
         let client = if is_here(&url) { client.no_proxy() } else { client };

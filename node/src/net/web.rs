@@ -3,15 +3,13 @@
 
 use reqwest::redirect::Policy;
 use reqwest::{Client, Method, RequestBuilder, Response, Url};
-use rustls::crypto::ring;
+use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-use rustls::{ClientConfig, RootCertStore};
 use std::error::Error;
 use std::fmt;
 use std::net::IpAddr;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum length of a URL, bytes.
@@ -68,7 +66,7 @@ impl Address {
 
     /// Prepares a request. It uses the proxy that the environment names, unless the server is on this machine.
     pub fn request(&self, method: Method, roots: &Roots) -> Result<RequestBuilder, String> {
-        let mut tls = tls_config(roots);
+        let mut tls = moso_tls::trusting(roots.to_vec()).with_no_client_auth();
         tls.alpn_protocols = vec![b"http/1.1".to_vec()];
         let client = Client::builder().tls_backend_preconfigured(tls).http1_only();
         let client = client.redirect(Policy::none()).connect_timeout(CONNECT_TIMEOUT);
@@ -117,7 +115,7 @@ pub async fn load_roots(key: &'static str, ca: Option<PathBuf>) -> Result<Box<Ro
                 }
             }
             None => {
-                roots = rustls_native_certs::load_native_certs().certs;
+                roots = moso_tls::system_certificates();
                 roots.retain(|root| store.add(root.clone()).is_ok());
             }
         }
@@ -130,15 +128,6 @@ pub async fn load_roots(key: &'static str, ca: Option<PathBuf>) -> Result<Box<Ro
         Ok(roots.into())
     };
     tokio::task::spawn_blocking(load).await.map_err(|error| error.to_string())?
-}
-
-/// TLS with servers for which one of `roots` vouches.
-fn tls_config(roots: &Roots) -> ClientConfig {
-    let mut store = RootCertStore::empty();
-    store.add_parsable_certificates(roots.iter().cloned());
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    let builder = builder.with_safe_default_protocol_versions().expect("the provider has what its own versions need");
-    builder.with_root_certificates(store).with_no_client_auth()
 }
 
 #[cfg(test)]

@@ -172,8 +172,10 @@ impl Oidc {
             bail!("{issuer} must begin with https://");
         }
         let secret = self.secret.map(SecretFile::open).transpose()?;
+        let tls = moso_tls::trusting(moso_tls::system_certificates()).with_no_client_auth();
         // A redirect could take the secret anywhere.
-        let http = Client::builder().timeout(TIMEOUT).redirect(Policy::none()).build()?;
+        let http =
+            Client::builder().tls_backend_preconfigured(tls).timeout(TIMEOUT).redirect(Policy::none()).build()?;
         let redirect = RedirectUrl::new(format!("{url}{PATH}")).with_context(|| format!("--url {url}"))?;
         Ok(Some(Provider { issuer, client, secret, scope: self.scope, redirect, http }))
     }

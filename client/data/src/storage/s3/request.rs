@@ -13,7 +13,9 @@ use md5::{Digest as _, Md5};
 use object_store::aws::AwsAuthorizer;
 use object_store::client::HttpRequestBody;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use reqwest::{Certificate, Client, Method, Proxy, Response, StatusCode};
+use reqwest::{Client, Method, Proxy, Response, StatusCode};
+use rustls::pki_types::CertificateDer;
+use rustls::pki_types::pem::PemObject as _;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use std::ops::Range;
@@ -82,17 +84,13 @@ impl Server {
         let settings = Settings::of_environment()?;
         let wrong = |error: reqwest::Error| Error::storage(&error, false).during("invalid S3 settings");
         let mut http = Client::builder().redirect(reqwest::redirect::Policy::none()).http1_only();
-        http = http.tls_danger_accept_invalid_certs(settings.is_on("allow_invalid_certificates"));
-        if let Some(file) = settings.find("ca_bundle") {
-            let bundle = std::fs::read(file).context(|| format!("cannot read the AWS_CA_BUNDLE {file}"))?;
-            http = http.tls_certs_merge(Certificate::from_pem_bundle(&moso_proto::text::pem(&bundle)).map_err(wrong)?);
-        }
+        http = match settings.is_on("allow_invalid_certificates") {
+            true => http.tls_danger_accept_invalid_certs(true),
+            false => http.tls_backend_preconfigured(moso_tls::trusting(trusted(&settings)?).with_no_client_auth()),
+        };
         if let Some(proxy) = settings.find("proxy_url") {
             let except = settings.find("proxy_excludes").and_then(reqwest::NoProxy::from_string);
             http = http.proxy(Proxy::all(proxy).map_err(wrong)?.no_proxy(except));
-        }
-        if let Some(certificate) = settings.find("proxy_ca_certificate") {
-            http = http.tls_certs_merge(Certificate::from_pem_bundle(certificate.as_bytes()).map_err(wrong)?);
         }
         let region = Mutex::new(settings.find("region").unwrap_or("us-east-1").to_owned());
         let (source, http) = (settings.source(bucket)?, http.build().map_err(wrong)?);
@@ -218,6 +216,20 @@ impl Server {
         };
         patience.watch(&server, &motion, answer).await
     }
+}
+
+/// The system's CA certificates, and those in the settings.
+fn trusted(settings: &Settings) -> Result<Vec<CertificateDer<'static>>> {
+    let read = |file: &str| std::fs::read(file).context(|| format!("cannot read the AWS_CA_BUNDLE {file}"));
+    let bundle = settings.find("ca_bundle").map(read).transpose()?.unwrap_or_default();
+    let proxy = settings.find("proxy_ca_certificate").unwrap_or_default();
+    let mut trusted = moso_tls::system_certificates();
+    for (name, pem) in [("AWS_CA_BUNDLE", &bundle[..]), ("AWS_PROXY_CA_CERTIFICATE", proxy.as_bytes())] {
+        for certificate in CertificateDer::pem_slice_iter(&moso_proto::text::pem(pem)) {
+            trusted.push(certificate.map_err(|error| Error::storage(&error, false).during(format!("invalid {name}")))?);
+        }
+    }
+    Ok(trusted)
 }
 
 /// Reads an answer in XML. One that has begun as a success can still turn out to be a failure.
