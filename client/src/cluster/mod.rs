@@ -2,6 +2,7 @@
 
 pub mod admin;
 pub mod backup;
+pub mod login;
 pub mod objects;
 pub mod provision;
 pub mod sites;

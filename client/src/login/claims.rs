@@ -32,11 +32,11 @@ impl Claims {
     }
 
     pub(super) fn text(&self, claim: &str) -> Option<String> {
-        self.0.get(claim)?.as_str().map(printable)
+        moso_proto::grant::claim(&self.0, claim)?.as_str().map(printable)
     }
 
     pub(super) fn has(&self, claim: &str) -> bool {
-        self.0.contains_key(claim)
+        moso_proto::grant::claim(&self.0, claim).is_some()
     }
 
     fn seconds(&self, claim: &str) -> Option<u64> {

@@ -98,8 +98,8 @@ pub const LIST_BYTES: usize = 12 * MIB;
 pub const SUBMISSIONS_MAX: usize = 8_192;
 /// Maximum streams on one gRPC connection. Clients open another connection for more.
 pub const STREAMS_MAX: u32 = 1_024;
-/// Maximum bytes of a gRPC call's headers, uncompressed. A few hundred are usual, and a token has up to 8 KiB.
-pub const CALL_HEAD_BYTES: u32 = 16 * KIB as u32;
+/// Maximum bytes of a gRPC call's headers, uncompressed. The largest token must fit beside the other headers.
+pub const CALL_HEAD_BYTES: u32 = (moso_proto::token::TOKEN_BYTES_MAX + 4 * KIB) as u32;
 /// Flow-control window of a stream, bytes: 5 MiB/s at a round trip of 100 ms.
 pub const STREAM_WINDOW_BYTES: u32 = 512 * KIB as u32;
 /// Flow-control window of a connection, bytes, for all its streams together.

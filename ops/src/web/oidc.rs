@@ -6,6 +6,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use clap::Args;
 use futures::future::BoxFuture;
 use moso_client::is_loopback;
+use moso_proto::v1::LoginProvider;
 use oauth2::basic::{
     BasicErrorResponse, BasicRevocationErrorResponse, BasicTokenIntrospectionResponse, BasicTokenType,
 };
@@ -40,7 +41,8 @@ pub struct Oidc {
     /// File with the client's secret, if it has one.
     #[arg(long = "login-secret", value_name = "FILE", requires = "issuer")]
     secret: Option<PathBuf>,
-    /// Scopes to request, separated by spaces. Default: `openid profile`, and `wlcg.groups` if the provider offers it.
+    /// Scopes to request, separated by spaces. Default: `openid profile`, and the provider's scopes for the user's name
+    /// and groups.
     #[arg(long = "login-scope", value_name = "SCOPES")]
     scope: Option<String>,
 }
@@ -159,7 +161,7 @@ pub struct Started {
     pub to: String,
     pub state: String,
     pub verifier: String,
-    /// Whether [`GROUPS_SCOPE`] was added, which the provider may not allow this client.
+    /// Whether [`claim_scopes`] were added, which the provider may not allow this client.
     pub added_groups: bool,
 }
 
@@ -211,14 +213,19 @@ impl Provider {
         }
     }
 
-    /// Begins a login. `may_add_groups`: whether the default scopes include [`GROUPS_SCOPE`] if it is offered.
-    pub async fn start(&self, may_add_groups: bool) -> Result<Started> {
+    /// Begins a login. With a `cluster`, the default scopes include those for the claims that its nodes read.
+    pub async fn start(&self, cluster: Option<&moso_client::Client>) -> Result<Started> {
         let document = self.document().await?;
-        let offers_groups = document.scopes_supported.iter().flatten().any(|scope| scope == GROUPS_SCOPE);
-        let added_groups = self.scope.is_none() && may_add_groups && offers_groups;
+        let mut added = Vec::new();
+        if let (None, Some(cluster), Some(supported)) = (&self.scope, cluster, &document.scopes_supported) {
+            // Older nodes do not list their providers.
+            let providers = tokio::time::timeout(TIMEOUT, cluster.login_providers()).await.ok().and_then(Result::ok);
+            added = claim_scopes(supported, providers.iter().flatten().find(|provider| provider.issuer == self.issuer));
+        }
+        let added_groups = !added.is_empty();
         let scopes: Vec<&str> = match &self.scope {
             Some(scopes) => scopes.split_whitespace().collect(),
-            None => DEFAULT_SCOPES.into_iter().chain(added_groups.then_some(GROUPS_SCOPE)).collect(),
+            None => DEFAULT_SCOPES.into_iter().chain(added.iter().map(String::as_str)).collect(),
         };
         let (challenge, verifier) = PkceCodeChallenge::new_random_sha256();
         let (to, state) = self
@@ -290,4 +297,27 @@ impl<'a> AsyncHttpClient<'a> for Provider {
 /// The link with which somebody logs in, and then returns to this page.
 pub fn link(page: &str) -> String {
     address(PATH, [("to", page)])
+}
+
+/// The supported scopes that are named after the claims for the user and the groups. `moso login` requests these too,
+/// so that a user has the same roles with both.
+fn claim_scopes(supported: &[String], provider: Option<&LoginProvider>) -> Vec<String> {
+    let is_claim = |scope: &String| {
+        provider.is_some_and(|provider| [&provider.user_claim, &provider.groups_claim].contains(&scope))
+    };
+    supported.iter().filter(|scope| *scope == GROUPS_SCOPE || is_claim(scope)).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scopes_follow_the_claims_that_the_nodes_read() {
+        let supported = ["openid", "email", "groups", "phone", "wlcg.groups"].map(String::from);
+        let provider =
+            LoginProvider { user_claim: "email".into(), groups_claim: "groups".into(), ..Default::default() };
+        assert_eq!(claim_scopes(&supported[..4], Some(&provider)), ["email", "groups"]);
+        assert_eq!(claim_scopes(&supported, None), ["wlcg.groups"]);
+    }
 }

@@ -115,7 +115,7 @@ impl Authenticator {
     ) -> Result<Response, PageError> {
         let (code, error) = (ask.field("code"), ask.field("error"));
         if code.is_empty() && error.is_empty() {
-            return Ok(self.to_provider(provider.start(true).await?, ask.field("to")));
+            return Ok(self.to_provider(provider.start(Some(&self.own)).await?, ask.field("to")));
         }
         let pending = cookies::get(headers, &self.cookie(LOGIN)).unwrap_or_default();
         let pending: HashMap<_, _> = form_urlencoded::parse(pending.as_bytes()).collect();
@@ -129,9 +129,9 @@ impl Authenticator {
         let to = on_this_site(field("to"));
         if error == "invalid_scope" && field("added_groups") == "true" {
             tracing::warn!(
-                "the provider does not allow this client to request the scope wlcg.groups: logging in without it"
+                "the provider does not allow this client to request the scopes for groups: logging in without them"
             );
-            return Ok(self.to_provider(provider.start(false).await?, &to));
+            return Ok(self.to_provider(provider.start(None).await?, &to));
         }
         let mut reason = format!("{error} {}", ask.field("error_description"));
         if !code.is_empty() {

@@ -86,6 +86,14 @@ pub fn is_name(text: &str) -> bool {
     (1..=NAME_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
+/// Finds a token's claim by its name, such as `wlcg.groups`, or else by a path into nested objects, such as
+/// `realm_access.roles`.
+pub fn claim<'a>(claims: &'a serde_json::Map<String, serde_json::Value>, name: &str) -> Option<&'a serde_json::Value> {
+    // Each part of the path may itself contain dots.
+    let nested = |at: usize| claim(claims.get(&name[..at])?.as_object()?, &name[at + 1..]);
+    claims.get(name).or_else(|| name.match_indices('.').find_map(|(at, _)| nested(at)))
+}
+
 /// A user and their rights.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Grants {

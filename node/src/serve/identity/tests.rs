@@ -88,17 +88,36 @@ fn tokens_of_another_issuer_are_checked_as_the_own_ones() {
         let token = key.sign_any(&claims(json!({ "nbf": time_s, "exp": time_s + 600 }))).unwrap();
         tokens.check(&token, time_s).unwrap();
     }
-    for bad in [
-        json!({ "sub": "a b" }),
-        json!({ "sub": "a\nb" }),
-        json!({ "wlcg.groups": [7] }),
-        json!({ "wlcg.groups": "g" }),
-    ] {
+    for bad in [json!({ "sub": "a b" }), json!({ "sub": "a\nb" }), json!({ "wlcg.groups": [7] })] {
         assert!(matches!(check(bad.clone()).unwrap_err(), TokenError::Claims(_)), "{bad}");
     }
     let too_many: Vec<String> = (0..1_001).map(|n| n.to_string()).collect();
     assert!(check(json!({ "wlcg.groups": too_many })).is_err());
     assert!(check(json!({ "operator": true, "roles": ["operator"] })).unwrap().grants.roles.len() == 1);
+}
+
+#[test]
+fn groups_are_read_in_the_forms_that_providers_use() {
+    let folder = tempfile::tempdir().unwrap();
+    let settings = json!({
+        "groups_claim": "resource_access.moso.example.roles",
+        "groups": { "Higgs Group": "higgs" },
+        "operator_groups": ["Domain Admins"],
+    });
+    let key = issuer(folder.path(), settings);
+    let tokens = read(folder.path()).unwrap();
+    for (claim, groups, roles) in [
+        (json!(["a", "Domain Users", "Universität/production", "Higgs Group"]), "a,higgs", "submitter"),
+        (json!([{ "name": "a", "id": 7 }, { "value": "b" }]), "a,b", "submitter"),
+        (json!("a"), "a", "submitter"),
+        (json!("Domain Admins"), "", "submitter,operator"),
+        (json!(null), "", "submitter"),
+    ] {
+        let token = key.sign_any(&claims(json!({ "resource_access": { "moso.example": { "roles": claim } } })));
+        let grants = tokens.check(&token.unwrap(), now_s()).unwrap().grants;
+        assert_eq!(grants.groups.join(","), groups);
+        assert_eq!(grants.roles.iter().map(ToString::to_string).collect::<Vec<_>>().join(","), roles);
+    }
 }
 
 /// Versions and capabilities of the WLCG token profile.

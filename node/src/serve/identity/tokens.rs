@@ -4,13 +4,14 @@ use super::issuer::{Issuer, read_issuers};
 use super::offer;
 use super::remote::{Found, Pace, RemoteKeys};
 use crate::model::limits::TOKENS_CACHED_MAX;
-use moso_proto::grant::{Grants, Role, audience, is_name};
+use moso_proto::grant::{Grants, Role, audience, claim, is_name};
 use moso_proto::token::{
     ALGORITHMS, Algorithm, Claims, Expected, KeySet, TokenError, claimed_issuer, claimed_key, seconds, verify_at,
 };
 use moso_proto::v1::LoginProvider;
 use parking_lot::Mutex;
 use serde::Deserialize;
+use serde_json::Value;
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -95,7 +96,7 @@ struct Foreign {
     #[serde(default, deserialize_with = "seconds")]
     iat: u64,
     #[serde(flatten)]
-    rest: serde_json::Map<String, serde_json::Value>,
+    rest: serde_json::Map<String, Value>,
 }
 
 impl Tokens {
@@ -220,26 +221,21 @@ impl Foreign {
 
 impl Issuer {
     fn granted(&self, claims: &Foreign) -> Result<Granted, TokenError> {
-        let user = claims.rest.get(&self.user_claim).and_then(|value| value.as_str());
+        let user = claim(&claims.rest, &self.user_claim).and_then(|value| value.as_str());
         let user = user.ok_or_else(|| TokenError::Claims(format!("{} is missing", self.user_claim)))?;
-        let named: Vec<&str> = match claims.rest.get(&self.groups_claim) {
-            None => Vec::new(),
-            Some(value) => {
-                let list = value.as_array().map(|list| list.iter().map(|group| group.as_str()).collect());
-                let wrong = || TokenError::Claims(format!("{} is not a list of names", self.groups_claim));
-                list.flatten().ok_or_else(wrong)?
-            }
-        };
-        let here = |name: &str| self.groups.get(name).cloned().unwrap_or_else(|| name.to_owned());
+        let named = claim(&claims.rest, &self.groups_claim).map_or(Some(Vec::new()), group_names);
+        let named = named.ok_or_else(|| TokenError::Claims(format!("{} is not a list of names", self.groups_claim)))?;
+        // Directories add groups such as `Domain Users`. Unless they are renamed, they are left out.
+        let here = |name: &str| self.groups.get(name).cloned().or_else(|| is_name(name).then(|| name.to_owned()));
         let mut grants = Grants { user: format!("{}{user}", self.user_prefix), ..Grants::default() };
         if claims.may_submit()? {
             grants.roles.push(Role::Submitter);
         }
-        for name in named.into_iter().take(GROUPS_MAX + 1) {
+        for name in named {
             let group =
                 (!self.production_suffix.is_empty()).then(|| name.strip_suffix(&self.production_suffix)).flatten();
             if let Some(group) = group.filter(|group| !group.is_empty()) {
-                grants.roles.push(Role::Production(here(group)));
+                grants.roles.extend(here(group).map(Role::Production));
             }
             if self.operator_groups.iter().any(|group| group == name) {
                 grants.roles.push(Role::Operator);
@@ -247,10 +243,20 @@ impl Issuer {
             if let Some(queues) = self.worker_groups.get(name) {
                 grants.roles.push(Role::Worker(queues.clone()));
             }
-            grants.groups.push(here(name));
+            grants.groups.extend(here(name));
         }
         Ok(Granted { grants, issued_s: claims.iat, expires_s: claims.exp })
     }
+}
+
+/// Reads one group or a list of groups. Each is a string, or an object with a `name` (CILogon) or a `value` (SCIM).
+fn group_names(claim: &Value) -> Option<Vec<&str>> {
+    let groups = match claim {
+        Value::Null => &[][..],
+        Value::Array(list) => list.as_slice(),
+        single => std::slice::from_ref(single),
+    };
+    groups.iter().map(|group| [group, &group["name"], &group["value"]].into_iter().find_map(Value::as_str)).collect()
 }
 
 fn algorithms(issuer: &Issuer) -> Result<Vec<Algorithm>, String> {

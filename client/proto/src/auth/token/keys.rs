@@ -91,10 +91,12 @@ fn usable(value: serde_json::Value) -> Option<(String, PublicKey)> {
     let jwk: Jwk = serde_json::from_value(value).ok()?;
     let decode = |text: &str| URL_SAFE_NO_PAD.decode(text.trim_end_matches('=')).ok();
     let exactly = |text: &str| decode(text).filter(|bytes| bytes.len() == 32);
+    // Providers written in Java may add a sign byte, which ring rejects (RFC 7518, 6.3.1.1).
+    let integer = |text: &str| Some(decode(text)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
     let key = match (jwk.kty.as_str(), jwk.crv.as_str()) {
         ("OKP", "Ed25519") => PublicKey::Ed(exactly(&jwk.x)?),
         ("EC", "P-256") => PublicKey::Ec([vec![4], exactly(&jwk.x)?, exactly(&jwk.y)?].concat()),
-        ("RSA", _) => PublicKey::Rsa { n: decode(&jwk.n)?, e: decode(&jwk.e)? },
+        ("RSA", _) => PublicKey::Rsa { n: integer(&jwk.n)?, e: integer(&jwk.e)? },
         _ => return None,
     };
     let signs = jwk.purpose.is_none_or(|purpose| purpose == "sig");

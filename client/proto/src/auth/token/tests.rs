@@ -177,3 +177,13 @@ fn keys_of_other_issuers_are_read() {
         assert!(KeySet::from_json(bad.as_bytes()).is_err(), "{bad}");
     }
 }
+
+#[test]
+fn leading_zeros_of_an_rsa_modulus_are_ignored() {
+    let keys = |modulus: &[u8]| {
+        let set = json!({ "keys": [{ "kty": "RSA", "n": URL_SAFE_NO_PAD.encode(modulus), "e": "AQAB" }] });
+        KeySet::from_json(set.to_string().as_bytes()).unwrap()
+    };
+    assert_eq!(keys(&[0, 200, 0, 1]), keys(&[200, 0, 1]));
+    assert_ne!(keys(&[200, 0, 1]), keys(&[200, 1]));
+}
