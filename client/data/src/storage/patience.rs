@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
-/// The first and the maximum wait between two tries.
+/// The first and the maximum wait between two tries, before jitter is added.
 const WAIT_FIRST: Duration = Duration::from_secs(1);
 const WAIT_MAX: Duration = Duration::from_secs(30);
 /// How long somebody who waits for an answer bears with a server that is busy or restarts.
@@ -93,7 +93,9 @@ impl Patience {
             return Err(error);
         }
         let Outage { began, wait, .. } = self.tell(&error.to_string());
-        if began.elapsed().saturating_add(wait) > self.limit {
+        // Jobs that failed together should not all return to a recovering server at the same moment.
+        let pause = wait.mul_f64(rand::random_range(1.0..1.25));
+        if began.elapsed().saturating_add(pause) > self.limit {
             let waited = format_duration(Duration::from_secs(began.elapsed().as_secs()));
             return Err(if self.limit > BRIEF {
                 error.during(format!("gave up after the storage was unavailable for {waited}"))
@@ -101,9 +103,9 @@ impl Patience {
                 error
             });
         }
-        tracing::warn!("trying again in {} s: {}{error}", wait.as_secs(), self.subject);
+        tracing::warn!("trying again in {} s: {}{error}", pause.as_secs(), self.subject);
         self.outage().iter_mut().for_each(|outage| outage.wait = (wait * 2).min(WAIT_MAX));
-        tokio::time::sleep(wait).await;
+        tokio::time::sleep(pause).await;
         Ok(())
     }
 
@@ -174,8 +176,10 @@ mod tests {
         patience.retry(|| std::future::ready(outages.next().map_or(Ok(()), |_| failure(true)))).await.unwrap();
         assert_eq!(patience.retry(|| async { failure(false) }).await.unwrap_err().to_string(), "down");
         assert_eq!(told.try_iter().collect::<Vec<_>>(), [true, true, false]);
-        let error = patience.retry(|| async { failure(true) }).await.unwrap_err();
-        assert_eq!(error.to_string(), "gave up after the storage was unavailable for 9m 31s: down");
+        let began = Instant::now();
+        let error = patience.retry(|| async { failure(true) }).await.unwrap_err().to_string();
+        assert!(error.starts_with("gave up after the storage was unavailable for ") && error.ends_with(": down"));
+        assert!((560..=600).contains(&began.elapsed().as_secs()), "{error}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -10,6 +10,19 @@ use crate::storage::Patience;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
+/// The root element is checked, because a proxy's login page would otherwise pass for an empty listing.
+#[derive(Deserialize)]
+enum Listing {
+    #[serde(
+        rename = "ListBucketResult",
+        alias = "ListBucketV2Result",
+        alias = "ListObjectsV2Result",
+        alias = "ListObjectsV2Output",
+        alias = "ListObjectsV2Response"
+    )]
+    Page(Page),
+}
+
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Page {
@@ -64,8 +77,9 @@ impl Bucket {
             let query = query.chain(token.map(|token| ("continuation-token", token))).collect();
             let request = Request { query, ..Request::default() };
             let page = patience
-                .retry(|| async { Ok(read::<Page>(self.0.send(&request, &patience).await??, &patience).await??) });
-            let Page { contents, common_prefixes, next_continuation_token, is_truncated, encoding_type } = page.await?;
+                .retry(|| async { Ok(read::<Listing>(self.0.send(&request, &patience).await??, &patience).await??) });
+            let Listing::Page(page) = page.await?;
+            let Page { contents, common_prefixes, next_continuation_token, is_truncated, encoding_type } = page;
             let decoded = |key: String| match encoding_type == "url" {
                 true => percent_decode_str(&key.replace('+', " ")).decode_utf8_lossy().into_owned(),
                 false => key,
@@ -161,5 +175,20 @@ fn checked(files: Vec<Input>) -> Result<Vec<Input>> {
             file.path
         ))),
         None => Ok(files),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_web_page_is_not_an_empty_listing() {
+        let count = |text: &str| quick_xml::de::from_str(text).ok().map(|Listing::Page(page)| page.contents.len());
+        let listing = r#"<?xml version="1.0"?>
+            <ListBucketResult xmlns="urn:s3"><Contents><Key>a</Key><Size>1</Size></Contents></ListBucketResult>"#;
+        assert_eq!(count(listing), Some(1));
+        assert_eq!(count("<ListBucketResult/>"), Some(0));
+        assert_eq!(count("<html><body>Log in</body></html>"), None);
     }
 }

@@ -45,16 +45,26 @@ impl Settings {
         };
         let (mut config, mut keys) = (file("config_file", "config"), file("shared_credentials_file", "credentials"));
         let profile = settings.find("profile").or(settings.find("default_profile")).unwrap_or("default");
-        let general = config.remove(&format!("profile {profile}")).or_else(|| config.remove(profile));
+        let quoted = ["", "\"", "'"].map(|quote| format!("profile {quote}{profile}{quote}"));
+        let general = quoted.iter().find_map(|name| config.remove(name)).or_else(|| config.remove(profile));
         if profile != "default" && general.is_none() && !keys.contains_key(profile) && !settings.has("access_key_id") {
             refuse!("the AWS profile {profile} was not found in ~/.aws/config or ~/.aws/credentials");
         }
-        let mut found = keys.remove(profile).unwrap_or_default().over(general.unwrap_or_default());
-        let services = found.find("services").and_then(|name| config.remove(&format!("services {name}")));
-        // The settings for S3 alone are indented below a line `s3 =`.
-        for nested in [found.0.remove("s3"), services.and_then(|mut all| all.0.remove("s3"))].into_iter().flatten() {
-            found = Settings::of(nested.lines().filter_map(|line| line.split_once('='))).over(found);
+        let (keys, mut general) = (keys.remove(profile).unwrap_or_default(), general.unwrap_or_default());
+        // botocore tries the credentials file, then the program, and the key in the config file last.
+        if keys.has("credential_process") || general.has("credential_process") {
+            general.0.retain(|name, _| name == "credential_process" || !OF_KEY.contains(&&**name));
         }
+        let mut found = keys.over(general);
+        let services =
+            found.find("services").and_then(|name| config.remove(&format!("services {name}"))).unwrap_or_default();
+        // A web identity is exchanged at the site's own server, if there is one. Amazon's S3 servers do not offer STS.
+        let sts = services.nested("sts");
+        let [variable, configured] =
+            [&settings, &found].map(|level| level.find("endpoint_url").filter(|url| !url.contains(".amazonaws.com")));
+        let sts =
+            Settings::of(variable.or(sts.find("endpoint_url")).or(configured).map(|url| ("endpoint_url_sts", url)));
+        found = services.nested("s3").over(found.nested("s3").over(found.over(sts)));
         found.0.retain(|name, _| !settings.has("access_key_id") || !BORROWED.contains(&&**name));
         Ok(settings.over(found))
     }
@@ -71,6 +81,11 @@ impl Settings {
         };
         let pairs = pairs.into_iter().map(|(name, value)| pair(name.as_ref(), value.as_ref()));
         Settings(pairs.filter(|(_, value)| !value.is_empty()).collect())
+    }
+
+    /// The settings for one service, which are indented below a line such as `s3 =`.
+    fn nested(&self, service: &str) -> Settings {
+        Settings::of(self.find(service).unwrap_or_default().lines().filter_map(|line| line.split_once('=')))
     }
 
     /// These settings, and those of `lower` that they leave open.
@@ -246,7 +261,11 @@ mod tests {
 region = eu-1
 [profile site]
 services = own
+aws_access_key_id = unused
+aws_secret_access_key = unused
 credential_process = echo '{"Version": 1, "AccessKeyId": "made", "SecretAccessKey": "s", "Expiration": "2040-01-01T00:05:00+00:00"}'
+[profile "my name"]
+region = eu-3
 [profile borrowed]
 source_profile = default
 [services own]
@@ -283,6 +302,7 @@ s3 =
         assert_eq!((site.find("endpoint_url"), site.find("region")), (Some("https://site"), Some("eu-2")));
         assert_eq!(humantime::format_rfc3339(site.key().unwrap().1).to_string(), "2040-01-01T00:00:00Z");
         assert_eq!(read(&[]).unwrap().find("region"), Some("eu-1"));
+        assert_eq!(read(&[("AWS_PROFILE", "my name")]).unwrap().find("region"), Some("eu-3"));
     }
 
     #[test]
@@ -292,5 +312,17 @@ s3 =
         assert!(why(&[("AWS_PROFILE", "borrowed")]).contains("export-credentials"));
         let bare = [("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"), ("AWS_EC2_METADATA_DISABLED", "true")];
         assert!(why(&bare).contains("no credentials"));
+    }
+
+    #[test]
+    fn a_web_identity_is_exchanged_at_the_configured_server() {
+        for (variable, expected) in [
+            (("AWS_PROFILE", "site"), Some("https://sts")),
+            (("AWS_ENDPOINT_URL", "https://minio"), Some("https://minio")),
+            (("AWS_ENDPOINT_URL", "https://s3.eu-west-1.amazonaws.com"), None),
+            (("AWS_ENDPOINT_URL_S3", "https://minio"), None),
+        ] {
+            assert_eq!(read(&[variable]).unwrap().find("endpoint_url_sts"), expected, "{variable:?}");
+        }
     }
 }

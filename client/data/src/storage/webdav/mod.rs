@@ -88,27 +88,35 @@ impl Doors {
                 417 if headers.remove(EXPECT).is_some() => {}
                 // RFC 4918 asks for 409 if the folder is missing. Apache answers 403, and others 404.
                 403 | 404 | 409 if !std::mem::replace(&mut has_folder, true) => {
-                    self.make_folders(address, patience).await?
+                    self.make_folders(address, patience).await?;
                 }
+                // nginx answers 500 if the directory is missing. If it exists, the server has an outage.
+                500 if !std::mem::replace(&mut has_folder, true) && self.make_folders(address, patience).await? => {}
                 _ => return self.successful(reply).map(|_| true),
             }
         }
     }
 
-    /// Creates the folders above a file. A refusal is left for the next upload to report.
-    async fn make_folders(&self, address: &str, patience: &Patience) -> Result<()> {
+    /// Creates the folders above a file, and returns whether any was missing. A refusal is left for the next upload to
+    /// report.
+    async fn make_folders(&self, address: &str, patience: &Patience) -> Result<bool> {
         let path = address.split('?').next().unwrap_or_default();
         let folders: Vec<&str> = path.match_indices('/').skip(3).map(|(at, _)| &path[..=at]).collect();
         let method = Method::from_bytes(b"MKCOL").expect("the name is a token");
         let make = async |folder: &str| self.send(method.clone(), folder, HeaderMap::new(), None, patience).await;
-        let mut missing = folders.len();
-        while missing > 0 && matches!(make(folders[missing - 1]).await?.status().as_u16(), 404 | 409) {
+        let (mut missing, mut is_created) = (folders.len(), false);
+        while missing > 0 {
+            let status = make(folders[missing - 1]).await?.status().as_u16();
+            if !matches!(status, 404 | 409) {
+                is_created = status == 201;
+                break;
+            }
             missing -= 1;
         }
         for folder in &folders[missing..] {
             make(folder).await?;
         }
-        Ok(())
+        Ok(is_created || missing < folders.len())
     }
 
     /// Whether the server shows a file at this address. Not every server heeds the condition of an upload.

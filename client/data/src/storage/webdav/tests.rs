@@ -35,6 +35,9 @@ async fn server() -> (Doors, String, Arc<Mutex<Option<Bytes>>>) {
                 StatusCode::CREATED.into_response()
             }
             ("PUT", "/a/b/c/file", _) if folders.lock().unwrap().len() < 3 => StatusCode::CONFLICT.into_response(),
+            ("PUT", "/a/b/nginx", _) if folders.lock().unwrap().len() < 2 => {
+                StatusCode::INTERNAL_SERVER_ERROR.into_response()
+            }
             ("GET", "/broken", _) => in_parts(&headers),
             ("PUT", ..) if !headers.contains_key(CONTENT_LENGTH) => StatusCode::LENGTH_REQUIRED.into_response(),
             (_, "/portal", _) => redirect(302, "/login"),
@@ -79,7 +82,7 @@ async fn upload(path: &str) -> (Result<()>, Option<Bytes>) {
 
 #[tokio::test]
 async fn an_upload_follows_redirects_with_the_whole_file() {
-    for path in ["/disk", "/301", "/302", "/307", "/308", "/headless", "/a/b/c/file"] {
+    for path in ["/disk", "/301", "/302", "/307", "/308", "/headless", "/a/b/c/file", "/a/b/nginx"] {
         let (result, stored) = upload(path).await;
         assert_eq!((result.map_err(|error| error.to_string()), stored), (Ok(()), Some("Wikipedia".into())), "{path}");
     }
