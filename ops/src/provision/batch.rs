@@ -59,6 +59,8 @@ pub struct Request {
     /// The worker's arguments, and its options that name a file in the folder.
     pub arguments: Vec<String>,
     pub files: Vec<(&'static str, &'static str)>,
+    /// The Python interpreters found here. They are not passed as `--python`, which fails on a machine that lacks them.
+    pub pythons: Vec<String>,
     /// Lines of shell that come before the worker.
     pub setup: Vec<String>,
     /// The user's words for the batch system, and the names of the provisioner's own that are left out.
@@ -71,7 +73,9 @@ impl Request {
     pub fn commands(&self, program: &str, folder: &str) -> String {
         let files = self.files.iter().flat_map(|(option, file)| [(*option).to_owned(), format!("{folder}/{file}")]);
         let words: Vec<String> = self.arguments.iter().cloned().chain(files).map(|word| text::quoted(&word)).collect();
-        let setup: String = self.setup.iter().map(|line| format!("{line}\n")).collect();
+        let pythons = (!self.pythons.is_empty())
+            .then(|| format!("export MOSO_EXTRA_PYTHONS={}", text::quoted(&self.pythons.join(":"))));
+        let setup: String = pythons.iter().chain(&self.setup).map(|line| format!("{line}\n")).collect();
         format!("set -e\n{setup}exec {program} worker {}\n", words.join(" "))
     }
 

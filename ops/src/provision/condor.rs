@@ -2,6 +2,7 @@
 
 use super::batch::{BatchJob, BatchSystem, Call, Request, State, words};
 use crate::format::text;
+use nix::unistd::getuid;
 use serde::Deserialize;
 
 const SCRIPT: &str = "worker.sh";
@@ -56,8 +57,10 @@ impl Condor {
         Ok(Condor(request))
     }
 
+    /// `condor_q` may list the jobs of all users. `Owner` would not do, because a remote scheduler may know the user by
+    /// another name. Batch jobs from older versions have no `MosoUid`.
     fn own(&self) -> String {
-        format!("JobBatchName == \"{}\"", self.0.name)
+        format!("JobBatchName == \"{}\" && (isUndefined(MosoUid) || MosoUid == {})", self.0.name, getuid())
     }
 }
 
@@ -78,7 +81,7 @@ impl BatchSystem for Condor {
     fn submit(&self) -> Call {
         let Request { name, resources, gpus, time_s, folder, own_program, program, files, extra, omit, .. } = &self.0;
         let disk_kib = u64::from(resources.disk_mib) << 10;
-        // HTCondor has no time limit of its own. This is CERN's attribute, for which a flavour stands too.
+        // The worker keeps to its time limit by itself. CERN schedules by this attribute, or else by a flavour.
         let has_flavour = extra.iter().any(|line| line.to_lowercase().contains("jobflavour"));
         let time_s = if has_flavour { 0 } else { *time_s };
         let values = [resources.cores.into(), resources.memory_mib.into(), (*gpus).into(), disk_kib, time_s.into()];
@@ -89,6 +92,7 @@ impl BatchSystem for Condor {
         let copied: Vec<String> = copied.map(|path| path.to_string_lossy().into_owned()).collect();
         let mut lines = vec![
             format!("batch_name = {name}"),
+            format!("+MosoUid = {}", getuid()),
             format!("initialdir = {}", folder.display()),
             format!("executable = {}", folder.join(SCRIPT).display()),
             "should_transfer_files = YES".into(),
@@ -140,5 +144,26 @@ impl BatchSystem for Condor {
 
     fn cancel_all(&self) -> String {
         Call::new(["condor_rm", "-constraint", &self.own()]).line()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_users_own_batch_jobs_are_listed_and_cancelled() {
+        let condor = Condor::new(Request::default()).unwrap();
+        assert!(condor.submit().input.contains(&format!("\n+MosoUid = {}\n", getuid())));
+        for line in [condor.list().line(), condor.cancel(&["1.0".into()])[0].line(), condor.cancel_all()] {
+            assert!(line.contains(&format!("MosoUid == {})", getuid())), "{line}");
+        }
+    }
+
+    #[test]
+    fn the_worker_tries_the_provisioners_pythons() {
+        let request = Request { pythons: vec!["/my env/python3".into(), "/bin/python3".into()], ..Request::default() };
+        let (_, script) = Condor::new(request).unwrap().script_file().unwrap();
+        assert!(script.contains("\nexport MOSO_EXTRA_PYTHONS='/my env/python3:/bin/python3'\n"), "{script}");
     }
 }

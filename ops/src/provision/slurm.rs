@@ -111,8 +111,8 @@ impl Slurm {
 
 fn state(name: &str, reason: &str) -> State {
     match name {
-        "PENDING" if reason.to_lowercase().contains("held") => State::Held,
-        "PENDING" | "REQUEUED" | "REQUEUE_FED" => State::Waiting,
+        "PENDING" if reason.to_lowercase().contains("held") || reason == "JobHoldMaxRequeue" => State::Held,
+        "PENDING" | "REQUEUED" | "REQUEUE_FED" | "EXPEDITING" => State::Waiting,
         "REQUEUE_HOLD" | "RESV_DEL_HOLD" | "SPECIAL_EXIT" => State::Held,
         "RUNNING" | "CONFIGURING" => State::Running,
         "COMPLETING" | "STAGE_OUT" => State::Ending,
@@ -156,17 +156,19 @@ impl BatchSystem for Slurm {
     }
 
     fn list(&self) -> Call {
-        let mut call = Call::new(["squeue", "--noheader", "--all", "--states=all", "--format=%A|%T|%r"]);
+        let mut call = Call::new(["squeue", "--all", "--states=all", "--format=%A|%T|%r"]);
         call.argv.extend([format!("--user={}", nix::unistd::getuid()), format!("--name={}", self.request.name)]);
-        call.argv.extend(self.clusters.iter().map(|names| format!("--clusters={names}")));
+        // --noheader would also remove the lines that say to which cluster the jobs belong.
+        call.argv
+            .push(self.clusters.as_ref().map_or_else(|| "--noheader".into(), |names| format!("--clusters={names}")));
         call
     }
 
     fn read_list(&self, output: &str) -> Option<Vec<BatchJob>> {
-        // With --noheader, some versions leave out the name of a single cluster.
+        // Some versions leave out the name of a single cluster.
         let mut cluster = self.clusters.as_deref().filter(|names| !names.contains(',') && *names != "all");
         let mut jobs = Vec::new();
-        for line in output.lines().map(str::trim).filter(|line| !line.is_empty()) {
+        for line in output.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("JOBID|")) {
             if let Some(name) = line.strip_prefix("CLUSTER: ") {
                 cluster = Some(name);
                 continue;
@@ -181,7 +183,8 @@ impl BatchSystem for Slurm {
                 "None" => "",
                 reason => reason,
             };
-            let id = cluster.map_or_else(|| number.to_owned(), |cluster| format!("{number};{cluster}"));
+            // Without its cluster, the number could refer to an unrelated job.
+            let id = if self.clusters.is_some() { format!("{number};{}", cluster?) } else { number.to_owned() };
             jobs.push(BatchJob { id, state, reason: reason.to_owned() });
         }
         Some(jobs)
@@ -191,7 +194,7 @@ impl BatchSystem for Slurm {
         let mut ids: Vec<(&str, &str)> = ids.iter().map(|id| id.split_once(';').unwrap_or((id, ""))).collect();
         ids.sort_by_key(|(_, cluster)| *cluster);
         let call = |ids: &[(&str, &str)]| {
-            let mut call = Call::new(["scancel", "--state=PENDING"]);
+            let mut call = Call::new(["scancel", "--state=PENDING", &format!("--name={}", self.request.name)]);
             call.argv.extend(Some(ids[0].1).filter(|name| !name.is_empty()).map(|name| format!("--clusters={name}")));
             call.argv.extend(ids.iter().map(|(number, _)| (*number).to_owned()));
             call
@@ -236,12 +239,23 @@ mod tests {
         let slurm = slurm("-M a,b", "").unwrap();
         assert_eq!(slurm.read_id("Your account is low.\n7;b\n").unwrap(), "7;b");
         assert!(slurm.list().line().ends_with("'--clusters=a,b'"));
-        let jobs = slurm
-            .read_list("CLUSTER: a\n7|RESIZING|None\n\nCLUSTER: b\n7|PENDING|Priority\n8|PENDING|JobHeldUser\n")
-            .unwrap();
+        assert!(!slurm.list().line().contains("--noheader"));
+        let list = "CLUSTER: a\nJOBID|STATE|REASON\n7|RESIZING|None\n\n\
+                    CLUSTER: b\nJOBID|STATE|REASON\n7|PENDING|Priority\n8|PENDING|JobHeldUser\n";
+        let jobs = slurm.read_list(list).unwrap();
+        assert_eq!(slurm.read_list("7|PENDING|Priority\n"), None);
         let found: Vec<_> = jobs.iter().map(|job| (&*job.id, job.state)).collect();
         assert_eq!(found, [("7;a", State::Unknown), ("7;b", State::Waiting), ("8;b", State::Held)]);
-        assert_eq!(slurm.cancel(&["7;b".into(), "8;b".into()])[0].line(), "scancel --state=PENDING --clusters=b 7 8");
+        assert_eq!(
+            slurm.cancel(&["7;b".into(), "8;b".into()])[0].line(),
+            "scancel --state=PENDING --name=own --clusters=b 7 8"
+        );
         assert_eq!(slurm.read_list("slurm_load_jobs error: Socket timed out"), None);
+    }
+
+    #[test]
+    fn a_requeued_job_waits_until_slurm_gives_up() {
+        assert_eq!(state("EXPEDITING", "None"), State::Waiting);
+        assert_eq!(state("PENDING", "JobHoldMaxRequeue"), State::Held);
     }
 }

@@ -81,12 +81,17 @@ fn of_slurm(variable: Variables<'_>) -> Option<Allocation> {
     })
 }
 
+/// Converts a Unix time. A time in the past becomes the present.
+fn instant_of(unix_s: u64) -> Option<Instant> {
+    let time = UNIX_EPOCH.checked_add(Duration::from_secs(unix_s))?;
+    Instant::now().checked_add(time.duration_since(SystemTime::now()).unwrap_or_default())
+}
+
 fn slurm_end(id: &str, variable: Variables<'_>) -> Option<Instant> {
     let now = Instant::now();
     // Only newer versions say it.
     if let Some(end_s) = variable("SLURM_JOB_END_TIME").and_then(|text| text.parse().ok()) {
-        let end = UNIX_EPOCH.checked_add(Duration::from_secs(end_s))?;
-        return now.checked_add(end.duration_since(SystemTime::now()).unwrap_or_default());
+        return instant_of(end_s);
     }
     let Some(answer) = squeue(id) else {
         tracing::warn!(
@@ -134,6 +139,10 @@ fn of_condor(machine: &str, job: &str, variable: Variables<'_>) -> Allocation {
     }
     let number = |name| value(machine, name).parse::<f64>().unwrap_or(0.0);
     let assigned = gpus::list(&value(machine, "AssignedGPUs").replace("CUDA", ""));
+    let seconds = |ad: &str, name: &str| value(ad, name).parse::<u64>().ok().filter(|seconds| *seconds > 0);
+    let start_s = seconds(job, "JobCurrentStartDate").or_else(|| Some(UNIX_EPOCH.elapsed().ok()?.as_secs()));
+    let ends = ["AllowedExecuteDuration", "AllowedJobDuration"].map(|name| start_s?.checked_add(seconds(job, name)?));
+    let end_s = ends.into_iter().flatten().chain(seconds(machine, "GLIDEIN_ToDie")).min();
     Allocation {
         system: "HTCondor",
         id: format!("{}.{}", value(job, "ClusterId"), value(job, "ProcId")),
@@ -141,7 +150,7 @@ fn of_condor(machine: &str, job: &str, variable: Variables<'_>) -> Allocation {
         // `Disk` is left out: unless a job asks for some, it is only as much as its input takes.
         resources: Resources { cores: number("Cpus") as u32, memory_mib: number("Memory") as u32, disk_mib: 0 },
         gpus: gpus::named(variable).filter(|named| named.len() == assigned.len()).unwrap_or(assigned),
-        ends_at: None,
+        ends_at: end_s.and_then(instant_of),
         scratch: variable("_CONDOR_SCRATCH_DIR").map(PathBuf::from),
     }
 }
@@ -196,5 +205,18 @@ mod tests {
         );
         assert!(found.gpus.is_empty());
         assert_eq!(of_condor("AssignedGPUs = \"CUDA1, CUDA3\"", job, &|_| None).gpus, ["1", "3"]);
+    }
+
+    #[test]
+    fn the_earliest_of_htcondors_time_limits_applies() {
+        let now_s = UNIX_EPOCH.elapsed().unwrap().as_secs();
+        let hours = |machine: &str, job: &str| {
+            Some((of_condor(machine, job, &|_| None).ends_at? - Instant::now()).as_secs().div_ceil(3_600))
+        };
+        let job = format!("JobCurrentStartDate = {}\nAllowedJobDuration = 14400", now_s - 3_600);
+        assert_eq!(hours("", ""), None);
+        assert_eq!(hours("", "AllowedExecuteDuration = 14400"), Some(4));
+        assert_eq!(hours("", &job), Some(3));
+        assert_eq!(hours(&format!("GLIDEIN_ToDie = {}", now_s + 7_200), &job), Some(2));
     }
 }

@@ -146,7 +146,8 @@ impl Provision {
             self.resources.extract_if(.., |(name, _)| name == GPU).fold(self.gpus, |most, (_, count)| most.max(count));
         let view = client.cluster().await?;
         let name = self.name.clone().unwrap_or_else(|| self.default_name(&view.cluster));
-        let (request, folder, token) = self.request(name.clone(), cluster, client).await?;
+        let pythons = Python::find(&self.pythons).await.map_err(Usage)?;
+        let (request, folder, token) = self.request(name.clone(), &pythons, cluster, client).await?;
         let policy = |system| Policy {
             system,
             name,
@@ -165,7 +166,7 @@ impl Provision {
             folder,
             token,
             planner: Planner::new(policy(system.name())),
-            worker: self.offer(client).await?,
+            worker: self.offer(client, &pythons).await?,
             interval_s: self.interval.into(),
             say: &log,
             said: Default::default(),
@@ -208,14 +209,14 @@ impl Provision {
     }
 
     /// What the workers will ask for. They are taken to see the folders that their queues name.
-    async fn offer(&self, client: &Client) -> Result<LeaseRequest> {
+    async fn offer(&self, client: &Client, pythons: &[Python]) -> Result<LeaseRequest> {
         let mut tags = self.tags.clone();
         for name in &self.queues {
             let queue = client.find_object::<Queue>(QUEUE, name).await?.map(|(queue, _)| queue);
             tags.extend(queue.iter().flat_map(|queue| queue.config().folders()).map(|(tag, _)| tag.to_owned()));
         }
         tags.extend((self.containers || has_container_runtime()).then(|| Requirement::Containers.tag()));
-        tags.extend(Python::find(&self.pythons).await.map_err(Usage)?.iter().map(Python::tag));
+        tags.extend(pythons.iter().map(Python::tag));
         Ok(LeaseRequest {
             queues: self.queues.clone(),
             tags,
@@ -227,6 +228,7 @@ impl Provision {
     async fn request(
         &self,
         name: String,
+        pythons: &[Python],
         cluster: &Discovery,
         client: &Client,
     ) -> Result<(Request, Folder, Option<WorkerToken>)> {
@@ -275,6 +277,7 @@ impl Provision {
             program: self.program.clone(),
             arguments,
             files: options,
+            pythons: pythons.iter().map(|python| python.program.clone()).collect(),
             setup: self.setup.clone(),
             extra: self.extra.clone(),
             omit: self.omit.iter().map(|name| name.trim_start_matches('-').to_owned()).collect(),
