@@ -75,6 +75,11 @@ fn with_cpus(list: &str, cpus: &str) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
+    fn no_thread_count_is_inherited_from_the_submitter() {
+        assert!(super::THREADS.into_iter().all(moso_data::environment::is_machine_specific));
+    }
+
+    #[test]
     fn only_the_cpus_of_slurms_list_change() {
         assert_eq!(
             ["cpu=4,gres/gpu=4", "cpu:32"].map(|list| super::with_cpus(list, "1")),

@@ -8,11 +8,11 @@ use crate::log::Log;
 use crate::outage::{may_go_on, suspend_when_unconfirmed, while_confirmed};
 use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
 use crate::process::suspension::Suspension;
-use crate::process::{Cause, Ended, Process};
-use crate::shortage::{cannot_start, is_shortage, says_disk_is_full};
+use crate::process::{Cause, Ended, Process, start_error};
+use crate::shortage::{is_shortage, says_disk_is_full};
 use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
-use moso_client::{Client, Code, Command, Job, JobOutcome, Phase, StagedCommand, StagedKind, Stop};
+use moso_client::{Client, Code, Job, JobOutcome, Phase, StagedCommand, StagedKind, Stop};
 use moso_data::outputs::Outputs;
 use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
@@ -176,11 +176,7 @@ impl Host {
         if let Some(streams) = streams {
             closed = Box::pin(close_streams(streams, ended.as_mut().ok())).await;
         }
-        let ended = ended.map_err(|error| {
-            let Command { argv, cwd, .. } = &stage.command;
-            let folder = cwd.as_ref().map(|folder| format!(" in {folder}")).unwrap_or_default();
-            cannot_start(&format!("{}{folder}", argv[0]), &error)
-        })?;
+        let ended = ended.map_err(|error| start_error::outcome(&stage.command, &error))?;
         (self.listener)(Event::Ended { job, ended: &ended });
         let ran = self.is_in_allocation.then(|| started.elapsed());
         if ended_with_worker(&ended, ran, self.stopping.clone()).await {
@@ -255,6 +251,7 @@ impl Host {
         let mut process = stage
             .output_folders()
             .fold(Process::new(&command), Process::writes_to)
+            .replaces_environment(stage.inherits)
             .prints_to(stdout, stderr)
             .on_wait(|why| job.set_waits(why))
             .guard(&self.cache.guard)

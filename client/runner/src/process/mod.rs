@@ -11,6 +11,7 @@ pub mod open_files;
 pub mod orphans;
 pub mod printed;
 mod rest;
+pub mod start_error;
 pub mod suspension;
 mod usage;
 
@@ -20,6 +21,7 @@ use group::Group;
 use guard::Guard;
 use memory::{Excess, Watch};
 use moso_client::{Command, Stop};
+use moso_data::environment::is_machine_specific;
 use nix::sys::signal::Signal;
 use printed::Printed;
 use rest::Rest;
@@ -56,6 +58,13 @@ const IDLE: Duration = Duration::from_secs(86_400);
 /// The worker's own variables, which name its cluster and hold its credentials.
 static OWN_SETTINGS: LazyLock<Vec<OsString>> = LazyLock::new(|| {
     std::env::vars_os().map(|(name, _)| name).filter(|name| name.as_encoded_bytes().starts_with(b"MOSO_")).collect()
+});
+
+/// The worker's variables that a job with its submitter's environment must not see. `PATH` and `HOME` stay for the
+/// container runtime, and are otherwise replaced by the job's own.
+static REPLACED: LazyLock<Vec<OsString>> = LazyLock::new(|| {
+    let stays = |name: &str| matches!(name, "PATH" | "HOME") || !name.starts_with("MOSO_") && is_machine_specific(name);
+    std::env::vars_os().map(|(name, _)| name).filter(|name| !name.to_str().is_some_and(stays)).collect()
 });
 
 /// Why a process ended.
@@ -121,6 +130,8 @@ type WaitListener<'a> = Box<dyn Fn(Option<&str>) + Send + Sync + 'a>;
 pub struct Process<'a> {
     command: &'a Command,
     env: Vec<(&'a str, String)>,
+    /// Variables of this program that the command does not inherit.
+    unset: &'static [OsString],
     wall_time: Option<Duration>,
     guard: Option<&'a Guard>,
     on_usage: UsageListener<'a>,
@@ -144,6 +155,7 @@ impl<'a> Process<'a> {
         Process {
             command,
             env: Vec::new(),
+            unset: &OWN_SETTINGS,
             wall_time: None,
             guard: None,
             on_usage: Box::new(|_, _| {}),
@@ -163,6 +175,12 @@ impl<'a> Process<'a> {
     /// Sets an environment variable, which takes precedence over those of the command.
     pub fn env(mut self, name: &'a str, value: impl ToString) -> Self {
         self.env.push((name, value.to_string()));
+        self
+    }
+
+    /// Passes on only those of this program's variables that describe the machine.
+    pub(crate) fn replaces_environment(mut self, replaces: bool) -> Self {
+        self.unset = if replaces { &REPLACED } else { &OWN_SETTINGS };
         self
     }
 
@@ -261,6 +279,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     let Process {
         command,
         env,
+        unset,
         wall_time,
         guard,
         on_usage,
@@ -276,7 +295,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         suspension,
     } = process;
     let started = Instant::now();
-    let (mut group, pipe, stderr) = spawn(command, &env, (input, files), guard)?;
+    let (mut group, pipe, stderr) = spawn(command, (&env, unset), (input, files), guard)?;
     let mut printed = Printed::new(pipe, log).with_stderr(stderr);
     let (mut exit, mut rest) = (Exit::of(&group.child)?, Rest::new(&outputs, idle_max, &on_wait));
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
@@ -411,7 +430,7 @@ fn grace(stop: Stop) -> Duration {
 /// Starts the command with a pipe for its output. If neither stream has a file, the standard error gets a second pipe.
 fn spawn<'a>(
     command: &Command,
-    env: &[(&str, String)],
+    (env, unset): (&[(&str, String)], &[OsString]),
     (input, files): (Option<OwnedFd>, [Option<&File>; 2]),
     guard: Option<&'a Guard>,
 ) -> io::Result<(Group<'a>, pipe::Receiver, Option<pipe::Receiver>)> {
@@ -435,7 +454,7 @@ fn spawn<'a>(
         .split_first()
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the command is empty"))?;
     let mut process = std::process::Command::new(program);
-    for name in &*OWN_SETTINGS {
+    for name in unset {
         process.env_remove(name);
     }
     process

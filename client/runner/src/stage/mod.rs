@@ -44,6 +44,8 @@ pub struct Stage<'a> {
     pub command: Command,
     /// The container in which the command runs.
     pub image: Option<String>,
+    /// The command's variables include its submitter's environment.
+    pub inherits: bool,
     cache: &'a TaskCache,
     /// The storage of the job's queue in Rucio.
     site: Option<&'a str>,
@@ -67,10 +69,14 @@ impl<'a> Stage<'a> {
         cache: &'a TaskCache,
         site: Option<&'a str>,
     ) -> std::result::Result<Self, JobOutcome> {
-        let (command, image) = (std::mem::take(&mut staged.command), staged.image.take());
+        let (mut command, image) = (std::mem::take(&mut staged.command), staged.image.take());
+        let inherits = staged.inherited.is_some();
+        for (name, value) in staged.inherited.take().into_iter().flatten() {
+            command.env.entry(name).or_insert(value);
+        }
         let (folders, inputs, parameters, streams, outputs, built, sent) = Default::default();
         let mut stage =
-            Stage { command, image, cache, site, folders, inputs, parameters, streams, outputs, built, sent };
+            Stage { command, image, inherits, cache, site, folders, inputs, parameters, streams, outputs, built, sent };
         if staged == StagedCommand::default() {
             return Ok(stage);
         }
@@ -101,6 +107,11 @@ impl<'a> Stage<'a> {
         let numbers = stage.numbers(job, &staged).await.map_err(failed)?;
         if has_files || staged.fills || !numbers.is_empty() {
             stage.fill(job, &numbers).map_err(refused)?;
+        }
+        if let Some(cwd) = stage.command.cwd.as_mut().filter(|_| staged.fills_cwd) {
+            let mut values = Values::default();
+            (values.inputs, values.parameters, values.index) = (&stage.inputs.files, &stage.parameters, job.index);
+            *cwd = values.fill_directory(cwd).map_err(refused)?;
         }
         Ok(stage)
     }
