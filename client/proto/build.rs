@@ -9,8 +9,20 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
 #[cfg(feature = "messages")]
 fn compile() -> Result<(), Box<dyn std::error::Error>> {
-    let names =
-        ["jobs", "tasks", "workers", "admin", "sites", "provision", "backup", "files", "login", "calls", "schedules"];
+    let names = [
+        "jobs",
+        "tasks",
+        "workers",
+        "admin",
+        "sites",
+        "provision",
+        "backup",
+        "files",
+        "login",
+        "calls",
+        "schedules",
+        "output",
+    ];
     let files = protox::compile(names.map(|name| format!("{name}.proto")), ["proto"])?;
     let descriptors = std::path::Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin");
     std::fs::write(descriptors, protox::prost::Message::encode_to_vec(&files))?;

@@ -97,7 +97,7 @@ pub use typed::{
     Context, JobError, JobHandle, JobKind, JobOptions, JobState, JobStatus, OutputError, Queue, TestJob, TraceContext,
     TypedWorker,
 };
-pub use worker::job::{Job, Phase};
+pub use worker::job::{Job, LiveOutput, Phase};
 pub use worker::lifetime::Leaving;
 pub use worker::machine::{control_group_limits, this_machine};
 pub use worker::outcome::JobOutcome;

@@ -6,9 +6,10 @@ use crate::limits::{FRAME_RESULTS_MAX, FRAMES_ASIDE_MAX, LEASE_WAIT_MAX, UNACKED
 use crate::net::retry::{Backoff, by_code};
 use crate::net::tls::Token;
 use crate::net::wire::{NodeRef, Wire};
+use moso_proto::output::{LOST_OUTPUTS_MAX, READS_MAX};
 use moso_proto::v1::{
-    Fault, Heartbeat, Hello, JobResult, Lease, LeaseReply, LeaseRequest, Measures, NodeFrame, ResultAck, WorkerFrame,
-    WorkerStatus,
+    Fault, Heartbeat, Hello, JobResult, Lease, LeaseReply, LeaseRequest, LostOutput, Measures, NodeFrame, OutputAnswer,
+    ResultAck, WorkerFrame, WorkerStatus,
 };
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
 use rand::Rng;
@@ -111,6 +112,11 @@ pub struct Session {
     measures: Measures,
     /// For the next frame.
     status: Option<WorkerStatus>,
+    /// Whether the session's owner answers queries for output.
+    serves_output: bool,
+    /// Output that has not been sent yet.
+    output_answers: Vec<OutputAnswer>,
+    lost_outputs: Vec<LostOutput>,
     /// Frames that arrived while a call waited for another one.
     aside: VecDeque<NodeFrame>,
 }
@@ -121,8 +127,12 @@ impl Client {
     /// # Errors
     /// [`Error::Unreachable`] if no node accepts it within the retry budget.
     pub async fn session(&self, options: SessionOptions) -> Result<Session> {
+        self.open_session(options, false).await
+    }
+
+    pub(crate) async fn open_session(&self, options: SessionOptions, serves_output: bool) -> Result<Session> {
         let number = rand::rng().random_range(1..=u64::MAX);
-        let hello = Hello { session: number, worker: options.worker.clone(), key: 0 };
+        let hello = Hello { session: number, worker: options.worker.clone(), key: 0, serves_output };
         let wire = Wire::open(self.clone(), options.node.clone(), hello).await?;
         Ok(Session {
             client: self.clone(),
@@ -141,6 +151,9 @@ impl Client {
             again: Vec::new(),
             measures: Measures::default(),
             status: None,
+            serves_output,
+            output_answers: Vec::new(),
+            lost_outputs: Vec::new(),
             aside: VecDeque::new(),
         })
     }
@@ -300,6 +313,7 @@ impl Session {
     /// [`Error::Disconnected`] if the stream was lost. Only the last frame is lost then.
     pub async fn close(mut self) -> Result<()> {
         let heartbeat = self.settles().then(|| self.numbered_heartbeat(Heartbeat::default(), true));
+        self.send_output().await?;
         self.wire.send(WorkerFrame { heartbeat, drained: true, ..WorkerFrame::default() }).await?;
         self.wire.close();
         // The node closes the stream. If it does not, dropping it does.
@@ -311,6 +325,36 @@ impl Session {
     /// Has the next turn say this, even if it is empty.
     pub(crate) fn say(&mut self, status: WorkerStatus) {
         self.status = Some(status);
+    }
+
+    /// Queues an answer for [`send_output`](Self::send_output).
+    pub(crate) fn answer(&mut self, answer: OutputAnswer) {
+        if self.output_answers.len() == READS_MAX {
+            // The node has given up on an earlier query, or it would not have sent another.
+            self.output_answers.remove(0);
+        }
+        self.output_answers.push(answer);
+    }
+
+    /// Queues the output of a lost attempt, unless a whole frame of them is waiting.
+    pub(crate) fn keep_output(&mut self, lost: LostOutput) {
+        if self.lost_outputs.len() < LOST_OUTPUTS_MAX {
+            self.lost_outputs.push(lost);
+        }
+    }
+
+    pub(crate) fn has_output(&self) -> bool {
+        !self.output_answers.is_empty() || !self.lost_outputs.is_empty()
+    }
+
+    /// Sends the queued output in a frame of its own.
+    pub(crate) async fn send_output(&mut self) -> Result<()> {
+        if !self.has_output() {
+            return Ok(());
+        }
+        let (output_answers, lost_outputs) =
+            (std::mem::take(&mut self.output_answers), std::mem::take(&mut self.lost_outputs));
+        self.wire.send(WorkerFrame { output_answers, lost_outputs, ..WorkerFrame::default() }).await
     }
 
     /// Number of frames that can be sent without waiting.
@@ -345,13 +389,20 @@ impl Session {
 
     /// Opens a new stream for [`attach`](Self::attach).
     pub(crate) fn new_wire(&self) -> impl Future<Output = Result<Wire>> + Send + 'static {
-        let hello = Hello { session: self.number, worker: self.options.worker.clone(), key: self.key };
+        let hello = Hello {
+            session: self.number,
+            worker: self.options.worker.clone(),
+            key: self.key,
+            serves_output: self.serves_output,
+        };
         Wire::open(self.client.clone(), self.options.node.clone(), hello)
     }
 
     /// Continues on a new stream.
     pub(crate) async fn attach(&mut self, wire: Wire) -> Result<()> {
         self.wire = wire;
+        // The new stream reuses the numbers of queries.
+        self.output_answers.clear();
         self.again.clear();
         let results = self.unacked.values().cloned().collect();
         // Answers that were not read from the old stream are lost.

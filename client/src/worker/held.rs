@@ -120,6 +120,11 @@ impl Held {
         self.entries.contains_key(&id)
     }
 
+    /// What an attempt has reported, if it is held.
+    pub fn progress_of(&self, id: u64, attempt: u32) -> Option<&Progress> {
+        self.entries.get(&id).filter(|entry| entry.attempt == attempt).map(|entry| &*entry.progress)
+    }
+
     /// Whether a job must be kept apart from those that are held: see [`suspects`].
     pub fn conflicts_with(&self, lease: &Lease, slots: usize) -> bool {
         let all_lost = self.suspects.values().copied();
@@ -174,6 +179,7 @@ impl Held {
             memory_peak_kib: AtomicU64::new(0),
             waits: Default::default(),
             work: Default::default(),
+            output: Default::default(),
             changed: self.progress_changed.clone(),
         });
         let ttl = Duration::from_millis(lease.ttl_ms.into());

@@ -1,13 +1,14 @@
 //! A leased job, as the worker's closure sees it.
 
 use super::confirmation::Confirmation;
+use super::output::Buffer;
 use super::signal::{Signal, Stop};
 use bytes::Bytes;
 use moso_proto::counts::Counts;
 use moso_proto::progress::MESSAGE_BYTES_MAX;
 use moso_proto::v1::{JobProgress, Lease, Resources};
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 
@@ -35,6 +36,25 @@ pub(crate) struct Progress {
     pub work: Mutex<Option<Box<JobProgress>>>,
     /// Tells the worker that `work` has changed.
     pub changed: Arc<Notify>,
+    /// Allocated when the job first prints or is watched.
+    pub output: Mutex<Option<Box<Buffer>>>,
+}
+
+impl Progress {
+    pub fn output(&self) -> MutexGuard<'_, Option<Box<Buffer>>> {
+        self.output.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Takes the output of a running job: see [`Job::live_output`].
+#[derive(Clone, Debug)]
+pub struct LiveOutput(Arc<Progress>);
+
+impl LiveOutput {
+    /// Adds to the output. This only copies to a buffer, from which the oldest output is discarded.
+    pub fn append(&self, bytes: &[u8]) {
+        self.0.output().get_or_insert_default().append(bytes);
+    }
 }
 
 /// A leased job.
@@ -195,6 +215,12 @@ impl Job {
     /// is only an estimate from the task's scouts.
     pub fn memory_limit_mib(&self) -> u32 {
         self.memory_limit_mib.unwrap_or(self.needs.memory_mib)
+    }
+
+    /// A handle for output that users can watch with `moso logs -f` while the job runs. It leaves the worker only on
+    /// request. Its end is stored with the result, unless that has its own [output](crate::JobOutcome::output).
+    pub fn live_output(&self) -> LiveOutput {
+        LiveOutput(self.progress.clone())
     }
 
     /// Reports the job's phase with the next heartbeat. Initially it is [`Phase::Running`].

@@ -10,6 +10,7 @@ pub(crate) mod job;
 pub(crate) mod lifetime;
 pub(crate) mod machine;
 pub(crate) mod outcome;
+mod output;
 mod prefetch;
 mod restraint;
 mod run;
@@ -307,7 +308,7 @@ impl Worker {
         self.client.pool().move_to(&thread);
         let (handlers, serving) = handlers::serve(handler, self.cancel_grace, move |why| on_leave(why));
         let main_loop = async move {
-            let session = self.client.session(self.session.clone()).await?;
+            let session = self.client.open_session(self.session.clone(), true).await?;
             Run::new(self, session, handlers).until_drained().await
         };
         // Unlike a `JoinHandle`, a set aborts its task when this future is dropped.

@@ -45,7 +45,9 @@ impl Router {
         for (key, value) in rows {
             let shard = match &key {
                 Key::Worker(worker) | Key::Took { worker, .. } => self.shard_of_worker(worker),
-                Key::Attempt { job, .. } | Key::Named { job, .. } => JobId(*job).shard().map_or(0, |shard| shard.0),
+                Key::Attempt { job, .. } | Key::Named { job, .. } | Key::LostOutput { job, .. } => {
+                    JobId(*job).shard().map_or(0, |shard| shard.0)
+                }
             };
             let rows = by_shard.entry(shard).or_default();
             if let Key::Attempt { job, .. } = key {

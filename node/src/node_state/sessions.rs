@@ -1,21 +1,30 @@
 //! Worker sessions connected to this node.
 
+pub mod reads;
+
 use crate::model::hints::WorkerSignal;
-use moso_proto::v1::Leave;
+use moso_proto::v1::{Leave, OutputChunk, OutputRequest};
+use moso_queue::Fault;
 use parking_lot::Mutex;
+use reads::OutputRead;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 /// A message to a worker's stream.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 pub enum Push {
     Signal(WorkerSignal),
     /// The worker should connect to another node.
     Drain,
     /// Somebody has asked the worker to end.
     Leave(Leave),
+    /// Somebody wants the output of one of its jobs.
+    Read(Box<OutputRead>),
 }
+
+/// How long a worker may take to answer a read of output. It answers from memory.
+pub const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Maximum messages queued for a worker's stream. More are dropped, and repeated in the reply to the next heartbeat.
 pub const PUSHES: usize = 1_024;
@@ -82,6 +91,16 @@ impl Sessions {
     /// Like [`tell`](Self::tell), for any message.
     pub fn push(&self, session: u64, push: Push) -> bool {
         self.open.lock().sessions.get(&session).map(|stream| stream.pushes.try_send(push)).is_some()
+    }
+
+    /// Asks the worker with the request's session for output. It counts as unreachable unless it is connected here.
+    pub async fn read_output(&self, request: OutputRequest) -> Result<OutputChunk, Fault> {
+        let (reply, answer) = oneshot::channel();
+        self.push(request.session, Push::Read(Box::new(OutputRead { request, reply })));
+        match tokio::time::timeout(READ_TIMEOUT, answer).await {
+            Ok(Ok(answer)) => answer,
+            Ok(Err(_)) | Err(_) => Ok(OutputChunk::default()),
+        }
     }
 
     /// Tells all workers, and those that connect later, that the node is stopping.

@@ -5,7 +5,7 @@ mod answers;
 use crate::cluster::hints;
 use crate::model::hint_frame::HintFrame;
 use crate::model::lease::{self, call};
-use crate::model::rpc::encode_fault;
+use crate::model::rpc::{Call as _, encode_fault};
 use crate::net::peer::{ANSWER_OK, PeerHandler};
 use crate::node_state::rejections::Rejections;
 use crate::node_state::sessions::Sessions;
@@ -15,6 +15,7 @@ use crate::shards::mailbox::{Mailbox, reactor_of};
 use crate::shards::snapshot::receiver::Receiver;
 use answers::Incoming;
 use bytes::Bytes;
+use moso_proto::v1::OutputRequest;
 use moso_queue::Fault;
 use moso_queue::records::command::is_submission;
 use moso_shard::wire;
@@ -82,7 +83,7 @@ impl PeerHandler for Handler {
         match kind {
             _ if calls::is_proposal(kind) && is_submission(body) => 50,
             call::LEASE | call::OLD_LEASE => 70,
-            _ if calls::is_read_or_write(kind) => 85,
+            _ if calls::is_read_or_write(kind) || kind == OutputRequest::FORMAT.kind => 85,
             _ => 100,
         }
     }

@@ -19,6 +19,7 @@ use crate::serve::api::files::FilesApi;
 use crate::serve::api::health::HealthApi;
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::api::login::LoginApi;
+use crate::serve::api::output::OutputApi;
 use crate::serve::api::provisioning::ProvisioningApi;
 use crate::serve::api::reflection;
 use crate::serve::api::sites::SitesApi;
@@ -42,6 +43,7 @@ use moso_proto::v1::attempts_server::AttemptsServer;
 use moso_proto::v1::backups_server::BackupsServer;
 use moso_proto::v1::files_server::FilesServer;
 use moso_proto::v1::jobs_server::JobsServer;
+use moso_proto::v1::live_output_server::LiveOutputServer;
 use moso_proto::v1::login_server::LoginServer;
 use moso_proto::v1::provisioning_server::ProvisioningServer;
 use moso_proto::v1::schedules_server::SchedulesServer;
@@ -204,6 +206,7 @@ async fn serve_api(
     let attempts = AttemptsServer::new(jobs.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
+    let output = OutputApi { jobs: jobs.clone(), router: router.clone(), sessions: sessions.clone() };
     let schedules = SchedulesServer::new(jobs.clone());
     let jobs = JobsServer::new(jobs)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -235,6 +238,7 @@ async fn serve_api(
         .add_service(tasks)
         .add_service(schedules)
         .add_service(attempts)
+        .add_service(LiveOutputServer::new(output))
         .add_service(workers)
         .add_service(admin)
         .add_service(sites)

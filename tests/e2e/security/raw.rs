@@ -74,7 +74,7 @@ pub async fn channel(cluster: &Cluster, node: usize) -> Channel {
 }
 
 pub fn hello(session: u64, key: u32) -> Hello {
-    Hello { session, worker: "raw".into(), key }
+    Hello { session, worker: "raw".into(), key, ..Hello::default() }
 }
 
 /// A worker whose session has any number and key.

@@ -14,7 +14,7 @@ use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use std::time::Instant;
 
 const SESSION: &str = "/moso.v1.Workers/Session";
-const METHODS: [&str; 34] = [
+const METHODS: [&str; 35] = [
     "Jobs/Submit",
     "Jobs/SubmitStream",
     "Jobs/Extend",
@@ -38,6 +38,7 @@ const METHODS: [&str; 34] = [
     "Tasks/FindDownstream",
     "Tasks/AwaitJobs",
     "Attempts/ListAttempts",
+    "LiveOutput/ReadOutput",
     "Workers/Session",
     "Admin/PutObject",
     "Admin/GetObject",
@@ -152,7 +153,7 @@ fn silent_sessions() -> Script {
 
 /// Endless heartbeats in sessions that do not read the answers.
 fn unread_sessions() -> Script {
-    let hello = Hello { session: rand::random::<u64>() | 1, worker: "attack".into(), key: 0 };
+    let hello = Hello { session: rand::random::<u64>() | 1, worker: "attack".into(), ..Hello::default() };
     let mut first = raw::hello(&[(INITIAL_WINDOW_SIZE, 0)]);
     let frame = WorkerFrame { hello: Some(hello), ..WorkerFrame::default() };
     raw::call(&mut first, 1, SESSION, &frame.encode_to_vec(), false);

@@ -7,8 +7,10 @@ use super::schedules::schedule;
 use bytes::Bytes;
 use moso_node::model::rpc::{Call, Format};
 use moso_node::shards::calls;
-use moso_node::shards::calls::{FindDownstream, GetSchedule, ListSchedules, Receive, ResumeTask};
+use moso_node::shards::calls::{FindDownstream, GetSchedule, ListSchedules, PutBatchRows, Receive, ResumeTask};
+use moso_proto::v1::{OutputChunk, OutputRequest};
 use moso_queue::Fault;
+use moso_queue::records::rows::batch::Key;
 use moso_queue::records::workflow::Outputs;
 
 /// Name, kind, request and reply in the released format, so these must not change. A number is a byte, `B*N` is a byte
@@ -153,6 +155,16 @@ pub(super) fn samples() -> impl Iterator<Item = (String, Vec<u8>)> {
         current("FindDownstream", &FindDownstream { upstream: [5, 6].into() }, &vec![7, 8]),
         current("GetSchedule", &GetSchedule { key: schedule().key }, &Some(schedule())),
         current("ListSchedules", &ListSchedules { from: schedule().key, one_owner: true, limit: 9 }, &vec![schedule()]),
+        current(
+            "OutputRequest",
+            &OutputRequest { job_id: 7, attempt: 2, offset: Some(3), session: 5, node: 1 },
+            &OutputChunk { status: 1, offset: 4, data: "text".into(), size: 8, session: 5, node: 1 },
+        ),
+        current(
+            "PutLostOutput",
+            &PutBatchRows { rows: vec![(Key::LostOutput { job: 7, attempt: 2 }, "text".into())] },
+            &(),
+        ),
         current("ResumeTask", &ResumeTask { task: 7, parent }, &()),
     ])
 }

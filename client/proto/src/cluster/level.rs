@@ -73,3 +73,6 @@ pub const SCHEDULES: u32 = 9;
 
 /// Since this level, a change of a task can replace the body type of its steps.
 pub const BODY_TYPE_CHANGES: u32 = 9;
+
+/// Since this level, nodes fetch the output of running jobs from workers, and keep that of jobs that were killed by force.
+pub const LIVE_OUTPUT: u32 = 9;

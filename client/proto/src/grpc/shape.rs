@@ -63,6 +63,8 @@ impl Shape for v1::WorkerFrame {
         list(&[6, 6], crate::progress::REPORTS_MAX, "progress reports"),
         list(&[7, 2], 1_000, "counts"),
         list(&[7, 3], 1_000, "counts"),
+        list(&[8], crate::output::READS_MAX, "chunks of output"),
+        list(&[9], crate::output::LOST_OUTPUTS_MAX, "outputs of lost attempts"),
     ];
 }
 
@@ -171,7 +173,7 @@ without_lists! {
     JobRequest TaskRequest PutObjectRequest ObjectKey ClusterRequest BackupRequest AuditRequest AuditList WorkersRequest
     SubmitReply SubmitAnswers JobView JobList TaskView TaskList Explanation ActReply AgainReply NodeFrame Object
     ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
-    ScheduleKey PauseScheduleRequest ListSchedulesRequest ScheduleList ScheduleView
+    ScheduleKey PauseScheduleRequest ListSchedulesRequest ScheduleList ScheduleView OutputRequest OutputChunk
     NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest MaxRunningRequest TaskIds
     StepBodyRequest StepBody
     DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers AwaitRequest JobEnds WorkerToken

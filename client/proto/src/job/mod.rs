@@ -3,6 +3,7 @@
 pub mod call;
 pub mod counts;
 pub mod history;
+pub mod output;
 pub mod progress;
 pub mod reason;
 pub mod requirements;

@@ -3,6 +3,7 @@
 mod leases;
 mod link;
 mod offer;
+mod output;
 mod results;
 mod turn;
 
@@ -15,6 +16,7 @@ use crate::worker::handlers::{Done, Handlers};
 use crate::worker::held::Held;
 use crate::worker::job::Job;
 use crate::worker::lifetime::Leaving;
+use crate::worker::output::EndedBuffers;
 use crate::worker::prefetch::Prefetch;
 use crate::worker::restraint::Restraint;
 use crate::worker::withheld::Withheld;
@@ -73,6 +75,7 @@ pub(super) struct Run {
     results: Vec<JobResult>,
     results_since: Option<Instant>,
     withheld: Withheld,
+    ended_output: EndedBuffers,
     asked_at: Instant,
     /// When jobs last arrived, and how long the last job to end had run.
     leased_at: Instant,
@@ -147,6 +150,7 @@ impl Run {
             results: Vec::new(),
             results_since: None,
             withheld: Withheld::default(),
+            ended_output: EndedBuffers::default(),
             asked_at: now,
             leased_at: now,
             last_run_time: Duration::MAX,
@@ -180,6 +184,7 @@ impl Run {
             self.move_if_due(now);
             self.refresh_nodes_if_due(now);
             self.send_turn(now).await;
+            self.send_output().await;
             self.leave_if_due(Instant::now());
             if self.has_given_up && self.is_done() {
                 break;
@@ -289,6 +294,9 @@ impl Run {
         }
         for command in &frame.commands {
             self.held.command(command);
+        }
+        for query in frame.output_queries {
+            self.on_output_query(query);
         }
         if let Some(ack) = frame.results {
             self.on_ack(ack, now);

@@ -21,6 +21,7 @@ impl Run {
         let ended = self.held.remove(id, attempt).expect("a job is held until its task has ended");
         let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
         let outcome = if ended.is_timed_out { outcome.timed_out() } else { outcome };
+        let outcome = self.save_output(id, attempt, &ended, outcome);
         self.last_run_time = took;
         self.offer_again(&ended, took);
         self.prefetch.ended(took, outcome.outcome() == Outcome::Finished && ended.spare_attempt, now);

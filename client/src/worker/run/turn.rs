@@ -53,6 +53,9 @@ impl Run {
             due(self.heartbeat_at);
         }
         self.status_at.into_iter().for_each(&mut due);
+        if self.session.has_output() {
+            due(now);
+        }
         if self.session.wants_again() {
             due(self.again_at);
         }
@@ -105,6 +108,17 @@ impl Run {
             return;
         }
         if let Err(error) = self.session.turn(turn).await {
+            self.on_broken(error);
+        }
+    }
+
+    /// Output is sent after the turn, so that heartbeats and results get the room in the stream first.
+    pub(super) async fn send_output(&mut self) {
+        if self.session.has_output()
+            && self.connecting.is_none()
+            && self.session.room() >= ROOM_MIN
+            && let Err(error) = self.session.send_output().await
+        {
             self.on_broken(error);
         }
     }

@@ -25,7 +25,7 @@
 //!                 31 | time | name              by expiry
 //!                 32 | task id | name           by the task that they were kept for
 //!                 33 | content 16 B | n u32     n-th chunk
-//! batch jobs      60 to 64                      see the module `batch`
+//! batch jobs      60 to 65                      see the module `batch`
 //! ```
 //!
 //! Numbers are big endian, and have 64 bits unless noted. Names have no control characters.

@@ -5,6 +5,7 @@ use crate::model::job_output::JobOutput;
 use crate::model::limits::RESULTS_BYTES_MAX;
 use crate::node_state::Counters;
 use crate::node_state::sessions::Push;
+use crate::node_state::sessions::reads::OutputReads;
 use crate::serve::status::invalid;
 use moso_proto::{Code, JobId, level, v1};
 use moso_queue::Fault;
@@ -212,8 +213,9 @@ pub fn merge(out: &mut v1::NodeFrame, part: v1::NodeFrame) {
 }
 
 /// Adds a message from another part of the node to an outgoing frame.
-pub fn push_into(out: &mut v1::NodeFrame, push: Push) {
+pub fn push_into(out: &mut v1::NodeFrame, push: Push, reads: &mut OutputReads) {
     match push {
+        Push::Read(read) => out.output_queries.extend(reads.begin(*read)),
         Push::Signal(WorkerSignal { job, attempt, gone: false, .. }) => out.commands.push(tobekilled(job, attempt)),
         Push::Signal(WorkerSignal { job, .. }) => out.heartbeat.get_or_insert_default().lost.push(job),
         Push::Drain => out.drain = true,

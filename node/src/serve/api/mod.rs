@@ -12,6 +12,7 @@ pub mod health;
 pub mod jobs;
 pub mod login;
 mod offer;
+pub mod output;
 pub mod provisioning;
 pub mod reflection;
 pub mod selector;

@@ -3,6 +3,7 @@
 
 mod acks;
 mod leasing;
+mod lost_output;
 mod progress;
 
 use super::caller::{caller, over_now};
@@ -16,6 +17,7 @@ use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
 use crate::model::limits::{CALL_BEGIN_MAX, SLOW_MAX, STREAM_WINDOW_BYTES};
 use crate::net::woken::{Woken, when_woken};
 use crate::node_state::registry::Seen;
+use crate::node_state::sessions::reads::OutputReads;
 use crate::node_state::sessions::{PUSHES, Push, STREAMS_MAX, Sessions};
 use crate::serve::gate::connection::Connection;
 use crate::serve::gate::{Gate, Held, Reason, share};
@@ -29,6 +31,7 @@ use moso_queue::Fault;
 use moso_queue::base::limits::RESULTS_MAX;
 use moso_queue::leader::rights::Principal;
 use moso_queue::records::command::{Command, JobResult};
+use parking_lot::Mutex;
 use progress::InProgress;
 use prost::Message as _;
 use std::collections::BTreeMap;
@@ -72,6 +75,7 @@ pub struct WorkersApi {
     sessions: Arc<Sessions>,
     gate: Arc<Gate>,
     settling: Arc<Semaphore>,
+    storing_output: Arc<Semaphore>,
 }
 
 impl WorkersApi {
@@ -82,7 +86,9 @@ impl WorkersApi {
         sessions: Arc<Sessions>,
         gate: Arc<Gate>,
     ) -> Self {
-        WorkersApi { router, guard, dispatcher, sessions, gate, settling: Arc::new(Semaphore::new(SETTLING_MAX)) }
+        let settling = Arc::new(Semaphore::new(SETTLING_MAX));
+        let storing_output = Arc::new(Semaphore::new(lost_output::STORING_MAX));
+        WorkersApi { router, guard, dispatcher, sessions, gate, settling, storing_output }
     }
 }
 
@@ -175,6 +181,7 @@ impl WorkersApi {
             seen: seen.clone(),
             who,
             requests: Requests::default(),
+            reads: Mutex::new(OutputReads::new(hello.serves_output)),
         });
         let result = session.run(first, inbound, &mut pushed, send).await;
         self.sessions.close(own, ticket);
@@ -195,6 +202,7 @@ struct Session {
     seen: Arc<Seen>,
     who: Arc<Principal>,
     requests: Requests,
+    reads: Mutex<OutputReads>,
 }
 
 impl Session {
@@ -232,7 +240,7 @@ impl Session {
                 },
                 Some(part) = parts.next() => merge(&mut out, part),
                 () = acks.due() => {}
-                Some(push) = pushed.recv() => push_into(&mut out, push),
+                Some(push) = pushed.recv() => push_into(&mut out, push, &mut self.reads.lock()),
                 (reply, leased) = poll_fn(|_| leasing.poll()) => (out.lease, leases) = (Some(reply), leased),
             }
             // Everything else that is ready shares the frame.
@@ -245,7 +253,7 @@ impl Session {
                 (out.lease, leases) = (Some(reply), leased);
             }
             while let Ok(push) = pushed.try_recv() {
-                push_into(&mut out, push);
+                push_into(&mut out, push, &mut self.reads.lock());
             }
             if let Some(out) = acks.pass(out, reading)
                 && !self.give(out, leases, send, &mut leasing).await
@@ -316,6 +324,8 @@ impl Session {
         if let Some(status) = frame.status {
             self.seen.says(offer::status(status)?, self.api.now_ms());
         }
+        frame.output_answers.into_iter().for_each(|answer| self.reads.lock().answer(answer));
+        frame.lost_outputs.into_iter().try_for_each(|lost| self.keep_lost_output(lost))?;
         if !frame.results.is_empty() {
             self.seen.ends(frame.results.len());
             let bytes = frame.results.iter().map(prost::Message::encoded_len).sum();

@@ -45,8 +45,8 @@ impl Kind {
             | "Cluster" | "FindTasks" | "GetInputs" | "GetStepBody" => {
                 Kind { share: share::LISTS, bytes: LIST_BYTES, ..question }
             }
-            // It mostly waits, and its reply is small for a list.
-            "AwaitJobs" => Kind { bytes: 4 * STREAM_BYTES, ..question },
+            // These mostly wait, and their replies are small for a list.
+            "AwaitJobs" | "ReadOutput" => Kind { bytes: 4 * STREAM_BYTES, ..question },
             "DryRun" | "FindDownstream" | "ListAttempts" | "ListSchedules" => {
                 Kind { share: share::LISTS, bytes: LIST_BYTES, ..question }
             }

@@ -14,6 +14,7 @@ use crate::shards::{bootstrap, query, snapshot};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use moso_proto::Code;
+use moso_proto::v1::OutputRequest;
 use moso_queue::Fault;
 use moso_queue::dispatch::caps::QuotaCall;
 use moso_queue::records::command::Command;
@@ -114,6 +115,13 @@ impl Answer for ListWorkers {
 impl Answer for StopCall {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         Ok(node.local.node_state.registry.stop(&self, &node.sessions))
+    }
+}
+
+#[tonic::async_trait]
+impl Answer for OutputRequest {
+    async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
+        node.sessions.read_output(self).await
     }
 }
 

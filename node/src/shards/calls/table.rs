@@ -93,6 +93,7 @@ calls! {
     43: snapshot::Done => ();
     44: Chunk => bool;
     45: ChunkRequest => UploadPart;
+    46: v1::OutputRequest as protobuf => v1::OutputChunk as protobuf;
 
     64 Read: MetaQueryCall => Vec<Object>;
     65 Read: GetJob => v1::JobView as protobuf;

@@ -51,6 +51,7 @@ impl ShardQuery<'_> {
             view.batch_jobs = batch_jobs::of_job(&archive.store, view.job_id)?;
             archive.add_log(&mut view, seq)?;
             archive.add_attempts(&mut view, seq)?;
+            archive.add_lost_output(&mut view)?;
             Ok(view)
         })
         .await

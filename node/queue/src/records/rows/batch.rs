@@ -9,10 +9,13 @@
 //!                     61 | name 0 | job id | attempt u32     an attempt that it took
 //! the job's shard     62 | job id | attempt u32 | source u8  what one source has said of an attempt's batch job
 //!                     63 | name 0 | job id                   by worker or batch id
+//!                     65 | job id | attempt u32              the end of the output of an attempt without a result
 //! both                64 | time | key                        when a leader last found that a row is needed
 //! ```
 //!
 //! Each source has a row of its own, so no writer has to read what another one wrote.
+//!
+//! The output of a lost attempt is among these rows because it, too, arrives after its job has ended, and is deleted with it.
 
 use super::{Row, named, numbered, with};
 use crate::base::codec::encode_value;
@@ -25,6 +28,7 @@ const TOOK: u8 = 0x61;
 const ATTEMPT: u8 = 0x62;
 const NAMED: u8 = 0x63;
 const CHECKED: u8 = 0x64;
+const LOST_OUTPUT: u8 = 0x65;
 
 /// Who has described an attempt's batch job. What a later source says replaces what an earlier one has said.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -42,6 +46,7 @@ pub enum Key {
     Took { worker: Box<str>, job: u64, attempt: u32 },
     Attempt { job: u64, attempt: u32, source: Source },
     Named { name: Box<str>, job: u64 },
+    LostOutput { job: u64, attempt: u32 },
 }
 
 impl Key {
@@ -54,6 +59,7 @@ impl Key {
             Key::Attempt { job, attempt, source } => {
                 with(with(numbered(ATTEMPT, *job), &attempt.to_be_bytes()), &[*source as u8])
             }
+            Key::LostOutput { job, attempt } => with(numbered(LOST_OUTPUT, *job), &attempt.to_be_bytes()),
             Key::Named { name, job } => with(named(NAMED, &[name]), &job.to_be_bytes()),
         }
     }
@@ -110,7 +116,7 @@ impl Checked {
 /// A change of these rows.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Change {
-    /// New rows. A value is an encoded `BatchJob` of the API, or empty in an index.
+    /// New rows. A value is an encoded `BatchJob` of the API, the output of a lost attempt, or empty in an index.
     pub add: Vec<(Key, Bytes)>,
     pub replace: Vec<(Key, Bytes)>,
     /// Rows that are still needed.

@@ -106,3 +106,4 @@ impl OldFormat for FindDownstream {}
 impl OldFormat for ResumeTask {}
 impl OldFormat for GetSchedule {}
 impl OldFormat for ListSchedules {}
+impl OldFormat for v1::OutputRequest {}

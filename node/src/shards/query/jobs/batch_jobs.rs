@@ -109,7 +109,7 @@ pub async fn sweep_batch_jobs(local: &LocalShards, shard: u16, span_ms: u64) -> 
 /// The job of this shard with which a row stays.
 fn job_of(key: &Key) -> Option<JobId> {
     match *key {
-        Key::Attempt { job, .. } | Key::Named { job, .. } => Some(JobId(job)),
+        Key::Attempt { job, .. } | Key::Named { job, .. } | Key::LostOutput { job, .. } => Some(JobId(job)),
         Key::Worker(_) | Key::Took { .. } => None,
     }
 }
@@ -121,7 +121,7 @@ fn is_needed(store: &StateStore, row: &Checked, oldest_ms: u64) -> Result<bool, 
             let report = get(store, &Key::Worker(worker.clone()))?.map(decode_batch_job).transpose()?;
             Ok(row.since_ms >= oldest_ms && report.is_some_and(|report| !report.has_ended()))
         }
-        Key::Attempt { job, .. } | Key::Named { job, .. } => {
+        Key::Attempt { job, .. } | Key::Named { job, .. } | Key::LostOutput { job, .. } => {
             Ok(store.ended(EndedKind::Job, JobId(*job).seq(), ALL_DAYS).map_err(Error::into_fault)?.is_some())
         }
     }

@@ -60,7 +60,7 @@ impl Archive {
                 return Ok((items, Some(at)));
             }
             let seq = step.first() + u64::from(at);
-            let item = match window.records.get(&at) {
+            let mut item = match window.records.get(&at) {
                 Some(record) => self.matching_job(filter, seq, record.clone())?,
                 None if window.unmade.binary_search(&at).is_ok() && filter.class(class, 0) => {
                     let view = || views::unmade_job(self.shard, (window.task.task.seq, step), class, seq, &self.meta);
@@ -68,6 +68,7 @@ impl Archive {
                 }
                 None => None,
             };
+            item.iter_mut().try_for_each(|job| self.add_lost_output(job))?;
             bytes += item.as_ref().map_or(0, |job| job.encoded_len());
             items.extend(item);
         }
