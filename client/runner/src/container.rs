@@ -1,14 +1,18 @@
 //! Runs a command in a container, under Apptainer or Singularity.
 
+use crate::process::Process;
 use moso_client::Command;
 use rustix::fs::Access;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 /// Maximum number of folders that are mounted one by one. If there are more, their parents are.
 const MOUNTS_MAX: usize = 32;
 /// Mounting these would replace the image's programs.
 const SYSTEM: [&str; 6] = ["/bin", "/etc", "/lib", "/lib64", "/sbin", "/usr"];
+/// A runtime on a busy shared file system is slow to start.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A container runtime.
 pub struct Runtime {
@@ -33,6 +37,23 @@ impl Runtime {
                 prefix,
             })
         })
+    }
+
+    /// The runtime on the `PATH`, unless it is so old that every job would fail.
+    pub async fn find_supported() -> Option<Runtime> {
+        let runtime = Runtime::find()?;
+        let command = Command::new([runtime.program.as_str(), "--version"]);
+        let ended = Process::new(&command).wall_time(VERSION_TIMEOUT).run(std::future::pending()).await;
+        let output = ended.map(|ended| ended.output).unwrap_or_default();
+        if let Some(version) = String::from_utf8_lossy(&output).lines().find(|line| is_too_old(line)) {
+            tracing::warn!(
+                "this worker will not take jobs with an image: {} is {version}, but Apptainer 1.1 or SingularityCE 3.10 \
+                 is required",
+                runtime.program
+            );
+            return None;
+        }
+        Some(runtime)
     }
 
     /// The command that writes an image from a registry to a file.
@@ -71,6 +92,12 @@ impl Runtime {
         }
         // The image comes from the job's body, and must not be read as an option.
         argv.push(if image.starts_with('-') { format!("./{image}") } else { image.to_owned() });
+        // The runtime refuses to override HOME, and its --home option would also change what is mounted.
+        if let Some(home) = command.env.get("HOME").filter(|home| std::env::var("HOME").ok().as_ref() != Some(*home)) {
+            argv.extend(
+                ["/bin/sh", "-c", r#"export HOME="$1"; shift; exec "$@""#, "sh", home.as_str()].map(str::to_owned),
+            );
+        }
         argv.extend(command.argv.iter().cloned());
         // The runtime sets those with its prefix by a script, which gives up at a name that a shell does not allow.
         let outside = |name: &String| if is_identifier(name) { format!("{}{name}", self.prefix) } else { name.clone() };
@@ -79,6 +106,17 @@ impl Runtime {
         let own = command.env.get_key_value("TMPDIR").map(|(name, value)| (name.clone(), value.clone()));
         Command { argv, env: env.chain(own).collect(), cwd }
     }
+}
+
+/// Whether a line such as `apptainer version 1.0.3` names a version without `--no-eval`.
+fn is_too_old(line: &str) -> bool {
+    let (version, oldest) = match line.split_once(" version ") {
+        Some(("apptainer", version)) => (version, (1, 1)),
+        Some((name, version)) if name.to_lowercase().starts_with("singularity") => (version, (3, 10)),
+        _ => return false,
+    };
+    let mut numbers = version.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
+    numbers.next().zip(numbers.next()).is_some_and(|found| found < oldest)
 }
 
 /// Whether a working folder is the image's own, and not one of this machine.
@@ -132,6 +170,25 @@ mod tests {
         assert_eq!(
             Vec::from_iter(outermost(many.collect())),
             ["/data/2026", "/data/run1", "/home/a"].map(PathBuf::from)
+        );
+    }
+
+    #[test]
+    fn a_job_can_set_its_home_directory() {
+        let runtime = Runtime { program: "apptainer".into(), prefix: "ENV_" };
+        let mut command = Command::new(["printenv", "HOME"]);
+        command.env.insert("HOME".into(), "/my $home".into());
+        let argv = runtime.wrap(&command, "x.sif", BTreeSet::new(), None).argv;
+        let inside = argv.rsplit(|word| word == "x.sif").next().unwrap();
+        assert_eq!(std::process::Command::new(&inside[0]).args(&inside[1..]).output().unwrap().stdout, b"/my $home\n");
+    }
+
+    #[test]
+    fn old_runtimes_are_recognised() {
+        assert_eq!(["apptainer version 1.0.3", "singularity version 3.8.7-1.el7"].map(is_too_old), [true; 2]);
+        assert_eq!(
+            ["apptainer version 1.1.0", "singularity-ce version 3.10.0", "a wrapper"].map(is_too_old),
+            [false; 3]
         );
     }
 }

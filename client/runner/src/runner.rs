@@ -325,11 +325,14 @@ impl Runner {
         let pythons = Python::find(&self.pythons).await.map_err(Error::Invalid)?;
         self.offer.tags.extend(pythons.iter().map(Python::tag));
         let seen = queues.values().flat_map(|queue| queue.config().folders()).filter(|(_, folder)| folder.is_dir());
-        let (runtime, is_in_allocation) = (Runtime::find(), self.allocation.is_some());
+        let (runtime, is_in_allocation) = (Runtime::find_supported().await, self.allocation.is_some());
         self.offer
             .tags
             .extend(seen.map(|(tag, _)| tag.to_owned()).chain(runtime.as_ref().map(|_| Requirement::Containers.tag())));
-        let found = self.allocation.as_ref().map_or_else(gpus::find, |allocation| allocation.gpus.clone());
+        let found = match &self.allocation {
+            Some(allocation) => allocation.gpus.clone(),
+            None => gpus::find().await,
+        };
         let gpus = self.limits.gpus(found, is_in_allocation);
         let worker =
             self.worker(&folder, self.limits.offers(Resources { disk_mib, ..this_machine() }, allowed), gpus.len());

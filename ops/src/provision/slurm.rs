@@ -132,7 +132,7 @@ impl BatchSystem for Slurm {
         let is_foreign = ["SLURM_", "SQUEUE_", "SCANCEL_"].iter().any(|start| variable.starts_with(start));
         is_foreign && !["SLURM_CONF", "SLURM_CONF_SERVER", "SLURM_JWT"].contains(&variable)
             || OVERRIDING.contains(&variable)
-            || ["CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES"].contains(&variable)
+            || ["CUDA_VISIBLE_DEVICES", "ROCR_VISIBLE_DEVICES", "ZE_AFFINITY_MASK"].contains(&variable)
     }
 
     fn submit(&self) -> Call {

@@ -1,16 +1,24 @@
 //! Finds the GPUs, and gives each job its own.
 
+use crate::process::Process;
+use moso_client::Command;
 use rustix::fs::Access;
 use std::collections::BTreeSet;
 use std::fs::{read_dir, read_to_string};
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
 
 const CUDA: &str = "CUDA_VISIBLE_DEVICES";
 const ROCR: &str = "ROCR_VISIBLE_DEVICES";
 const HIP: &str = "HIP_VISIBLE_DEVICES";
 /// With AMD's driver, these and [`CUDA`] choose among the devices that [`ROCR`] leaves.
 const OTHERS: [&str; 2] = [HIP, "GPU_DEVICE_ORDINAL"];
+const INTEL: &str = "ZE_AFFINITY_MASK";
+/// An empty [`INTEL`] mask shows all devices, so a job without GPUs gets an index that does not exist.
+const INTEL_NONE: &str = "10000";
+/// The first use of NVIDIA's driver initialises every GPU, which can take seconds for each.
+const DRIVER_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The devices in a list such as `0,1`. As for CUDA, it ends at a word that stands for none.
 pub fn list(text: &str) -> Vec<String> {
@@ -25,7 +33,7 @@ pub fn named(variable: &dyn Fn(&str) -> Option<String>) -> Option<Vec<String>> {
     let of = |name| variable(name).map(|text| list(&text));
     match is_amd(variable) {
         true => chosen(of(ROCR), of(HIP).or_else(|| of(CUDA))),
-        false => of(CUDA).or_else(|| of(ROCR)),
+        false => of(CUDA).or_else(|| of(ROCR)).or_else(|| of(INTEL).filter(|_| !Path::new("/dev/nvidiactl").exists())),
     }
 }
 
@@ -45,8 +53,31 @@ fn is_amd(variable: &dyn Fn(&str) -> Option<String>) -> bool {
 }
 
 /// The devices that this process may use.
-pub fn find() -> Vec<String> {
-    named(&|name| std::env::var(name).ok()).unwrap_or_else(|| installed(Path::new("/")))
+pub async fn find() -> Vec<String> {
+    let limited = named(&|name| std::env::var(name).ok());
+    match limited {
+        Some(devices) => devices,
+        None => ask_nvidia_smi().await.filter(|ids| !ids.is_empty()).unwrap_or_else(|| installed(Path::new("/"))),
+    }
+}
+
+/// `nvidia-smi` knows about MIG instances. It also creates the device files, which may not exist yet after a boot.
+async fn ask_nvidia_smi() -> Option<Vec<String>> {
+    // The list can be longer than the output that is kept of a process.
+    let (command, output) = (Command::new(["nvidia-smi", "-L"]), tempfile::NamedTempFile::new().ok()?);
+    let process = Process::new(&command).prints_to(Some(output.as_file()), None).wall_time(DRIVER_TIMEOUT);
+    process.run(std::future::pending()).await.ok().filter(|ended| ended.exit_code == 0)?;
+    Some(nvidia_devices(&read_to_string(output.path()).ok()?))
+}
+
+/// The UUIDs in the output of `nvidia-smi -L`. A GPU is replaced by the MIG instances listed below it.
+fn nvidia_devices(output: &str) -> Vec<String> {
+    let mut ids: Vec<String> = Vec::new();
+    for id in output.lines().filter_map(|line| line.trim().rsplit_once("(UUID: ")?.1.strip_suffix(')')) {
+        ids.pop_if(|last| id.starts_with("MIG-") && last.starts_with("GPU-"));
+        ids.push(id.to_owned());
+    }
+    ids
 }
 
 /// What the kernel's drivers list. NVIDIA's devices are named by their UUIDs, because CUDA numbers them in an order of
@@ -59,7 +90,16 @@ fn installed(root: &Path) -> Vec<String> {
     };
     let field = |text: &str, name: &str| text.lines().find_map(|line| Some(line.strip_prefix(name)?.trim().to_owned()));
     // A container sees the whole list, but has only its own devices.
-    let may_use = |device: String| rustix::fs::access(root.join("dev").join(device), Access::WRITE_OK).is_ok();
+    let may_use = |device: String| {
+        let access = rustix::fs::access(root.join("dev").join(&device), Access::WRITE_OK);
+        let warn = |error: &rustix::io::Errno| {
+            tracing::warn!(
+                "the GPU /dev/{device} will not be used: {error}. To use it, make sure that the file exists and that \
+                 the worker's account is in its group, then restart the worker"
+            );
+        };
+        access.inspect_err(warn).is_ok()
+    };
     let nvidia = texts("proc/driver/nvidia/gpus", "information")
         .filter(|text| field(text, "Device Minor:").is_some_and(|minor| may_use(format!("nvidia{minor}"))));
     let (unread, nvidia): (Vec<String>, Vec<String>) =
@@ -70,8 +110,10 @@ fn installed(root: &Path) -> Vec<String> {
             unread.len()
         );
     }
-    let amd = texts("sys/class/kfd/kfd/topology/nodes", "properties")
-        .filter(|text| field(text, "drm_render_minor ").is_some_and(|minor| may_use(format!("dri/renderD{minor}"))));
+    // Nodes with the minor number 0 are CPUs.
+    let amd = texts("sys/class/kfd/kfd/topology/nodes", "properties").filter(|text| {
+        field(text, "drm_render_minor ").is_some_and(|minor| minor != "0" && may_use(format!("dri/renderD{minor}")))
+    });
     if nvidia.is_empty() { (0..amd.count()).map(|at| at.to_string()).collect() } else { nvidia }
 }
 
@@ -79,6 +121,8 @@ fn installed(root: &Path) -> Vec<String> {
 pub struct Gpus {
     ids: Vec<String>,
     is_amd: bool,
+    /// Whether jobs would inherit an [`INTEL`] mask.
+    has_intel_mask: bool,
     /// Positions in `ids`.
     free: Mutex<BTreeSet<usize>>,
 }
@@ -92,7 +136,12 @@ pub struct Taken<'a> {
 impl Gpus {
     pub fn new(ids: Vec<String>) -> Gpus {
         let is_amd = is_amd(&|name| std::env::var(name).ok());
-        Gpus { free: Mutex::new((0..ids.len()).collect()), ids, is_amd }
+        Gpus {
+            free: Mutex::new((0..ids.len()).collect()),
+            ids,
+            is_amd,
+            has_intel_mask: std::env::var_os(INTEL).is_some(),
+        }
     }
 
     /// `None`: too few are free.
@@ -120,6 +169,9 @@ impl Taken<'_> {
         let inherited = OTHERS.into_iter().chain([second]).filter(|name| std::env::var_os(name).is_some());
         let mut all: Vec<_> =
             inherited.map(|name| (name, if self.all.is_amd { positions() } else { ids.clone() })).collect();
+        if self.all.has_intel_mask {
+            all.push((INTEL, if ids.is_empty() { INTEL_NONE.to_owned() } else { ids.clone() }));
+        }
         all.push((first, ids));
         all
     }
@@ -184,5 +236,24 @@ mod tests {
             ("dev/dri/renderD128", ""),
         ];
         assert_eq!(with(&amd), ["0"]);
+    }
+
+    #[test]
+    fn an_inherited_intel_mask_is_narrowed() {
+        let gpus = Gpus { has_intel_mask: true, ..Gpus::new(list("2,3")) };
+        for (count, mask) in [(1, "2"), (0, INTEL_NONE)] {
+            assert!(gpus.take(count).unwrap().variables().contains(&(INTEL, mask.to_owned())));
+        }
+    }
+
+    #[test]
+    fn mig_instances_replace_their_gpu() {
+        let output = "GPU 0: Tesla T4 (UUID: GPU-a)
+            GPU 1: NVIDIA A100 (UUID: GPU-b)
+              MIG 1g.5gb      Device  0: (UUID: MIG-c)
+              MIG 1g.5gb      Device  1: (UUID: MIG-d)
+            GPU 2: NVIDIA A100 (UUID: GPU-e)";
+        assert_eq!(nvidia_devices(output), ["GPU-a", "MIG-c", "MIG-d", "GPU-e"]);
+        assert!(nvidia_devices("No devices found.").is_empty());
     }
 }

@@ -28,15 +28,17 @@ pub struct Python {
 
 impl Python {
     /// Examines these programs. Without any, it takes those that will do of `python3` beside this program, where pip puts
-    /// both, and `python3` on the `PATH`.
+    /// both, `python3` on the `PATH`, and the colon-separated programs in `MOSO_EXTRA_PYTHONS`.
     ///
     /// # Errors
     /// If one that is named does not do, or has the version of another.
     pub async fn find(named: &[String]) -> Result<Vec<Python>, String> {
         let beside = std::env::current_exe().map(|own| own.with_file_name("python3")).ok().filter(|path| path.exists());
         let usual = beside.map(|path| path.to_string_lossy().into_owned()).into_iter().chain(["python3".to_owned()]);
+        let extra = std::env::var("MOSO_EXTRA_PYTHONS").unwrap_or_default();
+        let extra: Vec<String> = extra.split_terminator(':').map(str::to_owned).collect();
         let mut found: Vec<Python> = Vec::new();
-        for program in if named.is_empty() { usual.collect() } else { named.to_vec() } {
+        for program in if named.is_empty() { usual.chain(extra).collect() } else { named.to_vec() } {
             let is_new = |python: Python| match found.iter().find(|other| other.version == python.version) {
                 Some(other) => Err(format!(
                     "{program} is Python {}, the same version as {}: specify only one interpreter per version",
