@@ -6,7 +6,7 @@ pub mod jobs;
 mod jumps;
 mod leased;
 pub mod objects;
-mod outcomes;
+pub mod outcomes;
 mod rules;
 mod stages;
 mod store;
