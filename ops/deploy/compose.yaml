@@ -102,13 +102,13 @@ services:
 
   worker:
     <<: *container
-    command: [worker, --queue, default]
+    command: [worker, --queue, default, "--drain-timeout=${MOSO_DRAIN:-1h}"]
     environment: {<<: *client, MOSO_TOKEN_FILE: /etc/moso/worker.token, HOME: /var/lib/moso, TMPDIR: /var/lib/moso}
     working_dir: /var/lib/moso
     volumes: [worker-keys:/etc/moso:ro, worker-scratch:/var/lib/moso]
     restart: unless-stopped
-    # Running jobs may end first.
-    stop_grace_period: ${MOSO_DRAIN:-1h}
+    # Running jobs may end first. In the extra minute, the worker returns unfinished jobs to the queue.
+    stop_grace_period: ${MOSO_DRAIN:-1h}1m
     depends_on: {queue: {condition: service_completed_successfully}}
 
   pages:

@@ -66,9 +66,10 @@ worker:
   args: []
   # A whole name of an image with `moso`, `sh` and the jobs' programs. Default: that of the nodes.
   image: ""
-  # How long running jobs may take once the pod is to end. Then they are killed, and that attempt has failed.
+  # How long running jobs may take once the pod is to end. Then they are requeued without losing an attempt.
   drainSeconds: 3600
-  # Scratch space that each worker offers to its jobs together.
+  # Scratch space that each worker offers to its jobs together. The pod requests it as ephemeral-storage, unless
+  # `resources` sets that.
   scratchGiB: 10
   # A worker offers its limits. Without them it would offer the whole machine. If its jobs exceed the memory, Kubernetes
   # kills the worker with all of them, unless the kubelet has singleProcessOOMKill. Else consider args: [--slots, 1].

@@ -80,7 +80,12 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
-{{- with $own.resources }}
+{{- $resources := deepCopy ($own.resources | default dict) }}
+{{- if and $own.scratchGiB (not (contains "ephemeral-storage" (toJson $resources))) }}
+{{- $requests := set ($resources.requests | default dict) "ephemeral-storage" (printf "%dGi" (int $own.scratchGiB)) }}
+{{- $_ := set $resources "requests" $requests }}
+{{- end }}
+{{- with $resources }}
 resources: {{ toJson . }}
 {{- end }}
 {{- end }}

@@ -17,8 +17,9 @@ spec:
       {{- include "moso.podMetadata" $worker | nindent 6 }}
     spec:
       {{- include "moso.pod" $worker | nindent 6 }}
-      # After SIGTERM a worker takes no more jobs, and ends with its last one.
-      terminationGracePeriodSeconds: {{ int .Values.worker.drainSeconds }}
+      # After SIGTERM a worker takes no more jobs, and ends with its last one. In the extra minute, it returns
+      # unfinished jobs to their queues.
+      terminationGracePeriodSeconds: {{ add .Values.worker.drainSeconds 60 }}
       containers:
         - name: worker
           {{- include "moso.container" $worker | nindent 10 }}
@@ -38,6 +39,9 @@ spec:
             {{- end }}
             # Otherwise it would offer all that is free on the machine.
             - --disk={{ int .Values.worker.scratchGiB }}GiB
+            {{- if not (contains "--drain-timeout" (join " " .Values.worker.args)) }}
+            - --drain-timeout={{ int .Values.worker.drainSeconds }}s
+            {{- end }}
             {{- range .Values.worker.args }}
             - {{ include "moso.word" . }}
             {{- end }}
