@@ -8,7 +8,7 @@ use moso_proto::v1::{
     ActReply, ActRequest, AgainReply, AgainRequest, CountRequest, EndedList, EndedRequest, Explanation, JobList,
     JobRequest, JobView, ListRequest, LiveCount, NotifyReply, NotifyRequest, TaskList, TaskRequest, TaskView,
 };
-use moso_proto::{JobId, TaskId};
+use moso_proto::{JobId, TaskId, level};
 use std::time::Instant;
 use tonic::Request;
 
@@ -86,14 +86,18 @@ impl Client {
         self.call(None, request, |node, call| async move { jobs(&node).act(call).await }).await
     }
 
-    /// Runs jobs again that ended without success, and those that were closed because of them. If an answer is lost,
-    /// the call is repeated, but does nothing twice. If `actor` is empty, the client's author is used.
+    /// Runs jobs again that ended without success, those that were closed because of them, and stale ones. With
+    /// `finished`, finished jobs run again too. If an answer is lost, the call is repeated, but does nothing twice. If
+    /// `actor` is empty, the client's author is used.
     ///
     /// # Errors
     /// The same as [`act`](Self::act).
     pub async fn again(&self, mut request: AgainRequest) -> Result<AgainReply> {
         if request.actor.is_empty() {
             request.actor.clone_from(&self.options().author);
+        }
+        if request.finished {
+            self.require_feature("running finished jobs again", level::REDO).await?;
         }
         let first = Instant::now();
         let attempt = |node: Node, mut call: Request<AgainRequest>| {

@@ -62,8 +62,29 @@ impl Client {
         if request.actor.is_empty() {
             request.actor.clone_from(&self.options().author);
         }
+        if request.finished || !request.finished_jobs.is_empty() {
+            self.require_feature("running finished jobs again", level::REDO).await?;
+        }
+        if request.steps.iter().any(|step| !step.body_type.is_empty()) {
+            self.require_feature("changing a task's body type", level::REDO).await?;
+        }
         let shard = shard_of_task(request.task_id);
         self.call(shard, request, |node, call| async move { tasks(&node).amend(call).await.map_err(upgraded) }).await
+    }
+
+    /// Refuses a request with fields that nodes below the `needed` level would silently drop.
+    pub(crate) async fn require_feature(&self, what: &str, needed: u32) -> Result<()> {
+        let mut now = self.pool().feature_level();
+        if now < needed {
+            // The cluster may have been upgraded since this client last asked.
+            now = Box::pin(self.status()).await?.cluster.feature_level;
+        }
+        if now >= needed {
+            return Ok(());
+        }
+        let message =
+            format!("{what} needs feature level {needed}, but the cluster is only at level {now}: upgrade all nodes");
+        Err(crate::Error::Refused { code: Code::WrongState, message })
     }
 
     /// What a step of a task runs, even if it has no jobs yet.
@@ -95,6 +116,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Code::NotFound`] if the job reads no outputs, or the cluster has forgotten the task that wrote them.
+    /// [`Code::WrongState`] while one of them is being remade.
     pub async fn inputs(&self, job_id: u64) -> Result<Inputs> {
         let page = |skip| {
             let get = |node, call| async move { tasks(&node).get_inputs(call).await.map_err(upgraded) };

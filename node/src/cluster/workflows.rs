@@ -2,7 +2,7 @@
 
 use super::router::Router;
 use super::successors::locate;
-use crate::shards::calls::{FindFollowers, GetOutputs, ResumeTask};
+use crate::shards::calls::{FindFollowers, GetOutputs, GetRemade, ResumeTask};
 use crate::shards::query::{forget, on_reactor, outdated, sweep_batch_jobs};
 use futures::future::{join_all, try_join_all};
 use moso_proto::{ShardId, level, setting};
@@ -10,7 +10,7 @@ use moso_queue::Fault;
 use moso_queue::leader::duties::{self, Due, Facts, Following};
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::command::{Command, Update};
-use moso_queue::records::workflow::Outputs;
+use moso_queue::records::workflow::{Outputs, Reopened};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -146,18 +146,24 @@ impl Router {
         Ok(all)
     }
 
-    /// Resumes the tasks that read a task's outputs, where necessary, and returns the ID and result of each. It is
-    /// safe to repeat.
+    /// Resumes the tasks that read a task's outputs, where necessary, and marks their stale jobs. Returns the ID and
+    /// result of each. It is safe to repeat.
     pub async fn resume_downstream(&self, id: u64) -> Result<Vec<(u64, Result<(), Fault>)>, Fault> {
-        let downstream: Vec<u64> = self.followers(vec![id]).await?.into_iter().map(|(_, task)| task).collect();
         let (shard, seq) = locate(id);
+        // Read first, so that a task that is missing from the list cannot have read the earlier outputs.
+        let remade = self.query(shard, &GetRemade { task: seq }).await?;
+        let downstream: Vec<u64> = self.followers(vec![id]).await?.into_iter().map(|(_, task)| task).collect();
         let call = GetOutputs { seen: vec![(seq, Outputs::default())] };
         let parent = self.query(shard, &call).await?.pop().flatten().unwrap_or_default();
         // One task that cannot be resumed now must not hold up the others.
         let mut results = Vec::new();
         for id in downstream {
             let (shard, task) = locate(id);
-            results.push((id, self.write(shard, &ResumeTask { task, parent }).await));
+            results.push((id, self.write(shard, &ResumeTask { task, parent, remade: remade.clone() }).await));
+        }
+        if let Some(remade) = remade.filter(|_| results.iter().all(|(_, result)| result.is_ok())) {
+            // Recorded at once, so that tasks that are submitted next are not marked. If this fails, the leader repeats it.
+            let _ = self.update(shard, Update::Resumed(Reopened { task: seq, round: remade.round })).await;
         }
         Ok(results)
     }

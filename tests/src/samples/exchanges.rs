@@ -7,7 +7,9 @@ use super::schedules::schedule;
 use bytes::Bytes;
 use moso_node::model::rpc::{Call, Format};
 use moso_node::shards::calls;
-use moso_node::shards::calls::{FindDownstream, GetSchedule, ListSchedules, PutBatchRows, Receive, ResumeTask};
+use moso_node::shards::calls::{
+    FindDownstream, GetRemade, GetSchedule, ListSchedules, PutBatchRows, Receive, ResumeTask,
+};
 use moso_proto::v1::{OutputChunk, OutputRequest};
 use moso_queue::Fault;
 use moso_queue::records::rows::batch::Key;
@@ -165,6 +167,7 @@ pub(super) fn samples() -> impl Iterator<Item = (String, Vec<u8>)> {
             &PutBatchRows { rows: vec![(Key::LostOutput { job: 7, attempt: 2 }, "text".into())] },
             &(),
         ),
-        current("ResumeTask", &ResumeTask { task: 7, parent }, &()),
+        current("ResumeTask", &ResumeTask { task: 7, parent, remade: Some(super::redo::remade()) }, &()),
+        current("GetRemade", &GetRemade { task: 1 }, &Some(super::redo::remade())),
     ])
 }

@@ -9,6 +9,7 @@ pub(crate) mod files;
 pub(crate) mod meta;
 pub(crate) mod peers;
 mod records;
+mod redo;
 mod schedules;
 mod segments;
 
@@ -86,7 +87,11 @@ pub fn all() -> &'static [Sample] {
     static ALL: LazyLock<Vec<Sample>> = LazyLock::new(|| {
         let (_, newest) = versions().pop().expect("a version was released");
         let mut samples = read_folder(&newest);
-        let added = added().into_iter().chain(schedules::samples()).map(|(name, bytes)| (name.to_owned(), bytes));
+        let added = added()
+            .into_iter()
+            .chain(schedules::samples())
+            .chain(redo::samples())
+            .map(|(name, bytes)| (name.to_owned(), bytes));
         for (name, bytes) in added.chain(exchanges::samples()) {
             if samples.iter().all(|written| written.name != name) {
                 let text = read(&name, &bytes).expect("what was just written can be read").text;

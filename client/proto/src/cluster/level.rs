@@ -76,3 +76,6 @@ pub const BODY_TYPE_CHANGES: u32 = 9;
 
 /// Since this level, nodes fetch the output of running jobs from workers, and keep that of jobs that were killed by force.
 pub const LIVE_OUTPUT: u32 = 9;
+
+/// Since this level, finished jobs can run again, and the jobs that have read their outputs are marked as stale.
+pub const REDO: u32 = 9;

@@ -1,9 +1,14 @@
 //! Chooses the ended jobs of a task that run again, and makes the command for them.
 
+mod redo;
+
+pub use redo::NoRedo;
+
 use crate::base::limits::{COMMAND_JOBS_MAX, leases_max};
 use crate::records::command::Rerun;
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Reason, Report, StepOf};
+use crate::records::ranges::Ranges;
 use crate::records::task::Task;
 use bytes::Bytes;
 use moso_proto::JobState;
@@ -12,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Size at which a command takes no more jobs, so that it delays other commands only briefly.
 const BYTES_MAX: usize = 1024 * 1024;
 
-/// A task, live or ended, with the archive records of its unsuccessful jobs.
+/// A task, live or ended, with the archive records of its jobs.
 #[derive(Clone, Debug)]
 pub struct ArchivedTask {
     /// The value of [`Machine::rounds`](crate::Machine::rounds) before the archive was read.
@@ -24,8 +29,9 @@ pub struct ArchivedTask {
     pub step: u64,
     /// Whether some of its jobs have not ended.
     pub lives: bool,
-    /// Jobs that ended without success, by position.
+    /// Jobs that may be chosen, by position: the unsuccessful ones, and those that [`redo`](Self::redo) has added.
     pub jobs: BTreeMap<u32, EndedJob>,
+    finished: BTreeMap<u32, EndedJob>,
 }
 
 /// Positions of jobs.
@@ -55,8 +61,8 @@ impl ArchivedTask {
             let ((worker, report), created_ms) = (Default::default(), record.created_ms);
             Some((at, EndedJob { job, key: record.key_at(at, key), created_ms, ended_ms, worker, report, step: of }))
         }));
-        jobs.retain(|_, job| job.job.state != JobState::Finished);
-        ArchivedTask { round, level, task, step, lives, jobs }
+        let (finished, jobs) = jobs.into_iter().partition(|(_, job)| job.job.state == JobState::Finished);
+        ArchivedTask { round, level, task, step, lives, jobs, finished }
     }
 
     /// The record of the step or plain task.
@@ -125,8 +131,16 @@ impl ArchivedTask {
         let shared = shared.filter(|_| task.role.is_none()).unwrap_or_default();
         let ended = (!self.lives).then(|| Box::new((self.task.clone(), shared)));
         let count = rerun.len();
-        let rerun =
-            Rerun { round: self.round, task: task.seq, ended, jobs: rerun, attempts, actor: actor.into(), amend: None };
+        let rerun = Rerun {
+            round: self.round,
+            task: task.seq,
+            ended,
+            jobs: rerun,
+            attempts,
+            actor: actor.into(),
+            amend: None,
+            outputs: Ranges::default(),
+        };
         Ok((rerun, count, gone))
     }
 }

@@ -27,6 +27,9 @@ pub fn check(machine: &Machine) -> Result<(), String> {
     if let Some(seq) = machine.failed_starts.keys().find(|seq| machine.task(**seq).is_none()) {
         return Err(format!("task {seq} is no longer live, but its records of failed job starts were not deleted"));
     }
+    if let Some(seq) = machine.remade.keys().find(|seq| !machine.reopened.contains_key(seq)) {
+        return Err(format!("task {seq} has remade outputs, but its downstream tasks will not be told"));
+    }
     if let Some(schedule) = machine.schedules().find(|s| s.after_ms > machine.now_ms || s.last_task >= machine.next_seq)
     {
         return Err(format!("schedule {:?} is ahead of the shard's time or task numbers", schedule.key));
@@ -64,6 +67,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
             setbacks: _,
             failed_starts: _,
             reopened: _,
+            remade: _,
             schedules: _,
             schedule_wakes,
             by_owner,
@@ -90,6 +94,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("setback", memory.setbacks.values(), loaded.setbacks.values())?;
     same("failed start", memory.failed_starts.values(), loaded.failed_starts.values())?;
     same("reopened task", memory.reopened.values(), loaded.reopened.values())?;
+    same("remade output", memory.remade.values(), loaded.remade.values())?;
     same("schedule", memory.schedules(), loaded.schedules())?;
     same("session", memory.holders.iter(), loaded.holders.iter())
 }

@@ -191,6 +191,7 @@ impl Machine {
             Some(&rows::SETBACKS) => drop(self.setbacks.load(key, value, Loading)?),
             Some(&rows::FAILED_STARTS) => drop(self.failed_starts.load(key, value, Loading)?),
             Some(&rows::REOPENED) => drop(self.reopened.load(key, value, Loading)?),
+            Some(&rows::REMADE) => drop(self.remade.load(key, value, Loading)?),
             Some(&rows::PROGRESS) => drop(self.logged.load(key, value, Loading)?),
             _ => self.counters.load(key, value, Loading)?,
         }

@@ -44,6 +44,7 @@ use crate::records::command::{Command, Reply, read_entry};
 use crate::records::effect::Effects;
 use crate::records::job::{Job, Progress, Reason, Report, WorkDone};
 use crate::records::notice::Notices;
+use crate::records::redo::Remade;
 use crate::records::schedule::{Schedule, ScheduleKey};
 use crate::records::task::Task;
 use crate::records::time::Jumps;
@@ -88,6 +89,7 @@ pub struct Machine {
     pub(crate) setbacks: Records<Setbacks>,
     pub(crate) failed_starts: Records<FailedStarts>,
     pub(crate) reopened: Records<Reopened>,
+    pub(crate) remade: Records<Remade>,
     pub(crate) schedules: Records<Schedule>,
     /// Indexes of live workflows, notifications and schedules. Loading rebuilds them.
     pub(crate) by_owner: BTreeSet<(Arc<str>, u64)>,
@@ -125,6 +127,7 @@ impl Machine {
             setbacks: Records::default(),
             failed_starts: Records::default(),
             reopened: Records::default(),
+            remade: Records::default(),
             schedules: Records::default(),
             by_owner: BTreeSet::new(),
             due_workflows: BTreeSet::new(),
@@ -159,6 +162,7 @@ impl Machine {
         self.setbacks.take_marks(effects);
         self.failed_starts.take_marks(effects);
         self.reopened.take_marks(effects);
+        self.remade.take_marks(effects);
         self.schedules.take_marks(effects);
         Ok(())
     }
@@ -339,6 +343,7 @@ impl Machine {
                 self.setbacks.digest(),
                 self.failed_starts.digest(),
                 self.reopened.digest(),
+                self.remade.digest(),
                 self.schedules.digest(),
             ])
             .fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)

@@ -15,7 +15,7 @@ use moso_proto::{Code, JobState, level};
 
 impl Machine {
     pub(super) fn rerun(&mut self, rerun: Rerun, effects: &mut Effects) -> Reply {
-        let Rerun { round, task, ended, mut jobs, attempts, actor, amend } = rerun;
+        let Rerun { round, task, ended, mut jobs, attempts, actor, amend, outputs } = rerun;
         let lasts: Vec<_> = jobs.iter().map(|(job, _)| job.has_attempt().then(|| Attempt::of(job.clone()))).collect();
         self.more_for_rerun(task, ended.as_ref().map(|ended| &ended.0), &mut jobs);
         for (job, _) in &mut jobs {
@@ -64,6 +64,9 @@ impl Machine {
                 false => tally.refuse(ActRefusal::Ended, 1, seq),
             }
         }
+        if !back.is_empty() {
+            self.remake(task, &outputs);
+        }
         if retries {
             self.tasks.edit(task).expect("it is live, or was just reopened").forgive();
             self.resume_workflow(task);
@@ -87,7 +90,7 @@ impl Machine {
             |scout: u64| jobs.iter().any(|(ended, _)| ended.job.seq == scout && ended.job.attempt < self.leases_max());
         step.role.is_some()
             && !step.is_live()
-            && step.finished() == 0
+            && step.outputs() == 0
             && (step.first()..).take(plan.scouts as usize).all(is_back)
     }
 
@@ -160,7 +163,7 @@ impl Machine {
         true
     }
 
-    /// Makes an ended job live again. `false`: it has not ended, has finished, or had all attempts that a job can have.
+    /// Makes an ended job live again. `false`: it has not ended, cannot be redone, or had all possible attempts.
     fn bring_back(
         &mut self,
         task_seq: u64,
@@ -173,7 +176,8 @@ impl Machine {
         let task = &self.tasks[&task_seq];
         let has_ended =
             task.position(old.seq).is_some_and(|at| !task.is_unmade(at)) && self.jobs.get(old.seq).is_none();
-        let failed = old.state.is_final() && old.state != JobState::Finished && task.counts[old.state as usize] > 0;
+        let is_counted = old.state.is_final() && task.counts[old.state as usize] > 0;
+        let may_run = is_counted && (old.state != JobState::Finished || self.can_redo(task, old.seq));
         let children: Vec<u64> = match (task.deps(), task.position(old.seq)) {
             (Some(deps), Some(at)) => deps.children(at).map(|child| task.first() + u64::from(child)).collect(),
             _ => Vec::new(),
@@ -181,7 +185,7 @@ impl Machine {
         // A job cannot be rerun once a job that depends on it has stopped waiting.
         let runs = |child: &u64| self.jobs.get(*child).is_some_and(|child| child.unmet == 0);
         let follows = !task.run_dependents && children.iter().any(runs);
-        if !has_ended || !failed || follows || old.attempt >= self.leases_max() {
+        if !has_ended || !may_run || follows || old.attempt >= self.leases_max() {
             return false;
         }
         let attempts = if attempts == 0 { task.retry.max_attempts.max(1) } else { attempts };
@@ -198,6 +202,7 @@ impl Machine {
         (job.priority, job.attempt, job.session) = (old.priority, old.attempt, old.session);
         job.last_attempt = old.attempt.saturating_add(attempts).min(self.leases_max());
         job.leased_ms = old.leased_ms.min(self.now_ms);
+        self.note_redo(&mut job, old.state);
         self.jobs.insert(job);
         self.note_rerun(old.seq, old.attempt);
         self.classes.counts_mut(class)[JobState::Waiting as usize] += 1;

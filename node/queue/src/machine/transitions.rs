@@ -108,7 +108,8 @@ impl Machine {
             JobState::Finished => effects.bodies_dropped.push(seq),
             _ => effects.bodies_kept.push((seq, self.now_ms)),
         }
-        let (task, role, finished) = (task.seq, task.role, task.finished());
+        let output = if task.role.is_some() && state == JobState::Finished { task.number_output(seq) } else { None };
+        let (task, role) = (task.seq, task.role);
         let step = role.map(|role| StepOf { workflow: self.number_of(&self.tasks[&task]), role });
         job.state = state;
         job.reason = reason;
@@ -118,9 +119,10 @@ impl Machine {
         let record = effects.record_of(&ended);
         if step.is_some() {
             effects.rows.push(Row::Put(rows::ended_job(seq), record.clone()));
-            let number =
-                (state == JobState::Finished).then(|| [self.now_ms, seq].map(u64::to_be_bytes).concat().into());
-            effects.rows.extend(number.map(|number| Row::Put(rows::finished(task, finished - 1), number)));
+        }
+        if let Some(output) = output {
+            let end = [self.now_ms, seq].map(u64::to_be_bytes).concat();
+            effects.rows.push(Row::Put(rows::finished(task, output), end.into()));
         }
         effects.ended_jobs.push((seq, self.now_ms, record));
         self.ended_jobs += 1;

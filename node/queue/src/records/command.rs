@@ -9,6 +9,7 @@ use crate::records::blob::BlobChange;
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Progress, Report};
 use crate::records::plan::{Step, Then};
+use crate::records::ranges::Ranges;
 use crate::records::schedule::ScheduleCommand;
 use bytes::Bytes;
 use moso_proto::{Code, JobState};
@@ -90,8 +91,8 @@ pub enum Target {
     Whole(u64),
 }
 
-/// Reruns a task's jobs that ended without success.
-#[derive(Clone, Debug, PartialEq)]
+/// Reruns a task's ended jobs. Finished ones can run again from feature level 9 on.
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rerun {
     /// [`Machine::rounds`](crate::Machine::rounds) when the archive was read. If it has risen since, the jobs may have
     /// run again already, and the command changes nothing.
@@ -107,6 +108,8 @@ pub struct Rerun {
     pub actor: Box<str>,
     /// Holds for these jobs and the rest of the task. Without jobs, the command only changes the task.
     pub amend: Option<Box<Amend>>,
+    /// For a step: the [numbers of the outputs](crate::records::redo) of the finished ones among `jobs`.
+    pub outputs: Ranges,
 }
 
 /// Adds jobs to an array, live or ended.

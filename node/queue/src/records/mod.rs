@@ -11,6 +11,8 @@ pub mod near;
 pub mod notice;
 pub mod origin;
 pub mod plan;
+pub mod ranges;
+pub mod redo;
 mod rest_end;
 pub mod rows;
 pub mod schedule;

@@ -9,10 +9,11 @@
 
 pub(crate) mod needs;
 
-use crate::base::codec::{Get, Put};
+use crate::base::codec::{Get, Put, decode_value, encode_value};
 use crate::base::error::Error;
 use crate::records::job::{Job, Reason, Report};
 use crate::records::near::Near;
+use crate::records::redo::Redo;
 use crate::records::rest_end::RestEnd;
 use moso_proto::rules::FaultThen;
 use moso_proto::state::STATES;
@@ -42,6 +43,8 @@ const SIZES: u8 = 0x80;
 /// Bits in the stage that say that the runs of failures and [`Plan::estimate`] follow those.
 const FAILED_IN_A_ROW: u8 = 0x40;
 const ESTIMATE: u8 = 0x20;
+/// A bit in the stage that says that [`Plan::redo`] comes last.
+const REDO: u8 = 0x10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
@@ -115,6 +118,8 @@ pub struct Plan {
     pub default_memory: bool,
     /// Where the jobs of an array prefer to run. Like `ended`, it is only in the task's record.
     pub near: Option<Box<Near>>,
+    /// Set once finished jobs of a step, or those whose outputs it reads, have run again.
+    pub redo: Option<Box<Redo>>,
 }
 
 /// What follows when an attempt fails in a certain way.
@@ -255,7 +260,8 @@ impl Plan {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let bit = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
         let has_run = self.failed_in_a_row > 0 || self.retried_in_a_row > 0;
-        let newer = bit(FAILED_IN_A_ROW, has_run) | bit(ESTIMATE, self.estimate.is_some());
+        let newer =
+            bit(FAILED_IN_A_ROW, has_run) | bit(ESTIMATE, self.estimate.is_some()) | bit(REDO, self.redo.is_some());
         out.put_u8(self.stage as u8 | bit(SIZES, self.has_sizes()) | newer);
         out.put_u8(u8::from(self.after_any));
         out.put_u32(self.scouts);
@@ -288,11 +294,14 @@ impl Plan {
             out.put_u32(estimate.limit_mib);
             out.put_u8(u8::from(estimate.covers_raised));
         }
+        if let Some(redo) = &self.redo {
+            out.put_bytes(&encode_value(redo));
+        }
     }
 
     pub fn decode(get: &mut Get) -> Result<Plan, Error> {
         let head = get.u8()?;
-        let stage = match head & !(SIZES | FAILED_IN_A_ROW | ESTIMATE) {
+        let stage = match head & !(SIZES | FAILED_IN_A_ROW | ESTIMATE | REDO) {
             1 => Stage::After,
             2 => Stage::Scouts,
             3 => Stage::Open,
@@ -330,6 +339,9 @@ impl Plan {
         }
         if head & ESTIMATE != 0 {
             plan.estimate = Some(MemoryEstimate { mib: get.u32()?, limit_mib: get.u32()?, covers_raised: get.bool()? });
+        }
+        if head & REDO != 0 {
+            plan.redo = Some(decode_value(&get.bytes()?, "task record")?);
         }
         Ok(plan)
     }

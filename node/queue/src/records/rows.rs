@@ -13,6 +13,7 @@
 //!                 09 | seq                      failures to start a task's jobs
 //!                 0a | seq                      reopened workflow whose downstream tasks must be resumed
 //!                 0b | owner 0 | name 0         schedule
+//!                 0c | seq                      remade outputs of which downstream tasks must be told
 //! workflows       10 | seq                      ended job
 //!                 11 | step | n u32             end time and number of the n-th job of a step that finished
 //!                 12 | seq                      ended workflow
@@ -71,10 +72,11 @@ pub(crate) const SETBACKS: u8 = 8;
 pub(crate) const FAILED_STARTS: u8 = 9;
 pub(crate) const REOPENED: u8 = 10;
 pub(crate) const SCHEDULE: u8 = 11;
+pub(crate) const REMADE: u8 = 12;
 
 /// The rows that [`Machine::load_row`](crate::Machine::load_row) needs.
 pub fn loaded() -> Range<Vec<u8>> {
-    vec![WORKFLOW]..vec![SCHEDULE + 1]
+    vec![WORKFLOW]..vec![REMADE + 1]
 }
 
 pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {
@@ -96,7 +98,7 @@ pub fn ended_job(seq: u64) -> Vec<u8> {
     numbered(0x10, seq)
 }
 
-/// Finished jobs never run again, so their order gives each a number that a reader can continue at.
+/// The order in which jobs first finished gives each a number that a reader can continue at. It never changes.
 pub fn finished(step: u64, n: u32) -> Vec<u8> {
     with(numbered(0x11, step), &n.to_be_bytes())
 }

@@ -3,6 +3,7 @@
 
 mod encoding;
 pub(crate) mod near;
+mod redo;
 pub(crate) mod rest;
 
 use super::class::{ClassId, ClassKey};
@@ -114,7 +115,7 @@ impl Task {
                 let (samples, verdict, ended) = Default::default();
                 // The machine adds the sizes of inputs to classes.
                 let inputs = plan.inputs.as_ref().map(|_| Default::default());
-                Box::new(Plan { stage: Stage::After, scouts, samples, verdict, ended, inputs, ..*plan })
+                Box::new(Plan { stage: Stage::After, scouts, samples, verdict, ended, inputs, redo: None, ..*plan })
             }),
         }
     }

@@ -3,9 +3,12 @@
 use crate::store::Store;
 use moso_queue::Machine;
 use moso_queue::base::codec::decode_value;
+use moso_queue::leader::duties;
 use moso_queue::records::blob::{Blob, BlobChange};
 use moso_queue::records::command::{Action, Amend, Command, EndedAs, Rerun, Target, Update};
+use moso_queue::records::job::EndedJob;
 use moso_queue::records::notice::Notices;
+use moso_queue::records::redo::Remade;
 use moso_queue::records::rows;
 use std::collections::BTreeSet;
 
@@ -36,6 +39,27 @@ impl Store {
         let body = |seq| Ok::<_, ()>(self.bodies.get(&seq).cloned());
         let (rerun, ..) = archived.command(&chosen.jobs, 1, "ann", body).unwrap();
         Some(Command::Rerun(Box::new(Rerun { amend: Some(Box::new(amend)), ..rerun })))
+    }
+
+    /// Runs a job of this step again even if it has finished. `None`: the stale jobs.
+    pub fn redo(&self, machine: &Machine, step: u64, job: Option<u64>) -> Result<Command, &'static str> {
+        let mut archived = self.archived(machine, step).ok_or("no such task")?;
+        let step = archived.step().clone();
+        let wanted = |ended: &EndedJob| job.map_or(step.is_stale(ended.job.seq), |job| job == ended.job.seq);
+        archived.redo(wanted).map_err(|(why, _)| why.text())?;
+        let chosen = archived.choose(&BTreeSet::new(), wanted);
+        let body = |seq| Ok::<_, ()>(self.bodies.get(&seq).cloned());
+        let (mut rerun, ..) = archived.command(&chosen.jobs, 1, "ann", body).unwrap();
+        archived
+            .find_outputs::<()>(&mut rerun, |keys| Ok(self.rows.range(keys).map(|(_, row)| row.clone()).collect()))
+            .unwrap();
+        Ok(Command::Rerun(Box::new(rerun)))
+    }
+
+    /// Tells a task that its parent remakes an output.
+    pub fn mark_stale(&self, machine: &Machine, task: u64, output: u32, round: u64) -> Option<Command> {
+        let remade = Remade { task: 7, round, outputs: (output..output + 1).into() };
+        duties::mark_stale(&self.archived(machine, task)?.task, remade, machine.rounds()).map(update)
     }
 
     pub fn notify(&self, machine: &Machine, task: u64, stop: bool, add: Vec<Box<str>>) -> Command {

@@ -8,6 +8,8 @@
 //! task kill 1                    also finish, hold, release, retry, move to=2, priority to=7: with all its jobs
 //! task amend 1 step=build again=true retry=true memory=2000 queue=2 priority=7 body=new files="a,b" unwatch=true
 //! task limit 1 to=3              changes what `submit max_running=2` has set
+//! task redo 1 job=2              runs a finished job of this step again, or without `job` the stale ones
+//! task remade 1 output=0 round=1 the parent remakes an output
 //! task parent 1 jobs=3 succeeded=true; task set_back 1
 //! task registered 1 jobs="1,3,0" closed=true error=down refused=taken
 //! task notify 1 add="x,y" stop=true; task notified 1 to=x event=1 error=down
@@ -110,15 +112,12 @@ impl Context<'_> {
             "resume" => {
                 let amend = Some(Box::new(Amend { follows_on: true, ..Amend::default() }));
                 let (round, actor) = (machine.rounds(), "moso".into());
-                Command::Rerun(Box::new(Rerun {
-                    round,
-                    task,
-                    ended: None,
-                    jobs: Vec::new(),
-                    attempts: 0,
-                    actor,
-                    amend,
-                }))
+                Command::Rerun(Box::new(Rerun { round, task, actor, amend, ..Rerun::default() }))
+            }
+            "redo" => store.redo(machine, task, fields.maybe("job")?)?,
+            "remade" => {
+                let (output, round) = (fields.take("output", 0)?, fields.take("round", 1)?);
+                store.mark_stale(machine, task, output, round).ok_or("nothing to mark")?
             }
             "set_back" => update(Update::Parent { task, seen: None }),
             "registered" => {

@@ -30,6 +30,10 @@ fn workflow(steps: Steps<'_>) -> String {
         if let Some(batches) = workflow.batches(role).filter(|_| step.jobs > 0) {
             write!(out, "; reads {}", list((0..step.jobs).map(|at| format!("{:?}", batches.of(at))))).unwrap();
         }
+        if step.stale() > 0 {
+            let jobs = (step.first()..).take(step.jobs as usize).filter(|&job| step.is_stale(job));
+            write!(out, "; stale {}", list(jobs)).unwrap();
+        }
     }
     out + "\n"
 }

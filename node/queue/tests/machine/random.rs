@@ -229,7 +229,7 @@ fn helpful(machine: &Machine) -> Vec<Command> {
         }
         if steps.workflow.watch.as_ref().is_some_and(|watch| watch.open && watch.end == WatchEnd::None) {
             let (round, amend) = (machine.rounds(), Some(Box::new(Amend { ends_watch: true, ..Amend::default() })));
-            let rerun = Rerun { round, task, ended: None, jobs: Vec::new(), attempts: 0, actor: "".into(), amend };
+            let rerun = Rerun { round, task, amend, ..Rerun::default() };
             commands.push(Command::Rerun(Box::new(rerun)));
         }
     }
@@ -276,5 +276,16 @@ proptest! {
     #[test]
     fn workflows_go_on_the_same_and_end(steps in workflow_steps(80)) {
         check_end(run(&steps));
+    }
+}
+
+proptest! {
+    #![proptest_config(crate::cases(100))]
+
+    /// Random commands seldom reach the level at which finished jobs can run again.
+    #[test]
+    fn workflows_at_the_newest_level_go_on_the_same_and_end(steps in workflow_steps(80)) {
+        let level = (0, false, vec![Op::Plain(Command::Level(moso_proto::level::LEVEL))]);
+        check_end(run(&[vec![level], steps].concat()));
     }
 }

@@ -31,6 +31,10 @@ pub enum On {
     /// With a single target, as a dry run can check it.
     Act(Action, fn(u64) -> Target, u64),
     Amend(bool, Amend),
+    /// The job at this position even if it has finished, or the stale jobs.
+    Redo(Option<u64>),
+    /// The parent remakes this output in this round.
+    Remade(u32, u64),
     Extend(u32, u64, Option<Amend>),
     /// The watch adds so many jobs.
     Found(u32, u64),
@@ -70,6 +74,8 @@ impl On {
                 Command::Act { action, targets: vec![target(step.seq + at)], actor: "ann".into() }
             }
             On::Amend(retry, amend) => store.amendment(machine, step.seq, retry, amend)?,
+            On::Redo(at) => store.redo(machine, step.seq, at.map(|at| step.first() + at)).ok()?,
+            On::Remade(output, round) => store.mark_stale(machine, task, output, round)?,
             On::Extend(jobs, id, amend) => {
                 let (submission, amend) = (submission(id * 500, 80 + id), amend.map(Box::new));
                 Command::Extend(Box::new(Extend { submission, jobs, amend, ..store.extension(machine, step.seq) }))
@@ -149,7 +155,7 @@ fn near() -> impl Strategy<Value = Vec<(u32, Box<str>)>> {
 pub fn workflow() -> BoxedStrategy<SubmitWorkflow> {
     let array = || (submit(), 1..6u32).prop_map(|(submit, array)| Submit { array, jobs: Vec::new(), ..submit }).boxed();
     let parent = option::weighted(0.4, (0..3u64, 0..3u32, any::<bool>()));
-    let keys = (option::of(name()), option::weighted(0.2, SEQS), text(), names(), names());
+    let keys = (option::of(name()), option::weighted(0.2, SEQS), option::weighted(0.3, text()), names(), names());
     let input = (near(), "a?", proptest::sample::subsequence(vec![(0, 1), (2, 4)], 0..=2))
         .prop_map(|(near, to, brought)| Input { near, brought_to: to.into(), brought })
         .boxed();
@@ -159,7 +165,7 @@ pub fn workflow() -> BoxedStrategy<SubmitWorkflow> {
             WorkflowOptions {
                 key,
                 unique_below,
-                note,
+                note: note.unwrap_or_default(),
                 files,
                 notify,
                 merge: MergeOptions { batch: merge.0, partial: merge.1 },
@@ -283,6 +289,8 @@ pub fn on() -> impl Strategy<Value = On> {
         3 => (0..2u32, prop::bool::weighted(0.2)).prop_map(|(less, fails)| On::Registered(less, fails)),
         1 => (prop::bool::weighted(0.2), names()).prop_map(|(stop, add)| On::Notify(stop, add)),
         2 => any::<bool>().prop_map(On::Notified),
+        4 => option::weighted(0.7, 0..3u64).prop_map(On::Redo),
+        2 => (0..4u32, 1..4u64).prop_map(|(output, round)| On::Remade(output, round)),
         1 => Just(On::Stalled),
         4 => option::weighted(0.7, 0..6u32).prop_map(On::Arrived),
         1 => Just(On::Forget),

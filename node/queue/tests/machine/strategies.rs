@@ -319,7 +319,7 @@ fn rerun() -> impl Strategy<Value = Rerun> {
                 ended.task.seq = task;
                 Box::new((ended, Bytes::from_static(b"body")))
             });
-            Rerun { round, task, ended, jobs, attempts, actor, amend }
+            Rerun { round, task, ended, jobs, attempts, actor, amend, outputs: (1..attempts).into() }
         },
     )
 }

@@ -68,6 +68,7 @@ fn with_steps(view: v1::TaskView, shard: ShardId, steps: Option<Steps<'_>>) -> v
         jobs: step.jobs,
         counts: counts(step),
         verdict: verdict(step, id),
+        stale: step.stale(),
     };
     let (after, after_any) = after(steps.build.unwrap_or(steps.work));
     let stopped_by = workflow.stop.map_or("", |stop| if stop == Stop::Kill { "kill" } else { "finish" });
@@ -119,6 +120,7 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         }
         _ if workflow.held => format!("it is held: run `moso release --task {id}` to continue"),
         _ if steps.build.is_some_and(failed) => format!("its build has failed: run `moso retry {id}` to build again"),
+        _ if let Some(verdict) = stale_verdict(steps, id) => verdict,
         _ if steps.merge.is_some_and(failed) => format!("its merge has failed: run `moso retry {id}` to merge again"),
         _ if steps.close.is_some_and(failed) => {
             format!("its closing job has failed: run `moso retry {id}` to rerun it")
@@ -134,6 +136,18 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         _ if let Some(verdict) = transfer_verdict(steps.work, id) => verdict,
         _ => return parent_verdict(steps, id).filter(|_| !steps.work.is_paused()),
     })
+}
+
+/// Which jobs have read outputs that were remade later.
+fn stale_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
+    let step = steps.iter().find(|step| step.stale() > 0).filter(|_| !steps.work.is_paused())?;
+    let (kind, source) = match &steps.workflow.parent {
+        Some(parent) if step.is_task() => ("jobs", format!("task {}", parent.task)),
+        _ => ("merge jobs", "this task".to_owned()),
+    };
+    let (stale, verb) = (step.stale(), if step.stale() == 1 { "is" } else { "are" });
+    let remedy = if steps.workflow.can_redo() { format!("run `moso retry {id}`") } else { "submit it again".into() };
+    Some(format!("{stale} of its {kind} {verb} stale, because outputs of {source} were remade: {remedy}"))
 }
 
 /// How far the input that is brought has come, or why the jobs went on without it.

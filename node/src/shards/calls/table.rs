@@ -17,6 +17,7 @@ use moso_queue::meta::Object;
 use moso_queue::records::blob::Blob;
 use moso_queue::records::command::Reply;
 use moso_queue::records::notice::Notices;
+use moso_queue::records::redo::Remade;
 use moso_queue::records::schedule::Schedule;
 use moso_queue::records::workflow::Outputs;
 use moso_uploads::{Chunk, ChunkRequest};
@@ -132,6 +133,7 @@ calls! {
     98 Read: FindDownstream => Vec<u64>;
     110 Read: GetSchedule => Option<Schedule>;
     111 Read: ListSchedules => Vec<Schedule>;
+    120 Read: GetRemade => Option<Remade>;
 
     192 Write: RerunCall => RerunReply;
     193 Write: ExtendTask => Reply;

@@ -3,7 +3,9 @@
 use bytes::Bytes;
 use moso_proto::step::Role;
 use moso_proto::{JobState, TaskState};
+use moso_queue::NoRedo;
 use moso_queue::records::command::Amend;
+use moso_queue::records::redo::Remade;
 use moso_queue::records::workflow::Outputs;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
@@ -178,8 +180,14 @@ pub struct RerunCall {
     pub task: u64,
     /// Only these jobs; empty: all.
     pub jobs: BTreeSet<u64>,
-    /// Only those in these states; empty: all.
+    /// Only those in these states, apart from what `stale` and `finished` add.
     pub states: Vec<JobState>,
+    /// Also the stale jobs.
+    #[serde(default)]
+    pub stale: bool,
+    /// Also these jobs if they have finished. From feature level 9 on, as is that state in `states`.
+    #[serde(default)]
+    pub finished: BTreeSet<u64>,
     /// Only those with this exit code or error code.
     pub error: Option<i32>,
     /// Only those that ended at these times, Unix ms.
@@ -206,6 +214,9 @@ pub struct RerunReply {
     pub next: Option<u32>,
     /// In a dry run, what `jobs` had when they ended. Older nodes leave it empty.
     pub priorities: Priorities,
+    /// Finished jobs that cannot run again.
+    #[serde(default)]
+    pub refused: Option<(NoRedo, Vec<u64>)>,
 }
 
 /// Lets a downstream task read on if its parent has run again since the task saw it end.
@@ -214,4 +225,13 @@ pub struct ResumeTask {
     pub task: u64,
     /// How far the parent has come now.
     pub parent: Outputs,
+    /// The task's jobs that have read these outputs are marked as stale.
+    #[serde(default)]
+    pub remade: Option<Remade>,
+}
+
+/// Reads the remade outputs of a task of which its downstream tasks may not know yet.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GetRemade {
+    pub task: u64,
 }

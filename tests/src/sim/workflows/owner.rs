@@ -141,7 +141,7 @@ fn end_watch(machine: &Machine) -> Option<Command> {
     let task = live.find(|workflow| workflow.watch.as_ref().is_some_and(goes_on))?.seq;
     let amend = Some(Box::new(Amend { ends_watch: true, ..Amend::default() }));
     let (round, actor) = (machine.rounds(), "owner".into());
-    Some(Command::Rerun(Box::new(Rerun { round, task, ended: None, jobs: Vec::new(), attempts: 0, actor, amend })))
+    Some(Command::Rerun(Box::new(Rerun { round, task, actor, amend, ..Rerun::default() })))
 }
 
 /// Releases the tasks that wait for their owner: they are held or paused, or their parent has failed.

@@ -10,6 +10,7 @@ use crate::dispatch::usage::Usage;
 use crate::meta::MetaView;
 use crate::records::command::{Amend, Rerun, Update};
 use crate::records::ended::EndedTask;
+use crate::records::redo::Remade;
 use crate::records::rows;
 use crate::records::workflow::{Outputs, Reopened, Steps};
 use crate::{ClassKey, Machine};
@@ -128,7 +129,23 @@ pub fn resume(record: EndedTask, parent_now: Outputs, round: u64, meta: &MetaVie
     let (task, has_ended) = (steps.work.seq, steps.has_ended());
     let ended = has_ended.then(|| Box::new((record, Bytes::new())));
     let amend = Some(Box::new(Amend { follows_on: true, ..Amend::default() }));
-    Some(Rerun { round, task, ended, jobs: Vec::new(), attempts: 0, actor: "moso".into(), amend })
+    Some(Rerun { round, task, ended, actor: "moso".into(), amend, ..Rerun::default() })
+}
+
+/// The command that marks the jobs of a downstream task as stale. Returns `None` if none of them reads the `remade`
+/// outputs, or they have been marked already. `round`: [`Machine::rounds`] before the record was read.
+pub fn mark_stale(record: &EndedTask, remade: Remade, round: u64) -> Option<Update> {
+    let steps = record.steps()?;
+    let readers = steps.workflow.parent.as_ref()?.batches.readers(&remade.outputs, steps.work.jobs);
+    if readers.is_empty() || steps.work.redo().is_some_and(|redo| redo.parent_round == remade.round) {
+        return None;
+    }
+    let ended = steps.has_ended().then(|| {
+        let mut encoded = Vec::new();
+        record.encode(&mut encoded);
+        encoded.into()
+    });
+    Some(Update::Stale { round, task: steps.work.seq, ended, remade })
 }
 
 /// The command that deletes those of the `ended` tasks that ended before `until_ms`. A task outlasts its downstream

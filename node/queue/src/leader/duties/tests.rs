@@ -158,7 +158,7 @@ fn kill_and_retry(machine: &mut Machine) -> Effects {
     let kill = Command::Act { action: Action::Kill(9), targets: vec![Target::Whole(TASK)], actor: "".into() };
     let (_, _, record) = apply(machine, kill).ended_tasks.remove(0);
     let (round, ended) = (machine.rounds(), Some(Box::new((EndedTask::decode(TASK, record).unwrap(), Bytes::new()))));
-    let rerun = Rerun { round, task: TASK, ended, jobs: Vec::new(), attempts: 0, actor: "".into(), amend: None };
+    let rerun = Rerun { round, task: TASK, ended, ..Rerun::default() };
     apply(machine, Command::Rerun(Box::new(rerun)))
 }
 

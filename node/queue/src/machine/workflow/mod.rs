@@ -3,6 +3,7 @@
 
 mod act;
 mod end;
+mod redo;
 mod submit;
 mod watch;
 
@@ -149,7 +150,7 @@ impl Machine {
             return;
         }
         let (mut merge, finished, blocked) =
-            (merge.clone(), steps.work.finished(), step.stage() == Some(Stage::Blocked));
+            (merge.clone(), steps.work.outputs(), step.stage() == Some(Stage::Blocked));
         let jobs = match merge.batches.size {
             _ if !may_merge => 0,
             // A job that reads everything and has not begun can read the new outputs too.
@@ -298,12 +299,16 @@ impl Machine {
             Update::Resumed(reopened) => {
                 if self.reopened.get(&reopened.task) == Some(&reopened) {
                     self.reopened.remove(&reopened.task);
+                    self.remade.remove(&reopened.task);
                 }
             }
             Update::Arrived { task, waits_from, files, note } => {
                 self.note_arrival(task, (waits_from, files), note, effects)
             }
             Update::MaxRunning { task, max_running } => return self.set_max_running(task, max_running),
+            Update::Stale { round, task, ended, remade } => {
+                return self.parent_remade(round, task, ended, &remade, effects);
+            }
             Update::Stalled { task } => self.note_stall(task, effects),
             Update::BatchJobs(change) => change.write(self.now_ms, &mut effects.rows),
             Update::Forget { round, ended } => return self.forget(round, ended, effects),

@@ -11,6 +11,7 @@ use crate::records::class::ClassKey;
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Report};
 use crate::records::plan::{Plan, Step, Then};
+use crate::records::ranges::Ranges;
 use crate::records::task::RetryPolicy;
 use bytes::Bytes;
 use moso_proto::JobState;
@@ -42,6 +43,8 @@ const PROGRESS: u8 = 23;
 /// A submission whose other fields are followed by an origin, and optionally by a plan.
 const SUBMIT_ORIGIN: u8 = 28;
 const SCHEDULE: u8 = 30;
+/// A rerun that remakes outputs. Their numbers are the first field.
+const REDO: u8 = 31;
 
 impl Command {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -105,7 +108,7 @@ impl Command {
                 out.put_u64(*below_ms);
             }
             Command::Rerun(rerun) => {
-                out.put_u8(RERUN);
+                out.put_u8(if rerun.outputs.is_empty() { RERUN } else { REDO });
                 rerun.encode(out);
             }
             Command::Extend(extend) => {
@@ -162,6 +165,7 @@ impl Command {
             }
             PRUNE => Command::Prune { below_ms: get.u64()? },
             RERUN => Command::Rerun(Box::new(Rerun::decode(&mut get)?)),
+            REDO => Command::Rerun(Box::new(Rerun::decode_with_outputs(&mut get)?)),
             EXTEND => Command::Extend(Box::new(Extend::decode(&mut get)?)),
             PLAN => Command::Plan { task: get.u64()?, step: Step::decode(&mut get)? },
             LEVEL => Command::Level(get.u32()?),
@@ -400,6 +404,9 @@ impl Submit {
 
 impl Rerun {
     fn encode(&self, out: &mut Vec<u8>) {
+        if !self.outputs.is_empty() {
+            out.put_bytes(&encode_value(&self.outputs));
+        }
         out.put_u64(self.round);
         out.put_u64(self.task);
         out.put_u32(self.attempts);
@@ -417,7 +424,12 @@ impl Rerun {
         let (round, task, attempts, actor) = (get.u64()?, get.u64()?, get.u32()?, get.str()?);
         let ended = get_ended(get, task)?;
         let jobs = get_list(get, 16, |get| Ok((EndedJob::decode(get.u64()?, get.bytes()?)?, get.bytes()?)))?;
-        Ok(Rerun { round, task, ended, jobs, attempts, actor, amend: get_amend(get)? })
+        Ok(Rerun { round, task, ended, jobs, attempts, actor, amend: get_amend(get)?, outputs: Ranges::default() })
+    }
+
+    fn decode_with_outputs(get: &mut Get) -> Result<Self, Error> {
+        let outputs: Ranges = decode_value(&get.bytes()?, "command")?;
+        if outputs.is_empty() { Err(get.damaged()) } else { Ok(Rerun { outputs, ..Rerun::decode(get)? }) }
     }
 }
 

@@ -5,6 +5,7 @@ use crate::records::class::ClassKey;
 use crate::records::near::Run;
 use crate::records::notice::Notices;
 use crate::records::plan::InputSizes;
+use crate::records::redo::Remade;
 use crate::records::workflow::{Outputs, Reopened, Workflow};
 use bytes::Bytes;
 use moso_proto::TaskState;
@@ -175,6 +176,9 @@ pub enum Update {
     /// Like `Parent`, for a parent that has ended. It is ignored if the round has changed since the parent was read,
     /// because the parent may have been reopened, and the task resumed. From feature level 9 on.
     ParentEnded { round: u64, task: u64, seen: Outputs },
+    /// Marks the jobs that have read these outputs of the task's parent as stale. `ended` is the task's encoded archive
+    /// record if it has ended. From feature level 9 on.
+    Stale { round: u64, task: u64, ended: Option<Bytes>, remade: Remade },
 }
 
 /// How a task has ended.

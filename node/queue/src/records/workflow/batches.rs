@@ -3,6 +3,7 @@
 //! The finished jobs of a step are numbered in the order in which they finished, so each batch is a range, whatever
 //! has failed in between. Every output is in exactly one batch.
 
+use crate::records::ranges::Ranges;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
 
@@ -34,6 +35,27 @@ impl Batches {
         let (end, size) = self.starts.get(later).map_or((self.taken, self.size), |&(_, start, size)| (start, size));
         let start = self.start(position, size).min(end);
         start..start.saturating_add(size).min(end)
+    }
+
+    /// The positions of those of a step's `jobs` that read any of these outputs. If each job reads all, only the last
+    /// one counts, because its output has replaced those of the others.
+    pub(crate) fn readers(&self, outputs: &Ranges, jobs: u32) -> Ranges {
+        let taken = outputs.iter().filter(|range| jobs > 0 && range.start < self.taken);
+        taken.map(|range| self.reader(range.start, jobs)..self.reader(range.end - 1, jobs) + 1).collect()
+    }
+
+    /// The last of the `jobs` whose batch begins at or before this output.
+    fn reader(&self, output: u32, jobs: u32) -> u32 {
+        let (mut low, mut high) = (0, jobs);
+        while high - low > 1 {
+            let middle = low.midpoint(high);
+            if self.of(middle).start <= output {
+                low = middle;
+            } else {
+                high = middle;
+            }
+        }
+        low
     }
 
     /// Where the batch of this position begins if those since the last short one are full.
@@ -83,6 +105,8 @@ mod tests {
         }
         let all: Vec<_> = (0..=jobs).map(|position| batches.of(position)).collect();
         assert_eq!(all, [0..3, 3..6, 6..7, 7..9, 9..12, 12..15, 15..15]);
+        let readers = batches.readers(&[2..4, 8..9, 15..17].into_iter().collect(), jobs);
+        assert_eq!(readers.iter().collect::<Vec<_>>(), [0..2, 3..4]);
     }
 
     #[test]
@@ -103,5 +127,6 @@ mod tests {
             [0, 1, 0, 1]
         );
         assert_eq!((batches.of(0), batches.of(1)), (0..8, 0..8));
+        assert_eq!(batches.readers(&Ranges::from(0..1), 2), Ranges::from(1..2));
     }
 }

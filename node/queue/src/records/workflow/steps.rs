@@ -65,7 +65,12 @@ impl<'a> Steps<'a> {
     pub(crate) fn has_work_succeeded(&self) -> bool {
         let read = |parent: &super::Parent| parent.is_complete() && parent.batches.taken >= parent.seen.jobs;
         let has_all_input = self.has_seen_all() && self.workflow.parent.as_ref().is_none_or(read);
-        self.work.jobs > 0 && self.work.has_succeeded() && has_all_input
+        self.work.jobs > 0 && self.work.has_succeeded() && has_all_input && !self.must_redo(self.work)
+    }
+
+    /// Whether stale jobs keep a step from succeeding. If they cannot run again, they are only shown.
+    fn must_redo(&self, step: &Task) -> bool {
+        step.redo().is_some_and(|redo| !redo.stale.is_empty()) && self.workflow.can_redo()
     }
 
     /// Finished jobs of a step whose outputs others may read. It never falls.
@@ -79,17 +84,17 @@ impl<'a> Steps<'a> {
     pub fn registered(&self, step: &Task) -> u32 {
         match (&self.workflow.registration, step.role) {
             (Some(registration), Some(role)) => registration.jobs.get(role as usize).copied().unwrap_or(0),
-            _ => step.finished(),
+            _ => step.outputs(),
         }
     }
 
     pub(crate) fn is_registered(&self) -> bool {
-        self.iter().all(|step| self.registered(step) == step.finished())
+        self.iter().all(|step| self.registered(step) == step.outputs())
     }
 
     /// Finished jobs of the work step that no merge job reads yet.
     pub fn unmerged(&self) -> u32 {
-        self.workflow.merge.as_ref().map_or(0, |merge| self.work.finished().saturating_sub(merge.batches.taken))
+        self.workflow.merge.as_ref().map_or(0, |merge| self.work.outputs().saturating_sub(merge.batches.taken))
     }
 
     /// Whether no job is live, and none will be added. Only the registration may be left.
@@ -130,7 +135,8 @@ impl<'a> Steps<'a> {
 
     /// Whether all has succeeded but the closing step.
     pub(crate) fn may_close(&self) -> bool {
-        let merged = self.unmerged() == 0 && self.merge.is_none_or(Task::has_succeeded);
+        let merged =
+            self.unmerged() == 0 && self.merge.is_none_or(|merge| merge.has_succeeded() && !self.must_redo(merge));
         let is_refused =
             self.workflow.registration.as_ref().is_some_and(|registration| !registration.refused.is_empty());
         let registered = !self.needs_registration() && !is_refused;

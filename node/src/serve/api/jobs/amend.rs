@@ -9,7 +9,7 @@ use crate::serve::status::invalid;
 use crate::shards::calls::{Amendment, Force, GetPriorities, RerunCall, StepPriorities};
 use moso_proto::object::kind;
 use moso_proto::step::Role;
-use moso_proto::{Code, JobId, ShardId, setting, v1};
+use moso_proto::{Code, JobId, JobState, ShardId, setting, v1};
 use moso_queue::base::limits::ATTEMPTS_MAX;
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::rights::start::{Start, Way, max_priority};
@@ -31,7 +31,18 @@ impl JobsApi {
         any_files: bool,
     ) -> Result<v1::AgainReply, Fault> {
         self.needs_steps().await?;
-        let v1::AmendRequest { task_id, steps, files, retry, attempts, actor, replaces, ends_watch } = request;
+        let v1::AmendRequest {
+            task_id,
+            steps,
+            files,
+            retry,
+            attempts,
+            actor,
+            replaces,
+            ends_watch,
+            finished,
+            finished_jobs,
+        } = request;
         let (task, (shard, seq)) = (self.task(task_id).await?, self.job_shard(task_id)?);
         if !who.is_anyone() && !who.may_steer(&task.owner, &task.group) {
             let text = format!("user {} may not change task {task_id}: it belongs to {}", who.user, task.owner);
@@ -45,6 +56,7 @@ impl JobsApi {
         if ends_watch && task.steps.iter().all(|step| step.step != Role::Watch.name()) {
             return Err(invalid(format!("task {task_id} does not watch for files")));
         }
+        let named = self.finished_of(&task, retry, finished, &finished_jobs)?;
         let way = if retry { Way::Retry } else { Way::Change };
         let body_types = self.new_body_types(&task, &steps).await?;
         let (steps, task) = self.step_changes(who, task, steps, way).await?;
@@ -55,7 +67,8 @@ impl JobsApi {
         let call = RerunCall { task: seq, attempts, actor, ..RerunCall::default() };
         let mut done = Done::default();
         if retry {
-            let all = RerunCall { states: FAILED.into(), ended_ms: 0..u64::MAX, ..call.clone() };
+            let states = FAILED.into_iter().chain(finished.then_some(JobState::Finished)).collect();
+            let all = RerunCall { states, stale: true, finished: named, ended_ms: 0..u64::MAX, ..call.clone() };
             self.rerun_task(who, &task, all, Some(amend), &mut done).await?;
             done.tally.check()?;
         } else {

@@ -1,4 +1,6 @@
-//! Reruns jobs that ended without success, task by task.
+//! Reruns ended jobs, task by task.
+
+mod redo;
 
 use super::act::{Act, EMPTY, selected};
 use super::admission::{Kept, start_of};
@@ -21,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub(super) const FAILED: [JobState; 3] = [JobState::Failed, JobState::Cancelled, JobState::Closed];
 
 const UNKNOWN: &str = "it does not exist, or is no longer in the archive";
-const FINISHED: &str = "it has finished";
+const FINISHED: &str = "it has finished: use --finished to run it again";
 const BLOCKED: &str = "a job that it depends on has failed: retry that job, and this one will be retried too";
 const GONE: &str = "its command is no longer stored";
 
@@ -54,7 +56,8 @@ impl JobsApi {
         who: &Principal,
         request: v1::AgainRequest,
     ) -> Result<v1::AgainReply, Fault> {
-        let v1::AgainRequest { selector, error, from_ms, to_ms, attempts, dry_run, actor, asked_ago_ms } = request;
+        let v1::AgainRequest { selector, error, from_ms, to_ms, attempts, dry_run, actor, asked_ago_ms, finished } =
+            request;
         let selector = selector.unwrap_or_default();
         if selector == v1::Selector::default() {
             return Err(invalid(EMPTY));
@@ -64,6 +67,9 @@ impl JobsApi {
         }
         if self.meta().level() < level::AGAIN {
             return Err(Fault::new(Code::Unavailable, "ended jobs can be retried only once all nodes are upgraded"));
+        }
+        if finished {
+            self.check_redo(&selector)?;
         }
         let actor: Box<str> = check::name("actor", who.name_or(&actor))?.into();
         let act = Act { who, action: Action::Retry(attempts), actor: actor.clone(), dry_run };
@@ -78,8 +84,10 @@ impl JobsApi {
             ended_ms.end = ended_ms.end.min(self.clock.wall_ms().saturating_sub(asked_ago_ms));
         }
         let given = |state: &JobState| selector.states.is_empty() || selector.states.iter().any(|s| s == state.name());
-        let states = FAILED.into_iter().filter(given).collect();
-        let call = RerunCall { states, error, ended_ms, attempts, actor: actor.into(), dry_run, ..Default::default() };
+        let states = FAILED.into_iter().chain(finished.then_some(JobState::Finished)).filter(given).collect();
+        let stale = selector.states.is_empty();
+        let call =
+            RerunCall { states, stale, error, ended_ms, attempts, actor: actor.into(), dry_run, ..Default::default() };
         if !call.states.is_empty() {
             self.rerun_ended(who, &selector, call, &mut done).await?;
         }
@@ -97,7 +105,8 @@ impl JobsApi {
         done: &mut Done,
     ) -> Result<(), Fault> {
         if !selector.jobs.is_empty() || !selector.tasks.is_empty() {
-            for (task, jobs) in self.named(selector, &mut done.tally).await? {
+            for (task, jobs) in self.named(selector, call.states.contains(&JobState::Finished), &mut done.tally).await?
+            {
                 // A workflow that is named without conditions goes on even if none of its jobs has failed.
                 let is_whole =
                     jobs.is_empty() && call.error.is_none() && call.ended_ms.start == 0 && selector.states.is_empty();
@@ -148,13 +157,14 @@ impl JobsApi {
     async fn named(
         &self,
         selector: &v1::Selector,
+        with_finished: bool,
         tally: &mut Tally,
     ) -> Result<Vec<(v1::TaskView, BTreeSet<u64>)>, Fault> {
         let mut tasks = BTreeMap::new();
         let mut refuse = |why, id| tally.refuse(why, 1, id);
         for &id in &selector.jobs {
             match self.job(id, false).await {
-                Ok(job) if job.state == JobState::Finished.name() => refuse(FINISHED, id),
+                Ok(job) if job.state == JobState::Finished.name() && !with_finished => refuse(FINISHED, id),
                 Ok(v1::JobView { task_id, owner, group, label, share, priority, step, index, .. }) => {
                     // Each step is retried like a plain task, in the order in which they run.
                     // Older nodes tell no position.
@@ -209,7 +219,7 @@ impl JobsApi {
         }
         let mut jobs = 0;
         for step in steps {
-            let call = RerunCall { task: JobId(step.first_job_id).seq() - 1, dry_run: true, ..call.clone() };
+            let call = RerunCall { dry_run: true, ..redo::for_step(call, step) };
             let (mut would, role) = (Done::default(), Role::named(&step.step).unwrap_or(Role::Work));
             self.rerun_step(shard, call, None, &mut would).await?;
             // What a change replaces was checked with it.
@@ -238,7 +248,7 @@ impl JobsApi {
         let builds = amend.iter().flat_map(|amend| &amend.steps).any(|step| step.again);
         let is_build = |step: &v1::StepView| step.step == Role::Build.name();
         let mut steps = steps_of(task);
-        steps.retain(|step| !call.jobs.is_empty() || step.counts.iter().any(failed) || builds && is_build(step));
+        steps.retain(|step| redo::may_select(&call, step) || builds && is_build(step));
         // A task that is done keeps the change for the jobs that it may still get.
         let keeps = !task.steps.is_empty() && amend.as_ref().is_some_and(|amend| !amend.steps.is_empty());
         let goes_on = amend.is_some() && (task.ended_ms == 0 || !task.succeeded || task.parent > 0 || keeps);
@@ -272,6 +282,7 @@ impl JobsApi {
         // A task that was named by its jobs has not been read.
         let whole = if call.jobs.is_empty() { Some(task.clone()) } else { self.task(task.task_id).await.ok() };
         let has_key = whole.as_ref().is_some_and(|whole| !whole.unique_key.is_empty());
+        let remakes = redo::may_remake(&call, task);
         let (before, dry_run) = (done.tally.changed, call.dry_run);
         for step in steps {
             let force = if builds && is_build(&step) { Force::Always } else { Force::Never };
@@ -280,7 +291,7 @@ impl JobsApi {
                 .iter_mut()
                 .flat_map(|some| &mut some.amend.steps)
                 .for_each(|change| change.again &= is_build(&step));
-            let call = RerunCall { task: JobId(step.first_job_id).seq() - 1, ..call.clone() };
+            let call = redo::for_step(&call, &step);
             let failures = step.counts.iter().filter(|count| failed(count)).map(|count| u64::from(count.jobs));
             let jobs = failures.sum::<u64>().max(call.jobs.len() as u64);
             match self.rerun_step(shard, call, amendment, done).await {
@@ -291,6 +302,9 @@ impl JobsApi {
                 }
                 result => result?,
             }
+        }
+        if let Some(whole) = whole.as_ref().filter(|_| remakes && !dry_run) {
+            self.merge_again(who, whole, &call, amend.as_ref(), done).await?;
         }
         if let Some(amend) = amend.filter(|_| goes_on && !builds && done.tally.changed == before) {
             let call = RerunCall { task: seq, ended_ms: 0..0, ..call };
@@ -315,7 +329,7 @@ impl JobsApi {
         Done { tally, jobs: rerun, priorities: all }: &mut Done,
     ) -> Result<(), Fault> {
         loop {
-            let RerunReply { jobs, blocked, gone, now_ms, next, priorities } = match amendment.clone() {
+            let RerunReply { jobs, blocked, gone, now_ms, next, priorities, refused } = match amendment.clone() {
                 Some(amendment) => self.router.write(shard, &AmendTask { rerun: call.clone(), amendment }).await?,
                 None => self.router.write(shard, &call).await?,
             };
@@ -326,8 +340,10 @@ impl JobsApi {
             // Jobs that end from now on were rerun by this call, or are unrelated to it.
             call.ended_ms.end = call.ended_ms.end.min(now_ms + 1);
             tally.changed += changed;
-            tally.matched += changed + (blocked.len() + gone.len()) as u64;
-            for (why, jobs) in [(BLOCKED, blocked), (GONE, gone.into_iter().collect())] {
+            tally.matched += changed;
+            let refused = refused.map(|(why, jobs)| (why.text(), jobs));
+            for (why, jobs) in [(BLOCKED, blocked), (GONE, gone.into_iter().collect())].into_iter().chain(refused) {
+                tally.matched += jobs.len() as u64;
                 jobs.first()
                     .into_iter()
                     .for_each(|&example| tally.refuse(why, jobs.len() as u64, ShardId(shard).id(example)));

@@ -80,8 +80,8 @@ frozen! {
     ChangeNotices { task, stop, add };
     AmendTask { rerun, amendment };
     Amendment { amend, force };
-    RerunCall { task, jobs, states, error, ended_ms, attempts, actor, dry_run, from };
-    RerunReply { jobs, blocked, gone, now_ms, next } appended { priorities };
+    RerunCall { task, jobs, states, error, ended_ms, attempts, actor, dry_run, from } absent { stale, finished };
+    RerunReply { jobs, blocked, gone, now_ms, next } appended { priorities } absent { refused };
 
     GetBlob { name };
     ReadChunk { content, number };

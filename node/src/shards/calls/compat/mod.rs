@@ -104,6 +104,7 @@ old_formats! {
 
 impl OldFormat for FindDownstream {}
 impl OldFormat for ResumeTask {}
+impl OldFormat for GetRemade {}
 impl OldFormat for GetSchedule {}
 impl OldFormat for ListSchedules {}
 impl OldFormat for v1::OutputRequest {}

@@ -6,7 +6,7 @@ use crate::shards::calls::{Batch, GetFinished, GetInputBatch, GetOutputs};
 use crate::shards::query::{STEP_BYTES, ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, window};
 use crate::store::state::StateStore;
 use moso_proto::step::Role;
-use moso_proto::{Code, ShardId, v1};
+use moso_proto::{Code, JobState, ShardId, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::duties::{self, LastStep};
 use moso_queue::records::ended::EndedTask;
@@ -52,7 +52,7 @@ impl ShardQuery<'_> {
 
     /// The first jobs of a batch, and the body of their step.
     async fn finished(&self, Batch { task, role, jobs }: Batch) -> Result<v1::Inputs, Fault> {
-        let (seq, archive) = (moso_proto::TaskId(task).seq(), self.archive()?);
+        let (seq, archive) = (TaskId(task).seq(), self.archive()?);
         let workflow = self.workflow(seq).await?;
         on_disk(move || {
             let steps = workflow.as_ref().and_then(EndedTask::steps).filter(|steps| steps.work.seq == seq);
@@ -109,8 +109,16 @@ fn finished_job(store: &StateStore, task: u64, step: u64, n: u32) -> Result<Ende
     let missing = || Fault::new(Code::NotFound, format!("the cluster has no record of output {n} of task {task}"));
     let seq =
         rows::last_number(&store.keyed(&rows::finished(step, n)).map_err(Error::into_fault)?.ok_or_else(missing)?);
-    let record = store.keyed(&rows::ended_job(seq)).map_err(Error::into_fault)?.ok_or_else(missing)?;
-    EndedJob::decode(seq, record).map_err(damaged)
+    let id = task - TaskId(task).seq() + seq;
+    let Some(record) = store.keyed(&rows::ended_job(seq)).map_err(Error::into_fault)? else {
+        return Err(Fault::new(Code::WrongState, format!("job {id} is remaking an input: try again once it finishes")));
+    };
+    let ended = EndedJob::decode(seq, record).map_err(damaged)?;
+    if ended.job.state != JobState::Finished {
+        let text = format!("job {id} did not succeed in remaking an input: run `moso retry {task}` first");
+        return Err(Fault::new(Code::NotFound, text));
+    }
+    Ok(ended)
 }
 
 #[tonic::async_trait]

@@ -10,15 +10,16 @@ use crate::shards::query::{ShardCall, ShardQuery, damaged, on_disk};
 use moso_proto::Code;
 use moso_queue::records::command::{Amend, Command, Reply, Rerun};
 use moso_queue::records::job::EndedJob;
-use moso_queue::{ArchivedTask, Fault};
+use moso_queue::{ArchivedTask, Fault, Task};
 
 impl RerunCall {
-    fn wants(&self, ended: &EndedJob, live: &Live) -> bool {
+    fn wants(&self, ended: &EndedJob, step: &Task, live: &Live) -> bool {
+        let (seq, state) = (ended.job.seq, ended.job.state);
         // A clock that was ahead must not keep a job from being retried until its date has come.
         let ended_ms = if ended.ended_ms > live.now_ms { live.era_ms } else { ended.ended_ms };
         let code = |error: i32| ended.report.exit_code == error || ended.report.errors.iter().any(|e| e.1 == error);
-        (self.jobs.is_empty() || self.jobs.contains(&ended.job.seq))
-            && (self.states.is_empty() || self.states.contains(&ended.job.state))
+        (self.jobs.is_empty() || self.jobs.contains(&seq))
+            && (self.states.contains(&state) || self.finished.contains(&seq) || self.stale && step.is_stale(seq))
             && self.error.is_none_or(code)
             && self.ended_ms.contains(&ended_ms)
     }
@@ -32,8 +33,15 @@ async fn run(
 ) -> Result<RerunReply, Fault> {
     let live = window::live(local, shard, call.task, call.from).await?;
     let plan = move || {
-        let (archived, end) = archived(&live, &call)?;
-        let (reply, rerun) = choose(&live, &archived, end, &call)?;
+        let (mut archived, end) = archived(&live, &call)?;
+        let step = archived.step().clone();
+        let refused = archived.redo(|job| call.wants(job, &step, &live)).err();
+        let (mut reply, rerun) = choose(&live, &archived, end, &call)?;
+        // The next call reports the jobs from its own position on.
+        reply.refused = refused.map(|(why, mut jobs)| {
+            jobs.retain(|&job| reply.next.is_none_or(|next| job < step.first() + u64::from(next)));
+            (why, jobs)
+        });
         let force = amendment.as_ref().map_or(Force::Never, |amendment| amendment.force);
         if force == Force::IfLive && !archived.lives {
             return Err(Fault::new(Code::WrongState, "the task has ended: it can only be changed as part of a retry"));
@@ -88,11 +96,11 @@ fn choose(live: &Live, archived: &ArchivedTask, end: u32, call: &RerunCall) -> R
     let (task, store) = (archived.step(), &live.store);
     let mut reply = RerunReply { now_ms: live.now_ms, next: (end < task.jobs).then_some(end), ..RerunReply::default() };
     loop {
-        let chosen = archived.choose(&reply.gone, |job| call.wants(job, live));
+        let chosen = archived.choose(&reply.gone, |job| call.wants(job, task, live));
         let seqs = |positions: &[u32]| positions.iter().map(|&at| task.first() + u64::from(at)).collect::<Vec<u64>>();
         (reply.jobs, reply.blocked) = (seqs(&chosen.jobs), seqs(&chosen.blocked));
         let body = |seq| store.body(seq).map_err(Error::into_fault);
-        let (rerun, count, gone) = archived.command(&chosen.jobs, call.attempts, &call.actor, body)?;
+        let (mut rerun, count, gone) = archived.command(&chosen.jobs, call.attempts, &call.actor, body)?;
         if !gone.is_empty() {
             reply.gone.extend(gone);
             continue;
@@ -102,6 +110,8 @@ fn choose(live: &Live, archived: &ArchivedTask, end: u32, call: &RerunCall) -> R
             ended.for_each(|ended| reply.priorities.add(ended.key.share, ended.job.priority));
             return Ok((reply, rerun));
         }
+        let values = |keys| store.first_keyed(keys, usize::MAX).map(|rows| rows.into_iter().map(|row| row.1).collect());
+        archived.find_outputs(&mut rerun, values).map_err(Error::into_fault)?;
         reply.jobs.truncate(count);
         if let Some(&next) = chosen.jobs.get(count) {
             // In a task whose jobs may depend on each other, the next step selects from the start again.

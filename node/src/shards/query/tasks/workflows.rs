@@ -3,7 +3,9 @@
 use super::notices;
 use crate::model::error::Error;
 use crate::model::views;
-use crate::shards::calls::{FindCall, FindFollowers, Found, GetWorkflows, ResumeTask, SubmitUnique, TaskViews};
+use crate::shards::calls::{
+    FindCall, FindFollowers, Found, GetRemade, GetWorkflows, ResumeTask, SubmitUnique, TaskViews,
+};
 use crate::shards::local::LocalShards;
 use crate::shards::query::{ShardCall, ShardQuery, damaged, on_disk, on_reactor, store_of, wrong_command};
 use crate::store::state::StateStore;
@@ -12,7 +14,9 @@ use moso_queue::Fault;
 use moso_queue::leader::duties;
 use moso_queue::records::command::{Command, Reply, SubmitWorkflow};
 use moso_queue::records::ended::EndedTask;
+use moso_queue::records::redo::Remade;
 use moso_queue::records::rows;
+use moso_queue::records::workflow::Outputs;
 
 /// Maximum number of workflows that one command deletes.
 const FORGOTTEN_MAX: usize = 256;
@@ -50,6 +54,27 @@ impl ShardQuery<'_> {
         }
         submit.options.unique_below = Some(below);
         self.local.command(self.shard, Command::SubmitWorkflow(submit).to_bytes().into()).await
+    }
+
+    async fn resume(&self, task: u64, parent: Outputs) -> Result<(), Fault> {
+        let (local, shard) = (self.local, self.shard);
+        let round = on_reactor(local, shard, |s| s.machine.rounds()).await?;
+        let record = self.workflow(task).await?;
+        let rerun = record.and_then(|record| duties::resume(record, parent, round, &self.meta));
+        let Some(mut rerun) = rerun else { return Ok(()) };
+        if let Some(ended) = &mut rerun.ended {
+            notices::add_to(&mut ended.0, local, shard).await?;
+        }
+        local.command(shard, Command::Rerun(Box::new(rerun)).to_bytes().into()).await.map(drop)
+    }
+
+    async fn mark_stale(&self, task: u64, remade: Remade) -> Result<(), Fault> {
+        let (local, shard) = (self.local, self.shard);
+        let round = on_reactor(local, shard, |s| s.machine.rounds()).await?;
+        let Some(mut record) = self.workflow(task).await? else { return Ok(()) };
+        notices::add_to(&mut record, local, shard).await?;
+        let Some(update) = duties::mark_stale(&record, remade, round) else { return Ok(()) };
+        local.command(shard, Command::Update(Box::new(update)).to_bytes().into()).await.map(drop)
     }
 
     async fn find(&self, call: FindCall) -> Result<Vec<Found>, Fault> {
@@ -140,15 +165,19 @@ pub async fn forget(
 #[tonic::async_trait]
 impl ShardCall for ResumeTask {
     async fn run(self, asked: ShardQuery<'_>) -> Result<(), Fault> {
-        let (local, shard) = (asked.local, asked.shard);
-        let round = on_reactor(local, shard, |s| s.machine.rounds()).await?;
-        let record = asked.workflow(self.task).await?;
-        let rerun = record.and_then(|record| duties::resume(record, self.parent, round, &asked.meta));
-        let Some(mut rerun) = rerun else { return Ok(()) };
-        if let Some(ended) = &mut rerun.ended {
-            notices::add_to(&mut ended.0, local, shard).await?;
+        // In this order, because an ended task with stale jobs has not succeeded, and would not be resumed.
+        asked.resume(self.task, self.parent).await?;
+        match self.remade {
+            Some(remade) => asked.mark_stale(self.task, remade).await,
+            None => Ok(()),
         }
-        local.command(shard, Command::Rerun(Box::new(rerun)).to_bytes().into()).await.map(drop)
+    }
+}
+
+#[tonic::async_trait]
+impl ShardCall for GetRemade {
+    async fn run(self, asked: ShardQuery<'_>) -> Result<Option<Remade>, Fault> {
+        on_reactor(asked.local, asked.shard, move |s| s.machine.remade(self.task).cloned()).await
     }
 }
 

@@ -1,0 +1,115 @@
+//! The consequences of finished jobs that [run again](crate::records::redo).
+
+use crate::base::error::Refusal;
+use crate::machine::Machine;
+use crate::records::command::Reply;
+use crate::records::effect::Effects;
+use crate::records::ended::EndedTask;
+use crate::records::job::Job;
+use crate::records::ranges::Ranges;
+use crate::records::redo::{RANGES_MAX, Remade};
+use crate::records::task::Task;
+use crate::records::workflow::{Reopened, Workflow};
+use bytes::Bytes;
+use moso_proto::step::Role;
+use moso_proto::{Code, JobState, level};
+
+/// No worker has this session, so a job with it accepts no late or repeated result of its last attempt.
+const NO_SESSION: u64 = 0;
+
+impl Machine {
+    /// The remade outputs of a task of which its downstream tasks may not know yet.
+    pub fn remade(&self, task: u64) -> Option<&Remade> {
+        self.remade.get(&task)
+    }
+
+    /// Whether a finished job of a live task or step can run again.
+    pub(crate) fn can_redo(&self, task: &Task, job: u64) -> bool {
+        let is_unfinished = task.redo().zip(task.position(job)).is_some_and(|(redo, at)| redo.unfinished.contains(at));
+        self.level >= level::REDO
+            && task.array
+            && !is_unfinished
+            && matches!(task.role, None | Some(Role::Work | Role::Merge))
+            && self.workflow_of(task.seq).is_none_or(Workflow::can_redo)
+    }
+
+    /// Updates the step of a job that has just come back from the state `was`.
+    pub(crate) fn note_redo(&mut self, job: &mut Job, was: JobState) {
+        let had_finished = was == JobState::Finished;
+        if !had_finished && !self.tasks[&job.task].is_stale(job.seq) {
+            return;
+        }
+        job.session = NO_SESSION;
+        if let Some(step) = self.tasks.edit_if(job.task, |task| task.role.is_some()) {
+            let at = step.position(job.seq).expect("the job is the step's");
+            step.redo_mut().stale.remove(at..at + 1);
+            if had_finished {
+                step.redo_mut().unfinished.insert(at..at + 1);
+            }
+        }
+    }
+
+    /// Marks the merge jobs that have read these outputs of a step, or leaves the downstream tasks to the leader.
+    pub(crate) fn remake(&mut self, step: u64, outputs: &Ranges) {
+        let Some(steps) = self.steps(step).filter(|_| !outputs.is_empty()) else { return };
+        let (task, last, round) = (steps.work.seq, steps.last().seq, self.rounds);
+        if step != last {
+            return self.mark_stale(last, Role::Merge, outputs);
+        }
+        let mut all = self.remade.remove(&task).unwrap_or_default().outputs;
+        all.cover(outputs, RANGES_MAX);
+        self.remade.insert(Remade { task, round, outputs: all });
+        self.reopened.insert(Reopened { task, round });
+    }
+
+    /// A task that had ended is reopened for the change, and ends again.
+    pub(super) fn parent_remade(
+        &mut self,
+        round: u64,
+        task: u64,
+        ended: Option<Bytes>,
+        remade: &Remade,
+        effects: &mut Effects,
+    ) -> Reply {
+        let conflict = || {
+            let text = "the task changed while its jobs were being marked as stale: try again";
+            Reply::Refused(Refusal::new(Code::VersionMismatch, text))
+        };
+        if round != self.rounds {
+            return conflict();
+        }
+        self.rounds += 1;
+        if !self.workflows.contains_key(&task) {
+            let ended = ended.and_then(|record| EndedTask::decode(task, record).ok());
+            let Some(ended) = ended.filter(|ended| ended.task.seq == task) else { return conflict() };
+            if !self.classes.has_room_for(ended.parts().map(|(_, key)| &**key)) {
+                return Reply::Refused(Refusal::new(Code::Busy, "this shard has no room for more jobs"));
+            }
+            if !self.reopen_workflow(ended, effects) {
+                return conflict();
+            }
+        }
+        self.mark_stale(task, Role::Work, &remade.outputs);
+        self.tasks.edit(task).expect("a live workflow has its steps").redo_mut().parent_round = remade.round;
+        Reply::Done
+    }
+
+    /// Marks the jobs of a step that read these outputs, except those that have yet to start.
+    fn mark_stale(&mut self, seq: u64, role: Role, outputs: &Ranges) {
+        let step = &self.tasks[&seq];
+        let Some(batches) = self.live_steps(seq).workflow.batches(role) else { return };
+        let mut stale = step.redo().map(|redo| redo.stale.clone()).unwrap_or_default();
+        stale.cover(&batches.readers(outputs, step.jobs), RANGES_MAX);
+        for &(start, end) in &step.rest {
+            stale.remove(start..end);
+        }
+        for job in self.unleased(seq) {
+            let at = (job - seq - 1) as u32;
+            if stale.remove(at..at + 1) {
+                self.jobs.edit(job).expect("just listed").session = NO_SESSION;
+            }
+        }
+        self.tasks.edit(seq).expect("just looked at").redo_mut().stale = stale;
+        self.touch(seq);
+    }
+}

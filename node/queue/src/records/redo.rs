@@ -1,0 +1,44 @@
+//! What a workflow remembers when finished jobs run again. From feature level 9 on.
+//!
+//! A step's outputs are numbered in the order in which their jobs *first* finished. A job that runs again keeps its
+//! number, so every batch still consists of the same jobs. The jobs that have read its earlier output are *stale* until
+//! they run again too.
+
+use crate::records::ranges::Ranges;
+use crate::records::rows::{self, Stored};
+use serde::{Deserialize, Serialize};
+
+/// Maximum number of ranges in each set, because a step's record is written whenever one of its jobs ends.
+pub const RANGES_MAX: usize = 10_000;
+
+/// The part of a step's record. The sets hold positions of jobs.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Redo {
+    /// Jobs whose output has a number, but that have not finished since they were retried.
+    pub unfinished: Ranges,
+    pub stale: Ranges,
+    /// The last [`Remade::round`] of the parent, so that a repeat does not mark jobs that have run again since.
+    pub parent_round: u64,
+}
+
+/// Outputs of a task's last step that are remade. The record stays until the downstream tasks have been told.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Remade {
+    pub task: u64,
+    /// The shard's count of retries when outputs were last added.
+    pub round: u64,
+    pub outputs: Ranges,
+}
+
+impl Stored for Remade {
+    type Key = u64;
+    const WHAT: &'static str = "record of remade outputs";
+
+    fn key(&self) -> u64 {
+        self.task
+    }
+
+    fn row(task: &u64) -> Vec<u8> {
+        rows::numbered(rows::REMADE, *task)
+    }
+}
