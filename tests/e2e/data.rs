@@ -1,5 +1,6 @@
 //! Files of tasks: what `moso submit` sends along and lists, and what workers read and write.
 
+mod corrections;
 mod cut_off;
 mod many;
 mod random;

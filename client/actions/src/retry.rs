@@ -14,7 +14,8 @@ use std::path::PathBuf;
 pub async fn retry(client: &Client, request: AgainRequest, amendment: Option<Amendment>) -> Result<AgainReply> {
     match whole_tasks(&request) {
         Some(tasks) if amendment.is_some() || has_changed_inputs(client, &tasks, &Amendment::default()).await => {
-            amend_and_retry(client, &tasks, &amendment.unwrap_or_default(), request.attempts).await
+            amend_and_retry(client, &tasks, &amendment.unwrap_or_default().finished(request.finished), request.attempts)
+                .await
         }
         None if amendment.is_some() => Err(Error::Invalid(
             "settings can be changed only when retrying whole tasks: specify the tasks without other filters or \
@@ -43,7 +44,7 @@ pub async fn retry_within(
     let tasks = whole_tasks(&AgainRequest { dry_run: false, ..request.clone() }).unwrap_or_default();
     let has_changed = has_changed_inputs(client, &tasks, &amendment).await;
     let reply = if has_changed && !request.dry_run {
-        amend_and_retry(client, &tasks, &amendment, request.attempts).await?
+        amend_and_retry(client, &tasks, &amendment.finished(request.finished), request.attempts).await?
     } else {
         client.again(request).await?
     };
@@ -56,7 +57,9 @@ fn whole_tasks(request: &AgainRequest) -> Option<Vec<u64>> {
     let selector = Some(Selector { tasks: tasks.clone(), ..Selector::default() });
     tasks.sort_unstable();
     tasks.dedup();
-    (*request == AgainRequest { selector, attempts: request.attempts, ..AgainRequest::default() }).then_some(tasks)
+    (*request
+        == AgainRequest { selector, attempts: request.attempts, finished: request.finished, ..AgainRequest::default() })
+    .then_some(tasks)
 }
 
 async fn has_changed_inputs(client: &Client, tasks: &[u64], amendment: &Amendment) -> bool {

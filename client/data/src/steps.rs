@@ -79,15 +79,17 @@ pub async fn command_of(client: &Client, task: &TaskView) -> Result<Command> {
     Ok(work_body(client, task, None).await?.0.command)
 }
 
-/// What the build of a task runs.
-pub(crate) async fn build_command(client: &Client, task: &TaskView) -> Result<Command> {
-    let build = task.steps.iter().find(|step| step.step == Role::Build.name());
-    let job = client.job_with_body(build.map_or(0, |step| step.first_job_id)).await?;
-    match StagedCommand::decode(StagedCommand::STEP_BODY_TYPE, &job.body) {
+/// What the build or the merge of a task runs.
+pub(crate) async fn step_command(client: &Client, task: &TaskView, role: Role) -> Result<Command> {
+    let (id, name) = (task.task_id, role.name());
+    // A build always has a job, through which older nodes give its body too.
+    let body = match task.steps.iter().find(|step| role == Role::Build && step.step == name) {
+        Some(build) => client.job_with_body(build.first_job_id).await?.body,
+        None => client.step_body(id, role).await?.body,
+    };
+    match StagedCommand::decode(StagedCommand::STEP_BODY_TYPE, &body) {
         Ok(body) => Ok(body.command),
-        Err(_) => {
-            refuse!("the cluster no longer stores the build command of task {}: specify it with --build", task.task_id)
-        }
+        Err(_) => refuse!("the cluster no longer stores the {name} command of task {id}: specify it with --{name}"),
     }
 }
 

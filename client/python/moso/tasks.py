@@ -94,9 +94,42 @@ class Task:
         why, has_no_place = self._client.explain(waiting["id"]) if waiting else ("", False)
         return why if has_no_place else None
 
-    def retry(self) -> int:
-        """Retries the unsuccessful jobs, and returns how many were retried."""
-        return self._client.retry(self.id)
+    def retry(
+        self,
+        *,
+        finished: bool = False,
+        jobs: Iterable[int] | None = None,
+        command: str | Sequence[Path] | None = None,
+        parameters: Path | Iterable[Mapping[str, object]] | None = None,
+        each_line: Path | None = None,
+        send: Path | Iterable[Path] | None = None,
+        env: Mapping[str, str] | None = None,
+        cwd: Path | None = None,
+        here: bool = False,
+        cores: int | None = None,
+        memory: str | int | None = None,
+        disk: str | int | None = None,
+        wall_time: Duration | None = None,
+    ) -> int:
+        """Retries the unsuccessful jobs, and returns how many were retried. The keywords of `submit` change the task first.
+
+        Args:
+            finished: Run finished jobs again too.
+            jobs: Only the jobs at these positions in the task, counted from 0. Cannot be combined with a change.
+            parameters: The whole table, corrected. Finished jobs whose rows have changed run again too.
+        """
+        _at_most_one(parameters=parameters, each_line=each_line)
+        needs: Options = {"cores": cores, "memory": memory, "disk": disk, "wall_time": wall_time}
+        changes = encode(needs, argv=command, parameters=_table(parameters, each_line), send=send, env=env, cwd=cwd, here=here)
+        ids = None if jobs is None else self._job_ids(list(jobs))
+        return 0 if ids == [] else self._client.retry(self.id, ids or [], finished, changes)
+
+    def _job_ids(self, positions: list[int]) -> list[int]:
+        view = self.view()
+        for position in positions:
+            if not 0 <= position < view["jobs"]:
+                raise ValueError(f"task {self.id} has no job at position {position}: it has {view['jobs']} jobs, counted from 0")
+        return [view["first_job_id"] + position for position in positions]
 
     def kill(self, *, soft: bool = False, downstream: bool = False) -> int:
         """Kills the task's jobs, and returns how many were killed.

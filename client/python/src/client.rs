@@ -123,8 +123,8 @@ impl Client {
         })
     }
 
-    fn retry(&self, py: Python<'_>, id: u64) -> PyResult<u64> {
-        self.ask(py, |client| async move { tasks::retry(&client, id).await })
+    fn retry(&self, py: Python<'_>, id: u64, jobs: Vec<u64>, finished: bool, changes: String) -> PyResult<u64> {
+        self.ask(py, |client| async move { crate::retry::retry(&client, id, jobs, finished, &changes).await })
     }
 
     #[pyo3(signature = (jobs, of_tasks, spares_running, downstream = false))]

@@ -7,6 +7,7 @@ mod environment;
 mod error;
 mod handler;
 mod queue;
+mod retry;
 mod runtime;
 mod schedule;
 mod spec;

@@ -40,10 +40,20 @@ struct Keywords {
 /// Where the jobs' parameters come from.
 #[derive(Deserialize)]
 #[serde(rename_all = "lowercase")]
-enum Table {
+pub enum Table {
     File(PathBuf),
     Lines(PathBuf),
     Json(String),
+}
+
+impl Table {
+    pub fn read(self) -> moso_data::Result<Parameters> {
+        match self {
+            Table::File(path) => Parameters::read(&path),
+            Table::Lines(path) => Parameters::read_lines(&path),
+            Table::Json(rows) => Parameters::from_json(&rows),
+        }
+    }
 }
 
 /// Parses an argument that may be absent.
@@ -82,12 +92,7 @@ pub async fn options(client: &Client, json: &str) -> Result<TaskOptions> {
     for rule in &given.retry_on {
         options.retry_on.push(parsed("retry_on", Some(rule), policy::rule)?);
     }
-    options.parameters = match given.parameters {
-        Some(Table::File(path)) => Some(Parameters::read(&path)?),
-        Some(Table::Lines(path)) => Some(Parameters::read_lines(&path)?),
-        Some(Table::Json(rows)) => Some(Parameters::from_json(&rows)?),
-        None => None,
-    };
+    options.parameters = given.parameters.map(Table::read).transpose()?;
     options.queue = queue(client, &options.queue).await?;
     if options.owner.is_empty() {
         options.owner = owner(client);

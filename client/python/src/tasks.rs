@@ -1,10 +1,10 @@
 //! Submits, follows and steers tasks, as the command does.
 
-use crate::error::{Failure, Result};
+use crate::error::Result;
 use crate::spec::{self, parsed};
 use moso_actions::Kill;
 use moso_client::Client;
-use moso_client::v1::{AgainRequest, FindRequest, ListRequest, Selector};
+use moso_client::v1::{FindRequest, ListRequest, Selector};
 use moso_history::{History, Query};
 use moso_overview::progress::Progress;
 use moso_overview::{names, parse, terminal};
@@ -63,16 +63,6 @@ pub async fn jobs(client: &Client, id: u64, states: Vec<String>, cursor: String)
         })
     });
     Ok((rows.collect::<Value>().to_string(), page.cursor))
-}
-
-/// Returns how many jobs run again.
-pub async fn retry(client: &Client, id: u64) -> Result<u64> {
-    let selector = Some(Selector { tasks: vec![id], ..Selector::default() });
-    let reply = moso_actions::retry(client, AgainRequest { selector, ..AgainRequest::default() }, None).await?;
-    match reply.refused.first().filter(|_| reply.changed == 0) {
-        Some(refusal) => Err(Failure::Other(format!("no job of task {id} can be retried: {}", refusal.reason))),
-        None => Ok(reply.changed),
-    }
 }
 
 /// Returns how many jobs it has changed.

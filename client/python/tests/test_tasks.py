@@ -51,6 +51,18 @@ def test_a_task_limits_its_running_jobs_and_is_killed_with_its_downstream_tasks(
     assert (first.kill(downstream=True), other.kill()) == (9, 2)
 
 
+def test_a_retry_corrects_a_row_and_a_variable(queue: Queue) -> None:
+    queue.start_worker()
+    task = moso.submit('test {n} = 1 || test {n} = "$WANTED"', parameters=[{"n": 1}, {"n": 2}], max_attempts=1, queue=queue.name)
+    assert not task.wait()
+    assert task.retry(parameters=[{"n": 1}, {"n": 3}], env={"WANTED": "3"}) == 1
+    assert task.wait()
+    assert task.retry(finished=True, jobs=[1]) == 1
+    assert task.wait()
+    with pytest.raises(ValueError, match="no job at position 2"):
+        task.retry(jobs=[2])
+
+
 def test_a_task_has_parameters_a_build_and_scouts(queue: Queue, tmp_path: Path) -> None:
     (tmp_path / "source").write_text("built")
     queue.start_worker()

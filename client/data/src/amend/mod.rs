@@ -1,22 +1,23 @@
 //! Changes what the jobs of a task run and need.
 
+mod bodies;
 mod inputs;
+mod table;
 
-use crate::error::{Error, Result, blocking, refuse};
-use crate::manifest::Manifest;
-use crate::split::Jobs;
-use crate::{bundle, check, placeholders, steps};
-use bytes::Bytes;
+use crate::error::{Error, Result};
+use crate::parameters::Parameters;
+use crate::steps;
 use moso_client::v1::{AgainReply, AmendRequest, Needs, StepChange, TaskView};
-use moso_client::{Client, Code, Command, StagedCommand};
+use moso_client::{Client, Code, StagedCommand};
 use moso_proto::step::Role;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
+use table::Correction;
 
 /// Maximum number of tries while the task is being extended.
 const TRIES_MAX: u32 = 5;
 
-/// A change of a task's commands, needs, queue or share. Jobs that are running get it with their next attempt.
+/// A change of a task's commands, parameters, environment, needs, queue or share. Jobs that are running get it with their next attempt.
 ///
 /// ```no_run
 /// # async fn example(client: moso_client::Client) -> moso_data::Result<()> {
@@ -38,6 +39,11 @@ pub struct Amendment {
     commands: BTreeMap<Role, Vec<String>>,
     sent: Vec<PathBuf>,
     input_roots: Option<Vec<PathBuf>>,
+    env: BTreeMap<String, String>,
+    cwd: Option<String>,
+    is_here: bool,
+    parameters: Option<Parameters>,
+    includes_finished: bool,
 }
 
 impl Amendment {
@@ -77,10 +83,42 @@ impl Amendment {
         self
     }
 
-    /// Sends a file or folder again, or a further one, as [`FileTask::send`](crate::FileTask::send) does. The other files
+    /// Sends a new or corrected file or directory, as [`FileTask::send`](crate::FileTask::send) does. The other files
     /// that were sent stay. A build then runs again.
     pub fn send(mut self, path: impl Into<PathBuf>) -> Self {
         self.sent.push(path.into());
+        self
+    }
+
+    /// Sets an environment variable in all steps, and keeps the others. A build then runs again.
+    pub fn env(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.env.insert(name.into(), value.into());
+        self
+    }
+
+    /// Sets the working directory of all steps, as an absolute path. Refused if the jobs run in a copy of sent files.
+    pub fn cwd(mut self, directory: impl Into<String>) -> Self {
+        self.cwd = Some(directory.into());
+        self
+    }
+
+    /// Gives all steps this process's environment, as [`FileTask::here`](crate::FileTask::here) does. They also get its
+    /// working directory, unless each job has its own. A build then runs again.
+    pub fn here(mut self, is_here: bool) -> Self {
+        self.is_here = is_here;
+        self
+    }
+
+    /// Replaces the task's table with one that has the same columns and number of rows. A retry then also runs the
+    /// finished jobs whose rows have changed.
+    pub fn parameters(mut self, corrected: Parameters) -> Self {
+        self.parameters = Some(corrected);
+        self
+    }
+
+    /// Makes a [retry](Self::retry) run all finished jobs of the work again too.
+    pub fn finished(mut self, includes_finished: bool) -> Self {
+        self.includes_finished = includes_finished;
         self
     }
 
@@ -137,121 +175,57 @@ impl Amendment {
     async fn ask(&self, client: &Client, task: u64, retry: bool, attempts: u32) -> Result<AgainReply> {
         let mut tries = 1;
         loop {
-            match client.amend(AmendRequest { retry, attempts, ..self.request(client, task, retry).await? }).await {
-                Err(error) if error.code() == Some(Code::Conflict) && tries < TRIES_MAX => tries += 1,
-                reply => return Ok(reply?),
+            let task = client.task(task).await?;
+            let correction = match &self.parameters {
+                Some(table) => Correction::new(client, &task, table).await?,
+                None => None,
+            };
+            let request = Box::pin(self.request(client, &task, retry, correction.as_ref())).await?;
+            let request = AmendRequest { retry, attempts, finished: self.includes_finished, ..request };
+            let reply = match correction {
+                Some(correction) => correction.send(client, request).await,
+                None => client.amend(request).await.map_err(Error::from),
+            };
+            match reply {
+                Err(Error::Cluster(error)) if error.code() == Some(Code::Conflict) && tries < TRIES_MAX => tries += 1,
+                reply => return reply,
             }
         }
     }
 
-    async fn request(&self, client: &Client, task_id: u64, retry: bool) -> Result<AmendRequest> {
-        let task = client.task(task_id).await?;
-        if let Some(role) = self.commands.keys().chain(&self.only).find(|role| !steps::has(&task, **role)) {
+    async fn request(
+        &self,
+        client: &Client,
+        task: &TaskView,
+        retry: bool,
+        correction: Option<&Correction>,
+    ) -> Result<AmendRequest> {
+        let task_id = task.task_id;
+        if let Some(role) = self.commands.keys().chain(&self.only).find(|role| !steps::has(task, **role)) {
             return Err(Error::Invalid(format!("task {task_id} has no {} step", role.name())));
         }
-        let mended = if retry { inputs::manifest(client, &task, self.input_roots.clone()).await? } else { None };
-        let (mut bodies, mut replaces, mut steps, mut files) = (BTreeMap::new(), Bytes::new(), Vec::new(), Vec::new());
-        if mended.is_some() || !self.sent.is_empty() || !self.commands.is_empty() {
-            let (before, stored) = steps::work_body(client, &task, None).await?;
-            let work = self.with_new_files(client, &task, before.clone(), mended).await?;
-            bodies = self.bodies(client, &task, &work).await?;
-            if work.bundle != before.bundle && steps::has(&task, Role::Build) && !bodies.contains_key(&Role::Build) {
-                bodies.insert(
-                    Role::Build,
-                    steps::build_body(&work, &steps::build_command(client, &task).await?).encode(),
-                );
-            }
-            if work != before {
-                bodies.entry(Role::Work).or_insert_with(|| work.encode());
-                files = work.manifest.into_iter().chain(work.bundle).collect();
-            }
-            replaces = if bodies.contains_key(&Role::Work) { stored } else { replaces };
-        }
-        for role in Role::ALL.iter().copied().filter(|role| steps::has(&task, *role)) {
+        let manifest = match correction {
+            Some(correction) => Some(correction.manifest.clone()),
+            None if retry => inputs::manifest(client, task, self.input_roots.clone()).await?.inspect(|_| {
+                tracing::warn!("input files of task {task_id} have changed; their current contents will be used");
+            }),
+            None => None,
+        };
+        let bodies::Bodies { mut changed, replaces, files } = self.bodies(client, task, manifest).await?;
+        let mut steps = Vec::new();
+        for role in Role::ALL.iter().copied().filter(|role| steps::has(task, *role)) {
             // The jobs of a watch or a closing step need next to nothing, whatever the others need.
             let needs = self.change.needs.clone().filter(|_| role <= Role::Merge || self.only == Some(role));
             let change = StepChange { needs, ..self.change.clone() };
             let mut change = Some(change).filter(|_| self.only.is_none_or(|only| only == role));
-            if let Some(body) = bodies.remove(&role) {
-                change = Some(StepChange { body, again: role == Role::Build, ..change.unwrap_or_default() });
+            if let Some(body) = changed.remove(&role) {
+                let body_type = if self.needs_new_type(task, role, &body) { body.body_type() } else { "" }.to_owned();
+                let (body, again) = (body.encode(), role == Role::Build);
+                change = Some(StepChange { body, body_type, again, ..change.unwrap_or_default() });
             }
             let change = change.filter(|change| *change != StepChange::default());
             steps.extend(change.map(|change| StepChange { step: role.name().into(), ..change }));
         }
         Ok(AmendRequest { task_id, steps, replaces, files, ..AmendRequest::default() })
-    }
-
-    /// Stores the files that are sent again and a mended manifest, and names them in the body of the work.
-    async fn with_new_files(
-        &self,
-        client: &Client,
-        task: &TaskView,
-        mut work: StagedCommand,
-        manifest: Option<Bytes>,
-    ) -> Result<StagedCommand> {
-        let id = task.task_id;
-        if manifest.is_none() && self.sent.is_empty() {
-            return Ok(work);
-        }
-        if !self.sent.is_empty() {
-            let Some(name) = work.bundle.as_ref().filter(|_| !task.steps.is_empty()) else {
-                refuse!("task {id} has no uploaded files to replace: omit --send, or submit a new task");
-            };
-            let (old, paths) = (client.get_file(name, 0, bundle::BYTES_MAX as u64).await?, self.sent.clone());
-            work.bundle = Some(client.put_file(blocking(move || bundle::repack(&old, &paths)).await?).await?.name);
-        }
-        if work.manifest.as_ref().is_some_and(|name| !task.files.contains(name)) {
-            refuse!("task {id} was extended while this change was being made: try again");
-        }
-        if let Some(manifest) = manifest {
-            tracing::warn!("input files of task {id} have changed; their current contents will be used");
-            work.manifest = Some(client.put_file(manifest).await?.name);
-        }
-        Ok(work)
-    }
-
-    /// The bodies with the new commands, checked as at a submission.
-    async fn bodies(&self, client: &Client, task: &TaskView, work: &StagedCommand) -> Result<BTreeMap<Role, Bytes>> {
-        if self.commands.is_empty() {
-            return Ok(BTreeMap::new());
-        }
-        let id = task.task_id;
-        let manifest = match &work.manifest {
-            Some(name) => Some(Manifest::open(client, name).await?),
-            None => None,
-        };
-        let jobs = match &manifest {
-            Some(manifest) => Jobs { count: task.jobs, ..manifest.jobs().await? },
-            None => Jobs::default(),
-        };
-        let has_inputs = work.reads_outputs || manifest.as_ref().is_some_and(Manifest::has_inputs);
-        let targets = manifest.map(|manifest| manifest.targets().clone()).unwrap_or_default();
-        let mut bodies = BTreeMap::new();
-        for (&role, argv) in &self.commands {
-            let command = steps::checked(Command::new(argv))?;
-            let body = match (role, targets.output.as_ref().zip(targets.merged.as_ref())) {
-                (Role::Build, _) => steps::build_body(work, &command),
-                (Role::Work, _) => {
-                    let mut body = work.clone();
-                    body.command.argv = command.argv;
-                    body.fills |= placeholders::check_words(&body, has_inputs, &jobs.parameters.row(0), &targets)?;
-                    if body.fills && task.body_type == Command::BODY_TYPE {
-                        refuse!(
-                            "task {id} was submitted without placeholders, so its new command cannot contain \
-                             any: use $MOSO_ARRAY_INDEX, or submit a new task"
-                        );
-                    }
-                    placeholders::check(&body, &jobs, 0, &targets).map(|()| body)?
-                }
-                (Role::Watch | Role::Close, _) => refuse!("the {} step does not run a command", role.name()),
-                (_, Some((target, merged))) => {
-                    check::merge(&command, &jobs, target, merged)?;
-                    steps::merge_body(work, &command, merged)
-                }
-                (_, None) => refuse!("cannot determine where task {id} writes its merged output: submit a new task"),
-            };
-            bodies.insert(role, body.encode());
-        }
-        Ok(bodies)
     }
 }

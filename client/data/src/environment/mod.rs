@@ -2,11 +2,19 @@
 
 mod names;
 mod secrets;
+/// This process's working directory, as a job's body names it.
+pub(crate) fn directory() -> Result<String> {
+    let directory = std::env::current_dir().context(|| "cannot determine the current directory")?;
+    let invalid = |path| Error::Invalid(format!("the directory name {path:?} is not valid UTF-8: rename it"));
+    directory.into_os_string().into_string().map_err(invalid)
+}
+
 #[cfg(test)]
 mod tests;
 
 pub use names::is_machine_specific;
 
+use crate::error::{Error, IoContext as _, Result};
 use moso_client::StagedCommand;
 use std::collections::BTreeMap;
 use std::ffi::OsString;

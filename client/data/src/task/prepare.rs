@@ -2,8 +2,8 @@
 
 use super::FileTask;
 use crate::chain::{self, Written};
-use crate::environment::Environment;
-use crate::error::{Error, IoContext as _, Result, blocking};
+use crate::environment::{self, Environment};
+use crate::error::{Error, Result, blocking};
 use crate::find::{absolute, search};
 use crate::location::{Input, Location};
 use crate::manifest::{self, Source};
@@ -68,9 +68,7 @@ impl FileTask {
     fn inherit(&self, body: &mut StagedCommand) -> Result<()> {
         Environment::current().apply_to(body);
         if body.command.cwd.is_none() && self.sent.is_empty() {
-            let directory = std::env::current_dir().context(|| "cannot determine the current directory")?;
-            let invalid = |path| Error::Invalid(format!("the directory name {path:?} is not valid UTF-8: rename it"));
-            body.command.cwd = Some(directory.into_os_string().into_string().map_err(invalid)?);
+            body.command.cwd = Some(environment::directory()?);
         }
         Ok(())
     }

@@ -6,6 +6,7 @@ use crate::cli::exit::Usage;
 use crate::cli::input;
 use crate::cli::last::Named;
 use crate::cli::output::{Output, Table, say};
+use crate::format::task::count;
 use crate::format::text;
 use anyhow::{Result, bail};
 use clap::builder::NonEmptyStringValueParser;
@@ -13,6 +14,7 @@ use clap::{Args, Subcommand};
 use moso_actions::Kill;
 use moso_client::Client;
 use moso_data::Amendment;
+use moso_proto::JobState;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{self, ActRefusal, ActReply, ActRequest, AgainRequest, Selector};
 use std::time::Duration;
@@ -76,7 +78,7 @@ pub enum Act {
     /// Retry jobs that did not succeed.
     ///
     /// Jobs that were closed because of them are retried too. When you retry a whole task, you can also change its
-    /// resource requirements, queue or command.
+    /// resource requirements, queue, command, files, environment or table.
     Retry(Box<Retry>),
     /// Change the priority of jobs.
     Priority {
@@ -92,6 +94,9 @@ pub enum Act {
 pub struct Retry {
     #[command(flatten)]
     target: Target,
+    /// Also run finished jobs again, for example to remake a lost output. Merges that read their outputs are redone.
+    #[arg(long)]
+    finished: bool,
     /// Only jobs that ended with this exit code or error code.
     #[arg(long, value_name = "CODE", allow_negative_numbers = true)]
     error: Option<i32>,
@@ -147,12 +152,21 @@ impl Retry {
             to_ms: ago(self.before),
             attempts: self.attempts.unwrap_or(0),
             dry_run: self.target.dry_run,
+            finished: self.finished,
             ..AgainRequest::default()
         };
         let sends = self.changes.sends();
         let reply = moso_actions::retry(client, request, self.changes.amendment(self.to_share)?).await?;
         if reply.changed == 0 {
             Target::check_kinds(client, &selector).await?;
+        }
+        if let ([task], false, 0) = (&selector.tasks[..], self.finished, reply.matched)
+            && client
+                .task(*task)
+                .await
+                .is_ok_and(|task| count(&task, |state| state == JobState::Finished) == task.jobs && task.jobs > 0)
+        {
+            say(format!("all jobs of task {task} have finished: add --finished to run them again"));
         }
         if let ([task], false, 1..) = (&selector.tasks[..], sends, reply.changed)
             && Amendment::has_sent_files(client, *task).await.unwrap_or(false)

@@ -7,7 +7,7 @@ use anyhow::{Context as _, Result};
 use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
 use moso_client::{Client, Command};
-use moso_data::Amendment;
+use moso_data::{Amendment, Parameters};
 use moso_proto::step::Role;
 use moso_proto::v1::{AgainReply, Needs};
 use std::path::PathBuf;
@@ -19,13 +19,13 @@ pub struct Changes {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
     cores: Option<u32>,
     /// Memory per job, such as 2G or 500M.
-    #[arg(long, value_parser = size, value_name = "SIZE")]
+    #[arg(long, alias = "mem", value_parser = size, value_name = "SIZE")]
     memory: Option<u32>,
     /// Scratch space per job, such as 20G.
     #[arg(long, value_parser = size, value_name = "SIZE")]
     disk: Option<u32>,
-    /// Maximum run time of each job, such as 2h.
-    #[arg(long, value_parser = input::seconds, value_name = "TIME")]
+    /// Maximum run time of each job, such as 2h or 02:00:00.
+    #[arg(long, alias = "time", value_parser = input::seconds, value_name = "TIME")]
     wall_time: Option<u32>,
     /// Queue to move the jobs to, or several queues as with `moso submit --queue`.
     #[arg(long, value_name = "QUEUE", value_parser = NonEmptyStringValueParser::new())]
@@ -36,10 +36,26 @@ pub struct Changes {
     /// Apply resource, queue and share changes only to this step: build, work or merge. Default: all steps.
     #[arg(long, value_parser = step)]
     step: Option<Role>,
-    /// File or directory to upload again, such as a script that you have fixed; may be repeated. Other uploaded files
+    /// File or directory to upload, such as a script that you have fixed; may be repeated. Other uploaded files
     /// are kept, and the build step, if any, runs again.
     #[arg(long, value_name = "PATH")]
     send: Vec<PathBuf>,
+    /// Corrected table, with the same columns and the rows in the same order. A retry also runs the finished jobs whose
+    /// rows have changed.
+    #[arg(long, visible_alias = "params", value_name = "FILE")]
+    parameters: Option<PathBuf>,
+    /// Like --parameters, for a task that was submitted with --each-line.
+    #[arg(long, value_name = "FILE", conflicts_with = "parameters")]
+    each_line: Option<PathBuf>,
+    /// Environment variable to set in all steps; may be repeated. NAME alone passes its current value.
+    #[arg(long, value_parser = input::variable, value_name = "NAME[=VALUE]")]
+    env: Vec<(String, String)>,
+    /// New directory to run the commands in, as with `moso submit --cwd`.
+    #[arg(long, value_name = "DIR", value_parser = moso_overview::parse::directory)]
+    cwd: Option<String>,
+    /// Run the commands in your current directory and environment, as with `moso submit --here`.
+    #[arg(long)]
+    here: bool,
     /// New shell command for the build step, which then runs again.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     build: Option<String>,
@@ -82,6 +98,13 @@ impl Changes {
                 amendment = amendment.command(role, argv);
             }
         }
+        match (self.parameters, self.each_line) {
+            (Some(file), _) => amendment = amendment.parameters(Parameters::read(&file)?),
+            (_, Some(file)) => amendment = amendment.parameters(Parameters::read_lines(&file)?),
+            (None, None) => {}
+        }
+        let amendment = self.env.into_iter().fold(amendment, |amendment, (name, value)| amendment.env(name, value));
+        let amendment = self.cwd.into_iter().fold(amendment.here(self.here), Amendment::cwd);
         let amendment = self.send.into_iter().fold(amendment, Amendment::send);
         let amendment = self.step.into_iter().fold(amendment, Amendment::only);
         Ok((amendment != Amendment::default()).then_some(amendment))
@@ -116,7 +139,7 @@ impl Change {
         let amendment = self.changes.amendment(self.share)?;
         if amendment.is_none() && self.max_running.is_none() {
             let text = "specify what to change: --memory, --wall-time, --cores, --disk, --share, --priority, --to, \
-                        --max-running, --send, or a command after --";
+                        --max-running, --send, --parameters, --env, --cwd, --here, or a command after --";
             return Err(Usage(text.into()).into());
         }
         let id = self.task.one(client).await?;

@@ -38,7 +38,9 @@ impl ManyArgs {
         let (row, jobs) = (table.row(0), text::counted(table.len() as u64, noun));
         let words: Vec<String> = table.names().iter().map(|name| format!("{{{name}}}")).collect();
         say(format!("{jobs} with {}", words.join(", ")));
-        let is_unused = !placeholders::uses_parameters(&options.argv, &row);
+        let is_used = |words: &[String]| placeholders::uses_parameters(words, &row);
+        let is_unused =
+            !is_used(&options.argv) && !options.cwd.as_ref().is_some_and(|cwd| is_used(&["cd".into(), cwd.clone()]));
         if is_unused && options.argv.iter().any(|word| word.contains("{}")) {
             say(format!("{{}} is not a placeholder, and is passed as it is: did you mean {}?", words[0]));
         } else if is_unused && !options.argv.iter().any(|word| word.contains("MOSO_PARAM_") || word.starts_with('{')) {

@@ -1,0 +1,57 @@
+//! Retries that correct a task's table, environment or files.
+
+use super::Site;
+use serde_json::json;
+
+/// Retries a task and waits for its end. Returns its state, and how often each job of the work has run.
+async fn retry(site: &Site, id: u64, options: &str) -> (String, Vec<u32>) {
+    site.moso(&Vec::from_iter(format!("retry {id} --json {options}").split(' '))).await.json();
+    let (task, mut attempts) = (site.cluster.ended_task(id).await, Vec::new());
+    for job in (task.first_job_id..).take(task.jobs as usize) {
+        attempts.push(site.cluster.job(job).await.attempt);
+    }
+    (task.state, attempts)
+}
+
+#[tokio::test]
+async fn a_corrected_cell_reruns_one_job() {
+    let site = Site::with(0).await;
+    let _worker = site.worker();
+    site.write("work/scan.csv", "sample,width\na,1\nb,\nc,3\n");
+    site.write("work/merge.sh", r#"echo $TITLE $(cat $(cat "$MOSO_INPUTS")) > "$MOSO_OUTPUT""#);
+    let line = "--queue Q --parameters scan.csv --seed 7 --max-attempts 1 --output @/out/{sample} --env TITLE=old \
+                --merged @/all --merge sh<merge.sh";
+    let script = r#"test -n "$0" && echo "$0/$1" > "$2""#;
+    let id = site.submit(line, &["sh", "-c", script, "{width}", "{seed}", "{output}"]).await;
+    assert_eq!(site.cluster.ended_task(id).await.state, "finished");
+
+    site.write("work/scan.csv", "sample,width\na,1\na,2\nc,3\n");
+    site.moso(&["retry", &id.to_string(), "--parameters", "scan.csv"]).await.refused(&["would both write"]);
+
+    // The merge has no job yet, and must get the variable too.
+    site.write("work/scan.csv", "sample,width\na,1\nb,2\nc,3\n");
+    assert_eq!(retry(&site, id, "--parameters scan.csv --env TITLE=new").await, ("done".into(), vec![1, 2, 1]));
+    assert_eq!(site.read("all"), "new 1/7 2/8 3/9\n");
+
+    site.write("work/scan.csv", "sample,width\na,1\nb,2\nc,4\n");
+    assert_eq!(retry(&site, id, "--parameters scan.csv").await, ("done".into(), vec![1, 2, 2]));
+    assert_eq!(site.read("all"), "new 1/7 2/8 4/9\n");
+}
+
+#[tokio::test]
+async fn a_retry_gives_a_plain_command_its_directory_files_or_environment() {
+    let mut site = Site::with(0).await;
+    let _worker = site.worker();
+    site.env.push(("ONLY_IN_THE_SHELL", "1".into()));
+    site.write("src/run.sh", "true");
+    for (argv, options) in [
+        (["sh", "run.sh"], "--cwd @/src"),
+        (["sh", "run.sh"], "--send @/src/run.sh"),
+        (["printenv", "ONLY_IN_THE_SHELL"], "--here"),
+    ] {
+        let id = site.submit("--queue Q --max-attempts 1", &argv).await;
+        assert_eq!(site.cluster.ended_task(id).await.state, "failed");
+        assert_eq!(site.moso(&["task", &id.to_string(), "--json"]).await.json()["command"]["argv"], json!(argv));
+        assert_eq!(retry(&site, id, options).await, ("done".into(), vec![2]), "{options}");
+    }
+}
