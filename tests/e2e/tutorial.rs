@@ -1,11 +1,23 @@
 //! Types the commands of the README and the user's guide, and compares what they print with what these show.
+//! As on a real cluster, the worker has another directory and environment than the user.
 
-use crate::common::{Cluster, Program, program, run};
+use crate::common::{Cluster, Program, checkout, program, run};
+use moso_needs::needs;
+use nix::sys::signal::Signal;
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
+use tempfile::TempDir;
 use tokio::process::Command;
 
 /// The folder in which the guide's reader works.
 const HOME: &str = "/home/ann";
+const TUTORIAL: &str = include_str!("../../client/docs/tutorial.md");
+const README: &str = include_str!("../../README.md");
+const MASS_SCAN: &str = include_str!("guide/mass-scan.txt");
+/// Gives the worker a Python that fails, and variables of its own.
+const SITE_SOFTWARE: &str =
+    "mkdir -p venv/bin; ln -sf /bin/false venv/bin/python; export PYTHONPATH=/site no_proxy=site.example";
 
 /// Each command of the blocks `console`, with its output.
 fn steps(guide: &str) -> Vec<(String, String)> {
@@ -31,32 +43,68 @@ fn words(output: &str, folder: &Path) -> Vec<String> {
 
 #[tokio::test]
 async fn the_tutorial_prints_what_the_guide_shows() {
-    follow(include_str!("../../client/docs/tutorial.md"), 15).await;
+    follow(TUTORIAL, 15).await;
 }
 
 #[tokio::test]
 async fn the_first_job_prints_what_the_readme_shows() {
-    follow(include_str!("../../README.md"), 4).await;
+    follow(README, 4).await;
+}
+
+#[tokio::test]
+async fn a_mass_scan_runs_in_its_owners_environment() {
+    follow(MASS_SCAN, 10).await;
+}
+
+#[needs(root)]
+#[tokio::test]
+async fn the_guides_work_with_a_worker_under_another_account() {
+    tokio::join!(follow(TUTORIAL, 15), follow(README, 4), follow(MASS_SCAN, 10));
+}
+
+/// Somebody with a home directory and an active virtual environment. Only root can give each a separate Unix account.
+struct Person {
+    name: &'static str,
+    account: &'static str,
+    home: TempDir,
+}
+
+impl Person {
+    fn new(name: &'static str, account: &'static str) -> Self {
+        let home = tempfile::tempdir_in("/tmp").unwrap();
+        fs::set_permissions(&home, Permissions::from_mode(0o777)).unwrap();
+        Person { name, account, home }
+    }
+
+    fn shell(&self, cluster: &Cluster, line: &str) -> Command {
+        let (name, home, nodes) = (self.name, self.home.path().display(), cluster.nodes.addrs().join(","));
+        let path = format!("{}:{}", program("moso").parent().unwrap().display(), std::env::var("PATH").unwrap());
+        // The accounts share a group, as the manual recommends.
+        let profile = format!(
+            "umask 002; export USER={name} HOME={home} XDG_RUNTIME_DIR={home} VIRTUAL_ENV={home}/venv \
+             PATH=\"{home}/venv/bin:$PATH\" MOSO_CONNECT={nodes}"
+        );
+        let mut shell = Command::new(checkout().join("tests/suite/unprivileged"));
+        shell.args(["env", "-i", &format!("PATH={path}"), "bash", "-c", &format!("{profile}; {line}")]);
+        shell.current_dir(&self.home).env("PATH", path).env("MOSO_TEST_USER", self.account);
+        shell
+    }
 }
 
 async fn follow(guide: &str, steps_min: usize) {
-    let (cluster, folder) = (Cluster::start().await, tempfile::tempdir().unwrap());
-    let path = format!("{}:{}", program("moso").parent().unwrap().display(), std::env::var("PATH").unwrap());
-    let shell = |line: &str| {
-        let mut shell = Command::new("bash");
-        // Programs of tests start without the variables that name a cluster.
-        let line = format!("export MOSO_CONNECT={} XDG_RUNTIME_DIR=$PWD; {line}", cluster.nodes.addrs().join(","));
-        shell.args(["-c", &line]).current_dir(&folder).env("PATH", &path).env("USER", "ann");
-        shell
-    };
-    let (steps, mut background) = (steps(guide), Vec::new());
+    let (cluster, ann, site) = (Cluster::single().await, Person::new("ann", "nobody"), Person::new("site", "daemon"));
+    let (steps, mut workers) = (steps(guide), Vec::new());
     assert!(steps.len() >= steps_min, "{steps:?}");
     for (command, shown) in steps {
         if let Some(command) = command.strip_suffix('&') {
-            background.push(Program::start(&mut shell(&format!("exec {command}"))));
+            workers.push(Program::start(&mut site.shell(&cluster, &format!("{SITE_SOFTWARE}; exec {command}"))));
             continue;
         }
-        let printed = run(&mut shell(&format!("exec 2>&1; {command}"))).await.stdout;
-        assert_eq!(words(&printed, folder.path()), words(&shown, folder.path()), "$ {command}\n{printed}");
+        let printed = run(&mut ann.shell(&cluster, &format!("exec 2>&1; {command}"))).await.stdout;
+        assert_eq!(words(&printed, ann.home.path()), words(&shown, ann.home.path()), "$ {command}\n{printed}");
+    }
+    for worker in workers {
+        worker.signal(Signal::SIGTERM);
+        worker.end().await;
     }
 }

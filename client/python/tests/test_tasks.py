@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-import os
-import re
 import sys
 import threading
 from datetime import datetime, timedelta
@@ -12,8 +10,6 @@ from typing import Any
 import moso
 import pytest
 from conftest import Queue, printed, until
-
-README = Path(__file__).parents[1] / "README.md"
 
 
 def test_a_task_over_files_is_followed_mended_and_found_again(
@@ -134,14 +130,3 @@ def test_a_worker_pulls_its_jobs_and_leaves_the_others(queue: Queue) -> None:
 def test_the_import_loads_no_other_library() -> None:
     source = "import moso, sys; print(*sorted({name.split('.')[0] for name, module in sys.modules.items() if 'site-packages' in str(module)}))"
     assert set(printed(source).split()) - {"_distutils_hack"} <= {"moso", "cloudpickle"}
-
-
-def test_the_examples_of_the_manual_print_what_they_say(queue: Queue, tmp_path: Path) -> None:
-    queue.start_worker()
-    examples = re.findall(r"```python\n(.*?)```", README.read_text(), re.DOTALL)
-    own = [example for example in examples if not re.search(r"import (dask|joblib|parsl)|from (coffea|joblib|parsl)", example)]
-    assert len(own) >= 4
-    variables = {**os.environ, "MOSO_TOKEN_FILE": str(queue.cluster.operator)}
-    for example in own:
-        output = printed(example.replace("CERN", queue.name), cwd=tmp_path, env=variables)
-        assert output.splitlines() == re.findall(r"print\(.*\) +# (.*)", example)
