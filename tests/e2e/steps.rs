@@ -2,6 +2,7 @@
 
 mod numbers;
 mod old;
+mod redo;
 mod watch;
 
 use crate::common::{Cluster, Program, Run, counts, report, result, take, until};

@@ -66,7 +66,7 @@ impl Client {
             self.require_feature("running finished jobs again", level::REDO).await?;
         }
         if request.steps.iter().any(|step| !step.body_type.is_empty()) {
-            self.require_feature("changing a task's body type", level::REDO).await?;
+            self.require_feature("changing a task's body type", level::BODY_TYPE_CHANGES).await?;
         }
         let shard = shard_of_task(request.task_id);
         self.call(shard, request, |node, call| async move { tasks(&node).amend(call).await.map_err(upgraded) }).await

@@ -9,6 +9,8 @@ use serde::Serialize;
 
 const INPUTS_ACCEPTED: &str = "Input files have changed since the submission. Their current contents will be used.";
 const INPUTS_KEPT: &str = "If you have repaired an input file, run `moso retry` on the whole task to accept it.";
+const REMADE: &str = "Finished jobs replace their outputs. Merge jobs that have read these run again, and downstream \
+                      tasks are marked as stale.";
 
 #[derive(Template, Serialize)]
 #[template(path = "act.html")]
@@ -20,7 +22,7 @@ pub struct Acted {
     /// `false`: the page shows what would happen.
     done: bool,
     reply: ActReply,
-    /// What a retry does about changed input files.
+    /// What a retry does about changed input files, or what follows from a rerun.
     #[serde(skip_serializing_if = "str::is_empty")]
     note: &'static str,
 }
@@ -58,6 +60,12 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
             let note = if accepts_inputs { INPUTS_ACCEPTED } else { INPUTS_KEPT };
             return acted(ActReply { matched, changed, refused }).map(|page| Acted { note, ..page });
         }
+        "rerun" => {
+            let request =
+                AgainRequest { selector: Some(selector), finished: true, dry_run: !done, ..AgainRequest::default() };
+            let AgainReply { matched, changed, refused, .. } = client.again(request).await?;
+            return acted(ActReply { matched, changed, refused }).map(|page| Acted { note: REMADE, ..page });
+        }
         "kill" => {
             let mut kill = Kill::default();
             (kill.code, kill.dry_run) = (9, !done);
@@ -70,7 +78,7 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
             let range = "the priority must be a whole number from -10000 to 10000";
             Action::Priority(SetPriority { priority: priority.map_err(|_| refuse(range))? })
         }
-        _ => return Err(refuse("the action must be kill, hold, release, retry or priority")),
+        _ => return Err(refuse("the action must be kill, hold, release, retry, rerun or priority")),
     };
     let request = ActRequest { selector: Some(selector), action: Some(action), dry_run: !done, actor: String::new() };
     acted(client.act(request).await?)

@@ -12,6 +12,8 @@ use std::time::{Duration, SystemTime};
 
 /// Maximum time for which a job waits for its inputs. Another attempt may find them at another site.
 pub const OUTAGE_MAX: Duration = Duration::from_secs(6 * 3_600);
+/// Maximum time between two checks of an input that is being remade. Each check costs a lease.
+pub const REMADE_WAIT_MAX: Duration = Duration::from_secs(60);
 /// Maximum number of inputs of a job that are copied at a time.
 const COPIES_MAX: usize = 4;
 /// Where the copies are, in the job's own folder.

@@ -4,6 +4,7 @@
 //! and still holds its lease, moves what it wrote there, each file in one step: none is half written, and no late
 //! attempt replaces one.
 
+mod access;
 mod disk;
 mod inputs;
 mod outputs;
@@ -12,6 +13,7 @@ mod streams;
 use crate::cache::TaskCache;
 use crate::process::open_files::Reservation;
 use crate::rescue;
+use crate::sandbox::{Access, View};
 use crate::shortage::is_due_to_shortage;
 use inputs::Inputs;
 use moso_client::{Command, Job, JobOutcome, StagedCommand, StagedKind};
@@ -20,7 +22,7 @@ use moso_data::overwrite::{Writer, remove_folder};
 use moso_data::parameters::{self, Row};
 use moso_data::placeholders::{self, Values};
 use moso_data::storage::Patience;
-use moso_data::streams::Names;
+use moso_data::streams::{DISCARDED, Names};
 use moso_data::{Error, Events, Result, Target, bundle};
 use moso_proto::pilot::error::{NO_OUTPUT, NOT_RUN, STAGE_IN, STAGE_OUT};
 use outputs::Output;
@@ -46,6 +48,8 @@ pub struct Stage<'a> {
     pub image: Option<String>,
     /// The command's variables include its submitter's environment.
     pub inherits: bool,
+    /// What the job can access, if it is isolated.
+    pub view: Option<View>,
     cache: &'a TaskCache,
     /// The storage of the job's queue in Rucio.
     site: Option<&'a str>,
@@ -68,6 +72,7 @@ impl<'a> Stage<'a> {
         mut staged: StagedCommand,
         cache: &'a TaskCache,
         site: Option<&'a str>,
+        view: Option<View>,
     ) -> std::result::Result<Self, JobOutcome> {
         let (mut command, image) = (std::mem::take(&mut staged.command), staged.image.take());
         let inherits = staged.inherited.is_some();
@@ -75,8 +80,21 @@ impl<'a> Stage<'a> {
             command.env.entry(name).or_insert(value);
         }
         let (folders, inputs, parameters, streams, outputs, built, sent) = Default::default();
-        let mut stage =
-            Stage { command, image, inherits, cache, site, folders, inputs, parameters, streams, outputs, built, sent };
+        let mut stage = Stage {
+            command,
+            image,
+            inherits,
+            view,
+            cache,
+            site,
+            folders,
+            inputs,
+            parameters,
+            streams,
+            outputs,
+            built,
+            sent,
+        };
         if staged == StagedCommand::default() {
             return Ok(stage);
         }
@@ -84,6 +102,10 @@ impl<'a> Stage<'a> {
             // The job has not run, and an outage of the cluster is not its fault.
             Error::Cluster(cause) if cause.is_retryable() => {
                 JobOutcome::released().error("worker", STAGE_IN, reason(&error))
+            }
+            // An input is being remade, perhaps by a job that needs this slot. Each return makes the wait longer.
+            Error::Cluster(cause) if staged.reads_outputs && cause.code() == Some(moso_client::Code::WrongState) => {
+                JobOutcome::retry_after(Duration::from_secs(job.attempt.into()).min(inputs::REMADE_WAIT_MAX))
             }
             // The message of a failed unpacking leaves out its cause.
             Error::Io { error: cause, .. }
@@ -201,6 +223,7 @@ impl<'a> Stage<'a> {
         let parent = self.cache.folder().await?;
         let own = parent.join(attempt_name(job, parent));
         self.create_temporary(&own)?;
+        self.view.iter_mut().try_for_each(|view| view.add(&own, Access::Write)).map_err(Error::Refused)?;
         self.unpack(job, staged, &own).await?;
         let mut targets: Vec<_> = Target::of_merge(staged)?.into_iter().map(|target| (None, target)).collect();
         let (mut inputs, mut streams) = (Vec::new(), None);
@@ -224,7 +247,11 @@ impl<'a> Stage<'a> {
             let may_collide = staged.reads_outputs && staged.kind() == StagedKind::Work && !target.tells_inputs_apart();
             let input = self.inputs.files.first().filter(|_| may_collide).map_or("", |input| &input.path);
             let writer = Writer::of(staged).job(&[&name, input]);
+            if let Some(folder) = target.local_folder() {
+                [&*name, HIDDEN].iter().try_for_each(|entry| self.check_writable(&folder.join(entry)))?;
+            }
             let written = self.prepare_output(&target, &own)?.join(&name);
+            self.check_writable(&written)?;
             self.outputs.push(Output {
                 label,
                 written,
@@ -236,7 +263,10 @@ impl<'a> Stage<'a> {
             });
         }
         if !self.inputs.files.is_empty() {
+            self.check_inputs_are_readable().await?;
             let list = self.inputs.fetch(&own, self.site, &patience(job, inputs::OUTAGE_MAX)).await?;
+            // A file from Rucio may now be a link to a mounted replica.
+            self.check_inputs_are_readable().await?;
             self.command.env.insert("MOSO_INPUTS".into(), text(&list)?);
         }
         // Only now is it known that no earlier attempt has moved an input there.
@@ -251,6 +281,11 @@ impl<'a> Stage<'a> {
         (names.index, names.ids) = (job.index, (job.task, job.id, job.attempt));
         (names.inputs, names.parameters) = (&self.inputs.files, &self.parameters);
         let (paths, inputs, writer) = (streams.paths(names)?, self.inputs.files.clone(), Writer::of(staged));
+        paths
+            .iter()
+            .flatten()
+            .filter(|path| *path != Path::new(DISCARDED))
+            .try_for_each(|path| self.check_writable(path))?;
         // The names of a follower could not be checked at its submission.
         let input = inputs.first().filter(|_| staged.reads_outputs).map(|input| input.path.clone()).unwrap_or_default();
         self.streams = Some(streams::Wanted { paths, inputs, writer, input });

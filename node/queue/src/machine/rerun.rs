@@ -29,6 +29,7 @@ impl Machine {
             return Reply::Refused(refusal);
         }
         self.rounds += 1;
+        let accepted = self.accepted_part(task, ended.as_ref().map(|ended| &ended.0), &jobs);
         let reopens = ended.is_some();
         let reopened = ended.is_some_and(|mut ended| {
             if ended.0.workflow.is_none() {
@@ -70,6 +71,9 @@ impl Machine {
         if retries {
             self.tasks.edit(task).expect("it is live, or was just reopened").forgive();
             self.resume_workflow(task);
+        }
+        if let Some(accepted) = accepted.filter(|_| !back.is_empty()) {
+            self.accept_again(task, accepted);
         }
         for &seq in &back {
             self.await_parents(task, seq, effects);

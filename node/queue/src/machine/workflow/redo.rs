@@ -5,11 +5,11 @@ use crate::machine::Machine;
 use crate::records::command::Reply;
 use crate::records::effect::Effects;
 use crate::records::ended::EndedTask;
-use crate::records::job::Job;
+use crate::records::job::{EndedJob, Job};
 use crate::records::ranges::Ranges;
 use crate::records::redo::{RANGES_MAX, Remade};
 use crate::records::task::Task;
-use crate::records::workflow::{Reopened, Workflow};
+use crate::records::workflow::{Reopened, Stop, Workflow};
 use bytes::Bytes;
 use moso_proto::step::Role;
 use moso_proto::{Code, JobState, level};
@@ -17,7 +17,44 @@ use moso_proto::{Code, JobState, level};
 /// No worker has this session, so a job with it accepts no late or repeated result of its last attempt.
 const NO_SESSION: u64 = 0;
 
+/// How an owner has said that a part of a task is enough. A retry cancels that, but remaking outputs must not.
+#[derive(Clone, Copy)]
+pub(crate) struct AcceptedPart {
+    goal: u32,
+    finished_early: bool,
+}
+
 impl Machine {
+    /// Call it before the `jobs` of a task or step come back. `None`: not all of them have finished.
+    pub(crate) fn accepted_part(
+        &self,
+        seq: u64,
+        ended: Option<&EndedTask>,
+        jobs: &[(EndedJob, Bytes)],
+    ) -> Option<AcceptedPart> {
+        let task = self.task(seq).or_else(|| ended?.parts().map(|(part, _)| part).find(|part| part.seq == seq))?;
+        let workflow = self.workflow_of(seq).or_else(|| Some(ended?.steps()?.workflow));
+        jobs.iter().all(|(ended, _)| ended.job.state == JobState::Finished).then(|| AcceptedPart {
+            goal: task.plan.as_ref().map_or(0, |plan| plan.goal),
+            finished_early: workflow.is_some_and(|workflow| workflow.stop == Some(Stop::Finish)),
+        })
+    }
+
+    pub(crate) fn accept_again(&mut self, seq: u64, accepted: AcceptedPart) {
+        let task = self.tasks.edit(seq).expect("the caller holds a live task");
+        let (jobs, outputs) = (task.jobs, task.finished() + (task.jobs - task.ended()));
+        if let Some(plan) = task.plan.as_mut().filter(|plan| plan.goal == 0) {
+            plan.goal = accepted.goal;
+            // Reaching the goal must not close any of the jobs that have come back.
+            if plan.is_reached(jobs, outputs - 1) {
+                plan.goal = 0;
+            }
+        }
+        if let Some(task) = self.workflow_of(seq).map(|workflow| workflow.seq).filter(|_| accepted.finished_early) {
+            self.workflows.edit(&task).expect("just looked at").stop = Some(Stop::Finish);
+        }
+    }
+
     /// The remade outputs of a task of which its downstream tasks may not know yet.
     pub fn remade(&self, task: u64) -> Option<&Remade> {
         self.remade.get(&task)
