@@ -72,6 +72,7 @@ pub mod local;
 pub mod login;
 mod net;
 mod options;
+pub mod output;
 pub mod schedules;
 mod session;
 pub mod typed;

@@ -1,5 +1,6 @@
 // What the pages can do without: local time, tables that sort, and a refresh unless the reader is doing something.
 const REFRESH_MS = 2000;
+const REFRESH_OUTPUT_MS = 1000;
 const LOCAL = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
 const TODAY = new Intl.DateTimeFormat(undefined, { timeStyle: "long" });
 const UNITS = { ms: 1e-3, s: 1, m: 60, h: 3600, day: 86400, days: 86400, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
@@ -25,6 +26,8 @@ function sort(table, { column, sign }) {
 }
 
 function enhance(main) {
+  const output = main.querySelector("#output");
+  if (output) output.scrollTop = output.scrollHeight;
   for (const time of main.querySelectorAll("time[datetime]")) {
     const date = new Date(time.dateTime);
     time.title = LOCAL.format(date);
@@ -48,8 +51,15 @@ function enhance(main) {
 }
 
 function isBusy(main) {
+  // The reader has scrolled up in the output of a running job.
+  const output = main.querySelector("#output");
+  if (output && output.scrollHeight - output.scrollTop - output.clientHeight > 2) return true;
   const at = document.activeElement;
   return document.hidden || !getSelection().isCollapsed || (main.contains(at) && at.matches("input, select, form button, :focus-visible"));
+}
+
+function schedule() {
+  setTimeout(refresh, document.querySelector("#output") ? REFRESH_OUTPUT_MS : REFRESH_MS);
 }
 
 async function refresh() {
@@ -70,8 +80,8 @@ async function refresh() {
       main.classList.add("stale");
     }
   }
-  setTimeout(refresh, REFRESH_MS);
+  schedule();
 }
 
 enhance(document.querySelector("main"));
-setTimeout(refresh, REFRESH_MS);
+schedule();

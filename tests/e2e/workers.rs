@@ -2,6 +2,7 @@
 
 mod lifetime;
 pub mod outages;
+mod output;
 mod progress;
 mod python;
 mod resources;

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -87,6 +88,20 @@ class Task:
     def errors(self) -> list[dict[str, Any]]:
         """The unsuccessful `jobs`, each with its `error` and the end of its `output`."""
         return list(self.jobs(*UNSUCCESSFUL))
+
+    def logs(self, *, follow: bool = False) -> Iterator[tuple[int, str]]:
+        """The lines that its jobs have printed, each with the job's ID. Gaps are reported to the logger `moso`.
+
+        Args:
+            follow: Keep yielding new lines until the task has ended.
+        """
+        lines = _native.Lines(self._client, self.id, follow)
+        while (found := lines.next()) is not None:
+            job, text = found
+            if job is None:
+                logging.getLogger("moso").warning("%s", text)
+            else:
+                yield job, text.rstrip("\r\n")
 
     def explain(self) -> str | None:
         """Why a job has no suitable worker or open queue, as in `moso explain`. `None` if nothing blocks it."""

@@ -6,6 +6,7 @@ mod client;
 mod environment;
 mod error;
 mod handler;
+mod output;
 mod queue;
 mod retry;
 mod runtime;
@@ -22,6 +23,7 @@ mod _native {
         client::Client,
         environment::{here_by_default, inherited_variables},
         handler::TypedJob,
+        output::Lines,
         queue::Queue,
         schedule::Schedules,
         worker::{Job, Worker},

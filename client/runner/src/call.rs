@@ -70,6 +70,7 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
             }
         };
         let log = open_log(job, host, &mut interpreter).await;
+        interpreter.printed.copy_to(Some(job.live_output()));
         let answer = converse(job, &mut interpreter, &function, &arguments).await;
         // The reply may have been on its way when the interpreter was suspended.
         interpreter.suspension.set(false);
@@ -225,8 +226,10 @@ impl Start {
     async fn watch(self, host: Arc<Host>, usage: Arc<Usage>, stopped: oneshot::Receiver<Stop>) -> io::Result<Ended> {
         let (Start { mut command, job, gpus, socket, output, suspension }, guard) = (self, &host.cache.guard);
         let scratch = host.scratches_of(&job).take(guard)?;
-        environment::add_to(&mut command, &job, job.index.to_string(), Some(&scratch.path), gpus);
-        command.cwd = Some(scratch.path.to_string_lossy().into_owned());
+        let sandbox = host.sandbox(host.view_of(&job), &scratch.path)?;
+        let directory = sandbox.as_ref().map_or(&*scratch.path, |sandbox| &sandbox.scratch);
+        environment::add_to(&mut command, &job, job.index.to_string(), Some(directory), gpus);
+        command.cwd = Some(directory.to_string_lossy().into_owned());
         let is_evicted = || *host.stopping.borrow() == Stopping::Evicted;
         let process = Process::new(&command).reads(socket).prints_to(Some(&output), Some(&output)).guard(guard);
         let process = process.memory(host.memory.watch(job.memory_limit_mib(), guard)).hurries_if(&is_evicted);
@@ -234,6 +237,6 @@ impl Start {
             usage.0.store(cpu.as_millis() as u64, Relaxed);
             usage.1.store(kib, Relaxed);
         });
-        Box::pin(process.run(async { stopped.await.unwrap_or(Stop::Shutdown) })).await
+        Box::pin(process.sandbox(sandbox.as_ref()).run(async { stopped.await.unwrap_or(Stop::Shutdown) })).await
     }
 }

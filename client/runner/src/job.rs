@@ -9,10 +9,11 @@ use crate::outage::{may_go_on, suspend_when_unconfirmed, while_confirmed};
 use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
 use crate::process::suspension::Suspension;
 use crate::process::{Cause, Ended, Process, start_error};
+use crate::sandbox::{Access, Sandbox};
 use crate::shortage::{is_shortage, says_disk_is_full};
 use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
-use moso_client::{Client, Code, Job, JobOutcome, Phase, StagedCommand, StagedKind, Stop};
+use moso_client::{Code, Job, JobOutcome, Phase, StagedCommand, StagedKind, Stop};
 use moso_data::outputs::Outputs;
 use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
@@ -55,7 +56,7 @@ async fn run_body(job: &Job, host: &Host) -> Attempt {
         .map_err(|error| JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry())?;
     match staged.kind() {
         StagedKind::Close { dataset, others } => Box::pin(close(job, [&[dataset.to_owned()], others].concat())).await,
-        StagedKind::Watch { unchanged_s } => Box::pin(look(job, &host.cache.client, unchanged_s)).await,
+        StagedKind::Watch { unchanged_s } => Box::pin(look(job, host, unchanged_s)).await,
         StagedKind::Transfer { dataset, site } => Box::pin(bring(job, &host.cache.client, dataset, site)).await,
         _ => host.run_command(job, staged).await,
     }
@@ -74,8 +75,11 @@ async fn close(job: &Job, datasets: Vec<String>) -> Attempt {
     Ok(JobOutcome::finished())
 }
 
-async fn look(job: &Job, client: &Client, rest_s: u32) -> Attempt {
-    let mut extension = Extension::new(client, job.task);
+async fn look(job: &Job, host: &Host, rest_s: u32) -> Attempt {
+    let mut extension = Extension::new(&host.cache.client, job.task);
+    if let Some(view) = host.view_of(job) {
+        extension = extension.check_paths(move |path| view.check(path, Access::Read));
+    }
     let added = tokio::select! {
         added = extension.look(job.id, job.attempt, Duration::from_secs(rest_s.into())) => added,
         _ = job.stopped() => return Ok(JobOutcome::cancelled()),
@@ -115,13 +119,17 @@ impl Host {
     async fn run_command(&self, job: &Job, mut staged: StagedCommand) -> Attempt {
         job.set_phase(Phase::Starting);
         self.check_space(job).map_err(JobOutcome::not_started)?;
-        let _image = tokio::select! {
+        let image = tokio::select! {
             biased;
             image = self.localise_image(job, &mut staged) => image?,
             _ = job.stopped() => return Ok(JobOutcome::cancelled()),
         };
+        let (site, mut view) = (self.queues.get(&job.queue).and_then(Queue::rse), self.view_of(job));
+        if let (Some(view), Some(image)) = (&mut view, &image) {
+            view.add(image, Access::Read).map_err(JobOutcome::not_started)?;
+        }
         let stage = tokio::select! {
-            stage = Box::pin(Stage::new(job, staged, &self.cache, self.queues.get(&job.queue).and_then(Queue::rse))) => stage?,
+            stage = Box::pin(Stage::new(job, staged, &self.cache, site, view)) => stage?,
             _ = job.stopped() => return Ok(JobOutcome::cancelled()),
         };
         if !may_go_on(job).await {
@@ -160,9 +168,12 @@ impl Host {
 
     async fn run_staged(&self, job: &Job, stage: &Stage<'_>) -> Attempt {
         let scratch = self.scratches_of(job).take(&self.cache.guard);
-        if let Some(error) = scratch.as_ref().err().filter(|error| is_shortage(error)) {
-            return Err(JobOutcome::not_started(error.to_string()));
-        }
+        let not_started = |error: &io::Error| JobOutcome::not_started(error.to_string());
+        let sandbox = match &scratch {
+            Ok(scratch) => self.sandbox(stage.view.clone(), &scratch.path).map_err(|error| not_started(&error))?,
+            Err(error) if is_shortage(error) || self.sandboxes.is_some() => return Err(not_started(error)),
+            Err(_) => None,
+        };
         let streams = stage.streams(job).await?;
         // On a machine that has no place for temporary files at all, most jobs still do their work.
         let lack = scratch.as_ref().err().map(|error| format!("could not create a scratch directory in {error}"));
@@ -171,7 +182,7 @@ impl Host {
             .ok();
         let (path, started) = (scratch.as_ref().map(|scratch| &*scratch.path), Instant::now());
         let (mut ended, disk_kib) =
-            stage.measure(path, Box::pin(self.run_process(job, stage, path, streams.as_ref()))).await;
+            stage.measure(path, Box::pin(self.run_process(job, stage, path, sandbox.as_ref(), streams.as_ref()))).await;
         let mut closed = Ok(());
         if let Some(streams) = streams {
             closed = Box::pin(close_streams(streams, ended.as_mut().ok())).await;
@@ -181,6 +192,9 @@ impl Host {
         let ran = self.is_in_allocation.then(|| started.elapsed());
         if ended_with_worker(&ended, ran, self.stopping.clone()).await {
             return Ok(with_usage(JobOutcome::released(), &ended));
+        }
+        if let Some(sandbox) = sandbox.as_ref().filter(|_| ended.exit_code == 0 && closed.is_ok()) {
+            closed = Box::pin(stage.check_results(&sandbox.view)).await;
         }
         let mut attempt = self.conclude(job, stage, &ended, closed, disk_kib).await;
         if ended.cause == Cause::Exited && ended.catches_sigterm {
@@ -199,7 +213,7 @@ impl Host {
         attempt.map(told).map_err(told)
     }
 
-    /// Publishes the outputs of a job that has succeeded. `closed`: whether all that it printed was written.
+    /// Publishes the outputs of a job that has succeeded. `closed`: whether its files are fit to be published.
     async fn conclude(
         &self,
         job: &Job,
@@ -233,12 +247,15 @@ impl Host {
         job: &Job,
         stage: &Stage<'_>,
         scratch: Option<&Path>,
+        sandbox: Option<&Sandbox<'_>>,
         streams: Option<&Streams>,
     ) -> io::Result<Ended> {
         let gpus =
             self.gpus.take(counts::get(&job.counts, GPU)).ok_or_else(|| io::Error::other("too few GPUs are free"))?;
         self.interpreters.make_room(gpus.devices()).await;
         let mut command = stage.command.clone();
+        let scratch = sandbox.map(|sandbox| &*sandbox.scratch).or(scratch);
+        command.cwd = command.cwd.or_else(|| Some(sandbox?.scratch.to_string_lossy().into_owned()));
         environment::add_to(&mut command, job, stage.index(job), scratch, gpus.variables());
         if let Some(image) = &stage.image {
             let runtime =
@@ -252,7 +269,9 @@ impl Host {
             .output_folders()
             .fold(Process::new(&command), Process::writes_to)
             .replaces_environment(stage.inherits)
+            .sandbox(sandbox)
             .prints_to(stdout, stderr)
+            .live_output(job.live_output())
             .on_wait(|why| job.set_waits(why))
             .guard(&self.cache.guard)
             .memory(self.memory.watch(job.memory_limit_mib(), &self.cache.guard))

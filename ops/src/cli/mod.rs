@@ -139,7 +139,7 @@ enum Command {
     Tasks(tasks::Tasks),
     /// Show a job, its history and the end of its output.
     Job(jobs::Job),
-    /// Print a job's output (only the last part, unless its queue keeps logs).
+    /// Print or follow the output of a job, or of all jobs of a task.
     Logs(logs::Logs),
     /// List jobs.
     Jobs(jobs::Jobs),

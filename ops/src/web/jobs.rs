@@ -13,7 +13,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::BytesMut;
 use moso_data::{JobFiles, LogStore};
 use moso_proto::JobState;
-use moso_proto::v1::{Explanation, JobView, ListRequest, Selector, StatusChange};
+use moso_proto::v1::{Explanation, JobView, ListRequest, OutputChunk, Selector, StatusChange};
 use serde::{Serialize, Serializer};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -165,6 +165,8 @@ pub struct JobPage {
     history: Vec<StatusChange>,
     /// Whether whole logs are kept.
     logs: bool,
+    #[serde(skip)]
+    live: Option<OutputChunk>,
     files: Option<JobFiles>,
     typed: Option<Payload>,
     #[serde(skip)]
@@ -188,10 +190,10 @@ pub struct Attempt {
 pub async fn one(visit: &Visit<'_>, id: u64) -> Result<JobPage, PageError> {
     let (job, explanation) = tokio::try_join!(visit.job(id), visit.explain(id))?;
     let (files, typed, tasks) = tokio::join!(visit.files(&job), visit.payload(&job), visit.task_names([job.task_id]));
-    let history = jobs::history(&job);
+    let (history, live) = (jobs::history(&job), visit.live_output(&job).await);
     let (attempts, logs) =
         (attempts(&history), !LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?.is_empty());
-    Ok(JobPage { job, explanation, attempts, history, logs, files: files?, typed: typed?, tasks })
+    Ok(JobPage { job, explanation, attempts, history, logs, live, files: files?, typed: typed?, tasks })
 }
 
 /// The whole output of an attempt, as text.

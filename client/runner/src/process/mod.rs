@@ -11,16 +11,18 @@ pub mod open_files;
 pub mod orphans;
 pub mod printed;
 mod rest;
+mod sandboxed;
 pub mod start_error;
 pub mod suspension;
 mod usage;
 
+use crate::sandbox::Sandbox;
 use bytes::Bytes;
 use exit::Exit;
 use group::Group;
 use guard::Guard;
 use memory::{Excess, Watch};
-use moso_client::{Command, Stop};
+use moso_client::{Command, LiveOutput, Stop};
 use moso_data::environment::is_machine_specific;
 use nix::sys::signal::Signal;
 use printed::Printed;
@@ -137,6 +139,7 @@ pub struct Process<'a> {
     on_usage: UsageListener<'a>,
     on_wait: WaitListener<'a>,
     log: Option<File>,
+    live: Option<LiveOutput>,
     /// For the standard output and the standard error.
     files: [Option<&'a File>; 2],
     outputs: Vec<&'a Path>,
@@ -146,6 +149,7 @@ pub struct Process<'a> {
     is_urgent: &'a (dyn Fn() -> bool + Sync),
     notes_handler: bool,
     input: Option<OwnedFd>,
+    sandbox: Option<&'a Sandbox<'a>>,
     suspension: Suspension,
 }
 
@@ -161,6 +165,7 @@ impl<'a> Process<'a> {
             on_usage: Box::new(|_, _| {}),
             on_wait: Box::new(|_| {}),
             log: None,
+            live: None,
             files: [None; 2],
             outputs: Vec::new(),
             idle_max: REST_IDLE,
@@ -168,6 +173,7 @@ impl<'a> Process<'a> {
             is_urgent: &|| false,
             notes_handler: false,
             input: None,
+            sandbox: None,
             suspension: Suspension::default(),
         }
     }
@@ -199,6 +205,12 @@ impl<'a> Process<'a> {
     /// Finds out whether the command has a handler for SIGTERM, which costs a few percent of the shortest command.
     pub(crate) fn notes_handler(mut self, notes: bool) -> Self {
         self.notes_handler = notes;
+        self
+    }
+
+    /// Runs the command in a sandbox.
+    pub(crate) fn sandbox(mut self, sandbox: Option<&'a Sandbox<'a>>) -> Self {
+        self.sandbox = sandbox;
         self
     }
 
@@ -250,6 +262,12 @@ impl<'a> Process<'a> {
         self
     }
 
+    /// Lets users watch the output while the command runs.
+    pub fn live_output(mut self, live: LiveOutput) -> Self {
+        self.live = Some(live);
+        self
+    }
+
     /// Writes the whole output to a file, up to 1 GiB.
     pub fn log(mut self, file: File) -> Self {
         self.log = Some(file);
@@ -285,6 +303,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         on_usage,
         on_wait,
         log,
+        live,
         files,
         outputs,
         idle_max,
@@ -292,11 +311,13 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         is_urgent,
         notes_handler,
         input,
+        sandbox,
         suspension,
     } = process;
     let started = Instant::now();
-    let (mut group, pipe, stderr) = spawn(command, (&env, unset), (input, files), guard)?;
+    let (mut group, pipe, stderr) = spawn(command, (&env, unset), (input, files), sandbox, guard)?;
     let mut printed = Printed::new(pipe, log).with_stderr(stderr);
+    printed.copy_to(live);
     let (mut exit, mut rest) = (Exit::of(&group.child)?, Rest::new(&outputs, idle_max, &on_wait));
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
     let (mut cause, mut kill_at, mut used) = (Cause::Exited, None, (Duration::ZERO, 0));
@@ -364,6 +385,12 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         used.0 = used.0.max(usage::cpu_of(group.pid.as_raw()) + rest.cpu().max(group.detached_usage().0));
     }
     let ((output, stderr), (left, is_cut)) = (last_words(printed, &group).await, rest.end());
+    if let Some(sandboxed) = &group.sandboxed {
+        sandboxed.empty().await;
+        if (cause, exit_code) == (Cause::Exited, 1) {
+            sandboxed.check_started(&output)?;
+        }
+    }
     let cause = memory.as_ref().and_then(Watch::killed).filter(|_| cause == Cause::Exited).map_or(cause, Cause::Memory);
     let is_killed = cause == Cause::Exited && exit_code == 128 + Signal::SIGKILL as i32;
     let has_lacked = || kills_before.flatten().is_some_and(|before| oom::kills() > Some(before));
@@ -432,6 +459,7 @@ fn spawn<'a>(
     command: &Command,
     (env, unset): (&[(&str, String)], &[OsString]),
     (input, files): (Option<OwnedFd>, [Option<&File>; 2]),
+    sandbox: Option<&Sandbox<'_>>,
     guard: Option<&'a Guard>,
 ) -> io::Result<(Group<'a>, pipe::Receiver, Option<pipe::Receiver>)> {
     let mut pipes = Vec::new();
@@ -463,14 +491,16 @@ fn spawn<'a>(
         .envs(command.cwd.as_deref().map(pwd).transpose()?.map(|directory| ("PWD", directory)))
         .env_remove("OLDPWD")
         .envs(&command.env)
-        .envs(env.iter().map(|(name, value)| (name, value)))
-        .stdin(input.map_or_else(Stdio::null, Stdio::from))
-        .stdout(stdout)
-        .stderr(stderr);
+        .envs(env.iter().map(|(name, value)| (name, value)));
     if let Some(folder) = &command.cwd {
         process.current_dir(folder);
     }
-    Ok((Group::start(&mut process, &pipes, guard)?, printed, errors))
+    let (mut process, launch) = match sandbox {
+        Some(sandbox) => sandbox.wrap(&command.argv, &process).map(|(outer, launch)| (outer, Some(launch)))?,
+        None => (process, None),
+    };
+    process.stdin(input.map_or_else(Stdio::null, Stdio::from)).stdout(stdout).stderr(stderr);
+    Ok((Group::start(&mut process, launch, &pipes, guard)?, printed, errors))
 }
 
 /// A directory in the form that POSIX requires of `PWD`: absolute, and without `.` or `..`.

@@ -1,6 +1,7 @@
 //! Reads what a job prints, keeps its end, and writes all of it to the log.
 
 use bytes::Bytes;
+use moso_client::LiveOutput;
 use moso_client::limits::OUTPUT_BYTES_MAX;
 use std::fs::File;
 use std::io::{self, Write as _};
@@ -14,7 +15,9 @@ const PIPE_READS_MAX: usize = 64;
 const STDERR_BYTES_MAX: usize = 1024;
 
 /// The last bytes of the output, and a file for all of it.
+#[derive(Default)]
 struct Tail {
+    live: Option<LiveOutput>,
     bytes: Vec<u8>,
     log: Option<File>,
     logged: usize,
@@ -23,6 +26,7 @@ struct Tail {
 impl Tail {
     fn push(&mut self, bytes: &[u8]) {
         self.bytes.extend_from_slice(bytes);
+        self.live.iter().for_each(|live| live.append(bytes));
         self.logged += bytes.len();
         if self.logged > LOG_BYTES_MAX || self.log.as_mut().is_some_and(|log| log.write_all(bytes).is_err()) {
             self.log = None;
@@ -59,13 +63,18 @@ pub struct Printed {
 
 impl Printed {
     pub fn new(pipe: pipe::Receiver, log: Option<File>) -> Printed {
-        let tail = Tail { bytes: Vec::new(), log, logged: 0 };
+        let tail = Tail { log, ..Tail::default() };
         Printed { pipes: [Some(pipe), None], is_open: true, buffer: vec![0; 16 * 1024], tail, stderr: Vec::new() }
     }
 
     pub fn with_stderr(mut self, pipe: Option<pipe::Receiver>) -> Printed {
         self.pipes[STDERR] = pipe;
         self
+    }
+
+    /// Also copies what is printed to a job's live output, until it is [taken](Self::take_so_far).
+    pub fn copy_to(&mut self, live: Option<LiveOutput>) {
+        self.tail.live = live;
     }
 
     /// The end of the whole output, and the end of the standard error if that has its own pipe.
@@ -76,7 +85,7 @@ impl Printed {
     /// The end of what has been printed up to now. What follows is kept apart from it, and goes to this log.
     pub fn take_so_far(&mut self, log: Option<File>) -> Bytes {
         self.read_available(STDOUT);
-        std::mem::replace(&mut self.tail, Tail { bytes: Vec::new(), log, logged: 0 }).take()
+        std::mem::replace(&mut self.tail, Tail { log, ..Tail::default() }).take()
     }
 
     pub async fn read(&mut self) {

@@ -5,8 +5,8 @@
 use super::cannot;
 use crate::outage::may_go_on_blocking;
 use bytes::Bytes;
-use moso_client::Job;
 use moso_client::limits::OUTPUT_BYTES_MAX;
+use moso_client::{Job, LiveOutput};
 use moso_data::overwrite::{StreamFile, Writer};
 use moso_data::streams::DISCARDED;
 use moso_data::{Input, Result};
@@ -49,7 +49,7 @@ struct Copy {
 
 impl Copy {
     /// Also returns the pipe.
-    fn start(to: StreamFile, path: &Path) -> io::Result<(Copy, File)> {
+    fn start(to: StreamFile, path: &Path, live: LiveOutput) -> io::Result<(Copy, File)> {
         let ((mut printed, pipe), mut file) = (io::pipe()?, to.file().try_clone()?);
         // Not `io::copy`, whose `splice` locks the pipe while the file system is slow.
         let copy = move || {
@@ -58,7 +58,11 @@ impl Copy {
                 match printed.read(&mut part) {
                     Ok(0) => return Ok(()),
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                    read => file.write_all(&part[..read?])?,
+                    read => {
+                        let bytes = &part[..read?];
+                        live.append(bytes);
+                        file.write_all(bytes)?;
+                    }
                 }
             }
         };
@@ -90,7 +94,11 @@ impl Streams {
                 Some(stdout) if paths[0] == paths[1] => stdout.try_clone(),
                 _ => {
                     let writer = writer.job(&[&path.to_string_lossy(), &input]);
-                    let started = Copy::start(StreamFile::create(path, &inputs, writer, job.id, is_current)?, path);
+                    let started = Copy::start(
+                        StreamFile::create(path, &inputs, writer, job.id, is_current)?,
+                        path,
+                        job.live_output(),
+                    );
                     started.map(|(copy, pipe)| {
                         streams.copies.push(copy);
                         pipe

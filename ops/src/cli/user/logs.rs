@@ -2,70 +2,160 @@
 
 use crate::cli::exit::Usage;
 use crate::cli::input;
+use crate::cli::last::{self, Named};
 use crate::cli::output::{Output, say};
 use crate::format::job::is_web;
+use crate::format::terminal;
 use anyhow::Result;
 use clap::Args;
-use moso_client::Client;
+use futures::TryStreamExt as _;
+use moso_client::output::{Content, Mode};
+use moso_client::v1::{JobView, TaskView};
+use moso_client::{Client, Code};
 use moso_data::LogStore;
+use moso_overview::names;
+use moso_proto::JobState;
+use serde_json::json;
 use std::io;
 
 #[derive(Debug, Args)]
 pub struct Logs {
-    /// Job ID, or `last` for the last job that you submitted from this machine.
-    #[arg(value_parser = input::id)]
-    job: u64,
-    /// Number of the attempt. Default: the last one.
+    /// Job ID, task ID or task name, or `last` for the last job that you submitted from this machine.
+    #[arg(value_name = "JOB|TASK", value_parser = input::task)]
+    target: Named,
+    /// Take the argument as a task, so that `last` means all jobs of your last task.
+    #[arg(long)]
+    task: bool,
+    /// Keep printing new output until the job or task has ended.
+    #[arg(long, short)]
+    follow: bool,
+    /// Number of the job's attempt. Default: the last one.
     #[arg(long, value_name = "N")]
     attempt: Option<u32>,
 }
 
 impl Logs {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let job = super::jobs::find(client, self.job, false).await?;
-        let attempt = self.attempt.unwrap_or(job.attempt);
+        let task = match &self.target {
+            Named::Ids(ids) if !self.task => {
+                let id = last::job(client, *ids.start())?;
+                match client.job(id).await {
+                    Err(error) if error.code() == Some(Code::NotFound) => client.task(id).await.map_err(|_| error)?,
+                    job => return self.print_job(client, out, &job?).await,
+                }
+            }
+            target => names::task(client, target.to_read(client).await?).await?,
+        };
+        self.print_task(client, out, &task).await
+    }
+
+    fn mode(&self) -> Mode {
+        if self.follow { Mode::Follow } else { Mode::Once }
+    }
+
+    async fn print_job(&self, client: &Client, out: &Output, job: &JobView) -> Result<()> {
+        let (id, attempt) = (job.job_id, self.attempt.unwrap_or(job.attempt));
         if attempt > job.attempt || self.attempt == Some(0) {
-            return Err(Usage(format!(
-                "job {} has no attempt {attempt} (attempts so far: {})",
-                job.job_id, job.attempt
-            ))
-            .into());
+            return Err(Usage(format!("job {id} has no attempt {attempt} (attempts so far: {})", job.attempt)).into());
         }
-        let kept = job.attempts.iter().find(|kept| kept.number == attempt);
-        let is_last = attempt == job.attempt && !job.output.is_empty();
-        let output =
-            if is_last { job.output.clone() } else { kept.map(|kept| kept.output.clone()).unwrap_or_default() };
-        let url = kept.map_or("", |kept| &kept.log_url);
-        if let Some(files) = super::jobs::files_of(client, &job).await {
+        if let Some(files) = super::jobs::files_of(client, job).await {
             for (stream, file) in [("output", files.stdout), ("error", files.stderr)] {
                 file.iter()
                     .for_each(|file| say(format!("the last attempt's standard {stream} goes to {}", file.display())));
             }
         }
-        let stores = LogStore::of_job(client, &job).await?;
-        match LogStore::open_any(&stores, &job, attempt).await {
-            Ok(Some(log)) => return out.copy(io::BufReader::new(log)),
-            _ if is_web(url) => say(format!("the whole log is at {}", url.escape_debug())),
-            // The job may have run at a queue that keeps no logs.
-            Err(error) if !output.is_empty() => say(format!(
-                "showing only the end of the output, because the \
-             full log cannot be read: {error}"
-            )),
-            Err(error) => return Err(error.into()),
-            Ok(None) if attempt == job.attempt || kept.is_some() => {
-                say("only the last 4 KiB of output are kept, unless the queue has a tag such as logs:file:/data/logs")
-            }
-            Ok(None) => {
-                return Err(Usage(format!("no output is stored for attempt {attempt} of job {}", job.job_id)).into());
+        if attempt == 0 && job.ended_ms == 0 {
+            say(format!("job {id} has not started yet: `moso explain {id}` shows why"));
+        }
+        let has_more = self.follow && (job.ended_ms == 0 || attempt < job.attempt);
+        if !has_more && print_whole_log(client, out, job, attempt).await? {
+            return Ok(());
+        }
+        let (mut parts, mut is_empty) = (client.job_output(id, attempt, self.mode()), true);
+        let mut pending = Vec::new();
+        while let Some(part) = parts.try_next().await? {
+            is_empty = false;
+            match part.content {
+                Content::Data(data) => {
+                    pending.extend_from_slice(&data);
+                    out.raw(pending.drain(..whole_characters(&pending)).as_slice())?;
+                }
+                Content::Note(note) => say(note),
+                _ => {}
             }
         }
-        if output.is_empty() {
-            say(format!(
-                "there is no output, or you do not have permission to see it: only {}, the job's group and \
-                 operators may read it",
-                job.owner.escape_debug()
-            ));
+        match is_empty && attempt > 0 {
+            true if !self.follow && is_running(job, attempt) => say(
+                "the job has printed nothing yet. Programs may buffer their output: use `python -u` or `stdbuf -oL`",
+            ),
+            true => say_empty(&job.owner),
+            false => {}
         }
-        out.raw(&output)
+        out.raw(&pending)
     }
+
+    async fn print_task(&self, client: &Client, out: &Output, task: &TaskView) -> Result<()> {
+        let id = task.task_id;
+        if self.attempt.is_some() {
+            let text = format!("--attempt needs a job, but {id} is a task: `moso jobs --task {id}` lists its jobs");
+            return Err(Usage(text).into());
+        }
+        let (mut parts, mut is_empty) = (client.task_output(id, self.mode()), true);
+        while let Some(part) = parts.try_next().await? {
+            is_empty = false;
+            match part.content {
+                Content::Data(line) if out.is_json() => {
+                    let row =
+                        json!({"job_id": part.job, "attempt": part.attempt, "text": String::from_utf8_lossy(&line)});
+                    out.raw(format!("{}\n", terminal::json(&row.to_string())).as_bytes())?;
+                }
+                Content::Data(line) => out.raw(&[format!("{}: ", part.job).as_bytes(), &line].concat())?,
+                Content::Note(note) => say(note),
+                _ => {}
+            }
+        }
+        if is_empty {
+            say_empty(&task.owner);
+        }
+        Ok(())
+    }
+}
+
+/// Prints the log that the job's queue keeps, and returns whether there is one.
+async fn print_whole_log(client: &Client, out: &Output, job: &JobView, attempt: u32) -> Result<bool> {
+    let kept = job.attempts.iter().find(|kept| kept.number == attempt);
+    let is_stored =
+        attempt == job.attempt && !job.output.is_empty() || kept.is_some_and(|kept| !kept.output.is_empty());
+    let url = kept.map_or("", |kept| &kept.log_url);
+    let stores = LogStore::of_job(client, job).await?;
+    match LogStore::open_any(&stores, job, attempt).await {
+        Ok(Some(log)) => return out.copy(io::BufReader::new(log)).map(|()| true),
+        _ if is_web(url) => say(format!("the whole log is at {}", url.escape_debug())),
+        // The job may have run at a queue that keeps no logs, and a bucket gets its log only at the end.
+        Err(error) if is_stored || is_running(job, attempt) => {
+            say(format!("showing only the end of the output, because the full log cannot be read: {error}"))
+        }
+        Err(error) => return Err(error.into()),
+        Ok(None) if attempt == job.attempt || kept.is_some() => {}
+        Ok(None) => {
+            return Err(Usage(format!("no output is stored for attempt {attempt} of job {}", job.job_id)).into());
+        }
+    }
+    Ok(false)
+}
+
+fn is_running(job: &JobView, attempt: u32) -> bool {
+    attempt == job.attempt && job.state.parse().is_ok_and(JobState::is_leased)
+}
+
+fn say_empty(owner: &str) {
+    say(format!(
+        "there is no output, or you do not have permission to see it: only {}, the job's group and operators may read it",
+        owner.escape_debug()
+    ));
+}
+
+/// The length without an incomplete character at the end, which the next chunk may complete.
+fn whole_characters(bytes: &[u8]) -> usize {
+    bytes.len() - bytes.utf8_chunks().last().map_or(0, |chunk| chunk.invalid().len())
 }
