@@ -72,6 +72,8 @@ async fn a_token_for_workers_reads_only_the_files_of_the_tasks_that_it_runs() {
     assert!(other.task(id).await.unwrap().files.is_empty());
     forbidden(other.files_of(id).await);
     assert_eq!(other.get_file(&build_file(id), 0, 1).await.unwrap_err().code(), Some(Code::NotFound));
+    let site = user(&cluster, "site", &[], &["worker:R"]).await;
+    assert_eq!(site.get_file(&build_file(id), 0, 1).await.unwrap_err().code(), Some(Code::NotFound));
     anna.get_file(&build_file(id), 0, 1).await.unwrap();
 }
 

@@ -214,7 +214,7 @@ impl Files for FilesApi {
         let opened = async {
             let file =
                 self.uploads.stored(&name).await?.filter(|file| may_read(&who, file)).ok_or_else(|| missing(&name))?;
-            if name == build_file(file.task) && !self.jobs.may_see_files(&who, file.task).await? {
+            if name == build_file(file.task) && !owns(&who, &file) && !self.jobs.may_see_files(&who, file.task).await? {
                 return Err(missing(&name));
             }
             self.uploads.open(file, at, if bytes == 0 { u64::MAX } else { bytes }).await
@@ -228,14 +228,16 @@ impl Files for FilesApi {
 
     async fn list_files(&self, request: Request<v1::TaskRequest>) -> Result<Response<v1::FileList>, Status> {
         let (who, task_id) = (caller(&request)?, request.into_inner().task_id);
-        if !self.jobs.may_see_files(&who, task_id).await.map_err(status_of)? {
+        let is_its_worker = self.jobs.may_see_files(&who, task_id).await.map_err(status_of)?;
+        if !is_its_worker && who.sponsor.is_some() {
             let text = format!(
                 "a provisioned worker may list the files of task {task_id} only while that task is running in \
                      the worker's queue"
             );
             return Err(status_of(Fault::new(Code::Forbidden, text)));
         }
-        let own = self.of_task(task_id).await.map_err(status_of)?.into_iter().filter(|file| may_read(&who, file));
+        let is_listed = |file: &StoredFile| may_read(&who, file) && (is_its_worker || owns(&who, file));
+        let own = self.of_task(task_id).await.map_err(status_of)?.into_iter().filter(is_listed);
         Ok(Response::new(v1::FileList { files: own.map(|file| v1::FileView { task_id, ..view(file) }).collect() }))
     }
 }

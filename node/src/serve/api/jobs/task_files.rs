@@ -1,4 +1,4 @@
-//! Keeps a provisioned worker away from the files of tasks that it does not work for.
+//! Keeps a task's files from other users, and from workers that do not work for the task.
 //!
 //! A file's name is random, except for a build's result, so it is enough to hide the names and to guard that one.
 
@@ -8,9 +8,12 @@ use moso_queue::Fault;
 use moso_queue::leader::rights::{Principal, Queues, redact_task};
 
 impl JobsApi {
-    /// Whether the caller may learn the names of a task's files.
+    /// Whether the caller may learn the names of a task's files as a worker.
     pub(in crate::serve) async fn may_see_files(&self, who: &Principal, task: u64) -> Result<bool, Fault> {
-        let (Some(_), Queues::Named(queues)) = (&who.sponsor, &who.worker) else { return Ok(true) };
+        let queues = match &who.worker {
+            Queues::Named(queues) if !who.operator => queues,
+            worker => return Ok(who.operator || *worker == Queues::All),
+        };
         // The task's own queue does not decide, because it may be a pool, and jobs may have been moved.
         let states: Vec<_> =
             JobState::ALL.into_iter().filter(|state| state.is_leased()).map(|state| state.to_string()).collect();
@@ -29,7 +32,7 @@ impl JobsApi {
     /// The task, without the files and the key that the caller may not see.
     pub(super) async fn task_for(&self, who: &Principal, id: u64) -> Result<v1::TaskView, Fault> {
         let mut task = self.task(id).await?;
-        if !task.files.is_empty() && !self.may_see_files(who, id).await? {
+        if !task.files.is_empty() && !who.may_read(&task.owner, &task.group) && !self.may_see_files(who, id).await? {
             task.files.clear();
         }
         redact_task(&mut task, who);
@@ -37,11 +40,10 @@ impl JobsApi {
     }
 }
 
-/// Removes other users' keys from a list. For a worker, also removes the names of files, which it does not need there.
+/// Removes other users' keys and the names of their files from a list. A worker does not need them there.
 pub(in crate::serve) fn list_for(who: &Principal, mut list: v1::TaskList) -> v1::TaskList {
-    if who.sponsor.is_some() {
-        list.tasks.iter_mut().for_each(|task| task.files.clear());
-    }
+    let others = list.tasks.iter_mut().filter(|task| !who.may_read(&task.owner, &task.group));
+    others.for_each(|task| task.files.clear());
     list.tasks.iter_mut().for_each(|task| redact_task(task, who));
     list
 }
