@@ -87,11 +87,12 @@ async fn pages_show_what_happens_and_text_stays_text() {
     let reply = cluster.submit_array(spec, 3).await;
     let mut session = cluster.session(NASTY).await;
     let leases = take(&mut session, "Q", 2).await;
-    report(&mut session, leases.iter().map(|lease| failure(lease, 7, NASTY)).collect()).await;
+    report(&mut session, leases.iter().map(|lease| failure(lease, 7, &format!("{NASTY} 1e5"))).collect()).await;
 
     let (task, job) = (reply.task_id, leases[0].job_id);
     let counted = async || site.page("/?json").await.json()["failures"][0]["jobs"] == 2;
     until("the history has the failed jobs", counted).await;
+    assert_eq!(site.page("/?json").await.json()["failures"][0]["error"], format!("exe 7: {NASTY} 1e5"));
     for path in [
         "/",
         "/tasks?q=queue:Q",

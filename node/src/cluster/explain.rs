@@ -54,11 +54,26 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
         }
         None => {
             let note = of_queue.iter().find(|gate| gate.name == PROVISIONER).map(|gate| format!("; {}", gate.detail));
-            format!("it is ready for the next worker that has room for it{}", note.unwrap_or_default())
+            let busy = match running_beside(job, &meta, dispatcher) {
+                0 => String::new(),
+                1 => "; the workers are busy with another job".to_owned(),
+                jobs => format!("; the workers are busy with {jobs} other jobs"),
+            };
+            format!("it is ready for the next worker that has room for it{busy}{}", note.unwrap_or_default())
         }
     };
     gates.extend(of_queue);
     Explanation { job_id: job.job_id, state: job.state.clone(), gates, verdict }
+}
+
+/// The number of jobs that run at the job's queue, or at the queues of its pool.
+fn running_beside(job: &JobView, meta: &MetaView, dispatcher: &Dispatcher) -> u64 {
+    let usage = dispatcher.node_state().usage.load();
+    let running = |queue: u32| usage.queue_leased.get(&queue).copied().unwrap_or(0);
+    match meta.queue(&job.queue) {
+        Some(pool) if pool.is_pool() => meta.queues_of(pool.id).map(|queue| running(queue.id)).sum(),
+        queue => queue.map_or(0, |queue| running(queue.id)),
+    }
 }
 
 /// Explains a waiting job of a task that has no running job. `None`: it has one, or no job waits.

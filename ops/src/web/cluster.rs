@@ -62,7 +62,7 @@ pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
             visit.waits(&status.cluster),
             visit.silent_workers()
         )?;
-        failures = by_error(&*visit.failed(&all, DAY).await?.0, &all, ERRORS);
+        failures = visit.verbatim(by_error(&*visit.failed(&all, DAY).await?.0, &all, ERRORS)).await;
         problems.extend(waits.into_iter().map(waiting));
         problems.extend(silent.map(|text| Problem { text: text + ".", page: "/workers".into() }));
         problems.extend(failing(super::queues::decisions(visit).await?));

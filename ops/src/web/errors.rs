@@ -2,10 +2,10 @@
 
 use super::chart::Chart;
 use super::failed::{COLUMNS, Failed};
-use super::filter::{Filter, address};
+use super::filter::{Filter, address, pattern};
 use super::history_cache::Groups;
 use super::{PageError, PageRequest, Visit, history, history_cache, show};
-use crate::format::parse;
+use crate::format::{job, parse};
 use askama::Template;
 use moso_history::{Query, Sum};
 use moso_proto::JobState;
@@ -85,6 +85,27 @@ impl Visit<'_> {
             Failed::of(&[error.source, error.code.to_string(), job.queue, job.owner, error.text], sum)
         });
         Ok((Failures::Own(failed.collect()), false))
+    }
+
+    /// The history groups errors by a text in which `#` replaces numbers. Restores what each group's last job said.
+    pub async fn verbatim(&self, mut failures: Vec<Failure>) -> Vec<Failure> {
+        let mut reads = Vec::new();
+        for failure in &mut failures {
+            if failure.error.contains('#') {
+                reads.push(self.restore_text(failure));
+            }
+        }
+        futures::future::join_all(reads).await;
+        failures
+    }
+
+    async fn restore_text(&self, failure: &mut Failure) {
+        let errors = self.errors_of(failure.example, failure.last_ms).await;
+        let mut texts = errors.iter().map(|error| job::error(&error.source, error.code, &error.text));
+        let wanted = pattern("", "", &failure.error);
+        if let Some(text) = texts.find(|text| pattern("", "", text) == wanted) {
+            failure.error = text;
+        }
     }
 
     /// Gives the largest groups the text of their last error. The nodes decide which of these the visitor may read.
@@ -214,10 +235,11 @@ pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageEr
     let mut owners = group(all(), |failed| &failed.owner, of_owner);
     queues.truncate(PLACES);
     owners.truncate(PLACES);
+    let errors = by_error(all(), &selector, ERRORS);
     Ok(Errors {
-        errors: by_error(all(), &selector, ERRORS),
-        queues,
-        owners,
+        errors: visit.verbatim(errors).await,
+        queues: visit.verbatim(queues).await,
+        owners: visit.verbatim(owners).await,
         complete,
         machines: if complete && error.is_empty() { machines(visit, &selector, time).await? } else { Vec::new() },
         chart: if complete && error.is_empty() { chart(visit, &selector, time).await? } else { None },

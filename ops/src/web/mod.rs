@@ -2,6 +2,7 @@
 //! page can slow a node down. All work without scripts, and answer scripts in JSON.
 
 mod act;
+mod buttons;
 mod chart;
 mod cluster;
 mod cookies;

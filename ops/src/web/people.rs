@@ -114,7 +114,7 @@ pub async fn user(visit: &Visit<'_>, name: &str) -> Result<UserPage, PageError> 
         limits,
         common,
         day: visit.day(&[(by.to_owned(), whose.to_owned())]).await?,
-        failures: by_error(&*failed, &selector, ERRORS),
+        failures: visit.verbatim(by_error(&*failed, &selector, ERRORS)).await,
         tasks,
         name: name.to_owned(),
     })

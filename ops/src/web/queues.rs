@@ -204,7 +204,7 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         users,
         workers,
         example,
-        failures: by_error(&*failed, &selector, ERRORS),
+        failures: visit.verbatim(by_error(&*failed, &selector, ERRORS)).await,
         name: name.to_owned(),
         counts,
         shared,

@@ -10,8 +10,8 @@ use moso_overview::progress::Progress;
 use moso_overview::waits::{self, Wait};
 use moso_proto::health::Status;
 use moso_proto::v1::{
-    CountRequest, Explanation, JobList, JobView, ListRequest, LiveCount, Selector, TaskList, TaskView, WorkerList,
-    WorkersRequest,
+    CountRequest, ErrorPair, Explanation, JobList, JobView, ListRequest, LiveCount, Selector, TaskList, TaskView,
+    WorkerList, WorkersRequest,
 };
 use moso_proto::view::Cluster;
 use serde::de::DeserializeOwned;
@@ -119,17 +119,24 @@ impl Visit<'_> {
 
     pub async fn newest_tasks(&self, selector: Selector, limit: u32) -> Result<(Vec<TaskView>, bool), Error> {
         let question = ("tasks", selector.clone(), limit);
-        self.replies.get(question, self.replies.client.newest_tasks(selector, limit)).await
+        let (tasks, more) = self.replies.get(question, self.replies.client.newest_tasks(selector, limit)).await?;
+        Ok((self.redacted(tasks), more))
     }
 
-    pub async fn task(&self, id: u64) -> Result<TaskView, Error> {
-        self.replies.get(("task", id), self.replies.client.task(id)).await
+    /// Lists of tasks are read with the server's rights, so their private fields are only for the holder of its key.
+    fn redacted(&self, mut tasks: Vec<TaskView>) -> Vec<TaskView> {
+        if !self.own {
+            tasks.iter_mut().for_each(|task| (task.unique_key, task.files) = Default::default());
+        }
+        tasks
     }
 
     /// The newest tasks with this text in their name, and whether older ones were not searched.
     pub async fn tasks_named(&self, selector: Selector, part: &str) -> Result<(Vec<TaskView>, bool), Error> {
         let question = ("named", selector.clone(), part);
-        self.replies.get_for(STEADY, question, names::containing(&self.replies.client, selector, part)).await
+        let (tasks, has_older) =
+            self.replies.get_for(STEADY, question, names::containing(&self.replies.client, selector, part)).await?;
+        Ok((self.redacted(tasks), has_older))
     }
 
     /// A page does without the names that it cannot have.
@@ -148,7 +155,8 @@ impl Visit<'_> {
     }
 
     pub async fn list_tasks(&self, request: ListRequest) -> Result<TaskList, Error> {
-        self.replies.get(("all tasks", request.clone()), self.replies.client.list_tasks(request)).await
+        let list = self.replies.get(("all tasks", request.clone()), self.replies.client.list_tasks(request)).await?;
+        Ok(TaskList { tasks: self.redacted(list.tasks), cursor: list.cursor })
     }
 
     /// The newest tasks of an owner that wait for others or read their outputs.
@@ -162,7 +170,7 @@ impl Visit<'_> {
             tasks.retain(|task| task.parent > 0 || !task.after.is_empty());
             Ok(tasks)
         };
-        self.replies.get_for(STEADY, ("dependent", owner), found).await
+        self.replies.get_for(STEADY, ("dependent", owner), found).await.map(|tasks| self.redacted(tasks))
     }
 
     /// The name of a queue in its own letter case.
@@ -229,6 +237,20 @@ impl Visit<'_> {
     pub async fn sample(&self, task: &TaskView, request: ListRequest) -> Result<JobList, Error> {
         let fresh = if task.ended_ms > 0 { FIXED } else { STEADY };
         self.replies.get_for(fresh, (&self.secret, request.clone()), self.client.list_jobs(request)).await
+    }
+
+    pub async fn task(&self, id: u64) -> Result<TaskView, Error> {
+        self.replies.get((&self.secret, "task", id), self.client.task(id)).await
+    }
+
+    /// The first error of each attempt of a job that failed at `failed_ms`, the latest first. Empty: the job is gone.
+    pub async fn errors_of(&self, id: u64, failed_ms: u64) -> Vec<ErrorPair> {
+        let errors = async {
+            let job = self.client.job(id).await.unwrap_or_default();
+            let earlier = job.attempts.iter().rev().filter_map(|attempt| attempt.errors.first());
+            Ok::<Vec<ErrorPair>, Error>(job.errors.first().into_iter().chain(earlier).cloned().collect())
+        };
+        self.replies.get_for(FIXED, (&self.secret, "errors", id, failed_ms), errors).await.unwrap_or_default()
     }
 
     pub async fn job(&self, id: u64) -> Result<JobView, Error> {

@@ -4,6 +4,7 @@ use super::filter::{Filter, address};
 use crate::format::{task as tasks, text};
 use moso_overview::progress::{self, Progress};
 use moso_proto::JobState;
+use moso_proto::step::Role;
 use moso_proto::v1::{Selector, TaskView};
 use std::borrow::Borrow;
 
@@ -102,7 +103,23 @@ pub fn percent(part: impl Borrow<f64>) -> String {
     format!("{:.1} %", part.borrow())
 }
 
+/// The failed jobs of all steps, without those that were cancelled or closed.
 pub fn failed(task: &TaskView) -> u32 {
+    progress::counts(task).filter(|count| count.state == JobState::Failed.name()).map(|count| count.jobs).sum()
+}
+
+/// The jobs that the task's progress counts, such as `8 jobs` or `9 jobs (8 work, 1 merge)`.
+pub fn jobs_of(task: &TaskView) -> String {
+    let jobs = progress(task).jobs;
+    if jobs == u64::from(task.jobs) {
+        return counted(jobs, "job");
+    }
+    let steps = task.steps.iter().filter(|step| step.jobs > 0 && step.step != Role::Watch.name());
+    let steps: Vec<_> = steps.map(|step| format!("{} {}", count(step.jobs), step.step)).collect();
+    format!("{} ({})", counted(jobs, "job"), steps.join(", "))
+}
+
+pub fn unsuccessful(task: &TaskView) -> u32 {
     tasks::count(task, |state| state.is_final() && state != JobState::Finished)
 }
 

@@ -144,7 +144,7 @@ async fn work_jobs(visit: &Visit<'_>, task: &TaskView) -> Result<Vec<WorkJob>, P
         visit.list_jobs(ListRequest { selector, limit: FILES, cursor: String::new() })
     };
     let mut found = Vec::new();
-    if show::failed(task) > 0 {
+    if show::unsuccessful(task) > 0 {
         found = list(&[JobState::Failed, JobState::Cancelled, JobState::Closed]).await?.jobs;
     }
     let listed: Vec<u64> = found.iter().map(|job| job.job_id).collect();
@@ -174,7 +174,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
     let selector = Selector { tasks: vec![id], ..Selector::default() };
     // Whole days, so that many readers share a cached query.
     let days = text::now_ms().saturating_sub(task.created_ms) / DAY.as_millis() as u64 + 1;
-    let failed = if show::failed(&task) > 0 || tasks::has_failed_job(&task) {
+    let failed = if show::unsuccessful(&task) > 0 || tasks::has_failed_job(&task) {
         visit.failed(&selector, DAY * days as u32).await?.0
     } else {
         Failures::Own(Vec::new())
@@ -199,7 +199,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
         progress,
         files: files?,
         graph,
-        failures: by_error(&*failed, &selector, ERRORS),
+        failures: visit.verbatim(by_error(&*failed, &selector, ERRORS)).await,
         places: places(&sample.jobs),
         run_time: chart("Run time", &run_ms, text::span_ms),
         memory: chart("Memory", &memory, text::bytes),
