@@ -3,6 +3,7 @@
 mod grpc;
 mod issuer;
 mod output;
+mod privacy;
 pub mod raw;
 mod unique_keys;
 mod workers;

@@ -1,12 +1,12 @@
-//! The tokens of provisioned workers, and workers that share an address.
+//! The tokens of provisioned workers, whose jobs a worker runs and with which login, and workers that share an address.
 
 use super::{HOUR, forbidden, options, refusal, token, user};
 use crate::common::tunnel::Tunnel;
-use crate::common::{Cluster, Program, program, report, result, run, take_one, task, until};
+use crate::common::{Cluster, Program, program, report, result, retry, run, take_one, task, until};
 use moso_client::proto::object::{User, kind};
 use moso_client::proto::step::build_file;
 use moso_client::v1::{Outcome, TaskSpec};
-use moso_client::{Client, ClientOptions, Code, SessionOptions, Submission};
+use moso_client::{Client, ClientOptions, Code, Command, SessionOptions, Submission};
 use moso_local::LocalOptions;
 use moso_needs::needs;
 use std::net::Ipv4Addr;
@@ -75,6 +75,36 @@ async fn a_token_for_workers_reads_only_the_files_of_the_tasks_that_it_runs() {
     let site = user(&cluster, "site", &[], &["worker:R"]).await;
     assert_eq!(site.get_file(&build_file(id), 0, 1).await.unwrap_err().code(), Some(Code::NotFound));
     anna.get_file(&build_file(id), 0, 1).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_worker_can_serve_one_owner_and_lends_its_login_to_no_other() {
+    let (cluster, home) = (Cluster::start_with(one_secure_node()).await, tempfile::tempdir().unwrap());
+    cluster.queue("Q").await;
+    let moso = |arguments: &[&str]| {
+        let mut moso = tokio::process::Command::new(program("moso"));
+        moso.env("XDG_CONFIG_HOME", home.path()).env("XDG_RUNTIME_DIR", home.path()).env_remove("MOSO_CONTEXT");
+        moso.args(arguments).current_dir(home.path());
+        moso
+    };
+    std::fs::write(home.path().join("token"), token(&cluster, "anna", &[], &["submitter", "worker:Q"])).unwrap();
+    let mut login = moso(&["--json", "login", &cluster.nodes.addrs()[0], "--token-file=token", "--ca"]);
+    assert_eq!(run(login.arg(&cluster.nodes.credentials().unwrap().ca)).await.json()["user"], "anna");
+    let submit = async |owner: &str| {
+        let body = Command::new([program("moso").to_str().unwrap(), "tasks"]).encode();
+        let (owner, body_type) = (owner.into(), Command::BODY_TYPE.into());
+        cluster.submit_array(TaskSpec { owner, body_type, body, retry: retry(1, 0), ..task("Q") }, 1).await
+    };
+    let (bobs, annas) = (submit("bob").await, submit("anna").await);
+
+    let _restricted = Program::start(&mut moso(&["worker", "--queue=Q", "--slots=2", "--owner=anna"]));
+    assert_eq!(cluster.ended_task(annas.task_id).await.state, "done");
+    assert_eq!(cluster.job(bobs.first_job_id).await.attempt, 0);
+
+    let _shared = Program::start(&mut moso(&["worker", "--queue=Q"]));
+    cluster.ended_task(bobs.task_id).await;
+    let job = cluster.job(bobs.first_job_id).await;
+    assert!(job.state == "failed" && format!("{job:?}").contains("another user's login"), "{job:?}");
 }
 
 /// Loopback has no limit, so the connections come from another address of this machine.
