@@ -37,6 +37,25 @@ def test_a_task_over_files_is_followed_mended_and_found_again(
     assert rows[0]["queue"] == queue.name
 
 
+def test_the_output_of_a_running_call_is_followed(queue: Queue, pool: moso.Executor, tmp_path: Path) -> None:
+    def train(go: Path) -> None:
+        import time
+
+        print("epoch 1")
+        while not go.exists():
+            time.sleep(0.05)
+        print("epoch 2")
+
+    future = pool.submit(train, tmp_path / "go")
+    task = moso.task(until(queue.tasks)[0]["task_id"])
+    lines, job = task.logs(follow=True), task.view()["first_job_id"]
+    assert next(lines) == (job, "epoch 1")
+    (tmp_path / "go").touch()
+    assert list(lines) == [(job, "epoch 2")]
+    future.result()
+    assert [line for _, line in task.logs()] == ["epoch 1", "epoch 2"]
+
+
 def test_a_task_limits_its_running_jobs_and_is_killed_with_its_downstream_tasks(queue: Queue) -> None:
     first = moso.submit("true", array="1-6%2", queue=queue.name, expires=datetime.now() + timedelta(hours=1))
     second = moso.submit("true", count=3, max_running=1, after_any=[first], queue=queue.name)

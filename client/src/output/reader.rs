@@ -111,7 +111,12 @@ impl Reader {
             }
             return Ok(!follows);
         }
-        if follows && status == OutputStatus::Open && self.attempt.polls_after_end < POLLS_AFTER_END_MAX {
+        let patience = match status {
+            OutputStatus::Open => POLLS_AFTER_END_MAX,
+            OutputStatus::Unreachable if self.transcript.offset > 0 => FAILURES_TOLERATED,
+            _ => 0,
+        };
+        if follows && self.attempt.polls_after_end < patience {
             self.attempt.polls_after_end += 1;
             return Ok(false);
         }

@@ -10,8 +10,8 @@ use moso_overview::progress::Progress;
 use moso_overview::waits::{self, Wait};
 use moso_proto::health::Status;
 use moso_proto::v1::{
-    CountRequest, ErrorPair, Explanation, JobList, JobView, ListRequest, LiveCount, Selector, TaskList, TaskView,
-    WorkerList, WorkersRequest,
+    CountRequest, ErrorPair, Explanation, JobList, JobView, ListRequest, LiveCount, OutputChunk, OutputRequest,
+    Selector, TaskList, TaskView, WorkerList, WorkersRequest,
 };
 use moso_proto::view::Cluster;
 use serde::de::DeserializeOwned;
@@ -26,6 +26,8 @@ const FRESH: Duration = Duration::from_millis(1_500);
 /// Maximum ages of replies that seldom change, and of those that never do.
 const STEADY: Duration = Duration::from_secs(5);
 const FIXED: Duration = Duration::from_secs(60);
+/// Maximum age of the output of a running job.
+const LIVE: Duration = Duration::from_millis(500);
 const PAUSE: u32 = 10;
 
 /// A reply, and until when it is fresh. Concurrent readers wait for the same reply.
@@ -266,6 +268,16 @@ impl Visit<'_> {
     ) -> Result<(Vec<ScheduleInfo>, Option<String>), Error> {
         let page = self.client.schedule_page(Some(owner), limit, Some(cursor));
         self.replies.get((&self.secret, "schedules", owner, limit, cursor), page).await
+    }
+
+    /// The end of a running job's output. `None` if the job is not running, or the cluster refuses to read it.
+    pub async fn live_output(&self, job: &JobView) -> Option<OutputChunk> {
+        if !job.state.parse().is_ok_and(moso_proto::JobState::is_leased) {
+            return None;
+        }
+        let request = OutputRequest { job_id: job.job_id, attempt: job.attempt, ..OutputRequest::default() };
+        let chunk = async { Ok::<_, Error>(self.client.read_output(request).await.ok()) };
+        self.replies.get_for(LIVE, (&self.secret, request), chunk).await.ok()?
     }
 
     pub async fn payload(&self, job: &JobView) -> Result<Option<Payload>, Error> {

@@ -5,7 +5,7 @@ use crate::client::Client;
 use crate::typed::queue::Queue;
 use crate::typed::trace::TraceContext;
 use crate::worker::held::Held;
-use crate::worker::job::Job;
+use crate::worker::job::{Job, LiveOutput};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -93,6 +93,11 @@ impl<S> Context<S> {
     /// Reports the job's progress with the next heartbeat, as [`Job::set_progress`] does.
     pub fn set_progress(&self, done: u64, total: u64, message: &str) {
         self.job.set_progress(done, total, message);
+    }
+
+    /// A handle for output that users can watch with `moso logs -f`: see [`Job::live_output`].
+    pub fn live_output(&self) -> LiveOutput {
+        self.job.live_output()
     }
 
     /// Whether the handler should stop, because the job timed out, was killed or lost its lease, or because the worker's
