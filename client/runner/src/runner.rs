@@ -4,6 +4,7 @@ use crate::cache::TaskCache;
 use crate::container::Runtime;
 use crate::host::{Event, Host, Listener, Stopping};
 use crate::images::Images;
+use crate::isolation::{self, Isolation};
 use crate::job;
 use crate::machine::allocation::Allocation;
 use crate::machine::gpus::{self, Gpus};
@@ -19,6 +20,7 @@ use crate::python::idle::Idle;
 use moso_client::calls::CallReader;
 use moso_client::v1::{self, LeaseRequest, Resources};
 use moso_client::{Client, StagedCommand, Worker, WorkerHandle, WorkerReport, control_group_limits, this_machine};
+use moso_data::Location;
 use moso_proto::Requirement;
 use moso_proto::counts::GPU;
 use moso_proto::object::{Queue, kind::QUEUE};
@@ -126,6 +128,7 @@ pub struct Runner {
     ends_at: Option<Instant>,
     cut_off_timeout: Option<Duration>,
     guard: Option<Command>,
+    isolation: Option<Isolation>,
     pythons: Vec<String>,
     listener: Listener,
 }
@@ -146,6 +149,7 @@ impl Runner {
             ends_at: None,
             cut_off_timeout: None,
             guard: None,
+            isolation: None,
             pythons: Vec::new(),
             listener: Arc::new(|_| {}),
         }
@@ -255,6 +259,12 @@ impl Runner {
         self
     }
 
+    /// Runs each job in a sandbox. [`run`](Self::run) then fails if this machine cannot create one.
+    pub fn isolate(mut self, isolation: Isolation) -> Self {
+        self.isolation = Some(isolation);
+        self
+    }
+
     /// Offers a tag. The queues' tags for folders that this machine has are offered anyway.
     pub fn tag(mut self, tag: impl Into<String>) -> Self {
         self.offer.tags.push(tag.into());
@@ -322,10 +332,20 @@ impl Runner {
             queues = read_queues(&self.client, &self.queues, self.cut_off_timeout) => queues?,
             _ = stopping.wait_for(|stopping| *stopping > Stopping::No) => return Ok(WorkerReport::default()),
         };
-        let pythons = Python::find(&self.pythons).await.map_err(Error::Invalid)?;
+        let temporary = chosen.map_or_else(|| safe(std::env::temp_dir()), |_| folder.clone());
+        let mut pythons = Python::find(&self.pythons).await.map_err(Error::Invalid)?;
+        let (mut runtime, mut sandboxes) = (Runtime::find_supported().await, None);
+        if let Some(settings) = &self.isolation {
+            let private = queues.values().filter_map(log_directory).chain([folder.clone()]).collect();
+            let sandboxes = sandboxes.insert(settings.prepare(&temporary, private).await.map_err(Error::Invalid)?);
+            let shared = isolation::share_pythons(sandboxes, pythons, !self.pythons.is_empty(), &temporary).await;
+            pythons = shared.map_err(Error::Invalid)?;
+            runtime = runtime.filter(|runtime| isolation::can_use_runtime(sandboxes, runtime));
+        }
         self.offer.tags.extend(pythons.iter().map(Python::tag));
         let seen = queues.values().flat_map(|queue| queue.config().folders()).filter(|(_, folder)| folder.is_dir());
-        let (runtime, is_in_allocation) = (Runtime::find_supported().await, self.allocation.is_some());
+        let seen = seen.filter(|(_, folder)| sandboxes.as_ref().is_none_or(|sandboxes| sandboxes.reach(folder)));
+        let is_in_allocation = self.allocation.is_some();
         self.offer
             .tags
             .extend(seen.map(|(tag, _)| tag.to_owned()).chain(runtime.as_ref().map(|_| Requirement::Containers.tag())));
@@ -349,7 +369,6 @@ impl Runner {
                 "cannot reserve memory for the worker, so a job that fills a tmpfs may make the worker run out of memory: {error}"
             );
         }
-        let temporary = chosen.map_or_else(|| safe(std::env::temp_dir()), |_| folder.clone());
         for parent in BTreeSet::from([folder.clone(), temporary.clone()]) {
             // Unlike a task, a thread does not hold up the end of the program.
             std::thread::spawn(move || leftovers::delete_in(&parent, leftovers::GUARD_TIME));
@@ -365,6 +384,7 @@ impl Runner {
             memory: Memory::new(allowed.memory_mib, cgroups),
             runtime,
             images: Images::default(),
+            sandboxes,
             pythons,
             calls: CallReader::new(&self.client),
             interpreters: Idle::new(allowed.least(this_machine()).least(self.limits.total_memory()), self.limits.slots),
@@ -423,6 +443,13 @@ async fn read_queues(
         queues.extend(found.map(|(queue, _)| (name.clone(), queue)));
     }
     Ok(queues)
+}
+
+fn log_directory(queue: &Queue) -> Option<PathBuf> {
+    match queue.config().log_store()?.parse().ok()? {
+        Location::Path(directory) => Some(directory),
+        _ => None,
+    }
 }
 
 fn free_mib(folder: &Path) -> Result<u32, Error> {
