@@ -35,7 +35,7 @@ Architecture: $architecture
 Maintainer: The maintainers of moso
 Installed-Size: $(du -sk --apparent-size "$1/usr" | cut -f1)
 Depends: $depends
-Recommends: ca-certificates
+Recommends: ca-certificates, bubblewrap
 Section: science
 Priority: optional
 Description: $(sed '2,$s/^/ /' ops/packaging/description)

@@ -16,7 +16,7 @@ Release: 1
 Summary: %{moso_summary}
 License: Apache-2.0
 Requires(post): shadow-utils, coreutils
-Recommends: ca-certificates
+Recommends: ca-certificates, bubblewrap
 
 %description
 %include %{_topdir}/description

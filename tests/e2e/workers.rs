@@ -1,5 +1,6 @@
 //! Workers: commands, killed workers, draining.
 
+mod isolation;
 mod lifetime;
 pub mod outages;
 mod output;

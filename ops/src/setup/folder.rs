@@ -102,7 +102,9 @@ impl Folder {
     }
 
     pub fn write_workers(&self, members: &[Member]) -> Result<()> {
-        let more = "# Further options of `moso worker`, such as --cores 16 --memory 32G.\nMOSO_WORKER_OPTIONS=\n";
+        let more = "# Further options of `moso worker`, such as --cores 16 --memory 32G.\nMOSO_WORKER_OPTIONS=\n\
+                    # Makes the installation test whether the machine can isolate jobs, and set MOSO_ISOLATE accordingly.\n\
+                    MOSO_ISOLATE_IF_POSSIBLE=true\n";
         write_environment(&self.of_workers(), Service::Worker, members, more)
     }
 

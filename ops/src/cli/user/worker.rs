@@ -1,5 +1,7 @@
 //! `moso worker`: runs a queue's commands as processes.
 
+mod isolation;
+
 use crate::cli::output::Output;
 use crate::cli::{connect, input};
 use crate::format::text;
@@ -23,7 +25,7 @@ const PATIENCE: Duration = Duration::from_secs(300);
 #[derive(Debug, Args)]
 pub struct WorkerArgs {
     /// Queue to take jobs from; may be repeated, in order of preference.
-    #[arg(long = "queue", short, required = true)]
+    #[arg(long = "queue", short, required_unless_present = "check_isolation")]
     queues: Vec<String>,
     /// Number of jobs to run at once, regardless of how many cores they request. Default: as many as fit on the
     /// available cores.
@@ -91,6 +93,8 @@ pub struct WorkerArgs {
     /// versions. Default: the python3 next to this executable and the one on the PATH.
     #[arg(long = "python", value_name = "PROGRAM")]
     pythons: Vec<String>,
+    #[command(flatten)]
+    isolation: isolation::IsolationArgs,
     #[arg(skip)]
     allocation: Option<Allocation>,
 }
@@ -121,11 +125,17 @@ impl WorkerArgs {
     }
 
     pub async fn run(self, cluster: &Discovery, out: &Output) -> Result<()> {
+        let isolation = self.isolation.settings(cluster)?;
+        if let Some(isolation) = isolation.as_ref().filter(|_| self.isolation.check_isolation) {
+            isolation.check(&self.scratch.unwrap_or_else(std::env::temp_dir)).await.map_err(anyhow::Error::msg)?;
+            return out.show(&json!({ "can_isolate": true }), |_| "this machine can isolate jobs".to_owned());
+        }
         let ends_at = self.time_limit.map(|time| Instant::now() + time);
         let patience = self.or_default(self.cut_off_timeout).into_iter().chain(self.time_limit).min();
         let client = connect::client_when_up(cluster, patience).await?;
         let ending = Ending { drain_timeout: self.drain_timeout, is_in_allocation: self.allocation.is_some() };
         let runner = ends_at.into_iter().fold(self.runner(&client), Runner::ends_at);
+        let runner = isolation.into_iter().fold(runner, Runner::isolate);
         let signals = tokio::spawn(ending.on_signals(runner.handle())?);
         moso_runner::hide_environment()?;
         let report = runner.run().await;

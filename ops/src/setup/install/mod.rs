@@ -1,6 +1,7 @@
 //! Puts the files of a node, a worker or the web UI in place on this machine.
 
 mod etc;
+mod isolation;
 mod node;
 mod system;
 
@@ -25,6 +26,8 @@ pub struct Installed {
     pub is_update: bool,
     pub started: bool,
     pub needs_restart: bool,
+    /// Says whether a worker will isolate its jobs, if that was decided now.
+    pub isolation: Option<String>,
 }
 
 pub fn install(files: &Files, options: &Options) -> Result<Installed> {
@@ -42,6 +45,10 @@ pub fn install(files: &Files, options: &Options) -> Result<Installed> {
         Service::Node => system::check_node(&account),
         _ => Ok(()),
     })?;
+    let isolation = match service {
+        Service::Worker => isolation::decide(&Path::new(ETC).join(service.config()), &account)?,
+        _ => None,
+    };
     let new_unit = unit.map(system::write_unit).transpose()?.unwrap_or(false);
     let name = service.unit().0.trim_end_matches(".service");
     let started = options.start && service != Service::Worker;
@@ -50,5 +57,5 @@ pub fn install(files: &Files, options: &Options) -> Result<Installed> {
     }
     let changed = plan.changed().iter().map(ToString::to_string).collect();
     let needs_restart = plan.replaces(service.config()) || new_unit && plan.is_update();
-    Ok(Installed { name, changed, is_update: plan.is_update(), started, needs_restart })
+    Ok(Installed { name, changed, is_update: plan.is_update(), started, needs_restart, isolation })
 }

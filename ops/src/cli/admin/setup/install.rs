@@ -34,13 +34,14 @@ impl Install {
             _ => Files::read(&self.folder)?,
         };
         let options = Options { start: self.start, overwrite: self.overwrite, has_run: self.has_run };
-        let Installed { name, changed, is_update, started, needs_restart } = install(&files, &options)?;
-        let result = json!({ "folder": ETC, "changed": changed, "started": started });
+        let Installed { name, changed, is_update, started, needs_restart, isolation } = install(&files, &options)?;
+        let result = json!({ "folder": ETC, "changed": changed, "started": started, "isolation": isolation });
         out.show(&result, |_| {
             let done = match changed[..] {
                 [] => format!("{ETC} is up to date"),
                 _ => format!("installed in {ETC}: {}", changed.join(", ")),
             };
+            let done = isolation.iter().fold(done, |done, isolation| format!("{done}\n{isolation}"));
             let next = match files.service {
                 _ if needs_restart => {
                     format!("the settings have changed: restart {name} if it was running, one machine at a time")

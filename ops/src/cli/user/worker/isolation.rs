@@ -1,0 +1,47 @@
+//! The options of `moso worker` that keep jobs apart.
+
+use crate::cli::exit::Usage;
+use clap::Args;
+use clap::builder::BoolishValueParser;
+use moso_client::Discovery;
+use moso_runner::Isolation;
+
+#[derive(Debug, Args)]
+pub struct IsolationArgs {
+    /// Run each job in a sandbox, in which it cannot see other jobs or the worker's files and variables. Requires
+    /// bubblewrap; the worker refuses to start if that does not work.
+    #[arg(long, env = "MOSO_ISOLATE", value_parser = BoolishValueParser::new(), help_heading = "Isolation")]
+    isolate: bool,
+    /// Directory that isolated jobs may use, or only read with :ro; may be repeated. {user} in the path stands for the
+    /// job's owner.
+    #[arg(long = "bind", value_name = "DIR[:ro]", help_heading = "Isolation")]
+    binds: Vec<String>,
+    /// Variable of the worker that isolated jobs inherit; may be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',', help_heading = "Isolation")]
+    pass_env: Vec<String>,
+    /// Test whether this account can isolate jobs on this machine, and exit.
+    #[arg(long, help_heading = "Isolation")]
+    pub check_isolation: bool,
+}
+
+impl IsolationArgs {
+    /// Returns `None` if jobs are not to be isolated.
+    pub fn settings(&self, cluster: &Discovery) -> Result<Option<Isolation>, Usage> {
+        if !self.isolate && !self.check_isolation {
+            return match self.binds.is_empty() && self.pass_env.is_empty() {
+                true => Ok(None),
+                false => Err(Usage("--bind and --pass-env apply only to isolated jobs: add --isolate".into())),
+            };
+        }
+        if nix::unistd::geteuid().is_root() {
+            tracing::warn!("isolated jobs can read root's files in /etc: run the worker under a dedicated account");
+        }
+        let bind = |isolation: Isolation, text: &String| match text.strip_suffix(":ro") {
+            Some(path) => isolation.bind_read_only(path),
+            None => isolation.bind(text.strip_suffix(":rw").unwrap_or(text)),
+        };
+        let isolation = self.binds.iter().fold(Isolation::new(), bind);
+        let isolation = self.pass_env.iter().fold(isolation, Isolation::pass_env);
+        Ok(Some(cluster.token_file.iter().chain(&cluster.key).fold(isolation, Isolation::hide_credential)))
+    }
+}

@@ -1,0 +1,127 @@
+//! Workers that run each job in a sandbox.
+
+use super::{command, shell, waits_in};
+use crate::common::{Cluster, Program, program, retry, run, until};
+use moso_client::v1::TaskSpec;
+use moso_needs::needs;
+use std::fs;
+use std::path::PathBuf;
+use tempfile::TempDir;
+use tokio::process::Command;
+
+/// An isolating worker that shares the directory `shared`, and `etc` for reading. Its credentials are in `etc/keys`.
+struct Site {
+    worker: Program,
+    cluster: Cluster,
+    tree: TempDir,
+}
+
+impl Site {
+    async fn start() -> Site {
+        let (cluster, tree) = (Cluster::single().await, tempfile::tempdir().unwrap());
+        cluster.queue("Q").await;
+        let at = |name: &str| tree.path().join(name);
+        ["shared", "etc/keys", "scratch", "user"].iter().for_each(|name| fs::create_dir_all(at(name)).unwrap());
+        ["etc/keys/token", "user/sent"].iter().for_each(|name| fs::write(at(name), "PRIVATE\n").unwrap());
+        let mut worker = command(&cluster, "--slots 8 --isolate --bind ../shared --bind ../etc:ro --pass-env SITE");
+        worker.current_dir(at("scratch")).env("BEARER_TOKEN_FILE", at("etc/keys/token"));
+        Site { worker: Program::start(worker.env("PASSWORD", "PRIVATE").env("SITE", "CERN")), cluster, tree }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.tree.path().join(name)
+    }
+
+    fn moso(&self, words: &str) -> Command {
+        let mut moso = Command::new(program("moso"));
+        moso.args(["--json", "--connect", &self.cluster.nodes.addrs()[0]]).args(words.split_whitespace());
+        moso.current_dir(&self.tree);
+        moso
+    }
+
+    async fn submit(&self, options: &str, script: &str) -> u64 {
+        let mut submit = self.moso(&format!("submit --queue Q --max-attempts 1 {options} -- sh -c"));
+        run(submit.arg(script)).await.json()["first_job_id"].as_u64().unwrap()
+    }
+
+    async fn result(&self, job: u64, state: &str) -> String {
+        let job = self.cluster.job_in(job, state).await;
+        let errors: Vec<_> = job.errors.iter().map(|error| error.text.as_str()).collect();
+        format!("{}{}", String::from_utf8_lossy(&job.output), errors.join("\n"))
+    }
+}
+
+#[needs(bubblewrap)]
+#[tokio::test]
+async fn an_isolated_job_sees_neither_its_neighbour_nor_the_worker() {
+    let site = Site::start().await;
+    let spread = "set -e; for to in /tmp /dev/shm $MOSO_SCRATCH; do cp sent $to; done";
+    let script = format!("{spread}; {}", waits_in(&site.path("shared")));
+    let neighbour = site.submit("--send user/sent --env WORD=PRIVATE", &script).await;
+    until("the neighbour runs", async || site.path("shared/began-1").exists()).await;
+
+    let (tree, worker) = (site.tree.path().display(), site.worker.pid());
+    let look = format!(
+        "exec 2>/dev/null; grep -rl PRIVATE {tree} /tmp /dev/shm /proc/*/environ; grep -l 'bega[n]' /proc/*/cmdline
+         kill -0 {worker} && echo signals; touch {tree}/etc/new && echo writes; echo $SITE"
+    );
+    let job = site.cluster.submit_one(shell("Q", &look)).await;
+    assert_eq!(site.result(job, "finished").await, "CERN\n");
+    fs::write(site.path("shared/go"), "").unwrap();
+    assert_eq!(site.result(neighbour, "finished").await, "went\n");
+}
+
+#[needs(bubblewrap)]
+#[tokio::test]
+async fn an_isolating_worker_opens_only_files_that_the_job_may_use() {
+    let site = Site::start().await;
+    fs::write(site.path("etc/table"), "rows\n").unwrap();
+    let good = site.submit("--input etc/table --output shared/good", "cp {input} {output}").await;
+    let link = format!("ln -s {} {{output}}", site.path("etc/keys/token").display());
+    for (options, script, error) in [
+        ("--input etc/keys/token", "cat {input}", "may not read"),
+        ("--output etc/out", "touch {output}", "may not write to"),
+        ("--stdout user/printed", "echo", "may not write to"),
+        (&format!("--cwd {}", site.path("user").display()), "ls", "may not read"),
+        ("--output shared/link", &link, "is a link to a file that this worker does not share"),
+    ] {
+        let result = site.result(site.submit(options, script).await, "failed").await;
+        assert!(result.contains(error), "{options}: {result}");
+    }
+    site.result(good, "finished").await;
+    let outputs = site.path("shared/good").read_dir().unwrap().flatten();
+    assert_eq!(Vec::from_iter(outputs.flat_map(|entry| fs::read_to_string(entry.path()))), ["rows\n"]);
+}
+
+#[needs(bubblewrap)]
+#[tokio::test]
+async fn an_isolated_job_ends_like_any_other() {
+    let site = Site::start().await;
+    let submit =
+        async |script: &str| site.cluster.submit_one(TaskSpec { retry: retry(1, 0), ..shell("Q", script) }).await;
+    let shared = site.path("shared");
+    let saves = format!("trap 'sleep 0.1; touch {}/saved; exit' TERM; {}", shared.display(), waits_in(&shared));
+    let killed = submit(&saves).await;
+    for (script, state, result) in [
+        ("exit 7", "failed", "exit code 7"),
+        ("kill -USR1 $$", "failed", "killed by SIGUSR1"),
+        ("(sleep 0.2; echo late) &", "finished", "late\n"),
+    ] {
+        assert_eq!(site.result(submit(script).await, state).await, result);
+    }
+    until("the job runs", async || shared.join("began-1").exists()).await;
+    run(&mut site.moso(&format!("kill {killed}"))).await.json();
+    until("the job has saved its work", async || shared.join("saved").exists()).await;
+}
+
+#[tokio::test]
+async fn a_worker_that_cannot_isolate_refuses_to_start() {
+    let (cluster, directory) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    cluster.queue("Q").await;
+    let start = async |options| run(command(&cluster, options).env("PATH", directory.path())).await;
+    start("--bind /usr").await.refused(&["add --isolate"]);
+    start("--isolate").await.refused(&["install the package bubblewrap"]);
+    std::os::unix::fs::symlink("/bin/false", directory.path().join("bwrap")).unwrap();
+    start("--isolate").await.refused(&["cannot isolate jobs", "user namespaces"]);
+    start("--isolate --bind .").await.refused(&["must not see"]);
+}
