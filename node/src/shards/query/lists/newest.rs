@@ -67,7 +67,7 @@ fn live_newest_tasks(machine: &Machine, filter: &Filter, limit: usize, meta: &Me
 
 fn live_newest_jobs(machine: &Machine, filter: &Filter, limit: usize, meta: &MetaView) -> Vec<v1::JobView> {
     let tasks = if filter.by_id { filter.records(machine, 0) } else { Box::new(machine.newest_tasks()) };
-    let jobs = tasks.flat_map(|task| live_jobs(machine, task, 0)).take(STEP_JOBS);
+    let jobs = tasks.flat_map(|task| live_jobs(machine, filter, task, 0)).take(STEP_JOBS);
     let views = jobs.filter_map(|(seq, task, job)| match job {
         Some(job) => filter.job(machine, job).then(|| views::live_job(machine, job, meta)),
         None => filter.rest(machine, task).then(|| views::live_unmade_job(machine, task, seq, meta)),

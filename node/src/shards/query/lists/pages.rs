@@ -40,7 +40,7 @@ pub(super) fn live_page(
 ) -> Page<v1::JobView> {
     let tasks = filter.records(machine, start);
     let mut page = Page::default();
-    for (seen, (seq, task, job)) in tasks.flat_map(|task| live_jobs(machine, task, start)).enumerate() {
+    for (seen, (seq, task, job)) in tasks.flat_map(|task| live_jobs(machine, filter, task, start)).enumerate() {
         if seen == STEP_JOBS || page.items.len() == limit.min(STEP_VIEWS) {
             page.next = Some(From::Live(seq));
             break;
@@ -58,17 +58,22 @@ pub(super) fn live_page(
     page
 }
 
-/// A task's live jobs from number `start`, in order. Array jobs that were never leased have no record.
+/// A task's live jobs from number `start`, in order. Array jobs that were never leased have no record. They are
+/// all alike, so if they do not match the filter, only the first is returned, and counts towards the caller's work.
 pub(super) fn live_jobs<'a>(
     machine: &'a Machine,
+    filter: &Filter,
     task: &'a Task,
     start: u64,
-) -> impl Iterator<Item = (u64, &'a Task, Option<&'a Job>)> {
+) -> impl Iterator<Item = (u64, &'a Task, Option<&'a Job>)> + use<'a> {
     let (first, start) = (task.first(), start.max(task.first()));
     let end = first + u64::from(task.jobs);
     let mut made = machine.jobs().from(start).take_while(move |job| job.seq < end).peekable();
     let ranges = task.rest.iter().map(move |&(a, b)| (first + u64::from(a)).max(start)..first + u64::from(b));
-    let mut unmade = ranges.flatten().peekable();
+    let mut unmade = ranges
+        .flatten()
+        .take(if !task.rest.is_empty() && filter.rest(machine, task) { usize::MAX } else { 1 })
+        .peekable();
     std::iter::from_fn(move || {
         let next = unmade.peek().copied();
         match made.next_if(|job| next.is_none_or(|seq| job.seq < seq)) {
