@@ -34,7 +34,7 @@ NAMED_JOBS = 4_000_000
 
 
 class Executor(concurrent.futures.Executor):
-    """Runs calls of functions as jobs, on workers that have the same minor version of Python.
+    """Runs calls of functions as jobs, with the same minor version of Python as this process.
 
     Functions, arguments and values travel by cloudpickle. An exception is a call's result, and comes back with its traceback. A
     call whose worker is lost runs again.
@@ -42,6 +42,8 @@ class Executor(concurrent.futures.Executor):
     Args:
         max_workers: At most so many calls are in the cluster at once, and the others wait in this process. Default: no limit.
         client: The cluster. Default: that of `moso up`, `moso login` or the variables `MOSO_…`.
+        here: Use this process's interpreter, working directory and environment variables, except likely secrets. The workers
+            must see the same files. Default: `$MOSO_HERE`, or false.
         env: Environment variables for the calls.
         cwd: Their working folder. Default: this process's, or a temporary one on a worker that lacks it.
         python: The interpreter or virtual environment that runs the calls, such as `sys.executable`. The workers must see it at
@@ -54,6 +56,7 @@ class Executor(concurrent.futures.Executor):
         max_workers: int | None = None,
         *,
         client: Client | None = None,
+        here: bool | None = None,
         env: Mapping[str, str] | None = None,
         cwd: str | os.PathLike[str] | None = None,
         python: str | os.PathLike[str] | None = None,
@@ -62,7 +65,7 @@ class Executor(concurrent.futures.Executor):
         if max_workers is not None and operator.index(max_workers) <= 0:
             raise ValueError("max_workers must be greater than 0")
         self._most, self._max_workers = max_workers, max_workers or CALLS_AT_ONCE
-        self._setup = Setup(env or {}, cwd, python)
+        self._setup = Setup(env or {}, cwd, python, here)
         self._options = encode(options, python=None if self._setup.interpreter else pickles.PYTHON)
         self._client, self._is_closed = native(client), False
         self._work = self._new_work()

@@ -39,7 +39,8 @@ def runner(name: str) -> Callable[[Any], Any]:
 
 
 def checked(options: dict[str, Any]) -> dict[str, Any]:
-    encode(cast(Options, {name: value for name, value in options.items() if name not in ("client", "env", "cwd", "python")}))
+    of_executor = ("client", "here", "env", "cwd", "python")
+    encode(cast(Options, {name: value for name, value in options.items() if name not in of_executor}))
     return options
 
 

@@ -9,7 +9,7 @@ import json
 
 from .waiting import log
 
-REMEDY = "If the workers can see your Python installation, pass python=sys.executable to the executor"
+REMEDY = "If the workers can see your Python installation, pass here=True or python=sys.executable to the executor"
 _warned: set[tuple[str, ...]] = set()
 
 

@@ -33,7 +33,7 @@ class MosoExecutor(ParslExecutor):
 
     Args:
         label, storage_access, working_dir, remote_monitoring_radio: As for Parsl's own executors.
-        client, env, cwd, python, options: As for `moso.Executor`. Only an app can give its jobs moso's `label`.
+        client, here, env, cwd, python, options: As for `moso.Executor`. Only an app can give its jobs moso's `label`.
     """
 
     def __init__(  # type: ignore[misc]  # `label` is also one of the options.
@@ -44,6 +44,7 @@ class MosoExecutor(ParslExecutor):
         working_dir: str | None = None,
         remote_monitoring_radio: RadioConfig | None = None,
         client: Client | None = None,
+        here: bool | None = None,
         env: Mapping[str, str] | None = None,
         cwd: str | os.PathLike[str] | None = None,
         python: str | os.PathLike[str] | None = None,
@@ -54,7 +55,7 @@ class MosoExecutor(ParslExecutor):
         self.label, self.storage_access, self.working_dir = label, storage_access, working_dir
         self.remote_monitoring_radio = remote_monitoring_radio
         self._client, self._options = client, options
-        self._executor = functools.partial(Executor, env=env, cwd=cwd, python=python)
+        self._executor = functools.partial(Executor, here=here, env=env, cwd=cwd, python=python)
         self._lock, self._is_closed = threading.Lock(), False
         # By their needs, the last used one last.
         self._pools: dict[str, Executor] = {}

@@ -11,6 +11,7 @@ import sys
 from collections.abc import Callable, Mapping
 from types import ModuleType
 
+from . import _native
 from .options import Path
 from .pickles import PYTHON, Classes, dumps
 
@@ -18,14 +19,18 @@ from .pickles import PYTHON, Classes, dumps
 class Setup:
     """What an executor's functions find around them on a worker."""
 
-    def __init__(self, env: Mapping[str, str], cwd: Path | None, python: Path | None) -> None:
+    def __init__(self, env: Mapping[str, str], cwd: Path | None, python: Path | None, here: bool | None) -> None:
         for name, value in env.items():
             if not isinstance(name, str) or not isinstance(value, str):
                 raise TypeError(f"env must map strings to strings, not {name!r} to {value!r}")
         self.env, self.cwd = dict(env), None if cwd is None else os.path.abspath(cwd)
+        self.here = bool(_native.here_by_default() if here is None else here)
+        python = sys.executable if self.here and python is None else python
         self.interpreter = None if python is None else find_interpreter(os.fspath(python))
         # Unlike `env`, these may differ when a named map is resumed.
-        self.inherited = {} if self.interpreter is None else variables_of(self.interpreter)
+        self.inherited: dict[str, str] = {}
+        if self.interpreter:
+            self.inherited = _native.inherited_variables(self.env) if self.here else variables_of(self.interpreter)
         self.last: tuple[object, bytes] = (None, b"")
         # How many modules there were, and the user's own among them with their specifications, which a reload replaces.
         self.modules: tuple[int, dict[str, object]] = (0, {})
@@ -58,8 +63,9 @@ class Setup:
         setup = {
             **({"python": PYTHON} if self.interpreter is None else {"interpreter": self.interpreter, "version": PYTHON}),
             "env": {**self.inherited, **self.env},
+            "inherits": self.here,
             "cwd": self.folder(),
-            "needs_cwd": self.cwd is not None,
+            "needs_cwd": self.here or self.cwd is not None,
             "path": own_folders(),
             "modules": modules,
         }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 import sysconfig
@@ -56,6 +57,19 @@ def test_a_call_can_use_the_interpreter_of_its_caller(queue: Queue, tmp_path: Pa
     values, warnings = run_in(tmp_path / "user", VERSIONS, queue.name, "own")
     assert values == "20 42 None\n" and "package" not in warnings
     assert queue.pool(python=tmp_path / "user").submit(lambda: sys.prefix).result() == str(tmp_path / "user")
+
+
+def test_here_replaces_the_environment_of_the_worker(queue: Queue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    installation(tmp_path, 1)
+    queue.start_worker("--slots=1", f"--python={tmp_path}/bin/python", SITE="worker")
+    for name, value in {"MOSO_HERE": "1", "CUT": "5", "API_TOKEN": "hush"}.items():
+        monkeypatch.setenv(name, value)
+
+    def look() -> list[str | None]:
+        return [sys.prefix, *map(os.getenv, ("SITE", "CUT", "API_TOKEN"))]
+
+    assert queue.pool().submit(look).result() == [sys.prefix, None, "5", None]
+    assert queue.pool(here=False).submit(look).result() == [str(tmp_path), "worker", None, None]
 
 
 def test_an_unsuitable_interpreter_is_named(queue: Queue, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

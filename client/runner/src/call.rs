@@ -188,7 +188,8 @@ async fn converse(
 
 #[expect(clippy::result_large_err, reason = "the caller returns it as it is")]
 fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Result<Interpreter, JobOutcome> {
-    let command = Setup::parse(&purpose.setup)?.command(&host.pythons)?;
+    let setup = Setup::parse(&purpose.setup)?;
+    let (inherits, command) = (setup.inherits, setup.command(&host.pythons)?);
     host.check_space(job).map_err(JobOutcome::not_started)?;
     let started = || {
         let ((socket, its_socket), (printed, its_output)) = (UnixStream::pair()?, io::pipe()?);
@@ -200,6 +201,7 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
         let start = Start {
             suspension: suspension.clone(),
             command,
+            inherits,
             job: job.clone(),
             gpus: gpus.variables(),
             socket: its_socket.into(),
@@ -214,6 +216,7 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
 /// The command, devices and files of a new interpreter.
 struct Start {
     command: Command,
+    inherits: bool,
     /// Its first one.
     job: Job,
     gpus: Vec<(&'static str, String)>,
@@ -224,14 +227,16 @@ struct Start {
 
 impl Start {
     async fn watch(self, host: Arc<Host>, usage: Arc<Usage>, stopped: oneshot::Receiver<Stop>) -> io::Result<Ended> {
-        let (Start { mut command, job, gpus, socket, output, suspension }, guard) = (self, &host.cache.guard);
+        let Start { mut command, inherits, job, gpus, socket, output, suspension } = self;
+        let guard = &host.cache.guard;
         let scratch = host.scratches_of(&job).take(guard)?;
         let sandbox = host.sandbox(host.view_of(&job), &scratch.path)?;
         let directory = sandbox.as_ref().map_or(&*scratch.path, |sandbox| &sandbox.scratch);
         environment::add_to(&mut command, &job, job.index.to_string(), Some(directory), gpus);
         command.cwd = Some(directory.to_string_lossy().into_owned());
         let is_evicted = || *host.stopping.borrow() == Stopping::Evicted;
-        let process = Process::new(&command).reads(socket).prints_to(Some(&output), Some(&output)).guard(guard);
+        let process = Process::new(&command).replaces_environment(inherits);
+        let process = process.reads(socket).prints_to(Some(&output), Some(&output)).guard(guard);
         let process = process.memory(host.memory.watch(job.memory_limit_mib(), guard)).hurries_if(&is_evicted);
         let process = process.suspended_by(suspension).idle_max(Duration::ZERO).on_usage(|cpu, kib| {
             usage.0.store(cpu.as_millis() as u64, Relaxed);

@@ -23,6 +23,9 @@ pub struct Setup {
     choice: Choice,
     #[serde(default)]
     env: BTreeMap<String, String>,
+    /// Whether `env` is the caller's environment, which replaces the worker's.
+    #[serde(default)]
+    pub inherits: bool,
 }
 
 /// A setup has exactly one of these fields. Workers that do not know `interpreter` require `python`, so they refuse
