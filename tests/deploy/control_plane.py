@@ -75,7 +75,7 @@ def start(machines: int) -> None:
     common = [f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0"]
     spawn("controllers", "kube-controller-manager", *common, f"--controllers={CONTROLLERS}")
     spawn("scheduler", "kube-scheduler", *common)
-    room = {"cpu": "64", "memory": "256Gi", "pods": "100"}
+    room = {"cpu": "64", "memory": "256Gi", "ephemeral-storage": "1Ti", "pods": "100"}
     status = {"capacity": room, "allocatable": room, "conditions": [{"type": "Ready", "status": "True"}]}
     for name in (f"machine-{number}" for number in range(machines)):
         create("/api/v1/nodes", name, {"kubernetes.io/hostname": name}, status=status)
