@@ -1,6 +1,6 @@
 //! The actions that a page offers. Those that would change nothing are left out.
 
-use moso_proto::JobState::{self, Cancelled, Closed, Defined, Failed, Throttled, Waiting};
+use moso_proto::JobState::{self, Cancelled, Closed, Defined, Failed, Finished, Throttled, Waiting};
 use moso_proto::v1::{JobView, TaskView};
 
 /// A list can contain jobs in any state.
@@ -22,7 +22,8 @@ pub fn of_task(task: &TaskView) -> Vec<&'static str> {
         _ => (task.parent > 0).then_some(Waiting),
     };
     offered(task.ended_ms == 0, |state| {
-        of_whole == Some(state) || counts().any(|count| count.jobs > 0 && count.state == state.name())
+        let is_stale = state == Failed && task.steps.iter().any(|step| step.stale > 0);
+        is_stale || of_whole == Some(state) || counts().any(|count| count.jobs > 0 && count.state == state.name())
     })
 }
 
@@ -32,6 +33,7 @@ fn offered(is_live: bool, has: impl Fn(JobState) -> bool) -> Vec<&'static str> {
     let actions = [
         // A retry also ends the delay before a job's next attempt.
         ("retry", has_any(&[Failed, Cancelled, Closed, Defined])),
+        ("rerun", !is_live && has(Finished)),
         ("hold", is_live),
         ("release", is_live && has_any(&[Throttled, Waiting, Defined])),
         ("priority", is_live),
@@ -50,6 +52,7 @@ mod tests {
         let job = |state: &str, ended_ms| of_job(&JobView { state: state.into(), ended_ms, ..JobView::default() });
         assert_eq!(job("activated", 0), ["hold", "priority", "kill"]);
         assert!(job("throttled", 0).contains(&"release") && job("failed", 1) == ["retry"]);
+        assert_eq!(job("finished", 1), ["rerun"]);
         let task = |state: &str, ended_ms| {
             let counts = vec![StateCount { state: "finished".into(), jobs: 2 }];
             of_task(&TaskView { state: state.into(), ended_ms, counts, ..TaskView::default() })
