@@ -300,7 +300,7 @@ impl Visit<'_> {
         }
         let ids: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
         let files = async { Ok(JobFiles::of_jobs(&self.client, task, jobs).await.unwrap_or_default()) };
-        self.replies.get_for(FIXED, (&self.secret, "files of", ids), files).await
+        self.replies.get_for(FIXED, (&self.secret, "files of", ids, &task.files), files).await
     }
 
     /// The files that a job reads and writes, if its task has a list of them.

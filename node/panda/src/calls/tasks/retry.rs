@@ -217,6 +217,7 @@ pub async fn changes(
             priority,
             needs: needs::changed(&before, &body, &defaults),
             again: role == Role::Build && !is_built && will_run,
+            body_type: String::new(),
         });
     }
     Ok(request)
