@@ -175,8 +175,8 @@ pub async fn change(scene: &Scene, token: &str) -> Replies {
 pub async fn use_file(scene: &Scene, token: &str) -> Replies {
     let (mut by, name) = (Caller::new(scene, token).await, || scene.file.clone());
     call!(by, FilesClient.get_file(message!(FilePart { name: name() })), first);
-    call!(by, FilesClient.keep_file(message!(KeepRequest { name: name(), task_id: scene.tasks[0] })));
     call!(by, FilesClient.delete_file(message!(FileView { name: name() })));
+    call!(by, FilesClient.keep_file(message!(KeepRequest { name: name(), task_id: scene.tasks[0] })));
     by.replies
 }
 

@@ -68,7 +68,8 @@ impl Scene {
 
         let file = ann.put_file(marked("file").into()).await.unwrap().name;
         let mut leases = with_steps(&ann, &mut session, &file, &hook).await;
-        leases.extend(plain(&ann, &mut session).await);
+        let merge = leases[1].clone();
+        leases.extend(plain(&ann, &mut session, merge).await);
         for Lease { task_id, job_id, .. } in &leases {
             std::fs::create_dir_all(logs.path().join(task_id.to_string())).unwrap();
             std::fs::write(logs.path().join(format!("{task_id}/{job_id}.1.log")), marked("log")).unwrap();
@@ -120,7 +121,8 @@ async fn with_steps(ann: &Client, session: &mut Session, file: &str, hook: &str)
 }
 
 /// A task whose jobs have failed, wait for a retry, have finished, could not start, and are running.
-async fn plain(ann: &Client, session: &mut Session) -> Vec<Lease> {
+/// `held`: the session's other lease, which its heartbeats must list too.
+async fn plain(ann: &Client, session: &mut Session, held: Lease) -> Vec<Lease> {
     let trace_context = Some(v1::TraceContext {
         traceparent: "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".into(),
         tracestate: format!("vendor={}", marked("trace")),
@@ -145,8 +147,9 @@ async fn plain(ann: &Client, session: &mut Session) -> Vec<Lease> {
         progress: vec![v1::ProgressReport { job_id, attempt, progress }],
         ..Default::default()
     };
+    let running = [leases[0].clone(), held];
     until("the job shows its progress and its delay", async || {
-        heartbeat(session, &leases[..1], &measures).await;
+        heartbeat(session, &running, &measures).await;
         ann.job(job_id).await.is_ok_and(|job| job.progress.is_some() && !job.waits.is_empty())
     })
     .await;
