@@ -10,27 +10,30 @@ use crate::storage::Patience;
 use percent_encoding::percent_decode_str;
 use serde::Deserialize;
 
-/// The root element is checked, because a proxy's login page would otherwise pass for an empty listing.
-#[derive(Deserialize)]
-enum Listing {
-    #[serde(
-        rename = "ListBucketResult",
-        alias = "ListBucketV2Result",
-        alias = "ListObjectsV2Result",
-        alias = "ListObjectsV2Output",
-        alias = "ListObjectsV2Response"
-    )]
-    Page(Page),
-}
-
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct Page {
     contents: Vec<Entry>,
     common_prefixes: Vec<Folder>,
     next_continuation_token: Option<String>,
-    is_truncated: bool,
+    is_truncated: Option<bool>,
     encoding_type: String,
+    name: Option<String>,
+}
+
+impl Page {
+    /// Any XML or HTML document parses as an empty page. The root element is no help, because its name varies.
+    fn checked(self) -> Result<Page> {
+        if self.name.is_none()
+            && self.is_truncated.is_none()
+            && self.contents.is_empty()
+            && self.common_prefixes.is_empty()
+        {
+            let text = "the response is not an S3 listing: check that AWS_ENDPOINT_URL names the server's S3 API";
+            return Err(Error::Storage { text: text.into(), is_temporary: false });
+        }
+        Ok(self)
+    }
 }
 
 #[derive(Deserialize)]
@@ -77,9 +80,9 @@ impl Bucket {
             let query = query.chain(token.map(|token| ("continuation-token", token))).collect();
             let request = Request { query, ..Request::default() };
             let page = patience
-                .retry(|| async { Ok(read::<Listing>(self.0.send(&request, &patience).await??, &patience).await??) });
-            let Listing::Page(page) = page.await?;
-            let Page { contents, common_prefixes, next_continuation_token, is_truncated, encoding_type } = page;
+                .retry(|| async { Ok(read::<Page>(self.0.send(&request, &patience).await??, &patience).await??) });
+            let Page { contents, common_prefixes, next_continuation_token, is_truncated, encoding_type, .. } =
+                page.await?.checked()?;
             let decoded = |key: String| match encoding_type == "url" {
                 true => percent_decode_str(&key.replace('+', " ")).decode_utf8_lossy().into_owned(),
                 false => key,
@@ -94,7 +97,7 @@ impl Bucket {
             // Such an object only marks a folder.
             objects.extend(found.filter(|object| !object.key.ends_with('/')));
             token = next_continuation_token.filter(|token| !token.is_empty());
-            match (is_truncated, &token) {
+            match (is_truncated.unwrap_or(false), &token) {
                 (true, None) => refuse!("the S3 server returned a truncated listing without a continuation token"),
                 (true, Some(_)) if objects.len() < most => {}
                 _ => return Ok((objects, folders)),
@@ -184,11 +187,8 @@ mod tests {
 
     #[test]
     fn a_web_page_is_not_an_empty_listing() {
-        let count = |text: &str| quick_xml::de::from_str(text).ok().map(|Listing::Page(page)| page.contents.len());
-        let listing = r#"<?xml version="1.0"?>
-            <ListBucketResult xmlns="urn:s3"><Contents><Key>a</Key><Size>1</Size></Contents></ListBucketResult>"#;
-        assert_eq!(count(listing), Some(1));
-        assert_eq!(count("<ListBucketResult/>"), Some(0));
-        assert_eq!(count("<html><body>Log in</body></html>"), None);
+        let is_listing = |text: &str| quick_xml::de::from_str::<Page>(text).unwrap().checked().is_ok();
+        assert!(is_listing("<ListBucketResult><IsTruncated>false</IsTruncated></ListBucketResult>"));
+        assert!(!is_listing("<html><body>Log in</body></html>"));
     }
 }
