@@ -186,7 +186,6 @@ async fn converse(
     }
 }
 
-#[expect(clippy::result_large_err, reason = "the caller returns it as it is")]
 fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Result<Interpreter, JobOutcome> {
     let setup = Setup::parse(&purpose.setup)?;
     let (inherits, command) = (setup.inherits, setup.command(&host.pythons)?);

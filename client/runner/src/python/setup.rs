@@ -1,7 +1,5 @@
 //! Chooses the interpreter for a call.
 
-#![expect(clippy::result_large_err, reason = "the caller returns the outcome as it is")]
-
 use super::Python;
 use crate::shortage::cannot_start;
 use moso_client::{Command, JobOutcome};
