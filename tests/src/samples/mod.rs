@@ -51,7 +51,16 @@ fn added() -> Vec<(&'static str, Vec<u8>)> {
     let seen = Outputs { jobs: 4, last_ms: 1_800_000_000_000, succeeded: Some(true) };
     let body_types = vec![(moso_proto::step::Role::Work, "command with files".into())];
     let amend = Some(Amend { body_types, ..Amend::default() }.into());
-    let retyped = Rerun { round: 3, task: 1, ended: None, jobs: Vec::new(), attempts: 0, actor: "anna".into(), amend };
+    let retyped = Rerun {
+        round: 3,
+        task: 1,
+        ended: None,
+        jobs: Vec::new(),
+        attempts: 0,
+        actor: "anna".into(),
+        amend,
+        outputs: Default::default(),
+    };
     let limited = Submit { max_running: 20, array: 1_000, ..Submit::default() };
     let overlapping = Submit { allows_overlap: true, array: 1, ..Submit::default() };
     vec![
