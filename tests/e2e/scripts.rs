@@ -12,7 +12,7 @@ fn passes(line: &str) {
     assert!(status.success(), "{line}: {status}");
 }
 
-#[needs(python, cargo, time)]
+#[needs(python, bubblewrap, cargo, time)]
 #[test]
 fn the_python_package_works_from_its_wheel() {
     passes(r#"client/python/tests/run "$PROGRAMS""#);
