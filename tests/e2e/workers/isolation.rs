@@ -110,7 +110,7 @@ async fn an_isolated_job_ends_like_any_other() {
         assert_eq!(site.result(submit(script).await, state).await, result);
     }
     until("the job runs", async || shared.join("began-1").exists()).await;
-    run(&mut site.moso(&format!("kill {killed}"))).await.json();
+    run(&mut site.moso(&format!("kill --job {killed}"))).await.json();
     until("the job has saved its work", async || shared.join("saved").exists()).await;
 }
 
