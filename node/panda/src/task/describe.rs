@@ -83,7 +83,8 @@ pub fn row(view: &JobView, spec: Option<Spec>, debug: Option<(String, String)>) 
 }
 
 fn set_errors(errors: &[ErrorPair], row: &mut Map<String, Value>) {
-    for error in errors {
+    // PanDA has one error for each source, and the first is the most telling.
+    for error in errors.iter().rev() {
         let name = SOURCES.iter().find(|(name, reported)| error.source == *reported || error.source == *name);
         if let Some((name, _)) = name {
             row.insert(format!("{name}ErrorCode"), error.code.into());
