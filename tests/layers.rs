@@ -25,6 +25,7 @@ const CRATES: &[(&str, &[&str])] = &[
         &[
             "rescue",
             "shortage",
+            "sandbox",
             "process",
             "outage",
             "machine",
@@ -35,6 +36,7 @@ const CRATES: &[(&str, &[&str])] = &[
             "log",
             "stage",
             "python",
+            "isolation",
             "host",
             "outcome",
             "call",

@@ -4,6 +4,7 @@ use crate::error::{Error, Result, refuse};
 use crate::find::search;
 use crate::location::Input;
 use crate::manifest::{self, Manifest};
+use crate::watch::PathCheck;
 use crate::{check, locality, steps, storage, watch};
 use moso_client::v1::{AmendRequest, ExtendRequest, InputSizes, SubmitReply, TaskView};
 use moso_client::{Client, Code, StagedCommand};
@@ -11,6 +12,7 @@ use moso_proto::object::Queue;
 use moso_proto::object::kind::QUEUE;
 use moso_proto::step::Role;
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,6 +42,7 @@ pub struct Extension {
     watch: Option<(u64, u32)>,
     /// For how long a file must not have changed before the watch takes it.
     rest: Duration,
+    check_path: Option<Box<PathCheck>>,
 }
 
 /// Jobs that were added.
@@ -57,7 +60,23 @@ pub struct Extended {
 impl Extension {
     /// An extension of the task with this id.
     pub fn new(client: &Client, task: u64) -> Self {
-        Extension { client: client.clone(), task, words: Vec::new(), seen: None, watch: None, rest: Duration::ZERO }
+        Extension {
+            client: client.clone(),
+            task,
+            words: Vec::new(),
+            seen: None,
+            watch: None,
+            rest: Duration::ZERO,
+            check_path: None,
+        }
+    }
+
+    /// Refuses the task's local directories, lists and files unless this function accepts their paths. Use it when
+    /// this program may read more than the task's owner.
+    #[must_use]
+    pub fn check_paths(mut self, check: impl Fn(&Path) -> Result<()> + Send + Sync + 'static) -> Self {
+        self.check_path = Some(Box::new(check));
+        self
     }
 
     /// Looks for files here, named as for [`find`](crate::find). Default: where the task has found its files.
@@ -170,6 +189,9 @@ impl Extension {
                 self.task
             );
         };
+        if let Some(check) = &self.check_path {
+            watch::check_paths(&source.words, &**check).await?;
+        }
         if self.watch.is_some() {
             watch::check_lists(&source.words).await?;
         }
@@ -185,6 +207,9 @@ impl Extension {
             new.retain(|input| before.contains(input));
         }
         new.truncate(files_max);
+        if let Some(check) = &self.check_path {
+            new.iter().filter(|input| input.is_path()).try_for_each(|input| check(Path::new(&input.path)))?;
+        }
         if new.is_empty() {
             return Ok(None);
         }

@@ -8,6 +8,7 @@ use crate::target::Targets;
 use std::collections::{HashMap, HashSet};
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Maximum time for which files must not have changed when a watch looks a last time.
@@ -66,6 +67,25 @@ pub(crate) async fn check_lists(words: &[String]) -> Result<()> {
                 "the list {list} contains the relative path {line}, which workers cannot resolve: use an \
              absolute path"
             );
+        }
+    }
+    Ok(())
+}
+
+pub(crate) type PathCheck = dyn Fn(&Path) -> Result<()> + Send + Sync;
+
+/// Checks the local paths that these words name. A list is read only after its own path has passed.
+pub(crate) async fn check_paths(words: &[String], check: &PathCheck) -> Result<()> {
+    for word in words {
+        let mut locations = vec![word.clone()];
+        if let Some(list) = word.strip_prefix('@') {
+            check(Path::new(list))?;
+            locations = lines(list).await.map_err(|error| error.during(format!("cannot read the list {list}")))?;
+        }
+        for location in locations {
+            if let Location::Path(path) = location.parse()? {
+                check(&path)?;
+            }
         }
     }
     Ok(())

@@ -16,7 +16,7 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A container runtime.
 pub struct Runtime {
-    program: String,
+    pub program: String,
     /// What the variables begin with that it sets in the container, whatever the image says.
     prefix: &'static str,
 }

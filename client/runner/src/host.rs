@@ -9,10 +9,13 @@ use crate::process::Ended;
 use crate::process::memory::Memory;
 use crate::python::Python;
 use crate::python::idle::Idle;
+use crate::sandbox::{Sandbox, Sandboxes, View};
 use moso_client::calls::CallReader;
 use moso_client::{Job, Leaving};
 use moso_proto::object::Queue;
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::watch;
 
@@ -71,6 +74,8 @@ pub(crate) struct Host {
     pub memory: Memory,
     pub runtime: Option<Runtime>,
     pub images: Images,
+    /// This is set if jobs are isolated.
+    pub sandboxes: Option<Sandboxes>,
     /// For jobs that have asked for disk space, and for the others.
     pub scratches: [Scratches; 2],
     pub listener: Listener,
@@ -80,6 +85,16 @@ pub(crate) struct Host {
 }
 
 impl Host {
+    /// What a job can access apart from its own directories, if jobs are isolated.
+    pub fn view_of(&self, job: &Job) -> Option<View> {
+        self.sandboxes.as_ref().map(|sandboxes| sandboxes.view_of(&job.owner))
+    }
+
+    /// Creates a sandbox in a scratch directory, if jobs are isolated.
+    pub fn sandbox(&self, view: Option<View>, scratch: &Path) -> io::Result<Option<Sandbox<'_>>> {
+        self.sandboxes.as_ref().map(|sandboxes| sandboxes.create(view.unwrap_or_default(), scratch)).transpose()
+    }
+
     pub fn scratches_of(&self, job: &Job) -> &Scratches {
         &self.scratches[usize::from(job.needs.disk_mib == 0)]
     }

@@ -13,6 +13,8 @@ pub const LIST: &str = "inputs.txt";
 pub fn keep(folders: &[impl AsRef<Path>]) -> Vec<(PathBuf, Vec<PathBuf>)> {
     let folders = || folders.iter().map(AsRef::as_ref);
     let keep_all = |own: &Path| {
+        // An isolated job may have replaced the list with a link to a file that only the worker can read.
+        own.join(LIST).symlink_metadata().ok().filter(fs::Metadata::is_file)?;
         let list = fs::read_to_string(own.join(LIST)).ok()?;
         let is_gone = |input: &&Path| input.symlink_metadata().is_err_and(|error| error.kind() == ErrorKind::NotFound);
         let gone = list.lines().map(Path::new).filter(|input| !input.starts_with(own)).find(is_gone)?;

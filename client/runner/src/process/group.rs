@@ -2,7 +2,9 @@
 
 use super::family::{self, Family, MARK};
 use super::guard::Guard;
+use super::sandboxed::Sandboxed;
 use super::{open_files, orphans, usage};
+use crate::sandbox::Launch;
 use nix::errno::Errno;
 use nix::sys::resource::{UsageWho, getrusage};
 use nix::sys::signal::{Signal, killpg};
@@ -25,6 +27,7 @@ const SEARCH_AFTER: Duration = Duration::from_secs(1);
 pub struct Group<'a> {
     pub child: Child,
     pub pid: Pid,
+    pub sandboxed: Option<Sandboxed>,
     family: Family,
     guard: Option<&'a Guard>,
     started: Instant,
@@ -34,22 +37,34 @@ pub struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    /// Starts a command whose output goes to these pipes.
-    pub fn start(command: &mut Command, pipes: &[Metadata], guard: Option<&'a Guard>) -> io::Result<Self> {
+    /// Starts a command whose output goes to these pipes. It has a `launch` if it sets up a sandbox.
+    pub fn start(
+        command: &mut Command,
+        launch: Option<Launch>,
+        pipes: &[Metadata],
+        guard: Option<&'a Guard>,
+    ) -> io::Result<Self> {
         let mark = family::new_mark(guard.map_or("", Guard::mark));
-        let child = orphans::start_job(command.env(MARK, &mark).process_group(0))?;
+        command.env(MARK, &mark).process_group(0);
+        let child = match &launch {
+            Some(launch) => orphans::start_job_with(command, [&launch.options, &launch.status])?,
+            None => orphans::start_job(command)?,
+        };
         open_files::restore_for(&child);
         let pid = Pid::from_raw(child.id() as i32);
         guard.inspect(|guard| guard.add_group(pid));
         let pipes = pipes.iter().map(|pipe| (pipe.dev(), pipe.ino())).collect();
         let family = Family { mark: Some(mark), ids: [pid.as_raw()].into(), pipes, ..Family::default() };
-        Ok(Group { child, pid, family, guard, started: Instant::now(), is_empty: false, is_reaped: false })
+        let sandboxed = launch.map(|launch| Sandboxed::new(launch.status));
+        Ok(Group { child, pid, sandboxed, family, guard, started: Instant::now(), is_empty: false, is_reaped: false })
     }
 
     /// How the first process ended, if it has. It is not reaped, so its id cannot be reused.
     pub fn ended(&self) -> io::Result<Option<(i32, Option<i32>)>> {
         let flags = WaitPidFlag::WEXITED | WaitPidFlag::WNOHANG | WaitPidFlag::WNOWAIT;
         match waitid(Id::Pid(self.pid), flags)? {
+            // `bwrap` reports a signal as a shell does.
+            WaitStatus::Exited(_, code @ 129..=159) if self.sandboxed.is_some() => Ok(Some((code, Some(code - 128)))),
             WaitStatus::Exited(_, code) => Ok(Some((code, None))),
             WaitStatus::Signaled(_, signal, _) => Ok(Some((128 + signal as i32, Some(signal as i32)))),
             _ => Ok(None),
@@ -59,6 +74,10 @@ impl<'a> Group<'a> {
     /// Sends SIGTERM to all processes.
     pub fn terminate(&mut self) -> io::Result<()> {
         self.family.terminate_others(self.roots(false));
+        // The group of a sandboxed job contains only `bwrap`, whose exit would end the job's grace period.
+        if self.sandboxed.is_some() {
+            return Ok(());
+        }
         self.signal(Signal::SIGTERM)
     }
 
@@ -77,6 +96,8 @@ impl<'a> Group<'a> {
     pub fn kill_rest(&self) {
         if self.is_empty {
             return;
+        } else if let Some(sandboxed) = &self.sandboxed {
+            sandboxed.kill();
         } else if orphans::are_adopted() {
             family::kill_all(|| orphans::of_job(self.pid.as_raw(), &self.family, true));
         } else if self.started.elapsed() >= SEARCH_AFTER || !self.family.seen.is_empty() {
@@ -87,6 +108,10 @@ impl<'a> Group<'a> {
 
     /// The CPU time and memory, KiB, of the processes that have lost their parents. Those that have ended have only the first.
     pub fn detached_usage(&self) -> (Duration, u64) {
+        if let Some(sandboxed) = &self.sandboxed {
+            let detached = sandboxed.init().filter(|_| matches!(self.ended(), Ok(Some(_))));
+            return detached.map(|init| usage::of_tree(init, &[])).unwrap_or_default();
+        }
         let (job, ended) = (self.pid.as_raw(), orphans::cpu_of_reaped(self.pid.as_raw()));
         let live = orphans::claim(job, &self.family).into_iter().map(|pid| usage::of_tree(pid, &[]));
         live.fold((ended, 0), |sum, (cpu, kib)| (sum.0 + cpu, sum.1 + kib))
@@ -94,12 +119,18 @@ impl<'a> Group<'a> {
 
     /// All processes that are known now. `others`: those that were left when the first had ended.
     pub fn members(&self, others: &[i32]) -> BTreeSet<i32> {
+        if self.sandboxed.is_some() {
+            return family::with_descendants(self.roots(false));
+        }
         let first = self.pid.as_raw();
         family::with_descendants([&[first], others, &orphans::claim(first, &self.family)].concat())
     }
 
     /// The processes that still run once the first one has ended. `prints`: the pipe for their output is open.
     pub fn others(&mut self, prints: bool) -> Vec<i32> {
+        if let Some(sandboxed) = &self.sandboxed {
+            return sandboxed.processes();
+        }
         self.is_empty = orphans::are_none();
         if self.is_empty {
             return Vec::new();
@@ -125,6 +156,9 @@ impl<'a> Group<'a> {
     /// The processes from which all others descend.
     fn roots(&self, is_ending: bool) -> Vec<i32> {
         let first = self.pid.as_raw();
+        if let Some(sandboxed) = &self.sandboxed {
+            return [first].into_iter().chain(sandboxed.init()).collect();
+        }
         match orphans::are_adopted() {
             true => [vec![first], orphans::of_job(first, &self.family, is_ending)].concat(),
             false => self.family.search(),

@@ -5,7 +5,9 @@ use super::family::{Family, children};
 use super::usage;
 use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid};
 use nix::unistd::Pid;
+use rustix::io::{FdFlags, fcntl_setfd};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fs::File;
 use std::io;
 use std::process::{Child, Command};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError, RwLock};
@@ -111,6 +113,17 @@ fn code(status: WaitStatus) -> Option<i32> {
 pub fn start_job(command: &mut Command) -> io::Result<Child> {
     let _starting = STARTS.read().unwrap_or_else(PoisonError::into_inner);
     command.spawn().inspect(|child| _ = known().jobs.insert(child.id() as i32))
+}
+
+/// Like [`start_job`], but the process inherits these files, which are then closed on `exec` again.
+pub fn start_job_with(command: &mut Command, files: [&File; 2]) -> io::Result<Child> {
+    // The lock is exclusive, so that no other job inherits them.
+    let _starting = STARTS.write().unwrap_or_else(PoisonError::into_inner);
+    let set = |flags| files.iter().try_for_each(|file| fcntl_setfd(file, flags));
+    set(FdFlags::empty())?;
+    let child = command.spawn().inspect(|child| _ = known().jobs.insert(child.id() as i32));
+    set(FdFlags::CLOEXEC)?;
+    child
 }
 
 /// Starts a process that is told about orphans.

@@ -39,7 +39,7 @@ impl Output {
     }
 
     /// Its destination, unless that is at a server.
-    fn path(&self) -> Option<PathBuf> {
+    pub fn path(&self) -> Option<PathBuf> {
         if let Location::Path(path) = self.file() { Some(path) } else { None }
     }
 
