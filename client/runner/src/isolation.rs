@@ -16,7 +16,8 @@ const PRIVATE_DIRECTORIES: [&str; 2] = ["/etc/moso", "/opt/rucio/etc"];
 /// Variables that name a directory with credentials.
 const DIRECTORY_VARIABLES: [&str; 3] = ["CREDENTIALS_DIRECTORY", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR"];
 /// Variables that name a file with credentials.
-const FILE_VARIABLES: [&str; 8] = [
+const FILE_VARIABLES: [&str; 9] = [
+    "AWS_CONFIG_FILE",
     "AWS_SHARED_CREDENTIALS_FILE",
     "AWS_WEB_IDENTITY_TOKEN_FILE",
     "BEARER_TOKEN_FILE",

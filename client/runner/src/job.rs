@@ -196,7 +196,7 @@ impl Host {
         if let Some(sandbox) = sandbox.as_ref().filter(|_| ended.exit_code == 0 && closed.is_ok()) {
             closed = Box::pin(stage.check_results(&sandbox.view)).await;
         }
-        let mut attempt = self.conclude(job, stage, &ended, closed, disk_kib).await;
+        let mut attempt = self.conclude(job, stage, path, &ended, closed, disk_kib).await;
         if ended.cause == Cause::Exited && ended.catches_sigterm {
             // It may have exited with 0 at the batch system's signal, and an output may be missing for that reason.
             let withhold = |outcome: JobOutcome| outcome.unless_evicted_within(WITHHELD);
@@ -218,6 +218,7 @@ impl Host {
         &self,
         job: &Job,
         stage: &Stage<'_>,
+        scratch: Option<&Path>,
         ended: &Ended,
         closed: moso_data::Result<()>,
         disk_kib: u64,
@@ -230,7 +231,7 @@ impl Host {
         }
         closed.map_err(|error| with_usage(JobOutcome::failed("worker", STAGE_OUT, error.to_string()), ended))?;
         tokio::select! {
-            published = Box::pin(stage.publish(job)) => match published {
+            published = Box::pin(stage.publish(job, scratch)) => match published {
                 Ok(mut outputs) => {
                     outputs.notes.extend(ended.left.clone());
                     Ok(if outputs == Outputs::default() { outcome } else { outcome.details(outputs.encode()) })

@@ -46,7 +46,9 @@ impl Environment {
         let mut environment = Self::default();
         for (raw_name, value) in BTreeMap::from_iter(variables) {
             let name = raw_name.to_string_lossy().into_owned();
-            if name.starts_with("MOSO_") || is_machine_specific(&name) {
+            // In a simulation, `TEMP` is as often a temperature as a directory.
+            let is_temperature = name == "TEMP" && !value.as_encoded_bytes().contains(&b'/');
+            if name.starts_with("MOSO_") || is_machine_specific(&name) && !is_temperature {
                 continue;
             }
             match raw_name.to_str().and(value.to_str()) {

@@ -48,6 +48,9 @@ fn write_for(state: u64, output: &Path, destination: &Path, writer: Writer, name
     }
     let file = file(destination, state);
     fs::create_dir_all(file.parent().unwrap_or(&file))?;
+    if file.is_symlink() || file.parent().is_some_and(Path::is_symlink) {
+        return Err(io::Error::other(format!("{} leads through a symbolic link: delete the link", file.display())));
+    }
     fs::write(file, text)
 }
 

@@ -85,9 +85,7 @@ impl Sandbox<'_> {
 
     fn add_environment(&self, inner: &Command, options: &mut Options) -> io::Result<()> {
         let directory = inner.get_current_dir().unwrap_or(&self.scratch);
-        if !self.shared.temporary.contains(directory) {
-            self.view.check(directory, Access::Read).map_err(io::Error::other)?;
-        }
+        self.view.check(directory, Access::Read).map_err(io::Error::other)?;
         options.add("--chdir", &[&std::path::absolute(directory)?])?;
         let mut env = self.shared.env.clone();
         env.entry("HOME".into()).or_insert_with(|| self.scratch.clone().into());

@@ -77,7 +77,10 @@ impl<'a> Stage<'a> {
         let (mut command, image) = (std::mem::take(&mut staged.command), staged.image.take());
         let inherits = staged.inherited.is_some();
         for (name, value) in staged.inherited.take().into_iter().flatten() {
-            command.env.entry(name).or_insert(value);
+            // A sandbox that lacks the submitter's home directory provides another.
+            if name != "HOME" || view.as_ref().is_none_or(|view| view.reaches(Path::new(&value))) {
+                command.env.entry(name).or_insert(value);
+            }
         }
         let (folders, inputs, parameters, streams, outputs, built, sent) = Default::default();
         let mut stage = Stage {
@@ -353,7 +356,7 @@ impl<'a> Stage<'a> {
 
     /// Moves the outputs of a job that has succeeded to their destinations, or stores the folder of a build. Returns
     /// what was published. `Err`: the job's outcome, as that is impossible.
-    pub async fn publish(&self, job: &Job) -> std::result::Result<Outputs, JobOutcome> {
+    pub async fn publish(&self, job: &Job, scratch: Option<&Path>) -> std::result::Result<Outputs, JobOutcome> {
         if self.folders.is_empty() {
             return Ok(Outputs::default());
         }
@@ -368,8 +371,9 @@ impl<'a> Stage<'a> {
             if let Some(folder) = &self.built {
                 self.store_build(folder.clone(), job).await?;
             }
+            let temporary = Vec::from_iter(self.folders.iter().cloned().chain(scratch.map(Path::to_owned)));
             let (files, dropped) =
-                outputs::publish(&self.outputs, &self.inputs.files, &self.folders, job, self.site).await?;
+                outputs::publish(&self.outputs, &self.inputs.files, &temporary, job, self.site).await?;
             let mut published = Outputs::new(files, self.inputs.source);
             published.notes.extend(note("hidden and special files beside the output were not kept", dropped));
             if let Some((folder, sent)) = self.sent.clone() {
