@@ -37,6 +37,9 @@ async fn an_output_is_whole_and_has_all_that_was_written_beside_it() {
     for folder in ["maps", "copy"] {
         assert_eq!(["00.shp", "00.dbf"].map(|name| site.read(&format!("{folder}/{name}"))), ["real\n", "table\n"]);
     }
+    let linked = "echo kept > $TMPDIR/result; ln -s $TMPDIR/result {output}";
+    let task = site.submit(&format!("{ONCE} --output @/scratch-link"), &["bash", "-c", linked]).await;
+    assert_eq!(site.error_of(task).await + &site.read("scratch-link/00.txt"), "kept\n");
     let dies = "cat {input} > >(while [ -e /proc/$$/exe ]; do sleep 0.05; done; exec > {output}; \
                 until [ -e @/fail ]; do sleep 0.05; done; exit 42)";
     let task = site.submit(&format!("{ONCE} --output @/dies"), &["bash", "-c", dies]).await;

@@ -38,7 +38,10 @@ impl Correction {
         let new = aligned(&old, table)?;
         let changed = changed_rows(&old, &new)?;
         if changed.is_empty() {
-            tracing::warn!("no row differs from the table that task {id} already has");
+            tracing::warn!(
+                "no row differs from the table that task {id} already has; if an earlier correction was interrupted, \
+                 run `moso retry --finished {id}`"
+            );
             return Ok(None);
         }
         if let Some(target) = manifest.output() {

@@ -15,6 +15,7 @@ fn ordinary_variables_are_inherited_unchanged() {
         "BASH_FUNC_get_token%%=() { cat file\n}",
         "TOKENIZERS_PARALLELISM=false",
         "MAX_TOKENS=512",
+        "TEMP=300",
         "GIT_AUTHOR_NAME=Ann",
         "BEARER_TOKEN_FILE=/home/ann/token",
         "X509_USER_KEY=/home/ann/key.pem",

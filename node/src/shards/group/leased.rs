@@ -37,5 +37,8 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
 
 /// Whether this is one of the body types of `moso worker`, which keeps the processes of different owners apart.
 fn runs_as_process(body_type: &str) -> bool {
-    matches!(body_type, "command" | "command with files" | "command in steps" | moso_proto::call::PYTHON)
+    matches!(
+        body_type,
+        "command" | "command with files" | "command in steps" | "command with environment" | moso_proto::call::PYTHON
+    )
 }

@@ -69,6 +69,15 @@ impl JobsApi {
         if retry {
             let states = FAILED.into_iter().chain(finished.then_some(JobState::Finished)).collect();
             let all = RerunCall { states, stale: true, finished: named, ended_ms: 0..u64::MAX, ..call.clone() };
+            if !all.finished.is_empty() {
+                // Otherwise the task would have the corrected table and the results of the old one.
+                let mut trial = Done::default();
+                self.rerun_step(shard, RerunCall { dry_run: true, ..all.clone() }, None, &mut trial).await?;
+                if let Some(why) = trial.tally.refused.keys().next() {
+                    let text = format!("task {task_id} was not changed, because a job cannot run again: {why}");
+                    return Err(Fault::new(Code::WrongState, text));
+                }
+            }
             self.rerun_task(who, &task, all, Some(amend), &mut done).await?;
             done.tally.check()?;
         } else {
