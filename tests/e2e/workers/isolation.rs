@@ -65,7 +65,7 @@ async fn an_isolated_job_sees_neither_its_neighbour_nor_the_worker() {
         "exec 2>/dev/null; grep -rl PRIVATE {tree} /tmp /dev/shm /proc/*/environ; grep -l 'bega[n]' /proc/*/cmdline
          kill -0 {worker} && echo signals; touch {tree}/etc/new && echo writes; echo $SITE"
     );
-    let job = site.cluster.submit_one(shell("Q", &look)).await;
+    let job = site.cluster.submit_array(shell("Q", &look), 1).await.first_job_id;
     assert_eq!(site.result(job, "finished").await, "CERN\n");
     fs::write(site.path("shared/go"), "").unwrap();
     assert_eq!(site.result(neighbour, "finished").await, "went\n");
@@ -97,8 +97,9 @@ async fn an_isolating_worker_opens_only_files_that_the_job_may_use() {
 #[tokio::test]
 async fn an_isolated_job_ends_like_any_other() {
     let site = Site::start().await;
-    let submit =
-        async |script: &str| site.cluster.submit_one(TaskSpec { retry: retry(1, 0), ..shell("Q", script) }).await;
+    let submit = async |script: &str| {
+        site.cluster.submit_array(TaskSpec { retry: retry(1, 0), ..shell("Q", script) }, 1).await.first_job_id
+    };
     let shared = site.path("shared");
     let saves = format!("trap 'sleep 0.1; touch {}/saved; exit' TERM; {}", shared.display(), waits_in(&shared));
     let killed = submit(&saves).await;
