@@ -8,7 +8,7 @@ use moso_queue::machine::check;
 use moso_queue::records::command::{Command, EntryBuilder, read_entry};
 use moso_queue::{Effects, Machine};
 
-pub(super) const KINDS: [&str; 16] = [
+pub(super) const KINDS: [&str; 17] = [
     "job",
     "task",
     "class",
@@ -25,6 +25,7 @@ pub(super) const KINDS: [&str; 16] = [
     "setbacks",
     "failed_starts",
     "schedule",
+    "remade",
 ];
 
 /// Reads the bytes as the sample `name`. Each value has one encoding.

@@ -125,8 +125,11 @@ async fn a_job_that_ignores_sigterm_is_killed() {
 async fn a_killed_job_can_save_its_work() {
     let folder = tempfile::tempdir().unwrap();
     let ready = folder.path().join("ready");
-    let command =
-        shell(&format!("trap 'echo saved; exit 0' TERM; touch {}; while :; do sleep 0.01; done", ready.display()));
+    // The order of lines is exact only within one stream.
+    let command = shell(&format!(
+        "exec 2>&1; trap 'echo saved; exit 0' TERM; touch {}; while :; do sleep 0.01; done",
+        ready.display()
+    ));
     let stop = async {
         appears(&ready).await;
         Stop::Killed
