@@ -60,7 +60,9 @@ impl Python {
         let ended = Process::new(&command).wall_time(PROBE_TIME).run(std::future::pending()).await;
         let ended = ended.map_err(|error| format!("cannot start {program}: {error}"))?;
         let output = String::from_utf8_lossy(&ended.output);
-        let last = output.lines().next_back().unwrap_or_default();
+        // A warning on the standard error may be read after the answer.
+        let warnings = String::from_utf8_lossy(&ended.stderr);
+        let last = output.lines().rfind(|line| ended.exit_code != 0 || !warnings.contains(*line)).unwrap_or_default();
         let (0, &[version, cloudpickle, path]) = (ended.exit_code, &last.splitn(3, ' ').collect::<Vec<_>>()[..]) else {
             return Err(format!(
                 "{program} cannot run function calls ({}: {last}): Python with the cloudpickle package is required",
