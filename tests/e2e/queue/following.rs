@@ -40,7 +40,8 @@ async fn a_name_acts_on_exactly_one_task_of_the_user() {
     moso(&cluster, "kill fit").await.refused(&["2 of your tasks", &own.to_string()]);
     moso(&cluster, "wait fitt").await.refused(&["is named \"fitt\""]);
     assert_eq!(moso(&cluster, "tasks --name FI --json").await.json().as_array().unwrap().len(), 3);
-    for line in [format!("job {own}"), format!("logs {own}"), format!("kill --job {own}")] {
+    moso(&cluster, &format!("logs {own} --attempt 1")).await.refused(&["--attempt needs a job"]);
+    for line in [format!("job {own}"), format!("kill --job {own}")] {
         moso(&cluster, &line).await.refused(&["that is a task"]);
     }
     for command in ["task", "wait", "kill", "jobs --task"] {
