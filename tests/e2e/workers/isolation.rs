@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 use tokio::process::Command;
 
-/// An isolating worker that shares the directory `shared`, and `etc` for reading. Its credentials are in `etc/keys`.
+/// An isolating worker that shares the directory `shared`, and `etc` for reading. Its credentials are below `etc`.
 struct Site {
     worker: Program,
     cluster: Cluster,
@@ -21,10 +21,14 @@ impl Site {
         let (cluster, tree) = (Cluster::single().await, tempfile::tempdir().unwrap());
         cluster.queue("Q").await;
         let at = |name: &str| tree.path().join(name);
-        ["shared", "etc/keys", "scratch", "user"].iter().for_each(|name| fs::create_dir_all(at(name)).unwrap());
+        ["shared", "etc/aws", "etc/keys", "scratch", "user"]
+            .iter()
+            .for_each(|name| fs::create_dir_all(at(name)).unwrap());
         ["etc/keys/token", "user/sent"].iter().for_each(|name| fs::write(at(name), "PRIVATE\n").unwrap());
+        fs::write(at("etc/aws/config"), "# PRIVATE\n").unwrap();
         let mut worker = command(&cluster, "--slots 8 --isolate --bind ../shared --bind ../etc:ro --pass-env SITE");
         worker.current_dir(at("scratch")).env("BEARER_TOKEN_FILE", at("etc/keys/token"));
+        worker.env("AWS_CONFIG_FILE", at("etc/aws/config"));
         Site { worker: Program::start(worker.env("PASSWORD", "PRIVATE").env("SITE", "CERN")), cluster, tree }
     }
 
@@ -101,7 +105,8 @@ async fn an_isolated_job_ends_like_any_other() {
         site.cluster.submit_array(TaskSpec { retry: retry(1, 0), ..shell("Q", script) }, 1).await.first_job_id
     };
     let shared = site.path("shared");
-    let saves = format!("trap 'sleep 0.1; touch {}/saved; exit' TERM; {}", shared.display(), waits_in(&shared));
+    let saves =
+        format!("trap 'sleep 0.1; touch {}/saved; exit' TERM; echo epoch 1; {}", shared.display(), waits_in(&shared));
     let killed = submit(&saves).await;
     for (script, state, result) in [
         ("exit 7", "failed", "exit code 7"),
@@ -111,8 +116,22 @@ async fn an_isolated_job_ends_like_any_other() {
         assert_eq!(site.result(submit(script).await, state).await, result);
     }
     until("the job runs", async || shared.join("began-1").exists()).await;
+    let logs = async || run(&mut site.moso(&format!("logs {killed}"))).await.stdout;
+    until("its output is shown while it runs", async || logs().await.contains("epoch 1")).await;
     run(&mut site.moso(&format!("kill --job {killed}"))).await.json();
     until("the job has saved its work", async || shared.join("saved").exists()).await;
+}
+
+#[needs(bubblewrap)]
+#[tokio::test]
+async fn an_isolated_job_inherits_its_submitters_home_only_if_that_is_bound() {
+    let site = Site::start().await;
+    for (home, is_bound) in [("user", false), ("shared", true)] {
+        let mut submit = site.moso("submit --queue Q --max-attempts 1 --here -- sh -c");
+        submit.arg("mkdir ~/made").current_dir(site.path("shared")).env("HOME", site.path(home));
+        site.result(run(&mut submit).await.json()["first_job_id"].as_u64().unwrap(), "finished").await;
+        assert_eq!(site.path(home).join("made").exists(), is_bound, "{home}");
+    }
 }
 
 #[tokio::test]

@@ -102,3 +102,29 @@ fn state(output: &Path) -> io::Result<u64> {
     all.sort();
     Ok(stamp::digest(&all))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::os::unix::fs::symlink;
+
+    #[test]
+    fn a_mark_is_not_written_through_a_symbolic_link() {
+        for links_directory in [true, false] {
+            let [outputs, elsewhere] = [(); 2].map(|()| tempfile::tempdir().unwrap());
+            let (output, marks) = (outputs.path().join("out"), outputs.path().join(FOLDER));
+            fs::write(&output, "result").unwrap();
+            // The mark of a file with two names is a file of its own.
+            fs::hard_link(&output, outputs.path().join("twin")).unwrap();
+            if links_directory {
+                symlink(elsewhere.path(), marks).unwrap();
+            } else {
+                fs::create_dir(marks).unwrap();
+                symlink(elsewhere.path().join("file"), file(&output, state(&output).unwrap())).unwrap();
+            }
+            let error = write(&output, &output, Writer::ANYBODY, &[]).unwrap_err();
+            assert!(error.to_string().contains("symbolic link"), "{error}");
+            assert_eq!(elsewhere.path().read_dir().unwrap().count(), 0);
+        }
+    }
+}

@@ -150,7 +150,7 @@ pub fn resume(suspended: &[i32]) {
     suspended.iter().rev().for_each(|&pid| send(pid, Signal::SIGCONT));
 }
 
-fn send(pid: i32, signal: Signal) {
+pub fn send(pid: i32, signal: Signal) {
     // The process may have ended, or belong to another user.
     let _ = kill(Pid::from_raw(pid), signal);
 }

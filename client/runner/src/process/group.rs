@@ -128,17 +128,15 @@ impl<'a> Group<'a> {
 
     /// The processes that still run once the first one has ended. `prints`: the pipe for their output is open.
     pub fn others(&mut self, prints: bool) -> Vec<i32> {
-        if let Some(sandboxed) = &self.sandboxed {
-            return sandboxed.processes();
-        }
-        self.is_empty = orphans::are_none();
+        self.is_empty = self.sandboxed.is_none() && orphans::are_none();
         if self.is_empty {
             return Vec::new();
         }
-        let roots = || match orphans::are_adopted() {
-            true => orphans::of_job(self.pid.as_raw(), &self.family, false),
-            false if prints || self.started.elapsed() >= SEARCH_AFTER => self.family.search(),
-            false => Vec::new(),
+        let roots = || match &self.sandboxed {
+            Some(sandboxed) => sandboxed.hold_orphans(),
+            None if orphans::are_adopted() => orphans::of_job(self.pid.as_raw(), &self.family, false),
+            None if prints || self.started.elapsed() >= SEARCH_AFTER => self.family.search(),
+            None => Vec::new(),
         };
         // A process whose first thread has ended looks like a zombie.
         let runs = |pid: &i32| family::stat(*pid).is_some_and(|stat| stat.state != 'Z' || stat.num_threads > 1);
@@ -150,6 +148,14 @@ impl<'a> Group<'a> {
             if new.is_empty() || !running.is_empty() {
                 return running;
             }
+        }
+    }
+
+    /// The exit code of one of the [others](Self::others) that has ended. `None`: its own parent was there to see it.
+    pub fn exit_code_of(&mut self, pid: i32) -> Option<i32> {
+        match &mut self.sandboxed {
+            Some(sandboxed) => sandboxed.exit_code(pid),
+            None => orphans::exit_code(pid),
         }
     }
 

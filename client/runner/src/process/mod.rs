@@ -11,6 +11,7 @@ pub mod open_files;
 pub mod orphans;
 pub mod printed;
 mod rest;
+mod sandbox_init;
 mod sandboxed;
 pub mod start_error;
 pub mod suspension;
@@ -328,8 +329,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
     tokio::pin!(stop);
     let (exit_code, signal) = loop {
         let first = group.ended()?;
-        if let Some(ended) =
-            first.filter(|(code, _)| *code != 0 || rest.is_over(|| group.others(printed.has_writers())))
+        if let Some(ended) = first.filter(|(code, _)| *code != 0 || rest.is_over(&mut group, || printed.has_writers()))
         {
             break ended;
         }
@@ -338,6 +338,9 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
             () = rest.next_look(), if first.is_some() => {}
             _ = sample.tick() => {
                 resumed = resumed.filter(|_| kill_at.is_none()).and_then(Resumed::check);
+                if let Some(sandboxed) = group.sandboxed.as_mut().filter(|_| first.is_some() && kill_at.is_none()) {
+                    resumed = Resumed::new(sandboxed.reap(&rest.others).await).or(resumed);
+                }
                 kills_before.get_or_insert_with(oom::kills);
                 catches_sigterm |= notes_handler && family::catches_sigterm(group.pid.as_raw());
                 used = measure(&group, &rest, used);

@@ -3,7 +3,8 @@
 //! Some never end, such as a server that the job has started for itself. So they are waited for as long as they work.
 
 use super::family::stat;
-use super::{orphans, usage};
+use super::group::Group;
+use super::usage;
 use procfs::process::{FDPermissions, FDTarget, Process};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -87,16 +88,16 @@ impl<'a> Rest<'a> {
         tokio::time::sleep_until(self.next.map_or_else(Instant::now, |(at, _)| at)).await;
     }
 
-    /// Whether all processes have ended or are idle. `find` lists them, if it is time for a look.
-    pub fn is_over(&mut self, find: impl FnOnce() -> Vec<i32>) -> bool {
+    /// Whether all processes have ended or are idle. `prints` says whether the pipe for their output is open.
+    pub fn is_over(&mut self, group: &mut Group<'_>, prints: impl FnOnce() -> bool) -> bool {
         let now = Instant::now();
         match self.next {
             Some((at, _)) if now < at => return false,
             Some(_) => {}
             None => self.span = Span::new(),
         }
-        self.others = find();
-        self.note_failures();
+        self.others = group.others(prints());
+        self.note_failures(group);
         if self.others.is_empty() {
             return true;
         } else if self.next.is_none() {
@@ -119,11 +120,11 @@ impl<'a> Rest<'a> {
     }
 
     /// The command cannot have noticed a failure after its own end.
-    fn note_failures(&mut self) {
+    fn note_failures(&mut self, group: &mut Group<'_>) {
         let name = |&pid: &i32| Some((pid, format!("{} (process {pid})", stat(pid)?.comm.escape_debug())));
         let before = std::mem::replace(&mut self.names, self.others.iter().filter_map(name).collect());
         for (pid, name) in before.into_iter().filter(|(pid, _)| !self.others.contains(pid)) {
-            if let Some(code) = orphans::exit_code(pid).filter(|code| !HARMLESS.contains(code) && !self.is_cut()) {
+            if let Some(code) = group.exit_code_of(pid).filter(|code| !HARMLESS.contains(code) && !self.is_cut()) {
                 let is_cut = self.has_written || self.list_files() != self.files;
                 self.trouble =
                     Some((format!("{name} failed with exit code {code} after the command had ended"), is_cut));

@@ -3,9 +3,10 @@
 //! The job's first process is `bwrap`, which stays outside the sandbox and exits when the command does. Its child is
 //! the sandbox's init process, which is an ancestor of all others and stays until the last of them has exited.
 
-use super::family;
+use super::{family, sandbox_init};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt as _;
@@ -22,11 +23,13 @@ pub struct Sandboxed {
     status: File,
     /// The ID of the init process and its start time, which tells it from a later process with the same ID.
     init: OnceLock<Option<(i32, u64)>>,
+    /// The exit codes of reaped background processes, until they are asked for.
+    reaped: BTreeMap<i32, i32>,
 }
 
 impl Sandboxed {
     pub fn new(status: File) -> Self {
-        Sandboxed { status, init: OnceLock::new() }
+        Sandboxed { status, init: OnceLock::new(), reaped: BTreeMap::new() }
     }
 
     fn reported(&self, key: &str) -> Option<i32> {
@@ -43,8 +46,25 @@ impl Sandboxed {
         (*self.init.get_or_init(|| now) == now && now.is_some()).then_some(pid)
     }
 
+    /// The processes that have lost their parents. Call this only after the command has exited, because `bwrap` would
+    /// no longer notice that.
+    pub fn hold_orphans(&self) -> Vec<i32> {
+        self.init().map(sandbox_init::hold_children).unwrap_or_default()
+    }
+
+    /// The exit code of a [held](Self::hold_orphans) process.
+    pub fn exit_code(&mut self, pid: i32) -> Option<i32> {
+        self.reaped.remove(&pid).or_else(|| sandbox_init::exit_code(self.init()?, pid))
+    }
+
+    /// See [`sandbox_init::reap`]. The exit codes of the `watched` processes remain available.
+    pub async fn reap(&mut self, watched: &[i32]) -> Vec<i32> {
+        let Some(init) = self.init() else { return Vec::new() };
+        sandbox_init::reap(init, |pid, code| self.reaped.extend(watched.contains(&pid).then_some((pid, code)))).await
+    }
+
     /// The processes in the sandbox, except for init.
-    pub fn processes(&self) -> Vec<i32> {
+    fn processes(&self) -> Vec<i32> {
         Vec::from_iter(family::with_descendants(self.init().map(family::children).unwrap_or_default()))
     }
 

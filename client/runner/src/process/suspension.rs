@@ -2,6 +2,7 @@
 
 use super::family;
 use super::group::Group;
+use super::sandboxed::Sandboxed;
 use moso_client::Stop;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -71,6 +72,9 @@ impl Suspension {
             }
         }
         family::resume(&pids);
+        // If a sandbox's init process stops again, that is intended: see `sandbox_init`.
+        let init = group.sandboxed.as_ref().and_then(Sandboxed::init);
+        pids.retain(|pid| Some(*pid) != init);
         Ok(Resumed { pids, checks: RESUMED_CHECKS })
     }
 }
@@ -83,6 +87,11 @@ pub(super) struct Resumed {
 }
 
 impl Resumed {
+    /// Returns `None` if there is no process to check.
+    pub fn new(pids: Vec<i32>) -> Option<Self> {
+        (!pids.is_empty()).then_some(Resumed { pids, checks: RESUMED_CHECKS })
+    }
+
     /// Resumes those that have stopped again. Returns `None` after the last check.
     pub fn check(self) -> Option<Self> {
         let is_stopped = |pid: &i32| family::stat(*pid).is_some_and(|stat| stat.state == 'T');

@@ -1,5 +1,7 @@
 //! These tests run real processes.
 
+mod isolated;
+
 use super::*;
 use moso_client::limits::OUTPUT_BYTES_MAX;
 use std::future::pending;

@@ -105,6 +105,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_private_temporary_directories_are_refused_as_working_directories() {
+        let directory = tempfile::tempdir().unwrap();
+        let sandboxes = Sandboxes::new("bwrap".into(), Default::default()).unwrap();
+        let sandbox = sandboxes.create(sandboxes.view_of("ann"), directory.path()).unwrap();
+        for path in ["/tmp", "/var/tmp"] {
+            let error = sandbox.wrap(&["true".into()], Command::new("true").current_dir(path)).err().unwrap();
+            assert!(error.to_string().contains(&format!("may not read {path}")), "{error}");
+        }
+    }
+
+    #[test]
     fn the_variables_of_a_job_neither_reach_bwrap_nor_become_options() {
         let directory = tempfile::tempdir().unwrap();
         let sandboxes = Sandboxes::new("bwrap".into(), Default::default()).unwrap();
