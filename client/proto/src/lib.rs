@@ -25,7 +25,7 @@ pub use cluster::{backup, health, level, setting, shards, view};
 pub use grpc::shape;
 #[cfg(any(feature = "client", feature = "server"))]
 pub use grpc::{codec, corked};
-pub use job::{call, counts, history, output, progress, reason, result, rules, split, state, step};
+pub use job::{body_type, call, counts, history, output, progress, reason, result, rules, split, state, step};
 pub use site::{exclusion, pilot, pool, queue_data, worker};
 
 pub use auth::secret::Secret;

@@ -35,13 +35,7 @@ use tokio::sync::watch;
 /// How long before the end of its time a runner stops its jobs: they get ten seconds, and then it reports them.
 pub const END_MARGIN: Duration = Duration::from_secs(20);
 /// The types of body that a runner can run.
-pub const ALL_BODY_TYPES: &[&str] = &[
-    moso_client::Command::BODY_TYPE,
-    StagedCommand::BODY_TYPE,
-    StagedCommand::STEP_BODY_TYPE,
-    StagedCommand::ENVIRONMENT_BODY_TYPE,
-    moso_proto::call::PYTHON,
-];
+pub const ALL_BODY_TYPES: &[&str] = moso_proto::body_type::PROCESSES;
 /// The types of body that older runners can run too. Its length is part of the API, so new types are added only to
 /// [`ALL_BODY_TYPES`].
 pub const BODY_TYPES: [&str; 4] = [

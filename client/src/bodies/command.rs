@@ -25,7 +25,7 @@ pub struct BadCommand(String);
 
 impl Command {
     /// The body type of command lines.
-    pub const BODY_TYPE: &'static str = "command";
+    pub const BODY_TYPE: &'static str = moso_proto::body_type::COMMAND;
 
     /// A command that uses the worker's environment and working directory.
     pub fn new(argv: impl IntoIterator<Item = impl Into<String>>) -> Self {

@@ -119,13 +119,13 @@ pub struct BadBody(String);
 
 impl StagedCommand {
     /// The body type of commands with files.
-    pub const BODY_TYPE: &'static str = "command with files";
+    pub const BODY_TYPE: &'static str = moso_proto::body_type::WITH_FILES;
     /// The body type of commands that depend on another step or task, write several outputs, or get events, seeds, an
     /// image or escapes. Older workers would run them without these, and refuse this type.
-    pub const STEP_BODY_TYPE: &'static str = "command in steps";
+    pub const STEP_BODY_TYPE: &'static str = moso_proto::body_type::IN_STEPS;
     /// The body type of commands that use [`inherited`](Self::inherited) or [`fills_cwd`](Self::fills_cwd). Older
     /// workers would ignore these fields, and do not take this type.
-    pub const ENVIRONMENT_BODY_TYPE: &'static str = "command with environment";
+    pub const ENVIRONMENT_BODY_TYPE: &'static str = moso_proto::body_type::WITH_ENVIRONMENT;
 
     /// What the worker does. If the fields name several kinds, those that run no command take precedence.
     pub fn kind(&self) -> StagedKind<'_> {

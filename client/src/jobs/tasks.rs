@@ -12,6 +12,7 @@ use moso_proto::v1::{
     SubmitReply, TaskIds, TaskList, TaskSubmission, TaskView,
 };
 use moso_proto::{Code, META_CODE, level};
+use std::time::Instant;
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
@@ -69,7 +70,12 @@ impl Client {
             self.require_feature("changing a task's body type", level::BODY_TYPE_CHANGES).await?;
         }
         let shard = shard_of_task(request.task_id);
-        self.call(shard, request, |node, call| async move { tasks(&node).amend(call).await.map_err(upgraded) }).await
+        let (first, earlier_ms) = (Instant::now(), request.asked_ago_ms);
+        let attempt = |node, mut call: Request<AmendRequest>| {
+            call.get_mut().asked_ago_ms = earlier_ms.saturating_add(first.elapsed().as_millis() as u64);
+            async move { tasks(&node).amend(call).await.map_err(upgraded) }
+        };
+        self.call(shard, request, attempt).await
     }
 
     /// Refuses a request with fields that nodes below the `needed` level would silently drop.

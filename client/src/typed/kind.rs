@@ -2,22 +2,9 @@
 
 use super::options::JobOptions;
 use crate::error::{Error, Result};
-use crate::{Command, StagedCommand};
-use moso_proto::{call, pilot};
+use moso_proto::{body_type, pilot};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-
-/// The body types that `moso worker` and PanDA's pilots take. They would try to run the payload. Nodes use the last
-/// name for jobs without a body type.
-const RESERVED_NAMES: [&str; 7] = [
-    Command::BODY_TYPE,
-    StagedCommand::BODY_TYPE,
-    StagedCommand::STEP_BODY_TYPE,
-    StagedCommand::ENVIRONMENT_BODY_TYPE,
-    call::PYTHON,
-    pilot::BODY_TYPE,
-    "none",
-];
 
 /// A kind of job. A value of the type is the job's payload, which is stored as JSON.
 ///
@@ -55,7 +42,8 @@ pub trait JobKind: Serialize + DeserializeOwned + Send + 'static {
 }
 
 pub(crate) fn check_name(name: &str) -> Result<()> {
-    if name.is_empty() || RESERVED_NAMES.contains(&name) {
+    // `moso worker` and PanDA's pilots would try to run the payload. Nodes use "none" for jobs without a body type.
+    if body_type::PROCESSES.contains(&name) || [pilot::BODY_TYPE, "none", ""].contains(&name) {
         return Err(Error::invalid(format!("the job kind name {name:?} is reserved by moso: choose another name")));
     }
     Ok(())

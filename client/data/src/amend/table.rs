@@ -38,10 +38,7 @@ impl Correction {
         let new = aligned(&old, table)?;
         let changed = changed_rows(&old, &new)?;
         if changed.is_empty() {
-            tracing::warn!(
-                "no row differs from the table that task {id} already has; if an earlier correction was interrupted, \
-                 run `moso retry --finished {id}`"
-            );
+            tracing::warn!("no row differs from the table that task {id} already has");
             return Ok(None);
         }
         if let Some(target) = manifest.output() {

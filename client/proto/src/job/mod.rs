@@ -1,5 +1,6 @@
 //! Jobs and tasks: what they require, their states, their results and their history.
 
+pub mod body_type;
 pub mod call;
 pub mod counts;
 pub mod history;

@@ -56,6 +56,7 @@ impl Machine {
 
     /// `seq`: the number of a plain task, or of any step of a workflow.
     pub(super) fn amend(&mut self, seq: u64, amend: Amend, actor: &str, effects: &mut Effects) {
+        let old_body = self.workflow_of(seq).map(|workflow| workflow.body);
         amend.inputs.iter().for_each(|inputs| self.add_inputs(seq, inputs, effects));
         for change in &amend.steps {
             let step = match self.workflow_of(seq) {
@@ -69,7 +70,12 @@ impl Machine {
                 self.amend_step(step, change, actor, effects);
             }
         }
-        let Some(seq) = self.workflow_of(seq).map(|workflow| workflow.seq) else { return };
+        let Some(workflow) = self.workflow_of(seq) else { return };
+        let seq = workflow.seq;
+        // Later commands of the same retry bring the same body, and must not mark jobs that have run with it.
+        if !amend.outdated.is_empty() && old_body != Some(workflow.body) && workflow.can_redo() {
+            self.mark_stale(seq, &amend.outdated);
+        }
         let workflow = self.workflows.edit(&seq).expect("just looked at");
         for change in amend.steps.iter().filter(|change| change.role() == Role::Merge) {
             workflow.merge.iter_mut().for_each(|merge| merge.batches.resize(self.tasks[&merge.seq].jobs, change.batch));

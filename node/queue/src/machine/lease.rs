@@ -38,8 +38,12 @@ impl Machine {
             job.phase = 0;
             job.beat_ms = 0;
             leased.push((seq, job.attempt));
+            let is_first = job.attempt == 1;
             let (old, class, task) = (job.enter(JobState::Sent, Reason::None, now), job.class, job.task);
             self.recount(class, task, old, JobState::Sent);
+            if !is_first {
+                self.clear_stale(task, seq);
+            }
             if queue != 0 {
                 let home = self.classes.get(class).key.queue;
                 if queue != home && self.reclass(seq, |key| key.queue = queue, effects) {

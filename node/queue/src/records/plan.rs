@@ -184,7 +184,8 @@ impl Plan {
 
     /// Whether this number of finished jobs reaches the goal.
     pub fn is_reached(&self, jobs: u32, finished: u32) -> bool {
-        reaches(finished, jobs, self.goal)
+        // Other jobs count on an output that is being remade, so its job must neither be closed nor be left failed.
+        reaches(finished, jobs, self.goal) && self.redo.as_ref().is_none_or(|redo| redo.unfinished.is_empty())
     }
 
     /// The stage that follows from the numbers of jobs by state, and why.

@@ -2,7 +2,7 @@
 //!
 //! A step's outputs are numbered in the order in which their jobs *first* finished. A job that runs again keeps its
 //! number, so every batch still consists of the same jobs. The jobs that have read its earlier output are *stale* until
-//! they run again too.
+//! they run again too, as are the jobs that have run with a body that was corrected since.
 
 use crate::records::ranges::Ranges;
 use crate::records::rows::{self, Stored};

@@ -7,6 +7,7 @@
 //! task found 1 jobs=2 by=9 attempt=1 replaces=old body=new
 //! task kill 1                    also finish, hold, release, retry, move to=2, priority to=7: with all its jobs
 //! task amend 1 step=build again=true retry=true memory=2000 queue=2 priority=7 body=new files="a,b" unwatch=true
+//!              outdated=2        the new body makes the first two jobs stale
 //! task limit 1 to=3              changes what `submit max_running=2` has set
 //! task redo 1 job=2              runs a finished job of this step again, or without `job` the stale ones
 //! task remade 1 output=0 round=1 the parent remakes an output
@@ -208,7 +209,8 @@ fn amend(fields: &mut Fields) -> Built<Amend> {
     };
     let files = Some(fields.texts("files")?).filter(|files| !files.is_empty());
     let (replaces, ends_watch) = (replaced(fields), fields.take("unwatch", false)?);
-    Ok(Amend { steps: vec![change], files, replaces, ends_watch, ..Amend::default() })
+    let outdated = (0..fields.take("outdated", 0_u32)?).into();
+    Ok(Amend { steps: vec![change], files, replaces, ends_watch, outdated, ..Amend::default() })
 }
 
 fn replaced(fields: &mut Fields) -> Option<u64> {

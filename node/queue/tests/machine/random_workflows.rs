@@ -211,11 +211,20 @@ pub fn amend() -> impl Strategy<Value = Amend> {
             ..StepChange::default()
         },
     );
-    (vec(change, 0..3), option::of(names()), option::of(text()), any::<bool>(), near()).prop_map(
-        |(steps, files, note, ends_watch, near)| {
+    (vec(change, 0..3), option::of(names()), option::of(text()), any::<bool>(), near(), 0..3u32).prop_map(
+        |(steps, files, note, ends_watch, near, outdated)| {
             let retyped = steps.iter().filter(|change| change.body.iter().any(|byte| byte % 2 == 0));
             let body_types = retyped.map(|change| (change.role(), "another type".into())).collect();
-            Amend { steps, files, note, ends_watch, near, body_types, ..Amend::default() }
+            Amend {
+                steps,
+                files,
+                note,
+                ends_watch,
+                near,
+                body_types,
+                outdated: (0..outdated).into(),
+                ..Amend::default()
+            }
         },
     )
 }

@@ -138,16 +138,17 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
     })
 }
 
-/// Which jobs have read outputs that were remade later.
+/// Which jobs have read outputs that were remade later, or have run before a correction.
 fn stale_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
     let step = steps.iter().find(|step| step.stale() > 0).filter(|_| !steps.work.is_paused())?;
-    let (kind, source) = match &steps.workflow.parent {
-        Some(parent) if step.is_task() => ("jobs", format!("task {}", parent.task)),
-        _ => ("merge jobs", "this task".to_owned()),
+    let (kind, cause) = match &steps.workflow.parent {
+        _ if !step.is_task() => ("merge jobs", "outputs of this task were remade".to_owned()),
+        Some(parent) => ("jobs", format!("outputs of task {} were remade or the command was changed", parent.task)),
+        None => ("jobs", "the command or table was changed".to_owned()),
     };
     let (stale, verb) = (step.stale(), if step.stale() == 1 { "is" } else { "are" });
     let remedy = if steps.workflow.can_redo() { format!("run `moso retry {id}`") } else { "submit it again".into() };
-    Some(format!("{stale} of its {kind} {verb} stale, because outputs of {source} were remade: {remedy}"))
+    Some(format!("{stale} of its {kind} {verb} stale, because {cause}: {remedy}"))
 }
 
 /// How far the input that is brought has come, or why the jobs went on without it.

@@ -1,6 +1,7 @@
 //! Prepares leased jobs for their worker.
 
 use crate::node_state::request::{Body, LeasedJob};
+use moso_proto::body_type;
 use moso_shard::core::Core;
 use moso_shard::jobs::Jobs;
 
@@ -25,7 +26,7 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
         trace: task.trace().cloned(),
         has_named_limit: class.requirements().limit_keys().next().is_some(),
         body_type: (*task.body_type).into(),
-        owner: runs_as_process(&task.body_type).then(|| class.owner.clone()),
+        owner: body_type::PROCESSES.contains(&&*task.body_type).then(|| class.owner.clone()),
         wall_time_s: class.wall_time_s,
         run_s: class.run_s(),
         priority: job.priority,
@@ -33,12 +34,4 @@ pub(super) fn leased<T>(core: &Core<Jobs, T>, seq: u64, attempt: u32) -> Option<
         counts: class.counts(),
         queue: class.queue,
     })
-}
-
-/// Whether this is one of the body types of `moso worker`, which keeps the processes of different owners apart.
-fn runs_as_process(body_type: &str) -> bool {
-    matches!(
-        body_type,
-        "command" | "command with files" | "command in steps" | "command with environment" | moso_proto::call::PYTHON
-    )
 }

@@ -45,7 +45,7 @@ impl Machine {
         let (jobs, outputs) = (task.jobs, task.finished() + (task.jobs - task.ended()));
         if let Some(plan) = task.plan.as_mut().filter(|plan| plan.goal == 0) {
             plan.goal = accepted.goal;
-            // Reaching the goal must not close any of the jobs that have come back.
+            // A plain task does not record which jobs have come back, so reaching the goal could close them.
             if plan.is_reached(jobs, outputs - 1) {
                 plan.goal = 0;
             }
@@ -91,7 +91,7 @@ impl Machine {
         let Some(steps) = self.steps(step).filter(|_| !outputs.is_empty()) else { return };
         let (task, last, round) = (steps.work.seq, steps.last().seq, self.rounds);
         if step != last {
-            return self.mark_stale(last, Role::Merge, outputs);
+            return self.mark_readers(last, Role::Merge, outputs);
         }
         let mut all = self.remade.remove(&task).unwrap_or_default().outputs;
         all.cover(outputs, RANGES_MAX);
@@ -126,17 +126,33 @@ impl Machine {
                 return conflict();
             }
         }
-        self.mark_stale(task, Role::Work, &remade.outputs);
+        self.mark_readers(task, Role::Work, &remade.outputs);
         self.tasks.edit(task).expect("a live workflow has its steps").redo_mut().parent_round = remade.round;
         Reply::Done
     }
 
-    /// Marks the jobs of a step that read these outputs, except those that have yet to start.
-    fn mark_stale(&mut self, seq: u64, role: Role, outputs: &Ranges) {
-        let step = &self.tasks[&seq];
+    /// Notes that a job has been leased again, and so gets the current body and inputs. The end of its earlier attempt
+    /// is too early for this, because a late result may still be accepted.
+    pub(crate) fn clear_stale(&mut self, step: u64, job: u64) {
+        if let Some(step) = self.tasks.edit_if(step, |step| step.is_stale(job)) {
+            let at = step.position(job).expect("the job is the step's");
+            step.redo_mut().stale.remove(at..at + 1);
+        }
+    }
+
+    /// Marks the jobs of a step that read these outputs as stale.
+    fn mark_readers(&mut self, seq: u64, role: Role, outputs: &Ranges) {
         let Some(batches) = self.live_steps(seq).workflow.batches(role) else { return };
+        let readers = batches.readers(outputs, self.tasks[&seq].jobs);
+        self.mark_stale(seq, &readers);
+    }
+
+    /// Marks the jobs of a step at these positions, except those that have yet to start.
+    pub(crate) fn mark_stale(&mut self, seq: u64, positions: &Ranges) {
+        let step = &self.tasks[&seq];
         let mut stale = step.redo().map(|redo| redo.stale.clone()).unwrap_or_default();
-        stale.cover(&batches.readers(outputs, step.jobs), RANGES_MAX);
+        stale.cover(positions, RANGES_MAX);
+        stale.remove(step.jobs..u32::MAX);
         for &(start, end) in &step.rest {
             stale.remove(start..end);
         }

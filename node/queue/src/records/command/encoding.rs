@@ -271,14 +271,27 @@ impl SubmitWorkflow {
 
 /// An amendment ends its command, so commands without one are encoded as before.
 fn put_amend(out: &mut Vec<u8>, amend: Option<&Amend>) {
-    let Some(all @ Amend { steps, files, note, replaces, by_watch, ends_watch, follows_on, inputs, near, body_types }) =
-        amend
-    else {
-        return;
-    };
+    let Some(all) = amend else { return };
+    let Amend {
+        steps,
+        files,
+        note,
+        replaces,
+        by_watch,
+        ends_watch,
+        follows_on,
+        inputs,
+        near,
+        body_types: _,
+        outdated: _,
+    } = all;
     // Nodes below feature level 9 know only these fields.
     let older = (steps, files, note, replaces, by_watch, ends_watch, follows_on, inputs, near);
-    out.put_bytes(&if body_types.is_empty() { encode_value(&older) } else { encode_value(all) });
+    out.put_bytes(&if has_newer_fields(all) { encode_value(all) } else { encode_value(&older) });
+}
+
+fn has_newer_fields(amend: &Amend) -> bool {
+    !amend.body_types.is_empty() || !amend.outdated.is_empty()
 }
 
 fn get_amend(get: &mut Get) -> Result<Option<Box<Amend>>, Error> {
@@ -286,12 +299,11 @@ fn get_amend(get: &mut Get) -> Result<Option<Box<Amend>>, Error> {
         return Ok(None);
     }
     let bytes = get.bytes()?;
-    if let Some(all) = decode_value::<Amend>(&bytes, "command").ok().filter(|all| !all.body_types.is_empty()) {
+    if let Some(all) = decode_value::<Amend>(&bytes, "command").ok().filter(has_newer_fields) {
         return Ok(Some(Box::new(all)));
     }
     let (steps, files, note, replaces, by_watch, ends_watch, follows_on, inputs, near) =
         decode_value(&bytes, "command")?;
-    let body_types = Vec::new();
     Ok(Some(Box::new(Amend {
         steps,
         files,
@@ -302,7 +314,7 @@ fn get_amend(get: &mut Get) -> Result<Option<Box<Amend>>, Error> {
         follows_on,
         inputs,
         near,
-        body_types,
+        ..Amend::default()
     })))
 }
 

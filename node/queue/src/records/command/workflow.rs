@@ -5,6 +5,7 @@ use crate::records::class::ClassKey;
 use crate::records::near::Run;
 use crate::records::notice::Notices;
 use crate::records::plan::InputSizes;
+use crate::records::ranges::Ranges;
 use crate::records::redo::Remade;
 use crate::records::workflow::{Outputs, Reopened, Workflow};
 use bytes::Bytes;
@@ -96,6 +97,9 @@ pub struct Amend {
     /// The steps whose new body has another type. From feature level 9 on.
     #[serde(default)]
     pub body_types: Vec<(Role, Box<str>)>,
+    /// Positions of the work jobs that become stale if this changes the work's body. From feature level 9 on.
+    #[serde(default)]
+    pub outdated: Ranges,
 }
 
 /// Empty texts and zeros change nothing.

@@ -42,7 +42,9 @@ impl JobsApi {
             ends_watch,
             finished,
             finished_jobs,
+            asked_ago_ms,
         } = request;
+        let ended_ms = 0..self.asked_at_ms(asked_ago_ms);
         let (task, (shard, seq)) = (self.task(task_id).await?, self.job_shard(task_id)?);
         if !who.is_anyone() && !who.may_steer(&task.owner, &task.group) {
             let text = format!("user {} may not change task {task_id}: it belongs to {}", who.user, task.owner);
@@ -68,9 +70,11 @@ impl JobsApi {
         let mut done = Done::default();
         if retry {
             let states = FAILED.into_iter().chain(finished.then_some(JobState::Finished)).collect();
-            let all = RerunCall { states, stale: true, finished: named, ended_ms: 0..u64::MAX, ..call.clone() };
-            if !all.finished.is_empty() {
-                // Otherwise the task would have the corrected table and the results of the old one.
+            let all = RerunCall { states, stale: true, finished: named, ended_ms, ..call.clone() };
+            let positions = finished_jobs.iter().map(|id| (id - task.first_job_id) as u32);
+            amend.outdated = positions.map(|at| at..at + 1).chain(finished.then_some(0..task.jobs)).collect();
+            if !amend.outdated.is_empty() {
+                // Otherwise the task would have the new command or table, and the results of the old one.
                 let mut trial = Done::default();
                 self.rerun_step(shard, RerunCall { dry_run: true, ..all.clone() }, None, &mut trial).await?;
                 if let Some(why) = trial.tally.refused.keys().next() {

@@ -79,10 +79,7 @@ impl JobsApi {
             // Jobs that have ended are handled next.
             done.tally.refused.remove(ENDED);
         }
-        let mut ended_ms = from_ms..if to_ms == 0 { u64::MAX } else { to_ms };
-        if asked_ago_ms > 0 {
-            ended_ms.end = ended_ms.end.min(self.clock.wall_ms().saturating_sub(asked_ago_ms));
-        }
+        let ended_ms = from_ms..self.asked_at_ms(asked_ago_ms).min(if to_ms == 0 { u64::MAX } else { to_ms });
         let given = |state: &JobState| selector.states.is_empty() || selector.states.iter().any(|s| s == state.name());
         let states = FAILED.into_iter().chain(finished.then_some(JobState::Finished)).filter(given).collect();
         let stale = selector.states.is_empty();
@@ -95,6 +92,11 @@ impl JobsApi {
             self.guard.did(&act.actor, "retry", selected(&selector), outcome);
         }
         done.tally.check().map(|()| done.reply())
+    }
+
+    /// When a repeated request was first sent. Jobs that have ended since may have been rerun by it already.
+    pub(super) fn asked_at_ms(&self, asked_ago_ms: u64) -> u64 {
+        if asked_ago_ms == 0 { u64::MAX } else { self.clock.wall_ms().saturating_sub(asked_ago_ms) }
     }
 
     async fn rerun_ended(
