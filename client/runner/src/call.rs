@@ -6,6 +6,7 @@ use crate::log::Log;
 use crate::machine::gpus::Taken;
 use crate::outage::{may_go_on, suspend_when_unconfirmed};
 use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
+use crate::process::pipes::{Pipes, Stream};
 use crate::process::printed::Printed;
 use crate::process::suspension::Suspension;
 use crate::process::{Cause, Ended, Process};
@@ -25,7 +26,6 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::net::unix::pipe;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -177,7 +177,7 @@ async fn converse(
                 is_late |= stop.is_some() && job.wall_time.is_some_and(|time| ran() >= time);
                 why = (is_late || broken_at.is_some_and(|at| at.elapsed() >= END_WAIT)).then_some(Stop::Killed);
             }
-            () = printed.read(), if printed.is_open => {}
+            () = printed.read(), if printed.is_open() => {}
         }
         if let Some((why, stop)) = why.and_then(|why| Some((why, stop.take()?))) {
             // It may have ended just now.
@@ -191,10 +191,11 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
     let (inherits, command) = (setup.inherits, setup.command(&host.pythons)?);
     host.check_space(job).map_err(JobOutcome::not_started)?;
     let started = || {
-        let ((socket, its_socket), (printed, its_output)) = (UnixStream::pair()?, io::pipe()?);
+        let ((socket, its_socket), mut pipes) = (UnixStream::pair()?, Pipes::new()?);
+        let its_output = pipes.open(Stream::Stdout)?;
         socket.set_nonblocking(true)?;
         let line = Line::new(tokio::net::UnixStream::from_std(socket)?);
-        let printed = Printed::new(pipe::Receiver::from_owned_fd(printed.into())?, None);
+        let printed = Printed::new(pipes, None);
         let ((stop, stopped), usage, mut process) = (oneshot::channel(), Arc::<Usage>::default(), JoinSet::new());
         let suspension = Suspension::default();
         let start = Start {

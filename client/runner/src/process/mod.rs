@@ -9,6 +9,7 @@ pub mod memory;
 mod oom;
 pub mod open_files;
 pub mod orphans;
+pub mod pipes;
 pub mod printed;
 mod rest;
 mod sandbox_init;
@@ -26,6 +27,7 @@ use memory::{Excess, Watch};
 use moso_client::{Command, LiveOutput, Stop};
 use moso_data::environment::is_machine_specific;
 use nix::sys::signal::Signal;
+use pipes::{Pipes, Stream};
 use printed::Printed;
 use rest::Rest;
 use std::ffi::OsString;
@@ -38,7 +40,6 @@ use std::process::Stdio;
 use std::sync::LazyLock;
 use std::time::Duration;
 use suspension::{Resumed, Suspension};
-use tokio::net::unix::pipe;
 use tokio::time::{Instant, Interval, MissedTickBehavior, sleep_until};
 
 /// Time between SIGTERM and SIGKILL, in which a job can save its work.
@@ -316,8 +317,8 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         suspension,
     } = process;
     let started = Instant::now();
-    let (mut group, pipe, stderr) = spawn(command, (&env, unset), (input, files), sandbox, guard)?;
-    let mut printed = Printed::new(pipe, log).with_stderr(stderr);
+    let (mut group, pipes) = spawn(command, (&env, unset), (input, files), sandbox, guard)?;
+    let mut printed = Printed::new(pipes, log);
     printed.copy_to(live);
     let (mut exit, mut rest) = (Exit::of(&group.child)?, Rest::new(&outputs, idle_max, &on_wait));
     let wall_time_at = wall_time.map_or(started + IDLE, |time| started + time);
@@ -353,7 +354,7 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
                     kill_at = Some(Instant::now());
                 }
             }
-            () = printed.read(), if printed.is_open => {}
+            () = printed.read(), if printed.is_open() => {}
             () = suspension.until(true), if kill_at.is_none() => match suspension.hold(&group, &mut stop).await {
                 Ok(processes) => {
                     resumed = Some(processes);
@@ -464,22 +465,16 @@ fn spawn<'a>(
     (input, files): (Option<OwnedFd>, [Option<&File>; 2]),
     sandbox: Option<&Sandbox<'_>>,
     guard: Option<&'a Guard>,
-) -> io::Result<(Group<'a>, pipe::Receiver, Option<pipe::Receiver>)> {
-    let mut pipes = Vec::new();
-    let mut new_pipe = || -> io::Result<(pipe::Receiver, Stdio)> {
-        let (reader, writer) = io::pipe()?;
-        let reader = File::from(OwnedFd::from(reader));
-        pipes.push(reader.metadata()?);
-        rustix::io::ioctl_fionbio(&reader, true)?;
-        Ok((pipe::Receiver::from_file_unchecked(reader)?, writer.into()))
+) -> io::Result<(Group<'a>, Pipes)> {
+    let mut pipes = Pipes::new()?;
+    let output = pipes.open(Stream::Stdout)?.into();
+    let (stdout, stderr): (Stdio, Stdio) = match files {
+        [None, None] => (output, pipes.open(Stream::Stderr)?.into()),
+        [None, Some(stderr)] => (output, stderr.try_clone()?.into()),
+        [Some(stdout), None] => (stdout.try_clone()?.into(), output),
+        [Some(stdout), Some(stderr)] => (stdout.try_clone()?.into(), stderr.try_clone()?.into()),
     };
-    let (printed, output) = new_pipe()?;
-    let (stdout, stderr, errors) = match files {
-        [None, None] => new_pipe().map(|(errors, stderr)| (output, stderr, Some(errors)))?,
-        [None, Some(stderr)] => (output, stderr.try_clone()?.into(), None),
-        [Some(stdout), None] => (stdout.try_clone()?.into(), output, None),
-        [Some(stdout), Some(stderr)] => (stdout.try_clone()?.into(), stderr.try_clone()?.into(), None),
-    };
+    let inodes = pipes.readers().map(File::metadata).collect::<io::Result<Vec<_>>>()?;
     let (program, args) = command
         .argv
         .split_first()
@@ -503,7 +498,7 @@ fn spawn<'a>(
         None => (process, None),
     };
     process.stdin(input.map_or_else(Stdio::null, Stdio::from)).stdout(stdout).stderr(stderr);
-    Ok((Group::start(&mut process, launch, &pipes, guard)?, printed, errors))
+    Ok((Group::start(&mut process, launch, &inodes, guard)?, pipes))
 }
 
 /// A directory in the form that POSIX requires of `PWD`: absolute, and without `.` or `..`.

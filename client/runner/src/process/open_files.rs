@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 /// The worker's own connections and files, and those that it opens while it starts a job.
 const OWN: u64 = 48;
-/// A job needs its two pipes, its process and the lock on its scratch directory.
-const PER_JOB_MIN: u64 = 4;
+/// A job needs its two pipes and their epoll instance, its process, and the lock on its scratch directory.
+const PER_JOB_MIN: u64 = 5;
 /// Both ends of a pipe, the file twice, and a copy for the new process.
 const PER_STREAM: u64 = 5;
 /// Logs, transfers and idle interpreters need more.

@@ -72,6 +72,14 @@ async fn exit_code_and_both_outputs_are_kept() {
 }
 
 #[tokio::test]
+async fn a_change_of_stream_keeps_the_order() {
+    for script in ["echo a >&2; echo b", "(seq 50000; echo a) > /dev/stderr; echo b", "seq 50000; echo a; echo b >&2"] {
+        let ended = within(run_shell(script)).await;
+        assert!(text(&ended).ends_with("a\nb\n"), "{script}: {}", text(&ended));
+    }
+}
+
+#[tokio::test]
 async fn the_end_of_a_long_output_is_kept() {
     let ended = within(run_shell("seq 1 50000; echo last")).await;
     assert_eq!(ended.output.len(), OUTPUT_BYTES_MAX);
