@@ -82,6 +82,10 @@ impl<'a> Stage<'a> {
                 command.env.entry(name).or_insert(value);
             }
         }
+        if inherits {
+            // In the submitter's terminal, Python would show each line at once.
+            command.env.entry("PYTHONUNBUFFERED".into()).or_insert_with(|| "1".into());
+        }
         let (folders, inputs, parameters, streams, outputs, built, sent) = Default::default();
         let mut stage = Stage {
             command,
