@@ -97,6 +97,13 @@ async fn a_worker_can_serve_one_owner_and_lends_its_login_to_no_other() {
     };
     let (bobs, annas) = (submit("bob").await, submit("anna").await);
 
+    for (owner, batch_jobs) in [("--owner=anna", 1), ("--owner=carl", 0)] {
+        let mut provision = moso(&["--json", "provision", "slurm", "--queue=Q", "--time=1h", "--dry-run", owner]);
+        // The test must not find a real Slurm.
+        let plan = run(provision.env("PATH", home.path())).await.json();
+        assert!(plan["submit"] == batch_jobs && plan["input"].as_str().unwrap().contains(owner), "{plan}");
+    }
+
     let _restricted = Program::start(&mut moso(&["worker", "--queue=Q", "--slots=2", "--owner=anna"]));
     assert_eq!(cluster.ended_task(annas.task_id).await.state, "done");
     assert_eq!(cluster.job(bobs.first_job_id).await.attempt, 0);

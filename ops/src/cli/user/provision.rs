@@ -78,6 +78,9 @@ pub struct Provision {
     /// Tag that the workers offer; may be repeated.
     #[arg(long = "tag")]
     tags: Vec<String>,
+    /// Start workers only for this user's jobs, and let them take no others.
+    #[arg(long, value_name = "USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    owner: Option<String>,
     /// Assume that the workers have Apptainer (for example, loaded by --setup), even if this machine does not.
     #[arg(long)]
     containers: bool,
@@ -189,7 +192,9 @@ impl Provision {
             self.extra
         ]);
         let queue: String = self.queues[0].chars().filter(|c| is_plain(*c)).take(NAME_CHARS_MAX / 2).collect();
-        format!("moso-{queue}-{:08x}", crc32c::crc32c(kind.to_string().as_bytes()))
+        // Without an owner, the name must stay the one by which older versions know their batch jobs.
+        let kind = format!("{kind}{}", self.owner.as_deref().unwrap_or_default());
+        format!("moso-{queue}-{:08x}", crc32c::crc32c(kind.as_bytes()))
     }
 
     fn resources(&self) -> Resources {
@@ -220,6 +225,7 @@ impl Provision {
         Ok(LeaseRequest {
             queues: self.queues.clone(),
             tags,
+            owner: self.owner.clone().unwrap_or_default(),
             body_types: ALL_BODY_TYPES.iter().copied().map(str::to_owned).collect(),
             ..LeaseRequest::default()
         })
@@ -245,6 +251,7 @@ impl Provision {
         arguments.extend(self.worker_via.iter().map(|via| format!("--via={via}")));
         arguments.extend(self.queues.iter().map(|queue| format!("--queue={queue}")));
         arguments.extend(self.pythons.iter().map(|program| format!("--python={program}")));
+        arguments.extend(self.owner.iter().map(|owner| format!("--owner={owner}")));
         arguments.extend(self.tags.iter().map(|tag| format!("--tag={tag}")));
         arguments.extend(self.resources.iter().map(|(name, count)| format!("--resource={name}={count}")));
         arguments.extend(Some(self.resources().disk_mib).filter(|mib| *mib > 0).map(|mib| format!("--disk={mib}M")));
