@@ -37,25 +37,40 @@ impl Python {
         let usual = beside.map(|path| path.to_string_lossy().into_owned()).into_iter().chain(["python3".to_owned()]);
         let extra = std::env::var("MOSO_EXTRA_PYTHONS").unwrap_or_default();
         let extra: Vec<String> = extra.split_terminator(':').map(str::to_owned).collect();
-        let mut found: Vec<Python> = Vec::new();
-        for program in if named.is_empty() { usual.chain(extra).collect() } else { named.to_vec() } {
-            let is_new = |python: Python| match found.iter().find(|other| other.version == python.version) {
-                Some(other) => Err(format!(
-                    "{program} is Python {}, the same version as {}: specify only one interpreter per version",
-                    other.version, other.program
-                )),
-                None => Ok(python),
-            };
-            match Python::examine(&program).await.and_then(is_new) {
-                Ok(python) => found.push(python),
-                Err(why) if named.is_empty() => tracing::debug!("{why}"),
-                Err(why) => return Err(why),
-            }
+        let programs = if named.is_empty() { usual.chain(extra).collect() } else { named.to_vec() };
+        let (found, warnings) = Python::choose(&programs, !named.is_empty()).await?;
+        for warning in warnings {
+            tracing::warn!("{warning}");
         }
         Ok(found)
     }
 
-    async fn examine(program: &str) -> Result<Python, String> {
+    /// Returns the first usable interpreter of each version, and the warnings about those.
+    async fn choose(programs: &[String], are_named: bool) -> Result<(Vec<Python>, Vec<String>), String> {
+        let (mut found, mut warnings) = (Vec::<Python>::new(), Vec::new());
+        for program in programs {
+            let is_new =
+                |(python, warning): (Python, _)| match found.iter().find(|other| other.version == python.version) {
+                    Some(other) => Err(format!(
+                        "{program} is Python {}, the same version as {}: specify only one interpreter per version",
+                        other.version, other.program
+                    )),
+                    None => Ok((python, warning)),
+                };
+            match Python::examine(program).await.and_then(is_new) {
+                Ok((python, warning)) => {
+                    found.push(python);
+                    warnings.extend(warning);
+                }
+                Err(why) if are_named => return Err(why),
+                Err(why) => tracing::debug!("{why}"),
+            }
+        }
+        Ok((found, warnings))
+    }
+
+    /// Also returns a warning if the interpreter cannot run all calls.
+    async fn examine(program: &str) -> Result<(Python, Option<String>), String> {
         let command = Command::new([program, "-c", PROBE]);
         let ended = Process::new(&command).wall_time(PROBE_TIME).run(std::future::pending()).await;
         let ended = ended.map_err(|error| format!("cannot start {program}: {error}"))?;
@@ -70,17 +85,40 @@ impl Python {
             ));
         };
         let major = cloudpickle.split('.').next().and_then(|major| major.parse::<u32>().ok());
-        if major.is_some_and(|major| major < CLOUDPICKLE_MAJOR) {
-            tracing::warn!(
-                "{path} has cloudpickle {cloudpickle}, so calls of functions that are defined in a script are left to \
-                 other workers: install cloudpickle {CLOUDPICKLE_MAJOR}"
-            );
-        }
-        Ok(Python { version: version.to_owned(), program: path.to_owned() })
+        let warning = major.is_some_and(|major| major < CLOUDPICKLE_MAJOR).then(|| {
+            format!(
+                "{path} has cloudpickle {cloudpickle}, so calls from Python {version} of functions that are defined in a \
+                 script are left to other workers: install cloudpickle {CLOUDPICKLE_MAJOR}"
+            )
+        });
+        Ok((Python { version: version.to_owned(), program: path.to_owned() }, warning))
     }
 
     /// What a worker with this Python offers.
     pub fn tag(&self) -> String {
         python_tag(&self.version)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs::{self, Permissions};
+    use std::os::unix::fs::PermissionsExt as _;
+
+    #[tokio::test]
+    async fn an_old_cloudpickle_matters_only_in_an_interpreter_that_is_used() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut programs = ["3.1", "2.2"].map(|cloudpickle| {
+            let path = directory.path().join(cloudpickle);
+            fs::write(&path, format!("#!/bin/sh\necho 3.12 {cloudpickle} $0")).unwrap();
+            fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
+            path.display().to_string()
+        });
+        for expected in [0, 1] {
+            let (found, warnings) = Python::choose(&programs, false).await.unwrap();
+            assert_eq!((found.len(), &found[0].program, warnings.len()), (1, &programs[0], expected));
+            programs.reverse();
+        }
     }
 }
