@@ -26,8 +26,14 @@ async fn the_error_of_a_failed_attempt_is_for_its_owner() {
             }
         }
     }
-    let mut logs = Command::new(program("moso"));
-    logs.args(["--connect", &cluster.nodes.addrs()[0], "--ca"]).arg(ca).args(["logs", &job.to_string()]);
-    let logs = run(logs.env("MOSO_TOKEN", token(&cluster, "bob", &[], &["submitter"]))).await;
-    assert!(logs.stdout.is_empty() && logs.stderr.contains("permission to see it: only anna"), "{logs:?}");
+    let logs = async |name: &str, id: u64| {
+        let mut logs = Command::new(program("moso"));
+        logs.args(["--connect", &cluster.nodes.addrs()[0], "--ca"]).arg(ca).args(["logs", &id.to_string()]);
+        run(logs.env("MOSO_TOKEN", token(&cluster, name, &[], &["submitter"]))).await
+    };
+    let hidden = logs("bob", job).await;
+    assert!(hidden.stdout.is_empty() && hidden.stderr.contains("permission to see it: only anna"), "{hidden:?}");
+    let waiting = cluster.submit_array(TaskSpec { owner: "anna".into(), ..own("Q") }, 2).await;
+    let empty = logs("anna", waiting.task_id).await;
+    assert!(empty.stderr.ends_with("there is no output\n"), "{empty:?}");
 }

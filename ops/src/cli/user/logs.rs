@@ -88,7 +88,7 @@ impl Logs {
             true if !self.follow && is_running(job, attempt) => say(
                 "the job has printed nothing yet. Programs may buffer their output: use `python -u` or `stdbuf -oL`",
             ),
-            true => say_empty(&job.owner),
+            true => say_empty(client, &job.owner),
             false => {}
         }
         out.raw(&pending)
@@ -115,7 +115,7 @@ impl Logs {
             }
         }
         if is_empty {
-            say_empty(&task.owner);
+            say_empty(client, &task.owner);
         }
         Ok(())
     }
@@ -148,7 +148,11 @@ fn is_running(job: &JobView, attempt: u32) -> bool {
     attempt == job.attempt && job.state.parse().is_ok_and(JobState::is_leased)
 }
 
-fn say_empty(owner: &str) {
+/// The cluster omits stored output that the caller may not read, so to other users it looks like no output.
+fn say_empty(client: &Client, owner: &str) {
+    if client.options().tls.is_none() || client.user().as_deref() == Some(owner) {
+        return say("there is no output");
+    }
     say(format!(
         "there is no output, or you do not have permission to see it: only {}, the job's group and operators may read it",
         owner.escape_debug()
