@@ -47,6 +47,17 @@ async fn a_worker_leaves_the_jobs_whose_body_it_cannot_run() {
 }
 
 #[tokio::test]
+async fn a_lease_names_the_owner_of_every_job_that_runs_as_a_process() {
+    let cluster = cluster().await;
+    let mut session = cluster.session("w").await;
+    let processes = ["command", "command with files", "command in steps", "command with environment", "python call"];
+    for (body_type, owner) in processes.map(|name| (name, "ann")).into_iter().chain([("resize", "")]) {
+        cluster.submit_one(TaskSpec { body_type: body_type.into(), ..common::task("Q") }).await;
+        assert_eq!(common::take_one(&mut session, "Q").await.owner, owner, "{body_type}");
+    }
+}
+
+#[tokio::test]
 async fn only_short_jobs_fill_the_room_that_is_kept() {
     let (cluster, permits) = (cluster().await, Arc::new(Semaphore::new(0)));
     let task =

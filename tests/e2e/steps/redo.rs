@@ -1,6 +1,10 @@
 //! Finished jobs that run again.
 
 use super::{CAT, COPY, site};
+use crate::common::{Cluster, report, result, take_one, task};
+use moso_client::Code;
+use moso_client::proto::step::Role;
+use moso_client::v1::{AmendRequest, Lease, Outcome, StepChange, StepSpec, SubmitRequest, TaskSpec, TaskSubmission};
 use serde_json::json;
 use std::fs;
 
@@ -29,4 +33,49 @@ async fn a_lost_output_is_remade_and_merged_and_its_readers_are_stale() {
     assert_eq!(site.run(&format!("retry {follower} --output json"), &[]).await.json()["jobs"], json!([follower + 1]));
     site.ends(follower, "done").await;
     assert_eq!(site.read("copy/all"), "old\nnewer\n");
+}
+
+/// Submits a task with one work job, and returns a request that corrects this job.
+async fn correctable(cluster: &Cluster, close: Option<StepSpec>) -> AmendRequest {
+    let spec = TaskSpec { body: "old".into(), ..task("Q") };
+    let work = SubmitRequest { task: Some(spec), array: 1, ..SubmitRequest::default() };
+    let submission = TaskSubmission { work: Some(work), close, ..TaskSubmission::default() };
+    let task_id = cluster.client.submit_task(submission).await.unwrap().task_id;
+    let steps = vec![StepChange { body: "new".into(), ..StepChange::default() }];
+    AmendRequest { task_id, steps, retry: true, finished_jobs: vec![task_id + 1], ..AmendRequest::default() }
+}
+
+async fn finish_one(cluster: &Cluster) -> Lease {
+    let mut session = cluster.session("w").await;
+    let lease = take_one(&mut session, "Q").await;
+    report(&mut session, vec![result(&lease, Outcome::Finished)]).await;
+    lease
+}
+
+#[tokio::test]
+async fn a_correction_reruns_its_jobs_once_or_changes_nothing() {
+    let cluster = Cluster::start().await;
+    cluster.queue("Q").await;
+    let request = correctable(&cluster, None).await;
+    let (id, job) = (request.task_id, finish_one(&cluster).await.job_id);
+    cluster.ended_task(id).await;
+    // A request that is older than the job's end installs the change but reruns nothing, like an interrupted one.
+    let late = AmendRequest { asked_ago_ms: 3_600_000, ..request };
+    cluster.client.amend(late.clone()).await.unwrap();
+    let stale = cluster.ended_task(id).await;
+    assert!(!stale.succeeded && stale.verdict.contains("1 of its jobs is stale"), "{stale:?}");
+    cluster.client.amend(AmendRequest { task_id: id, retry: true, ..AmendRequest::default() }).await.unwrap();
+    assert_eq!(finish_one(&cluster).await.body, "new");
+    cluster.ended_task(id).await;
+    cluster.client.amend(late).await.unwrap();
+    assert_eq!((&*cluster.ended_task(id).await.state, cluster.job(job).await.attempt), ("done", 2));
+
+    // The outputs of a task with a closing step are in a catalogue.
+    let listed = correctable(&cluster, Some(StepSpec { body: "close".into(), ..StepSpec::default() })).await;
+    let id = finish_one(&cluster).await.task_id;
+    for request in [listed.clone(), AmendRequest { finished: true, finished_jobs: Vec::new(), ..listed }] {
+        let error = cluster.client.amend(request).await.unwrap_err();
+        assert!(error.code() == Some(Code::WrongState) && error.to_string().contains("Rucio"), "{error}");
+        assert_eq!(cluster.client.step_body(id, Role::Work).await.unwrap().body, "old");
+    }
 }

@@ -122,6 +122,7 @@ pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
 /// Checks and converts a worker's result. What nodes at the cluster's feature `level` could not read is left out.
 pub fn read(mut result: v1::JobResult, level: u32) -> Result<JobResult, Fault> {
     moso_proto::result::check(&result).map_err(|(code, message)| Fault::new(code, message))?;
+    crate::model::compat::remade::postpone(&mut result, level);
     moso_proto::result::fit_to_level(&mut result, level);
     let outcome = match (v1::Outcome::try_from(result.outcome), result.no_retry) {
         (Ok(v1::Outcome::Finished), _) => Outcome::Finished,
@@ -257,6 +258,22 @@ mod tests {
         assert_eq!(outcome(v1::Outcome::Released, max + 1, now), Err(Code::Invalid));
         assert_eq!(outcome(v1::Outcome::Finished, 5, now), Err(Code::Invalid));
         assert_eq!(outcome(v1::Outcome::Released, 5, now - 1), Ok(Outcome::Failed));
+    }
+
+    #[test]
+    fn an_older_workers_job_waits_for_an_input_that_is_being_remade() {
+        let outcome = |code, text: &str, attempt, level| {
+            let errors = vec![v1::ErrorPair { source: "worker".into(), code, text: text.into() }];
+            let result = v1::JobResult { outcome: v1::Outcome::Failed.into(), attempt, errors, ..Default::default() };
+            read(result, level).unwrap().outcome
+        };
+        let quoted = format!("{} (wrong_state)", crate::model::compat::remade::refusal(7).message);
+        let (stage_in, now) = (moso_proto::pilot::error::STAGE_IN, level::REDO);
+        assert_eq!(outcome(stage_in, &quoted, 2, now), Outcome::Postponed { delay_ms: 2_000 });
+        assert_eq!(outcome(stage_in, &quoted, 500, now), Outcome::Postponed { delay_ms: 60_000 });
+        assert_eq!(outcome(stage_in, &quoted, 2, now - 1), Outcome::Failed);
+        assert_eq!(outcome(stage_in, "no such file", 2, now), Outcome::Failed);
+        assert_eq!(outcome(1, &quoted, 2, now), Outcome::Failed);
     }
 
     #[test]
