@@ -72,6 +72,10 @@ impl Changes {
         !self.send.is_empty()
     }
 
+    pub fn changes_merge(&self) -> bool {
+        self.merge.is_some()
+    }
+
     /// `None`: nothing is to change.
     pub fn amendment(self, share: Option<String>) -> Result<Option<Amendment>> {
         let needs = Needs {
