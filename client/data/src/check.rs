@@ -60,6 +60,26 @@ pub(crate) async fn warn_of_others(jobs: &Arc<Jobs>, targets: &Targets) -> Resul
     .await
 }
 
+/// Warns if a new task replaces the local outputs of an equivalent one. Its results may still differ, because neither
+/// inherited variables nor the contents of scripts are compared.
+pub(crate) async fn warn_of_replaced(jobs: &Arc<Jobs>, targets: &Targets) -> Result<()> {
+    let (jobs, target) = (jobs.clone(), targets.output.clone());
+    blocking(move || {
+        if let Some(target) = &target
+            && let Some(folder) = target.local_folder()
+            && let Some(file) = overwrite::existing(folder, &Vec::from_iter(target.names(&jobs, 0)))?.first()
+        {
+            tracing::warn!(
+                "existing outputs, such as {}, will be replaced, and tasks that have read them will not be marked as \
+                 stale. To keep the results of each submission, give each its own --output",
+                file.display()
+            );
+        }
+        Ok(())
+    })
+    .await
+}
+
 /// Refuses names in a folder that the jobs also give to their outputs in a target.
 fn check_apart(
     folder: &Location,

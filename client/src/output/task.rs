@@ -65,9 +65,17 @@ impl TaskReader {
 
     /// A reader for the job's latest attempt, unless that has or had one.
     fn new_reader(&self, job: &JobView, mode: Mode) -> Option<Reader> {
-        let is_new = job.attempt > self.completed.get(&job.job_id).copied().unwrap_or(0)
-            && self.followed.iter().all(|reader| reader.job() != job.job_id);
-        is_new.then(|| Reader::new(Transcript::new(job.job_id, job.attempt).in_lines(), mode))
+        let (id, completed) = (job.job_id, self.completed.get(&job.job_id).copied().unwrap_or(0));
+        if job.attempt <= completed || self.followed.iter().any(|reader| reader.job() == id) {
+            return None;
+        }
+        let mut transcript = Transcript::new(id, job.attempt).in_lines();
+        let (first, last) = (completed + 1, job.attempt - 1);
+        if self.mode == Mode::Follow && first <= last {
+            let which = if first == last { format!("attempt {first}") } else { format!("attempts {first} to {last}") };
+            transcript.note(&format!("skipped {which}; see `moso logs {id} --attempt {first}`"));
+        }
+        Some(Reader::new(transcript, mode))
     }
 
     async fn read_all(&mut self, client: &Client, sink: &Sink, selector: Selector) -> Result<()> {
@@ -122,4 +130,20 @@ async fn poll_all(
         sink.send(reader.take_parts()).await;
     }
     results.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::output::Content;
+
+    #[test]
+    fn a_follower_is_told_of_skipped_attempts() {
+        let (mut task, job) =
+            (TaskReader::new(6, Mode::Follow), JobView { job_id: 7, attempt: 3, ..JobView::default() });
+        let parts = task.new_reader(&job, Mode::Once).unwrap().take_parts();
+        assert!(matches!(&parts[0].content, Content::Note(note) if note.contains("skipped attempts 1 to 2")));
+        task.completed.insert(7, 2);
+        assert!(task.new_reader(&job, Mode::Once).unwrap().take_parts().is_empty());
+    }
 }

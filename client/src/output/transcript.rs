@@ -79,7 +79,11 @@ impl Transcript {
         if self.line.is_none() && !data.is_empty() {
             return self.push(Content::Data(data));
         }
-        for piece in data.split_inclusive(|&byte| byte == b'\n') {
+        for piece in data.split_inclusive(|&byte| matches!(byte, b'\n' | b'\r')) {
+            // A progress bar separates its updates with carriage returns, and may not end its line for hours.
+            if piece != b"\n" && self.line.as_mut().and_then(|line| line.pop_if(|last| *last == b'\r')).is_some() {
+                self.end_line();
+            }
             let line = self.line.get_or_insert_default();
             line.extend_from_slice(piece);
             if line.ends_with(b"\n") || line.len() >= LINE_BYTES_MAX {
@@ -130,6 +134,12 @@ mod tests {
         assert_eq!(join(&[(0, "one")], &long), ["one", "!", " two"]);
         assert_eq!(join(&[(0, "zero")], &long), ["zero", "!", &long]);
         assert_eq!(join(&[(0, "lost")], ""), ["lost", "!"]);
+    }
+
+    #[test]
+    fn each_update_of_a_progress_bar_is_a_line() {
+        let lines = joined(Transcript::new(7, 1).in_lines(), &[(0, "\r1%\r"), (4, "2%\r3%\r"), (10, "\n")], None);
+        assert_eq!(lines, ["1%\n", "2%\n", "3%\r\n"]);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Retries that correct a task's table, environment or files.
 
 use super::Site;
+use crate::common::take_one;
 use serde_json::json;
 
 /// Retries a task and waits for its end. Returns its state, and how often each job of the work has run.
@@ -54,4 +55,41 @@ async fn a_retry_gives_a_plain_command_its_directory_files_or_environment() {
         assert_eq!(site.moso(&["task", &id.to_string(), "--json"]).await.json()["command"]["argv"], json!(argv));
         assert_eq!(retry(&site, id, options).await, ("done".into(), vec![2]), "{options}");
     }
+}
+
+#[tokio::test]
+async fn a_retry_that_would_lose_or_mix_results_is_refused() {
+    let site = Site::with(0).await;
+    site.write("work/run.sh", "true");
+    let id = site.submit("--queue Q --count 2 --cwd @/work", &["sh", "run.sh"]).await.to_string();
+    site.moso(&["retry", &id, "--send", "run.sh"]).await.refused(&["leave out --send"]);
+
+    let mut session = site.cluster.session("w").await;
+    take_one(&mut session, "Q").await;
+    site.moso(&["retry", &id, "--finished", "--env", "V=2"]).await.refused(&["old settings"]);
+    assert!(site.moso(&["retry", &id, "--finished"]).await.stderr.contains("not restarted"));
+}
+
+#[tokio::test]
+async fn a_repeated_submission_warns_that_it_replaces_outputs() {
+    let site = Site::with(0).await;
+    let _worker = site.worker();
+    let line = Vec::from_iter("submit --queue Q --count 1 --output ./out --wait -- touch {output}".split(' '));
+    for is_repeated in [false, true] {
+        let run = site.moso(&line).await;
+        assert_eq!(run.stderr.contains("will be replaced"), is_repeated, "{run:?}");
+    }
+    assert!(site.moso(&["data", "ls", "out"]).await.stderr.contains("listing the directory"));
+}
+
+#[tokio::test]
+async fn the_logs_of_last_are_those_of_the_task_while_it_has_no_jobs() {
+    let mut site = Site::with(0).await;
+    for name in ["HOME", "XDG_RUNTIME_DIR"] {
+        site.env.push((name, site.path("work").display().to_string()));
+    }
+    let first = site.submit("--queue Q --count 1 --output @/a", &["touch", "{output}"]).await;
+    site.submit(&format!("--queue Q --input task:{first} --output @/b"), &["cp", "{input}", "{output}"]).await;
+    let logs = site.moso(&["logs", "last"]).await;
+    assert!(logs.stderr.contains("there is no output"), "{logs:?}");
 }

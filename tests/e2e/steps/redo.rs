@@ -30,9 +30,16 @@ async fn a_lost_output_is_remade_and_merged_and_its_readers_are_stale() {
 
     let stale = site.ends(follower, "finished").await;
     assert!(stale.steps[0].stale == 1 && stale.verdict.contains("is stale"), "{stale:?}");
+    for line in [format!("wait {follower}"), format!("data get {follower} @/got")] {
+        let run = site.run(&line, &[]).await;
+        assert!(run.stderr.contains("has stale results"), "{run:?}");
+    }
     assert_eq!(site.run(&format!("retry {follower} --output json"), &[]).await.json()["jobs"], json!([follower + 1]));
     site.ends(follower, "done").await;
     assert_eq!(site.read("copy/all"), "old\nnewer\n");
+
+    let changed = site.run(&format!("retry {task}"), &["--merge", "wc {inputs} > {output}"]).await;
+    assert!(changed.stderr.contains(&format!("--finished --job {merge}`")), "{changed:?}");
 }
 
 /// Submits a task with one work job, and returns a request that corrects this job.

@@ -1,6 +1,6 @@
 //! Makes the new bodies of a task's steps, and checks them as at a submission.
 
-use super::Amendment;
+use super::{Amendment, results};
 use crate::environment::{self, Environment};
 use crate::error::{Result, blocking, refuse};
 use crate::manifest::Manifest;
@@ -77,6 +77,7 @@ impl Amendment {
                 None => None,
             };
             if let Some(directory) = work.command.cwd.take_if(|_| old.is_none() && !work.uses_build) {
+                results::check_leaving(client, task, &directory).await?;
                 work.fills_cwd = false;
                 tracing::warn!("the jobs will run in a copy of the uploaded files, and no longer in {directory:?}");
             }
@@ -112,6 +113,10 @@ impl Amendment {
             None if self.is_here && !runs_in_copy && !work.fills_cwd => {
                 work.command.cwd = Some(environment::directory()?)
             }
+            None if self.is_here && runs_in_copy => tracing::warn!(
+                "the jobs of task {id} get your environment, but still run in a copy of its uploaded or built files: \
+                 to run them in your directory, submit a new task"
+            ),
             None => {}
         }
         Ok(())

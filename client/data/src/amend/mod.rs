@@ -2,6 +2,7 @@
 
 mod bodies;
 mod inputs;
+mod results;
 mod table;
 
 use crate::error::{Error, Result};
@@ -182,12 +183,21 @@ impl Amendment {
             };
             let request = Box::pin(self.request(client, &task, retry, correction.as_ref())).await?;
             let request = AmendRequest { retry, attempts, finished: self.includes_finished, ..request };
+            if request.finished && !request.replaces.is_empty() {
+                results::check_none_running(&task)?;
+            }
+            let keeps_merges = self.commands.contains_key(&Role::Merge) && !request.finished;
             let reply = match correction {
                 Some(correction) => correction.send(client, request).await,
                 None => client.amend(request).await.map_err(Error::from),
             };
             match reply {
                 Err(Error::Cluster(error)) if error.code() == Some(Code::Conflict) && tries < TRIES_MAX => tries += 1,
+                Ok(reply) if keeps_merges => {
+                    // The change has been made, so a failure to give advice must not fail the call.
+                    let _ = Box::pin(results::warn_of_old_merges(client, &task)).await;
+                    return Ok(reply);
+                }
                 reply => return reply,
             }
         }

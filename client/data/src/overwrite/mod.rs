@@ -329,7 +329,7 @@ fn without_missing(folder: &Path) -> PathBuf {
 }
 
 /// The paths of those names that a folder has.
-fn existing(folder: &Path, names: &[String]) -> Result<Vec<PathBuf>> {
+pub(crate) fn existing(folder: &Path, names: &[String]) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
     let entries: HashSet<_> = match entries {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

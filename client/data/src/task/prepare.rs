@@ -172,6 +172,9 @@ impl FileTask {
         body.digest = writes.then(|| self.digest(body, &places, &jobs));
         let jobs = Arc::new(jobs);
         check::work(body, &jobs, 0, &targets).await?;
+        if !self.overwrites {
+            check::warn_of_replaced(&jobs, &targets).await?;
+        }
         check::warn_of_others(&jobs, &targets).await?;
         let queues = client.find_objects(QUEUE).await?;
         let tags = locality::tags(&queues, &jobs.inputs, targets.of_work().chain(&targets.of_streams()))?;

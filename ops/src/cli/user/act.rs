@@ -156,7 +156,16 @@ impl Retry {
             ..AgainRequest::default()
         };
         let sends = self.changes.sends();
+        let mut running = 0;
+        for &task in selector.tasks.iter().filter(|_| self.finished) {
+            running += client.task(task).await.map_or(0, |task| count(&task, JobState::is_leased));
+        }
         let reply = moso_actions::retry(client, request, self.changes.amendment(self.to_share)?).await?;
+        if running > 0 {
+            say(format!(
+                "running jobs ({running}) are not restarted: to include them, wait for them or kill them first"
+            ));
+        }
         if reply.changed == 0 {
             Target::check_kinds(client, &selector).await?;
         }
@@ -166,7 +175,7 @@ impl Retry {
                 .await
                 .is_ok_and(|task| count(&task, |state| state == JobState::Finished) == task.jobs && task.jobs > 0)
         {
-            say(format!("all jobs of task {task} have finished: add --finished to run them again"));
+            say(format!("all jobs of task {task} have finished: add --finished to run them all again"));
         }
         if let ([task], false, 1..) = (&selector.tasks[..], sends, reply.changed)
             && Amendment::has_sent_files(client, *task).await.unwrap_or(false)

@@ -5,7 +5,7 @@ use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
 use crate::format::task::awaited_outputs;
 use crate::format::{job, text};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::Subcommand;
 use moso_client::Client;
 use moso_data::storage::rucio;
@@ -77,6 +77,9 @@ impl Data {
                     if !states.is_empty() {
                         return Err(Usage("--state can only be used when listing the files of a task".into()).into());
                     }
+                    if !what.contains('/') && !what.starts_with('.') && Path::new(&what).is_dir() {
+                        say(format!("listing the directory {what:?}; for a task of that name, specify its ID"));
+                    }
                     return list(find(&[what]).await?.into_iter().map(|file| Row::new(file, "", None)), out);
                 };
                 let id = names::task(client, task.to_read(client).await?).await?.task_id;
@@ -94,7 +97,8 @@ impl Data {
                 let fetched =
                     if unmerged { task.fetch_unmerged(&folder).await } else { task.fetch_outputs(&folder).await };
                 let (fetched, view) = (fetched?, client.task(id).await?);
-                if !view.succeeded && view.state != TaskState::Done.name() {
+                let is_stale = view.steps.iter().any(|step| step.stale > 0);
+                if !is_stale && !view.succeeded && view.state != TaskState::Done.name() {
                     say(format!(
                         "task {id} is {}, so outputs are missing: run `moso data stuck {id}` to see why",
                         view.state
@@ -107,7 +111,9 @@ impl Data {
                         text::bytes(fetched.bytes),
                         folder.display()
                     )
-                })
+                })?;
+                ensure!(!is_stale, "the files were copied, but task {id} has stale results ({})", view.verdict);
+                Ok(())
             }
             Data::Where { location } => match location.parse()? {
                 dataset @ Location::Rucio { .. } => out.show(&rucio::sites(&dataset).await?, |sites| {

@@ -40,7 +40,10 @@ impl Logs {
             Named::Ids(ids) if !self.task => {
                 let id = last::job(client, *ids.start())?;
                 match client.job(id).await {
-                    Err(error) if error.code() == Some(Code::NotFound) => client.task(id).await.map_err(|_| error)?,
+                    Err(error) if error.code() == Some(Code::NotFound) => {
+                        // The ID may be a task's, or the last task may have no jobs yet.
+                        client.task(self.target.to_read(client).await?).await.map_err(|_| error)?
+                    }
                     job => return self.print_job(client, out, &job?).await,
                 }
             }

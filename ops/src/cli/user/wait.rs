@@ -50,6 +50,9 @@ pub async fn until_ended(client: &Client, id: u64, out: &Output) -> Result<()> {
         files::show_notes(client, &task).await;
         return Ok(());
     }
+    if task.steps.iter().any(|step| step.stale > 0) {
+        bail!("task {id} has stale results ({})", task.verdict);
+    }
     let plan = if task.verdict.is_empty() { String::new() } else { format!(" ({})", task.verdict) };
     let failure = jobs::failure(client, id).await;
     bail!("{}", format!("not all jobs finished{plan}: run `moso jobs --task {id}` to see why\n{failure}").trim_end())

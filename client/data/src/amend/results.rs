@@ -1,0 +1,62 @@
+//! Keeps a change from losing results, or from leaving old ones unnoticed.
+
+use crate::error::{Result, refuse};
+use crate::manifest::Manifest;
+use futures::TryStreamExt as _;
+use moso_client::Client;
+use moso_client::v1::{Selector, TaskView};
+use moso_proto::JobState;
+use moso_proto::step::Role;
+
+/// Refuses to run all jobs again with a new body while some are still running with the old one.
+pub(super) fn check_none_running(task: &TaskView) -> Result<()> {
+    if task.counts.iter().any(|count| count.jobs > 0 && count.state.parse().is_ok_and(JobState::is_leased)) {
+        let id = task.task_id;
+        refuse!(
+            "task {id} was not changed, because its running jobs would keep their old settings: run `moso wait {id}` \
+             or `moso kill {id}` first"
+        );
+    }
+    Ok(())
+}
+
+/// Refuses to move jobs from their directory to a temporary one if none of the files that they write would be kept.
+pub(super) async fn check_leaving(client: &Client, task: &TaskView, directory: &str) -> Result<()> {
+    if Manifest::of(client, task).await?.is_none_or(|manifest| manifest.output().is_none()) {
+        refuse!(
+            "--send would move the jobs of task {} from {directory:?} to a temporary directory, and their files would \
+             be discarded because the task has no --output. To use files that you edited in place, leave out --send. \
+             If the workers cannot access the directory, submit a new task with --send",
+            task.task_id
+        );
+    }
+    Ok(())
+}
+
+/// Says how to apply a new merge command to the merge jobs that have finished. `task` is the view before the change.
+pub(super) async fn warn_of_old_merges(client: &Client, task: &TaskView) -> Result<()> {
+    let finished = JobState::Finished.name();
+    let merge = task.steps.iter().find(|step| step.step == Role::Merge.name());
+    let Some(merge) = merge.filter(|step| step.counts.iter().any(|count| count.state == finished)) else {
+        return Ok(());
+    };
+    let Some(manifest) = Manifest::of(client, task).await? else { return Ok(()) };
+    // If all merge jobs write the same file, only the last one has read all outputs.
+    let is_single = manifest.targets().merged.as_ref().is_some_and(|merged| merged.jobs_per_job == 0);
+    let total: u32 = merge.counts.iter().map(|count| count.jobs).sum();
+    let selector = Selector { tasks: vec![task.task_id], states: vec![finished.into()], ..Selector::default() };
+    let (mut jobs, mut old) = (client.stream_jobs(selector), Vec::new());
+    while let Some(job) = jobs.try_next().await? {
+        if job.step == merge.step && (!is_single || job.index + 1 == total) {
+            old.push(job.job_id.to_string());
+        }
+    }
+    if !old.is_empty() {
+        tracing::warn!(
+            "the new merge command is stored, but finished merges keep their results: to redo only these, run \
+             `moso retry --finished --job {}`",
+            old.join(",")
+        );
+    }
+    Ok(())
+}
