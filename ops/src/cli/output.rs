@@ -27,6 +27,13 @@ pub enum Wanted {
     Location(String),
 }
 
+/// Whether a word without a slash may mean a format, or a log file as in Slurm, rather than a place for outputs.
+fn is_ambiguous(word: &str) -> bool {
+    const FORMATS: [&str; 12] = ["", "-", "text", "txt", "json", "jsonl", "yaml", "xml", "csv", "tsv", "table", "wide"];
+    let is_like_log = word.contains('%') || word.trim_start_matches('.').contains('.') && !word.contains('{');
+    is_like_log || FORMATS.iter().any(|format| word.eq_ignore_ascii_case(format))
+}
+
 impl FromStr for Wanted {
     type Err = String;
 
@@ -35,6 +42,7 @@ impl FromStr for Wanted {
             "text" => Ok(Wanted::Format(Format::Text)),
             "json" => Ok(Wanted::Format(Format::Json)),
             location if location.contains(['/', ':']) => Ok(Wanted::Location(location.to_owned())),
+            name if !is_ambiguous(name) => Ok(Wanted::Location(name.to_owned())),
             _ => Err("expected text or json, or (for `submit`) a directory such as ./out or file:/data/out".into()),
         }
     }
@@ -194,6 +202,16 @@ impl Table {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bare_output_name_is_a_location_unless_it_is_ambiguous() {
+        for name in ["fit", ".", "{mass}.txt", "./csv"] {
+            assert!(matches!(name.parse(), Ok(Wanted::Location(location)) if location == name), "{name}");
+        }
+        for name in ["", "JSON", "yaml", "job.log", "slurm-%j"] {
+            assert!(name.parse::<Wanted>().is_err(), "{name}");
+        }
+    }
 
     #[test]
     fn columns_are_aligned_and_numbers_to_the_right() {

@@ -74,7 +74,7 @@ async fn a_retry_that_would_lose_or_mix_results_is_refused() {
 async fn a_repeated_submission_warns_that_it_replaces_outputs() {
     let site = Site::with(0).await;
     let _worker = site.worker();
-    let line = Vec::from_iter("submit --queue Q --count 1 --output ./out --wait -- touch {output}".split(' '));
+    let line = Vec::from_iter("submit --queue Q --count 1 --output out --wait -- touch {output}".split(' '));
     for is_repeated in [false, true] {
         let run = site.moso(&line).await;
         assert_eq!(run.stderr.contains("will be replaced"), is_repeated, "{run:?}");
