@@ -40,6 +40,7 @@ async fn a_lost_output_is_remade_and_merged_and_its_readers_are_stale() {
 
     let changed = site.run(&format!("retry {task}"), &["--merge", "wc {inputs} > {output}"]).await;
     assert!(changed.stderr.contains(&format!("--finished --job {merge}`")), "{changed:?}");
+    assert!(!changed.stderr.contains("add --finished"), "{changed:?}");
 }
 
 /// Submits a task with one work job, and returns a request that corrects this job.

@@ -155,7 +155,7 @@ impl Retry {
             finished: self.finished,
             ..AgainRequest::default()
         };
-        let sends = self.changes.sends();
+        let (sends, changes_merge) = (self.changes.sends(), self.changes.changes_merge());
         let mut running = 0;
         for &task in selector.tasks.iter().filter(|_| self.finished) {
             running += client.task(task).await.map_or(0, |task| count(&task, JobState::is_leased));
@@ -169,7 +169,7 @@ impl Retry {
         if reply.changed == 0 {
             Target::check_kinds(client, &selector).await?;
         }
-        if let ([task], false, 0) = (&selector.tasks[..], self.finished, reply.matched)
+        if let ([task], false, 0) = (&selector.tasks[..], self.finished || changes_merge, reply.matched)
             && client
                 .task(*task)
                 .await
