@@ -63,15 +63,22 @@ pub(crate) async fn warn_of_others(jobs: &Arc<Jobs>, targets: &Targets) -> Resul
 /// Warns if a new task replaces the local outputs of an equivalent one. Its results may still differ, because neither
 /// inherited variables nor the contents of scripts are compared.
 pub(crate) async fn warn_of_replaced(jobs: &Arc<Jobs>, targets: &Targets) -> Result<()> {
-    let (jobs, target) = (jobs.clone(), targets.output.clone());
+    let (jobs, targets) = (jobs.clone(), targets.clone());
     blocking(move || {
-        if let Some(target) = &target
+        if let Some(target) = &targets.output
             && let Some(folder) = target.local_folder()
             && let Some(file) = overwrite::existing(folder, &Vec::from_iter(target.names(&jobs, 0)))?.first()
         {
             tracing::warn!(
                 "existing outputs, such as {}, will be replaced, and tasks that have read them will not be marked as \
                  stale. To keep the results of each submission, give each its own --output",
+                file.display()
+            );
+        }
+        if let Some(file) = overwrite::existing_stream(&targets, &jobs) {
+            tracing::warn!(
+                "existing stdout or stderr files, such as {}, will be replaced. To keep those of each submission, put \
+                 {{task}} in the paths of --stdout and --stderr",
                 file.display()
             );
         }

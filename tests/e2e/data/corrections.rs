@@ -68,16 +68,21 @@ async fn a_retry_that_would_lose_or_mix_results_is_refused() {
     take_one(&mut session, "Q").await;
     site.moso(&["retry", &id, "--finished", "--env", "V=2"]).await.refused(&["old settings"]);
     assert!(site.moso(&["retry", &id, "--finished"]).await.stderr.contains("not restarted"));
+    let changed = site.moso(&["retry", &id, "--env", "V=4"]).await;
+    assert!(changed.stderr.contains("1 running job keeps the old settings"), "{changed:?}");
 }
 
 #[tokio::test]
 async fn a_repeated_submission_warns_that_it_replaces_outputs() {
     let site = Site::with(0).await;
     let _worker = site.worker();
-    let line = Vec::from_iter("submit --queue Q --count 1 --output out --wait -- touch {output}".split(' '));
+    let line =
+        Vec::from_iter("submit --queue Q --count 1 --output out --stdout so.txt --wait -- touch {output}".split(' '));
     for is_repeated in [false, true] {
         let run = site.moso(&line).await;
-        assert_eq!(run.stderr.contains("will be replaced"), is_repeated, "{run:?}");
+        for warning in ["out/0, will be replaced", "so.txt, will be replaced"] {
+            assert_eq!(run.stderr.contains(warning), is_repeated, "{run:?}");
+        }
     }
     assert!(site.moso(&["data", "ls", "out"]).await.stderr.contains("listing the directory"));
 }
@@ -92,4 +97,15 @@ async fn the_logs_of_last_are_those_of_the_task_while_it_has_no_jobs() {
     site.submit(&format!("--queue Q --input task:{first} --output @/b"), &["cp", "{input}", "{output}"]).await;
     let logs = site.moso(&["logs", "last"]).await;
     assert!(logs.stderr.contains("there is no output"), "{logs:?}");
+}
+
+#[tokio::test]
+async fn a_submission_warns_of_an_unfinished_task_that_differs_only_in_inherited_variables() {
+    let mut site = Site::with(0).await;
+    for (value, output, warns) in [("1", "a", false), ("2", "a", true), ("3", "b", false)] {
+        site.env.push(("W", value.into()));
+        let line = format!("submit --queue Q --here --count 1 --output {output} -- touch {{output}}");
+        let run = site.moso(&Vec::from_iter(line.split(' '))).await;
+        assert_eq!(run.stderr.contains("replace each other's results"), warns, "{run:?}");
+    }
 }

@@ -35,7 +35,7 @@ impl Amendment {
         }
     }
 
-    fn changes_environment(&self) -> bool {
+    pub(super) fn changes_environment(&self) -> bool {
         !self.env.is_empty() || self.cwd.is_some() || self.is_here
     }
 

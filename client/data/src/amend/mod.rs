@@ -186,11 +186,17 @@ impl Amendment {
             if request.finished && !request.replaces.is_empty() {
                 results::check_none_running(&task)?;
             }
+            // A new list of inputs or rows also replaces the body, but changes no settings.
+            let has_settings = !self.commands.is_empty() || !self.sent.is_empty() || self.changes_environment();
+            let running = if has_settings { results::running_with_old_body(&task, &request) } else { 0 };
             let keeps_merges = self.commands.contains_key(&Role::Merge) && !request.finished;
             let reply = match correction {
                 Some(correction) => correction.send(client, request).await,
                 None => client.amend(request).await.map_err(Error::from),
             };
+            if reply.is_ok() && running > 0 {
+                results::warn_of_running(task.task_id, running);
+            }
             match reply {
                 Err(Error::Cluster(error)) if error.code() == Some(Code::Conflict) && tries < TRIES_MAX => tries += 1,
                 Ok(reply) if keeps_merges => {

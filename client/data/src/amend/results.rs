@@ -4,13 +4,13 @@ use crate::error::{Result, refuse};
 use crate::manifest::Manifest;
 use futures::TryStreamExt as _;
 use moso_client::Client;
-use moso_client::v1::{Selector, TaskView};
+use moso_client::v1::{AmendRequest, Selector, StateCount, TaskView};
 use moso_proto::JobState;
 use moso_proto::step::Role;
 
 /// Refuses to run all jobs again with a new body while some are still running with the old one.
 pub(super) fn check_none_running(task: &TaskView) -> Result<()> {
-    if task.counts.iter().any(|count| count.jobs > 0 && count.state.parse().is_ok_and(JobState::is_leased)) {
+    if running(&task.counts) > 0 {
         let id = task.task_id;
         refuse!(
             "task {id} was not changed, because its running jobs would keep their old settings: run `moso wait {id}` \
@@ -18,6 +18,28 @@ pub(super) fn check_none_running(task: &TaskView) -> Result<()> {
         );
     }
     Ok(())
+}
+
+fn running(counts: &[StateCount]) -> u32 {
+    counts.iter().filter(|count| count.state.parse().is_ok_and(JobState::is_leased)).map(|count| count.jobs).sum()
+}
+
+/// The number of running jobs in the steps whose body the request replaces.
+pub(super) fn running_with_old_body(task: &TaskView, request: &AmendRequest) -> u32 {
+    let is_changed = |step: &str| request.steps.iter().any(|change| change.step == step && !change.body.is_empty());
+    if task.steps.is_empty() && is_changed(Role::Work.name()) {
+        return running(&task.counts);
+    }
+    task.steps.iter().filter(|step| is_changed(&step.step)).map(|step| running(&step.counts)).sum()
+}
+
+/// Says how to apply a change to the jobs that were running when it was made.
+pub(super) fn warn_of_running(task: u64, jobs: u32) {
+    let subject = if jobs == 1 { "1 running job keeps".to_owned() } else { format!("{jobs} running jobs keep") };
+    tracing::warn!(
+        "the change is stored, but {subject} the old settings. To redo such a job, find its ID with \
+         `moso jobs --task {task}`, wait for it or kill it, and run `moso retry --finished --job JOB`"
+    );
 }
 
 /// Refuses to move jobs from their directory to a temporary one if none of the files that they write would be kept.

@@ -10,7 +10,7 @@ mod stream_names;
 mod writer;
 
 pub use stream_file::StreamFile;
-pub(crate) use stream_names::check_stream_names;
+pub(crate) use stream_names::{check_stream_names, existing_stream};
 pub use writer::Writer;
 
 use crate::error::{Error, IoContext as _, Result, blocking, refuse};

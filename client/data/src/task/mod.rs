@@ -1,5 +1,6 @@
 //! Submits a task with the files that it sends along, reads and writes.
 
+mod concurrent;
 mod periodic;
 mod prepare;
 

@@ -1,6 +1,6 @@
 //! Finds and checks the files of a new task, and stores their list.
 
-use super::FileTask;
+use super::{FileTask, concurrent};
 use crate::chain::{self, Written};
 use crate::environment::{self, Environment};
 use crate::error::{Error, Result, blocking};
@@ -174,6 +174,7 @@ impl FileTask {
         check::work(body, &jobs, 0, &targets).await?;
         if !self.overwrites {
             check::warn_of_replaced(&jobs, &targets).await?;
+            Box::pin(concurrent::warn(client, body, &targets)).await;
         }
         check::warn_of_others(&jobs, &targets).await?;
         let queues = client.find_objects(QUEUE).await?;
