@@ -79,3 +79,9 @@ pub const LIVE_OUTPUT: u32 = 9;
 
 /// Since this level, finished jobs can run again, and the jobs that have read their outputs are marked as stale.
 pub const REDO: u32 = 9;
+
+/// Since this level, a replica may leave the bodies of waiting jobs in its node's log files.
+pub const BODIES_IN_LOG: u32 = 9;
+
+/// Since this level, a node sends frequent hints only to the nodes that need them.
+pub const TARGETED_HINTS: u32 = 9;
