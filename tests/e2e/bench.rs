@@ -223,8 +223,11 @@ async fn every_load_ends_every_job_once() {
     let small = "--jobs 3001 --batch 20 --body 100 --queues 3 --submitters 4 --workers 5 --warmup 100";
     let held = "--jobs 2000 --heartbeat 1s --seconds 2 --workers 3 --queues 2 --through 500";
     for (args, figures) in [
-        (format!("lifecycle {small}"), ["/latency_ms/finish/p50", "/server/cpu_us_per_job"]),
-        (format!("lifecycle {small} --phases"), ["/phases/submit_per_s", "/phases/drain_per_s"]),
+        (format!("lifecycle {small} --backlog 200"), ["/latency_ms/finish/p50", "/server/cpu_us_per_job"]),
+        (
+            format!("lifecycle {small} --phases --tls --shipped-workers"),
+            ["/phases/submit_per_s", "/phases/drain_per_s"],
+        ),
         ("latency --rate 500 --seconds 1 --warmup 0 --queues 2".to_owned(), ["/latency_ms/submit/p99", "/ended"]),
         (format!("running {held} --tls"), ["/server/heartbeats_per_s", "/server/through_per_s"]),
         (format!("running {held} --flood"), ["/server/heartbeats_per_s", "/peak_running"]),

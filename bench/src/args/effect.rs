@@ -49,6 +49,8 @@ pub fn lacking(cli: &Cli, command: &str, option: &str, is_common: bool) -> Optio
         Command::Chaos(args) if args.sweep.is_some() && !among("sweep ignore-syncs bound threads") => "with --sweep",
         Command::Chaos(args) if args.faults.is_some() && among("minutes") => "with --faults",
         Command::Growth(args) if among(set_by(args.axis)) => "with this --axis",
+        Command::Against(_) | Command::Peer(_) if among("shipped-workers") => "on this command",
+        Command::Compare(args) if !args.has_peak_rates() && among("backlog") => "with these --tables",
         Command::Peer(args) if !args.kind.has_replicas() && among("replicas") => "with this --kind",
         Command::Scale(_) if among("no-simulation") => "because nothing is simulated",
         Command::Scale(args) if args.calibrate && among(NOT_CALIBRATED) => "with --calibrate",
@@ -66,7 +68,7 @@ const NOT_CALIBRATED: &str =
 fn set_by(axis: Axis) -> &'static str {
     match axis {
         Axis::Shards => "shards",
-        Axis::Queued => "jobs phases",
+        Axis::Queued => "jobs phases backlog",
         Axis::Queues => "queues",
         Axis::Body => "body",
         Axis::Sessions => "",

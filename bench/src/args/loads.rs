@@ -28,6 +28,12 @@ pub struct Lifecycle {
     /// Submit all jobs before the first is leased
     #[arg(long)]
     pub phases: bool,
+    /// Submit this many additional jobs first, and keep as many waiting until the last submission
+    #[arg(long, default_value_t = 0, value_name = "JOBS", conflicts_with_all = ["phases", "rate"])]
+    pub backlog: u32,
+    /// Run the jobs in the client crate's `Worker`s, each with its own client, instead of in bare sessions
+    #[arg(long)]
+    pub shipped_workers: bool,
     /// Number of warm-up jobs, which are not measured; by default a tenth of --jobs, at most 20,000
     #[arg(long)]
     pub warmup: Option<u32>,
@@ -50,6 +56,14 @@ impl Lifecycle {
         self.parallel(self.workers).max(self.queues.div_ceil(QUEUES_SERVED))
     }
 
+    pub fn total_jobs(&self) -> u32 {
+        self.jobs.saturating_add(self.backlog)
+    }
+
+    pub fn warmup_load(&self) -> Lifecycle {
+        Lifecycle { jobs: self.warmup_jobs(), phases: false, backlog: 0, ..self.clone() }
+    }
+
     pub fn warmup_jobs(&self) -> u32 {
         self.warmup.unwrap_or((self.jobs / 10).min(20_000))
     }
@@ -63,7 +77,11 @@ impl Lifecycle {
             self.queues,
             self.parallel(self.submitters),
             self.sessions(),
-            if self.phases { "submitted before leased" } else { "overlapped" }
+            match self.backlog {
+                0 if self.phases => "submitted before leased".to_owned(),
+                0 => "overlapped".to_owned(),
+                jobs => format!("behind a backlog of {jobs}"),
+            }
         )
     }
 }

@@ -40,10 +40,17 @@ pub struct Compare {
     /// Only produce these result tables
     #[arg(long, value_enum, value_delimiter = ',')]
     pub tables: Vec<Part>,
+    /// Measure the peak rates behind this many waiting jobs, and leave out the latency at half of the peak
+    #[arg(long, default_value_t = 0, value_name = "JOBS")]
+    pub backlog: u32,
 }
 
-#[cfg(feature = "peers")]
 impl Compare {
+    pub fn has_peak_rates(&self) -> bool {
+        self.tables.is_empty() || self.tables.iter().any(|part| matches!(part, Part::Single | Part::Batches))
+    }
+
+    #[cfg(feature = "peers")]
     pub fn wants(&self, server: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|name| server.to_lowercase().contains(&name.to_lowercase()))
     }

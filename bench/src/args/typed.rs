@@ -35,6 +35,8 @@ impl Typed {
             submitters: None,
             workers: None,
             phases: false,
+            backlog: 0,
+            shipped_workers: false,
             warmup: None,
             rate: None,
         }

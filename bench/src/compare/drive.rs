@@ -1,6 +1,7 @@
 //! The load on another server: the closed loops of `lifecycle`, with one connection per submitter and worker.
 
 use crate::args::{Common, Lifecycle, Peer as PeerArgs};
+use crate::harness::backlog::Side;
 use crate::harness::cluster::until_interrupted;
 use crate::harness::ledger::Ending;
 use crate::harness::load::{Load, queue_names};
@@ -109,7 +110,7 @@ pub async fn lifecycle(
     // There are no counters to wait for.
     let common = Common { settle: Duration::ZERO, ..common.clone() };
     if args.warmup_jobs() > 0 {
-        let args = Lifecycle { jobs: args.warmup_jobs(), phases: false, ..args.clone() };
+        let args = args.warmup_load();
         let outcome = measure(&common, &args, peer, "warm-up").await?;
         ensure!(outcome.report.ok, "warm-up:\n{}", outcome.report.text());
     }
@@ -123,7 +124,7 @@ async fn measure(common: &Common, args: &Lifecycle, peer: &impl Peer, title: &st
     let bodies = Bodies::new(common.seed, args.body);
     // Opening connections is not measured.
     let (submitters, workers) = until_interrupted(connect(args, peer)).await?;
-    let load = Load::at_rate(args.rate, queue_names("moso_bench", args.queues), args.jobs, args.batch, bodies);
+    let load = Load::at_rate(args.rate, queue_names("moso_bench", args.queues), args.total_jobs(), args.batch, bodies);
     let run = Run::new(NoCounters, None);
     let monitor = Monitor::start(common, &run, title, report.jobs).await;
     let submitters = submitters.into_iter().map(|submitter| submit_all(run.clone(), load.clone(), submitter));
@@ -210,6 +211,7 @@ async fn finish_all(run: Arc<Run<NoCounters>>, batch: u32, mut worker: impl Work
                 false => drop(run.ledger.refused(job, Code::StaleAttempt.name())),
             }
         }
+        run.keep_backlog(Side::Workers).await;
     }
     worker.close().await
 }

@@ -149,6 +149,14 @@ async fn every_job_ends_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_backlog_is_filled_kept_and_drained() {
+    let report = run(&format!("{SMALL} --backlog 1000"), None).await.0.expect("the fake answers");
+    assert!(report.ok, "{}", report.text());
+    assert_eq!((report.jobs, report.ended), (4_001, 4_001));
+    assert!(report.phases.backlog_per_s.is_some_and(|rate| rate > 0.0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_a_server_does_wrong_is_reported() {
     for (fault, [lost, doubled, ended, stale], problem) in [
         (Fault::Drop, [1, 0, 3_000, 0], "1 jobs lost"),

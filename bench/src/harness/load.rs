@@ -2,6 +2,7 @@
 //! next in one frame.
 
 use crate::args::QUEUES_SERVED;
+use crate::harness::backlog::{self, Side};
 use crate::harness::cluster::namespace::LABEL;
 use crate::harness::ledger::Ending;
 use crate::harness::mark::{Bodies, Mark};
@@ -70,6 +71,7 @@ impl Load {
 
     /// The next batch, once it is due.
     pub async fn take<C>(&self, run: &Run<C>) -> Option<Due> {
+        run.keep_backlog(Side::Submitters).await;
         let ready_us = run.now_us();
         let Some(rate) = self.rate else {
             let batch = self.next.fetch_add(1, Relaxed);
@@ -183,7 +185,7 @@ pub async fn finish_all(run: Arc<Run>, index: usize, mut queues: Vec<String>, ma
     let options = SessionOptions { worker: format!("bench-{index}"), node: Some(NodeRef::Index(index)) };
     let mut session = run.client.session(options).await.context("cannot open a session")?;
     let (account, results) = (Account::new(run.clone()), Vec::new());
-    let mut finisher = Finisher { run: run.clone(), account, queues, max_jobs, results };
+    let mut finisher = Finisher { run: run.clone(), account, queues, max_jobs, results, is_paused: false };
     drive(&mut session, &mut finisher, run.stopped()).await?;
     // A failure to close the session does not affect the result.
     let _ = session.close().await;
@@ -197,6 +199,8 @@ struct Finisher {
     queues: Vec<String>,
     max_jobs: u32,
     results: Vec<JobResult>,
+    /// The last turn requested no jobs, because the backlog was too small.
+    is_paused: bool,
 }
 
 impl Work for Finisher {
@@ -204,12 +208,13 @@ impl Work for Finisher {
         if session.awaits_lease() {
             return self.account.settle(session, 0, std::iter::empty()).unwrap_or_default();
         }
-        let lease = Some(lease_request(&self.queues, self.max_jobs, LEASE_WAIT_MS));
+        self.is_paused = self.run.backlog.get().is_some_and(|backlog| backlog.pauses(Side::Workers, &self.run.ledger));
+        let lease = (!self.is_paused).then(|| lease_request(&self.queues, self.max_jobs, LEASE_WAIT_MS));
         Turn { results: std::mem::take(&mut self.results), lease, ..Turn::default() }
     }
 
     fn wakes_at(&self, session: &Session) -> Option<Instant> {
-        self.account.settles_at(session)
+        if self.is_paused { Some(Instant::now() + backlog::POLL) } else { self.account.settles_at(session) }
     }
 
     fn on_leases(&mut self, session: &Session, reply: LeaseReply) -> Result<()> {

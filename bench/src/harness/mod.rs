@@ -1,6 +1,7 @@
 //! What the commands share: the cluster under test, submitters and workers, the ledger of jobs, measurements and
 //! reports.
 
+pub mod backlog;
 pub mod check;
 pub mod cluster;
 pub mod counter;

@@ -107,6 +107,9 @@ pub struct Phases {
     /// From the start to the last acknowledged submission.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub submit_per_s: Option<f64>,
+    /// While the backlog had its full size.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub backlog_per_s: Option<f64>,
     /// From the first lease to the last end.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_per_s: Option<f64>,
@@ -259,6 +262,7 @@ impl Report {
         line("jobs", format!("{} in {:.2} s", self.jobs, self.seconds));
         let rates = [
             ("rate", self.jobs_per_s),
+            ("behind the backlog", self.phases.backlog_per_s),
             ("submit", self.phases.submit_per_s),
             ("lease", self.phases.lease_per_s),
             ("drain", self.phases.drain_per_s),

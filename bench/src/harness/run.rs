@@ -1,5 +1,6 @@
 //! What all parts of a run share: client, clock, ledger and latencies.
 
+use crate::harness::backlog::{Backlog, Side};
 use crate::harness::counter::Counter;
 use crate::harness::ledger::{Ending, Ledger};
 use crate::harness::mark::Mark;
@@ -11,8 +12,8 @@ use anyhow::{Context, Result, bail};
 use moso_bench::workload::Workload;
 use moso_client::{Client, Submission};
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -31,6 +32,8 @@ pub struct Run<C = Client> {
     /// Times from sending a heartbeat to its reply.
     pub heartbeats: Times,
     pub flow: Flow,
+    /// Set if the run keeps a backlog.
+    pub backlog: OnceLock<Backlog>,
     /// Distinguishes this run's jobs from those left by another.
     pub number: u32,
     sites: Option<Sites>,
@@ -66,6 +69,7 @@ impl<C> Run<C> {
             pacing: Pacing::default(),
             heartbeats: Times::default(),
             flow: Flow::new(),
+            backlog: OnceLock::new(),
             number: rand::random(),
             sites,
             running: AtomicU64::new(0),
@@ -108,6 +112,18 @@ impl<C> Run<C> {
         };
         let names = sites.workload.sites.iter().cloned();
         names.zip(&sites.ended).map(|(name, [finished, failed])| (name, finished.get(), failed.get())).collect()
+    }
+
+    /// Waits while this side has to pause for the backlog to keep its size.
+    pub async fn keep_backlog(&self, side: Side) {
+        if let Some(backlog) = self.backlog.get()
+            && backlog.pauses(side, &self.ledger)
+        {
+            tokio::select! {
+                () = backlog.resumed(side, &self.ledger) => {}
+                () = self.stopped() => {}
+            }
+        }
     }
 
     pub fn hold(&self, jobs: u64) {

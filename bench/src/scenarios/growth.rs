@@ -57,7 +57,7 @@ async fn step(common: &Common, args: &Growth, at: u64) -> Result<Step> {
     let size = u32::try_from(at).context("the size is too large: the maximum is 4294967295")?;
     match args.axis {
         Axis::Shards => common.shards = vec![u16::try_from(at).context("too many shards")?],
-        Axis::Queued => load = Lifecycle { jobs: size, phases: true, ..load },
+        Axis::Queued => load = Lifecycle { jobs: size, phases: true, backlog: 0, ..load },
         Axis::Queues => load.queues = size,
         Axis::Body => {
             load.body = size as usize;

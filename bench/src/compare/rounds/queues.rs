@@ -24,6 +24,8 @@ enum Server {
         /// The node that `ops/optimise` builds.
         optimised: bool,
     },
+    /// Three nodes with TLS and tokens, and the client crate's workers.
+    Production,
     /// Another server: how to start it, and the options of `peer`.
     Other(fn(&Path) -> Result<Servers>, &'static str),
 }
@@ -37,9 +39,10 @@ const BARE: Row = ("a bare log, three nodes", Server::Other(bare, "--kind bare")
 const STEPS: &str = "the messages and syncs alone, three nodes";
 const DISK: [(&str, usize); 2] = [("the disk alone, three copies", 3), ("the disk alone, one copy", 1)];
 /// Redis has its turn between those that are compared with it most closely.
-const ROWS: [Row; 10] = [
+const ROWS: [Row; 11] = [
     MOSO,
     OPTIMISED,
+    ("moso, production setup", Server::Production),
     ("Redis", Server::Other(redis, "--kind redis")),
     ("moso, one node", Server::Moso { nodes: 1, optimised: false }),
     ("moso, one node, optimised", Server::Moso { nodes: 1, optimised: true }),
@@ -65,8 +68,15 @@ fn chosen<'a>(rows: &'a [Row], args: &Compare) -> impl Iterator<Item = &'a Row> 
     rows.iter().filter(|row| args.wants(row.0)).filter(runs)
 }
 
+fn peak_title(load: &str, args: &Compare) -> String {
+    match args.backlog {
+        0 => load.to_owned(),
+        jobs => format!("{load}, behind {jobs} waiting jobs"),
+    }
+}
+
 pub fn single(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()> {
-    let title = "one job per call";
+    let title = &peak_title("one job per call", args);
     peak(common, args, tables, title, (1, args.jobs))?;
     tables.relate(title, "jobs/s", "NATS");
     Ok(())
@@ -74,7 +84,8 @@ pub fn single(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()
 
 /// Measures the peak rate in batches, then the latency at half of moso's peak.
 pub fn batches(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()> {
-    let Some(peak) = peak(common, args, tables, "batches of 100", (100, args.jobs * 8))? else { return Ok(()) };
+    let peak = peak(common, args, tables, &peak_title("batches of 100", args), (100, args.jobs * 8))?;
+    let Some(peak) = peak.filter(|_| args.backlog == 0) else { return Ok(()) };
     let jobs = (peak * 2.5) as u32;
     let load = format!("--batch 100 --jobs {jobs} --rate {}", peak / 200.0);
     let mut add = |name, p50, p99| {
@@ -101,8 +112,9 @@ fn peak(
 ) -> Result<Option<f64>> {
     let mut moso = None;
     for row in chosen(&ROWS, args) {
-        let run = run(common, row, &format!("--batch {batch} --jobs {jobs}"), (jobs / 10).min(20_000))?;
-        let rate = run.number("/jobs_per_s")?;
+        let load = format!("--batch {batch} --jobs {jobs} --backlog {}", args.backlog);
+        let run = run(common, row, &load, (jobs / 10).min(20_000))?;
+        let rate = run.number(if args.backlog > 0 { "/phases/backlog_per_s" } else { "/jobs_per_s" })?;
         tables.add(title, row.0, &[("jobs/s", rate), (CPU, run.cpu_us()?)]);
         moso = moso.or((row.0 == MOSO.0).then_some(rate));
     }
@@ -182,13 +194,19 @@ fn run(common: &Common, (name, server): &Row, load: &str, warmup: u32) -> Result
             if *optimised {
                 bench.env("MOSO_NODE", optimised_node()?);
             }
-            bench.args(["lifecycle", "--nodes", &nodes.to_string(), "--settle", "700ms", "--data"]);
-            bench.arg(folder.path().join("moso")).args(["--shards", &common.size()?.1.to_string()]);
+            bench.args(["lifecycle", "--nodes", &nodes.to_string()]);
+        }
+        Server::Production => {
+            bench.args(["lifecycle", "--tls", "--shipped-workers"]);
         }
         Server::Other(start, options) => {
             let started = servers.insert(start(folder.path()).context(*name)?);
             bench.args(["peer", "--url", &started.url]).args(options.split(' '));
         }
+    }
+    if servers.is_none() {
+        bench.args(["--settle", "700ms", "--shards", &common.size()?.1.to_string()]);
+        bench.arg("--data").arg(folder.path().join("moso"));
     }
     bench.args(load.split(' ')).args(["--warmup", &warmup.to_string(), "--json"]).arg(&report);
     let before = servers.as_ref().map_or(0.0, Servers::cpu_s);

@@ -6,4 +6,5 @@ pub mod fleet;
 pub mod holder;
 pub mod holders;
 pub mod lease_check;
+pub mod shipped;
 pub mod worker;

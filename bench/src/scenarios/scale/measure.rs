@@ -21,7 +21,19 @@ pub async fn costs(common: &Common, args: &Scale) -> Result<Costs> {
     let common = Common { connect, nodes, shards, data: None, ca: None, token_file: None, ..common.clone() };
     let (submitters, workers, phases, warmup, rate) = (None, None, false, None, None);
     let (batch, body, jobs) = (args.batch, args.body, (2_000 * args.batch).clamp(20_000, 200_000));
-    let load = Lifecycle { jobs, batch, body, queues: 8, submitters, workers, phases, warmup, rate };
+    let load = Lifecycle {
+        jobs,
+        batch,
+        body,
+        queues: 8,
+        submitters,
+        workers,
+        phases,
+        warmup,
+        rate,
+        backlog: 0,
+        shipped_workers: false,
+    };
     let target = Target::open(&common).await?;
     let outcome = lifecycle::command(&common, &load, &target).await;
     target.close(false).await?;

@@ -11,6 +11,8 @@ use std::path::Path;
 
 /// How much the peak may grow from the second third to the last.
 const FLAT: f64 = 1.25;
+/// How much the mean disk use may grow from the third quarter to the last. Steady growth from zero gives 1.4.
+const FLAT_DISK: f64 = 1.05;
 /// How much the median latency may grow.
 const FLAT_LATENCY: f64 = 1.5;
 
@@ -81,6 +83,25 @@ pub(super) struct Report {
     pub problems: Vec<String>,
     pub rows: Vec<Row>,
     pub rate: Option<Rate>,
+    pub disk: Option<DiskUse>,
+}
+
+/// Disk use in the second half of the run. These are means, because files are removed in large steps.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct DiskUse {
+    third_quarter_mib: f64,
+    last_quarter_mib: f64,
+    flat: bool,
+}
+
+impl DiskUse {
+    fn of(rows: &[Row]) -> Option<DiskUse> {
+        let quarter = std::num::NonZeroUsize::new(rows.len() / 4)?.get();
+        let mut means =
+            rows.rchunks(quarter).map(|rows| rows.iter().map(|row| row.data_mib).sum::<f64>() / quarter as f64);
+        let (last_quarter_mib, third_quarter_mib) = (means.next()?, means.next()?);
+        Some(DiskUse { third_quarter_mib, last_quarter_mib, flat: last_quarter_mib <= third_quarter_mib * FLAT_DISK })
+    }
 }
 
 impl Report {
@@ -95,6 +116,7 @@ impl Report {
 
     /// Compares the ledger with the jobs left in the cluster, and checks whether anything grew.
     pub fn balanced(&mut self, balance: &Balance, left: u64) {
+        self.disk = DiskUse::of(&self.rows);
         self.jobs = balance.submitted;
         self.ended = balance.ended();
         (self.lost, self.doubled, self.stale_refused) = (balance.lost, balance.doubled, balance.stale);
@@ -154,10 +176,18 @@ impl Report {
                 let _ = writeln!(out, "{}: {what} {second:.1} in the second third, {last:.1} in the last", trend.name);
             }
         }
+        if let Some(DiskUse { third_quarter_mib, last_quarter_mib, flat }) = self.disk {
+            let _ = writeln!(
+                out,
+                "disk use is {} in the second half: {third_quarter_mib:.0} MiB on average in the third quarter, \
+                 {last_quarter_mib:.0} MiB in the last",
+                if flat { "flat" } else { "still rising" }
+            );
+        }
         for problem in &self.problems {
             let _ = writeln!(out, "WRONG: {problem}");
         }
-        out + if self.ok() { "ok: every job ended once, and nothing grew\n" } else { "NOT OK\n" }
+        out + if self.ok() { "ok: every job ended once, and nothing grew beyond its limit\n" } else { "NOT OK\n" }
     }
 }
 
@@ -204,6 +234,17 @@ mod tests {
         assert!(grown.text().contains("WRONG: memory"), "{}", grown.text());
         // The first third may grow.
         assert!(report(|n| f64::from(n.min(20))).ok());
+    }
+
+    #[test]
+    fn slow_growth_of_disk_use_is_told_from_a_sawtooth() {
+        let is_flat = |mib: fn(u32) -> u32| {
+            let rows: Vec<Row> = (0..60).map(|n| Row { data_mib: mib(n).into(), ..Row::default() }).collect();
+            DiskUse::of(&rows).unwrap().flat
+        };
+        assert!(is_flat(|n| 30 * n.min(30) + 50 * (n % 7)));
+        assert!(!is_flat(|n| 1_000 + 10 * n));
+        assert!(DiskUse::of(&[Row::default(); 3]).is_none());
     }
 
     #[test]
