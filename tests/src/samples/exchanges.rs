@@ -8,9 +8,9 @@ use bytes::Bytes;
 use moso_node::model::rpc::{Call, Format};
 use moso_node::shards::calls;
 use moso_node::shards::calls::{
-    FindDownstream, GetRemade, GetSchedule, ListSchedules, PutBatchRows, Receive, ResumeTask,
+    FindDownstream, GetRemade, GetSchedule, ListNewest, ListSchedules, Page, PutBatchRows, Receive, ResumeTask,
 };
-use moso_proto::v1::{OutputChunk, OutputRequest};
+use moso_proto::v1::{JobView, OutputChunk, OutputRequest};
 use moso_queue::Fault;
 use moso_queue::records::rows::batch::Key;
 use moso_queue::records::workflow::Outputs;
@@ -155,6 +155,11 @@ pub(super) fn samples() -> impl Iterator<Item = (String, Vec<u8>)> {
     let parent = Outputs { jobs: 3, last_ms: 9, succeeded: Some(true) };
     in_both_formats.chain([
         current("FindDownstream", &FindDownstream { upstream: [5, 6].into() }, &vec![7, 8]),
+        current(
+            "ListNewest-part",
+            &ListNewest::<JobView> { filter: Default::default(), of: Default::default(), limit: 9, part: Some(3) },
+            &Page::default(),
+        ),
         current("GetSchedule", &GetSchedule { key: schedule().key }, &Some(schedule())),
         current("ListSchedules", &ListSchedules { from: schedule().key, one_owner: true, limit: 9 }, &vec![schedule()]),
         current(

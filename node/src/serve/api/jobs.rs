@@ -14,6 +14,7 @@ mod followers;
 mod inputs;
 mod live;
 mod max_running;
+mod merge;
 mod newest;
 mod partial;
 mod rerun;

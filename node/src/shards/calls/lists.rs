@@ -83,6 +83,9 @@ pub struct ListNewest<V> {
     #[serde(skip)]
     pub of: PhantomData<V>,
     pub limit: usize,
+    /// Asks for only this many items of the page: those created last. Older nodes send the whole page instead.
+    #[serde(default)]
+    pub part: Option<usize>,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

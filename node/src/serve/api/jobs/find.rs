@@ -1,5 +1,6 @@
-//! Lists workflows by the shards' indexes: one page of numbers from each, and then the views of the best.
+//! Lists workflows by the shards' indexes: first the numbers of those on the page, and then their views.
 
+use super::merge::Merge;
 use super::{JobsApi, PAGE, PAGE_MAX};
 use crate::serve::api::check;
 use crate::serve::status::invalid;
@@ -25,19 +26,21 @@ impl JobsApi {
         let limit = if limit == 0 { PAGE } else { limit.min(PAGE_MAX) } as usize;
         let mut cursor = read_cursor(&cursor)?;
         let keyed = self.shard_of_key(&owner, &key).0;
-        let ask = async |shard: u16| {
+        let read = |shard: u16, count: usize| {
             let after = cursor.get(&shard).copied().unwrap_or((u64::MAX, u64::MAX));
-            let call = FindCall { owner: owner.clone(), key: key.clone(), since_ms, after, limit };
-            let found: Vec<Found> = self.router.query(shard, &call).await?;
-            Ok::<_, Fault>(found.into_iter().map(move |found| (found, shard)))
+            self.find_in(shard, FindCall { owner: owner.clone(), key: key.clone(), since_ms, after, limit: count })
         };
-        let shards = if key.is_empty() { 1..=self.shards() } else { keyed..=keyed };
-        let mut found: Vec<(Found, u16)> = try_join_all(shards.map(ask)).await?.into_iter().flatten().collect();
-        found.sort_unstable_by(|a, b| b.cmp(a));
-        found.truncate(limit);
+        let shards: Vec<u16> = if key.is_empty() { (1..=self.shards()).collect() } else { vec![keyed] };
+        let merge = Merge::<(Found, u16)> { at_once: shards.len(), shards, limit, order: |a, b| b.cmp(a) };
+        let found = merge.page(read).await?;
         cursor.extend(found.iter().map(|(found, shard)| (*shard, (found.ended_ms, found.seq))));
         let cursor = if found.len() == limit && key.is_empty() { write_cursor(&cursor) } else { String::new() };
         Ok(v1::TaskList { tasks: self.views(&found).await?, cursor })
+    }
+
+    async fn find_in(&self, shard: u16, call: FindCall) -> Result<Vec<(Found, u16)>, Fault> {
+        let found: Vec<Found> = self.router.query(shard, &call).await?;
+        Ok(found.into_iter().map(|found| (found, shard)).collect())
     }
 
     /// The views of these tasks, in their order.

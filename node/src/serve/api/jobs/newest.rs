@@ -1,12 +1,11 @@
 //! The newest jobs or tasks of all shards.
 
+use super::merge::Merge;
 use crate::cluster::router::Router;
 use crate::serve::api::selector::Scope;
 use crate::shards::calls::{ListNewest, Page, Read, View};
 use crate::shards::query::ShardCall;
-use futures::{StreamExt as _, stream};
 use moso_queue::Fault;
-use std::cmp::Reverse;
 use std::marker::PhantomData;
 
 /// Maximum shards queried concurrently.
@@ -16,14 +15,12 @@ pub async fn list<V: View>(router: &Router, scope: Scope, limit: usize) -> Resul
 where
     ListNewest<V>: ShardCall<Reply = Page<V>> + Read,
 {
-    let ask =
-        |(shard, filter)| async move { router.query(shard, &ListNewest::<V> { filter, of: PhantomData, limit }).await };
-    let mut pages = stream::iter(scope.filters).map(ask).buffer_unordered(SHARDS);
-    let mut newest = Vec::new();
-    while let Some(page) = pages.next().await {
-        newest.extend(page?.items);
-        newest.sort_by_cached_key(|item| Reverse(item.created_ms()));
-        newest.truncate(limit);
-    }
+    let read = |shard: u16, count: usize| {
+        let call = ListNewest::<V> { filter: scope.filters[&shard].clone(), of: PhantomData, limit, part: Some(count) };
+        async move { router.query(shard, &call).await.map(|page| page.items) }
+    };
+    let shards = scope.filters.keys().copied().collect();
+    let merge = Merge::<V> { shards, at_once: SHARDS, limit, order: |a, b| b.created_ms().cmp(&a.created_ms()) };
+    let newest = merge.page(read).await?;
     Ok((newest, String::new()))
 }

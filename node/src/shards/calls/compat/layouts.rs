@@ -47,7 +47,7 @@ frozen! {
     FindByBatchJob { name };
 
     List<V: View> { filter, from, limit } absent { of };
-    ListNewest<V: View> { filter, of, limit };
+    ListNewest<V: View> { filter, of, limit } absent { part };
     Page<V: Frozen> { items, next };
     ListEnded<V: View> { of, from_ms, skip, limit };
     Ends<V: Frozen> { items, next };

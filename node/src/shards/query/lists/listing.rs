@@ -10,6 +10,10 @@ use moso_queue::leader::select::Filter;
 use moso_queue::meta::MetaView;
 use moso_queue::{Fault, Machine};
 
+/// A page of up to this many items is first tried with as many archive records, which is enough if all of them match.
+/// Otherwise the attempt adds at most a tenth to the records that are read.
+const SMALL_PAGE: usize = ARCHIVE_STEP / 10;
+
 impl ShardQuery<'_> {
     async fn jobs_by_id(&self, filter: Filter, from: From, limit: usize) -> Result<Page<v1::JobView>, Fault> {
         let mut page = Page::default();
@@ -63,9 +67,19 @@ impl<V: View> List<V> {
     }
 
     fn scan(&self, archive: &Archive, view: MatchingView<V>) -> Result<Page<V>, Fault> {
-        let rows =
-            archive.store.scan_ended(V::KIND, self.ended_after(), ARCHIVE_STEP).map_err(error::Error::into_fault)?;
-        ended_page(rows, self.limit, |seq, bytes| view(archive, &self.filter, seq, bytes))
+        let read = |count: usize| -> Result<(bool, Page<V>), Fault> {
+            let rows =
+                archive.store.scan_ended(V::KIND, self.ended_after(), count).map_err(error::Error::into_fault)?;
+            let is_last = rows.len() < count;
+            Ok((is_last, ended_page(rows, self.limit, |seq, bytes| view(archive, &self.filter, seq, bytes))?))
+        };
+        if self.limit <= SMALL_PAGE {
+            let (is_last, page) = read(self.limit)?;
+            if is_last || page.next.is_some() {
+                return Ok(page);
+            }
+        }
+        Ok(read(ARCHIVE_STEP)?.1)
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod listing;
 mod newest;
+mod newest_part;
 mod of_task;
 pub(super) mod order;
 mod pages;

@@ -1,5 +1,7 @@
-//! The newest jobs or tasks of a shard, for display: live ones first, then those that ended last.
+//! The newest jobs or tasks of a shard, for display. A page is filled with live ones and then with those that ended
+//! last, and is sorted by creation time.
 
+use super::newest_part::NewestPart;
 use super::pages::live_jobs;
 use crate::model::{error, views};
 use crate::shards::calls::{ListNewest, Page, View};
@@ -9,70 +11,103 @@ use moso_proto::v1;
 use moso_queue::leader::select::{Filter, STEP_JOBS};
 use moso_queue::meta::MetaView;
 use moso_queue::{Fault, Machine};
+use std::cmp::Reverse;
 
 /// Maximum archive records examined for one reply, which takes about 50 ms. Older ones are not found.
 const LOOK_BACK: usize = 5 * ARCHIVE_STEP;
 
+/// Takes the size of the page and of the wanted part. Returns the number of live items on the page, and the views of
+/// those that may be in the part.
+type ReadLive<V> = fn(&Machine, &Filter, usize, usize, &MetaView) -> (usize, Vec<V>);
+
 impl ShardQuery<'_> {
     async fn newest<V: View>(
         &self,
-        ListNewest { filter, limit, .. }: ListNewest<V>,
-        live: fn(&Machine, &Filter, usize, &MetaView) -> Vec<V>,
+        ListNewest { filter, limit, part, .. }: ListNewest<V>,
+        live: ReadLive<V>,
         ended: MatchingView<V>,
     ) -> Result<Page<V>, Fault> {
-        let (live_filter, meta) = (filter.clone(), self.meta.clone());
-        let live = on_reactor(self.local, self.shard, move |s| live(s.machine, &live_filter, limit, &meta));
-        let mut items = live.await?;
-        let room = limit.saturating_sub(items.len());
+        let (live_filter, meta, size) = (filter.clone(), self.meta.clone(), part.unwrap_or(limit));
+        let live = on_reactor(self.local, self.shard, move |s| {
+            (s.machine.jumps().era(), live(s.machine, &live_filter, limit, size, &meta))
+        });
+        let (era, (live_count, views)) = live.await?;
+        let mut part = NewestPart::new(size, era, views);
+        let room = limit.saturating_sub(live_count);
         if room > 0 && filter.wants_ended() {
             let archive = self.archive()?;
-            items.extend(on_disk(move || ended_newest(&archive, &filter, ended, room)).await?);
+            part = on_disk(move || with_ended(part, &archive, &filter, ended, room)).await?;
         }
-        Ok(Page { items, next: None })
+        Ok(Page { items: part.into_items(), next: None })
     }
 }
 
-fn ended_newest<V: View>(
+/// Adds up to `room` ended items.
+fn with_ended<V: View>(
+    mut part: NewestPart<V>,
     archive: &Archive,
     filter: &Filter,
     view: MatchingView<V>,
     room: usize,
-) -> Result<Vec<V>, Fault> {
-    let (mut found, mut found_bytes, mut before) = (Vec::new(), 0, None);
-    // Without a filter, the first few records are enough.
-    for step in std::iter::once(room.min(ARCHIVE_STEP)).chain([ARCHIVE_STEP; LOOK_BACK / ARCHIVE_STEP]) {
+) -> Result<NewestPart<V>, Fault> {
+    let (mut found, mut found_bytes, mut before) = (0, 0, None);
+    // Without a filter, the records of one page are enough, and usually the first few of them.
+    let page = room.min(ARCHIVE_STEP);
+    let first = page.min(part.size);
+    let steps = [first, page - first].into_iter().chain([ARCHIVE_STEP; LOOK_BACK / ARCHIVE_STEP]);
+    for step in steps.filter(|&step| step > 0) {
         let rows = archive.store.newest_ended(V::KIND, before, step).map_err(error::Error::into_fault)?;
         before = rows.last().map(|(day, seq, _)| (*day, *seq));
         let last = rows.len() < step;
-        for (_, seq, bytes) in rows {
+        for (day, seq, bytes) in rows {
             let Some(item) = view(archive, filter, seq, bytes)? else { continue };
+            found += 1;
             found_bytes += item.encoded_len();
-            found.push(item);
-            if found.len() == room || found_bytes >= STEP_BYTES {
-                return Ok(found);
+            let is_complete = part.add_ended(day, item);
+            if is_complete || found == room || found_bytes >= STEP_BYTES {
+                return Ok(part);
             }
         }
         if last {
             break;
         }
     }
-    Ok(found)
+    Ok(part)
 }
 
-fn live_newest_tasks(machine: &Machine, filter: &Filter, limit: usize, meta: &MetaView) -> Vec<v1::TaskView> {
+fn live_newest_tasks(
+    machine: &Machine,
+    filter: &Filter,
+    limit: usize,
+    part: usize,
+    meta: &MetaView,
+) -> (usize, Vec<v1::TaskView>) {
     let tasks = machine.newest_tasks().take(STEP_JOBS);
-    let tasks = tasks.filter(|task| filter.live_task(machine, task));
-    tasks.take(limit.min(STEP_VIEWS)).map(|task| views::live_task(machine, task, meta)).collect()
+    let mut tasks: Vec<_> = tasks.filter(|task| filter.live_task(machine, task)).take(limit.min(STEP_VIEWS)).collect();
+    tasks.sort_by_key(|task| Reverse(task.created_ms));
+    (tasks.len(), tasks.into_iter().take(part).map(|task| views::live_task(machine, task, meta)).collect())
 }
 
-fn live_newest_jobs(machine: &Machine, filter: &Filter, limit: usize, meta: &MetaView) -> Vec<v1::JobView> {
+fn live_newest_jobs(
+    machine: &Machine,
+    filter: &Filter,
+    limit: usize,
+    part: usize,
+    meta: &MetaView,
+) -> (usize, Vec<v1::JobView>) {
     let tasks = if filter.by_id { filter.records(machine, 0) } else { Box::new(machine.newest_tasks()) };
     let jobs = tasks.flat_map(|task| live_jobs(machine, filter, task, 0)).take(STEP_JOBS);
-    let views = jobs.filter_map(|(seq, task, job)| match job {
-        Some(job) => filter.job(machine, job).then(|| views::live_job(machine, job, meta)),
-        None => filter.rest(machine, task).then(|| views::live_unmade_job(machine, task, seq, meta)),
+    let jobs = jobs.filter(|&(_, task, job)| match job {
+        Some(job) => filter.job(machine, job),
+        None => filter.rest(machine, task),
     });
-    views.take(limit.min(STEP_VIEWS)).collect()
+    let mut jobs: Vec<_> = jobs.take(limit.min(STEP_VIEWS)).collect();
+    jobs.sort_by_key(|(_, task, _)| Reverse(task.created_ms));
+    let views = jobs.iter().take(part).map(|&(seq, task, job)| match job {
+        Some(job) => views::live_job(machine, job, meta),
+        None => views::live_unmade_job(machine, task, seq, meta),
+    });
+    (jobs.len(), views.collect())
 }
 
 #[tonic::async_trait]

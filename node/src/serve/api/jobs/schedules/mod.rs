@@ -2,13 +2,13 @@
 
 mod firing;
 
+use super::merge::Merge;
 use super::{JobsApi, PAGE};
 use crate::serve::api::caller::caller;
 use crate::serve::api::check;
 use crate::serve::api::sites::meta_at_level;
 use crate::serve::status::invalid;
 use crate::shards::calls::{GetSchedule, ListSchedules};
-use futures::{StreamExt as _, TryStreamExt as _};
 use moso_proto::v1::{self, schedules_server::Schedules};
 use moso_proto::{Code, ShardId, level};
 use moso_queue::leader::rights::Principal;
@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 
 /// Maximum number of schedules on a page, which must fit into a message.
 const PAGE_MAX: u32 = 1_000;
-/// Number of shards that a list reads at a time. Each may return a whole page.
+/// Number of shards that a list reads at a time.
 const SHARDS_AT_ONCE: usize = 8;
 /// Number of upcoming periods in the view of a single schedule.
 const PERIODS_SHOWN: usize = 5;
@@ -155,16 +155,15 @@ impl JobsApi {
                 .ok_or_else(|| invalid("the cursor is not from this list of schedules: start again without one"))?,
         };
         let limit = if request.limit == 0 { PAGE } else { request.limit.min(PAGE_MAX) } as usize;
+        let read = |shard: u16, count: usize| {
+            let call = ListSchedules { from: from.clone(), one_owner: !owner.is_empty(), limit: count };
+            async move { self.router.query(shard, &call).await }
+        };
+        let shards = (1..=self.router.node_state.shards.founding()).collect();
         // The extra schedule is the first of the next page.
-        let call = ListSchedules { from, one_owner: !owner.is_empty(), limit: limit + 1 };
-        let shards = futures::stream::iter(1..=self.router.node_state.shards.founding());
-        let mut replies = shards.map(|shard| self.router.query(shard, &call)).buffer_unordered(SHARDS_AT_ONCE);
-        let mut page: Vec<Schedule> = Vec::new();
-        while let Some(more) = replies.try_next().await? {
-            page.extend(more);
-            page.sort_by(|a, b| a.key.cmp(&b.key));
-            page.truncate(call.limit);
-        }
+        let merge =
+            Merge::<Schedule> { shards, at_once: SHARDS_AT_ONCE, limit: limit + 1, order: |a, b| a.key.cmp(&b.key) };
+        let page = merge.page(read).await?;
         let cursor = page.get(limit).map(|next| write_cursor(&next.key)).unwrap_or_default();
         let schedules = page.iter().take(limit).map(|schedule| self.schedule_view(who, schedule, 1)).collect();
         Ok(v1::ScheduleList { schedules, cursor })
