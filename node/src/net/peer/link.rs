@@ -218,7 +218,11 @@ impl Link {
                 Err(None) => {}
             }
             // Random, so that nodes which lost the same peer do not reconnect at the same time.
-            sleep(rand::random_range(pause / 2..=pause).max(PEER_BACKOFF_MIN)).await;
+            let wait: Duration = rand::random_range(pause / 2..=pause);
+            sleep(PEER_BACKOFF_MIN).await;
+            // A restarted node hears from no leader until the others have reconnected, so its arrival ends the pause.
+            let arrival = self.shared.arrival(self.node);
+            let _ = timeout(wait.saturating_sub(PEER_BACKOFF_MIN), arrival.notified()).await;
             pause = (pause * 2).min(PEER_BACKOFF_MAX);
         }
     }

@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use tokio::net::TcpStream;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 pub(super) struct Shared {
@@ -29,6 +29,8 @@ pub(super) struct Shared {
     heard: ArcSwap<BTreeMap<u32, Arc<AtomicU64>>>,
     /// By node: a sender that ends the node's incoming connection when dropped.
     connections: Mutex<BTreeMap<u32, oneshot::Sender<()>>>,
+    /// See [`Shared::arrival`].
+    arrivals: Mutex<BTreeMap<u32, Arc<Notify>>>,
     logged: Mutex<BTreeSet<String>>,
     /// The refusal of a member that knows this node with another data directory.
     pub(super) lost_data: OnceLock<String>,
@@ -49,6 +51,7 @@ impl Shared {
             started: Instant::now(),
             heard: ArcSwap::default(),
             connections: Mutex::default(),
+            arrivals: Mutex::default(),
             logged: Mutex::default(),
             lost_data: OnceLock::new(),
         }
@@ -75,6 +78,7 @@ impl Shared {
         let before = self.heard.load();
         let heard = peers.map(|node| (node, before.get(&node).cloned().unwrap_or_default())).collect();
         self.heard.store(Arc::new(heard));
+        self.arrivals.lock().retain(|node, _| self.knows(*node));
         let mut connections = self.connections.lock();
         connections.retain(|node, _| self.knows(*node));
     }
@@ -87,8 +91,14 @@ impl Shared {
         // It may have been removed since it identified itself.
         if self.knows(node) {
             connections.insert(node, own);
+            self.arrival(node).notify_one();
         }
         replaced
+    }
+
+    /// Is notified when `node` connects to this one, which shows that it is up.
+    pub(super) fn arrival(&self, node: u32) -> Arc<Notify> {
+        self.arrivals.lock().entry(node).or_default().clone()
     }
 
     pub(super) fn knows(&self, node: u32) -> bool {
