@@ -1,6 +1,7 @@
 //! Starts and stops a node with all its parts: data folder, stores, reactors, log writer, connections and services.
 
 mod background;
+mod concurrent;
 mod reload;
 mod threads;
 
@@ -33,6 +34,7 @@ use crate::shards::local::LocalShards;
 use crate::shards::log_writer::LogWriter;
 use crate::shards::mailbox::{Mailbox, reactor_of};
 use crate::shards::maintenance::{Flusher, Maintenance};
+use crate::shards::moves::Moves;
 use crate::shards::open::Opener;
 use crate::shards::outbound::Outbound;
 use crate::shards::reactor::Reactor;
@@ -223,11 +225,12 @@ pub async fn run(
 /// Puts everything on disk. The log comes first, because it has what the states lack.
 fn close(node_state: &NodeState, log: &SegmentLog) -> Result<(), Error> {
     log.close()?;
-    node_state
-        .shards
-        .with_new()
-        .filter_map(|slot| slot.store.load_full())
-        .try_for_each(|store| store.flush().or_else(|error| if store.is_damaged() { Ok(()) } else { Err(error) }))
+    let stores: Vec<_> = node_state.shards.with_new().filter_map(|slot| slot.store.load_full()).collect();
+    SharedRocks::set_flush_threads(concurrent::THREADS_MAX);
+    concurrent::try_map(&stores, |store| {
+        store.flush().or_else(|error| if store.is_damaged() { Ok(()) } else { Err(error) })
+    })?;
+    Ok(())
 }
 
 fn threads(source: std::io::Error) -> Error {
@@ -285,6 +288,7 @@ fn start_threads(
             data: config.data.clone(),
             clock,
             ticks: Ticks::new(config.raft_tick_ms, config.heartbeat_ticks, config.election_ticks),
+            moves: Moves::new(sender.clone(), peers.clone()),
             policy_version: u64::MAX,
             due: BTreeMap::new(),
             unfinished: Vec::new(),
@@ -359,8 +363,7 @@ fn open_shards(
     shards.know(store::identity::known_shards(data)?);
     shards.stored.store(shards.known(), Ordering::Relaxed);
     shards.extend(on_disk.keys().map(|(shard, _)| *shard).fold(table.replicas.len() as u16, u16::max));
-    let mut salvage = Salvage::new(opener)?;
-    let (mut groups, mut damaged) = (Vec::new(), Vec::new());
+    let mut local = Vec::new();
     for slot in shards.with_new() {
         let shard = slot.shard;
         let nodes = table.replicas.get(usize::from(shard) - 1).cloned().unwrap_or_default();
@@ -374,10 +377,17 @@ fn open_shards(
             continue;
         };
         let founded = founded.filter(|_| peer == bootstrap::peer_of(config.node));
-        match salvage
-            .open(shard, peer, founded.as_ref())?
-            .or_else(|| may_witness.then(|| salvage.witness(shard, peer))?)
-        {
+        local.push((slot, peer, founded, may_witness));
+    }
+    let salvage = Salvage::new(opener)?;
+    let opened = concurrent::try_map(&local, |(slot, peer, founded, may_witness)| {
+        let sound = salvage.open(slot.shard, *peer, founded.as_ref())?;
+        Ok::<_, Error>(sound.or_else(|| may_witness.then(|| salvage.witness(slot.shard, *peer))?))
+    })?;
+    let (mut groups, mut damaged) = (Vec::new(), Vec::new());
+    for ((slot, peer, ..), replica) in local.into_iter().zip(opened) {
+        let shard = slot.shard;
+        match replica {
             Some((store, group)) => {
                 groups.push(AnyGroup::Jobs(group));
                 let mailbox = &mailboxes[reactor_of(shard, mailboxes.len())];

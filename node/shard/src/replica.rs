@@ -279,6 +279,11 @@ impl Replica {
         self.raw.campaign().map_err(|_| self.busy("Raft did not start an election"))
     }
 
+    /// Makes this replica, whenever it leads, announce each commit at once instead of with the next entry or heartbeat.
+    pub fn broadcast_commits(&mut self) {
+        self.raw.raft.skip_bcast_commit(false);
+    }
+
     /// Reports that a message to `peer` was dropped, so that Raft resends its appends.
     pub fn report_unreachable(&mut self, peer: u64) {
         self.raw.report_unreachable(peer);

@@ -15,6 +15,7 @@ use self::write::put;
 use crate::cluster::router::Router;
 use crate::config::Config;
 use crate::model::error::Error;
+use crate::node_state::NodeState;
 use crate::shards::calls::MetaQueryCall;
 use crate::shards::mailbox::{Task, reactor_of};
 use crate::shards::replicas::LocalReplicas;
@@ -24,12 +25,16 @@ use moso_queue::meta::{MetaView, SHARDS_NAME};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// How often the table is checked when nothing changes.
 const INTERVAL: Duration = Duration::from_millis(500);
 /// How often the meta group's leader checks it while replicas move: the next move waits for one to end.
 const INTERVAL_MOVING: Duration = Duration::from_millis(100);
+/// How often a node looks for a move that waits for its next round, shortly after the table has changed.
+const INTERVAL_HURRIED: Duration = Duration::from_millis(5);
+/// For how long it does that. A move that takes longer gains little from it.
+const HURRY: Duration = Duration::from_secs(2);
 
 /// Runs until the node stops, or until an error after which it must end.
 pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Error {
@@ -37,6 +42,7 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
     let mut controller = Controller::new(router.clone());
     let mut tables = Tables { read: BTreeMap::new() };
     let (mut repair, mut links) = (Repair::default(), Links::default());
+    let (mut table_version, mut hurry_until) = (None, Instant::now());
     loop {
         let view = node_state.meta.load_full();
         if !router.peers.use_level(view.level()) {
@@ -48,6 +54,11 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
             return Error::Config(vec![reason]);
         }
         links.round(&local_replicas.config, &router, &view).await;
+        let is_moving = view.shards().changing().next().is_some();
+        if is_moving && table_version != view.shards_version() {
+            (table_version, hurry_until) = (view.shards_version(), Instant::now() + HURRY);
+            local_replicas.mailboxes.iter().for_each(|mailbox| mailbox.task(Task::TableChanged));
+        }
         let followed = match (local_replicas.follow(&view), local_replicas.clone()) {
             (Ok(missing), opener) if !missing.is_empty() => {
                 let view = view.clone();
@@ -77,13 +88,29 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
         } else {
             controller = Controller::new(router.clone());
         }
-        let interval = if leads && view.shards().changing().next().is_some() { INTERVAL_MOVING } else { INTERVAL };
+        let interval = if leads && is_moving { INTERVAL_MOVING } else { INTERVAL };
         let changed = node_state.meta_changed.notified();
         // Otherwise the objects have changed during the round, perhaps by the round itself.
         if node_state.meta.load().version() == view.version() {
-            let _ = tokio::time::timeout_at(node_state.clock.beat_after(interval), changed).await;
+            let move_waits =
+                || tables.is_awaited(&node_state, &view) || leads && controller::has_settled(&node_state, &view);
+            tokio::select! {
+                _ = tokio::time::timeout_at(node_state.clock.beat_after(interval), changed) => {}
+                () = watch(hurry_until, move_waits), if is_moving => {}
+            }
         }
     }
+}
+
+/// Completes if `condition` is found true before `until`, and otherwise never.
+async fn watch(until: Instant, condition: impl Fn() -> bool) {
+    while Instant::now() < until {
+        tokio::time::sleep(INTERVAL_HURRIED).await;
+        if condition() {
+            return;
+        }
+    }
+    std::future::pending().await
 }
 
 /// Tells the cluster this node's addresses if its configuration has new ones.
@@ -113,6 +140,12 @@ struct Tables {
 }
 
 impl Tables {
+    /// Whether a new leader here needs the table to go on with a move.
+    fn is_awaited(&self, node_state: &NodeState, view: &MetaView) -> bool {
+        let mut moving = node_state.led_here().filter(|slot| view.shards().leaving.contains_key(&slot.shard));
+        moving.any(|slot| self.read.get(&slot.shard).copied() != Some(slot.status.load().term))
+    }
+
     async fn round(&mut self, local_replicas: &LocalReplicas, router: &Router, view: &MetaView) {
         let led = local_replicas.node_state.led_here().map(|slot| (slot.shard, slot.status.load().term));
         let led: Vec<(u16, u64)> = led.filter(|(shard, term)| self.read.get(shard) != Some(term)).collect();

@@ -25,6 +25,8 @@ pub enum Task {
     Add(Box<AnyGroup>),
     /// Retires the replica with this id before it is destroyed.
     Retire { shard: u16, peer: u64 },
+    /// The shard table has changed, and replicas are moving.
+    TableChanged,
     /// This node has read the shard table since this term of the shard began.
     TableRead { shard: u16, term: u64 },
     /// Reports the progress of a snapshot sent to a follower.

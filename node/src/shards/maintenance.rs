@@ -7,6 +7,7 @@ use crate::node_state::NodeState;
 use crate::shards::group::{Group, Kind};
 use crate::shards::log_writer::{LogTask, LogWriter};
 use crate::shards::mailbox::{Mailbox, reactor_of};
+use crate::shards::moves::{self, is_moving};
 use crate::shards::snapshot::sender::Sender as SnapshotSender;
 use crate::shards::state_writer::StateWrite;
 use crate::store::disk::Disk;
@@ -201,12 +202,7 @@ impl Maintenance {
         }
         if now_ms >= entry.maintain_at_ms || is_moving(group.replica(), node_state) {
             entry.maintain_at_ms = now_ms + MAINTAIN_MS;
-            for peer in group.raft.snapshots_wanted(now_ms) {
-                // The entry that made the follower a member may be applied, but not written yet.
-                group.write_state(false)?;
-                self.sender.begin(shard, peer, group.store().clone(), group.write_in_progress());
-            }
-            group.maintain(node_state, &self.peers, now_ms);
+            moves::step(group, &self.sender, &self.peers, node_state, now_ms)?;
         }
         if now_ms >= entry.balance_at_ms {
             let done = balance(&self.peers, group, node_state);
@@ -234,13 +230,6 @@ impl Maintenance {
             self.writer.write(LogTask::Cut { shard, index: at.index, term: at.term });
         }
     }
-}
-
-/// Whether this leader can take the next step of a move. A handover gets its time: repeating it could pick another heir.
-fn is_moving(replica: &Replica, node_state: &NodeState) -> bool {
-    replica.serving_term().is_some()
-        && !replica.is_transferring()
-        && node_state.meta.load().shards().leaving.contains_key(&replica.shard())
 }
 
 /// Lets the preferred node of a group without a leader campaign as soon as it reaches a majority. A starting cluster

@@ -5,7 +5,7 @@
 //! reactor.rs mailbox.rs ticks.rs  a task that owns replicas; its queues; its timer
 //! group.rs log_writer.rs outbound.rs maintenance.rs a replica; log writes; messages; flushes, truncation, leaderships
 //! open.rs machine.rs salvage.rs bootstrap.rs        loading from disk; damaged replicas; a new cluster's replicas
-//! replicas.rs snapshot/           opening and destroying replicas; snapshots from leader to follower
+//! replicas.rs moves.rs snapshot/  opening and destroying replicas; the steps of moves; snapshots from leader to follower
 //! ```
 
 pub mod bootstrap;
@@ -17,6 +17,7 @@ pub mod log_writer;
 pub mod machine;
 pub mod mailbox;
 pub mod maintenance;
+pub mod moves;
 pub mod open;
 pub mod outbound;
 pub mod query;

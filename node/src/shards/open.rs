@@ -92,7 +92,9 @@ impl Opener<'_> {
 
     pub fn meta(&self) -> Result<Group<MetaGroup>, Error> {
         let initial_members = (!self.config.join).then(|| initial_meta_members(self.config));
-        let (store, replica, applied) = self.replica(0, peer_of(self.config.node), initial_members.as_ref())?;
+        let (store, mut replica, applied) = self.replica(0, peer_of(self.config.node), initial_members.as_ref())?;
+        // Every node acts on its own copy of the objects.
+        replica.broadcast_commits();
         let machine = MetaMachine::load(store.records()?.into_iter())?;
         let bootstrap = (!self.config.join).then(|| bootstrap(self.config));
         let core = Core::new(replica, Objects::new(machine), applied, self.election_ms());

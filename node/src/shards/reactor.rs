@@ -11,6 +11,7 @@ use crate::shards::group::{AnyGroup, Context, each_kind};
 use crate::shards::log_writer::LogWriter;
 use crate::shards::mailbox::{MESSAGES, Mailbox, Task};
 use crate::shards::maintenance::Maintenance;
+use crate::shards::moves::Moves;
 use crate::shards::outbound::Outbound;
 use crate::shards::state_writer::StateWriter;
 use crate::shards::ticks::{Alarm, Ticks};
@@ -49,6 +50,7 @@ pub struct Reactor {
     pub data: PathBuf,
     /// Flushes, log truncation and leadership transfers.
     pub maintenance: Maintenance,
+    pub moves: Moves,
     pub clock: Clock,
     pub ticks: Ticks,
     /// Version of the objects from which the groups' policy was derived.
@@ -87,6 +89,9 @@ impl Reactor {
                 load = self.load(std::mem::take(&mut worked_us));
                 self.tick(now, &mut dirty)?;
             }
+            if now >= self.moves.due_ms() {
+                self.moves.advance(&mut self.groups, &self.node_state, now, &mut dirty)?;
+            }
             if self.due.values().any(|due| *due <= now) {
                 dirty.extend(self.due.extract_if(.., |_, due| *due <= now).map(|(shard, _)| shard));
             }
@@ -108,7 +113,7 @@ impl Reactor {
 
     /// Sleeps until there is work. The other tasks of this thread run in any case.
     async fn pause(&mut self, bell: &Bell, alarm: &mut Alarm, load: Load) {
-        let wake_ms = self.due.values().copied().fold(self.ticks.wake_ms(), u64::min);
+        let wake_ms = self.due.values().copied().fold(self.ticks.wake_ms().min(self.moves.due_ms()), u64::min);
         let has_slept = self.unfinished.is_empty() && !bell.has_news() && alarm.sleep(wake_ms, bell).await;
         // Under load, more requests and messages then share the next turn.
         let yields = match load {
@@ -231,12 +236,15 @@ impl Reactor {
                     each_kind!(group, group => group.retire(peer));
                 }
             }
+            Task::TableChanged => self.moves.hurry(now),
             Task::TableRead { shard, term } => {
+                self.moves.hurry(now);
                 if let Some(group) = self.groups.get_mut(&shard) {
                     each_kind!(group, group => group.raft.table_read(term));
                 }
             }
             Task::Transfer { shard, peer, progress } => {
+                self.moves.hurry(now);
                 if let Some(group) = self.groups.get_mut(&shard) {
                     each_kind!(group, group => group.raft.transfer_progress(peer, progress, now));
                 }

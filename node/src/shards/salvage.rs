@@ -12,6 +12,7 @@ use crate::store::folders::replica_dir;
 use crate::store::folders::{discard_state, snapshot_dir};
 use crate::store::{DamagedReplicas, StateStore};
 use moso_shard::ConfState;
+use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -20,14 +21,14 @@ const REPLICA: &str = "replica";
 
 pub struct Salvage<'a> {
     opener: Opener<'a>,
-    damaged: DamagedReplicas,
+    damaged: Mutex<DamagedReplicas>,
 }
 
 impl<'a> Salvage<'a> {
     /// # Errors
     /// `Folder` if the list of damaged replicas is damaged; `NewerFormat`.
     pub fn new(opener: Opener<'a>) -> Result<Self> {
-        Ok(Salvage { damaged: DamagedReplicas::load(opener.data)?, opener })
+        Ok(Salvage { damaged: Mutex::new(DamagedReplicas::load(opener.data)?), opener })
     }
 
     /// Opens a replica. `initial_members`: members of the shard if it is being created. `None`: the replica's state is
@@ -36,12 +37,12 @@ impl<'a> Salvage<'a> {
     /// # Errors
     /// `Folder` if the log lost what the replica promised, and all other errors that prevent the node's start.
     pub fn open(
-        &mut self,
+        &self,
         shard: u16,
         peer: u64,
         initial_members: Option<&ConfState>,
     ) -> Result<Option<(Arc<StateStore>, Group<JobShard>)>> {
-        if self.damaged.contains(shard, peer) {
+        if self.damaged.lock().contains(shard, peer) {
             let stand_in = self.stand_in(shard, peer);
             discard_state(&stand_in).map_err(|error| Error::io(format!("removing {}", stand_in.display()), error))?;
             if self.has_restored_snapshot(shard, peer)? {
@@ -50,7 +51,7 @@ impl<'a> Salvage<'a> {
                     opened => return opened.map(Some),
                 }
             }
-            self.damaged.move_aside(shard, peer)?;
+            self.damaged.lock().move_aside(shard, peer)?;
             tracing::error!(shard, "the local replica was set aside as damaged: it must be replaced by a new one");
             return Ok(None);
         }
@@ -62,7 +63,7 @@ impl<'a> Salvage<'a> {
                     shard, %error, folder = %replica_dir(self.opener.data, shard, peer).display(),
                     "the replica's state is damaged: starting without it; it must be replaced with a new one"
                 );
-                self.damaged.set_aside(shard, peer, &error)?;
+                self.damaged.lock().set_aside(shard, peer, &error)?;
                 Ok(None)
             }
             Err(error) => Err(error),

@@ -79,6 +79,13 @@ impl SharedRocks {
         Ok(SharedRocks { database, scanned, looked_up, filed, memtables })
     }
 
+    /// Changes the number of flush threads of the process. A stopping node has no requests to leave the cores to.
+    pub fn set_flush_threads(threads: usize) {
+        if let Ok(mut env) = Env::new() {
+            env.set_high_priority_background_threads(threads as i32);
+        }
+    }
+
     /// Memory of all stores' memtables, bytes.
     pub fn memtable_bytes(&self) -> usize {
         self.memtables.get_usage()
@@ -153,6 +160,8 @@ pub(super) fn base_options(env: &Env) -> Options {
     options.set_keep_log_file_num(2);
     options.set_max_log_file_size(MIB);
     options.set_stats_dump_period_sec(0);
+    // By default, opening an instance starts 15 threads for each column family.
+    options.set_max_file_opening_threads(1);
     // By default even an unused shard would take 4 MiB of the disk for this file.
     options.set_manifest_preallocation_size(64 << 10);
     never_stall(&mut options);

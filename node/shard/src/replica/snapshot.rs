@@ -4,7 +4,7 @@ use super::Replica;
 use crate::error::{Error, Result};
 use crate::output::{Output, Position};
 use crate::snapshots::position;
-use raft::eraftpb::{ConfState, Message, Snapshot};
+use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 use raft::{ProgressState, SnapshotStatus, StateRole};
 use std::collections::BTreeSet;
 
@@ -33,6 +33,21 @@ impl Replica {
     pub fn stage_snapshot(&mut self, peer: u64, at: Position, members: ConfState) {
         if self.raw.raft.state == StateRole::Leader {
             self.raw.mut_store().snapshots.stage(peer, at, members);
+        }
+    }
+
+    /// Sends an extra heartbeat to the learners that have nothing yet, if this replica leads. Raft requests a snapshot,
+    /// and sends its snapshot message, only after a reply from the learner.
+    pub fn probe_joining(&mut self) {
+        if !self.leads() {
+            return;
+        }
+        for to in self.conf_state().learners {
+            if self.raw.raft.prs().get(to).is_some_and(|p| p.matched == 0 && p.state == ProgressState::Probe) {
+                let mut message = Message { from: self.peer(), to, term: self.term(), ..Message::default() };
+                message.set_msg_type(MessageType::MsgHeartbeat);
+                self.raw.raft.msgs.push(message);
+            }
         }
     }
 

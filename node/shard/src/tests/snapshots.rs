@@ -76,6 +76,27 @@ fn a_crash_before_the_log_was_begun_anew_leaves_the_old_replica() {
 }
 
 #[test]
+fn a_probed_replica_joins_without_a_tick() {
+    let mut cluster = Cluster::led_by_1();
+    let wanted = members(&[1, 2, 4], &[]);
+    let step = |cluster: &mut Cluster| {
+        let step = cluster.replica(1).reconcile(&wanted);
+        cluster.replica(1).probe_joining();
+        cluster.settle();
+        step
+    };
+    // The leader's first append is lost, because the replica does not exist yet.
+    assert!(matches!(step(&mut cluster), Some(Step::Change(_))));
+    cluster.cut_log(1);
+    cluster.nodes.insert(4, open(config(4), Disk::default()).unwrap());
+    step(&mut cluster);
+    assert_eq!(cluster.replica(1).take_snapshots_wanted().into_iter().collect::<Vec<_>>(), [4]);
+    cluster.send_snapshot(1, 4);
+    assert!((0..8).any(|_| step(&mut cluster) == Some(Step::Done)));
+    assert!(!cluster.replica(4).is_joining());
+}
+
+#[test]
 fn a_replica_that_joins_gets_a_snapshot_then_a_vote() {
     let mut cluster = Cluster::led_by_1();
     cluster.propose(1, "a");

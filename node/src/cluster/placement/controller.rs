@@ -94,20 +94,27 @@ impl Controller {
         let steady_at = |node: &u32| self.steady_at.get(node).copied().filter(|_| !up.contains(node));
         self.steady_at =
             view.nodes().keys().map(|node| (*node, steady_at(node).unwrap_or_else(Instant::now))).collect();
-        let mut statuses: Vec<_> = node_state.led_here().map(|slot| **slot.status.load()).collect();
-        for report in node_state.hints.load().values() {
-            statuses.extend(report.load().shards.iter().map(|hint| hint.status));
-        }
         let outlook = node_state.outlook.load();
         Facts {
             health: Health { up, ..outlook.health.clone() },
             absent: self.steady_at.iter().filter(|(_, at)| at.elapsed() >= ABSENT_MAX).map(|(node, _)| *node).collect(),
             joining: outlook.joining.clone(),
-            settled: statuses
-                .iter()
-                .filter(|status| status.settled >= table_version)
-                .map(|status| status.shard)
-                .collect(),
+            settled: settled(node_state, table_version),
         }
     }
+}
+
+/// Whether a move in the table is reported to be complete.
+pub fn has_settled(node_state: &NodeState, view: &MetaView) -> bool {
+    let shards = view.shards_version().map(|version| settled(node_state, version)).unwrap_or_default();
+    view.shards().changing().any(|shard| shards.contains(&shard))
+}
+
+/// The shards whose leaders have established the members in this version of the table.
+fn settled(node_state: &NodeState, table_version: u64) -> BTreeSet<u16> {
+    let mut statuses: Vec<_> = node_state.led_here().map(|slot| **slot.status.load()).collect();
+    for report in node_state.hints.load().values() {
+        statuses.extend(report.load().shards.iter().map(|hint| hint.status));
+    }
+    statuses.iter().filter(|status| status.settled >= table_version).map(|status| status.shard).collect()
 }

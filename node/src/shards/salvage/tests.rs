@@ -15,7 +15,7 @@ fn start(data: &Path) -> Result<(Option<u64>, Vec<u16>), Error> {
     let config = Config { node: 1, cluster: "grid".into(), ..Config::default() };
     let shared = SharedRocks::new(&SharedOptions::default())?;
     let log = Arc::new(SegmentLog::open(&log_dir(data), &LogOptions::default())?);
-    let mut salvage = Salvage::new(Opener { config: &config, data, shared: &shared, log: &log })?;
+    let salvage = Salvage::new(Opener { config: &config, data, shared: &shared, log: &log })?;
     let opened = salvage.open(1, peer_of(1), None)?;
     let applied = opened.map(|(store, _group)| store.applied().map_or(0, |(applied, _)| applied.index));
     Ok((applied, if applied.is_none() { vec![1] } else { vec![] }))

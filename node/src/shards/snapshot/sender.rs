@@ -26,8 +26,10 @@ use tokio::time::Instant;
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for the reply after the last chunk: the follower reads every record and loads the machine.
 const DONE_TIMEOUT: Duration = Duration::from_secs(900);
-/// Pause before a snapshot is offered again.
-const PAUSE: Duration = Duration::from_millis(500);
+/// First pause before a snapshot is offered again. It is short, because the receiver may be busy with a small one.
+const PAUSE_MIN: Duration = Duration::from_millis(20);
+/// The pause doubles up to this.
+const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// A snapshot without progress for this long is given up. Raft requests another one if needed.
 const STUCK: Duration = Duration::from_secs(60);
 
@@ -135,7 +137,7 @@ impl Sender {
             files: checkpoint.files.clone(),
         };
         let mut transfer = Transfer { sender: self, shard, offer: &offer, checkpoint: &checkpoint, sent: 0 };
-        let (mut best, mut since) = (0, Instant::now());
+        let (mut best, mut since, mut pause) = (0, Instant::now(), PAUSE_MIN);
         loop {
             let error = match transfer.attempt().await {
                 Ok(()) => break,
@@ -156,7 +158,8 @@ impl Sender {
             if since.elapsed() > patience || !is_passing(&error) {
                 return Err(Error::Read { what: "a snapshot's receiver", reason: reason(&error) });
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(pause).await;
+            pause = (pause * 2).min(PAUSE_MAX);
         }
         let at = Position { index: offer.index, term: offer.term };
         Ok((at, checkpoint.members, offer.bytes()))
