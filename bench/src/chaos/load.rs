@@ -1,6 +1,7 @@
 //! State shared by submitters, workers and the run.
 
 use super::history::{History, SubmissionId};
+use super::waiting::{self, Waiting, body};
 use crate::harness::cluster::namespace::LABEL;
 use moso_client::v1::{JobSpec, RetryPolicy, TaskSpec};
 use moso_client::{Client, Submission};
@@ -58,6 +59,7 @@ pub(super) struct Load {
     pub operations: Mutex<Operations>,
     /// The session of each worker, by its name.
     pub sessions: Mutex<HashMap<String, u64>>,
+    pub waiting: Waiting,
     pub queue: String,
     /// Submitters pause while this many jobs are ready.
     pub backlog: u64,
@@ -79,6 +81,7 @@ impl Load {
     ) -> Load {
         Load {
             sessions: Mutex::default(),
+            waiting: Waiting::default(),
             client,
             workers,
             history,
@@ -112,7 +115,8 @@ impl Load {
         while self.phase() < Phase::Over {
             let asked_ns = self.history.now_ns();
             if let Ok(cluster) = self.client.cluster().await {
-                self.ready.store(cluster.shards.iter().map(|shard| shard.ready).sum(), Relaxed);
+                let queues = cluster.queues.iter().filter(|queue| queue.queue != waiting::QUEUE);
+                self.ready.store(queues.map(|queue| queue.ready).sum(), Relaxed);
                 self.ready_ns.store(asked_ns, Relaxed);
             }
             tokio::time::sleep(READY_POLL).await;
@@ -142,11 +146,7 @@ impl Load {
     /// The task's name and the jobs' bodies contain the submission's id.
     pub fn draw_submission(&self, rng: &mut StdRng) -> (Submission, u32) {
         let id = self.client.submission_id();
-        let body = |rng: &mut StdRng| {
-            let mut body = id.to_vec();
-            body.resize(id.len() + rng.random_range(0..=BODY_MAX), b'.');
-            body
-        };
+        let body = |position: u32| body::make(id, position, 0..=BODY_MAX);
         let jobs = rng.random_range(1..=TASK_JOBS_MAX);
         let is_array = rng.random_bool(0.3);
         let task = TaskSpec {
@@ -157,14 +157,14 @@ impl Load {
             label: LABEL.to_owned(),
             body_type: "chaos".to_owned(),
             retry: Some(endless()),
-            body: if is_array { body(rng).into() } else { Default::default() },
+            body: if is_array { body(body::SHARED).into() } else { Default::default() },
             ..TaskSpec::default()
         };
         let submission = Submission::new(task).with_id(id);
         let submission = match is_array {
             true => submission.array(jobs),
             false => {
-                let spec = |_| JobSpec { body: body(rng).into(), ..JobSpec::default() };
+                let spec = |position| JobSpec { body: body(position).into(), ..JobSpec::default() };
                 let mut specs: Vec<JobSpec> = (0..jobs).map(spec).collect();
                 if let [_, .., last] = &mut specs[..]
                     && rng.random_bool(WAITS)
@@ -182,7 +182,10 @@ pub(super) fn endless() -> RetryPolicy {
     RetryPolicy { max_attempts: ATTEMPTS, ..RetryPolicy::default() }
 }
 
-/// The submission named by a job's body.
-pub(super) fn submission_of(body: &[u8]) -> Option<SubmissionId> {
-    Some(SubmissionId(body.get(..16)?.try_into().ok()?))
+/// The submission named by a job's body, if the body is intact.
+pub(super) fn submission_of(leased: &[u8], index: u32) -> Option<SubmissionId> {
+    [index, body::SHARED]
+        .into_iter()
+        .find_map(|position| body::verified(leased, position, 0..=BODY_MAX))
+        .map(SubmissionId)
 }

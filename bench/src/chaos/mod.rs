@@ -8,6 +8,7 @@
 //! | `health` | whether `moso doctor` is right, and the cluster is whole |
 //! | `load`, `submitter`, `worker` | its clients |
 //! | `typed` | clients that use the typed API |
+//! | `waiting` | jobs that wait for a long time, and the check of bodies |
 //! | `chains` | tasks with steps, their workers, and their checks |
 //! | `history`, `checker` | what the clients did and were told, and whether it is consistent |
 //! | `usage` | whether the cluster's history has the CPU time that workers reported |
@@ -30,6 +31,7 @@ mod sweep;
 mod tools;
 mod typed;
 mod usage;
+mod waiting;
 mod worker;
 
 use crate::args::{Chaos, Common, FaultKind};
@@ -137,6 +139,7 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
     let access = Access::worker(&site.cluster)?;
     let typed_workers = try_join_all((0..typed::WORKERS).map(|_| access.client())).await?;
     let mut crowd = Crowd::start(args, &load, Arc::new(chains), typed_workers, common.seed);
+    crowd.workers.spawn(waiting::work(load.clone(), access.client().await?));
     let began = Instant::now();
     disturb(args, &kinds, &mut site, &load, &mut rng, &mut report.calm).await?;
     (report.seconds, report.zone_failovers_ms) = (began.elapsed().as_secs_f64(), site.failovers_ms.clone());
@@ -169,7 +172,7 @@ async fn operator(args: &Chaos, site: &Site) -> Result<Client> {
 async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<(Load, Vec<Proxy>)> {
     let queue = Queue { lease_ttl_ms: LEASE_MS, heartbeat_ms: HEARTBEAT_MS, ..Queue::default() };
     let operator = operator(args, site).await?;
-    for name in [QUEUE, typed::QUEUE] {
+    for name in [QUEUE, typed::QUEUE, waiting::QUEUE] {
         operator.put_object(object_kind::QUEUE, name, &queue, None).await.context("cannot configure the queue")?;
     }
     let options = ClientOptions { call_deadline: CALL_DEADLINE, ..client_options(RETRY_BUDGET) };
@@ -214,6 +217,7 @@ impl Crowd {
         for client in typed_workers {
             workers.spawn(typed::work(load.clone(), client, seeds.random()));
         }
+        submitters.spawn(waiting::produce(load.clone(), seeds.random()));
         Crowd { submitters, workers, chains }
     }
 }

@@ -2,11 +2,13 @@
 //! replica, sends that back, and is removed. Each crash is tried as a kill and as a power loss.
 
 use super::power::{self, Power};
+use super::waiting::Waiting;
 use crate::harness::cluster::access::{operator_command, program, timed};
 use crate::harness::load::task;
+use crate::harness::workers::worker::labelled_worker;
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt as _, stream};
-use moso_client::{Client, Submission};
+use moso_client::{Client, Job, JobOutcome};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
 use moso_proto::object::{Queue, Setting, kind};
 use rand::SeedableRng as _;
@@ -20,7 +22,15 @@ use tokio::process::Command;
 const VICTIM: u32 = 2;
 /// Most of a trial is waiting.
 const TRIALS_AT_ONCE: usize = 8;
-const BODY: &str = "survives";
+/// The queues of the jobs that end on the node that accepted them, and of those that wait until the trial ends.
+const SOON: &str = "soon";
+const LATER: &str = "later";
+/// Tasks submitted to each node: more entries than a log always keeps, and several of its smallest segments.
+const TASKS: u32 = 400;
+/// One task in this many waits until the trial ends, so that old segments are left nearly empty.
+const LATER_EVERY: u32 = 16;
+/// Jobs that end sooner than this may never be stored.
+const STORED_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 struct Crash {
@@ -73,27 +83,26 @@ async fn trial(power: Arc<Power>, (step, loses_power): (u32, bool)) -> Result<bo
     let scratch = tempfile::tempdir()?;
     let dir = scratch.path().canonicalize()?;
     let hooks = Arc::new(Crash { power, data: dir.join(format!("node-{VICTIM}")), step: step.into() });
-    let options = LocalOptions { nodes: 1, shards: 1, data: Some(dir), hooks, ..LocalOptions::default() };
+    let env =
+        ["MOSO_NODE_LOG_SEGMENT_MIB", "MOSO_NODE_LOG_KEEP_MIB"].map(|name| (name.to_owned(), "1".to_owned())).to_vec();
+    let options = LocalOptions { nodes: 1, shards: 1, data: Some(dir), hooks, env, ..LocalOptions::default() };
     let mut cluster = LocalCluster::start(options).await?;
     let client = Client::connect(cluster.addrs()).await?;
     client.put_object(kind::SETTING, moso_proto::setting::REBALANCE.name, &Setting { value: 0 }, None).await?;
-    client.put_object(kind::QUEUE, "Q", &Queue::default(), None).await?;
-    let submit = async || anyhow::Ok(client.submit(Submission::new(task("Q")).job(BODY)).await?.first_job_id);
+    let queue = Queue { lease_ttl_ms: super::LEASE_MS, heartbeat_ms: super::HEARTBEAT_MS, ..Queue::default() };
+    for name in [SOON, LATER] {
+        client.put_object(kind::QUEUE, name, &queue, None).await?;
+    }
+    let later = Waiting::default();
+    fill_log(&client, &later).await?;
     let (mut there, mut back) = (operator_command(&cluster)?, operator_command(&cluster)?);
     cluster.add_node()?;
     client.put_object(kind::NODE, &VICTIM.to_string(), &cluster.object(VICTIM)?, None).await?;
     let steps = async {
-        let before = submit().await?;
         timed(there.args("cluster move 1 --from 1 --to 2".split(' '))).await?;
-        let between = submit().await?;
+        fill_log(&client, &later).await?;
         timed(back.args(["cluster", "remove-node", "2"])).await?;
-        for job in [before, between] {
-            ensure!(
-                client.job_with_body(job).await?.body == BODY,
-                "the body of job {job} differs from the one submitted"
-            );
-        }
-        Ok(())
+        run_jobs(&client, LATER, &later).await
     };
     let mut has_crashed = false;
     let restart = async {
@@ -118,4 +127,30 @@ async fn trial(power: Arc<Power>, (step, loses_power): (u32, bool)) -> Result<bo
     cluster.stop_node(1).await?;
     timed(Command::new(program("moso-node")?).arg("verify").arg(cluster.data(1))).await?;
     Ok(has_crashed)
+}
+
+/// Submits enough jobs for the log to be truncated, and finishes most of them once they are stored.
+async fn fill_log(client: &Client, later: &Waiting) -> Result<()> {
+    let soon = Waiting::default();
+    for number in 0..TASKS {
+        let (jobs, queue) = if number.is_multiple_of(LATER_EVERY) { (later, LATER) } else { (&soon, SOON) };
+        jobs.submit(client, task(queue)).await?;
+    }
+    tokio::time::sleep(STORED_AFTER).await;
+    run_jobs(client, SOON, &soon).await
+}
+
+/// Finishes the jobs of a queue, and checks their bodies.
+async fn run_jobs(client: &Client, queue: &str, jobs: &Waiting) -> Result<()> {
+    let worker = labelled_worker(client).queue(queue).slots(100);
+    let handle = worker.handle();
+    let finish = |job: Job| {
+        jobs.on_lease(&job);
+        if jobs.left() == 0 {
+            handle.drain();
+        }
+        std::future::ready(JobOutcome::finished())
+    };
+    worker.run(finish).await?;
+    jobs.check()
 }

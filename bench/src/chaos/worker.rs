@@ -189,8 +189,8 @@ impl Work for Worker {
                 attempt: lease.attempt,
                 task: lease.task_id,
                 index: lease.index,
-                // The checker finds a body without an id to be another submission's.
-                submission: submission_of(&lease.body).unwrap_or(SubmissionId([0; 16])),
+                // The checker finds a damaged body to be another submission's.
+                submission: submission_of(&lease.body, lease.index).unwrap_or(SubmissionId([0; 16])),
                 ttl_ms: lease.ttl_ms,
             });
             // While a result of an earlier attempt is under way, its reply would not say which attempt it is for: this

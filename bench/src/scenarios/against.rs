@@ -51,7 +51,7 @@ pub async fn run(common: &Common, args: &Against) -> Result<bool> {
     for target in targets {
         target.close(false).await?;
     }
-    let found = compare(&rounds?, 2 * args.load.jobs);
+    let found = compare(&rounds?, 2 * args.load.total_jobs());
     println!(
         "CPU of all nodes for a job: {:.1} µs against {:.1} µs, {:.3} ± {:.3} times as much",
         found.this_cpu_us_per_job, found.other_cpu_us_per_job, found.ratio, found.ratio_error
@@ -82,7 +82,7 @@ async fn measure(common: &Common, args: &Against, targets: &[Target; 2]) -> Resu
             }
             let (balance, ended) = (run.ledger.balance(), run.ledger.ended.get());
             ensure!(
-                ended == u64::from(load.jobs) && balance.problems().count() == 0,
+                ended == u64::from(load.total_jobs()) && balance.problems().count() == 0,
                 "not every job ended exactly once: {balance:?}"
             );
         }

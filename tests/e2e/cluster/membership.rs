@@ -1,14 +1,15 @@
 //! Nodes join and leave, and replicas move, under load. Nothing acknowledged is lost, and every job ends exactly once.
 
 use crate::common::load::Load;
-use crate::common::{Cluster, ReservedPort, eventually, http, set_level, until};
+use crate::common::{Cluster, ReservedPort, eventually, http, set_level, task, until};
 use moso_client::proto::level::LEVEL;
 use moso_client::proto::object::{Node, Setting, ShardTable, kind};
 use moso_client::proto::shards::node_of;
 use moso_client::v1::AuditRequest;
-use moso_client::{Client, Code};
+use moso_client::{Client, Code, Job, JobOutcome, Submission, Worker};
 use moso_local::LocalOptions;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Mutex;
 
 /// Jobs that run between two changes.
 const JOBS: u64 = 300;
@@ -196,6 +197,28 @@ async fn a_node_that_was_away_for_long_gets_snapshots() {
     load.finish(&mut cluster).await;
 }
 
+/// Submits jobs with distinct bodies of several KiB to a queue without workers. Returns the bodies by job.
+async fn leave_waiting(cluster: &Cluster, stage: u32) -> BTreeMap<u64, Vec<u8>> {
+    let bodies: Vec<_> = (0..20).map(|job| format!("{stage}/{job} ").repeat(1_000).into_bytes()).collect();
+    let submission = bodies.iter().fold(Submission::new(task("waiting")), |all, body| all.job(body.clone()));
+    let first = cluster.client.submit(submission).await.unwrap().first_job_id;
+    (first..).zip(bodies).collect()
+}
+
+/// Runs the jobs of [`leave_waiting`], and checks their bodies.
+async fn run_waiting(cluster: &Cluster, bodies: BTreeMap<u64, Vec<u8>>) {
+    let leased = Mutex::new(BTreeMap::new());
+    let working = Worker::new(&cluster.client).queue("waiting").slots(bodies.len()).run(|job: Job| {
+        leased.lock().unwrap().insert(job.id, job.body.to_vec());
+        std::future::ready(JobOutcome::finished())
+    });
+    tokio::select! {
+        ended = working => panic!("the worker ended: {ended:?}"),
+        () = until("the waiting jobs run", async || leased.lock().unwrap().len() == bodies.len()) => {}
+    }
+    assert!(*leased.lock().unwrap() == bodies, "a leased body differs from the one submitted");
+}
+
 async fn level(cluster: &Cluster) -> u32 {
     cluster.client.cluster().await.unwrap().feature_level
 }
@@ -208,13 +231,25 @@ async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
     // With the default options.
     cluster.client = Client::connect(cluster.nodes.addrs()).await.unwrap();
     let load = Load::start(&cluster).await;
+    cluster.queue("waiting").await;
+    let mut waiting = BTreeMap::new();
     for node in 1..=3 {
+        waiting.extend(leave_waiting(&cluster, node).await);
         load.progress(JOBS).await;
         assert_eq!(level(&cluster).await, old_level, "node {node} does not know more yet");
         cluster.upgrade(node).await;
     }
     until("the cluster raises its level", async || level(&cluster).await == LEVEL).await;
+    waiting.extend(leave_waiting(&cluster, 4).await);
     load.progress(JOBS).await;
+    if std::env::var_os("MOSO_RELEASED").is_some() {
+        // After another restart, the bodies of both versions have to come from disk.
+        for node in 1..=3 {
+            cluster.upgrade(node).await;
+            load.progress(JOBS).await;
+        }
+    }
+    run_waiting(&cluster, waiting).await;
 
     let lowered = cluster.client.put_object(kind::SETTING, "feature_level", &Setting { value: 1 }, None).await;
     assert!(lowered.unwrap_err().to_string().contains("feature level is raised automatically"));
