@@ -3,12 +3,14 @@
 
 mod check;
 mod keys;
+mod machine;
 
 #[cfg(test)]
 mod tests;
 
 use crate::model::error::{Error, Result};
 use clap::Args;
+use machine::Machine;
 use moso_proto::level;
 use moso_rucio::{Rucio, Settings};
 use serde::{Deserialize, Serialize};
@@ -161,11 +163,15 @@ pub struct Config {
     pub log_segment_mib: usize,
     /// Memtable of one shard's archive, MiB. The others follow from it.
     pub state_write_buffer_mib: usize,
-    /// Memtables of all shards, MiB.
+    /// Memtables of all shards, MiB. The default grows with the machine.
     pub state_memory_mib: usize,
-    /// Cache of blocks read from the states, MiB.
+    /// Cache of blocks read from the states, MiB. The default grows with the machine.
     pub block_cache_mib: usize,
-    /// Log kept for lagging replicas of each shard, MiB. A replica that lacks more gets a snapshot.
+    /// Threads for RocksDB's compactions. Default: a quarter of the cores, 1 to 16.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compaction_threads: Option<u16>,
+    /// Log kept for lagging replicas of each shard, MiB. A replica that lacks more gets a snapshot. The limit
+    /// for all shards together follows from it.
     pub log_keep_mib: u64,
     /// Rate limit of each snapshot of a shard to another node or into a backup, MiB/s.
     pub snapshot_mib_per_s: u64,
@@ -190,7 +196,8 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let machine = Machine::get();
+        let cores = machine.cores;
         Config {
             cluster: String::new(),
             node: 0,
@@ -227,8 +234,9 @@ impl Default for Config {
             heartbeat_ticks: 3,
             log_segment_mib: 16,
             state_write_buffer_mib: 16,
-            state_memory_mib: 192,
-            block_cache_mib: 64,
+            state_memory_mib: 192 * machine.cache_factor(),
+            block_cache_mib: 64 * machine.cache_factor(),
+            compaction_threads: None,
             log_keep_mib: 96,
             snapshot_mib_per_s: 100,
             join: false,
@@ -319,6 +327,16 @@ impl Config {
     /// The configuration as a TOML file.
     pub fn to_toml(&self) -> String {
         toml::to_string(self).expect("numbers, strings and tables are TOML")
+    }
+
+    /// The number of threads for compactions, as configured or as suits the machine.
+    pub fn compaction_threads(&self) -> u16 {
+        self.compaction_threads.unwrap_or_else(|| Machine::get().compaction_threads())
+    }
+
+    /// The number of threads for flushes. They write each record once, so fewer are needed than for compactions.
+    pub fn flush_threads(&self) -> u16 {
+        self.compaction_threads().div_ceil(2)
     }
 
     /// This node's entry in `members`.

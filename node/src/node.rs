@@ -178,6 +178,7 @@ pub async fn run(
         // The node now ends with that error, which says more than the name of this task.
         std::future::pending().await
     });
+    background::start_compaction(&mut tasks, &router.node_state);
     background::start_duties(&mut tasks, &config, &router);
     tasks.restarting("worker rebalancing", &info, rebalance::run);
     background::start_audit(&mut tasks, &router, &guard, audited);
@@ -260,8 +261,9 @@ fn start_threads(
     let persisted = move |shard, number| replicas[reactor_of(shard, replicas.len())].persisted(shard, number);
     let (writer, writer_thread) =
         LogWriter::start(log.clone(), outbound.clone(), persisted, node_state.disk.clone(), clock).map_err(threads)?;
-    let (flusher, flusher_thread) = Flusher::start(mailboxes.clone(), node_state.disk.clone()).map_err(threads)?;
-    let mut started = vec![flusher_thread, writer_thread];
+    let (flusher, mut started) =
+        Flusher::start(mailboxes.clone(), node_state.disk.clone(), config.flush_threads().into()).map_err(threads)?;
+    started.push(writer_thread);
     let mut per_reactor: Vec<BTreeMap<u16, AnyGroup>> = mailboxes.iter().map(|_| BTreeMap::new()).collect();
     for group in groups {
         per_reactor[reactor_of(group.shard(), mailboxes.len())].insert(group.shard(), group);
@@ -320,6 +322,8 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
         block_cache_bytes: config.block_cache_mib * MIB,
         memtable_bytes: config.state_memory_mib * MIB,
         write_buffer_bytes: config.state_write_buffer_mib * MIB,
+        flush_threads: config.flush_threads(),
+        compaction_threads: config.compaction_threads(),
         ..SharedOptions::default()
     })?);
     let mailboxes: Vec<Arc<Mailbox>> = (0..config.reactors.max(1)).map(|_| Arc::default()).collect();

@@ -33,6 +33,7 @@ const NUMBERS: &[Number] = &[
     number("state_write_buffer_mib", 1, 256, "MiB"),
     number("state_memory_mib", 8, 1 << 20, "MiB"),
     number("block_cache_mib", 1, 1 << 20, "MiB"),
+    number("compaction_threads", 1, 64, "threads"),
     number("log_keep_mib", 1, 1 << 20, "MiB"),
     number("scrub_s", 0, 365 * 86_400, "s"),
     number("snapshot_mib_per_s", 1, 100_000, "MiB/s"),

@@ -65,6 +65,12 @@ fn a_short_file_is_enough() {
 }
 
 #[test]
+fn explicit_sizes_win_over_those_of_the_machine() {
+    let config = read(&format!("compaction_threads = 5\nblock_cache_mib = 7\n{GOOD}"), &[], &[]).unwrap();
+    assert_eq!((config.compaction_threads(), config.flush_threads(), config.block_cache_mib), (5, 3, 7));
+}
+
+#[test]
 fn what_is_printed_reads_as_the_same() {
     let config = read(GOOD, &[], &[]).unwrap();
     assert_eq!(read(&config.to_toml(), &[], &[]).unwrap(), config);

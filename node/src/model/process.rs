@@ -11,6 +11,11 @@ pub fn rss_bytes() -> u64 {
     figure("/proc/self/status", "VmRSS:") * 1024
 }
 
+/// The machine's physical memory, bytes.
+pub fn physical_memory_bytes() -> u64 {
+    figure("/proc/meminfo", "MemTotal:") * 1024
+}
+
 /// CPU time of all threads, user and system, µs.
 pub fn cpu_us() -> u64 {
     cpu_us_of(UsageWho::RUSAGE_SELF)

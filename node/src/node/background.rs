@@ -4,8 +4,10 @@ use crate::cluster::router::Router;
 use crate::cluster::{exclusions, hints, messages, successors, usage, workflows};
 use crate::config::Config;
 use crate::net::tls;
+use crate::node_state::NodeState;
 use crate::open_files;
 use crate::serve::identity::{Guard, Security, audit};
+use crate::shards::maintenance::compaction;
 use crate::supervisor::{Supervisor, propagate_panic};
 use metrics_exporter_prometheus::PrometheusHandle;
 use moso_queue::meta::AuditEvent;
@@ -27,6 +29,12 @@ pub fn start_duties(tasks: &mut Supervisor, config: &Config, router: &Arc<Router
     tasks.restarting("shard health", router, crate::cluster::outlook::run);
     tasks.restarting("exclusions", router, exclusions::run);
     tasks.restarting("past usage", router, usage::run);
+}
+
+/// Starts the tasks that keep the replicas' files from piling up.
+pub fn start_compaction(tasks: &mut Supervisor, node_state: &Arc<NodeState>) {
+    tasks.restarting("compaction monitor", node_state, compaction::watch);
+    tasks.restarting("space reclamation", node_state, compaction::reclaim);
 }
 
 /// Starts the tasks that record who did what, and who was rejected.

@@ -104,8 +104,8 @@ impl LocalShards {
         fault
     }
 
-    /// Refuses commands too large for a log entry, and submissions while the disk is nearly full. Results and leases
-    /// are still accepted then, so that running jobs can end.
+    /// Refuses commands too large for a log entry, and submissions while the disk is nearly full or compaction is
+    /// behind. Results and leases are still accepted then, so that running jobs can end.
     fn admit(&self, command: &Bytes) -> Result<(), Fault> {
         if command.len() + ENTRY_HEAD_BYTES > ENTRY_BYTES_MAX {
             let bytes = command.len();
@@ -117,8 +117,9 @@ impl LocalShards {
                 ),
             ));
         }
+        let disk = &self.node_state.disk;
         if is_submission(command)
-            && let Some(why) = self.node_state.disk.refusal()
+            && let Some(why) = disk.refusal().or_else(|| disk.compaction.refusal(disk.node()))
         {
             Counters::add(&self.node_state.counters.shed, 1);
             return Err(Fault { retry_after_ms: DISK_RETRY_MS, ..Fault::new(Code::Busy, why) });

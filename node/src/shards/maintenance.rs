@@ -1,6 +1,9 @@
 //! Periodic work of a reactor besides Raft's own: flushing states, truncating the log, sending snapshots to followers,
 //! and returning leaderships to their preferred nodes.
 
+pub mod compaction;
+mod retention;
+
 use crate::model::error::Error;
 use crate::model::limits::KEPT_BYTES_MAX;
 use crate::node_state::NodeState;
@@ -17,19 +20,17 @@ use crossbeam::channel::{Sender, bounded};
 use moso_proto::setting;
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
+use moso_shard::Replica;
 use moso_shard::group::Progress;
 use moso_shard::jobs::Policy;
 use moso_shard::jobs::downtimes::Downtimes;
 use moso_shard::jobs::leases::ExpiryPolicy;
 use moso_shard::jobs::timeouts::TimeoutTable;
-use moso_shard::{Floors, Replica};
-use std::collections::{BTreeMap, VecDeque};
+use retention::{Budget, Retention};
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Log kept for replicas that are receiving a snapshot, as a multiple of what is kept for lagging ones: about as much
-/// as is written in the meantime.
-const SNAPSHOT_KEEP_FACTOR: u64 = 4;
 /// Interval for managing snapshots and reconciling members, ms. A leader whose shard is changing its replicas does that
 /// in every tick, because a move has about eight steps.
 const MAINTAIN_MS: u64 = 500;
@@ -42,10 +43,8 @@ const BALANCE_RETRY_MS: u64 = 500;
 const CAMPAIGN_MS: u64 = 500;
 /// Minimum bytes of log that justify a flush without first writing the latest changes.
 const FLUSH_WORTH_BYTES: u64 = 16 << 20;
-/// A large flush is remembered in parts of at least this size, or the log could only be kept in large steps.
-const FLUSH_PART_BYTES: u64 = 20 << 20;
-/// Maximum flushes remembered. Older ones are merged into the oldest.
-const FLUSHES_MAX: usize = 256;
+/// Interval for truncating the log between flushes, ms. Meanwhile other replicas catch up, and entries get old.
+const TRUNCATE_MS: u64 = 5_000;
 
 struct FlushTask {
     shard: u16,
@@ -58,20 +57,23 @@ struct FlushTask {
     keep_bodies: usize,
 }
 
-/// Flushes states in the background, on one thread for the whole node.
+/// Flushes states in the background, for the whole node.
 #[derive(Clone)]
 pub struct Flusher {
     tasks: Sender<FlushTask>,
+    /// Bytes of log that all groups of the node have applied since it started.
+    applied_bytes: Arc<AtomicU64>,
 }
 
 impl Flusher {
-    /// Starts the thread. It ends when all handles are dropped.
+    /// Starts `threads` threads. They end when all handles are dropped.
     pub fn start(
         mailboxes: Vec<Arc<Mailbox>>,
         disk: Arc<Disk>,
-    ) -> std::io::Result<(Self, std::thread::JoinHandle<()>)> {
+        threads: usize,
+    ) -> std::io::Result<(Self, Vec<std::thread::JoinHandle<()>>)> {
         let (tasks, inbox) = bounded::<FlushTask>(4_096);
-        let thread = std::thread::Builder::new().name("flusher".into()).spawn(move || {
+        let run = move || {
             let _guard = crate::supervisor::EssentialThread("flusher");
             while let Ok(task) = inbox.recv() {
                 task.write.iter().for_each(StateWrite::attempt);
@@ -82,7 +84,10 @@ impl Flusher {
                     task.store.durable_applied()
                 };
                 // The log of a damaged replica is kept until it is rebuilt.
-                match disk.while_full(flush).or_else(|error| if task.store.is_damaged() { Ok(None) } else { Err(error) }) {
+                match disk
+                    .while_full(flush)
+                    .or_else(|error| if task.store.is_damaged() { Ok(None) } else { Err(error) })
+                {
                     // The node will stop. The log still has what was not flushed.
                     Err(error) if error.is_no_space() => {}
                     Ok(applied) => {
@@ -95,8 +100,10 @@ impl Flusher {
                     }
                 }
             }
-        })?;
-        Ok((Flusher { tasks }, thread))
+        };
+        let spawned = (0..threads).map(|_| std::thread::Builder::new().name("flusher".into()).spawn(run.clone()));
+        let threads = spawned.collect::<std::io::Result<Vec<_>>>()?;
+        Ok((Flusher { tasks, applied_bytes: Arc::default() }, threads))
     }
 }
 
@@ -104,43 +111,13 @@ impl Flusher {
 struct GroupMaintenance {
     flushing: bool,
     flushed_ms: u64,
-    /// Bytes of log that the current flush covers.
-    flushing_bytes: u64,
-    /// Durable applied index after each recent flush, and the bytes of log that the flush covered.
-    flushes: VecDeque<(u64, u64)>,
+    /// The applied index that the last flush put on disk; 0: unknown.
+    durable: u64,
+    retention: Retention,
+    truncate_at_ms: u64,
     maintain_at_ms: u64,
     balance_at_ms: u64,
     campaign_at_ms: u64,
-}
-
-impl GroupMaintenance {
-    /// Records a flush. Returns up to where the log may be truncated even if replicas still need it.
-    fn flush_ended(&mut self, durable: u64, keep_bytes: u64) -> Floors {
-        self.flushing = false;
-        let bytes = std::mem::take(&mut self.flushing_bytes);
-        let (from, parts) =
-            (self.flushes.back().map_or(0, |(index, _)| *index).min(durable), (bytes / FLUSH_PART_BYTES).max(1));
-        self.flushes.extend((1..=parts).map(|part| (from + (durable - from) * part / parts, bytes / parts)));
-        while self.flushes.len() > FLUSHES_MAX
-            && let Some((_, bytes)) = self.flushes.pop_front()
-            && let Some(oldest) = self.flushes.front_mut()
-        {
-            oldest.1 += bytes;
-        }
-        Floors { laggards: self.floor(keep_bytes), transfers: self.floor(SNAPSHOT_KEEP_FACTOR * keep_bytes) }
-    }
-
-    /// The lowest flushed index that is followed by at most `most` bytes of log; 0 if the whole log fits.
-    fn floor(&self, most: u64) -> u64 {
-        let mut bytes = 0;
-        for (index, led_to) in self.flushes.iter().rev() {
-            bytes += led_to;
-            if bytes > most {
-                return *index;
-            }
-        }
-        0
-    }
 }
 
 pub struct Maintenance {
@@ -182,7 +159,10 @@ impl Maintenance {
             balance_at_ms: now_ms + BALANCE_MS,
             ..GroupMaintenance::default()
         });
-        if !entry.flushing && K::needs_flush(group, now_ms - entry.flushed_ms, self.keep_bytes) {
+        let budget = Budget::new(self.keep_bytes, node_state.reactors);
+        let position = entry.retention.count(group.raft.unflushed_bytes(), &self.flusher.applied_bytes);
+        let is_overdue = entry.retention.is_flush_overdue(position, budget);
+        if !entry.flushing && (is_overdue || K::needs_flush(group, now_ms - entry.flushed_ms, self.keep_bytes)) {
             // A write soon after the last one would store jobs that are about to end.
             if group.raft.flushable_bytes() < FLUSH_WORTH_BYTES && group.write_state(false)? == Progress::Stalled {
                 return Ok(());
@@ -196,7 +176,7 @@ impl Maintenance {
             };
             if self.flusher.tasks.try_send(task).is_ok() {
                 (entry.flushing, entry.flushed_ms) = (true, now_ms);
-                entry.flushing_bytes = group.raft.begin_flush();
+                entry.retention.flush_begun(group.raft.begin_flush(), position);
                 K::flush_begun(group);
             }
         }
@@ -216,15 +196,33 @@ impl Maintenance {
         {
             entry.campaign_at_ms = now_ms + CAMPAIGN_MS;
         }
+        if group.store().is_damaged() || entry.durable > group.replica().applied_index() {
+            // The state that was flushed is lost, or has been replaced.
+            entry.durable = 0;
+        }
+        if entry.durable > 0 && now_ms >= entry.truncate_at_ms {
+            entry.truncate_at_ms = now_ms + TRUNCATE_MS;
+            self.truncate(group, node_state);
+        }
         Ok(())
     }
 
-    /// Truncates the log after a flush, up to where every replica has it on disk. Replicas that lag too far behind are
-    /// not waited for: they get a snapshot.
+    /// Called when a flush has put the state on disk up to the index `durable`.
     pub fn flushed<K: Kind>(&mut self, group: &mut Group<K>, node_state: &NodeState, durable: u64) {
+        // If this group has not asked for a flush, it was that of an earlier replica of the shard.
+        let Some(entry) = self.groups.get_mut(&group.shard).filter(|entry| entry.flushing) else { return };
+        (entry.flushing, entry.durable) = (false, durable);
+        entry.retention.flush_ended(durable);
+        self.truncate(group, node_state);
+    }
+
+    /// Truncates the flushed part of the log, up to where every replica has it on disk. Replicas that lag too far behind
+    /// are not waited for: they get a snapshot.
+    fn truncate<K: Kind>(&mut self, group: &mut Group<K>, node_state: &NodeState) {
         let shard = group.shard;
-        let entry = self.groups.get_mut(&shard);
-        let floors = entry.map(|entry| entry.flush_ended(durable, self.keep_bytes)).unwrap_or_default();
+        let Some(entry) = self.groups.get(&shard) else { return };
+        let (durable, position) = (entry.durable, self.flusher.applied_bytes.load(Ordering::Relaxed));
+        let floors = entry.retention.floors(position, Budget::new(self.keep_bytes, node_state.reactors));
         let told = node_state.shard(shard).map_or(0, |slot| slot.matched.load(Ordering::Relaxed));
         if let Some(at) = group.cut(durable, told, floors) {
             self.writer.write(LogTask::Cut { shard, index: at.index, term: at.term });
@@ -294,21 +292,5 @@ pub fn policy(meta: &MetaView) -> Policy {
         timeouts: Arc::new(TimeoutTable::new(meta.timeouts(), |name| meta.queue(name).map(|q| q.id))),
         downtimes: Arc::new(Downtimes::of(meta)),
         level: meta.level(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn part_of_a_large_flush_is_kept_for_laggards() {
-        let mut group = GroupMaintenance::default();
-        let mut flush = |durable, mib: u64| {
-            group.flushing_bytes = mib << 20;
-            group.flush_ended(durable, 96 << 20).laggards
-        };
-        // An entry for each MiB.
-        assert_eq!([flush(24, 24), flush(96, 72), flush(121, 25), flush(193, 72)], [0, 0, 48, 121]);
     }
 }

@@ -30,6 +30,10 @@ pub struct SharedOptions {
     pub write_buffer_bytes: usize,
     /// Maximum open files of a store, so that a node with many shards stays below its limit.
     pub open_files: i32,
+    /// Threads that flush memtables, for all stores.
+    pub flush_threads: u16,
+    /// Threads that compact tables, for all stores.
+    pub compaction_threads: u16,
 }
 
 impl Default for SharedOptions {
@@ -39,6 +43,8 @@ impl Default for SharedOptions {
             memtable_bytes: 192 * MIB,
             write_buffer_bytes: 16 * MIB,
             open_files: 128,
+            flush_threads: 1,
+            compaction_threads: 1,
         }
     }
 }
@@ -59,8 +65,8 @@ impl SharedRocks {
     /// `Fatal` if RocksDB cannot create its environment.
     pub fn new(options: &SharedOptions) -> Result<SharedRocks, Error> {
         let mut env = Env::new().map_err(|error| Error::fatal("creating RocksDB's environment", error))?;
-        env.set_high_priority_background_threads(1);
-        env.set_background_threads(1);
+        env.set_high_priority_background_threads(options.flush_threads.into());
+        env.set_background_threads(options.compaction_threads.into());
         // Most bodies are read once, and would push everything else out of a common cache.
         let bodies = Cache::new_lru_cache(options.block_cache_bytes / 4);
         let cache = Cache::new_lru_cache(options.block_cache_bytes / 4 * 3);
@@ -164,12 +170,14 @@ pub(super) fn base_options(env: &Env) -> Options {
     options.set_max_file_opening_threads(1);
     // By default even an unused shard would take 4 MiB of the disk for this file.
     options.set_manifest_preallocation_size(64 << 10);
+    // It grows with each flush, by default to 1 GiB. RocksDB raises this limit for a store with many tables.
+    options.set_max_manifest_file_size(MIB);
     never_stall(&mut options);
     options
 }
 
 /// Never stall writes: that would stop the reactor, and with it the heartbeats of all its shards. Load is limited
-/// before commands enter the log.
+/// before commands enter the log: see [`super::disk::DebtLimit`].
 fn never_stall(options: &mut Options) {
     options.set_level_zero_slowdown_writes_trigger(1 << 20);
     options.set_level_zero_stop_writes_trigger(1 << 20);

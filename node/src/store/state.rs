@@ -19,6 +19,7 @@ mod archive;
 mod attempts;
 mod batch;
 mod checkpoint;
+mod compaction;
 mod damage;
 mod offline;
 mod packs;

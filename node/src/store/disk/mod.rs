@@ -3,6 +3,7 @@
 //! ```text
 //! space.rs    levels of free space       reserve.rs  a file that is deleted when the disk is full
 //! pulse.rs    duration of log writes     watch.rs    the threads that check both
+//! debt.rs     whether compactions keep up
 //! ```
 //!
 //! While free space is low, the node refuses submissions and hands its leaderships to other nodes; everything else
@@ -10,11 +11,13 @@
 //! there is space again, everything returns to normal. A node whose disk hangs must not lead either, because other
 //! nodes' disks work.
 
+mod debt;
 mod pulse;
 mod reserve;
 mod space;
 pub mod watch;
 
+pub use debt::{Debt, DebtLimit};
 pub use pulse::{Pulse, Verdict};
 pub use reserve::Reserve;
 pub use space::{Level, Limits};
@@ -45,6 +48,8 @@ pub struct Disk {
     reserve: Mutex<Reserve>,
     /// Watches how long writes to the log take.
     pub pulse: Pulse,
+    /// Refuses submissions while compactions are behind.
+    pub compaction: DebtLimit,
 }
 
 impl Disk {
@@ -77,6 +82,7 @@ impl Disk {
             stopping: AtomicBool::new(false),
             reserve: Mutex::new(reserve),
             pulse: Pulse::new(stuck_ms),
+            compaction: DebtLimit::default(),
         };
         disk.set(disk.limits.level(Level::Enough, free));
         disk.take_back_reserve();

@@ -1,0 +1,90 @@
+//! The cores and memory that this process may use, from which defaults follow.
+
+use crate::model::process;
+use std::fs::read_to_string;
+use std::path::Path;
+use std::sync::LazyLock;
+
+/// Caches grow by their minimum size for each this many bytes. That is about 3 %: jobs need most of the memory.
+const STEP_BYTES: u64 = 8 << 30;
+/// Each step also needs this many cores, because they limit how much is written and read.
+const STEP_CORES: usize = 2;
+/// The memtables of the shards that take new tasks could not use more.
+const STEPS_MAX: usize = 16;
+
+#[derive(Clone, Copy)]
+pub(super) struct Machine {
+    pub cores: usize,
+    memory_bytes: u64,
+}
+
+impl Machine {
+    /// This machine, within the limits of the process's cgroups. It is read once, so that reloading an unchanged file
+    /// gives the same configuration.
+    pub fn get() -> Machine {
+        static MACHINE: LazyLock<Machine> = LazyLock::new(|| {
+            let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+            let limit = memory_limit(Path::new("/sys/fs/cgroup"), &groups).unwrap_or(u64::MAX);
+            Machine {
+                // This respects CPU quotas and affinity.
+                cores: std::thread::available_parallelism().map_or(1, usize::from),
+                memory_bytes: process::physical_memory_bytes().min(limit),
+            }
+        });
+        *MACHINE
+    }
+
+    /// How many times larger than on a small machine the caches are.
+    pub fn cache_factor(self) -> usize {
+        ((self.memory_bytes / STEP_BYTES) as usize).min(self.cores / STEP_CORES).clamp(1, STEPS_MAX)
+    }
+
+    pub fn compaction_threads(self) -> u16 {
+        (self.cores / 4).clamp(1, 16) as u16
+    }
+}
+
+/// The lowest memory limit of a process's cgroups and their ancestors, bytes. `groups` is its `/proc/PID/cgroup`.
+fn memory_limit(root: &Path, groups: &str) -> Option<u64> {
+    let mut limits = Vec::new();
+    for line in groups.lines() {
+        let mut fields = line.splitn(3, ':').skip(1);
+        let (dir, files): (_, &[&str]) = match fields.next() {
+            Some("") => (root.to_owned(), &["memory.max", "memory.high"]),
+            Some("memory") => (root.join("memory"), &["memory.limit_in_bytes"]),
+            _ => continue,
+        };
+        for group in Path::new(fields.next().unwrap_or_default().trim_start_matches('/')).ancestors() {
+            let read = |file| read_to_string(dir.join(group).join(file)).ok()?.trim().parse::<u64>().ok();
+            limits.extend(files.iter().filter_map(read));
+        }
+    }
+    limits.into_iter().min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn caches_and_threads_grow_with_the_machine() {
+        let sizes = [(1, 0), (2, 64), (16, 4), (16, 64), (256, 1_024)].map(|(cores, gib): (usize, u64)| {
+            let machine = Machine { cores, memory_bytes: gib << 30 };
+            (machine.cache_factor(), machine.compaction_threads())
+        });
+        assert_eq!(sizes, [(1, 1), (1, 1), (1, 4), (8, 4), (16, 16)]);
+    }
+
+    #[test]
+    fn the_lowest_cgroup_limit_counts() {
+        let root = tempfile::tempdir().unwrap();
+        let files = [("a/memory.max", "4096"), ("a/b/memory.max", "max"), ("memory/memory.limit_in_bytes", "512\n")];
+        for (file, text) in files {
+            let path = root.path().join(file);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+        let limits = ["0::/a/b", "4:memory:/docker/1", "0::/"].map(|groups| memory_limit(root.path(), groups));
+        assert_eq!(limits, [Some(4_096), Some(512), None]);
+    }
+}
