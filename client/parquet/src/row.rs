@@ -5,7 +5,7 @@ use moso_proto::id::SEQ_BITS;
 use moso_proto::v1::JobView;
 use parquet::data_type::ByteArray;
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 pub(crate) enum Column {
     /// A number that many jobs share.
@@ -85,6 +85,21 @@ const ATTEMPT: usize = 3;
 const ENDED: usize = 10;
 const LATE: usize = 18;
 
+/// An empty text that points to mapped memory. Ordinary ones have a dangling pointer, for which the masked loads in
+/// glibc's `memcmp` are very slow, and Parquet compares each value several times for its dictionary and statistics.
+static EMPTY: LazyLock<ByteArray> = LazyLock::new(|| {
+    static MAPPED: LazyLock<Vec<u8>> = LazyLock::new(|| vec![1; 64]);
+    let bytes: &'static [u8] = &MAPPED[..0];
+    let mut empty = ByteArray::new();
+    empty.set_data(bytes.into());
+    empty
+});
+
+/// Compares without passing an empty text to `memcmp`: see [`EMPTY`].
+fn is_same(stored: &ByteArray, text: &str) -> bool {
+    if text.is_empty() { stored.data().is_empty() } else { stored.data() == text.as_bytes() }
+}
+
 /// What names a row: see [`Row::key`].
 pub(crate) type Key = (i64, i64, i64);
 
@@ -112,9 +127,10 @@ impl Row {
             COLUMNS.iter().filter_map(|(_, column)| if let Text(get) = column { Some(get(job)) } else { None });
         let texts: [&str; TEXTS] = std::array::from_fn(|_| texts.next().unwrap_or_default());
         let texts = match rows.last().map(|last| &last.texts) {
-            Some(last) if last.iter().zip(texts).all(|(last, text)| last.data() == text.as_bytes()) => last.clone(),
+            Some(last) if last.iter().zip(texts).all(|(last, text)| is_same(last, text)) => last.clone(),
             last => Arc::new(std::array::from_fn(|at| match last {
-                Some(last) if last[at].data() == texts[at].as_bytes() => last[at].clone(),
+                Some(last) if is_same(&last[at], texts[at]) => last[at].clone(),
+                _ if texts[at].is_empty() => EMPTY.clone(),
                 _ => texts[at].into(),
             })),
         };
