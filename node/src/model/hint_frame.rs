@@ -1,4 +1,4 @@
-//! The encoding of hints. All nodes send them to all others many times a second, so it is compact and has no field names.
+//! The encoding of hints. Nodes send them many times a second, so it is compact and has no field names.
 //! A type that changes needs a new variant at the end, and its old form moves to [`compat`].
 
 use super::compat::hints as compat;

@@ -78,6 +78,14 @@ impl Offers {
         self.waiting.lock().insert(from, waiting);
     }
 
+    /// The requests that wait for a queue at another node. `None`: it has had none recently.
+    pub fn waiting_at(&self, node: u32, queue: u32) -> Option<u64> {
+        let all = self.waiting.lock();
+        // Nodes report their queues in order.
+        let queues = all.get(&node)?;
+        queues.binary_search_by_key(&queue, |(queue, _)| *queue).ok().map(|at| queues[at].1)
+    }
+
     /// Adds the requests that wait at the other nodes that are up.
     pub fn add_waiting(&self, sum: &mut BTreeMap<u32, u64>, is_up: impl Fn(u32) -> bool) {
         for (_, waiting) in self.waiting.lock().iter().filter(|(node, _)| is_up(**node)) {

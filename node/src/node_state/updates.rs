@@ -9,7 +9,7 @@ use moso_queue::dispatch::hints::QueueHint;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// Maximum changes waiting to be reported. Beyond this, a full report is sent.
@@ -25,7 +25,7 @@ pub struct Updates {
     told: Notify,
     /// Queues whose work was not reported to the other nodes, because a request here was woken for it.
     kept: SkipSet<u32>,
-    /// What was last reported to the other nodes.
+    /// The latest hints of this node. In a large cluster, some nodes may not have received them yet.
     pub known: NodeReport,
 }
 
@@ -93,6 +93,12 @@ pub struct NodeReport {
     all: ArcSwap<NodeHints>,
     /// Updates since the last full report, by queue and shard.
     since: RwLock<BTreeMap<(u32, u16), QueueHint>>,
+    /// The bits of the queues that may have work, so that a lease request skips the other nodes without locking.
+    queues: AtomicU64,
+}
+
+fn bit(queue: u32) -> u64 {
+    1 << (queue % u64::BITS)
 }
 
 impl NodeReport {
@@ -104,8 +110,11 @@ impl NodeReport {
     /// Stores a full report.
     pub fn all(&self, mut hints: NodeHints) {
         hints.shards.iter_mut().for_each(|shard| shard.queues.sort_unstable_by_key(|hint| hint.queue));
+        let queues = hints.shards.iter().flat_map(|shard| &shard.queues).fold(0, |bits, hint| bits | bit(hint.queue));
         self.all.store(Arc::new(hints));
-        self.since.write().clear();
+        let mut since = self.since.write();
+        since.clear();
+        self.queues.store(queues, Ordering::Release);
     }
 
     /// Whether `hints` repeats what was already reported.
@@ -125,6 +134,7 @@ impl NodeReport {
         for (shard, hint) in updates {
             if since.len() < KEPT_MAX {
                 since.insert((hint.queue, *shard), hint.clone());
+                self.queues.fetch_or(bit(hint.queue), Ordering::Release);
             }
         }
     }
@@ -137,6 +147,17 @@ impl NodeReport {
         }
     }
 
+    /// The work of a queue in a shard, which may be none.
+    pub fn hint(&self, shard: u16, queue: u32) -> QueueHint {
+        let mut found = QueueHint { queue, ..QueueHint::default() };
+        self.work(queue, |other, hint| {
+            if other == shard {
+                found.clone_from(hint);
+            }
+        });
+        found
+    }
+
     fn has_work(&self, shard: u16, queue: u32) -> bool {
         let mut found = false;
         self.work(queue, |other, _| found |= other == shard);
@@ -145,6 +166,9 @@ impl NodeReport {
 
     /// Calls `found` for each shard in which a queue has work.
     pub fn work(&self, queue: u32, mut found: impl FnMut(u16, &QueueHint)) {
+        if self.queues.load(Ordering::Acquire) & bit(queue) == 0 {
+            return;
+        }
         let since = self.since.read();
         for shard in &self.all.load().shards {
             let number = shard.status.shard;
@@ -188,6 +212,7 @@ mod tests {
         assert_eq!((work(&told, 7), work(&told, 9), work(&told, 8)), (vec![(1, 1), (4, 2)], vec![(1, 5)], vec![]));
         told.updates(&[(1, hint(7, 0)), (4, hint(7, 30)), (4, hint(8, 3))]);
         assert_eq!((work(&told, 7), work(&told, 9), work(&told, 8)), (vec![(4, 30)], vec![(1, 5)], vec![(4, 3)]));
+        assert_eq!([told.hint(1, 7), told.hint(1, 9), told.hint(4, 7)], [hint(7, 0), hint(9, 5), hint(7, 30)]);
         told.all(all());
         assert_eq!((work(&told, 7), work(&told, 8)), (vec![(1, 1), (4, 2)], vec![]));
     }

@@ -20,6 +20,7 @@ pub mod ready;
 pub mod reservation;
 pub mod sessions;
 pub mod share;
+pub mod spread;
 mod sync;
 pub mod usage;
 

@@ -81,10 +81,13 @@ impl Dispatcher {
     /// Calls `found` for each shard of another node that has work for a queue according to hints.
     pub(super) fn hinted(&self, queue: u32, mut found: impl FnMut(u16, &QueueHint)) {
         let node_state = self.node_state();
-        for (&node, hints) in node_state.hints.load().iter().filter(|(node, _)| self.router.peers.is_up(**node)) {
+        for (&node, hints) in node_state.hints.load().iter() {
+            let mut is_up = None;
             hints.work(queue, |shard, hint| {
                 // The node may have lost the leadership since.
-                if node_state.shard(shard).is_some_and(|slot| slot.leader() == node) {
+                if node_state.shard(shard).is_some_and(|slot| slot.leader() == node)
+                    && *is_up.get_or_insert_with(|| self.router.peers.is_up(node))
+                {
                     found(shard, hint);
                 }
             });

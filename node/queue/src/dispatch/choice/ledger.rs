@@ -3,10 +3,11 @@
 use crate::dispatch::facts::Facts;
 use crate::dispatch::hints::ClassHint;
 use crate::dispatch::reservation::Balance;
+use crate::dispatch::spread::cycle_ms;
 use crate::dispatch::usage::Claimant;
 use std::collections::BTreeMap;
 
-/// A lease shows in the cluster's usage after about this time, ms.
+/// A lease shows in a small cluster's usage after about this time, ms.
 const WINDOW_MS: u64 = 300;
 /// The part of the earlier grants that is kept from one window to the next. They span about 20 seconds.
 const KEPT_PER_WINDOW: f64 = 0.985;
@@ -17,30 +18,37 @@ const DOUBT_MS_MAX: u64 = 60_000;
 const FORGET_MS: u64 = 3_600_000;
 const MISSES_MAX: usize = 16_384;
 
+/// The window for grants, ms. Where nodes report in rotation, a report is half a cycle old on average.
+fn grant_window_ms(facts: &Facts) -> u64 {
+    let peers = facts.meta.nodes().len().saturating_sub(1);
+    WINDOW_MS.max(WINDOW_MS / 2 + cycle_ms(peers, facts.meta.level()) / 2)
+}
+
 /// A sum over the current window, the previous one, and the earlier ones with decaying weight.
 #[derive(Clone, Copy, Default)]
 struct Recent {
-    window: u64,
+    /// A time in the current window.
+    at_ms: u64,
     current: f64,
     previous: f64,
     earlier: f64,
 }
 
 impl Recent {
-    fn at(self, now_ms: u64) -> Self {
-        let (window, Recent { current, previous, earlier, .. }) = (now_ms / WINDOW_MS, self);
-        match window.saturating_sub(self.window) {
+    fn at(self, at_ms: u64, window_ms: u64) -> Self {
+        let Recent { current, previous, earlier, .. } = self;
+        match (at_ms / window_ms).saturating_sub(self.at_ms / window_ms) {
             0 => self,
-            1 => Recent { window, current: 0.0, previous: current, earlier: earlier * KEPT_PER_WINDOW + previous },
+            1 => Recent { at_ms, current: 0.0, previous: current, earlier: earlier * KEPT_PER_WINDOW + previous },
             passed => {
                 let earlier = (earlier + previous + current) * KEPT_PER_WINDOW.powi(passed.min(1_000) as i32);
-                Recent { window, earlier, ..Recent::default() }
+                Recent { at_ms, earlier, ..Recent::default() }
             }
         }
     }
 
-    fn add(&mut self, amount: f64, now_ms: u64) {
-        *self = self.at(now_ms);
+    fn add(&mut self, amount: f64, now_ms: u64, window_ms: u64) {
+        *self = self.at(now_ms, window_ms);
         self.current += amount;
         // A refund may arrive in the window after its charge.
         self.previous = (self.previous + self.current.min(0.0)).max(0.0);
@@ -103,15 +111,15 @@ pub struct Ledger {
 impl Ledger {
     /// The number of jobs leased in the last complete window.
     pub(super) fn demand(&self, now_ms: u64) -> u64 {
-        self.leased.at(now_ms).previous as u64
+        self.leased.at(now_ms, WINDOW_MS).previous as u64
     }
 
     pub(super) fn leased(&mut self, jobs: usize, now_ms: u64) {
-        self.leased.add(jobs as f64, now_ms);
+        self.leased.add(jobs as f64, now_ms, WINDOW_MS);
         if now_ms >= self.tidied_ms + FORGET_MS {
             self.tidied_ms = now_ms;
             let turn = self.turn;
-            self.accounts.retain(|_, of| of.turn > turn || of.granted.window * WINDOW_MS + FORGET_MS > now_ms);
+            self.accounts.retain(|_, of| of.turn > turn || of.granted.at_ms + FORGET_MS > now_ms);
             self.misses.retain(|_, (until_ms, _)| *until_ms + FORGET_MS > now_ms);
         }
     }
@@ -123,7 +131,7 @@ impl Ledger {
     /// cores to those granted earlier.
     pub(super) fn standing(&self, claimant: Claimant, queue: u32, facts: &Facts) -> Standing {
         let account = self.accounts.get(&claimant).copied().unwrap_or_default();
-        let Recent { current, previous, earlier, .. } = account.granted.at(facts.mono_ms);
+        let Recent { current, previous, earlier, .. } = account.granted.at(facts.mono_ms, grant_window_ms(facts));
         let running = facts.usage.claims.get(&(queue, claimant)).copied().unwrap_or(0) as f64;
         let (weight, nodes) = (facts.weights.of(claimant.owner), facts.meta.nodes().len().max(1) as f64);
         let step = weight * nodes.min((running + nodes) / (earlier + 1.0));
@@ -141,8 +149,8 @@ impl Ledger {
 
     /// Charges cores before they are leased, so that concurrent requests choose other users. A negative number refunds
     /// cores that were not leased.
-    pub(super) fn charge(&mut self, claimant: Claimant, cores: f64, now_ms: u64) {
-        self.accounts.entry(claimant).or_default().granted.add(cores, now_ms);
+    pub(super) fn charge(&mut self, claimant: Claimant, cores: f64, facts: &Facts) {
+        self.accounts.entry(claimant).or_default().granted.add(cores, facts.mono_ms, grant_window_ms(facts));
     }
 
     /// Records that a claimant has had a turn.

@@ -158,7 +158,7 @@ impl<'a> Search<'a> {
         let (first, _) = self.asked.first()?;
         self.steps.remote += u32::from(!first.is_local);
         for (candidate, cores) in self.costs(self.query.max.into()) {
-            ledger.charge(candidate.hint.claimant, cores, self.facts.mono_ms);
+            ledger.charge(candidate.hint.claimant, cores, self.facts);
         }
         let selection = Selection {
             turns: self.asked.iter().filter(|(candidate, _)| candidate.is_listed).map(|(_, turn)| *turn).collect(),
@@ -224,10 +224,10 @@ impl<'a> Search<'a> {
     pub fn answered(&mut self, jobs: usize, findings: &Findings, ledger: &mut Ledger) {
         let now_ms = self.facts.mono_ms;
         for (candidate, cores) in self.costs(self.query.max.into()) {
-            ledger.charge(candidate.hint.claimant, -cores, now_ms);
+            ledger.charge(candidate.hint.claimant, -cores, self.facts);
         }
         for (candidate, cores) in self.costs(jobs as u64) {
-            ledger.charge(candidate.hint.claimant, cores, now_ms);
+            ledger.charge(candidate.hint.claimant, cores, self.facts);
             ledger.served(&candidate.hint, cores * candidate.standing.weight);
         }
         if let (Some(wide), Some(job)) = (&mut self.wide, findings.passed) {
