@@ -32,7 +32,7 @@ pub async fn command(common: &Common, args: &Lifecycle, target: &Target) -> Resu
         let outcome = measure(common, &args, target, warmup, &queues, "warm-up").await?;
         ensure!(outcome.report.ok, "warm-up:\n{}", outcome.report.text());
     }
-    let run = Run::new(target.client().await?, None);
+    let run = Run::new(target.client_as(Access::submitter).await?, None);
     measure(common, args, target, run, &queues, "lifecycle").await
 }
 
