@@ -19,7 +19,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use moso_client::Client;
 use moso_local::{LocalCluster, LocalOptions};
 use moso_proto::object::{Queue, Setting, kind};
-use moso_proto::setting::ARCHIVE_DAYS;
+use moso_proto::setting::{ARCHIVE_DAYS, DELETE_BY_DATE};
 use report::{Report, Row};
 use std::path::Path;
 use std::sync::Arc;
@@ -97,6 +97,12 @@ impl<'a> SoakRun<'a> {
                 .put_object(kind::SETTING, ARCHIVE_DAYS.name, &kept, None)
                 .await
                 .context("cannot set archive_days")?;
+            // Shards take the clock's steps for jumps, which otherwise do not count towards retention periods. Older
+            // nodes lack the setting, and always delete by date.
+            let on = Setting { value: 1 };
+            if let Err(error) = run.client.put_object(kind::SETTING, DELETE_BY_DATE.name, &on, None).await {
+                eprintln!("cannot set delete_by_date, so ended jobs may not expire during this run: {error}");
+            }
         }
         let jobs = job_count(args.rate * args.minutes * 60.0)?;
         let load = Load::new(queues.clone(), jobs, args.batch, Bodies::new(common.seed, args.body));
