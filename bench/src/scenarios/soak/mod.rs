@@ -7,7 +7,7 @@ mod report;
 
 use crate::args::{Common, Soak};
 use crate::harness::cluster::clock::{Clocks, working_faketime};
-use crate::harness::cluster::{bytes_in, client_options};
+use crate::harness::cluster::{await_steps, bytes_in, client_options};
 use crate::harness::load::{Load, finish_all, make_queues, queue_names};
 use crate::harness::mark::Bodies;
 use crate::harness::measure::histogram::Step;
@@ -99,6 +99,8 @@ impl<'a> SoakRun<'a> {
                 .context("cannot set archive_days")?;
             // Shards take the clock's steps for jumps, which otherwise do not count towards retention periods. Older
             // nodes lack the setting, and always delete by date.
+            // A new cluster needs a moment to reach its feature level. If it does not, the next call says so.
+            let _ = await_steps(&run.client, common.timeout).await;
             let on = Setting { value: 1 };
             if let Err(error) = run.client.put_object(kind::SETTING, DELETE_BY_DATE.name, &on, None).await {
                 eprintln!("cannot set delete_by_date, so ended jobs may not expire during this run: {error}");
