@@ -22,7 +22,7 @@ use args::{Cli, Command};
 use harness::cluster::until_interrupted;
 use scenarios::{
     against, broken_sites, capacity, choice, cleanup, counts, growth, latency, lifecycle, maintenance, merge, overload,
-    pages, panda, plans, replay, rest, running, scale, shares, soak, survive, tasks, typed, wide_jobs,
+    pages, panda, plans, replay, rest, running, scale, scale_out, shares, soak, survive, tasks, typed, wide_jobs,
 };
 use std::process::ExitCode;
 use tracing_subscriber::EnvFilter;
@@ -97,6 +97,7 @@ async fn run(cli: &mut Cli) -> Result<bool> {
         Command::Maintenance(args) => until_interrupted(maintenance::run(common, args)).await,
         Command::Soak(args) => until_interrupted(soak::run(common, args)).await,
         Command::Overload(args) => until_interrupted(overload::run(common, args)).await,
+        Command::ScaleOut(args) => until_interrupted(scale_out::run(common, args)).await,
         Command::Scale(args) => until_interrupted(scale::run(common, args)).await,
     }
 }

@@ -13,6 +13,7 @@ mod peers;
 mod placement;
 mod runs;
 mod scale;
+mod scale_out;
 mod sizes;
 mod survive;
 mod typed;
@@ -32,6 +33,7 @@ pub use peers::{BareNode, Compare, Peer};
 pub use placement::{BrokenSites, WideJobs};
 pub use runs::{Cleanup, Merge};
 pub use scale::Scale;
+pub use scale_out::ScaleOut;
 pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Rest, Shares, Soak, Tasks, name_of};
 pub use survive::{Disruption, Survive};
 pub use typed::Typed;
@@ -70,6 +72,8 @@ pub enum Command {
     Chaos(Chaos),
     /// Repeat `lifecycle` with more and more shards, queues, sessions or queued jobs, or with larger job bodies
     Growth(Growth),
+    /// Measure how the highest rate grows with the number of nodes, when each node has the same CPU budget
+    ScaleOut(ScaleOut),
     /// Compare CPU time per job with another version, by alternating short runs on two clusters
     #[command(mut_arg("jobs", |jobs| jobs.default_value("4000").help("Number of jobs per run")))]
     Against(Against),

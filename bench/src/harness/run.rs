@@ -278,8 +278,13 @@ impl Run {
     }
 
     /// Submits jobs that were due at `intended_us`, and enters them in the ledger.
-    pub async fn submit(&self, (submission, jobs): Jobs, intended_us: u64) -> Result<()> {
-        let reply = self.client.submit(submission).await.context("submission failed")?;
+    pub async fn submit(&self, jobs: Jobs, intended_us: u64) -> Result<()> {
+        self.submit_with(&self.client, jobs, intended_us).await
+    }
+
+    /// Like [`submit`](Self::submit), through another client.
+    pub async fn submit_with(&self, client: &Client, (submission, jobs): Jobs, intended_us: u64) -> Result<()> {
+        let reply = client.submit(submission).await.context("submission failed")?;
         let now_us = self.now_us();
         if reply.jobs != jobs {
             bail!("{jobs} jobs were submitted, but the cluster acknowledged {}", reply.jobs);

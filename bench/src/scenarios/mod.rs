@@ -21,6 +21,7 @@ pub mod replay;
 pub mod rest;
 pub mod running;
 pub mod scale;
+pub mod scale_out;
 pub mod shares;
 pub mod soak;
 pub mod survive;

@@ -145,12 +145,17 @@ impl Target {
 
     /// What the nodes that were started here have used so far, by the system's count.
     pub async fn cpu_time(&self) -> Result<Duration> {
+        Ok(self.cpu_times().await?.into_iter().sum())
+    }
+
+    /// Like [`cpu_time`](Self::cpu_time), for each node.
+    pub async fn cpu_times(&self) -> Result<Vec<Duration>> {
         let cluster = self.local().await?;
         let used = |node| {
             let pid = Pid::from_raw(cluster.pid(node).context("a node is down")?.try_into()?);
             Ok(Duration::from(clock_getcpuclockid(pid)?.now()?))
         };
-        (1..=cluster.nodes()).map(used).sum()
+        (1..=cluster.nodes()).map(used).collect()
     }
 
     /// The process id and HTTP address of each node that was started here.
