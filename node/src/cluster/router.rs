@@ -1,7 +1,8 @@
 //! Sends requests to the leaders of their shards, on this node or another. While a shard has no leader, requests that
 //! are safe to repeat are retried until they time out.
 
-use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
+mod heartbeats;
+
 use crate::model::lease::call;
 use crate::model::rpc::{Call, decode_fault};
 use crate::net::peer::{CallError, Peers};
@@ -138,15 +139,6 @@ impl Router {
         }
         let bytes = Command::Results { session: 0, results: vec![result] }.to_bytes();
         self.send(leader, shard, &ProposeResult(bytes.into())).await
-    }
-
-    /// Sends a session's heartbeat to a shard. `None`: no leader answered.
-    pub async fn heartbeat(&self, shard: u16, call: HeartbeatCall) -> Option<HeartbeatAnswer> {
-        let leader = self.leader(shard).ok()?;
-        if leader == self.node_state.node {
-            return self.local.heartbeat(shard, call).await;
-        }
-        self.send(leader, shard, &call).await.ok()?
     }
 
     /// Sends one step of a quota collection to the shard's leader. `None`: the leader refuses, or there is none.

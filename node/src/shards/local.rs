@@ -1,7 +1,7 @@
 //! Access to the shards led by this node: puts requests into their inboxes and waits for the replies. Fails with
 //! [`Code::NotLeader`] if another node leads; [`crate::cluster::router`] finds that node.
 
-use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
+use crate::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use crate::node_state::request::{JobRequest, Request};
 use crate::node_state::{Counters, NodeState};
 use crate::store::keys::EndedKind;
@@ -26,8 +26,9 @@ use tokio::time::Instant;
 /// Timeout of a command. The caller may retry.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of a heartbeat. The worker sends the next one soon.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of a heartbeat. It is shorter than that of a call between nodes, so that a stalled shard does not cost the
+/// caller the answers of the other shards in a batch.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// Retry interval after a refusal for lack of disk space, ms. Long, because an operator must free space first.
 const DISK_RETRY_MS: u32 = 10_000;
 /// Bytes of a log entry besides its command.
@@ -160,12 +161,29 @@ impl LocalShards {
 
     /// Forwards a session's heartbeat. `None`: this node does not lead the shard.
     pub async fn heartbeat(&self, shard: u16, call: HeartbeatCall) -> Option<HeartbeatAnswer> {
-        let (reply, answer) = oneshot::channel();
-        let count = call.beats.len() as u64;
-        self.request(shard, Request::Own(JobRequest::Heartbeat { call, reply })).ok()?;
-        let answer = in_time(answer, HEARTBEAT_TIMEOUT, shard).await.ok()??;
-        Counters::add(&self.node_state.counters.heartbeats, count);
-        Some(HeartbeatAnswer { lost: answer.lost, kill: answer.kill, settled: answer.settled })
+        self.heartbeats(HeartbeatBatch { shards: vec![(shard, call)] }).await.pop().flatten()
+    }
+
+    /// Like [`heartbeat`](Self::heartbeat) for several shards, which share one timeout.
+    pub async fn heartbeats(&self, batch: HeartbeatBatch) -> Vec<Option<HeartbeatAnswer>> {
+        let mut pending = Vec::with_capacity(batch.shards.len());
+        for (shard, call) in batch.shards {
+            let (reply, answer) = oneshot::channel();
+            pending.push((call.beats.len() as u64, answer));
+            // A refused request is dropped, which closes its channel.
+            let _ = self.request(shard, Request::Own(JobRequest::Heartbeat { call, reply }));
+        }
+        let deadline = Instant::now() + HEARTBEAT_TIMEOUT;
+        let mut answers = Vec::with_capacity(pending.len());
+        for (count, answer) in pending {
+            // Unconstrained, so that an answer that has arrived is taken even after the deadline.
+            let answer = tokio::time::timeout_at(deadline, tokio::task::unconstrained(answer)).await;
+            answers.push(answer.ok().and_then(Result::ok).flatten().map(|answer| {
+                Counters::add(&self.node_state.counters.heartbeats, count);
+                HeartbeatAnswer { lost: answer.lost, kill: answer.kill, settled: answer.settled }
+            }));
+        }
+        answers
     }
 
     /// Puts a request into the meta group's inbox.
@@ -202,6 +220,21 @@ pub(crate) mod tests {
         let disk = Disk::open(1, &std::env::temp_dir(), Limits { low: 0, reserve: 0 }, 3_000, 0).unwrap();
         let node_state = NodeState::new(1, "test".to_owned(), shards, Clock::default(), Arc::new(disk));
         (Arc::new(LocalShards::new(Arc::new(node_state))), inbox)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stalled_or_unknown_shard_does_not_fail_the_rest_of_a_heartbeat_batch() {
+        let (local, inbox) = leader();
+        let shards = [1, 2, 1].map(|shard| (shard, HeartbeatCall::default())).into();
+        let mut answers = std::pin::pin!(local.heartbeats(HeartbeatBatch { shards }));
+        assert!(futures::FutureExt::now_or_never(&mut answers).is_none());
+        let _stalled = inbox.take().unwrap();
+        let Some((Request::Own(JobRequest::Heartbeat { reply, .. }), _)) = inbox.take() else {
+            panic!("all shards are asked at once")
+        };
+        reply.send(Some(moso_shard::jobs::HeartbeatReply { lost: vec![5], ..Default::default() })).unwrap();
+        let lost: Vec<_> = answers.await.into_iter().map(|answer| answer.map(|answer| answer.lost)).collect();
+        assert_eq!(lost, [None, None, Some(vec![5])]);
     }
 
     #[tokio::test]

@@ -5,6 +5,7 @@
 use super::Value;
 use super::schedules::schedule;
 use bytes::Bytes;
+use moso_node::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use moso_node::model::rpc::{Call, Format};
 use moso_node::shards::calls;
 use moso_node::shards::calls::{
@@ -153,7 +154,13 @@ pub(super) fn samples() -> impl Iterator<Item = (String, Vec<u8>)> {
         [(format!("call/exchange-{name}-old"), old), (format!("call/exchange-{name}"), new)]
     });
     let parent = Outputs { jobs: 3, last_ms: 9, succeeded: Some(true) };
+    let heartbeat = |shard| (shard, HeartbeatCall { session: 7, beats: vec![(2, 1, 2)], ..HeartbeatCall::default() });
     in_both_formats.chain([
+        current(
+            "HeartbeatBatch",
+            &HeartbeatBatch { shards: vec![heartbeat(1), heartbeat(4)] },
+            &vec![Some(HeartbeatAnswer { lost: vec![2], kill: vec![(3, 4)], settled: true }), None],
+        ),
         current("FindDownstream", &FindDownstream { upstream: [5, 6].into() }, &vec![7, 8]),
         current(
             "ListNewest-part",

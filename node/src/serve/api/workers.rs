@@ -390,18 +390,18 @@ impl Session {
         Ok(async move {
             let _permit = permit;
             reply.settled = settled.is_some();
-            let asked = by_shard.into_iter().map(|(shard, beats)| {
+            let (mut asked, mut calls) = (Vec::with_capacity(by_shard.len()), Vec::with_capacity(by_shard.len()));
+            for (shard, beats) in by_shard {
                 let ShardMeasures { used: measured, waits, work_done } = measured.remove(&shard).unwrap_or_default();
-                let jobs: Vec<u64> = beats.iter().map(|b| b.0).collect();
-                let call =
-                    HeartbeatCall { session, beats, settled, measured, waits, log_url: String::new(), work_done };
-                let router = &router;
-                async move { (shard, jobs, router.heartbeat(shard, call).await) }
-            });
+                asked.push((shard, beats.iter().map(|b| b.0).collect::<Vec<u64>>()));
+                let log_url = String::new();
+                calls.push((shard, HeartbeatCall { session, beats, settled, measured, waits, log_url, work_done }));
+            }
+            let mut answers = router.heartbeats(calls).await;
             let mut commands = Vec::new();
-            for (shard, jobs, answer) in futures::future::join_all(asked).await {
+            for (shard, jobs) in asked {
                 let id = |seq: u64| moso_proto::ShardId(shard).id(seq);
-                match answer {
+                match answers.remove(&shard) {
                     None => {
                         reply.settled = false;
                         reply.unknown.extend(jobs.into_iter().map(id));

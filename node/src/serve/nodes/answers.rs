@@ -1,7 +1,7 @@
 //! Passes each call from another node to the part of this node that answers it.
 
 use super::Calls;
-use crate::model::calls::HeartbeatCall;
+use crate::model::calls::{HeartbeatBatch, HeartbeatCall};
 use crate::model::rpc::{Call, Format};
 use crate::node_state::registry::StopCall;
 use crate::shards::calls::{
@@ -73,6 +73,13 @@ impl Answer for ProposeResult {
 impl Answer for HeartbeatCall {
     async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
         Ok(node.local.heartbeat(shard, self).await)
+    }
+}
+
+#[tonic::async_trait]
+impl Answer for HeartbeatBatch {
+    async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
+        Ok(node.local.heartbeats(self).await)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::compat::OldFormat;
 use super::{blobs::*, commands::*, jobs::*, lists::*, nodes::*, schedules::*, tasks::*};
-use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
+use crate::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use crate::model::compat::kind;
 use crate::model::rpc::{Call, Format, named, protobuf, raw};
 use crate::node_state::offers::Workers;
@@ -95,6 +95,7 @@ calls! {
     44: Chunk => bool;
     45: ChunkRequest => UploadPart;
     46: v1::OutputRequest as protobuf => v1::OutputChunk as protobuf;
+    47: HeartbeatBatch => Vec<Option<HeartbeatAnswer>>;
 
     64 Read: MetaQueryCall => Vec<Object>;
     65 Read: GetJob => v1::JobView as protobuf;

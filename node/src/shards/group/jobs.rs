@@ -102,9 +102,11 @@ impl Kind for JobShard {
             if work == 0 {
                 group.kind.stages.queue.record(since.elapsed());
             }
-            any = true;
+            let is_heartbeat = matches!(request, Request::Own(JobRequest::Heartbeat { .. }));
             work += request.work();
             group.take(request, now, cx);
+            // A heartbeat is answered at once, and needs a turn only if it has logged the progress of a job.
+            any = any || !is_heartbeat || group.raft.has_work();
         }
         inbox.wake();
         any

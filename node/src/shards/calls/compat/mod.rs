@@ -3,7 +3,7 @@
 mod layouts;
 
 use super::{blobs::*, commands::*, jobs::*, lists::*, nodes::*, schedules::*, tasks::*};
-use crate::model::calls::HeartbeatCall;
+use crate::model::calls::{HeartbeatBatch, HeartbeatCall};
 use crate::model::compat::kind;
 use crate::model::compat::layout::{self, Frozen};
 use crate::model::rpc::{Call, Codec, Format, protobuf, raw};
@@ -108,3 +108,4 @@ impl OldFormat for GetRemade {}
 impl OldFormat for GetSchedule {}
 impl OldFormat for ListSchedules {}
 impl OldFormat for v1::OutputRequest {}
+impl OldFormat for HeartbeatBatch {}
