@@ -172,6 +172,7 @@ pub async fn run(
     let hints = loops.peers().spawn(essential("hints", hints));
     let local_replicas = Arc::new(local_replicas);
     tasks.restarting("scrub", &local_replicas, scrub::run);
+    tasks.restarting("log cleaning", &local_replicas, crate::shards::cleaning::run);
     let placement = placement::run(local_replicas, router.clone());
     tasks.essential("placement", async move {
         let _ = failed.send(placement.await);
@@ -316,8 +317,9 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
     let lost = |error: Error| if error.is_damage() { whole_node(data, &error) } else { error };
     let disk = Arc::new(open_disk(config, data)?);
     let log_options = LogOptions { segment_bytes: config.log_segment_mib * MIB };
-    let log =
-        Arc::new(SegmentLog::open(&store::log_dir(data), &log_options).map_err(lost)?.with_reclaimer(disk.clone()));
+    let log = Arc::new(
+        SegmentLog::open_retaining(&store::log_dir(data), &log_options).map_err(lost)?.with_reclaimer(disk.clone()),
+    );
     let shared = Arc::new(SharedRocks::new(&SharedOptions {
         block_cache_bytes: config.block_cache_mib * MIB,
         memtable_bytes: config.state_memory_mib * MIB,
@@ -332,6 +334,8 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
     let meta = opener.meta().map_err(lost)?;
     let view = MetaView::new(meta.core().state())?;
     let (shards, mut groups, damaged) = open_shards(opener, &view, &mailboxes)?;
+    // Every state has now pinned the segments that contain its bodies.
+    log.reclaim();
     // A crash may have come between the creation of a replica and the note of its incarnation.
     let newest = shards.with_new().map(|slot| slot.local.load(Ordering::Relaxed) as u32).max();
     folder.incarnations()?.is_new(newest.unwrap_or(0))?;

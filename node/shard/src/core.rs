@@ -7,6 +7,7 @@
 //! gets the reply. Commands that arrive during a write are batched for the next entry.
 
 pub mod machine;
+pub mod sources;
 
 use crate::limits::{BATCH_BYTES_MAX, BATCHES_MAX, ENTRY_BYTES_TARGET, PROPOSALS_MAX, UNPERSISTED_MAX};
 use crate::output::{Append, Payload, Position, Role};
@@ -17,6 +18,7 @@ use crate::replica::Replica;
 use crate::{ConfState, Error, Message};
 use bytes::Bytes;
 use machine::{Entry, Machine, Priority};
+use sources::{Source, Sources};
 use std::collections::VecDeque;
 
 #[derive(Debug, PartialEq)]
@@ -77,6 +79,8 @@ pub struct Write<M: Machine> {
     pub members: Option<ConfState>,
     /// Bytes of log that caused the changes: about the size of the batch.
     pub log_bytes: usize,
+    /// The entries that created the new live jobs, in log order.
+    pub sources: Vec<Source>,
 }
 
 /// The commands of an entry, with the waiter of each.
@@ -102,6 +106,7 @@ pub struct Core<M: Machine, T> {
     low_until: Option<u64>,
     /// Bytes of entries that were applied but not written to the store.
     unwritten_bytes: usize,
+    sources: Sources,
     /// The store was not ready for a write when last asked.
     pub(crate) writes_wait: bool,
     /// Only full batches are proposed for now.
@@ -134,6 +139,7 @@ impl<M: Machine, T> Core<M, T> {
             stuck: None,
             low_until: Some(0),
             unwritten_bytes: 0,
+            sources: Sources::default(),
             writes_wait: false,
             gathers: false,
             applied,
@@ -200,6 +206,7 @@ impl<M: Machine, T> Core<M, T> {
             at: self.applied,
             members: self.conf_state.take(),
             log_bytes: std::mem::take(&mut self.unwritten_bytes),
+            sources: self.sources.take(),
         })
     }
 
@@ -413,11 +420,16 @@ impl<M: Machine, T> Core<M, T> {
         };
         self.unwritten_bytes += entry.len();
         let mut replies = Vec::new();
-        self.machine.apply(entry, now_ms, &mut out.events, &mut replies).map_err(|reason| Error::Damaged {
+        let first_seq = self.machine.next_seq();
+        self.machine.apply(entry.clone(), now_ms, &mut out.events, &mut replies).map_err(|reason| Error::Damaged {
             shard,
             peer,
             reason,
         })?;
+        let seqs = first_seq..self.machine.next_seq();
+        if !seqs.is_empty() {
+            self.sources.push(Source { at: position, seqs, data: entry }, |seqs| self.machine.has_live_job(seqs));
+        }
         if let Some(waiters) = self.pending.take(position) {
             let answered =
                 waiters.into_iter().zip(replies).filter_map(|(waiter, reply)| Some((waiter?, Answer::Reply(reply))));
@@ -430,6 +442,7 @@ impl<M: Machine, T> Core<M, T> {
         self.machine.replace(self.prepared.take(at));
         (self.unwritten_bytes, self.ahead, self.conf_state) = (0, false, None);
         (self.applied, self.writes_wait) = (at, false);
+        self.sources = Sources::default();
         out.restored = Some(at);
     }
 

@@ -156,6 +156,14 @@ impl crate::Machine for Jobs {
         Ok(())
     }
 
+    fn next_seq(&self) -> u64 {
+        self.jobs.next_seq()
+    }
+
+    fn has_live_job(&self, seqs: &std::ops::Range<u64>) -> bool {
+        self.jobs.jobs().from(seqs.start).next().is_some_and(|job| job.seq < seqs.end)
+    }
+
     fn take_changes(&mut self) -> Changes {
         self.unwritten.detach(&self.jobs)
     }

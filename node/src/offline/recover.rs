@@ -196,6 +196,8 @@ impl<'a> Recovery<'a> {
         let copied = fs::read_dir(state).and_then(|mut files| files.try_for_each(|file| copy(file?)));
         copied.map_err(|error| Error::io(format!("copying {}", state.display()), error))?;
         let store = StateStore::open(&dir, shard, &self.shared)?;
+        // The bodies are in the log of the state's own node, whichever log is applied.
+        store.attach(store::log::Segments::found_in(&store::folders::log_dir_of_state(state)));
         match shard {
             0 => replay(Objects::new(MetaMachine::load(store.records()?.into_iter())?), shard, &store, log)?,
             _ => replay(Jobs::new(load_machine(shard, &store)?, policy(&MetaView::default())), shard, &store, log)?,
@@ -262,7 +264,10 @@ fn replay<M: Records>(mut machine: M, shard: u16, store: &StateStore, log: &Segm
             }
         }
         let (mut batch, position) = (store.writer(), Position { index: at.index, term: at.term });
-        M::put(&Write { changes: machine.take_changes(), at: position, members: None, log_bytes: 0 }, &mut batch);
+        M::put(
+            &Write { changes: machine.take_changes(), at: position, members: None, log_bytes: 0, sources: Vec::new() },
+            &mut batch,
+        );
         store.commit(batch, at, None).and_then(|()| store.flush())?;
     }
     Ok(())

@@ -10,6 +10,7 @@
 
 pub mod bootstrap;
 pub mod calls;
+pub mod cleaning;
 pub mod group;
 pub mod lease;
 pub mod local;

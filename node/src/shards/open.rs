@@ -106,6 +106,7 @@ impl Opener<'_> {
         let log = Box::new(ShardLog { shard, log: self.log.clone() });
         let replica = Replica::open_witness(self.replica_config(shard, peer), self.logged(shard), log)?;
         let store = Arc::new(StateStore::open(dir, shard, self.shared)?);
+        store.attach(self.log.segments());
         store.stand_in();
         self.assemble(store, replica, Position::default())
     }
@@ -234,6 +235,7 @@ pub fn open_store(
         return Err(Error::Damaged { shard, what: STATE_STORE, at: most, reason });
     };
     let (_, store) = opened.swap_remove(position);
+    store.attach(log.segments());
     let others = opened.into_iter().map(|(_, other)| other.dir().to_owned());
     for dir in others.chain(broken.into_iter().map(|(dir, _)| dir)) {
         store::folders::discard_state(&dir).map_err(|error| Error::io(format!("removing {}", dir.display()), error))?;

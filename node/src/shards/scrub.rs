@@ -40,7 +40,7 @@ fn pass(replicas: &LocalReplicas, due: Duration, mut pace: Pace) {
         let mut age = age(&mark);
         // A checkpoint needs some space.
         if age >= due && pace.running.strong_count() > 0 && state.disk.refusal().is_none() {
-            match read_state(replicas, shard, store, &mut pace).and_then(|()| read_log(replicas, shard, &mut pace)) {
+            match read_state(replicas, store, &mut pace).and_then(|()| read_log(replicas, shard, &mut pace)) {
                 Ok(()) => age = std::fs::write(&mark, "\n").map_or(age, |()| Duration::ZERO),
                 Err(error) => tracing::warn!(shard, %error, "the background integrity check (scrub) cannot read a \
                      replica"),
@@ -60,12 +60,11 @@ fn age(mark: &Path) -> Duration {
 }
 
 /// Reads a checkpoint, which has the same files. The replica itself may be closed meanwhile.
-fn read_state(replicas: &LocalReplicas, shard: u16, store: Arc<StateStore>, pace: &mut Pace) -> Result<()> {
+fn read_state(replicas: &LocalReplicas, store: Arc<StateStore>, pace: &mut Pace) -> Result<()> {
     let (dir, source) = (store::outgoing_dir(&replicas.config.data).join("scrub"), Arc::downgrade(&store));
-    let made = store.checkpoint(&dir, &replicas.shared);
+    let made = store.linked_copy(&dir, &replicas.shared);
     drop(store);
-    let read = made
-        .and_then(|_| StateStore::open_snapshot(&dir, shard, &replicas.shared)?.verify_paced(|bytes| pace.read(bytes)));
+    let read = made.and_then(|copy| copy.verify_paced(|bytes| pace.read(bytes)));
     let _ = store::remove_folder(&dir);
     read.map_err(|error| source.upgrade().iter().fold(error, |error, source| source.noted(error)))
 }

@@ -10,6 +10,11 @@ pub fn log_dir(data: &Path) -> PathBuf {
     data.join("log")
 }
 
+/// The log of the data directory that contains this state.
+pub fn log_dir_of_state(state: &Path) -> PathBuf {
+    log_dir(state.ancestors().nth(2).unwrap_or(state))
+}
+
 /// The folder of all replicas' states in a data folder.
 pub fn shards_dir(data: &Path) -> PathBuf {
     data.join("shards")

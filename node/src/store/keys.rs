@@ -8,8 +8,10 @@
 //!        04 | submission 16 B   submission that is recognised when repeated
 //!        05 | kind u8           the machine's small records
 //!        07 | day u16 | seq u64 ended job or array whose body is kept, because it may run again
+//!        08 | segment u64       how much of a log segment the bodies use (`state/bodies/held.rs`)
 //! body   seq u64                body of a job or of an array's task
-//!        01 … and above          the machine's rows (`moso_queue::records::rows`)
+//!        01 … FE                the machine's rows (`moso_queue::records::rows`)
+//!        FF | seq / 32 u64      where bodies are in the log (`state/bodies/pointers.rs`)
 //! hist   day u16 | seq u64 | index u64 | n u32     n-th row of the status log made by the entry at index
 //!        day u16 | FF … FF or FF … FE | time u64 | n u32   numbers of jobs or tasks that ended then, in order
 //!        day u16 | FF … FD | seq u64 | n u32       attempt of a job (`moso_queue::records::job::Attempt`)
@@ -36,6 +38,9 @@ const PREFIX_META: u8 = 5;
 pub const PREFIX_RECORD: u8 = 6;
 
 pub const PREFIX_KEPT: u8 = 7;
+pub const PREFIX_SEGMENT: u8 = 8;
+/// In the column family of the bodies.
+pub const PREFIX_POINTERS: u8 = 0xff;
 
 /// Key of a job or array whose body is kept after it ended on this day.
 pub fn kept_key(day: u16, seq: u64) -> [u8; 11] {

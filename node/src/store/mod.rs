@@ -20,6 +20,7 @@
 //! The log is synced before anything is acknowledged, but the state is not. After a crash, it contains the effects of a
 //! prefix of the log, and knows how long that is. The rest of the log is then applied again.
 
+pub mod cleaner;
 pub mod crc;
 pub mod damaged;
 pub mod disk;

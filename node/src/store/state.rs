@@ -2,6 +2,7 @@
 
 use super::identity::make_folder;
 use super::keys;
+use super::log::Segments;
 use super::rocks::{SharedRocks, at_once, open_error, read_error, write_error};
 use super::value;
 use crate::model::error::{Error, Result};
@@ -18,6 +19,7 @@ use std::path::{Path, PathBuf};
 mod archive;
 mod attempts;
 mod batch;
+mod bodies;
 mod checkpoint;
 mod compaction;
 mod damage;
@@ -37,7 +39,7 @@ const HIST: &str = "hist";
 const ARCH: &str = "arch";
 
 /// Version of the format. Newer ones are refused.
-pub const STATE_FORMAT: u32 = 3;
+pub const STATE_FORMAT: u32 = 4;
 /// Format of a new store, which nodes of all versions can install as a snapshot.
 const FIRST_FORMAT: u32 = 1;
 
@@ -83,6 +85,7 @@ pub struct StateStore {
     shard: u16,
     known: Mutex<Known>,
     damage: damage::Damage,
+    logged: bodies::Logged,
 }
 
 /// Remembered between commits.
@@ -117,18 +120,33 @@ impl StateStore {
         Ok(store)
     }
 
-    /// Opens the state of a replica of `shard` in `dir`, which must exist. Writing is refused.
+    /// Opens the state of a replica of `shard` in `dir`, which must exist. Writing is refused. Bodies are read from the
+    /// log of the data directory that contains `dir`.
     ///
     /// # Errors
     /// The same as [`StateStore::open`].
     pub fn open_read_only(dir: &Path, shard: u16, shared: &SharedRocks) -> Result<StateStore> {
+        let store = StateStore::open_detached(dir, shard, shared)?;
+        if !store.logged.is_empty() {
+            store.attach(Segments::found_in(&super::folders::log_dir_of_state(dir)));
+        }
+        Ok(store)
+    }
+
+    fn open_detached(dir: &Path, shard: u16, shared: &SharedRocks) -> Result<StateStore> {
         let db = DB::open_cf_descriptors_read_only(shared.database(), dir, uncached_families(), false);
         StateStore::load(db.map_err(|error| open_error(dir, shard, error))?, dir, shard)
     }
 
     fn load(db: DB, dir: &Path, shard: u16) -> Result<StateStore> {
-        let store =
-            StateStore { db, dir: dir.to_owned(), shard, known: Mutex::default(), damage: damage::Damage::default() };
+        let store = StateStore {
+            db,
+            dir: dir.to_owned(),
+            shard,
+            known: Mutex::default(),
+            damage: damage::Damage::default(),
+            logged: bodies::Logged::default(),
+        };
         if let Some(applied) = store.read_applied(&ReadOptions::default())? {
             store.check_format(true)?;
             store.known.lock().applied = Some((applied, store.read_conf_state()?));
@@ -136,6 +154,7 @@ impl StateStore {
         Ok(store)
     }
 
+    /// Checks the version, and loads what a store of that version keeps in memory.
     fn check_format(&self, has_data: bool) -> Result<()> {
         let what = "state format";
         let bytes = self.get(HOT, keys::FORMAT, what, 0, &ReadOptions::default())?;
@@ -145,6 +164,7 @@ impl StateStore {
                 found: u32::from_be_bytes(format),
                 known: STATE_FORMAT,
             }),
+            Some(Ok(format)) if u32::from_be_bytes(format) >= bodies::FORMAT => self.load_usage(),
             Some(Ok(_)) => Ok(()),
             Some(Err(_)) => Err(Error::damaged(self.shard, what, 0, "the value is not 4 bytes long")),
             None if has_data => Err(Error::damaged(self.shard, what, 0, "missing")),
@@ -196,6 +216,7 @@ impl StateStore {
             writes: WriteBatch::with_capacity_bytes(bytes),
             dedup_below: self.known.lock().dedup_below,
             run: None,
+            edits: bodies::Edits::new(self),
             deleted: Default::default(),
             hot: self.family(HOT),
             body: self.family(BODY),
@@ -211,9 +232,8 @@ impl StateStore {
     /// `Contract` if `applied` goes back or the first members are missing, `NoSpace` if the disk is full or the write
     /// would have to wait for it: nothing was written. `Damaged`, `Read`, `Fatal`.
     pub fn commit(&self, mut batch: StateBatch<'_>, applied: Applied, conf_state: Option<&ConfState>) -> Result<()> {
-        batch.end_run();
-        let StateBatch { mut writes, dedup_below, deleted, hot, .. } = batch;
-        self.unpack(&deleted, &mut writes)?;
+        let (writes, dedup_below, hot) = (&mut batch.writes, batch.dedup_below, batch.hot);
+        self.unpack(&batch.deleted, writes)?;
         let mut known = self.known.lock();
         match (&known.applied, conf_state) {
             (None, None) => {
@@ -231,7 +251,7 @@ impl StateStore {
             writes.put_cf(hot, keys::CONF_STATE, bytes);
         }
         writes.put_cf(hot, keys::APPLIED, value::encode_position(&keys::APPLIED, applied.index, applied.term));
-        self.write_as(writes, at_once())?;
+        self.write_batch(batch, at_once())?;
         known.dedup_below = dedup_below;
         match (&mut known.applied, conf_state) {
             (Some((last, conf)), changed) => {
@@ -251,9 +271,11 @@ impl StateStore {
     /// `NoSpace`: try again; `Fatal`.
     pub fn flush(&self) -> Result<()> {
         let families = [HOT, BODY, HIST, ARCH].map(|name| self.family(name));
-        self.db
-            .flush_cfs_opt(&families, &FlushOptions::default())
-            .map_err(|error| self.noted(write_error(self.shard, "flushing a shard's state", error)))
+        self.logged.flushing(|| {
+            self.db
+                .flush_cfs_opt(&families, &FlushOptions::default())
+                .map_err(|error| self.noted(write_error(self.shard, "flushing a shard's state", error)))
+        })
     }
 
     /// Calls `f` for each live job, by number, until it fails.
@@ -299,7 +321,7 @@ impl StateStore {
     }
 
     pub fn body(&self, seq: u64) -> Result<Option<Bytes>> {
-        self.get(BODY, keys::body_key(seq), "body", seq, &ReadOptions::default())
+        Ok(self.bodies(&[seq])?.pop().flatten())
     }
 
     /// The bodies with these numbers, in this order. At most [`BODIES_READ_MAX`].
@@ -310,6 +332,10 @@ impl StateStore {
         if seqs.len() > BODIES_READ_MAX {
             return Err(Error::contract(self.shard, format!("more than {BODIES_READ_MAX} bodies requested")));
         }
+        if self.logged.is_empty() { self.inline_bodies(seqs) } else { self.logged_or_inline(seqs) }
+    }
+
+    fn inline_bodies(&self, seqs: &[u64]) -> Result<Vec<Option<Bytes>>> {
         if are_neighbours(seqs) {
             return self.neighbouring_bodies(seqs);
         }

@@ -47,6 +47,16 @@ pub trait Machine: Sized {
     /// Changes since the last call. The changes returned by that call must be in the store by now.
     fn take_changes(&mut self) -> Self::Changes;
 
+    /// The lowest number that has not been assigned to a job or task yet.
+    fn next_seq(&self) -> u64 {
+        0
+    }
+
+    /// Whether a live job has one of these numbers.
+    fn has_live_job(&self, _seqs: &std::ops::Range<u64>) -> bool {
+        false
+    }
+
     /// Whether taking the changes any later would delay a turn too long.
     fn has_many_changes(&self) -> bool {
         false

@@ -36,7 +36,7 @@ pub fn verify(data: &Path, report: &mut Report<'_>) -> Option<SegmentLog> {
     let used = files.iter().filter(|file| matches!(file.part, Use::Newest(_) | Use::Needed(_)));
     let (used, batches) = used.fold((0, 0), |(used, batches), file| (used + 1, batches + file.batches));
     report.note(format_args!(
-        "log: {used} segments in use, {batches} complete writes, {} unused files",
+        "log: {used} segments in use, {batches} complete writes, {} unused files or files kept for job bodies",
         files.len() - used
     ));
     match SegmentLog::open_read_only(&dir) {

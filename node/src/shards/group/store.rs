@@ -69,6 +69,9 @@ impl Records for Jobs {
         }
         write.changes.records(|record| match record {
             Record::EndedJob(..) | Record::EndedTask(..) if packs => {}
+            Record::Body(seq, Some(body)) if write.changes.level >= level::BODIES_IN_LOG => {
+                batch.put_body_from(seq, body, &write.sources);
+            }
             record => put(batch, record, write.at),
         });
         if write.changes.level >= level::PLANS {
@@ -207,6 +210,7 @@ impl<M: Records> Store<M> for GroupStore {
 
     fn switch(&mut self, snapshot: Arc<StateStore>) -> Arc<StateStore> {
         self.write = None;
+        snapshot.attach_like(&self.current);
         std::mem::replace(&mut self.current, snapshot)
     }
 

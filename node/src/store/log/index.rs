@@ -1,6 +1,7 @@
 //! Keeps the positions of all log entries in memory.
 
 use super::LogState;
+use super::retained::{Pin, Retained};
 use raft::eraftpb::HardState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -47,8 +48,7 @@ impl ShardIndex {
 /// A file with entries.
 pub struct Segment {
     pub file: Arc<File>,
-    /// Number in the file's name.
-    pub slot: u32,
+    pub pin: Pin,
     /// End of its last batch.
     pub end: u64,
     /// Bytes of entries that are still needed.
@@ -61,6 +61,10 @@ pub struct Index {
     pub shards: BTreeMap<u16, ShardIndex>,
     /// Segments in use, by number.
     pub segments: BTreeMap<u64, Segment>,
+    /// Segments that only states may still need, by number.
+    pub retained: BTreeMap<u64, Retained>,
+    /// Whether all states have been opened. Until then, any segment may contain their bodies.
+    pub has_all_pins: bool,
 }
 
 impl Index {

@@ -5,6 +5,7 @@
 //! index.rs     position of each entry, in memory        recover.rs  loads the files at the start
 //! direct.rs    writes past the page cache               last_block.rs  copies of the block that is rewritten
 //! space.rs     writes to a disk that may be full        tail.rs     was the last batch damaged, or never completed?
+//! retained.rs  keeps segments for the job bodies in them
 //! survey.rs    examines every file of a stopped node's log
 //! ```
 
@@ -15,6 +16,7 @@ mod index;
 mod last_block;
 mod newest;
 mod recover;
+mod retained;
 mod segments;
 mod space;
 mod spares;
@@ -23,6 +25,7 @@ mod tail;
 
 #[cfg(test)]
 pub use direct::written;
+pub use retained::{Pin, Segments};
 pub use segments::SegmentLog;
 pub use space::{SpaceReclaimer, is_full};
 pub use survey::{Surveyed, Use, survey};

@@ -3,6 +3,7 @@
 use super::INDEX_MAX;
 use super::format::{BATCH_HEAD_BYTES, BLOCK, FORMAT, HEAD_BYTES, Head, Item, slot_path};
 use super::index::{Index, Location, Segment};
+use super::retained::{Retained, SegmentFile};
 use super::{direct, last_block, tail};
 use crate::model::error::{Error, Result};
 use crate::store::value;
@@ -95,9 +96,14 @@ pub fn recover(dir: &Path, access: Access) -> Result<Recovered> {
         let bytes = segment.bytes(dir, access)?;
         replay(dir, &segment, &bytes, end, &mut shards)?;
         let Found { slot, file, .. } = segment;
-        recovered.index.segments.insert(number, Segment { file, slot, end, live: 0 });
+        recovered
+            .index
+            .segments
+            .insert(number, Segment { file, pin: SegmentFile::pin(dir, number, slot), end, live: 0 });
     }
-    recovered.spare.extend(found.into_values().map(|Found { slot, file, .. }| (slot, file)));
+    for (number, Found { slot, .. }) in found {
+        recovered.index.retained.insert(number, Retained { pin: SegmentFile::pin(dir, number, slot), listed_by: 0 });
+    }
     for (shard, held) in shards {
         file_shard(&mut recovered.index, shard, held)?;
     }

@@ -10,6 +10,7 @@ use super::format::{BATCH_HEAD_BYTES, HEAD_BYTES, Head, Item, slot_path};
 use super::index::{Index, Location, Segment};
 use super::last_block;
 use super::recover::{Access, Recovered, recover};
+use super::retained::{SegmentFile, Segments};
 use super::space::{Space, SpaceReclaimer};
 use super::spares::Spares;
 use super::{INDEX_MAX, LogOptions, LogState, ShardAppend};
@@ -19,6 +20,7 @@ use crate::store::crc::Sum;
 use crate::store::identity::make_folder;
 use crate::store::presence::Present;
 use crate::store::value;
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use parking_lot::Mutex;
 use raft::eraftpb::Entry;
 use std::collections::BTreeSet;
@@ -27,12 +29,17 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 /// With more files than this in use, of which less than half is needed, the oldest entries are copied to the newest
 /// segment. Otherwise idle shards would keep the files of all others.
 const SPARSE_SEGMENTS: u64 = 8;
 /// One batch moves at most a segment's size divided by this.
 const MOVED_PART: u64 = 4;
+/// Maximum files that one call of [`SegmentLog::reclaim`] deletes, because each deletion can delay a sync.
+const DELETED_MAX: usize = 8;
+/// A write that takes longer than this may be waiting for space, so a released file is deleted instead of reused.
+const WRITER_WAIT: Duration = Duration::from_millis(200);
 
 /// The Raft log of all shards of a node.
 ///
@@ -48,7 +55,7 @@ pub struct SegmentLog {
     segment_bytes: u64,
     /// Locked while a batch is written.
     writer: Mutex<Writer>,
-    index: Mutex<Index>,
+    index: Arc<Mutex<Index>>,
     space: Space,
     /// The log of a stopped node.
     read_only: bool,
@@ -126,11 +133,16 @@ enum Done<'a> {
 }
 
 impl SegmentLog {
-    /// Opens the log in `dir`, or creates it.
+    /// Opens the log in `dir`, or creates it. No existing state may have bodies in it.
     ///
     /// # Errors
     /// `Folder` if a segment is missing or damaged; `Damaged` if entries of a shard are missing; `Io`.
     pub fn open(dir: &Path, options: &LogOptions) -> Result<SegmentLog> {
+        Self::open_retaining(dir, options).inspect(SegmentLog::reclaim)
+    }
+
+    /// Like [`SegmentLog::open`], but keeps all segments until the first call of [`SegmentLog::reclaim`].
+    pub fn open_retaining(dir: &Path, options: &LogOptions) -> Result<SegmentLog> {
         make_folder(dir).map_err(|error| Error::io(format!("making {}", dir.display()), error))?;
         Ok(Self::build(dir, options, recover(dir, Access::Append)?))
     }
@@ -139,6 +151,33 @@ impl SegmentLog {
     pub fn open_read_only(dir: &Path) -> Result<SegmentLog> {
         let log = Self::build(dir, &LogOptions::default(), recover(dir, Access::Read)?);
         Ok(SegmentLog { read_only: true, ..log })
+    }
+
+    pub fn segments(&self) -> Segments {
+        Segments(self.index.clone())
+    }
+
+    /// Reuses or deletes retained segments that are no longer pinned. All states must have been opened before.
+    pub fn reclaim(&self) {
+        self.index.lock().has_all_pins = true;
+        let mut deleted = 0;
+        while deleted < DELETED_MAX {
+            let Some(released) = self.index.lock().take_released() else { return };
+            if let Ok(file) = OpenOptions::new().read(true).write(true).open(&released.path) {
+                // Otherwise each direct write would have to evict the pages that were cached when bodies were read.
+                let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+                if let Some(mut writer) = self.writer.try_lock_for(WRITER_WAIT)
+                    && writer.spares.has_room(self.space.is_low())
+                {
+                    writer.spares.add(&mut vec![(released.slot, Arc::new(file))]);
+                    continue;
+                }
+            }
+            deleted += 1;
+            if let Err(error) = std::fs::remove_file(&released.path) {
+                tracing::warn!(%error, slot = released.slot, "cannot delete an unused Raft log file");
+            }
+        }
     }
 
     /// Sets the hook that frees space when the disk is full.
@@ -177,7 +216,7 @@ impl SegmentLog {
             dir: dir.to_owned(),
             segment_bytes: options.segment_bytes.max(2 * HEAD_BYTES as usize) as u64,
             writer: Mutex::new(writer),
-            index: Mutex::new(found.index),
+            index: Arc::new(Mutex::new(found.index)),
             space: Space::default(),
             read_only: false,
         }
@@ -250,7 +289,8 @@ impl SegmentLog {
         let present = file.try_clone().and_then(|file| Present::new(path, file));
         writer.present = Some(present.map_err(|error| Error::fatal("opening a Raft log file", error))?);
         let mut index = self.index.lock();
-        let segment = Segment { file: file.clone(), slot, end: HEAD_BYTES, live: 0 };
+        let pin = SegmentFile::pin(&self.dir, writer.head.number, slot);
+        let segment = Segment { file: file.clone(), pin, end: HEAD_BYTES, live: 0 };
         index.segments.insert(writer.head.number, segment);
         writer.file = Some(file);
         writer.begin_batch(0);
@@ -318,9 +358,7 @@ impl SegmentLog {
         }
         done.into_iter().for_each(|done| done.apply(&mut index));
         // These are no longer needed, because the newest segment repeats their hard states and truncations.
-        let newest = head.number;
-        let unneeded = index.segments.extract_if(.., |number, segment| segment.live == 0 && *number != newest);
-        retired.extend(unneeded.map(|(_, segment)| (segment.slot, segment.file)));
+        retired.extend(index.retire(head.number));
         drop(index);
         for (slot, _) in spares.give_up(self.space.is_low()) {
             if let Err(error) = std::fs::remove_file(slot_path(&self.dir, slot)) {

@@ -51,6 +51,11 @@ impl Spares {
         spare
     }
 
+    /// Whether one more file would be kept.
+    pub fn has_room(&self, disk_is_low: bool) -> bool {
+        self.files.len() < if disk_is_low { KEPT_MIN } else { KEPT_MAX }
+    }
+
     pub fn add(&mut self, files: &mut Vec<Spare>) {
         self.files.append(files);
     }

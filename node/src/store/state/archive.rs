@@ -1,14 +1,14 @@
 //! The status log and the archive, whose records are stored by day, and deleted by whole days.
 
 use super::packs::Direction;
-use super::{ARCH, BODY, HIST, HOT, StateStore};
+use super::{ARCH, HIST, HOT, StateStore};
 use crate::model::clock::day_of;
 use crate::model::error::{Error, Result};
 use crate::store::keys::{self, EndedKind};
 use crate::store::rocks::{rows, write_error};
 use bytes::Bytes;
 use moso_queue::records::rows as keyed;
-use rocksdb::{ReadOptions, WriteBatch};
+use rocksdb::{ReadOptions, WriteBatch, WriteOptions};
 use std::ops::{Range, RangeInclusive};
 
 /// Maximum bodies deleted at once. Commits wait meanwhile.
@@ -97,16 +97,16 @@ impl StateStore {
         }
         iter.status().map_err(|error| self.read_error("kept body", 0, error))?;
         for keys in late.chunks(DROPPED_AT_ONCE) {
+            let mut batch = self.writer();
             // No commit may let one of these jobs run again meanwhile.
             let _known = self.known.lock();
-            let mut writes = WriteBatch::default();
             for key in keys {
                 if self.get(HOT, key, "kept body", 0, &ReadOptions::default())?.is_some() {
-                    writes.delete_cf(self.family(HOT), key);
-                    writes.delete_cf(self.family(BODY), &key[3..]);
+                    batch.writes.delete_cf(self.family(HOT), key);
+                    batch.delete_body(keys::be_u64(&key[3..]));
                 }
             }
-            self.write(writes)?;
+            self.write_batch(batch, WriteOptions::default())?;
         }
         Ok(())
     }

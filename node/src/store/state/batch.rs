@@ -1,5 +1,6 @@
 //! A batch of writes for one commit.
 
+use super::bodies::{Edit, Edits};
 use crate::store::keys::{self, EndedKind};
 use rocksdb::{AsColumnFamilyRef, ColumnFamily, WriteBatch};
 use std::collections::BTreeSet;
@@ -27,6 +28,7 @@ pub struct StateBatch<'a> {
     pub(super) deleted: BTreeSet<ArchiveKey>,
     /// Deletions that are not in `writes` yet, because the next one may continue them.
     pub(super) run: Option<(Table, Range<u64>)>,
+    pub(super) edits: Edits<'a>,
     pub(super) hot: &'a ColumnFamily,
     pub(super) body: &'a ColumnFamily,
     pub(super) hist: &'a ColumnFamily,
@@ -35,11 +37,11 @@ pub struct StateBatch<'a> {
 
 impl StateBatch<'_> {
     pub fn len(&self) -> usize {
-        self.writes.len() + usize::from(self.run.is_some())
+        self.writes.len() + usize::from(self.run.is_some()) + self.edits.count()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.writes.is_empty() && self.run.is_none()
+        self.writes.is_empty() && self.run.is_none() && self.edits.count() == 0
     }
 
     pub fn bytes(&self) -> usize {
@@ -91,11 +93,14 @@ impl StateBatch<'_> {
 
     pub fn put_body(&mut self, seq: u64, bytes: &[u8]) {
         self.end_run();
+        self.edits.record(seq, Edit::Inline);
         self.put(self.body, &keys::body_key(seq), bytes);
     }
 
     pub fn delete_body(&mut self, seq: u64) {
-        self.delete(Table::Bodies, seq);
+        if !self.edits.record(seq, Edit::Delete) {
+            self.delete(Table::Bodies, seq);
+        }
     }
 
     /// Stores a row of the status log under `day`: the `n`-th one of the log entry at `index`.
@@ -138,7 +143,7 @@ impl StateBatch<'_> {
         self.put(self.hot, &keys::meta_key(kind), bytes);
     }
 
-    fn delete(&mut self, table: Table, seq: u64) {
+    pub(super) fn delete(&mut self, table: Table, seq: u64) {
         match &mut self.run {
             Some((of, seqs)) if *of == table && seqs.end == seq => seqs.end += 1,
             _ => {

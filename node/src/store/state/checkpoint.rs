@@ -22,21 +22,27 @@ pub struct Checkpoint {
 
 impl StateStore {
     /// Flushes the state and copies it to `dir`, which must not exist and be on the same file system. Commits can
-    /// continue meanwhile. Takes as long as a flush, so keep it off the threads that own shards.
+    /// continue meanwhile. Bodies in the log are copied, so the result does not depend on it. Keep this off the
+    /// threads that own shards.
     ///
     /// # Errors
     /// `Fatal` if the flush failed; `Io`, and those of [`StateStore::open_snapshot`].
     pub fn checkpoint(&self, dir: &Path, shared: &SharedRocks) -> Result<Checkpoint> {
+        let made = self.linked_copy(dir, shared)?.make_self_contained(shared);
+        let copy = made.and_then(|()| StateStore::open_snapshot(dir, self.shard, shared));
+        let (applied, members) = copy.map_err(|error| self.noted(error))?.applied().unwrap_or_default();
+        Ok(Checkpoint { dir: dir.to_owned(), applied, members, files: files(dir)? })
+    }
+
+    /// Flushes the state, and links its files into `dir`.
+    pub(super) fn link_files(&self, dir: &Path) -> Result<()> {
         if let Some(parent) = dir.parent() {
             crate::store::identity::make_folder(parent)
                 .map_err(|error| Error::io(format!("making {}", parent.display()), error))?;
         }
         RocksCheckpoint::new(&self.db)
             .and_then(|checkpoint| checkpoint.create_checkpoint(dir))
-            .map_err(|error| self.noted(write_error(self.shard, "copying a shard's state", error)))?;
-        let copy = StateStore::open_snapshot(dir, self.shard, shared).map_err(|error| self.noted(error))?;
-        let (applied, members) = copy.applied().unwrap_or_default();
-        Ok(Checkpoint { dir: dir.to_owned(), applied, members, files: files(dir)? })
+            .map_err(|error| self.noted(write_error(self.shard, "copying a shard's state", error)))
     }
 
     /// Opens a snapshot for reading, without changing its files.

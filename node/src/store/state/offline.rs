@@ -33,7 +33,8 @@ impl StateStore {
     /// Reads every record, and calls `pace` with the size of each. An error of `pace` ends that.
     pub fn verify_paced(&self, mut pace: impl FnMut(usize) -> Result<()>) -> Result<()> {
         let mut read = |name| self.walk(name, "record", |key, value| pace(key.len() + value.len()));
-        [HOT, BODY, HIST, ARCH].into_iter().try_for_each(&mut read)
+        [HOT, BODY, HIST, ARCH].into_iter().try_for_each(&mut read)?;
+        self.for_each_logged(|_, body| pace(body.len()))
     }
 
     /// Reads a column family between two keys, inclusive.
@@ -65,7 +66,8 @@ impl StateStore {
             }
             let seq = key.try_into().map(u64::from_be_bytes);
             f(seq.map_err(|_| Error::damaged(self.shard, "body key", 0, "wrong length"))?, value)
-        })
+        })?;
+        self.for_each_logged(f)
     }
 
     /// Numbers of ended jobs and arrays whose bodies are kept.

@@ -396,8 +396,8 @@ fn a_newer_format_and_damage_are_refused() {
     let store = open(dir.path(), &shared);
     store.commit(store.writer(), at(1), Some(&conf(&[1]))).unwrap();
     drop(store);
-    edit(&keys::FORMAT, Some(&4u32.to_be_bytes()));
-    assert!(matches!(StateStore::open(dir.path(), SHARD, &shared), Err(Error::NewerFormat { found: 4, .. })));
+    edit(&keys::FORMAT, Some(&5u32.to_be_bytes()));
+    assert!(matches!(StateStore::open(dir.path(), SHARD, &shared), Err(Error::NewerFormat { found: 5, .. })));
     edit(&keys::FORMAT, None);
     assert!(matches!(StateStore::open(dir.path(), SHARD, &shared), Err(Error::Damaged { .. })));
     edit(&keys::FORMAT, Some(&1u32.to_be_bytes()));

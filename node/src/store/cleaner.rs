@@ -1,0 +1,83 @@
+//! Frees the log segments that are retained for few job bodies, or for none.
+
+use super::{SegmentLog, StateStore};
+use crate::model::error::Result;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+/// A segment is sparse if bodies fill less than one part in this many. This bounds the space that a backlog takes.
+const SPARSE_PARTS: u64 = 4;
+/// The same on a disk that is nearly full, and for segments whose bodies are so few that they are moved without delay.
+const LOW_DISK_PARTS: u64 = 2;
+const NEARLY_EMPTY_PARTS: u64 = 64;
+/// How long a segment may stay sparse, and then empty. Under load, jobs end and states are flushed without any help.
+pub const PATIENCE: Duration = Duration::from_secs(30);
+/// Bytes of bodies after which a pass takes on no further segment, so that it does not flood the memtables.
+const PASS_BYTES: u64 = 64 << 20;
+
+pub struct Cleaner {
+    segment_bytes: u64,
+    /// Since when each segment has been sparse (`false`) or empty (`true`).
+    since: BTreeMap<(u64, bool), Instant>,
+}
+
+impl Cleaner {
+    pub fn new(segment_bytes: u64) -> Cleaner {
+        Cleaner { segment_bytes, since: BTreeMap::new() }
+    }
+
+    /// Moves bodies out of sparse segments, and flushes the states that still pin empty ones.
+    pub fn pass(&mut self, log: &SegmentLog, stores: Vec<Arc<StateStore>>, disk_is_low: bool, now: Instant) {
+        let pinned: Vec<_> = stores.iter().map(|store| store.pinned_segments()).collect();
+        let mut live: BTreeMap<u64, u64> = log.segments().retained().into_iter().map(|number| (number, 0)).collect();
+        let mut total = 0_u64;
+        for &(number, bytes) in pinned.iter().flatten() {
+            total += bytes;
+            live.entry(number).and_modify(|sum| *sum += bytes);
+        }
+        metrics::gauge!("moso_log_body_bytes").set(total as f64);
+        metrics::gauge!("moso_log_retained_bytes").set((live.len() as u64 * self.segment_bytes) as f64);
+        let due = self.due(live, disk_is_low, now);
+        for (store, pinned) in stores.into_iter().zip(pinned).filter(|(store, _)| !store.is_damaged()) {
+            if let Err(error) = clean(&store, &pinned, &due)
+                && !error.is_no_space()
+            {
+                tracing::warn!(%error, state = %store.dir().display(), "cannot free log segments; will retry");
+            }
+        }
+    }
+
+    /// Selects the segments to free now, given the bytes of bodies in each.
+    fn due(&mut self, mut live: BTreeMap<u64, u64>, disk_is_low: bool, now: Instant) -> BTreeMap<u64, u64> {
+        let sparse_below = self.segment_bytes / if disk_is_low { LOW_DISK_PARTS } else { SPARSE_PARTS };
+        let (before, mut moved) = (std::mem::take(&mut self.since), 0_u64);
+        live.retain(|&number, &mut bytes| {
+            if bytes >= sparse_below {
+                return false;
+            }
+            let key = (number, bytes == 0);
+            let since = before.get(&key).copied().unwrap_or(now);
+            self.since.insert(key, since);
+            let is_cheap = (1..self.segment_bytes / NEARLY_EMPTY_PARTS).contains(&bytes);
+            let is_due = (disk_is_low || is_cheap || now >= since + PATIENCE) && (bytes == 0 || moved < PASS_BYTES);
+            if is_due {
+                moved += bytes;
+            }
+            is_due
+        });
+        live
+    }
+}
+
+fn clean(store: &StateStore, pinned: &[(u64, u64)], due: &BTreeMap<u64, u64>) -> Result<()> {
+    if pinned.iter().any(|(number, _)| due.get(number) == Some(&0)) {
+        store.flush()?;
+    }
+    for (number, _) in pinned.iter().filter(|(number, _)| due.contains_key(number)) {
+        while let bytes @ 1.. = store.move_bodies_from(*number)? {
+            metrics::counter!("moso_log_body_moved_bytes_total").increment(bytes);
+        }
+    }
+    Ok(())
+}

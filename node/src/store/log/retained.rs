@@ -1,0 +1,119 @@
+//! Keeps segments for the job bodies in them, after the log itself no longer needs them.
+//!
+//! A segment is neither reused nor deleted while anyone but the log holds its [`Pin`]. Pins exist only in memory: each
+//! state records which segments it refers to, and pins them again when it is opened.
+
+use super::format::{HEAD_BYTES, Head, slot_path};
+use super::index::Index;
+use super::{last_block, recover};
+use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, Read};
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+pub type Pin = Arc<SegmentFile>;
+
+/// The file of a segment. It is opened for each read, because a large backlog has thousands of them.
+pub struct SegmentFile {
+    pub number: u64,
+    pub path: PathBuf,
+    pub(super) slot: u32,
+}
+
+impl SegmentFile {
+    pub(super) fn pin(dir: &Path, number: u64, slot: u32) -> Pin {
+        Arc::new(SegmentFile { number, path: slot_path(dir, slot), slot })
+    }
+
+    pub fn read(&self, range: Range<usize>) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; range.len()];
+        File::open(&self.path)?.read_exact_at(&mut bytes, range.start as u64)?;
+        Ok(bytes)
+    }
+
+    /// Reads again after a wrong checksum. This drops cached pages, which a direct write may have overtaken, and takes
+    /// the last block from its copy if a power failure has torn it.
+    pub fn reread(&self, range: Range<usize>) -> io::Result<Vec<u8>> {
+        let (mut file, mut bytes) = (File::open(&self.path)?, Vec::new());
+        let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
+        file.read_to_end(&mut bytes)?;
+        if let Some(head) = Head::decode(&bytes) {
+            last_block::restore(&head, &mut bytes);
+        }
+        bytes.get(range).map(<[u8]>::to_vec).ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
+    }
+}
+
+/// A segment without entries that the log needs.
+pub struct Retained {
+    pub pin: Pin,
+    /// The last segment that may list this one. A start needs the file until a later segment is on disk.
+    pub listed_by: u64,
+}
+
+/// Gives states access to the segments of a log.
+#[derive(Clone)]
+pub struct Segments(pub(super) Arc<Mutex<Index>>);
+
+impl Segments {
+    /// The readable segments of a stopped node, even if its log is too damaged to be opened.
+    pub fn found_in(dir: &Path) -> Segments {
+        let mut index = Index::default();
+        for slot in recover::slots(dir).unwrap_or_default() {
+            let mut bytes = Vec::new();
+            let read = File::open(slot_path(dir, slot)).and_then(|file| file.take(HEAD_BYTES).read_to_end(&mut bytes));
+            if let Some(Head { number, .. }) = read.ok().and_then(|_| Head::decode(&bytes)) {
+                index.retained.insert(number, Retained { pin: SegmentFile::pin(dir, number, slot), listed_by: 0 });
+            }
+        }
+        Segments(Arc::new(Mutex::new(index)))
+    }
+
+    pub fn pin(&self, number: u64) -> Option<Pin> {
+        let index = self.0.lock();
+        let in_use = index.segments.get(&number).map(|segment| &segment.pin);
+        in_use.or_else(|| index.retained.get(&number).map(|retained| &retained.pin)).cloned()
+    }
+
+    /// The segment of an entry and the offset at which its payload ends, if the entry is on disk.
+    pub fn locate(&self, shard: u16, at: u64, term: u64) -> Option<(Pin, u64)> {
+        let index = self.0.lock();
+        let location = index.shards.get(&shard)?.location(at).filter(|location| location.term == term)?;
+        Some((index.segments.get(&location.segment)?.pin.clone(), location.at + u64::from(location.bytes)))
+    }
+
+    /// The numbers of the segments that are kept only because they are pinned.
+    pub fn retained(&self) -> BTreeSet<u64> {
+        let index = self.0.lock();
+        index.retained.values().filter(|kept| Arc::strong_count(&kept.pin) > 1).map(|kept| kept.pin.number).collect()
+    }
+}
+
+impl Index {
+    /// Removes the segments without needed entries, except the newest. Returns the files of those that are not pinned.
+    pub fn retire(&mut self, newest: u64) -> Vec<(u32, Arc<File>)> {
+        let mut files = Vec::new();
+        for (number, segment) in self.segments.extract_if(.., |number, segment| segment.live == 0 && *number != newest)
+        {
+            if self.has_all_pins && Arc::strong_count(&segment.pin) == 1 {
+                files.push((segment.pin.slot, segment.file));
+            } else {
+                self.retained.insert(number, Retained { pin: segment.pin, listed_by: newest });
+            }
+        }
+        files
+    }
+
+    /// Removes a retained segment that nothing needs any more.
+    pub fn take_released(&mut self) -> Option<Pin> {
+        let newest = *self.segments.iter().rfind(|(_, segment)| segment.end > HEAD_BYTES)?.0;
+        let (&number, _) =
+            self.retained.iter().find(|(_, kept)| kept.listed_by < newest && Arc::strong_count(&kept.pin) == 1)?;
+        self.retained.remove(&number).map(|kept| kept.pin)
+    }
+}

@@ -1,0 +1,90 @@
+//! Copies of a state that has bodies in the log.
+
+use super::pointers;
+use crate::model::error::{Error, Result};
+use crate::store::folders::remove_folder;
+use crate::store::keys;
+use crate::store::rocks::{SharedRocks, write_error};
+use crate::store::state::{BODY, StateStore};
+use rocksdb::{BlockBasedOptions, DBCompressionType, IngestExternalFileOptions, Options, SstFileWriter};
+use std::path::{Path, PathBuf};
+
+/// Size of a table of bodies, bytes. Compactions produce the same size.
+const TABLE_BYTES: u64 = 64 << 20;
+
+impl StateStore {
+    /// Like [`StateStore::checkpoint`], but leaves bodies in the log. The returned read-only copy pins their segments.
+    pub fn linked_copy(&self, dir: &Path, shared: &SharedRocks) -> Result<StateStore> {
+        let _lookup = self.logged.lookup.read();
+        self.link_files(dir)?;
+        let copy = StateStore::open_detached(dir, self.shard, shared).map_err(|error| self.noted(error))?;
+        copy.attach_like(self);
+        Ok(copy)
+    }
+
+    /// Replaces the files of a linked copy with those of a state whose bodies are all inline.
+    pub(in crate::store::state) fn make_self_contained(self, shared: &SharedRocks) -> Result<()> {
+        if self.logged.is_empty() {
+            return Ok(());
+        }
+        let mut name = self.dir.clone().into_os_string();
+        name.push(".work");
+        let work = PathBuf::from(name);
+        let made = self.rebuild_in(&work, shared);
+        let _ = remove_folder(&work);
+        made
+    }
+
+    fn rebuild_in(self, work: &Path, shared: &SharedRocks) -> Result<()> {
+        let io = |error| Error::io(format!("making {}", work.display()), error);
+        remove_folder(work).and_then(|()| std::fs::create_dir(work)).map_err(io)?;
+        let tables = self.write_tables(work)?;
+        let (dir, shard, state) = (self.dir.clone(), self.shard, work.join("state"));
+        drop(self);
+        std::fs::rename(&dir, &state).map_err(io)?;
+        let store = StateStore::open(&state, shard, shared)?;
+        let mut options = IngestExternalFileOptions::default();
+        options.set_move_files(true);
+        let ingested = store.db.ingest_external_file_cf_opts(store.family(BODY), &options, tables);
+        ingested.map_err(|error| write_error(shard, "adding bodies to a snapshot", error))?;
+        let mut batch = store.writer();
+        batch.writes.delete_range_cf(batch.body, pointers::key(0), pointers::key(u64::MAX));
+        batch.writes.delete_range_cf(batch.hot, [keys::PREFIX_SEGMENT], [keys::PREFIX_SEGMENT + 1]);
+        // This sets the last version without pointers.
+        batch.allow_rows();
+        store.write(batch.writes)?;
+        store.link_files(&dir)
+    }
+
+    /// Writes the bodies that are in the log to tables in `dir`.
+    fn write_tables(&self, dir: &Path) -> Result<Vec<PathBuf>> {
+        let failed = |error: rocksdb::Error| write_error(self.shard, "copying bodies for a snapshot", error);
+        let (mut options, mut blocks) = (Options::default(), BlockBasedOptions::default());
+        blocks.set_block_size(16 << 10);
+        options.set_block_based_table_factory(&blocks);
+        options.set_compression_type(DBCompressionType::Lz4);
+        let mut paths: Vec<PathBuf> = Vec::new();
+        let mut unfinished: Option<SstFileWriter<'_>> = None;
+        self.for_each_logged(|seq, body| {
+            let mut table = match unfinished.take() {
+                Some(table) => table,
+                None => {
+                    let (table, path) = (SstFileWriter::create(&options), dir.join(format!("{}.sst", paths.len())));
+                    table.open(&path).map_err(failed)?;
+                    paths.push(path);
+                    table
+                }
+            };
+            table.put(keys::body_key(seq), body).map_err(failed)?;
+            if table.file_size() >= TABLE_BYTES {
+                return table.finish().map_err(failed);
+            }
+            unfinished = Some(table);
+            Ok(())
+        })?;
+        if let Some(mut table) = unfinished {
+            table.finish().map_err(failed)?;
+        }
+        Ok(paths)
+    }
+}
