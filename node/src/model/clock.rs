@@ -5,6 +5,7 @@
 
 use moso_queue::meta::limits::DAY_MS;
 use nix::time::{ClockId, clock_gettime};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -28,6 +29,14 @@ const IDLE_AFTER_MS: u64 = 1_000;
 
 /// Where monotonic times begin, ms, so that subtracting an age cannot underflow.
 pub const MONO_START_MS: u64 = 1_000_000;
+
+/// Rounds a deadline down by less than [`IDLE_BEAT_MS`], to a time that other timers share. The periodic checks of
+/// thousands of connections then wake their thread a few times a second, instead of once for each connection.
+pub fn coalesce(deadline: tokio::time::Instant) -> tokio::time::Instant {
+    static ORIGIN: OnceLock<tokio::time::Instant> = OnceLock::new();
+    let elapsed = deadline.saturating_duration_since(*ORIGIN.get_or_init(tokio::time::Instant::now));
+    deadline - Duration::from_nanos((elapsed.as_nanos() % u128::from(IDLE_BEAT_MS * 1_000_000)) as u64)
+}
 
 /// The day of a Unix time in ms, by which the archive files its records.
 pub fn day_of(time_ms: u64) -> u16 {
@@ -220,6 +229,18 @@ mod tests {
         assert_eq!(agreed(1_000, vec![1_400]), 1_005);
         assert_eq!(agreed(1_000, vec![600]), 995);
         assert_eq!(agreed(1_000, vec![1_002]), 1_000, "noise");
+    }
+
+    #[test]
+    fn coalesced_deadlines_are_few_and_never_late() {
+        let start = tokio::time::Instant::now() + Duration::from_secs(86_400);
+        let mut distinct = std::collections::BTreeSet::new();
+        for deadline in (0..=3 * IDLE_BEAT_MS).map(|ms| start + Duration::from_millis(ms)) {
+            let rounded = coalesce(deadline);
+            assert!(rounded <= deadline && deadline - rounded < Duration::from_millis(IDLE_BEAT_MS));
+            distinct.insert(rounded);
+        }
+        assert_eq!(distinct.len(), 4);
     }
 
     #[test]

@@ -118,8 +118,8 @@ pub const PAGE_HEADERS_MAX: usize = 64;
 pub const CALL_BEGIN_MAX: Duration = Duration::from_secs(10);
 /// A connection without calls is closed after this time. Its client reconnects when needed.
 pub const CONNECTION_IDLE_MAX: Duration = Duration::from_secs(300);
-/// How often a connection with calls is checked.
-pub const CONNECTION_CHECK: Duration = Duration::from_secs(10);
+/// How often a connection with calls is checked. No deadline that is set between two checks can pass before the second.
+pub const CONNECTION_CHECK: Duration = SLOW_MAX;
 /// Timeout for a client to send a message or to take a part of a reply, plus one second for each [`SLOW_BYTES_PER_S`].
 pub const SLOW_MAX: Duration = Duration::from_secs(20);
 /// Slower clients are disconnected, bytes/s.

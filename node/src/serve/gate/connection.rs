@@ -2,6 +2,7 @@
 
 use super::limiter::ConnectionPermit;
 use super::{Gate, Reason};
+use crate::model::clock::coalesce;
 use crate::model::limits::{
     CALL_BEGIN_MAX, CONNECTION_CHECK, CONNECTION_IDLE_MAX, PAGE_CONNECTION_IDLE_MAX, SLOW_BYTES_PER_S, SLOW_MAX,
     TURN_BYTES,
@@ -119,12 +120,12 @@ impl Connection {
             Use::Pages => (Reason::Idle, quiet_since + PAGE_CONNECTION_IDLE_MAX),
             Use::Calls if self.calls.load(Relaxed) > 0 => match self.untaken.lock().values().min() {
                 Some(&until) => (Reason::SlowReader, until),
-                None => return Ok(now + CONNECTION_CHECK),
+                None => return Ok(coalesce(now + CONNECTION_CHECK)),
             },
             Use::Calls if self.begun.load(Relaxed) == 0 => (Reason::Silent, self.opened + CALL_BEGIN_MAX),
             Use::Calls => (Reason::Idle, quiet_since + CONNECTION_IDLE_MAX),
         };
-        if now >= until { Err(reason) } else { Ok(until.min(now + CONNECTION_CHECK)) }
+        if now >= until { Err(reason) } else { Ok(until.min(coalesce(now + CONNECTION_CHECK))) }
     }
 }
 

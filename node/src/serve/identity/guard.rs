@@ -6,7 +6,7 @@ use super::rate::Rates;
 use super::tokens::{Checked, Tokens, digest};
 use super::{SessionKey, SessionKeys, worker_tokens};
 use crate::config::Config;
-use crate::model::clock::Clock;
+use crate::model::clock::{Clock, coalesce};
 use crate::model::error::{Error, Result};
 use crate::net::tls::{Caller, Files, Tls, Watched};
 use crate::node_state::NodeState;
@@ -304,7 +304,9 @@ impl Guard {
             let left_ms = (principal.expires_s * 1_000).saturating_sub(self.clock.wall_ms());
             let by_token = principal.expires_s > 0;
             let until = if by_token { Duration::from_millis(left_ms + 1) } else { STREAM_LOOK_EVERY };
-            tokio::time::sleep(until.min(STREAM_LOOK_EVERY)).await;
+            let now = tokio::time::Instant::now();
+            let next = if until < STREAM_LOOK_EVERY { now + until } else { coalesce(now + STREAM_LOOK_EVERY) };
+            tokio::time::sleep_until(next).await;
         }
     }
 
