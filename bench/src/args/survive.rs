@@ -32,6 +32,8 @@ pub struct Survive {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Disruption {
+    /// Leave the nodes alone, and measure resource usage
+    None,
     /// Kill the node with the most workers
     Kill,
     /// Suspend the node with the most workers (SIGSTOP)

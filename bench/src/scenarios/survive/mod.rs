@@ -70,7 +70,8 @@ pub async fn run(common: &Common, args: &Survive) -> Result<bool> {
     on_target(common, Target::start(common, options).await?, async |target| {
         let (operator, user) = (target.client().await?, target.client_as(Access::submitter).await?);
         let (mut cluster, queue, began) = (target.local().await?, target.namespace.name("survive"), Instant::now());
-        let is_harmless = args.faults == [Disruption::Kill] && args.upgrade_from.is_none();
+        let is_harmless =
+            matches!(args.faults[..], [Disruption::None | Disruption::Kill]) && args.upgrade_from.is_none();
         ensure!(
             cluster.is_new() || is_harmless,
             "the --data directory contains a cluster that this test could damage: use an empty directory"
@@ -118,7 +119,10 @@ impl Trial<'_> {
             let ended = Instant::now();
             self.recover(name_of(&fault)).await?;
             if fault == Disruption::Restart {
-                self.measure(ended).await?;
+                self.wait_for_spread(ended).await?;
+            }
+            if matches!(fault, Disruption::None | Disruption::Restart) {
+                self.measure().await?;
             }
         }
         self.finish(&tasks).await?;
@@ -182,7 +186,7 @@ impl Trial<'_> {
         Ok(())
     }
 
-    async fn measure(&mut self, restarted: Instant) -> Result<()> {
+    async fn wait_for_spread(&mut self, restarted: Instant) -> Result<()> {
         while self.report.spread_s.is_none() && restarted.elapsed() < SPREAD_TIMEOUT {
             sleep(POLL).await;
             let by_node = self.workers_by_node().await?;
@@ -193,6 +197,10 @@ impl Trial<'_> {
         }
         let spread = self.report.spread_s.map_or("have NOT spread".into(), |s| format!("have spread after {s:.0} s"));
         say(self.began, &format!("the workers {spread}: {:?}", self.workers_by_node().await?));
+        Ok(())
+    }
+
+    async fn measure(&mut self) -> Result<()> {
         let Cost { cores, rss_mib } = self.report.cost.insert(self.nodes.cost(self.args.hold).await?);
         let text = format!("the nodes use {cores:.2} cores together, and {rss_mib:?} MiB");
         say(self.began, &format!("{text}; workers by node: {:?}", self.workers_by_node().await?));

@@ -43,6 +43,7 @@ impl Nodes<'_> {
         let NodeView { id: node, sessions, .. } = busiest.context("the cluster lists no nodes")?;
         let (victim, hold) = (format!("node {node}, which serves {sessions} workers,"), args.hold);
         match fault {
+            Disruption::None => say("the nodes are left alone"),
             Disruption::Kill => {
                 say(&format!("{victim} is killed for {hold:?}"));
                 self.kill_for(&[node], hold).await?;
