@@ -9,7 +9,6 @@ use crate::model::error::Error;
 use crate::model::hints::ShardStatus;
 use crate::net::peer::Peers;
 use crate::node_state::NodeState;
-use crate::shards::group::jobs::JobShard;
 use crate::shards::group::{AnyGroup, Group, Kind};
 use crate::shards::snapshot::sender::Sender;
 use moso_shard::Replica;
@@ -59,7 +58,6 @@ impl Moves {
             if is_moving(group.replica(), node_state) && !node_state.is_draining(node_state.node) {
                 step(group, &self.sender, &self.peers, node_state, now_ms)?;
                 group.replica().probe_joining();
-                publish(group, node_state);
                 dirty.push(shard);
             }
         }
@@ -82,6 +80,9 @@ pub fn step<K: Kind>(
         sender.begin(group.shard, peer, group.store().clone(), group.write_in_progress());
     }
     group.maintain(node_state, peers, now_ms);
+    if is_moving(group.replica(), node_state) {
+        publish(group, node_state);
+    }
     Ok(())
 }
 
@@ -93,7 +94,7 @@ pub fn is_moving(replica: &Replica, node_state: &NodeState) -> bool {
 }
 
 /// Reports what placement waits for: a new term, in which the shard table must be read, and the end of the move.
-fn publish(group: &Group<JobShard>, node_state: &NodeState) {
+fn publish<K: Kind>(group: &Group<K>, node_state: &NodeState) {
     let Some(slot) = node_state.shard(group.shard).filter(|_| group.core().serves()) else { return };
     let before = **slot.status.load();
     let status = ShardStatus { term: group.core().replica_ref().term(), settled: group.raft.settled(), ..before };
