@@ -149,6 +149,7 @@ fn render(state: &HttpState) -> String {
     ] {
         metrics::counter!(name).absolute(counter.load(Ordering::Relaxed));
     }
+    metrics::counter!("moso_peer_frames_received_total").absolute(state.info.peers.frames_received());
     for row in state.guard.rejections().view(node_state.node) {
         metrics::counter!("moso_calls_rejected_total", "reason" => row.reason, "user" => row.user).absolute(row.count);
     }

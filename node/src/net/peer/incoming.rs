@@ -6,6 +6,7 @@ use crate::model::limits::PEER_SILENCE_MAX;
 use crate::net::tls::ReadSide;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use tokio::time::{Instant, Sleep, sleep_until};
 
@@ -46,6 +47,7 @@ impl<'a> Incoming<'a> {
                 self.pinged = self.pinged.and(Some(self.heard));
             }
             if read.is_some() {
+                self.shared.frames_received.fetch_add(1, Relaxed);
                 return read;
             }
         }

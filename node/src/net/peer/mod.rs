@@ -252,4 +252,9 @@ impl Peers {
     pub fn counts(&self) -> PeerCounts {
         self.shared.counts.read()
     }
+
+    /// The number of frames that other nodes have sent to this one.
+    pub fn frames_received(&self) -> u64 {
+        self.shared.frames_received.load(Ordering::Relaxed)
+    }
 }

@@ -18,6 +18,8 @@ use tokio::time::Instant;
 pub(super) struct Shared {
     pub(super) handler: Arc<dyn PeerHandler>,
     pub(super) counts: Counters,
+    /// Not part of `counts`, because any change of those makes the node send a report.
+    pub(super) frames_received: AtomicU64,
     pub(super) own: PeerConfig,
     pub(super) level_used: AtomicU32,
     /// A Raft message was queued since the last flush.
@@ -44,6 +46,7 @@ impl Shared {
         Shared {
             handler,
             counts: Counters::default(),
+            frames_received: AtomicU64::new(0),
             own,
             level_used: AtomicU32::new(level::FIRST),
             has_queued: AtomicBool::new(false),
