@@ -61,11 +61,16 @@ async fn run(cli: &mut Cli) -> Result<bool> {
     let common = &cli.common;
     let has_production = matches!(
         cli.command,
-        Command::Capacity(_) | Command::Chaos(_) | Command::Running(_) | Command::Survive(_) | Command::Maintenance(_)
+        Command::Capacity(_)
+            | Command::Chaos(_)
+            | Command::Running(_)
+            | Command::ScaleOut(_)
+            | Command::Survive(_)
+            | Command::Maintenance(_)
     );
     anyhow::ensure!(
         has_production || !common.production,
-        "--production can only be used with `capacity`, `chaos`, `running`, `survive` and `upkeep`"
+        "--production can only be used with `capacity`, `chaos`, `running`, `scale-out`, `survive` and `upkeep`"
     );
     match &cli.command {
         Command::Capacity(args) => capacity::run(common, args).await,

@@ -67,6 +67,20 @@ async fn broken_sites_and_wide_jobs_are_measured() {
     assert!(report["cores_used_percent"].as_f64() > Some(0.0), "{report}");
 }
 
+/// Uses `--rate`, because a CPU budget needs the right to create cgroups.
+#[needs(time)]
+#[tokio::test]
+async fn scale_out_counts_the_frames_of_a_secure_cluster() {
+    let folder = tempfile::tempdir().unwrap();
+    let json = folder.path().join("report.json");
+    let args =
+        "scale-out --rate 20 --sizes 3 --shards 3 --batch 2 --workers 1 --rounds 1 --warmup 0 --seconds 2 --json";
+    passes("moso-bench", &format!("{args} {}", json.display())).await;
+    let report = read(&json);
+    assert!(report[0]["nodes"] == 3 && report[0]["setup"]["cluster"]["tls"] == true, "{report}");
+    assert!(report[0]["peer_frames_per_job"].as_f64() > Some(0.0), "{report}");
+}
+
 #[tokio::test]
 async fn a_running_cluster_keeps_its_queues_and_its_users_jobs() {
     let (cluster, folder) = (Cluster::single().await, tempfile::tempdir().unwrap());

@@ -1,8 +1,9 @@
 //! Reads a node's metrics from its HTTP port.
 
-use crate::harness::http::Connection;
+use crate::harness::http::Connector;
 use anyhow::{Context, Result};
 use http::Method;
+use moso_client::ClientOptions;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -13,8 +14,17 @@ const PAGE: Duration = Duration::from_secs(20);
 pub struct Metrics(BTreeMap<String, f64>);
 
 impl Metrics {
+    /// Reads from a node without TLS.
     pub async fn read(address: &str) -> Result<Metrics> {
-        let page = async { Connection::open(address).await?.call(Method::GET, "/metrics", Vec::new()).await };
+        Metrics::read_with(&Connector::new(&ClientOptions::default())?, address).await
+    }
+
+    pub async fn read_with(connector: &Connector, address: &str) -> Result<Metrics> {
+        let page = async {
+            let mut connection = connector.open(address).await?;
+            connection.bearer = connector.bearer()?;
+            connection.call(Method::GET, "/metrics", Vec::new()).await
+        };
         let page =
             tokio::time::timeout(PAGE, page).await.with_context(|| format!("cannot read metrics from {address}"))??;
         Ok(Metrics::parse(&page))

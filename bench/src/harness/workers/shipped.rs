@@ -19,8 +19,17 @@ pub fn worker(client: &Client, index: usize, queues: &[String], batch: usize) ->
 
 /// Finishes jobs until the run stops and the worker's results are recorded.
 pub async fn finish_all(run: Arc<Run>, worker: Worker, patience: Duration) -> Result<()> {
-    let (handle, shared) = (worker.handle(), run.clone());
-    let mut working = std::pin::pin!(worker.run(move |job| finish(shared.clone(), job)));
+    let shared = run.clone();
+    run_with(run, worker, patience, move |job| finish(shared.clone(), job)).await
+}
+
+/// Like [`finish_all`], with another handler.
+pub async fn run_with<F>(run: Arc<Run>, worker: Worker, patience: Duration, handler: impl Fn(Job) -> F) -> Result<()>
+where
+    F: Future<Output = JobOutcome> + Send + 'static,
+{
+    let handle = worker.handle();
+    let mut working = std::pin::pin!(worker.run(handler));
     tokio::select! {
         ended = &mut working => return ended.map(drop).context("a worker failed"),
         () = run.stopped() => handle.drain(),

@@ -96,7 +96,10 @@ async fn measure(common: &Common, args: &ScaleOut, target: &Target, nodes: u32) 
 
     let first = Messages::read(target, &traffic.run).await?;
     let before = Usage::read(target, &traffic.run).await?;
+    let ended = traffic.run.ledger.ended.get();
     traffic.sustain(args.seconds).await?;
+    // A cost per job needs at least one job, however low the rate is.
+    traffic.run.wait_ended(common.timeout, ended + 1).await;
     let after = Usage::read(target, &traffic.run).await?;
     let last = Messages::read(target, &traffic.run).await?;
     drop(budget);

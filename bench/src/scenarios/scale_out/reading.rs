@@ -3,10 +3,12 @@
 use super::report::Figures;
 use crate::harness::cluster::Target;
 use crate::harness::cluster::metrics::Metrics;
+use crate::harness::http::Connector;
 use crate::harness::measure::rate::own_cpu_us;
 use crate::harness::run::Run;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
+use moso_client::ClientOptions;
 use std::time::{Duration, Instant};
 
 /// The counters that can be read without making the nodes work.
@@ -42,8 +44,9 @@ pub struct Messages {
 
 impl Messages {
     pub async fn read(target: &Target, run: &Run) -> Result<Messages> {
+        let connector = Connector::new(&target.local().await?.client_options(ClientOptions::default()))?;
         let nodes = target.processes().await?;
-        let all = try_join_all(nodes.iter().map(|(_, address)| Metrics::read(address))).await?;
+        let all = try_join_all(nodes.iter().map(|(_, address)| Metrics::read_with(&connector, address))).await?;
         let sum = |name: &str| all.iter().map(|metrics| metrics.get(name)).sum::<f64>();
         Ok(Messages {
             jobs: run.ledger.ended.get() as f64,

@@ -9,21 +9,21 @@ use crate::harness::load::{Load, make_queues};
 use crate::harness::mark::Bodies;
 use crate::harness::report::Report;
 use crate::harness::run::Run;
-use crate::harness::workers::fleet;
-use anyhow::{Context, Result};
-use moso_client::{Client, Job, JobOutcome, Worker};
+use crate::harness::workers::{fleet, shipped};
+use anyhow::Result;
+use moso_client::{Client, Job, JobOutcome};
 use moso_proto::object::Queue;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 
 const QUEUE: &str = "bench";
 
 pub struct Traffic {
     pub run: Arc<Run>,
-    /// Each submitter holds a clone until it ends.
+    /// Tells the submitters to stop. Each holds a receiver until its last submission is acknowledged.
+    stop: watch::Sender<()>,
     load: Arc<Load>,
     /// Has a permit for each job that may be submitted before another one runs. Without this bound, the nodes would
     /// spend their budget on a growing backlog.
@@ -37,18 +37,20 @@ impl Traffic {
         make_queues(&run, &queues, &Queue::default()).await?;
         let batches_per_s = args.rate.map(|rate| rate * f64::from(nodes) / f64::from(args.batch));
         let load = Load::at_rate(batches_per_s, queues, u32::MAX, args.batch, Bodies::new(common.seed, args.body));
-        let window = Arc::new(Semaphore::new(0));
+        let (window, stop) = (Arc::new(Semaphore::new(0)), watch::Sender::new(()));
         for number in 0..nodes * args.workers {
             let worker = fleet::worker(&target.client_as(Access::worker).await?, number, args.batch).queue(QUEUE);
-            run.spawn(work(run.clone(), worker, window.clone(), common.timeout));
+            let (shared, window) = (run.clone(), window.clone());
+            let handler = move |job: Job| execute(shared.clone(), window.clone(), job.id);
+            run.spawn(shipped::run_with(run.clone(), worker, common.timeout, handler));
         }
         for _ in 0..nodes {
             let client = target.client_as(Access::submitter).await?;
             for _ in 0..args.submitters {
-                run.spawn(submit(run.clone(), client.clone(), load.clone(), window.clone()));
+                run.spawn(submit(run.clone(), client.clone(), load.clone(), window.clone(), stop.subscribe()));
             }
         }
-        Ok(Traffic { run, load, window })
+        Ok(Traffic { run, stop, load, window })
     }
 
     /// Keeps up to this many batches between submission and execution.
@@ -64,9 +66,9 @@ impl Traffic {
 
     /// Ends the load. Returns a list of problems, which is empty if every job ended exactly once.
     pub async fn finish(self, common: &Common) -> Result<Vec<String>> {
-        let Traffic { run, load, window } = self;
-        window.close();
-        run.wait_until(common.timeout, |_| Arc::strong_count(&load) == 1).await;
+        let Traffic { run, stop, load, .. } = self;
+        stop.send_replace(());
+        stop.closed().await;
         run.wait_ended(common.timeout, run.ledger.submitted.get()).await;
         run.end().await?;
         let mut report = Report::new("scale-out", common.seed, run.ledger.submitted.get());
@@ -75,31 +77,31 @@ impl Traffic {
     }
 }
 
-async fn submit(run: Arc<Run>, client: Client, load: Arc<Load>, window: Arc<Semaphore>) -> Result<()> {
-    while let Ok(permits) = window.acquire_many(load.batch).await {
-        permits.forget();
-        let Some(due) = load.take(&run).await else { break };
+async fn submit(
+    run: Arc<Run>,
+    client: Client,
+    load: Arc<Load>,
+    window: Arc<Semaphore>,
+    mut stop: watch::Receiver<()>,
+) -> Result<()> {
+    loop {
+        let next = async {
+            window.acquire_many(load.batch).await.ok()?.forget();
+            load.take(&run).await
+        };
+        let due = tokio::select! {
+            biased;
+            _ = stop.changed() => None,
+            due = next => due,
+        };
+        let Some(due) = due else { return Ok(()) };
         run.submit_with(&client, load.submission(run.number, due.batch, due.at_us), due.at_us).await?;
     }
-    Ok(())
 }
 
-/// Runs a worker until the run stops and the worker's results are recorded.
-async fn work(run: Arc<Run>, worker: Worker, window: Arc<Semaphore>, patience: Duration) -> Result<()> {
-    let (handle, for_jobs) = (worker.handle(), run.clone());
-    let mut working = pin!(worker.run(move |job: Job| {
-        let (run, window, id) = (for_jobs.clone(), window.clone(), job.id);
-        async move {
-            // A handler does not see acknowledgements. The cluster's count confirms them at the end.
-            run.ledger.accepted(id, Ending::Finished);
-            window.add_permits(1);
-            JobOutcome::finished()
-        }
-    }));
-    tokio::select! {
-        ended = &mut working => return ended.map(drop).context("a worker failed"),
-        () = run.stopped() => handle.abort(),
-    }
-    timeout(patience, working).await.context("a worker could not report its results within --patience")??;
-    Ok(())
+async fn execute(run: Arc<Run>, window: Arc<Semaphore>, job: u64) -> JobOutcome {
+    // A handler does not see acknowledgements. The cluster's count confirms them at the end.
+    run.ledger.accepted(job, Ending::Finished);
+    window.add_permits(1);
+    JobOutcome::finished()
 }
