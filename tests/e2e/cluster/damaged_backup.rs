@@ -9,7 +9,7 @@ use rand::{RngCore as _, SeedableRng as _};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Flips a bit in the largest table of a state. That one has the bodies, which a starting node does not read.
+/// Flips a bit in the largest table of a state. That one has the inline bodies, which a starting node does not read.
 pub fn damage(state: &Path) -> PathBuf {
     let files = fs::read_dir(state).unwrap().map(|entry| entry.unwrap().path());
     let tables = files.filter(|path| path.extension().is_some_and(|extension| extension == "sst"));
@@ -21,13 +21,17 @@ pub fn damage(state: &Path) -> PathBuf {
     table
 }
 
-/// Submits 20 jobs to the new queue Q, and returns their bodies.
+/// Submits 20 jobs to the new queue Q, and returns their bodies, which stay in the log. Another queue gets 800 jobs
+/// whose bodies are small enough to be stored in a table.
 pub async fn submit_noise(cluster: &Cluster) -> Vec<u8> {
     cluster.queue("Q").await;
     let mut noise = vec![0; 200_000];
     rand::rngs::StdRng::seed_from_u64(1).fill_bytes(&mut noise);
     let jobs = noise.chunks(10_000).map(|body| JobSpec { body: body.to_vec().into(), ..JobSpec::default() });
     cluster.submit(task("Q"), jobs.collect()).await;
+    cluster.queue("SMALL").await;
+    let jobs = noise.chunks(250).map(|body| JobSpec { body: body.to_vec().into(), ..JobSpec::default() });
+    cluster.submit(task("SMALL"), jobs.collect()).await;
     noise
 }
 

@@ -23,7 +23,7 @@ async fn prepared(key: &str, value: &str) -> (Cluster, Vec<u8>, PathBuf) {
     let (mut table, version) = cluster.client.require_object::<ShardTable>(kind::SHARDS, "table").await.unwrap();
     table.prefer(1, 2).unwrap();
     cluster.client.put_object(kind::SHARDS, "table", &table, Some(version)).await.unwrap();
-    until("node 2 has the jobs", async || cluster.metric(2, "moso_shard_live_jobs{shard=\"1\"}").await == 20.0).await;
+    until("node 2 has the jobs", async || cluster.metric(2, "moso_shard_live_jobs{shard=\"1\"}").await == 820.0).await;
     assert!(cluster.nodes.stop_node(2).await.unwrap());
     let state = cluster.nodes.data(2).join(format!("shards/1-{REPLICA}"));
     (cluster, bodies, state)
@@ -123,7 +123,7 @@ async fn a_recovery_takes_the_newest_of_the_logs_and_the_backup() {
         let mut recover = Command::new(program("moso-node"));
         let done = run(recover.current_dir(&dir).args(["recover", "--to", to]).args(sources.split(' '))).await;
         assert!(done.code == Some(0) && done.stdout.contains("What may be lost"), "{done:?}");
-        assert_eq!(Backup::parse(&fs::read(dir.join(to).join(LIST)).unwrap()).unwrap().parts[1].live_jobs, 21);
+        assert_eq!(Backup::parse(&fs::read(dir.join(to).join(LIST)).unwrap()).unwrap().parts[1].live_jobs, 821);
     }
 }
 
@@ -149,4 +149,17 @@ async fn an_outdated_table_is_refused_for_its_version_and_not_for_its_content() 
     cluster.client.put_object(kind::SHARDS, "table", &new, Some(version)).await.unwrap();
     let error = cluster.client.put_object(kind::SHARDS, "table", &old, Some(version)).await.unwrap_err();
     assert!(matches!(error, moso_client::Error::Refused { code: moso_proto::Code::VersionMismatch, .. }), "{error}");
+}
+
+#[tokio::test]
+async fn bodies_in_the_log_survive_a_restart_and_a_restore() {
+    let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).await;
+    let bodies = submit_noise(&cluster).await;
+    let backup = cluster.nodes.folder().join("backup");
+    moso(&cluster.nodes.addrs()[0], &["backup", "create", backup.to_str().unwrap()]).await.json();
+    cluster.nodes.kill(1).unwrap();
+    cluster.nodes.restart(1).await.unwrap();
+    until("the bodies are in the log", async || cluster.metric(1, "moso_log_body_bytes").await == 200_000.0).await;
+    assert!(leased_bodies(&cluster).await == bodies);
+    assert!(leased_bodies(&restored(&backup, "restored", 1).await).await == bodies);
 }

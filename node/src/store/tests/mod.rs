@@ -1,3 +1,4 @@
+mod bodies;
 mod full_disk;
 mod identity;
 mod last_block;
