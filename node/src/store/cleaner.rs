@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 
 /// A segment is sparse if bodies fill less than one part in this many. This bounds the space that a backlog takes.
 const SPARSE_PARTS: u64 = 4;
-/// The same on a disk that is nearly full, and for segments whose bodies are so few that they are moved without delay.
+/// The same on a disk that is nearly full.
 const LOW_DISK_PARTS: u64 = 2;
+/// Bodies that fill less than one part in this many are so cheap to move that waiting is not worth the space.
 const NEARLY_EMPTY_PARTS: u64 = 64;
 /// How long a segment may stay sparse, and then empty. Under load, jobs end and states are flushed without any help.
 pub const PATIENCE: Duration = Duration::from_secs(30);

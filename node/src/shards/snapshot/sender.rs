@@ -114,6 +114,9 @@ impl Sender {
         if !self.peers.is_connected(node_of(peer)) {
             return Err(Error::Read { what: "a snapshot's receiver", reason: CallError::Unreachable.to_string() });
         }
+        // Copying the bodies takes a while, and the log that follows the snapshot must be kept meanwhile.
+        let applied = store.applied().map_or(0, |(applied, _)| applied.index);
+        self.tell(shard, peer, TransferProgress::Created(applied));
         let (target, shared, source) = (dir.to_owned(), self.shared.clone(), Arc::downgrade(&store));
         let made = tokio::task::spawn_blocking(move || {
             let _ = std::fs::remove_dir_all(&target);

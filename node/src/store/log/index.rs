@@ -1,7 +1,7 @@
 //! Keeps the positions of all log entries in memory.
 
 use super::LogState;
-use super::retained::{Pin, Retained};
+use super::pin::Pin;
 use raft::eraftpb::HardState;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fs::File;
@@ -53,6 +53,13 @@ pub struct Segment {
     pub end: u64,
     /// Bytes of entries that are still needed.
     pub live: u64,
+}
+
+/// A segment without entries that the log needs.
+pub struct Retained {
+    pub pin: Pin,
+    /// The last segment that may list this one. A start needs the file until a later segment is on disk.
+    pub listed_by: u64,
 }
 
 #[derive(Default)]

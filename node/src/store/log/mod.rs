@@ -15,6 +15,7 @@ pub mod format;
 mod index;
 mod last_block;
 mod newest;
+mod pin;
 mod recover;
 mod retained;
 mod segments;
@@ -25,7 +26,8 @@ mod tail;
 
 #[cfg(test)]
 pub use direct::written;
-pub use retained::{Pin, Segments};
+pub use pin::Pin;
+pub use retained::Segments;
 pub use segments::SegmentLog;
 pub use space::{SpaceReclaimer, is_full};
 pub use survey::{Surveyed, Use, survey};

@@ -2,8 +2,8 @@
 
 use super::INDEX_MAX;
 use super::format::{BATCH_HEAD_BYTES, BLOCK, FORMAT, HEAD_BYTES, Head, Item, slot_path};
-use super::index::{Index, Location, Segment};
-use super::retained::{Retained, SegmentFile};
+use super::index::{Index, Location, Retained, Segment};
+use super::pin::SegmentFile;
 use super::{direct, last_block, tail};
 use crate::model::error::{Error, Result};
 use crate::store::value;

@@ -3,14 +3,15 @@
 //! A body is either *inline*, as a row of its own, or has a *pointer*, but never both. Only a new number gets a pointer,
 //! so a body can move from the log into a row but not back. Readers therefore look for a pointer first.
 
+mod edits;
 mod export;
 mod held;
 mod pointers;
 mod read;
 mod write;
 
+pub(super) use edits::{Edit, Edits};
 pub(super) use held::Logged;
-pub(super) use write::{Edit, Edits};
 
 /// Version of stores that may have pointers.
 pub(super) const FORMAT: u32 = 4;
