@@ -43,12 +43,13 @@ pub fn receive(node_state: &NodeState, from: u32, mut hints: NodeHints) {
                 slot.leader.store(from, Ordering::Relaxed);
             }
         }
-        for queue in &shard.queues {
-            node_state.wake(queue.queue);
-        }
     }
     node_state.time_told(from, hints.system_ms);
+    // Stored first: a request on another thread that looked too early would wait for the next report.
     slot.all(hints);
+    for hint in slot.load().shards.iter().flat_map(|shard| &shard.queues) {
+        node_state.wake(hint.queue);
+    }
 }
 
 /// Stores changes to the work of another node's queues.
@@ -165,5 +166,44 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
             // Overdue announcements must not keep other tasks from this thread.
             tokio::task::yield_now().await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::hints::{ShardHint, ShardStatus};
+    use crate::node_state::updates::NodeReport;
+    use crate::shards::local::tests::leader;
+    use std::sync::OnceLock;
+    use std::task::{Context, Wake, Waker};
+
+    const QUEUE: u32 = 7;
+
+    /// A lease request that looks for work as soon as it is woken.
+    #[derive(Default)]
+    struct Request {
+        report: Arc<NodeReport>,
+        found: OnceLock<u64>,
+    }
+
+    impl Wake for Request {
+        fn wake(self: Arc<Self>) {
+            self.found.get_or_init(|| self.report.hint(1, QUEUE).ready);
+        }
+    }
+
+    #[test]
+    fn a_request_finds_the_work_of_the_report_that_woke_it() {
+        let (node_state, request) = (leader().0.node_state.clone(), Arc::new(Request::default()));
+        node_state.hints.store(Arc::new(BTreeMap::from([(2, request.report.clone())])));
+        let (guard, waker) = (node_state.waiting.of(QUEUE).enter(), Waker::from(request.clone()));
+        let mut woken = std::pin::pin!(guard.woken());
+        assert!(woken.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
+
+        let queues = vec![QueueHint { queue: QUEUE, ready: 5, ..QueueHint::default() }];
+        let shards = vec![ShardHint { status: ShardStatus { shard: 1, ..ShardStatus::default() }, queues }];
+        receive(&node_state, 2, NodeHints { shards, ..NodeHints::default() });
+        assert_eq!(request.found.get(), Some(&5));
     }
 }
