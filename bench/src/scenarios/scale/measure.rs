@@ -41,7 +41,7 @@ pub async fn costs(common: &Common, args: &Scale) -> Result<Costs> {
     ensure!(report.ok, "{}", report.text());
     let mut costs = hints()?;
     if let Some(bytes) = report.server.disk_bytes_per_job {
-        costs.disk_job_bytes = (bytes / f64::from(NODES) - 2.0 * (body as f64 - 1_024.0)).max(0.0);
+        costs.disk_job_bytes = (bytes / f64::from(NODES) - (body as f64 - 1_024.0)).max(0.0);
     }
     let cpu_us = report.server.cpu_us_per_job.context("the nodes did not report their CPU time")?;
     Ok(fit(costs, args, 2 * load.parallel(None), report.jobs_per_s.unwrap_or_default(), cpu_us))

@@ -9,8 +9,12 @@ const STEPS: f64 = 3.0;
 const TICKS_PER_S: f64 = 10.0;
 /// A leader's heartbeats to a follower: a probe on every tick, and one every three ticks.
 const RAFT_BEATS_PER_S: f64 = TICKS_PER_S + TICKS_PER_S / 3.0;
-/// Nodes tell each other everything this often, and at once which queues have changed.
+/// A node sends a full report this often, and announces at once which queues have changed.
 const HINTS_PER_S: f64 = 10.0;
+/// The number of nodes that receive a hint at a time, and the time within which each receives a full report
+/// (`node/queue/src/dispatch/spread`).
+const HINT_FANOUT: f64 = 3.0;
+const HINT_CYCLE_S: f64 = 1.8;
 /// Calls at the leader of a busy shard, unless `--in-flight` says otherwise. Three entries share them.
 const CALLS_PER_SHARD: f64 = 16.0;
 const ENTRIES_OPEN: f64 = 3.0;
@@ -186,8 +190,17 @@ impl<'a> Model<'a> {
 
     /// A worker's heartbeat is split over the shards of its jobs. This is the expected number of parts.
     fn beat_parts_per_s(&self) -> f64 {
+        self.beats_split_over(self.shards)
+    }
+
+    /// The parts for the shards that one node leads share a call.
+    fn beat_calls_per_s(&self) -> f64 {
+        self.beats_split_over(self.nodes.min(self.shards))
+    }
+
+    fn beats_split_over(&self, places: f64) -> f64 {
         let jobs = self.args.running / self.args.workers;
-        self.beats_per_s() * self.shards * (1.0 - (1.0 - 1.0 / self.shards).powf(jobs))
+        self.beats_per_s() * places * (1.0 - (1.0 - 1.0 / places).powf(jobs))
     }
 
     /// Queues with waiting jobs in a shard.
@@ -207,10 +220,10 @@ impl<'a> Model<'a> {
         (STEPS - 1.0) * rate / self.batch() * away * self.busiest()
     }
 
-    /// The same with the parts of heartbeats.
+    /// The same with heartbeats.
     fn forwarded_per_s(&self, rate: f64) -> f64 {
         let away = (self.nodes - 1.0) / self.nodes;
-        self.calls_away_per_s(rate) + self.beat_parts_per_s() * away * self.busiest()
+        self.calls_away_per_s(rate) + self.beat_calls_per_s() * away * self.busiest()
     }
 
     fn api_cores(&self, rate: f64) -> f64 {
@@ -225,8 +238,8 @@ impl<'a> Model<'a> {
         let batches = rate / self.batch() / self.nodes;
         // A lease request looks for its queue in every shard, and again for the next request that waits.
         let look_us = self.shards * (1.0 + (1.0 + self.queues_with_work()).log2()) * c.scan_entry_us;
-        // An update about a new job wakes one waiting request on every node; all but one find nothing.
-        let woken = (self.args.idle_workers / self.args.queues / self.nodes).min(1.0) * others;
+        // An update about a new job wakes one waiting request on each node that is told; all but one find nothing.
+        let woken = (self.args.idle_workers / self.args.queues / self.nodes).min(1.0) * others.min(HINT_FANOUT);
         let us = STEPS * batches * (c.call_us + self.batch() * c.call_job_us)
             + self.beats_per_s() / self.nodes * c.beat_call_us
             + (raft_frames + other_frames) * c.frame_us
@@ -237,30 +250,34 @@ impl<'a> Model<'a> {
 
     fn hints(&self, rate: f64) -> Hints {
         let c = self.costs;
-        let receivers = (self.nodes - 1.0).min(self.args.hint_receivers.into());
+        let peers = (self.nodes - 1.0).min(self.args.hint_receivers.into());
+        let receivers = peers.min(HINT_FANOUT);
         let led = self.shards / self.nodes;
         let entries = led * (1.0 + self.queues_with_work());
         let usage = self.args.queues + self.args.users;
-        let (hint_us, sum_us) = (entries * c.hint_entry_us, (1.0 + receivers) * usage * c.usage_entry_us);
+        let (hint_us, sum_us) = (entries * c.hint_entry_us, (1.0 + peers) * usage * c.usage_entry_us);
         // Making hints may take a maximum of a fiftieth of the time.
         let all_per_s = HINTS_PER_S.min(1e6 / (50.0 * (hint_us + sum_us)).max(1.0));
+        // Reports go to the peers in rotation. A node that makes fewer of them sends each to more peers.
+        let reports_per_s = (receivers * HINTS_PER_S).max(peers / HINT_CYCLE_S).min(peers * all_per_s);
         // A queue changes when a batch comes and when it is taken. Changes leave together, spaced, one task sends them.
         let changes = 2.0 * rate / self.batch() / self.nodes.min(self.shards);
         let spacing_s = self.args.hint_spacing.as_secs_f64() + receivers * c.frame_us / 2e6;
         let updates_per_s = changes / (1.0 + changes * spacing_s);
-        let us = all_per_s * (sum_us + hint_us + receivers * (c.frame_us + hint_us))
+        let us = all_per_s * (sum_us + hint_us)
+            + reports_per_s * (c.frame_us + hint_us)
             + receivers * (updates_per_s * c.frame_us + changes * c.hint_entry_us);
         let hint_bytes = c.wire_frame_bytes
             + led * (c.wire_hint_shard_bytes + self.queues_with_work() * c.wire_hint_entry_bytes)
             + usage * c.wire_usage_entry_bytes;
         let update_bytes = updates_per_s * c.wire_frame_bytes + changes * c.wire_hint_entry_bytes;
-        Hints { cores: us / 1e6, bytes_per_s: receivers * (all_per_s * hint_bytes + update_bytes) }
+        Hints { cores: us / 1e6, bytes_per_s: reports_per_s * hint_bytes + receivers * update_bytes }
     }
 
     fn disk_bytes_per_s(&self, rate: f64) -> f64 {
         let replicas = if self.args.one_machine { self.shards * self.copies() } else { self.replicas };
-        // A body is written to the log and to the state.
-        let job = (self.costs.disk_job_bytes + 2.0 * (self.args.body as f64 - 1_024.0)).max(0.0);
+        // A body is written only to the log.
+        let job = (self.costs.disk_job_bytes + self.args.body as f64 - 1_024.0).max(0.0);
         rate / self.shards * replicas * job
     }
 
