@@ -334,8 +334,6 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
     let meta = opener.meta().map_err(lost)?;
     let view = MetaView::new(meta.core().state())?;
     let (shards, mut groups, damaged) = open_shards(opener, &view, &mailboxes)?;
-    // Every state has now pinned the segments that contain its bodies.
-    log.reclaim();
     // A crash may have come between the creation of a replica and the note of its incarnation.
     let newest = shards.with_new().map(|slot| slot.local.load(Ordering::Relaxed) as u32).max();
     folder.incarnations()?.is_new(newest.unwrap_or(0))?;
@@ -348,6 +346,11 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
         failing_tasks,
         ..NodeState::new(config.node, config.cluster.clone(), shards, clock, disk)
     });
+    // Every open state has now pinned its segments. The log may also have the last copy of another state's bodies.
+    if crate::shards::cleaning::lacks_a_state(&node_state) {
+        log.segments().preserve();
+    }
+    log.reclaim();
     node_state.set_others(config.members.iter().map(|member| member.node));
     meta.publish_voters(&node_state);
     meta.publish_objects(&node_state)?;

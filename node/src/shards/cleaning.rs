@@ -1,5 +1,6 @@
 //! Runs the [`Cleaner`] in the background, and returns the segments that states have released to the log.
 
+use crate::node_state::NodeState;
 use crate::shards::replicas::LocalReplicas;
 use crate::store::SpaceReclaimer;
 use crate::store::cleaner::Cleaner;
@@ -17,6 +18,9 @@ pub async fn run(replicas: Arc<LocalReplicas>) {
         let (replicas, cleaner) = (replicas.clone(), cleaner.clone());
         let step = move || {
             let disk_is_low = replicas.node_state.disk.disk_is_low();
+            if disk_is_low || !lacks_a_state(&replicas.node_state) {
+                replicas.log.segments().stop_preserving();
+            }
             replicas.log.reclaim();
             if tick == 0 || disk_is_low {
                 let stores = replicas.node_state.stores().map(|(_, store)| store).collect();
@@ -26,4 +30,12 @@ pub async fn run(replicas: Arc<LocalReplicas>) {
         crate::supervisor::propagate_panic(tokio::task::spawn_blocking(step).await);
         tokio::time::sleep(TICK).await;
     }
+}
+
+/// Whether a replica that belongs on this node is missing, damaged or still empty.
+pub fn lacks_a_state(node_state: &NodeState) -> bool {
+    node_state.shards.with_new().any(|slot| {
+        slot.replicas.load().contains(&node_state.node)
+            && slot.store.load_full().is_none_or(|store| store.is_damaged() || store.applied().is_none())
+    })
 }

@@ -72,6 +72,8 @@ pub struct Index {
     pub retained: BTreeMap<u64, Retained>,
     /// Whether all states have been opened. Until then, any segment may contain their bodies.
     pub has_all_pins: bool,
+    /// Pins on behalf of states that could not be opened.
+    pub preserved: Vec<Pin>,
 }
 
 impl Index {

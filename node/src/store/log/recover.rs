@@ -35,6 +35,14 @@ pub enum Access {
     Append,
 }
 
+/// The slot and head of each segment, by number. Their files are not kept open, because a backlog retains thousands.
+type Heads = BTreeMap<u64, (u32, Head)>;
+
+fn open(path: &Path, access: Access) -> Result<Arc<File>> {
+    let opened = OpenOptions::new().read(true).write(access == Access::Append).open(path);
+    opened.map(Arc::new).map_err(|error| Error::io(format!("reading {}", path.display()), error))
+}
+
 /// A file with a valid head.
 struct Found {
     slot: u32,
@@ -43,6 +51,10 @@ struct Found {
 }
 
 impl Found {
+    fn open(dir: &Path, access: Access, (slot, head): (u32, Head)) -> Result<Found> {
+        Ok(Found { slot, file: open(&slot_path(dir, slot), access)?, head })
+    }
+
     /// The file's content. If its last block is damaged, that is restored: in the file, or else in a copy in memory.
     fn bytes(&mut self, dir: &Path, access: Access) -> Result<Vec<u8>> {
         let path = slot_path(dir, self.slot);
@@ -86,13 +98,13 @@ pub fn recover(dir: &Path, access: Access) -> Result<Recovered> {
         return Err(missing(dir, recorded));
     }
     let Some((number, end, bytes)) = newest else { return Ok(recovered) };
-    let newest = &found[&number];
-    let mut ends = needed(&newest.head, &bytes).ok_or_else(|| damaged(dir, newest.slot, HEAD_BYTES))?;
+    let (slot, head) = found[&number];
+    let mut ends = needed(&head, &bytes).ok_or_else(|| damaged(dir, slot, HEAD_BYTES))?;
     ends.insert(number, end);
     drop(bytes);
     let mut shards = BTreeMap::new();
     for (&number, &end) in &ends {
-        let mut segment = found.remove(&number).ok_or_else(|| missing(dir, number))?;
+        let mut segment = Found::open(dir, access, found.remove(&number).ok_or_else(|| missing(dir, number))?)?;
         let bytes = segment.bytes(dir, access)?;
         replay(dir, &segment, &bytes, end, &mut shards)?;
         let Found { slot, file, .. } = segment;
@@ -101,7 +113,7 @@ pub fn recover(dir: &Path, access: Access) -> Result<Recovered> {
             .segments
             .insert(number, Segment { file, pin: SegmentFile::pin(dir, number, slot), end, live: 0 });
     }
-    for (number, Found { slot, .. }) in found {
+    for (number, (slot, _)) in found {
         recovered.index.retained.insert(number, Retained { pin: SegmentFile::pin(dir, number, slot), listed_by: 0 });
     }
     for (shard, held) in shards {
@@ -111,19 +123,19 @@ pub fn recover(dir: &Path, access: Access) -> Result<Recovered> {
 }
 
 /// All files with a valid head, by the number of the segment. The others are not in use.
-fn heads(dir: &Path, access: Access, recovered: &mut Recovered) -> Result<BTreeMap<u64, Found>> {
+fn heads(dir: &Path, access: Access, recovered: &mut Recovered) -> Result<Heads> {
     let mut found = BTreeMap::new();
     for slot in slots(dir)? {
         recovered.next_slot = recovered.next_slot.max(slot + 1);
         let path = slot_path(dir, slot);
         let io = |error| Error::io(format!("reading {}", path.display()), error);
-        let file = Arc::new(OpenOptions::new().read(true).write(access == Access::Append).open(&path).map_err(io)?);
+        let file = open(&path, access)?;
         let mut bytes = Vec::new();
         (&*file).take(HEAD_BYTES).read_to_end(&mut bytes).map_err(io)?;
         match Head::decode(&bytes) {
             Some(head) => {
                 recovered.highest = recovered.highest.max(head.number);
-                found.insert(head.number, Found { slot, file, head });
+                found.insert(head.number, (slot, head));
             }
             None if Head::is_blank(&bytes) => recovered.spare.push((slot, file)),
             None => return Err(no_head(dir, slot, &bytes)),
@@ -137,32 +149,33 @@ fn heads(dir: &Path, access: Access, recovered: &mut Recovered) -> Result<BTreeM
 fn newest(
     dir: &Path,
     access: Access,
-    found: &mut BTreeMap<u64, Found>,
+    found: &mut Heads,
     recovered: &mut Recovered,
 ) -> Result<Option<(u64, u64, Vec<u8>)>> {
-    while let Some(mut newest) = found.last_entry() {
-        let bytes = newest.get_mut().bytes(dir, access)?;
-        let (last, end) = end_of(&newest.get().head, &bytes);
-        if let Some(later) = batch_behind(&newest.get().head, &bytes, end) {
+    while let Some(entry) = found.last_entry() {
+        let mut newest = Found::open(dir, access, *entry.get())?;
+        let bytes = newest.bytes(dir, access)?;
+        let (last, end) = end_of(&newest.head, &bytes);
+        if let Some(later) = batch_behind(&newest.head, &bytes, end) {
             tracing::error!(end, later, "a batch in the middle of the Raft log is damaged");
-            return Err(damaged(dir, newest.get().slot, end));
+            return Err(damaged(dir, newest.slot, end));
         }
-        if tail::is_one_bit_off(&newest.get().head, &bytes, end) {
+        if tail::is_one_bit_off(&newest.head, &bytes, end) {
             tracing::error!(end, "the last batch of the Raft log is damaged: one bit is wrong");
-            return Err(damaged(dir, newest.get().slot, end));
+            return Err(damaged(dir, newest.slot, end));
         }
-        if end < last_block::synced_end(&newest.get().head, &bytes) {
+        if end < last_block::synced_end(&newest.head, &bytes) {
             tracing::error!(end, "the end of the Raft log is missing");
-            return Err(damaged(dir, newest.get().slot, end));
+            return Err(damaged(dir, newest.slot, end));
         }
         if end > HEAD_BYTES {
             if access == Access::Append {
-                make_durable(dir, newest.get(), &bytes, last, end)?;
+                make_durable(dir, &newest, &bytes, last, end)?;
             }
-            return Ok(Some((*newest.key(), end, bytes)));
+            return Ok(Some((*entry.key(), end, bytes)));
         }
-        let Found { slot, file, .. } = newest.remove();
-        recovered.spare.push((slot, file));
+        entry.remove();
+        recovered.spare.push((newest.slot, newest.file));
     }
     Ok(None)
 }

@@ -38,6 +38,18 @@ impl Segments {
         in_use.or_else(|| index.retained.get(&number).map(|retained| &retained.pin)).cloned()
     }
 
+    /// Pins all existing segments, because any of them may contain bodies of a state that could not be opened.
+    pub fn preserve(&self) {
+        let mut index = self.0.lock();
+        let in_use = index.segments.values().map(|segment| &segment.pin);
+        let pins: Vec<Pin> = in_use.chain(index.retained.values().map(|kept| &kept.pin)).cloned().collect();
+        index.preserved = pins;
+    }
+
+    pub fn stop_preserving(&self) {
+        self.0.lock().preserved.clear();
+    }
+
     /// The segment of an entry and the offset at which its payload ends, if the entry is on disk.
     pub fn locate(&self, shard: u16, at: u64, term: u64) -> Option<(Pin, u64)> {
         let index = self.0.lock();

@@ -4,6 +4,7 @@ use crate::store::{Applied, LogOptions, SegmentLog, ShardAppend, SharedOptions, 
 use bytes::Bytes;
 use moso_shard::Position;
 use moso_shard::core::sources::Source;
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use raft::eraftpb::{ConfState, Entry};
 use rand::rngs::SmallRng;
 use rand::{Rng, RngCore, SeedableRng};
@@ -232,4 +233,69 @@ fn a_flipped_bit_or_a_missing_segment_damages_the_replica() {
     node.store.flush().unwrap();
     fs::remove_file(&node.log.segments().pin(1).unwrap().path).unwrap();
     assert!(node.crash().store.is_damaged());
+}
+
+#[test]
+fn reads_and_commits_are_correct_while_segments_are_cleaned_and_reused() {
+    let mut node = Node::with_backlog();
+    for _ in 0..10 {
+        node.delete(|seq| seq % 5 > 1);
+        let (store, pinned) = (node.store.clone(), node.store.pinned_segments());
+        let (seqs, expected): (Vec<u64>, Vec<Bytes>) =
+            node.bodies.clone().into_iter().rev().filter(|(seq, _)| seq % 5 == 1).take(32).unzip();
+        let read = || assert!(store.bodies(&seqs).unwrap().iter().flatten().eq(&expected));
+        let clean = || {
+            for (segment, _) in &pinned {
+                while store.move_bodies_from(*segment).unwrap() > 0 {}
+            }
+            store.flush().unwrap();
+        };
+        std::thread::scope(|scope| {
+            let writer = scope.spawn(|| {
+                std::thread::scope(|scope| {
+                    scope.spawn(clean);
+                    node.delete(|seq| seq % 5 != 1);
+                });
+                node.log.reclaim();
+                (0..4).for_each(|_| node.submit(40, 1_000));
+            });
+            while !writer.is_finished() {
+                read();
+            }
+        });
+        check(&store, &node.bodies);
+        store.flush().unwrap();
+        assert_eq!(store.pinned_segments().len(), 4, "only the new bodies are in the log");
+    }
+}
+
+#[test]
+fn the_bodies_of_a_state_that_was_not_opened_can_be_preserved() {
+    let Node { store, log, shared, data, bodies, .. } = Node::with_backlog();
+    store.flush().unwrap();
+    drop((store, log));
+    let log = SegmentLog::open_retaining(&data.path().join("log"), &LogOptions::default()).unwrap();
+    log.segments().preserve();
+    log.reclaim();
+    // This write begins a segment, for which it would reuse a file.
+    log.remove(1).unwrap();
+    check(&StateStore::open_read_only(&data.path().join(STATE), 1, &shared).unwrap(), &bodies);
+
+    log.segments().stop_preserving();
+    log.reclaim();
+    assert!(log.segments().pin(1).is_none());
+}
+
+#[test]
+fn a_log_may_retain_more_segments_than_the_limit_of_open_files() {
+    let (dir, options) = (tempfile::tempdir().unwrap(), LogOptions { segment_bytes: SEGMENT_BYTES });
+    // The first write after each start begins a segment.
+    (0..32).for_each(|_| SegmentLog::open_retaining(dir.path(), &options).unwrap().remove(1).unwrap());
+    let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+    let in_use = fs::read_dir("/proc/self/fd").unwrap().count() as u64;
+    setrlimit(Resource::RLIMIT_NOFILE, in_use + 16, hard).unwrap();
+    let opened = SegmentLog::open_retaining(dir.path(), &options);
+    setrlimit(Resource::RLIMIT_NOFILE, soft, hard).unwrap();
+    let segments = opened.unwrap().segments();
+    assert!((1..=32).all(|number| segments.pin(number).is_some()));
 }

@@ -150,3 +150,17 @@ impl StateStore {
         ))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn usage_rows_keep_their_stored_format() {
+        let stored: [u8; 24] = [0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 0, 4];
+        let usage = Usage::decode(&stored).unwrap();
+        assert_eq!((usage.bytes, usage.first, usage.last), (0x0102, 3, 4));
+        assert_eq!(usage.encode(), stored);
+        assert_eq!(keys::seq_key(keys::PREFIX_SEGMENT, 5), [8, 0, 0, 0, 0, 0, 0, 0, 5]);
+    }
+}

@@ -102,3 +102,25 @@ impl StateStore {
         self.noted(Error::damaged(self.shard, WHAT, seq, "the row is malformed"))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pointer_rows_keep_their_stored_format() {
+        let mut row: Row = [None; ROW_SEQS as usize];
+        row[0] = Some(Pointer { seq: 0x2040, segment: 0x0304, offset: 0x0506, bytes: 0x0708, crc: 0x090a_0b0c });
+        row[31] = Some(Pointer { seq: 0x205f, segment: 1 << 56, offset: 2 << 24, bytes: 3 << 24, crc: 4 });
+        let first: [u8; 21] = [0, 0, 0, 0, 0, 0, 0, 3, 4, 0, 0, 5, 6, 0, 0, 7, 8, 9, 10, 11, 12];
+        let last: [u8; 21] = [31, 1, 0, 0, 0, 0, 0, 0, 0, 2, 0, 0, 0, 3, 0, 0, 0, 0, 0, 0, 4];
+        let mut stored = [first, last].concat();
+        assert_eq!(key(0x205f / ROW_SEQS), [0xff, 0, 0, 0, 0, 0, 0, 1, 2]);
+        assert_eq!(encode(&row), stored);
+        assert_eq!(decode(0x0102, &stored), Some(row));
+
+        assert_eq!(decode(0x0102, &stored[..41]), None, "a truncated pointer");
+        stored[21] = 32;
+        assert_eq!(decode(0x0102, &stored), None, "a place outside the row");
+    }
+}
