@@ -326,6 +326,7 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
         write_buffer_bytes: config.state_write_buffer_mib * MIB,
         flush_threads: config.flush_threads(),
         compaction_threads: config.compaction_threads(),
+        free_bytes_min: (config.disk_low_mib as u64) << 20,
         ..SharedOptions::default()
     })?);
     let mailboxes: Vec<Arc<Mailbox>> = (0..config.reactors.max(1)).map(|_| Arc::default()).collect();

@@ -185,7 +185,10 @@ impl BackupSource {
                 .and_then(|snapshot| snapshot.verify().and_then(|()| figures(shard, &snapshot)));
             Ok((outgoing, checkpoint, figures))
         });
-        let (_outgoing, checkpoint, figures) = made.await?;
+        let (_outgoing, checkpoint, figures) = made.await.map_err(|fault| Fault {
+            message: format!("on node {}, {}", self.local.node_state.node, fault.message),
+            ..fault
+        })?;
         let figures = figures.map_err(|error| self.unreadable(source.upgrade(), error))?;
         give(send, Part::Head(self.head(&checkpoint, figures, time_ms))).await?;
         let mut pace = Pace { start: Instant::now(), bytes: 0, bytes_per_s: self.mib_per_s.max(1) << 20 };

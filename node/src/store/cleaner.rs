@@ -2,7 +2,7 @@
 
 use super::{SegmentLog, StateStore};
 use crate::model::error::Result;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -39,7 +39,9 @@ impl Cleaner {
         }
         metrics::gauge!("moso_log_body_bytes").set(total as f64);
         metrics::gauge!("moso_log_retained_bytes").set((live.len() as u64 * self.segment_bytes) as f64);
-        let due = self.due(live, disk_is_low, now);
+        let damaged = stores.iter().zip(&pinned).filter(|(store, _)| store.is_damaged());
+        let stuck: BTreeSet<u64> = damaged.flat_map(|(_, pinned)| pinned).map(|(number, _)| *number).collect();
+        let due = self.due(live, &stuck, disk_is_low, now);
         for (store, pinned) in stores.into_iter().zip(pinned).filter(|(store, _)| !store.is_damaged()) {
             if let Err(error) = clean(&store, &pinned, &due)
                 && !error.is_no_space()
@@ -49,12 +51,19 @@ impl Cleaner {
         }
     }
 
-    /// Selects the segments to free now, given the bytes of bodies in each.
-    fn due(&mut self, mut live: BTreeMap<u64, u64>, disk_is_low: bool, now: Instant) -> BTreeMap<u64, u64> {
+    /// Selects the segments to free now, given the bytes of bodies in each. Those that are `stuck` are pinned by a
+    /// damaged state until it is rebuilt, and would use up the budget of every pass.
+    fn due(
+        &mut self,
+        mut live: BTreeMap<u64, u64>,
+        stuck: &BTreeSet<u64>,
+        disk_is_low: bool,
+        now: Instant,
+    ) -> BTreeMap<u64, u64> {
         let sparse_below = self.segment_bytes / if disk_is_low { LOW_DISK_PARTS } else { SPARSE_PARTS };
         let (before, mut moved) = (std::mem::take(&mut self.since), 0_u64);
         live.retain(|&number, &mut bytes| {
-            if bytes >= sparse_below {
+            if bytes >= sparse_below || stuck.contains(&number) {
                 return false;
             }
             let key = (number, bytes == 0);
@@ -81,4 +90,19 @@ fn clean(store: &StateStore, pinned: &[(u64, u64)], due: &BTreeMap<u64, u64>) ->
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn segments_of_a_damaged_state_do_not_use_up_a_pass() {
+        let due = |stuck: BTreeSet<u64>| -> Vec<u64> {
+            let live = (1..=5).map(|number| (number, PASS_BYTES / 2)).collect();
+            Cleaner::new(4 * PASS_BYTES).due(live, &stuck, true, Instant::now()).into_keys().collect()
+        };
+        assert_eq!(due(BTreeSet::new()), [1, 2]);
+        assert_eq!(due(BTreeSet::from([1, 2])), [3, 4]);
+    }
 }

@@ -34,6 +34,8 @@ pub struct SharedOptions {
     pub flush_threads: u16,
     /// Threads that compact tables, for all stores.
     pub compaction_threads: u16,
+    /// Disk space that copies for snapshots and backups must leave free.
+    pub free_bytes_min: u64,
 }
 
 impl Default for SharedOptions {
@@ -45,6 +47,7 @@ impl Default for SharedOptions {
             open_files: 128,
             flush_threads: 1,
             compaction_threads: 1,
+            free_bytes_min: 0,
         }
     }
 }
@@ -56,6 +59,7 @@ pub struct SharedRocks {
     looked_up: Options,
     filed: Options,
     memtables: WriteBufferManager,
+    pub(super) free_bytes_min: u64,
 }
 
 impl SharedRocks {
@@ -82,7 +86,7 @@ impl SharedRocks {
         let scanned = scanned_options(options, &cache);
         let looked_up = body_options(options, &bodies);
         let filed = filed_options(options, &cache);
-        Ok(SharedRocks { database, scanned, looked_up, filed, memtables })
+        Ok(SharedRocks { database, scanned, looked_up, filed, memtables, free_bytes_min: options.free_bytes_min })
     }
 
     /// Changes the number of flush threads of the process. A stopping node has no requests to leave the cores to.

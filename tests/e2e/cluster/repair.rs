@@ -6,6 +6,7 @@ use crate::common::{Cluster, http, program, run, take, task, until};
 use moso_client::proto::object::{ShardTable, kind};
 use moso_client::v1::JobSpec;
 use moso_local::LocalOptions;
+use moso_node::store::SegmentLog;
 use moso_proto::backup::{Backup, LIST};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -20,13 +21,17 @@ async fn prepared(key: &str, value: &str) -> (Cluster, Vec<u8>, PathBuf) {
     let mut cluster = Cluster::start_with(LocalOptions { shards: 1, env, ..LocalOptions::default() }).await;
     let bodies = submit_noise(&cluster).await;
     // Only a leader reports what it has applied.
-    let (mut table, version) = cluster.client.require_object::<ShardTable>(kind::SHARDS, "table").await.unwrap();
-    table.prefer(1, 2).unwrap();
-    cluster.client.put_object(kind::SHARDS, "table", &table, Some(version)).await.unwrap();
+    prefer_node_2(&cluster).await;
     until("node 2 has the jobs", async || cluster.metric(2, "moso_shard_live_jobs{shard=\"1\"}").await == 820.0).await;
     assert!(cluster.nodes.stop_node(2).await.unwrap());
     let state = cluster.nodes.data(2).join(format!("shards/1-{REPLICA}"));
     (cluster, bodies, state)
+}
+
+async fn prefer_node_2(cluster: &Cluster) {
+    let (mut table, version) = cluster.client.require_object::<ShardTable>(kind::SHARDS, "table").await.unwrap();
+    table.prefer(1, 2).unwrap();
+    cluster.client.put_object(kind::SHARDS, "table", &table, Some(version)).await.unwrap();
 }
 
 fn make_unreadable(state: &Path) {
@@ -162,4 +167,61 @@ async fn bodies_in_the_log_survive_a_restart_and_a_restore() {
     until("the bodies are in the log", async || cluster.metric(1, "moso_log_body_bytes").await == 200_000.0).await;
     assert!(leased_bodies(&cluster).await == bodies);
     assert!(leased_bodies(&restored(&backup, "restored", 1).await).await == bodies);
+}
+
+/// The oldest file of a stopped node's log that has no needed entries.
+fn retained_segment(data: &Path) -> PathBuf {
+    let segments = SegmentLog::open_read_only(&data.join("log")).unwrap().segments();
+    // Only pinned segments count as retained.
+    let _pins: Vec<_> = (1..100).filter_map(|number| segments.pin(number)).collect();
+    let oldest = segments.retained().pop_first().expect("a segment is retained");
+    segments.pin(oldest).unwrap().path.clone()
+}
+
+/// Applies `harm` to a segment that the preferred leader keeps only for its bodies.
+async fn survives_in_a_retained_segment(harm: fn(&Path)) {
+    let settings = [("LOG_SEGMENT_MIB", "1"), ("LOG_KEEP_MIB", "1"), ("SCRUB_S", "4")];
+    let env = settings.map(|(key, value)| (format!("MOSO_NODE_{key}"), value.to_owned())).to_vec();
+    let mut cluster = Cluster::start_with(LocalOptions { shards: 1, env, ..LocalOptions::default() }).await;
+    cluster.queue("Q").await;
+    prefer_node_2(&cluster).await;
+    let bodies: Vec<Vec<u8>> = (0..520_u32).map(|job| job.to_be_bytes().repeat(2_500)).collect();
+    let submit = async |from: usize, to: usize| {
+        for batch in bodies[from..to].chunks(40) {
+            let jobs = batch.iter().map(|body| JobSpec { body: body.clone().into(), ..JobSpec::default() });
+            cluster.submit(task("Q"), jobs.collect()).await;
+        }
+        let live = "moso_shard_live_jobs{shard=\"1\"}";
+        until("node 2 has the jobs", async || cluster.metric(2, live).await == to as f64).await;
+    };
+    // Once node 2 leads, it cannot fall behind and receive the bodies inline, in a snapshot.
+    submit(0, 40).await;
+    submit(40, 400).await;
+    until("a segment is retained", async || cluster.metric(2, "moso_log_retained_bytes").await > 0.0).await;
+    // These begin a new segment, which records that the log no longer needs the retained one.
+    submit(400, 520).await;
+    assert!(cluster.nodes.stop_node(2).await.unwrap());
+    harm(&retained_segment(&cluster.nodes.data(2)));
+
+    cluster.nodes.restart(2).await.unwrap();
+    until("the replica is rebuilt", async || is_rebuilt(&cluster).await).await;
+    cluster.nodes.kill(3).unwrap();
+    let mut leases = take(&mut cluster.session("wn").await, "Q", bodies.len()).await;
+    leases.sort_by_key(|lease| lease.job_id);
+    assert!(leases.iter().map(|lease| &lease.body[..]).eq(bodies.iter().map(Vec::as_slice)));
+}
+
+#[tokio::test]
+async fn a_deleted_retained_segment_loses_no_body() {
+    survives_in_a_retained_segment(|path| fs::remove_file(path).unwrap()).await;
+}
+
+#[tokio::test]
+async fn a_corrupted_retained_segment_loses_no_body() {
+    survives_in_a_retained_segment(|path| {
+        let mut bytes = fs::read(path).unwrap();
+        bytes[200_000..220_000].fill(0xff);
+        fs::write(path, bytes).unwrap();
+    })
+    .await;
 }

@@ -36,6 +36,12 @@ const STUCK: Duration = Duration::from_secs(60);
 /// The same for a node without a connection, which must not keep the snapshots for other nodes waiting.
 const DISCONNECTED: Duration = Duration::from_secs(10);
 
+/// After a copy that did not fit on the disk, the next one waits this many times as long as it took, so that futile
+/// copies do not keep the disk busy.
+const NO_SPACE_PAUSE_FACTOR: u32 = 10;
+const NO_SPACE_PAUSE_MIN: Duration = Duration::from_secs(5);
+const NO_SPACE_PAUSE_MAX: Duration = Duration::from_secs(300);
+
 /// Sends snapshots to followers, a few at a time.
 pub struct Sender {
     runtime: tokio::runtime::Handle,
@@ -74,12 +80,13 @@ impl Sender {
     pub fn begin(self: &Arc<Self>, shard: u16, peer: u64, store: Arc<StateStore>, write: Option<StateWrite>) {
         let sender = self.clone();
         self.runtime.spawn(async move {
-            let Ok(_permit) = sender.permits.clone().acquire_owned().await else { return };
+            let Ok(permit) = sender.permits.clone().acquire_owned().await else { return };
             let start = Instant::now();
             let _ = tokio::task::spawn_blocking(move || write.as_ref().map(StateWrite::attempt)).await;
             let dir = store::outgoing_dir(&sender.data).join(format!("{shard}-{peer}"));
             let result = sender.run(shard, peer, store, &dir).await;
             let _ = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
+            drop(permit);
             if let Some(slot) = sender.node_state.shard(shard) {
                 slot.change.lock().failed_snapshot = result.as_ref().err().map(|error| (peer, error.to_string()));
             }
@@ -92,6 +99,9 @@ impl Sender {
                 Err(error) => {
                     metrics::counter!("moso_snapshots_failed_total").increment(1);
                     tracing::warn!(shard, peer, %error, "cannot send a snapshot");
+                    if let Some(pause) = pause_after(&error, start.elapsed()) {
+                        tokio::time::sleep(pause).await;
+                    }
                     TransferProgress::Failed
                 }
             };
@@ -167,6 +177,11 @@ impl Sender {
         let at = Position { index: offer.index, term: offer.term };
         Ok((at, checkpoint.members, offer.bytes()))
     }
+}
+
+/// How long to wait before reporting a failure to the group, which then soon asks for another snapshot.
+fn pause_after(error: &Error, took: Duration) -> Option<Duration> {
+    error.is_no_space().then(|| (took * NO_SPACE_PAUSE_FACTOR).clamp(NO_SPACE_PAUSE_MIN, NO_SPACE_PAUSE_MAX))
 }
 
 /// Raft ignores a snapshot whose members lack its receiver, but only after all of it was copied.
@@ -276,6 +291,14 @@ mod tests {
         let (status, body) = crate::model::rpc::encode_fault(Offer::FORMAT.kind, &fault);
         assert_eq!(reason(&CallError::Refused { status, body }), "the disk has 7 bytes free");
         assert_eq!(reason(&CallError::TooLarge), "the message is too large");
+    }
+
+    #[test]
+    fn a_copy_that_did_not_fit_is_not_repeated_at_once() {
+        let full = Error::NoSpace { what: "copying", reason: String::new() };
+        let pauses = [0, 3, 100].map(|took| pause_after(&full, Duration::from_secs(took)).unwrap().as_secs());
+        assert_eq!(pauses, [5, 30, 300]);
+        assert_eq!(pause_after(&gone("a thread"), Duration::from_secs(3)), None);
     }
 
     #[test]

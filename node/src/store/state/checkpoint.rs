@@ -26,7 +26,8 @@ impl StateStore {
     /// threads that own shards.
     ///
     /// # Errors
-    /// `Fatal` if the flush failed; `Io`, and those of [`StateStore::open_snapshot`].
+    /// `Fatal` if the flush failed; `NoSpace` if the bodies do not fit; `Io`, and
+    /// those of [`StateStore::open_snapshot`].
     pub fn checkpoint(&self, dir: &Path, shared: &SharedRocks) -> Result<Checkpoint> {
         let made = self.linked_copy(dir, shared)?.make_self_contained(shared);
         let copy = made.and_then(|()| StateStore::open_snapshot(dir, self.shard, shared));

@@ -203,6 +203,21 @@ fn a_checkpoint_has_its_bodies_without_the_log() {
 }
 
 #[test]
+fn a_checkpoint_that_would_fill_the_disk_stops_and_leaves_nothing() {
+    let (mut node, elsewhere) = (Node::with_backlog(), tempfile::tempdir().unwrap());
+    (0..26).for_each(|_| node.submit(40, 1_000));
+    let strict = SharedRocks::new(&SharedOptions { free_bytes_min: 1 << 60, ..SharedOptions::default() }).unwrap();
+    let dir = elsewhere.path().join("copy");
+    let Err(error) = node.store.checkpoint(&dir, &strict) else { panic!("the copy ignored the limit") };
+    assert!(error.is_no_space() && error.to_string().contains("shard 1 needs up to 2 MiB"), "{error}");
+    assert_eq!(fs::read_dir(elsewhere.path()).unwrap().count(), 0);
+    assert!(!node.store.is_damaged());
+
+    node.store.checkpoint(&dir, &node.shared).unwrap();
+    check(&StateStore::open(&dir, 1, &node.shared).unwrap(), &node.bodies);
+}
+
+#[test]
 fn a_linked_copy_keeps_its_segments() {
     let mut node = Node::with_backlog();
     let copy = node.store.linked_copy(&node.data.path().join("copy"), &node.shared).unwrap();

@@ -2,6 +2,7 @@
 
 use super::pointers;
 use crate::model::error::{Error, Result};
+use crate::model::process::disk_free_bytes;
 use crate::store::folders::remove_folder;
 use crate::store::keys;
 use crate::store::rocks::{SharedRocks, write_error};
@@ -11,6 +12,11 @@ use std::path::{Path, PathBuf};
 
 /// Size of a table of bodies, bytes. Compactions produce the same size.
 const TABLE_BYTES: u64 = 64 << 20;
+/// Free space is checked after this many bytes of bodies. One check in advance would not do: the compressed size is
+/// unknown, and the log and other copies use the same disk.
+const CHECK_BYTES: u64 = 1 << 20;
+/// A copy stops this many bytes before the disk is nearly full, so that the node keeps accepting submissions.
+const MARGIN_BYTES: u64 = 32 << 20;
 
 impl StateStore {
     /// Like [`StateStore::checkpoint`], but leaves bodies in the log. The returned read-only copy pins their segments.
@@ -22,23 +28,27 @@ impl StateStore {
         Ok(copy)
     }
 
-    /// Replaces the files of a linked copy with those of a state whose bodies are all inline.
+    /// Replaces the files of a linked copy with those of a state whose bodies are all inline. If that fails, the
+    /// copy is removed.
     pub(in crate::store::state) fn make_self_contained(self, shared: &SharedRocks) -> Result<()> {
         if self.logged.is_empty() {
             return Ok(());
         }
         let mut name = self.dir.clone().into_os_string();
         name.push(".work");
-        let work = PathBuf::from(name);
+        let (dir, work) = (self.dir.clone(), PathBuf::from(name));
         let made = self.rebuild_in(&work, shared);
         let _ = remove_folder(&work);
+        if made.is_err() {
+            let _ = remove_folder(&dir);
+        }
         made
     }
 
     fn rebuild_in(self, work: &Path, shared: &SharedRocks) -> Result<()> {
         let io = |error| Error::io(format!("making {}", work.display()), error);
         remove_folder(work).and_then(|()| std::fs::create_dir(work)).map_err(io)?;
-        let tables = self.write_tables(work)?;
+        let tables = self.write_tables(work, shared.free_bytes_min + MARGIN_BYTES)?;
         let (dir, shard, state) = (self.dir.clone(), self.shard, work.join("state"));
         drop(self);
         std::fs::rename(&dir, &state).map_err(io)?;
@@ -56,8 +66,23 @@ impl StateStore {
         store.link_files(&dir)
     }
 
-    /// Writes the bodies that are in the log to tables in `dir`.
-    fn write_tables(&self, dir: &Path) -> Result<Vec<PathBuf>> {
+    /// The error for a copy that began with `free` bytes on the disk of `dir`, and had to leave `keep_free` of them.
+    fn does_not_fit(&self, dir: &Path, free: u64, keep_free: u64) -> Error {
+        let bodies: u64 = self.logged.held.lock().segments.values().map(|segment| segment.usage.bytes).sum();
+        let reason = format!(
+            "shard {} needs up to {} MiB in {}, and another {} MiB must stay free, but the disk had {} MiB free; free \
+             some space, enlarge the disk, or wait until fewer jobs are queued",
+            self.shard,
+            bodies.div_ceil(1 << 20),
+            dir.parent().unwrap_or(dir).display(),
+            keep_free >> 20,
+            free >> 20,
+        );
+        Error::NoSpace { what: "copying job bodies for a snapshot or backup", reason }
+    }
+
+    /// Writes the bodies that are in the log to tables in `dir`. Fails once fewer than `keep_free` bytes are free.
+    fn write_tables(&self, dir: &Path, keep_free: u64) -> Result<Vec<PathBuf>> {
         let failed = |error: rocksdb::Error| write_error(self.shard, "copying bodies for a snapshot", error);
         let (mut options, mut blocks) = (Options::default(), BlockBasedOptions::default());
         blocks.set_block_size(16 << 10);
@@ -65,7 +90,15 @@ impl StateStore {
         options.set_compression_type(DBCompressionType::Lz4);
         let mut paths: Vec<PathBuf> = Vec::new();
         let mut unfinished: Option<SstFileWriter<'_>> = None;
+        let (free_at_start, mut unchecked) = (disk_free_bytes(dir), 0_u64);
         self.for_each_logged(|seq, body| {
+            unchecked += body.len() as u64;
+            if unchecked >= CHECK_BYTES {
+                unchecked = 0;
+                if disk_free_bytes(dir) < keep_free {
+                    return Err(self.does_not_fit(dir, free_at_start, keep_free));
+                }
+            }
             let mut table = match unfinished.take() {
                 Some(table) => table,
                 None => {
