@@ -6,7 +6,6 @@ use crate::common::{Cluster, http, program, run, take, task, until};
 use moso_client::proto::object::{ShardTable, kind};
 use moso_client::v1::JobSpec;
 use moso_local::LocalOptions;
-use moso_node::store::SegmentLog;
 use moso_proto::backup::{Backup, LIST};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -169,13 +168,12 @@ async fn bodies_in_the_log_survive_a_restart_and_a_restore() {
     assert!(leased_bodies(&restored(&backup, "restored", 1).await).await == bodies);
 }
 
-/// The oldest file of a stopped node's log that has no needed entries.
-fn retained_segment(data: &Path) -> PathBuf {
-    let segments = SegmentLog::open_read_only(&data.join("log")).unwrap().segments();
-    // Only pinned segments count as retained.
-    let _pins: Vec<_> = (1..100).filter_map(|number| segments.pin(number)).collect();
-    let oldest = segments.retained().pop_first().expect("a segment is retained");
-    segments.pin(oldest).unwrap().path.clone()
+/// The log file that contains a body made of a repeated number.
+fn segment_with(data: &Path, body: &[u8]) -> PathBuf {
+    let files = fs::read_dir(data.join("log")).unwrap().map(|entry| entry.unwrap().path());
+    let mut segments = files.filter(|path| path.extension().is_some_and(|extension| extension == "seg"));
+    // An odd step meets every alignment of the number.
+    segments.find(|path| fs::read(path).unwrap().windows(64).step_by(101).any(|part| body.starts_with(part))).unwrap()
 }
 
 /// Applies `harm` to a segment that the preferred leader keeps only for its bodies.
@@ -184,24 +182,30 @@ async fn survives_in_a_retained_segment(harm: fn(&Path)) {
     let env = settings.map(|(key, value)| (format!("MOSO_NODE_{key}"), value.to_owned())).to_vec();
     let mut cluster = Cluster::start_with(LocalOptions { shards: 1, env, ..LocalOptions::default() }).await;
     cluster.queue("Q").await;
+    cluster.queue("OTHER").await;
     prefer_node_2(&cluster).await;
-    let bodies: Vec<Vec<u8>> = (0..520_u32).map(|job| job.to_be_bytes().repeat(2_500)).collect();
+    let bodies: Vec<Vec<u8>> = (0..720_u32).map(|job| job.to_be_bytes().repeat(2_500)).collect();
     let submit = async |from: usize, to: usize| {
         for batch in bodies[from..to].chunks(40) {
             let jobs = batch.iter().map(|body| JobSpec { body: body.clone().into(), ..JobSpec::default() });
             cluster.submit(task("Q"), jobs.collect()).await;
         }
-        let live = "moso_shard_live_jobs{shard=\"1\"}";
-        until("node 2 has the jobs", async || cluster.metric(2, live).await == to as f64).await;
     };
     // Once node 2 leads, it cannot fall behind and receive the bodies inline, in a snapshot.
     submit(0, 40).await;
-    submit(40, 400).await;
-    until("a segment is retained", async || cluster.metric(2, "moso_log_retained_bytes").await > 0.0).await;
-    // These begin a new segment, which records that the log no longer needs the retained one.
-    submit(400, 520).await;
+    until("node 2 leads", async || cluster.metric(2, "moso_shard_live_jobs{shard=\"1\"}").await == 40.0).await;
+    submit(40, 560).await;
+    until("three segments are retained", async || {
+        // A truncation takes effect with the next write.
+        cluster.submit_one(task("OTHER")).await;
+        cluster.metric(2, "moso_log_retained_bytes").await >= 3.0 * 1_048_576.0
+    })
+    .await;
+    // These begin a new segment, which records that the log no longer needs the retained ones.
+    submit(560, 720).await;
     assert!(cluster.nodes.stop_node(2).await.unwrap());
-    harm(&retained_segment(&cluster.nodes.data(2)));
+    // This body is in the third segment. The first also has entries of the meta group, which are still needed.
+    harm(&segment_with(&cluster.nodes.data(2), &bodies[200]));
 
     cluster.nodes.restart(2).await.unwrap();
     until("the replica is rebuilt", async || is_rebuilt(&cluster).await).await;
