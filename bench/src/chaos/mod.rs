@@ -8,12 +8,13 @@
 //! | `health` | whether `moso doctor` is right, and the cluster is whole |
 //! | `load`, `submitter`, `worker` | its clients |
 //! | `typed` | clients that use the typed API |
-//! | `waiting` | jobs that wait for a long time, and the check of bodies |
+//! | `backlog`, `waiting` | jobs that wait for a long time, and the check of bodies |
 //! | `chains` | tasks with steps, their workers, and their checks |
 //! | `history`, `checker` | what the clients did and were told, and whether it is consistent |
 //! | `usage` | whether the cluster's history has the CPU time that workers reported |
 //! | `gaps`, `report`, `finish` | the end of a run, and its report |
 
+mod backlog;
 mod chains;
 mod checker;
 mod disk;
@@ -139,7 +140,7 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
     let access = Access::worker(&site.cluster)?;
     let typed_workers = try_join_all((0..typed::WORKERS).map(|_| access.client())).await?;
     let mut crowd = Crowd::start(args, &load, Arc::new(chains), typed_workers, common.seed);
-    crowd.workers.spawn(waiting::work(load.clone(), access.client().await?));
+    crowd.workers.spawn(backlog::work(load.clone(), access.client().await?));
     let began = Instant::now();
     disturb(args, &kinds, &mut site, &load, &mut rng, &mut report.calm).await?;
     (report.seconds, report.zone_failovers_ms) = (began.elapsed().as_secs_f64(), site.failovers_ms.clone());
@@ -217,7 +218,7 @@ impl Crowd {
         for client in typed_workers {
             workers.spawn(typed::work(load.clone(), client, seeds.random()));
         }
-        submitters.spawn(waiting::produce(load.clone(), seeds.random()));
+        submitters.spawn(backlog::produce(load.clone(), seeds.random()));
         Crowd { submitters, workers, chains }
     }
 }

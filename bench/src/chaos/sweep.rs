@@ -1,6 +1,7 @@
 //! `chaos --sweep`: crashes a node before each of its changes to a directory, while it joins, receives a shard's only
 //! replica, sends that back, and is removed. Each crash is tried as a kill and as a power loss.
 
+use super::load::endless;
 use super::power::{self, Power};
 use super::waiting::Waiting;
 use crate::harness::cluster::access::{operator_command, program, timed};
@@ -8,6 +9,7 @@ use crate::harness::load::task;
 use crate::harness::workers::worker::labelled_worker;
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt as _, stream};
+use moso_client::v1::TaskSpec;
 use moso_client::{Client, Job, JobOutcome};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
 use moso_proto::object::{Queue, Setting, kind};
@@ -134,7 +136,7 @@ async fn fill_log(client: &Client, later: &Waiting) -> Result<()> {
     let soon = Waiting::default();
     for number in 0..TASKS {
         let (jobs, queue) = if number.is_multiple_of(LATER_EVERY) { (later, LATER) } else { (&soon, SOON) };
-        jobs.submit(client, task(queue)).await?;
+        jobs.submit(client, TaskSpec { retry: Some(endless()), ..task(queue) }).await?;
     }
     tokio::time::sleep(STORED_AFTER).await;
     run_jobs(client, SOON, &soon).await
