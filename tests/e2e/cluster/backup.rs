@@ -138,7 +138,11 @@ async fn look(cluster: &Cluster, submissions: Vec<(Submission, SubmitReply)>, lo
 
 /// A new cluster whose folders are restored before its first start.
 pub async fn restored(backup: &Path, name: &str, nodes: u32) -> Cluster {
-    let options = LocalOptions { nodes, cluster: name.into(), ..LocalOptions::default() };
+    restored_with(backup, LocalOptions { nodes, cluster: name.into(), ..LocalOptions::default() }).await
+}
+
+pub async fn restored_with(backup: &Path, options: LocalOptions) -> Cluster {
+    let nodes = options.nodes;
     let mut local = LocalCluster::prepare(options).unwrap();
     for node in 1..=nodes {
         let run = restore(backup, &local.config(node)).await;

@@ -1,6 +1,6 @@
 //! Damaged replicas are found and rebuilt, and empty disks do not become a second cluster.
 
-use super::backup::{moso, restored};
+use super::backup::{moso, restored, restored_with};
 use super::damaged_backup::{damage, submit_noise};
 use crate::common::{Cluster, http, program, run, take, task, until};
 use moso_client::proto::object::{ShardTable, kind};
@@ -165,7 +165,8 @@ async fn bodies_in_the_log_survive_a_restart_and_a_restore() {
     cluster.nodes.restart(1).await.unwrap();
     until("the bodies are in the log", async || cluster.metric(1, "moso_log_body_bytes").await == 200_000.0).await;
     assert!(leased_bodies(&cluster).await == bodies);
-    assert!(leased_bodies(&restored(&backup, "restored", 1).await).await == bodies);
+    let options = LocalOptions { nodes: 1, shards: 1, cluster: "restored".into(), ..LocalOptions::default() };
+    assert!(leased_bodies(&restored_with(&backup, options).await).await == bodies);
 }
 
 /// The log file that contains a body made of a repeated number.
