@@ -59,7 +59,8 @@ impl Router {
             queues.iter().filter_map(|&id| Some((meta.queue_by_id(id)?, meta.sources(id, now_ms)))).collect();
         let sources = queues.iter().flat_map(|(_, sources)| sources).copied().collect();
         let (mut ready, mut free, mut started) = (Vec::new(), BTreeMap::new(), BTreeMap::<u32, u64>::new());
-        for (class, states) in self.classes(&CountClassesIn { queues: sources }).await? {
+        for (class, states) in self.classes(&CountClassesIn { queues: sources, owner: offer.owner.to_string() }).await?
+        {
             let any_size = WorkerOffer { remaining_s: 0, counts: class.counts(), ..offer.with(Default::default()) };
             let takes = |(queue, sources): &&(&QueueEntry, Vec<u32>)| {
                 let fits = |offer: WorkerOffer| offer.mismatch_at(queue, &class).is_none();

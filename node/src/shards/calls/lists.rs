@@ -182,6 +182,9 @@ pub struct CountClasses {}
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct CountClassesIn {
     pub queues: BTreeSet<u32>,
+    /// A user whose classes keep their owner even without a cap.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub owner: String,
 }
 
 /// Classes, each with its live jobs by state. They have owner and group only if they are under a cap.

@@ -58,7 +58,7 @@ frozen! {
     By { queue, share, owner };
     CountStates {};
     CountClasses {};
-    CountClassesIn { queues };
+    CountClassesIn { queues } absent { owner };
     CountLate { table, from };
     LateJobs { counts, next };
     QueuesInUse { since_ms };

@@ -12,12 +12,13 @@ use moso_queue::{ClassKey, Fault, Machine};
 use moso_shard::jobs::timeouts::TimeoutTable;
 use std::collections::{BTreeMap, BTreeSet};
 
-fn count(machine: &Machine, meta: &MetaView, queues: Option<&BTreeSet<u32>>) -> Classes {
+fn count(machine: &Machine, meta: &MetaView, queues: Option<&BTreeSet<u32>>, owner: &str) -> Classes {
     let mut all: BTreeMap<ClassKey, BTreeMap<JobState, u32>> = BTreeMap::new();
     for (_, class) in
         machine.classes().iter().filter(|(_, class)| queues.is_none_or(|all| all.contains(&class.key.queue)))
     {
-        let key = match Capped::of(0, &class.key, meta).is_empty() {
+        let is_wanted = !owner.is_empty() && *class.key.owner == *owner;
+        let key = match !is_wanted && Capped::of(0, &class.key, meta).is_empty() {
             true => ClassKey { owner: "".into(), group: "".into(), ..(*class.key).clone() },
             false => (*class.key).clone(),
         };
@@ -48,14 +49,15 @@ impl ShardCall for CountStates {
 #[tonic::async_trait]
 impl ShardCall for CountClasses {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Classes, Fault> {
-        on_reactor(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, None)).await
+        on_reactor(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, None, "")).await
     }
 }
 
 #[tonic::async_trait]
 impl ShardCall for CountClassesIn {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Classes, Fault> {
-        on_reactor(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, Some(&self.queues))).await
+        on_reactor(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, Some(&self.queues), &self.owner))
+            .await
     }
 }
 
