@@ -260,7 +260,7 @@ async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
     assert!(!ended.success(), "{ended}");
     let said = cluster.nodes.log_tail(3);
     // A release with an older format stops earlier, at its state.
-    let reason = if std::env::var_os("MOSO_RELEASED").is_some() && old_level < moso_proto::level::STEPS {
+    let reason = if std::env::var_os("MOSO_RELEASED").is_some() && old_level < moso_proto::level::BODIES_IN_LOG {
         "this version reads up to"
     } else {
         "moso-node: the cluster uses features that this version does not support"
