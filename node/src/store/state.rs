@@ -30,6 +30,7 @@ mod scan;
 
 pub use archive::HistoryRow;
 pub use batch::StateBatch;
+pub use bodies::BodyFiles;
 pub use checkpoint::Checkpoint;
 pub use damage::is_marked_damaged;
 

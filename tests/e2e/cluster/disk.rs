@@ -1,19 +1,22 @@
 //! Disks that are low, full or hang: other nodes take over, nothing is lost, and the node recovers by itself.
 
+use super::backup::moso;
 use crate::common::load::Load;
 use crate::common::{self, Cluster, DEADLINE, Program, http, program, result, run, task, until};
 use moso_client::proto::level;
 use moso_client::proto::view::NodeView;
 use moso_client::schedules::ScheduleSpec;
-use moso_client::v1::Outcome;
+use moso_client::v1::{JobSpec, Outcome};
 use moso_client::{Client, ClientOptions, Code, Submission};
-use moso_local::{LocalCluster, LocalOptions};
+use moso_local::{Hooks, LocalCluster, LocalOptions};
 use moso_needs::needs;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -79,6 +82,43 @@ async fn a_node_whose_disk_is_low_refuses_submissions_and_lets_jobs_end() {
     cluster.job_in(lease.job_id, "finished").await;
     cluster.nodes.check().unwrap();
     cluster.nodes.stop().await.unwrap();
+}
+
+/// Once set, node 1 starts with a nearly full disk.
+#[derive(Debug, Default)]
+struct FirstIsLow(AtomicBool);
+
+impl Hooks for FirstIsLow {
+    fn env(&self, node: u32) -> Vec<(String, String)> {
+        if node == 1 && self.0.load(Ordering::Relaxed) { env(&[("DISK_LOW_MIB", "1048576")]) } else { Vec::new() }
+    }
+}
+
+#[tokio::test]
+async fn a_nearly_full_node_with_the_only_replica_can_be_drained() {
+    let low = Arc::new(FirstIsLow::default());
+    let options = LocalOptions { nodes: 1, shards: 1, hooks: low.clone(), ..LocalOptions::default() };
+    let mut cluster = Cluster::start_with(options).await;
+    cluster.queue("Q").await;
+    cluster.has_level(level::SCHEDULER).await;
+    // A copy first checks the free space after 1 MiB.
+    let bodies: Vec<Vec<u8>> = (0..160_u32).map(|job| job.to_be_bytes().repeat(2_500)).collect();
+    for batch in bodies.chunks(40) {
+        let jobs = batch.iter().map(|body| JobSpec { body: body.clone().into(), ..JobSpec::default() });
+        cluster.submit(task("Q"), jobs.collect()).await;
+    }
+    assert!(cluster.nodes.stop_node(1).await.unwrap());
+    low.0.store(true, Ordering::Relaxed);
+    cluster.nodes.restart(1).await.unwrap();
+    until("the bodies are in the log", async || cluster.metric(1, "moso_log_body_bytes").await > 1_100_000.0).await;
+
+    cluster.nodes.grow_to(2, None).await.unwrap();
+    let drained = moso(&cluster.nodes.addrs()[0], &["cluster", "drain", "1"]).await;
+    assert_eq!(drained.code, Some(0), "{drained:?}");
+    until("node 2 leads", async || cluster.metric(2, "moso_shard_live_jobs{shard=\"1\"}").await == 160.0).await;
+    let mut leases = common::take(&mut cluster.session("wn").await, "Q", bodies.len()).await;
+    leases.sort_by_key(|lease| lease.job_id);
+    assert!(leases.iter().map(|lease| &lease.body[..]).eq(bodies.iter().map(Vec::as_slice)));
 }
 
 /// A file system in memory, unmounted when dropped.

@@ -8,7 +8,7 @@ use super::{ChunkHead, Done, Offer, Prepared, TRANSFERS_MAX};
 use crate::model::error::Error;
 use crate::shards::mailbox::{Mailbox, Task, reactor_of};
 use crate::shards::open;
-use crate::store::state::StateStore;
+use crate::store::state::{BodyFiles, StateStore};
 use crate::store::{self, SharedRocks};
 use moso_proto::Code;
 use moso_queue::Fault;
@@ -211,6 +211,9 @@ impl Receiver {
         if whole.exists() {
             return std::fs::remove_dir_all(&snapshot.part).map_err(|error| Error::io("removing a snapshot", error));
         }
+        // An open file would keep its space after the import has deleted it.
+        snapshot.files.clear();
+        BodyFiles::import(&snapshot.part, &snapshot.offer.files, shard, &self.shared)?;
         let opened = put_in_place(&snapshot.part, &whole).and_then(|()| self.open(shard, snapshot, &whole));
         if opened.is_err() {
             let _ = store::folders::discard_state(&whole);

@@ -1,5 +1,6 @@
 //! The leader's side: creates a snapshot and sends it to a follower.
 
+use super::outgoing::Outgoing;
 use super::{CHUNK_BYTES, ChunkHead, Done, Offer, TRANSFERS_MAX};
 use crate::model::error::Error;
 use crate::model::rpc::{Call, decode_fault};
@@ -8,14 +9,12 @@ use crate::node_state::NodeState;
 use crate::shards::calls::SnapshotChunk;
 use crate::shards::mailbox::{Mailbox, Task, reactor_of};
 use crate::shards::state_writer::StateWrite;
-use crate::store::state::{Checkpoint, StateStore};
+use crate::store::state::StateStore;
 use crate::store::{self, SharedRocks};
 use bytes::Bytes;
 use moso_proto::Code;
 use moso_proto::shards::node_of;
 use moso_shard::{ConfState, Position, TransferProgress};
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -128,11 +127,9 @@ impl Sender {
         let applied = store.applied().map_or(0, |(applied, _)| applied.index);
         self.tell(shard, peer, TransferProgress::Created(applied));
         let (target, shared, source) = (dir.to_owned(), self.shared.clone(), Arc::downgrade(&store));
-        let made = tokio::task::spawn_blocking(move || {
-            let _ = std::fs::remove_dir_all(&target);
-            store.checkpoint(&target, &shared)
-        });
-        let checkpoint = made.await.map_err(|_| gone("the snapshot's thread"))??;
+        let made = tokio::task::spawn_blocking(move || Outgoing::create(&store, &target, &shared));
+        let outgoing = Arc::new(made.await.map_err(|_| gone("the snapshot's thread"))??);
+        let checkpoint = &outgoing.checkpoint;
         if !has_member(&checkpoint.members, peer) {
             return Err(Error::Read {
                 what: "a snapshot",
@@ -149,7 +146,7 @@ impl Sender {
             auto_leave: checkpoint.members.auto_leave,
             files: checkpoint.files.clone(),
         };
-        let mut transfer = Transfer { sender: self, shard, offer: &offer, checkpoint: &checkpoint, sent: 0 };
+        let mut transfer = Transfer { sender: self, shard, offer: &offer, outgoing: &outgoing, sent: 0 };
         let (mut best, mut since, mut pause) = (0, Instant::now(), PAUSE_MIN);
         loop {
             let error = match transfer.attempt().await {
@@ -161,8 +158,8 @@ impl Sender {
             }
             if !is_passing(&error) && transfer.sent == offer.bytes() || error == CallError::TooLarge {
                 // The files could not be read, or the receiver has refused their content, which may be damaged here too.
-                let (dir, shared, source) = (dir.to_owned(), self.shared.clone(), source.clone());
-                let verify = move || StateStore::open_snapshot(&dir, shard, &shared)?.verify();
+                let (outgoing, shared, source) = (outgoing.clone(), self.shared.clone(), source.clone());
+                let verify = move || outgoing.verify(shard, &shared);
                 if let (Ok(Err(damage)), Some(source)) = (tokio::task::spawn_blocking(verify).await, source.upgrade()) {
                     return Err(source.noted(damage));
                 }
@@ -175,7 +172,7 @@ impl Sender {
             pause = (pause * 2).min(PAUSE_MAX);
         }
         let at = Position { index: offer.index, term: offer.term };
-        Ok((at, checkpoint.members, offer.bytes()))
+        Ok((at, checkpoint.members.clone(), offer.bytes()))
     }
 }
 
@@ -214,7 +211,7 @@ struct Transfer<'a> {
     sender: &'a Sender,
     shard: u16,
     offer: &'a Offer,
-    checkpoint: &'a Checkpoint,
+    outgoing: &'a Arc<Outgoing>,
     /// Bytes that the follower is known to have.
     sent: u64,
 }
@@ -236,8 +233,8 @@ impl Transfer<'_> {
 
     /// Sends a file from an offset. Returns the checksum of the whole file.
     async fn file(&mut self, file: u32, name: &str, from: u64) -> Result<u32, CallError> {
-        let path = self.checkpoint.dir.join(name);
-        let open = tokio::task::spawn_blocking(move || File::open(path)).await;
+        let (outgoing, name) = (Arc::clone(self.outgoing), name.to_owned());
+        let open = tokio::task::spawn_blocking(move || outgoing.open(&name)).await;
         let Ok(Ok(source)) = open else { return Err(CallError::TooLarge) };
         let source = Arc::new(source);
         let bytes = self.offer.files[file as usize].1;
@@ -245,11 +242,8 @@ impl Transfer<'_> {
         while at < bytes {
             let length = (bytes - at).min(CHUNK_BYTES as u64) as usize;
             let source = source.clone();
-            let read = tokio::task::spawn_blocking(move || {
-                let mut chunk = vec![0; length];
-                source.read_exact_at(&mut chunk, at).map(|()| chunk)
-            });
-            let Ok(Ok(chunk)) = read.await else { return Err(CallError::TooLarge) };
+            let read = tokio::task::spawn_blocking(move || source.read(at, length));
+            let Ok(Some(chunk)) = read.await else { return Err(CallError::TooLarge) };
             crc = crc32c::crc32c_append(crc, &chunk);
             let end = at + length as u64;
             if end > from {

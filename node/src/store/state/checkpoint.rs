@@ -1,7 +1,7 @@
 //! Checkpoints: snapshots of a replica's state. They are made with hard links, sent to another node, and verified
 //! there.
 
-use super::{Applied, StateStore};
+use super::{Applied, BodyFiles, StateStore};
 use crate::model::error::{Error, Result};
 use crate::store::rocks::SharedRocks;
 use crate::store::rocks::write_error;
@@ -33,6 +33,17 @@ impl StateStore {
         let copy = made.and_then(|()| StateStore::open_snapshot(dir, self.shard, shared));
         let (applied, members) = copy.map_err(|error| self.noted(error))?.applied().unwrap_or_default();
         Ok(Checkpoint { dir: dir.to_owned(), applied, members, files: files(dir)? })
+    }
+
+    /// Like [`StateStore::checkpoint`], but needs no space for bodies. The checkpoint also lists the body files, which
+    /// are not in `dir`, and which its receiver must [import](BodyFiles::import).
+    pub fn checkpoint_with_body_files(&self, dir: &Path, shared: &SharedRocks) -> Result<(Checkpoint, BodyFiles)> {
+        let copy = self.linked_copy(dir, shared)?;
+        let (applied, members) = copy.applied().unwrap_or_default();
+        let bodies = BodyFiles::of(copy).map_err(|error| self.noted(error))?;
+        let mut files = [files(dir)?, bodies.list()].concat();
+        files.sort_unstable();
+        Ok((Checkpoint { dir: dir.to_owned(), applied, members, files }, bodies))
     }
 
     /// Flushes the state, and links its files into `dir`.

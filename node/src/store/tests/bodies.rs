@@ -1,5 +1,6 @@
 use super::state::copy_files;
 use crate::store::cleaner::{Cleaner, PATIENCE};
+use crate::store::state::BodyFiles;
 use crate::store::{Applied, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateBatch, StateStore};
 use bytes::Bytes;
 use moso_shard::Position;
@@ -215,6 +216,31 @@ fn a_checkpoint_that_would_fill_the_disk_stops_and_leaves_nothing() {
 
     node.store.checkpoint(&dir, &node.shared).unwrap();
     check(&StateStore::open(&dir, 1, &node.shared).unwrap(), &node.bodies);
+}
+
+#[test]
+fn body_files_carry_the_bodies_of_a_checkpoint_without_using_the_disk() {
+    let (mut node, received) = (Node::with_backlog(), tempfile::tempdir().unwrap());
+    node.submit(10, 20);
+    node.delete(|seq| seq % 7 == 1);
+    let (dir, before) = (node.data.path().join("copy"), node.bodies.clone());
+    let (made, bodies) = node.store.checkpoint_with_body_files(&dir, &node.shared).unwrap();
+    assert!(made.files.iter().filter(|(name, _)| !dir.join(name).exists()).count() > 1);
+    // The jobs end during the transfer.
+    node.delete(|_| true);
+    node.store.flush().unwrap();
+    node.log.reclaim();
+    (0..4).for_each(|_| node.submit(40, 1_000));
+
+    for (name, bytes) in &made.files {
+        let content = bodies.generate(name).unwrap().unwrap_or_else(|| fs::read(dir.join(name)).unwrap());
+        assert_eq!(content.len() as u64, *bytes, "{name}");
+        fs::write(received.path().join(name), content).unwrap();
+    }
+    BodyFiles::import(received.path(), &made.files, 1, &node.shared).unwrap();
+    let copy = StateStore::open(received.path(), 1, &node.shared).unwrap();
+    assert!(copy.pinned_segments().is_empty());
+    check(&copy, &before);
 }
 
 #[test]

@@ -53,17 +53,22 @@ impl StateStore {
         drop(self);
         std::fs::rename(&dir, &state).map_err(io)?;
         let store = StateStore::open(&state, shard, shared)?;
+        store.replace_pointers(tables)?;
+        store.link_files(&dir)
+    }
+
+    /// Adds tables with all the bodies that are in the log, and deletes their pointers. Reopen the store to read them.
+    pub(super) fn replace_pointers(&self, tables: Vec<PathBuf>) -> Result<()> {
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
-        let ingested = store.db.ingest_external_file_cf_opts(store.family(BODY), &options, tables);
-        ingested.map_err(|error| write_error(shard, "adding bodies to a snapshot", error))?;
-        let mut batch = store.writer();
+        let ingested = self.db.ingest_external_file_cf_opts(self.family(BODY), &options, tables);
+        ingested.map_err(|error| write_error(self.shard, "adding bodies to a snapshot", error))?;
+        let mut batch = self.writer();
         batch.writes.delete_range_cf(batch.body, pointers::key(0), pointers::key(u64::MAX));
         batch.writes.delete_range_cf(batch.hot, [keys::PREFIX_SEGMENT], [keys::PREFIX_SEGMENT + 1]);
         // This sets the last version without pointers.
         batch.allow_rows();
-        store.write(batch.writes)?;
-        store.link_files(&dir)
+        self.write(batch.writes)
     }
 
     /// The error for a copy that began with `free` bytes on the disk of `dir`, and had to leave `keep_free` of them.
@@ -84,10 +89,7 @@ impl StateStore {
     /// Writes the bodies that are in the log to tables in `dir`. Fails once fewer than `keep_free` bytes are free.
     fn write_tables(&self, dir: &Path, keep_free: u64) -> Result<Vec<PathBuf>> {
         let failed = |error: rocksdb::Error| write_error(self.shard, "copying bodies for a snapshot", error);
-        let (mut options, mut blocks) = (Options::default(), BlockBasedOptions::default());
-        blocks.set_block_size(16 << 10);
-        options.set_block_based_table_factory(&blocks);
-        options.set_compression_type(DBCompressionType::Lz4);
+        let options = table_options();
         let mut paths: Vec<PathBuf> = Vec::new();
         let mut unfinished: Option<SstFileWriter<'_>> = None;
         let (free_at_start, mut unchecked) = (disk_free_bytes(dir), 0_u64);
@@ -120,4 +122,12 @@ impl StateStore {
         }
         Ok(paths)
     }
+}
+
+pub(super) fn table_options() -> Options {
+    let (mut options, mut blocks) = (Options::default(), BlockBasedOptions::default());
+    blocks.set_block_size(16 << 10);
+    options.set_block_based_table_factory(&blocks);
+    options.set_compression_type(DBCompressionType::Lz4);
+    options
 }

@@ -5,12 +5,14 @@
 
 mod edits;
 mod export;
+mod files;
 mod held;
 mod pointers;
 mod read;
 mod write;
 
 pub(super) use edits::{Edit, Edits};
+pub use files::BodyFiles;
 pub(super) use held::Logged;
 
 /// Version of stores that may have pointers.
