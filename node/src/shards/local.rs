@@ -16,6 +16,7 @@ use moso_queue::machine::CHECK_CLOCKS;
 use moso_queue::meta::Object;
 use moso_queue::records::command::{Command, JobResult, Outcome, Reply, ResultStatus, is_submission};
 use moso_queue::records::job::EndedJob;
+use moso_shard::jobs::HeartbeatReply;
 use moso_shard::objects::Objects;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
@@ -26,9 +27,11 @@ use tokio::time::Instant;
 /// Timeout of a command. The caller may retry.
 pub const COMMAND_TIMEOUT: Duration = Duration::from_secs(20);
 pub const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of a heartbeat. It is shorter than that of a call between nodes, so that a stalled shard does not cost the
-/// caller the answers of the other shards in a batch.
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(4_500);
+/// Timeout of a heartbeat. It is shorter than that of a call between nodes.
+pub const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(4_500);
+/// How long answers to another node's heartbeats wait for slower shards. This leaves most of the call's timeout for
+/// the network.
+pub const HEARTBEAT_PATIENCE: Duration = Duration::from_secs(1);
 /// Retry interval after a refusal for lack of disk space, ms. Long, because an operator must free space first.
 const DISK_RETRY_MS: u32 = 10_000;
 /// Bytes of a log entry besides its command.
@@ -161,27 +164,36 @@ impl LocalShards {
 
     /// Forwards a session's heartbeat. `None`: this node does not lead the shard.
     pub async fn heartbeat(&self, shard: u16, call: HeartbeatCall) -> Option<HeartbeatAnswer> {
-        self.heartbeats(HeartbeatBatch { shards: vec![(shard, call)] }).await.pop().flatten()
+        self.heartbeats(HeartbeatBatch { shards: vec![(shard, call)] }, HEARTBEAT_TIMEOUT).await.pop().flatten()
     }
 
-    /// Like [`heartbeat`](Self::heartbeat) for several shards, which share one timeout.
-    pub async fn heartbeats(&self, batch: HeartbeatBatch) -> Vec<Option<HeartbeatAnswer>> {
+    /// Like [`heartbeat`](Self::heartbeat) for several shards, which share one timeout. Answers that have arrived wait
+    /// at most `patience` for the others.
+    pub async fn heartbeats(&self, batch: HeartbeatBatch, patience: Duration) -> Vec<Option<HeartbeatAnswer>> {
         let mut pending = Vec::with_capacity(batch.shards.len());
-        for (shard, call) in batch.shards {
+        for (at, (shard, call)) in batch.shards.into_iter().enumerate() {
             let (reply, answer) = oneshot::channel();
-            pending.push((call.beats.len() as u64, answer));
+            pending.push((at, call.beats.len() as u64, answer));
             // A refused request is dropped, which closes its channel.
             let _ = self.request(shard, Request::Own(JobRequest::Heartbeat { call, reply }));
         }
-        let deadline = Instant::now() + HEARTBEAT_TIMEOUT;
-        let mut answers = Vec::with_capacity(pending.len());
-        for (count, answer) in pending {
-            // Unconstrained, so that an answer that has arrived is taken even after the deadline.
-            let answer = tokio::time::timeout_at(deadline, tokio::task::unconstrained(answer)).await;
-            answers.push(answer.ok().and_then(Result::ok).flatten().map(|answer| {
-                Counters::add(&self.node_state.counters.heartbeats, count);
-                HeartbeatAnswer { lost: answer.lost, kill: answer.kill, settled: answer.settled }
-            }));
+        let mut answers: Vec<Option<HeartbeatAnswer>> = vec![None; pending.len()];
+        let mut deadline = Instant::now();
+        let end = deadline + HEARTBEAT_TIMEOUT;
+        while !pending.is_empty() && deadline < end && answers.iter().all(Option::is_none) {
+            deadline = end.min(deadline + patience);
+            for (at, count, mut receiver) in std::mem::take(&mut pending) {
+                // Unconstrained, so that an answer that has arrived is taken even after the deadline.
+                let received = tokio::time::timeout_at(deadline, tokio::task::unconstrained(&mut receiver)).await;
+                match received {
+                    Ok(Ok(Some(HeartbeatReply { lost, kill, settled, .. }))) => {
+                        Counters::add(&self.node_state.counters.heartbeats, count);
+                        answers[at] = Some(HeartbeatAnswer { lost, kill, settled });
+                    }
+                    Ok(_) => {}
+                    Err(_) => pending.push((at, count, receiver)),
+                }
+            }
         }
         answers
     }
@@ -226,13 +238,13 @@ pub(crate) mod tests {
     async fn a_stalled_or_unknown_shard_does_not_fail_the_rest_of_a_heartbeat_batch() {
         let (local, inbox) = leader();
         let shards = [1, 2, 1].map(|shard| (shard, HeartbeatCall::default())).into();
-        let mut answers = std::pin::pin!(local.heartbeats(HeartbeatBatch { shards }));
+        let mut answers = std::pin::pin!(local.heartbeats(HeartbeatBatch { shards }, HEARTBEAT_PATIENCE));
         assert!(futures::FutureExt::now_or_never(&mut answers).is_none());
         let _stalled = inbox.take().unwrap();
         let Some((Request::Own(JobRequest::Heartbeat { reply, .. }), _)) = inbox.take() else {
             panic!("all shards are asked at once")
         };
-        reply.send(Some(moso_shard::jobs::HeartbeatReply { lost: vec![5], ..Default::default() })).unwrap();
+        reply.send(Some(HeartbeatReply { lost: vec![5], ..Default::default() })).unwrap();
         let lost: Vec<_> = answers.await.into_iter().map(|answer| answer.map(|answer| answer.lost)).collect();
         assert_eq!(lost, [None, None, Some(vec![5])]);
     }

@@ -8,6 +8,7 @@ use crate::shards::calls::{
     GetNodes, GetOffers, KnownNodes, ListWorkers, MetaQueryCall, Propose, ProposeMeta, ProposeResult, Receive,
     SnapshotChunk, UploadPart,
 };
+use crate::shards::local::HEARTBEAT_PATIENCE;
 use crate::shards::query::ShardCall;
 use crate::shards::snapshot::receiver::Receiver;
 use crate::shards::{bootstrap, query, snapshot};
@@ -79,7 +80,7 @@ impl Answer for HeartbeatCall {
 #[tonic::async_trait]
 impl Answer for HeartbeatBatch {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
-        Ok(node.local.heartbeats(self).await)
+        Ok(node.local.heartbeats(self, HEARTBEAT_PATIENCE).await)
     }
 }
 
