@@ -7,7 +7,7 @@ use crate::model::error::Error;
 use crate::model::limits;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, Cache, ChecksumType, ColumnFamilyDescriptor, DBCompressionType, Env,
-    ErrorKind, LogLevel, Options, WriteBufferManager, WriteOptions,
+    ErrorKind, InfoLogger, LogLevel, Options, WriteBufferManager, WriteOptions,
 };
 use std::path::Path;
 
@@ -160,15 +160,17 @@ fn filed_options(shared: &SharedOptions, cache: &Cache) -> Options {
 }
 
 pub(super) fn base_options(env: &Env) -> Options {
-    let mut options = Options::default();
+    // The manifest has the instance's ID too, and a separate file would cost syncs. The crate has no setter for this.
+    let mut options =
+        Options::default().get_options_from_string("write_identity_file=false").expect("RocksDB knows this option");
     options.create_if_missing(true);
     options.set_env(env);
     // One flush and one compaction at a time for each instance.
     options.set_max_background_jobs(2);
     options.set_bytes_per_sync(MIB as u64);
     options.set_log_level(LogLevel::Warn);
-    options.set_keep_log_file_num(2);
-    options.set_max_log_file_size(MIB);
+    // To a log file of its own, each instance would write all its options when it opens, one system call per line.
+    options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Warn, log));
     options.set_stats_dump_period_sec(0);
     // By default, opening an instance starts 15 threads for each column family.
     options.set_max_file_opening_threads(1);
@@ -178,6 +180,15 @@ pub(super) fn base_options(env: &Env) -> Options {
     options.set_max_manifest_file_size(MIB);
     never_stall(&mut options);
     options
+}
+
+/// Passes a message to the node's log. Its level is lowered, because the node itself reports failures that affect it.
+fn log(level: LogLevel, text: &str) {
+    match level {
+        LogLevel::Error | LogLevel::Fatal => tracing::warn!("RocksDB: {}", text.trim_end()),
+        LogLevel::Warn => tracing::info!("RocksDB: {}", text.trim_end()),
+        LogLevel::Debug | LogLevel::Info | LogLevel::Header => {}
+    }
 }
 
 /// Never stall writes: that would stop the reactor, and with it the heartbeats of all its shards. Load is limited
@@ -297,6 +308,7 @@ mod tests {
         let blocks = folder.path().read_dir().unwrap().map(|file| file.unwrap().metadata().unwrap().blocks());
         let bytes = blocks.sum::<u64>() * 512;
         assert!(bytes < MIB as u64, "{bytes}");
+        assert_eq!(["LOG", "IDENTITY"].map(|name| folder.path().join(name).exists()), [false; 2]);
     }
 
     #[test]

@@ -88,10 +88,7 @@ fn a_state_that_finds_the_disk_full_is_whole_once_there_is_space() {
             Err(error) if error.is_no_space() && started.elapsed() < DEADLINE => {
                 std::thread::sleep(Duration::from_millis(200));
             }
-            Err(error) => {
-                let log = fs::read_to_string(place.join("LOG")).unwrap_or_default();
-                panic!("{error}\n{log}");
-            }
+            Err(error) => panic!("{error}"),
         }
     }
     assert_eq!(store.durable_applied().unwrap().map(|applied| applied.index), Some(62));
