@@ -155,8 +155,15 @@ impl LocalShards {
         'steps: for step in jobs.chunks(step_jobs.clamp(BODIES_STEP_MIN, BODIES_STEP_MAX)) {
             let bodies = match bodies(&store, step) {
                 Ok(bodies) => bodies,
-                Err(error) if leases.is_empty() => return Err(error.into_fault()),
-                Err(_) => break,
+                Err(error) => {
+                    // A damaged replica may stop leading before it has taken the jobs back. After `NotLeader`, the
+                    // worker tells the next leader which jobs it holds, so that the others lose no attempt.
+                    let fault = self.node_state.retry_if_damaged(shard, error.into_fault());
+                    if leases.is_empty() || fault.code.is_retryable() {
+                        return Err(fault);
+                    }
+                    break;
+                }
             };
             for (job, body) in step.iter().zip(bodies) {
                 let size = body.len() + job.trace.as_ref().map_or(0, |trace| trace.bytes());
@@ -240,6 +247,26 @@ mod tests {
         let store = StateStore::open(dir.path(), 1, &shared).unwrap();
         let error = bodies(&store, &[LeasedJob { body: Body::Stored(5), ..job(5) }]).unwrap_err();
         assert!(error.to_string().contains("does not contain job body 5"), "{error}");
+    }
+
+    #[test]
+    fn a_lease_that_meets_damage_is_returned_and_left_to_the_next_leader() {
+        let (dir, shared) =
+            (tempfile::tempdir().unwrap(), crate::store::SharedRocks::new(&Default::default()).unwrap());
+        let store = StateStore::open(dir.path(), 1, &shared).unwrap();
+        store.stand_in();
+        let (shards, inbox) = leader();
+        let slot = shards.node_state.shard(1).unwrap();
+        slot.store.store(Some(Arc::new(store)));
+        slot.replicas.store(vec![1, 2, 3].into());
+        // The unreadable body is in the first step, or in a later one.
+        for last in [1, BODIES_STEP_MAX as u64 + 1] {
+            let (reply, mut answer) = LeaseReply::new(7, Arc::downgrade(&inbox));
+            reply.send(Ok((1..last).map(job).chain([LeasedJob { body: Body::Stored(last), ..job(last) }]).collect()));
+            let fault = shards.hand_out(1, answer.try_recv().unwrap().unwrap(), &QueueEntry::default()).unwrap_err();
+            assert_eq!(fault.code, moso_proto::Code::NotLeader);
+            assert_eq!(released(&inbox), Some((7, (1..=last).collect::<Vec<u64>>())));
+        }
     }
 
     #[tokio::test]

@@ -4,10 +4,12 @@ use super::backup::{moso, restored, restored_with};
 use super::damaged_backup::{damage, submit_noise};
 use crate::common::{Cluster, http, program, run, take, task, until};
 use moso_client::proto::object::{ShardTable, kind};
-use moso_client::v1::JobSpec;
+use moso_client::v1::{JobSpec, RetryPolicy, TaskSpec};
+use moso_client::{Job, JobOutcome, Worker};
 use moso_local::LocalOptions;
 use moso_proto::backup::{Backup, LIST};
 use std::fs;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
@@ -175,6 +177,37 @@ fn segment_with(data: &Path, body: &[u8]) -> PathBuf {
     let mut segments = files.filter(|path| path.extension().is_some_and(|extension| extension == "seg"));
     // An odd step meets every alignment of the number.
     segments.find(|path| fs::read(path).unwrap().windows(64).step_by(101).any(|part| body.starts_with(part))).unwrap()
+}
+
+#[tokio::test]
+async fn a_job_whose_lease_meets_a_damaged_body_keeps_its_only_attempt() {
+    let env = vec![("MOSO_NODE_SCRUB_S".to_owned(), "0".to_owned())];
+    let mut cluster = Cluster::start_with(LocalOptions { shards: 1, env, ..LocalOptions::default() }).await;
+    cluster.queue("Q").await;
+    cluster.has_level(moso_proto::level::SCHEDULER).await;
+    prefer_node_2(&cluster).await;
+    let body = b"body".repeat(5_000);
+    let once = TaskSpec { retry: Some(RetryPolicy { max_attempts: 1, ..RetryPolicy::default() }), ..task("Q") };
+    let id = cluster.submit(once, vec![JobSpec { body: body.clone().into(), ..JobSpec::default() }]).await.first_job_id;
+    let live = "moso_shard_live_jobs{shard=\"1\"}";
+    until("node 2 leads", async || cluster.metric(2, live).await == 1.0).await;
+    // After a restart, the body is only on disk.
+    assert!(cluster.nodes.stop_node(2).await.unwrap());
+    cluster.nodes.restart(2).await.unwrap();
+    until("node 2 leads again", async || cluster.metric(2, live).await == 1.0).await;
+    let segment = segment_with(&cluster.nodes.data(2), &body);
+    let at = fs::read(&segment).unwrap().windows(body.len()).position(|part| *part == body[..]).unwrap();
+    fs::File::options().write(true).open(&segment).unwrap().write_all_at(b"X", at as u64 + 5_000).unwrap();
+
+    let (ran, mut bodies) = tokio::sync::mpsc::unbounded_channel();
+    let worker = tokio::spawn(Worker::new(&cluster.client).queue("Q").run(move |job: Job| {
+        ran.send(job.body.clone()).unwrap();
+        async { JobOutcome::finished() }
+    }));
+    assert!(cluster.job_in(id, "finished").await.attempt > 1, "no lease met the damage");
+    assert!(bodies.try_recv().unwrap() == body && bodies.try_recv().is_err());
+    until("the replica is rebuilt", async || is_rebuilt(&cluster).await).await;
+    worker.abort();
 }
 
 /// Applies `harm` to a segment that the preferred leader keeps only for its bodies.
