@@ -15,8 +15,10 @@ use moso_shard::Replica;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Pause between attempts for each moving shard of the reactor, ms, so that many moves cost no more than one.
+/// Pause between attempts, ms.
 const STEP_MS: u64 = 3;
+/// The pause grows by `STEP_MS` for this many moving shards of the reactor, which bounds the cost of many moves.
+const MOVES_PER_STEP: u64 = 4;
 /// How long attempts continue after an event, ms. A step that takes longer gains little from them.
 const HURRY_MS: u64 = 1_000;
 
@@ -50,7 +52,7 @@ impl Moves {
         now_ms: u64,
         dirty: &mut Vec<u16>,
     ) -> Result<(), Error> {
-        let (view, mut moving) = (node_state.meta.load_full(), 0);
+        let (view, mut moving) = (node_state.meta.load_full(), 0_u64);
         for shard in view.shards().changing() {
             let Some(AnyGroup::Jobs(group)) = groups.get_mut(&shard) else { continue };
             // A follower counts too, because a leader that leaves may hand over to it.
@@ -61,7 +63,8 @@ impl Moves {
                 dirty.push(shard);
             }
         }
-        self.due_ms = if moving > 0 && now_ms < self.until_ms { now_ms + moving * STEP_MS } else { u64::MAX };
+        let pause_ms = moving.div_ceil(MOVES_PER_STEP) * STEP_MS;
+        self.due_ms = if moving > 0 && now_ms < self.until_ms { now_ms + pause_ms } else { u64::MAX };
         Ok(())
     }
 }

@@ -14,6 +14,16 @@ use moso_proto::object::{Node, ShardTable};
 use moso_proto::setting;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// A shard that has had at most this many jobs is small: its move is mostly round trips, and hardly any copying.
+const SMALL_JOBS_MAX: u64 = 10_000;
+/// This many moves of small shards off a node that is down count as one. Until they end, the shards lack a replica.
+const SMALL_PER_MOVE: usize = 8;
+
+/// Whether a shard with this many live and ended jobs is small. None is if an operator has limited the moves.
+pub fn is_small(view: &MetaView, jobs: u64) -> bool {
+    jobs <= SMALL_JOBS_MAX && !view.is_set(&setting::MOVES_MAX)
+}
+
 /// The objects that placement depends on.
 #[derive(Clone, Debug)]
 pub struct Layout<'a> {
@@ -50,6 +60,8 @@ pub struct Facts {
     pub joining: BTreeSet<(u16, u32)>,
     /// Shards whose members are those of the current table.
     pub settled: BTreeSet<u16>,
+    /// See [`is_small`].
+    pub small: BTreeSet<u16>,
 }
 
 /// A change of the shard table.
@@ -100,7 +112,11 @@ pub fn next(layout: &Layout<'_>, facts: &Facts) -> Option<Change> {
         let waits = down.iter().any(|&node| facts.joining.contains(&(shard, node)));
         !waits && !leaderless.contains(&shard) && 2 * down.len() < plan.nodes_of(shard).len()
     };
-    if table.changing().filter(copies).count() >= layout.moves_max {
+    let weight = |shard: u16| {
+        let is_light = facts.small.contains(&shard) && table.origins(shard).any(|node| !up.contains(&node));
+        if is_light { 1 } else { SMALL_PER_MOVE }
+    };
+    if table.changing().filter(copies).map(weight).sum::<usize>() >= layout.moves_max * SMALL_PER_MOVE {
         return None;
     }
     plan.changing.extend(leaderless.difference(&layout.new_shards));
@@ -397,6 +413,29 @@ mod tests {
         cluster.up.remove(&3);
         let change = next(&MetaView::new(&cluster.machine).unwrap(), &cluster.up);
         assert_eq!(change, Some(Change::Replace { shard: 1, from: Some(3), to: Some(4) }));
+    }
+
+    #[test]
+    fn small_shards_of_a_lost_node_move_together_unless_an_operator_has_set_a_limit() {
+        let begun = |cluster: &Cluster, jobs: u64| {
+            let view = MetaView::new(&cluster.machine).unwrap();
+            let health = Health { up: cluster.up.clone(), ..Health::default() };
+            let facts =
+                Facts { health, small: (1..=64).filter(|_| is_small(&view, jobs)).collect(), ..Facts::default() };
+            let mut table = view.shards().clone();
+            loop {
+                let change = super::next(&Layout { table: &table, ..Layout::of(&view) }, &facts);
+                let Some(change) = change else { return table.leaving.len() };
+                change.apply(&mut table).unwrap();
+            }
+        };
+        let mut cluster = Cluster::new(&["", "", "", ""], 64, 3);
+        cluster.drain(3);
+        assert_eq!(begun(&cluster, 0), 2, "the node is up, so no replica is missing");
+        cluster.up.remove(&3);
+        assert_eq!([begun(&cluster, 0), begun(&cluster, SMALL_JOBS_MAX + 1)], [16, 2]);
+        cluster.put(kind::SETTING, "moves_max", r#"{"value":3}"#.into());
+        assert_eq!(begun(&cluster, 0), 3);
     }
 
     #[test]

@@ -463,6 +463,11 @@ impl MetaView {
         &self.rules
     }
 
+    /// Whether the setting has been given a value.
+    pub fn is_set(&self, schema: &Schema) -> bool {
+        self.settings.contains_key(schema.name)
+    }
+
     /// The setting's value, or its default.
     pub fn setting(&self, schema: &Schema) -> u64 {
         self.settings.get(schema.name).copied().unwrap_or(schema.default)

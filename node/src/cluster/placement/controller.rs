@@ -2,6 +2,7 @@
 
 use super::write::{put, put_table};
 use crate::cluster::router::Router;
+use crate::model::hints::ShardStatus;
 use crate::node_state::NodeState;
 use moso_proto::object::{Setting, kind};
 use moso_proto::{level, setting};
@@ -95,11 +96,13 @@ impl Controller {
         self.steady_at =
             view.nodes().keys().map(|node| (*node, steady_at(node).unwrap_or_else(Instant::now))).collect();
         let outlook = node_state.outlook.load();
+        let is_small = |status: &ShardStatus| placement::is_small(view, status.live.saturating_add(status.ended));
         Facts {
             health: Health { up, ..outlook.health.clone() },
             absent: self.steady_at.iter().filter(|(_, at)| at.elapsed() >= ABSENT_MAX).map(|(node, _)| *node).collect(),
             joining: outlook.joining.clone(),
             settled: settled(node_state, table_version),
+            small: newest_statuses(node_state).into_values().filter(is_small).map(|status| status.shard).collect(),
         }
     }
 }
@@ -112,9 +115,20 @@ pub fn has_settled(node_state: &NodeState, view: &MetaView) -> bool {
 
 /// The shards whose leaders have established the members in this version of the table.
 fn settled(node_state: &NodeState, table_version: u64) -> BTreeSet<u16> {
+    statuses(node_state).iter().filter(|status| status.settled >= table_version).map(|status| status.shard).collect()
+}
+
+fn newest_statuses(node_state: &NodeState) -> BTreeMap<u16, ShardStatus> {
+    let mut all = statuses(node_state);
+    all.sort_unstable_by_key(|status| status.applied);
+    all.into_iter().map(|status| (status.shard, status)).collect()
+}
+
+/// What leaders have reported, including former leaders on nodes that are down.
+fn statuses(node_state: &NodeState) -> Vec<ShardStatus> {
     let mut statuses: Vec<_> = node_state.led_here().map(|slot| **slot.status.load()).collect();
     for report in node_state.hints.load().values() {
         statuses.extend(report.load().shards.iter().map(|hint| hint.status));
     }
-    statuses.iter().filter(|status| status.settled >= table_version).map(|status| status.shard).collect()
+    statuses
 }
