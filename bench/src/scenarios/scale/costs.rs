@@ -57,8 +57,9 @@ costs! {
     // The load generator, when it shares the machine: a call, and a job through all its steps.
     generator_call_us = 8.4,
     generator_job_us = 2.8,
-    // What one replica writes to its disk for the life of a job with a body of 1 KiB.
-    disk_job_bytes = 2_692.0,
+    // What one replica writes to its disk for the life of a job with a body of 1 KiB: a third of what
+    // `growth --axis queued` measures for three nodes.
+    disk_job_bytes = 1_270.0,
     // On the wire: a job without its body, a frame's overhead, Raft's heartbeat, a job in a worker's heartbeat; a shard
     // and a queue in a hint, a queue or user in the use of resources.
     wire_job_bytes = 60.0,
@@ -109,6 +110,15 @@ mod tests {
         let costs = Costs::parse(r#"{"call_us": 30, "sync_us": 1500.5}"#).expect("it can be read");
         assert_eq!(costs, Costs { call_us: 30.0, sync_us: 1_500.5, ..Costs::default() });
         assert_eq!(Costs::parse(&serde_json::to_string(&costs).expect("numbers")).expect("a report has all"), costs);
+    }
+
+    #[test]
+    fn the_default_disk_cost_is_within_the_budget_of_a_backlog() {
+        let budget: serde_json::Value = serde_json::from_str(include_str!("../../../budget.json")).unwrap();
+        let (_, backlog) = budget.as_object().unwrap().iter().find(|(load, _)| load.contains("waiting=")).unwrap();
+        let most = backlog["bytes_written"].as_f64().unwrap() / 3.0;
+        // A budget is for a smaller backlog than the default, which may cost a little more.
+        assert!((1_024.0..=most * 1.1).contains(&Costs::default().disk_job_bytes), "{most}");
     }
 
     #[test]
