@@ -108,6 +108,9 @@ pub struct Maintenance {
     /// User requests per second throughout the test
     #[arg(long, default_value_t = 200.0, value_parser = positive)]
     pub rate: f64,
+    /// Measure only the restart and the replacement, and compare them with a cluster that has this many shards
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4_095))]
+    pub other_shards: Option<u16>,
 }
 
 #[derive(Clone, Debug, Args)]

@@ -7,6 +7,7 @@
 //! | backup | the run of `moso backup create` |
 //! | restore into a new cluster of the same size | the runs of `moso-node restore`, then from the start until every shard has a leader |
 
+mod by_shards;
 mod report;
 mod traffic;
 
@@ -47,6 +48,9 @@ pub async fn run(common: &Common, args: &Maintenance) -> Result<bool> {
     let temporary =
         tempfile::Builder::new().prefix("moso-upkeep-").tempdir().context("cannot create a temporary directory")?;
     let folder = common.data.as_deref().unwrap_or(temporary.path());
+    if let Some(other_shards) = args.other_shards {
+        return by_shards::compare(common, args, folder, options, other_shards).await;
+    }
     let report = measure(common, args, folder, options).await?;
     print!("{}", report.text());
     write_json(common, &report)?;
@@ -80,18 +84,22 @@ async fn measure(common: &Common, args: &Maintenance, folder: &Path, options: Lo
     report.phases.push(traffic.next("replacement of a node"));
     report.replace_s = replace(&mut cluster, &operator).await?;
     println!("a node that lost its disk was replaced in {:.1} s", report.replace_s);
-    report.phases.push(traffic.next("backup"));
-    let backup = folder.join("backup");
-    report.backup_s = back_up(&cluster, &backup).await?;
-    println!("backup: {:.1} s", report.backup_s);
+    let backup = args.other_shards.is_none().then(|| folder.join("backup"));
+    if let Some(backup) = &backup {
+        report.phases.push(traffic.next("backup"));
+        report.backup_s = back_up(&cluster, backup).await?;
+        println!("backup: {:.1} s", report.backup_s);
+    }
     report.phases.push(traffic.next("end"));
     traffic.stop().await?;
     bystanders.finish(common.timeout).await?;
     report.interrupted = bystanders.interruptions().len() as u64;
-    report.backup_bytes = bytes_in(&backup);
     drop((client, bystanders));
     cluster.stop().await.context("cannot stop the local cluster")?;
-    restore(options("restored"), &backup, common, &mut report).await?;
+    if let Some(backup) = &backup {
+        report.backup_bytes = bytes_in(backup);
+        restore(options("restored"), backup, common, &mut report).await?;
+    }
     Ok(report)
 }
 

@@ -30,9 +30,12 @@ pub(super) struct Report {
 impl Report {
     /// No request failed, no running job was interrupted, and the restored cluster holds every job.
     pub fn ok(&self) -> bool {
-        self.interrupted == 0
-            && self.restored_jobs == u64::from(self.jobs)
-            && self.phases.iter().all(|phase| phase.failed == 0)
+        self.is_unnoticed() && self.restored_jobs == u64::from(self.jobs)
+    }
+
+    /// No request failed, and no running job was interrupted.
+    pub fn is_unnoticed(&self) -> bool {
+        self.interrupted == 0 && self.phases.iter().all(|phase| phase.failed == 0)
     }
 
     pub fn text(&self) -> String {
