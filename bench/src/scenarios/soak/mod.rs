@@ -3,6 +3,7 @@
 //! Ended jobs are kept for whole days. To let days pass within a run, the nodes' clocks can be moved ahead by
 //! libfaketime, one step per second, and submissions carry the same time. Monotonic time is unaffected.
 
+mod days;
 mod report;
 
 use crate::args::{Common, Soak};
@@ -20,8 +21,8 @@ use moso_client::Client;
 use moso_local::{LocalCluster, LocalOptions};
 use moso_proto::object::{Queue, Setting, kind};
 use moso_proto::setting::{ARCHIVE_DAYS, DELETE_BY_DATE};
+use parking_lot::Mutex;
 use report::{Report, Row};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -107,7 +108,8 @@ impl<'a> SoakRun<'a> {
             }
         }
         let jobs = job_count(args.rate * args.minutes * 60.0)?;
-        let load = Load::new(queues.clone(), jobs, args.batch, Bodies::new(common.seed, args.body));
+        let rate = args.day.map(|_| args.rate / f64::from(args.batch));
+        let load = Load::at_rate(rate, queues.clone(), jobs, args.batch, Bodies::new(common.seed, args.body));
         Ok(SoakRun { common, args, run, load, queues, meter: Meter::default() })
     }
 
@@ -116,8 +118,14 @@ impl<'a> SoakRun<'a> {
         for index in 0..self.args.workers as usize {
             run.spawn(finish_all(run.clone(), index, self.queues.clone(), self.args.batch));
         }
-        let rate = self.args.rate / f64::from(self.args.batch);
-        submit_at_rate(&run, &self.load, self.args.submitters, rate);
+        let steps = Arc::new(Mutex::new(days::Steps::default()));
+        if clocks.is_some() {
+            for _ in 0..self.args.submitters {
+                run.spawn(days::submit_all(run.clone(), self.load.clone(), steps.clone()));
+            }
+        } else {
+            submit_at_rate(&run, &self.load, self.args.submitters, self.args.rate / f64::from(self.args.batch));
+        }
         println!("{}", Row::head());
         let started = Instant::now();
         let mut report = Report::new(self.args, self.common);
@@ -133,12 +141,15 @@ impl<'a> SoakRun<'a> {
             if let (Some(clocks), Some(day), true) = (clocks, self.args.day, now >= clock) {
                 // Ids with another time are not the client's, and each day opens other shards.
                 self.load.set_shards(run.client.status().await.context("cannot reach the cluster")?.open_shards);
-                self.advance_clocks(clocks, day, started.elapsed())?;
-                clock += CLOCK_STEP;
+                let step = steps.lock().advance();
+                if let Some(step) = step {
+                    self.advance_clocks(clocks, day, CLOCK_STEP * step)?;
+                    clock = now.max(clock + CLOCK_STEP);
+                }
             }
             if now >= next {
                 cluster.check()?;
-                let row = self.row(started.elapsed().as_secs_f64(), &mut before, cluster.folder()).await?;
+                let row = self.row(started.elapsed().as_secs_f64(), &mut before, cluster).await?;
                 println!("{row}");
                 report.rows.push(row);
                 next += self.args.every;
@@ -162,7 +173,7 @@ impl<'a> SoakRun<'a> {
         Ok(())
     }
 
-    async fn row(&mut self, seconds: f64, before: &mut Before, folder: &Path) -> Result<Row> {
+    async fn row(&mut self, seconds: f64, before: &mut Before, cluster: &LocalCluster) -> Result<Row> {
         let run = &self.run;
         let first = self.meter.nodes() == 0;
         self.meter.observe(&run.client.cluster().await.context("cannot read the nodes' counters")?);
@@ -172,6 +183,7 @@ impl<'a> SoakRun<'a> {
         let percentiles = |step| run.latencies.percentiles(step).map_or((0.0, 0.0), |p| (p.p50, p.p99));
         let (submit, whole) = (percentiles(Step::Submit), percentiles(Step::Whole));
         let mib = |bytes: u64| bytes as f64 / f64::from(1 << 20);
+        let nodes_bytes: u64 = (1..=cluster.nodes()).map(|node| bytes_in(&cluster.data(node))).sum();
         let row = Row {
             minutes: seconds / 60.0,
             jobs_per_s: jobs / (seconds - before.seconds),
@@ -185,7 +197,8 @@ impl<'a> SoakRun<'a> {
             disk_bytes_per_job: (!first).then(|| since.written_bytes as f64 / jobs.max(1.0)),
             memory_mib: mib(self.meter.rss_bytes()),
             jobs_mib: mib(self.meter.job_bytes()),
-            data_mib: mib(bytes_in(folder)),
+            data_mib: mib(bytes_in(cluster.folder())),
+            nodes_mib: mib(nodes_bytes),
         };
         *before = now;
         run.latencies.reset();

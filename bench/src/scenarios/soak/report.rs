@@ -34,13 +34,16 @@ pub(super) struct Row {
     pub memory_mib: f64,
     /// The part for live jobs, tasks and indexes, by the nodes' own count.
     pub jobs_mib: f64,
+    /// All files of the cluster, including the history and the text logs, which the nodes never delete.
     pub data_mib: f64,
+    /// The part in the nodes' data directories.
+    pub nodes_mib: f64,
 }
 
 type Column = (&'static str, usize, usize, fn(&Row) -> Option<f64>);
 
 /// Heads, widths, decimal places and figures of the printed rows.
-const COLUMNS: [Column; 12] = [
+const COLUMNS: [Column; 13] = [
     ("minute", 7, 1, |row| Some(row.minutes)),
     ("jobs/s", 9, 0, |row| Some(row.jobs_per_s)),
     ("queued", 9, 0, |row| Some(row.queued as f64)),
@@ -53,6 +56,7 @@ const COLUMNS: [Column; 12] = [
     ("RSS MiB", 9, 0, |row| Some(row.memory_mib)),
     ("jobs", 8, 0, |row| Some(row.jobs_mib)),
     ("data MiB", 9, 0, |row| Some(row.data_mib)),
+    ("in nodes", 9, 0, |row| Some(row.nodes_mib)),
 ];
 
 impl Row {
@@ -98,7 +102,7 @@ impl DiskUse {
     fn of(rows: &[Row]) -> Option<DiskUse> {
         let quarter = std::num::NonZeroUsize::new(rows.len() / 4)?.get();
         let mut means =
-            rows.rchunks(quarter).map(|rows| rows.iter().map(|row| row.data_mib).sum::<f64>() / quarter as f64);
+            rows.rchunks(quarter).map(|rows| rows.iter().map(|row| row.nodes_mib).sum::<f64>() / quarter as f64);
         let (last_quarter_mib, third_quarter_mib) = (means.next()?, means.next()?);
         Some(DiskUse { third_quarter_mib, last_quarter_mib, flat: last_quarter_mib <= third_quarter_mib * FLAT_DISK })
     }
@@ -139,7 +143,7 @@ impl Report {
         let trend = |name, value, most, flat| Trend { name, value, most, flat };
         [
             trend("memory, MiB", |row| row.memory_mib, true, FLAT),
-            trend("data, MiB", |row| row.data_mib, true, FLAT),
+            trend("data, MiB", |row| row.nodes_mib, true, FLAT),
             trend("submit p99, ms", |row| row.submit_p99_ms, false, FLAT_LATENCY),
             trend("whole p99, ms", |row| row.whole_p99_ms, false, FLAT_LATENCY),
         ]
@@ -152,7 +156,7 @@ impl Report {
             panel("jobs a second", |row| row.jobs_per_s),
             panel("submit p99, ms", |row| row.submit_p99_ms),
             panel("memory of all nodes, MiB", |row| row.memory_mib),
-            panel("data of all nodes, MiB", |row| row.data_mib),
+            panel("data of all nodes, MiB", |row| row.nodes_mib),
         ];
         picture::write(path, &format!("soak: {}", self.asked), |minutes| format!("{minutes} min"), &panels)
     }
@@ -239,7 +243,9 @@ mod tests {
     #[test]
     fn slow_growth_of_disk_use_is_told_from_a_sawtooth() {
         let is_flat = |mib: fn(u32) -> u32| {
-            let rows: Vec<Row> = (0..60).map(|n| Row { data_mib: mib(n).into(), ..Row::default() }).collect();
+            let rows: Vec<Row> = (0..60)
+                .map(|n| Row { nodes_mib: mib(n).into(), data_mib: (100 * n).into(), ..Row::default() })
+                .collect();
             DiskUse::of(&rows).unwrap().flat
         };
         assert!(is_flat(|n| 30 * n.min(30) + 50 * (n % 7)));
