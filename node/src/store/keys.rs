@@ -9,6 +9,7 @@
 //!        05 | kind u8           the machine's small records
 //!        07 | day u16 | seq u64 ended job or array whose body is kept, because it may run again
 //!        08 | segment u64       how much of a log segment the bodies use (`state/bodies/held.rs`)
+//!        09 | seq u64           live jobs from this number on that have equal records (`state/series.rs`)
 //! body   seq u64                body of a job or of an array's task
 //!        01 … FE                the machine's rows (`moso_queue::records::rows`)
 //!        FF | seq / 32 u64      where bodies are in the log (`state/bodies/pointers.rs`)
@@ -39,6 +40,7 @@ pub const PREFIX_RECORD: u8 = 6;
 
 pub const PREFIX_KEPT: u8 = 7;
 pub const PREFIX_SEGMENT: u8 = 8;
+pub const PREFIX_SERIES: u8 = 9;
 /// In the column family of the bodies.
 pub const PREFIX_POINTERS: u8 = 0xff;
 

@@ -27,6 +27,7 @@ mod offline;
 mod packs;
 mod rows;
 mod scan;
+mod series;
 
 pub use archive::HistoryRow;
 pub use batch::StateBatch;
@@ -87,6 +88,7 @@ pub struct StateStore {
     known: Mutex<Known>,
     damage: damage::Damage,
     logged: bodies::Logged,
+    series: Mutex<series::SeriesMap>,
 }
 
 /// Remembered between commits.
@@ -147,6 +149,7 @@ impl StateStore {
             known: Mutex::default(),
             damage: damage::Damage::default(),
             logged: bodies::Logged::default(),
+            series: Mutex::default(),
         };
         if let Some(applied) = store.read_applied(&ReadOptions::default())? {
             store.check_format(true)?;
@@ -165,7 +168,9 @@ impl StateStore {
                 found: u32::from_be_bytes(format),
                 known: STATE_FORMAT,
             }),
-            Some(Ok(format)) if u32::from_be_bytes(format) >= bodies::FORMAT => self.load_usage(),
+            Some(Ok(format)) if u32::from_be_bytes(format) >= bodies::FORMAT => {
+                self.load_usage().and_then(|()| self.load_series())
+            }
             Some(Ok(_)) => Ok(()),
             Some(Err(_)) => Err(Error::damaged(self.shard, what, 0, "the value is not 4 bytes long")),
             None if has_data => Err(Error::damaged(self.shard, what, 0, "missing")),
@@ -218,6 +223,7 @@ impl StateStore {
             dedup_below: self.known.lock().dedup_below,
             run: None,
             edits: bodies::Edits::new(self),
+            series: series::SeriesEdits::new(&self.series),
             deleted: Default::default(),
             hot: self.family(HOT),
             body: self.family(BODY),
@@ -252,7 +258,9 @@ impl StateStore {
             writes.put_cf(hot, keys::CONF_STATE, bytes);
         }
         writes.put_cf(hot, keys::APPLIED, value::encode_position(&keys::APPLIED, applied.index, applied.term));
+        let series = batch.finish_series();
         self.write_batch(batch, at_once())?;
+        self.series_written(series);
         known.dedup_below = dedup_below;
         match (&mut known.applied, conf_state) {
             (Some((last, conf)), changed) => {
@@ -277,11 +285,6 @@ impl StateStore {
                 .flush_cfs_opt(&families, &FlushOptions::default())
                 .map_err(|error| self.noted(write_error(self.shard, "flushing a shard's state", error)))
         })
-    }
-
-    /// Calls `f` for each live job, by number, until it fails.
-    pub fn for_each_job(&self, f: impl FnMut(u64, &[u8]) -> Result<()>) -> Result<()> {
-        self.for_each(keys::PREFIX_JOB, "job key", |key| Some(u64::from_be_bytes(key.try_into().ok()?)), f)
     }
 
     pub fn for_each_task(&self, f: impl FnMut(u64, &[u8]) -> Result<()>) -> Result<()> {

@@ -148,6 +148,7 @@ impl Unwritten {
         Changes {
             meta: machine.meta_record(),
             level: machine.level(),
+            new_from: stored_below,
             era: machine.jumps().era(),
             jobs: Encoded::new(jobs, |seq, out| machine.encode_job(seq, out)),
             tasks: Encoded::new(tasks, |seq, out| machine.encode_task(seq, out)),
@@ -163,6 +164,8 @@ pub struct Changes {
     pub meta: MetaRecord,
     /// The shard's feature level.
     pub level: u32,
+    /// The store has never had a job with this number or a higher one.
+    pub new_from: u64,
     /// The era at the end of the changes.
     era: u16,
     jobs: Encoded,

@@ -72,6 +72,12 @@ impl Records for Jobs {
             Record::Body(seq, Some(body)) if write.changes.level >= level::BODIES_IN_LOG => {
                 batch.put_body_from(seq, body, &write.sources);
             }
+            // Series have the same version of the store as pointers.
+            Record::Job(seq, Some(job))
+                if seq >= write.changes.new_from && write.changes.level >= level::BODIES_IN_LOG =>
+            {
+                batch.put_new_job(seq, job);
+            }
             record => put(batch, record, write.at),
         });
         if write.changes.level >= level::PLANS {

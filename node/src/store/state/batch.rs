@@ -1,6 +1,7 @@
 //! A batch of writes for one commit.
 
 use super::bodies::{Edit, Edits};
+use super::series::SeriesEdits;
 use crate::store::keys::{self, EndedKind};
 use rocksdb::{AsColumnFamilyRef, ColumnFamily, WriteBatch};
 use std::collections::BTreeSet;
@@ -29,6 +30,7 @@ pub struct StateBatch<'a> {
     /// Deletions that are not in `writes` yet, because the next one may continue them.
     pub(super) run: Option<(Table, Range<u64>)>,
     pub(super) edits: Edits<'a>,
+    pub(super) series: SeriesEdits<'a>,
     pub(super) hot: &'a ColumnFamily,
     pub(super) body: &'a ColumnFamily,
     pub(super) hist: &'a ColumnFamily,
@@ -37,11 +39,11 @@ pub struct StateBatch<'a> {
 
 impl StateBatch<'_> {
     pub fn len(&self) -> usize {
-        self.writes.len() + usize::from(self.run.is_some()) + self.edits.count()
+        self.writes.len() + usize::from(self.run.is_some()) + self.edits.count() + self.series.count()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.writes.is_empty() && self.run.is_none() && self.edits.count() == 0
+        self.writes.is_empty() && self.run.is_none() && self.edits.count() == 0 && self.series.count() == 0
     }
 
     pub fn bytes(&self) -> usize {
@@ -50,11 +52,14 @@ impl StateBatch<'_> {
 
     pub fn put_job(&mut self, seq: u64, bytes: &[u8]) {
         self.end_run();
+        self.series.remove(seq);
         self.put(self.hot, &keys::seq_key(keys::PREFIX_JOB, seq), bytes);
     }
 
     pub fn delete_job(&mut self, seq: u64) {
-        self.delete(Table::Jobs, seq);
+        if !self.series.remove(seq) {
+            self.delete(Table::Jobs, seq);
+        }
     }
 
     pub fn put_task(&mut self, seq: u64, bytes: &[u8]) {

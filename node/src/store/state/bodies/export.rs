@@ -66,8 +66,9 @@ impl StateStore {
         let mut batch = self.writer();
         batch.writes.delete_range_cf(batch.body, pointers::key(0), pointers::key(u64::MAX));
         batch.writes.delete_range_cf(batch.hot, [keys::PREFIX_SEGMENT], [keys::PREFIX_SEGMENT + 1]);
-        // This sets the last version without pointers.
+        // These set the lowest version that the remaining rows need.
         batch.allow_rows();
+        batch.finish_series();
         self.write(batch.writes)
     }
 
