@@ -34,7 +34,7 @@ pub struct Compare {
     /// Number of jobs per unbatched run; batched runs use eight times as many, and command runs a fifth as many
     #[arg(long, default_value_t = 50_000, value_parser = clap::value_parser!(u32).range(1_000..=100_000_000))]
     pub jobs: u32,
-    /// Only measure servers whose name contains one of these strings, such as redis or 'one node'
+    /// Only measure servers whose name contains one of these strings, such as redis or 'moso three nodes'
     #[arg(long, value_delimiter = ',')]
     pub only: Vec<String>,
     /// Only produce these result tables
@@ -52,7 +52,9 @@ impl Compare {
 
     #[cfg(feature = "peers")]
     pub fn wants(&self, server: &str) -> bool {
-        self.only.is_empty() || self.only.iter().any(|name| server.to_lowercase().contains(&name.to_lowercase()))
+        // Commas separate the values of `--only`, so a value cannot contain one.
+        let server = server.to_lowercase().replace(',', "");
+        self.only.is_empty() || self.only.iter().any(|name| server.contains(&name.to_lowercase()))
     }
 }
 

@@ -10,7 +10,7 @@ use moso_client::Client;
 use moso_local::{LocalCluster, LocalOptions};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 const CPU: &str = "servers' CPU per job, µs";
@@ -102,7 +102,7 @@ pub fn batches(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
     Ok(())
 }
 
-/// Returns the jobs/s of moso on three nodes.
+/// Returns the jobs/s of moso on three nodes. If a server fails, the others are still measured.
 fn peak(
     common: &Common,
     args: &Compare,
@@ -110,10 +110,16 @@ fn peak(
     title: &str,
     (batch, jobs): (u32, u32),
 ) -> Result<Option<f64>> {
-    let mut moso = None;
+    let (mut moso, mut failures) = (None, Vec::new());
     for row in chosen(&ROWS, args) {
         let load = format!("--batch {batch} --jobs {jobs} --backlog {}", args.backlog);
-        let run = run(common, row, &load, (jobs / 10).min(20_000))?;
+        let run = match run(common, row, &load, (jobs / 10).min(20_000)) {
+            Ok(run) => run,
+            Err(error) => {
+                failures.push(format!("{error:#}"));
+                continue;
+            }
+        };
         let rate = run.number(if args.backlog > 0 { "/phases/backlog_per_s" } else { "/jobs_per_s" })?;
         tables.add(title, row.0, &[("jobs/s", rate), (CPU, run.cpu_us()?)]);
         moso = moso.or((row.0 == MOSO.0).then_some(rate));
@@ -122,6 +128,7 @@ fn peak(
         tables.add(title, name, &[("jobs/s", limits::disk(folder(common)?.path(), copies)?)]);
     }
     tables.relate(title, "jobs/s", "Redis");
+    ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(moso)
 }
 
@@ -210,8 +217,10 @@ fn run(common: &Common, (name, server): &Row, load: &str, warmup: u32) -> Result
     }
     bench.args(load.split(' ')).args(["--warmup", &warmup.to_string(), "--json"]).arg(&report);
     let before = servers.as_ref().map_or(0.0, Servers::cpu_s);
-    let done = bench.stdout(Stdio::null()).output()?;
-    ensure!(done.status.success(), "{name}, {load}: {}", String::from_utf8_lossy(&done.stderr));
+    let done = bench.output()?;
+    // A failed check is explained only in the printed report.
+    let (printed, errors) = (String::from_utf8_lossy(&done.stdout), String::from_utf8_lossy(&done.stderr));
+    ensure!(done.status.success(), "{name}, {load}: {printed}{errors}");
     let used_us = servers.map(|servers| (servers.cpu_s() - before) * 1e6);
     Ok(Run { report: serde_json::from_slice(&std::fs::read(&report)?)?, used_us, warmup })
 }

@@ -26,7 +26,9 @@ impl Tables {
     /// Adds how the latest values of a column relate to that of the row that begins with `base`, if there is one.
     pub fn relate(&mut self, table: &str, column: &str, base: &str) {
         let rows = entry(&mut self.0, table);
-        let latest = |row: &mut Named<Vec<f64>>| entry(row, column).last().copied();
+        // A server that has failed has no value for this round.
+        let rounds = rows.iter_mut().map(|(_, row)| entry(row, column).len()).max().unwrap_or(0);
+        let latest = |row: &mut Named<Vec<f64>>| entry(row, column).get(rounds.saturating_sub(1)).copied();
         let found = rows.iter_mut().find(|(name, _)| name.starts_with(base));
         let Some(divisor) = found.and_then(|(_, row)| latest(row)) else { return };
         for (_, row) in rows {
@@ -81,6 +83,9 @@ mod tests {
             tables.relate("one", "jobs/s", "Redis");
             tables.relate("one", "jobs/s", "NATS");
         }
+        // Redis fails in the fourth round.
+        tables.add("one", "moso", &[("jobs/s", 10.0)]);
+        tables.relate("one", "jobs/s", "Redis");
         let text = tables.to_string();
         assert!(text.contains("| moso | 100 | 7.00 | 2.00 (1.00 to 3.00) |\n"), "{text}");
         assert!(text.ends_with("| Redis | 50 |  | 1.00 (1.00 to 1.00) |\n"), "{text}");
