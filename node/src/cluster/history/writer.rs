@@ -10,6 +10,7 @@ use crate::node_state::ends::{Taken, include};
 use bytes::Bytes;
 use moso_parquet::{Day, Layout, Row};
 use moso_proto::history::{ATTEMPTS, day_folder};
+use moso_proto::v1::JobView;
 use moso_proto::{ShardId, level};
 use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
@@ -60,12 +61,15 @@ pub struct Writer {
     /// Days with the files of each table. The one written last comes last.
     watched: Vec<(u16, [Day; 2])>,
     allowance: Allowance,
+    /// The shard, record and view of the previous job. Jobs that are reported or cancelled together often have
+    /// identical records, which are then decoded only once.
+    previous: Option<(u16, Bytes, JobView)>,
 }
 
 impl Writer {
     pub fn new(folder: PathBuf, node_state: Arc<NodeState>) -> Writer {
         let (archive, waiting, watched, allowance) = Default::default();
-        Writer { folder, node_state, is_prepared: false, archive, waiting, watched, allowance }
+        Writer { folder, node_state, is_prepared: false, archive, waiting, watched, allowance, previous: None }
     }
 
     /// The shards whose archives are still to be read.
@@ -84,18 +88,27 @@ impl Writer {
         if !self.knows_objects() || self.waiting() >= WAITING_MAX {
             return self;
         }
-        let Taken { jobs, attempts, bytes, missed, begun } = self.node_state.ends.take();
+        let Taken { mut jobs, attempts, bytes, missed, begun } = self.node_state.ends.take();
+        // A file is sorted by job, and records are much cheaper to sort than rows.
+        jobs.sort_by_key(|(shard, seq, _)| (*shard, *seq));
         for unread in &mut self.archive {
             unread.whole.extend(&begun);
             missed.iter().for_each(|(place, seqs)| include(&mut unread.places, *place, seqs.clone()));
         }
         let (bytes, attempts) = (Bytes::from(bytes), attempts.into_iter().map(|record| (Table::Attempts, record)));
+        // Nearly all rows are of today, and a growing vector would copy them into fresh memory several times.
+        let today = day_of(self.node_state.clock.wall_ms());
+        self.waiting.entry((today, Table::Jobs)).or_default().reserve(jobs.len());
+        self.waiting.entry((today, Table::Attempts)).or_default().reserve(jobs.len() + attempts.len());
         for (table, (shard, seq, place)) in attempts.chain(jobs.into_iter().map(|record| (Table::Jobs, record))) {
             self.push(table, shard, (seq, bytes.slice(place)));
             if pacer.pause().is_err() {
                 break;
             }
         }
+        self.waiting.retain(|_, rows| !rows.is_empty());
+        // Its record would keep all of `bytes` in memory.
+        self.previous = None;
         self.look_for_losses();
         let node_state = &self.node_state;
         self.archive
@@ -164,24 +177,34 @@ impl Writer {
     }
 
     fn push(&mut self, table: Table, shard: u16, (seq, record): (u64, Bytes)) {
+        if let Some((of, same, view)) = &mut self.previous
+            && (table, shard) == (Table::Jobs, *of)
+            && *same == record
+        {
+            view.job_id = ShardId(shard).id(seq);
+            return push_rows(&mut self.waiting, view);
+        }
         // Reading takes long enough for a new queue to have jobs that ended.
         let meta = &self.node_state.meta.load_full();
         let pushed = match table {
             Table::Attempts => Attempt::decode(seq, record).map(|attempt| self.push_attempt(shard, &attempt, meta)),
-            Table::Jobs => EndedJob::decode(seq, record).map(|ended| self.push_job(shard, &ended, meta)),
+            Table::Jobs => {
+                EndedJob::decode(seq, record.clone()).map(|ended| self.push_job(shard, record, &ended, meta))
+            }
         };
         if let Err(error) = pushed {
             tracing::error!(error = %damaged_record(shard, seq, &error), "job history: skipped a damaged record");
         }
     }
 
-    fn push_job(&mut self, shard: u16, ended: &EndedJob, meta: &MetaView) {
-        let (day, mut view) = (day_of(ended.ended_ms), views::ended_job(ShardId(shard), ended, meta));
-        Row::push(self.waiting.entry((day, Table::Jobs)).or_default(), &view);
+    fn push_job(&mut self, shard: u16, record: Bytes, ended: &EndedJob, meta: &MetaView) {
+        let mut view = views::ended_job(ShardId(shard), ended, meta);
         if ended.has_attempt() && meta.level() >= level::PLACEMENT {
             view.attempts = vec![views::attempts::last(&view, meta)];
-            Row::push(self.waiting.entry((day, Table::Attempts)).or_default(), &view);
         }
+        push_rows(&mut self.waiting, &view);
+        // The URL of a log may contain the job's ID.
+        self.previous = view.attempts.iter().all(|attempt| attempt.log_url.is_empty()).then_some((shard, record, view));
     }
 
     fn push_attempt(&mut self, shard: u16, attempt: &Attempt, meta: &MetaView) {
@@ -228,6 +251,17 @@ impl Writer {
                 }
             }
         }
+    }
+}
+
+/// Adds the row of an ended job, and that of its last attempt if the view has one. The rows are equal, because files of
+/// jobs omit the columns about attempts.
+fn push_rows(waiting: &mut BTreeMap<(u16, Table), Vec<Row>>, view: &JobView) {
+    let day = day_of(view.ended_ms);
+    let jobs = waiting.entry((day, Table::Jobs)).or_default();
+    Row::push(jobs, view);
+    if let Some(row) = jobs.last().filter(|_| !view.attempts.is_empty()).cloned() {
+        waiting.entry((day, Table::Attempts)).or_default().push(row);
     }
 }
 
