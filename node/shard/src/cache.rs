@@ -5,8 +5,9 @@ use raft::eraftpb::Entry;
 use std::collections::VecDeque;
 
 /// Maximum bytes kept of entries that every replica already has, as far as this one knows. A follower keeps some
-/// because it may become the leader and need them for the others.
-const SETTLED_BYTES_MAX: usize = 512 << 10;
+/// because it may become the leader and need them for the others. The limit is low because all shards of a node share
+/// the processor's cache.
+const SETTLED_BYTES_MAX: usize = 64 << 10;
 
 /// Caches the newest entries of the log, so that followers can be served and entries applied without reading the disk.
 ///

@@ -427,6 +427,7 @@ impl<M: Machine, T> Core<M, T> {
             reason,
         })?;
         let seqs = first_seq..self.machine.next_seq();
+        self.sources.release_oldest(|seqs| self.machine.has_live_job(seqs));
         if !seqs.is_empty() {
             self.sources.push(Source { at: position, seqs, data: entry }, |seqs| self.machine.has_live_job(seqs));
         }
