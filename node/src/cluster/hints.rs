@@ -32,6 +32,9 @@ const REJECTED_EVERY: Duration = Duration::from_secs(3);
 pub fn receive(node_state: &NodeState, from: u32, mut hints: NodeHints) {
     let others = node_state.hints.load();
     let Some(slot) = others.get(&from) else { return };
+    if let Some(figures) = &hints.node {
+        slot.set_vitals(figures);
+    }
     let before = slot.load();
     hints.usage = hints.usage.or_else(|| before.usage.clone());
     hints.node = hints.node.or_else(|| before.node.clone());

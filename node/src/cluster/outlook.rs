@@ -39,9 +39,9 @@ pub fn look(state: &NodeState, peers: &Peers) -> Outlook {
     // A node without a voting replica holds no elections, and would go on naming a leader that has stepped down.
     let mut led: BTreeSet<u16> = state.led_here().map(|slot| slot.shard).collect();
     for (&node, report) in state.hints.load().iter().filter(|(node, _)| peers.is_connected(**node)) {
-        let report = report.load();
-        let (view, told) = (report.node_view().unwrap_or_default(), report.node_health().unwrap_or_default());
-        add(node, &view.damaged_replicas, &told.unreadable_replicas, &told.stale_replicas, &told.moves);
+        let (vitals, report) = (report.vitals().unwrap_or_default(), report.load());
+        let told = &vitals.health;
+        add(node, &vitals.damaged_replicas, &told.unreadable_replicas, &told.stale_replicas, &told.moves);
         down.retain(|other| told.disconnected.contains(other));
         led.extend(
             report.shards.iter().map(|hint| hint.status.shard).filter(|&shard| state.leader(shard) == Some(node)),

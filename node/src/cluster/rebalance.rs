@@ -43,11 +43,11 @@ fn others(info: &ClusterInfo) -> Vec<Standing> {
     let reports = info.node_state.hints.load();
     let connected = reports.iter().filter(|(node, _)| info.peers.is_connected(**node));
     let standings = connected.filter_map(|(&node, report)| {
-        let hints = report.load();
+        let vitals = report.vitals()?;
         Some(Standing {
-            sessions: hints.node_view()?.sessions,
-            unreached: hints.node_health().map_or(0, |health| health.unreached_shards),
-            is_leaving: hints.draining || is_leaving(info, node),
+            sessions: vitals.sessions,
+            unreached: vitals.health.unreached_shards,
+            is_leaving: report.load().draining || is_leaving(info, node),
         })
     });
     standings.collect()

@@ -57,6 +57,23 @@ pub struct Figures {
     pub health: NodeHealth,
 }
 
+/// The part of [`Figures`] on which other nodes base their decisions. The rest is only displayed.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Vitals {
+    pub sessions: u64,
+    pub damaged_replicas: Vec<u16>,
+    pub health: NodeHealth,
+}
+
+impl From<Figures> for Vitals {
+    fn from(Figures { view, mut health }: Figures) -> Self {
+        // This varies from one reading to the next, and nodes compare their clocks by `NodeHints::system_ms`.
+        health.clock_off_ms = None;
+        Vitals { sessions: view.sessions, damaged_replicas: view.damaged_replicas, health }
+    }
+}
+
 impl NodeHints {
     pub fn node_health(&self) -> Option<NodeHealth> {
         #[derive(Deserialize)]

@@ -1,7 +1,7 @@
 //! Which queues have work in which shards. Nodes send each other a full report periodically, and updates at once. So a
 //! cluster with ten thousand queues pays only for the queues that change.
 
-use crate::model::hints::NodeHints;
+use crate::model::hints::{NodeHints, Vitals};
 use arc_swap::{ArcSwap, Guard};
 use crossbeam::queue::ArrayQueue;
 use crossbeam_skiplist::SkipSet;
@@ -95,6 +95,8 @@ pub struct NodeReport {
     since: RwLock<BTreeMap<(u32, u16), QueueHint>>,
     /// The bits of the queues that may have work, so that a lease request skips the other nodes without locking.
     queues: AtomicU64,
+    /// Parsed once, because periodic tasks read those of every node several times a second.
+    vitals: RwLock<Option<Arc<Vitals>>>,
 }
 
 fn bit(queue: u32) -> u64 {
@@ -105,6 +107,16 @@ impl NodeReport {
     /// The node's last full report.
     pub fn load(&self) -> Guard<Arc<NodeHints>> {
         self.all.load()
+    }
+
+    /// `None`: the node has sent no readable figures.
+    pub fn vitals(&self) -> Option<Arc<Vitals>> {
+        self.vitals.read().clone()
+    }
+
+    /// Stores the vitals in the JSON of a node's figures.
+    pub fn set_vitals(&self, figures: &str) {
+        *self.vitals.write() = serde_json::from_str::<Vitals>(figures).ok().map(Arc::new);
     }
 
     /// Stores a full report.
@@ -186,7 +198,7 @@ impl NodeReport {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::hints::{ShardHint, ShardStatus};
+    use crate::model::hints::{Figures, ShardHint, ShardStatus};
 
     fn hint(queue: u32, ready: u64) -> QueueHint {
         QueueHint { queue, ready, ..QueueHint::default() }
@@ -215,6 +227,19 @@ mod tests {
         assert_eq!([told.hint(1, 7), told.hint(1, 9), told.hint(4, 7)], [hint(7, 0), hint(9, 5), hint(7, 30)]);
         told.all(all());
         assert_eq!((work(&told, 7), work(&told, 8)), (vec![(1, 1), (4, 2)], vec![]));
+    }
+
+    #[test]
+    fn vitals_are_read_from_the_figures_of_any_version() {
+        let (report, mut figures) =
+            (NodeReport::default(), Figures { view: Default::default(), health: Default::default() });
+        (figures.view.sessions, figures.view.damaged_replicas, figures.health.unreached_shards) = (5, vec![2], 3);
+        for (json, unreached) in [(serde_json::to_string(&figures), 3), (serde_json::to_string(&figures.view), 0)] {
+            report.set_vitals(&json.unwrap());
+            let vitals = report.vitals().unwrap();
+            assert_eq!((vitals.sessions, vitals.health.unreached_shards), (5, unreached));
+            assert_eq!(vitals.damaged_replicas, [2]);
+        }
     }
 
     #[test]
