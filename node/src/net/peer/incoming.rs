@@ -17,7 +17,7 @@ pub(super) struct Incoming<'a> {
     heard: Instant,
     /// When the last ping came, if this side answers them.
     pinged: Option<Instant>,
-    /// Moved only when it expires, because that costs more than a small frame.
+    /// Moved only after half of its time, because that costs more than a small frame.
     silence: Pin<Box<Sleep>>,
 }
 
@@ -43,6 +43,10 @@ impl<'a> Incoming<'a> {
             let read = self.progress().await?;
             self.heard = Instant::now();
             self.shared.hear(self.node, self.heard);
+            if self.silence.deadline() < self.heard + PEER_SILENCE_MAX / 2 {
+                // A timer that is only reset would still wake the thread, and there are two for every other node.
+                self.silence.set(sleep_until(self.heard + PEER_SILENCE_MAX));
+            }
             if let Some(Frame::Ping) = read {
                 self.pinged = self.pinged.and(Some(self.heard));
             }
