@@ -114,6 +114,9 @@ fn work_in(report: &NodeHints) -> BTreeMap<Source, u64> {
 
 /// Sends the announcements that are due.
 fn announce(node_state: &NodeState, peers: &Peers, others: &[u32], announcer: &mut Announcer) {
+    if announcer.due_ms().is_none() {
+        return;
+    }
     let connected: Vec<u32> = others.iter().copied().filter(|&node| peers.is_connected(node)).collect();
     let waiting = |node, queue| node_state.offers.waiting_at(node, queue);
     for (to, sources) in announcer.step(&connected, waiting, node_state.clock.mono_ms()) {

@@ -1,14 +1,15 @@
 //! Collects this node's full reports, and sends them to the nodes whose turn it is.
 
 use crate::model::hint_frame::HintFrame;
-use crate::model::hints::{Figures, NodeHints, ShardHint, ShardStatus};
+use crate::model::hints::{Figures, NodeHints, ShardHint, ShardStatus, Vitals};
 use crate::net::peer::{PeerCounts, Peers};
 use crate::node_state::NodeState;
 use moso_queue::dispatch::hints::QueueHint;
 use moso_queue::dispatch::share::ShareOrder;
-use moso_queue::dispatch::spread::{CYCLE_MS_MAX, Rotation};
+use moso_queue::dispatch::spread::{CYCLE_MS_MAX, Repeats, Rotation, cycle_ms, is_targeted};
 use moso_queue::dispatch::usage::Usage;
 use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{DefaultHasher, Hasher as _};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -82,13 +83,28 @@ fn due(last: &mut Option<Instant>, every: Duration) -> bool {
     due
 }
 
+/// The interval between reports in a large cluster in which nothing changes, ms. `None`: the cluster is small.
+fn resting_interval_ms(peers: usize) -> Option<u64> {
+    let interval_ms = (ROUND_MS_PER_NODE * peers as u64).min(CYCLE_MS_MAX);
+    (Duration::from_millis(interval_ms) > FIGURES_EVERY).then_some(interval_ms)
+}
+
+/// A hash of all that other nodes act on: ready jobs, usage, vitals, and the queues for which requests wait.
+fn digest(node_state: &NodeState, hints: &NodeHints, vitals: &Vitals) -> u64 {
+    let work: Vec<_> = hints.shards.iter().map(|shard| &shard.queues).collect();
+    let awaited: Vec<_> = node_state.waiting.waiting().into_iter().map(|(queue, count)| (queue, count > 0)).collect();
+    let bytes = postcard::to_stdvec(&(work, &hints.usage, vitals, awaited));
+    let mut hasher = DefaultHasher::new();
+    hasher.write(&bytes.expect("numbers and texts encode into memory"));
+    hasher.finish()
+}
+
 /// In a large cluster at rest, all nodes report their figures at the same moments, so that each wakes once for many
 /// reports. Returns the number of the present round, and the time until the next.
 pub(super) fn round(node_state: &NodeState) -> Option<(u64, Duration)> {
-    let round_ms = (ROUND_MS_PER_NODE * node_state.hints.load().len() as u64).min(CYCLE_MS_MAX);
+    let round_ms = resting_interval_ms(node_state.hints.load().len())?;
     let now = node_state.clock.read();
-    (now.is_idle && Duration::from_millis(round_ms) > FIGURES_EVERY)
-        .then(|| (now.wall_ms / round_ms, Duration::from_millis(round_ms - now.wall_ms % round_ms)))
+    now.is_idle.then(|| (now.wall_ms / round_ms, Duration::from_millis(round_ms - now.wall_ms % round_ms)))
 }
 
 /// Reports live jobs of capped users to the other nodes. When there are none left, it reports that once. These go to
@@ -125,6 +141,8 @@ fn changes_roles(before: &NodeHints, now: &NodeHints) -> bool {
 /// What this node has reported.
 pub(super) struct Reports {
     rotation: Rotation,
+    repeats: Repeats,
+    vitals: Vitals,
     /// The node's latest figures, when they were read, and the nodes that lack them.
     figures: String,
     figures_at: Option<Instant>,
@@ -142,6 +160,8 @@ impl Reports {
     pub(super) fn new(node: u32) -> Self {
         Reports {
             rotation: Rotation::new(node),
+            repeats: Repeats::default(),
+            vitals: Vitals::default(),
             figures: String::new(),
             figures_at: None,
             lack_figures: BTreeSet::new(),
@@ -184,7 +204,9 @@ impl Reports {
             None => due(&mut self.figures_at, FIGURES_EVERY),
         };
         if is_due {
-            self.figures = serde_json::to_string(&node()).expect("numbers, texts and lists are JSON");
+            let figures = node();
+            self.figures = serde_json::to_string(&figures).expect("numbers, texts and lists are JSON");
+            self.vitals = figures.into();
             self.lack_figures = others.iter().copied().collect();
         }
         let before = std::mem::replace(&mut self.reached, peers.counts());
@@ -195,12 +217,23 @@ impl Reports {
         to_all |= changes_roles(&node_state.updates.known.load(), &hints);
 
         let (level, now_ms) = (node_state.meta.load().level(), node_state.clock.mono_ms());
-        let to = if to_all {
+        let mut to = if to_all {
             self.rotation.sent_to_all(now_ms);
             others.to_vec()
         } else {
             self.rotation.turn(others, level, is_new, now_ms)
         };
+        if let Some(every_ms) = resting_interval_ms(others.len())
+            && is_targeted(others.len(), level)
+            && cycle_ms(others.len(), level) < every_ms
+        {
+            let digest = digest(node_state, &hints, &self.vitals);
+            // An idle node repeats its reports in rounds.
+            if !to_all && !node_state.clock.is_idle() {
+                to = self.repeats.recipients(others, &to, digest, every_ms, now_ms);
+            }
+            self.repeats.sent(&to, digest, now_ms);
+        }
         if to.iter().any(|node| self.lack_figures.contains(node)) {
             self.lack_figures.retain(|node| !to.contains(node));
             tell_waiting(node_state, peers, &to, &mut self.waiting);
@@ -233,6 +266,22 @@ mod tests {
         let status = ShardStatus { shard: 1, matched: 7, ..ShardStatus::default() };
         node_state.shard(1).unwrap().status.store(Arc::new(status));
         assert!(state(&node_state) != before);
+    }
+
+    #[test]
+    fn work_usage_and_health_are_news_but_log_indexes_are_not() {
+        let node_state = leader().0.node_state.clone();
+        let of = |change: fn(&mut NodeHints, &mut Vitals)| {
+            let mut hints = NodeHints { shards: vec![ShardHint::default()], ..NodeHints::default() };
+            let mut vitals = Vitals::default();
+            change(&mut hints, &mut vitals);
+            digest(&node_state, &hints, &vitals)
+        };
+        let before = of(|_, _| {});
+        assert_eq!(of(|hints, _| hints.shards[0].status.commit = 9), before);
+        assert_ne!(of(|hints, _| hints.shards[0].queues.push(QueueHint::default())), before);
+        assert_ne!(of(|hints, _| hints.usage = Some(Usage::default())), before);
+        assert_ne!(of(|_, vitals| vitals.health.disconnected.push(2)), before);
     }
 
     #[test]

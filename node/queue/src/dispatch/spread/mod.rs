@@ -5,10 +5,12 @@
 //! most likely to take it. In a small cluster, every hint goes to every peer.
 
 mod announcer;
+mod repeats;
 #[cfg(test)]
 mod tests;
 
 pub use announcer::{Announcer, Source};
+pub use repeats::Repeats;
 
 use moso_proto::level;
 

@@ -48,6 +48,24 @@ fn a_report_reaches_each_peer_once_within_a_cycle() {
 }
 
 #[test]
+fn an_unchanged_report_is_repeated_rarely_and_a_change_takes_one_cycle() {
+    let (mut rotation, mut repeats, peers) = (Rotation::new(1), Repeats::default(), peers(27));
+    repeats.sent(&peers, 1, 0);
+    let mut now_ms = 0;
+    for (digest, duration_ms) in [(1, CYCLE_MS_MAX), (2, cycle_ms(peers.len(), LEVEL)), (2, CYCLE_MS_MAX)] {
+        let mut sent = Vec::new();
+        for _ in 0..duration_ms / REPORT_INTERVAL_MS {
+            now_ms += REPORT_INTERVAL_MS;
+            let turn = rotation.turn(&peers, LEVEL, true, now_ms);
+            let to = repeats.recipients(&peers, &turn, digest, CYCLE_MS_MAX, now_ms);
+            repeats.sent(&to, digest, now_ms);
+            sent.extend(to);
+        }
+        assert_eq!(sorted(sent), peers, "until {now_ms} ms");
+    }
+}
+
+#[test]
 fn a_job_that_is_taken_costs_two_frames_and_peers_take_turns() {
     for nodes in [5, 27] {
         let (mut announcer, mut sent) = (Announcer::default(), Vec::new());
