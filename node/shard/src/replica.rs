@@ -118,6 +118,16 @@ impl Replica {
         }
     }
 
+    /// Makes the next tick send heartbeats if this replica leads, so that they share frames with those of other groups.
+    pub fn advance_heartbeat(&mut self) {
+        while self.raw.raft.state == StateRole::Leader && !self.is_heartbeat_due() {
+            // Only a tick moves raft's heartbeat timer. It must not count towards the check of the quorum.
+            let elapsed = std::mem::take(&mut self.raw.raft.election_elapsed);
+            self.raw.tick();
+            self.raw.raft.election_elapsed = elapsed;
+        }
+    }
+
     /// Handles a message from a peer.
     ///
     /// # Errors

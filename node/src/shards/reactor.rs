@@ -184,6 +184,10 @@ impl Reactor {
         let yields = draining || self.node_state.disk.is_unwilling();
         let is_active = |group: &&AnyGroup| each_kind!(group, group => group.core().has_unwritten());
         let sharing = self.groups.values().filter(is_active).count().max(self.groups.len().clamp(1, SHARING_MIN));
+        // Leaders that were elected at different ticks would otherwise each wake their followers separately.
+        if self.groups.values_mut().any(|group| each_kind!(group, group => group.replica().is_heartbeat_due())) {
+            self.groups.values_mut().for_each(|group| each_kind!(group, group => group.replica().advance_heartbeat()));
+        }
         for group in self.groups.values_mut() {
             each_kind!(group, group => {
                 group.tick(self.clock, sharing);

@@ -11,6 +11,12 @@ impl Replica {
         self.raw.raft.heartbeat_elapsed() == 0
     }
 
+    /// Whether this replica leads, and its next tick will send heartbeats.
+    pub fn is_heartbeat_due(&self) -> bool {
+        let raft = &self.raw.raft;
+        raft.state == StateRole::Leader && raft.heartbeat_elapsed() + 1 >= raft.heartbeat_timeout()
+    }
+
     pub fn shard(&self) -> u16 {
         self.config.shard
     }
