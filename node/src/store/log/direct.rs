@@ -5,6 +5,7 @@
 use super::format::BLOCK;
 use super::space::Space;
 use crate::model::error::Result;
+use bytes::Bytes;
 use nix::libc::O_DIRECT;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -121,11 +122,17 @@ impl Direct {
 
 /// Whether the disk itself, not only the page cache, has these bytes at `at`. `false` if that cannot be found out.
 pub fn is_on_disk(path: &Path, bytes: &[u8], at: u64) -> bool {
+    read(path, at, bytes.len()).as_deref() == Some(bytes)
+}
+
+/// Reads past the page cache. `None`: direct I/O is not possible, the read has failed, or the file is too short.
+pub fn read(path: &Path, at: u64, length: usize) -> Option<Bytes> {
+    let file = OpenOptions::new().read(true).custom_flags(O_DIRECT).open(path).ok()?;
     let (before, mut buffer) = (at as usize % BLOCK, Vec::new());
-    let blocks = aligned(&mut buffer, (before + bytes.len()).next_multiple_of(BLOCK));
-    let file = OpenOptions::new().read(true).custom_flags(O_DIRECT).open(path);
-    let read = file.and_then(|file| file.read_at(blocks, at - before as u64));
-    read.is_ok_and(|read| blocks[..read].get(before..before + bytes.len()) == Some(bytes))
+    let blocks = aligned(&mut buffer, (before + length).next_multiple_of(BLOCK));
+    let is_complete = file.read_at(blocks, at - before as u64).ok()? >= before + length;
+    let start = buffer.as_ptr().align_offset(BLOCK) + before;
+    is_complete.then(|| Bytes::from(buffer).slice(start..start + length))
 }
 
 /// The first part of the buffer whose address is aligned to a block.

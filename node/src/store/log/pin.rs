@@ -1,7 +1,8 @@
 //! A handle that keeps a segment from being reused, and reads job bodies from it.
 
 use super::format::{Head, slot_path};
-use super::last_block;
+use super::{direct, last_block};
+use bytes::Bytes;
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use std::fs::File;
 use std::io::{self, Read};
@@ -28,6 +29,14 @@ impl SegmentFile {
         let mut bytes = vec![0; range.len()];
         File::open(&self.path)?.read_exact_at(&mut bytes, range.start as u64)?;
         Ok(bytes)
+    }
+
+    /// Reads bytes that are unlikely to be read again, past the page cache if possible.
+    pub fn read_once(&self, range: Range<usize>) -> io::Result<Bytes> {
+        match direct::read(&self.path, range.start as u64, range.len()) {
+            Some(bytes) => Ok(bytes),
+            None => self.read(range).map(Bytes::from),
+        }
     }
 
     /// Reads again after a wrong checksum. This drops cached pages, which a direct write may have overtaken, and takes

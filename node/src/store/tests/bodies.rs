@@ -123,6 +123,16 @@ fn check(store: &StateStore, expected: &Bodies) {
 }
 
 #[test]
+fn long_runs_of_bodies_are_read_from_any_offset() {
+    let mut node = Node::open(tempfile::tempdir().unwrap());
+    node.submit(50, 3_001);
+    for first in 50..60 {
+        let read = node.store.bodies(&(first..100).collect::<Vec<u64>>()).unwrap();
+        assert!(read.iter().flatten().eq(node.bodies.range(first..).map(|(_, body)| body)), "from {first}");
+    }
+}
+
+#[test]
 fn bodies_survive_crashes_and_the_reuse_of_segments() {
     let (mut node, mut rng) = (Node::with_backlog(), SmallRng::seed_from_u64(1));
     for _ in 0..200 {

@@ -10,6 +10,8 @@ use std::io::{self, ErrorKind};
 
 /// Bodies with at most this many bytes between them are read together, which is cheaper than another disk access.
 const GAP_BYTES_MAX: usize = 16 << 10;
+/// Runs of at least this many bytes bypass the page cache. Smaller ones share much of their pages with other bodies.
+const DIRECT_BYTES_MIN: usize = 64 << 10;
 
 impl StateStore {
     /// The bodies with these numbers, wherever they are stored.
@@ -60,7 +62,11 @@ impl StateStore {
         let mut bodies = Vec::new();
         for (pin, run) in runs {
             let range = run[0].range().start..run[run.len() - 1].range().end;
-            let mut read = pin.read(range.clone()).and_then(|bytes| split(bytes.into(), run));
+            // A single body may belong to an array, whose leases read it again and again.
+            let is_read_once = range.len() >= DIRECT_BYTES_MIN && range != run[0].range();
+            let bytes =
+                if is_read_once { pin.read_once(range.clone()) } else { pin.read(range.clone()).map(Bytes::from) };
+            let mut read = bytes.and_then(|bytes| split(bytes, run));
             if read.is_err() && !self.is_damaged() {
                 read = pin.reread(range).and_then(|bytes| split(bytes.into(), run));
             }
