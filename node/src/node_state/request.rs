@@ -16,7 +16,7 @@ use moso_queue::{Fault, Machine};
 use moso_shard::jobs::{HeartbeatReply, Jobs, Wait};
 use moso_shard::objects::Objects;
 use std::convert::Infallible;
-use std::ops::Deref;
+use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Weak};
 use tokio::sync::oneshot;
 
@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 pub enum Body {
     /// The body is in the store under this number: the job's own, or that of the array's task.
     Stored(u64),
-    /// The body is not written to the store yet.
+    /// The body is not written to the store yet, or was read from it already.
     Here(Bytes),
 }
 
@@ -83,6 +83,12 @@ impl Deref for LeasedJobs {
 
     fn deref(&self) -> &[LeasedJob] {
         &self.jobs
+    }
+}
+
+impl DerefMut for LeasedJobs {
+    fn deref_mut(&mut self) -> &mut [LeasedJob] {
+        &mut self.jobs
     }
 }
 

@@ -18,7 +18,7 @@ use moso_queue::dispatch::reservation::Passed;
 use moso_queue::meta::QueueEntry;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
 /// Maximum bytes of bodies in one reply. Jobs whose bodies do not fit are returned to the shard.
 const BODIES_BYTES_MAX: usize = 6 << 20;
@@ -28,6 +28,10 @@ const BODIES_STEP_MIN: usize = 32;
 const BODIES_STEP_MAX: usize = 128;
 /// Maximum immediate retries while all entries taken from the ready index turn out to be stale.
 const STALE_TRIES: usize = 100;
+/// From about this many bytes of stored bodies on, waiting for the disk costs more than waking another thread.
+const BACKGROUND_BYTES_MIN: usize = 32 << 10;
+/// Limits the threads and open files of such reads. Further leases read their bodies on their own thread.
+static BACKGROUND_READS: Semaphore = Semaphore::const_new(8);
 
 impl LocalShards {
     /// Leases jobs. If the future is dropped, they return to the shard. The findings tell which jobs are left if none was
@@ -45,7 +49,10 @@ impl LocalShards {
         let body_bytes = self.body_bytes.load(Ordering::Relaxed).max(1);
         filter.max = filter.max.min((BODIES_BYTES_MAX / body_bytes).max(1));
         let mut findings = Findings::default();
-        let jobs = self.lease_jobs(shard, &mut filter, to, facts, &mut findings).await?;
+        let mut jobs = self.lease_jobs(shard, &mut filter, to, facts, &mut findings).await?;
+        if jobs.iter().filter(|job| has_own_stored_body(job)).count() * body_bytes >= BACKGROUND_BYTES_MIN {
+            self.read_in_background(shard, &mut jobs).await;
+        }
         if (is_remote || jobs.is_empty())
             && let Some(index) = self.node_state.shard(shard).and_then(|slot| slot.index.load_full())
         {
@@ -56,6 +63,39 @@ impl LocalShards {
             self.node_state.places.change_health(|health| health.started(&filter.place, jobs.len() as u32));
         }
         Ok((self.hand_out(shard, jobs, &filter.queue)?, findings))
+    }
+
+    /// Reads stored bodies without blocking this thread, which may run a reactor. [`Self::hand_out`] reads those that
+    /// are left, and reports any error.
+    async fn read_in_background(&self, shard: u16, jobs: &mut [LeasedJob]) {
+        let Some(store) = self.node_state.shard(shard).and_then(|slot| slot.store.load_full()) else { return };
+        let mut bytes = 0;
+        for step in jobs.chunks_mut(self.step_jobs()) {
+            let Ok(permit) = BACKGROUND_READS.try_acquire() else { return };
+            let seqs: Vec<u64> = step.iter().filter(|job| has_own_stored_body(job)).map(|job| job.seq).collect();
+            if seqs.is_empty() {
+                continue;
+            }
+            let store = store.clone();
+            let read = tokio::task::spawn_blocking(move || {
+                let _permit = permit;
+                store.bodies(&seqs)
+            });
+            let Ok(Ok(found)) = read.await else { return };
+            for (job, body) in step.iter_mut().filter(|job| has_own_stored_body(job)).zip(found) {
+                let Some(body) = body else { return };
+                bytes += body.len();
+                job.body = Body::Here(body);
+            }
+            if bytes >= BODIES_BYTES_MAX {
+                return;
+            }
+        }
+    }
+
+    /// The number of jobs whose bodies are read together.
+    fn step_jobs(&self) -> usize {
+        (BODIES_STEP_BYTES / self.body_bytes.load(Ordering::Relaxed).max(1)).clamp(BODIES_STEP_MIN, BODIES_STEP_MAX)
     }
 
     /// Converts leased jobs to the leases that their worker gets.
@@ -151,8 +191,7 @@ impl LocalShards {
         let mut bytes = 0;
         let overlap =
             self.node_state.meta.load().outages().get(&queue.name).is_some_and(|outages| outages.allow_overlap);
-        let step_jobs = BODIES_STEP_BYTES / self.body_bytes.load(Ordering::Relaxed).max(1);
-        'steps: for step in jobs.chunks(step_jobs.clamp(BODIES_STEP_MIN, BODIES_STEP_MAX)) {
+        'steps: for step in jobs.chunks(self.step_jobs()) {
             let bodies = match bodies(&store, step) {
                 Ok(bodies) => bodies,
                 Err(error) => {
@@ -182,6 +221,11 @@ impl LocalShards {
         jobs.delivered(leases.len());
         Ok(leases)
     }
+}
+
+/// The shared body of an array does not count, because it is usually cached.
+fn has_own_stored_body(job: &LeasedJob) -> bool {
+    matches!(job.body, Body::Stored(at) if at == job.seq)
 }
 
 /// The bodies of `jobs`, in the same order.
@@ -267,6 +311,23 @@ mod tests {
             assert_eq!(fault.code, moso_proto::Code::NotLeader);
             assert_eq!(released(&inbox), Some((7, (1..=last).collect::<Vec<u64>>())));
         }
+    }
+
+    #[tokio::test]
+    async fn a_background_read_leaves_shared_and_missing_bodies() {
+        let (dir, shared) =
+            (tempfile::tempdir().unwrap(), crate::store::SharedRocks::new(&Default::default()).unwrap());
+        let store = StateStore::open(dir.path(), 1, &shared).unwrap();
+        let mut batch = store.writer();
+        [1_u8, 2, 4].into_iter().for_each(|seq| batch.put_body(seq.into(), &[seq]));
+        store.commit(batch, crate::store::Applied { index: 1, term: 1 }, Some(&Default::default())).unwrap();
+        let (shards, _inbox) = leader();
+        shards.node_state.shard(1).unwrap().store.store(Some(Arc::new(store)));
+        let mut jobs =
+            [(1, 1), (3, 2), (4, 4), (5, 5)].map(|(seq, at)| LeasedJob { body: Body::Stored(at), ..job(seq) });
+        shards.read_in_background(1, &mut jobs).await;
+        let read = jobs.map(|job| if let Body::Here(body) = job.body { Some(body[0]) } else { None });
+        assert_eq!(read, [Some(1), None, Some(4), None]);
     }
 
     #[tokio::test]
