@@ -3,10 +3,10 @@
 //! Checksums can be joined, so that a payload is read once although several cover it. The crates' own functions for that
 //! take longer than reading it again.
 
-use crc_fast::CrcAlgorithm::Crc32Iscsi;
-
 /// The polynomial, with reversed bits.
 pub const POLYNOMIAL: u32 = 0x82f6_3b78;
+/// `crc-fast` uses vector instructions above this many bytes.
+const SMALL_BYTES_MAX: usize = 256;
 /// Reading fewer bytes again is cheaper than joining.
 const JOINED_BYTES_MIN: usize = 16 << 10;
 
@@ -31,7 +31,7 @@ const fn multiply(mut a: u32, mut b: u32) -> u32 {
 }
 
 pub fn of(bytes: &[u8]) -> u32 {
-    if bytes.len() < JOINED_BYTES_MIN { crc32c::crc32c(bytes) } else { crc_fast::checksum(Crc32Iscsi, bytes) as u32 }
+    if bytes.len() <= SMALL_BYTES_MAX { crc32c::crc32c(bytes) } else { crc_fast::crc32_iscsi(bytes) }
 }
 
 /// The checksum of these bytes after others, whose checksum is `before`.
@@ -66,6 +66,16 @@ impl Sum {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn both_crates_agree_at_any_length_and_alignment() {
+        let bytes: Vec<u8> = (0..2_500u32).map(|at| (at.wrapping_mul(2_654_435_761) >> 24) as u8).collect();
+        for end in 0..bytes.len() {
+            for part in [&bytes[..end], &bytes[end..]] {
+                assert_eq!(of(part), crc32c::crc32c(part), "{end}");
+            }
+        }
+    }
 
     #[test]
     fn joining_equals_reading_again() {
