@@ -100,6 +100,9 @@ pub const SUBMISSIONS_MAX: usize = 8_192;
 pub const STREAMS_MAX: u32 = 1_024;
 /// Maximum bytes of a gRPC call's headers, uncompressed. The largest token must fit beside the other headers.
 pub const CALL_HEAD_BYTES: u32 = (moso_proto::token::TOKEN_BYTES_MAX + 4 * KIB) as u32;
+/// Maximum bytes of an incoming HTTP/2 frame. Each frame costs a system call, but its buffer must fit well within
+/// [`CONNECTION_BYTES`].
+pub const HTTP2_FRAME_BYTES_MAX: u32 = 64 * KIB as u32;
 /// Flow-control window of a stream, bytes: 5 MiB/s at a round trip of 100 ms.
 pub const STREAM_WINDOW_BYTES: u32 = 512 * KIB as u32;
 /// Flow-control window of a connection, bytes, for all its streams together.

@@ -7,8 +7,8 @@ use crate::config::Config;
 use crate::model::clock::Clock;
 use crate::model::error::Error;
 use crate::model::limits::{
-    CALL_HEAD_BYTES, CONNECTION_WINDOW_BYTES, PAGE_CONNECTION_IDLE_MAX, PAGE_HEAD_BYTES, PAGE_HEADERS_MAX, PROBE,
-    STREAM_ERRORS_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, STREAMS_RESET_MAX,
+    CALL_HEAD_BYTES, CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES_MAX, PAGE_CONNECTION_IDLE_MAX, PAGE_HEAD_BYTES,
+    PAGE_HEADERS_MAX, PROBE, STREAM_ERRORS_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, STREAMS_RESET_MAX,
 };
 use crate::net::runtime::listen;
 use crate::net::tls::{Port, Tls};
@@ -227,6 +227,7 @@ async fn serve_api(
         .http2_max_header_list_size(Some(CALL_HEAD_BYTES))
         .http2_max_pending_accept_reset_streams(Some(STREAMS_RESET_MAX))
         .http2_max_local_error_reset_streams(Some(STREAM_ERRORS_MAX))
+        .max_frame_size(HTTP2_FRAME_BYTES_MAX)
         .initial_stream_window_size(Some(STREAM_WINDOW_BYTES))
         .initial_connection_window_size(Some(CONNECTION_WINDOW_BYTES))
         .http2_keepalive_interval(Some(PROBE))
