@@ -137,7 +137,8 @@ impl Kind for JobShard {
             (Waiter::Command(reply, _), Answer::Reply(answer)) => drop(reply.send(Ok(answer))),
             (Waiter::Lease(reply, ..), Answer::Reply(Reply::Leased(jobs))) => {
                 let core = group.core();
-                let leases = jobs.into_iter().filter_map(|(seq, attempt)| leased(core, seq, attempt)).collect();
+                let mut leases = Vec::with_capacity(jobs.len());
+                leases.extend(jobs.into_iter().filter_map(|(seq, attempt)| leased(core, seq, attempt)));
                 reply.send(Ok(leases));
             }
             (Waiter::Lease(..), Answer::Reply(reply)) => {
