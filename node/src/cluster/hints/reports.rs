@@ -90,9 +90,8 @@ fn resting_interval_ms(peers: usize) -> Option<u64> {
 }
 
 /// A hash of all that other nodes act on: ready jobs, usage, vitals, and the queues for which requests wait.
-fn digest(node_state: &NodeState, hints: &NodeHints, vitals: &Vitals) -> u64 {
+fn digest(hints: &NodeHints, vitals: &Vitals, awaited: &[u32]) -> u64 {
     let work: Vec<_> = hints.shards.iter().map(|shard| &shard.queues).collect();
-    let awaited: Vec<_> = node_state.waiting.waiting().into_iter().map(|(queue, count)| (queue, count > 0)).collect();
     let bytes = postcard::to_stdvec(&(work, &hints.usage, vitals, awaited));
     let mut hasher = DefaultHasher::new();
     hasher.write(&bytes.expect("numbers and texts encode into memory"));
@@ -142,7 +141,9 @@ fn changes_roles(before: &NodeHints, now: &NodeHints) -> bool {
 pub(super) struct Reports {
     rotation: Rotation,
     repeats: Repeats,
+    /// The vitals in the latest figures, and the queues for which requests waited then. Both travel with the figures.
     vitals: Vitals,
+    awaited: Vec<u32>,
     /// The node's latest figures, when they were read, and the nodes that lack them.
     figures: String,
     figures_at: Option<Instant>,
@@ -162,6 +163,7 @@ impl Reports {
             rotation: Rotation::new(node),
             repeats: Repeats::default(),
             vitals: Vitals::default(),
+            awaited: Vec::new(),
             figures: String::new(),
             figures_at: None,
             lack_figures: BTreeSet::new(),
@@ -207,6 +209,7 @@ impl Reports {
             let figures = node();
             self.figures = serde_json::to_string(&figures).expect("numbers, texts and lists are JSON");
             self.vitals = figures.into();
+            self.awaited = node_state.waiting.waiting().into_iter().map(|(queue, _)| queue).collect();
             self.lack_figures = others.iter().copied().collect();
         }
         let before = std::mem::replace(&mut self.reached, peers.counts());
@@ -227,7 +230,7 @@ impl Reports {
             && is_targeted(others.len(), level)
             && cycle_ms(others.len(), level) < every_ms
         {
-            let digest = digest(node_state, &hints, &self.vitals);
+            let digest = digest(&hints, &self.vitals, &self.awaited);
             // An idle node repeats its reports in rounds.
             if !to_all && !node_state.clock.is_idle() {
                 to = self.repeats.recipients(others, &to, digest, every_ms, now_ms);
@@ -270,12 +273,11 @@ mod tests {
 
     #[test]
     fn work_usage_and_health_are_news_but_log_indexes_are_not() {
-        let node_state = leader().0.node_state.clone();
         let of = |change: fn(&mut NodeHints, &mut Vitals)| {
             let mut hints = NodeHints { shards: vec![ShardHint::default()], ..NodeHints::default() };
             let mut vitals = Vitals::default();
             change(&mut hints, &mut vitals);
-            digest(&node_state, &hints, &vitals)
+            digest(&hints, &vitals, &[])
         };
         let before = of(|_, _| {});
         assert_eq!(of(|hints, _| hints.shards[0].status.commit = 9), before);
