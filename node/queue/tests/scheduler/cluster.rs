@@ -1,5 +1,6 @@
 //! Nodes, workers and the passing of time.
 
+use crate::reports::Reports;
 use crate::shard::{self, Shard};
 use crate::workload::{TaskSpec, Worker};
 use moso_queue::dispatch::Place;
@@ -59,6 +60,8 @@ pub struct Cluster {
     /// How many shards the requests have asked: in total, and the most for one that got jobs.
     pub asked: usize,
     pub asked_max: usize,
+    /// `None`: all nodes receive every report.
+    pub reports: Option<Reports>,
     nodes: Vec<Node>,
     askers: Askers,
     usage_sent: Option<Usage>,
@@ -96,6 +99,7 @@ impl Cluster {
             failing_percent: 0,
             asked: 0,
             asked_max: 0,
+            reports: None,
             nodes: (0..nodes).map(|_| Node { ledgers: BTreeMap::new(), hints: vec![Arc::default(); shards] }).collect(),
             askers: Askers::default(),
             usage_sent: None,
@@ -168,11 +172,22 @@ impl Cluster {
             let sum = self.usage_sent.insert(Usage::default());
             self.shards.iter().for_each(|shard| sum.add(&usage(&shard.machine, &self.facts.meta)));
         }
+        let count = self.nodes.len();
         for (at, shard) in self.shards.iter_mut().enumerate().filter(|(_, shard)| shard.has_changed) {
             shard.has_changed = false;
             shard.ready.tidy(&shard.machine);
             let hints = Arc::new(shard.hints(shard.ready.index().queues(), &self.facts));
-            self.nodes.iter_mut().for_each(|node| node.hints[at] = hints.clone());
+            match self.reports {
+                Some(_) => self.nodes[at % count].hints[at] = hints,
+                None => self.nodes.iter_mut().for_each(|node| node.hints[at] = hints.clone()),
+            }
+        }
+        let Some(reports) = &mut self.reports else { return };
+        reports.exchange(&self.shards, &self.facts);
+        for &(from, to) in &reports.sent {
+            for at in (from..self.shards.len()).step_by(count) {
+                self.nodes[to].hints[at] = Arc::clone(&self.nodes[from].hints[at]);
+            }
         }
     }
 
@@ -199,9 +214,13 @@ impl Cluster {
         let asking = self.workers.iter().enumerate().filter(|(_, one)| one.asks_ms <= facts.wall_ms && !one.is_full());
         let requests: Vec<_> =
             asking.map(|(at, one)| (at, one.request(at, facts.meta.queue(one.queue).unwrap().id))).collect();
+        let known_to =
+            |worker: usize| self.reports.as_ref().map(|reports| reports.known_at(self.node_of(worker), &facts));
+        let known: Vec<Option<Facts>> = requests.iter().map(|(worker, _)| known_to(*worker)).collect();
         let mut open = Vec::new();
-        for (worker, (query, capacity)) in &requests {
-            let mut search = Search::new(query, capacity.as_ref(), &facts, Dice(self.dice.below(u64::MAX) ^ 1));
+        for ((worker, (query, capacity)), known) in requests.iter().zip(&known) {
+            let facts = known.as_ref().unwrap_or(&facts);
+            let mut search = Search::new(query, capacity.as_ref(), facts, Dice(self.dice.below(u64::MAX) ^ 1));
             self.begin(*worker, query, &mut search);
             open.push((*worker, query, search));
         }

@@ -1,6 +1,7 @@
 //! Users with equal rights get equal cores, however they submit their work.
 
 use crate::cluster::Cluster;
+use crate::reports::Reports;
 use crate::workload::{TaskSpec, Worker, pilot, task, worker};
 use moso_queue::dispatch::past_usage::Weights;
 
@@ -98,6 +99,22 @@ fn shares_get_their_targets() {
     let tasks =
         [(100, TaskSpec { share: "A", ..task("ann", 200) }), (1, TaskSpec { share: "B", ..task("bob", ENDLESS) })];
     check(1.0 / 3.0, &shares, &tasks, (9, worker(16)));
+}
+
+#[test]
+fn users_and_shares_get_their_parts_when_27_nodes_report_in_rotation() {
+    let shares = [("share", "A", r#"{"target":1}"#), ("share", "B", r#"{"target":3}"#)];
+    for (share, ratio) in [("A", 1.0), ("B", 3.0)] {
+        let mut cluster = Cluster::new(1, 27, 64, &shares);
+        cluster.reports = Some(Reports::new(27));
+        (0..50).for_each(|_| cluster.submit(TaskSpec { share: "A", ..task("ann", 200) }));
+        cluster.submit(TaskSpec { share, ..task("bob", ENDLESS) });
+        cluster.workers = vec![worker(8); 27];
+        cluster.run(40);
+        let [ann, bob] = cluster.measure(60, ["ann", "bob"]);
+        let is_fair = (1.0 / 1.1..1.1).contains(&(bob / ann / ratio));
+        assert!(is_fair && ann + bob > 0.9 * 216.0, "{ann} and {bob} cores with Bob in share {share}");
+    }
 }
 
 #[test]

@@ -11,6 +11,7 @@ mod max_running;
 mod obstacles;
 mod order;
 mod random;
+mod reports;
 mod reservation;
 mod shard;
 mod workload;

@@ -28,6 +28,23 @@ fn heartbeats_keep_the_leader() {
 }
 
 #[test]
+fn early_heartbeats_do_not_move_the_check_of_the_quorum() {
+    let ticks_until_step_down = |advances: bool| {
+        let mut cluster = Cluster::led_by_1();
+        cluster.cut.insert(1);
+        (0..100).position(|_| {
+            if advances {
+                cluster.replica(1).advance_heartbeat();
+                assert!(cluster.replica(1).is_heartbeat_due());
+            }
+            cluster.tick(1);
+            !cluster.replica(1).leads()
+        })
+    };
+    assert_eq!(ticks_until_step_down(true).unwrap(), ticks_until_step_down(false).unwrap());
+}
+
+#[test]
 fn the_same_ticks_give_the_same_history() {
     let history = || {
         let mut cluster = Cluster::new(3);
