@@ -6,6 +6,7 @@
 //! then on.
 
 use crate::Message;
+use crate::output::split_appends;
 use crate::replica::Replica;
 use raft::eraftpb::MessageType;
 use std::collections::VecDeque;
@@ -69,9 +70,9 @@ impl Spares {
         self.learn(committed, now_ms);
         if self.late(committed, now_ms) {
             self.choose(replica);
-            self.release(messages);
+            self.release(replica, messages);
         } else if self.due_ms(committed).is_some_and(|due| due <= now_ms) || self.is_full() {
-            self.release(messages);
+            self.release(replica, messages);
         }
     }
 
@@ -99,8 +100,21 @@ impl Spares {
         self.held.len() >= HELD_MAX || self.bytes >= HELD_BYTES_MAX
     }
 
-    fn release(&mut self, messages: &mut Vec<Message>) {
-        messages.extend(self.held.drain(..).map(|held| held.message));
+    /// Joins the consecutive appends for each follower, which then handles and acknowledges them once.
+    fn release(&mut self, replica: &Replica, messages: &mut Vec<Message>) {
+        let mut joined: Vec<Message> = Vec::new();
+        for Held { mut message, .. } in self.held.drain(..) {
+            match joined.iter_mut().rfind(|earlier| earlier.to == message.to) {
+                Some(earlier) if continues(earlier, &message) => {
+                    earlier.commit = message.commit;
+                    for entry in message.take_entries().into_vec() {
+                        earlier.entries.push(entry);
+                    }
+                }
+                _ => joined.push(message),
+            }
+        }
+        messages.extend(split_appends(joined, replica.append_bytes_max()));
         self.bytes = 0;
     }
 
@@ -132,4 +146,10 @@ impl Spares {
         followers.sort_by_key(|peer| (!answered(*peer), !self.peers.contains(peer)));
         self.peers = followers.split_off(majority);
     }
+}
+
+/// Whether an append of the same leadership begins where the earlier one ends.
+fn continues(earlier: &Message, later: &Message) -> bool {
+    let end = earlier.entries.last().map(|entry| (entry.index, entry.term));
+    earlier.term == later.term && end == Some((later.index, later.log_term))
 }

@@ -21,6 +21,10 @@ impl Replica {
         self.config.shard
     }
 
+    pub(crate) fn append_bytes_max(&self) -> usize {
+        self.config.append_bytes_max
+    }
+
     pub fn peer(&self) -> u64 {
         self.config.peer
     }

@@ -62,7 +62,7 @@ fn one_of_two_followers_gets_entries_later_and_together() {
     assert_eq!(leader.turn(None), []);
     leader.now_ms = 1_632;
     let other = 5 - first[0].0;
-    assert_eq!(leader.turn(None), [(other, first[0].1), (other, first[0].1 + 1)]);
+    assert_eq!(leader.turn(None), [(other, first[0].1 + 1)], "one message has both entries");
     leader.pass(0);
     assert_eq!(leader.due_ms(), None);
     assert_eq!(leader.cluster.replica(other).last_index(), leader.cluster.replica(1).last_index());
@@ -79,7 +79,7 @@ fn if_the_first_follower_is_silent_the_other_takes_its_place() {
     assert_eq!(leader.due_ms(), Some(1_610), "soon after the entry that is not committed");
     leader.now_ms = 1_610;
     let sent = leader.turn(None);
-    assert!(sent.iter().all(|(to, _)| *to == 5 - first) && sent.len() == 2, "{sent:?}");
+    assert!(sent.iter().all(|(to, _)| *to == 5 - first) && sent.len() == 1, "{sent:?}");
     leader.pass(0);
     leader.turn(None);
     assert_eq!(leader.cluster.replica(1).committed_index(), leader.cluster.replica(1).last_index());
