@@ -212,7 +212,9 @@ impl Dispatcher {
         let Some((shard, queue, jobs)) = park_guard.leave(COMMAND_TIMEOUT).await else { return Ok(Leased::default()) };
         let leases = jobs.and_then(|jobs| self.router.local.hand_out(shard, jobs, &queue));
         let mut attempt = LeaseAttempt::default();
-        attempt.found(leases.map(|leases| Leases { leases, session, router: Arc::downgrade(&self.router) }))?;
+        if attempt.found(leases.map(|leases| Leases { leases, session, router: Arc::downgrade(&self.router) }))? {
+            self.node_state().updates.leased_here(queue.id, self.node_state().clock.mono_ms());
+        }
         Ok(attempt.leased)
     }
 

@@ -6,7 +6,8 @@ use arc_swap::{ArcSwap, Guard};
 use crossbeam::queue::ArrayQueue;
 use crossbeam_skiplist::SkipSet;
 use moso_queue::dispatch::hints::QueueHint;
-use parking_lot::RwLock;
+use moso_queue::dispatch::spread::Uptake;
+use parking_lot::{Mutex, RwLock};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -25,6 +26,8 @@ pub struct Updates {
     told: Notify,
     /// Queues whose work was not reported to the other nodes, because a request here was woken for it.
     kept: SkipSet<u32>,
+    /// By queue.
+    uptakes: Mutex<BTreeMap<u32, Uptake>>,
     /// The latest hints of this node. In a large cluster, some nodes may not have received them yet.
     pub known: NodeReport,
 }
@@ -36,6 +39,7 @@ impl Default for Updates {
             all: AtomicBool::new(false),
             told: Notify::new(),
             kept: SkipSet::new(),
+            uptakes: Mutex::default(),
             known: NodeReport::default(),
         }
     }
@@ -55,6 +59,15 @@ impl Updates {
         if self.known.has_work(shard, queue) {
             self.queue(shard, queue);
         }
+    }
+
+    /// Notes that a worker of this node got jobs from a shard led here.
+    pub fn leased_here(&self, queue: u32, now_ms: u64) {
+        self.uptakes.lock().entry(queue).or_default().count(now_ms);
+    }
+
+    pub fn uptake(&self, queue: u32) -> Uptake {
+        self.uptakes.lock().get(&queue).copied().unwrap_or_default()
     }
 
     /// Notes that a queue's work was not reported to the other nodes.
@@ -170,7 +183,7 @@ impl NodeReport {
         found
     }
 
-    fn has_work(&self, shard: u16, queue: u32) -> bool {
+    pub fn has_work(&self, shard: u16, queue: u32) -> bool {
         let mut found = false;
         self.work(queue, |other, _| found |= other == shard);
         found
