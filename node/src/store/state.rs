@@ -14,6 +14,7 @@ use rocksdb::{
     ColumnFamily, ColumnFamilyDescriptor, DB, DBRawIterator, FlushOptions, ReadOptions, ReadTier, WriteBatch,
     WriteOptions, properties,
 };
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
 mod archive;
@@ -111,6 +112,8 @@ impl StateStore {
         if let Some(parent) = dir.parent() {
             make_folder(parent).map_err(|error| Error::io(format!("making {}", parent.display()), error))?;
         }
+        // RocksDB would log an error before it creates the directory. If this fails, it reports the reason.
+        let _ = std::fs::DirBuilder::new().mode(0o755).create(dir);
         let db = DB::open_cf_descriptors(shared.database(), dir, families(shared))
             .map_err(|error| open_error(dir, shard, error))?;
         let store = StateStore { damage: damage::Damage::kept_in(dir), ..StateStore::load(db, dir, shard)? };
@@ -118,7 +121,6 @@ impl StateStore {
             // RocksDB syncs its own directory, but not the entry for it.
             let synced = dir.parent().map_or(Ok(()), super::folders::sync_folder);
             synced.map_err(|error| Error::io(format!("syncing the parent of {}", dir.display()), error))?;
-            store.check_format(false)?;
         }
         Ok(store)
     }
@@ -239,6 +241,10 @@ impl StateStore {
     /// `Contract` if `applied` goes back or the first members are missing, `NoSpace` if the disk is full or the write
     /// would have to wait for it: nothing was written. `Damaged`, `Read`, `Fatal`.
     pub fn commit(&self, mut batch: StateBatch<'_>, applied: Applied, conf_state: Option<&ConfState>) -> Result<()> {
+        if conf_state.is_some() && self.applied().is_none() {
+            // Written only now, so that the empty store of a joining replica has nothing to flush when it is replaced.
+            self.check_format(false)?;
+        }
         let (writes, dedup_below, hot) = (&mut batch.writes, batch.dedup_below, batch.hot);
         self.unpack(&batch.deleted, writes)?;
         let mut known = self.known.lock();

@@ -28,7 +28,7 @@ const DONE_TIMEOUT: Duration = Duration::from_secs(900);
 /// First pause before a snapshot is offered again. It is short, because the receiver may be busy with a small one.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The pause doubles up to this.
-const PAUSE_MAX: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// A snapshot without progress for this long is given up. Raft requests another one if needed.
 const STUCK: Duration = Duration::from_secs(60);
 
@@ -144,7 +144,7 @@ impl Sender {
             term: checkpoint.applied.term,
             members: Offer::members(&checkpoint.members),
             auto_leave: checkpoint.members.auto_leave,
-            files: checkpoint.files.clone(),
+            files: checkpoint.files.iter().filter(|(name, bytes)| is_needed(name, *bytes)).cloned().collect(),
         };
         let mut transfer = Transfer { sender: self, shard, offer: &offer, outgoing: &outgoing, sent: 0 };
         let (mut best, mut since, mut pause) = (0, Instant::now(), PAUSE_MIN);
@@ -179,6 +179,11 @@ impl Sender {
 /// How long to wait before reporting a failure to the group, which then soon asks for another snapshot.
 fn pause_after(error: &Error, took: Duration) -> Option<Duration> {
     error.is_no_space().then(|| (took * NO_SPACE_PAUSE_FACTOR).clamp(NO_SPACE_PAUSE_MIN, NO_SPACE_PAUSE_MAX))
+}
+
+/// RocksDB writes its options and an empty WAL again when it opens a state, and each file costs the receiver a sync.
+fn is_needed(name: &str, bytes: u64) -> bool {
+    !(name.starts_with("OPTIONS-") || name.ends_with(".log") && bytes == 0)
 }
 
 /// Raft ignores a snapshot whose members lack its receiver, but only after all of it was copied.

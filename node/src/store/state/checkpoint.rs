@@ -29,8 +29,12 @@ impl StateStore {
     /// `Fatal` if the flush failed; `NoSpace` if the bodies do not fit; `Io`, and
     /// those of [`StateStore::open_snapshot`].
     pub fn checkpoint(&self, dir: &Path, shared: &SharedRocks) -> Result<Checkpoint> {
-        let made = self.linked_copy(dir, shared)?.make_self_contained(shared);
-        let copy = made.and_then(|()| StateStore::open_snapshot(dir, self.shard, shared));
+        let linked = self.linked_copy(dir, shared)?;
+        let copy = if linked.logged.is_empty() && linked.applied().is_some() {
+            Ok(linked)
+        } else {
+            linked.make_self_contained(shared).and_then(|()| StateStore::open_snapshot(dir, self.shard, shared))
+        };
         let (applied, members) = copy.map_err(|error| self.noted(error))?.applied().unwrap_or_default();
         Ok(Checkpoint { dir: dir.to_owned(), applied, members, files: files(dir)? })
     }
@@ -86,7 +90,7 @@ fn files(dir: &Path) -> Result<Vec<(String, u64)>> {
         let entry = entry.map_err(io)?;
         let metadata = entry.metadata().map_err(io)?;
         let name = entry.file_name().to_string_lossy().into_owned();
-        // Opening for reading creates its own log and lock.
+        // These are not part of the state.
         if metadata.is_file() && name != "LOCK" && !name.starts_with("LOG") {
             files.push((name, metadata.len()));
         }
