@@ -30,6 +30,10 @@ impl<K: Ord + Clone, V: Clone> SkipMap<K, V> {
         SkipMap(Mutex::new((0, BTreeMap::new())))
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.0.lock().expect("a step does not panic").1.len()
+    }
+
     pub(crate) fn get(&self, key: &K) -> Option<Entry<'_, K, V>> {
         let map = self.0.lock().expect("a step does not panic");
         map.1.get(key).map(|(node, value)| Entry { map: self, key: key.clone(), node: *node, value: value.clone() })

@@ -11,6 +11,9 @@
 use super::super::sync::{AtomicI64, AtomicU64, Ordering, SegQueue, SkipMap};
 use std::sync::Arc;
 
+/// A line with this many places is too long to be searched for empty tasks every second.
+const LONG_LINE_PLACES: usize = 64;
+
 /// Where jobs enter a line.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Position {
@@ -159,6 +162,11 @@ impl Line {
 
     /// Forgets the tasks that have no jobs left. Only the writer may call this.
     pub fn tidy(&self) {
+        // Empty tasks have no place. Waiting until they are a fifth of all keeps the cost per task constant.
+        let places = self.places.len();
+        if places >= LONG_LINE_PLACES && self.tasks.len() < places + places / 4 {
+            return;
+        }
         for task in self.tasks.iter().filter(|task| task.value().is_empty()) {
             task.remove();
         }
