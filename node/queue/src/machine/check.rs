@@ -343,7 +343,7 @@ fn check_classes(machine: &Machine) -> Result<(), String> {
 
 fn check_holders(machine: &Machine) -> Result<(), String> {
     let mut leases: BTreeMap<u64, u32> = BTreeMap::new();
-    for job in machine.jobs.from(0).filter(|j| j.state.is_leased()) {
+    for job in machine.jobs.leased() {
         *leases.entry(job.session).or_default() += 1;
     }
     let kept: BTreeMap<u64, u32> = machine.holders.iter().map(|(&s, h)| (s, h.leases)).collect();

@@ -91,11 +91,12 @@ impl LeaseTable {
 
     /// Extends all leases after the process was stalled for `gap_ms`, because it could not receive heartbeats.
     pub fn stalled(&mut self, machine: &mut Machine, gap_ms: u64) {
-        machine.for_each_volatile(|mut job| {
-            if job.state.is_leased() {
+        let leased: Vec<u64> = machine.jobs().leased().map(|job| job.seq).collect();
+        for seq in leased {
+            if let Some(mut job) = machine.job_volatile(seq) {
                 job.set_beat_ms(job.beat_ms + gap_ms);
             }
-        });
+        }
     }
 
     /// Jobs whose leases have expired at `now_ms`, with their attempts. The caller proposes their expiry. Call this

@@ -52,7 +52,7 @@ impl Settlements {
             return unheld;
         }
         let Settlements { sessions, .. } = std::mem::take(self);
-        for job in machine.jobs().from(0).filter(|j| j.state.is_leased() && !j.reserved) {
+        for job in machine.jobs().leased().filter(|job| !job.reserved) {
             let Some(said) = sessions.get(&job.session).filter(|said| !is_after(job.request, said.request)) else {
                 continue;
             };

@@ -99,6 +99,8 @@ impl std::ops::IndexMut<usize> for Slab {
 struct Page {
     slots: [u32; PAGE],
     used: u32,
+    /// `false` while no job was added with a lease, or edited. A search for leases skips such a page.
+    may_have_leases: bool,
 }
 
 fn place(seq: u64) -> (u64, usize) {
@@ -123,7 +125,13 @@ impl Slots {
 
     /// Marks the job for writing if it meets the condition.
     pub(crate) fn edit_if(&mut self, seq: u64, condition: impl FnOnce(&Job) -> bool) -> Option<&mut Job> {
-        let job = self.slot(seq).map(|slot| &mut self.jobs[slot]).filter(|job| condition(job))?;
+        let (number, at) = place(seq);
+        let page = self.pages.get_mut(&number).filter(|page| page.slots[at] != NONE)?;
+        let job = &mut self.jobs[page.slots[at] as usize];
+        if !condition(job) {
+            return None;
+        }
+        page.may_have_leases = true;
         self.marks.add(seq);
         Some(job)
     }
@@ -148,6 +156,7 @@ impl Slots {
 
     fn put(&mut self, job: Job) {
         let (page, at) = place(job.seq);
+        let is_leased = job.state.is_leased();
         let slot = match self.free.pop() {
             Some(slot) => {
                 self.jobs[slot as usize] = job;
@@ -158,11 +167,14 @@ impl Slots {
                 (self.jobs.len() - 1) as u32
             }
         };
-        let empty = || self.spare.take().unwrap_or_else(|| Box::new(Page { slots: [NONE; PAGE], used: 0 }));
+        let empty = || {
+            self.spare.take().unwrap_or_else(|| Box::new(Page { slots: [NONE; PAGE], used: 0, may_have_leases: false }))
+        };
         let page = self.pages.entry(page).or_insert_with(empty);
         assert_eq!(page.slots[at], NONE, "a sequence number is used once");
         page.slots[at] = slot;
         page.used += 1;
+        page.may_have_leases |= is_leased;
     }
 
     pub(crate) fn remove(&mut self, seq: u64) -> Option<Job> {
@@ -174,6 +186,7 @@ impl Slots {
         }
         page.used -= 1;
         if page.used == 0 {
+            page.may_have_leases = false;
             self.spare = self.pages.remove(&number);
         }
         self.free.push(slot);
@@ -246,6 +259,16 @@ impl Slots {
             .flat_map(|(_, page)| page.slots.iter().filter(|&&slot| slot != NONE))
             .map(|&slot| &self.jobs[slot as usize])
             .filter(move |job| job.seq >= seq)
+    }
+
+    /// The leased jobs, in order.
+    pub fn leased(&self) -> impl Iterator<Item = &Job> {
+        self.pages
+            .values()
+            .filter(|page| page.may_have_leases)
+            .flat_map(|page| page.slots.iter().filter(|&&slot| slot != NONE))
+            .map(|&slot| &self.jobs[slot as usize])
+            .filter(|job| job.state.is_leased())
     }
 
     /// Calls `f` for every job in no particular order.
