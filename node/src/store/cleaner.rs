@@ -14,13 +14,16 @@ const LOW_DISK_PARTS: u64 = 2;
 const NEARLY_EMPTY_PARTS: u64 = 64;
 /// How long a segment may stay sparse, and then empty. Under load, jobs end and states are flushed without any help.
 pub const PATIENCE: Duration = Duration::from_secs(30);
+/// The backlog is draining if it shrinks by more than one part in this many within [`PATIENCE`]. Sparse segments then
+/// get more time, because their last jobs are likely to end too.
+const DRAINING_PARTS: u64 = 32;
 /// Bytes of bodies after which a pass takes on no further segment, so that it does not flood the memtables.
 const PASS_BYTES: u64 = 64 << 20;
 
 pub struct Cleaner {
     segment_bytes: u64,
-    /// Since when each segment has been sparse (`false`) or empty (`true`).
-    since: BTreeMap<(u64, bool), Instant>,
+    /// Since when each segment has been sparse (`false`) or empty (`true`), and the backlog's bytes at that time.
+    since: BTreeMap<(u64, bool), (Instant, u64)>,
 }
 
 impl Cleaner {
@@ -62,13 +65,17 @@ impl Cleaner {
     ) -> BTreeMap<u64, u64> {
         let sparse_below = self.segment_bytes / if disk_is_low { LOW_DISK_PARTS } else { SPARSE_PARTS };
         let (before, mut moved) = (std::mem::take(&mut self.since), 0_u64);
+        let backlog: u64 = live.values().sum();
         live.retain(|&number, &mut bytes| {
             if bytes >= sparse_below || stuck.contains(&number) {
                 return false;
             }
             let key = (number, bytes == 0);
-            let since = before.get(&key).copied().unwrap_or(now);
-            self.since.insert(key, since);
+            let (mut since, mut earlier) = before.get(&key).copied().unwrap_or((now, backlog));
+            if bytes > 0 && backlog < earlier - earlier / DRAINING_PARTS {
+                (since, earlier) = (now, backlog);
+            }
+            self.since.insert(key, (since, earlier));
             let is_cheap = (1..self.segment_bytes / NEARLY_EMPTY_PARTS).contains(&bytes);
             let is_due = (disk_is_low || is_cheap || now >= since + PATIENCE) && (bytes == 0 || moved < PASS_BYTES);
             if is_due {
@@ -76,6 +83,8 @@ impl Cleaner {
             }
             is_due
         });
+        // What the cleaner itself moves is no sign of draining.
+        self.since.values_mut().for_each(|(_, earlier)| *earlier = earlier.saturating_sub(moved));
         live
     }
 }
@@ -95,6 +104,16 @@ fn clean(store: &StateStore, pinned: &[(u64, u64)], due: &BTreeMap<u64, u64>) ->
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn sparse_segments_wait_while_the_backlog_drains() {
+        let (mut cleaner, start) = (Cleaner::new(1_000), Instant::now());
+        for (pass, (dense, is_due)) in (0_u32..).zip([(900_u64, false), (700, false), (500, false), (495, true)]) {
+            let live = BTreeMap::from([(1, 100), (2, dense)]);
+            let due = cleaner.due(live, &BTreeSet::new(), false, start + PATIENCE * pass);
+            assert_eq!(due.contains_key(&1), is_due, "pass {pass}");
+        }
+    }
 
     #[test]
     fn segments_of_a_damaged_state_do_not_use_up_a_pass() {
