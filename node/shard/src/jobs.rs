@@ -165,7 +165,11 @@ impl crate::Machine for Jobs {
     }
 
     fn take_changes(&mut self) -> Changes {
-        self.unwritten.detach(&self.jobs)
+        let changes = self.unwritten.detach(&self.jobs);
+        if self.leading.is_some() {
+            self.unwritten.hold_bodies(&changes);
+        }
+        changes
     }
 
     fn has_many_changes(&self) -> bool {
@@ -201,6 +205,10 @@ impl crate::Machine for Jobs {
     }
 
     fn tick<T>(core: &mut Core<Self, T>, now_ms: u64, wall_ms: u64) {
+        // An idle shard has no next write that would free them.
+        if !core.has_unwritten() {
+            core.machine.unwritten.release_bodies();
+        }
         periodic::tick(core, now_ms, wall_ms);
     }
 }

@@ -49,6 +49,8 @@ pub struct Unwritten {
     bodies: Bodies,
     /// The bodies of the last write, until the store has them.
     bodies_on_their_way: Weak<Bodies>,
+    /// Keeps these bodies for longer: see [`Unwritten::hold_bodies`].
+    held_bodies: Option<Arc<Bodies>>,
     rows: Rows,
     /// Jobs and tasks from this number on were created after the last write, so the store does not know them.
     stored_below: u64,
@@ -82,6 +84,7 @@ impl Unwritten {
             classes: Vec::new(),
             bodies: Bodies::default(),
             bodies_on_their_way: Weak::new(),
+            held_bodies: None,
             rows: Rows::default(),
             stored_below: machine.next_seq(),
             stored: machine.jobs.len() + machine.tasks.len(),
@@ -122,6 +125,18 @@ impl Unwritten {
     /// A body that may not be in the store yet.
     pub fn body(&self, seq: u64) -> Option<Bytes> {
         self.bodies.get(seq).or_else(|| self.bodies_on_their_way.upgrade()?.get(seq))
+    }
+
+    /// Keeps the bodies of the changes that were just detached until the next write, if far more jobs have ended than
+    /// were left waiting. These few are about to be leased, and each would otherwise cost a read from the disk.
+    pub fn hold_bodies(&mut self, changes: &Changes) {
+        let are_few = changes.bodies.iter().nth(changes.ended_jobs().len() / 2).is_none();
+        self.held_bodies = are_few.then(|| changes.bodies.clone());
+    }
+
+    /// Frees the bodies that [`Unwritten::hold_bodies`] has kept.
+    pub fn release_bodies(&mut self) {
+        drop(self.held_bodies.take());
     }
 
     /// About how many records [`Unwritten::detach`] would encode.
@@ -272,4 +287,26 @@ fn unique(mut numbers: Vec<u64>) -> impl Iterator<Item = u64> {
     numbers.sort_unstable();
     numbers.dedup();
     numbers.into_iter()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn written_bodies_are_held_only_while_most_jobs_end() {
+        let machine = Machine::new(moso_proto::ShardId(1));
+        for (ended, is_held) in [(0, false), (1, false), (2, true)] {
+            let (mut unwritten, mut effects) = (Unwritten::new(&machine), Effects::default());
+            effects.bodies.push((9, Bytes::from_static(b"body")));
+            effects.ended_jobs.extend((0..ended).map(|seq| (seq, 0, Bytes::new())));
+            unwritten.take(&mut effects);
+            let changes = unwritten.detach(&machine);
+            unwritten.hold_bodies(&changes);
+            drop(changes);
+            assert_eq!(unwritten.body(9).is_some(), is_held);
+            unwritten.release_bodies();
+            assert_eq!(unwritten.body(9), None);
+        }
+    }
 }
