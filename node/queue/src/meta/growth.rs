@@ -23,9 +23,9 @@ pub const ADDED_MAX: usize = 16;
 const SMALL_NODES: usize = 3;
 /// With fewer replicas, a shard that loses one before its first entry could never be mended, and would block all later ones.
 const REPLICAS_MIN: usize = 3;
-/// Minimum number of open shards that a node leads, so that one fills its next entry while the other waits for a sync.
+/// Minimum number of shards that a growing cluster has for each node.
 const NODE_SHARDS_MIN: usize = 2;
-/// Minimum number of open shards in all.
+/// Minimum number of open shards in a cluster that has no spare shards, or fewer than [`SMALL_NODES`] nodes.
 const OPEN_MIN: usize = 6;
 /// A shard with this many more live jobs than another gives way to it, because large shards are slow to fail over.
 const BACKLOG_STEP: u64 = 1_000_000;
@@ -87,7 +87,11 @@ pub fn open(view: &MetaView, led: &[Led], day: u16) -> Vec<u16> {
     for led in led.iter().filter(|led| led.live < jobs_max || are_all_full) {
         by_node.entry(led.node).or_default().push(*led);
     }
-    let least = OPEN_MIN.div_ceil(by_node.len().max(1)).max(NODE_SHARDS_MIN);
+    // A second shard on a reactor doubles the entries and messages. But a cluster with few shards must fill them evenly.
+    let nodes = by_node.len().max(1);
+    let even = OPEN_MIN.div_ceil(nodes).max(NODE_SHARDS_MIN);
+    let has_spare_shards = led.len() > even * nodes;
+    let least = if has_spare_shards && nodes >= SMALL_NODES { 1 } else { even };
     let mut open = Vec::new();
     for mut shards in by_node.into_values() {
         let count = shards[0].reactor.1.max(least);
@@ -119,9 +123,11 @@ mod tests {
     }
 
     #[test]
-    fn a_small_cluster_opens_six_shards_and_a_large_one_some_on_each_node() {
+    fn a_cluster_with_spare_shards_opens_one_on_each_reactor() {
         let view = MetaView::default();
-        for (shards, nodes, count) in [(6, 1, 6), (6, 2, 6), (6, 3, 6), (64, 1, 6), (64, 3, 6), (64, 27, 54)] {
+        for (shards, nodes, count) in
+            [(6, 1, 6), (6, 2, 6), (6, 3, 6), (64, 1, 6), (10, 5, 10), (64, 3, 3), (64, 27, 27)]
+        {
             let open = open(&view, &led(shards, nodes, 1), 9);
             let leaders: BTreeSet<u32> = open.iter().map(|shard| u32::from(*shard) % nodes).collect();
             assert_eq!((open.len(), leaders.len()), (count, nodes as usize), "{shards} shards, {nodes} nodes");
@@ -148,7 +154,7 @@ mod tests {
             assert_eq!(days.collect::<BTreeSet<_>>().len(), usize::from(shards), "{nodes} nodes, {reactors} reactors");
         }
         let mut led = led(64, 3, 1);
-        let days = |led: &[Led]| (0..11).flat_map(|day| open(&view, led, day)).collect::<BTreeSet<_>>();
+        let days = |led: &[Led]| (0..22).flat_map(|day| open(&view, led, day)).collect::<BTreeSet<_>>();
         assert_eq!(days(&led).len(), 64);
         led[4].live = BACKLOG_STEP;
         assert!(!days(&led).contains(&5));
