@@ -80,6 +80,8 @@ pub(super) struct Line {
     places: SkipMap<Place, Option<Arc<TaskJobs>>>,
     tasks: SkipMap<u64, Arc<TaskJobs>>,
     tickets: AtomicU64,
+    /// The number of tasks that the last search for empty ones has left.
+    tasks_kept: AtomicU64,
 }
 
 impl Line {
@@ -164,11 +166,31 @@ impl Line {
     pub fn tidy(&self) {
         // Empty tasks have no place. Waiting until they are a fifth of all keeps the cost per task constant.
         let places = self.places.len();
-        if places >= LONG_LINE_PLACES && self.tasks.len() < places + places / 4 {
+        // Single jobs have places too, and a backlog of them must not keep empty tasks in memory.
+        let in_use = places.min(self.tasks_kept.load(Ordering::Relaxed) as usize);
+        if places >= LONG_LINE_PLACES && self.tasks.len() < in_use + in_use / 4 {
             return;
         }
         for task in self.tasks.iter().filter(|task| task.value().is_empty()) {
             task.remove();
         }
+        self.tasks_kept.store(self.tasks.len() as u64, Ordering::Relaxed);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_backlog_of_single_jobs_does_not_keep_empty_tasks() {
+        let line = Line::default();
+        line.add(Position::default(), (0..1_000_u32).map(u64::from));
+        for task in 1_000..1_100 {
+            line.add(Position { task: Some(task), ..Position::default() }, std::iter::once(task + 100));
+            assert_eq!(line.withdraw(task), 1);
+            line.tidy();
+        }
+        assert_eq!(line.tasks.iter().count(), 0);
     }
 }
