@@ -3,11 +3,12 @@
 
 use crate::model::hints::{NodeHints, Vitals};
 use arc_swap::{ArcSwap, Guard};
+use crossbeam::atomic::AtomicCell;
 use crossbeam::queue::ArrayQueue;
 use crossbeam_skiplist::SkipSet;
 use moso_queue::dispatch::hints::QueueHint;
 use moso_queue::dispatch::spread::Uptake;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,6 +19,8 @@ const CHANGES_MAX: usize = 8_192;
 /// Maximum changes kept for each node until its next full report. Further ones are dropped, and learned from that
 /// report.
 const KEPT_MAX: usize = 65_536;
+/// Maximum queues whose leases are counted at once. Queues that share a slot seem less busy, so their work is announced.
+const UPTAKES_MAX: usize = 1_024;
 
 /// What this node must report to the others at once.
 pub struct Updates {
@@ -26,8 +29,8 @@ pub struct Updates {
     told: Notify,
     /// Queues whose work was not reported to the other nodes, because a request here was woken for it.
     kept: SkipSet<u32>,
-    /// By queue.
-    uptakes: Mutex<BTreeMap<u32, Uptake>>,
+    /// Each slot has the queue that used it last. A count that is lost in a race costs at most some announcements.
+    uptakes: Box<[AtomicCell<(u32, Uptake)>]>,
     /// The latest hints of this node. In a large cluster, some nodes may not have received them yet.
     pub known: NodeReport,
 }
@@ -39,7 +42,7 @@ impl Default for Updates {
             all: AtomicBool::new(false),
             told: Notify::new(),
             kept: SkipSet::new(),
-            uptakes: Mutex::default(),
+            uptakes: (0..UPTAKES_MAX).map(|_| AtomicCell::default()).collect(),
             known: NodeReport::default(),
         }
     }
@@ -63,11 +66,14 @@ impl Updates {
 
     /// Notes that a worker of this node got jobs from a shard led here.
     pub fn leased_here(&self, queue: u32, now_ms: u64) {
-        self.uptakes.lock().entry(queue).or_default().count(now_ms);
+        let mut uptake = self.uptake(queue);
+        uptake.count(now_ms);
+        self.uptakes[queue as usize % UPTAKES_MAX].store((queue, uptake));
     }
 
     pub fn uptake(&self, queue: u32) -> Uptake {
-        self.uptakes.lock().get(&queue).copied().unwrap_or_default()
+        let (owner, uptake) = self.uptakes[queue as usize % UPTAKES_MAX].load();
+        if owner == queue { uptake } else { Uptake::default() }
     }
 
     /// Notes that a queue's work was not reported to the other nodes.
@@ -253,6 +259,17 @@ mod tests {
             assert_eq!((vitals.sessions, vitals.health.unreached_shards), (5, unreached));
             assert_eq!(vitals.damaged_replicas, [2]);
         }
+    }
+
+    #[test]
+    fn a_queue_does_not_inherit_the_leases_of_another_in_its_slot() {
+        let (updates, other) = (Updates::default(), 7 + UPTAKES_MAX as u32);
+        let work = moso_queue::dispatch::spread::NewWork { ready: 1, is_known: false, is_awaited: false };
+        let absorbs = |queue: u32| updates.uptake(queue).absorbs(200, || work);
+        (0..100).for_each(|_| updates.leased_here(7, 0));
+        assert_eq!([absorbs(7), absorbs(other)], [true, false]);
+        updates.leased_here(other, 0);
+        assert_eq!([absorbs(7), absorbs(other)], [false, false]);
     }
 
     #[test]
