@@ -24,11 +24,13 @@ pub struct Cleaner {
     segment_bytes: u64,
     /// Since when each segment has been sparse (`false`) or empty (`true`), and the backlog's bytes at that time.
     since: BTreeMap<(u64, bool), (Instant, u64)>,
+    /// The file sizes of the retained segments in bytes. They do not change, and a large backlog has thousands.
+    sizes: BTreeMap<u64, u64>,
 }
 
 impl Cleaner {
     pub fn new(segment_bytes: u64) -> Cleaner {
-        Cleaner { segment_bytes, since: BTreeMap::new() }
+        Cleaner { segment_bytes, since: BTreeMap::new(), sizes: BTreeMap::new() }
     }
 
     /// Moves bodies out of sparse segments, and flushes the states that still pin empty ones.
@@ -41,7 +43,7 @@ impl Cleaner {
             live.entry(number).and_modify(|sum| *sum += bytes);
         }
         metrics::gauge!("moso_log_body_bytes").set(total as f64);
-        metrics::gauge!("moso_log_retained_bytes").set((live.len() as u64 * self.segment_bytes) as f64);
+        metrics::gauge!("moso_log_retained_bytes").set(self.retained_bytes(log) as f64);
         let damaged = stores.iter().zip(&pinned).filter(|(store, _)| store.is_damaged());
         let stuck: BTreeSet<u64> = damaged.flat_map(|(_, pinned)| pinned).map(|(number, _)| *number).collect();
         let due = self.due(live, &stuck, disk_is_low, now);
@@ -52,6 +54,18 @@ impl Cleaner {
                 tracing::warn!(%error, state = %store.dir().display(), "cannot free log segments; will retry");
             }
         }
+    }
+
+    /// The total size of the retained files. A file is shorter than `segment_bytes` if the next batch did not fit.
+    pub(super) fn retained_bytes(&mut self, log: &SegmentLog) -> u64 {
+        let (segments, known) = (log.segments(), std::mem::take(&mut self.sizes));
+        for number in segments.retained() {
+            let measure = || Some(segments.pin(number)?.path.metadata().ok()?.len());
+            if let Some(bytes) = known.get(&number).copied().or_else(measure) {
+                self.sizes.insert(number, bytes);
+            }
+        }
+        self.sizes.values().sum()
     }
 
     /// Selects the segments to free now, given the bytes of bodies in each. Those that are `stuck` are pinned by a

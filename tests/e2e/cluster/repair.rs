@@ -232,7 +232,8 @@ async fn survives_in_a_retained_segment(harm: fn(&Path)) {
     until("three segments are retained", async || {
         // A truncation takes effect with the next write.
         cluster.submit_one(task("OTHER")).await;
-        cluster.metric(2, "moso_log_retained_bytes").await >= 3.0 * 1_048_576.0
+        // Each file has between 800 kB and 1 MiB.
+        cluster.metric(2, "moso_log_retained_bytes").await >= 2_300_000.0
     })
     .await;
     // These begin a new segment, which records that the log no longer needs the retained ones.

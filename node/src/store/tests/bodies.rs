@@ -189,6 +189,19 @@ fn a_segment_is_reused_only_after_the_deletion_of_its_bodies_is_flushed() {
 }
 
 #[test]
+fn retained_bytes_are_those_of_the_files() {
+    let (mut node, mut cleaner) = (Node::with_backlog(), Cleaner::new(16 << 20));
+    let files = fs::read_dir(node.data.path().join("log")).unwrap();
+    let all: u64 = files.map(|file| file.unwrap().metadata().unwrap().len()).sum();
+    let retained = cleaner.retained_bytes(&node.log);
+    assert!((80_000..all).contains(&retained), "{retained} of {all}");
+    assert_eq!(cleaner.retained_bytes(&node.log), retained);
+    node.delete(|_| true);
+    node.store.flush().unwrap();
+    assert_eq!(cleaner.retained_bytes(&node.log), 0);
+}
+
+#[test]
 fn only_segments_that_stay_sparse_are_cleaned() {
     let (mut node, mut cleaner, start) = (Node::with_backlog(), Cleaner::new(SEGMENT_BYTES as u64), Instant::now());
     node.delete(|seq| seq < 85);
