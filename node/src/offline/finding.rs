@@ -49,8 +49,8 @@ impl fmt::Display for Remedy {
             }
             Remedy::ReplaceReplica(shard) => write!(
                 f,
-                "replace the replica of shard {shard}: if you start the node now, it sets this replica aside and \
-                 serves its other shards"
+                "replace the replica of shard {shard}: the node can start, but it rebuilds this replica only \
+                 once it knows of the damage"
             ),
             Remedy::Compare(shard) => write!(
                 f,
@@ -113,6 +113,11 @@ impl<'a> Report<'a> {
         let finding = Finding { location, what: what.to_string(), remedy };
         self.print(format_args!("{finding}"));
         self.findings.push(finding);
+    }
+
+    /// The number of findings so far that have this remedy.
+    pub fn count(&self, remedy: Remedy) -> usize {
+        self.findings.iter().filter(|finding| finding.remedy == remedy).count()
     }
 
     pub fn print(&mut self, line: fmt::Arguments<'_>) {

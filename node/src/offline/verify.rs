@@ -121,8 +121,18 @@ fn verify_folder(
         without_state.remove(&replica.shard);
         let goals: Vec<Applied> =
             positions.get(&replica.shard).into_iter().flatten().map(|&(index, term)| Applied { index, term }).collect();
+        let remedy = Remedy::ReplaceReplica(replica.shard);
+        let earlier = report.count(remedy);
         for Verified { at, digest } in replica::verify(replica, shared, log.as_ref(), &goals, report) {
             digests.entry((replica.shard, at.index, at.term)).or_default().push((folder.path.clone(), digest));
+        }
+        if replica.shard != 0 && report.count(remedy) > earlier {
+            report.note(format_args!(
+                "shard {}: a starting node may not notice this damage; if the shard's other replicas are intact, \
+                 create the empty file {} before you start the node, so that it rebuilds this one",
+                replica.shard,
+                crate::store::state::damage_mark(&replica.path).display()
+            ));
         }
     }
     for path in &folder.aside {

@@ -34,7 +34,7 @@ pub use archive::HistoryRow;
 pub use batch::StateBatch;
 pub use bodies::BodyFiles;
 pub use checkpoint::Checkpoint;
-pub use damage::is_marked_damaged;
+pub use damage::{damage_mark, is_marked_damaged};
 
 const HOT: &str = "hot";
 const BODY: &str = "body";

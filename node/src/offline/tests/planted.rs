@@ -105,6 +105,18 @@ fn a_log_that_lost_its_tail_is_told_from_an_incomplete_write() {
 }
 
 #[test]
+fn the_report_names_the_file_that_tells_a_node_of_the_damage() {
+    let (_dir, path) = node();
+    assert!(!verified(std::slice::from_ref(&path)).1.contains("create the empty file"));
+    plant(&path, 1, |batch| batch.delete_body(3));
+    let (_, text) = verified(std::slice::from_ref(&path));
+    let (_, advice) = text.split_once("create the empty file ").unwrap();
+    assert!(!store(&path, 1).is_damaged());
+    fs::write(advice.split_once(" before you start").unwrap().0, "").unwrap();
+    assert!(store(&path, 1).is_damaged());
+}
+
+#[test]
 fn bodies_are_held_against_jobs() {
     let (_dir, path) = node();
     plant(&path, 1, |batch| {

@@ -17,12 +17,17 @@ pub(super) struct Damage {
 
 impl Damage {
     pub fn kept_in(dir: &Path) -> Damage {
-        Damage { is_found: is_marked_damaged(dir).into(), mark: Some(dir.join(MARK)) }
+        Damage { is_found: is_marked_damaged(dir).into(), mark: Some(damage_mark(dir)) }
     }
 }
 
+/// The file that marks the state in `dir` as damaged. Operators may create it too.
+pub fn damage_mark(dir: &Path) -> PathBuf {
+    dir.join(MARK)
+}
+
 pub fn is_marked_damaged(dir: &Path) -> bool {
-    dir.join(MARK).exists()
+    damage_mark(dir).exists()
 }
 
 impl StateStore {
