@@ -83,6 +83,7 @@ async fn amend_and_retry(client: &Client, tasks: &[u64], amendment: &Amendment, 
         let reply = reply?;
         all.matched += reply.matched;
         all.changed += reply.changed;
+        all.interrupted |= reply.interrupted;
         all.refused.extend(reply.refused);
         all.jobs.extend(reply.jobs);
     }

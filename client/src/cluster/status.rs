@@ -6,8 +6,10 @@ use crate::net::retry::Failure;
 use crate::net::stubs::admin;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use moso_proto::Code;
 use moso_proto::health::Status;
 use moso_proto::v1::ClusterRequest;
+use rand::seq::SliceRandom as _;
 use std::time::{Duration, Instant};
 
 /// Maximum number of nodes that are asked for a second opinion, and how long they have.
@@ -66,6 +68,29 @@ impl Client {
         }
     }
 
+    /// Replaces [`Error::Unreachable`] if some node does answer and reports an outage. A healthy node that waits for a
+    /// shard's leader looks just as silent to a call as a failed one.
+    pub(crate) async fn diagnose(&self, error: Error) -> Error {
+        let Error::Unreachable { reason, .. } = &error else { return error };
+        let has_connected = self.pool().shards() > 0;
+        if !has_connected {
+            return error;
+        }
+        let (patience, mut addresses) = (PATIENCE.min(self.options().retry_budget), self.pool().addresses());
+        addresses.shuffle(&mut rand::rng());
+        let mut answers = FuturesUnordered::new();
+        for address in addresses.iter().take(OTHERS_MAX) {
+            answers.push(self.status_at(address, patience));
+        }
+        while let Some(answer) = answers.next().await {
+            if let Some(outage) = answer.ok().as_ref().and_then(outage) {
+                let message = format!("the request failed ({reason}), and {outage}: see `moso status`");
+                return Error::Unavailable { code: Code::Unavailable, message, retry_after: None };
+            }
+        }
+        error
+    }
+
     async fn second_opinion(&self, asked: &str) -> Option<Status> {
         let ask =
             async |address: String| self.status_at(&address, PATIENCE).await.ok().filter(|status| !is_cut_off(status));
@@ -86,6 +111,19 @@ fn parse(node: &str, json: &str) -> Result<Status> {
         message: format!("cannot parse the cluster status that the node returned: {error}"),
     };
     Status::from_json(json).map_err(defect)
+}
+
+/// Describes the nodes that are down and the shards that have no leader, if there are any.
+fn outage(status: &Status) -> Option<String> {
+    let (nodes, shards) = (&status.cluster.nodes, &status.cluster.shards);
+    let down: Vec<u32> = nodes.iter().filter(|node| !node.up).map(|node| node.id).collect();
+    let leaderless = shards.iter().filter(|shard| shard.leader == 0 || down.contains(&shard.leader));
+    let leaderless: Vec<String> = leaderless.map(|shard| shard.shard.to_string()).collect();
+    let down: Vec<String> = down.iter().map(u32::to_string).collect();
+    let parts = [("unreachable nodes", down), ("shards without a leader", leaderless)];
+    let parts = parts.iter().filter(|(_, ids)| !ids.is_empty());
+    let parts: Vec<String> = parts.map(|(what, ids)| format!("{what} ({})", ids.join(", "))).collect();
+    (!parts.is_empty()).then(|| format!("node {} reports {}", status.cluster.node, parts.join(" and ")))
 }
 
 /// Whether the node reaches at most half of the nodes, or hears no leader. One that has lost its disk knows no nodes.

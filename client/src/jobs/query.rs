@@ -83,7 +83,11 @@ impl Client {
         if request.actor.is_empty() {
             request.actor.clone_from(&self.options().author);
         }
-        self.call(None, request, |node, call| async move { jobs(&node).act(call).await }).await
+        let changes = !request.dry_run;
+        let (mut reply, repeated) =
+            self.call_tracked(None, request, |node, call| async move { jobs(&node).act(call).await }).await?;
+        reply.interrupted |= changes && repeated;
+        Ok(reply)
     }
 
     /// Runs jobs again that ended without success, those that were closed because of them, and stale ones. With
@@ -104,7 +108,10 @@ impl Client {
             call.get_mut().asked_ago_ms = first.elapsed().as_millis() as u64;
             async move { jobs(&node).again(call).await }
         };
-        self.call(None, request, attempt).await
+        let changes = !request.dry_run;
+        let (mut reply, repeated) = self.call_tracked(None, request, attempt).await?;
+        reply.interrupted |= changes && repeated;
+        Ok(reply)
     }
 
     /// Counts the jobs that have not ended, by queue, owner or share. It is cheap however many there are.

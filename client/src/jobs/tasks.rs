@@ -75,7 +75,9 @@ impl Client {
             call.get_mut().asked_ago_ms = earlier_ms.saturating_add(first.elapsed().as_millis() as u64);
             async move { tasks(&node).amend(call).await.map_err(upgraded) }
         };
-        self.call(shard, request, attempt).await
+        let (mut reply, repeated) = self.call_tracked(shard, request, attempt).await?;
+        reply.interrupted |= repeated;
+        Ok(reply)
     }
 
     /// Refuses a request with fields that nodes below the `needed` level would silently drop.

@@ -6,6 +6,7 @@ use crate::net::pool::Node;
 use moso_proto::{Code, META_CODE, META_LEADER, META_RETRY_AFTER};
 use rand::Rng;
 use std::future::Future;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use tonic::{Request, Response, Status};
 
@@ -193,7 +194,7 @@ impl<'a> Tries<'a> {
             }
         };
         if self.started.elapsed() + wait >= self.client.options().retry_budget {
-            return Err(error);
+            return Err(Box::pin(self.client.diagnose(error)).await);
         }
         tokio::time::sleep(wait).await;
         Ok(())
@@ -210,6 +211,27 @@ impl Client {
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
     {
         self.call_within(self.options().call_deadline, shard, request, attempt).await
+    }
+
+    /// Like [`call`](Self::call). Also returns whether there was an earlier attempt, which may have taken effect.
+    pub(crate) async fn call_tracked<Q, T, F, Fut>(
+        &self,
+        shard: Option<u16>,
+        request: Q,
+        attempt: F,
+    ) -> Result<(T, bool)>
+    where
+        Q: Clone,
+        F: Fn(Node, Request<Q>) -> Fut,
+        Fut: Future<Output = std::result::Result<Response<T>, Status>>,
+    {
+        let attempts = AtomicU32::new(0);
+        let counted = |node, call| {
+            attempts.fetch_add(1, Relaxed);
+            attempt(node, call)
+        };
+        let reply = self.call(shard, request, counted).await?;
+        Ok((reply, attempts.load(Relaxed) > 1))
     }
 
     /// Like [`call`](Self::call), with this much time for each attempt.

@@ -3,7 +3,7 @@
 use crate::node::{Node, QUIET, QUIET_STATE, describe, options, status, within};
 use futures::StreamExt;
 use moso_client::proto::object::Queue;
-use moso_client::v1::{TaskSpec, TaskView};
+use moso_client::v1::{ActRequest, TaskSpec, TaskView};
 use moso_client::{Client, ClientOptions, Code, Error, Submission};
 use std::time::Duration;
 use tokio::net::TcpListener;
@@ -69,6 +69,30 @@ async fn a_stream_that_breaks_is_opened_again_and_the_submission_repeated() {
     let reply = within(client.submit(submission())).await.unwrap();
     assert!(reply.repeated, "the first attempt may have taken effect");
     assert_eq!((node.submissions().len(), node.submission_streams()), (3, 2));
+}
+
+#[tokio::test]
+async fn a_repeated_action_says_that_its_counts_may_be_too_low() {
+    let node = Node::start().await;
+    let client = Client::connect([node.address.clone()]).await.unwrap();
+    assert!(!within(client.act(ActRequest::default())).await.unwrap().interrupted);
+    for dry_run in [false, true] {
+        node.refuse(status(Code::NotLeader, None, None));
+        let reply = within(client.act(ActRequest { dry_run, ..ActRequest::default() })).await.unwrap();
+        assert_eq!(reply.interrupted, !dry_run);
+    }
+}
+
+#[tokio::test]
+async fn a_call_that_times_out_in_a_partial_outage_names_the_shard() {
+    let node = Node::start().await;
+    let options = ClientOptions { retry_budget: Duration::from_secs(2), ..options() };
+    let client = Client::connect_with([node.address.clone()], options).await.unwrap();
+    node.lose_leader();
+    (0..100).for_each(|_| node.refuse(tonic::Status::cancelled("timeout expired")));
+    let error = within(client.act(ActRequest::default())).await.unwrap_err();
+    assert_eq!(error.code(), Some(Code::Unavailable), "{error}");
+    assert!(error.to_string().contains("shards without a leader (1)"), "{error}");
 }
 
 #[tokio::test]

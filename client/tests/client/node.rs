@@ -29,7 +29,7 @@ pub const QUIET: Duration = Duration::from_secs(2);
 struct Script {
     cluster: Cluster,
     submissions: Vec<SubmitRequest>,
-    /// Answers to submissions. Without any, a submission succeeds.
+    /// Answers to submissions and actions. Without any, these succeed.
     refusals: VecDeque<Status>,
     /// Views for each watch, which then ends.
     watches: VecDeque<Vec<Result<TaskView, Status>>>,
@@ -100,6 +100,10 @@ impl Node {
     /// The next session stream that a client opens.
     pub async fn accept(&mut self) -> Peer {
         within(self.sessions.recv()).await.unwrap()
+    }
+
+    pub fn lose_leader(&self) {
+        self.script.lock().unwrap().cluster.shards[0].leader = 0;
     }
 
     pub fn refuse(&self, status: Status) {
@@ -351,7 +355,7 @@ impl Jobs for Service {
     }
 
     async fn act(&self, _: Request<ActRequest>) -> Answer<ActReply> {
-        Err(Status::unimplemented("not played"))
+        self.script.lock().unwrap().refusals.pop_front().map_or_else(|| Ok(Response::new(ActReply::default())), Err)
     }
 
     async fn extend(&self, _: Request<ExtendRequest>) -> Answer<SubmitReply> {

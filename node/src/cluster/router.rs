@@ -22,7 +22,7 @@ use moso_queue::meta::growth::{self, Growth};
 use moso_queue::meta::{MetaView, Object};
 use moso_queue::records::command::{Command, JobResult, Reply};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -171,11 +171,23 @@ impl Router {
 
     /// Lets the shard's leader read and then propose. Repeats the call if another such change came in between.
     pub async fn write<C: ShardCall + Write>(&self, shard: u16, call: &C) -> Result<C::Reply, Fault> {
+        Ok(self.write_tracked(shard, call).await?.0)
+    }
+
+    /// Like [`write`](Self::write). Also returns whether an earlier attempt may have taken effect.
+    pub async fn write_tracked<C: ShardCall + Write>(&self, shard: u16, call: &C) -> Result<(C::Reply, bool), Fault> {
+        let interrupted = &AtomicBool::new(false);
+        let attempt = || async move {
+            self.leader(shard)?;
+            let reply = self.at_leader(shard, call).await;
+            interrupted.fetch_or(reply.as_ref().is_err_and(|fault| fault.code == Code::NotLeader), Ordering::Relaxed);
+            reply
+        };
         let mut tries = 1;
         loop {
-            match self.retry(shard, QUERY_TIMEOUT, || self.at_leader(shard, call)).await {
+            match self.retry(shard, QUERY_TIMEOUT, attempt).await {
                 Err(fault) if fault.code == Code::VersionMismatch && tries < CONFLICTS_MAX => {}
-                reply => return reply,
+                reply => return reply.map(|reply| (reply, interrupted.load(Ordering::Relaxed))),
             }
             tokio::time::sleep(Duration::from_millis(rand::random_range(0..tries.min(40)))).await;
             tries += 1;

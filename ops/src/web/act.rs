@@ -55,16 +55,17 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
             let request = AgainRequest { selector: Some(selector), dry_run: !done, ..AgainRequest::default() };
             // Files are accessed with this process's identity, which only the holder of its key may use freely.
             let roots = (!visit.own).then_some(visit.input_roots);
-            let (AgainReply { matched, changed, refused, .. }, accepts_inputs) =
+            let (AgainReply { matched, changed, interrupted, refused, .. }, accepts_inputs) =
                 moso_actions::retry_within(client, request, roots).await.map_err(anyhow::Error::new)?;
             let note = if accepts_inputs { INPUTS_ACCEPTED } else { INPUTS_KEPT };
-            return acted(ActReply { matched, changed, refused }).map(|page| Acted { note, ..page });
+            return acted(ActReply { matched, changed, interrupted, refused }).map(|page| Acted { note, ..page });
         }
         "rerun" => {
             let request =
                 AgainRequest { selector: Some(selector), finished: true, dry_run: !done, ..AgainRequest::default() };
-            let AgainReply { matched, changed, refused, .. } = client.again(request).await?;
-            return acted(ActReply { matched, changed, refused }).map(|page| Acted { note: REMADE, ..page });
+            let AgainReply { matched, changed, interrupted, refused, .. } = client.again(request).await?;
+            return acted(ActReply { matched, changed, interrupted, refused })
+                .map(|page| Acted { note: REMADE, ..page });
         }
         "kill" => {
             let mut kill = Kill::default();

@@ -189,7 +189,7 @@ impl Retry {
         out.show(&reply, |reply| {
             format!("{} jobs match, {} {done}{jobs}\n{}", reply.matched, reply.changed, refused(&reply.refused))
         })?;
-        check(reply.changed, &reply.refused)
+        check(reply.changed, &reply.refused, reply.interrupted)
     }
 }
 
@@ -229,7 +229,7 @@ impl Target {
         out.show(reply, |reply| {
             format!("{} jobs match, {} {changed}\n{}", reply.matched, reply.changed, refused(&reply.refused))
         })?;
-        check(reply.changed, &reply.refused)
+        check(reply.changed, &reply.refused, reply.interrupted)
     }
 }
 
@@ -244,9 +244,12 @@ fn refused(refused: &[ActRefusal]) -> String {
     table.render()
 }
 
-fn check(changed: u64, refused: &[ActRefusal]) -> Result<()> {
+fn check(changed: u64, refused: &[ActRefusal], interrupted: bool) -> Result<()> {
+    if interrupted {
+        say("the action was interrupted and then completed: more jobs may have changed than are counted here");
+    }
     if changed == 0 && !refused.is_empty() {
-        bail!("no job was changed");
+        bail!(if interrupted { "no job is known to have changed" } else { "no job was changed" });
     }
     Ok(())
 }

@@ -7,6 +7,7 @@ use crate::serve::api::check;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
 use crate::shards::calls::{FindPermitted, FindStartable, FindTargets, WouldAct};
+use bytes::Bytes;
 use moso_proto::object::kind;
 use moso_proto::v1;
 use moso_proto::{Code, JobState, ShardId, level};
@@ -158,6 +159,7 @@ impl JobsApi {
             for &seq in &found.missing {
                 tally.refuse(ENDED, 1, ShardId(shard).id(seq));
             }
+            let (before, mut repeated) = (tally.changed, false);
             if act.dry_run && self.meta().level() < level::AGAIN {
                 // Older nodes do not report how many jobs changed.
                 tally.changed += count;
@@ -165,10 +167,17 @@ impl JobsApi {
                 for targets in found.targets().chunks(COMMAND_JOBS_MAX) {
                     let (action, actor) = (act.action.clone(), act.actor.clone());
                     let command = Command::Act { action, targets: targets.to_vec(), actor };
-                    let command = command.to_bytes();
+                    let command: Bytes = command.to_bytes().into();
                     let reply = match act.dry_run {
-                        true => self.router.query(shard, &WouldAct { command: command.into() }).await?,
-                        false => self.router.command_once(shard, command.into()).await?,
+                        true => self.router.query(shard, &WouldAct { command }).await?,
+                        false => match self.router.command_once(shard, command.clone()).await {
+                            // If the client had to repeat the whole request, the counts so far would be lost.
+                            Err(fault) if fault.code == Code::NotLeader && can_repeat(&act.action, &filter) => {
+                                repeated = true;
+                                self.router.command(shard, command).await?
+                            }
+                            reply => reply?,
+                        },
                     };
                     match reply {
                         Reply::Acted { changed, refused } => tally.add(shard, changed, refused),
@@ -181,12 +190,18 @@ impl JobsApi {
                     }
                 }
             }
+            tally.interrupted |= repeated && tally.changed - before < count.max(1);
             match found.next {
                 Some(next) => from = next,
                 None => return Ok(()),
             }
         }
     }
+}
+
+/// Whether applying the action twice is harmless, and the selection does not depend on states, which change meanwhile.
+fn can_repeat(action: &Action, filter: &Filter) -> bool {
+    filter.states.is_empty() && !matches!(action, Action::Release | Action::Retry(_))
 }
 
 fn kill_code(action: &Action) -> Option<u8> {

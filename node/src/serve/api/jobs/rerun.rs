@@ -38,8 +38,8 @@ pub(super) struct Done {
 
 impl Done {
     pub(super) fn reply(self) -> v1::AgainReply {
-        let v1::ActReply { matched, changed, refused } = self.tally.reply();
-        v1::AgainReply { matched, changed, refused, jobs: self.jobs }
+        let v1::ActReply { matched, changed, interrupted, refused } = self.tally.reply();
+        v1::AgainReply { matched, changed, interrupted, refused, jobs: self.jobs }
     }
 }
 
@@ -331,10 +331,14 @@ impl JobsApi {
         Done { tally, jobs: rerun, priorities: all }: &mut Done,
     ) -> Result<(), Fault> {
         loop {
-            let RerunReply { jobs, blocked, gone, now_ms, next, priorities, refused } = match amendment.clone() {
-                Some(amendment) => self.router.write(shard, &AmendTask { rerun: call.clone(), amendment }).await?,
-                None => self.router.write(shard, &call).await?,
+            let (reply, interrupted) = match amendment.clone() {
+                Some(amendment) => {
+                    self.router.write_tracked(shard, &AmendTask { rerun: call.clone(), amendment }).await?
+                }
+                None => self.router.write_tracked(shard, &call).await?,
             };
+            let RerunReply { jobs, blocked, gone, now_ms, next, priorities, refused } = reply;
+            tally.interrupted |= interrupted && !call.dry_run;
             priorities.0.into_iter().for_each(|(share, priority)| all.add(share, priority));
             let changed = jobs.len() as u64;
             let room = (PAGE_MAX as usize).saturating_sub(rerun.len());

@@ -14,6 +14,8 @@ pub const ENDED: &str = "it does not exist or has ended";
 pub struct Tally {
     pub matched: u64,
     pub changed: u64,
+    /// A change was repeated, and what its first attempt did is unknown.
+    pub interrupted: bool,
     /// Jobs that the caller may not change.
     pub forbidden: u64,
     /// Selected jobs of other users.
@@ -78,6 +80,7 @@ impl Tally {
             // A workflow without live jobs counts as one.
             matched: self.matched.max(self.changed),
             changed: self.changed,
+            interrupted: self.interrupted,
             refused: refused
                 .map(|(reason, (jobs, example))| v1::ActRefusal { reason: reason.into(), jobs, example })
                 .collect(),
