@@ -7,6 +7,7 @@ use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use moso_proto::Code;
 use moso_proto::v1::{JobList, JobView, ListAttemptsRequest, ListRequest, Selector, TaskView};
 use std::cmp::Reverse;
+use std::collections::HashMap;
 
 /// Entries of the first page. Each further page is ten times as long, so the cost follows what the caller reads.
 const PAGE_FIRST: u32 = 128;
@@ -16,7 +17,10 @@ const PAGE_MAX: u32 = 10_000;
 const NEWEST: &str = "newest";
 
 impl Client {
-    /// All jobs that match a selector. The stream ends after its first error.
+    /// All jobs that match a selector, each at most once. The stream ends after its first error.
+    ///
+    /// Unless the selector names tasks or jobs, the stream omits array jobs that ended without ever starting, and may
+    /// omit jobs that are retried while it is read.
     ///
     /// ```no_run
     /// use futures::TryStreamExt;
@@ -32,10 +36,11 @@ impl Client {
     /// ```
     pub fn stream_jobs(&self, selector: Selector) -> BoxStream<'static, Result<JobView>> {
         let client = self.clone();
-        paged(selector, move |request| {
+        let jobs = paged(selector, move |request| {
             let client = client.clone();
             async move { client.list_jobs(request).await.map(|page| (page.jobs, page.cursor)) }
-        })
+        });
+        distinct(jobs, |job: &JobView| job.job_id)
     }
 
     /// The attempts that match a selector and ended on the day of this Unix time in ms or later, except for last ones
@@ -69,10 +74,11 @@ impl Client {
     /// All tasks that match a selector. The stream ends after its first error.
     pub fn stream_tasks(&self, selector: Selector) -> BoxStream<'static, Result<TaskView>> {
         let client = self.clone();
-        paged(selector, move |request| {
+        let tasks = paged(selector, move |request| {
             let client = client.clone();
             async move { client.list_tasks(request).await.map(|page| (page.tasks, page.cursor)) }
-        })
+        });
+        distinct(tasks, |task: &TaskView| task.task_id)
     }
 
     /// The `limit` newest tasks that match a selector, newest first, and whether there may be older ones. The maximum
@@ -125,6 +131,22 @@ where
     pages.try_flatten().fuse().boxed()
 }
 
+/// Drops repeated entries. A shard lists its live entries before the ended ones, so one that ends meanwhile comes twice.
+fn distinct<T: Send + 'static>(
+    entries: BoxStream<'static, Result<T>>,
+    id: fn(&T) -> u64,
+) -> BoxStream<'static, Result<T>> {
+    // IDs are mostly consecutive, so a sparse bitmap stays small even for millions of entries.
+    let mut seen: HashMap<u64, u64> = HashMap::new();
+    let is_new = move |entry: &T| {
+        let (word, bit) = (seen.entry(id(entry) / 64).or_default(), 1_u64 << (id(entry) % 64));
+        let is_new = *word & bit == 0;
+        *word |= bit;
+        std::future::ready(is_new)
+    };
+    entries.try_filter(is_new).boxed()
+}
+
 /// Sorts the newest tasks first and drops those beyond the limit. Returns whether it dropped any.
 fn keep_newest(tasks: &mut Vec<TaskView>, limit: usize) -> bool {
     tasks.sort_by_key(|task| Reverse((task.created_ms, task.task_id)));
@@ -169,6 +191,12 @@ mod tests {
     async fn a_stream_ends_after_an_error() {
         let failing = paged::<u32, _>(Selector::default(), |_| async { Err(Error::invalid("no")) });
         assert_eq!(failing.map(|entry| entry.is_err()).collect::<Vec<_>>().await, [true]);
+    }
+
+    #[tokio::test]
+    async fn an_entry_that_comes_twice_is_listed_once() {
+        let entries = stream::iter([1_u64, 2, 65, 2, 0, 65]).map(Ok).boxed();
+        assert_eq!(distinct(entries, |id| *id).try_collect::<Vec<_>>().await.unwrap(), [1, 2, 65, 0]);
     }
 
     #[test]

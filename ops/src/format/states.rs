@@ -37,9 +37,21 @@ pub fn to_select(states: &[JobState]) -> Result<Vec<String>, String> {
 
 /// What a list by these conditions leaves out. `None`: nothing.
 pub fn left_out(selector: &Selector) -> Option<&'static str> {
-    let is_unrun = |state: &String| [JobState::Cancelled, JobState::Closed].iter().any(|unrun| unrun.name() == state);
-    (selector.tasks.is_empty() && selector.jobs.is_empty() && selector.states.iter().any(is_unrun))
-        .then_some("array jobs that ended without ever starting are listed only when you filter by task")
+    if !selector.tasks.is_empty() || !selector.jobs.is_empty() {
+        return None;
+    }
+    let states: Vec<JobState> = selector.states.iter().filter_map(|name| name.parse().ok()).collect();
+    let wants = |is: fn(JobState) -> bool| states.is_empty() || states.iter().copied().any(is);
+    let unstarted = wants(|state| matches!(state, JobState::Cancelled | JobState::Closed));
+    let retried = wants(JobState::is_final) && wants(|state| !state.is_final());
+    match (unstarted, retried) {
+        (true, true) => Some(
+            "filter by task to include jobs that ended without ever starting, or that are retried during the listing",
+        ),
+        (true, false) => Some("array jobs that ended without ever starting are listed only when you filter by task"),
+        (false, true) => Some("filter by task to include jobs that are retried during the listing"),
+        (false, false) => None,
+    }
 }
 
 /// The state of tasks with this name, in any letter case.
@@ -53,6 +65,20 @@ pub fn of_tasks(word: &str) -> Result<TaskState, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_says_which_jobs_it_may_leave_out() {
+        let note = |states: &[&str]| {
+            let states = states.iter().map(|&state| state.to_owned()).collect();
+            let note = left_out(&Selector { states, ..Selector::default() }).unwrap_or_default();
+            (note.contains("without ever starting"), note.contains("retried"))
+        };
+        assert_eq!(note(&[]), (true, true));
+        assert_eq!(note(&["cancelled"]), (true, false));
+        assert_eq!(note(&["running", "failed"]), (false, true));
+        assert_eq!(note(&["failed"]), (false, false));
+        assert_eq!(left_out(&Selector { tasks: vec![1], ..Selector::default() }), None);
+    }
 
     #[test]
     fn the_words_of_tables_are_states() {

@@ -85,3 +85,6 @@ pub const BODIES_IN_LOG: u32 = 9;
 
 /// Since this level, a node sends frequent hints only to the nodes that need them.
 pub const TARGETED_HINTS: u32 = 9;
+
+/// Since this level, the live and ended jobs of a task are listed together, in the order of their IDs.
+pub const ORDERED_LISTS: u32 = 9;

@@ -133,9 +133,11 @@ impl PandaService {
     /// Whether the jobs of a live moso task are those of a client's task. Tasks of other programs may have the same
     /// name.
     async fn is_part(&self, task: u64) -> Result<bool, Fault> {
-        let selector = v1::Selector { tasks: vec![task], ..v1::Selector::default() };
+        // Only live jobs are sure to have a body.
+        let live = moso_proto::JobState::ALL.into_iter().filter(|state| !state.is_final());
+        let states = live.map(|state| state.to_string()).collect();
+        let selector = v1::Selector { tasks: vec![task], states, ..v1::Selector::default() };
         let request = v1::ListRequest { selector: Some(selector), limit: 1, cursor: String::new() };
-        // Live jobs come first, and have a body.
         let Some(job) = self.node.list_jobs(request).await?.jobs.pop() else { return Ok(false) };
         let job = self.node.job(JobId(job.job_id), true).await?;
         Ok(matches!(Body::read(&job.body), Some(Body::Task(_))))

@@ -99,6 +99,7 @@ pub fn write_cursor(shard: u16, from: From) -> String {
     match from {
         From::Start => format!("{shard}.s"),
         From::Live(seq) => format!("{shard}.l.{seq}"),
+        From::InTask(nth, at) => format!("{shard}.t.{nth}.{at}"),
         From::Ended(None) => format!("{shard}.f"),
         From::Ended(Some((day, seq))) => format!("{shard}.e.{day}.{seq}"),
         From::Attempts { first_day, day, seq } => format!("{shard}.a.{first_day}.{day}.{seq}"),
@@ -120,6 +121,7 @@ pub fn read_cursor(text: &str) -> Result<(u16, From), Fault> {
     let from = match number()? {
         "s" => From::Start,
         "l" => From::Live(number()?.parse().map_err(|_| bad())?),
+        "t" => From::InTask(number()?.parse().map_err(|_| bad())?, number()?.parse().map_err(|_| bad())?),
         "f" => From::Ended(None),
         "e" => {
             let day = number()?.parse().map_err(|_| bad())?;
@@ -151,9 +153,14 @@ mod tests {
 
     #[test]
     fn cursors_are_read_back_and_other_texts_refused() {
-        for from in
-            [From::Start, From::Live(7), From::Ended(None), From::Ended(Some((3, 9))), From::attempts_since(1 << 40)]
-        {
+        for from in [
+            From::Start,
+            From::Live(7),
+            From::InTask(2, 5),
+            From::Ended(None),
+            From::Ended(Some((3, 9))),
+            From::attempts_since(1 << 40),
+        ] {
             assert_eq!(read_cursor(&write_cursor(12, from)).unwrap(), (12, from));
         }
         for text in ["x", "1", "1.q", "1.l", "1.l.x", "1.e.99999999.1"] {

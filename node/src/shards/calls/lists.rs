@@ -19,11 +19,16 @@ use std::sync::Arc;
 pub trait View: prost::Message + Clone + Default + 'static {
     const KIND: EndedKind;
 
+    fn id(&self) -> u64;
     fn created_ms(&self) -> u64;
 }
 
 impl View for v1::JobView {
     const KIND: EndedKind = EndedKind::Job;
+
+    fn id(&self) -> u64 {
+        self.job_id
+    }
 
     fn created_ms(&self) -> u64 {
         self.created_ms
@@ -32,6 +37,10 @@ impl View for v1::JobView {
 
 impl View for v1::TaskView {
     const KIND: EndedKind = EndedKind::Task;
+
+    fn id(&self) -> u64 {
+        self.task_id
+    }
 
     fn created_ms(&self) -> u64 {
         self.created_ms
@@ -49,6 +58,8 @@ pub enum From {
     Start,
     /// In a list of the attempts from `first_day` on: at this day and job.
     Attempts { first_day: u16, day: u16, seq: u64 },
+    /// Among all jobs of the filter's tasks: which task, and the position in it. From feature level 9 on.
+    InTask(u16, u64),
 }
 
 impl From {

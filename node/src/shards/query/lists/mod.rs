@@ -1,5 +1,6 @@
 //! Pages of jobs and tasks.
 
+mod in_order;
 mod listing;
 mod newest;
 mod newest_part;

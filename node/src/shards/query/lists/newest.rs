@@ -60,7 +60,7 @@ fn with_ended<V: View>(
         before = rows.last().map(|(day, seq, _)| (*day, *seq));
         let last = rows.len() < step;
         for (day, seq, bytes) in rows {
-            let Some(item) = view(archive, filter, seq, bytes)? else { continue };
+            let Some(item) = view(archive, filter, seq, bytes)?.filter(|item| !part.was_live(item)) else { continue };
             found += 1;
             found_bytes += item.encoded_len();
             let is_complete = part.add_ended(day, item);

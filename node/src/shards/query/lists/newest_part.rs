@@ -3,7 +3,7 @@
 use crate::shards::calls::View;
 use moso_queue::meta::limits::DAY_MS;
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BTreeSet, BinaryHeap};
 
 pub(super) struct NewestPart<V> {
     /// How many items are wanted.
@@ -11,6 +11,7 @@ pub(super) struct NewestPart<V> {
     /// How often the shard's time was set back. If it ever was, numbers and days say nothing about creation times.
     era: u16,
     items: Vec<V>,
+    live_ids: BTreeSet<u64>,
     /// The `size` latest creation times among the items.
     times: BinaryHeap<Reverse<u64>>,
 }
@@ -18,7 +19,12 @@ pub(super) struct NewestPart<V> {
 impl<V: View> NewestPart<V> {
     pub fn new(size: usize, era: u16, live: Vec<V>) -> Self {
         let times = live.iter().map(|item| Reverse(item.created_ms())).collect();
-        NewestPart { size, era, items: live, times }
+        NewestPart { size, era, live_ids: live.iter().map(V::id).collect(), items: live, times }
+    }
+
+    /// Whether an archived item is in the part already, because it ended after the live ones were read.
+    pub fn was_live(&self, item: &V) -> bool {
+        self.live_ids.contains(&item.id())
     }
 
     /// Adds the next item of the archive, in descending order of day and number. Returns whether the part is complete.

@@ -12,7 +12,7 @@ use prost::Message as _;
 
 /// In a list of jobs: which of the filter's tasks; then 32 bits each for the distance of the step's number from the
 /// task's, and for the position in the step.
-type Position = (u16, u64);
+pub(super) type Position = (u16, u64);
 
 impl ShardQuery<'_> {
     /// A page from one window of one task.
