@@ -43,6 +43,7 @@ impl Hooks for Clocks {
             ("FAKETIME_TIMESTAMP_FILE", file.to_str().unwrap()),
             ("FAKETIME_CACHE_DURATION", "1"),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+            ("FAKETIME_FORCE_MONOTONIC_FIX", "0"),
         ];
         env.map(|(name, value)| (name.to_owned(), value.to_owned())).into()
     }

@@ -52,7 +52,12 @@ async fn the_data_directory_and_the_backup_of_v0_3_have_the_state_that_it_wrote(
 async fn the_tasks_of_v0_3_go_on_in_place_and_after_a_restore() {
     let library = run(Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"])).await.stdout;
     let offset = format!("{:+}", WRITTEN_S - crate::common::now_ms() as i64 / 1_000);
-    let env = [("LD_PRELOAD", library.trim()), ("FAKETIME", &offset), ("FAKETIME_DONT_FAKE_MONOTONIC", "1")];
+    let env = [
+        ("LD_PRELOAD", library.trim()),
+        ("FAKETIME", &offset),
+        ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ("FAKETIME_FORCE_MONOTONIC_FIX", "0"),
+    ];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).to_vec();
     let options = LocalOptions { nodes: 1, shards: 1, cluster: "sample".into(), env, ..LocalOptions::default() };
 

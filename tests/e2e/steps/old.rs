@@ -35,6 +35,7 @@ async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
         ("FAKETIME_TIMESTAMP_FILE", clock.to_str().unwrap()),
         ("FAKETIME_CACHE_DURATION", "1"),
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
+        ("FAKETIME_FORCE_MONOTONIC_FIX", "0"),
         ("MOSO_NODE_PANDA_UPLOAD_S", "20"),
     ];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();

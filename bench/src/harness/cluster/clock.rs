@@ -62,6 +62,8 @@ impl Hooks for Clocks {
             ("FAKETIME_TIMESTAMP_FILE", text(&self.file(node))),
             ("FAKETIME_CACHE_DURATION", "1".to_owned()),
             ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
+            // With this workaround, timed waits on the monotonic clock return at once, and jemalloc's thread spins.
+            ("FAKETIME_FORCE_MONOTONIC_FIX", "0".to_owned()),
         ]
         .map(|(name, value)| (name.to_owned(), value))
         .to_vec()
