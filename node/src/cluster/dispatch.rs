@@ -212,9 +212,7 @@ impl Dispatcher {
         let Some((shard, queue, jobs)) = park_guard.leave(COMMAND_TIMEOUT).await else { return Ok(Leased::default()) };
         let leases = jobs.and_then(|jobs| self.router.local.hand_out(shard, jobs, &queue));
         let mut attempt = LeaseAttempt::default();
-        if attempt.found(leases.map(|leases| Leases { leases, session, router: Arc::downgrade(&self.router) }))? {
-            self.node_state().updates.leased_here(queue.id, self.node_state().clock.mono_ms());
-        }
+        attempt.found(leases.map(|leases| Leases { leases, session, router: Arc::downgrade(&self.router) }))?;
         Ok(attempt.leased)
     }
 

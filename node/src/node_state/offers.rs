@@ -86,14 +86,6 @@ impl Offers {
         queues.binary_search_by_key(&queue, |(queue, _)| *queue).ok().map(|at| queues[at].1)
     }
 
-    /// Whether any other node has reported requests that wait for a queue.
-    pub fn is_awaited(&self, queue: u32) -> bool {
-        self.waiting
-            .lock()
-            .values()
-            .any(|queues| queues.binary_search_by_key(&queue, |(queue, _)| *queue).is_ok_and(|at| queues[at].1 > 0))
-    }
-
     /// Adds the requests that wait at the other nodes that are up.
     pub fn add_waiting(&self, sum: &mut BTreeMap<u32, u64>, is_up: impl Fn(u32) -> bool) {
         for (_, waiting) in self.waiting.lock().iter().filter(|(node, _)| is_up(**node)) {

@@ -3,11 +3,9 @@
 
 use crate::model::hints::{NodeHints, Vitals};
 use arc_swap::{ArcSwap, Guard};
-use crossbeam::atomic::AtomicCell;
 use crossbeam::queue::ArrayQueue;
 use crossbeam_skiplist::SkipSet;
 use moso_queue::dispatch::hints::QueueHint;
-use moso_queue::dispatch::spread::Uptake;
 use parking_lot::RwLock;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,8 +17,6 @@ const CHANGES_MAX: usize = 8_192;
 /// Maximum changes kept for each node until its next full report. Further ones are dropped, and learned from that
 /// report.
 const KEPT_MAX: usize = 65_536;
-/// Maximum queues whose leases are counted at once. Queues that share a slot seem less busy, so their work is announced.
-const UPTAKES_MAX: usize = 1_024;
 
 /// What this node must report to the others at once.
 pub struct Updates {
@@ -29,8 +25,6 @@ pub struct Updates {
     told: Notify,
     /// Queues whose work was not reported to the other nodes, because a request here was woken for it.
     kept: SkipSet<u32>,
-    /// Each slot has the queue that used it last. A count that is lost in a race costs at most some announcements.
-    uptakes: Box<[AtomicCell<(u32, Uptake)>]>,
     /// The latest hints of this node. In a large cluster, some nodes may not have received them yet.
     pub known: NodeReport,
 }
@@ -42,7 +36,6 @@ impl Default for Updates {
             all: AtomicBool::new(false),
             told: Notify::new(),
             kept: SkipSet::new(),
-            uptakes: (0..UPTAKES_MAX).map(|_| AtomicCell::default()).collect(),
             known: NodeReport::default(),
         }
     }
@@ -62,18 +55,6 @@ impl Updates {
         if self.known.has_work(shard, queue) {
             self.queue(shard, queue);
         }
-    }
-
-    /// Notes that a worker of this node got jobs from a shard led here.
-    pub fn leased_here(&self, queue: u32, now_ms: u64) {
-        let mut uptake = self.uptake(queue);
-        uptake.count(now_ms);
-        self.uptakes[queue as usize % UPTAKES_MAX].store((queue, uptake));
-    }
-
-    pub fn uptake(&self, queue: u32) -> Uptake {
-        let (owner, uptake) = self.uptakes[queue as usize % UPTAKES_MAX].load();
-        if owner == queue { uptake } else { Uptake::default() }
     }
 
     /// Notes that a queue's work was not reported to the other nodes.
@@ -189,7 +170,7 @@ impl NodeReport {
         found
     }
 
-    pub fn has_work(&self, shard: u16, queue: u32) -> bool {
+    fn has_work(&self, shard: u16, queue: u32) -> bool {
         let mut found = false;
         self.work(queue, |other, _| found |= other == shard);
         found
@@ -259,17 +240,6 @@ mod tests {
             assert_eq!((vitals.sessions, vitals.health.unreached_shards), (5, unreached));
             assert_eq!(vitals.damaged_replicas, [2]);
         }
-    }
-
-    #[test]
-    fn a_queue_does_not_inherit_the_leases_of_another_in_its_slot() {
-        let (updates, other) = (Updates::default(), 7 + UPTAKES_MAX as u32);
-        let work = moso_queue::dispatch::spread::NewWork { ready: 1, is_known: false, is_awaited: false };
-        let absorbs = |queue: u32| updates.uptake(queue).absorbs(200, || work);
-        (0..100).for_each(|_| updates.leased_here(7, 0));
-        assert_eq!([absorbs(7), absorbs(other)], [true, false]);
-        updates.leased_here(other, 0);
-        assert_eq!([absorbs(7), absorbs(other)], [false, false]);
     }
 
     #[test]

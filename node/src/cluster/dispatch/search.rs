@@ -103,11 +103,7 @@ impl Dispatcher {
         let (session, router) = (query.session, Arc::downgrade(&self.router));
         let leader = self.node_state().shard(shard).map_or(0, ShardSlot::leader);
         if leader == self.node_state().node {
-            let queue = query.queue;
             let (leases, findings) = self.router.local.lease(shard, query, facts, false).await?;
-            if !leases.is_empty() {
-                self.node_state().updates.leased_here(queue, facts.mono_ms);
-            }
             return Ok((Leases { leases, session, router }, findings));
         }
         if leader == 0 {

@@ -1,12 +1,11 @@
 //! Announces ready jobs of shards led here, to a lease request waiting on this node and to the other nodes.
 
 use crate::node_state::NodeState;
-use moso_queue::dispatch::spread::NewWork;
 use moso_queue::{ClassId, Machine, ReadyIndex};
 use std::sync::Arc;
 
 /// Wakes one lease request that waits for the queue of this class. Other nodes hear of the work unless a request waits
-/// here that can take all of it, or the workers of this node are about to take it.
+/// here that can take all of it.
 pub(super) fn wake_waiting(
     machine: &Machine,
     shard: u16,
@@ -16,15 +15,6 @@ pub(super) fn wake_waiting(
 ) {
     let Some(queue) = machine.classes().find(class).map(|class| class.key.queue) else { return };
     let ready = index.map_or(u64::MAX, |index| index.ready(queue));
-    let work = || NewWork {
-        ready,
-        is_known: node_state.updates.known.has_work(shard, queue),
-        is_awaited: node_state.offers.is_awaited(queue),
-    };
-    if node_state.updates.uptake(queue).absorbs(node_state.clock.mono_ms(), work) {
-        node_state.wake(queue);
-        return;
-    }
     let little = ready <= 1 || ready <= node_state.parked.most(queue).into();
     if little {
         node_state.updates.keep(queue);

@@ -8,11 +8,9 @@ mod announcer;
 mod repeats;
 #[cfg(test)]
 mod tests;
-mod uptake;
 
 pub use announcer::{Announcer, Source};
 pub use repeats::Repeats;
-pub use uptake::{NewWork, Uptake};
 
 use moso_proto::level;
 
