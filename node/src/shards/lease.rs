@@ -218,6 +218,11 @@ impl LocalShards {
             let full = leases.len() < jobs.len();
             self.body_bytes.store(if full { average } else { (7 * before + average) / 8 }, Ordering::Relaxed);
         }
+        // Leadership may have moved while the bodies were read, and only a leader can take back the jobs that did not
+        // fit. They would expire and lose an attempt, so make the worker settle with the next leader instead.
+        if leases.len() < jobs.len() && self.node_state.shard(shard).is_none_or(|slot| slot.index.load().is_none()) {
+            return Err(Fault::not_leader(shard));
+        }
         jobs.delivered(leases.len());
         Ok(leases)
     }
@@ -310,6 +315,23 @@ mod tests {
             let fault = shards.hand_out(1, answer.try_recv().unwrap().unwrap(), &QueueEntry::default()).unwrap_err();
             assert_eq!(fault.code, moso_proto::Code::NotLeader);
             assert_eq!(released(&inbox), Some((7, (1..=last).collect::<Vec<u64>>())));
+        }
+    }
+
+    #[test]
+    fn a_former_leader_hands_out_all_jobs_or_none() {
+        let (dir, shared) =
+            (tempfile::tempdir().unwrap(), crate::store::SharedRocks::new(&Default::default()).unwrap());
+        let (shards, inbox) = leader();
+        let slot = shards.node_state.shard(1).unwrap();
+        slot.store.store(Some(Arc::new(StateStore::open(dir.path(), 1, &shared).unwrap())));
+        slot.index.store(None);
+        for (bytes, expected) in [(1, Ok(2)), (BODIES_BYTES_MAX, Err(moso_proto::Code::NotLeader))] {
+            let (reply, mut answer) = LeaseReply::new(7, Arc::downgrade(&inbox));
+            let jobs = (1..=2).map(|seq| LeasedJob { body: Body::Here(vec![0_u8; bytes].into()), ..job(seq) });
+            reply.send(Ok(jobs.collect()));
+            let leases = shards.hand_out(1, answer.try_recv().unwrap().unwrap(), &QueueEntry::default());
+            assert_eq!(leases.map(|leases| leases.len()).map_err(|fault| fault.code), expected);
         }
     }
 

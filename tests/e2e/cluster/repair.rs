@@ -244,6 +244,8 @@ async fn survives_in_a_retained_segment(harm: fn(&Path)) {
 
     cluster.nodes.restart(2).await.unwrap();
     until("the replica is rebuilt", async || is_rebuilt(&cluster).await).await;
+    // The rebuilt replica must serve the bodies, and a bare session cannot settle leases across a change of leader.
+    until("node 2 leads again", async || cluster.metric(2, "moso_shard_live_jobs{shard=\"1\"}").await >= 720.0).await;
     cluster.nodes.kill(3).unwrap();
     let mut leases = take(&mut cluster.session("wn").await, "Q", bodies.len()).await;
     leases.sort_by_key(|lease| lease.job_id);
