@@ -1,7 +1,7 @@
 //! A batch of writes for one commit.
 
 use super::bodies::{Edit, Edits};
-use super::series::SeriesEdits;
+use super::series::{SeriesEdits, SeriesMap};
 use crate::store::keys::{self, EndedKind};
 use rocksdb::{AsColumnFamilyRef, ColumnFamily, WriteBatch};
 use std::collections::BTreeSet;
@@ -54,6 +54,16 @@ impl StateBatch<'_> {
         self.end_run();
         self.series.remove(seq);
         self.put(self.hot, &keys::seq_key(keys::PREFIX_JOB, seq), bytes);
+    }
+
+    /// Stores a job whose number is higher than any stored before. This batch must not change the job again.
+    pub fn put_new_job(&mut self, seq: u64, record: &[u8]) {
+        self.series.add(&mut self.writes, self.hot, seq, record);
+    }
+
+    /// Adds the rows of the changed series, and returns these. Call it after everything that sets a lower version.
+    pub(super) fn finish_series(&mut self) -> SeriesMap {
+        self.series.finish(&mut self.writes, self.hot)
     }
 
     pub fn delete_job(&mut self, seq: u64) {

@@ -8,10 +8,11 @@
 //! A job is either in a series or has a row of its own. It can join a series only when it is first stored, and leaves
 //! it with its first change. All series are also kept in memory, so that a commit does not have to read them.
 
-use super::{StateBatch, StateStore};
+use super::StateStore;
 use crate::model::error::{Error, Result};
 use crate::store::keys;
 use parking_lot::Mutex;
+use rocksdb::{ColumnFamily, WriteBatch};
 use std::collections::BTreeMap;
 
 /// Version of stores that may have series.
@@ -92,45 +93,42 @@ impl<'a> SeriesEdits<'a> {
         let member = series.members & bit(first, seq);
         member != 0 && self.changed.entry(first).or_insert_with(|| series.clone()).remove(member)
     }
-}
 
-impl StateBatch<'_> {
-    /// Stores a job whose number is higher than any stored before. This batch must not change the job again.
-    pub fn put_new_job(&mut self, seq: u64, record: &[u8]) {
-        let edits = &self.series;
-        if edits.open.members == 0 || bit(edits.open_first, seq) == 0 || edits.open.record != record {
-            self.close_series();
-            self.series.open_first = seq;
-            record.clone_into(&mut self.series.open.record);
+    /// Adds a new job to the open series, or begins another one with it.
+    pub fn add(&mut self, writes: &mut WriteBatch, hot: &ColumnFamily, seq: u64, record: &[u8]) {
+        if self.open.members == 0 || bit(self.open_first, seq) == 0 || self.open.record != record {
+            self.close(writes, hot);
+            self.open_first = seq;
+            record.clone_into(&mut self.open.record);
         }
-        self.series.open.members |= bit(self.series.open_first, seq);
+        self.open.members |= bit(self.open_first, seq);
     }
 
-    fn close_series(&mut self) {
-        let SeriesEdits { changed, open, open_first, .. } = &mut self.series;
+    fn close(&mut self, writes: &mut WriteBatch, hot: &ColumnFamily) {
+        let SeriesEdits { changed, open, open_first, .. } = self;
         if open.members.count_ones() >= MEMBERS_MIN {
             changed.insert(*open_first, open.clone());
         } else {
             for seq in numbers(*open_first, open.members) {
-                self.writes.put_cf(self.hot, keys::seq_key(keys::PREFIX_JOB, seq), &open.record);
+                writes.put_cf(hot, keys::seq_key(keys::PREFIX_JOB, seq), &open.record);
             }
         }
         open.members = 0;
     }
 
-    /// Adds the rows of the changed series, and returns these. Call it after everything that sets a lower version.
-    pub(super) fn finish_series(&mut self) -> SeriesMap {
-        self.close_series();
-        let changed = std::mem::take(&mut self.series.changed);
+    /// Adds the rows of the changed series, and returns these.
+    pub fn finish(&mut self, writes: &mut WriteBatch, hot: &ColumnFamily) -> SeriesMap {
+        self.close(writes, hot);
+        let changed = std::mem::take(&mut self.changed);
         for (first, series) in &changed {
             let key = keys::seq_key(keys::PREFIX_SERIES, *first);
             match series.members {
-                0 => self.writes.delete_cf(self.hot, key),
-                _ => self.writes.put_cf(self.hot, key, series.encode()),
+                0 => writes.delete_cf(hot, key),
+                _ => writes.put_cf(hot, key, series.encode()),
             }
         }
-        if self.series.stored.is_some() || !changed.is_empty() {
-            self.writes.put_cf(self.hot, keys::FORMAT, FORMAT.to_be_bytes());
+        if self.stored.is_some() || !changed.is_empty() {
+            writes.put_cf(hot, keys::FORMAT, FORMAT.to_be_bytes());
         }
         changed
     }
