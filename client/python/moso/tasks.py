@@ -77,7 +77,10 @@ class Task:
             display.end()
 
     def jobs(self, *states: str) -> Iterator[dict[str, Any]]:
-        """Its jobs, or those in these states, as rows for `pandas.DataFrame`. A job that ends meanwhile may appear twice."""
+        """Its jobs, or those in these states, as rows for `pandas.DataFrame`.
+
+        On a cluster below feature level 9, a job that ends meanwhile may appear twice.
+        """
         cursor = ""
         while True:
             rows, cursor = self._client.jobs(self.id, list(states), cursor)
