@@ -60,7 +60,7 @@ pub async fn retry(client: &Client, id: u64, jobs: Vec<u64>, finished: bool, cha
     let selector = Some(Selector { tasks, jobs, ..Selector::default() });
     let reply =
         moso_actions::retry(client, AgainRequest { selector, finished, ..AgainRequest::default() }, amendment).await?;
-    match reply.refused.first().filter(|_| reply.changed == 0) {
+    match reply.refused.first().filter(|_| reply.changed == 0 && !reply.interrupted) {
         Some(refusal) => Err(Failure::Other(format!("no job of task {id} can be retried: {}", refusal.reason))),
         None => Ok(reply.changed),
     }
