@@ -6,7 +6,6 @@ use crate::net::retry::Failure;
 use crate::net::stubs::admin;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use moso_proto::Code;
 use moso_proto::health::Status;
 use moso_proto::v1::ClusterRequest;
 use rand::seq::SliceRandom as _;
@@ -68,10 +67,10 @@ impl Client {
         }
     }
 
-    /// Replaces [`Error::Unreachable`] if some node does answer and reports an outage. A healthy node that waits for a
+    /// Adds to [`Error::Unreachable`] the outage that a responding node reports, if any. A healthy node that waits for a
     /// shard's leader looks just as silent to a call as a failed one.
     pub(crate) async fn diagnose(&self, error: Error) -> Error {
-        let Error::Unreachable { reason, .. } = &error else { return error };
+        let Error::Unreachable { addresses: tried, reason } = &error else { return error };
         let has_connected = self.pool().shards() > 0;
         if !has_connected {
             return error;
@@ -84,8 +83,8 @@ impl Client {
         }
         while let Some(answer) = answers.next().await {
             if let Some(outage) = answer.ok().as_ref().and_then(outage) {
-                let message = format!("the request failed ({reason}), and {outage}: see `moso status`");
-                return Error::Unavailable { code: Code::Unavailable, message, retry_after: None };
+                let reason = format!("{reason}; {outage}: see `moso status`");
+                return Error::Unreachable { addresses: tried.clone(), reason };
             }
         }
         error
@@ -123,7 +122,7 @@ fn outage(status: &Status) -> Option<String> {
     let parts = [("unreachable nodes", down), ("shards without a leader", leaderless)];
     let parts = parts.iter().filter(|(_, ids)| !ids.is_empty());
     let parts: Vec<String> = parts.map(|(what, ids)| format!("{what} ({})", ids.join(", "))).collect();
-    (!parts.is_empty()).then(|| format!("node {} reports {}", status.cluster.node, parts.join(" and ")))
+    (!parts.is_empty()).then(|| format!("node {} is up, but reports {}", status.cluster.node, parts.join(" and ")))
 }
 
 /// Whether the node reaches at most half of the nodes, or hears no leader. One that has lost its disk knows no nodes.

@@ -91,8 +91,8 @@ async fn a_call_that_times_out_in_a_partial_outage_names_the_shard() {
     node.lose_leader();
     (0..100).for_each(|_| node.refuse(tonic::Status::cancelled("timeout expired")));
     let error = within(client.act(ActRequest::default())).await.unwrap_err();
-    assert_eq!(error.code(), Some(Code::Unavailable), "{error}");
-    assert!(error.to_string().contains("shards without a leader (1)"), "{error}");
+    assert!(matches!(error, Error::Unreachable { .. }), "{error}");
+    assert!(error.to_string().ends_with("shards without a leader (1): see `moso status`"), "{error}");
 }
 
 #[tokio::test]

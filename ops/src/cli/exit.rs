@@ -36,7 +36,8 @@ pub fn explain(error: &anyhow::Error) -> String {
             "; the cluster's CA does not match the one from your login or --ca: run `moso login` with the cluster's \
              ca.pem or fingerprint"
         }
-        Some(Error::Unreachable { .. }) => {
+        // In a partial outage, the cluster is known to be running and the reason has its own advice.
+        Some(Error::Unreachable { reason, .. }) if !reason.contains("`moso status`") => {
             "; is the cluster running, and does it require TLS (--ca)? `moso up` starts a local one; --connect or MOSO_CONNECT selects another"
         }
         Some(Error::Refused { code: Code::Unauthenticated, .. }) => {
@@ -69,6 +70,8 @@ mod tests {
         let unreachable = anyhow::Error::new(unreachable);
         assert_eq!(code(&unreachable), UNREACHABLE);
         assert!(explain(&unreachable).contains("moso up"));
+        let partial = Error::Unreachable { addresses: "a:1".into(), reason: "timeout: see `moso status`".into() };
+        assert!(!explain(&partial.into()).contains("moso up"));
         assert_eq!(code(&Usage("bad".into()).into()), USAGE);
         assert_eq!(code(&ConnectError::NoCluster("none".into()).into()), UNREACHABLE);
         let missing = Error::Refused { code: Code::NotFound, message: "no".into() };
