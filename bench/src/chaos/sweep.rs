@@ -59,14 +59,15 @@ pub(super) async fn run(stride: u32, ignored: Option<String>, bound: Duration) -
     };
     let (mut trials, mut count) = (stream::iter(cases).map(run).buffered(TRIALS_AT_ONCE), 0);
     while let Some(((step, loses_power), crashed)) = trials.next().await {
+        let fault = if loses_power { "power loss" } else { "kill" };
         match crashed {
-            Ok(true) => count += 1,
+            Ok(true) => {
+                count += 1;
+                eprintln!("crash {count}: recovered from a {fault} before step {step}");
+            }
             Ok(false) => break,
             Err(error) => {
-                println!(
-                    "NOT OK: the crash test failed ({} before step {step}): {error:#}",
-                    if loses_power { "power loss" } else { "kill" }
-                );
+                println!("NOT OK: the crash test failed ({fault} before step {step}): {error:#}");
                 return Ok(false);
             }
         }

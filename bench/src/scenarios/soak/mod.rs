@@ -31,6 +31,8 @@ const CLOCK_STEP: Duration = Duration::from_secs(1);
 const DAY_S: f64 = 86_400.0;
 /// With shorter days, one clock step would use up most of the hour by which submissions may be ahead.
 const DAY_MIN: Duration = Duration::from_secs(120);
+/// The token of a local cluster expires after 30 days on the nodes' clocks, and the last jobs need time to end.
+const TLS_DAYS_MAX: f64 = 29.0;
 const POLL: Duration = Duration::from_millis(100);
 
 /// `true`: every job ended once, and nothing grew.
@@ -40,7 +42,13 @@ pub async fn run(common: &Common, args: &Soak) -> Result<bool> {
         args.minutes * 60.0 >= 3.0 * args.every.as_secs_f64(),
         "`soak` needs at least three intervals to detect growth: raise --minutes or lower --every"
     );
-    let mut options = common.dedicated_cluster("soak")?;
+    let days = args.minutes * 60.0 / args.day.map_or(DAY_S, |day| day.as_secs_f64());
+    ensure!(
+        !common.tls || days <= TLS_DAYS_MAX,
+        "{days:.1} days would pass on the nodes, but the token for --tls lasts only for a run of {TLS_DAYS_MAX} days: \
+         raise --day or lower --minutes"
+    );
+    let mut options = common.hardened(common.dedicated_cluster("soak")?);
     let LocalOptions { nodes, shards, .. } = options;
     let temporary =
         tempfile::Builder::new().prefix("moso-soak-").tempdir().context("cannot create a temporary directory")?;
@@ -87,8 +95,9 @@ struct SoakRun<'a> {
 
 impl<'a> SoakRun<'a> {
     async fn new(common: &'a Common, args: &'a Soak, cluster: &LocalCluster) -> Result<Self> {
-        let client =
-            Client::connect_with(cluster.addrs(), client_options(common)).await.context("cannot reach the cluster")?;
+        let client = Client::connect_with(cluster.addrs(), cluster.client_options(client_options(common)))
+            .await
+            .context("cannot reach the cluster")?;
         let queues = queue_names("bench", args.queues);
         let run = Run::new(client, None);
         make_queues(&run, &queues, &Queue::default()).await?;
