@@ -32,9 +32,10 @@ mod series;
 
 pub use archive::HistoryRow;
 pub use batch::StateBatch;
-pub use bodies::BodyFiles;
+pub use bodies::{BodyFiles, split_body_file};
 pub use checkpoint::Checkpoint;
 pub use damage::{damage_mark, is_marked_damaged};
+pub use series::Series;
 
 const HOT: &str = "hot";
 const BODY: &str = "body";

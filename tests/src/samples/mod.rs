@@ -12,6 +12,7 @@ mod records;
 mod redo;
 mod schedules;
 mod segments;
+mod state;
 
 pub use api::MESSAGES;
 pub use records::submit_to;
@@ -100,6 +101,7 @@ pub fn all() -> &'static [Sample] {
             .into_iter()
             .chain(schedules::samples())
             .chain(redo::samples())
+            .chain(state::samples())
             .map(|(name, bytes)| (name.to_owned(), bytes));
         for (name, bytes) in added.chain(exchanges::samples()) {
             if samples.iter().all(|written| written.name != name) {
@@ -204,6 +206,7 @@ pub fn read(name: &str, bytes: &[u8]) -> Result<Value, String> {
         "record" => records::read_record(what, bytes),
         "raft" => records::read_raft(what, bytes),
         "store" => segments::read_value(what, bytes),
+        "state" => state::read(what, bytes),
         "log" => segments::read_segment(bytes),
         "file" => files::read(what, bytes),
         "peer" => peers::read(bytes),

@@ -20,7 +20,8 @@ const FORMAT: u32 = 4;
 /// Fewer jobs get their own rows, because their series would add noticeably to their memory.
 const MEMBERS_MIN: u32 = 8;
 
-#[derive(Clone, Default)]
+/// Live jobs that share a record.
+#[derive(Clone, Debug, Default)]
 pub struct Series {
     members: u128,
     record: Vec<u8>,
@@ -44,11 +45,11 @@ fn key_number(key: &[u8]) -> Option<u64> {
 }
 
 impl Series {
-    fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         [&self.members.to_be_bytes()[..], &self.record[..]].concat()
     }
 
-    fn decode(row: &[u8]) -> Option<Series> {
+    pub fn decode(row: &[u8]) -> Option<Series> {
         let (members, record) = row.split_first_chunk::<16>()?;
         Some(Series { members: u128::from_be_bytes(*members), record: record.to_vec() })
     }

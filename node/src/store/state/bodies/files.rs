@@ -105,7 +105,7 @@ fn write_table(path: &Path, mut content: &[u8], shard: u16) -> Result<()> {
     let mut table = SstFileWriter::create(&options);
     table.open(path).map_err(failed)?;
     while !content.is_empty() {
-        let Some((seq, body, rest)) = split_first(content) else {
+        let Some((seq, body, rest)) = split_body_file(content) else {
             return Err(Error::damaged(shard, "snapshot", 0, "a body file is truncated"));
         };
         table.put(keys::body_key(seq), body).map_err(failed)?;
@@ -115,7 +115,7 @@ fn write_table(path: &Path, mut content: &[u8], shard: u16) -> Result<()> {
 }
 
 /// The number and content of the first body, and what follows it.
-fn split_first(content: &[u8]) -> Option<(u64, &[u8], &[u8])> {
+pub fn split_body_file(content: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     let (header, rest) = content.split_at_checked(HEADER_BYTES)?;
     let (body, rest) = rest.split_at_checked(be_u32(&header[8..]) as usize)?;
     Some((be_u64(&header[..8]), body, rest))
@@ -128,7 +128,7 @@ mod tests {
     #[test]
     fn body_files_keep_their_format() {
         let content: [u8; 15] = [0, 0, 0, 0, 0, 0, 1, 2, 0, 0, 0, 2, 7, 8, 9];
-        assert_eq!(split_first(&content), Some((0x0102, &content[12..14], &content[14..])));
-        assert!((0..14).all(|length| split_first(&content[..length]).is_none()));
+        assert_eq!(split_body_file(&content), Some((0x0102, &content[12..14], &content[14..])));
+        assert!((0..14).all(|length| split_body_file(&content[..length]).is_none()));
     }
 }

@@ -12,7 +12,7 @@ mod read;
 mod write;
 
 pub(super) use edits::{Edit, Edits};
-pub use files::BodyFiles;
+pub use files::{BodyFiles, split_body_file};
 pub(super) use held::Logged;
 
 /// Version of stores that may have pointers.
