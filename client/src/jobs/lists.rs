@@ -15,6 +15,8 @@ const PAGE_FIRST: u32 = 128;
 const PAGE_MAX: u32 = 10_000;
 /// The cursor that asks for a single page with the newest entries.
 const NEWEST: &str = "newest";
+/// The first cursor of a list that misses no job of a task.
+const COMPLETE: &str = "complete";
 
 impl Client {
     /// All jobs that match a selector, each at most once. The stream ends after its first error.
@@ -38,9 +40,25 @@ impl Client {
         let client = self.clone();
         let jobs = paged(selector, move |request| {
             let client = client.clone();
-            async move { client.list_jobs(request).await.map(|page| (page.jobs, page.cursor)) }
+            async move { client.list_jobs_with_repeats(request).await.map(|page| (page.jobs, page.cursor)) }
         });
         distinct(jobs, |job: &JobView| job.job_id)
+    }
+
+    /// Like [`list_jobs`](Self::list_jobs), but from feature level 9 on, it misses no job of the selector's tasks that is
+    /// retried during the listing. In return, live jobs may come twice. [`stream_jobs`](Self::stream_jobs) drops the repeats.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn list_jobs_with_repeats(&self, request: ListRequest) -> Result<JobList> {
+        if request.cursor.is_empty() && request.selector.as_ref().is_some_and(|selector| !selector.tasks.is_empty()) {
+            match self.list_jobs(ListRequest { cursor: COMPLETE.into(), ..request.clone() }).await {
+                // Older nodes do not know this cursor.
+                Err(Error::Refused { code: Code::Invalid, .. }) => {}
+                page => return page,
+            }
+        }
+        self.list_jobs(request).await
     }
 
     /// The attempts that match a selector and ended on the day of this Unix time in ms or later, except for last ones

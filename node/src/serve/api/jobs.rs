@@ -6,6 +6,7 @@ mod amend;
 mod awaited;
 mod bodies;
 mod compat;
+mod complete;
 mod downstream;
 mod ended;
 mod extend;
@@ -26,6 +27,7 @@ mod tally;
 pub(super) mod task_files;
 mod workflow;
 
+use self::complete::COMPLETE;
 use self::partial::Missing;
 use super::selector::{Of, Scope, read_cursor, scope, write_cursor};
 use crate::cluster::router::Router;
@@ -190,7 +192,13 @@ impl JobsApi {
         if request.cursor == NEWEST && scope.filters.values().all(|filter| filter.jobs.is_empty()) {
             return newest::list::<V>(&self.router, scope, limit).await;
         }
-        let (mut shard, mut from) = read_cursor(if request.cursor == NEWEST { "" } else { &request.cursor })?;
+        let (is_complete, cursor) = match request.cursor.strip_prefix(COMPLETE).filter(|_| of == Of::Jobs) {
+            Some(cursor) => (self.meta().level() >= level::ORDERED_LISTS, cursor),
+            None => (false, if request.cursor == NEWEST { "" } else { request.cursor.as_str() }),
+        };
+        let prefix = if is_complete { COMPLETE } else { "" };
+        let cursor_at = |shard: u16, from: From| format!("{prefix}{}", write_cursor(shard, from));
+        let (mut shard, mut from) = read_cursor(cursor)?;
         if matches!(from, From::Attempts { .. }) && self.meta().level() < level::PLACEMENT {
             return Err(invalid("attempt history is available only once all nodes are upgraded"));
         }
@@ -200,15 +208,18 @@ impl JobsApi {
             if next != shard {
                 (shard, from) = (next, from.start());
             }
-            let call = List::<V> { filter: filter.clone(), from, limit: limit - items.len(), of: PhantomData };
+            let live = if is_complete { complete::live_part(filter, from) } else { None };
+            let next_part = live.is_some().then_some(From::InTask(0, 0));
+            let filter = live.unwrap_or_else(|| filter.clone());
+            let call = List::<V> { filter, from, limit: limit - items.len(), of: PhantomData };
             let page = self.router.query(shard, &call).await?;
             bytes += page.items.iter().map(V::encoded_len).sum::<usize>();
             items.extend(page.items);
             let full = items.len() >= limit || bytes >= PAGE_BYTES_MAX;
-            match page.next {
-                Some(next) if full => return Ok((items, write_cursor(shard, next))),
+            match page.next.or(next_part) {
+                Some(next) if full => return Ok((items, cursor_at(shard, next))),
                 Some(next) => from = next,
-                None if full => return Ok((items, write_cursor(shard + 1, from.start()))),
+                None if full => return Ok((items, cursor_at(shard + 1, from.start()))),
                 None => (shard, from) = (shard + 1, from.start()),
             }
         }

@@ -11,12 +11,6 @@ use moso_queue::Fault;
 use moso_queue::leader::select::Filter;
 use std::collections::BTreeMap;
 
-/// Whether the filter names tasks, and may match both live and ended jobs.
-pub(super) fn spans_both(filter: &Filter) -> bool {
-    let wants_live = filter.states.is_empty() || filter.states.iter().any(|state| !state.is_final());
-    filter.by_id && wants_live && filter.wants_ended()
-}
-
 impl ShardQuery<'_> {
     pub(super) async fn jobs_in_order(
         &self,

@@ -1,6 +1,5 @@
 //! Lists live jobs or tasks, followed by ended ones.
 
-use super::in_order::spans_both;
 use super::pages::{ended_page, live_page, live_tasks};
 use crate::model::error;
 use crate::shards::calls::{From, List, Page, View};
@@ -98,11 +97,8 @@ impl ShardCall for List<v1::JobView> {
         if self.filter.by_id && !self.filter.jobs.is_empty() {
             return asked.jobs_by_id(self.filter, self.from, self.limit).await;
         }
-        let is_ordered = archive.meta.level() >= moso_proto::level::ORDERED_LISTS && spans_both(&self.filter);
-        match self.from {
-            From::Start if is_ordered => return asked.jobs_in_order(self.filter, (0, 0), self.limit).await,
-            From::InTask(nth, at) => return asked.jobs_in_order(self.filter, (nth, at), self.limit).await,
-            _ => {}
+        if let From::InTask(nth, at) = self.from {
+            return asked.jobs_in_order(self.filter, (nth, at), self.limit).await;
         }
         if let Some(page) = asked.live_part(&self, live_page).await? {
             return Ok(page);
