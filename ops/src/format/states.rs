@@ -35,23 +35,18 @@ pub fn to_select(states: &[JobState]) -> Result<Vec<String>, String> {
     }
 }
 
-/// What a list by these conditions leaves out. `None`: nothing.
+/// The note for a list that lacks such jobs.
+pub const UNSTARTED: &str = "array jobs that ended without ever starting are listed only when you filter by task";
+
+/// Whether a job can end in this state without ever starting.
+pub fn may_be_unstarted(state: &str) -> bool {
+    [JobState::Cancelled, JobState::Closed].iter().any(|ended| ended.name() == state)
+}
+
+/// The note for a list that explicitly asks for states in which it may lack jobs.
 pub fn left_out(selector: &Selector) -> Option<&'static str> {
-    if !selector.tasks.is_empty() || !selector.jobs.is_empty() {
-        return None;
-    }
-    let states: Vec<JobState> = selector.states.iter().filter_map(|name| name.parse().ok()).collect();
-    let wants = |is: fn(JobState) -> bool| states.is_empty() || states.iter().copied().any(is);
-    let unstarted = wants(|state| matches!(state, JobState::Cancelled | JobState::Closed));
-    let retried = wants(JobState::is_final) && wants(|state| !state.is_final());
-    match (unstarted, retried) {
-        (true, true) => Some(
-            "filter by task to include jobs that ended without ever starting, or that are retried during the listing",
-        ),
-        (true, false) => Some("array jobs that ended without ever starting are listed only when you filter by task"),
-        (false, true) => Some("filter by task to include jobs that are retried during the listing"),
-        (false, false) => None,
-    }
+    let names_ids = !selector.tasks.is_empty() || !selector.jobs.is_empty();
+    (!names_ids && selector.states.iter().any(|state| may_be_unstarted(state))).then_some(UNSTARTED)
 }
 
 /// The state of tasks with this name, in any letter case.
@@ -70,13 +65,11 @@ mod tests {
     fn a_list_says_which_jobs_it_may_leave_out() {
         let note = |states: &[&str]| {
             let states = states.iter().map(|&state| state.to_owned()).collect();
-            let note = left_out(&Selector { states, ..Selector::default() }).unwrap_or_default();
-            (note.contains("without ever starting"), note.contains("retried"))
+            left_out(&Selector { states, ..Selector::default() })
         };
-        assert_eq!(note(&[]), (true, true));
-        assert_eq!(note(&["cancelled"]), (true, false));
-        assert_eq!(note(&["running", "failed"]), (false, true));
-        assert_eq!(note(&["failed"]), (false, false));
+        assert_eq!(note(&[]), None);
+        assert_eq!(note(&["cancelled"]), Some(UNSTARTED));
+        assert_eq!(note(&["running", "failed"]), None);
         assert_eq!(left_out(&Selector { tasks: vec![1], ..Selector::default() }), None);
     }
 

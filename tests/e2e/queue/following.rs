@@ -150,3 +150,34 @@ async fn the_newest_jobs_of_a_task_are_its_own() {
         assert_eq!(newest(Selector { jobs: vec![id + 2], ..Selector::default() }).await, [id + 2]);
     }
 }
+
+#[tokio::test]
+async fn a_task_lists_its_live_jobs_first_and_misses_none_that_is_retried() {
+    let cluster = Cluster::single().await;
+    cluster.queue("Q").await;
+    let id = cluster.submit_array(named("fit", "ann"), 3).await.task_id;
+    let has_note = async || moso(&cluster, "jobs").await.stderr.contains("without ever starting");
+    assert!(!has_note().await);
+    assert_eq!(moso(&cluster, &format!("kill --job {} --json", id + 1)).await.json()["changed"], 1);
+
+    let (selector, expected) = (Selector { tasks: vec![id], ..Selector::default() }, [id + 2, id + 3, id + 1]);
+    let ordinary: Vec<u64> = cluster.list(selector.clone(), 1).await.iter().map(|job| job.job_id).collect();
+    assert_eq!(ordinary, expected);
+    let shown = moso(&cluster, "jobs --task fit --json").await.json();
+    let shown: Vec<u64> = shown.as_array().unwrap().iter().map(|job| job["job_id"].as_u64().unwrap()).collect();
+    assert_eq!(shown, expected);
+
+    let request = ListRequest { selector: Some(selector), limit: 2, cursor: String::new() };
+    let cursor = eventually("the feature level allows complete lists", async || {
+        let live = cluster.client.list_jobs_with_repeats(request.clone()).await.unwrap();
+        Some(live.cursor).filter(|cursor| cursor.starts_with("complete"))
+    })
+    .await;
+    assert_eq!(moso(&cluster, "retry fit --json").await.json()["changed"], 1);
+    let rest = cluster.client.list_jobs_with_repeats(ListRequest { cursor, ..request }).await.unwrap();
+    assert_eq!(rest.jobs[0].job_id, id + 1);
+
+    cluster.submit_array(named("unstarted", "ann"), 3).await;
+    assert_eq!(moso(&cluster, "kill unstarted --json").await.json()["changed"], 3);
+    assert!(has_note().await);
+}

@@ -28,6 +28,8 @@ const FAILURE_LINES: usize = 5;
 const FILES: usize = 10;
 /// Number of tasks in which another spelling of a name is looked for.
 const SPELLINGS: u32 = 200;
+/// Maximum number of tasks that are read to rule out that a list lacks jobs. More would delay the list noticeably.
+const TASKS_CHECKED: u32 = 1_000;
 
 #[derive(Debug, Args)]
 pub struct Job {
@@ -206,6 +208,10 @@ impl Jobs {
             check_numbers(client, &selector).await?;
         }
         let more = jobs.len() > limit as usize;
+        if !more {
+            let listed = jobs.iter().filter(|job| states::may_be_unstarted(&job.state)).count();
+            note_unstarted(client, selector, listed as u64).await;
+        }
         jobs.truncate(limit as usize);
         let rows: Vec<_> = jobs.iter().map(to_json).collect();
         out.show(&rows, |_| {
@@ -246,6 +252,11 @@ impl Jobs {
             check_numbers(client, &selector).await?;
         }
         let more = self.limit.is_some() && jobs.try_next().await?.is_some();
+        if !more {
+            let listed: u64 =
+                counts.iter().filter(|(state, _)| states::may_be_unstarted(state.name())).map(|(_, jobs)| jobs).sum();
+            note_unstarted(client, selector, listed).await;
+        }
         let rows: Vec<_> = counts.iter().map(|(state, jobs)| json!({ "state": state, "jobs": jobs })).collect();
         out.show(&rows, |_| {
             let mut table = Table::new(["STATE", "JOBS"]);
@@ -256,6 +267,21 @@ impl Jobs {
             true => out.cut("… and more: raise --limit"),
             false => Ok(()),
         }
+    }
+}
+
+/// Prints a note unless the `listed` cancelled and closed jobs are all that the matching tasks have.
+async fn note_unstarted(client: &Client, selector: Selector, listed: u64) {
+    if !selector.tasks.is_empty() || !selector.jobs.is_empty() || !selector.states.is_empty() {
+        return;
+    }
+    let Ok((tasks, false)) = client.newest_tasks(selector, TASKS_CHECKED).await else { return say(states::UNSTARTED) };
+    let plain = tasks.iter().filter(|task| task.steps.is_empty()).flat_map(|task| &task.counts);
+    let counts = plain.chain(tasks.iter().flat_map(|task| &task.steps).flat_map(|step| &step.counts));
+    let expected: u64 =
+        counts.filter(|count| states::may_be_unstarted(&count.state)).map(|count| u64::from(count.jobs)).sum();
+    if expected > listed {
+        say(states::UNSTARTED);
     }
 }
 
