@@ -77,14 +77,15 @@ class Task:
             display.end()
 
     def jobs(self, *states: str) -> Iterator[dict[str, Any]]:
-        """Its jobs, or those in these states, as rows for `pandas.DataFrame`.
-
-        On a cluster below feature level 9, a job that ends meanwhile may appear twice.
-        """
+        """Its jobs, or those in these states, as rows for `pandas.DataFrame`. Live jobs come first."""
         cursor = ""
+        seen: set[int] = set()
         while True:
             rows, cursor = self._client.jobs(self.id, list(states), cursor)
-            yield from json.loads(rows)
+            for row in json.loads(rows):
+                if row["id"] not in seen:
+                    seen.add(row["id"])
+                    yield row
             if not cursor:
                 return
 
@@ -140,7 +141,13 @@ class Task:
         needs: Options = {"cores": cores, "memory": memory, "disk": disk, "wall_time": wall_time}
         changes = encode(needs, argv=command, parameters=_table(parameters, each_line), send=send, env=env, cwd=cwd, here=here)
         ids = None if jobs is None else self._job_ids(list(jobs))
-        return 0 if ids == [] else self._client.retry(self.id, ids or [], finished, changes)
+        return 0 if ids == [] else self._count("retry", *self._client.retry(self.id, ids or [], finished, changes))
+
+    def _count(self, action: str, changed: int, interrupted: bool) -> int:
+        if interrupted:
+            text = "moso: the %s of task %d was interrupted and then completed: more than %d jobs may have changed"
+            logging.getLogger("moso").warning(text, action, self.id, changed)
+        return changed
 
     def _job_ids(self, positions: list[int]) -> list[int]:
         view = self.view()
@@ -156,7 +163,7 @@ class Task:
             soft: Let running jobs finish their current attempt.
             downstream: Also kill the tasks that wait for this one or read its outputs, directly or indirectly.
         """
-        return self._client.kill([], [self.id], soft, downstream)
+        return self._count("kill", *self._client.kill([], [self.id], soft, downstream))
 
     @property
     def max_running(self) -> int:

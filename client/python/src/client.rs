@@ -123,7 +123,7 @@ impl Client {
         })
     }
 
-    fn retry(&self, py: Python<'_>, id: u64, jobs: Vec<u64>, finished: bool, changes: String) -> PyResult<u64> {
+    fn retry(&self, py: Python<'_>, id: u64, jobs: Vec<u64>, finished: bool, changes: String) -> PyResult<(u64, bool)> {
         self.ask(py, |client| async move { crate::retry::retry(&client, id, jobs, finished, &changes).await })
     }
 
@@ -135,7 +135,7 @@ impl Client {
         of_tasks: Vec<u64>,
         spares_running: bool,
         downstream: bool,
-    ) -> PyResult<u64> {
+    ) -> PyResult<(u64, bool)> {
         let mut kill = moso_actions::Kill::default();
         (kill.soft, kill.downstream) = (spares_running, downstream);
         self.ask(py, |client| async move { tasks::kill(&client, jobs, of_tasks, kill).await })

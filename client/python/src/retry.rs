@@ -50,8 +50,9 @@ impl Changes {
     }
 }
 
-/// Retries these jobs, or the whole task if none are given. Returns how many jobs run again.
-pub async fn retry(client: &Client, id: u64, jobs: Vec<u64>, finished: bool, changes: &str) -> Result<u64> {
+/// Retries these jobs, or the whole task if none are given. Returns how many jobs run again, and whether an
+/// interruption may have made that count too low.
+pub async fn retry(client: &Client, id: u64, jobs: Vec<u64>, finished: bool, changes: &str) -> Result<(u64, bool)> {
     let amendment = serde_json::from_str::<Changes>(changes)?.amendment()?;
     if amendment.is_some() && !jobs.is_empty() {
         return Err(Failure::Invalid("a change applies to the whole task, so it cannot be combined with jobs".into()));
@@ -62,6 +63,6 @@ pub async fn retry(client: &Client, id: u64, jobs: Vec<u64>, finished: bool, cha
         moso_actions::retry(client, AgainRequest { selector, finished, ..AgainRequest::default() }, amendment).await?;
     match reply.refused.first().filter(|_| reply.changed == 0 && !reply.interrupted) {
         Some(refusal) => Err(Failure::Other(format!("no job of task {id} can be retried: {}", refusal.reason))),
-        None => Ok(reply.changed),
+        None => Ok((reply.changed, reply.interrupted)),
     }
 }

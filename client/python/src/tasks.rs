@@ -54,7 +54,7 @@ pub async fn progress(client: &Client, id: u64) -> Result<(u64, u64, String)> {
 /// A page of a task's jobs, and the cursor of the next.
 pub async fn jobs(client: &Client, id: u64, states: Vec<String>, cursor: String) -> Result<(String, String)> {
     let selector = Some(Selector { tasks: vec![id], states, ..Selector::default() });
-    let page = client.list_jobs(ListRequest { selector, limit: PAGE as u32, cursor }).await?;
+    let page = client.list_jobs_with_repeats(ListRequest { selector, limit: PAGE as u32, cursor }).await?;
     let rows = page.jobs.iter().map(|job| {
         json!({
             "id": job.job_id, "index": job.index, "step": job.step, "state": job.state, "reason": job.reason,
@@ -65,15 +65,17 @@ pub async fn jobs(client: &Client, id: u64, states: Vec<String>, cursor: String)
     Ok((rows.collect::<Value>().to_string(), page.cursor))
 }
 
-/// Returns how many jobs it has changed.
-pub async fn kill(client: &Client, jobs: Vec<u64>, tasks: Vec<u64>, kill: Kill) -> Result<u64> {
+/// Returns how many jobs it has changed, and whether an interruption may have made that count too low.
+pub async fn kill(client: &Client, jobs: Vec<u64>, tasks: Vec<u64>, kill: Kill) -> Result<(u64, bool)> {
     let of_jobs = jobs.chunks(PAGE).map(|jobs| Selector { jobs: jobs.into(), ..Selector::default() });
     let of_tasks = tasks.chunks(PAGE).map(|tasks| Selector { tasks: tasks.into(), ..Selector::default() });
-    let mut changed = 0;
+    let (mut changed, mut interrupted) = (0, false);
     for selector in of_jobs.chain(of_tasks).collect::<Vec<_>>() {
-        changed += kill.run(client, selector).await?.changed;
+        let reply = kill.run(client, selector).await?;
+        changed += reply.changed;
+        interrupted |= reply.interrupted;
     }
-    Ok(changed)
+    Ok((changed, interrupted))
 }
 
 pub async fn history(

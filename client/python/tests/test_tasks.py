@@ -149,3 +149,11 @@ def test_a_worker_pulls_its_jobs_and_leaves_the_others(queue: Queue) -> None:
 def test_the_import_loads_no_other_library() -> None:
     source = "import moso, sys; print(*sorted({name.split('.')[0] for name, module in sys.modules.items() if 'site-packages' in str(module)}))"
     assert set(printed(source).split()) - {"_distutils_hack"} <= {"moso", "cloudpickle"}
+
+
+@pytest.mark.parametrize("interrupted", [False, True])
+def test_an_interrupted_action_warns_of_its_count(interrupted: bool, caplog: pytest.LogCaptureFixture) -> None:
+    client: Any = SimpleNamespace(kill=lambda *_: (2, interrupted), retry=lambda *_: (3, interrupted))
+    task = moso.Task(client, 7)
+    assert (task.kill(), task.retry()) == (2, 3)
+    assert caplog.text.count("of task 7 was interrupted") == (2 if interrupted else 0)
