@@ -113,9 +113,14 @@ impl Cluster {
 
 async fn add_node(client: &Client, node: u32, new: &Node, out: &Output) -> Result<()> {
     let members = client.list_objects(kind::NODE).await?;
-    match client.put_object(kind::NODE, &node.to_string(), new, Some(0)).await {
+    let name = node.to_string();
+    match client.put_object(kind::NODE, &name, new, Some(0)).await {
         Err(Error::Refused { code: Code::VersionMismatch, .. }) => {
-            bail!("node {node} already exists: to change its addresses, remove it and add it under a new number")
+            // If a reply was lost, the repeated request conflicts with the first one.
+            let existed = members.iter().any(|member| member.name == name);
+            if existed || client.find_object::<Node>(kind::NODE, &name).await?.is_none_or(|(found, _)| found != *new) {
+                bail!("node {node} already exists: to change its addresses, remove it and add it under a new number")
+            }
         }
         added => drop(added?),
     }

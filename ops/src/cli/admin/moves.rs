@@ -79,10 +79,11 @@ pub async fn cancel(client: &Client, shard: u16, wait: &Wait) -> Result<u32> {
 }
 
 pub async fn drain(client: &Client, node: u32, drain: bool) -> Result<()> {
-    let name = node.to_string();
-    let (object, version) = client.require_object::<Node>(kind::NODE, &name).await?;
-    client.put_object(kind::NODE, &name, &Node { drain, ..object }, Some(version)).await?;
-    Ok(())
+    let change = |object: &mut Node| {
+        object.drain = drain;
+        Ok(())
+    };
+    client.change_object(kind::NODE, &node.to_string(), change).await.map(drop)
 }
 
 async fn drain_if_there(client: &Client, node: u32) -> Result<bool> {
