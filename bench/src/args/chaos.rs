@@ -23,6 +23,9 @@ pub struct Chaos {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000),
           conflicts_with_all = ["repairs", "kinds", "faults", "minutes", "history", "check", "zones", "grow_to"])]
     pub sweep: Option<u32>,
+    /// Start the sweep at this step, for example to repeat a step that failed
+    #[arg(long, value_name = "STEP", requires = "sweep", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    pub sweep_from: Option<u32>,
     /// When simulating a power loss, ignore syncs of paths that match this pattern (such as '*/log/*'), to verify that
     /// the checks fail
     #[arg(long, value_name = "PATTERN")]

@@ -84,7 +84,7 @@ pub async fn run(common: &Common, args: &Chaos) -> Result<bool> {
             common.json.is_none() && !cluster.secure,
             "--sweep cannot be used with --json, --tls or --production"
         );
-        return sweep::run(stride, args.ignore_syncs.clone(), args.bound).await;
+        return sweep::run(args.sweep_from.unwrap_or(stride), stride, args.ignore_syncs.clone(), args.bound).await;
     }
     let report = match &args.check {
         Some(path) => check_again(path)?,

@@ -49,11 +49,12 @@ impl Hooks for Crash {
     }
 }
 
-/// Tries every `stride`-th step, until the victim gets through without a crash. Returns whether all trials passed.
-pub(super) async fn run(stride: u32, ignored: Option<String>, bound: Duration) -> Result<bool> {
+/// Tries every `stride`-th step from `first` on, until the victim gets through without a crash. Returns whether all
+/// trials passed.
+pub(super) async fn run(first: u32, stride: u32, ignored: Option<String>, bound: Duration) -> Result<bool> {
     let scratch = tempfile::tempdir()?;
     let power = Arc::new(Power::new(scratch.path(), ignored)?);
-    let cases = (1..).flat_map(|nth| [(nth * stride, false), (nth * stride, true)]);
+    let cases = (first..).step_by(stride as usize).flat_map(|step| [(step, false), (step, true)]);
     let run = async |case| {
         (case, tokio::time::timeout(bound, trial(power.clone(), case)).await.context("timed out").flatten())
     };
@@ -74,8 +75,8 @@ pub(super) async fn run(stride: u32, ignored: Option<String>, bound: Duration) -
     }
     ensure!(
         count > 0,
-        "no crash was tested because the node performed fewer than {stride} directory operations: \
-         specify a smaller value for --sweep"
+        "no crash was tested because the node performed fewer than {first} directory operations: \
+         specify a smaller value for --sweep or --sweep-from"
     );
     println!("ok: the cluster has recovered from {count} crashes");
     Ok(true)
