@@ -141,6 +141,8 @@ async fn receive(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>,
             Frame::Hints(body) => shared.handler.hints(from, body),
             // If the queue is full, there is enough traffic already.
             Frame::Ping => drop(answers.try_send(Frame::Pong)),
+            // `Incoming` has recorded it.
+            Frame::Pong => {}
             Frame::Call { id, kind, ref body, .. }
                 if calls.len() * 100 >= PEER_CALLS_MAX * shared.handler.calls_percent(kind, body) =>
             {
@@ -161,7 +163,7 @@ async fn receive(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>,
                     let _ = answers.send(frame).await;
                 });
             }
-            Frame::Hello(_) | Frame::Ack(_) | Frame::Refused(_) | Frame::Answer { .. } | Frame::Pong => {
+            Frame::Hello(_) | Frame::Ack(_) | Frame::Refused(_) | Frame::Answer { .. } => {
                 return shared.counts.malformed();
             }
         }

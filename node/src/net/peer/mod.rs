@@ -9,6 +9,7 @@ mod counts;
 #[doc(hidden)]
 pub mod frame;
 mod incoming;
+mod keepalive;
 mod link;
 mod listener;
 mod outgoing;
