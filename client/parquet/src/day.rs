@@ -97,8 +97,10 @@ impl Day {
     /// # Errors
     /// If the folder cannot be used. `rows` then has at least those that are still missing.
     pub fn add(&mut self, rows: &mut Vec<Row>, layout: Layout, pace: Pace) -> io::Result<u64> {
-        rows.sort_unstable_by_key(Row::key);
-        rows.dedup_by_key(|row| row.key());
+        if !rows.is_sorted_by(|a, b| a.key() < b.key()) {
+            rows.sort_unstable_by_key(Row::key);
+            rows.dedup_by_key(|row| row.key());
+        }
         let mut all = match layout {
             Layout::Parts => vec![std::mem::take(rows)],
             Layout::Shards => std::iter::from_fn(|| {
@@ -144,7 +146,7 @@ impl Day {
         if let (Some(whole), Some(_)) = (&whole, before.1) {
             writer.copy(&self.path.join(&whole.name), pace)?;
         }
-        writer.extend(rows.iter().cloned(), pace).map_err(at(&self.path))?;
+        writer.end_with(rows, pace).map_err(at(&self.path))?;
         let written = writer.finish(pace).map_err(at(&self.path))?;
 
         let listing = draft.claim()?;
@@ -206,8 +208,10 @@ impl Day {
                 read => read?,
             }
         }
-        let mut found = found.into_iter();
-        rows.retain(|_| found.next() == Some(false));
+        if found.contains(&true) {
+            let mut found = found.into_iter();
+            rows.retain(|_| found.next() == Some(false));
+        }
         Ok(())
     }
 }

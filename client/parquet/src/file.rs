@@ -75,7 +75,7 @@ impl Writer {
         Ok(Writer { file, table, group: Vec::new() })
     }
 
-    pub fn extend(&mut self, rows: impl IntoIterator<Item = Row>, pace: Pace) -> io::Result<()> {
+    fn extend(&mut self, rows: impl IntoIterator<Item = Row>, pace: Pace) -> io::Result<()> {
         for row in rows {
             self.group.push(row);
             if self.group.len() == GROUP_ROWS {
@@ -83,6 +83,14 @@ impl Writer {
             }
         }
         Ok(())
+    }
+
+    /// Adds the file's last rows, which are sorted. They are copied only if they share a row group with earlier ones.
+    pub fn end_with(&mut self, rows: &[Row], pace: Pace) -> io::Result<()> {
+        if !self.group.is_empty() {
+            return self.extend(rows.iter().cloned(), pace);
+        }
+        rows.chunks(GROUP_ROWS).try_for_each(|rows| self.write_sorted(rows, pace))
     }
 
     /// Adds all rows of another file.
@@ -104,7 +112,15 @@ impl Writer {
     fn write_group(&mut self, pace: Pace) -> io::Result<()> {
         // Sorting puts jobs of the same task next to each other, which compresses better.
         self.group.sort_unstable_by_key(Row::key);
-        let (rows, mut group) = (&self.group, self.file.next_row_group().map_err(of_parquet)?);
+        let mut rows = std::mem::take(&mut self.group);
+        self.write_sorted(&rows, pace)?;
+        rows.clear();
+        self.group = rows;
+        Ok(())
+    }
+
+    fn write_sorted(&mut self, rows: &[Row], pace: Pace) -> io::Result<()> {
+        let mut group = self.file.next_row_group().map_err(of_parquet)?;
         let (mut number, mut text) = (0, 0);
         for (_, column) in self.table.columns() {
             let mut out = group.next_column().map_err(of_parquet)?.expect("the schema has these columns");
@@ -128,7 +144,6 @@ impl Writer {
             pace()?;
         }
         group.close().map_err(of_parquet)?;
-        self.group.clear();
         Ok(())
     }
 }
