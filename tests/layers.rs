@@ -45,7 +45,7 @@ const CRATES: &[(&str, &[&str])] = &[
         ],
     ),
     ("client/history/src", &["error", "time", "files", "column", "sum", "query", "export", "mirror", "copy", "source"]),
-    ("client/parquet/src", &["error", "row", "access", "checksum", "file", "listing", "draft", "day", "merge"]),
+    ("client/parquet/src", &["error", "row", "runs", "access", "checksum", "file", "listing", "draft", "day", "merge"]),
     ("client/proto/src", &[]),
     ("client/src", &["limits", "error", "bodies"]),
     ("client/rucio/src", &[]),

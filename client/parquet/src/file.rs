@@ -4,6 +4,7 @@ use crate::checksum::{self, Summed};
 use crate::error::at;
 use crate::row::Column::{self, Measure, Number, Text, Time};
 use crate::row::{Key, Row, Table, key};
+use crate::runs::{Runs, Value};
 use moso_proto::history::column;
 use parquet::basic::{Compression, Encoding};
 use parquet::column::reader::get_typed_column_reader;
@@ -11,7 +12,7 @@ use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int64Type};
 use parquet::errors::ParquetError;
 use parquet::file::properties::WriterProperties;
 use parquet::file::reader::{FileReader, SerializedFileReader};
-use parquet::file::writer::SerializedFileWriter;
+use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::ColumnPath;
 use std::fs::File;
@@ -120,32 +121,60 @@ impl Writer {
     }
 
     fn write_sorted(&mut self, rows: &[Row], pace: Pace) -> io::Result<()> {
+        let descriptors = self.file.schema_descr().columns().to_vec();
         let mut group = self.file.next_row_group().map_err(of_parquet)?;
-        let (mut number, mut text) = (0, 0);
-        for (_, column) in self.table.columns() {
-            let mut out = group.next_column().map_err(of_parquet)?.expect("the schema has these columns");
-            if let Text(_) = column {
-                for some in rows.chunks(TEXTS_AT_ONCE) {
-                    let some: Vec<ByteArray> = some.iter().map(|row| row.texts[text].clone()).collect();
-                    out.typed::<ByteArrayType>().write_batch(&some, None, None).map_err(of_parquet)?;
-                }
-                text += 1;
-            } else {
-                let mut numbers: Vec<i64> = rows.iter().map(|row| row.numbers[number]).collect();
-                let mut levels: Option<Vec<i16>> = None;
-                if let Time(_) = column {
-                    levels = Some(numbers.iter().map(|time| i16::from(*time != 0)).collect());
-                    numbers.retain(|time| *time != 0);
-                }
-                out.typed::<Int64Type>().write_batch(&numbers, levels.as_deref(), None).map_err(of_parquet)?;
-                number += 1;
-            }
-            out.close().map_err(of_parquet)?;
+        let alike: Vec<&[Row]> = rows.chunk_by(Row::differs_only_in_job).collect();
+        let (mut numbers, mut texts) = (0_usize, 0_usize);
+        for ((name, column), descriptor) in self.table.columns().iter().zip(descriptors) {
+            let seen = if let Text(_) = column { &mut texts } else { &mut numbers };
+            let position = *seen;
+            *seen += 1;
+            let values = alike.iter().map(|same| (value(&same[0], column, position), same.len()));
+            let runs = if *name == column::JOB { None } else { Runs::of(rows.len(), values) };
+            let written = match runs {
+                Some(runs) => runs.write(descriptor, &mut group),
+                None => write_each(rows, column, position, &mut group),
+            };
+            written.map_err(of_parquet)?;
             pace()?;
         }
         group.close().map_err(of_parquet)?;
         Ok(())
     }
+}
+
+/// A row's value in a column, which has this position among the texts or the numbers.
+fn value<'a>(row: &'a Row, column: &Column, position: usize) -> Option<Value<'a>> {
+    match column {
+        Text(_) => Some(Value::Text(row.texts[position].data())),
+        Time(_) if row.numbers[position] == 0 => None,
+        _ => Some(Value::Number(row.numbers[position])),
+    }
+}
+
+/// Writes the next column of the group, value by value.
+fn write_each(
+    rows: &[Row],
+    column: &Column,
+    position: usize,
+    group: &mut SerializedRowGroupWriter<'_, Summed>,
+) -> Result<(), ParquetError> {
+    let mut out = group.next_column()?.expect("the schema has these columns");
+    if let Text(_) = column {
+        for some in rows.chunks(TEXTS_AT_ONCE) {
+            let some: Vec<ByteArray> = some.iter().map(|row| row.texts[position].clone()).collect();
+            out.typed::<ByteArrayType>().write_batch(&some, None, None)?;
+        }
+    } else {
+        let mut numbers: Vec<i64> = rows.iter().map(|row| row.numbers[position]).collect();
+        let mut levels: Option<Vec<i16>> = None;
+        if let Time(_) = column {
+            levels = Some(numbers.iter().map(|time| i16::from(*time != 0)).collect());
+            numbers.retain(|time| *time != 0);
+        }
+        out.typed::<Int64Type>().write_batch(&numbers, levels.as_deref(), None)?;
+    }
+    out.close()
 }
 
 /// A file of the history. Damage is an error of the kind [`io::ErrorKind::InvalidData`].

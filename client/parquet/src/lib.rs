@@ -32,6 +32,7 @@ mod file;
 mod listing;
 mod merge;
 mod row;
+mod runs;
 
 pub use access::prepare;
 pub use day::{Day, Layout, Loss};

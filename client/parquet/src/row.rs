@@ -142,6 +142,11 @@ impl Row {
         key(self.numbers[JOB], self.numbers[ENDED], self.numbers[ATTEMPT], self.numbers[LATE])
     }
 
+    /// A quick test, which misses equal texts that are stored twice.
+    pub(crate) fn differs_only_in_job(&self, other: &Row) -> bool {
+        Arc::ptr_eq(&self.texts, &other.texts) && self.numbers[JOB + 1..] == other.numbers[JOB + 1..]
+    }
+
     pub(crate) fn shard(&self) -> u16 {
         shard_of(self.numbers[JOB])
     }

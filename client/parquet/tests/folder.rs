@@ -295,3 +295,42 @@ fn a_flipped_bit_anywhere_in_the_data_is_noticed() {
         assert_eq!(Reader::open(&part).err().map(|error| error.kind()), Some(io::ErrorKind::InvalidData), "byte {at}");
     }
 }
+
+#[test]
+fn runs_of_equal_values_are_read_back_with_their_statistics() {
+    use parquet::basic::Compression;
+    use parquet::file::reader::{FileReader as _, SerializedFileReader};
+
+    // With 300 runs, an index takes two bytes, and with 70 rows, so does the length of a run.
+    let mut rows = Vec::new();
+    for n in 0..300 * 70_u64 {
+        let run = n / 70;
+        let job = JobView {
+            job_id: ShardId(1).id(n + 1),
+            queue: ["b", "é", "a"][run as usize % 3].into(),
+            worker: format!("W{run}"),
+            label: "long".repeat(20),
+            exit_code: 7 - run as i32,
+            leased_ms: run % 3,
+            ended_ms: 1_893_456_200_000 + run,
+            ..JobView::default()
+        };
+        Row::push(&mut rows, &job);
+    }
+    let (_folder, path) = folder();
+    Day::new(path.clone(), 1).add(&mut rows.clone(), Layout::Parts, &mut || Ok(())).unwrap();
+    assert!(by_listing(&path) == rows);
+
+    let file = SerializedFileReader::new(std::fs::File::open(path.join(&names(&path)[0])).unwrap()).unwrap();
+    let columns = file.metadata().row_group(0).columns();
+    let check = |name: &str, min: &[u8], max: &[u8], nulls: u64| {
+        let column = columns.iter().find(|column| column.column_descr().name() == name).unwrap();
+        assert_eq!(column.compression(), Compression::UNCOMPRESSED, "{name} is written by runs");
+        let found = column.statistics().unwrap();
+        assert_eq!((found.min_bytes_opt(), found.max_bytes_opt()), (Some(min), Some(max)), "{name}");
+        assert_eq!(found.null_count_opt(), Some(nulls), "{name}");
+    };
+    check("queue", b"a", "é".as_bytes(), 0);
+    check("exit_code", &(-292_i64).to_le_bytes(), &7_i64.to_le_bytes(), 0);
+    check("leased", &1_i64.to_le_bytes(), &2_i64.to_le_bytes(), 7_000);
+}
