@@ -137,6 +137,14 @@ impl Row {
         rows.push(Row { numbers: std::array::from_fn(|_| numbers.next().unwrap_or_default()), texts });
     }
 
+    /// The row of another job that has the same values in all other columns.
+    #[must_use]
+    pub fn with_job(&self, job_id: u64) -> Row {
+        let mut row = self.clone();
+        row.numbers[JOB] = job_id as i64;
+        row
+    }
+
     /// The job's id, the Unix time of the end in ms, and a number that tells the job's ends in one ms apart.
     pub fn key(&self) -> (i64, i64, i64) {
         key(self.numbers[JOB], self.numbers[ENDED], self.numbers[ATTEMPT], self.numbers[LATE])

@@ -30,6 +30,9 @@ pub struct Taken {
     pub attempts: Records,
     /// Copies, because a record may hold on to a far larger buffer.
     pub bytes: Vec<u8>,
+    /// The size of the records that equal the one before them, and share its position. They count towards the limit,
+    /// because each becomes a row.
+    shared_bytes: usize,
     /// Where the jobs and attempts are for which there was no room.
     pub missed: Places,
     /// Shards that this node has begun to lead, so that their earlier ends were not passed on.
@@ -65,12 +68,18 @@ impl Ends {
 
     fn add_to(&self, list: fn(&mut Taken) -> &mut Records, shard: u16, ended: &[(u64, u64, Bytes)]) {
         let (true, taken) = &mut *self.waiting.lock() else { return };
+        let mut previous: Range<usize> = 0..0;
         // Empty records belong to jobs that are rerun.
         for (seq, time_ms, record) in ended.iter().filter(|(.., record)| !record.is_empty()) {
             let place = taken.bytes.len()..taken.bytes.len() + record.len();
-            if place.end <= BYTES_MAX {
-                taken.bytes.extend_from_slice(record);
-                list(taken).push((shard, *seq, place));
+            if place.end + taken.shared_bytes <= BYTES_MAX {
+                if taken.bytes[previous.clone()] == record[..] {
+                    taken.shared_bytes += record.len();
+                } else {
+                    taken.bytes.extend_from_slice(record);
+                    previous = place;
+                }
+                list(taken).push((shard, *seq, previous.clone()));
             } else {
                 include(&mut taken.missed, (day_of(*time_ms), shard), *seq..seq + 1);
             }
@@ -89,6 +98,17 @@ mod tests {
     use moso_queue::meta::limits::DAY_MS;
 
     #[test]
+    fn equal_records_of_one_shard_share_a_copy() {
+        let ends = Ends::default();
+        ends.take();
+        ends.add(3, &[(1, 0, "ab".into()), (2, 0, "ab".into()), (3, 0, "ac".into())]);
+        ends.add(4, &[(1, 0, "ac".into())]);
+        let taken = ends.take();
+        assert_eq!(taken.jobs, [(3, 1, 0..2), (3, 2, 0..2), (3, 3, 2..4), (4, 1, 4..6)]);
+        assert_eq!(taken.bytes, b"abacac");
+    }
+
+    #[test]
     fn jobs_without_room_leave_their_place() {
         let (ends, half) = (Ends::default(), Bytes::from(vec![1; BYTES_MAX / 2]));
         ends.begin(3);
@@ -100,7 +120,7 @@ mod tests {
         ends.add(3, &[(4, 0, Bytes::new())]);
         ends.add(3, &ended);
         let taken = ends.take();
-        assert_eq!(taken.jobs, [(3, 5, 0..half.len()), (3, 6, half.len()..BYTES_MAX)]);
+        assert_eq!(taken.jobs, [(3, 5, 0..half.len()), (3, 6, 0..half.len())]);
         assert_eq!(taken.missed, [((0, 3), 7..10), ((1, 3), 8..9)].into());
     }
 }

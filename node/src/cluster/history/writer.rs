@@ -88,20 +88,27 @@ impl Writer {
         if !self.knows_objects() || self.waiting() >= WAITING_MAX {
             return self;
         }
-        let Taken { mut jobs, attempts, bytes, missed, begun } = self.node_state.ends.take();
+        let Taken { mut jobs, attempts, bytes, missed, begun, .. } = self.node_state.ends.take();
         // A file is sorted by job, and records are much cheaper to sort than rows.
         jobs.sort_by_key(|(shard, seq, _)| (*shard, *seq));
         for unread in &mut self.archive {
             unread.whole.extend(&begun);
             missed.iter().for_each(|(place, seqs)| include(&mut unread.places, *place, seqs.clone()));
         }
-        let (bytes, attempts) = (Bytes::from(bytes), attempts.into_iter().map(|record| (Table::Attempts, record)));
+        let bytes = Bytes::from(bytes);
         // Nearly all rows are of today, and a growing vector would copy them into fresh memory several times.
         let today = day_of(self.node_state.clock.wall_ms());
         self.waiting.entry((today, Table::Jobs)).or_default().reserve(jobs.len());
         self.waiting.entry((today, Table::Attempts)).or_default().reserve(jobs.len() + attempts.len());
-        for (table, (shard, seq, place)) in attempts.chain(jobs.into_iter().map(|record| (Table::Jobs, record))) {
-            self.push(table, shard, (seq, bytes.slice(place)));
+        for (shard, seq, place) in attempts {
+            self.push(Table::Attempts, shard, (seq, bytes.slice(place)));
+            if pacer.pause().is_err() {
+                break;
+            }
+        }
+        for same in jobs.chunk_by(|a, b| a.2 == b.2) {
+            let (shard, _, place) = same[0].clone();
+            self.push_same(shard, same.iter().map(|(_, seq, _)| *seq), &bytes.slice(place));
             if pacer.pause().is_err() {
                 break;
             }
@@ -194,6 +201,24 @@ impl Writer {
         };
         if let Err(error) = pushed {
             tracing::error!(error = %damaged_record(shard, seq, &error), "job history: skipped a damaged record");
+        }
+    }
+
+    /// Adds jobs that have the same record. The first one's rows are copied if its view can be reused.
+    fn push_same(&mut self, shard: u16, mut seqs: impl Iterator<Item = u64> + Clone, record: &Bytes) {
+        while let Some(seq) = seqs.next() {
+            self.push(Table::Jobs, shard, (seq, record.clone()));
+            let Some((of, same, view)) = &self.previous else { continue };
+            if *of != shard || same != record {
+                continue;
+            }
+            for table in Table::ALL.into_iter().filter(|table| *table == Table::Jobs || !view.attempts.is_empty()) {
+                let rows = self.waiting.entry((day_of(view.ended_ms), table)).or_default();
+                if let Some(first) = rows.last().cloned() {
+                    rows.extend(seqs.clone().map(|seq| first.with_job(ShardId(shard).id(seq))));
+                }
+            }
+            return;
         }
     }
 
