@@ -86,8 +86,5 @@ pub const BODIES_IN_LOG: u32 = 9;
 /// Since this level, a node sends frequent hints only to the nodes that need them.
 pub const TARGETED_HINTS: u32 = 9;
 
-/// Since this level, a node accepts pongs on incoming connections, as confirmation that their sender hears it.
-pub const UNSOLICITED_PONGS: u32 = 9;
-
 /// Since this level, a shard can list the live and ended jobs of a task together, in the order of their IDs.
 pub const ORDERED_LISTS: u32 = 9;

@@ -1,13 +1,11 @@
 //! The frames that another node sends on a connection, until it falls silent.
 
 use super::frame::{Frame, FrameReader, ReadError};
-use super::keepalive::Keepalive;
 use super::shared::Shared;
 use crate::model::limits::PEER_SILENCE_MAX;
 use crate::net::tls::ReadSide;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use tokio::time::{Instant, Sleep, sleep_until};
@@ -17,7 +15,6 @@ pub(super) struct Incoming<'a> {
     shared: &'a Shared,
     node: u32,
     heard: Instant,
-    keepalive: Arc<Keepalive>,
     /// When the last ping came, if this side answers them.
     pinged: Option<Instant>,
     /// Moved only after half of its time, because that costs more than a small frame.
@@ -27,8 +24,7 @@ pub(super) struct Incoming<'a> {
 impl<'a> Incoming<'a> {
     pub fn new(reader: FrameReader<ReadSide>, shared: &'a Shared, node: u32) -> Self {
         let heard = Instant::now();
-        let silence = Box::pin(sleep_until(heard + PEER_SILENCE_MAX));
-        Incoming { reader, shared, node, heard, keepalive: shared.keepalive(node), pinged: None, silence }
+        Incoming { reader, shared, node, heard, pinged: None, silence: Box::pin(sleep_until(heard + PEER_SILENCE_MAX)) }
     }
 
     /// Lets arriving data stand for a ping when none comes. On a slow link, pings wait behind that data, and their
@@ -51,12 +47,8 @@ impl<'a> Incoming<'a> {
                 // A timer that is only reset would still wake the thread, and there are two for every other node.
                 self.silence.set(sleep_until(self.heard + PEER_SILENCE_MAX));
             }
-            if let Some(frame) = &read
-                && matches!(frame, Frame::Ping | Frame::Pong)
-                && self.pinged.is_some()
-            {
-                self.pinged = Some(self.heard);
-                self.keepalive.record(frame, self.heard);
+            if let Some(Frame::Ping) = read {
+                self.pinged = self.pinged.and(Some(self.heard));
             }
             if read.is_some() {
                 self.shared.frames_received.fetch_add(1, Relaxed);
@@ -73,21 +65,10 @@ impl<'a> Incoming<'a> {
                 let polled = pin!(reader.next()).poll(context).map_ok(Some);
                 if polled.is_pending() && reader.partial_bytes() > before { Poll::Ready(Ok(None)) } else { polled }
             });
-            let (timer, keepalive, is_own) = (&mut self.silence, &self.keepalive, self.pinged.is_none());
-            // A confirmation need not wake this task, which runs whenever a ping is due.
-            let silence = poll_fn(|context| {
-                if is_own
-                    && let Some(confirmed) = keepalive.confirmed()
-                    && confirmed + PEER_SILENCE_MAX > timer.deadline()
-                {
-                    timer.set(sleep_until(confirmed + PEER_SILENCE_MAX));
-                }
-                timer.as_mut().poll(context)
-            });
             tokio::select! {
                 biased;
                 read = progress => break read,
-                () = silence => {}
+                () = &mut self.silence => {}
             }
             let until = self.heard + PEER_SILENCE_MAX;
             if until <= self.silence.deadline() {

@@ -310,18 +310,11 @@ impl Link {
 
     /// Sends pings, and writes what other threads could not.
     async fn send(&self) {
-        let keepalive = self.shared.keepalive(self.node);
         let mut ping_at = Instant::now() + PEER_PING_INTERVAL;
         loop {
-            let (now, confirms) = (Instant::now(), self.shared.confirms());
-            // A pong that leaves with hints is nearly free, so it may go early. That saves a write of its own later.
-            let may_be_early = confirms && now + PEER_PING_INTERVAL * 4 / 5 >= ping_at;
-            if now >= ping_at || may_be_early && matches!(keepalive.frames(now).as_slice(), [Frame::Pong]) {
-                let frames = if confirms { keepalive.frames(now) } else { vec![Frame::Ping] };
-                for frame in frames {
-                    // If the queue is full, there is enough traffic already.
-                    let _ = self.push(Item::Other(frame));
-                }
+            if Instant::now() >= ping_at {
+                // If the queue is full, there is enough traffic already.
+                let _ = self.push(Item::Other(Frame::Ping));
                 ping_at = Instant::now() + PEER_PING_INTERVAL;
             }
             self.flush();

@@ -141,8 +141,6 @@ async fn receive(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>,
             Frame::Hints(body) => shared.handler.hints(from, body),
             // If the queue is full, there is enough traffic already.
             Frame::Ping => drop(answers.try_send(Frame::Pong)),
-            // `Incoming` has recorded it.
-            Frame::Pong => {}
             Frame::Call { id, kind, ref body, .. }
                 if calls.len() * 100 >= PEER_CALLS_MAX * shared.handler.calls_percent(kind, body) =>
             {
@@ -163,7 +161,7 @@ async fn receive(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>,
                     let _ = answers.send(frame).await;
                 });
             }
-            Frame::Hello(_) | Frame::Ack(_) | Frame::Refused(_) | Frame::Answer { .. } => {
+            Frame::Hello(_) | Frame::Ack(_) | Frame::Refused(_) | Frame::Answer { .. } | Frame::Pong => {
                 return shared.counts.malformed();
             }
         }

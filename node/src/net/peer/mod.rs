@@ -9,7 +9,6 @@ mod counts;
 #[doc(hidden)]
 pub mod frame;
 mod incoming;
-mod keepalive;
 mod link;
 mod listener;
 mod outgoing;

@@ -2,7 +2,6 @@
 
 use super::counts::Counters;
 use super::frame::{Handshake, PROTOCOL};
-use super::keepalive::Keepalive;
 use super::{PeerConfig, PeerHandler};
 use crate::model::limits::{PEER_HEARD_WITHIN, PEER_REFUSALS_LOGGED_MAX};
 use crate::net::tls::MaybeTlsStream;
@@ -15,9 +14,6 @@ use std::sync::{Arc, OnceLock};
 use tokio::net::TcpStream;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
-
-/// With fewer other nodes than this, replies to pings cost too little to be worth saving.
-const CONFIRMING_PEERS_MIN: usize = 7;
 
 pub(super) struct Shared {
     pub(super) handler: Arc<dyn PeerHandler>,
@@ -37,7 +33,6 @@ pub(super) struct Shared {
     connections: Mutex<BTreeMap<u32, oneshot::Sender<()>>>,
     /// See [`Shared::arrival`].
     arrivals: Mutex<BTreeMap<u32, Arc<Notify>>>,
-    keepalives: Mutex<BTreeMap<u32, Arc<Keepalive>>>,
     logged: Mutex<BTreeSet<String>>,
     /// The refusal of a member that knows this node with another data directory.
     pub(super) lost_data: OnceLock<String>,
@@ -60,7 +55,6 @@ impl Shared {
             heard: ArcSwap::default(),
             connections: Mutex::default(),
             arrivals: Mutex::default(),
-            keepalives: Mutex::default(),
             logged: Mutex::default(),
             lost_data: OnceLock::new(),
         }
@@ -87,7 +81,6 @@ impl Shared {
         let before = self.heard.load();
         let heard = peers.map(|node| (node, before.get(&node).cloned().unwrap_or_default())).collect();
         self.heard.store(Arc::new(heard));
-        self.keepalives.lock().retain(|node, _| self.knows(*node));
         self.arrivals.lock().retain(|node, _| self.knows(*node));
         let mut connections = self.connections.lock();
         connections.retain(|node, _| self.knows(*node));
@@ -109,15 +102,6 @@ impl Shared {
     /// Is notified when `node` connects to this one, which shows that it is up.
     pub(super) fn arrival(&self, node: u32) -> Arc<Notify> {
         self.arrivals.lock().entry(node).or_default().clone()
-    }
-
-    pub(super) fn keepalive(&self, node: u32) -> Arc<Keepalive> {
-        self.keepalives.lock().entry(node).or_default().clone()
-    }
-
-    /// Whether pongs may replace pings. Older nodes close an incoming connection that carries a pong.
-    pub(super) fn confirms(&self) -> bool {
-        self.level_used.load(Relaxed) >= level::UNSOLICITED_PONGS && self.heard.load().len() >= CONFIRMING_PEERS_MIN
     }
 
     pub(super) fn knows(&self, node: u32) -> bool {

@@ -65,8 +65,6 @@ pub struct JobShard {
     usage_ms: u64,
     /// The applied index at the last summing of usage, and whether this replica led.
     usage_at: (u64, bool),
-    /// Whether the published usage may count any jobs.
-    has_usage: bool,
     stages: Stages,
     quotas: ShardQuotas,
     outcomes: Outcomes,
@@ -192,10 +190,6 @@ impl Kind for JobShard {
         slot.applied.store(group.core().replica_ref().applied_index(), Ordering::Relaxed);
         if group.is_usage_due(turned.start.mono_ms) {
             group.publish_usage(slot, turned.start.mono_ms, cx.node_state);
-        } else if group.kind.has_usage && group.core().state().live() == 0 {
-            // Otherwise short jobs would be reported to other nodes after they have ended, and then retracted.
-            group.kind.has_usage = false;
-            slot.usage.store(Arc::new(usage(group.core().state(), &cx.node_state.meta.load())));
         }
         Ok(())
     }
@@ -269,7 +263,6 @@ impl Group<JobShard> {
     fn publish_usage(&mut self, slot: &ShardSlot, now_ms: u64, node_state: &NodeState) {
         let ((_, led), leads) = (self.kind.usage_at, self.core().serves());
         (self.kind.usage_ms, self.kind.usage_at) = (now_ms, self.usage_at());
-        self.kind.has_usage = leads && self.core().state().live() > 0;
         slot.status.store(Arc::new(self.status(leads)));
         // The rest stays empty for as long as this replica follows.
         if !leads && !led && self.kind.outcomes.is_empty() {

@@ -1,9 +1,6 @@
 use super::cluster::*;
-use crate::model::limits::{PEER_CALLS_MAX, PEER_FRAME_BYTES_MAX, PEER_SILENCE_MAX};
+use crate::model::limits::{PEER_CALLS_MAX, PEER_FRAME_BYTES_MAX};
 use crate::net::peer::CallError;
-use crate::net::peer::frame::{Frame, FrameReader};
-use crate::net::peer::incoming::Incoming;
-use crate::net::tls::ReadSide;
 use crate::store::StoreId;
 use bytes::Bytes;
 use std::time::Duration;
@@ -179,20 +176,4 @@ async fn an_address_that_belongs_to_another_node_is_no_connection() {
     let _two = start(2, two, &[(1, at_one)]);
     until(|| one.peers.counts().refused >= 2).await;
     assert!(!connected(&one, 3));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_confirmation_extends_only_the_connection_that_it_confirms() {
-    let node = start(1, listen().await.0, &[]);
-    let (shared, delay) = (&node.peers.shared, Duration::from_secs(3));
-    for (is_own, expected) in [(true, delay + PEER_SILENCE_MAX), (false, PEER_SILENCE_MAX)] {
-        let ((silent, _other_end), began) = (tokio::io::duplex(1), tokio::time::Instant::now());
-        let silent: ReadSide = Box::new(silent);
-        let incoming = Incoming::new(FrameReader::new(silent), shared, 2);
-        let mut incoming = if is_own { incoming } else { incoming.with_implied_pings() };
-        assert!(tokio::time::timeout(delay, incoming.next()).await.is_err());
-        shared.keepalive(2).record(&Frame::Pong, began + delay);
-        assert!(incoming.next().await.is_none());
-        assert_eq!(began.elapsed().as_secs(), expected.as_secs());
-    }
 }
