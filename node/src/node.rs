@@ -227,9 +227,11 @@ pub async fn run(
 /// Puts everything on disk. The log comes first, because it has what the states lack.
 fn close(node_state: &NodeState, log: &SegmentLog) -> Result<(), Error> {
     log.close()?;
-    let stores: Vec<_> = node_state.shards.with_new().filter_map(|slot| slot.store.load_full()).collect();
+    let slots: Vec<_> = node_state.shards.with_new().collect();
     SharedRocks::set_flush_threads(concurrent::THREADS_MAX);
-    concurrent::try_map(&stores, |store| {
+    concurrent::try_map(&slots, |slot| -> Result<(), Error> {
+        // Taking the store closes it on this thread. Otherwise, the stores would be closed one by one at the exit.
+        let Some(store) = slot.store.swap(None) else { return Ok(()) };
         store.flush().or_else(|error| if store.is_damaged() { Ok(()) } else { Err(error) })
     })?;
     Ok(())

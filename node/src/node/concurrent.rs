@@ -1,4 +1,4 @@
-//! Opens and flushes the replicas of a node concurrently, while it starts or stops.
+//! Opens and closes the replicas of a node concurrently, while it starts or stops.
 
 use parking_lot::Mutex;
 use std::panic::resume_unwind;
