@@ -2,6 +2,7 @@
 
 use crate::config::Config;
 use crate::store::{SharedOptions, folders};
+use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::time::Duration;
 
@@ -11,6 +12,8 @@ const OF_NODE: u64 = 32;
 const OF_EMPTY_REPLICA: u64 = 11;
 /// Files of a long log, and of snapshots and uploads in transit.
 const SPARE: u64 = 256;
+/// Maximum file descriptors reserved at startup. Their table takes 128 KiB of kernel memory.
+const RESERVED_MAX: u64 = 16_384;
 /// How often open files are counted.
 const COUNT_EVERY: Duration = Duration::from_secs(2);
 const ADVICE: &str =
@@ -43,6 +46,14 @@ impl Need {
                  under load: {ADVICE}"
             )
         })
+    }
+
+    /// Grows the kernel's table of file descriptors in one step. Once a process has several threads, each doubling of
+    /// that table blocks those that open files for milliseconds.
+    pub fn reserve(&self, limit: u64) {
+        let highest = self.most.min(limit).min(RESERVED_MAX) as i32 - 1;
+        // If this fails, the table still grows on demand.
+        let _ = fcntl(std::io::stderr(), FcntlArg::F_DUPFD_CLOEXEC(highest)).and_then(nix::unistd::close);
     }
 
     /// Why the node may run out of files later.
@@ -123,5 +134,18 @@ pub async fn watch() {
             }
         }
         tokio::time::sleep(COUNT_EVERY).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn descriptors_are_reserved_even_if_the_limit_is_below_the_need() {
+        Need { replicas: 64, least: 500, most: u64::MAX }.reserve(1_000);
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let size = status.lines().find_map(|line| line.strip_prefix("FDSize:")).unwrap();
+        assert!(size.trim().parse::<u64>().unwrap() >= 1_000, "{size}");
     }
 }

@@ -76,6 +76,7 @@ fn check_open_files(config: &Config) -> Result<(), Error> {
     if let Some(why) = need.refusal(limit) {
         return Err(Error::Config(vec![why]));
     }
+    need.reserve(limit);
     need.warning(limit).into_iter().for_each(|why| tracing::warn!("{why}"));
     Ok(())
 }
