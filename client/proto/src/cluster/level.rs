@@ -88,3 +88,7 @@ pub const TARGETED_HINTS: u32 = 9;
 
 /// Since this level, a shard can list the live and ended jobs of a task together, in the order of their IDs.
 pub const ORDERED_LISTS: u32 = 9;
+
+/// Since this level, new tasks of PanDA's clients follow PanDA's rules for templates, splitting and merging, which
+/// production tasks need.
+pub const PRODUCTION: u32 = 9;

@@ -7,10 +7,36 @@ use crate::job::build;
 use crate::job::merge;
 use crate::job::spec::{Role, Spec, text};
 use crate::job::split::SplitRule;
+use moso_proto::level;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 const FORMAT: u8 = 1;
+
+/// The rules by which a task's parameters become jobs.
+///
+/// Jobs are computed when they are needed, so a change of the rules would change the inputs, seeds and output names of
+/// a task that is half done. A task therefore keeps the rules under which it was accepted, also when it is retried or
+/// extended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Rules {
+    /// The task was accepted below [`level::PRODUCTION`], where an older node may hand out its jobs.
+    #[default]
+    Released,
+    Current,
+}
+
+impl Rules {
+    /// The rules for a task that is accepted at this feature level.
+    pub fn at_level(level: u32) -> Rules {
+        if level >= level::PRODUCTION { Rules::Current } else { Rules::Released }
+    }
+
+    pub fn is_released(&self) -> bool {
+        *self == Rules::Released
+    }
+}
 
 /// What the jobs of a task have in common.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -18,6 +44,8 @@ pub struct TaskBody {
     pub params: Map<String, Value>,
     pub user: String,
     pub site: String,
+    #[serde(default, skip_serializing_if = "Rules::is_released")]
+    pub rules: Rules,
     /// The client's task, if this moso task retries some of its jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<u64>,
