@@ -69,6 +69,9 @@ pub struct TaskBody {
     /// Those of one such job.
     #[serde(skip)]
     pub inputs: Option<Vec<Value>>,
+    /// Further streams of one job, such as `TRN_OUTPUT0` of a merge job: the name of each, and the names of its files.
+    #[serde(skip)]
+    pub streams: Vec<(String, Vec<String>)>,
 }
 
 pub fn is_zero(number: &u32) -> bool {
