@@ -64,6 +64,16 @@ pip_install() {
     bin/python -m pip install --quiet --disable-pip-version-check "$@"
 }
 
+source_archive=$(realpath "$(dirname "${BASH_SOURCE[0]}")/source_archive.py")
+
+# pip_unpack PROJECT VERSION SHA256: unpacks a package's sources into the directory `source`, without running its build.
+pip_unpack() {
+    pip_install pip==24.0
+    bin/python "$source_archive" "$@" source.tar.gz
+    mkdir source
+    tar -xzf source.tar.gz -C source --strip-components 1 --no-same-owner
+}
+
 npm_install() {
     { have npm && node -e 'process.exit(+(parseInt(process.versions.node) < 20))'; } || missing "install npm and Node.js 20 or later"
     npm install --silent --no-audit --no-fund --prefix . "$@"
