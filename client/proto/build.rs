@@ -22,6 +22,7 @@ fn compile() -> Result<(), Box<dyn std::error::Error>> {
         "calls",
         "schedules",
         "output",
+        "datasets",
     ];
     let files = protox::compile(names.map(|name| format!("{name}.proto")), ["proto"])?;
     let descriptors = std::path::Path::new(&std::env::var("OUT_DIR")?).join("descriptors.bin");

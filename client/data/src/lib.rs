@@ -90,6 +90,7 @@ mod logs;
 mod manifest;
 pub mod outputs;
 pub mod overwrite;
+pub mod panda;
 pub mod parameters;
 pub mod placeholders;
 mod sites;

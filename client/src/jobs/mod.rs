@@ -1,5 +1,6 @@
 //! Calls that submit, read and change jobs and tasks.
 
+mod datasets;
 pub mod files;
 pub mod lists;
 pub mod partial;

@@ -5,6 +5,7 @@ use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::v1::admin_client::AdminClient;
 use moso_proto::v1::attempts_client::AttemptsClient;
 use moso_proto::v1::backups_client::BackupsClient;
+use moso_proto::v1::datasets_client::DatasetsClient;
 use moso_proto::v1::files_client::FilesClient;
 use moso_proto::v1::jobs_client::JobsClient;
 use moso_proto::v1::tasks_client::TasksClient;
@@ -32,6 +33,10 @@ pub(crate) fn jobs(node: &Node) -> JobsClient<Connection> {
     JobsClient::new(node.channel.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+pub(crate) fn datasets(node: &Node) -> DatasetsClient<Connection> {
+    DatasetsClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 pub(crate) fn tasks(node: &Node) -> TasksClient<Connection> {
