@@ -1,6 +1,6 @@
 //! The suites that are not written in Rust. They are tests here, so that they run beside the others and declare their needs.
 
-use crate::common::{checkout, program};
+use crate::common::{checkout, installed, program};
 use moso_needs::needs;
 use std::process::{Command, Stdio};
 
@@ -28,6 +28,14 @@ fn packages_are_installed_replaced_and_removed() {
 #[test]
 fn workers_are_provisioned_in_slurm() {
     passes(r#"tests/batch/slurm run tests/batch/trial slurm "$PROGRAMS""#);
+}
+
+#[needs(rucio, panda, time)]
+#[tokio::test]
+async fn pandas_production_tasks_run() {
+    let (python, panda) = (installed("rucio").await, installed("panda").await);
+    let script = "tests/e2e/panda/production/run_maps.py";
+    passes(&format!(r#"'{}' -B {script} "$PROGRAMS" '{}'"#, python.display(), panda.display()));
 }
 
 #[needs(helm, python)]

@@ -1,0 +1,128 @@
+"""Runs the campaign with real pilots while a site fails and a node is killed. Start it with `tests/chain`."""
+
+import itertools
+import re
+import subprocess
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import campaign
+from grid import HERE, Grid, running, wait_for
+from real_pilot import Pilot
+
+# More pilots would only compete for the cores of a small machine.
+PILOTS_MAX = 4
+# A task's ID has the number of its shard above these bits.
+SHARD_SHIFT = 40
+
+
+class Software(BaseHTTPRequestHandler):
+    """Serves the toy program under any name."""
+
+    def do_GET(self) -> None:
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write((HERE / "transform.py").read_bytes())
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+def serve_software() -> str:
+    server = ThreadingHTTPServer(("127.0.0.1", 0), Software)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+    return f"http://127.0.0.1:{server.server_port}"
+
+
+def for_generic_pilot(text: str, software: str) -> str:
+    """Adapts a map to a pilot without ATLAS's plugin, which downloads its program and writes no lists of inputs."""
+    return re.sub(r"\w+_tf\.py", rf"{software}/\g<0>", text).replace("@${IN/F}", "${IN/L}")
+
+
+def take_over_nodes(grid: Grid) -> "dict[int, subprocess.Popen[str]]":
+    """Restarts the nodes without `moso up`, which would stop all of them when one dies."""
+    grid.up.terminate()
+    grid.up.wait()
+    nodes = {}
+    for node in (1, 2, 3):
+        with open(f"cluster/node-{node}.log", "a") as log:
+            nodes[node] = grid.start(
+                [grid.programs / "moso-node", "--config", f"cluster/node-{node}.toml"], stdout=log, stderr=log
+            )
+    grid.wait_until_ready()
+    return nodes
+
+
+def say(text: str) -> None:
+    print(time.strftime("%X"), text, flush=True)
+
+
+class Factory:
+    """Starts a pilot at CERN for each job that waits there, as Harvester would."""
+
+    def __init__(self, grid: Grid, tasks: list[int], software: str) -> None:
+        self.grid, self.tasks, self.software = grid, tasks, software
+        self.urls = itertools.cycle(grid.urls)
+        self.pilots: list[Pilot] = []
+
+    def counts(self, task: int) -> Counter[str]:
+        return Counter({count["state"]: count["jobs"] for count in self.grid.moso("task", task)["counts"]})
+
+    def supply(self) -> None:
+        for pilot in [pilot for pilot in self.pilots if pilot.is_spent()]:
+            pilot.process.kill()
+            self.pilots.remove(pilot)
+        waiting = sum(self.counts(task)["activated"] for task in self.tasks)
+        starting = sum(not pilot.said("received job") for pilot in self.pilots)
+        for _ in range(min(waiting - starting, PILOTS_MAX - len(self.pilots))):
+            self.pilots.append(Pilot(self.grid, "CERN", next(self.urls), self.software))
+
+    def run_until(self, what: str, condition: Callable[[], object]) -> None:
+        def step() -> object:
+            time.sleep(2)
+            self.supply()
+            return condition()
+
+        wait_for(what, step, 600)
+        say(what)
+
+
+def main() -> None:
+    with running(shards=64) as grid:
+        nodes, software = take_over_nodes(grid), serve_software()
+        # By default, a lost pilot's job is retried after three hours.
+        grid.moso("queue", "set", "Q_BNL", "lease_ttl_ms=150000")
+        tasks = campaign.submit(grid, lambda text: for_generic_pilot(text, software))
+        generation, simulation = tasks[:2]
+        victim = next(shard["leader"] for shard in grid.moso("cluster")["shards"] if shard["shard"] == simulation >> SHARD_SHIFT)
+        # There is no load balancer, so pilots use only the nodes that will survive.
+        del grid.urls[victim - 1]
+        factory = Factory(grid, tasks, software)
+
+        healthy, crashing, hanging = (Pilot(grid, "BNL", grid.urls[0], software, fault) for fault in ("", "crash", "hang"))
+        wait_for("BNL has three jobs", lambda: all(pilot.said("received job") for pilot in (healthy, crashing, hanging)))
+        factory.run_until("BNL has finished a job", healthy.is_spent)
+        factory.run_until("a job hangs at BNL", lambda: any(hanging.directory.rglob("EVNT.*")))
+        for pilot in (healthy, hanging):
+            pilot.process.kill()
+        say("BNL has lost its pilots, except for one whose job crashes")
+
+        factory.run_until("a simulation job is running", lambda: factory.counts(simulation)["running"])
+        nodes[victim].kill()
+        say(f"killed node {victim}, which led the simulation's shard")
+        factory.run_until("BNL has reported the crash", crashing.is_spent)
+        crashing.process.kill()
+
+        for step, task in zip(campaign.STEPS, tasks, strict=True):
+            factory.run_until(f"the {step} is done", partial(grid.is_done, task))
+        jobs = [grid.moso("job", generation + number) for number in range(1, 7)]
+        assert sum(job["attempt"] > 1 for job in jobs) >= 2, f"the failure of BNL caused no retries: {jobs}"
+        campaign.check(grid)
+
+
+if __name__ == "__main__":
+    main()
