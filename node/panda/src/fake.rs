@@ -21,6 +21,7 @@ use moso_queue::records::command::JobResult;
 use moso_queue::records::job::Used;
 use moso_queue::records::rows::batch;
 use moso_queue::records::workflow::Registration;
+use moso_queue::records::workflow::slices::{Slice, Sliced, Unsliced};
 use moso_uploads::{Chunk, ChunkReply, ChunkRequest, Chunks, Host, Sandboxes, Uploads};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -107,10 +108,19 @@ impl Node for FakeNode {
     async fn find_tasks(&self, _: v1::FindRequest) -> Result<v1::TaskList, Fault> {
         beyond()
     }
-    async fn inputs(&self, _: v1::InputsRequest) -> Result<v1::Inputs, Fault> {
+    async fn inputs(&self, _: v1::InputsRequest) -> Result<(v1::Inputs, Option<Slice>), Fault> {
         beyond()
     }
     async fn finished(&self, _: TaskId, _: Role, _: Range<u32>) -> Result<v1::Inputs, Fault> {
+        beyond()
+    }
+    async fn final_outputs(&self, _: TaskId, _: Range<u32>) -> Result<v1::Inputs, Fault> {
+        beyond()
+    }
+    async fn unsliced(&self) -> Vec<(TaskId, Unsliced)> {
+        Vec::new()
+    }
+    async fn sliced(&self, _: TaskId, _: Role, _: Sliced) -> Result<(), Fault> {
         beyond()
     }
     async fn unregistered(&self) -> Vec<Unregistered> {

@@ -14,6 +14,7 @@ use moso_queue::records::job::Used;
 use moso_queue::records::near::{Near, Transfer};
 use moso_queue::records::rows::batch;
 use moso_queue::records::workflow::Registration;
+use moso_queue::records::workflow::slices::{Slice, Sliced, Unsliced};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
@@ -113,11 +114,19 @@ pub trait Node: moso_uploads::Host {
 
     async fn find_tasks(&self, request: v1::FindRequest) -> Result<v1::TaskList, Fault>;
 
-    /// The jobs whose outputs a job reads.
-    async fn inputs(&self, request: v1::InputsRequest) -> Result<v1::Inputs, Fault>;
+    /// The jobs whose outputs a job reads, and which part of them if its step reads slices.
+    async fn inputs(&self, request: v1::InputsRequest) -> Result<(v1::Inputs, Option<Slice>), Fault>;
 
     /// The body of a step, and the first of these jobs, which are counted in the order in which they finished.
     async fn finished(&self, task: TaskId, role: Role, jobs: Range<u32>) -> Result<v1::Inputs, Fault>;
+
+    /// Like [`finished`](Self::finished), for the step whose outputs are the task's.
+    async fn final_outputs(&self, task: TaskId, jobs: Range<u32>) -> Result<v1::Inputs, Fault>;
+
+    /// What there is to slice in the shards that this node leads.
+    async fn unsliced(&self) -> Vec<(TaskId, Unsliced)>;
+
+    async fn sliced(&self, task: TaskId, role: Role, sliced: Sliced) -> Result<(), Fault>;
 
     /// What there is to register in the shards that this node leads.
     async fn unregistered(&self) -> Vec<Unregistered>;

@@ -24,6 +24,7 @@ use moso_queue::records::command::{JobResult, Reply, ResultStatus, Update};
 use moso_queue::records::job::Used;
 use moso_queue::records::near::Transfer;
 use moso_queue::records::rows::batch;
+use moso_queue::records::workflow::slices::{Slice, Sliced, Unsliced};
 use moso_queue::records::workflow::{Registration, Steps};
 use moso_queue::{Fault, Machine, Task};
 use moso_uploads::Host as _;
@@ -70,6 +71,11 @@ fn unregistered(machine: &Machine) -> Vec<Unregistered> {
         Unregistered { task, steps: steps.iter().filter_map(range).collect(), is_over: steps.is_over() }
     });
     due.collect()
+}
+
+fn unsliced(machine: &Machine) -> Vec<(TaskId, Unsliced)> {
+    let due = |steps: Steps<'_>| Some((TaskId::new(machine.shard(), steps.work.seq), steps.unsliced()?));
+    machine.due_workflows().filter_map(due).collect()
 }
 
 fn undelivered(machine: &Machine, now_ms: u64) -> Vec<Undelivered> {
@@ -154,12 +160,27 @@ impl Node for ThisNode {
         self.jobs.find(request).await
     }
 
-    async fn inputs(&self, request: v1::InputsRequest) -> Result<v1::Inputs, Fault> {
+    async fn inputs(&self, request: v1::InputsRequest) -> Result<(v1::Inputs, Option<Slice>), Fault> {
         self.jobs.inputs(request).await
     }
 
     async fn finished(&self, task: TaskId, role: Role, jobs: Range<u32>) -> Result<v1::Inputs, Fault> {
-        self.jobs.finished(Batch { task: task.0, role: Some(role), jobs }).await
+        self.jobs.finished(Batch { task: task.0, role: Some(role), jobs, slice: None }).await
+    }
+
+    async fn final_outputs(&self, task: TaskId, jobs: Range<u32>) -> Result<v1::Inputs, Fault> {
+        self.jobs.finished(Batch { task: task.0, role: None, jobs, slice: None }).await
+    }
+
+    async fn unsliced(&self) -> Vec<(TaskId, Unsliced)> {
+        let shards = self.node_state().with_effects();
+        let asked = shards.map(|shard| on_reactor(&self.router.local, shard, |s| unsliced(s.machine)));
+        futures::future::join_all(asked).await.into_iter().flatten().flatten().collect()
+    }
+
+    async fn sliced(&self, task: TaskId, role: Role, sliced: Sliced) -> Result<(), Fault> {
+        let (shard, task) = locate(task.0);
+        self.router.update(shard, Update::Sliced { task, role, sliced }).await
     }
 
     async fn unregistered(&self) -> Vec<Unregistered> {

@@ -12,6 +12,7 @@ mod records;
 mod redo;
 mod schedules;
 mod segments;
+mod slices;
 mod state;
 
 pub use api::MESSAGES;
@@ -101,6 +102,7 @@ pub fn all() -> &'static [Sample] {
             .into_iter()
             .chain(schedules::samples())
             .chain(redo::samples())
+            .chain(slices::samples())
             .chain(state::samples())
             .map(|(name, bytes)| (name.to_owned(), bytes));
         for (name, bytes) in added.chain(exchanges::samples()) {

@@ -15,6 +15,7 @@ use crate::records::job::{Job, Reason, Report};
 use crate::records::near::Near;
 use crate::records::redo::Redo;
 use crate::records::rest_end::RestEnd;
+use crate::records::workflow::slices::Slicing;
 use moso_proto::rules::FaultThen;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
@@ -43,8 +44,9 @@ const SIZES: u8 = 0x80;
 /// Bits in the stage that say that the runs of failures and [`Plan::estimate`] follow those.
 const FAILED_IN_A_ROW: u8 = 0x40;
 const ESTIMATE: u8 = 0x20;
-/// A bit in the stage that says that [`Plan::redo`] comes last.
+/// Bits in the stage that say that [`Plan::redo`] and [`Plan::slicing`] come last.
 const REDO: u8 = 0x10;
+const SLICING: u8 = 0x08;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
@@ -120,6 +122,8 @@ pub struct Plan {
     pub near: Option<Box<Near>>,
     /// Set once finished jobs of a step, or those whose outputs it reads, have run again.
     pub redo: Option<Box<Redo>>,
+    /// Set if the jobs of a step read slices instead of batches. From feature level 9 on.
+    pub slicing: Option<Box<Slicing>>,
 }
 
 /// What follows when an attempt fails in a certain way.
@@ -261,8 +265,10 @@ impl Plan {
     pub fn encode(&self, out: &mut Vec<u8>) {
         let bit = |bit: u8, is_set: bool| if is_set { bit } else { 0 };
         let has_run = self.failed_in_a_row > 0 || self.retried_in_a_row > 0;
-        let newer =
-            bit(FAILED_IN_A_ROW, has_run) | bit(ESTIMATE, self.estimate.is_some()) | bit(REDO, self.redo.is_some());
+        let newer = bit(FAILED_IN_A_ROW, has_run)
+            | bit(ESTIMATE, self.estimate.is_some())
+            | bit(REDO, self.redo.is_some())
+            | bit(SLICING, self.slicing.is_some());
         out.put_u8(self.stage as u8 | bit(SIZES, self.has_sizes()) | newer);
         out.put_u8(u8::from(self.after_any));
         out.put_u32(self.scouts);
@@ -298,11 +304,14 @@ impl Plan {
         if let Some(redo) = &self.redo {
             out.put_bytes(&encode_value(redo));
         }
+        if let Some(slicing) = &self.slicing {
+            out.put_bytes(&encode_value(slicing));
+        }
     }
 
     pub fn decode(get: &mut Get) -> Result<Plan, Error> {
         let head = get.u8()?;
-        let stage = match head & !(SIZES | FAILED_IN_A_ROW | ESTIMATE | REDO) {
+        let stage = match head & !(SIZES | FAILED_IN_A_ROW | ESTIMATE | REDO | SLICING) {
             1 => Stage::After,
             2 => Stage::Scouts,
             3 => Stage::Open,
@@ -343,6 +352,9 @@ impl Plan {
         }
         if head & REDO != 0 {
             plan.redo = Some(decode_value(&get.bytes()?, "task record")?);
+        }
+        if head & SLICING != 0 {
+            plan.slicing = Some(decode_value(&get.bytes()?, "task record")?);
         }
         Ok(plan)
     }

@@ -18,6 +18,7 @@
 //!                 11 | step | n u32             end time and number of the n-th job of a step that finished
 //!                 12 | seq                      ended workflow
 //!                 13 | seq                      its notifications
+//!                 14 | seq                      the slice that a job reads
 //! their indexes   20 | owner 0 | time | seq     by the time of their end; the empty owner stands for all
 //!                 21 | owner 0 | key 0 | seq    by key
 //!                 22 | name 0 | seq             by the blobs that they keep
@@ -109,6 +110,10 @@ pub fn ended_workflow(seq: u64) -> Vec<u8> {
 
 pub fn ended_notices(seq: u64) -> Vec<u8> {
     numbered(0x13, seq)
+}
+
+pub fn slice(job: u64) -> Vec<u8> {
+    numbered(0x14, job)
 }
 
 pub fn by_end(owner: &str, ended_ms: u64, seq: u64) -> Vec<u8> {

@@ -12,6 +12,8 @@
 //! task redo 1 job=2              runs a finished job of this step again, or without `job` the stale ones
 //! task remade 1 output=0 round=1 the parent remakes an output
 //! task parent 1 jobs=3 succeeded=true; task set_back 1
+//! task submit sliced=work        or merge: this step reads slices
+//! task sliced 1 step=merge at="0,15,30" examined=3 enough=true      slices between these events; an output has ten
 //! task registered 1 jobs="1,3,0" closed=true error=down refused=taken
 //! task notify 1 add="x,y" stop=true; task notified 1 to=x event=1 error=down
 //! task forget before=10s
@@ -32,6 +34,7 @@ use moso_queue::records::command::{
     Action, Amend, Command, Extend, Input, MergeOptions, ParentOptions, Rerun, StepChange, Submit, SubmitWorkflow,
     Update, WorkflowOptions,
 };
+use moso_queue::records::workflow::slices::{Cursor, Slice, Sliced, Slicing};
 use moso_queue::records::workflow::{FINISH_CODE, Outputs, fingerprint};
 use std::error::Error;
 
@@ -120,6 +123,7 @@ impl Context<'_> {
                 let (output, round) = (fields.take("output", 0)?, fields.take("round", 1)?);
                 store.mark_stale(machine, task, output, round).ok_or("nothing to mark")?
             }
+            "sliced" => update(sliced(task, &mut fields)?),
             "set_back" => update(Update::Parent { task, seen: None }),
             "registered" => {
                 let jobs: Vec<u32> = fields.texts("jobs")?.iter().map(|n| n.parse()).collect::<Result<_, _>>()?;
@@ -167,10 +171,15 @@ impl Context<'_> {
                 brought: fields.maybe("only")?.map(|job: u32| (job, job + 1)).into_iter().collect(),
             },
         };
-        let work = submit(fields, self.now_ms, self.number)?;
+        let sliced = Role::named(&fields.text("sliced"));
+        let mut work = submit(fields, self.now_ms, self.number)?;
         let step = Submit { plan: None, max_failed: 0, max_running: 0, ..work.clone() };
-        let (build, merge) = (has_build.then(|| step.clone()), merge.map(|_| step.clone()));
+        let (build, mut merge) = (has_build.then(|| step.clone()), merge.map(|_| step.clone()));
         let (watch, close) = (watch.map(|_| step.clone()), has_close.then_some(step));
+        if let Some(role) = sliced {
+            let step = merge.as_mut().filter(|_| role == Role::Merge).unwrap_or(&mut work);
+            step.plan.get_or_insert_default().slicing = Some(Box::default());
+        }
         Ok(Command::SubmitWorkflow(Box::new(SubmitWorkflow { work, build, merge, watch, close, options })))
     }
 
@@ -194,6 +203,17 @@ impl Context<'_> {
             other => return Err(format!("no verb {other}").into()),
         })
     }
+}
+
+fn sliced(task: u64, fields: &mut Fields) -> Built<Update> {
+    let at: Vec<u32> = fields.texts("at")?.iter().map(|event| event.parse()).collect::<Result<_, _>>()?;
+    let cursor = |event: u32| Cursor { output: event / 10, event: (event % 10).into(), ..Cursor::default() };
+    let slice = |ends: &[u32]| Slice { start: cursor(ends[0]), end: ends[1].div_ceil(10), ..Slice::default() };
+    let next = cursor(*at.last().ok_or("`at` is missing")?);
+    let to =
+        Slicing { next, examined: fields.take("examined", next.output)?, has_enough: fields.take("enough", false)? };
+    let sliced = Sliced { from: cursor(at[0]), slices: at.windows(2).map(slice).collect(), to };
+    Ok(Update::Sliced { task, role: Role::named(&fields.text("step")).unwrap_or(Role::Work), sliced })
 }
 
 fn amend(fields: &mut Fields) -> Built<Amend> {

@@ -9,15 +9,17 @@ use moso_queue::records::ended::EndedTask;
 use moso_queue::records::notice::Notices;
 use moso_queue::records::rows;
 use moso_queue::records::workflow::Steps;
+use moso_queue::records::workflow::slices::Slice;
 use std::fmt::Write as _;
 
-fn workflow(steps: Steps<'_>) -> String {
+fn workflow(steps: Steps<'_>, store: &Store) -> String {
     let workflow = steps.workflow;
     let mut out = format!("task {}: {}", workflow.seq, steps.state().name());
     let flags = [
         ("held", workflow.held),
         ("follows", workflow.follows()),
         ("watches", workflow.watches()),
+        ("to slice", steps.unsliced().is_some()),
         ("to register", steps.needs_registration()),
         ("succeeded", steps.has_ended() && steps.has_succeeded()),
     ];
@@ -28,7 +30,11 @@ fn workflow(steps: Steps<'_>) -> String {
         let jobs = if step.jobs > 0 { counts(step) } else { "no jobs".into() };
         write!(out, "\n  {} {}: {jobs}", role.name(), step.seq).unwrap();
         if let Some(batches) = workflow.batches(role).filter(|_| step.jobs > 0) {
-            write!(out, "; reads {}", list((0..step.jobs).map(|at| format!("{:?}", batches.of(at))))).unwrap();
+            let reads = |at: u32| match store.rows.get(&rows::slice(step.first() + u64::from(at))) {
+                Some(row) => decode_value::<Slice>(row, "slice").unwrap().outputs(),
+                None => batches.of(at),
+            };
+            write!(out, "; reads {}", list((0..step.jobs).map(|at| format!("{:?}", reads(at))))).unwrap();
         }
         if step.stale() > 0 {
             let jobs = (step.first()..).take(step.jobs as usize).filter(|&job| step.is_stale(job));
@@ -50,10 +56,10 @@ fn notices(notices: &Notices) -> String {
 /// All workflows, live and ended, and the notifications in memory.
 pub fn workflows(machine: &Machine, store: &Store) -> String {
     let live = machine.tasks_from(0).filter(|task| task.is_task()).filter_map(|task| machine.steps(task.seq));
-    let ended = store.ended_workflows().map(|ended| workflow(ended.steps().unwrap()));
+    let ended = store.ended_workflows().map(|ended| workflow(ended.steps().unwrap(), store));
     let told =
         store.rows.range(vec![2]..vec![3]).map(|(_, row)| notices(&decode_value(row, "notices").unwrap()) + "\n");
-    live.map(workflow).chain(ended).chain(told).collect()
+    live.map(|steps| workflow(steps, store)).chain(ended).chain(told).collect()
 }
 
 /// Every row, in words.

@@ -189,7 +189,8 @@ fn parent_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
                  this task again"
             )
         }
-        Some(false) if parent.open => format!(
+        _ if steps.work.has_enough_input() => return None,
+        Some(false) if parent.open && !parent.any_end => format!(
             "task {other} did not succeed: run `moso retry {other}` to rerun its unfinished jobs, or run `moso \
              release --task {id}` to continue with the existing outputs"
         ),

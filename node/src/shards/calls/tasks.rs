@@ -7,6 +7,7 @@ use moso_queue::NoRedo;
 use moso_queue::records::command::Amend;
 use moso_queue::records::redo::Remade;
 use moso_queue::records::workflow::Outputs;
+use moso_queue::records::workflow::slices::Slice;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -73,6 +74,9 @@ pub struct Batch {
     /// `None`: its last step.
     pub role: Option<Role>,
     pub jobs: Range<u32>,
+    /// The part of their outputs that a job reads, if its step reads slices.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slice: Option<Slice>,
 }
 
 /// Asks how far each of these tasks has come since it was last seen.

@@ -27,6 +27,8 @@ pub struct TaskExtras {
     pub brings_to: String,
     /// The positions of the jobs that wait for it, as half-open ranges.
     pub brought: Vec<(u32, u32)>,
+    /// The steps whose jobs read [slices](crate::records::workflow::slices).
+    pub sliced: Vec<Role>,
 }
 
 /// The task whose outputs a new task reads.
@@ -77,6 +79,7 @@ pub fn admit_task(
     check::counts(&[], counts.initial)?;
     let Authorized { queue, share, plan } = authorize(&mut request, plan, facts)?;
     check_limits(step_needs(&task).into_iter(), facts.meta)?;
+    let sliced = extras.sliced.clone();
     let options = options(&mut task, request.array, extras, facts)?;
     let submission = check::submission_id(&request.submission_id)?;
     let spec = request.task.ok_or_else(check::no_task)?;
@@ -84,13 +87,18 @@ pub fn admit_task(
     let mut work = Submit { submission, array: counts.expected, plan, ..work };
     let check_step = |own: Option<v1::StepSpec>| own.map(|own| step(own, &spec, &work, facts)).transpose();
     let mut build = check_step(task.build)?;
-    let merge = check_step(task.merge.map(|merge| merge.step.unwrap_or_default()))?;
+    let mut merge = check_step(task.merge.map(|merge| merge.step.unwrap_or_default()))?;
     let watch = check_step(task.watch.map(|watch| watch.step.unwrap_or_default()))?;
     let close = check_step(task.close)?;
     // The build runs first, so it is the step that waits for other tasks.
     if let (Some(build), Some(plan)) = (&mut build, &mut work.plan) {
         let own = build.plan.get_or_insert_default();
         (own.after, own.after_any) = (std::mem::take(&mut plan.after), plan.after_any);
+    }
+    for (role, step) in [(Role::Work, Some(&mut work)), (Role::Merge, merge.as_mut())] {
+        if let Some(step) = step.filter(|_| sliced.contains(&role)) {
+            step.plan.get_or_insert_default().slicing = Some(Box::default());
+        }
     }
     let command = SubmitWorkflow { work, build, merge, watch, close, options };
     Ok(AdmittedTask { command, initial_jobs: counts.initial })

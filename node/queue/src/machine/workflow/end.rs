@@ -100,6 +100,9 @@ impl Machine {
             }
             let ranges = [rows::ended_job(seq)..rows::ended_job(end), rows::finished(seq, 0)..rows::finished(end, 0)];
             effects.rows.extend(ranges.map(Row::DeleteRange));
+            if workflow.parent.is_some() || workflow.merge.is_some() {
+                effects.rows.push(Row::DeleteRange(rows::slice(seq)..rows::slice(end)));
+            }
             let keys = [
                 rows::ended_workflow(seq),
                 rows::ended_notices(seq),

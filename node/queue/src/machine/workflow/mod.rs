@@ -4,6 +4,7 @@
 mod act;
 mod end;
 mod redo;
+mod slices;
 mod submit;
 mod watch;
 
@@ -131,8 +132,11 @@ impl Machine {
         let gives_up = steps.gives_up(self.has_expired(steps.work)) || parent.is_set_back;
         let is_last = parent.is_complete();
         let spare = if gives_up { 0 } else { self.spare(work) };
-        let jobs = parent.batches.take(work.jobs, parent.seen.jobs, is_last, spare);
-        parent.open = !is_last && !gives_up;
+        let (jobs, has_all_jobs) = match work.slicing() {
+            Some(slicing) => (0, slicing.has_enough || is_last && steps.unsliced().is_none()),
+            None => (parent.batches.take(work.jobs, parent.seen.jobs, is_last, spare), is_last),
+        };
+        parent.open = !has_all_jobs && !gives_up;
         if jobs > 0 || !parent.open {
             self.workflows.edit(&seq).expect("just looked at").parent = Some(parent);
         }
@@ -152,7 +156,7 @@ impl Machine {
         let (mut merge, finished, blocked) =
             (merge.clone(), steps.work.outputs(), step.stage() == Some(Stage::Blocked));
         let jobs = match merge.batches.size {
-            _ if !may_merge => 0,
+            _ if !may_merge || step.slicing().is_some() => 0,
             // A job that reads everything and has not begun can read the new outputs too.
             0 if step.is_live() && blocked => {
                 merge.batches.taken = finished;
@@ -309,6 +313,7 @@ impl Machine {
             Update::Stale { round, task, ended, remade } => {
                 return self.parent_remade(round, task, ended, &remade, effects);
             }
+            Update::Sliced { task, role, sliced } => self.add_slices(task, role, sliced, effects),
             Update::Stalled { task } => self.note_stall(task, effects),
             Update::BatchJobs(change) => change.write(self.now_ms, &mut effects.rows),
             Update::Forget { round, ended } => return self.forget(round, ended, effects),

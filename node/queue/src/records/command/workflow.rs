@@ -7,6 +7,7 @@ use crate::records::notice::Notices;
 use crate::records::plan::InputSizes;
 use crate::records::ranges::Ranges;
 use crate::records::redo::Remade;
+use crate::records::workflow::slices::Sliced;
 use crate::records::workflow::{Outputs, Reopened, Workflow};
 use bytes::Bytes;
 use moso_proto::TaskState;
@@ -183,6 +184,8 @@ pub enum Update {
     /// Marks the jobs that have read these outputs of the task's parent as stale. `ended` is the task's encoded archive
     /// record if it has ended. From feature level 9 on.
     Stale { round: u64, task: u64, ended: Option<Bytes>, remade: Remade },
+    /// Adds jobs to a step that reads slices. From feature level 9 on.
+    Sliced { task: u64, role: Role, sliced: Sliced },
 }
 
 /// How a task has ended.

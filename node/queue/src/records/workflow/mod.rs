@@ -9,6 +9,7 @@
 //! ```
 
 mod batches;
+pub mod slices;
 mod steps;
 
 pub use batches::Batches;

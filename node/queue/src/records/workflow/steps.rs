@@ -64,7 +64,8 @@ impl<'a> Steps<'a> {
     /// Whether the work has read all its input, and as many of its jobs have finished as needed.
     pub(crate) fn has_work_succeeded(&self) -> bool {
         let read = |parent: &super::Parent| parent.is_complete() && parent.batches.taken >= parent.seen.jobs;
-        let has_all_input = self.has_seen_all() && self.workflow.parent.as_ref().is_none_or(read);
+        let has_all_input =
+            self.work.has_enough_input() || self.has_seen_all() && self.workflow.parent.as_ref().is_none_or(read);
         self.work.jobs > 0 && self.work.has_succeeded() && has_all_input && !self.must_redo(self.work)
     }
 
@@ -100,7 +101,7 @@ impl<'a> Steps<'a> {
     /// Whether no job is live, and none will be added. Only the registration may be left.
     pub fn is_over(&self) -> bool {
         let waits_to_merge = self.unmerged() > 0 && !self.is_registered() && self.may_merge();
-        self.is_work_over() && !self.iter().any(Task::is_live) && !waits_to_merge
+        self.is_work_over() && !self.iter().any(Task::is_live) && !waits_to_merge && self.unsliced().is_none()
     }
 
     pub(crate) fn may_merge(&self) -> bool {
@@ -122,7 +123,7 @@ impl<'a> Steps<'a> {
 
     /// Whether the shard's leader has something to do outside the log.
     pub(crate) fn is_due(&self) -> bool {
-        self.workflow.follows() || self.needs_registration() || self.needs_transfer()
+        self.workflow.follows() || self.needs_registration() || self.needs_transfer() || self.unsliced().is_some()
     }
 
     pub fn has_ended(&self) -> bool {
@@ -154,9 +155,10 @@ impl<'a> Steps<'a> {
         Outputs { jobs: self.readable(self.last()), last_ms: 0, succeeded }
     }
 
-    /// Whether its parent has ended without success.
+    /// Whether its parent has ended without success, and has not written all that it needs.
     fn lacks_input(&self) -> bool {
-        self.workflow.parent.as_ref().is_some_and(|parent| parent.seen.succeeded == Some(false))
+        !self.work.has_enough_input()
+            && self.workflow.parent.as_ref().is_some_and(|parent| parent.seen.succeeded == Some(false))
     }
 
     pub fn state(&self) -> TaskState {

@@ -27,7 +27,7 @@ impl JobsApi {
                 format!("user {} may not read the body of task {task_id}: it belongs to {}", who.user, task.owner);
             return Err(self.guard.forbid(who, "body of a job", text));
         }
-        let no_jobs = Batch { task: task_id, role: Some(role(&task, &step)?), jobs: 0..0 };
+        let no_jobs = Batch { task: task_id, role: Some(role(&task, &step)?), jobs: 0..0, slice: None };
         let v1::Inputs { body_type, body, .. } = self.finished(no_jobs).await?;
         Ok(v1::StepBody { body_type, body })
     }

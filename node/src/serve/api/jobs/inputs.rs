@@ -5,6 +5,7 @@ use crate::shards::calls::{Batch, GetFinished, GetInputBatch};
 use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
+use moso_queue::records::workflow::slices::Slice;
 
 impl JobsApi {
     /// For the job's owner, and for workers that may run it.
@@ -24,17 +25,17 @@ impl JobsApi {
                 return Err(self.guard.forbid(who, "body of a job", text));
             }
         }
-        self.inputs(request).await
+        Ok(self.inputs(request).await?.0)
     }
 
     pub(crate) async fn inputs(
         &self,
         v1::InputsRequest { job_id, skip }: v1::InputsRequest,
-    ) -> Result<v1::Inputs, Fault> {
+    ) -> Result<(v1::Inputs, Option<Slice>), Fault> {
         let (shard, seq) = self.job_shard(job_id)?;
         let batch: Batch = self.router.query(shard, &GetInputBatch { job: seq }).await?;
         let (total, jobs) = (batch.jobs.len() as u32, batch.jobs.start.saturating_add(skip)..batch.jobs.end);
-        Ok(v1::Inputs { total, ..self.finished(Batch { jobs, ..batch }).await? })
+        Ok((v1::Inputs { total, ..self.finished(Batch { jobs, slice: None, ..batch }).await? }, batch.slice))
     }
 
     /// The first jobs of a batch.

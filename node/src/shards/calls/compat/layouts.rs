@@ -70,7 +70,7 @@ frozen! {
     Found { ended_ms, created_ms, seq };
     GetInputBatch { job };
     GetFinished { batch };
-    Batch { task, role, jobs };
+    Batch { task, role, jobs } absent { slice };
     GetOutputs { seen };
     FindFollowers { parents };
     GetPriorities { step };

@@ -9,11 +9,13 @@ use crate::store::state::StateStore;
 use moso_proto::step::Role;
 use moso_proto::{Code, JobState, ShardId, TaskId, v1};
 use moso_queue::Fault;
+use moso_queue::base::codec::decode_value;
 use moso_queue::leader::duties::{self, LastStep};
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::rows;
 use moso_queue::records::workflow::Outputs;
+use moso_queue::records::workflow::slices::Slice;
 
 /// Maximum number of finished jobs in one reply. Each is a read of the store.
 const JOBS_MAX: usize = 2_000;
@@ -34,13 +36,22 @@ impl ShardQuery<'_> {
     /// What a job reads.
     async fn batch(&self, job: u64) -> Result<Batch, Fault> {
         let (shard, workflow) = (ShardId(self.shard), self.workflow(job).await?);
+        let is_sliced = workflow
+            .iter()
+            .flat_map(EndedTask::parts)
+            .any(|(step, _)| step.slicing().is_some() && step.position(job).is_some());
+        let slice = if is_sliced { Some(self.slice(job).await?) } else { None };
         let batch = || {
             let steps = workflow.as_ref()?.steps()?;
             let (role, position) = steps.iter().find_map(|step| Some((step.role?, step.position(job)?)))?;
-            let jobs = if role == Role::Watch { 0..0 } else { steps.workflow.batches(role)?.of(position) };
+            let jobs = match slice {
+                Some(slice) => slice.outputs(),
+                None if role == Role::Watch => 0..0,
+                None => steps.workflow.batches(role)?.of(position),
+            };
             Some(match steps.workflow.parent.as_ref().filter(|_| role == Role::Work) {
-                Some(parent) => Batch { task: parent.task, role: None, jobs },
-                None => Batch { task: shard.id(steps.work.seq), role: Some(Role::Work), jobs },
+                Some(parent) => Batch { task: parent.task, role: None, jobs, slice },
+                None => Batch { task: shard.id(steps.work.seq), role: Some(Role::Work), jobs, slice },
             })
         };
         batch().ok_or_else(|| {
@@ -51,8 +62,17 @@ impl ShardQuery<'_> {
         })
     }
 
+    async fn slice(&self, job: u64) -> Result<Slice, Fault> {
+        let (store, id) = (self.archive()?.store, ShardId(self.shard).id(job));
+        on_disk(move || match store.keyed(&rows::slice(job)).map_err(Error::into_fault)? {
+            Some(row) => decode_value(&row, "slice").map_err(damaged),
+            None => Err(Fault::new(Code::Busy, format!("the input of job {id} is not stored yet: try again"))),
+        })
+        .await
+    }
+
     /// The first jobs of a batch, and the body of their step.
-    async fn finished(&self, Batch { task, role, jobs }: Batch) -> Result<v1::Inputs, Fault> {
+    async fn finished(&self, Batch { task, role, jobs, .. }: Batch) -> Result<v1::Inputs, Fault> {
         let (seq, archive) = (TaskId(task).seq(), self.archive()?);
         let workflow = self.workflow(seq).await?;
         on_disk(move || {

@@ -1,0 +1,107 @@
+//! Steps whose jobs read *slices* of other jobs' outputs: so many files, bytes or events. From feature level 9 on.
+//!
+//! Unlike [`Batches`](super::Batches), slices depend on what the jobs have reported, which the machine does not
+//! interpret. The shard's leader reads the reports and proposes the next slices. The machine accepts them only if they
+//! continue at the step's cursor, so repeated and late proposals cannot give an event to two jobs. Each slice is a row,
+//! and takes no memory.
+
+use super::Steps;
+use crate::records::task::Task;
+use moso_proto::step::Role;
+use serde::{Deserialize, Serialize};
+use std::ops::Range;
+
+/// Maximum number of slices in a command. Each writes a row, and other commands must not wait long for that.
+pub const SLICES_MAX: usize = 2_000;
+
+/// A place in the files of finished jobs, which are in the order in which the jobs finished.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Cursor {
+    /// The number of finished jobs before it.
+    pub output: u32,
+    /// The number of files before it, of the next finished job.
+    pub file: u32,
+    /// The number of events before it, in the next file.
+    pub event: u64,
+    /// The number of all files before it.
+    pub total_files: u64,
+    /// The number of events in all slices before it.
+    pub total_events: u64,
+}
+
+/// What one job reads.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slice {
+    pub start: Cursor,
+    /// The first finished job after those whose files it has.
+    pub end: u32,
+    pub files: u32,
+    /// `None`: some file's number of events is unknown.
+    pub events: Option<u64>,
+}
+
+impl Slice {
+    /// The finished jobs whose files it has.
+    pub fn outputs(&self) -> Range<u32> {
+        self.start.output..self.end
+    }
+}
+
+/// How far a step's input has been sliced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Slicing {
+    pub next: Cursor,
+    /// The finished jobs below this number are known to be too few for another full slice.
+    pub examined: u32,
+    /// The work has all the input that it has asked for, whatever else its parent writes.
+    pub has_enough: bool,
+}
+
+/// Adds a job for each slice, if the step's cursor is still at `from`.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Sliced {
+    pub from: Cursor,
+    pub slices: Vec<Slice>,
+    pub to: Slicing,
+}
+
+/// Outputs that the leader must slice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unsliced {
+    /// The step that reads them.
+    pub role: Role,
+    /// The ID of the task whose last step has written them. `None`: the task's own work has.
+    pub parent: Option<u64>,
+    pub from: Cursor,
+    /// The number of finished jobs that can be read, including those before `from`.
+    pub outputs: u32,
+    /// No more outputs are expected, so the last slice may be short.
+    pub is_last: bool,
+}
+
+impl Task {
+    /// `None`: its jobs do not read slices.
+    pub fn slicing(&self) -> Option<&Slicing> {
+        self.plan.as_ref()?.slicing.as_deref()
+    }
+
+    /// See [`Slicing::has_enough`].
+    pub fn has_enough_input(&self) -> bool {
+        self.slicing().is_some_and(|slicing| slicing.has_enough)
+    }
+}
+
+impl Steps<'_> {
+    /// What the leader must slice now. Merging begins after the work, so at most one step is due.
+    pub fn unsliced(&self) -> Option<Unsliced> {
+        let (step, parent, outputs, is_last) = match self.workflow.parent.as_ref().filter(|parent| parent.open) {
+            Some(parent) => (self.work, Some(parent.task), parent.seen.jobs, parent.is_complete()),
+            None => (self.merge?, None, self.work.outputs(), true),
+        };
+        let (role, slicing) = (step.role?, step.slicing()?);
+        let may_begin = parent.is_some() || self.is_work_over() && self.may_merge() && self.is_registered();
+        let done = if is_last { slicing.next.output } else { slicing.examined };
+        let unsliced = Unsliced { role, parent, from: slicing.next, outputs, is_last };
+        (may_begin && done < outputs && step.spare() > 0).then_some(unsliced)
+    }
+}
