@@ -130,6 +130,7 @@ fn details(args: &Args) -> Bytes {
         let parsed = parsed.and_then(|text| serde_json::from_str(text).ok());
         map.insert(key.clone(), parsed.unwrap_or_else(|| value.clone()));
     }
+    note_events(&mut map);
     let mut bytes = write(&map);
     for name in LARGE {
         if bytes.len() <= DETAILS_BYTES_MAX {
@@ -146,6 +147,30 @@ fn details(args: &Args) -> Bytes {
     if map.is_empty() { Bytes::new() } else { bytes.into() }
 }
 
+/// Copies each output's number of events from the payload's metadata to the report of outputs, because metadata that
+/// are too large are not stored.
+fn note_events(details: &mut Map<String, Value>) {
+    let outputs = details.get("meta_data").and_then(|meta| meta.pointer("/files/output")?.as_array());
+    let files = outputs.into_iter().flatten().filter_map(|output| output.get("subFiles")?.as_array()).flatten();
+    let counted = |file: &Value| {
+        let events = file.get("nentries")?;
+        let events = events.as_u64().or_else(|| events.as_str()?.parse().ok())?;
+        Some((file.get("name")?.as_str()?.to_owned(), events))
+    };
+    let counts: Vec<(String, u64)> = files.filter_map(counted).collect();
+    for (name, events) in counts {
+        let file = details.get_mut("job_output_report").and_then(|files| files.get_mut(&name)?.as_object_mut());
+        if let Some(file) = file {
+            file.insert("nentries".into(), events.into());
+        }
+    }
+}
+
+/// The number of events in one of the [`outputs`], if the payload has reported it.
+pub fn events(file: &spec::Spec) -> Option<u64> {
+    file.get("nentries")?.as_u64()
+}
+
 fn write(map: &Map<String, Value>) -> Vec<u8> {
     serde_json::to_vec(map).expect("it was read from JSON")
 }
@@ -159,12 +184,22 @@ pub fn may_retry(args: &Args) -> bool {
 
 /// The report of outputs in an update of this job, as [`outputs`] reads it.
 pub fn files(args: &Args, job: u64) -> Map<String, Value> {
+    parsed(args, &["job_output_report"], job)
+}
+
+/// Like [`files`], with the numbers of events. This parses the metadata, which may be large.
+pub fn files_with_events(args: &Args, job: u64) -> Map<String, Value> {
+    let mut details = parsed(args, &TEXTS_OF_JSON, job);
+    note_events(&mut details);
+    details
+}
+
+fn parsed(args: &Args, names: &[&str], job: u64) -> Map<String, Value> {
     let parsed = |value: &Value| match value {
         Value::String(text) => serde_json::from_str(text).unwrap_or_default(),
         value => value.clone(),
     };
-    let report = args.get("job_output_report").map(|files| ("job_output_report".to_owned(), parsed(files)));
-    with_guids(report.into_iter().collect(), job)
+    with_guids(names.iter().filter_map(|&name| Some((name.to_owned(), parsed(args.get(name)?)))).collect(), job)
 }
 
 /// Gives a GUID to each output that the pilot reported without one, as pilot 3.7 does. Rucio refuses such a file.
@@ -248,6 +283,19 @@ mod tests {
         assert!(made.len() == 6 && made.iter().all(|guid| guid.len() == 36), "{made:?}");
         let stored = serde_json::from_slice(&report(&update).details).unwrap();
         assert_eq!(guids(with_guids(stored, 7)), own, "the stored report gives the same GUIDs");
+    }
+
+    #[test]
+    fn event_counts_outlast_metadata_that_are_too_large() {
+        let counts = [("a", json!(7)), ("b", json!("0")), ("c", json!("UNDEFINED")), ("other", json!(1))];
+        let counts = counts.map(|(name, events)| json!({"name": name, "nentries": events}));
+        let meta = json!({"files": {"output": [{"subFiles": counts}]}, "log": "x".repeat(DETAILS_BYTES_MAX)});
+        let update = args(json!({"xml": r#"{"a": {}, "b": {}, "c": {}}"#, "metaData": meta.to_string()}));
+        let stored = read_details(&report(&update).details, 7);
+        assert!(!stored.contains_key("meta_data"));
+        for details in [stored, files_with_events(&update, 7)] {
+            assert_eq!(outputs(&details).map(|(_, file)| events(file)).collect::<Vec<_>>(), [Some(7), Some(0), None]);
+        }
     }
 
     #[test]

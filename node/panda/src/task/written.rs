@@ -19,13 +19,16 @@ impl PandaService {
         let written = |(lfn, found): (&String, &Spec)| {
             let file = spec::file_named(spec, lfn)?;
             let set = Dataset::of(file, task);
-            let replica = Replica {
+            let mut replica = Replica {
                 scope: set.scope.clone(),
                 name: lfn.clone(),
                 bytes: u64::try_from(spec::number(found, "fsize")).ok()?,
                 adler32: spec::text(found, "adler32"),
                 meta: json!({ "guid": found.get("guid")? }),
             };
+            if let Some(events) = report::events(found) {
+                replica.meta["events"] = events.into();
+            }
             // Pilot 3.7 does not report the storage. It writes to the one that the job names.
             let named = [spec::text(found, "endpoint"), spec::text(file, "destinationSE")];
             let rse = named.into_iter().find(|rse| !rse.is_empty());

@@ -171,7 +171,7 @@ impl Context<'_> {
                 brought: fields.maybe("only")?.map(|job: u32| (job, job + 1)).into_iter().collect(),
             },
         };
-        let sliced = Role::named(&fields.text("sliced"));
+        let sliced = fields.0.remove("sliced").and_then(|name| Role::named(&name));
         let mut work = submit(fields, self.now_ms, self.number)?;
         let step = Submit { plan: None, max_failed: 0, max_running: 0, ..work.clone() };
         let (build, mut merge) = (has_build.then(|| step.clone()), merge.map(|_| step.clone()));
