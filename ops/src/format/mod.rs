@@ -7,6 +7,7 @@ pub mod health;
 pub mod job;
 pub mod limits;
 pub mod outages;
+pub mod panda;
 pub mod payload;
 pub mod schedule;
 pub mod shares;

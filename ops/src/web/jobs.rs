@@ -4,7 +4,7 @@ use super::filter::{Filter, address};
 use super::reply_cache::TaskNames;
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::payload::Payload;
-use crate::format::{job as jobs, states, text};
+use crate::format::{job as jobs, panda, states, text};
 use askama::Template;
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -168,6 +168,10 @@ pub struct JobPage {
     #[serde(skip)]
     live: Option<OutputChunk>,
     files: Option<JobFiles>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    panda_files: Vec<panda::FileRow>,
+    #[serde(skip)]
+    panda_lines: Vec<(&'static str, String)>,
     typed: Option<Payload>,
     #[serde(skip)]
     tasks: TaskNames,
@@ -193,7 +197,21 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<JobPage, PageError> {
     let (history, live) = (jobs::history(&job), visit.live_output(&job).await);
     let (attempts, logs) =
         (attempts(&history), !LogStore::of_job(&visit.client, &job).await.map_err(anyhow::Error::from)?.is_empty());
-    Ok(JobPage { job, explanation, attempts, history, logs, live, files: files?, typed: typed?, tasks })
+    let listed = visit.panda_files(&job).await?;
+    let (panda_files, panda_lines) = (listed.iter().map(Into::into).collect(), panda::job_lines(&listed, FILES));
+    Ok(JobPage {
+        job,
+        explanation,
+        attempts,
+        history,
+        logs,
+        live,
+        files: files?,
+        panda_files,
+        panda_lines,
+        typed: typed?,
+        tasks,
+    })
 }
 
 /// The whole output of an attempt, as text.

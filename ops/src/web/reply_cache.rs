@@ -1,6 +1,7 @@
 //! The nodes' replies, cached for a moment, so that many readers cost them no more than one.
 
 use super::Visit;
+use crate::format::panda;
 use crate::format::payload::Payload;
 use moso_client::schedules::ScheduleInfo;
 use moso_client::{Client, Error};
@@ -10,8 +11,8 @@ use moso_overview::progress::Progress;
 use moso_overview::waits::{self, Wait};
 use moso_proto::health::Status;
 use moso_proto::v1::{
-    CountRequest, ErrorPair, Explanation, JobList, JobView, ListRequest, LiveCount, OutputChunk, OutputRequest,
-    Selector, TaskList, TaskView, WorkerList, WorkersRequest,
+    CountRequest, DatasetFile, DatasetList, ErrorPair, Explanation, JobList, JobView, ListRequest, LiveCount,
+    OutputChunk, OutputRequest, Selector, TaskList, TaskView, WorkerList, WorkersRequest,
 };
 use moso_proto::view::Cluster;
 use serde::de::DeserializeOwned;
@@ -301,6 +302,19 @@ impl Visit<'_> {
         let ids: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
         let files = async { Ok(JobFiles::of_jobs(&self.client, task, jobs).await.unwrap_or_default()) };
         self.replies.get_for(FIXED, (&self.secret, "files of", ids, &task.files), files).await
+    }
+
+    /// The datasets of a PanDA task. If they cannot be listed, the note says why.
+    pub async fn datasets(&self, task: &TaskView) -> DatasetList {
+        let question = (&self.secret, "datasets", task.task_id, task.ended_ms);
+        let list = self.replies.get_for(STEADY, question, self.client.panda_datasets(task.task_id)).await;
+        list.unwrap_or_else(|error| DatasetList { note: error.to_string(), ..DatasetList::default() })
+    }
+
+    /// The files of a PanDA job.
+    pub async fn panda_files(&self, job: &JobView) -> Result<Vec<DatasetFile>, Error> {
+        let files = async { Ok(panda::job_files(&self.client, job, 0).await) };
+        self.replies.get_for(FIXED, (&self.secret, "PanDA files", job.job_id, job.attempt, &job.state), files).await
     }
 
     /// The files that a job reads and writes, if its task has a list of them.

@@ -5,15 +5,16 @@ use super::errors::{Failure, Failures, by_error};
 use super::graph::{self, Graph};
 use super::jobs::{NEWEST, cursor};
 use super::{PageError, PageRequest, Visit, filter, show};
+use crate::format::panda::{DatasetRow, FileRow};
 use crate::format::{job as jobs, task as tasks, text};
 use askama::Template;
 use moso_client::StagedCommand;
 use moso_data::JobFiles;
 use moso_history::DAY;
 use moso_overview::progress::Progress;
-use moso_proto::JobState;
 use moso_proto::step::Role;
 use moso_proto::v1::{JobView, ListRequest, Selector, TaskView};
+use moso_proto::{JobState, pilot};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -96,6 +97,8 @@ pub struct TaskPage {
     command: String,
     /// Those of jobs without success first.
     files: Vec<WorkJob>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    panda: Option<PandaFiles>,
     /// The tasks before and after it.
     graph: Option<Graph>,
 }
@@ -106,6 +109,15 @@ impl TaskPage {
         let failed = tasks::count(&self.task, |state| state == JobState::Failed);
         self.failures.len() < ERRORS && self.failures.iter().map(|failure| failure.jobs).sum::<u64>() < failed.into()
     }
+}
+
+/// The datasets of a PanDA task, and some of its input files.
+#[derive(Serialize)]
+struct PandaFiles {
+    datasets: Vec<DatasetRow>,
+    inputs: Vec<FileRow>,
+    /// What is left out, and why.
+    note: String,
 }
 
 /// A job of the work, with what it was given.
@@ -195,7 +207,16 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
     };
     let (progress, files, graph) =
         tokio::join!(visit.progress(&task), work_jobs(visit, &task), graph::around(visit, &task));
+    let (command, panda) = if task.body_type == pilot::BODY_TYPE && !task.steps.is_empty() {
+        let list = visit.datasets(&task).await;
+        let datasets = list.datasets.into_iter().map(DatasetRow::from).collect();
+        let inputs = list.inputs.iter().map(FileRow::from).collect();
+        (list.command, Some(PandaFiles { datasets, inputs, note: list.note }))
+    } else {
+        (command(&task.body_type, &first.body), None)
+    };
     Ok(TaskPage {
+        panda,
         progress,
         files: files?,
         graph,
@@ -205,7 +226,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
         memory: chart("Memory", &memory, text::bytes),
         needs: jobs::needs(first.needs.as_ref()),
         attempts: first.max_attempts,
-        command: command(&task.body_type, &first.body),
+        command,
         task,
     })
 }

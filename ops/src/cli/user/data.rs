@@ -3,16 +3,18 @@
 use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
+use crate::format::panda::{DatasetRow, FileRow};
 use crate::format::task::awaited_outputs;
 use crate::format::{job, text};
 use anyhow::{Result, ensure};
-use clap::Subcommand;
+use clap::{Subcommand, ValueEnum};
 use moso_client::Client;
 use moso_data::storage::rucio;
-use moso_data::{FileState, FileStatus, Input, Location, RowStatus, TaskFiles, find, locality};
+use moso_data::{FileState, FileStatus, Input, Location, RowStatus, TaskFiles, find, locality, panda};
 use moso_overview::names;
-use moso_proto::TaskState;
 use moso_proto::object::kind::QUEUE;
+use moso_proto::v1::DatasetKind;
+use moso_proto::{TaskState, pilot};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -26,6 +28,12 @@ pub enum Data {
         /// Only files in these states, separated by commas: waiting, running, done, failed, missing.
         #[arg(long = "state", value_delimiter = ',', value_name = "STATE")]
         states: Vec<String>,
+        /// For a PanDA task: which files to list. Default: input.
+        #[arg(long, value_enum)]
+        kind: Option<Kind>,
+        /// For a PanDA task: list its datasets with their states and numbers of files.
+        #[arg(long, conflicts_with_all = ["kind", "states"])]
+        datasets: bool,
     },
     /// Copy a task's output files to a directory. If the task has a merge step, copies the merged files.
     Get {
@@ -54,6 +62,15 @@ pub enum Data {
     },
 }
 
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Kind {
+    Input,
+    Secondary,
+    Output,
+    Unmerged,
+    Log,
+}
+
 #[derive(Serialize)]
 struct Row {
     file: String,
@@ -66,37 +83,20 @@ struct Row {
 
 impl Data {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let open = async |task| anyhow::Ok(TaskFiles::open(client, names::task(client, task).await?.task_id).await?);
         match self {
-            Data::Ls { what, states } => {
-                let states = states.iter().map(|state| state.parse()).collect::<Result<Vec<FileState>, _>>()?;
-                let is_location =
-                    what.contains(['/', ':', '*', '?', '[', '{']) || what.starts_with('@') || Path::new(&what).exists();
-                let named = input::task(&what).ok().filter(|task| !is_location || matches!(task, last::Named::Ids(_)));
-                let Some(task) = named else {
-                    if !states.is_empty() {
-                        return Err(Usage("--state can only be used when listing the files of a task".into()).into());
-                    }
-                    if !what.contains('/') && !what.starts_with('.') && Path::new(&what).is_dir() {
-                        say(format!("listing the directory {what:?}; for a task of that name, specify its ID"));
-                    }
-                    return list(find(&[what]).await?.into_iter().map(|file| Row::new(file, "", None)), out);
-                };
-                let id = names::task(client, task.to_read(client).await?).await?.task_id;
-                let task = TaskFiles::open_for(client, id, &states).await?;
-                if task.has_rows() {
-                    return list_rows(&task.rows(&states).await?, out);
-                }
-                let files = task.files().await?.into_iter();
-                let wanted = files.filter(|file| states.is_empty() || states.contains(&file.state));
-                list(wanted.map(|FileStatus { input, state, job, .. }| Row::new(input, state.name(), Some(job))), out)
-            }
+            Data::Ls { what, states, kind, datasets } => ls(client, what, &states, kind, datasets, out).await,
             Data::Get { task, folder, unmerged, overwrite } => {
                 let id = task.to_read(client).await?;
-                let task = open(id).await?.overwrite(overwrite);
-                let fetched =
-                    if unmerged { task.fetch_unmerged(&folder).await } else { task.fetch_outputs(&folder).await };
-                let (fetched, view) = (fetched?, client.task(id).await?);
+                let task = names::task(client, id).await?;
+                let (fetched, view) = if task.body_type == pilot::BODY_TYPE {
+                    let kind = if unmerged { DatasetKind::Unmerged } else { DatasetKind::Output };
+                    (panda::fetch(&client.panda_files(id, kind).await?, &folder, overwrite).await?, task)
+                } else {
+                    let task = TaskFiles::open(client, task.task_id).await?.overwrite(overwrite);
+                    let fetched =
+                        if unmerged { task.fetch_unmerged(&folder).await } else { task.fetch_outputs(&folder).await };
+                    (fetched?, client.task(id).await?)
+                };
                 let is_stale = view.steps.iter().any(|step| step.stale > 0);
                 if !is_stale && !view.succeeded && view.state != TaskState::Done.name() {
                     say(format!(
@@ -125,7 +125,12 @@ impl Data {
             },
             Data::Stuck { task } => {
                 let task = task.to_read(client).await?;
-                out.show(&open(task).await?.stuck().await?, |reasons| {
+                let view = names::task(client, task).await?;
+                let reasons = match view.body_type == pilot::BODY_TYPE {
+                    true => panda::stuck(client, view.task_id).await?,
+                    false => TaskFiles::open(client, view.task_id).await?.stuck().await?,
+                };
+                out.show(&reasons, |reasons| {
                     let mut table = Table::new(["FILES", "JOB", "REASON"]);
                     reasons.iter().for_each(|stuck| table.row([&stuck.files, &stuck.job, &stuck.reason]));
                     table.render()
@@ -135,6 +140,89 @@ impl Data {
             }
         }
     }
+}
+
+async fn ls(
+    client: &Client,
+    what: String,
+    states: &[String],
+    kind: Option<Kind>,
+    datasets: bool,
+    out: &Output,
+) -> Result<()> {
+    let needs_panda = datasets || kind.is_some();
+    let only_for_panda = || Usage("--kind and --datasets can only be used with a PanDA task".into());
+    let states = states.iter().map(|state| state.parse()).collect::<Result<Vec<FileState>, _>>()?;
+    let is_location =
+        what.contains(['/', ':', '*', '?', '[', '{']) || what.starts_with('@') || Path::new(&what).exists();
+    let named = input::task(&what).ok().filter(|task| !is_location || matches!(task, last::Named::Ids(_)));
+    let Some(task) = named else {
+        if !states.is_empty() {
+            return Err(Usage("--state can only be used when listing the files of a task".into()).into());
+        }
+        ensure!(!needs_panda, only_for_panda());
+        if !what.contains('/') && !what.starts_with('.') && Path::new(&what).is_dir() {
+            say(format!("listing the directory {what:?}; for a task of that name, specify its ID"));
+        }
+        return list(find(&[what]).await?.into_iter().map(|file| Row::new(file, "", None)), out);
+    };
+    let view = names::task(client, task.to_read(client).await?).await?;
+    let id = view.task_id;
+    match view.body_type == pilot::BODY_TYPE {
+        true if datasets => return list_datasets(client, id, out).await,
+        true => return list_panda_files(client, id, kind, &states, out).await,
+        false => ensure!(!needs_panda, only_for_panda()),
+    }
+    let task = TaskFiles::open_for(client, id, &states).await?;
+    if task.has_rows() {
+        return list_rows(&task.rows(&states).await?, out);
+    }
+    let files = task.files().await?.into_iter();
+    let wanted = files.filter(|file| states.is_empty() || states.contains(&file.state));
+    list(wanted.map(|FileStatus { input, state, job, .. }| Row::new(input, state.name(), Some(job))), out)
+}
+
+async fn list_panda_files(
+    client: &Client,
+    task: u64,
+    kind: Option<Kind>,
+    states: &[FileState],
+    out: &Output,
+) -> Result<()> {
+    let listed = match kind {
+        None | Some(Kind::Input) => DatasetKind::Input,
+        Some(Kind::Secondary) => DatasetKind::Secondary,
+        Some(Kind::Output) => DatasetKind::Output,
+        Some(Kind::Unmerged) => DatasetKind::Unmerged,
+        Some(Kind::Log) => DatasetKind::Log,
+    };
+    let mut files = client.panda_files(task, listed).await?;
+    if files.is_empty() && kind.is_none() {
+        say(format!("task {task} has no input files: use --kind output to list its outputs"));
+    }
+    files.retain(|file| states.is_empty() || panda::state(file).is_some_and(|state| states.contains(&state)));
+    out.show(&files.iter().map(FileRow::from).collect::<Vec<_>>(), |rows| {
+        let mut table = Table::new(["FILE", "SIZE", "STATE", "JOB"]);
+        for row in rows {
+            let job = row.job.map_or_else(String::new, |job| job.to_string());
+            table.row([&row.file, &row.bytes.map(text::bytes).unwrap_or_default(), &row.state, &job]);
+        }
+        table.render()
+    })
+}
+
+async fn list_datasets(client: &Client, task: u64, out: &Output) -> Result<()> {
+    let list = client.panda_datasets(task).await?;
+    if !list.note.is_empty() {
+        say(list.note);
+    }
+    out.show(&list.datasets.into_iter().map(DatasetRow::from).collect::<Vec<_>>(), |rows| {
+        let mut table = Table::new(["DATASET", "KIND", "STATE", "FILES", "DONE", "FAILED"]);
+        for row in rows {
+            table.row([&row.name, &row.kind, &row.state, &row.files, &row.finished, &row.failed]);
+        }
+        table.render()
+    })
 }
 
 impl Row {

@@ -5,6 +5,7 @@ use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
 use crate::format::job::{details, history, last_change, memory, outcome, reason, to_json};
+use crate::format::panda;
 use crate::format::payload::Payload;
 use crate::format::task::awaited_outputs;
 use crate::format::{states, terminal, text};
@@ -48,7 +49,13 @@ impl Job {
         if let Some(files) = &files {
             json["files"] = json!(files);
         }
-        let mut shown = show(&job, files.as_ref());
+        let mut lines = files.map(|files| crate::format::job::files(&files, FILES)).unwrap_or_default();
+        let panda_files = panda::job_files(client, &job, 0).await;
+        if !panda_files.is_empty() {
+            json["panda_files"] = json!(panda_files.iter().map(panda::FileRow::from).collect::<Vec<_>>());
+            lines = panda::job_lines(&panda_files, FILES);
+        }
+        let mut shown = show(&job, &lines);
         if let Some(typed) = Payload::of(client, &job).await {
             shown = format!("{}\n\n{}", shown.trim_end(), typed.details());
             json["typed"] = json!(typed);
@@ -354,10 +361,10 @@ fn explain(explanation: &Explanation) -> String {
     format!("job {} is {}: {}\n\n{}", explanation.job_id, explanation.state, explanation.verdict, table.render())
 }
 
-fn show(job: &JobView, files: Option<&JobFiles>) -> String {
+fn show(job: &JobView, files: &[(&str, String)]) -> String {
     let mut shown = details(job);
-    for (what, text) in files.map(|files| crate::format::job::files(files, FILES)).unwrap_or_default() {
-        shown += &format!("{what:<10} {}\n", terminal::line(&text));
+    for (what, text) in files {
+        shown += &format!("{what:<10} {}\n", terminal::line(text));
     }
     for error in &job.errors {
         shown += &format!("error      {} {}: {}\n", error.source, error.code, error.text);

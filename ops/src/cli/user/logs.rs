@@ -5,12 +5,12 @@ use crate::cli::input;
 use crate::cli::last::{self, Named};
 use crate::cli::output::{Output, say};
 use crate::format::job::is_web;
-use crate::format::terminal;
+use crate::format::{panda, terminal};
 use anyhow::Result;
 use clap::Args;
 use futures::TryStreamExt as _;
 use moso_client::output::{Content, Mode};
-use moso_client::v1::{JobView, TaskView};
+use moso_client::v1::{DatasetKind, JobView, TaskView};
 use moso_client::{Client, Code};
 use moso_data::LogStore;
 use moso_overview::names;
@@ -71,7 +71,9 @@ impl Logs {
             say(format!("job {id} has not started yet: `moso explain {id}` shows why"));
         }
         let has_more = self.follow && (job.ended_ms == 0 || attempt < job.attempt);
-        if !has_more && print_whole_log(client, out, job, attempt).await? {
+        if !has_more
+            && (print_archive(client, out, job, attempt).await? || print_whole_log(client, out, job, attempt).await?)
+        {
             return Ok(());
         }
         let (mut parts, mut is_empty) = (client.job_output(id, attempt, self.mode()), true);
@@ -121,6 +123,31 @@ impl Logs {
             say_empty(client, &task.owner);
         }
         Ok(())
+    }
+}
+
+/// Names the log archive of a PanDA job and prints the payload's output from it. Returns whether it could be read.
+async fn print_archive(client: &Client, out: &Output, job: &JobView, attempt: u32) -> Result<bool> {
+    if attempt == 0 || is_running(job, attempt) {
+        return Ok(false);
+    }
+    let files = panda::job_files(client, job, attempt).await;
+    let Some(archive) = files.iter().find(|file| file.kind() == DatasetKind::Log && file.state != "failed") else {
+        return Ok(false);
+    };
+    say(format!("the log archive is {}", terminal::line(&panda::described(archive))));
+    match moso_data::panda::open_log(archive).await {
+        Ok(log) => {
+            let kept = job.attempts.iter().find(|kept| kept.number == attempt && is_web(&kept.log_url));
+            if let Some(kept) = kept {
+                say(format!("the pilot's own log is at {}", kept.log_url.escape_debug()));
+            }
+            out.copy(io::BufReader::new(log)).map(|()| true)
+        }
+        Err(error) => {
+            say(format!("showing only the end of the output: {}", terminal::line(&error.to_string())));
+            Ok(false)
+        }
     }
 }
 
