@@ -15,6 +15,7 @@ use crate::net::tls::{Port, Tls};
 use crate::node_state::sessions::Sessions;
 use crate::serve::api::admin::AdminApi;
 use crate::serve::api::caller::{identify, mark_public};
+use crate::serve::api::datasets::DatasetsApi;
 use crate::serve::api::files::FilesApi;
 use crate::serve::api::health::HealthApi;
 use crate::serve::api::jobs::JobsApi;
@@ -41,6 +42,7 @@ use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::v1::admin_server::AdminServer;
 use moso_proto::v1::attempts_server::AttemptsServer;
 use moso_proto::v1::backups_server::BackupsServer;
+use moso_proto::v1::datasets_server::DatasetsServer;
 use moso_proto::v1::files_server::FilesServer;
 use moso_proto::v1::jobs_server::JobsServer;
 use moso_proto::v1::live_output_server::LiveOutputServer;
@@ -144,6 +146,7 @@ impl Ports {
         background.restarting("schedules", &jobs, JobsApi::run_schedules);
         let (service, uploads) = panda_and_uploads(&services, rucio, config, jobs.clone());
         let files = FilesApi { uploads, jobs: jobs.clone(), router: services.router.clone() };
+        let datasets = DatasetsApi { jobs: jobs.clone(), panda: service.clone() };
         let may_end = is_told_to_stop(&stop);
         let http = gate::http::serve(http, pages, heads, stop.clone());
         let mut served = vec![tokio::spawn(essential_until("HTTP port", http, may_end.clone()))];
@@ -156,7 +159,7 @@ impl Ports {
         let maintain = move || moso_panda::maintain(service.clone(), told.clone());
         served.push(tokio::spawn(failing.restart_until("uploads and Rucio", maintain, may_end.clone())));
         let api = async move {
-            if let Err(error) = serve_api(api, services, (jobs, files), gate, stop).await {
+            if let Err(error) = serve_api(api, services, (jobs, files, datasets), gate, stop).await {
                 tracing::error!(%error, "the gRPC server has stopped");
             }
         };
@@ -195,7 +198,7 @@ async fn serve_panda(incoming: Incoming, service: Arc<PandaService>, stopping: w
 async fn serve_api(
     lines: Incoming,
     services: Services,
-    (jobs, files): (JobsApi, FilesApi),
+    (jobs, files, datasets): (JobsApi, FilesApi, DatasetsApi),
     gate: Arc<Gate>,
     mut stopping: watch::Receiver<bool>,
 ) -> Result<(), tonic::transport::Error> {
@@ -240,6 +243,7 @@ async fn serve_api(
         .add_service(schedules)
         .add_service(attempts)
         .add_service(LiveOutputServer::new(output))
+        .add_service(DatasetsServer::new(datasets))
         .add_service(workers)
         .add_service(admin)
         .add_service(sites)

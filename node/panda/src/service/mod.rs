@@ -9,6 +9,7 @@ use crate::http::body::{self, BadBody};
 use crate::http::caller;
 use crate::http::reply::{self, Refusal, text};
 use crate::job::params::Params;
+use crate::job::progress::CachedCounts;
 use crate::node::{Node, QueueJobs};
 use crate::rucio::outputs::Catalogue;
 use axum::body::Body;
@@ -39,6 +40,8 @@ pub struct PandaService {
     pub(crate) catalogue: Option<Catalogue>,
     /// The long parameters that were read last, with the name of their file: pilots ask for jobs of the same tasks.
     pub(crate) last_params: Mutex<Option<(String, Params)>>,
+    /// Clients poll lists of tasks, and counting the files of one reads its parameters and its jobs.
+    pub(crate) file_counts: Mutex<CachedCounts>,
     /// Jobs given to pilots by this node.
     pub(crate) sent: AtomicU64,
     /// The last counts of live jobs for Harvesters, and until when they may be used.
@@ -90,6 +93,7 @@ impl PandaService {
             uploads,
             bodies: body::Reader::new(body_time),
             catalogue: rucio.map(Catalogue::new),
+            file_counts: Mutex::default(),
             last_params: Mutex::new(None),
             sent: AtomicU64::new(0),
             counted: Default::default(),

@@ -261,7 +261,7 @@ impl PandaService {
 
     /// The specification of a job, from its body while that exists, then from its task's parameters. The specification
     /// of a job without a task is gone once the job has ended.
-    async fn spec_of(&self, view: &JobView, base: &str) -> Result<Option<Spec>, Fault> {
+    pub(super) async fn spec_of(&self, view: &JobView, base: &str) -> Result<Option<Spec>, Fault> {
         if let Some(mut body) = self.body(&view.body).await? {
             if let Body::Task(task) = &mut body
                 && task.follows

@@ -1,6 +1,7 @@
 //! A task as PanDA's clients see it. Its record is in its shard, and its parameters are the body of its work step.
 
 pub mod describe;
+pub mod files;
 pub mod follow;
 mod forms;
 mod registration;
@@ -12,7 +13,7 @@ use crate::http::reply::Refusal;
 use crate::http::time;
 use crate::job::body::{Body, TaskBody};
 use crate::job::params::{self, Params};
-use crate::job::progress::{Progress, of_state};
+use crate::job::progress::{FileCounts, Progress, of_state};
 use crate::job::spec::Role;
 use crate::job::steps;
 use crate::service::{Call, PandaService};
@@ -145,8 +146,8 @@ impl ClientTask {
     }
 
     /// The task as clients show it.
-    pub fn row(&self, progress: &Progress, params: Option<Params>) -> Value {
-        let percent = |n: u32| (u64::from(n) * 100).checked_div(u64::from(self.jobs)).unwrap_or(0);
+    pub fn row(&self, progress: &Progress, files: FileCounts, params: Option<Params>) -> Value {
+        let percent = |n: u32| (u64::from(n) * 100).checked_div(u64::from(files.all)).unwrap_or(0);
         let above = match progress.status.as_str() {
             "aborting" | "finishing" | "paused" | "pending" | "scouting" => "running",
             status => status,
@@ -159,8 +160,8 @@ impl ClientTask {
             "startTime": time::value(self.created_ms), "endTime": time::value(progress.ended_ms),
             "vo": self.vo, "workingGroup": self.group, "site": self.site, "errorDialog": null,
             "taskPriority": self.priority, "currentPriority": self.priority,
-            "nFiles": self.jobs, "nFilesFinished": progress.finished, "nFilesFailed": progress.failed,
-            "pctFinished": percent(progress.finished), "pctFailed": percent(progress.failed),
+            "nFiles": files.all, "nFilesFinished": files.finished, "nFilesFailed": files.failed,
+            "pctFinished": percent(files.finished), "pctFailed": percent(files.failed),
             "jobParamsTemplate": "", "taskParams": params,
         })
     }

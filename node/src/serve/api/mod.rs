@@ -4,6 +4,7 @@ pub mod admin;
 mod attempts;
 pub mod caller;
 mod compat;
+pub mod datasets;
 pub mod files;
 pub mod fingerprint;
 #[doc(hidden)]

@@ -47,9 +47,8 @@ impl Kind {
             }
             // These mostly wait, and their replies are small for a list.
             "AwaitJobs" | "ReadOutput" => Kind { bytes: 4 * STREAM_BYTES, ..question },
-            "DryRun" | "FindDownstream" | "ListAttempts" | "ListSchedules" => {
-                Kind { share: share::LISTS, bytes: LIST_BYTES, ..question }
-            }
+            "DryRun" | "FindDownstream" | "ListAttempts" | "ListSchedules" | "ListDatasets" | "ListDatasetFiles"
+            | "ListJobFiles" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
             // A reply holds the descriptor of a whole `.proto` file.
             "ServerReflectionInfo" => Kind { share: share::LISTS, bytes: 4 * STREAM_BYTES, stream: true, ..question },
             _ => question,

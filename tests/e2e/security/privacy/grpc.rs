@@ -8,9 +8,10 @@ use moso_client::Submission;
 use moso_client::proto::object::kind;
 use moso_client::v1::{
     self, admin_client::AdminClient, attempts_client::AttemptsClient, backups_client::BackupsClient,
-    files_client::FilesClient, jobs_client::JobsClient, live_output_client::LiveOutputClient,
-    login_client::LoginClient, provisioning_client::ProvisioningClient, schedules_client::SchedulesClient,
-    sites_client::SitesClient, tasks_client::TasksClient, worker_tokens_client::WorkerTokensClient,
+    datasets_client::DatasetsClient, files_client::FilesClient, jobs_client::JobsClient,
+    live_output_client::LiveOutputClient, login_client::LoginClient, provisioning_client::ProvisioningClient,
+    schedules_client::SchedulesClient, sites_client::SitesClient, tasks_client::TasksClient,
+    worker_tokens_client::WorkerTokensClient,
 };
 use std::fmt::Debug;
 use tokio_stream::once;
@@ -78,6 +79,7 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
             call!(by, JobsClient.get_job(message!(JobRequest { job_id, body })));
             call!(by, JobsClient.explain(message!(JobRequest { job_id, body })));
         }
+        call!(by, DatasetsClient.list_job_files(message!(JobFilesRequest { job_id })));
         call!(by, TasksClient.get_inputs(message!(InputsRequest { job_id })));
         call!(by, TasksClient.await_jobs(message!(AwaitRequest { first: vec![job_id], jobs: vec![1] })));
         call!(by, LiveOutputClient.read_output(message!(OutputRequest { job_id })));
@@ -88,6 +90,8 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
         call!(by, JobsClient.get_task(message!(TaskRequest { task_id })));
         call!(by, JobsClient.watch_task(message!(TaskRequest { task_id })), first);
         call!(by, JobsClient.notify(message!(NotifyRequest { task_id })));
+        call!(by, DatasetsClient.list_datasets(message!(DatasetsRequest { task_id })));
+        call!(by, DatasetsClient.list_dataset_files(message!(DatasetFilesRequest { task_id })));
         call!(by, FilesClient.list_files(message!(TaskRequest { task_id })));
         for step in ["work", "merge"] {
             call!(by, TasksClient.get_step_body(message!(StepBodyRequest { task_id, step: step.into() })));
