@@ -2,6 +2,7 @@
 
 mod client;
 mod client_replay;
+mod datasets;
 mod doors;
 pub mod files;
 mod harvester;

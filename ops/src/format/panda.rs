@@ -64,7 +64,7 @@ fn kind_name(kind: DatasetKind) -> &'static str {
 
 /// The files of an attempt. Empty if the job is not a PanDA job, or if the caller cannot list them.
 pub async fn job_files(client: &Client, job: &JobView, attempt: u32) -> Vec<DatasetFile> {
-    // An ended job does not record its type.
+    // A job that ended under an older version does not record its type.
     if !job.body_type.is_empty() && job.body_type != pilot::BODY_TYPE {
         return Vec::new();
     }

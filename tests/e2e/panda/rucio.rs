@@ -5,7 +5,7 @@ use super::files::{acquired_at, update};
 use super::pilot::{Arguments, offered, start};
 use super::{panda_cluster_with, pilots};
 use crate::common::http::{get, post};
-use crate::common::{Cluster, Program, eventually, until};
+use crate::common::{Cluster, Program, eventually, run, until};
 use crate::data::{server, stores};
 use moso_client::proto::object::Queue;
 use moso_local::LocalOptions;
@@ -150,6 +150,12 @@ async fn prun_reads_writes_and_merges_datasets() {
     );
     let path = format!("/api/v1/task/get_datasets_and_files?task_id={task}&dataset_types=output");
     assert_eq!(get(&addresses[0], &path).await.json()["data"][0]["files"][0]["lfn"], names[0]);
+    let moso = async |line: &[&str]| run(crate::web::moso(&grid.cluster).args(line).envs(grid.env())).await;
+    let copies = grid.folder.path().join("copies");
+    assert_eq!(moso(&["data", "get", &task.to_string(), copies.to_str().unwrap(), "--json"]).await.json()["files"], 1);
+    assert_eq!(read(&copies, &names[0]).unwrap(), "0\n1\n0\n2\n3\n1\n");
+    let log = moso(&["logs", &(task + 1).to_string()]).await;
+    assert!(log.err.contains("the log archive is rucio:") && !log.err.contains("showing only"), "{log:?}");
 }
 
 fn parameters(name: &str, input: &str) -> Value {

@@ -111,7 +111,8 @@ static CALLS: &[Row] = &[
     row("job", "set_debug_mode", Post, Anyone, run!(debug::set_mode)).takes("job_id mode"),
     row("job", "submit", Post, Anyone, run!(jobs::submit)).takes("jobs"),
     row("task", "avalanche", Post, Anyone, run!(tasks::avalanche)).takes("task_id"),
-    row("task", "change_attribute", Post, Anyone, NotServed),
+    row("task", "change_attribute", Post, Anyone, run!(tasks::change::change_attribute))
+        .takes("task_id attribute_name value"),
     row("task", "change_modification_time", Post, Anyone, NotServed),
     row("task", "change_priority", Post, Anyone, run!(tasks::change_priority)).takes("task_id priority"),
     row("task", "change_split_rule", Post, Anyone, NotServed),

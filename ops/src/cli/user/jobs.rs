@@ -447,13 +447,13 @@ mod tests {
 
     #[test]
     fn a_job_is_shown_with_its_error_log_and_output() {
-        let shown = show(&job(), None);
+        let shown = show(&job(), &[]);
         for part in ["3 of 3", "8 cores, tags gpu", "1m", "exe 2: exit code 2", "worker", "no such file"] {
             assert!(shown.contains(part), "{part} in\n{shown}");
         }
         assert!(!shown.contains("depends on"));
         assert_eq!(reason(&job()), "exit code 2");
-        assert!(!show(&JobView { exit_code: 0, ..job() }, None).contains("exit code  "));
+        assert!(!show(&JobView { exit_code: 0, ..job() }, &[]).contains("exit code  "));
     }
 
     #[test]

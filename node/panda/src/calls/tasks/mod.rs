@@ -1,5 +1,6 @@
 //! The calls of module `task`.
 
+pub mod change;
 pub mod file_states;
 pub mod growth;
 pub mod job_lists;
@@ -14,6 +15,7 @@ use crate::http::time;
 use crate::job::params::{self, Params};
 use crate::job::spec;
 use crate::service::{Call, PandaService};
+use crate::task::files::ListCounter;
 use crate::task::{ClientTask, JOBS_MAX, known};
 use moso_proto::v1::act_request::Action;
 use moso_proto::{Code, level, v1};
@@ -201,7 +203,8 @@ pub async fn get_detailed_info(service: &PandaService, call: &Call) -> Reply {
 /// The task as clients show it, with its parameters and why its jobs failed.
 async fn full_row(service: &PandaService, task: &ClientTask) -> Result<Value, Fault> {
     let progress = task.progress(service).await?;
-    let mut row = task.row(&progress, Some(task.params(service).await?));
+    let files = task.file_counts(service, &progress).await?;
+    let mut row = task.row(&progress, files, Some(task.params(service).await?));
     row["errorDialog"] = task.complaint(service, &progress).await?.into();
     Ok(row)
 }
@@ -263,7 +266,7 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     let limit = max as u32;
     let mut next = Some(v1::FindRequest { owner: user, since_ms: since, limit, ..v1::FindRequest::default() });
     next = next.filter(|_| service.view().level() >= level::STEPS);
-    let mut rows = Vec::new();
+    let (mut rows, mut counter) = (Vec::new(), ListCounter::start());
     while rows.len() < max && (next.is_some() || !legacy.is_empty()) {
         let tasks = match next.take() {
             Some(request) => {
@@ -274,7 +277,8 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
             None => legacy.drain(..legacy.len().min(max)).collect::<Vec<_>>(),
         };
         for task in tasks.into_iter().filter(is_wanted) {
-            let row = task.row(&task.progress(service).await?, None);
+            let progress = task.progress(service).await?;
+            let row = task.row(&progress, counter.count(service, &task, &progress).await, None);
             rows.extend(matches(&row, &filters).then_some((std::cmp::Reverse(task.created_ms), row)));
         }
     }
@@ -282,6 +286,7 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     rows.sort_by_key(|(newest, _)| *newest);
     let is_cut = asked > ROWS_MAX && rows.len() == max;
     let message = is_cut.then(|| format!("only {ROWS_MAX} tasks are listed, which is the limit: narrow the search"));
+    let message = message.into_iter().chain(counter.warning()).reduce(|first, second| format!("{first}; {second}"));
     Ok(Done { message: message.unwrap_or_default(), data: rows.into_iter().map(|(_, row)| row).collect() })
 }
 

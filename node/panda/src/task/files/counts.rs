@@ -7,15 +7,44 @@ use crate::task::ClientTask;
 use moso_proto::Code;
 use moso_queue::Fault;
 use std::sync::PoisonError;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
 
 /// Maximum number of cached counts. They take about 1 MB.
 const CACHED_MAX: usize = 10_000;
 /// Maximum age of the counts of a live task, ms. After a retry, other jobs may add up to the same numbers.
 const LIVE_MS: u64 = 60_000;
+/// Time for counting the files of all tasks in a list. The reply must come well before the call times out.
+const LIST_TIME: Duration = Duration::from_secs(20);
+
+/// Counts files for a list of tasks, which must not fail because one task's files cannot be counted in time.
+pub struct ListCounter {
+    deadline: Instant,
+    uncounted: usize,
+}
+
+impl ListCounter {
+    pub fn start() -> ListCounter {
+        ListCounter { deadline: Instant::now() + LIST_TIME, uncounted: 0 }
+    }
+
+    pub async fn count(&mut self, service: &PandaService, task: &ClientTask, progress: &Progress) -> FileCounts {
+        if let Ok(Ok(counts)) = timeout_at(self.deadline, task.file_counts(service, progress)).await {
+            return counts;
+        }
+        self.uncounted += 1;
+        task.job_counts(progress)
+    }
+
+    pub fn warning(&self) -> Option<String> {
+        let tasks = self.uncounted;
+        (tasks > 0).then(|| format!("the files of {tasks} task(s) could not be counted, so their jobs were: try again"))
+    }
+}
 
 impl ClientTask {
     /// One file for each job, which is how PanDA counts a task without input.
-    pub fn job_counts(&self, progress: &Progress) -> FileCounts {
+    fn job_counts(&self, progress: &Progress) -> FileCounts {
         FileCounts { all: self.jobs, finished: progress.finished, failed: progress.failed }
     }
 

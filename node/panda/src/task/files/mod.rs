@@ -19,6 +19,7 @@ use moso_proto::v1::{Dataset, DatasetFile, DatasetFileList, DatasetKind, Dataset
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
 
+pub use counts::ListCounter;
 pub use inputs::{datasets_of, without_states};
 
 /// Number of input files in an overview.
