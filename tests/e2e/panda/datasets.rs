@@ -33,13 +33,13 @@ async fn every_interface_shows_the_same_files() {
             names.map(|name| (name, json!({"guid": name, "fsize": 7, "adler32": "0a0b0c0d"}))).collect();
         update(address, &job, json!({"job_status": state, "job_output_report": report.to_string()})).await;
     }
-    cluster.task_end(id).await;
+    cluster.ended_task(id).await;
 
     let get = async |path: String| http::get(address, &format!("/api/v1/task/{path}")).await.json()["data"].clone();
     let counters = ["/nFiles", "/nFilesFinished", "/nFilesFailed"];
     for rows in [
         json!([get(format!("get_detailed_info?task_id={id}")).await]),
-        get("get_tasks_detailed_info_since".into()).await,
+        get("get_tasks_detailed_info_since?since=2020-01-01%2000:00:00".into()).await,
     ] {
         assert_eq!(columns(&rows, &counters), json!([[6, 4, 2]]));
     }

@@ -155,7 +155,7 @@ async fn prun_reads_writes_and_merges_datasets() {
     assert_eq!(moso(&["data", "get", &task.to_string(), copies.to_str().unwrap(), "--json"]).await.json()["files"], 1);
     assert_eq!(read(&copies, &names[0]).unwrap(), "0\n1\n0\n2\n3\n1\n");
     let log = moso(&["logs", &(task + 1).to_string()]).await;
-    assert!(log.err.contains("the log archive is rucio:") && !log.err.contains("showing only"), "{log:?}");
+    assert!(log.stderr.contains("the log archive is rucio:") && !log.stderr.contains("showing only"), "{log:?}");
 }
 
 fn parameters(name: &str, input: &str) -> Value {
