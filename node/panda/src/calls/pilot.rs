@@ -291,7 +291,7 @@ impl PandaService {
 
     /// Ends an attempt and returns the command for its pilot.
     async fn end(&self, shard: u16, id: JobId, attempt: u32, outcome: Outcome, args: &Args) -> Result<String, Fault> {
-        let written = self.written_by(id, outcome == Outcome::Finished, &report::files(args, id.0)).await?;
+        let written = self.written_by(id, outcome == Outcome::Finished, args).await?;
         let said = self.end_attempt(shard, id, attempt, outcome, args).await?;
         if let Some(catalogue) = self.catalogue.as_ref().filter(|_| said != KILL) {
             catalogue.add(written);

@@ -1,5 +1,6 @@
 //! What jobs have written, by the reports of their pilots.
 
+use crate::http::args::Args;
 use crate::job::body::Body;
 use crate::job::report;
 use crate::job::spec::{self, Spec};
@@ -44,13 +45,8 @@ impl PandaService {
     }
 
     /// The files of an attempt that this node must register, by the last update before its end.
-    pub async fn written_by(
-        &self,
-        id: JobId,
-        finished: bool,
-        report: &Map<String, Value>,
-    ) -> Result<Vec<Written>, Fault> {
-        if self.catalogue.is_none() || report::outputs(report).next().is_none() {
+    pub async fn written_by(&self, id: JobId, finished: bool, update: &Args) -> Result<Vec<Written>, Fault> {
+        if self.catalogue.is_none() || report::outputs(&report::files(update, id.0)).next().is_none() {
             return Ok(Vec::new());
         }
         let job = match self.node.job(id, true).await {
@@ -66,6 +62,7 @@ impl PandaService {
             Body::Task(task) => task.task.unwrap_or(job.task_id),
             Body::Job(_) => job.task_id,
         };
+        let report = &report::files_with_events(update, id.0);
         let mut written =
             self.written(&body.spec(job.task_id, describe::index(&job), job.attempt, ""), task, &job.queue, report);
         // The next attempt writes the same events again.
