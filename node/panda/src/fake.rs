@@ -135,6 +135,9 @@ impl Node for FakeNode {
     async fn delivered(&self, _: TaskId, _: moso_queue::records::near::Transfer) -> Result<(), Fault> {
         beyond()
     }
+    async fn delivered_ahead(&self, _: TaskId, _: Vec<(u32, u32)>) -> Result<(), Fault> {
+        beyond()
+    }
     async fn act(&self, _: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
         self.acts.lock().unwrap().push((request.selector.unwrap().tasks, request.action.unwrap()));
         Ok(v1::ActReply::default())

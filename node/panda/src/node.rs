@@ -138,6 +138,9 @@ pub trait Node: moso_uploads::Host {
 
     async fn delivered(&self, task: TaskId, done: Transfer) -> Result<(), Fault>;
 
+    /// Lets the jobs in these half-open ranges of positions start before earlier ones, because they have their input.
+    async fn delivered_ahead(&self, task: TaskId, jobs: Vec<(u32, u32)>) -> Result<(), Fault>;
+
     async fn act(&self, caller: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault>;
 
     async fn job(&self, id: JobId, with_body: bool) -> Result<v1::JobView, Fault>;

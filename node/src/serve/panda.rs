@@ -207,6 +207,11 @@ impl Node for ThisNode {
         self.router.update(shard, Update::Arrived { task, waits_from, files, note }).await
     }
 
+    async fn delivered_ahead(&self, task: TaskId, jobs: Vec<(u32, u32)>) -> Result<(), Fault> {
+        let (shard, task) = locate(task.0);
+        self.router.update(shard, Update::ArrivedAhead { task, jobs }).await
+    }
+
     async fn act(&self, caller: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
         self.jobs.act_request(caller, request).await
     }

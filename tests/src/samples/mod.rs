@@ -75,6 +75,10 @@ fn added() -> Vec<(&'static str, Vec<u8>)> {
             Command::Update(Update::ParentEnded { round: 3, task: 1, seen }.into()).to_bytes(),
         ),
         ("command/submit-limit", Command::Submit(limited.into()).to_bytes()),
+        (
+            "command/update-arrived-ahead",
+            Command::Update(Update::ArrivedAhead { task: 1, jobs: vec![(2, 5)] }.into()).to_bytes(),
+        ),
         ("command/update-limit", Command::Update(Update::MaxRunning { task: 1, max_running: 5 }.into()).to_bytes()),
         ("command/update-resumed", Command::Update(Update::Resumed(Reopened { task: 1, round: 3 }).into()).to_bytes()),
         ("command/submit-overlap", Command::Submit(overlapping.into()).to_bytes()),

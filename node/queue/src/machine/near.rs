@@ -90,6 +90,21 @@ impl Machine {
         self.touch(seq);
     }
 
+    /// Records that these jobs have their input, whatever the jobs before them still wait for.
+    pub(super) fn note_arrival_ahead(&mut self, seq: u64, arrived: &[(u32, u32)], effects: &mut Effects) {
+        let Some(task) = self.tasks.edit_if(seq, |task| task.awaits_input_from().is_some()) else { return };
+        let Some(waiting) = task.transfer().and_then(|transfer| transfer.waiting_without(arrived)) else { return };
+        if waiting.first().is_none_or(|&(start, _)| start >= task.jobs) {
+            return self.note_arrival(seq, (None, 0), "".into(), effects);
+        }
+        self.task_bytes -= task.memory_bytes();
+        let transfer = task.transfer_mut().expect("just looked at");
+        (transfer.jobs, transfer.files, transfer.since_ms) = (waiting, 0, self.now_ms);
+        self.task_bytes += task.memory_bytes();
+        self.start_arrived(seq, effects);
+        self.touch(seq);
+    }
+
     /// Lets the jobs go on whose input has arrived, unless the plan keeps them waiting.
     pub(super) fn start_arrived(&mut self, seq: u64, effects: &mut Effects) {
         let task = &self.tasks[&seq];

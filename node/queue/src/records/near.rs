@@ -9,6 +9,10 @@ use std::ops::Range;
 
 const _: () = assert!(NEAR_GROUPS_MAX <= u8::MAX as usize);
 
+/// Maximum number of ranges of jobs that wait for input. It keeps a task's record below 80 kB. Beyond it, jobs start
+/// in order.
+const WAITING_RANGES_MAX: usize = 10_000;
+
 /// Consecutive jobs: their number, and the value of `ClassKey::near` for them.
 pub type Run = (u32, Box<str>);
 
@@ -32,13 +36,14 @@ pub struct Group {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Transfer {
     pub to: Box<str>,
-    /// Half-open ranges of their positions, ascending. Empty: all jobs.
+    /// Half-open ranges of their positions, ascending. Empty: all jobs. Jobs whose input arrives ahead of that of
+    /// earlier ones are removed.
     pub jobs: Vec<(u32, u32)>,
     /// The first job that waits; `None`: the transfer is over.
     pub waits_from: Option<u32>,
     /// How many files of the next jobs have arrived.
     pub files: u32,
-    /// When one of these two numbers last rose.
+    /// When something last arrived.
     pub since_ms: u64,
     /// How far it is, or why jobs went on without it, for people.
     pub note: Box<str>,
@@ -49,6 +54,25 @@ impl Transfer {
     pub fn is_for(&self, position: u32) -> bool {
         let next = self.jobs.get(self.jobs.partition_point(|&(_, end)| end <= position));
         self.jobs.is_empty() || next.is_some_and(|&(start, _)| start <= position)
+    }
+
+    /// The jobs that still wait once those in the ascending ranges `arrived` have their input. `None`: that changes
+    /// nothing, or needs too many ranges.
+    pub fn waiting_without(&self, arrived: &[(u32, u32)]) -> Option<Vec<(u32, u32)>> {
+        let (first, all) = (self.waits_from?, [(0, u32::MAX)]);
+        let (mut waiting, mut has_changed) = (Vec::new(), false);
+        for &(start, end) in if self.jobs.is_empty() { &all[..] } else { &self.jobs[..] } {
+            let mut start = start.max(first);
+            let later = &arrived[arrived.partition_point(|&(_, to)| to <= start)..];
+            for &(from, to) in later.iter().take_while(|&&(from, _)| from < end) {
+                if from.max(start) < to.min(end) {
+                    waiting.extend((start < from).then_some((start, from)));
+                    (start, has_changed) = (to, true);
+                }
+            }
+            waiting.extend((start < end).then_some((start, end)));
+        }
+        (has_changed && waiting.len() <= WAITING_RANGES_MAX).then_some(waiting)
     }
 }
 
@@ -96,12 +120,29 @@ impl Near {
         self.ranges.iter().all(fits) && self.ranges.windows(2).all(|pair| pair[0].1 <= pair[1].0)
     }
 
-    /// Estimated memory, bytes. Changes only when jobs are added.
+    /// Estimated memory, bytes. Changes only when jobs are added or input arrives.
     pub(crate) fn memory_bytes(&self) -> usize {
         let groups: usize = self.groups.iter().map(|group| size_of::<Group>() + group.storages.len()).sum();
         size_of::<Near>()
             + groups
             + self.transfer.as_ref().map_or(0, |transfer| size_of_val(&transfer.jobs[..]))
             + size_of_val(&self.ranges[..])
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn jobs_whose_input_has_arrived_are_removed_from_a_transfer() {
+        let some = Transfer { jobs: vec![(0, 1), (2, 8), (10, 14)], waits_from: Some(3), ..Transfer::default() };
+        assert_eq!(some.waiting_without(&[(4, 5), (7, 11)]), Some(vec![(3, 4), (5, 7), (11, 14)]));
+        assert_eq!(some.waiting_without(&[(0, 14)]), Some(vec![]));
+        assert_eq!(some.waiting_without(&[(0, 3), (8, 10), (14, 20)]), None);
+        let all = Transfer { waits_from: Some(0), ..Transfer::default() };
+        assert_eq!(all.waiting_without(&[(1, 2)]), Some(vec![(0, 1), (2, u32::MAX)]));
+        let every_other: Vec<_> = (0..WAITING_RANGES_MAX as u32).map(|at| (2 * at + 1, 2 * at + 2)).collect();
+        assert_eq!(all.waiting_without(&every_other), None);
     }
 }

@@ -108,6 +108,9 @@ impl Context<'_> {
             "arrived" => {
                 update(Update::Arrived { task, waits_from: fields.maybe("waits_from")?, files: 0, note: "".into() })
             }
+            "arrived_ahead" => {
+                update(Update::ArrivedAhead { task, jobs: vec![(fields.take("from", 0)?, fields.take("to", 0)?)] })
+            }
             "limit" => update(Update::MaxRunning { task, max_running: fields.take("to", 0)? }),
             "parent_ended" => {
                 let seen = Outputs { jobs: fields.take("jobs", 0)?, last_ms: 0, succeeded: Some(true) };

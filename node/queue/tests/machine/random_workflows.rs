@@ -47,6 +47,7 @@ pub enum On {
     Stalled,
     /// The first job that still waits for its input.
     Arrived(Option<u32>),
+    ArrivedAhead(u32),
     Forget,
     /// Puts or deletes the blob with this name.
     Blob(Box<str>, Option<Blob>),
@@ -98,6 +99,7 @@ impl On {
                 update(Update::Notified { task, address, event: notices.events, state, is_final, error: "".into() })
             }
             On::Stalled => update(Update::Stalled { task }),
+            On::ArrivedAhead(job) => update(Update::ArrivedAhead { task, jobs: vec![(job, job + 1)] }),
             On::Arrived(waits_from) => update(Update::Arrived { task, waits_from, files: 0, note: "".into() }),
             On::Forget => store.forget(machine, step.created_ms + 5_000),
             On::Blob(name, blob) => {
@@ -302,6 +304,7 @@ pub fn on() -> impl Strategy<Value = On> {
         2 => (0..4u32, 1..4u64).prop_map(|(output, round)| On::Remade(output, round)),
         1 => Just(On::Stalled),
         4 => option::weighted(0.7, 0..6u32).prop_map(On::Arrived),
+        2 => (0..6u32).prop_map(On::ArrivedAhead),
         1 => Just(On::Forget),
         1 => (name(), option::of(blob())).prop_map(|(name, blob)| On::Blob(name, blob)),
     ]

@@ -309,6 +309,7 @@ impl Machine {
             Update::Arrived { task, waits_from, files, note } => {
                 self.note_arrival(task, (waits_from, files), note, effects)
             }
+            Update::ArrivedAhead { task, jobs } => self.note_arrival_ahead(task, &jobs, effects),
             Update::MaxRunning { task, max_running } => return self.set_max_running(task, max_running),
             Update::Stale { round, task, ended, remade } => {
                 return self.parent_remade(round, task, ended, &remade, effects);

@@ -186,6 +186,9 @@ pub enum Update {
     Stale { round: u64, task: u64, ended: Option<Bytes>, remade: Remade },
     /// Adds jobs to a step that reads slices. From feature level 9 on.
     Sliced { task: u64, role: Role, sliced: Sliced },
+    /// The input of the jobs at these positions has arrived, although earlier jobs still wait for theirs. The ranges
+    /// are half-open and ascending. From feature level 9 on.
+    ArrivedAhead { task: u64, jobs: Vec<(u32, u32)> },
 }
 
 /// How a task has ended.
