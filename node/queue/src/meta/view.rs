@@ -408,6 +408,15 @@ impl MetaView {
         }
     }
 
+    /// Whether the queue, or one of a pool's queues, is offline. Unlike a draining queue, it leases no jobs, so jobs
+    /// can wait in it without disturbing the site.
+    pub fn is_offline(&self, queue: &QueueEntry, now_ms: u64) -> bool {
+        match queue.is_pool() {
+            true => self.queues_of(queue.id).any(|queue| queue.state_at(now_ms) == QueueState::Offline),
+            false => queue.state_at(now_ms) == QueueState::Offline,
+        }
+    }
+
     /// The queue itself, and its pools while its workers may take their jobs.
     pub fn sources(&self, queue: u32, now_ms: u64) -> Vec<u32> {
         let pools = self.pools.iter().filter_map(|pools| pools.pools_of.get(&queue)).flatten();

@@ -186,6 +186,7 @@ async fn submit_new(
         registers: service.catalogue.is_some(),
         shares_key: !is_unique,
         any_files: true,
+        waits_if_offline: true,
         brings_to: task.preference.bring_to.clone().unwrap_or_default(),
         brought: task.preference.brought.clone(),
     };

@@ -1,7 +1,7 @@
 //! Admission of a task with steps, files, notifications, a key or an upstream task.
 
 use super::check::{self, invalid, too_large};
-use super::submission::{Authorized, Facts, Rejection, authorize, check_limits};
+use super::submission::{Authorized, Facts, IfOffline, Rejection, authorize, check_limits};
 use crate::Fault;
 use crate::base::limits::ARRAY_JOBS_MAX;
 use crate::records::command::{Input, MergeOptions, ParentOptions, Submit, SubmitWorkflow, WorkflowOptions};
@@ -23,6 +23,8 @@ pub struct TaskExtras {
     pub shares_key: bool,
     /// It may keep files of other users, since anybody who knows the name of an upload can fetch it.
     pub any_files: bool,
+    /// It is accepted while its queue is offline, because PanDA's clients do not submit again by themselves.
+    pub waits_if_offline: bool,
     /// The storage to which input is brought; empty: none.
     pub brings_to: String,
     /// The positions of the jobs that wait for it, as half-open ranges.
@@ -77,7 +79,8 @@ pub fn admit_task(
         None => JobCounts { expected: request.array, initial: request.array.max(task.watch.is_some().into()) },
     };
     check::counts(&[], counts.initial)?;
-    let Authorized { queue, share, plan } = authorize(&mut request, plan, facts)?;
+    let if_offline = if extras.waits_if_offline { IfOffline::Wait } else { IfOffline::Refuse };
+    let Authorized { queue, share, plan } = authorize(&mut request, plan, if_offline, facts)?;
     check_limits(step_needs(&task).into_iter(), facts.meta)?;
     let sliced = extras.sliced.clone();
     let options = options(&mut task, request.array, extras, facts)?;

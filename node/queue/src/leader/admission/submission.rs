@@ -97,8 +97,15 @@ impl<'a> Prerequisites<'a> {
 /// # Errors
 /// The first check that fails.
 pub fn admit(mut request: v1::SubmitRequest, plan: v1::Plan, facts: Facts<'_>) -> Result<Submit, Rejection> {
-    let Authorized { queue, share, plan } = authorize(&mut request, plan, facts)?;
+    let Authorized { queue, share, plan } = authorize(&mut request, plan, IfOffline::Refuse, facts)?;
     Ok(Submit { plan, ..check::submit(request, queue, share, facts.body_bytes_max())? })
+}
+
+/// What happens to a submission for a queue that is offline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum IfOffline {
+    Refuse,
+    Wait,
 }
 
 /// Where a task's jobs go, and under which policy.
@@ -112,6 +119,7 @@ pub(super) struct Authorized {
 pub(super) fn authorize(
     request: &mut v1::SubmitRequest,
     mut plan: v1::Plan,
+    if_offline: IfOffline,
     facts: Facts<'_>,
 ) -> Result<Authorized, Rejection> {
     let Facts { who, meta, now_ms } = facts;
@@ -131,7 +139,8 @@ pub(super) fn authorize(
     let queue = meta.queue(&spec.queue).ok_or_else(|| unknown(kind::QUEUE, &spec.queue))?;
     let share_name = share_of(spec, &start, meta);
     let share = meta.share(share_name).ok_or_else(|| unknown(kind::SHARE, share_name))?;
-    Start { share: Some(share_name), queue: Some(queue), ..start }.check(who, meta, now_ms)?;
+    let waits = if_offline == IfOffline::Wait && meta.is_offline(queue, now_ms);
+    Start { share: Some(share_name), queue: (!waits).then_some(queue), ..start }.check(who, meta, now_ms)?;
     fill_in(spec, &mut request.jobs, facts);
     Ok(Authorized { queue: queue.id, share: share.id, plan })
 }

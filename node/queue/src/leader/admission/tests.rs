@@ -133,6 +133,19 @@ fn task(upstream: Option<&Upstream>, change: impl FnOnce(&mut v1::TaskSubmission
     admit_task(task, extras, upstream, Facts { who: &user("anna"), meta: &cluster(), now_ms: 0 })
 }
 
+#[test]
+fn a_task_can_wait_for_an_offline_queue_but_not_enter_a_draining_one() {
+    let submit = |json, waits_if_offline| {
+        let meta = &view(level::LEVEL, &[(kind::QUEUE, "Q", json)]);
+        let task = v1::TaskSubmission { work: Some(request(|_| ())), ..Default::default() };
+        let extras = TaskExtras { waits_if_offline, ..TaskExtras::default() };
+        admit_task(task, extras, None, Facts { who: &user("anna"), meta, now_ms: 0 })
+    };
+    assert_eq!(submit(r#"{"state":"offline"}"#, true).unwrap().initial_jobs, 3);
+    refused(submit(r#"{"state":"offline"}"#, false), "it is offline");
+    refused(submit(r#"{"state":"brokeroff"}"#, true), "it is draining");
+}
+
 fn watch(every_s: u32) -> Option<v1::Watch> {
     Some(v1::Watch { every_s, step: None })
 }

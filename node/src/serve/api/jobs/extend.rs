@@ -44,7 +44,8 @@ impl JobsApi {
         }
         let queue = meta.queue(&view.queue).ok_or_else(|| unknown(kind::QUEUE, &view.queue))?;
         let (steps, view) = self.step_changes(who, view, of_panda.clone().unwrap_or_default(), Way::Extend).await?;
-        let mut start = Start { queue: Some(queue), ..start_of(&view, Way::Extend) };
+        let waits = of_panda.is_some() && meta.is_offline(queue, self.clock.wall_ms());
+        let mut start = Start { queue: (!waits).then_some(queue), ..start_of(&view, Way::Extend) };
         if by_watch.is_some() {
             // The files to come belong to the task that was accepted, also if an operator has preferred it since.
             (start.priority, start.share) = (None, None);
