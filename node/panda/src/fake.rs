@@ -99,6 +99,7 @@ impl Node for FakeNode {
         _: &Principal,
         _: v1::ExtendRequest,
         _: Vec<v1::StepChange>,
+        _: Option<u32>,
     ) -> Result<v1::SubmitReply, Fault> {
         beyond()
     }

@@ -101,12 +101,14 @@ pub trait Node: moso_uploads::Host {
 
     async fn amend(&self, caller: &Principal, request: v1::AmendRequest) -> Result<v1::AgainReply, Fault>;
 
-    /// Adds jobs and changes steps, in one command.
+    /// Adds jobs and changes steps, in one command. With `if_ended_with`, the task must have ended with this many
+    /// finished jobs.
     async fn extend(
         &self,
         caller: &Principal,
         request: v1::ExtendRequest,
         steps: Vec<v1::StepChange>,
+        if_ended_with: Option<u32>,
     ) -> Result<v1::SubmitReply, Fault>;
 
     /// Why no job of a live task runs. `None`: one does, or none waits.

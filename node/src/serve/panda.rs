@@ -148,8 +148,9 @@ impl Node for ThisNode {
         caller: &Principal,
         request: v1::ExtendRequest,
         steps: Vec<v1::StepChange>,
+        if_ended_with: Option<u32>,
     ) -> Result<v1::SubmitReply, Fault> {
-        self.jobs.extend_request(caller, request, Some(steps)).await
+        self.jobs.extend_request(caller, request, Some(steps), if_ended_with).await
     }
 
     async fn why_waiting(&self, task: &v1::TaskView) -> Option<String> {

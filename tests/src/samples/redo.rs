@@ -3,7 +3,7 @@
 use super::records::task_of;
 use moso_queue::Task;
 use moso_queue::base::codec::encode_value;
-use moso_queue::records::command::{Amend, Command, Rerun, Submit, Update};
+use moso_queue::records::command::{Amend, Command, Extend, Rerun, Submit, Update};
 use moso_queue::records::plan::Plan;
 use moso_queue::records::redo::{Redo, Remade};
 
@@ -22,7 +22,10 @@ pub(super) fn samples() -> Vec<(&'static str, Vec<u8>)> {
     task.encode(&mut record);
     let amend = Amend { outdated: (2..4).into(), ..Amend::default() };
     let correction = Rerun { round: 2, task: 1, amend: Some(amend.into()), ..Rerun::default() };
+    let amend = Some(Amend { if_ended_with: Some(3), ..Amend::default() }.into());
+    let extension = Extend { task: 1, jobs: 2, amend, ..Extend::default() };
     vec![
+        ("command/extend-if-ended", Command::Extend(extension.into()).to_bytes()),
         ("command/again-outdated", Command::Rerun(correction.into()).to_bytes()),
         ("command/again-outputs", Command::Rerun(rerun.into()).to_bytes()),
         ("command/update-stale", Command::Update(stale.into()).to_bytes()),

@@ -86,6 +86,10 @@ impl Machine {
         if let Some(amend) = &extend.amend {
             self.check_watcher(task.seq, amend)?;
             amend.check_replaced(workflow)?;
+            let ended_with = self.task(task.seq).is_none().then_some(task.counts[JobState::Finished as usize]);
+            if amend.if_ended_with.is_some() && amend.if_ended_with != ended_with {
+                return refuse(Code::Conflict, "another request has retried the task: try again after it ends".into());
+            }
         }
         if extend.from > 0 && extend.from != task.jobs {
             let text = format!("task {id} has {} jobs, not {}: somebody else has extended it", task.jobs, extend.from);

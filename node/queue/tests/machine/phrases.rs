@@ -101,7 +101,8 @@ impl Context<'_> {
                 update(Update::Parent { task, seen: Some(seen) })
             }
             "extend" => {
-                let amend = Some(Box::new(Amend { near: fields.runs("near")?, ..Amend::default() }));
+                let if_ended_with = fields.maybe("if_ended_with")?;
+                let amend = Some(Box::new(Amend { near: fields.runs("near")?, if_ended_with, ..Amend::default() }));
                 let (submission, jobs) = (submission(self.now_ms, self.number), fields.take("jobs", 1)?);
                 Command::Extend(Box::new(Extend { submission, jobs, amend, ..store.extension(machine, task) }))
             }

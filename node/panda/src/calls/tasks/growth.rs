@@ -113,7 +113,7 @@ pub async fn add_files(
         near,
         ..Default::default()
     };
-    service.node.extend(&call.caller, request, steps).await?;
+    service.node.extend(&call.caller, request, steps, None).await?;
     Ok(added)
 }
 

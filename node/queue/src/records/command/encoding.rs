@@ -284,6 +284,7 @@ fn put_amend(out: &mut Vec<u8>, amend: Option<&Amend>) {
         near,
         body_types: _,
         outdated: _,
+        if_ended_with: _,
     } = all;
     // Nodes below feature level 9 know only these fields.
     let older = (steps, files, note, replaces, by_watch, ends_watch, follows_on, inputs, near);
@@ -291,7 +292,7 @@ fn put_amend(out: &mut Vec<u8>, amend: Option<&Amend>) {
 }
 
 fn has_newer_fields(amend: &Amend) -> bool {
-    !amend.body_types.is_empty() || !amend.outdated.is_empty()
+    !amend.body_types.is_empty() || !amend.outdated.is_empty() || amend.if_ended_with.is_some()
 }
 
 fn get_amend(get: &mut Get) -> Result<Option<Box<Amend>>, Error> {

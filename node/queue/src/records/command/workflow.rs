@@ -101,6 +101,10 @@ pub struct Amend {
     /// Positions of the work jobs that become stale if this changes the work's body. From feature level 9 on.
     #[serde(default)]
     pub outdated: Ranges,
+    /// An extension is refused unless the task has ended with this many finished work jobs. That protects one that
+    /// hands the input of unfinished jobs to new ones from a concurrent retry. From feature level 9 on.
+    #[serde(default)]
+    pub if_ended_with: Option<u32>,
 }
 
 /// Empty texts and zeros change nothing.

@@ -17,11 +17,13 @@ use prost::Message as _;
 
 impl JobsApi {
     /// `of_panda`: PanDA's API asks, which knows how its tasks are split, and changes their steps so.
+    /// `if_ended_with`: see [`Amend::if_ended_with`].
     pub(crate) async fn extend_request(
         &self,
         who: &Principal,
         request: v1::ExtendRequest,
         of_panda: Option<Vec<v1::StepChange>>,
+        if_ended_with: Option<u32>,
     ) -> Result<v1::SubmitReply, Fault> {
         let bytes = request.encode_to_vec();
         let _reserved = self.reserve(bytes.len())?;
@@ -58,8 +60,15 @@ impl JobsApi {
         self.may_start(who, &meta, &start, jobs).map_err(fewer)?;
         self.check_shard_capacity(ShardId(shard), &meta)?;
         let files = self.new_files(who, &view, ShardId(shard), files, of_panda.is_some()).await?;
-        let mut amend =
-            Amend { steps, files, replaces: replaced(&view, &replaces), by_watch, near, ..Amend::default() };
+        let mut amend = Amend {
+            steps,
+            files,
+            replaces: replaced(&view, &replaces),
+            by_watch,
+            near,
+            if_ended_with,
+            ..Amend::default()
+        };
         amend.inputs =
             request.inputs.filter(|_| meta.level() >= level::PLACEMENT).map(check::input_sizes).transpose()?;
         let amend = (amend != Amend::default()).then(|| Box::new(amend));
