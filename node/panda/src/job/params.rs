@@ -1,5 +1,15 @@
 //! The parameters of a client's task, and the types that their values have.
 
+mod item;
+mod reasons;
+mod task;
+mod value;
+
+pub use item::{Item, ItemType, ParamType, StepParams};
+pub use reasons::{Reasons, quote};
+pub use task::TaskParams;
+pub use value::{CpuTimeUnit, Problem};
+
 use crate::http::args::whole;
 use crate::job::spec;
 use moso_proto::pilot::MEMORY_MIB;

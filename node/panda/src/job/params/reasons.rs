@@ -1,0 +1,44 @@
+//! Collects the reasons for refusing a task, so that its owner can fix them all at once.
+
+use crate::http::reply::Refusal;
+use moso_queue::base::codec::cut;
+use std::fmt::Display;
+
+/// Maximum number of reasons in an answer. No real task has more parameters than this.
+const REASONS_MAX: usize = 200;
+/// Maximum length of a name or value that a reason repeats, in bytes.
+const QUOTE_BYTES_MAX: usize = 100;
+
+/// Shortens the user's text for use in a reason.
+pub fn quote(text: &str) -> String {
+    cut(text, QUOTE_BYTES_MAX).replace(char::is_control, " ")
+}
+
+#[derive(Debug, Default)]
+pub struct Reasons(Vec<String>);
+
+impl Reasons {
+    /// Refuses a parameter. `why` should also say what to do instead.
+    pub fn add(&mut self, parameter: &str, why: impl Display) {
+        self.push(format!("moso cannot accept the task parameter {}: {why}", quote(parameter)));
+    }
+
+    /// Adds a reason that is not about a single parameter.
+    pub fn push(&mut self, reason: impl Into<String>) {
+        let reason = reason.into();
+        if self.0.len() < REASONS_MAX && !self.0.contains(&reason) {
+            self.0.push(reason);
+        }
+    }
+
+    /// Returns a refusal with one line for each reason, if there are any.
+    pub fn finish(self) -> Result<(), Refusal> {
+        if self.0.is_empty() { Ok(()) } else { Err(Refusal::new(self.0.join("\n"))) }
+    }
+}
+
+impl Extend<String> for Reasons {
+    fn extend<T: IntoIterator<Item = String>>(&mut self, reasons: T) {
+        reasons.into_iter().for_each(|reason| self.push(reason));
+    }
+}
