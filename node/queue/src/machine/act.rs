@@ -181,6 +181,10 @@ impl Machine {
             // The wait that the hold interrupted continues if it is not over.
             Action::Release if task.rest_state == JobState::Throttled => match task.closed(task.jobs - 1) {
                 Some(_) => self.set_rest_state(task_seq, JobState::Waiting, effects),
+                // The last job's input may have arrived before that of the others.
+                None if self.level >= level::PRODUCTION && task.awaits_input_from().is_some() => {
+                    self.set_rest_state(task_seq, JobState::Waiting, effects);
+                }
                 None => self.start_rest(task_seq, effects),
             },
             Action::Release if task.rest_state == JobState::Waiting => {
