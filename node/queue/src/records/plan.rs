@@ -19,6 +19,7 @@ use crate::records::workflow::slices::Slicing;
 use moso_proto::rules::FaultThen;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
+use std::num::NonZeroU8;
 
 pub use needs::{InputSizes, MemoryEstimate};
 
@@ -47,6 +48,9 @@ const ESTIMATE: u8 = 0x20;
 /// Bits in the stage that say that [`Plan::redo`] and [`Plan::slicing`] come last.
 const REDO: u8 = 0x10;
 const SLICING: u8 = 0x08;
+/// Bits in the second byte: [`Plan::after_any`], and whether [`Plan::scout_quorum`] follows the number of scouts.
+const AFTER_ANY: u8 = 0x01;
+const SCOUT_QUORUM: u8 = 0x02;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
@@ -98,6 +102,8 @@ pub struct Plan {
     pub after_any: bool,
     /// Number of scouts; 0: all jobs may run at once.
     pub scouts: u32,
+    /// Number of scouts that must finish; `None`: half of them. From feature level 9 on.
+    pub scout_quorum: Option<NonZeroU8>,
     pub samples: Vec<Sample>,
     pub rules: Vec<Rule>,
     /// The remaining jobs are closed once this fraction of all jobs has finished, in thousandths; 0: never.
@@ -239,7 +245,7 @@ impl Plan {
     pub fn judge(&self, live: u32) -> Option<Step> {
         let (scouts, finished) = (self.scouts, self.samples.len() as u32);
         let failed = scouts.saturating_sub(live + finished);
-        if finished * 2 >= scouts {
+        if finished >= self.scout_quorum.map_or(scouts.div_ceil(2), |quorum| scouts.min(quorum.get().into())) {
             let memory_mib = memory_mib(&self.samples);
             let longest_s = self.samples.iter().map(|sample| sample.run_ms).max().unwrap_or(0).div_ceil(1_000);
             let mut verdict = format!("{finished} of its {scouts} first jobs finished, within {longest_s} s");
@@ -270,8 +276,11 @@ impl Plan {
             | bit(REDO, self.redo.is_some())
             | bit(SLICING, self.slicing.is_some());
         out.put_u8(self.stage as u8 | bit(SIZES, self.has_sizes()) | newer);
-        out.put_u8(u8::from(self.after_any));
+        out.put_u8(bit(AFTER_ANY, self.after_any) | bit(SCOUT_QUORUM, self.scout_quorum.is_some()));
         out.put_u32(self.scouts);
+        if let Some(quorum) = self.scout_quorum {
+            out.put_u8(quorum.get());
+        }
         out.put_u32(self.after.len() as u32);
         self.after.iter().for_each(|&task| out.put_u64(task));
         out.put_u32(self.samples.len() as u32);
@@ -321,7 +330,13 @@ impl Plan {
             7 => Stage::Blocked,
             _ => return Err(get.damaged()),
         };
-        let (after_any, scouts) = (get.bool()?, get.u32()?);
+        let (flags, scouts) = (get.u8()?, get.u32()?);
+        let after_any = flags & AFTER_ANY != 0;
+        let scout_quorum = match flags & !AFTER_ANY {
+            0 => None,
+            SCOUT_QUORUM => Some(NonZeroU8::new(get.u8()?).ok_or_else(|| get.damaged())?),
+            _ => return Err(get.damaged()),
+        };
         let after = (0..get.count(8)?).map(|_| get.u64()).collect::<Result<_, _>>()?;
         let samples =
             (0..get.count(16)?).map(|_| Ok(Sample { memory_kib: get.u64()?, run_ms: get.u64()?, disk_kib: 0 }));
@@ -338,8 +353,19 @@ impl Plan {
         let goal = get.u32()?;
         let pause = Pause { permille: get.u32()?, after: get.u32()?, before: (get.u32()?, get.u32()?) };
         let verdict = get.str()?;
-        let mut plan =
-            Plan { stage, after, after_any, scouts, samples, rules, goal, pause, verdict, ..Plan::default() };
+        let mut plan = Plan {
+            stage,
+            after,
+            after_any,
+            scouts,
+            scout_quorum,
+            samples,
+            rules,
+            goal,
+            pause,
+            verdict,
+            ..Plan::default()
+        };
         if head & SIZES != 0 {
             plan.decode_sizes(get)?;
         }

@@ -272,7 +272,12 @@ pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
         0 => Pause::default(),
         permille => Pause { permille, after: after_jobs, ..Pause::default() },
     };
-    let plan = Plan { after, after_any, scouts, rules, goal, pause, inputs, default_memory, ..Plan::default() };
+    let scout_quorum = match u8::try_from(plan.scout_quorum) {
+        Ok(quorum) if plan.scout_quorum <= scouts => std::num::NonZeroU8::new(quorum),
+        _ => return Err(invalid(format!("scout_quorum {} exceeds the number of scouts, {scouts}", plan.scout_quorum))),
+    };
+    let plan =
+        Plan { after, after_any, scouts, scout_quorum, rules, goal, pause, inputs, default_memory, ..Plan::default() };
     let idle = Plan { after_any, ..Plan::default() };
     Ok((plan != idle).then(|| Box::new(plan)))
 }

@@ -147,6 +147,9 @@ pub(super) fn authorize(
 
 /// Refuses options that the cluster's older nodes could not apply.
 fn check_level(spec: &v1::TaskSpec, plan: Option<&Plan>, now: u32) -> Result<(), Fault> {
+    if plan.is_some_and(|plan| plan.scout_quorum.is_some()) && now < level::PRODUCTION {
+        return Err(Fault::new(Code::WrongState, "scout_quorum is available only once all nodes are upgraded"));
+    }
     if plan.is_some() && now < level::PLANS {
         let text = "task dependencies, scouts, retry rules and other task policies are available only once all nodes \
                     are upgraded";
