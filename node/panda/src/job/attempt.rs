@@ -2,6 +2,7 @@
 
 use crate::job::params;
 use crate::job::spec::{self, Spec};
+use crate::job::template::SERIAL_DIGITS;
 use serde_json::Value;
 use std::collections::BTreeSet;
 
@@ -61,8 +62,21 @@ fn stem(name: &str) -> &str {
     }
 }
 
+/// Renames an output of which the arguments give only the end. Some programs are told `7._000001.root`, and write
+/// `PHYS.7._000001.root`. The end must include the serial number, so that other words are not taken for it.
+pub fn replace_end(arguments: String, old: &str, new: &str, is_input: impl Fn(&str) -> bool) -> String {
+    if old == new || arguments.contains(new) {
+        return arguments;
+    }
+    let has_serial = |end: &str| end.as_bytes().windows(SERIAL_DIGITS).any(|run| run.iter().all(u8::is_ascii_digit));
+    let starts = [0].into_iter().chain(old.match_indices('.').map(|(dot, _)| dot + 1));
+    let ends = starts.filter_map(|start| Some((&old[start..], new.strip_prefix(&old[..start])?)));
+    ends.filter(|(end, _)| has_serial(end) && !is_input(end))
+        .fold(arguments, |text, (old, new)| replaced(&text, old, new))
+}
+
 /// Replaces a name where it is a word of its own, not a part of a longer name.
-fn replaced(text: &str, old: &str, new: &str) -> String {
+pub fn replaced(text: &str, old: &str, new: &str) -> String {
     let mut out = String::with_capacity(text.len() + 8);
     let mut rest = text;
     while let Some(at) = rest.find(old) {

@@ -7,6 +7,7 @@ use crate::job::build;
 use crate::job::merge;
 use crate::job::spec::{Role, Spec, text};
 use crate::job::split::SplitRule;
+use crate::job::template::middle_name;
 use moso_proto::level;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
@@ -81,11 +82,12 @@ pub fn is_zero(number: &u32) -> bool {
 impl TaskBody {
     /// Makes the body of a task's work that of another step.
     pub fn of_step(self, role: Role) -> TaskBody {
-        let params = match role {
+        let mut params = match role {
             Role::Work => return self,
             Role::Build => build::params(&self.params).unwrap_or_default(),
             Role::Merge => merge::params(&self.params),
         };
+        middle_name::hand_down(&self, &mut params);
         TaskBody { params, role, split_rule: Some(SplitRule::default()), follows: false, ..self }
     }
 

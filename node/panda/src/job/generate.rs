@@ -4,14 +4,17 @@
 //! (`pfnList`, or `files` of an input), and is split by number of files (`nFilesPerJob`, `nFiles`). A job is a pure
 //! function of the parameters and its position, so nothing needs to be stored for it before it runs.
 
+mod current;
+pub mod released;
+
 use crate::http::reply::Refusal;
 use crate::job::attempt;
-use crate::job::body::{Body, TaskBody};
+use crate::job::body::{Body, Rules, TaskBody};
 use crate::job::build;
 use crate::job::merge;
 use crate::job::params::{
-    Params, cores, guid, inputs, items, label, memory_mib, name_of, outputs, positive, primary, priority, request_id,
-    scope, wall_time_s,
+    Params, cores, guid, inputs, label, memory_mib, outputs, positive, primary, priority, request_id, scope,
+    wall_time_s,
 };
 use crate::job::secondary::Stream;
 use crate::job::spec::{self, Spec};
@@ -58,16 +61,6 @@ pub fn split_with(params: &Params, keeps_apart: bool, input_bytes: u64) -> Resul
     Ok((split_rule, count))
 }
 
-/// The names of files: as Python writes them, if `form` is `T`.
-fn list(files: &[&Value], form: &str) -> String {
-    let quoted = |name: String| format!("'{}'", name.replace('\\', r"\\").replace('\'', r"\'"));
-    let names = files.iter().map(|file| name_of(file));
-    match form {
-        "T" => format!("[{}]", names.map(quoted).collect::<Vec<_>>().join(", ")),
-        _ => names.collect::<Vec<_>>().join(","),
-    }
-}
-
 /// The values of placeholders in a template.
 struct Names<'a> {
     task: String,
@@ -82,69 +75,7 @@ struct Names<'a> {
 }
 
 impl Names<'_> {
-    /// Fills in all placeholders that have a value.
-    fn fill(&self, template: &str, offset: i64) -> String {
-        let template =
-            template.replace("$JEDITASKID", &self.task).replace("%25CORE_NUMBER", &cores(self.params).to_string());
-        let mut out = String::new();
-        let mut rest = template.as_str();
-        while let Some((before, (name, after))) =
-            rest.split_once("${").and_then(|(before, after)| Some((before, after.split_once('}')?)))
-        {
-            out += before;
-            out += &self.value(name, offset).unwrap_or_else(|| format!("${{{name}}}"));
-            rest = after;
-        }
-        out + rest
-    }
-
-    fn value(&self, placeholder: &str, offset: i64) -> Option<String> {
-        let (name, form) = placeholder.split_once('/').unwrap_or((placeholder, ""));
-        let number = |number: u64| Some(i64::try_from(number).unwrap_or(i64::MAX).saturating_add(offset).to_string());
-        let JobInput { files, skip, first, events, .. } = self.job_input;
-        match name {
-            "TASKID" => Some(self.task.clone()),
-            "SN" => Some(self.serial.clone()),
-            "SURL" => Some(self.source.clone()),
-            "LIB" => self.library.clone(),
-            "SEQNUMBER" | "RNDMSEED" => number(u64::from(self.position) + 1),
-            "SKIPEVENTS" => Some(skip.to_string()),
-            "FIRSTEVENT" if events > 0 => number(first),
-            "MAXEVENTS" if events > 0 => Some(events.to_string()),
-            // Some programs take 0 for no events at all.
-            "MAXEVENTS" => Some("-1".to_owned()),
-            "IN" if !files.is_empty() => Some(list(files, form)),
-            _ => {
-                let stream = self.streams.iter().find(|stream| stream.is_named(name))?;
-                Some(list(&stream.files(self.position, &self.job_input), form))
-            }
-        }
-    }
-
-    /// The arguments of the wrapper.
-    fn arguments(&self) -> String {
-        let mut out = String::new();
-        for item in items(self.params) {
-            if item.get("hidden").is_some_and(|hidden| hidden == true) {
-                continue;
-            }
-            out += &self.fill(&spec::text(item, "value"), spec::number(item, "offset"));
-            if item.get("padding").is_none_or(|padding| padding != false) {
-                out.push(' ');
-            }
-        }
-        let optional: Vec<_> = outputs(self.params).filter(|item| item.contains_key("allowNoOutput")).collect();
-        // Version 2.2 of the client passes this option to the wrapper itself.
-        if !optional.is_empty() && !self.params.contains_key("transPath") && !out.contains("--allowNoOutput") {
-            let names: Vec<_> = optional.iter().map(|item| self.fill(&spec::text(item, "value"), 0)).collect();
-            out += &format!("--allowNoOutput={}", names.join(","));
-        }
-        out.trim_end().to_owned()
-    }
-
-    fn output(&self, item: &Params, kind: &str) -> Value {
-        let dataset = self.fill(&spec::text(item, "dataset"), 0);
-        let lfn = self.fill(&spec::text(item, "value"), 0);
+    fn output(&self, item: &Params, kind: &str, [lfn, dataset]: [String; 2]) -> Value {
         let mut file = json!({
             "lfn": lfn, "type": kind, "dataset": dataset, "destinationDBlock": dataset, "scope": scope(&dataset),
         });
@@ -178,6 +109,10 @@ fn input(file: &Value, dataset: &str) -> Value {
 
 /// Makes the job at `position` of a client's task. `base`: scheme and host by which the pilot reaches this node.
 pub fn job(body: &TaskBody, task: u64, position: u32, base: &str) -> Spec {
+    attempt_of(body, task, position, 1, base)
+}
+
+fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &str) -> Spec {
     let params = &body.params;
     let files = match &body.inputs {
         Some(files) => files.iter().collect(),
@@ -203,7 +138,6 @@ pub fn job(body: &TaskBody, task: u64, position: u32, base: &str) -> Spec {
     let mut put = |key: &str, value: Value| drop(made.insert(key.to_owned(), value));
     let given = Some(spec::text(params, "transPath")).filter(|path| !path.is_empty());
     put("transformation", given.unwrap_or_else(|| format!("{base}{WRAPPER}")).into());
-    put("jobParameters", names.arguments().into());
     put("jobName", format!("{}.{}", spec::text(params, "taskName").trim_end_matches('/'), names.serial).into());
     put("jobDefinitionID", (u64::from(position) + 1).into());
     put("jediTaskID", task.into());
@@ -231,7 +165,10 @@ pub fn job(body: &TaskBody, task: u64, position: u32, base: &str) -> Spec {
             put(key, value.into());
         }
     }
-    put("Files", job_files(&names).into());
+    match body.rules {
+        Rules::Released => released::complete(&mut made, &names, body, attempt),
+        Rules::Current => current::complete(&mut made, &names, body, attempt),
+    }
     made
 }
 
@@ -252,16 +189,41 @@ pub fn fetched(item: Option<&Params>, files: &[&Value]) -> Vec<Value> {
     dataset.map(|dataset| files.iter().map(|file| input(file, &dataset)).collect()).unwrap_or_default()
 }
 
-/// A job's files: its inputs if the pilot must fetch them, its outputs and its log.
-fn job_files(names: &Names<'_>) -> Vec<Value> {
+/// A job's files: its inputs if the pilot must fetch them, its outputs and its log. `outputs` has the name and the
+/// dataset for each item of [`written`].
+fn job_files(names: &Names<'_>, outputs: impl Iterator<Item = [String; 2]>) -> Vec<Value> {
     let params = names.params;
     let mut files = fetched(primary(params), names.job_input.files);
     for stream in &names.streams {
         files.extend(fetched(Some(stream.item), &stream.files(names.position, &names.job_input)));
     }
-    files.extend(outputs(params).map(|item| names.output(item, "output")));
-    files.extend(params.get("log").and_then(Value::as_object).map(|log| names.output(log, "log")));
+    files.extend(written(params).zip(outputs).map(|((item, kind), name)| names.output(item, kind, name)));
     files
+}
+
+/// The items of a task's outputs and log, each with the type of its file.
+fn written(params: &Params) -> impl Iterator<Item = (&Params, &'static str)> {
+    let log = params.get("log").and_then(Value::as_object);
+    outputs(params).map(|item| (item, "output")).chain(log.map(|log| (log, "log")))
+}
+
+/// Completes the arguments with the outputs that the wrapper need not find.
+fn allow_missing(mut arguments: String, job: &Spec, params: &Params) -> String {
+    let optional = spec::files(job, &["output"]).filter(|file| file.contains_key("allowNoOutput"));
+    let names: Vec<_> = optional.map(|file| spec::text(file, "lfn")).collect();
+    // Version 2.2 of the client passes this option to the wrapper itself.
+    if !names.is_empty() && !params.contains_key("transPath") && !arguments.contains("--allowNoOutput") {
+        arguments += &format!("--allowNoOutput={}", names.join(","));
+    }
+    arguments.truncate(arguments.trim_end().len());
+    arguments
+}
+
+/// Renames the outputs of a job if they are to be merged.
+fn set_apart(job: &mut Spec, body: &TaskBody) {
+    if body.role.is_work() && merge::is_asked(&body.params) {
+        merge::set_apart(job);
+    }
 }
 
 /// Disk for each job, MiB: for its work, and for the output of its events.
@@ -280,18 +242,17 @@ impl Body {
     /// The specification of an attempt of the job at `index` of a moso task. `base`: scheme and host by which the
     /// caller reaches this node.
     pub fn spec(&self, task: u64, index: u32, attempt: u32, base: &str) -> Spec {
-        let (mut spec, earlier) = match self {
-            Body::Job(spec) => (spec.clone(), 0),
-            Body::Task(body) => {
-                let mut job = job(body, body.task.unwrap_or(task), body.position(index), base);
-                if body.role.is_work() && merge::is_asked(&body.params) {
-                    merge::set_apart(&mut job);
-                }
-                (job, body.earlier)
+        match self {
+            Body::Job(spec) => {
+                let mut spec = spec.clone();
+                attempt::name_files(&mut spec, attempt);
+                spec
             }
-        };
-        attempt::name_files(&mut spec, attempt.saturating_add(earlier));
-        spec
+            Body::Task(body) => {
+                let attempt = attempt.saturating_add(body.earlier);
+                attempt_of(body, body.task.unwrap_or(task), body.position(index), attempt, base)
+            }
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 use crate::http::number::number;
 use crate::http::reply::{Pairs, status};
 use crate::job::spec::{self, Spec};
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 
 pub struct Leased<'a> {
@@ -49,7 +50,11 @@ pub fn of(leased: &Leased<'_>) -> Pairs {
         out.push(key, text(spec, name));
     }
     inputs_and_outputs(&mut out, spec, endpoint);
-    out.push("jobPars", spec::text(spec, "jobParameters"));
+    let arguments = spec::text(spec, "jobParameters");
+    out.push("jobPars", if spec.contains_key("encJobParams") { BASE64_STANDARD.encode(arguments) } else { arguments });
+    if let Some(lists) = spec.get("writeToFile") {
+        out.push("writeToFile", lists.clone());
+    }
     out.push("attemptNr", *attempt);
     input_details(&mut out, spec, endpoint);
     for (key, name) in [("destinationSE", "destinationSE"), ("prodUserID", "prodUserID")] {

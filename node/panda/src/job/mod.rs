@@ -17,4 +17,5 @@ pub mod secondary;
 pub mod spec;
 pub mod split;
 pub mod steps;
+pub mod template;
 pub mod wrapper;

@@ -1,0 +1,88 @@
+//! The arguments and files of a job, from its task's parsed template.
+
+use super::{Names, allow_missing, job_files, set_apart};
+use crate::job::attempt;
+use crate::job::body::TaskBody;
+use crate::job::params::{Params, cores, name_of, primary};
+use crate::job::spec::{self, Spec};
+use crate::job::template::middle_name::MiddleName;
+use crate::job::template::{Input, Source, Template, Values, stream_name};
+use serde_json::Value;
+
+/// Adds a job's files and arguments to its specification.
+pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attempt: u32) {
+    let template = Template::parse(names.params, body.role);
+    // The outputs of a task that follows its parent are also named when the job's files are not at hand.
+    let first_file = names.job_input.files.first().copied().filter(|_| !body.follows);
+    let mut values = Values {
+        template: &template,
+        task: &names.task,
+        position: names.position,
+        attempt: attempt.max(1),
+        cores: cores(names.params),
+        source_url: &names.source,
+        library: names.library.as_deref().unwrap_or_default(),
+        middle_name: MiddleName::parse(names.params).unwrap_or_default().of(first_file),
+        job_input: &names.job_input,
+        inputs: inputs(names, body),
+        outputs: Vec::new(),
+    };
+    let outputs = template.outputs.iter().map(|output| [values.fill(&output.name), values.fill(&output.dataset)]);
+    job.insert("Files".into(), job_files(names, outputs).into());
+
+    // The files get their final names first, because `${OUTPUT0}` stands for that name.
+    let plain = output_names(job);
+    set_apart(job, body);
+    let first_attempt = output_names(job);
+    attempt::name_files(job, attempt);
+    values.outputs = output_names(job);
+    let mut arguments = values.fill(&template.arguments);
+    let is_input = |name: &str| values.inputs.iter().any(|input| input.files.iter().any(|file| file == name));
+    for ((plain, first), name) in plain.iter().zip(&first_attempt).zip(&values.outputs) {
+        if plain != name {
+            arguments = attempt::replaced(&arguments, plain, name);
+            arguments = attempt::replace_end(arguments, first, name, is_input);
+        }
+    }
+    let arguments = allow_missing(arguments, job, names.params);
+    job.insert("jobParameters".into(), arguments.into());
+
+    let lists = values.list_files();
+    job.extend((!lists.is_empty()).then(|| ("writeToFile".to_owned(), lists.into())));
+    job.extend(template.encodes_arguments.then(|| ("encJobParams".to_owned(), true.into())));
+    if let Some(Value::String(release)) = job.get_mut("homepackage") {
+        *release = home_package(release);
+    }
+}
+
+fn inputs(names: &Names<'_>, body: &TaskBody) -> Vec<Input> {
+    let input = |source, item: Option<&Params>, files: &[&Value]| Input {
+        source,
+        dataset: item.map(|item| spec::text(item, "dataset")).unwrap_or_default(),
+        files: files.iter().copied().map(name_of).collect(),
+    };
+    let mut inputs = vec![input(Source::Primary, primary(names.params), names.job_input.files)];
+    for stream in &names.streams {
+        let name = stream_name(&spec::text(stream.item, "value")).unwrap_or_default().to_owned();
+        inputs.push(input(Source::Named(name), Some(stream.item), &stream.files(names.position, &names.job_input)));
+    }
+    for (name, files) in &body.streams {
+        inputs.push(Input { source: Source::Named(name.clone()), dataset: name.clone(), files: files.clone() });
+    }
+    inputs
+}
+
+fn output_names(job: &Spec) -> Vec<String> {
+    spec::files(job, &["output", "log"]).map(|file| spec::text(file, "lfn")).collect()
+}
+
+/// Puts a slash before the version in `AthGeneration-23.6.1`, because the pilot splits the name there.
+fn home_package(release: &str) -> String {
+    let mut parts = release.split('-');
+    let mut out = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let is_version = part.split_once('.').is_some_and(|(major, _)| major.parse::<u64>().is_ok());
+        out.extend([if is_version { "/" } else { "-" }, part]);
+    }
+    out.replace('\r', "")
+}

@@ -1,0 +1,116 @@
+//! The reasons for which a task's templates are refused.
+
+use super::middle_name::MiddleName;
+use super::text::{Counter, NumberForm, Part, Source};
+use super::{LOG, Output, REGEX, Template};
+use crate::job::body::TaskBody;
+use crate::job::params::{Params, is_set, primary};
+use crate::job::spec::Role;
+use crate::job::{generate, merge, split, steps};
+use std::collections::BTreeSet;
+
+/// The problems that show before the task's input is listed and split.
+pub fn problems(params: &Params) -> Vec<String> {
+    let template = Template::parse(params, Role::Work);
+    let mut problems = template.problems;
+    problems.extend(MiddleName::parse(params).err());
+    if template.encodes_arguments && !params.get("transPath").is_some_and(is_set) {
+        problems.push("encJobParams needs a program that decodes its arguments: name one with transPath".to_owned());
+    }
+    if template.arguments.contains(&Part::ListFile(Source::Primary)) && primary(params).is_none() {
+        problems.push("pilots cannot write the files of pfnList into a list file: use /L instead of /F".to_owned());
+    }
+    let mut names = BTreeSet::new();
+    for Output { pattern, .. } in template.outputs.iter().filter(|output| output.has_own_name()) {
+        if pattern.contains(',') || pattern.starts_with('-') {
+            problems.push(format!("{pattern} is not the name of one output file: write NAME or OPTION=NAME"));
+        }
+        if !names.insert(pattern.replace("${SN/P}", "${SN}")) {
+            problems.push(format!("two outputs are named {pattern}: give each a name of its own"));
+        }
+    }
+    without_repeats(problems)
+}
+
+/// All problems of all steps of a task whose work has this many jobs.
+pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
+    let roles = || steps::roles(&work.params);
+    if work.rules.is_released() {
+        return roles().find_map(|role| generate::released::problem(work, role)).into_iter().collect();
+    }
+    let mut found = problems(&work.params);
+    for role in roles().filter(|role| !role.is_work()) {
+        let step = Template::parse(&work.clone().of_step(role).params, role);
+        found.extend(step.problems.iter().map(|problem| format!("in the {} step, {problem}", role.name())));
+    }
+    let template = Template::parse(&work.params, Role::Work);
+    let files = split::chosen(&work.params).unwrap_or_default();
+    let rule = work.split_rule.clone().unwrap_or_default();
+    let middle = MiddleName::parse(&work.params).unwrap_or_default();
+
+    let mut parts = template.arguments.iter().chain(template.outputs.iter().flat_map(|output| &output.name));
+    let knows_events = || if work.follows { rule.events > 0 } else { rule.job_input(&files, 0).events > 0 };
+    if parts.any(|part| matches!(part, Part::Number { counter: Counter::FirstEvent, .. })) && !knows_events() {
+        found.push("${FIRSTEVENT} needs the number of events of each job: set nEventsPerJob".to_owned());
+    }
+    for output in template.outputs.iter().filter(|output| output.has_own_name()) {
+        let Output { pattern, name, dataset, stream } = output;
+        let needs_input = |part: &Part| match part {
+            Part::Number { counter, .. } => *counter != Counter::Position,
+            Part::MiddleName => middle.of_file,
+            part => matches!(part, Part::Files(..)),
+        };
+        // The logs of the other steps are told apart by a word before the serial number.
+        let steps_collide = stream == LOG && roles().count() > 1 && !pattern.contains("${SN");
+        let jobs_collide =
+            (jobs > 1 || work.follows) && !differs_between_jobs(name, !files.is_empty(), rule.events > 0);
+        if work.follows && name.iter().chain(dataset).any(needs_input) {
+            found.push(format!(
+                "the name {pattern} depends on the job's input, which the parent task has not written yet: use ${{SN}} \
+                 instead, or submit this task after the parent has ended"
+            ));
+        } else if steps_collide || jobs_collide {
+            found.push(format!("several jobs would write the same file {pattern}: add ${{SN}} to its name"));
+        }
+    }
+    let has_middle = template.outputs.iter().any(|output| output.name.contains(&Part::MiddleName));
+    if has_middle && merge::is_asked(&work.params) {
+        let first = middle.of(files.first().copied());
+        found.extend(files.iter().map(|&file| middle.of(Some(file))).find(|name| *name != first).map(|other| {
+            format!(
+                "outputs with the middle names {first} and {other} would be merged into one file: submit a task for \
+                 each sample, or remove addNthFieldToLFN or mergeOutput"
+            )
+        }));
+    }
+    without_repeats(found)
+}
+
+impl Output {
+    fn has_own_name(&self) -> bool {
+        !self.pattern.is_empty() && !self.pattern.starts_with(REGEX)
+    }
+}
+
+/// Whether no two jobs can get the same name. This is decided from the placeholders, because a task may have millions
+/// of jobs and may grow later.
+fn differs_between_jobs(name: &[Part], has_files: bool, shares_files: bool) -> bool {
+    let counts = |wanted: Counter| {
+        name.iter().any(|part| match part {
+            Part::Number { form: NumberForm::Formula(formula), .. } if !formula.is_injective() => false,
+            part => matches!(part, Part::Number { counter, .. } if *counter == wanted),
+        })
+    };
+    let names_files =
+        name.iter().any(|part| matches!(part, Part::Files(sources, _) if sources.contains(&Source::Primary)));
+    counts(Counter::Position)
+        || counts(Counter::FirstEvent)
+        || names_files && !shares_files
+        || counts(Counter::SkipEvents) && (names_files || !has_files)
+}
+
+fn without_repeats(mut problems: Vec<String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    problems.retain(|problem| seen.insert(problem.clone()));
+    problems
+}
