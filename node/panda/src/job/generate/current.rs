@@ -3,9 +3,8 @@
 use super::{Names, allow_missing, job_files, set_apart};
 use crate::job::attempt;
 use crate::job::body::TaskBody;
-use crate::job::params::{Params, cores, name_of, primary};
+use crate::job::params::{Item, Params, cores, name_of, primary};
 use crate::job::spec::{self, Spec};
-use crate::job::template::middle_name::MiddleName;
 use crate::job::template::{Input, Source, Template, Values, stream_name};
 use serde_json::Value;
 
@@ -22,7 +21,7 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
         cores: cores(names.params),
         source_url: &names.source,
         library: names.library.as_deref().unwrap_or_default(),
-        middle_name: MiddleName::parse(names.params).unwrap_or_default().of(first_file),
+        middle_name: template.middle_name.of(first_file),
         job_input: &names.job_input,
         inputs: inputs(names, body),
         outputs: Vec::new(),
@@ -58,12 +57,12 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
 fn inputs(names: &Names<'_>, body: &TaskBody) -> Vec<Input> {
     let input = |source, item: Option<&Params>, files: &[&Value]| Input {
         source,
-        dataset: item.map(|item| spec::text(item, "dataset")).unwrap_or_default(),
+        dataset: item.map(|item| Item::of(item).dataset.into_owned()).unwrap_or_default(),
         files: files.iter().copied().map(name_of).collect(),
     };
     let mut inputs = vec![input(Source::Primary, primary(names.params), names.job_input.files)];
     for stream in &names.streams {
-        let name = stream_name(&spec::text(stream.item, "value")).unwrap_or_default().to_owned();
+        let name = stream_name(&Item::of(stream.item).value).unwrap_or_default().to_owned();
         inputs.push(input(Source::Named(name), Some(stream.item), &stream.files(names.position, &names.job_input)));
     }
     for (name, files) in &body.streams {

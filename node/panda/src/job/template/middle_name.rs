@@ -2,8 +2,7 @@
 
 use super::fill::bare_dataset;
 use crate::job::body::TaskBody;
-use crate::job::params::{Params, name_of, primary};
-use crate::job::spec;
+use crate::job::params::{Item, Params, TaskParams, name_of, primary};
 use crate::job::split;
 use regex::Regex;
 use serde_json::Value;
@@ -23,8 +22,8 @@ pub struct MiddleName {
 }
 
 impl MiddleName {
-    pub fn parse(params: &Params) -> Result<MiddleName, String> {
-        let given = spec::text(params, "addNthFieldToLFN");
+    pub fn parse(task: &TaskParams<'_>, params: &Params) -> Result<MiddleName, String> {
+        let given = &task.add_nth_field_to_lfn;
         if given.is_empty() {
             return Ok(MiddleName::default());
         }
@@ -32,9 +31,8 @@ impl MiddleName {
         let fields = fields
             .collect::<Result<_, _>>()
             .map_err(|_| format!("addNthFieldToLFN must list positions from 1, such as 2,6, not {given}"))?;
-        let of_file = params.get("useFileAsSourceLFN").is_some_and(|value| value == true);
-        let dataset = primary(params).map(|item| spec::text(item, "dataset")).unwrap_or_default();
-        Ok(MiddleName { fields, of_file, dataset })
+        let dataset = primary(params).map(|item| Item::of(item).dataset.into_owned()).unwrap_or_default();
+        Ok(MiddleName { fields, of_file: task.use_file_as_source_lfn, dataset })
     }
 
     /// The value for a job that begins with this file. Missing fields are left out in the way that PanDA does it.
@@ -56,7 +54,10 @@ impl MiddleName {
 /// Writes the middle name of the task's first job into the parameters of its build or merge step, which has no input of
 /// its own to take one from.
 pub fn hand_down(work: &TaskBody, step: &mut Params) {
-    let Some(rule) = MiddleName::parse(&work.params).ok().filter(|rule| !rule.fields.is_empty()) else { return };
+    let rule = MiddleName::parse(&TaskParams::of(&work.params), &work.params).unwrap_or_default();
+    if rule.fields.is_empty() || work.rules.is_released() {
+        return;
+    }
     let name = rule.of(split::chosen(&work.params).unwrap_or_default().first().copied());
     step.values_mut().for_each(|value| replace(value, &name));
 }

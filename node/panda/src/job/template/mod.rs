@@ -13,9 +13,9 @@ pub use fill::{Input, Values};
 pub use text::{SERIAL_DIGITS, Source, stream_name};
 pub use validate::{check, problems};
 
-use crate::job::params::{self, Params, is_set};
-use crate::job::spec::{self, Role};
-use serde_json::Value;
+use crate::job::params::{self, Item, ParamType, Params, TaskParams};
+use crate::job::spec::Role;
+use middle_name::MiddleName;
 use text::{Counter, Part, Place, Scope};
 
 /// The parsed `jobParameters` and `log` of one step of a task.
@@ -23,6 +23,7 @@ pub struct Template {
     pub arguments: Vec<Part>,
     /// In the order of the parameters, with the log last.
     pub outputs: Vec<Output>,
+    pub middle_name: MiddleName,
     /// The pilot writes a list file for every input.
     lists_inputs: bool,
     /// The pilot gets the arguments in Base64.
@@ -51,42 +52,14 @@ impl Output {
     }
 }
 
-/// What the template needs of an item of `jobParameters`.
-struct Item {
-    value: String,
-    dataset: String,
-    kind: Kind,
-    offset: Option<i64>,
-    hidden: bool,
-    padding: bool,
+/// The offset that an item gives to the seeds and event numbers in it. That of an input or output means something else.
+fn own_offset(item: &Item<'_>) -> Option<i64> {
+    let counts_files = matches!(item.param_type, ParamType::Input | ParamType::Output);
+    (item.offset != 0 && !counts_files && !is_sequence(item)).then_some(item.offset)
 }
 
-#[derive(PartialEq)]
-enum Kind {
-    Input,
-    Output,
-    Sequence,
-    Other,
-}
-
-impl Item {
-    fn read(item: &Params) -> Item {
-        let dataset = spec::text(item, "dataset");
-        let kind = match &*spec::text(item, "param_type") {
-            "input" => Kind::Input,
-            "output" => Kind::Output,
-            "pseudo_input" if dataset == "seq_number" => Kind::Sequence,
-            _ => Kind::Other,
-        };
-        Item {
-            value: spec::text(item, "value"),
-            dataset,
-            kind,
-            offset: item.get("offset").and_then(crate::http::args::whole),
-            hidden: item.get("hidden").is_some_and(|hidden| hidden == true),
-            padding: item.get("padding").is_none_or(|padding| padding != false),
-        }
-    }
+fn is_sequence(item: &Item<'_>) -> bool {
+    item.param_type == ParamType::PseudoInput && item.dataset == "seq_number"
 }
 
 /// The part of an output's value that names the file: what follows the last `=`, without quotes.
@@ -101,23 +74,23 @@ fn file_pattern(value: &str) -> &str {
 
 impl Template {
     pub fn parse(params: &Params, role: Role) -> Template {
-        let items: Vec<Item> = params::items(params).map(Item::read).collect();
-        let log = params.get("log").and_then(Value::as_object).map(Item::read);
-        let written = items.iter().filter(|item| item.kind == Kind::Output).enumerate();
+        let task = TaskParams::of(params);
+        let (items, log) = (task.items().collect::<Vec<_>>(), task.log.map(Item::of));
+        let written = items.iter().filter(|item| item.param_type == ParamType::Output).enumerate();
         let written = written.map(|(index, item)| (format!("OUTPUT{index}"), item));
         let written: Vec<_> = written.chain(log.iter().map(|log| (LOG.to_owned(), log))).collect();
 
         let mut scope = Scope {
-            streams: input_streams(params),
+            streams: input_streams(params, !task.pfn_list.is_empty()),
             counters: counters(&items),
-            has_library: params.get("buildSpec").is_some_and(is_set),
+            has_library: task.build_spec.is_some(),
             merges: role == Role::Merge,
         };
         let (mut outputs, mut problems) = (Vec::new(), Vec::new());
         for (stream, item) in &written {
-            let place = Place { is_name: true, serial_offset: item.offset.unwrap_or(0), own_offset: None };
+            let place = Place { is_name: true, serial_offset: item.offset, own_offset: None };
             let pattern = file_pattern(&item.value).to_owned();
-            let [name, dataset] = [&pattern, &item.dataset].map(|text| scope.parse(text, place, &mut problems));
+            let [name, dataset] = [&*pattern, &*item.dataset].map(|text| scope.parse(text, place, &mut problems));
             outputs.push(Output { stream: stream.clone(), pattern, name, dataset });
         }
         for (index, output) in outputs.iter().enumerate() {
@@ -127,24 +100,24 @@ impl Template {
             }
         }
 
-        let serial_offset = written.iter().map(|(_, item)| item.offset.unwrap_or(0)).max().unwrap_or(0);
+        let serial_offset = written.iter().map(|(_, item)| item.offset).max().unwrap_or(0);
         let mut arguments = Vec::new();
         for item in items.iter().filter(|item| !item.hidden) {
-            let own_offset = item.offset.filter(|_| item.kind == Kind::Other);
-            let value = outputs.iter().fold(item.value.clone(), refer_to);
+            let own_offset = own_offset(item);
+            let value = outputs.iter().fold(item.value.to_string(), refer_to);
             arguments.extend(scope.parse(&value, Place { is_name: false, serial_offset, own_offset }, &mut problems));
-            arguments.extend(item.padding.then(|| Part::Literal(" ".to_owned())));
+            arguments.extend(item.padding.unwrap_or(true).then(|| Part::Literal(" ".to_owned())));
         }
-        let is_on = |name: &str| params.get(name).is_some_and(|value| value == true);
-        let (lists_inputs, encodes_arguments) = (is_on("writeInputToFile"), is_on("encJobParams"));
-        Template { arguments, outputs, lists_inputs, encodes_arguments, problems }
+        let middle_name =
+            MiddleName::parse(&task, params).map_err(|problem| problems.push(problem)).unwrap_or_default();
+        let (lists_inputs, encodes_arguments) = (task.write_input_to_file, task.enc_job_params);
+        Template { arguments, outputs, middle_name, lists_inputs, encodes_arguments, problems }
     }
 }
 
-fn input_streams(params: &Params) -> Vec<(String, Source)> {
-    let name = |item: &Params| stream_name(item.get("value")?.as_str()?).map(str::to_owned);
+fn input_streams(params: &Params, is_listed: bool) -> Vec<(String, Source)> {
+    let name = |item: &Params| stream_name(&Item::of(item).value).map(str::to_owned);
     let (primary, secondaries) = params::input_items(params);
-    let is_listed = params.get("pfnList").is_some_and(is_set);
     let first = if is_listed { Some("IN".to_owned()) } else { primary.and_then(name) };
     let mut streams = Vec::from_iter(first.map(|name| (name, Source::Primary)));
     streams.extend(secondaries.filter_map(name).map(|name| (name.clone(), Source::Named(name))));
@@ -153,13 +126,13 @@ fn input_streams(params: &Params) -> Vec<(String, Source)> {
 }
 
 /// Finds the offsets that hold for the whole task, also those of hidden items.
-fn counters(items: &[Item]) -> Vec<(String, Counter, i64)> {
-    let sequences = items.iter().filter(|item| item.kind == Kind::Sequence).filter_map(|item| {
-        Some((text::names(&item.value).next()?.to_owned(), Counter::Position, item.offset.unwrap_or(0)))
-    });
+fn counters(items: &[Item<'_>]) -> Vec<(String, Counter, i64)> {
+    let sequences = items
+        .iter()
+        .filter(|item| is_sequence(item))
+        .filter_map(|item| Some((text::names(&item.value).next()?.to_owned(), Counter::Position, item.offset)));
     let offset = |name: &str| {
-        let given = items.iter().filter(|item| item.kind == Kind::Other && item.offset.is_some());
-        given.rev().find(|item| text::names(&item.value).any(|used| used == name))?.offset
+        items.iter().rev().filter(|item| text::names(&item.value).any(|used| used == name)).find_map(own_offset)
     };
     let built_in =
         [("SEQNUMBER", Counter::Position), ("RNDMSEED", Counter::Position), ("FIRSTEVENT", Counter::FirstEvent)];

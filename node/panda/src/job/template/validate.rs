@@ -1,10 +1,9 @@
 //! The reasons for which a task's templates are refused.
 
-use super::middle_name::MiddleName;
 use super::text::{Counter, NumberForm, Part, Source};
 use super::{LOG, Output, REGEX, Template};
 use crate::job::body::TaskBody;
-use crate::job::params::{Params, is_set, primary};
+use crate::job::params::{Params, TaskParams, primary};
 use crate::job::spec::Role;
 use crate::job::{generate, merge, split, steps};
 use std::collections::BTreeSet;
@@ -13,8 +12,7 @@ use std::collections::BTreeSet;
 pub fn problems(params: &Params) -> Vec<String> {
     let template = Template::parse(params, Role::Work);
     let mut problems = template.problems;
-    problems.extend(MiddleName::parse(params).err());
-    if template.encodes_arguments && !params.get("transPath").is_some_and(is_set) {
+    if template.encodes_arguments && TaskParams::of(params).trans_path.is_empty() {
         problems.push("encJobParams needs a program that decodes its arguments: name one with transPath".to_owned());
     }
     if template.arguments.contains(&Part::ListFile(Source::Primary)) && primary(params).is_none() {
@@ -46,7 +44,7 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
     let template = Template::parse(&work.params, Role::Work);
     let files = split::chosen(&work.params).unwrap_or_default();
     let rule = work.split_rule.clone().unwrap_or_default();
-    let middle = MiddleName::parse(&work.params).unwrap_or_default();
+    let middle = &template.middle_name;
 
     let mut parts = template.arguments.iter().chain(template.outputs.iter().flat_map(|output| &output.name));
     let knows_events = || if work.follows { rule.events > 0 } else { rule.job_input(&files, 0).events > 0 };
