@@ -133,7 +133,11 @@ async fn missing() -> Response {
 /// Deletes what has expired, fetches files that this node lacks, and registers outputs, until `stopping`. Runs on every
 /// node, also without a port for PanDA: other nodes may have one.
 pub async fn maintain(service: Arc<PandaService>, stopping: watch::Receiver<bool>) {
-    tokio::join!(sweep(&service, stopping.clone()), service.keep_catalogue(stopping));
+    tokio::join!(
+        sweep(&service, stopping.clone()),
+        service.slice_tasks(stopping.clone()),
+        service.keep_catalogue(stopping)
+    );
 }
 
 async fn sweep(service: &PandaService, mut stopping: watch::Receiver<bool>) {

@@ -9,6 +9,7 @@ use crate::job::spec::{Role, Spec, text};
 use crate::job::split::SplitRule;
 use crate::job::template::middle_name;
 use moso_proto::level;
+use moso_queue::records::workflow::slices::Slice;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -70,6 +71,9 @@ pub struct TaskBody {
     /// Those of one such job.
     #[serde(skip)]
     pub inputs: Option<Vec<Value>>,
+    /// The part of them that the job reads. `None`: all of them.
+    #[serde(skip)]
+    pub slice: Option<Slice>,
     /// Further streams of one job, such as `TRN_OUTPUT0` of a merge job: the name of each, and the names of its files.
     #[serde(skip)]
     pub streams: Vec<(String, Vec<String>)>,

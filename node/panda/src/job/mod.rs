@@ -3,6 +3,7 @@
 pub mod attempt;
 pub mod body;
 pub mod build;
+pub mod chain;
 pub mod check;
 pub mod fields;
 pub mod generate;

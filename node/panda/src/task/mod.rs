@@ -5,6 +5,7 @@ pub mod files;
 pub mod follow;
 mod forms;
 mod registration;
+mod slicing;
 mod transfer;
 mod written;
 

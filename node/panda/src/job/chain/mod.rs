@@ -1,0 +1,170 @@
+//! Tasks that split the outputs of their parent as these arrive. `docs/chains.md` describes them.
+//!
+//! What a job reads depends on the order in which the parent's jobs finish, so it is recorded as the job's
+//! [`Slice`]. Its seeds and output names depend only on its position, like those of any other job.
+
+mod parent;
+mod slicer;
+
+pub use parent::reads_outputs;
+pub use slicer::{FileSize, Limits};
+
+use crate::http::reply::Refusal;
+use crate::job::body::TaskBody;
+use crate::job::merge::{self, Finished};
+use crate::job::params::{Item, Params, TaskParams, name_of, primary};
+use crate::job::secondary::Stream;
+use crate::job::spec::{self, Spec};
+use crate::job::split::{JobInput, SplitRule, bytes_of, chosen_of};
+use moso_queue::base::limits::ARRAY_JOBS_MAX;
+use moso_queue::records::workflow::slices::Slice;
+use parent::named;
+use serde_json::Value;
+
+/// Maximum number of files of a job that is limited by events or size, unless the task sets one: PanDA's default.
+const FILES_MAX: u64 = 200;
+/// The number of jobs for which IDs are reserved if it cannot be estimated. A shard has IDs for a million such tasks.
+const RESERVED_JOBS: u32 = 1_000_000;
+
+/// A limit in GiB as bytes.
+pub fn bytes(gib: Option<f64>) -> Option<u64> {
+    gib.map(|gib| (gib * f64::from(1 << 30)) as u64)
+}
+
+/// The primary input of a task that follows its parent.
+pub struct Follower<'a> {
+    task: TaskParams<'a>,
+    /// Without its offset, which applies to all files and not to those of each finished job.
+    item: Params,
+    offset: u64,
+    datasets: Vec<(String, String)>,
+}
+
+impl<'a> Follower<'a> {
+    pub fn of(params: &'a Params) -> Self {
+        let mut item = primary(params).cloned().unwrap_or_default();
+        item.remove("offset");
+        Follower { task: TaskParams::of(params), datasets: named(&item), item, offset: offset(params) }
+    }
+
+    fn declared_events(&self) -> Option<u64> {
+        self.task.n_events_per_file.or(self.task.n_events_per_input_file)
+    }
+
+    fn needs_counts(&self) -> bool {
+        self.task.n_events_per_job.or(self.task.n_events).is_some()
+    }
+
+    /// `default_bytes` limits a job whose size the task leaves open; 0: nothing does.
+    pub fn limits(&self, default_bytes: u64) -> Limits {
+        let task = &self.task;
+        let (events, max) = (task.n_events_per_job, task.n_max_files_per_job);
+        let (files, bytes) = match (events, task.n_files_per_job, bytes(task.n_gb_per_job.0)) {
+            (Some(_), ..) => (max.unwrap_or(FILES_MAX), None),
+            (None, Some(files), _) => (files.min(max.unwrap_or(files)), None),
+            (None, None, Some(bytes)) => (max.unwrap_or(FILES_MAX), Some(bytes)),
+            (None, None, None) => (max.unwrap_or(1), (default_bytes > 0).then_some(default_bytes)),
+        };
+        // A program that is not told where to begin would read a shared file twice.
+        let can_skip = task.items().any(|item| item.value.contains("${SKIPEVENTS"));
+        Limits {
+            files,
+            bytes,
+            events,
+            splits_files: events.is_some() && (can_skip || events < self.declared_events()),
+            needs_counts: self.needs_counts(),
+            offset: self.offset,
+            total_files: task.n_files,
+            total_events: task.n_events,
+        }
+    }
+
+    /// For how many jobs the task must reserve IDs. A parent that follows another task has an unknown number of jobs.
+    pub fn reserved_jobs(&self, parent_jobs: Option<u32>) -> u32 {
+        let per_file = match self.task.n_events_per_job {
+            Some(events) => self.declared_events().map(|all| all.div_ceil(events)),
+            None => Some(1),
+        };
+        let Some((jobs, per_file)) = parent_jobs.zip(per_file) else { return RESERVED_JOBS };
+        // The parent may be extended to twice its size.
+        let files = 2 * u64::from(jobs) * self.datasets.len() as u64;
+        files.saturating_mul(per_file).min(ARRAY_JOBS_MAX.into()) as u32
+    }
+
+    /// The files that the task reads of one finished job of its parent.
+    pub fn files(&self, (job, details): &Finished) -> Result<Vec<Value>, Refusal> {
+        let is_read = |file: &&Spec| named(file).iter().any(|set| self.datasets.contains(set));
+        let written = spec::files(job, &["output", "log"]).filter(is_read);
+        let files: Vec<Value> = written.filter_map(|file| merge::as_input(file, details)).collect();
+        Ok(chosen_of(&self.item, files.iter().collect())?.into_iter().cloned().collect())
+    }
+
+    /// A reported count overrides the declared one. The parent's last job is often short but need not finish last, and
+    /// a job that took its file for a full one would read on into the events of the next job.
+    pub fn size(&self, file: &Value) -> FileSize {
+        FileSize { bytes: bytes_of(file).unwrap_or(0), events: file["events"].as_u64().or(self.declared_events()) }
+    }
+
+    /// The files of a job. `read` has the parent's jobs in the order in which they finished, each with its position.
+    pub fn job_files(&self, read: &[(u32, Finished)], slice: Option<Slice>) -> Result<Vec<Value>, Refusal> {
+        let mut files = Vec::new();
+        for (position, job) in read {
+            files.extend(self.files(job)?.into_iter().map(|file| (*position, file)));
+        }
+        if let Some(slice) = slice {
+            files = files.into_iter().skip(slice.start.file as usize).take(slice.files as usize).collect();
+            if files.len() < slice.files as usize {
+                return Err(Refusal::new(
+                    "the parent task's outputs have changed since this job was created: submit this task again",
+                ));
+            }
+        }
+        // The order matters only to a job that begins or ends within a file.
+        let events = files.iter().filter_map(|(_, file)| self.size(file).events).fold(0, u64::saturating_add);
+        if slice.and_then(|slice| slice.events).is_none_or(|own| own == events) {
+            files.sort_by_key(|(position, _)| *position);
+        }
+        Ok(files.into_iter().map(|(_, file)| file).collect())
+    }
+}
+
+fn offset(params: &Params) -> u64 {
+    primary(params).map_or(0, |item| Item::of(item).offset.max(0).unsigned_abs())
+}
+
+/// What the job with this slice and these files works on.
+pub fn job_input<'a>(params: &Params, slice: Slice, files: &'a [&'a Value]) -> JobInput<'a> {
+    let Slice { start, events, .. } = slice;
+    let at = usize::try_from(start.total_files.saturating_sub(offset(params))).unwrap_or(usize::MAX);
+    JobInput { files, at, skip: start.event, first: start.total_events.saturating_add(1), events: events.unwrap_or(0) }
+}
+
+/// The rule of a new task that follows its parent. Refuses a task of which not even the first job could run.
+pub fn split_rule(params: &Params) -> Result<SplitRule, Refusal> {
+    let follower = Follower::of(params);
+    chosen_of(&follower.item, Vec::new())?;
+    check_secondaries(params, 0, &job_input(params, Slice::default(), &[&Value::Null]))?;
+    let mut rule = SplitRule::by_files(params);
+    rule.events = follower.task.n_events_per_job.unwrap_or(0);
+    Ok(rule)
+}
+
+/// Refuses a job for a reason that could not be known at submission.
+pub fn check_job(body: &TaskBody, position: u32) -> Result<(), Refusal> {
+    let Some(slice) = body.slice else { return Ok(()) };
+    let files: Vec<&Value> = body.inputs.iter().flatten().collect();
+    if let Some(file) = files.first().filter(|_| slice.events.is_none() && Follower::of(&body.params).needs_counts()) {
+        return Err(Refusal::new(format!(
+            "the parent task has not reported the number of events in {}: submit a new task with nEventsPerFile",
+            name_of(file)
+        )));
+    }
+    check_secondaries(&body.params, position, &job_input(&body.params, slice, &files))
+}
+
+fn check_secondaries(params: &Params, position: u32, own: &JobInput<'_>) -> Result<(), Refusal> {
+    Stream::all(params)?.iter().try_for_each(|stream| stream.check(params, position, own))
+}
+
+#[cfg(test)]
+mod tests;

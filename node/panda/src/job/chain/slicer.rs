@@ -1,0 +1,122 @@
+//! Divides the files of finished jobs into [slices](moso_queue::records::workflow::slices).
+//!
+//! The result depends only on the files and their order, not on how many of them are known at a time.
+
+use moso_queue::records::workflow::slices::{Cursor, SLICES_MAX, Slice, Sliced, Slicing};
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct FileSize {
+    pub bytes: u64,
+    pub events: Option<u64>,
+}
+
+/// How much input each job, and the whole step, gets. A job gets at least one file, or a part of one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    pub files: u64,
+    pub bytes: Option<u64>,
+    pub events: Option<u64>,
+    /// Whether a job may begin and end within a file, so that it has exactly `events`.
+    pub splits_files: bool,
+    /// Whether a file whose events are unknown cannot be processed. It then gets a slice of its own.
+    pub needs_counts: bool,
+    /// The number of files to skip at the beginning.
+    pub offset: u64,
+    pub total_files: Option<u64>,
+    pub total_events: Option<u64>,
+}
+
+impl Limits {
+    /// The next slices. `outputs` has the files of each finished job from `from.output` on. Files that do not fill a
+    /// slice are left for the next call, unless they are the last.
+    pub fn slice(&self, from: Cursor, outputs: &[Vec<FileSize>], is_last: bool) -> Sliced {
+        let mut slicer = Slicer { limits: self, at: from, open: None, open_bytes: 0, slices: Vec::new() };
+        while let Some(files) = outputs.get((slicer.at.output - from.output) as usize) {
+            match files.get(slicer.at.file as usize) {
+                None => (slicer.at.output, slicer.at.file) = (slicer.at.output + 1, 0),
+                Some(_) if slicer.has_enough() || slicer.slices.len() == SLICES_MAX => break,
+                Some(&file) => slicer.advance(file),
+            }
+        }
+        let has_enough = slicer.has_enough();
+        if is_last || has_enough {
+            slicer.close();
+        }
+        let next = slicer.open.map_or(slicer.at, |open| open.start);
+        Sliced { from, to: Slicing { next, examined: slicer.at.output, has_enough }, slices: slicer.slices }
+    }
+}
+
+struct Slicer<'a> {
+    limits: &'a Limits,
+    at: Cursor,
+    /// The slice that is being filled.
+    open: Option<Slice>,
+    open_bytes: u64,
+    slices: Vec<Slice>,
+}
+
+fn reaches(amount: u64, limit: Option<u64>) -> bool {
+    limit.is_some_and(|limit| amount >= limit)
+}
+
+/// How much more than `amount` a limit allows.
+fn room(amount: u64, limit: Option<u64>) -> u64 {
+    limit.map_or(u64::MAX, |limit| limit.saturating_sub(amount))
+}
+
+impl Slicer<'_> {
+    fn has_enough(&self) -> bool {
+        reaches(self.at.total_files.saturating_sub(self.limits.offset), self.limits.total_files)
+            || reaches(self.at.total_events, self.limits.total_events)
+    }
+
+    /// Skips the file at the cursor, closes the open slice before it, or adds it to that slice.
+    fn advance(&mut self, file: FileSize) {
+        let limits = self.limits;
+        let unread = file.events.map(|events| events.saturating_sub(self.at.event));
+        if self.at.total_files < limits.offset || limits.needs_counts && unread == Some(0) && self.open.is_none() {
+            return self.pass_file();
+        }
+        let is_unusable = limits.needs_counts && unread.is_none();
+        let wanted = room(self.open.and_then(|open| open.events).unwrap_or(0), limits.events);
+        let events = match limits.splits_files {
+            true => unread.map(|unread| unread.min(wanted).min(room(self.at.total_events, limits.total_events))),
+            false => unread,
+        };
+        let fits = !is_unusable && events.unwrap_or(0) <= wanted && file.bytes <= room(self.open_bytes, limits.bytes);
+        if self.open.is_some() && !fits {
+            return self.close();
+        }
+        let open = self.add(file.bytes, events);
+        if events == unread {
+            self.pass_file();
+        }
+        let is_full = u64::from(open.files) >= limits.files
+            || reaches(open.events.unwrap_or(0), limits.events)
+            || reaches(self.open_bytes, limits.bytes);
+        if is_full || is_unusable {
+            self.close();
+        }
+    }
+
+    /// Adds so many events of the file at the cursor to the open slice, and returns that.
+    fn add(&mut self, bytes: u64, events: Option<u64>) -> Slice {
+        let open = self.open.get_or_insert(Slice { start: self.at, events: Some(0), ..Slice::default() });
+        (open.end, open.files) = (self.at.output + 1, open.files + 1);
+        open.events = open.events.zip(events).map(|(sum, events)| sum.saturating_add(events));
+        self.open_bytes = self.open_bytes.saturating_add(bytes);
+        self.at.event += events.unwrap_or(0);
+        self.at.total_events = self.at.total_events.saturating_add(events.unwrap_or(0));
+        *open
+    }
+
+    fn pass_file(&mut self) {
+        self.at = Cursor { file: self.at.file + 1, event: 0, total_files: self.at.total_files + 1, ..self.at };
+    }
+
+    fn close(&mut self) {
+        self.slices.extend(self.open.take());
+        self.open_bytes = 0;
+    }
+}
