@@ -59,6 +59,12 @@ impl Rucio {
         Ok(())
     }
 
+    /// Lets Rucio copy all present and future files of a dataset to a site, and keep them there. The rule may exist
+    /// already.
+    pub async fn deliver(&self, scope: &str, name: &str, rse: &str) -> Result<()> {
+        self.add_rule(scope, name, json!({ "rse_expression": rse, "comment": "destination of a moso task" })).await
+    }
+
     async fn add_rule(&self, scope: &str, name: &str, mut rule: Value) -> Result<()> {
         rule["account"] = self.account().await?;
         (rule["dids"], rule["copies"]) = (json!([{ "scope": scope, "name": name }]), 1.into());

@@ -158,6 +158,29 @@ async fn prun_reads_writes_and_merges_datasets() {
     assert!(log.stderr.contains("the log archive is rucio:") && !log.stderr.contains("showing only"), "{log:?}");
 }
 
+#[needs(rucio)]
+#[tokio::test]
+async fn a_task_waits_for_its_offline_site_and_a_stray_output_gets_a_rule_for_its_destination() {
+    use moso_client::proto::object::{Queue, QueueState};
+    let grid = Grid::start().await;
+    let address = &grid.cluster.nodes.panda_addrs()[0];
+    let queue = |state| Queue { state, tags: vec!["rse:CERN".into()], ..super::pilots() };
+    grid.cluster.queue_with("DOWN", queue(QueueState::Offline)).await;
+    let output = json!({"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": "user.mock.far", "token": "dst:BNL"});
+    let task = json!({"taskName": "user.mock.far", "userName": "mock", "site": "DOWN", "noInput": true, "jobParameters": [output]});
+    let reply = post(address, "/api/v1/task/submit", &json!({ "task_parameters": task })).await.json();
+    let task = reply["data"].as_u64().unwrap_or_else(|| panic!("{reply}"));
+    grid.cluster.queue_with("DOWN", queue(QueueState::Online)).await;
+    let job = acquired_at(address, "DOWN").await;
+    assert_eq!(job["ddmEndPointOut"], "BNL");
+    let file = json!({"000001.txt": {"guid": "", "fsize": 5, "adler32": "0123abcd", "endpoint": "CERN"}});
+    update(address, &job, json!({"job_status": "finished", "job_output_report": file.to_string()})).await;
+    until("the task is done", async || task_status(address, task).await["status"] == "done").await;
+    let rules =
+        "out = [[r['rse_expression'], r['expires_at']] for r in c.list_did_rules('user.mock', 'user.mock.far')]";
+    assert_eq!(grid.python(rules).await, json!([["BNL", null]]));
+}
+
 fn parameters(name: &str, input: &str) -> Value {
     json!({"task_parameters": {"taskName": name, "userName": "mock", "uniqueTaskName": true, "nFilesPerJob": 2, "jobParameters": [
         {"type": "template", "param_type": "input", "value": "-i \"${IN/T}\"", "dataset": input},

@@ -5,6 +5,7 @@
 //! function of the parameters and its position, so nothing needs to be stored for it before it runs.
 
 mod current;
+pub mod destination;
 pub mod released;
 
 use crate::http::reply::Refusal;
@@ -72,6 +73,7 @@ struct Names<'a> {
     streams: Vec<Stream<'a>>,
     position: u32,
     params: &'a Params,
+    rules: Rules,
 }
 
 impl Names<'_> {
@@ -82,8 +84,7 @@ impl Names<'_> {
         if kind == "log" {
             file["GUID"] = guid(&format!("{}.{}.{lfn}", self.task, self.serial)).into();
         }
-        let storage = ["destination", "destinationSE"].iter().find_map(|key| item.get(*key).and_then(Value::as_str));
-        if let Some(storage) = storage.or_else(|| self.params.get("destination").and_then(Value::as_str)) {
+        if let Some(storage) = destination::of(item, self.params, self.rules) {
             file["destinationSE"] = storage.into();
         }
         for (key, name) in [("destinationDBlockToken", "token"), ("allowNoOutput", "allowNoOutput")] {
@@ -133,6 +134,7 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
         streams: Stream::all(params).unwrap_or_default(),
         position,
         params,
+        rules: body.rules,
     };
     let mut made = Spec::new();
     let mut put = |key: &str, value: Value| drop(made.insert(key.to_owned(), value));

@@ -4,6 +4,8 @@
 //! attempts and outputs of other jobs only wait in the memory of the node that heard of them, and are lost with it.
 
 use crate::http::reply::Refusal;
+use crate::job::body::Rules;
+use crate::job::generate::destination;
 use crate::job::merge;
 use crate::job::params::{self, Params, scope_and_name};
 use crate::job::spec::{self, Spec};
@@ -68,8 +70,18 @@ impl Dataset {
         Ok(())
     }
 
+    /// Makes the rule for files that were written at `rse`. If Rucio refuses to copy them, they are kept where they are.
+    async fn keep(&self, rucio: &Rucio, rse: &str, copy_to: Option<&str>) -> Result<(), Error> {
+        let Dataset { scope, name, .. } = self;
+        let Some(destination) = copy_to else { return rucio.keep(scope, name, rse).await };
+        match rucio.deliver(scope, name, destination).await {
+            Err(error) if error.is_final() => rucio.keep(scope, name, rse).await.and(Err(error)),
+            delivered => delivered,
+        }
+    }
+
     /// Adds files of a retry, or late ones. A dataset that was closed is closed again, because nobody else would do so.
-    async fn attach(&self, rucio: &Rucio, files: Attachment) -> Result<(), Error> {
+    async fn attach(&self, rucio: &Rucio, files: Attachment, copy_to: Option<&str>) -> Result<(), Error> {
         // Only administrators may ask for a dataset to be opened, even if it is open.
         let was_closed =
             !rucio.is_open(&self.scope, &self.name).await? && rucio.set_open(&self.scope, &self.name, true).await?;
@@ -77,7 +89,7 @@ impl Dataset {
             rucio.set_lifetime(&self.scope, &self.name, None).await?;
         }
         // Without a rule the files are still better registered than unknown.
-        let kept = rucio.keep(&self.scope, &self.name, &files.rse).await;
+        let kept = self.keep(rucio, &files.rse, copy_to).await;
         let attached = match kept {
             Err(error) if !error.is_final() => Err(error),
             kept => rucio.attach(&[files]).await.and(kept),
@@ -94,8 +106,18 @@ impl Dataset {
 pub struct Written {
     pub set: Dataset,
     pub rse: String,
+    /// Its destination, if the pilot wrote it to another storage.
+    pub copy_to: Option<String>,
     pub file: Replica,
     pub is_log: bool,
+}
+
+/// Files that share a dataset, a storage and a rule.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+struct Group {
+    set: Dataset,
+    rse: String,
+    copy_to: Option<String>,
 }
 
 pub struct Catalogue {
@@ -103,7 +125,7 @@ pub struct Catalogue {
     waiting: Mutex<Vec<Written>>,
     /// Datasets that are known to be in their containers, each with a site at which a rule keeps its files. A dataset
     /// can exist without these, if Rucio failed between the steps.
-    made: Mutex<BTreeSet<(Dataset, String)>>,
+    made: Mutex<BTreeSet<Group>>,
 }
 
 impl Catalogue {
@@ -124,17 +146,12 @@ impl Catalogue {
 
     /// Registers files, and makes datasets that are missing. Files that are registered already stay.
     pub async fn register(&self, written: &[Written]) -> Result<(), Error> {
-        let mut groups: BTreeMap<(&Dataset, &str), Vec<Replica>> = BTreeMap::new();
-        for Written { set, rse, file, .. } in written {
-            groups.entry((set, rse)).or_default().push(file.clone());
+        let mut groups: BTreeMap<Group, Vec<Replica>> = BTreeMap::new();
+        for Written { set, rse, copy_to, file, .. } in written.iter().cloned() {
+            groups.entry(Group { set, rse, copy_to }).or_default().push(file);
         }
-        let sets: Vec<(Dataset, String)> = groups.keys().map(|&(set, rse)| (set.clone(), rse.to_owned())).collect();
-        let attachment = |((set, rse), files): ((&Dataset, &str), Vec<Replica>)| Attachment {
-            scope: set.scope.clone(),
-            name: set.name.clone(),
-            rse: rse.to_owned(),
-            files,
-        };
+        let sets: Vec<Group> = groups.keys().cloned().collect();
+        let attachment = |(Group { set, rse, .. }, files)| Attachment { scope: set.scope, name: set.name, rse, files };
         let all: Vec<Attachment> = groups.into_iter().map(attachment).collect();
         let made = || self.made.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
         let are_made = sets.iter().all(|set| made().contains(set));
@@ -146,9 +163,9 @@ impl Catalogue {
         }
         let mut last = Ok(());
         // A dataset that Rucio refuses does not hold up the others.
-        for ((set, rse), files) in sets.into_iter().zip(all) {
-            let done = match set.make(&self.rucio).await {
-                Ok(()) => set.attach(&self.rucio, files).await,
+        for (group, files) in sets.into_iter().zip(all) {
+            let done = match group.set.make(&self.rucio).await {
+                Ok(()) => group.set.attach(&self.rucio, files, group.copy_to.as_deref()).await,
                 failed => failed,
             };
             if done.is_ok() {
@@ -156,7 +173,7 @@ impl Catalogue {
                 if made.len() >= MADE_MAX {
                     made.clear();
                 }
-                made.insert((set, rse));
+                made.insert(group);
             }
             last = done.and(last);
         }
@@ -164,10 +181,9 @@ impl Catalogue {
     }
 
     /// Refuses a storage for outputs that Rucio does not know, or that takes no files.
-    pub async fn check_storages(&self, params: &Params) -> Result<(), Refusal> {
-        let items = params::outputs(params).chain(params.get("log").and_then(Value::as_object)).chain([params]);
-        let named = items.flat_map(|item| ["destination", "destinationSE"].map(|key| spec::text(item, key)));
-        for rse in named.filter(|rse| !rse.is_empty()).collect::<BTreeSet<_>>() {
+    pub async fn check_storages(&self, params: &Params, rules: Rules) -> Result<(), Refusal> {
+        let storages: BTreeSet<String> = destination::all(params, rules).collect();
+        for rse in storages {
             match self.rucio.protocols_for_writing(&rse).await {
                 Ok(protocols) if !protocols.is_empty() => {}
                 Err(error) if !error.is_missing() => return Err(error.into()),

@@ -31,14 +31,12 @@ impl PandaService {
                 replica.meta["events"] = events.into();
             }
             // Pilot 3.7 does not report the storage. It writes to the one that the job names.
-            let named = [spec::text(found, "endpoint"), spec::text(file, "destinationSE")];
-            let rse = named.into_iter().find(|rse| !rse.is_empty());
-            Some(Written {
-                set,
-                rse: rse.unwrap_or_else(|| storage.clone()),
-                file: replica,
-                is_log: spec::text(file, "type") == "log",
-            })
+            let [reported, destination] = [spec::text(found, "endpoint"), spec::text(file, "destinationSE")]
+                .map(|rse| Some(rse).filter(|rse| !rse.is_empty()));
+            let rse = reported.or_else(|| destination.clone()).unwrap_or_else(|| storage.clone());
+            // A merge job reads its input wherever that is.
+            let copy_to = destination.filter(|destination| *destination != rse && !set.is_unmerged());
+            Some(Written { set, rse, copy_to, file: replica, is_log: spec::text(file, "type") == "log" })
         };
         // Files are not registered at a queue without a storage that Rucio knows.
         report::outputs(report).filter(|_| !storage.is_empty()).filter_map(written).collect()

@@ -112,7 +112,7 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
     let (site, mut listed, has_steps) = (queue_of(&params), Listed::default(), service.node.has_steps().await);
     if let Some(catalogue) = &service.catalogue {
         listed = catalogue.list_inputs(&mut params, follows).await?;
-        catalogue.check_storages(&params).await?;
+        catalogue.check_storages(&params, rules).await?;
         catalogue.make_containers(&params).await?;
     }
     let defaults = Defaults::of(&service.view());
@@ -130,6 +130,9 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
     }
     let brought = |to| format!("input is not at the task's sites: jobs will wait until Rucio has copied it to {to}");
     notes.extend(preference.bring_to.iter().map(brought));
+    if service.sites(&body.site).iter().map(|site| site.is_open).max() == Some(false) {
+        notes.push("none of the task's sites is open at the moment: its jobs will wait".to_owned());
+    }
     notes.extend(needs::note(&body, &defaults));
     let waits = body.params.get("noWaitParent").is_none_or(|value| *value != true);
     let after = parent.iter().filter(|_| waits).flat_map(ClientTask::selected).collect();
