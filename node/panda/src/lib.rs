@@ -95,7 +95,12 @@ async fn api(
 }
 
 async fn old_call(State(service): State<Arc<PandaService>>, Path(name): Path<String>, request: Request) -> Response {
-    match service.read(request).await {
+    // The body is read in any case, because a client that is still sending it might miss the reply.
+    let call = service.read(request).await;
+    if let Some(reason) = calls::unsupported::old_call(&name) {
+        return calls::unsupported::respond(reason);
+    }
+    match call {
         Ok(call) => old::handle(&service, &name, call).await,
         Err(response) => response,
     }

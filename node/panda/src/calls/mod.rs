@@ -14,5 +14,6 @@ pub mod pilot;
 pub mod statics;
 pub mod stats;
 pub mod tasks;
+pub mod unsupported;
 pub mod v1;
 pub mod worker;

@@ -3,7 +3,8 @@
 use crate::calls::creds;
 use crate::calls::debug;
 use crate::calls::pilot::Wanted;
-use crate::calls::v1::{NO_EVENT_SERVICE, Role};
+use crate::calls::unsupported::EVENT_SERVICE;
+use crate::calls::v1::Role;
 use crate::calls::worker;
 use crate::http::number::job_id;
 use crate::http::reply::{Pairs, Refusal, forbidden, refuse, status, status_of, text};
@@ -43,7 +44,7 @@ pub async fn handle(service: &PandaService, name: &str, mut call: Call) -> Respo
         "setDebugMode" => from(debug::set_mode_old(service, &call).await),
         "get_user_secrets" => from(creds::get_user_secrets(service, &call).await.map(|done| done.data)),
         "getProxy" | "get_access_token" | "getKeyPair" | "getTokenKey" => creds::get_old(&call, name),
-        "getEventRanges" | "updateEventRange" | "updateEventRanges" => refused(NO_EVENT_SERVICE),
+        "getEventRanges" | "updateEventRange" | "updateEventRanges" => refused(EVENT_SERVICE),
         _ => return forbidden(name),
     };
     pairs.respond(json)

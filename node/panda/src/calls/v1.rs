@@ -10,6 +10,7 @@ use crate::calls::stats;
 use crate::calls::tasks;
 use crate::calls::tasks::retry;
 use crate::calls::tasks::submit;
+use crate::calls::unsupported::{self, EVENT_SERVICE, IDDS, WORKFLOWS};
 use crate::calls::worker;
 use crate::http::reply::{Done, Refusal, Reply, forbidden, respond};
 use crate::service::{Call, PandaService};
@@ -45,6 +46,8 @@ enum Handler {
     /// Takes a file instead of arguments.
     Upload(for<'a> fn(&'a PandaService, &'a Call, Body) -> BoxFuture<'a, Reply>),
     NotServed,
+    /// Belongs to a service that moso lacks, and is refused with an HTTP error and this reason.
+    NoService(&'static str),
 }
 
 struct Row {
@@ -88,7 +91,7 @@ macro_rules! upload {
     };
 }
 
-use Handler::NotServed;
+use Handler::{NoService, NotServed};
 use Role::{Anyone, Harvester, Operator, Pilot};
 use Verb::{Any, Get, Post};
 
@@ -175,7 +178,7 @@ static CALLS: &[Row] = &[
     row("file_server", "upload_file_recovery_request", Post, Anyone, NotServed),
     row("file_server", "upload_hpo_checkpoint", Post, Anyone, NotServed),
     row("file_server", "upload_jedi_log", Post, Harvester, upload!(files::upload_log)),
-    row("file_server", "upload_workflow_request", Post, Anyone, NotServed),
+    row("file_server", "upload_workflow_request", Post, Anyone, NoService(WORKFLOWS)),
     row("file_server", "validate_cache_file", Post, Anyone, run!(files::validate)).takes("file_size checksum"),
     row("metaconfig", "get_banned_users", Get, Anyone, run!(stats::banned_users)).takes(""),
     row("metaconfig", "get_resource_types", Get, Anyone, run!(stats::resource_types)).takes(""),
@@ -200,7 +203,7 @@ static CALLS: &[Row] = &[
     row("system", "is_alive", Get, Anyone, run!(is_alive)),
     row("event", "acquire_event_ranges", Post, Pilot, run!(no_events)),
     row("event", "get_available_event_range_count", Get, Anyone, run!(no_events)),
-    row("event", "get_event_range_statuses", Get, Anyone, run!(no_events)),
+    row("event", "get_event_range_statuses", Get, Anyone, NoService(EVENT_SERVICE)),
     row("event", "update_event_ranges", Post, Pilot, run!(no_events)),
     row("event", "update_single_event_range", Post, Anyone, run!(no_events)),
     row("async_process", "get_result", Get, Anyone, NotServed),
@@ -210,11 +213,11 @@ static CALLS: &[Row] = &[
     row("data_carousel", "change_staging_source", Post, Anyone, NotServed),
     row("data_carousel", "force_to_staging", Post, Anyone, NotServed),
     row("data_carousel", "retire_unused", Post, Anyone, NotServed),
-    row("idds", "execute_idds_workflow_command", Post, Anyone, NotServed),
-    row("idds", "relay_idds_command", Post, Anyone, NotServed),
-    row("workflow", "get_workflow_details", Get, Anyone, NotServed),
-    row("workflow", "submit_workflow", Post, Anyone, NotServed),
-    row("workflow", "submit_workflow_raw_request", Post, Anyone, NotServed),
+    row("idds", "execute_idds_workflow_command", Post, Anyone, NoService(IDDS)),
+    row("idds", "relay_idds_command", Post, Anyone, NoService(IDDS)),
+    row("workflow", "get_workflow_details", Get, Anyone, NoService(WORKFLOWS)),
+    row("workflow", "submit_workflow", Post, Anyone, NoService(WORKFLOWS)),
+    row("workflow", "submit_workflow_raw_request", Post, Anyone, NoService(WORKFLOWS)),
 ];
 
 impl Role {
@@ -275,15 +278,14 @@ pub async fn handle(service: &PandaService, module: &str, name: &str, request: R
     respond(match row.handler {
         Handler::Run(run) => run(service, &call).await,
         Handler::Upload(upload) => upload(service, &call, body).await,
+        Handler::NoService(reason) => return unsupported::respond(reason),
         Handler::NotServed => Err(Refusal::new(format!("{module}/{name} is not supported by this server"))),
     })
 }
 
-pub const NO_EVENT_SERVICE: &str = "event service is not supported by this server";
-
 /// These calls are refused with a message that makes a pilot shut down cleanly.
 async fn no_events(_: &PandaService, _: &Call) -> Reply {
-    Err(Refusal::new(NO_EVENT_SERVICE))
+    Err(Refusal::new(EVENT_SERVICE))
 }
 
 async fn is_alive(_: &PandaService, _: &Call) -> Reply {

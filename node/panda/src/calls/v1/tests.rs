@@ -26,10 +26,16 @@ async fn every_call_is_reached_with_its_verb_only() {
     for row in CALLS {
         let (right, wrong) = verbs(row);
         let (status, body) = api.call(row, right).await;
-        assert_eq!(status, StatusCode::OK, "{}/{}: {body}", row.module, row.name);
+        let expected = if matches!(row.handler, NoService(_)) { StatusCode::NOT_IMPLEMENTED } else { StatusCode::OK };
+        assert_eq!(status, expected, "{}/{}: {body}", row.module, row.name);
         assert!(!body.contains("expecting") && !body.contains("role required"), "{}/{}: {body}", row.module, row.name);
         let is_refused = body.contains("is not supported by this server");
-        assert_eq!(is_refused, matches!(row.handler, NotServed) || row.module == "event", "{}: {body}", row.name);
+        assert_eq!(
+            is_refused,
+            matches!(row.handler, NotServed | NoService(_)) || row.module == "event",
+            "{}: {body}",
+            row.name
+        );
         if let Some(wrong) = wrong {
             let (_, body) = api.call(row, wrong).await;
             assert!(body.contains("expecting"), "{}/{}: {body}", row.module, row.name);
