@@ -10,6 +10,7 @@ use crate::http::caller::clean_name;
 use crate::http::number;
 use crate::http::reply::{Done, Pairs, Refusal, Reply, envelope, status};
 use crate::job::body::{self, Body};
+use crate::job::chain;
 use crate::job::keys::{self, Leased};
 use crate::job::merge;
 use crate::job::report;
@@ -155,11 +156,15 @@ impl PandaService {
         if let Body::Task(task) = &mut body
             && task.follows
         {
-            let files = self.parents_files(lease.job_id, task).await?;
-            if files.is_empty() {
+            self.add_parents_input(lease.job_id, task).await?;
+            if task.inputs.as_ref().is_some_and(Vec::is_empty) {
                 return Ok(None);
             }
-            task.inputs = Some(files);
+            chain::check_job(task, lease.index).map_err(|refusal| Fault::new(Code::Invalid, refusal.message))?;
+        }
+        let unmerged = self.add_unmerged(lease.job_id, &mut body).await?;
+        if unmerged.as_ref().is_some_and(merge::Unmerged::is_nothing_to_run) {
+            return Ok(None);
         }
         let mut spec = body.spec(lease.task_id, lease.index, lease.attempt, &call.base);
         // Scouts may have shown what the job needs, it has lacked memory before, or its owner has changed that.
@@ -179,9 +184,7 @@ impl PandaService {
             Body::Task(task) if task.role == Role::Merge && task.task.is_some() => {
                 self.add_legacy_inputs(lease, task, &mut spec).await?
             }
-            Body::Task(task) if task.role == Role::Merge => {
-                merge::add_inputs(&mut spec, &self.read_by(lease.job_id).await?)
-            }
+            _ if let Some(unmerged) = unmerged => unmerged.add_to(&mut spec),
             _ => {}
         }
         if lease.wall_time_s > 0 && matches!(body, Body::Task(_)) {

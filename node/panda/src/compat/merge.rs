@@ -48,7 +48,7 @@ impl PandaService {
             let late = |error: moso_rucio::Error| Fault::new(Code::Unavailable, error.to_string());
             catalogue.register(&outputs).await.map_err(late)?;
         }
-        merge::add_inputs(job, &finished);
+        merge::Unmerged::of(&body.params, &finished).add_to(job);
         Ok(())
     }
 

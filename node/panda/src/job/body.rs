@@ -89,7 +89,7 @@ impl TaskBody {
         let mut params = match role {
             Role::Work => return self,
             Role::Build => build::params(&self.params).unwrap_or_default(),
-            Role::Merge => merge::params(&self.params),
+            Role::Merge => merge::params(&self.params, self.rules),
         };
         middle_name::hand_down(&self, &mut params);
         TaskBody { params, role, split_rule: Some(SplitRule::default()), follows: false, ..self }

@@ -12,6 +12,7 @@ use crate::http::reply::Refusal;
 use crate::job::attempt;
 use crate::job::body::{Body, Rules, TaskBody};
 use crate::job::build;
+use crate::job::chain;
 use crate::job::merge;
 use crate::job::params::{
     Params, cores, guid, inputs, label, memory_mib, outputs, positive, primary, priority, request_id, scope,
@@ -127,6 +128,7 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
         source: if body.here || given.is_empty() { base.to_owned() } else { given },
         library: build::library(task, params).map(|name| format!("{base}/cache/{name}")),
         job_input: match &body.split_rule {
+            _ if let Some(slice) = body.slice => chain::job_input(params, slice, &files),
             Some(split_rule) if body.follows => split_rule.all_of(&files, position),
             Some(split_rule) => split_rule.job_input(&files, position),
             None => split::portion_of_old(params, &files, position),
@@ -224,7 +226,7 @@ fn allow_missing(mut arguments: String, job: &Spec, params: &Params) -> String {
 /// Renames the outputs of a job if they are to be merged.
 fn set_apart(job: &mut Spec, body: &TaskBody) {
     if body.role.is_work() && merge::is_asked(&body.params) {
-        merge::set_apart(job);
+        merge::set_apart(job, &body.params);
     }
 }
 

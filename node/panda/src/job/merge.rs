@@ -4,27 +4,59 @@
 //! when a pilot takes it, because only then is it known which jobs have finished, and at which attempt.
 
 use crate::job::attempt;
+use crate::job::body::Rules;
 use crate::job::build;
-use crate::job::params::{Params, outputs, positive};
+use crate::job::chain::{self, FileSize, Limits};
+use crate::job::params::{Params, StepParams, TaskParams, outputs};
 use crate::job::report;
 use crate::job::spec::{self, Spec};
+use crate::job::split::bytes_of;
 use serde_json::{Map, Value, json};
 
 /// Number of jobs whose outputs one job merges, if the task does not say: PanDA's default.
 const JOBS: u64 = 50;
-/// Prefix of the names of unmerged files, as in PanDA.
-const UNMERGED: &str = "panda.um.";
+/// Begins or ends the names of unmerged files, as in PanDA.
+const UNMERGED: &str = "panda.um";
+/// Parameters of a task that its merge step has too, unlike its build.
+const INHERITED: [&str; 5] =
+    ["prodSourceLabel", "nFilesPerMergeJob", "nMaxFilesPerMergeJob", "nEventsPerMergeJob", "nGBPerMergeJob"];
 /// Suffix of the names of datasets with unmerged files. A prefix would move them out of the user's scope in Rucio.
 pub const APART: &str = ".unmerged";
 
+/// The specification of a finished job, and its pilot's report.
+pub type Finished = (Spec, Map<String, Value>);
+
 pub fn is_asked(params: &Params) -> bool {
-    params.get("mergeOutput").is_some_and(|merge| *merge == true)
+    TaskParams::of(params).merge_output
 }
 
-/// The number of jobs whose outputs one job merges.
+/// How much one merge job reads. The outputs of one finished job count as one file of this [`size`].
+pub fn limits(params: &Params) -> Limits {
+    let task = TaskParams::of(params);
+    Limits {
+        files: task.n_files_per_merge_job.or(task.n_max_files_per_merge_job).unwrap_or(JOBS),
+        bytes: chain::bytes(task.n_gb_per_merge_job.0),
+        events: task.n_events_per_merge_job,
+        ..Limits::default()
+    }
+}
+
+/// Whether the groups depend on what the jobs report. Otherwise the shard forms them by counting.
+pub fn is_sliced(params: &Params) -> bool {
+    let limits = limits(params);
+    is_asked(params) && limits.bytes.or(limits.events).is_some()
+}
+
+/// The most that a job adds to any merged file. An unknown number of events counts as none.
+pub fn size((job, details): &Finished) -> FileSize {
+    let files: Vec<Value> = spec::files(job, &["output"]).filter_map(|file| as_input(file, details)).collect();
+    let events = files.iter().filter_map(|file| file["events"].as_u64()).max().unwrap_or(0);
+    FileSize { bytes: files.iter().filter_map(bytes_of).max().unwrap_or(0), events: Some(events) }
+}
+
+/// The maximum number of jobs whose outputs one job merges.
 pub fn share(params: &Params) -> u32 {
-    let given = ["nFilesPerMergeJob", "nMaxFilesPerMergeJob"].iter().find_map(|name| positive(params, name));
-    u32::try_from(given.unwrap_or(JOBS)).unwrap_or(u32::MAX)
+    u32::try_from(limits(params).files).unwrap_or(u32::MAX)
 }
 
 /// The number of merge jobs for the outputs of this many jobs.
@@ -33,13 +65,13 @@ pub fn count(params: &Params, jobs: u32) -> u32 {
 }
 
 /// The parameters of the merge jobs.
-pub fn params(params: &Params) -> Params {
-    let asked = params.get("mergeSpec").and_then(Value::as_object);
-    let arguments = asked.map(|asked| spec::text(asked, "jobParameters")).unwrap_or_default();
-    // The files are named when the job is leased.
-    let arguments: String = arguments.split("${TRN_").enumerate().fold(String::new(), |text, (at, part)| {
-        text + if at == 0 { part } else { part.split_once('}').map_or("", |(_, rest)| rest) }
-    });
+pub fn params(params: &Params, rules: Rules) -> Params {
+    let task = TaskParams::of(params);
+    let step = task.merge_spec.map(StepParams::of).unwrap_or_default();
+    let arguments = match step.trans_path.is_empty() {
+        true => without_streams(&step.job_parameters),
+        false => step.job_parameters.to_string(),
+    };
     let hidden = |item: &Params| {
         let mut item = item.clone();
         item.insert("hidden".into(), true.into());
@@ -48,12 +80,28 @@ pub fn params(params: &Params) -> Params {
     let arguments = json!({"type": "constant", "value": arguments});
     let mut own = build::common(params, "merge");
     own.insert("jobParameters".into(), outputs(params).map(hidden).chain([arguments]).collect());
+    if !rules.is_released() {
+        own.extend(INHERITED.iter().filter_map(|&name| Some((name.to_owned(), params.get(name)?.clone()))));
+        own.insert("coreCount".into(), task.merge_core_count.max(1).into());
+        if !step.trans_path.is_empty() {
+            own.insert("transPath".into(), step.trans_path.into());
+        }
+    }
     own
 }
 
+/// Removes the placeholders of unmerged files, because moso's wrapper gets these files in an option of its own.
+fn without_streams(arguments: &str) -> String {
+    arguments.split("${TRN_").enumerate().fold(String::new(), |text, (at, part)| {
+        text + if at == 0 { part } else { part.split_once('}').map_or("", |(_, rest)| rest) }
+    })
+}
+
 /// Gives the outputs of a job that are to be merged names and datasets of their own.
-pub fn set_apart(job: &mut Spec) {
-    for file in attempt::rename(job, &["output"], |name| format!("{UNMERGED}{name}")) {
+pub fn set_apart(job: &mut Spec, params: &Params) {
+    let at_end = TaskParams::of(params).um_name_at_end;
+    let unmerged = |name: &str| if at_end { format!("{name}.{UNMERGED}") } else { format!("{UNMERGED}.{name}") };
+    for file in attempt::rename(job, &["output"], unmerged) {
         for key in ["dataset", "destinationDBlock"] {
             let set = spec::text(file, key);
             let name = set.trim_end_matches('/');
@@ -62,24 +110,60 @@ pub fn set_apart(job: &mut Spec) {
     }
 }
 
-/// Tells a merge job what to read. `finished`: specification and report of each job whose outputs it merges.
-pub fn add_inputs(job: &mut Spec, finished: &[(Spec, Map<String, Value>)]) {
-    let names: Vec<String> = spec::files(job, &["output"]).map(|file| spec::text(file, "lfn")).collect();
-    let (mut sources, mut files) = (vec![Vec::new(); names.len()], Vec::new());
-    for (written, details) in finished {
-        for (sources, file) in sources.iter_mut().zip(spec::files(written, &["output"])) {
-            if let Some(found) = as_input(file, details) {
-                files.push(found);
-                sources.push(spec::text(file, "lfn"));
+/// The files that a merge job reads.
+#[derive(Debug, Default)]
+pub struct Unmerged {
+    /// The names for each of the task's outputs.
+    outputs: Vec<Vec<String>>,
+    logs: Vec<String>,
+    files: Vec<Value>,
+    has_own_program: bool,
+}
+
+impl Unmerged {
+    /// `params` are those of the merge step.
+    pub fn of(params: &Params, finished: &[Finished]) -> Unmerged {
+        let step = TaskParams::of(params);
+        let reads_logs = step.items().any(|item| item.value.contains("TRN_LOG"));
+        let (mut outputs, mut logs, mut files) = (vec![Vec::new(); outputs(params).count()], Vec::new(), Vec::new());
+        for (job, details) in finished {
+            let log = spec::files(job, &["log"]).next().filter(|_| reads_logs).map(|file| (&mut logs, file));
+            for (names, file) in outputs.iter_mut().zip(spec::files(job, &["output"])).chain(log) {
+                if let Some(found) = as_input(file, details) {
+                    files.push(found);
+                    names.push(spec::text(file, "lfn"));
+                }
             }
         }
+        Unmerged { outputs, logs, files, has_own_program: !step.trans_path.is_empty() }
     }
-    let list = |names: &Vec<String>| names.iter().map(|name| format!("'{name}'")).collect::<Vec<_>>().join(", ");
-    let map: Vec<String> =
-        names.iter().zip(&sources).map(|(name, from)| format!("'{name}': [{}]", list(from))).collect();
-    let arguments = format!("{} --merge \"{{{}}}\"", spec::text(job, "jobParameters"), map.join(", "));
-    job.insert("jobParameters".into(), arguments.into());
-    job.get_mut("Files").and_then(Value::as_array_mut).into_iter().for_each(|all| all.append(&mut files));
+
+    /// Whether all outputs were optional and are missing, and the program cannot be expected to handle that.
+    pub fn is_nothing_to_run(&self) -> bool {
+        self.has_own_program && self.outputs.iter().all(Vec::is_empty)
+    }
+
+    /// The values of the placeholders `TRN_OUTPUT0`, `TRN_OUTPUT1` and so on, and `TRN_LOG0`.
+    pub fn streams(&self) -> Vec<(String, Vec<String>)> {
+        let outputs = self.outputs.iter().enumerate().map(|(at, names)| (format!("TRN_OUTPUT{at}"), names.clone()));
+        outputs.chain([("TRN_LOG0".to_owned(), self.logs.clone())]).collect()
+    }
+
+    /// Tells the pilot to fetch the files, and moso's wrapper to merge them.
+    pub fn add_to(mut self, job: &mut Spec) {
+        if !self.has_own_program {
+            let list =
+                |names: &Vec<String>| names.iter().map(|name| format!("'{name}'")).collect::<Vec<_>>().join(", ");
+            let merged = spec::files(job, &["output"]).map(|file| spec::text(file, "lfn"));
+            let map: Vec<_> =
+                merged.zip(&self.outputs).map(|(name, from)| format!("'{name}': [{}]", list(from))).collect();
+            let arguments = format!("{} --merge \"{{{}}}\"", spec::text(job, "jobParameters"), map.join(", "));
+            job.insert("jobParameters".into(), arguments.into());
+        }
+        if let Some(all) = job.get_mut("Files").and_then(Value::as_array_mut) {
+            all.append(&mut self.files);
+        }
+    }
 }
 
 /// An output of a job as the input of another one. `None`: the job's report does not have it.
@@ -99,5 +183,9 @@ fn input(file: &Spec, found: &Map<String, Value>) -> Value {
             input.insert(key.into(), value.clone());
         }
     }
+    input.extend(report::events(found).map(|events| ("events".to_owned(), events.into())));
     input.into()
 }
+
+#[cfg(test)]
+mod tests;

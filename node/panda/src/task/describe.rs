@@ -266,8 +266,10 @@ impl PandaService {
             if let Body::Task(task) = &mut body
                 && task.follows
             {
-                task.inputs = self.parents_files(view.job_id, task).await.ok();
+                // A job is described even if its input cannot be looked up now.
+                let _ = self.add_parents_input(view.job_id, task).await;
             }
+            let _ = self.add_unmerged(view.job_id, &mut body).await;
             return Ok(Some(body.spec(view.task_id, index(view), view.attempt, base)));
         }
         let Some(task) = LegacyTask::of_part(self, TaskId(view.task_id)).await? else { return Ok(None) };

@@ -1,8 +1,9 @@
 //! Finds the inputs of jobs that read other jobs' outputs: merge jobs, and those of a task that follows its parent.
 
-use crate::job::body::TaskBody;
+use crate::job::body::{Body, TaskBody};
 use crate::job::chain::Follower;
-use crate::job::merge::Finished;
+use crate::job::merge::{Finished, Unmerged};
+use crate::job::spec::Role;
 use crate::service::PandaService;
 use moso_proto::Code;
 use moso_proto::v1::InputsRequest;
@@ -33,6 +34,19 @@ impl PandaService {
         let mut jobs = self.fetch_read(job_id).await?.jobs;
         jobs.sort_by_key(|(position, _)| *position);
         Ok(jobs.into_iter().map(|(_, job)| job).collect())
+    }
+
+    /// Gives the body of a merge step the streams of one job, and returns what that job reads. `None`: it is another
+    /// body, or that of a legacy task.
+    pub async fn add_unmerged(&self, job_id: u64, body: &mut Body) -> Result<Option<Unmerged>, Fault> {
+        match body {
+            Body::Task(task) if task.role == Role::Merge && task.task.is_none() => {
+                let unmerged = Unmerged::of(&task.params, &self.read_by(job_id).await?);
+                task.streams = unmerged.streams();
+                Ok(Some(unmerged))
+            }
+            _ => Ok(None),
+        }
     }
 
     async fn parents_input(&self, job_id: u64, body: &TaskBody) -> Result<(Vec<Value>, Option<Slice>), Fault> {

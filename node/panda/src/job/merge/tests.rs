@@ -1,0 +1,76 @@
+use super::*;
+use crate::job::body::{Body, TaskBody};
+use crate::job::spec::Role;
+use crate::job::split::SplitRule;
+use moso_queue::records::workflow::slices::Cursor;
+
+fn object(value: Value) -> Params {
+    serde_json::from_value(value).unwrap()
+}
+
+fn task(more: Value) -> TaskBody {
+    let item =
+        |kind, value| json!({"type": "template", "param_type": kind, "dataset": format!("mc.{kind}"), "value": value});
+    let mut params =
+        object(json!({"transPath": "sim", "prodSourceLabel": "managed", "coreCount": 8, "mergeOutput": true,
+        "jobParameters": [item("output", "h.${SN}.root")], "log": item("log", "${SN}.log")}));
+    params.extend(object(more));
+    TaskBody { params, rules: Rules::Current, split_rule: Some(SplitRule::default()), ..TaskBody::default() }
+}
+
+/// A job whose files each have 1 GiB and 10 events.
+fn finished(work: &TaskBody, position: u32) -> Finished {
+    let job = Body::Task(work.clone()).spec(1, position, 1, "");
+    let reported = |file| (spec::text(file, "lfn"), json!({"fsize": 1 << 30, "nentries": 10}));
+    let files: Params = spec::files(&job, &["output", "log"]).map(reported).collect();
+    (job, object(json!({"job_output_report": files})))
+}
+
+/// The job that merges the outputs of the first two.
+fn merge_job(work: &TaskBody) -> Spec {
+    let body = work.clone().of_step(Role::Merge);
+    let unmerged = Unmerged::of(&body.params, &[finished(work, 0), finished(work, 1)]);
+    let mut job = Body::Task(TaskBody { streams: unmerged.streams(), ..body }).spec(1, 0, 1, "");
+    unmerged.add_to(&mut job);
+    job
+}
+
+#[test]
+fn a_task_merges_with_its_own_program() {
+    let step = json!({"transPath": "join", "jobParameters": "${TRN_OUTPUT0/L} ${OUTPUT0} ${TRN_LOG0/L}"});
+    let job = merge_job(&task(json!({"mergeSpec": step, "umNameAtEnd": true, "mergeCoreCount": 2})));
+    assert_eq!(
+        job["jobParameters"],
+        "h.000001.root.panda.um,h.000002.root.panda.um h.000001.root 000001.log,000002.log"
+    );
+    assert_eq!(json!([job["transformation"], job["coreCount"], job["prodSourceLabel"]]), json!(["join", 2, "managed"]));
+    assert_eq!(spec::files(&job, &["input"]).count(), 4);
+}
+
+#[test]
+fn the_wrapper_merges_the_same_files_under_both_rules() {
+    let work = task(json!({"mergeSpec": {"jobParameters": "-r . ${TRN_OUTPUT:OUTPUT} ${TRN_LOG:LOG}"}}));
+    for rules in [Rules::Released, Rules::Current] {
+        let job = merge_job(&TaskBody { rules, ..work.clone() });
+        let expected = "-r . --merge \"{'h.000001.root': ['panda.um.h.000001.root', 'panda.um.h.000002.root']}\"";
+        assert_eq!(job["jobParameters"], expected);
+        assert_eq!((spec::count(&job, "coreCount"), spec::files(&job, &["input"]).count()), (1, 2));
+    }
+}
+
+#[test]
+fn outputs_are_grouped_by_files_events_or_size() {
+    for (more, expected) in [
+        (json!({}), &[5][..]),
+        (json!({"nFilesPerMergeJob": 4}), &[4, 1]),
+        (json!({"nEventsPerMergeJob": 35}), &[3, 2]),
+        (json!({"nEventsPerMergeJob": 35, "nMaxFilesPerMergeJob": 2}), &[2, 2, 1]),
+        (json!({"nEventsPerMergeJob": 5}), &[1; 5]),
+        (json!({"nGBPerMergeJob": 2}), &[2, 2, 1]),
+    ] {
+        let work = task(more.clone());
+        let sizes: Vec<_> = (0..5).map(|position| vec![size(&finished(&work, position))]).collect();
+        let sliced = limits(&work.of_step(Role::Merge).params).slice(Cursor::default(), &sizes, true);
+        assert_eq!(sliced.slices.iter().map(|slice| slice.files).collect::<Vec<_>>(), expected, "{more}");
+    }
+}
