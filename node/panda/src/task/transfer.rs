@@ -1,7 +1,7 @@
 //! Has Rucio copy the input of tasks to a site, and lets their jobs go as it arrives.
 //!
-//! A task's shard records the first job that still waits. Its leader goes on from there, and learns from Rucio what is on
-//! its way, so a repeat changes nothing.
+//! A task's shard records which jobs still wait. Its leader goes on from there, and learns from Rucio what is on its
+//! way, so a repeat changes nothing.
 
 use crate::http::reply::Refusal;
 use crate::job::body::Body;
@@ -10,12 +10,12 @@ use crate::node::Undelivered;
 use crate::rucio::inputs::file_name;
 use crate::service::PandaService;
 use moso_proto::step::Role;
-use moso_proto::{TaskId, setting};
+use moso_proto::{TaskId, level, setting};
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
 use moso_queue::records::near::Transfer;
 use moso_rucio::{Arrival, FileName, near};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -31,11 +31,67 @@ const LOOK_FILES: Range<usize> = 1_000..20_000;
 /// The next jobs whose input is brought.
 #[derive(Default)]
 struct Next {
-    files: Vec<FileName>,
-    /// The position of the first job that needs each file.
-    jobs: Vec<u32>,
+    /// The position of each job, and those of its files in the task's input.
+    jobs: Vec<(u32, Range<usize>)>,
+    /// The position of each of their files, and that of the first job that needs it.
+    files: BTreeMap<usize, u32>,
     /// The first job that is left for a later look.
     later: Option<u32>,
+}
+
+/// How far a transfer has come.
+struct Progress {
+    transfer: Transfer,
+    /// Half-open ranges of the jobs that can start although an earlier job still waits.
+    ahead: Vec<(u32, u32)>,
+}
+
+impl From<Transfer> for Progress {
+    fn from(transfer: Transfer) -> Self {
+        Progress { transfer, ahead: Vec::new() }
+    }
+}
+
+impl Next {
+    /// Takes whole jobs until they have `files_max` files.
+    fn of(waiting: impl Iterator<Item = (u32, Range<usize>)>, files_max: usize) -> Next {
+        let mut next = Next::default();
+        for (job, own) in waiting {
+            if next.files.len() >= files_max {
+                next.later = Some(job);
+                break;
+            }
+            for file in own.clone() {
+                next.files.entry(file).or_insert(job);
+            }
+            next.jobs.push((job, own));
+        }
+        next
+    }
+
+    /// `arrivals` has an entry for each file, and `max` is the storage's limit on transfers.
+    fn progress(&self, old: &Transfer, arrivals: &[Arrival], max: usize) -> Progress {
+        let missing = self.files.keys().zip(arrivals).filter(|(_, arrival)| !arrival.is_settled());
+        let missing: BTreeSet<usize> = missing.map(|(file, _)| *file).collect();
+        let (mut waits_from, mut ahead) = (None, Vec::<(u32, u32)>::new());
+        for (job, own) in &self.jobs {
+            if missing.range(own.clone()).next().is_some() {
+                waits_from.get_or_insert(*job);
+            } else if let Some(last) = ahead.last_mut().filter(|last| last.1 == *job) {
+                last.1 += 1;
+            } else if waits_from.is_some() {
+                ahead.push((*job, job + 1));
+            }
+        }
+        let (waits_from, summary) = (waits_from.or(self.later), Arrival::summary(arrivals, &old.to, max));
+        if waits_from.is_none() && arrivals.iter().any(|arrival| *arrival != Arrival::There) {
+            return given_up(old, &format!("only {summary}")).into();
+        }
+        let is_next = |(arrival, job): &(&Arrival, &u32)| **arrival == Arrival::There && Some(**job) >= waits_from;
+        let files = arrivals.iter().zip(self.files.values()).filter(is_next).count() as u32;
+        let note = waits_from.map(|_| format!("for the next jobs, {summary}")).unwrap_or_default();
+        Progress { transfer: Transfer { waits_from, files, note: note.into(), ..old.clone() }, ahead }
+    }
 }
 
 /// The end of a transfer that has not brought all files.
@@ -72,64 +128,77 @@ impl PandaService {
         let view = self.view();
         let sites = view.queue_by_id(due.queue).map(|queue| self.sites(&queue.name)).unwrap_or_default();
         let open = || sites.iter().filter(|site| site.is_open);
-        let mut new = match open().next().is_some() && !open().any(|site| site.reads_from(&old.to)) {
-            true => given_up(old, &format!("none of its open queues is near {} any more", old.to)),
+        let progress: Progress = match open().next().is_some() && !open().any(|site| site.reads_from(&old.to)) {
+            true => given_up(old, &format!("none of its open queues is near {} any more", old.to)).into(),
             false => self
                 .ask_for_next(due, old)
                 .await
-                .unwrap_or_else(|refusal| Transfer { note: refusal.message.into(), ..old.clone() }),
+                .unwrap_or_else(|refusal| Transfer { note: refusal.message.into(), ..old.clone() }.into()),
         };
+        let Progress { transfer: mut new, ahead } = progress;
+        let starts_ahead = view.level() >= level::PRODUCTION && new.waiting_without(&ahead).is_some();
+        let has_advanced = starts_ahead || new.waits_from != old.waits_from || new.files > old.files;
         let wait_s = view.setting(&setting::TRANSFER_WAIT_S);
-        if new.waits_from == old.waits_from && new.files <= old.files && due.idle.as_secs() >= wait_s {
+        if !has_advanced && due.idle.as_secs() >= wait_s {
             new = given_up(old, &format!("nothing arrived for {wait_s} s (transfer_wait_s): {}", new.note));
         }
         new.note = cut(&new.note, TEXT_BYTES_MAX).into();
+        // If an update is lost, the next turn finds the same.
         if new != *old {
-            // If this is lost, the next turn finds the same.
             let _ = self.node.delivered(due.task, new).await;
+        }
+        if starts_ahead {
+            let _ = self.node.delivered_ahead(due.task, ahead).await;
         }
     }
 
     /// Asks for the files of the next jobs, and returns how far they have come.
-    async fn ask_for_next(&self, due: &Undelivered, old: &Transfer) -> Result<Transfer, Refusal> {
+    async fn ask_for_next(&self, due: &Undelivered, old: &Transfer) -> Result<Progress, Refusal> {
         let unknown = || Refusal::new(format!("node {} has no `rucio` in its configuration", self.node.number()));
         let rucio = &self.catalogue.as_ref().ok_or_else(unknown)?.rucio;
         let max = near::transfers_max(&self.sites("*"), &old.to);
-        let next = self.next_files(due, old, max.saturating_mul(2).clamp(LOOK_FILES.start, LOOK_FILES.end)).await?;
-        let arrivals = rucio.bring_files(&next.files, &old.to, max).await?;
-        let first_missing = arrivals.iter().position(|arrival| !arrival.is_settled());
-        let waits_from = first_missing.map(|at| next.jobs[at]).or(next.later);
-        let summary = Arrival::summary(&arrivals, &old.to, max);
-        if waits_from.is_none() && arrivals.iter().any(|arrival| *arrival != Arrival::There) {
-            return Ok(given_up(old, &format!("only {summary}")));
-        }
-        let is_next = |(arrival, job): &(&Arrival, &u32)| **arrival == Arrival::There && Some(**job) >= waits_from;
-        let files = arrivals.iter().zip(&next.jobs).filter(is_next).count() as u32;
-        let note = waits_from.map(|_| format!("for the next jobs, {summary}")).unwrap_or_default();
-        Ok(Transfer { waits_from, files, note: note.into(), ..old.clone() })
+        let (next, names) =
+            self.next_files(due, old, max.saturating_mul(2).clamp(LOOK_FILES.start, LOOK_FILES.end)).await?;
+        Ok(next.progress(old, &rucio.bring_files(&names, &old.to, max).await?, max))
     }
 
-    /// About `files_max` files, for whole jobs.
-    async fn next_files(&self, due: &Undelivered, transfer: &Transfer, files_max: usize) -> Result<Next, Refusal> {
-        let mut next = Next::default();
+    /// The next jobs that wait, and the names of their files.
+    async fn next_files(
+        &self,
+        due: &Undelivered,
+        transfer: &Transfer,
+        files_max: usize,
+    ) -> Result<(Next, Vec<FileName>), Refusal> {
         let body = self.body_of(&self.node.finished(due.task, Role::Work, 0..0).await?).await?;
-        let Body::Task(body) = body else { return Ok(next) };
+        let Body::Task(body) = body else { return Ok(Default::default()) };
         let files = split::chosen(&body.params)?;
         let jobs = body.split_rule.as_ref().map(|rule| rule.files_of_jobs(&files, usize::MAX)).unwrap_or_default();
-        let mut taken = 0;
-        for (job, own) in (0..).zip(jobs).skip(transfer.waits_from.unwrap_or(0) as usize) {
-            // Jobs that share a file follow each other.
-            if !transfer.is_for(job) || due.near.storages_at(job) != &*transfer.to || own.end <= taken {
-                continue;
-            }
-            if next.files.len() >= files_max {
-                next.later = Some(job);
-                break;
-            }
-            taken = own.end;
-            next.files.extend(files[own].iter().map(|file| file_name(file)));
-            next.jobs.resize(next.files.len(), job);
+        let later = (0..).zip(jobs).skip(transfer.waits_from.unwrap_or(0) as usize);
+        // A job that prefers another storage has its input there.
+        let needed = |(job, own)| (job, if due.near.storages_at(job) == &*transfer.to { own } else { 0..0 });
+        let next = Next::of(later.filter(|(job, _)| transfer.is_for(*job)).map(needed), files_max);
+        let names = next.files.keys().map(|&file| file_name(files[file])).collect();
+        Ok((next, names))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Arrival::{OnItsWay, There};
+
+    #[test]
+    fn a_job_waits_only_for_its_own_files() {
+        // The second job shares a file with each of its neighbours. The last job is beyond this look.
+        let next = Next::of((0..).zip([0..1, 0..2, 1..2, 2..3, 3..4]), 3);
+        for (arrivals, waits_from, ahead) in [
+            ([OnItsWay, There, There], 0, vec![(2, 4)]),
+            ([There, OnItsWay, There], 1, vec![(3, 4)]),
+            ([OnItsWay, Arrival::Stuck("lost".into()), Arrival::Queued], 0, vec![(2, 3)]),
+            ([There, There, There], 4, vec![]),
+        ] {
+            let progress = next.progress(&Transfer::default(), &arrivals, 10);
+            assert_eq!((progress.transfer.waits_from, progress.ahead), (Some(waits_from), ahead), "{arrivals:?}");
         }
-        Ok(next)
     }
 }

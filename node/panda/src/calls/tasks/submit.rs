@@ -112,7 +112,7 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
     let (site, mut listed, has_steps) = (queue_of(&params), Listed::default(), service.node.has_steps().await);
     if let Some(catalogue) = &service.catalogue {
         listed = catalogue.list_inputs(&mut params, follows).await?;
-        catalogue.check_storages(&params, rules).await?;
+        catalogue.check_storages(&params, crate::job::body::Rules::at_level(service.view().level())).await?;
         catalogue.make_containers(&params).await?;
     }
     let defaults = Defaults::of(&service.view());
