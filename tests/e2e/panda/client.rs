@@ -157,6 +157,9 @@ async fn the_calls_of_the_library_answer_as_pandas_do() {
         ("Client.getTaskStatus(TASK)", json!([0, "ready"])),
         ("Client.increase_attempt_nr(TASK)", json!([0, [true, 0]])),
         ("Client.killJobs([TASK + 1])", json!([0, [true]])),
+        ("Client.killJobs([TASK + 1])", json!([0, [false]])),
+        ("Client.submit_workflow({})[0]", json!(255)),
+        ("'not supported' in Client.call_idds_user_workflow_command('get_status')[1]", json!(true)),
         ("Client.killTask(7)[1][0]", json!(false)),
     ] {
         let code = format!("out = {}", code.replace("TASK", &task.to_string()));

@@ -295,7 +295,7 @@ impl Client<'_> {
             }
             // No job has finished.
             "get_metadata_for_analysis_jobs" => {
-                self.own(exchange, json!({"success": true, "message": "", "data": []})).await;
+                self.own(exchange, json!({"success": true, "message": "", "data": {}})).await;
             }
             _ if !exchange.path.starts_with("/api/") => self.file(exchange).await,
             _ => self.exact(exchange).await,

@@ -3,7 +3,7 @@
 use super::tasks::{call, submit, task};
 use super::{QUEUE, panda_cluster_with};
 use crate::common::{http, report, result, take};
-use moso_client::v1::Outcome;
+use moso_client::v1::{JobResult, Outcome};
 use moso_local::LocalOptions;
 use moso_needs::needs;
 use serde_json::json;
@@ -26,7 +26,14 @@ async fn no_list_of_a_large_task_is_cut() {
         [(1_000, Outcome::Finished), (1_000, Outcome::Finished), (10, Outcome::Finished), (5, Outcome::Failed)]
     {
         let leases = take(&mut session, QUEUE, jobs).await;
-        report(&mut session, leases.iter().map(|lease| result(lease, outcome)).collect()).await;
+        report(
+            &mut session,
+            leases
+                .iter()
+                .map(|lease| JobResult { details: r#"{"meta_data": {}}"#.into(), ..result(lease, outcome) })
+                .collect(),
+        )
+        .await;
     }
     call(address, "kill", json!({"task_id": id})).await;
     cluster.ended_task(id).await;
@@ -37,7 +44,10 @@ async fn no_list_of_a_large_task_is_cut() {
     ] {
         let reply = get(call, id).await;
         assert_eq!(
-            (reply["data"].as_array().map(Vec::len), reply["message"].as_str()),
+            (
+                reply["data"].as_array().map(Vec::len).or(reply["data"].as_object().map(|by_id| by_id.len())),
+                reply["message"].as_str()
+            ),
             (Some(length), Some("")),
             "{call}"
         );

@@ -294,7 +294,11 @@ async fn a_task_waits_for_its_parent_and_its_jobs_get_the_memory_that_they_lacke
     acquired_of(&addresses[2], &waits).await;
     // `release` is about files, and does not end a pause.
     for (command, after) in [("pause", "paused"), ("release", "paused"), ("resume", "ready")] {
-        assert_eq!(call(&addresses[0], command, json!({"task_id": runs})).await["success"], true, "{command}");
+        assert_eq!(
+            call(&addresses[0], command, json!({"task_id": runs})).await["success"],
+            command != "release",
+            "{command}"
+        );
         assert_eq!(state(&runs).await, after, "{command}");
     }
 }
@@ -324,7 +328,7 @@ async fn a_task_of_which_a_step_is_refused_leaves_no_jobs() {
     assert_eq!(tasks, []);
     let tasks =
         http::get(&addresses[0], "/api/v1/task/get_tasks_modified_since?since=2020-01-01%2000:00:00&dn=ann").await;
-    assert_eq!(tasks.json()["data"], json!([]));
+    assert_eq!(tasks.json()["data"], json!({}));
 }
 
 #[tokio::test]

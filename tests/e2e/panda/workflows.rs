@@ -155,10 +155,12 @@ async fn tasks_in_any_step_go_on_through_an_upgrade() {
         until("the task is done", async || shown(address, id).await.0 == "done").await;
         assert_eq!(storage.content(name), files, "{name}");
     }
-    let listed = http::get(address, "/api/v1/task/get_tasks_modified_since?since=2020-01-01%2000:00:00&dn=ann").await;
-    let listed: Vec<Value> =
-        listed.json()["data"].as_array().unwrap().iter().map(|row| row["jediTaskID"].clone()).collect();
-    assert_eq!(listed, ids.into_iter().rev().collect::<Vec<_>>());
+    let listed =
+        http::get(address, "/api/v1/task/get_tasks_modified_since?since=2020-01-01%2000:00:00&dn=ann").await.json();
+    assert_eq!(listed["data"].as_object().unwrap().len(), ids.len());
+    for id in ids {
+        assert_eq!(listed["data"][(id.as_u64().unwrap() % 10_000_000).to_string()]["jediTaskID"], id);
+    }
 }
 
 /// The state of each input file.

@@ -88,7 +88,10 @@ async fn input_is_brought_within_a_sites_limit_until_the_transfer_sticks() {
     let second = submit("user.mock.second", "Q_BNL", 4).await;
     says(&grid.cluster, second + 1, "0 of 4 files are at BNL, 2 in transit, 2 queued").await;
     assert_eq!(grid.python(rules).await, json!(["0", "1"]));
-    grid.cluster.act(whole(second), Action::Release(Release {})).await;
+    for waited in [true, false] {
+        let reply = post(&address, "/api/v1/task/release", &json!({ "task_id": second })).await.json();
+        assert_eq!(reply["success"], waited, "{reply}");
+    }
     grid.cluster.job_in(second + 4, "activated").await;
     grid.cluster.act(whole(second), Action::Hold(Hold::default())).await;
 
@@ -107,8 +110,14 @@ async fn input_is_brought_within_a_sites_limit_until_the_transfer_sticks() {
     assert_eq!(grid.cluster.job(anywhere + 1).await.near, ["BNL", "CERN"]);
     assert_eq!(grid.cluster.job_in(anywhere + 2, "activated").await.near, ["CERN"]);
 
-    grid.cluster.set("transfer_wait_s", 1).await;
+    // The last job does not wait for the file of the job before it.
+    grid.python("out = c.update_replicas_states('BNL', [dict(scope='user.mock', name='user.mock.in.2', state='A')])")
+        .await;
     grid.cluster.job_in(first + 3, "activated").await;
+    assert_eq!(grid.cluster.job(first + 2).await.state, "waiting");
+
+    grid.cluster.set("transfer_wait_s", 1).await;
+    grid.cluster.job_in(first + 2, "activated").await;
     let verdict = grid.cluster.task(first).await.verdict;
     assert!(verdict.contains("from afar, because nothing arrived for 1 s"), "{verdict}");
 }

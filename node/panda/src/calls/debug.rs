@@ -87,7 +87,7 @@ pub async fn set_command(service: &PandaService, call: &Call) -> Reply {
         return Err(Refusal::new(format!("a command must be one line of 1 to {COMMAND_BYTES_MAX} bytes")));
     }
     if command == "tobekilled" {
-        jobs::kill_one(service, call, job, spec::ABORTED).await?;
+        jobs::kill_one(service, call, job, spec::ABORTED).await??;
     } else {
         service.set_debug(call, job, command).await?;
     }

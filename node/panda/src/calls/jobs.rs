@@ -12,6 +12,7 @@ use moso_proto::{Code, JobId, TaskId, level, pool, v1};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::{ATTEMPTS_MAX, PRIORITY_DEFAULT, PRIORITY_MAX, SUBMISSION_JOBS_MAX};
+use moso_queue::leader::rights::NOT_OWNER;
 use moso_queue::leader::rights::start::{Start, Way};
 use moso_queue::records::command::{JobResult, Outcome};
 use moso_queue::records::job::Report;
@@ -189,25 +190,28 @@ pub async fn get_status(service: &PandaService, call: &Call) -> Reply {
     Ok(Done::with(rows))
 }
 
-/// `job/kill`: returns for each job whether it was found and the caller may kill it.
+/// `job/kill`: returns for each job whether it was killed. The message explains the first that was not.
 pub async fn kill(service: &PandaService, call: &Call) -> Reply {
     let ids = call.args.ids("job_ids", BULK_MAX)?;
     let code = call.args.loose("code").and_then(|code| u32::try_from(code).ok()).unwrap_or(ABORTED);
     if code > 255 {
         return Err(Refusal::new(format!("kill code {code} exceeds the maximum of 255")));
     }
-    let mut out = Vec::with_capacity(ids.len());
+    let (mut killed, mut message) = (Vec::with_capacity(ids.len()), None);
     for id in ids {
-        out.push(kill_one(service, call, id, code).await?);
+        let refusal = kill_one(service, call, id, code).await?.err();
+        killed.push(refusal.is_none());
+        message = message.or(refusal.map(|refusal| refusal.message));
     }
-    Ok(Done::with(out))
+    Ok(Done { message: message.unwrap_or_default(), data: killed.into() })
 }
 
-/// Kills a job. `false`: it is unknown, or the caller may not kill it.
-pub async fn kill_one(service: &PandaService, call: &Call, id: u64, code: u32) -> Result<bool, Fault> {
-    let Some(view) = service.look(JobId(id)).await? else { return Ok(false) };
+/// Kills a job. The inner error says why this job was not killed.
+pub async fn kill_one(service: &PandaService, call: &Call, id: u64, code: u32) -> Result<Result<(), Refusal>, Fault> {
+    let refused = |why: &str| Ok(Err(Refusal::new(format!("job {id} was not killed: {why}"))));
+    let Some(view) = service.look(JobId(id)).await? else { return refused("it does not exist") };
     if !call.caller.may_steer(&view.owner, &view.group) {
-        return Ok(false);
+        return refused("it is not yours");
     }
     let request = v1::ActRequest {
         selector: Some(v1::Selector { jobs: vec![id], ..v1::Selector::default() }),
@@ -215,8 +219,14 @@ pub async fn kill_one(service: &PandaService, call: &Call, id: u64, code: u32) -
         dry_run: false,
         actor: cut(&call.caller.user, 256).to_owned(),
     };
-    service.node.act(&call.caller, request).await?;
-    Ok(true)
+    let reply = service.node.act(&call.caller, request).await?;
+    match reply.refused.first().map(|refusal| refusal.reason.as_str()) {
+        Some(NOT_OWNER) => {
+            refused(&format!("the production role cannot kill a user's job with code {code}; use code 50"))
+        }
+        _ if reply.changed > 0 || describe::is_to_be_killed(&view) => Ok(Ok(())),
+        reason => refused(reason.unwrap_or("it has ended")),
+    }
 }
 
 /// `job/reassign`: puts jobs back among those that wait for a queue. PanDA closes them and makes new ones.

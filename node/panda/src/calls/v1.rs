@@ -70,7 +70,7 @@ const IDLE: [(&str, &str); 5] = [
     ("use_email_as_id", "the caller is known by token or certificate"),
     (
         "kill_options no_child_retry discard_events disable_staging_mode trigger_job_generation broadcast",
-        "a command is for one task, no task waits for events or for files, and pilots hear of a kill with their next update",
+        "a command is for one task, no task waits for events or for tapes, and pilots hear of a kill with their next update",
     ),
     (
         "keep_gshare_priority keep_attempt_nr ignore_hard_exhausted",
@@ -134,8 +134,9 @@ static CALLS: &[Row] = &[
     row("task", "get_parent_detailed_info", Get, Anyone, NotServed),
     row("task", "get_status", Get, Anyone, run!(tasks::get_status)).takes("task_id"),
     row("task", "get_task_parameters", Get, Anyone, run!(tasks::get_task_parameters)).takes("task_id"),
-    row("task", "get_tasks_detailed_info_since", Get, Anyone, run!(tasks::list_since)).takes("since filters n_tasks"),
-    row("task", "get_tasks_modified_since", Get, Anyone, run!(tasks::list_since))
+    row("task", "get_tasks_detailed_info_since", Get, Anyone, run!(tasks::task_lists::list_since))
+        .takes("since filters n_tasks"),
+    row("task", "get_tasks_modified_since", Get, Anyone, run!(tasks::task_lists::modified_since))
         .takes("since dn min_task_id prod_source_label n_tasks"),
     row("task", "increase_attempts", Post, Anyone, run!(tasks::increase_attempts)).takes("task_id increase"),
     row("task", "kill", Post, Anyone, run!(tasks::kill)).takes("task_id"),

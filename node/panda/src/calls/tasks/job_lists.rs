@@ -9,7 +9,7 @@ use crate::task::{ClientTask, JOBS_MAX, describe, known};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_proto::{Code, JobId};
 use moso_queue::Fault;
-use serde_json::{Value, json};
+use serde_json::{Map, Value};
 use std::ops::Range;
 use tokio::sync::SemaphorePermit;
 
@@ -68,21 +68,23 @@ pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply 
     Ok(Done { message, data: rows.into() })
 }
 
-/// `job/get_metadata_for_analysis_jobs`: metadata of the task's finished jobs.
+/// `job/get_metadata_for_analysis_jobs`: the metadata of the task's finished jobs, by job ID.
 pub async fn get_metadata(service: &PandaService, call: &Call) -> Reply {
     let task = known(service, call).await?;
     let views = task.jobs(service, Some("finished"), DESCRIBED_JOBS_MAX + 1).await?;
     check_length(views.len(), "finished jobs")?;
     let _permit = admit(service, views.len())?;
-    let reads = futures::stream::iter(views).map(|view| metadata_of(service, view.job_id));
-    let rows: Vec<Value> = reads.buffered(CONCURRENT_READS).try_collect().await?;
-    Ok(Done { message: missing(rows.len(), task.counted("finished")), data: rows.into() })
-}
-
-async fn metadata_of(service: &PandaService, id: u64) -> Result<Value, Fault> {
-    let report = report::of_job(&service.node.job(JobId(id), false).await?);
-    let get = |name: &str| report.get(name).cloned().unwrap_or_default();
-    Ok(json!({"PandaID": id, "jobMetrics": get("job_metrics"), "metaData": get("meta_data")}))
+    let mut notes = vec![missing(views.len(), task.counted("finished"))];
+    let reads = futures::stream::iter(views).map(|view| service.node.job(JobId(view.job_id), false));
+    let (mut jobs, mut by_id, mut too_large) = (reads.buffered(CONCURRENT_READS), Map::new(), 0);
+    while let Some(job) = jobs.try_next().await? {
+        let mut report = report::of_job(&job);
+        too_large += usize::from(report.contains_key("meta_data_left_out_bytes"));
+        by_id.extend(report.remove("meta_data").map(|metadata| (job.job_id.to_string(), metadata)));
+    }
+    notes.extend((too_large > 0).then(|| format!("the metadata of {too_large} jobs was too large to be stored")));
+    notes.retain(|note| !note.is_empty());
+    Ok(Done { message: notes.join("; "), data: Value::Object(by_id) })
 }
 
 /// A long list needs a permit while it is built.

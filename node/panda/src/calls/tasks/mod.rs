@@ -8,21 +8,23 @@ pub mod repeat;
 pub mod retry;
 pub mod share;
 pub mod submit;
+pub mod task_lists;
 
-use crate::compat::LegacyTask;
 use crate::http::reply::{Done, Refusal, Reply};
-use crate::http::time;
 use crate::job::params::{self, Params};
 use crate::job::spec;
+use crate::limits::BULK_MAX;
 use crate::service::{Call, PandaService};
-use crate::task::files::ListCounter;
 use crate::task::{ClientTask, JOBS_MAX, known};
 use moso_proto::v1::act_request::Action;
-use moso_proto::{Code, level, v1};
+use moso_proto::{Code, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
 use moso_queue::leader::rights::NOT_OWNER;
-use serde_json::{Map, Value};
+use moso_queue::leader::rights::start::{Start, Way};
+use moso_queue::records::job::Reason;
+use moso_queue::records::near::Transfer;
+use serde_json::Value;
 
 /// PanDA's code for a command that does not fit the task's state.
 pub const WRONG_STATE: i64 = 4;
@@ -31,8 +33,7 @@ const NOT_YOURS: &str = "Permission denied: not the task owner or no production 
 /// Kill codes of PanDA: by a command for the task, and for a task that finishes early.
 const KILL: u32 = 50;
 const FINISH: u32 = 55;
-/// Maximum number of tasks in a list.
-const ROWS_MAX: i64 = 2_000;
+
 pub fn refused(code: i64, message: impl Into<String>) -> Refusal {
     Refusal { data: code.into(), ..Refusal::new(message) }
 }
@@ -116,10 +117,19 @@ pub async fn pause(service: &PandaService, call: &Call) -> Reply {
     Ok(registered("pause"))
 }
 
-/// `task/release` (do not wait for the rest of the input): nothing to do, as the parameters name the task's files, and
-/// its jobs do not wait for them.
+/// `task/release`: the jobs stop waiting for input transfers. They still wait for scouts and other tasks.
 pub async fn release(service: &PandaService, call: &Call) -> Reply {
-    live(service, call).await?;
+    let task = live(service, call).await?;
+    let (owner, group, label) = (&task.user, &task.group, &task.label);
+    service
+        .may_start(call, Start { way: Way::Release, owner, group, label, priority: None, share: None, queue: None })?;
+    // Scouts come first, and all other jobs wait for the same reason, so the first page is enough.
+    let waiting = task.jobs(service, Some("waiting"), BULK_MAX).await?;
+    if !waiting.iter().any(|job| job.reason == Reason::Transfer.text()) {
+        return Err(refused(WRONG_STATE, "command rejected: none of the task's jobs is waiting for an input transfer"));
+    }
+    let note = "its jobs were released before their input had arrived".into();
+    service.node.delivered(TaskId(task.id), Transfer { waits_from: None, note, ..Transfer::default() }).await?;
     Ok(registered("release"))
 }
 
@@ -241,62 +251,4 @@ pub async fn get_details(service: &PandaService, call: &Call) -> Reply {
 pub async fn get_task_parameters(service: &PandaService, call: &Call) -> Reply {
     let task = known(service, call).await?;
     Ok(Done::with(task.params(service).await?))
-}
-
-/// `task/get_tasks_detailed_info_since` and `task/get_tasks_modified_since`.
-pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
-    let args = &call.args;
-    let since = args.get("since").and_then(time::read).unwrap_or(0);
-    let asked = args.opt_int("n_tasks")?.unwrap_or(500);
-    let max = asked.clamp(0, ROWS_MAX) as usize;
-    let filters = call.args.opt_json_object("filters")?;
-    if let Some(id) = filters.get("jediTaskID").and_then(crate::http::args::whole) {
-        let task = ClientTask::load(service, id.unsigned_abs()).await?.filter(|task| task.is_visible(call));
-        let Some(task) = task else { return Ok(Done::with(Vec::<Value>::new())) };
-        return Ok(Done::with(vec![full_row(service, &task).await?]));
-    }
-    let named = filters.get("userName").and_then(Value::as_str).or(args.opt_text("dn")?);
-    let user = named.unwrap_or(&call.caller.user).to_owned();
-    let first = args.opt_int("min_task_id")?.map_or(0, i64::unsigned_abs);
-    let label = args.opt_text("prod_source_label")?;
-    let is_wanted = |task: &ClientTask| task.id >= first && label.is_none_or(|label| task.label == label);
-    let mut legacy: Vec<ClientTask> = LegacyTask::all(service).await?.into_iter().map(ClientTask::from).collect();
-    legacy.retain(|task| (user.is_empty() || task.user == user) && task.changed_ms >= since);
-    legacy.sort_by_key(|task| std::cmp::Reverse(task.created_ms));
-    let limit = max as u32;
-    let mut next = Some(v1::FindRequest { owner: user, since_ms: since, limit, ..v1::FindRequest::default() });
-    next = next.filter(|_| service.view().level() >= level::STEPS);
-    let (mut rows, mut counter) = (Vec::new(), ListCounter::start());
-    while rows.len() < max && (next.is_some() || !legacy.is_empty()) {
-        let tasks = match next.take() {
-            Some(request) => {
-                let v1::TaskList { tasks, cursor } = service.node.find_tasks(request.clone()).await?;
-                next = (!cursor.is_empty()).then_some(v1::FindRequest { cursor, ..request });
-                tasks.into_iter().map(ClientTask::from).collect()
-            }
-            None => legacy.drain(..legacy.len().min(max)).collect::<Vec<_>>(),
-        };
-        for task in tasks.into_iter().filter(is_wanted) {
-            let progress = task.progress(service).await?;
-            let row = task.row(&progress, counter.count(service, &task, &progress).await, None);
-            rows.extend(matches(&row, &filters).then_some((std::cmp::Reverse(task.created_ms), row)));
-        }
-    }
-    rows.truncate(max);
-    rows.sort_by_key(|(newest, _)| *newest);
-    let is_cut = asked > ROWS_MAX && rows.len() == max;
-    let message = is_cut.then(|| format!("only {ROWS_MAX} tasks are listed, which is the limit: narrow the search"));
-    let message = message.into_iter().chain(counter.warning()).reduce(|first, second| format!("{first}; {second}"));
-    Ok(Done { message: message.unwrap_or_default(), data: rows.into_iter().map(|(_, row)| row).collect() })
-}
-
-fn matches(row: &Value, filters: &Map<String, Value>) -> bool {
-    filters.iter().all(|(key, wanted)| {
-        let any = |value: &Value| text(wanted).split('|').any(|wanted| text(value) == wanted);
-        key == "userName" || row.get(key).is_some_and(any)
-    })
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
 }

@@ -1,0 +1,103 @@
+//! The calls that list tasks.
+
+use super::full_row;
+use crate::compat::LegacyTask;
+use crate::http::reply::{Done, Reply};
+use crate::http::time;
+use crate::service::{Call, PandaService};
+use crate::task::ClientTask;
+use crate::task::files::ListCounter;
+use moso_proto::{level, v1};
+use serde_json::{Map, Value};
+
+/// Maximum number of tasks in a list.
+const ROWS_MAX: i64 = 2_000;
+
+/// `task/get_tasks_modified_since`.
+pub async fn modified_since(service: &PandaService, call: &Call) -> Reply {
+    let mut done = list_since(service, call).await?;
+    if let Value::Array(rows) = done.data {
+        done.data = by_request(rows).into();
+    }
+    Ok(done)
+}
+
+/// Tasks in different shards can share a `reqID`. The older one then has its task ID as its key.
+fn by_request(newest_first: Vec<Value>) -> Map<String, Value> {
+    let mut tasks = Map::new();
+    for row in newest_first {
+        let key = if tasks.contains_key(&text(&row["reqID"])) { "jediTaskID" } else { "reqID" };
+        tasks.insert(text(&row[key]), row);
+    }
+    tasks
+}
+
+/// `task/get_tasks_detailed_info_since`.
+pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
+    let args = &call.args;
+    let since = args.get("since").and_then(time::read).unwrap_or(0);
+    let asked = args.opt_int("n_tasks")?.unwrap_or(500);
+    let max = asked.clamp(0, ROWS_MAX) as usize;
+    let filters = call.args.opt_json_object("filters")?;
+    if let Some(id) = filters.get("jediTaskID").and_then(crate::http::args::whole) {
+        let task = ClientTask::load(service, id.unsigned_abs()).await?.filter(|task| task.is_visible(call));
+        let Some(task) = task else { return Ok(Done::with(Vec::<Value>::new())) };
+        return Ok(Done::with(vec![full_row(service, &task).await?]));
+    }
+    let named = filters.get("userName").and_then(Value::as_str).or(args.opt_text("dn")?);
+    let user = named.unwrap_or(&call.caller.user).to_owned();
+    let first = args.opt_int("min_task_id")?.map_or(0, i64::unsigned_abs);
+    let label = args.opt_text("prod_source_label")?;
+    let is_wanted = |task: &ClientTask| task.id >= first && label.is_none_or(|label| task.label == label);
+    let mut legacy: Vec<ClientTask> = LegacyTask::all(service).await?.into_iter().map(ClientTask::from).collect();
+    legacy.retain(|task| (user.is_empty() || task.user == user) && task.changed_ms >= since);
+    legacy.sort_by_key(|task| std::cmp::Reverse(task.created_ms));
+    let limit = max as u32;
+    let mut next = Some(v1::FindRequest { owner: user, since_ms: since, limit, ..v1::FindRequest::default() });
+    next = next.filter(|_| service.view().level() >= level::STEPS);
+    let (mut rows, mut counter) = (Vec::new(), ListCounter::start());
+    while rows.len() < max && (next.is_some() || !legacy.is_empty()) {
+        let tasks = match next.take() {
+            Some(request) => {
+                let v1::TaskList { tasks, cursor } = service.node.find_tasks(request.clone()).await?;
+                next = (!cursor.is_empty()).then_some(v1::FindRequest { cursor, ..request });
+                tasks.into_iter().map(ClientTask::from).collect()
+            }
+            None => legacy.drain(..legacy.len().min(max)).collect::<Vec<_>>(),
+        };
+        for task in tasks.into_iter().filter(is_wanted) {
+            let progress = task.progress(service).await?;
+            let row = task.row(&progress, counter.count(service, &task, &progress).await, None);
+            rows.extend(matches(&row, &filters).then_some((std::cmp::Reverse(task.created_ms), row)));
+        }
+    }
+    rows.truncate(max);
+    rows.sort_by_key(|(newest, _)| *newest);
+    let is_cut = asked > ROWS_MAX && rows.len() == max;
+    let message = is_cut.then(|| format!("only {ROWS_MAX} tasks are listed, which is the limit: narrow the search"));
+    let message = message.into_iter().chain(counter.warning()).reduce(|first, second| format!("{first}; {second}"));
+    Ok(Done { message: message.unwrap_or_default(), data: rows.into_iter().map(|(_, row)| row).collect() })
+}
+
+fn matches(row: &Value, filters: &Map<String, Value>) -> bool {
+    filters.iter().all(|(key, wanted)| {
+        let any = |value: &Value| text(wanted).split('|').any(|wanted| text(value) == wanted);
+        key == "userName" || row.get(key).is_some_and(any)
+    })
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn tasks_that_share_a_request_id_are_all_listed() {
+        let rows = [20_000_007, 10_000_007].map(|id| json!({"jediTaskID": id, "reqID": 7}));
+        assert_eq!(Value::from(by_request(rows.to_vec())), json!({"7": rows[0], "10000007": rows[1]}));
+    }
+}
