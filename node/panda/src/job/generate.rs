@@ -1,14 +1,12 @@
 //! Makes the jobs of a client's task from its parameters.
 //!
-//! A task either has no input, and is split by events (`nEvents`, `nEventsPerJob`, `nJobs`), or names its input files
-//! (`pfnList`, or `files` of an input), and is split by number of files (`nFilesPerJob`, `nFiles`). A job is a pure
-//! function of the parameters and its position, so nothing needs to be stored for it before it runs.
+//! A job is a pure function of the parameters and its position, so nothing needs to be stored for it before it runs.
+//! [`split`] decides which input it gets.
 
 mod current;
 pub mod destination;
 pub mod released;
 
-use crate::http::reply::Refusal;
 use crate::job::attempt;
 use crate::job::body::{Body, Rules, TaskBody};
 use crate::job::build;
@@ -20,48 +18,11 @@ use crate::job::params::{
 };
 use crate::job::secondary::Stream;
 use crate::job::spec::{self, Spec};
-use crate::job::split::{self, JobInput, SplitRule};
+use crate::job::split::{self, JobInput};
 use serde_json::{Map, Value, json};
 
 /// Where the wrapper of user jobs is served.
 pub const WRAPPER: &str = "/trf/user/runGen-00-00-02";
-
-/// The rule by which a task is split into jobs, and the number of jobs.
-pub fn split_task(params: &Params) -> Result<(SplitRule, u32), Refusal> {
-    split_with(params, true, 0)
-}
-
-/// Like [`split_task`]. `keeps_apart`: no node is so old that it would not know where samples begin.
-/// `input_bytes`: the limit for a job whose size the task leaves open; 0: none.
-pub fn split_with(params: &Params, keeps_apart: bool, input_bytes: u64) -> Result<(SplitRule, u32), Refusal> {
-    let files = split::chosen(params)?;
-    let dataset = primary(params).map(|item| spec::text(item, "dataset"));
-    if files.is_empty()
-        && let Some(dataset) = dataset
-    {
-        return Err(Refusal::new(match inputs(params).len() {
-            0 => format!(
-                "moso cannot look up the files of {dataset}: list them in the task (--pfnList, or the input's \
-                 `files` key), or set `rucio` in the node configuration"
-            ),
-            named => {
-                format!("none of the {named} input files is left after applying include, exclude, offset and nFiles")
-            }
-        }));
-    }
-    let mut split_rule = SplitRule::of(params, &files)?;
-    split_rule.limit(params, &files, input_bytes);
-    split_rule.keep_apart(params, if keeps_apart { &files } else { &[] }, 0);
-    let (count, max) = (split_rule.jobs(&files), moso_queue::base::limits::ARRAY_JOBS_MAX);
-    let Some(count) = u32::try_from(count).ok().filter(|&count| count <= max) else {
-        return Err(Refusal::new(format!("the task has {count} jobs, but at most {max} are allowed")));
-    };
-    let last = count.saturating_sub(1);
-    for stream in Stream::all(params)? {
-        stream.check(params, last, &split_rule.job_input(&files, last))?;
-    }
-    Ok((split_rule, count))
-}
 
 /// The values of placeholders in a template.
 struct Names<'a> {
@@ -118,7 +79,7 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
     let params = &body.params;
     let files = match &body.inputs {
         Some(files) => files.iter().collect(),
-        None if body.split_rule.is_some() => split::chosen(params).unwrap_or_default(),
+        None if body.split_rule.is_some() => split::chosen(body).unwrap_or_default(),
         None => inputs(params),
     };
     let given = spec::text(params, "sourceURL");
@@ -133,7 +94,7 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
             Some(split_rule) => split_rule.job_input(&files, position),
             None => split::portion_of_old(params, &files, position),
         },
-        streams: Stream::all(params).unwrap_or_default(),
+        streams: Stream::all(body, &files).unwrap_or_default(),
         position,
         params,
         rules: body.rules,

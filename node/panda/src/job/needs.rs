@@ -99,7 +99,7 @@ fn expected_s(body: &TaskBody, defaults: &Defaults) -> u32 {
     let params = &body.params;
     let number = |name: &str| spec::text(params, name).trim().parse::<f64>().ok().filter(|number| *number > 0.0);
     let (Some(cpu_time), Some(rule)) = (number("cpuTime"), &body.split_rule) else { return 0 };
-    let events = rule.events_max(&split::chosen(params).unwrap_or_default());
+    let events = rule.events_max(&split::chosen(body).unwrap_or_default());
     if events == 0 {
         return 0;
     }
@@ -114,7 +114,8 @@ fn expected_s(body: &TaskBody, defaults: &Defaults) -> u32 {
 /// its files from where they are.
 pub fn inputs(body: &TaskBody, first: u32) -> Option<InputSizes> {
     let (params, rule) = (&body.params, body.split_rule.as_ref().filter(|_| !body.follows)?);
-    let (files, streams) = (split::chosen(params).ok()?, Stream::all(params).ok()?);
+    let files = split::chosen(body).ok()?;
+    let streams = Stream::all(body, &files).ok()?;
     let is_copied = primary(params).is_some();
     let secondary = streams.iter().flat_map(|stream| &stream.all);
     files.iter().filter(|_| is_copied).chain(secondary).find_map(|file| bytes_of(file))?;
@@ -134,7 +135,7 @@ pub fn note(body: &TaskBody, defaults: &Defaults) -> Option<String> {
     if limit_mib == 0 || u64::from(largest_mib) <= limit_mib + (OUTPUT_BYTES >> 20) {
         return None;
     }
-    let files = split::chosen(&body.params).ok()?;
+    let files = split::chosen(body).ok()?;
     let file =
         files.iter().max_by_key(|file| bytes_of(file)).filter(|file| bytes_of(file) > Some(defaults.input_bytes));
     let why = match file {
@@ -154,7 +155,7 @@ mod tests {
 
     fn body(params: &Value) -> TaskBody {
         let params = params.as_object().unwrap().clone();
-        let (rule, _) = generate::split_with(&params, true, Defaults::default().input_bytes).unwrap();
+        let (rule, _) = split::plan(&params, Default::default(), true, Defaults::default().input_bytes).unwrap();
         TaskBody { params, split_rule: Some(rule), ..TaskBody::default() }
     }
 

@@ -1,22 +1,28 @@
-//! How a task's input files and events are split into jobs. Decided when the task is submitted, and kept with it.
+//! How a task's input files and events are split into jobs. The rule is chosen at submission and stored with the task.
+
+mod jobs;
+mod select;
+
+pub use jobs::RESPLITS_MAX;
+pub use select::{bytes_of, chosen, chosen_groups, chosen_of, listed_events, shuffle};
 
 use crate::http::reply::Refusal;
-use crate::job::params::{Params, inputs, name_of, positive, primary};
-use crate::job::spec;
-use moso_proto::split::{Portion, Rule, Size};
-use regex::RegexSet;
+use crate::job::body::{Rules, TaskBody};
+use crate::job::params::{Item, Params, TaskParams, inputs, primary};
+use crate::job::secondary;
+use moso_proto::split::Rule;
+use moso_queue::base::limits::ARRAY_JOBS_MAX;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::ops::Range;
 
-/// Maximum number of files for a job whose size is limited, if the task does not say: PanDA's default.
-const FILES_BY_SIZE: u64 = 200;
+/// Maximum number of files for a job that is limited by size or events, if the task does not say: PanDA's default.
+const FILES_MAX: u64 = 200;
 /// The key that marks an input file which no site had at the submission.
 pub const LOST: &str = "lost";
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SplitRule {
-    /// Input files for a job. 0: a job has one file at most, or a part of one.
+    /// Input files for a job. 0: the task is split by events.
     files: usize,
     /// Events for a job, if `files` is 0.
     pub events: u64,
@@ -24,15 +30,34 @@ pub struct SplitRule {
     /// unknown.
     events_in: u64,
     /// Maximum total size of a job's files, unless the job has only one. 0: no limit.
-    #[serde(default, skip_serializing_if = "is_any")]
+    #[serde(default, skip_serializing_if = "is_default")]
     bytes: u64,
     /// Where a job must begin: at files that were added later, so that earlier jobs keep theirs, and at each sample.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added: Vec<usize>,
+    /// Maximum number of files that a job's range of events may span. 0 means 1. This field and the following ones are
+    /// set only under [`Rules::Current`].
+    #[serde(default, skip_serializing_if = "is_default")]
+    spans: usize,
+    /// Whether `events_in` replaces the numbers from Rucio.
+    #[serde(default, skip_serializing_if = "is_default")]
+    overrides_events: bool,
+    /// The number of events after which the ranges end.
+    #[serde(default, skip_serializing_if = "is_default")]
+    total_events: Option<u64>,
+    /// Jobs that share an input file also share its secondary files, because there are too few for each job.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub shares_secondary: bool,
+    #[serde(default, skip_serializing_if = "is_default")]
+    resplits: Vec<jobs::Resplit>,
 }
 
-fn is_any(bytes: &u64) -> bool {
-    *bytes == 0
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+fn to_usize(count: u64) -> usize {
+    usize::try_from(count).unwrap_or(usize::MAX)
 }
 
 /// What one job works on.
@@ -41,7 +66,7 @@ pub struct JobInput<'a> {
     pub files: &'a [&'a Value],
     /// Position of its first file in the task's list.
     pub at: usize,
-    /// Events to skip in its file.
+    /// Events to skip in its first file.
     pub skip: u64,
     /// Number of its first event in the task, from 1.
     pub first: u64,
@@ -49,135 +74,159 @@ pub struct JobInput<'a> {
     pub events: u64,
 }
 
-/// Events in a file, if the list of files says it: `NAME^EVENTS`, or a field.
-fn events_of(file: &Value) -> Option<u64> {
-    match file {
-        Value::Object(file) => file.get("events")?.as_u64(),
-        file => file.as_str()?.rsplit_once('^')?.1.parse().ok(),
+/// Chooses the rule of a new task, and returns it with the number of jobs.
+///
+/// `keeps_apart`: no node is so old that it would not know where samples begin. `input_bytes`: the limit for a job whose
+/// size the task leaves open; 0: none.
+pub fn plan(params: &Params, rules: Rules, keeps_apart: bool, input_bytes: u64) -> Result<(SplitRule, u32), Refusal> {
+    let (task, files) = (TaskParams::of(params), select::select(params, rules, None)?);
+    let input = primary(params).map(Item::of);
+    if let Some(input) = &input {
+        check_primary(input, inputs(params).len(), files.len())?;
     }
+    let mut rule = match files.is_empty() {
+        true => SplitRule::without_input(&task),
+        false => SplitRule::of(&task, rules, &files)?,
+    };
+    // Only what pilots copy is limited.
+    let is_open = task.n_files_per_job.or(task.n_events_per_job).is_none() && rule.bytes == 0;
+    if is_open && rule.files > 1 && input.is_some() && files.iter().any(|file| bytes_of(file).is_some()) {
+        rule.bytes = input_bytes;
+    }
+    rule.keep_apart(params, if keeps_apart { &files } else { &[] }, 0);
+    rule.drop_incomplete_range(&files);
+    let jobs = rule.check(params, rules, &files).or_else(|refusal| {
+        rule.shares_secondary = rule.spans > 0;
+        rule.check(params, rules, &files).map_err(|_| refusal)
+    })?;
+    Ok((rule, jobs))
 }
 
-pub fn bytes_of(file: &Value) -> Option<u64> {
-    file.get("fsize")?.as_u64()
+fn check_primary(input: &Item<'_>, listed: usize, chosen: usize) -> Result<(), Refusal> {
+    let dataset = &input.dataset;
+    Err(Refusal::new(if listed == 0 {
+        format!(
+            "moso cannot look up the files of {dataset}: list them in the task (--pfnList, or the input's `files` \
+             key), or set `rucio` in the node configuration"
+        )
+    } else if chosen == 0 {
+        format!("none of the {listed} input files is left after applying include, exclude, offset and nFiles")
+    } else if input.attributes.nosplit || input.attributes.repeat {
+        format!(
+            "{dataset} cannot have the attributes nosplit or repeat, because the first input is split into jobs: put \
+             another input first, or set noInput"
+        )
+    } else {
+        return Ok(());
+    }))
 }
 
-/// Regular expressions, separated by commas.
-fn patterns(item: &Params, name: &str) -> Result<Option<RegexSet>, Refusal> {
-    let text = spec::text(item, name);
-    if text.is_empty() {
-        return Ok(None);
+/// The limit that `nGBPerJob` sets, in bytes.
+pub fn size_limit(gib: Option<f64>, files: &[&Value]) -> Result<Option<u64>, Refusal> {
+    if gib.is_some() && files.iter().any(|file| bytes_of(file).is_none()) {
+        let text = "nGBPerJob: moso does not know the sizes of explicitly listed files: use --nFilesPerJob";
+        return Err(Refusal::new(text));
     }
-    let set = RegexSet::new(text.split(','));
-    set.map(Some).map_err(|error| {
-        Refusal::new(format!("an input's {name} option must contain valid regular expressions: {error}"))
-    })
+    Ok(gib.map(|gib| (gib * f64::from(1 << 30)).ceil() as u64))
 }
 
-/// The files of an input that its parameters select.
-pub fn chosen_of<'a>(item: &Params, mut files: Vec<&'a Value>) -> Result<Vec<&'a Value>, Refusal> {
-    let (include, exclude) = (patterns(item, "include")?, patterns(item, "exclude")?);
-    let matches = |set: &Option<RegexSet>, file: &Value| set.as_ref().map(|set| set.is_match(&name_of(file)));
-    files.retain(|file| matches(&include, file) != Some(false) && matches(&exclude, file) != Some(true));
-    files.drain(..files.len().min(spec::count(item, "offset") as usize));
-    Ok(files)
-}
-
-/// The input files that a task uses, in order.
-pub fn chosen(params: &Params) -> Result<Vec<&Value>, Refusal> {
-    let mut files = inputs(params);
-    if let Some(item) = primary(params) {
-        files = chosen_of(item, files)?;
-    }
-    if let Some(max) = positive(params, "nFiles") {
-        files.truncate(usize::try_from(max).unwrap_or(usize::MAX));
-    }
-    if let Some(max) = positive(params, "nEvents").filter(|_| !files.is_empty()) {
-        let each = positive(params, "nEventsPerFile");
-        let mut sum = 0_u64;
-        let enough = files.iter().position(|file| {
-            sum = sum.saturating_add(events_of(file).or(each).unwrap_or(0));
-            sum >= max
-        });
-        files.truncate(enough.map_or(files.len(), |last| last + 1));
-    }
-    Ok(files)
+/// Tells the owner of a new task where its jobs differ from what the parameters suggest.
+pub fn notes(body: &TaskBody) -> Vec<String> {
+    let Some(rule) = &body.split_rule else { return Vec::new() };
+    let fewer = rule.total_events.zip(TaskParams::of(&body.params).n_events).filter(|(total, asked)| total < asked);
+    let fewer = fewer.map(|(total, asked)| {
+        format!("the jobs will process {total} events, because the next range of events would pass nEvents ({asked})")
+    });
+    let shared =
+        "jobs that read the same input file get the same secondary files, because there are too few for each job";
+    fewer.into_iter().chain(rule.shares_secondary.then(|| shared.to_owned())).collect()
 }
 
 impl SplitRule {
-    pub fn of(params: &Params, files: &[&Value]) -> Result<SplitRule, Refusal> {
-        let per_job = positive(params, "nEventsPerJob");
-        if files.is_empty() {
-            let jobs = positive(params, "nJobs");
-            let (events_in, events) = match positive(params, "nEvents") {
-                Some(all) => (all, jobs.map_or(per_job.unwrap_or(all), |jobs| all.div_ceil(jobs))),
-                None => (per_job.unwrap_or(1).saturating_mul(jobs.unwrap_or(1)), per_job.unwrap_or(1)),
-            };
-            return Ok(SplitRule { events, events_in, ..SplitRule::default() });
-        }
-        let in_file = positive(params, "nEventsPerFile").or_else(|| positive(params, "nEventsPerInputFile"));
-        let events_in = in_file.unwrap_or(0);
-        let by_events = ["nEventsPerJob", "nEvents"].into_iter().find(|name| positive(params, name).is_some());
-        if let Some(name) =
-            by_events.filter(|_| in_file.is_none() && files.iter().any(|file| events_of(file).is_none()))
+    fn without_input(task: &TaskParams<'_>) -> SplitRule {
+        let (jobs, per_job) = (task.n_jobs, task.n_events_per_job);
+        let (events_in, events) = match task.n_events {
+            Some(all) => (all, jobs.map_or(per_job.unwrap_or(all), |jobs| all.div_ceil(jobs))),
+            None => (per_job.unwrap_or(1).saturating_mul(jobs.unwrap_or(1)), per_job.unwrap_or(1)),
+        };
+        SplitRule { events, events_in, ..SplitRule::default() }
+    }
+
+    /// The rule for these files. Fails if it needs sizes or numbers of events that are unknown.
+    pub fn of(task: &TaskParams<'_>, rules: Rules, files: &[&Value]) -> Result<SplitRule, Refusal> {
+        let in_file = task.n_events_per_file.or(task.n_events_per_input_file);
+        let by_events = task.n_events_per_job.map(|_| "nEventsPerJob").or(task.n_events.map(|_| "nEvents"));
+        if let Some(name) = by_events
+            && files.iter().any(|file| select::events_in(file, in_file, false).is_none())
         {
             return Err(Refusal::new(format!(
                 "{name}: moso does not know how many events the input files have: specify nEventsPerFile \
                  (--nEventsPerFile), or write NAME^EVENTS in the list of files"
             )));
         }
-        let max = positive(params, "nMaxFilesPerJob");
-        let bytes = positive(params, "nGBPerJob").unwrap_or(0).saturating_mul(1 << 30);
-        if bytes > 0 && files.iter().any(|file| bytes_of(file).is_none()) {
-            let text = "nGBPerJob: moso does not know the sizes of explicitly listed files: use --nFilesPerJob";
-            return Err(Refusal::new(text));
+        let (is_current, max) = (!rules.is_released(), task.n_max_files_per_job);
+        let overrides_events = is_current && in_file.is_some();
+        let rule = SplitRule { events_in: in_file.unwrap_or(0), overrides_events, ..SplitRule::default() };
+        if let Some(events) = task.n_events_per_job.filter(|_| is_current) {
+            // If the task says how large its files are, it has chosen how many a job reads.
+            let implied = in_file.map_or(0, |in_file| events.div_ceil(in_file).saturating_add(1));
+            let spans = to_usize(max.unwrap_or(FILES_MAX.max(implied)));
+            return Ok(SplitRule { events, spans, total_events: task.n_events, ..rule });
         }
-        let whole = match per_job.map(|events| Rule::of_events(events, in_file)) {
-            Some(Rule::Events(events)) => return Ok(SplitRule { events, events_in, ..SplitRule::default() }),
-            Some(Rule::Files { files, .. }) => files as u64,
-            _ => positive(params, "nFilesPerJob").or(max).unwrap_or(if bytes > 0 { FILES_BY_SIZE } else { 1 }),
+        let gib = match rules {
+            Rules::Current => task.n_gb_per_job.0.filter(|_| task.n_files_per_job.is_none()),
+            Rules::Released => task.n_gb_per_job.0.map(f64::floor).filter(|&gib| gib > 0.0),
         };
-        let files = usize::try_from(whole.min(max.unwrap_or(u64::MAX))).unwrap_or(usize::MAX);
-        Ok(SplitRule { files, events_in, bytes, ..SplitRule::default() })
+        let bytes = size_limit(gib, files)?.unwrap_or(0);
+        let whole = match task.n_events_per_job.map(|events| Rule::of_events(events, in_file)) {
+            Some(Rule::Events(events)) => return Ok(SplitRule { events, ..rule }),
+            Some(Rule::Files { files, .. }) => files as u64,
+            _ => task.n_files_per_job.or(max).unwrap_or(if bytes > 0 { FILES_MAX } else { 1 }),
+        };
+        Ok(SplitRule { files: to_usize(whole.min(max.unwrap_or(u64::MAX))), bytes, ..rule })
     }
 
-    /// Limits the input that pilots copy for a job, unless the task says how much each job gets.
-    pub fn limit(&mut self, params: &Params, files: &[&Value], bytes: u64) {
-        let is_open =
-            ["nFilesPerJob", "nEventsPerJob", "nGBPerJob"].iter().all(|name| positive(params, name).is_none());
-        if is_open && self.files > 1 && primary(params).is_some() && files.iter().any(|file| bytes_of(file).is_some()) {
-            self.bytes = bytes;
+    /// As in PanDA, leaves out the range of a file's events that would pass `nEvents`, unless it is the only one. Many
+    /// programs have the length of a range among their constant arguments, and would ignore a shorter one.
+    fn drop_incomplete_range(&mut self, files: &[&Value]) {
+        let Some(total) = self.total_events else { return };
+        let Ok(last) = u32::try_from(self.jobs(files).saturating_sub(1)) else { return };
+        let (last, sizes) = (self.job_input(files, last), self.sizes(files));
+        let before = |file: usize| sizes[..file].iter().map(|size| size.1).fold(0, u64::saturating_add);
+        if before(files.len()) > total && last.events < self.events {
+            let complete = before(files.len() - 1).max(last.first.saturating_sub(1));
+            self.total_events = Some(if complete > 0 { complete } else { total });
         }
+    }
+
+    /// Returns the number of jobs, unless they are too many or lack secondary files.
+    pub fn check(&self, params: &Params, rules: Rules, files: &[&Value]) -> Result<u32, Refusal> {
+        let count = self.jobs(files);
+        let Some(count) = u32::try_from(count).ok().filter(|&count| count <= ARRAY_JOBS_MAX) else {
+            return Err(Refusal::new(format!("the task has {count} jobs, but at most {ARRAY_JOBS_MAX} are allowed")));
+        };
+        secondary::check(params, rules, self, files, count)?;
+        Ok(count)
     }
 
     /// Lets no job get files of two datasets, unless the task allows that, and gives each file that no site has a job of
     /// its own. The files before `from` have their jobs already.
     pub fn keep_apart(&mut self, params: &Params, files: &[&Value], from: usize) {
-        let expands = primary(params).and_then(|item| item.get("expand")).is_some_and(|expands| *expands == true);
+        let expands = primary(params).is_some_and(|item| Item::of(item).expand);
         let is_apart = |&at: &usize| {
             let (one, next) = (files[at - 1], files[at]);
             expands && one.get("dataset") != next.get("dataset") || one.get(LOST).or(next.get(LOST)).is_some()
         };
-        self.added.extend((from + 1..files.len()).filter(|_| self.files > 1).filter(is_apart).collect::<Vec<_>>());
-    }
-
-    fn rule(&self) -> Rule {
-        match self.files {
-            0 => Rule::Events(self.events),
-            files => Rule::Files { files, bytes: if self.bytes == 0 { u64::MAX } else { self.bytes } },
-        }
-    }
-
-    /// Those of each file. The events of a task without input count as one file.
-    fn sizes(&self, files: &[&Value]) -> impl Iterator<Item = Size> {
-        let own = files.iter().map(|file| (bytes_of(file).unwrap_or(0), events_of(file).unwrap_or(self.events_in)));
-        own.chain((files.is_empty() && self.files == 0).then_some((0, self.events_in)))
+        self.added.extend(
+            (from + 1..files.len()).filter(|_| self.files.max(self.spans) > 1).filter(is_apart).collect::<Vec<_>>(),
+        );
     }
 
     /// The rule of a task whose files are not known yet.
     pub fn by_files(params: &Params) -> SplitRule {
-        let max = positive(params, "nMaxFilesPerJob");
-        let files = positive(params, "nFilesPerJob").or(max).unwrap_or(1).min(max.unwrap_or(u64::MAX));
-        SplitRule { files: usize::try_from(files).unwrap_or(usize::MAX), ..SplitRule::default() }
+        let TaskParams { n_files_per_job, n_max_files_per_job: max, .. } = TaskParams::of(params);
+        let files = n_files_per_job.or(max).unwrap_or(1).min(max.unwrap_or(u64::MAX));
+        SplitRule { files: to_usize(files), ..SplitRule::default() }
     }
 
     pub fn files_per_job(&self) -> u32 {
@@ -188,163 +237,17 @@ impl SplitRule {
     pub fn all_of<'a>(&self, files: &'a [&'a Value], position: u32) -> JobInput<'a> {
         JobInput { files, at: (position as usize).saturating_mul(self.files), skip: 0, first: 1, events: 0 }
     }
-
-    /// The files that were submitted together, each part with its position.
-    fn parts<'a>(&self, files: &'a [&'a Value]) -> impl Iterator<Item = (usize, &'a [&'a Value])> {
-        // Anybody can submit a body with other positions.
-        let added = if self.added.is_sorted() { &self.added[..] } else { &[] };
-        let added = added.iter().copied().filter(|&at| (1..files.len()).contains(&at));
-        let ends = added.clone().chain([files.len()]);
-        std::iter::once(0).chain(added).zip(ends).map(|(start, end)| (start, &files[start..end]))
-    }
-
-    /// The number of jobs.
-    pub fn jobs(&self, files: &[&Value]) -> u64 {
-        self.parts(files).fold(0, |sum, (_, part)| sum.saturating_add(self.rule().count(self.sizes(part))))
-    }
-
-    /// Which files each job reads.
-    pub fn files_of_jobs(&self, files: &[&Value], jobs_max: usize) -> Vec<Range<usize>> {
-        let parts = self.parts(files).filter(|(_, part)| !part.is_empty());
-        let jobs = parts.flat_map(|(at, part)| {
-            self.rule().jobs(self.sizes(part)).map(move |job| at + job.files.start..at + job.files.end)
-        });
-        jobs.take(jobs_max).collect()
-    }
-
-    /// The files and the number of events of each job, in order.
-    pub fn job_inputs<'a>(&self, files: &'a [&'a Value]) -> impl Iterator<Item = JobInput<'a>> {
-        self.parts(files).flat_map(move |(at, part)| {
-            self.rule().jobs(self.sizes(part)).map(move |Portion { files: own, skip, first, events, .. }| JobInput {
-                at: at + own.start,
-                files: part.get(own).unwrap_or_default(),
-                skip,
-                first,
-                events,
-            })
-        })
-    }
-
-    /// The most events of a job. 0: unknown.
-    pub fn events_max(&self, files: &[&Value]) -> u64 {
-        match self.files {
-            0 => self.sizes(files).map(|(_, events)| events.min(self.events)).max(),
-            _ => self.job_inputs(files).map(|job| job.events).max(),
-        }
-        .unwrap_or(0)
-    }
-
-    /// What the job at `position` works on. Empty for a position beyond the last job.
-    pub fn job_input<'a>(&self, files: &'a [&'a Value], position: u32) -> JobInput<'a> {
-        let mut position = u64::from(position);
-        for (at, part) in self.parts(files) {
-            if let Some(Portion { files: own, skip, first, events, .. }) = self.rule().job(self.sizes(part), position) {
-                let first = self.sizes(files).take(at).fold(first, |sum, (_, events)| sum.saturating_add(events));
-                return JobInput { at: at + own.start, files: part.get(own).unwrap_or_default(), skip, first, events };
-            }
-            position -= self.rule().count(self.sizes(part));
-        }
-        JobInput { files: &[], at: files.len(), skip: 0, first: 0, events: 0 }
-    }
 }
 
 /// Like [`SplitRule::job_input`] for a task of version 0.1, which did not store its split rule.
 pub fn portion_of_old<'a>(params: &Params, files: &'a [&'a Value], position: u32) -> JobInput<'a> {
-    let per_job = ["nFilesPerJob", "nMaxFilesPerJob"].iter().find_map(|name| positive(params, name)).unwrap_or(1);
-    let split_rule = SplitRule { files: usize::try_from(per_job).unwrap_or(usize::MAX), ..SplitRule::default() };
-    let used = positive(params, "nFiles").and_then(|max| usize::try_from(max).ok()).unwrap_or(usize::MAX);
-    let events = positive(params, "nEventsPerJob").unwrap_or(0);
+    let task = TaskParams::of(params);
+    let per_job = task.n_files_per_job.or(task.n_max_files_per_job).unwrap_or(1);
+    let split_rule = SplitRule { files: to_usize(per_job), ..SplitRule::default() };
+    let (used, events) = (task.n_files.map_or(usize::MAX, to_usize), task.n_events_per_job.unwrap_or(0));
     let first = events.saturating_mul(position.into());
     JobInput { skip: first, first, events, ..split_rule.job_input(&files[..files.len().min(used)], position) }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn input_and_events_are_cut_as_asked() {
-        // Parameters; then files, first event, skipped events and events of each job.
-        let three = json!(["a", "b", "c"]);
-        for (params, expected) in [
-            (json!({}), vec![("", 1, 0, 1)]),
-            (json!({"nEvents": 100}), vec![("", 1, 0, 100)]),
-            (json!({"nEvents": 10, "nEventsPerJob": 4}), vec![("", 1, 0, 4), ("", 5, 4, 4), ("", 9, 8, 2)]),
-            (json!({"nJobs": 2}), vec![("", 1, 0, 1), ("", 2, 1, 1)]),
-            (json!({"nJobs": 2, "nEvents": 5}), vec![("", 1, 0, 3), ("", 4, 3, 2)]),
-            (json!({"pfnList": three, "nFilesPerJob": 2}), vec![("ab", 1, 0, 0), ("c", 1, 0, 0)]),
-            (json!({"pfnList": three, "nMaxFilesPerJob": 200}), vec![("abc", 1, 0, 0)]),
-            (json!({"pfnList": three, "nFiles": 1}), vec![("a", 1, 0, 0)]),
-            (
-                json!({"pfnList": three, "nFiles": 2, "nEventsPerFile": 5, "nEventsPerJob": 3}),
-                vec![("a", 1, 0, 3), ("a", 4, 3, 2), ("b", 6, 0, 3), ("b", 9, 3, 2)],
-            ),
-            (
-                json!({"pfnList": three, "nEventsPerFile": 5, "nEventsPerJob": 10}),
-                vec![("ab", 1, 0, 10), ("c", 11, 0, 5)],
-            ),
-            (json!({"pfnList": three, "nEventsPerFile": 5, "nEvents": 6}), vec![("a", 1, 0, 5), ("b", 6, 0, 5)]),
-            (
-                json!({"pfnList": ["a^3", "b^1"], "nEventsPerJob": 2}),
-                vec![("a", 1, 0, 2), ("a", 3, 2, 1), ("b", 4, 0, 1)],
-            ),
-            (
-                json!({"nGBPerJob": 1, "jobParameters": [{"param_type": "input", "files": [{"lfn": "a", "fsize": 2_u64 << 30},
-                    {"lfn": "b", "fsize": 1}, {"lfn": "c", "fsize": (1 << 30) - 1}, {"lfn": "d", "fsize": 1}]}]}),
-                vec![("a", 1, 0, 0), ("bc", 1, 0, 0), ("d", 1, 0, 0)],
-            ),
-            (
-                json!({"jobParameters": [{"param_type": "input", "files": ["a", "b", "c", "a.log"], "offset": 1,
-                    "include": "a,b", "exclude": r"\.log$"}]}),
-                vec![("b", 1, 0, 0)],
-            ),
-        ] {
-            let Value::Object(map) = &params else { panic!("an object") };
-            let files = chosen(map).unwrap();
-            let split_rule = SplitRule::of(map, &files).unwrap();
-            let found: Vec<_> =
-                (0..split_rule.jobs(&files) as u32).map(|position| split_rule.job_input(&files, position)).collect();
-            let names = |job_input: &JobInput| job_input.files.iter().map(|file| name_of(file)).collect::<String>();
-            let found: Vec<_> = found.iter().map(|p| (names(p), p.first, p.skip, p.events)).collect();
-            let expected: Vec<_> = expected.into_iter().map(|(names, a, b, c)| (names.to_owned(), a, b, c)).collect();
-            assert_eq!(found, expected, "{params}");
-            assert!(split_rule.job_input(&files, u32::MAX).files.is_empty(), "{params}");
-        }
-    }
-
-    #[test]
-    fn samples_and_lost_files_get_jobs_of_their_own() {
-        let file = |set: &str| json!({"lfn": "f", "dataset": set});
-        let files =
-            [file("a"), file("a"), file("b"), json!({"lfn": "f", "dataset": "b", LOST: true}), file("b"), file("b")];
-        for (expand, jobs) in [(true, &[0..2, 2..3, 3..4, 4..6][..]), (false, &[0..3, 3..4, 4..6])] {
-            let params = json!({"nFilesPerJob": 9, "jobParameters": [{"param_type": "input", "expand": expand, "files": files}]});
-            let (params, files) = (params.as_object().unwrap(), files.iter().collect::<Vec<_>>());
-            let mut rule = SplitRule::of(params, &files).unwrap();
-            rule.keep_apart(params, &files, 0);
-            assert_eq!(rule.files_of_jobs(&files, 9), jobs);
-        }
-    }
-
-    #[test]
-    fn added_files_leave_earlier_jobs_as_they_were() {
-        let all: Vec<Value> =
-            (0..8).map(|at| json!({"lfn": format!("f{at}"), "events": 4, "fsize": 2 << 20})).collect();
-        let all: Vec<&Value> = all.iter().collect();
-        for (rule, expected) in [
-            (SplitRule { files: 2, ..SplitRule::default() }, vec![0..2, 2..3, 3..5, 5..7, 7..8]),
-            (SplitRule { files: 9, bytes: 7 << 20, ..SplitRule::default() }, vec![0..3, 3..6, 6..8]),
-            (SplitRule { events: 3, ..SplitRule::default() }, (0..16).map(|job| job / 2..job / 2 + 1).collect()),
-        ] {
-            let grown = SplitRule { added: vec![3], ..rule.clone() };
-            assert_eq!((grown.jobs(&all), grown.files_of_jobs(&all, 99)), (expected.len() as u64, expected.clone()));
-            for (job, files) in (0..).zip(expected) {
-                let input = grown.job_input(&all, job);
-                assert_eq!((input.at, input.first - input.skip), (files.start, 4 * files.start as u64 + 1));
-                assert_eq!(input.files, &all[files.clone()]);
-                assert!(files.start >= 3 || input == rule.job_input(&all[..3], job));
-            }
-        }
-    }
-}
+mod tests;

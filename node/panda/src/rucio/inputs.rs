@@ -1,9 +1,9 @@
 //! The input files of a task, which Rucio knows if the task does not list them.
 
 use crate::http::reply::Refusal;
-use crate::job::params::{Params, is_input, items, name_of, scope_and_name};
-use crate::job::spec;
-use crate::job::split::LOST;
+use crate::job::body::Rules;
+use crate::job::params::{Item, Params, is_input, items, name_of, scope_and_name};
+use crate::job::split::{LOST, listed_events};
 use crate::rucio::outputs::Catalogue;
 use moso_rucio::{File, FileName, Rucio, near};
 use serde_json::{Value, json};
@@ -12,6 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Maximum number of input files that no site has, and of the names in a note.
 const LOST_MAX: usize = 1_000;
 const NAMES_MAX: usize = 10;
+/// The key that marks a file which the task has named itself, and of which Rucio has only supplied the details.
+pub const NAMED: &str = "named";
 
 /// What was learnt while the inputs of a task were listed.
 #[derive(Default)]
@@ -28,7 +30,7 @@ enum Spread {
 }
 
 impl Listed {
-    /// The storages that have an input file. None if the task has listed the file itself.
+    /// The storages that have an input file. None if Rucio has not listed the file.
     pub fn storages(&self, file: &Value) -> &[String] {
         match file.get("dataset").and_then(Value::as_str).and_then(|set| self.spread.get(set)) {
             Some(Spread::Whole(storages)) => storages,
@@ -49,24 +51,48 @@ impl From<moso_rucio::Error> for Refusal {
     }
 }
 
-/// The input items of a task that name datasets without listing their files.
-fn unlisted(params: &mut Params) -> impl Iterator<Item = &mut Params> {
+/// The input items of a task that name datasets.
+fn datasets(params: &mut Params) -> impl Iterator<Item = &mut Params> {
     let items = params.get_mut("jobParameters").and_then(Value::as_array_mut);
     let items = items.into_iter().flatten().filter_map(Value::as_object_mut);
-    items.filter(|item| is_input(item) && !item.contains_key("files") && !spec::text(item, "dataset").is_empty())
+    items.filter(|item| is_input(item) && !Item::of(item).dataset.is_empty())
+}
+
+/// Whether two lists of an input differ only by what a submission does to one: it adds details, and may shuffle.
+fn is_same_list(stored: &Item<'_>, asked: &Item<'_>) -> bool {
+    let names = |item: &Item<'_>| item.files.iter().map(name_of).collect::<BTreeSet<_>>();
+    (stored.random || stored.files.iter().any(|file| file.get(NAMED).is_some())) && names(stored) == names(asked)
 }
 
 /// The parameters of a task that is submitted again, with the input files that it had.
 pub fn with_files_of(old: &Params, new: &Params) -> Params {
     let mut new = new.clone();
-    for item in unlisted(&mut new) {
-        let same = |other: &&Params| other.get("dataset") == item.get("dataset");
-        let files = items(old).filter(|item| is_input(item)).find(same).and_then(|old| old.get("files"));
-        if let Some(files) = files.cloned() {
-            item.insert("files".into(), files);
+    let stored = items(old).filter(|item| is_input(item)).map(Item::of).filter(|item| !item.dataset.is_empty());
+    for (item, stored) in datasets(&mut new).zip(stored) {
+        let asked = Item::of(item);
+        let is_same = asked.dataset == stored.dataset && (!item.contains_key("files") || is_same_list(&stored, &asked));
+        if is_same && !stored.files.is_empty() {
+            item.insert("files".into(), stored.files.to_vec().into());
         }
     }
     new
+}
+
+/// Replaces the names in a task's own list by what Rucio has found for them. Names that it has not found stay as they
+/// are. The files of a dataset are put together, because a job may not be allowed to mix datasets.
+fn with_details(named: &[Value], found: &[Value]) -> Vec<Value> {
+    let found: BTreeMap<String, &Value> = found.iter().rev().map(|file| (name_of(file), file)).collect();
+    let detailed = |name: &Value| {
+        let mut file = Value::clone(found.get(&name_of(name))?);
+        file[NAMED] = true.into();
+        if let Some(events) = listed_events(name) {
+            file["events"] = events.into();
+        }
+        Some(file)
+    };
+    let mut files: Vec<Value> = named.iter().map(|name| detailed(name).unwrap_or_else(|| name.clone())).collect();
+    files.sort_by(|one, other| one["dataset"].as_str().cmp(&other["dataset"].as_str()));
+    files
 }
 
 fn entry(file: File, set: &str) -> Value {
@@ -127,38 +153,66 @@ fn note(what: &str, names: &[String]) -> Option<String> {
 }
 
 impl Catalogue {
-    /// Lists the files of the datasets that the task names. `follows`: the first input comes from the task's parent.
-    pub async fn list_inputs(&self, params: &mut Params, follows: bool) -> Result<Listed, Refusal> {
-        let (mut listed, mut earlier, mut lost) = (Listed::default(), Vec::new(), Vec::new());
-        for item in unlisted(params).skip(follows.into()) {
-            let names = spec::text(item, "dataset");
-            let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
-            for (scope, name) in sets(&self.rucio, &names).await? {
-                let mut found = self.rucio.files(&scope, &name).await?;
-                found.sort_by(|one, other| one.name.cmp(&other.name));
+    /// The files of these datasets. With `earlier`, those of earlier attempts are left out, and named there.
+    async fn files_in(
+        &self,
+        names: &str,
+        listed: &mut Listed,
+        mut earlier: Option<&mut Vec<String>>,
+    ) -> Result<Vec<Value>, Refusal> {
+        let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
+        for (scope, name) in sets(&self.rucio, names).await? {
+            let mut found = self.rucio.files(&scope, &name).await?;
+            found.sort_by(|one, other| one.name.cmp(&other.name));
+            if let Some(earlier) = &mut earlier {
                 earlier.extend(take_earlier_attempts(&mut found));
-                // Datasets can share files.
-                found.retain(|file| seen.insert((file.scope.clone(), file.name.clone())));
-                let sites = self.rucio.sites(&scope, &name).await?;
-                let spread = match near::whole(&sites) {
-                    Some(storages) => Spread::Whole(storages),
-                    None => Spread::ByFile(self.rucio.storages(&[(scope, name.clone())]).await?),
-                };
-                listed.spread.insert(name.clone(), spread);
-                for file in found {
-                    let mut entry = entry(file, &name);
-                    if listed.storages(&entry).is_empty() {
-                        lost.push(name_of(&entry));
-                        entry[LOST] = true.into();
-                    }
-                    files.push(entry);
+            }
+            // Datasets can share files.
+            found.retain(|file| seen.insert((file.scope.clone(), file.name.clone())));
+            let sites = self.rucio.sites(&scope, &name).await?;
+            let spread = match near::whole(&sites) {
+                Some(storages) => Spread::Whole(storages),
+                None => Spread::ByFile(self.rucio.storages(&[(scope, name.clone())]).await?),
+            };
+            listed.spread.insert(name.clone(), spread);
+            for file in found {
+                let mut entry = entry(file, &name);
+                if listed.storages(&entry).is_empty() {
+                    entry[LOST] = true.into();
                 }
+                files.push(entry);
             }
+        }
+        Ok(files)
+    }
+
+    /// Lists the files of the datasets that the task names, and looks up those that it lists only by name. `follows`:
+    /// the first input comes from the task's parent.
+    pub async fn list_inputs(&self, params: &mut Params, rules: Rules, follows: bool) -> Result<Listed, Refusal> {
+        let (mut listed, mut earlier, mut lost, mut unknown) = (Listed::default(), Vec::new(), Vec::new(), Vec::new());
+        for item in datasets(params).skip(follows.into()) {
+            let Item { dataset, files: named, .. } = Item::of(item);
+            let files = if !item.contains_key("files") {
+                self.files_in(&dataset, &mut listed, Some(&mut earlier)).await?
+            } else if !rules.is_released() && !named.is_empty() && named.iter().all(Value::is_string) {
+                match self.files_in(&dataset, &mut listed, None).await {
+                    Err(refusal) if refusal.is_retryable => return Err(refusal),
+                    // A task that lists its files does not need a dataset that Rucio knows.
+                    found => with_details(named, &found.unwrap_or_default()),
+                }
+            } else {
+                continue;
+            };
             if files.is_empty() {
-                return Err(Refusal::new(format!("Rucio has no files for {names}")));
+                return Err(Refusal::new(format!("Rucio has no files for {dataset}")));
             }
+            lost.extend(files.iter().filter(|file| file.get(LOST).is_some()).map(name_of));
+            unknown.extend(files.iter().filter(|file| file.is_string()).map(name_of));
             item.insert("files".into(), files.into());
         }
+        listed
+            .notes
+            .extend(note("Rucio does not list these inputs in their dataset, so pilots may not find them", &unknown));
         if let Some(text) = note("input files not available at any site", &lost).filter(|_| lost.len() > LOST_MAX) {
             return Err(Refusal::new(format!("{text}. At most {LOST_MAX} input files may be missing")));
         }
@@ -186,6 +240,23 @@ mod tests {
             (take_earlier_attempts(&mut files), files.len()),
             (vec!["a.root.2".to_owned(), "b.txt".to_owned()], 4)
         );
+    }
+
+    #[test]
+    fn listed_files_get_the_scope_that_rucio_has_for_them() {
+        let named = [json!("gone"), json!("x2^7")];
+        let found = ["x1", "x2"].map(|name| json!({"lfn": name, "scope": "mc", "dataset": "d"}));
+        let files = with_details(&named, &found);
+        assert_eq!(
+            files,
+            [json!("gone"), json!({"lfn": "x2", "scope": "mc", "dataset": "d", "events": 7, NAMED: true})]
+        );
+        let task = |files: &[Value]| {
+            let input = json!({"param_type": "input", "dataset": "mine/", "files": files});
+            Params::from_iter([("jobParameters".to_owned(), json!([input]))])
+        };
+        assert_eq!(with_files_of(&task(&files), &task(&named)), task(&files));
+        assert_eq!(with_files_of(&task(&files), &task(&named[1..])), task(&named[1..]));
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl PandaService {
 
     /// What the jobs of a task prefer, from the one at position `first` on.
     pub fn prefer(&self, pool: &str, body: &TaskBody, listed: &Listed, first: u32, may_bring: bool) -> Preference {
-        let files = split::chosen(&body.params).unwrap_or_default();
+        let files = split::chosen(body).unwrap_or_default();
         let jobs = body.split_rule.as_ref().map(|rule| rule.files_of_jobs(&files, usize::MAX)).unwrap_or_default();
         let storages: Vec<&[String]> = files.iter().map(|file| listed.storages(file)).collect();
         near::prefer(&self.sites(pool), jobs.get(first as usize..).unwrap_or_default(), &storages, may_bring)

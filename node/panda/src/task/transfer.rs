@@ -171,7 +171,7 @@ impl PandaService {
     ) -> Result<(Next, Vec<FileName>), Refusal> {
         let body = self.body_of(&self.node.finished(due.task, Role::Work, 0..0).await?).await?;
         let Body::Task(body) = body else { return Ok(Default::default()) };
-        let files = split::chosen(&body.params)?;
+        let files = split::chosen(&body)?;
         let jobs = body.split_rule.as_ref().map(|rule| rule.files_of_jobs(&files, usize::MAX)).unwrap_or_default();
         let later = (0..).zip(jobs).skip(transfer.waits_from.unwrap_or(0) as usize);
         // A job that prefers another storage has its input there.

@@ -5,12 +5,11 @@ use crate::calls::tasks::retry::changes;
 use crate::calls::tasks::steered;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
-use crate::job::generate;
 use crate::job::needs;
-use crate::job::params::{self, Params, primary};
-use crate::job::secondary::Stream;
-use crate::job::split;
-use crate::rucio::inputs::Listed;
+use crate::job::params::{self, Params, Reasons, TaskParams, primary};
+use crate::job::split::{self, SplitRule};
+use crate::job::template;
+use crate::rucio::inputs::{Listed, NAMED};
 use crate::service::queues::near_of;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
@@ -32,8 +31,9 @@ fn list(params: &mut Params) -> Option<&mut Vec<Value>> {
     }
 }
 
+/// A file that the task has listed by name is the same before and after Rucio has supplied its scope.
 fn identity(file: &Value) -> (Option<&str>, String) {
-    (file.get("scope").and_then(Value::as_str), params::name_of(file))
+    (file.get("scope").and_then(Value::as_str).filter(|_| file.get(NAMED).is_none()), params::name_of(file))
 }
 
 /// The input files of `params` that `other` lacks, each once.
@@ -44,7 +44,7 @@ fn missing(params: &Params, other: &Params) -> Vec<Value> {
 
 /// Whether `nFiles` is no limit, but the length of the list, as `prun --pfnList` sends it.
 fn counts_all(params: &Params) -> bool {
-    params::positive(params, "nFiles") == Some(params::inputs(params).len() as u64) && params.contains_key("pfnList")
+    TaskParams::of(params).n_files == Some(params::inputs(params).len() as u64) && params.contains_key("pfnList")
 }
 
 /// Replaces the list of input files.
@@ -78,26 +78,25 @@ pub async fn add_files(
     let Some(mut rule) = old.split_rule.clone() else { return Ok(0) };
     let mut body = TaskBody { params, ..old.clone() };
     let listed = match &service.catalogue {
-        Some(catalogue) => catalogue.list_inputs(&mut asked, false).await?,
+        Some(catalogue) => catalogue.list_inputs(&mut asked, body.rules, false).await?,
         None => Listed::default(),
     };
-    let (before, new) = (split::chosen(&body.params)?.len(), missing(&asked, &body.params));
+    let (before, new) = (split::chosen(&body)?.len(), missing(&asked, &body.params));
     let all = params::inputs(&body.params).into_iter().cloned().chain(new).collect();
     set_list(&mut body.params, all);
     // The task's filters and limits hold for new files too.
-    let files = split::chosen(&body.params)?;
+    let files = split::chosen(&body)?;
     let added = files.len() - before;
     if added == 0 || before == 0 {
         return Ok(0);
     }
-    generate::split_task(&body.params)?;
+    // The new files must have the sizes or numbers of events that the rule needs.
+    SplitRule::of(&TaskParams::of(&body.params), body.rules, &files)?;
     rule.added.push(before);
     rule.keep_apart(&body.params, &files, before);
-    let jobs = u32::try_from(rule.jobs(&files)).unwrap_or(u32::MAX);
-    for stream in Stream::all(&body.params)? {
-        stream.check(&body.params, jobs - 1, &rule.job_input(&files, jobs - 1))?;
-    }
+    let jobs = rule.check(&body.params, body.rules, &files)?;
     body.split_rule = Some(rule);
+    check_template(&body, jobs)?;
     let inputs = needs::inputs(&body, task.jobs);
     let pool = service.node.task(TaskId(task.id)).await?.queue;
     let near = near_of(&service.prefer(&pool, &body, &listed, task.jobs, false));
@@ -117,11 +116,27 @@ pub async fn add_files(
     Ok(added)
 }
 
+/// Refuses a template that does not work for so many jobs, such as one that gives all of them the same output name.
+pub fn check_template(body: &TaskBody, jobs: u32) -> Result<(), Refusal> {
+    let mut reasons = Reasons::default();
+    reasons.extend(template::check(body, jobs));
+    reasons.finish()
+}
+
+/// Where the files of the task's primary input are now. That is only a preference, so errors are ignored.
+pub async fn locate(service: &PandaService, body: &TaskBody) -> Listed {
+    let Some(catalogue) = &service.catalogue else { return Listed::default() };
+    let mut params = body.params.clone();
+    primary_mut(&mut params).map(|item| item.remove("files"));
+    catalogue.list_inputs(&mut params, body.rules, false).await.unwrap_or_default()
+}
+
 /// `task/reload_input`: asks Rucio again for the files of the task's datasets.
 pub async fn reload_input(service: &PandaService, call: &Call) -> Reply {
     let task = steered(service, call).await?;
     let params = task.params(service).await?;
-    let is_rucios = |file: &&Value| file.get("dataset").is_some() && file.get("fsize").is_some();
+    let is_rucios =
+        |file: &&Value| file.get("dataset").is_some() && file.get("fsize").is_some() && file.get(NAMED).is_none();
     let mut added = 0;
     if params::inputs(&params).first().is_some_and(is_rucios) && service.catalogue.is_some() {
         let mut asked = params.clone();

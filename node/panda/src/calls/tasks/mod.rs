@@ -5,6 +5,7 @@ pub mod file_states;
 pub mod growth;
 pub mod job_lists;
 pub mod repeat;
+mod resplit;
 pub mod retry;
 pub mod share;
 pub mod submit;

@@ -5,14 +5,13 @@ use crate::compat::{self, LegacyTask, claim};
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::check::{self, check_placeholders};
-use crate::job::generate;
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
 use crate::job::params::{self, Params, queue_of};
 use crate::job::plan;
 use crate::job::progress::Progress;
 use crate::job::spec::{self, Role};
-use crate::job::split::SplitRule;
+use crate::job::split::{self, SplitRule};
 use crate::job::steps::{self, Prepared, accepted};
 use crate::node::TaskExtras;
 use crate::rucio::inputs::Listed;
@@ -111,14 +110,17 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
     }
     let (site, mut listed, has_steps) = (queue_of(&params), Listed::default(), service.node.has_steps().await);
     if let Some(catalogue) = &service.catalogue {
-        listed = catalogue.list_inputs(&mut params, follows).await?;
+        listed = catalogue.list_inputs(&mut params, rules, follows).await?;
         catalogue.check_storages(&params, crate::job::body::Rules::at_level(service.view().level())).await?;
         catalogue.make_containers(&params).await?;
     }
     let defaults = Defaults::of(&service.view());
+    if !rules.is_released() {
+        split::shuffle(&mut params, &mut rand::rng())?;
+    }
     let (split_rule, jobs) = match follows {
         true => (SplitRule::by_files(&params), 0),
-        false => generate::split_with(&params, has_steps, defaults.input_bytes)?,
+        false => split::plan(&params, rules, has_steps, defaults.input_bytes)?,
     };
     let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
     let here = host(&spec::text(&params, "sourceURL")) == host(&call.base);
@@ -133,6 +135,7 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
     if service.sites(&body.site).iter().map(|site| site.is_open).max() == Some(false) {
         notes.push("none of the task's sites is open at the moment: its jobs will wait".to_owned());
     }
+    notes.extend(split::notes(&body));
     notes.extend(needs::note(&body, &defaults));
     let waits = body.params.get("noWaitParent").is_none_or(|value| *value != true);
     let after = parent.iter().filter(|_| waits).flat_map(ClientTask::selected).collect();

@@ -13,7 +13,7 @@ use crate::http::reply::Refusal;
 use crate::job::body::TaskBody;
 use crate::job::merge::{self, Finished};
 use crate::job::params::{Item, Params, TaskParams, name_of, primary};
-use crate::job::secondary::Stream;
+use crate::job::secondary;
 use crate::job::spec::{self, Spec};
 use crate::job::split::{JobInput, SplitRule, bytes_of, chosen_of};
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
@@ -163,7 +163,7 @@ pub fn check_job(body: &TaskBody, position: u32) -> Result<(), Refusal> {
 }
 
 fn check_secondaries(params: &Params, position: u32, own: &JobInput<'_>) -> Result<(), Refusal> {
-    Stream::all(params)?.iter().try_for_each(|stream| stream.check(params, position, own))
+    secondary::check_follower(params, position, own)
 }
 
 #[cfg(test)]

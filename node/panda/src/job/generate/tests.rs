@@ -1,5 +1,10 @@
 use super::*;
+use crate::http::reply::Refusal;
 use crate::job::params::attempts;
+
+fn split_task(params: &Params) -> Result<(split::SplitRule, u32), Refusal> {
+    split::plan(params, Rules::Released, true, 0)
+}
 
 fn params(value: Value) -> Params {
     let Value::Object(map) = value else { panic!("an object") };

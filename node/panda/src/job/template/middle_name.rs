@@ -58,7 +58,7 @@ pub fn hand_down(work: &TaskBody, step: &mut Params) {
     if rule.fields.is_empty() || work.rules.is_released() {
         return;
     }
-    let name = rule.of(split::chosen(&work.params).unwrap_or_default().first().copied());
+    let name = rule.of(split::chosen(work).unwrap_or_default().first().copied());
     step.values_mut().for_each(|value| replace(value, &name));
 }
 

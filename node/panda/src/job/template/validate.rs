@@ -42,7 +42,7 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
         found.extend(step.problems.iter().map(|problem| format!("in the {} step, {problem}", role.name())));
     }
     let template = Template::parse(&work.params, Role::Work);
-    let files = split::chosen(&work.params).unwrap_or_default();
+    let files = split::chosen(work).unwrap_or_default();
     let rule = work.split_rule.clone().unwrap_or_default();
     let middle = &template.middle_name;
 

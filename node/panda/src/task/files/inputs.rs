@@ -1,6 +1,7 @@
 //! Input files, whose states follow from those of the jobs that read them.
 
 use super::{TaskFiles, file_of, invalid};
+use crate::job::body::TaskBody;
 use crate::job::generate;
 use crate::job::params::{self, Params};
 use crate::job::progress::of_state;
@@ -116,15 +117,16 @@ pub(super) fn named(item: Option<&Params>, files: &[&Value], kind: DatasetKind) 
     }
 }
 
-fn secondary(params: &Params) -> Result<Vec<DatasetFile>, Fault> {
-    let streams = Stream::all(params).map_err(invalid)?;
+fn secondary(body: &TaskBody) -> Result<Vec<DatasetFile>, Fault> {
+    let streams = Stream::all(body, &[]).map_err(invalid)?;
     Ok(streams.iter().flat_map(|stream| named(Some(stream.item), &stream.all, DatasetKind::Secondary)).collect())
 }
 
 /// The primary and the secondary input files of a legacy task.
 pub fn without_states(params: &Params) -> Result<[Vec<DatasetFile>; 2], Fault> {
-    let files = split::chosen(params).map_err(invalid)?;
-    Ok([named(params::primary(params), &files, DatasetKind::Input), secondary(params)?])
+    let body = TaskBody { params: params.clone(), ..TaskBody::default() };
+    let files = split::chosen(&body).map_err(invalid)?;
+    Ok([named(params::primary(params), &files, DatasetKind::Input), secondary(&body)?])
 }
 
 impl TaskFiles<'_> {
@@ -133,7 +135,7 @@ impl TaskFiles<'_> {
         if self.body.follows {
             return self.of_parent().await;
         }
-        let files = split::chosen(&self.body.params).map_err(invalid)?;
+        let files = split::chosen(&self.body).map_err(invalid)?;
         let mut readers = vec![Readers::default(); files.len()];
         if let Some(rule) = self.body.split_rule.as_ref().filter(|_| !files.is_empty()) {
             let jobs = self.stages().await?.into_iter().zip(self.view.first_job_id..);
@@ -147,7 +149,7 @@ impl TaskFiles<'_> {
 
     /// The files of the secondary inputs. They have no states, because any number of jobs may read each.
     pub fn secondary(&self) -> Result<Vec<DatasetFile>, Fault> {
-        secondary(&self.body.params)
+        secondary(&self.body)
     }
 
     /// The outputs of the parent task that have been given to jobs so far.
@@ -175,6 +177,11 @@ impl TaskFiles<'_> {
             }
         }
         Ok(files.into_iter().map(|(file, readers)| readers.mark(file)).collect())
+    }
+
+    /// Whether each job of the work step has finished.
+    pub async fn finished_jobs(&self) -> Result<Vec<bool>, Fault> {
+        Ok(self.stages().await?.into_iter().map(|stage| stage == Stage::Finished).collect())
     }
 
     /// How far each job of the work step is. Waiting jobs, of which there may be a million, are not read.

@@ -1,0 +1,114 @@
+//! Selects the input files that a task uses.
+
+use super::SplitRule;
+use crate::http::reply::Refusal;
+use crate::job::body::{Rules, TaskBody};
+use crate::job::params::{Item, Params, TaskParams, inputs, name_of, primary};
+use crate::job::spec;
+use rand::seq::SliceRandom as _;
+use regex::RegexSet;
+use serde_json::Value;
+
+/// The number of events in a file. `NAME^EVENTS` in a list comes first. `each` is the task's number for all files, which
+/// replaces Rucio's if it `overrides`.
+pub(super) fn events_in(file: &Value, each: Option<u64>, overrides: bool) -> Option<u64> {
+    match file {
+        Value::Object(file) => each.filter(|_| overrides).or_else(|| file.get("events")?.as_u64()).or(each),
+        file => listed_events(file).or(each),
+    }
+}
+
+/// The number in `NAME^EVENTS`.
+pub fn listed_events(file: &Value) -> Option<u64> {
+    file.as_str()?.rsplit_once('^')?.1.parse().ok()
+}
+
+pub fn bytes_of(file: &Value) -> Option<u64> {
+    file.get("fsize")?.as_u64()
+}
+
+/// Regular expressions, separated by commas.
+fn patterns(item: &Params, name: &str) -> Result<Option<RegexSet>, Refusal> {
+    let text = spec::text(item, name);
+    if text.is_empty() {
+        return Ok(None);
+    }
+    let set = RegexSet::new(text.split(','));
+    set.map(Some).map_err(|error| {
+        Refusal::new(format!("an input's {name} option must contain valid regular expressions: {error}"))
+    })
+}
+
+/// Tests whether a file passes an input's `include` and `exclude`.
+fn filter(item: &Params) -> Result<impl Fn(&Value) -> bool + use<>, Refusal> {
+    let (include, exclude) = (patterns(item, "include")?, patterns(item, "exclude")?);
+    let matches = |set: &Option<RegexSet>, file: &Value| set.as_ref().map(|set| set.is_match(&name_of(file)));
+    Ok(move |file: &Value| matches(&include, file) != Some(false) && matches(&exclude, file) != Some(true))
+}
+
+fn offset(item: &Params) -> usize {
+    u32::try_from(Item::of(item).offset).unwrap_or(0) as usize
+}
+
+/// The files of an input that its parameters select.
+pub fn chosen_of<'a>(item: &Params, files: Vec<&'a Value>) -> Result<Vec<&'a Value>, Refusal> {
+    let passes = filter(item)?;
+    Ok(files.into_iter().filter(|file| passes(file)).skip(offset(item)).collect())
+}
+
+/// Like [`chosen_of`], but returns positions in the input's list: one group, or one for each dataset.
+pub fn chosen_groups(item: &Params, by_dataset: bool) -> Result<Vec<Vec<usize>>, Refusal> {
+    let (files, passes, offset) = (Item::of(item).files, filter(item)?, offset(item));
+    let passing: Vec<usize> = (0..files.len()).filter(|&at| passes(&files[at])).collect();
+    let groups = passing.chunk_by(|&a, &b| !by_dataset || files[a].get("dataset") == files[b].get("dataset"));
+    Ok(groups.filter(|group| group.len() > offset).map(|group| group[offset..].to_vec()).collect())
+}
+
+/// The files of its primary input that a task uses, in order.
+pub fn chosen(body: &TaskBody) -> Result<Vec<&Value>, Refusal> {
+    select(&body.params, body.rules, body.split_rule.as_ref())
+}
+
+pub(super) fn select<'a>(
+    params: &'a Params,
+    rules: Rules,
+    rule: Option<&SplitRule>,
+) -> Result<Vec<&'a Value>, Refusal> {
+    let mut files = inputs(params);
+    if let Some(item) = primary(params) {
+        files = chosen_of(item, files)?;
+    }
+    if files.is_empty() {
+        return Ok(files);
+    }
+    let (task, is_current) = (TaskParams::of(params), !rules.is_released());
+    if let Some(max) = task.n_files {
+        files.truncate(usize::try_from(max).unwrap_or(usize::MAX));
+    }
+    if let Some(max) = rule.and_then(|rule| rule.total_events).or(task.n_events) {
+        let each = task.n_events_per_file.or(task.n_events_per_input_file.filter(|_| is_current));
+        let mut sum = 0_u64;
+        let enough = files.iter().position(|file| {
+            sum = sum.saturating_add(events_in(file, each, is_current).unwrap_or(0));
+            sum >= max
+        });
+        files.truncate(enough.map_or(files.len(), |last| last + 1));
+    }
+    Ok(files)
+}
+
+/// Shuffles the inputs that have `random`. This happens once, at submission, so that each job keeps its files. The files
+/// that `offset` skips stay where they are.
+pub fn shuffle(params: &mut Params, rng: &mut impl rand::Rng) -> Result<(), Refusal> {
+    let items = params.get_mut("jobParameters").and_then(Value::as_array_mut).into_iter().flatten();
+    for item in items.filter_map(Value::as_object_mut).filter(|item| Item::of(item).random) {
+        let groups = chosen_groups(item, Item::of(item).expand)?;
+        let Some(files) = item.get_mut("files").and_then(Value::as_array_mut) else { continue };
+        for group in groups {
+            let mut taken: Vec<Value> = group.iter().map(|&at| files[at].take()).collect();
+            taken.shuffle(rng);
+            group.into_iter().zip(taken).for_each(|(at, file)| files[at] = file);
+        }
+    }
+    Ok(())
+}
