@@ -153,7 +153,7 @@ impl Client {
     /// to submit a clone of the same submission, which returns the first task's id.
     pub async fn submit(&self, mut submission: Submission) -> Result<SubmitReply> {
         self.refresh_if_idle().await;
-        self.require_level(&submission.task).await?;
+        self.require_level(&submission.task, submission.plan.as_ref()).await?;
         let id = &submission.id.clone();
         let bytes = submission.bytes();
         let plan = submission.plan.take();
@@ -189,12 +189,12 @@ impl Client {
     }
 
     /// Refuses a task with fields that the cluster's older nodes would silently drop.
-    pub(crate) async fn require_level(&self, task: &TaskSpec) -> Result<()> {
-        if check_level(task, self.pool().feature_level()).is_ok() {
+    pub(crate) async fn require_level(&self, task: &TaskSpec, plan: Option<&Plan>) -> Result<()> {
+        if check_level(task, plan, self.pool().feature_level()).is_ok() {
             return Ok(());
         }
         // The cluster may have been upgraded since this client last asked.
-        check_level(task, Box::pin(self.status()).await?.cluster.feature_level)
+        check_level(task, plan, Box::pin(self.status()).await?.cluster.feature_level)
     }
 
     /// Records a failed attempt. The shard may have filled up, so the next attempt needs a recent list of open shards.
@@ -217,12 +217,13 @@ impl Client {
     }
 }
 
-fn check_level(task: &TaskSpec, now: u32) -> Result<()> {
+fn check_level(task: &TaskSpec, plan: Option<&Plan>, now: u32) -> Result<()> {
     let fields = [
         (task.max_running > 0, "a limit on running jobs", level::SCHEDULER),
         (task.allow_overlap, "allow_overlap", level::OUTAGES),
         (!task.unique_key.is_empty(), "a unique key", level::TYPED_JOBS),
         (task.trace_context.is_some(), "a trace context", level::TYPED_JOBS),
+        (plan.is_some_and(|plan| plan.scout_quorum > 0), "scout_quorum", level::PRODUCTION),
     ];
     let Some((_, what, needed)) = fields.into_iter().find(|(is_set, _, needed)| *is_set && now < *needed) else {
         return Ok(());
@@ -239,15 +240,17 @@ mod tests {
     #[test]
     fn fields_that_older_nodes_drop_are_refused() {
         let plain = TaskSpec::default;
-        assert!(check_level(&plain(), 0).is_ok());
+        assert!(check_level(&plain(), None, 0).is_ok());
+        let plan = Plan { scout_quorum: 1, ..Plan::default() };
+        assert!(check_level(&plain(), Some(&plan), level::PLACEMENT).is_err());
         for task in [
             TaskSpec { max_running: 2, ..plain() },
             TaskSpec { allow_overlap: true, ..plain() },
             TaskSpec { unique_key: "k".into(), ..plain() },
             TaskSpec { trace_context: Some(Default::default()), ..plain() },
         ] {
-            assert_eq!(check_level(&task, level::PLACEMENT).unwrap_err().code(), Some(Code::WrongState));
-            assert!(check_level(&task, level::SCHEDULER).is_ok());
+            assert_eq!(check_level(&task, None, level::PLACEMENT).unwrap_err().code(), Some(Code::WrongState));
+            assert!(check_level(&task, None, level::SCHEDULER).is_ok());
         }
     }
 

@@ -34,7 +34,7 @@ impl Client {
     /// As for [`submit`](Self::submit). The code is [`Code::WrongState`] while the cluster has older nodes.
     pub async fn submit_task(&self, mut task: TaskSubmission) -> Result<SubmitReply> {
         if let Some(spec) = task.work.as_ref().and_then(|work| work.task.as_ref()) {
-            self.require_level(spec).await?;
+            self.require_level(spec, task.plan.as_ref()).await?;
         }
         let needs_id = task.work.get_or_insert_default().submission_id.is_empty();
         if needs_id {

@@ -11,6 +11,7 @@ pub(crate) mod peers;
 mod records;
 mod redo;
 mod schedules;
+mod scouts;
 mod segments;
 mod slices;
 mod state;
@@ -106,6 +107,7 @@ pub fn all() -> &'static [Sample] {
             .into_iter()
             .chain(schedules::samples())
             .chain(redo::samples())
+            .chain(scouts::samples())
             .chain(slices::samples())
             .chain(state::samples())
             .map(|(name, bytes)| (name.to_owned(), bytes));

@@ -23,6 +23,15 @@ fn the_others_are_closed_if_most_scouts_failed() {
 }
 
 #[test]
+fn a_quorum_says_how_many_scouts_must_finish() {
+    let with = |quorum, finished| Plan { scout_quorum: NonZeroU8::new(quorum), ..plan(10, &vec![0; finished]) };
+    assert_eq!(with(9, 8).judge(2), None);
+    assert!(matches!(with(9, 8).judge(0), Some(Step::Stop { .. })));
+    assert!(matches!(with(9, 9).judge(1), Some(Step::Go { .. })));
+    assert!(matches!(with(1, 1).judge(0), Some(Step::Go { .. })));
+}
+
+#[test]
 fn goals_and_failures_are_counted() {
     let counts = |live, finished, failed| {
         let mut counts = [0; STATES];
