@@ -2,9 +2,8 @@
 
 use crate::job::body::TaskBody;
 use crate::job::generate;
-use crate::job::params::{self, Params, name_of, primary};
+use crate::job::params::{CpuTimeUnit, TaskParams, name_of, primary};
 use crate::job::secondary::Stream;
-use crate::job::spec;
 use crate::job::split::{self, JobInput, bytes_of};
 use moso_proto::v1::{InputSizes, Needs};
 use moso_proto::{pilot, setting};
@@ -47,11 +46,8 @@ impl Defaults {
     }
 
     /// Memory for each job, MiB.
-    pub fn memory_mib(&self, params: &Params) -> u32 {
-        match params::says_memory(params) {
-            true => params::memory_mib(params),
-            false => self.memory_mib.saturating_mul(params::cores(params)),
-        }
+    pub fn memory_mib(&self, task: &TaskParams<'_>) -> u32 {
+        task.requested_memory_mib().unwrap_or(self.memory_mib.saturating_mul(task.cores()))
     }
 }
 
@@ -63,13 +59,14 @@ impl Default for Defaults {
 
 /// What each job of a step needs. The disk is without the input, which the cluster adds.
 pub fn of(body: &TaskBody, defaults: &Defaults) -> Needs {
-    let (cores, memory_mib) = (params::cores(&body.params), defaults.memory_mib(&body.params));
+    let task = TaskParams::of(&body.params);
+    let (cores, memory_mib) = (task.cores(), defaults.memory_mib(&task));
     Needs {
         cores,
         memory_mib,
         disk_mib: generate::disk_mib(body),
-        wall_time_s: params::wall_time_s(&body.params),
-        expected_s: expected_s(body, defaults),
+        wall_time_s: task.wall_time_s(),
+        expected_s: expected_s(body, &task, defaults),
         resource_type: pilot::resource_type(cores, memory_mib).into(),
         ..Needs::default()
     }
@@ -79,7 +76,8 @@ pub fn of(body: &TaskBody, defaults: &Defaults) -> Needs {
 pub fn changed(before: &TaskBody, after: &TaskBody, defaults: &Defaults) -> Option<Needs> {
     let (old, new) = (of(before, defaults), of(after, defaults));
     let changed = |old: u32, new: u32| if old == new { 0 } else { new };
-    let is_said_now = params::says_memory(&after.params) && !params::says_memory(&before.params);
+    let says_memory = |body: &TaskBody| TaskParams::of(&body.params).requested_memory_mib().is_some();
+    let is_said_now = says_memory(after) && !says_memory(before);
     let needs = Needs {
         cores: changed(old.cores, new.cores),
         memory_mib: if is_said_now { new.memory_mib } else { changed(old.memory_mib, new.memory_mib) },
@@ -95,18 +93,17 @@ pub fn changed(before: &TaskBody, after: &TaskBody, defaults: &Defaults) -> Opti
 }
 
 /// The run time of the job with the most events, by PanDA's formula, s. 0: unknown.
-fn expected_s(body: &TaskBody, defaults: &Defaults) -> u32 {
+fn expected_s(body: &TaskBody, task: &TaskParams<'_>, defaults: &Defaults) -> u32 {
     let params = &body.params;
-    let number = |name: &str| spec::text(params, name).trim().parse::<f64>().ok().filter(|number| *number > 0.0);
-    let (Some(cpu_time), Some(rule)) = (number("cpuTime"), &body.split_rule) else { return 0 };
+    let (Some(cpu_time), Some(rule)) = (task.cpu_time, &body.split_rule) else { return 0 };
     let events = rule.events_max(&split::chosen(body).unwrap_or_default());
     if events == 0 {
         return 0;
     }
-    let unit = if spec::text(params, "cpuTimeUnit").starts_with('m') { 0.001 } else { 1.0 };
-    let efficiency = number("cpuEfficiency").unwrap_or(CPU_EFFICIENCY) / 100.0;
-    let power = f64::from(params::cores(params)) * f64::from(defaults.core_power) * efficiency;
-    let seconds = cpu_time * unit * events as f64 / power + number("baseWalltime").unwrap_or(0.0);
+    let unit = if task.cpu_time_unit == CpuTimeUnit::Milliseconds { 0.001 } else { 1.0 };
+    let efficiency = task.cpu_efficiency.unwrap_or(CPU_EFFICIENCY) / 100.0;
+    let power = f64::from(task.cores()) * f64::from(defaults.core_power) * efficiency;
+    let seconds = cpu_time * unit * events as f64 / power + task.base_walltime.unwrap_or(0.0);
     (seconds.ceil() as u32).min(WALL_TIME_S_MAX)
 }
 

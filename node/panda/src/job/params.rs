@@ -2,59 +2,22 @@
 
 mod item;
 mod reasons;
+mod sites;
 mod task;
 mod value;
 
 pub use item::{Item, ItemType, ParamType, StepParams};
 pub use reasons::{Reasons, quote};
+pub use sites::{queue_in, queue_of};
 pub use task::TaskParams;
 pub use value::{CpuTimeUnit, Problem};
 
-use crate::http::args::whole;
 use crate::job::spec;
 use moso_proto::pilot::MEMORY_MIB;
-use moso_proto::pool;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
 pub type Params = Map<String, Value>;
-
-/// The type of a parameter's value.
-#[derive(Clone, Copy)]
-enum Type {
-    Number,
-    Flag,
-    List,
-    Object,
-}
-
-/// The parameters that are not texts.
-const TYPES: [(Type, &str); 4] = [
-    (
-        Type::Number,
-        "taskPriority currentPriority nFiles nFilesPerJob nMaxFilesPerJob nGBPerJob nJobs nEvents nEventsPerJob \
-         nEventsPerFile nEventsPerInputFile coreCount ramCount baseRamCount memory workDiskCount outDiskCount walltime \
-         maxWalltime maxAttempt maxFailure nFilesPerMergeJob nMaxFilesPerMergeJob retryRamMax goal",
-    ),
-    (Type::Flag, "uniqueTaskName useSecrets noWaitParent mergeOutput noLoopingCheck"),
-    (Type::List, "jobParameters pfnList"),
-    (Type::Object, "log buildSpec mergeSpec"),
-];
-
-/// What a parameter's value must be. `None`: this one is right.
-pub fn expected(name: &str, value: &Value) -> Option<&'static str> {
-    let (wanted, _) = TYPES.iter().find(|(_, names)| names.split_whitespace().any(|known| known == name))?;
-    let is_off = whole(value) == Some(0) || value.as_str().is_some_and(|text| text.eq_ignore_ascii_case("false"));
-    match wanted {
-        // `prun --nGBPerJob MAX` sets no limit.
-        Type::Number => {
-            (whole(value).is_none() && (name, value.as_str()) != ("nGBPerJob", Some("MAX"))).then_some("a number")
-        }
-        Type::Flag => (!value.is_boolean() && !is_off).then_some("true or false"),
-        Type::List => (!value.is_array()).then_some("a list"),
-        Type::Object => (!value.is_object()).then_some("an object"),
-    }
-}
 
 pub fn is_set(value: &Value) -> bool {
     match value {
@@ -76,6 +39,24 @@ pub fn items(params: &Params) -> impl Iterator<Item = &Params> {
 
 pub fn is_input(item: &Params) -> bool {
     spec::text(item, "param_type") == "input"
+}
+
+/// `pathena` marks every constant that mentions an input as an input itself. This turns such constants into plain
+/// text, so that pilots do not fetch each file twice.
+pub fn without_repeated_inputs(mut params: Params) -> Params {
+    let dataset = |item: &Params, wanted: ItemType| {
+        let item = Item::of(item);
+        (item.param_type == ParamType::Input && item.item_type == wanted).then(|| item.dataset.into_owned())
+    };
+    let named: std::collections::BTreeSet<_> =
+        items(&params).filter_map(|item| dataset(item, ItemType::Template)).collect();
+    let all = params.get_mut("jobParameters").and_then(Value::as_array_mut).into_iter().flatten();
+    for item in all.filter_map(Value::as_object_mut) {
+        if dataset(item, ItemType::Constant).is_some_and(|dataset| named.contains(&dataset)) {
+            item.retain(|key, _| !matches!(key.as_str(), "param_type" | "dataset" | "files"));
+        }
+    }
+    params
 }
 
 /// The input files that the parameters name, in order.
@@ -189,25 +170,6 @@ pub fn request_id(task: u64) -> u64 {
     task % 10_000_000
 }
 
-/// The queue for a task, or the pool of those that it may use: its jobs run where there is room first.
-pub fn queue_of(params: &Params) -> String {
-    let named = |key: &str, mark: &str| -> Vec<String> {
-        let list = match params.get(key) {
-            Some(Value::String(text)) => text.split(',').collect(),
-            Some(Value::Array(list)) => list.iter().filter_map(Value::as_str).collect(),
-            _ => Vec::new(),
-        };
-        list.into_iter().map(str::trim).filter(|name| !name.is_empty()).map(|name| format!("{mark}{name}")).collect()
-    };
-    let wanted = [named("site", ""), named("includedSite", "")].concat();
-    let unwanted = named("excludedSite", "!");
-    match (&wanted[..], &unwanted[..]) {
-        ([], []) => "*".to_owned(),
-        ([one], _) if !pool::is_pool(one) => one.clone(),
-        _ => pool::name_of(&[wanted, unwanted].concat().join(",")).into_owned(),
-    }
-}
-
 /// Scope and name of a dataset or container. Users may leave out the scope if the name begins with it.
 pub fn scope_and_name(name: &str) -> (String, &str) {
     let name = name.trim().trim_end_matches('/');
@@ -223,15 +185,11 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_task_runs_at_its_sites() {
-        for (params, queue) in [
-            (json!({}), "*"),
-            (json!({"site": "A"}), "A"),
-            (json!({"site": "A", "excludedSite": "B*"}), "A"),
-            (json!({"includedSite": ["A", "B*"], "excludedSite": [" BNL "]}), "A,B*,!BNL"),
-            (json!({"excludedSite": "A,B"}), "!A,!B"),
-        ] {
-            assert_eq!(queue_of(params.as_object().unwrap()), queue, "{params}");
-        }
+    fn a_constant_that_repeats_an_input_is_only_text() {
+        let input = |kind, dataset| json!({"type": kind, "param_type": "input", "dataset": dataset, "value": "${IN}"});
+        let params = json!({"jobParameters": [input("constant", "a"), input("template", "a"), input("constant", "b")]});
+        let params = without_repeated_inputs(params.as_object().unwrap().clone());
+        assert_eq!(items(&params).map(is_input).collect::<Vec<_>>(), [false, true, true]);
+        assert_eq!(params["jobParameters"][0], json!({"type": "constant", "value": "${IN}"}));
     }
 }

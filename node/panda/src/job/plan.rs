@@ -2,8 +2,8 @@
 
 use crate::job::body::TaskBody;
 use crate::job::needs::{self, Defaults};
-use crate::job::params::{self, Params, positive};
-use crate::job::spec::{self, Role};
+use crate::job::params::{Params, TaskParams};
+use crate::job::spec::Role;
 use moso_proto::pilot::error::NO_MEMORY;
 use moso_proto::v1::retry_rule::Then;
 use moso_proto::v1::{MoreMemory, Plan, RetryRule};
@@ -27,41 +27,45 @@ pub fn of(params: &Params, role: Role, untried: u32, defaults: &Defaults) -> Pla
     if role == Role::Build {
         return Plan { rules: rules(&NOT_BUILT, Then::Stop(true)), ..Plan::default() };
     }
-    let fixed = ["ramUnit", "ramCountUnit"].iter().any(|unit| spec::text(params, unit).ends_with("Fixed"));
-    let most_mib = positive(params, "retryRamMax").and_then(|mib| u32::try_from(mib).ok()).unwrap_or(0);
+    let task = TaskParams::of(params);
+    let fixed = task.ram_unit.fixed || task.ram_count_unit.fixed;
     // Without a rule of its own, a task with fixed memory would get more by the cluster's.
-    let most_mib = if fixed { defaults.memory_mib(params) } else { most_mib.saturating_mul(params::cores(params)) };
+    let most_mib = if fixed { defaults.memory_mib(&task) } else { task.retry_ram_max.saturating_mul(task.cores()) };
     let memory = MoreMemory { percent: MEMORY_PERCENT, most_mib };
-    let skips = params.get("skipScout").is_some_and(|skip| *skip != false);
-    let scouts = if untried > defaults.scouts && !skips { defaults.scouts } else { 0 };
+    let scouts = if untried > defaults.scouts && !task.skip_scout { defaults.scouts } else { 0 };
+    // At least one scout must finish, whatever the rate.
+    let quorum = |tenths: i64| (scouts * tenths.clamp(0, 10) as u32).div_ceil(10).max(scouts.min(1));
+    let scout_quorum = task.scout_success_rate.map_or(0, quorum);
     // A pilot negates the code of an error that another attempt may avoid.
     let codes = [&NO_MEMORY[..], &NO_MEMORY.map(|code| -code), &[KILLED]].concat();
-    let goal_permille = if untried > 0 { goal(params) } else { 0 };
-    Plan { scouts, rules: rules(&codes, Then::Memory(memory)), goal_permille, ..Plan::default() }
+    let goal_permille = if untried > 0 && !task.disable_auto_finish { task.goal_permille() } else { 0 };
+    Plan { scouts, scout_quorum, rules: rules(&codes, Then::Memory(memory)), goal_permille, ..Plan::default() }
 }
 
 /// The plan of the work of a task with steps.
 pub fn of_work(body: &TaskBody, jobs: u32, defaults: &Defaults) -> Plan {
+    let task = TaskParams::of(&body.params);
     Plan {
-        pause_permille: PAUSE_PERMILLE,
+        pause_permille: if task.no_auto_pause { 0 } else { PAUSE_PERMILLE },
         pause_after: PAUSE_AFTER,
         inputs: needs::inputs(body, 0),
-        default_memory: !params::says_memory(&body.params),
+        default_memory: task.requested_memory_mib().is_none(),
         ..of(&body.params, Role::Work, jobs, defaults)
     }
-}
-
-/// The share of the jobs that must finish, in thousandths; 0: all. Clients give a percentage.
-fn goal(params: &Params) -> u32 {
-    let percent = params.get("goal").and_then(|goal| goal.as_f64().or_else(|| goal.as_str()?.parse().ok()));
-    let permille = percent.map(|percent| (percent * 10.0).round()).filter(|permille| (1.0..1_000.0).contains(permille));
-    permille.unwrap_or(0.0) as u32
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn the_success_rate_of_scouts_is_in_tenths_and_rounded_up() {
+        for (tenths, scouts, quorum) in [(9, 10, 9), (10, 10, 10), (0, 10, 1), (5, 3, 2), (5, 0, 0)] {
+            let (params, defaults) = (json!({"scoutSuccessRate": tenths}), Defaults { scouts, ..Defaults::default() });
+            assert_eq!(of(params.as_object().unwrap(), Role::Work, 99, &defaults).scout_quorum, quorum, "{tenths}");
+        }
+    }
 
     #[test]
     fn a_plan_has_pandas_defaults() {

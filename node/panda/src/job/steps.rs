@@ -4,7 +4,7 @@ use crate::http::reply::Done;
 use crate::job::body::{Body, TaskBody};
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
-use crate::job::params::{self, Params, is_set};
+use crate::job::params::{Params, TaskParams};
 use crate::job::spec::{self, BODY_TYPE, Role};
 use moso_proto::{Requirement, v1};
 use moso_queue::base::codec::cut;
@@ -15,7 +15,7 @@ use sha2::{Digest as _, Sha256};
 
 /// The steps that the parameters ask for, in the order in which they run.
 pub fn roles(params: &Params) -> impl Iterator<Item = Role> + use<> {
-    let build = params.get("buildSpec").is_some_and(is_set).then_some(Role::Build);
+    let build = TaskParams::of(params).build_spec.map(|_| Role::Build);
     build.into_iter().chain([Role::Work]).chain(merge::is_asked(params).then_some(Role::Merge))
 }
 
@@ -41,31 +41,29 @@ pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
 }
 
 pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1::Plan) -> v1::TaskSpec {
-    let params = &body.params;
-    let (label, group) = (spec::label(params), spec::text(params, "workingGroup"));
+    let task = TaskParams::of(&body.params);
+    let (label, group) = (spec::label(&body.params), task.working_group.to_string());
     let defaults = Defaults::of(view);
     let mut needs = needs::of(body, &defaults);
     // With older nodes, scouts teach only a task that names no memory.
-    if plan.scouts > 0 && !plan.default_memory && !params::says_memory(params) {
+    if plan.scouts > 0 && !plan.default_memory && task.requested_memory_mib().is_none() {
         needs.memory_mib = 0;
     }
-    let limit = Requirement::Limit(&spec::text(params, "framework")).tag();
+    let limit = Requirement::Limit(&task.framework).tag();
     if view.limit(&limit) > 0 || view.starts_per_min(&limit) > 0 {
         needs.tags.push(limit);
     }
     v1::TaskSpec {
-        name: cut(&spec::text(params, "taskName"), NAME_BYTES_MAX).to_owned(),
+        name: cut(&task.task_name, NAME_BYTES_MAX).to_owned(),
         queue: body.site.clone(),
         owner: body.user.clone(),
-        campaign: trait_of(params, "campaign"),
-        processing_type: trait_of(params, "processingType"),
+        share: task.gshare.to_string(),
+        campaign: as_trait(&task.campaign),
+        processing_type: as_trait(&task.processing_type),
         group,
-        priority: params::priority(params),
+        priority: task.priority(),
         needs: Some(needs),
-        retry: Some(v1::RetryPolicy {
-            max_attempts: params::attempts(params, defaults.attempts),
-            ..v1::RetryPolicy::default()
-        }),
+        retry: Some(v1::RetryPolicy { max_attempts: task.attempts(defaults.attempts), ..v1::RetryPolicy::default() }),
         body_type: BODY_TYPE.into(),
         body: encode(body, short),
         label,
@@ -75,12 +73,20 @@ pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1:
 
 /// A parameter as the rules for shares see it.
 pub fn trait_of(params: &Params, name: &str) -> String {
-    cut(&spec::text(params, name), NAME_BYTES_MAX).replace(char::is_control, "")
+    as_trait(&spec::text(params, name))
+}
+
+fn as_trait(text: &str) -> String {
+    cut(text, NAME_BYTES_MAX).replace(char::is_control, "")
 }
 
 /// The share that a new task of this user would get.
 pub fn share(view: &MetaView, owner: &str, params: &Params) -> String {
-    let texts = ["workingGroup", "taskName", "campaign", "processingType"].map(|name| trait_of(params, name));
+    let task = TaskParams::of(params);
+    if !task.gshare.is_empty() {
+        return task.gshare.into_owned();
+    }
+    let texts = [task.working_group, task.task_name, task.campaign, task.processing_type].map(|text| as_trait(&text));
     let ([group, name, campaign, processing_type], label) = (&texts, &spec::label(params));
     view.share_of(&Traits { owner, group, label, name, campaign, processing_type, body_type: BODY_TYPE }).to_owned()
 }

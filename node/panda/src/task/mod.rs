@@ -14,7 +14,7 @@ use crate::http::reply::Refusal;
 use crate::http::time;
 use crate::job::body::{Body, TaskBody};
 use crate::job::params::{self, Params};
-use crate::job::progress::{FileCounts, Progress, of_state};
+use crate::job::progress::{BelowGoal, FileCounts, Progress, of_state};
 use crate::job::spec::Role;
 use crate::job::steps;
 use crate::service::{Call, PandaService};
@@ -42,6 +42,8 @@ pub struct Note {
     pub name: String,
     pub vo: String,
     pub label: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub below_goal: Option<BelowGoal>,
 }
 
 impl Note {
@@ -75,7 +77,7 @@ enum Form {
 
 impl From<TaskView> for ClientTask {
     fn from(view: TaskView) -> Self {
-        let Note { name, vo, label } = serde_json::from_str(&view.note).unwrap_or_default();
+        let Note { name, vo, label, .. } = serde_json::from_str(&view.note).unwrap_or_default();
         let or = |own: String, views: &str| if own.is_empty() { views.to_owned() } else { own };
         ClientTask {
             id: view.task_id,
@@ -104,6 +106,10 @@ fn status(view: &TaskView) -> &str {
         (0, "finish") => "finishing",
         (1.., "") if scouts_failed && has("finished") => "exhausted",
         (1.., "") if scouts_failed => "broken",
+        (1.., "") if view.state == "finished" => {
+            let note: Note = serde_json::from_str(&view.note).unwrap_or_default();
+            note.below_goal.map_or("finished", |rule| rule.status(of_state(&view.counts, "finished"), view.jobs))
+        }
         _ => &view.state,
     }
 }

@@ -103,6 +103,8 @@ parameters! {
         "retryRamMax" => retry_ram_max: u32,
         "scoutSuccessRate" => scout_success_rate: Option<i64>,
         "goal" => goal: Amount,
+        "noAutoPause" => no_auto_pause: bool,
+        "fixedSandbox" => fixed_sandbox: Option<&'a Value>,
         "skipScout" => skip_scout: bool,
         "disableAutoRetry" => disable_auto_retry: bool,
         "disableAutoFinish" => disable_auto_finish: bool,
@@ -145,6 +147,12 @@ impl<'a> TaskParams<'a> {
     /// Maximum run time of each job, in seconds. 0: not given.
     pub fn wall_time_s(&self) -> u32 {
         if self.max_walltime == 0 { self.walltime } else { self.max_walltime.saturating_mul(3_600) }
+    }
+
+    /// The part of the jobs that must finish, in thousandths. 0: all. Clients give a percentage.
+    pub fn goal_permille(&self) -> u32 {
+        let permille = self.goal.map(|percent| (percent * 10.0).round() as u32);
+        permille.filter(|&permille| permille < 1_000).unwrap_or(0)
     }
 
     /// Attempts for each job. PanDA counts attempts and failures, and stops at whichever limit comes first.

@@ -1,0 +1,112 @@
+use super::*;
+use serde_json::json;
+
+fn refusal(params: &Value, rules: Rules) -> String {
+    check(params.as_object().unwrap(), rules).err().map(|refusal| refusal.message).unwrap_or_default()
+}
+
+fn item(item: Value) -> Value {
+    json!({"jobParameters": Value::Array(vec![item])})
+}
+
+#[test]
+fn what_does_not_parse_is_refused_by_name() {
+    for (params, words) in [
+        (json!({"newIdea": 1}), "newIdea"),
+        (json!({"nFilesPerJob": "ten"}), "must be a number, not \"ten\""),
+        (json!({"cpuTime": "inf"}), "must be a number"),
+        (json!({"coreCount": 1_u64 << 40}), "at most"),
+        (json!({"mergeOutput": "yes"}), "true or false"),
+        (json!({"pfnList": "a,b"}), "a list"),
+        (json!({"pfnList": ["a", {"name": "b"}]}), "the key lfn"),
+        (json!({"site": {"name": "Q"}}), "a list of strings"),
+        (json!({"ramCountUnit": "GB", "ramCount": 2}), "GB"),
+        (json!({"scoutSuccessRate": 50}), "0 to 10"),
+        (json!({"log": {"value": "log", "transient": true}}), "transient in log"),
+        (json!({"mergeSpec": {"program": "x"}}), "program in mergeSpec"),
+        (item(json!("-x")), "an object"),
+        (item(json!({"value": "x", "es_only": true})), "es_only in jobParameters (item 1)"),
+        (item(json!({"value": "x", "param_type": "ouptut"})), "ouptut"),
+        (item(json!({"value": "x", "offset": "1k"})), "offset"),
+        (item(json!({"value": "x", "attributes": "repeat,manytimes"})), "nosplit, repeat or both"),
+        (item(json!({"param_type": "input", "dataset": "x", "ratio": 2})), "ratio of the first input"),
+    ] {
+        let refused = refusal(&params, Rules::Current);
+        assert!(refused.contains(words), "{params}: {refused}");
+    }
+}
+
+#[test]
+fn values_are_accepted_as_clients_send_them() {
+    let params = json!({"buildSpec": null, "mergeOutput": "False", "nGBPerJob": "MAX", "nJobs": "3", "nFiles": -1,
+        "noEmail": true, "excludedSite": [], "site": "Q", "campaign": 2027, "nucleus": "", "disableAutoRetry": 1,
+        "jobParameters": [{"value": "--givenPFN --writeInputToTxt IN:x"}]});
+    assert_eq!([Rules::Released, Rules::Current].map(|rules| refusal(&params, rules)), ["", ""]);
+    let task = TaskParams::of(params.as_object().unwrap());
+    assert_eq!((task.n_jobs, task.n_files, &*task.campaign), (Some(3), None, "2027"));
+    assert!(task.disable_auto_retry && !task.merge_output);
+}
+
+#[test]
+fn one_answer_has_all_reasons() {
+    let params = json!({"nucleus": "X", "nJobs": "many", "newIdea": 1,
+        "jobParameters": [{"value": "${IN_NOTHING}", "es_only": true}]});
+    let refused = refusal(&params, Rules::Current);
+    for name in ["nucleus", "nJobs", "newIdea", "es_only", "IN_NOTHING"] {
+        assert_eq!(refused.lines().filter(|line| line.contains(name)).count(), 1, "{name}: {refused}");
+    }
+}
+
+#[test]
+fn what_older_nodes_would_ignore_is_refused_under_the_released_rules() {
+    for (params, words) in [
+        (json!({"cloud": "WORLD"}), "upgraded"),
+        (json!({"mergeOutput": "True"}), "true or false"),
+        (json!({"buildSpec": {"archiveName": "x"}, "transPath": "x"}), "--noBuild"),
+        (json!({"buildSpec": {"jobParameters": "-r . --useRootCore"}}), "--useRootCore"),
+        (json!({"mergeOutput": true, "mergeSpec": {"transPath": "x"}}), "mergeSpec"),
+        (json!({"architecture": "#x86_64&nvidia"}), "--site"),
+        (json!({"processingType": "panda-client-2.2.0-jedi-athena-trf"}), "prun"),
+        (item(json!({"value": "--fileToSave=a:b"})), "--fileToSave"),
+        (item(json!({"value": "x", "random": true})), "upgraded"),
+    ] {
+        let refused = refusal(&params, Rules::Released);
+        assert!(refused.contains(words), "{params}: {refused}");
+    }
+}
+
+#[test]
+fn a_retry_cannot_change_what_is_read_only_at_submission() {
+    let old = TaskParams::default();
+    assert_eq!(check_change(&old, &TaskParams { core_count: 2, ..old.clone() }), Ok(()));
+    let refused = check_change(&old, &TaskParams { use_exhausted: true, ..old.clone() }).unwrap_err();
+    assert!(refused.message.contains("useExhausted"));
+}
+
+/// The names in the first column of the tables under a heading of the manual.
+fn documented(heading: &str) -> Vec<&'static str> {
+    let page = include_str!("../../../docs/parameters.md");
+    let section = page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
+    let cells = section.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
+    cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
+}
+
+#[test]
+fn the_manual_lists_each_parameter_once() {
+    let without_effect: Vec<_> = WITHOUT_EFFECT.split(' ').chain(ITEM_WITHOUT_EFFECT.split(' ')).collect();
+    let refused: Vec<_> = REFUSED.iter().flat_map(|(names, _)| names.split(' ')).collect();
+    let all = [TaskParams::KEYS, &without_effect[..], &refused[..]].concat();
+    assert_eq!(all.iter().collect::<std::collections::BTreeSet<_>>().len(), all.len());
+    for (heading, mut names) in [
+        ("Supported parameters", TaskParams::KEYS.to_vec()),
+        ("Keys of an item", Item::KEYS.to_vec()),
+        ("Keys of a step", StepParams::KEYS.to_vec()),
+        ("Parameters without effect", without_effect),
+        ("Refused parameters", refused),
+    ] {
+        let mut listed = documented(heading);
+        listed.sort_unstable();
+        names.sort_unstable();
+        assert_eq!(listed, names, "{heading}");
+    }
+}
