@@ -47,6 +47,17 @@ pub fn is_sliced(params: &Params) -> bool {
     is_asked(params) && limits.bytes.or(limits.events).is_some()
 }
 
+/// Says why a retry cannot have these new parameters.
+pub fn check_change(old: &Params, new: &Params) -> Result<(), &'static str> {
+    if is_asked(new) && TaskParams::of(old).um_name_at_end != TaskParams::of(new).um_name_at_end {
+        return Err("umNameAtEnd cannot be changed, because it has determined the names of existing files");
+    }
+    if is_sliced(new) && !is_sliced(old) {
+        return Err("a task that merges by the number of files cannot get nEventsPerMergeJob or nGBPerMergeJob");
+    }
+    Ok(())
+}
+
 /// The most that a job adds to any merged file. An unknown number of events counts as none.
 pub fn size((job, details): &Finished) -> FileSize {
     let files: Vec<Value> = spec::files(job, &["output"]).filter_map(|file| as_input(file, details)).collect();

@@ -96,7 +96,7 @@ pub fn changed(before: &TaskBody, after: &TaskBody, defaults: &Defaults) -> Opti
 fn expected_s(body: &TaskBody, task: &TaskParams<'_>, defaults: &Defaults) -> u32 {
     let params = &body.params;
     let (Some(cpu_time), Some(rule)) = (task.cpu_time, &body.split_rule) else { return 0 };
-    let events = rule.events_max(&split::chosen(body).unwrap_or_default());
+    let events = if body.follows { rule.events } else { rule.events_max(&split::chosen(body).unwrap_or_default()) };
     if events == 0 {
         return 0;
     }

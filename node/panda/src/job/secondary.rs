@@ -4,6 +4,7 @@ use crate::http::reply::Refusal;
 use crate::job::body::{Rules, TaskBody};
 use crate::job::params::{Item, Params, Reasons, TaskParams, input_items};
 use crate::job::split::{JobInput, SplitRule, chosen_groups};
+use moso_queue::records::workflow::slices::Slice;
 use serde_json::Value;
 
 /// A secondary input.
@@ -22,12 +23,14 @@ enum Share {
     /// This many belong to each file of the primary input.
     PerFile(usize),
     /// Each job takes the next files: its number of primary files times the ratio, rounded up. The list has the first
-    /// position and the first file of each run of equal jobs. It is empty if the jobs are not known in advance.
+    /// position and the first file of each run of equal jobs.
     Ratio(f64, Vec<(u64, usize)>),
+    /// Likewise, for one job whose first file was recorded with its slice.
+    RatioFrom(f64, usize),
 }
 
 /// A job without primary input counts as having one file.
-fn times(ratio: f64, files: usize) -> usize {
+pub fn times(ratio: f64, files: usize) -> usize {
     (ratio * files.max(1) as f64).ceil() as usize
 }
 
@@ -60,12 +63,12 @@ impl Share {
             Share::All => (0, length),
             Share::PerFile(count) if files > 0 => (own.at.saturating_mul(*count), files.saturating_mul(*count)),
             Share::PerFile(count) | Share::PerJob(count) => (index.saturating_mul(*count), *count),
+            Share::RatioFrom(ratio, start) => (*start, times(*ratio, files)),
             Share::Ratio(ratio, starts) => {
                 let count = times(*ratio, files);
                 let start = match starts[..starts.partition_point(|run| run.0 <= u64::from(position))].last() {
                     Some(&(first, file)) => file.saturating_add((index - first as usize).saturating_mul(count)),
-                    // This is exact if the earlier jobs have equal numbers of files.
-                    None => index.saturating_mul(times(*ratio, files.max(own.at.div_ceil(index.max(1))))),
+                    None => index.saturating_mul(count),
                 };
                 (start, count)
             }
@@ -90,6 +93,16 @@ fn streams<'a>(
     Ok(streams)
 }
 
+/// Lets the job with this slice continue after the files of the earlier jobs.
+fn continued(mut streams: Vec<Stream<'_>>, slice: Option<Slice>) -> Vec<Stream<'_>> {
+    for (stream, used) in streams.iter_mut().zip(slice.into_iter().flat_map(|slice| slice.start.secondary_files)) {
+        if let Share::Ratio(ratio, _) = stream.share {
+            stream.share = Share::RatioFrom(ratio, used as usize);
+        }
+    }
+    streams
+}
+
 /// Refuses secondary inputs that have too few files for a task's jobs.
 pub fn check(params: &Params, rules: Rules, rule: &SplitRule, files: &[&Value], jobs: u32) -> Result<(), Refusal> {
     let last = jobs.saturating_sub(1);
@@ -97,8 +110,8 @@ pub fn check(params: &Params, rules: Rules, rule: &SplitRule, files: &[&Value], 
 }
 
 /// Like [`check`], for one job of a task that reads its parent's outputs as they appear.
-pub fn check_follower(params: &Params, position: u32, own: &JobInput<'_>) -> Result<(), Refusal> {
-    check_job(params, &streams(params, Rules::Current, None, &[])?, position, own)
+pub fn check_follower(params: &Params, position: u32, slice: Slice, own: &JobInput<'_>) -> Result<(), Refusal> {
+    check_job(params, &continued(streams(params, Rules::Current, None, &[])?, Some(slice)), position, own)
 }
 
 fn check_job(params: &Params, streams: &[Stream<'_>], position: u32, own: &JobInput<'_>) -> Result<(), Refusal> {
@@ -110,7 +123,8 @@ fn check_job(params: &Params, streams: &[Stream<'_>], position: u32, own: &JobIn
 impl<'a> Stream<'a> {
     /// The secondary inputs of a task whose primary input has these files.
     pub fn all(body: &'a TaskBody, files: &[&Value]) -> Result<Vec<Stream<'a>>, Refusal> {
-        streams(&body.params, body.rules, body.split_rule.as_ref().filter(|_| !body.follows), files)
+        let rule = body.split_rule.as_ref().filter(|_| !body.follows);
+        Ok(continued(streams(&body.params, body.rules, rule, files)?, body.slice))
     }
 
     /// Whether the placeholder `${NAME}` stands for its files.

@@ -190,6 +190,7 @@ pub async fn changes(
             "a retry cannot add a build step, skip a failed build step, or add or remove the merge step",
         ));
     }
+    merge::check_change(&old.params, params).map_err(reject)?;
     // The task stays where it was moved, unless the retry names other sites.
     let excludes_others = params.get("excludedSite") != old.params.get("excludedSite");
     let queue = Some(queue_of(params)).filter(|queue| excludes_others || *queue != queue_of(&old.params));

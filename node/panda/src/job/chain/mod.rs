@@ -12,12 +12,12 @@ pub use slicer::{FileSize, Limits};
 use crate::http::reply::Refusal;
 use crate::job::body::TaskBody;
 use crate::job::merge::{self, Finished};
-use crate::job::params::{Item, Params, TaskParams, name_of, primary};
+use crate::job::params::{Item, Params, TaskParams, input_items, name_of, primary};
 use crate::job::secondary;
 use crate::job::spec::{self, Spec};
 use crate::job::split::{JobInput, SplitRule, bytes_of, chosen_of};
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
-use moso_queue::records::workflow::slices::Slice;
+use moso_queue::records::workflow::slices::{SECONDARIES_MAX, Slice};
 use parent::named;
 use serde_json::Value;
 
@@ -38,13 +38,16 @@ pub struct Follower<'a> {
     item: Params,
     offset: u64,
     datasets: Vec<(String, String)>,
+    /// Those of the secondary inputs.
+    ratios: Vec<f64>,
 }
 
 impl<'a> Follower<'a> {
     pub fn of(params: &'a Params) -> Self {
         let mut item = primary(params).cloned().unwrap_or_default();
         item.remove("offset");
-        Follower { task: TaskParams::of(params), datasets: named(&item), item, offset: offset(params) }
+        let ratios = input_items(params).1.map(|item| Item::of(item).ratio.unwrap_or(1.0)).collect();
+        Follower { ratios, task: TaskParams::of(params), datasets: named(&item), item, offset: offset(params) }
     }
 
     fn declared_events(&self) -> Option<u64> {
@@ -76,6 +79,7 @@ impl<'a> Follower<'a> {
             offset: self.offset,
             total_files: task.n_files,
             total_events: task.n_events,
+            ratios: std::array::from_fn(|at| self.ratios.get(at).copied().unwrap_or(0.0)),
         }
     }
 
@@ -142,8 +146,15 @@ pub fn job_input<'a>(params: &Params, slice: Slice, files: &'a [&'a Value]) -> J
 /// The rule of a new task that follows its parent. Refuses a task of which not even the first job could run.
 pub fn split_rule(params: &Params) -> Result<SplitRule, Refusal> {
     let follower = Follower::of(params);
+    if follower.ratios.len() > SECONDARIES_MAX {
+        return Err(Refusal::new(format!(
+            "until the parent task has ended, a task can have at most {SECONDARIES_MAX} secondary inputs, not {}: \
+             submit this task later",
+            follower.ratios.len()
+        )));
+    }
     chosen_of(&follower.item, Vec::new())?;
-    check_secondaries(params, 0, &job_input(params, Slice::default(), &[&Value::Null]))?;
+    check_secondaries(params, 0, Slice::default(), &job_input(params, Slice::default(), &[&Value::Null]))?;
     let mut rule = SplitRule::by_files(params);
     rule.events = follower.task.n_events_per_job.unwrap_or(0);
     Ok(rule)
@@ -159,7 +170,7 @@ pub fn check_job(body: &TaskBody, position: u32) -> Result<(), Refusal> {
             name_of(file)
         )));
     }
-    check_secondaries(&body.params, position, &job_input(&body.params, slice, &files))
+    check_secondaries(&body.params, position, slice, &job_input(&body.params, slice, &files))
 }
 
 fn check_secondaries(params: &Params, position: u32, own: &JobInput<'_>) -> Result<(), Refusal> {

@@ -2,7 +2,8 @@
 //!
 //! The result depends only on the files and their order, not on how many of them are known at a time.
 
-use moso_queue::records::workflow::slices::{Cursor, SLICES_MAX, Slice, Sliced, Slicing};
+use crate::job::secondary::times;
+use moso_queue::records::workflow::slices::{Cursor, SECONDARIES_MAX, SLICES_MAX, Slice, Sliced, Slicing};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileSize {
@@ -11,7 +12,7 @@ pub struct FileSize {
 }
 
 /// How much input each job, and the whole step, gets. A job gets at least one file, or a part of one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Limits {
     pub files: u64,
     pub bytes: Option<u64>,
@@ -24,6 +25,8 @@ pub struct Limits {
     pub offset: u64,
     pub total_files: Option<u64>,
     pub total_events: Option<u64>,
+    /// How many files of each secondary input a job gets for each of its own.
+    pub ratios: [f64; SECONDARIES_MAX],
 }
 
 impl Limits {
@@ -116,7 +119,12 @@ impl Slicer<'_> {
     }
 
     fn close(&mut self) {
-        self.slices.extend(self.open.take());
+        let Some(slice) = self.open.take() else { return };
+        for (used, ratio) in self.at.secondary_files.iter_mut().zip(self.limits.ratios) {
+            // So many files are used only if they are reused, and then it does no harm to start over.
+            *used = used.wrapping_add(times(ratio, slice.files as usize) as u32);
+        }
+        self.slices.push(slice);
         self.open_bytes = 0;
     }
 }

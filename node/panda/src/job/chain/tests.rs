@@ -92,6 +92,15 @@ fn secondary_files_are_reused_only_if_the_task_allows_it() {
     assert_eq!(jobs(&params, &files), ["a x", "b y", "c x"]);
 }
 
+#[test]
+fn jobs_with_unequal_numbers_of_files_share_no_secondary_file() {
+    let mut params = child(RANGE, json!({"nEventsPerJob": 4}));
+    let pile_up = json!({"type": "template", "param_type": "input", "dataset": "mc.minbias", "value": "${IN_PILE/L}",
+        "ratio": 1.5, "files": ["t", "u", "v", "w", "x", "y", "z"]});
+    params["jobParameters"].as_array_mut().unwrap().push(pile_up);
+    assert_eq!(jobs(&params, &[('a', Some(6)), ('b', Some(6))]), ["a 0 4 t,u", "a,b 4 4 v,w,x", "b 2 4 y,z"]);
+}
+
 /// Slices the outputs as they arrive one by one. The parent ends after `pause` of them, and is then retried.
 fn one_by_one(limits: &Limits, outputs: &[Vec<FileSize>], pause: usize) -> Vec<Slice> {
     let (mut next, mut slices) = (Cursor::default(), Vec::new());

@@ -74,3 +74,13 @@ fn outputs_are_grouped_by_files_events_or_size() {
         assert_eq!(sliced.slices.iter().map(|slice| slice.files).collect::<Vec<_>>(), expected, "{more}");
     }
 }
+
+#[test]
+fn a_retry_can_change_limits_but_not_their_kind_or_the_names() {
+    let [plain, by_size, by_events, renamed] =
+        [json!({}), json!({"nGBPerMergeJob": 1}), json!({"nEventsPerMergeJob": 5}), json!({"umNameAtEnd": true})]
+            .map(|more| task(more).params);
+    assert_eq!(check_change(&by_size, &by_events), Ok(()));
+    assert!(check_change(&plain, &by_size).unwrap_err().contains("nGBPerMergeJob"));
+    assert!(check_change(&plain, &renamed).unwrap_err().contains("umNameAtEnd"));
+}

@@ -13,6 +13,8 @@ use std::ops::Range;
 
 /// Maximum number of slices in a command. Each writes a row, and other commands must not wait long for that.
 pub const SLICES_MAX: usize = 2_000;
+/// Maximum number of secondary inputs, each of which has a number in every slice. Pile-up needs about four.
+pub const SECONDARIES_MAX: usize = 8;
 
 /// A place in the files of finished jobs, which are in the order in which the jobs finished.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -27,6 +29,8 @@ pub struct Cursor {
     pub total_files: u64,
     /// The number of events in all slices before it.
     pub total_events: u64,
+    /// For each of the step's secondary inputs, the number of files that the jobs of those slices have got.
+    pub secondary_files: [u32; SECONDARIES_MAX],
 }
 
 /// What one job reads.
