@@ -105,3 +105,54 @@ fn an_output_is_whole_and_leads_nowhere_else() {
     assert_eq!(printed(r#"echo > i.x; wrap -i i.x -o "{'*.x': 'u'}" -p 'touch own.x'; tar -tf u"#), "own.x\n");
     assert_eq!(printed(r#"wrap -o "{'x': 'v', 'out': 'u'}" -p 'echo real > x; ln -s x out'; cat u v"#), "real\nreal\n");
 }
+
+#[needs(python)]
+#[test]
+fn a_command_finds_what_pandas_wrapper_provides() {
+    let list = "touch a b; wrap -i a,b --writeInputToTxt IN:list -p true; cat workDir/list";
+    assert_eq!(printed(list), "a,b");
+    let script = "echo 'echo $1' > run.sh; tar -czf s.tgz run.sh
+        ATHENA_PROC_NUMBER=4 wrap -a s.tgz -p 'run.sh %25PROC_NUMBER > ../out'; cat out";
+    assert_eq!(printed(script), "4\n");
+}
+
+#[needs(python)]
+#[test]
+fn athena_packages_are_set_up_for_commands_transformations_and_merges() {
+    let script = r#"area=usr/Work/1.0/InstallArea/x86_64; mkdir -p $area; echo 'export MINE=yes' > $area/setup.sh
+        tar -czf s.tgz usr; echo hits > a; echo pileup > b
+        wrap -a s.tgz -r run --useAthenaPackages --useCMake -p 'echo $MINE ${TestArea##*/} > ../../out'
+        wrap -a s.tgz --trf --useCMake -i "['a']" -m "['b']" -o "{'IROOT': [('AOD', 'u.AOD')]}" \
+            -j 'cat a b > AOD; echo $MINE AOD > log.step'
+        wrap -a s.tgz --useAthenaPackages --useCMake --merge "{'m': ['a', 'b']}" -j 'echo $MINE > %OUT'
+        cat out u.AOD log.step m"#;
+    assert_eq!(printed(script), "yes workDir\nhits\npileup\nyes u.AOD\nyes\n");
+}
+
+#[needs(python)]
+#[test]
+fn an_image_needs_only_a_shell() {
+    // The stand-in for a container has no program but `cat`, and sees the job's directory under another path.
+    let script = r#"mkdir job image; ln -s "$(command -v cat)" image; image=$PWD/image; cd job
+        steps() {
+            wrap --preprocess --requireImage "$@"; grep hidden __run_main_exec.sh || true; mv ../job ../srv
+            env -i PATH="$image" /bin/sh __run_main_exec.sh || echo "failed with $?"
+            mv ../srv ../job; wrap --postprocess --requireImage "$@"
+        }
+        echo one > a; echo '{"KEY": "$hidden"}' > panda_secrets.json
+        steps -r sub -i a -o "{'out': 'u'}" --execWithRealFileNames -p 'cat %25IN >> out; echo $KEY >> out'
+        steps --merge "{'m': ['u', 'a']}" -j "/bin/sh -c 'cat \$2 \$3 > \$1'"; cat m
+        steps -p 'exit 7'"#;
+    assert_eq!(printed(script), "one\n$hidden\none\nfailed with 7\n");
+}
+
+#[needs(python)]
+#[test]
+fn a_job_with_an_image_does_not_run_on_the_host() {
+    let script = r#"unset APPTAINER_CONTAINER SINGULARITY_CONTAINER SHIFTER_RUNTIME
+        job() { wrap --requireImage -p "echo $1 >> ../ran" || echo "$1: $?"; }; export -f job wrap
+        job host; MOSO_IN_IMAGE=1 job declared
+        export APPTAINER_CONTAINER=image.sif; job image
+        echo 'job "container of the pilot"' > pilot.py; bash pilot.py; cat ran"#;
+    assert_eq!(printed(script), "host: 42\ncontainer of the pilot: 42\ndeclared\nimage\n");
+}

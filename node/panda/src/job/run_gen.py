@@ -1,9 +1,13 @@
 #!/usr/bin/env python3
 """Runs a user's job: unpacks the sandbox, runs the command, and gives its outputs their names. Or builds their library, or
-merges their outputs."""
+merges their outputs.
+
+Each kind of job has three phases: prepare, run shell commands, and collect. For an image without Python, the pilot runs
+the first and the last on the host (--preprocess, --postprocess), and the commands in the container."""
 
 import ast
 import base64
+import contextlib
 import fnmatch
 import getopt
 import glob
@@ -24,6 +28,7 @@ from xml.etree import ElementTree
 
 EXIT_SANDBOX = 40
 EXIT_INPUT = 41
+EXIT_IMAGE = 42
 EXIT_OUTPUT = 102
 TRIES = 3
 # Files of the pilot with what the command prints.
@@ -41,14 +46,17 @@ STRUCTURED = re.compile(r"\.(json|xml|html?|svg|ya?ml|toml|ipynb|pdf|e?ps|lhe|he
 TABLE = re.compile(r"\.[ct]sv(\.gz)?(\.\d+)*$", re.IGNORECASE)
 # Seconds for which a process may hold a file open for writing, after the command has ended, without the file growing.
 WRITER_IDLE = 60
+# The script that PanDA's clients tell the pilot to run in the container. Clients have it printed, so secrets are kept apart.
+CONTAINER_SCRIPT = "__run_main_exec.sh"
+SECRET_SCRIPT = "panda_secrets.sh"
 
 SHORT = "i:o:r:j:l:p:a:m:n:f:u:"
 LONG = ["build", "bexec=", "key=", "merge=", "mergeSingleFile", "sourceURL=", "libTgz=", "inMap=", "givenPFN", "directIn", "writeInputToTxt=", "allowNoOutput=",
-        "execWithRealFileNames"]
-# Options of PanDA's wrapper that make no difference to this one. `task/submit` refuses those that would.
+        "execWithRealFileNames", "useAthenaPackages", "trf", "beamHalo=", "beamGas=", "preprocess", "postprocess", "requireImage"]
+# Options of PanDA's wrappers that make no difference to this one. `task/submit` refuses those that would.
 IDLE = ["lfcHost=", "inputGUIDs=", "usePFCTurl", "oldPrefix=", "newPrefix=", "outMinBiasDS=", "cmtConfig=", "useCMake",
-        "useAthenaPackages", "useMana", "useRootCore", "rootVer=", "wrkDir=", "preprocess", "postprocess",
-        "execInContainer", "debug", "overwriteQueuedata=", "noCompile"]
+        "useMana", "useRootCore", "rootVer=", "wrkDir=", "execInContainer", "debug", "overwriteQueuedata=", "noCompile",
+        "notSkipMissing", "generalInput", "useAthenaMT"]
 
 
 def say(text):
@@ -118,6 +126,9 @@ def find_inputs(names, given, top, run):
     if "--givenPFN" in given:
         return names
     remote = remote_inputs() if "--directIn" in given else {}
+    if "--preprocess" in given and os.path.exists("PoolFileCatalog.xml"):
+        # Pilots add --directIn only to the arguments of the main step.
+        remote = {name: address for name, address in remote_inputs().items() if not os.path.exists(name)}
     found = []
     for name in names:
         source, target = os.path.join(top, name), os.path.join(run, os.path.basename(name))
@@ -127,7 +138,8 @@ def find_inputs(names, given, top, run):
         if not os.path.exists(source):
             end(EXIT_INPUT, f"the input file {name} was not found")
         if not os.path.lexists(target):
-            os.symlink(source, target)
+            # A container sees the job's directory under another path.
+            os.symlink(os.path.relpath(source, os.path.realpath(run)) if "--preprocess" in given else source, target)
         found.append(name)
     return found
 
@@ -258,11 +270,56 @@ def run_command(command, run, variables):
         end(code, f"the command ended with {code}: {last_lines(starts)}".rstrip(": "))
 
 
-def build(given, work, run):
-    """Makes the library that the task's jobs unpack: the sandbox, and what the user's command builds in it."""
-    if given.get("--bexec"):
-        run_command(urllib.parse.unquote(given["--bexec"]), run, {})
+def shares_files_with_pilot() -> bool:
+    """Whether a pilot started this process in its own mount namespace. Sites often run the whole pilot in a container."""
+    process = str(os.getppid())
+    with contextlib.suppress(OSError):
+        while os.readlink(f"/proc/{process}/ns/mnt") == os.readlink("/proc/self/ns/mnt"):
+            with open(f"/proc/{process}/cmdline", "rb") as arguments, open(f"/proc/{process}/stat", "rb") as status:
+                if any(word.endswith(b"pilot.py") for word in arguments.read().split(b"\0")):
+                    return True
+                process = status.read().rpartition(b")")[2].split()[1].decode()
+    return False
 
+
+def require_image() -> None:
+    """Some pilots ignore a job's image, and the command might then succeed with the wrong software."""
+    in_container = any(name in os.environ for name in ("APPTAINER_CONTAINER", "SINGULARITY_CONTAINER", "SHIFTER_RUNTIME"))
+    if os.environ.get("MOSO_IN_IMAGE") != "1" and (not in_container or shares_files_with_pilot()):
+        end(EXIT_IMAGE, "the job has a container image, but the pilot did not start a container: use a queue whose pilots do")
+
+
+def package_setup(work: str, run: str) -> str:
+    """Shell commands that set up the user's Athena packages, which the client has built with CMake."""
+    scripts = sorted(glob.glob(os.path.join(glob.escape(work), "usr/*/*/InstallArea/*/setup.sh")))
+    lines = [f'. "$PWD"/{shlex.quote(os.path.relpath(script, run))}' for script in scripts[:1]]
+    return "\n".join([*lines, f'export TestArea="$(cd {shlex.quote(os.path.relpath(work, run))} && pwd)"', ""])
+
+
+def write_container_script(commands: "list[str]", variables: "dict[str, str]", run: str) -> None:
+    """Writes a script that needs only a POSIX shell. The commands run in bash if the image has it, as they do elsewhere."""
+    lines = [f"cd ./{shlex.quote(os.path.relpath(run))} || exit"]
+    if variables:
+        with open(os.open(os.path.join(run, SECRET_SCRIPT), os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as secrets:
+            names = [name for name in variables if re.fullmatch(r"[A-Za-z_][A-Za-z_0-9]*", name)]
+            secrets.writelines(f"export {name}={shlex.quote(variables[name])}\n" for name in names)
+        lines += [f". ./{SECRET_SCRIPT}", f": > {SECRET_SCRIPT}"]
+    lines += ["moso_shell=$(command -v bash) || moso_shell=/bin/sh", 'export PATH=".:$PATH"']
+    lines += [f'"$moso_shell" -c {shlex.quote(command)} || exit' for command in commands]
+    with open(CONTAINER_SCRIPT, "w") as script:
+        script.write("\n".join(["#!/bin/sh", *lines, ""]))
+    os.chmod(CONTAINER_SCRIPT, 0o755)
+
+
+def make_executable(command: str, run: str) -> None:
+    """Lets a command begin with a script of the sandbox that has no execute permission."""
+    path = os.path.realpath(os.path.join(run, re.split(r"[\s;&|<>]", command.strip())[0].strip("'\"")))
+    if path.startswith(os.getcwd() + "/") and os.path.isfile(path):
+        os.chmod(path, os.stat(path).st_mode | 0o100)
+
+
+def upload_library(given: "dict[str, str]", work: str) -> None:
+    """Makes the library that the task's jobs unpack: the sandbox, and what the user's command has built in it."""
     def movable(member: tarfile.TarInfo) -> tarfile.TarInfo:
         """Jobs unpack the library in other folders."""
         if member.issym() and member.linkname.startswith(work + "/"):
@@ -308,12 +365,10 @@ def join_lines(sources: "list[str]", target: str) -> None:
                     merged.write(b"\n")
 
 
-def merge_by_format(sources: "list[str]", target: str, run: str) -> None:
-    """Uses `hadd` for ROOT's files, joins lines of text, and makes an archive of anything else."""
+def merge_by_format(sources: "list[str]", target: str) -> None:
+    """Joins lines of text, and makes an archive of anything else."""
     if len(sources) == 1:
         shutil.copyfile(sources[0], target)
-    elif re.search(r"\.root(\.\d+)*$", target):
-        run_command(shlex.join(["hadd", target, *sources]), run, {})
     elif all(map(is_lines, sources)) and len(headings(sources)) <= (0 if any(map(is_packed, sources)) else 1):
         join_lines(sources, target)
     else:
@@ -322,22 +377,103 @@ def merge_by_format(sources: "list[str]", target: str, run: str) -> None:
                 archive.add(source, os.path.basename(source))
 
 
-def merge(given, top, run):
-    """Makes one file of many, with the user's script or by their format."""
-    script = given.get("-j", "")
-    for name, sources in ast.literal_eval(given["--merge"]).items():
-        target = os.path.join(top, name)
-        sources = [os.path.join(top, source) for source in sources]
+def prepare_merge(given: "dict[str, str]", top: str, run: str) -> "list[str]":
+    """Returns the commands that merge with the user's script or with `hadd`. Other files are merged here."""
+    script, commands = given.get("-j", ""), []
+    directory = os.path.relpath(top, run) if "--preprocess" in given else top
+    for name, names in ast.literal_eval(given["--merge"]).items():
+        target, sources = os.path.join(directory, name), [os.path.join(directory, source) for source in names]
         if not sources:
             continue
-        if not script or len(sources) == 1 and "--mergeSingleFile" not in given:
-            merge_by_format(sources, target, run)
+        if not script and len(sources) > 1 and re.search(r"\.root(\.\d+)*$", name):
+            commands.append(shlex.join(["hadd", target, *sources]))
+        elif not script or len(sources) == 1 and "--mergeSingleFile" not in given:
+            merge_by_format(names, name)
         elif "%IN" in script or "%OUT" in script:
-            run_command(script.replace("%IN", ",".join(sources)).replace("%OUT", target), run, {})
+            commands.append(script.replace("%IN", ",".join(sources)).replace("%OUT", target))
         else:
-            run_command(f"{script} {shlex.join(['-o', target, *sources])}", run, {})
-        if not os.path.exists(target):
-            end(EXIT_OUTPUT, f"the merge script did not write {name}")
+            commands.append(f"{script} {shlex.join(['-o', target, *sources])}")
+    return commands
+
+
+def command_and_outputs(given: "dict[str, str]") -> "tuple[str, dict[str, str]]":
+    """The user's command, and the final name of each file that it writes."""
+    command = urllib.parse.unquote(given.get("-p", "") or given.get("-j", ""))
+    outputs = ast.literal_eval(given.get("-o", "{}") or "{}")
+    if "--trf" in given:
+        if set(outputs) - {"IROOT"}:
+            end(EXIT_OUTPUT, f"with --trf, name all outputs with %OUT or --extOutFile: {outputs}")
+        outputs = dict(outputs.get("IROOT", []))
+    # A transformation records the names of its outputs in the files and in its report.
+    if "--execWithRealFileNames" in given or "--trf" in given:
+        for name in [name for name in outputs if "*" not in name and not name.startswith("regex|")]:
+            real = outputs.pop(name)
+            command, count = re.subn(rf"(?<![^\s=\"'>]){re.escape(name)}(?![^\s\"',;])", literal(real), command)
+            outputs[real if count else name] = real
+    return command, outputs
+
+
+def prepare_work(given: "dict[str, str]", top: str, run: str) -> str:
+    """Makes the inputs available, and returns the user's command with their names."""
+    command = command_and_outputs(given)[0]
+    for name in ("CORE_NUMBER", "PROC_NUMBER"):
+        command = command.replace(f"%{name}", os.environ.get(f"ATHENA_{name}", "1"))
+    if "--trf" in given:
+        names = [name for option in ("-i", "-m", "-n", "--beamHalo", "--beamGas") for name in as_list(given.get(option, ""))]
+        found = dict(zip(names, find_inputs(names, given, top, run)))
+        return re.sub(r"""[^\s=,;"']+""", lambda word: found.get(word[0], word[0]), command)
+    streams = {"IN": as_list(given.get("-i", "")), **ast.literal_eval(given.get("--inMap", "{}"))}
+    listings = dict(pair.split(":") for pair in given.get("--writeInputToTxt", "").split(",") if pair)
+    for stream, names in streams.items():
+        inputs = ",".join(find_inputs(names, given, top, run))
+        if re.search(rf"%{stream}\b", command) and re.search(r"[$`;|<>'\"\\\n]", inputs):
+            end(EXIT_INPUT, f"a file name in %{stream} contains special shell characters: rename the file, or use --writeInputToTxt: {inputs}")
+        command = re.sub(rf"%{stream}\b", literal(inputs), command)
+        if stream in listings:
+            with open(os.path.join(run, listings[stream]), "w") as listing:
+                # Programs split this at commas, so a newline would become part of the last name.
+                listing.write(inputs)
+    return command
+
+
+def prepare(given: "dict[str, str]", top: str, work: str, run: str) -> "list[str]":
+    """Unpacks the sandbox, and returns the shell commands of the job."""
+    os.makedirs(work, exist_ok=True)
+    for option in ("-a", "--libTgz", "-l") + (("-i",) if "--build" in given else ()):
+        url = given.get(option, "")
+        if url:
+            name = os.path.basename(url)
+            if not os.path.exists(name):
+                transfer(url if "://" in url else given.get("--sourceURL", "").rstrip("/") + "/cache/" + name, name)
+            unpack(name, work)
+    os.makedirs(run, exist_ok=True)
+    if "--build" in given:
+        commands = [urllib.parse.unquote(given["--bexec"])] if given.get("--bexec") else []
+    elif "--merge" in given:
+        commands = prepare_merge(given, top, run)
+    else:
+        commands = [prepare_work(given, top, run)]
+    for command in commands:
+        make_executable(command, run)
+    setup = package_setup(work, run) if "--useAthenaPackages" in given or "--trf" in given else ""
+    return [setup + command for command in commands]
+
+
+def collect(given: "dict[str, str]", top: str, work: str, run: str) -> None:
+    """Delivers what the commands have made."""
+    if "--build" in given:
+        upload_library(given, work)
+    elif "--merge" in given:
+        for name, sources in ast.literal_eval(given["--merge"]).items():
+            if sources and not os.path.exists(name):
+                end(EXIT_OUTPUT, f"the merge script did not write {name}")
+    else:
+        outputs = command_and_outputs(given)[1]
+        await_writers(list(outputs), run)
+        keep_report(run, top)
+        missing = keep_outputs(outputs, as_list(given.get("--allowNoOutput", "")), run, top)
+        if missing:
+            end(EXIT_OUTPUT, f"the command did not write {', '.join(missing)}")
 
 
 def main():
@@ -348,45 +484,26 @@ def main():
     given = dict(options)
     top = os.getcwd()
     work = os.path.join(top, "workDir")
-    os.makedirs(work, exist_ok=True)
-    for option in ("-a", "--libTgz", "-l") + (("-i",) if "--build" in given else ()):
-        url = given.get(option, "")
-        if url:
-            name = os.path.basename(url)
-            if not os.path.exists(name):
-                transfer(url if "://" in url else given.get("--sourceURL", "").rstrip("/") + "/cache/" + name, name)
-            unpack(name, work)
     run = os.path.normpath(os.path.join(work, given.get("-r", ".")))
-    os.makedirs(run, exist_ok=True)
-    if "--build" in given:
-        return build(given, work, run)
-    if "--merge" in given:
-        return merge(given, top, run)
-
-    streams = {"IN": as_list(given.get("-i", "")), **ast.literal_eval(given.get("--inMap", "{}"))}
-    command = urllib.parse.unquote(given.get("-p", "") or given.get("-j", ""))
-    listings = dict(pair.split(":") for pair in given.get("--writeInputToTxt", "").split(",") if pair)
-    for stream, names in streams.items():
-        inputs = ",".join(find_inputs(names, given, top, run))
-        if re.search(rf"%{stream}\b", command) and re.search(r"[$`;|<>'\"\\\n]", inputs):
-            end(EXIT_INPUT, f"a file name in %{stream} contains special shell characters: rename the file, or use --writeInputToTxt: {inputs}")
-        command = re.sub(rf"%{stream}\b", literal(inputs), command)
-        if stream in listings:
-            with open(os.path.join(run, listings[stream]), "w") as listing:
-                listing.write(inputs + "\n")
-    outputs = ast.literal_eval(given.get("-o", "{}") or "{}")
-    if "--execWithRealFileNames" in given:
-        for name in [name for name in outputs if "*" not in name and not name.startswith("regex|")]:
-            real = outputs.pop(name)
-            command, count = re.subn(rf"(?<![^\s=\"'>]){re.escape(name)}(?![^\s\"',;])", literal(real), command)
-            outputs[real if count else name] = real
-
-    run_command(command, run, place_secrets(top, run))
-    await_writers(list(outputs), run)
-    keep_report(run, top)
-    missing = keep_outputs(outputs, as_list(given.get("--allowNoOutput", "")), run, top)
-    if missing:
-        end(EXIT_OUTPUT, f"the command did not write {', '.join(missing)}")
+    if "--postprocess" in given:
+        return collect(given, top, work, run)
+    if "--requireImage" in given and "--preprocess" not in given:
+        require_image()
+    commands = prepare(given, top, work, run)
+    # Secrets must not end up in a library.
+    variables = {} if "--build" in given else place_secrets(top, run)
+    if "--preprocess" in given:
+        return write_container_script(commands, variables, run)
+    try:
+        for command in commands:
+            run_command(command, run, variables)
+        collect(given, top, work, run)
+    finally:
+        if "--trf" in given:
+            # Pilots leave the work directory out of the job's log.
+            for name in fnmatch.filter(os.listdir(run), "log.*"):
+                if not os.path.lexists(name):
+                    os.replace(os.path.join(run, name), name)
 
 
 if __name__ == "__main__":
