@@ -2,8 +2,7 @@
 
 use serde_json::Value;
 
-const FIELDS: [&str; 10] = [
-    "architectures",
+const FIELDS: [&str; 9] = [
     "corepower",
     "fairsharepolicy",
     "maxdiskio",
@@ -58,7 +57,7 @@ mod tests {
     #[test]
     fn only_unsupported_fields_with_a_value_are_named() {
         let data = json!({"corepower": 14.5, "fairsharepolicy": "type=evgen:0%", "maxrss": 2_000, "maxinputsize": 0,
-            "wnconnectivity": "", "architectures": [], "transferringlimit": null});
+            "wnconnectivity": "", "releases": [], "transferringlimit": null});
         let named = data.as_object().unwrap().iter().filter(|(field, value)| is_ignored(field, value));
         assert_eq!(named.map(|(field, _)| field).collect::<Vec<_>>(), ["corepower", "fairsharepolicy"]);
     }

@@ -54,7 +54,7 @@ const FIELDS: [(Type, &str); 9] = [
     (Type::Number, "coreenergy corepower"),
     (Type::Activities, "acopytools astorages"),
     (Type::Object, "acopytools_schemas aprotocols copytools params uconfig"),
-    (Type::List, "queues releases"),
+    (Type::List, "architectures queues releases"),
 ];
 
 /// The known fields with their types. CRIC has more, which moso passes on as they are.
