@@ -175,6 +175,30 @@ async fn file_states(address: &str, id: &Value) -> Vec<String> {
 }
 
 #[tokio::test]
+async fn a_retry_splits_the_unfinished_jobs() {
+    let (cluster, mut storage) = (panda_cluster().await, Storage::default());
+    let address = &cluster.nodes.panda_addrs()[0];
+    upload_sources(&cluster).await;
+    let mut task = with_steps("smaller", &inputs(20));
+    task["maxAttempt"] = 1.into();
+    let id = accepted(&cluster, &task).await;
+    let retry = json!({"task_id": id, "new_parameters": {"nFilesPerJob": 4}});
+    assert_eq!(call(address, "retry", retry.clone()).await["success"], false, "the task has not ended");
+    storage.run_some(&cluster, 1 + 1).await;
+    update(address, &acquired(address).await, json!({"job_status": "failed", "pilot_error_code": 1_305})).await;
+    storage.run_some(&cluster, 1).await;
+    both_say(&cluster, &id, "finished").await;
+
+    let said = call(address, "retry", retry).await;
+    assert!(said["message"].as_str().unwrap().contains("3 job(s)"), "{said}");
+    storage.run_some(&cluster, 3 + 1).await;
+    both_say(&cluster, &id, "done").await;
+    // An output whose name was used twice would be missing here.
+    assert_eq!(storage.content("smaller."), inputs(20));
+    assert_eq!(file_states(address, &id).await, ["finished"; 20]);
+}
+
+#[tokio::test]
 async fn the_same_command_adds_new_files() {
     let (cluster, mut storage) = (panda_cluster().await, Storage::default());
     let address = &cluster.nodes.panda_addrs()[0];

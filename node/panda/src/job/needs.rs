@@ -110,6 +110,16 @@ fn expected_s(body: &TaskBody, task: &TaskParams<'_>, defaults: &Defaults) -> u3
 /// The input that pilots copy for the jobs from position `first` on. `None`: no sizes are known, or the payload reads
 /// its files from where they are.
 pub fn inputs(body: &TaskBody, first: u32) -> Option<InputSizes> {
+    inputs_of(body, first, |_| true)
+}
+
+/// The disk that the largest of the selected jobs needs, with its input, MiB. `None`: as for [`inputs`].
+pub fn disk_mib_of(body: &TaskBody, is_selected: impl Fn(usize) -> bool) -> Option<u32> {
+    Some(inputs_of(body, 0, is_selected)?.largest_mib().saturating_add(generate::disk_mib(body)))
+}
+
+/// Jobs that are not selected count as having no input.
+fn inputs_of(body: &TaskBody, first: u32, is_selected: impl Fn(usize) -> bool) -> Option<InputSizes> {
     let (params, rule) = (&body.params, body.split_rule.as_ref().filter(|_| !body.follows)?);
     let files = split::chosen(body).ok()?;
     let streams = Stream::all(body, &files).ok()?;
@@ -119,6 +129,9 @@ pub fn inputs(body: &TaskBody, first: u32) -> Option<InputSizes> {
     let sum = |files: &[&Value]| files.iter().filter_map(|file| bytes_of(file)).fold(0, u64::saturating_add);
     let output = if generate::disk_mib(body) == 0 { OUTPUT_BYTES } else { 0 };
     let of_job = |(position, own): (u32, JobInput<'_>)| {
+        if !is_selected(position as usize) {
+            return 0;
+        }
         let secondary = streams.iter().map(|stream| sum(&stream.files(position, &own)));
         secondary.chain(is_copied.then(|| sum(own.files))).fold(output, u64::saturating_add)
     };
@@ -180,6 +193,7 @@ mod tests {
         let both = json!({"workDiskCount": 9, "jobParameters": [input(&[2, 2, 2]), input(&[1, 5])]});
         let sizes = InputSizes { usual_mib: 3 << 10, jobs: vec![1], mib: vec![7 << 10] };
         assert_eq!(inputs(&body(&both), 0), Some(sizes));
+        assert_eq!(disk_mib_of(&body(&both), |job| job != 1), Some((3 << 10) + 9));
         assert_eq!(inputs(&body(&json!({"pfnList": files(&[2])})), 0), None);
     }
 }

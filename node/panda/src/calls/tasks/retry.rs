@@ -1,9 +1,11 @@
 //! `task/retry` and `task/reactivate`: reruns the jobs that did not finish, with new parameters if there are any.
 
+use crate::calls::tasks::growth::check_template;
+use crate::calls::tasks::resplit::{self, LIMITS};
 use crate::calls::tasks::{WRONG_STATE, act, refused, steered};
 use crate::http::reply::{Done, Refusal, Reply};
-use crate::job::body::TaskBody;
-use crate::job::check::{self, check_placeholders};
+use crate::job::body::{Body, TaskBody};
+use crate::job::check;
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
 use crate::job::params::{self, Params, queue_of};
@@ -12,21 +14,22 @@ use crate::job::steps;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
 use moso_proto::v1::{self, act_request::Action};
-use moso_proto::{Code, pool};
+use moso_proto::{Code, TaskId, pool, step};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::NAME_BYTES_MAX;
 
 /// PanDA's code for a retry with new parameters.
 const WITH_PARAMETERS: i64 = 3;
-/// Parameters by which a task was split into jobs. A retry cannot change them.
-pub const SPLIT: [&str; 11] = [
+/// Parameters by which a task was split into jobs. A retry can change only those among the [`LIMITS`].
+pub const SPLIT: [&str; 12] = [
     "nFilesPerJob",
     "nFiles",
     "nMaxFilesPerJob",
     "nEvents",
     "nEventsPerJob",
     "nEventsPerFile",
+    "nEventsPerInputFile",
     "nGBPerJob",
     "nJobs",
     "pfnList",
@@ -37,12 +40,8 @@ pub const SPLIT: [&str; 11] = [
 pub async fn retry(service: &PandaService, call: &Call) -> Reply {
     let new = call.args.opt_json_object("new_parameters")?;
     let task = steered(service, call).await?;
-    if let Some(name) = SPLIT.iter().find(|name| new.contains_key(**name)) {
-        let text = format!(
-            "command rejected: {name} cannot be changed, because it determined how the task was split: submit a \
-             new task"
-        );
-        return Err(refused(WRONG_STATE, text));
+    if let Some(name) = SPLIT.iter().find(|name| new.contains_key(**name) && !LIMITS.contains(name)) {
+        return Err(fixed(name));
     }
     check::check(&new)?;
     if ["site", "includedSite", "excludedSite"].iter().any(|name| new.contains_key(*name)) {
@@ -65,14 +64,25 @@ fn check_excluded(mut params: Params) -> Result<(), Refusal> {
     Err(refused(WRONG_STATE, text))
 }
 
-async fn retry_with(service: &PandaService, call: &Call, new: Params) -> Reply {
+async fn retry_with(service: &PandaService, call: &Call, mut new: Params) -> Reply {
     // Another retry may have ended just now.
     let task = steered(service, call).await?;
     let code = if new.is_empty() { 0 } else { WITH_PARAMETERS };
+    let limits: Params = LIMITS.iter().filter_map(|name| new.remove_entry(*name)).collect();
     let said = |jobs: u64| Done {
         message: format!("command=retry was registered. {jobs} job(s) will be retried"),
         data: code.into(),
     };
+    if !limits.is_empty() {
+        let old = task.params(service).await?;
+        let params = old.clone().into_iter().chain(new).collect();
+        if let Some(jobs) = Box::pin(resplit::retry(service, call, &task, &params, &limits)).await? {
+            return Ok(said(jobs));
+        }
+        let mut done = said(rerun(service, call, &task, &old, params).await?);
+        done.message += ". They keep their files, because none exceeds the new limit and a retry does not join jobs";
+        return Ok(done);
+    }
     let progress = task.progress(service).await?;
     if progress.ended_ms == 0 && progress.status == "paused" && progress.failed > 0 && task.is_amendable() {
         // Failures have paused it, and `pbook` has no other command that goes on, or changes the parameters.
@@ -104,19 +114,30 @@ async fn amend_and_retry(
     old: &Params,
     params: Params,
 ) -> Result<u64, Refusal> {
-    let actor = cut(&call.caller.user, NAME_BYTES_MAX).to_owned();
-    let own = as_submitted(service, task, &params);
     let changed = match task.body(service).await? {
         // A follower may get more jobs, although it is done.
         Some(body) if *old != params || task.follows() => {
             let will_run = task.follows() || task.progress(service).await?.status != "done";
-            changes(service, task, &body, TaskBody { params, ..body.clone() }, will_run).await?
+            changes(service, task, &body, TaskBody { params: params.clone(), ..body.clone() }, will_run).await?
         }
         None if *old != params => return Err(reject("the task has no PanDA parameters")),
         _ => v1::AmendRequest::default(),
     };
+    amend_and_count(service, call, task, &params, changed).await
+}
+
+/// Makes these changes and reruns the unfinished jobs. Returns their number.
+pub(super) async fn amend_and_count(
+    service: &PandaService,
+    call: &Call,
+    task: &ClientTask,
+    params: &Params,
+    changed: v1::AmendRequest,
+) -> Result<u64, Refusal> {
+    let actor = cut(&call.caller.user, NAME_BYTES_MAX).to_owned();
     let request = v1::AmendRequest { task_id: task.id, retry: true, actor, ..changed };
-    let reply = amend(service, call, request, own).await?;
+    let amend = |steps| service.node.amend(&call.caller, v1::AmendRequest { steps, ..request.clone() });
+    let reply = with_own_rights(service, call, task, params, request.steps.clone(), amend).await?;
     // Users count the jobs that they asked for, not a build or the merging.
     let is_work = |job: &&u64| (task.id + 1..=task.id + u64::from(task.jobs)).contains(*job);
     let others = reply.jobs.iter().filter(|job| !is_work(job)).count() as u64;
@@ -152,27 +173,34 @@ fn as_submitted(service: &PandaService, task: &ClientTask, params: &Params) -> V
 }
 
 /// A task keeps the share and the priority that it was given since its submission. If the caller has no right to them, it
-/// gets its `own` again, as in PanDA: `pbook` could not retry it otherwise.
-async fn amend(
+/// gets its own again, as in PanDA: `pbook` could not retry it otherwise.
+pub(super) async fn with_own_rights<T, F: Future<Output = Result<T, Fault>>>(
     service: &PandaService,
     call: &Call,
-    mut request: v1::AmendRequest,
-    own: Vec<v1::StepChange>,
-) -> Result<v1::AgainReply, Fault> {
-    match service.node.amend(&call.caller, request.clone()).await {
+    task: &ClientTask,
+    params: &Params,
+    mut steps: Vec<v1::StepChange>,
+    send: impl Fn(Vec<v1::StepChange>) -> F,
+) -> Result<T, Fault> {
+    match send(steps.clone()).await {
         Err(fault) if fault.code == Code::Forbidden && !call.args.flag("keep_gshare_priority").unwrap_or(false) => {}
         reply => return reply,
     }
-    for own in own {
-        match request.steps.iter_mut().find(|change| change.step == own.step) {
+    for own in as_submitted(service, task, params) {
+        match steps.iter_mut().find(|change| change.step == own.step) {
             Some(change) => (change.share, change.priority) = (own.share, own.priority),
-            None => request.steps.push(own),
+            None => steps.push(own),
         }
     }
-    service.node.amend(&call.caller, request).await
+    send(steps).await
 }
 
-fn reject(why: &str) -> Refusal {
+/// Refuses a new value for one of the parameters in [`SPLIT`].
+pub(super) fn fixed(name: &str) -> Refusal {
+    reject(&format!("{name} cannot be changed, because it determined how the task was split"))
+}
+
+pub(super) fn reject(why: &str) -> Refusal {
     refused(WRONG_STATE, format!("command rejected: {why}: submit a new task"))
 }
 
@@ -191,6 +219,12 @@ pub async fn changes(
         ));
     }
     merge::check_change(&old.params, params).map_err(reject)?;
+    check_template(&new, task.jobs)?;
+    // Writing back an outdated split rule would give files to two jobs, or to none.
+    request.replaces = service.node.finished(TaskId(task.id), step::Role::Work, 0..0).await?.body;
+    if !matches!(Body::read(&request.replaces), Some(Body::Task(now)) if now.split_rule == old.split_rule) {
+        return Err(Refusal::new("the task was changed or extended by another request: try again"));
+    }
     // The task stays where it was moved, unless the retry names other sites.
     let excludes_others = params.get("excludedSite") != old.params.get("excludedSite");
     let queue = Some(queue_of(params)).filter(|queue| excludes_others || *queue != queue_of(&old.params));
@@ -202,7 +236,6 @@ pub async fn changes(
     new.site = queue.clone().unwrap_or(new.site);
     let [old_share, share] = [&old.params, &new.params].map(|params| steps::share(&service.view(), &task.user, params));
     for role in steps::roles(&new.params) {
-        check_placeholders(&steps::example(&new, role))?;
         let (before, body) = (old.clone().of_step(role), new.clone().of_step(role));
         let label = spec::label(&body.params);
         let group = Some(spec::text(&new.params, "workingGroup")).filter(|group| *group != task.group);

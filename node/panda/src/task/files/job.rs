@@ -55,7 +55,7 @@ impl PandaService {
             && let (None, Some(rule)) = (params::primary(&body.params), &body.split_rule)
         {
             // The specification lacks the files that the payload opens by their paths or URLs.
-            let listed = split::chosen(body).map_err(invalid)?;
+            let listed = split::chosen(&body).map_err(invalid)?;
             files.extend(named(None, rule.job_input(&listed, body.position(index(view))).files, DatasetKind::Input));
         }
         Ok(files)
