@@ -33,7 +33,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("loadXML", "specify the options on the command line instead"),
     (
         "hpoWorkflow hpoRequestData segmentedWork segmentSpecs maxNumJobs totNumJobs",
-        "submit a separate task for each set of hyperparameter points",
+        "phpo needs iDDS, which moso does not have: submit a separate task for each set of hyperparameter points",
     ),
     ("osMatching nucleus", "choose the queue with --site"),
     ("nEventsPerWorker useJobCloning fineGrainedProc nJumboJobs", "there is no event service: use nEventsPerJob"),

@@ -8,7 +8,7 @@ mod value;
 
 pub use item::{Item, ItemType, ParamType, StepParams};
 pub use reasons::{Reasons, quote};
-pub use sites::{queue_in, queue_of};
+pub use sites::{changed_queue, queue_in, queue_of};
 pub use task::TaskParams;
 pub use value::{CpuTimeUnit, Problem};
 

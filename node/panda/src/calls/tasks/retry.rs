@@ -43,7 +43,7 @@ pub async fn retry(service: &PandaService, call: &Call) -> Reply {
     if let Some(name) = SPLIT.iter().find(|name| new.contains_key(**name) && !LIMITS.contains(name)) {
         return Err(fixed(name));
     }
-    check::check(&new)?;
+    check::check(&new, task.body(service).await?.map(|body| body.rules).unwrap_or_default())?;
     if ["site", "includedSite", "excludedSite"].iter().any(|name| new.contains_key(*name)) {
         check_excluded(task.params(service).await?.into_iter().chain(new.clone()).collect())?;
     }
@@ -225,9 +225,10 @@ pub async fn changes(
     if !matches!(Body::read(&request.replaces), Some(Body::Task(now)) if now.split_rule == old.split_rule) {
         return Err(Refusal::new("the task was changed or extended by another request: try again"));
     }
+    let (was, asked) = (params::TaskParams::of(&old.params), params::TaskParams::of(params));
+    check::check_change(&was, &asked)?;
     // The task stays where it was moved, unless the retry names other sites.
-    let excludes_others = params.get("excludedSite") != old.params.get("excludedSite");
-    let queue = Some(queue_of(params)).filter(|queue| excludes_others || *queue != queue_of(&old.params));
+    let queue = params::changed_queue(&service.view(), &was, &asked).map_err(Refusal::new)?;
     let priority = Some(params::priority(params)).filter(|priority| *priority != params::priority(&old.params));
     let (short, is_built) = (service.shorten(params, &task.user).await?, service.has_library(task.id, params).await?);
     let defaults = Defaults::of(&service.view());

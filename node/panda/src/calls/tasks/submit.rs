@@ -3,16 +3,17 @@
 use crate::calls::tasks::repeat::known;
 use crate::compat::{self, LegacyTask, claim};
 use crate::http::reply::{Done, Refusal, Reply};
-use crate::job::body::TaskBody;
-use crate::job::check::{self, check_placeholders};
+use crate::job::body::{Rules, TaskBody};
+use crate::job::check;
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
-use crate::job::params::{self, Params, queue_of};
+use crate::job::params::{self, Params, Reasons, TaskParams, queue_in};
 use crate::job::plan;
-use crate::job::progress::Progress;
+use crate::job::progress::{BelowGoal, Progress};
 use crate::job::spec::{self, Role};
 use crate::job::split::{self, SplitRule};
 use crate::job::steps::{self, Prepared, accepted};
+use crate::job::template;
 use crate::node::TaskExtras;
 use crate::rucio::inputs::Listed;
 use crate::service::queues::near_of;
@@ -28,23 +29,22 @@ use moso_queue::leader::rights::start::{Start, Way};
 /// `task/submit`.
 pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let params = call.args.json_object("task_parameters")?;
-    let name = spec::text(&params, "taskName");
-    if name.is_empty() {
-        return Err(Refusal::new("the task parameter taskName is missing"));
-    }
-    check::check(&params)?;
-    let user = call.owner(params.get("userName").or_else(|| params.get("prodUserName")))?;
-    let (owner, group, label) = (&user, &spec::text(&params, "workingGroup"), &spec::label(&params));
+    let has_steps = service.node.has_steps().await;
+    let rules = if has_steps { Rules::at_level(service.view().level()) } else { Rules::Released };
+    let asked = parse(service, &params, rules)?;
+    let (name, is_unique) = (asked.task_name.to_string(), asked.unique_task_name);
+    let user = call.owner(Some(&asked.owner().into()))?;
+    let (owner, group, label) = (&user, &*asked.working_group, &spec::label(&params));
+    let share = Some(&*asked.gshare).filter(|share| !share.is_empty());
     // The node checks this too, but only after Rucio has been asked to make the task's containers.
-    service
-        .may_start(call, Start { way: Way::Submit, owner, group, label, priority: None, share: None, queue: None })?;
-    let is_unique = params.get("uniqueTaskName").is_some_and(|value| *value == true);
-    if !service.node.has_steps().await {
+    service.may_start(call, Start { way: Way::Submit, owner, group, label, priority: None, share, queue: None })?;
+    if !has_steps {
         let accept = async {
             match LegacyTask::named(service, &user, &name).await?.filter(|_| is_unique) {
                 Some(task) => known(service, call, &task.into(), &params).await,
                 None => {
-                    compat::submit::submit(service, call, prepare(service, call, params.clone(), &user).await?).await
+                    compat::submit::submit(service, call, prepare(service, call, params.clone(), &user, rules).await?)
+                        .await
                 }
             }
         };
@@ -53,28 +53,52 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     // The shard checks the name in any case. This spares Rucio the listing of a task that is known.
     let asks_first = is_unique && (service.catalogue.is_some() || service.view().may_have(kind::PANDA_TASK));
     if asks_first && let Some(task) = ClientTask::named(service, &user, &name).await? {
-        return task.alone(service, again(service, call, &task, &params)).await;
+        return task.alone(service, again(service, call, &task, &params, rules)).await;
     }
-    let prepared = prepare(service, call, params.clone(), &user).await?;
+    let prepared = prepare(service, call, params.clone(), &user, rules).await?;
     let notes = prepared.notes.clone();
     let reply = submit_new(service, call, prepared, is_unique).await?;
     match reply.repeated && is_unique {
-        true => again(service, call, &service.node.task(TaskId(reply.task_id)).await?.into(), &params).await,
+        true => again(service, call, &service.node.task(TaskId(reply.task_id)).await?.into(), &params, rules).await,
         false => Ok(with_notes(accepted(reply.task_id), &notes)),
     }
 }
 
+/// Parses the parameters, or refuses them with all reasons.
+fn parse<'a>(service: &PandaService, params: &'a Params, rules: Rules) -> Result<TaskParams<'a>, Refusal> {
+    let (view, mut reasons) = (service.view(), Reasons::default());
+    let asked = check::parse(params, rules, &mut reasons);
+    if asked.task_name.is_empty() {
+        reasons.push("the task parameter taskName is missing");
+    }
+    if !asked.gshare.is_empty() && view.share(&asked.gshare).is_none() {
+        let share = params::quote(&asked.gshare);
+        reasons.add("gshare", format!("there is no share {share}: name an existing one, or remove the parameter"));
+    }
+    reasons.extend(queue_in(&view, &asked).err());
+    reasons.finish().map(|()| asked)
+}
+
+/// Continues an existing task, under the rules with which that was accepted.
+async fn repeat(service: &PandaService, call: &Call, task: &ClientTask, params: &Params) -> Reply {
+    if task.body(service).await?.is_some_and(|body| !body.rules.is_released()) {
+        return known(service, call, task, &params::without_repeated_inputs(params.clone())).await;
+    }
+    check::check(params, Rules::Released)?;
+    known(service, call, task, params).await
+}
+
 /// A submission under the name of `task`. If that has ended with nothing to keep and has other steps, a new task gets the name.
-async fn again(service: &PandaService, call: &Call, task: &ClientTask, params: &Params) -> Reply {
+async fn again(service: &PandaService, call: &Call, task: &ClientTask, params: &Params, rules: Rules) -> Reply {
     let is_in_vain = |progress: Progress| progress.ended_ms > 0 && progress.finished == 0;
     if task.has_steps_for(params) || !is_in_vain(task.progress(service).await?) {
-        return known(service, call, task, params).await;
+        return repeat(service, call, task, params).await;
     }
     let replace = async {
-        match ClientTask::named(service, &task.user, &spec::text(params, "taskName")).await? {
-            Some(newer) if newer.id != task.id => known(service, call, &newer, params).await,
+        match ClientTask::named(service, &task.user, &TaskParams::of(params).task_name).await? {
+            Some(newer) if newer.id != task.id => repeat(service, call, &newer, params).await,
             _ => {
-                let prepared = prepare(service, call, params.clone(), &task.user).await?;
+                let prepared = prepare(service, call, params.clone(), &task.user, rules).await?;
                 let notes = prepared.notes.clone();
                 Ok(with_notes(accepted(submit_new(service, call, prepared, false).await?.task_id), &notes))
             }
@@ -96,7 +120,16 @@ async fn live_parent(service: &PandaService, call: &Call) -> Result<Option<Clien
     Ok((parent.progress(service).await?.ended_ms == 0).then_some(parent))
 }
 
-async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: &str) -> Result<Prepared, Refusal> {
+async fn prepare(
+    service: &PandaService,
+    call: &Call,
+    mut params: Params,
+    user: &str,
+    rules: Rules,
+) -> Result<Prepared, Refusal> {
+    if !rules.is_released() {
+        params = params::without_repeated_inputs(params);
+    }
     let parent = live_parent(service, call).await?;
     let follows = match &parent {
         Some(parent) => follow::reads_outputs(&params, &parent.params(service).await?)?,
@@ -108,11 +141,11 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
              ended",
         ));
     }
-    let (site, mut listed, has_steps) = (queue_of(&params), Listed::default(), service.node.has_steps().await);
+    let site = queue_in(&service.view(), &TaskParams::of(&params)).map_err(Refusal::new)?;
+    let (mut listed, has_steps) = (Listed::default(), service.node.has_steps().await);
     if let Some(catalogue) = &service.catalogue {
         listed = catalogue.list_inputs(&mut params, rules, follows).await?;
-        catalogue.check_storages(&params, crate::job::body::Rules::at_level(service.view().level())).await?;
-        catalogue.make_containers(&params).await?;
+        catalogue.check_storages(&params, rules).await?;
     }
     let defaults = Defaults::of(&service.view());
     if !rules.is_released() {
@@ -123,9 +156,16 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
         false => split::plan(&params, rules, has_steps, defaults.input_bytes)?,
     };
     let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
-    let here = host(&spec::text(&params, "sourceURL")) == host(&call.base);
+    let TaskParams { source_url, no_wait_parent, .. } = TaskParams::of(&params);
+    let here = host(&source_url) == host(&call.base);
     let (user, split_rule) = (user.to_owned(), Some(split_rule));
-    let mut body = TaskBody { params, user, site, here, split_rule, follows, ..TaskBody::default() };
+    let mut body = TaskBody { params, user, site, rules, here, split_rule, follows, ..TaskBody::default() };
+    let mut reasons = Reasons::default();
+    reasons.extend(template::check(&body, jobs));
+    reasons.finish()?;
+    if let Some(catalogue) = &service.catalogue {
+        catalogue.make_containers(&body.params).await?;
+    }
     let (preference, mut notes) = (service.prefer(&body.site, &body, &listed, 0, has_steps), listed.notes);
     if !has_steps && let Some(queues) = preference.as_pool(&service.sites(&body.site)) {
         body.site = queues;
@@ -137,8 +177,7 @@ async fn prepare(service: &PandaService, call: &Call, mut params: Params, user: 
     }
     notes.extend(split::notes(&body));
     notes.extend(needs::note(&body, &defaults));
-    let waits = body.params.get("noWaitParent").is_none_or(|value| *value != true);
-    let after = parent.iter().filter(|_| waits).flat_map(ClientTask::selected).collect();
+    let after = parent.iter().filter(|_| !no_wait_parent).flat_map(ClientTask::selected).collect();
     Ok(Prepared { body, jobs, parent: parent.map(|parent| parent.id), after, notes, preference })
 }
 
@@ -149,7 +188,7 @@ async fn submit_new(
     is_unique: bool,
 ) -> Result<v1::SubmitReply, Refusal> {
     let (Prepared { body, jobs, .. }, params) = (&task, &task.body.params);
-    steps::roles(params).try_for_each(|role| check_placeholders(&steps::example(body, role)))?;
+    let asked = TaskParams::of(params);
     let (short, view) = (service.shorten(params, &body.user).await?, service.view());
     let defaults = Defaults::of(&view);
     let step = |role: Role| {
@@ -164,7 +203,7 @@ async fn submit_new(
         (service.submission_id().to_vec().into(), steps::spec(&view, body, Some(&short), &plan));
     let jobs_per_job = body.split_rule.as_ref().map_or(1, SplitRule::files_per_job);
     let parent = task.parent.filter(|_| body.follows);
-    let name = spec::text(params, "taskName");
+    let name = asked.task_name.to_string();
     let submission = v1::TaskSubmission {
         work: Some(v1::SubmitRequest { submission_id, task: Some(spec), jobs: Vec::new(), array: *jobs }),
         plan: Some(plan),
@@ -184,8 +223,9 @@ async fn submit_new(
         if name.len() > NAME_BYTES_MAX { cut(&name, Note::NAME_BYTES_MAX).to_owned() } else { String::new() };
     let note = Note {
         name: long_name,
-        vo: cut(&spec::text(params, "vo"), NAME_BYTES_MAX).to_owned(),
-        label: params::label(params),
+        vo: cut(&asked.vo, NAME_BYTES_MAX).to_owned(),
+        label: asked.label().to_owned(),
+        below_goal: BelowGoal::of(&asked),
     };
     let extras = TaskExtras {
         note: serde_json::to_string(&note).expect("texts are JSON"),

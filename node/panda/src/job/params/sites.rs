@@ -33,6 +33,13 @@ pub fn queue_in(view: &MetaView, task: &TaskParams<'_>) -> Result<String, String
     choose(queues, task)
 }
 
+/// The queue for a task that is retried with new parameters. `None`: they name the same sites.
+pub fn changed_queue(view: &MetaView, old: &TaskParams<'_>, new: &TaskParams<'_>) -> Result<Option<String>, String> {
+    let is_same = named(old) == named(new)
+        && (&old.excluded_site, &old.cloud, &old.panda_site) == (&new.excluded_site, &new.cloud, &new.panda_site);
+    if is_same { Ok(None) } else { queue_in(view, new).map(Some) }
+}
+
 struct Queue<'a> {
     name: &'a str,
     cloud: &'a str,

@@ -118,6 +118,11 @@ impl<'a> TaskParams<'a> {
         self.job_parameters.iter().filter_map(Value::as_object).map(Item::of)
     }
 
+    /// The owner that the client names. It counts only if the caller is not authenticated.
+    pub fn owner(&self) -> &str {
+        if self.user_name.is_empty() { &self.prod_user_name } else { &self.user_name }
+    }
+
     pub fn label(&self) -> &str {
         if self.prod_source_label.is_empty() { "user" } else { &self.prod_source_label }
     }
