@@ -4,6 +4,7 @@ use crate::calls::tasks::repeat::known;
 use crate::compat::{self, LegacyTask, claim};
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::{Rules, TaskBody};
+use crate::job::chain::{self, Follower};
 use crate::job::check;
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
@@ -18,7 +19,6 @@ use crate::node::TaskExtras;
 use crate::rucio::inputs::Listed;
 use crate::service::queues::near_of;
 use crate::service::{Call, PandaService};
-use crate::task::follow;
 use crate::task::{ClientTask, Note};
 use moso_proto::object::kind;
 use moso_proto::{TaskId, v1};
@@ -132,7 +132,7 @@ async fn prepare(
     }
     let parent = live_parent(service, call).await?;
     let follows = match &parent {
-        Some(parent) => follow::reads_outputs(&params, &parent.params(service).await?)?,
+        Some(parent) => chain::reads_outputs(&params, &parent.params(service).await?, rules)?,
         None => false,
     };
     if follows && parent.as_ref().is_some_and(|parent| !parent.can_be_followed()) {
@@ -152,7 +152,8 @@ async fn prepare(
         split::shuffle(&mut params, &mut rand::rng())?;
     }
     let (split_rule, jobs) = match follows {
-        true => (SplitRule::by_files(&params), 0),
+        true if rules.is_released() => (SplitRule::by_files(&params), 0),
+        true => (chain::split_rule(&params)?, 0),
         false => split::plan(&params, rules, has_steps, defaults.input_bytes)?,
     };
     let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
@@ -210,9 +211,11 @@ async fn submit_new(
         build: step(Role::Build),
         merge: step(Role::Merge).map(|step| v1::Merge {
             step: Some(step),
-            jobs_per_job: merge::share(params),
+            // This reserves IDs for the merge jobs, and a slice may have only one output.
+            jobs_per_job: if merge::is_sliced(params) { 1 } else { merge::share(params) },
             partial: true,
         }),
+        grows_to: reserved_jobs(service, &task).await?,
         parent: parent.map(|task_id| v1::Parent { task_id, jobs_per_job, any_end: true }),
         key: steps::key(&name),
         near: near_of(&task.preference),
@@ -232,9 +235,17 @@ async fn submit_new(
         registers: service.catalogue.is_some(),
         shares_key: !is_unique,
         any_files: true,
+        sliced: chain::sliced_steps(body),
         waits_if_offline: true,
         brings_to: task.preference.bring_to.clone().unwrap_or_default(),
         brought: task.preference.brought.clone(),
     };
     Ok(service.node.submit_task(&call.caller, submission, extras).await?)
+}
+
+/// For how many jobs a task that slices its parent's outputs reserves IDs. 0 for other tasks.
+async fn reserved_jobs(service: &PandaService, Prepared { body, parent, .. }: &Prepared) -> Result<u32, Refusal> {
+    let Some(id) = parent.filter(|_| body.follows && !body.rules.is_released()) else { return Ok(0) };
+    let parent = service.node.task(TaskId(id)).await?;
+    Ok(Follower::of(&body.params).reserved_jobs((parent.parent == 0).then_some(parent.jobs)))
 }

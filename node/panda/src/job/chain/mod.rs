@@ -16,6 +16,7 @@ use crate::job::params::{Item, Params, TaskParams, input_items, name_of, primary
 use crate::job::secondary;
 use crate::job::spec::{self, Spec};
 use crate::job::split::{JobInput, SplitRule, bytes_of, chosen_of};
+use moso_proto::step::Role;
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
 use moso_queue::records::workflow::slices::{SECONDARIES_MAX, Slice};
 use parent::named;
@@ -29,6 +30,12 @@ const RESERVED_JOBS: u32 = 1_000_000;
 /// A limit in GiB as bytes.
 pub fn bytes(gib: Option<f64>) -> Option<u64> {
     gib.map(|gib| (gib * f64::from(1 << 30)) as u64)
+}
+
+/// The steps of a new task whose jobs read slices.
+pub fn sliced_steps(work: &TaskBody) -> Vec<Role> {
+    let steps = [work.follows.then_some(Role::Work), merge::is_sliced(&work.params).then_some(Role::Merge)];
+    steps.into_iter().flatten().filter(|_| !work.rules.is_released()).collect()
 }
 
 /// The primary input of a task that follows its parent.
@@ -154,7 +161,7 @@ pub fn split_rule(params: &Params) -> Result<SplitRule, Refusal> {
         )));
     }
     chosen_of(&follower.item, Vec::new())?;
-    check_secondaries(params, 0, Slice::default(), &job_input(params, Slice::default(), &[&Value::Null]))?;
+    secondary::check_follower(params, 0, Slice::default(), &job_input(params, Slice::default(), &[&Value::Null]))?;
     let mut rule = SplitRule::by_files(params);
     rule.events = follower.task.n_events_per_job.unwrap_or(0);
     Ok(rule)
@@ -170,11 +177,7 @@ pub fn check_job(body: &TaskBody, position: u32) -> Result<(), Refusal> {
             name_of(file)
         )));
     }
-    check_secondaries(&body.params, position, slice, &job_input(&body.params, slice, &files))
-}
-
-fn check_secondaries(params: &Params, position: u32, own: &JobInput<'_>) -> Result<(), Refusal> {
-    secondary::check_follower(params, position, own)
+    secondary::check_follower(&body.params, position, slice, &job_input(&body.params, slice, &files))
 }
 
 #[cfg(test)]
