@@ -113,6 +113,9 @@ pub struct Config {
     pub panda_body_s: u64,
     /// How long files uploaded by PanDA's clients are kept, s. Must be the same on all nodes.
     pub panda_upload_s: u64,
+    /// URL of the directory with PanDA's own wrappers; empty: tasks that need them are refused.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub panda_wrappers: String,
     /// No effect. Accepted so that old files load.
     pub listen_anywhere: bool,
     /// Use plain text without authentication, on loopback only.
@@ -213,6 +216,7 @@ impl Default for Config {
             panda: String::new(),
             panda_body_s: 60,
             panda_upload_s: 7 * 86_400,
+            panda_wrappers: String::new(),
             listen_anywhere: false,
             insecure: false,
             tls_ca: PathBuf::new(),

@@ -23,6 +23,10 @@ pub(super) fn check(config: &Config) -> Result<(), Vec<String>> {
         let members = config.members.len();
         errors.push(format!("replicas = {replicas}: must be at most the number of members, {members}"));
     }
+    let wrappers = &config.panda_wrappers;
+    if !wrappers.is_empty() && !["http://", "https://"].iter().any(|scheme| wrappers.starts_with(scheme)) {
+        errors.push(format!("panda_wrappers = {wrappers:?}: must be a URL such as https://example.org/trf/user"));
+    }
     if heartbeat_ticks >= election_ticks {
         errors.push(format!(
             "heartbeat_ticks = {heartbeat_ticks}: must be less than election_ticks, {election_ticks} (ticks)"

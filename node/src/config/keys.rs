@@ -43,7 +43,7 @@ const NUMBERS: &[Number] = &[
     number("feature_level_max", 1, moso_proto::level::LEVEL as i64, "level"),
 ];
 
-const TEXTS: [&str; 17] = [
+const TEXTS: [&str; 18] = [
     "cluster",
     "data",
     "history",
@@ -55,6 +55,7 @@ const TEXTS: [&str; 17] = [
     "peer",
     "http",
     "panda",
+    "panda_wrappers",
     "tls_ca",
     "tls_cert",
     "tls_key",

@@ -130,7 +130,7 @@ impl PandaService {
         let mut jobs = Vec::with_capacity(leases.len());
         for lease in &leases {
             let sent = self.sent.fetch_add(1, Ordering::Relaxed) + 1;
-            match self.pairs_for(call, lease, sent, &endpoint).await {
+            match self.pairs_for(call, lease, sent, &queue.name, &endpoint).await {
                 Ok(Some(pairs)) => jobs.push(pairs),
                 // The job's share of its parent's outputs has none that it reads.
                 Ok(None) => self.decline(lease, Outcome::Finished, Report::default()).await,
@@ -149,7 +149,14 @@ impl PandaService {
     }
 
     /// A leased job as its pilot gets it. `None`: it has nothing to do.
-    async fn pairs_for(&self, call: &Call, lease: &Lease, sent: u64, endpoint: &str) -> Result<Option<Pairs>, Fault> {
+    async fn pairs_for(
+        &self,
+        call: &Call,
+        lease: &Lease,
+        sent: u64,
+        queue: &str,
+        endpoint: &str,
+    ) -> Result<Option<Pairs>, Fault> {
         let body = if lease.body_type == BODY_TYPE { self.body(&lease.body).await? } else { None };
         let foreign = || format!("a pilot cannot run a job with a body of type {:?}", lease.body_type);
         let mut body = body.ok_or_else(|| Fault::new(Code::Invalid, foreign()))?;
@@ -167,6 +174,7 @@ impl PandaService {
             return Ok(None);
         }
         let mut spec = body.spec(lease.task_id, lease.index, lease.attempt, &call.base);
+        self.check_container(&body, &spec, queue)?;
         // Scouts may have shown what the job needs, it has lacked memory before, or its owner has changed that.
         if let Some(needs) = lease.needs.filter(|needs| needs.memory_mib > 0) {
             let told = (spec::count(&spec, "coreCount").max(1), spec::count(&spec, "minRamCount"));

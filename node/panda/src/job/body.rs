@@ -48,6 +48,9 @@ pub struct TaskBody {
     pub site: String,
     #[serde(default, skip_serializing_if = "Rules::is_released")]
     pub rules: Rules,
+    /// The URL of one of PanDA's own wrappers, if the built-in one cannot run the jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub wrapper: Option<String>,
     /// The client's task, if this moso task retries some of its jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<u64>,
@@ -92,7 +95,7 @@ impl TaskBody {
             Role::Merge => merge::params(&self.params, self.rules),
         };
         middle_name::hand_down(&self, &mut params);
-        TaskBody { params, role, split_rule: Some(SplitRule::default()), follows: false, ..self }
+        TaskBody { params, role, split_rule: Some(SplitRule::default()), follows: false, wrapper: None, ..self }
     }
 
     /// The position in the client's task of the job at `index` of this moso task.

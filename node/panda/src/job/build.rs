@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 /// Parameters of a client's task that also apply to its build and its merge jobs.
 const COMMON: &str = "taskName userName workingGroup vo processingType taskPriority sourceURL destination site includedSite \
-    excludedSite architecture transUses transHome container_name log buildSpec";
+    excludedSite architecture transUses transHome container_name multiStepExec log buildSpec";
 /// Maximum number of attempts of a build. Only faults of its site use up more than one.
 const ATTEMPTS: u32 = 3;
 

@@ -19,6 +19,7 @@ use crate::job::params::{
 use crate::job::secondary::Stream;
 use crate::job::spec::{self, Spec};
 use crate::job::split::{self, JobInput};
+use crate::job::wrapper;
 use serde_json::{Map, Value, json};
 
 /// Where the wrapper of user jobs is served.
@@ -132,7 +133,10 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
     }
     match body.rules {
         Rules::Released => released::complete(&mut made, &names, body, attempt),
-        Rules::Current => current::complete(&mut made, &names, body, attempt),
+        Rules::Current => {
+            current::complete(&mut made, &names, body, attempt);
+            wrapper::complete(&mut made, body, names.library.as_deref());
+        }
     }
     made
 }
@@ -173,11 +177,11 @@ fn written(params: &Params) -> impl Iterator<Item = (&Params, &'static str)> {
 }
 
 /// Completes the arguments with the outputs that the wrapper need not find.
-fn allow_missing(mut arguments: String, job: &Spec, params: &Params) -> String {
+fn allow_missing(mut arguments: String, job: &Spec, is_built_in: bool) -> String {
     let optional = spec::files(job, &["output"]).filter(|file| file.contains_key("allowNoOutput"));
     let names: Vec<_> = optional.map(|file| spec::text(file, "lfn")).collect();
     // Version 2.2 of the client passes this option to the wrapper itself.
-    if !names.is_empty() && !params.contains_key("transPath") && !arguments.contains("--allowNoOutput") {
+    if !names.is_empty() && is_built_in && !arguments.contains("--allowNoOutput") {
         arguments += &format!("--allowNoOutput={}", names.join(","));
     }
     arguments.truncate(arguments.trim_end().len());

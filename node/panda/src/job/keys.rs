@@ -3,6 +3,7 @@
 use crate::http::number::number;
 use crate::http::reply::{Pairs, status};
 use crate::job::spec::{self, Spec};
+use crate::job::wrapper::container;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::Value;
 
@@ -92,6 +93,9 @@ pub fn of(leased: &Leased<'_>) -> Pairs {
     }
     if spec.contains_key("container_name") {
         out.push("container_name", spec::text(spec, "container_name"));
+    }
+    for (key, step) in container::steps(spec) {
+        out.push(key, step);
     }
     out
 }

@@ -1,4 +1,93 @@
-//! The program that pilots download to run a user's job.
+//! The program that pilots download to run a user's job, and the environment that it runs in.
+
+pub mod architecture;
+pub mod choice;
+pub mod container;
+pub mod placement;
+
+use crate::job::body::TaskBody;
+use crate::job::params::is_set;
+use crate::job::spec::{self, Spec};
+use architecture::Architecture;
 
 /// Runs a user's job: moso's own version of PanDA's `runGen`.
 pub const RUN_GEN: &str = include_str!("run_gen.py");
+
+/// Whether the jobs of a step are run by [`RUN_GEN`].
+pub fn is_built_in(body: &TaskBody) -> bool {
+    body.wrapper.is_none() && !body.params.get("transPath").is_some_and(is_set)
+}
+
+/// Tells the pilot how to start a job whose arguments are complete. `library`: the URL of the task's library.
+pub fn complete(job: &mut Spec, body: &TaskBody, library: Option<&str>) {
+    if let Some(wrapper) = &body.wrapper {
+        job.insert("transformation".into(), wrapper.as_str().into());
+        // PanDA's wrappers expect a library among the input files, but they download a sandbox, which has the same form.
+        if let Some((server, name)) = library.and_then(|url| url.rsplit_once("/cache/")) {
+            let arguments = spec::text(job, "jobParameters");
+            let arguments = arguments.replace(&format!("-l {server}/cache/{name}"), &format!("-a {name}"));
+            job.insert("jobParameters".into(), format!("{arguments} --sourceURL {server}").into());
+        }
+    }
+    if let Some(steps) = body.params.get(container::STEPS).filter(|steps| is_set(steps)) {
+        job.insert(container::STEPS.into(), steps.clone());
+    }
+    if container::has_image(job) && is_built_in(body) {
+        let arguments = format!("{} --requireImage", spec::text(job, "jobParameters"));
+        job.insert("jobParameters".into(), arguments.into());
+    }
+    // Pilots pass this field to setup scripts, which do not understand the hardware part.
+    if let Some(text) = job.get("cmtConfig").and_then(|text| text.as_str())
+        && text.contains(['#', '&', '{'])
+        && let Ok(architecture) = Architecture::parse(text)
+    {
+        job.insert("cmtConfig".into(), architecture.platform.into());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::body::Rules;
+    use crate::job::generate;
+    use crate::job::keys::{self, Leased};
+    use crate::job::spec::Role;
+    use serde_json::{Value, json};
+
+    fn body(params: &Value) -> TaskBody {
+        let (params, split_rule) = (params.as_object().unwrap().clone(), Some(Default::default()));
+        TaskBody { params, split_rule, rules: Rules::Current, ..TaskBody::default() }
+    }
+
+    fn for_pilot(body: &TaskBody) -> Value {
+        let spec = generate::job(body, 7, 0, "http://node");
+        keys::of(&Leased { job: 8, attempt: 1, sent: 1, spec: &spec, endpoint: "" }).into()
+    }
+
+    #[test]
+    fn a_pilot_gets_the_steps_around_a_container() {
+        let options = json!({"containerExec": "sh run", "containerImage": "alpine", "execArgs": "--nocvmfs"});
+        let body = body(&json!({"container_name": "alpine", "architecture": "@el9#x86_64&nvidia",
+            "jobParameters": [{"type": "constant", "value": "-p true"}], "multiStepExec": {"containerOptions": options,
+            "preprocess": {"command": "${TRF}", "args": "--preprocess ${TRF_ARGS}"}}}));
+        let job = for_pilot(&body);
+        let step = json!({"command": job["transformation"], "args": "--preprocess -p true --requireImage"});
+        assert_eq!((&job["preprocess"], &job["containerOptions"]), (&step, &options));
+        assert_eq!(job["cmtConfig"], "@el9");
+        assert_eq!(for_pilot(&body.clone().of_step(Role::Merge))["containerOptions"], options);
+
+        let released = for_pilot(&TaskBody { rules: Rules::Released, ..body });
+        assert_eq!((&released["jobPars"], released.get("preprocess")), (&json!("-p true"), None));
+    }
+
+    #[test]
+    fn pandas_wrapper_downloads_the_library_that_the_built_in_one_has_made() {
+        let mut body = body(&json!({"buildSpec": {"archiveName": "a", "jobParameters": "-i ${IN} -o ${OUT}"},
+            "jobParameters": [{"type": "constant", "value": "-l ${LIB}"}]}));
+        body.wrapper = Some("http://panda/runAthena".into());
+        let (job, library) = (for_pilot(&body), crate::job::build::library(7, &body.params).unwrap());
+        assert_eq!(job["transformation"], "http://panda/runAthena");
+        assert_eq!(job["jobPars"], format!("-a {library} --sourceURL http://node"));
+        assert_eq!(for_pilot(&body.of_step(Role::Build))["transformation"], "http://node/trf/user/runGen-00-00-02");
+    }
+}

@@ -1,5 +1,6 @@
 //! Reads requests: who calls, and with which arguments.
 
+pub mod environment;
 pub mod long_params;
 pub mod queues;
 mod store;
@@ -49,6 +50,8 @@ pub struct PandaService {
     /// Permits for lists of more than [`BULK_MAX`](crate::limits::BULK_MAX) jobs.
     pub(crate) long_lists: tokio::sync::Semaphore,
     bodies: body::Reader,
+    /// The URL of the directory with PanDA's own wrappers, if the operator has named it.
+    wrappers: Option<String>,
 }
 
 /// A call whose caller and arguments are known.
@@ -95,6 +98,7 @@ impl PandaService {
             catalogue: rucio.map(Catalogue::new),
             file_counts: Mutex::default(),
             last_params: Mutex::new(None),
+            wrappers: None,
             sent: AtomicU64::new(0),
             counted: Default::default(),
         }

@@ -6,6 +6,7 @@ use crate::job::body::TaskBody;
 use crate::job::params::{Item, Params, cores, name_of, primary};
 use crate::job::spec::{self, Spec};
 use crate::job::template::{Input, Source, Template, Values, stream_name};
+use crate::job::wrapper;
 use serde_json::Value;
 
 /// Adds a job's files and arguments to its specification.
@@ -43,7 +44,7 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
             arguments = attempt::replace_end(arguments, first, name, is_input);
         }
     }
-    let arguments = allow_missing(arguments, job, names.params);
+    let arguments = allow_missing(arguments, job, wrapper::is_built_in(body));
     job.insert("jobParameters".into(), arguments.into());
 
     let lists = values.list_files();

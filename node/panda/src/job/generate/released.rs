@@ -15,7 +15,7 @@ use serde_json::Value;
 pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attempt: u32) {
     let name = |(item, _): (&Params, &str)| ["value", "dataset"].map(|key| names.fill(&spec::text(item, key), 0));
     job.insert("Files".into(), job_files(names, written(names.params).map(name)).into());
-    let arguments = allow_missing(names.arguments(), job, names.params);
+    let arguments = allow_missing(names.arguments(), job, !names.params.contains_key("transPath"));
     job.insert("jobParameters".into(), arguments.into());
     set_apart(job, body);
     attempt::name_files(job, attempt);

@@ -1,0 +1,45 @@
+//! Jobs with a container image. The pilot starts the container, and runs the steps before and after it.
+
+use crate::job::params::{Params, Reasons, is_set, quote};
+use crate::job::spec::{self, Spec};
+use serde_json::Value;
+
+/// The task parameter with the steps. A job's specification has a copy of it.
+pub const STEPS: &str = "multiStepExec";
+/// The parts of that parameter that pilots understand.
+const PARTS: [&str; 4] = ["preprocess", "coprocess", "postprocess", "containerOptions"];
+
+/// Whether a task's parameters or a job's specification name an image.
+pub fn has_image(fields: &Params) -> bool {
+    fields.get("container_name").is_some_and(is_set)
+        || fields.get(STEPS).is_some_and(|steps| is_set(&steps["containerOptions"]["containerImage"]))
+}
+
+/// Whether a queue's pilots start containers. Its `container_type` is a list such as `apptainer:pilot;docker:wrapper`.
+pub fn is_supported(queue_data: Option<&Params>) -> bool {
+    let types = queue_data.and_then(|data| data.get("container_type")?.as_str()).unwrap_or_default();
+    types.split(';').filter_map(|entry| entry.split_once(':')).any(|(_, starter)| starter.trim() == "pilot")
+}
+
+pub fn check_steps(steps: &Params, reasons: &mut Reasons) {
+    for (name, part) in steps {
+        if !PARTS.contains(&name.as_str()) {
+            reasons.add(STEPS, format!("the key {} is not one of {}", quote(name), PARTS.join(", ")));
+        } else if !part.as_object().is_some_and(|part| part.values().all(Value::is_string)) {
+            reasons.add(STEPS, format!("{name} must be an object whose values are strings"));
+        }
+    }
+}
+
+/// The steps as the pilot receives them, with the job's final wrapper and arguments filled in.
+pub fn steps(job: &Spec) -> impl Iterator<Item = (&'static str, Value)> {
+    let steps = job.get(STEPS);
+    PARTS.into_iter().filter_map(move |name| {
+        let mut part = steps?.get(name)?.as_object()?.clone();
+        let (wrapper, arguments) = (spec::text(job, "transformation"), spec::text(job, "jobParameters"));
+        for value in part.values_mut() {
+            *value = value.as_str()?.replace("${TRF}", &wrapper).replace("${TRF_ARGS}", &arguments).into();
+        }
+        Some((name, part.into()))
+    })
+}
