@@ -7,7 +7,7 @@ use crate::job::body::TaskBody;
 use crate::job::build;
 use crate::job::check::check_placeholders;
 use crate::job::needs::Defaults;
-use crate::job::params::{self, Params, queue_of};
+use crate::job::params::{self, Params, TaskParams, queue_of};
 use crate::job::plan;
 use crate::job::spec::{self, Role};
 use crate::job::steps::{self, Prepared, accepted};
@@ -34,9 +34,9 @@ pub async fn submit(service: &PandaService, call: &Call, prepared: Prepared) -> 
     let mut task = LegacyTask {
         name: spec::text(&params, "taskName"),
         group: spec::text(&params, "workingGroup"),
-        label: params::label(&params),
+        label: TaskParams::of(&params).label().to_owned(),
         vo: spec::text(&params, "vo"),
-        priority: params::priority(&params),
+        priority: TaskParams::of(&params).priority(),
         jobs: prepared.jobs,
         created_ms: now_ms,
         changed_ms: now_ms,
@@ -138,7 +138,7 @@ pub async fn rerun(
     if group != task.group && !call.caller.may_submit(&call.caller.user, &group) {
         return Err(Refusal::new(format!("user {} is not in the group {group}", call.caller.user)));
     }
-    let priority = Some(params::priority(&params));
+    let priority = Some(TaskParams::of(&params).priority());
     let retry =
         Start { way: Way::Retry, owner: &task.user, group: &group, label: &label, priority, share: None, queue: None };
     service.may_start(call, retry)?;

@@ -5,6 +5,7 @@
 
 use crate::job::build;
 use crate::job::merge;
+use crate::job::params::TaskParams;
 use crate::job::spec::{Role, Spec, text};
 use crate::job::split::SplitRule;
 use crate::job::template::middle_name;
@@ -143,7 +144,7 @@ impl Body {
 pub fn uses_secrets(body: &Body) -> bool {
     match body {
         Body::Job(spec) => text(spec, "specialHandling").split(',').any(|word| word == "us"),
-        Body::Task(task) => task.params.get("useSecrets").is_some_and(|value| *value == true),
+        Body::Task(task) => TaskParams::of(&task.params).use_secrets,
     }
 }
 

@@ -1,5 +1,7 @@
 //! Checks a task's parameters. Each one has an effect, is listed as having none, or is refused.
 
+#[cfg(test)]
+mod effect_tests;
 mod released;
 #[cfg(test)]
 mod tests;
@@ -41,7 +43,7 @@ const REFUSED: &[(&str, &str)] = &[
 ];
 
 /// Keys that say how the files of secondary inputs are divided among the jobs.
-const SECONDARY: &str = "nFilesPerJob ratio reusable attributes random";
+const SECONDARY: &str = "nFilesPerJob ratio reusable attributes";
 
 fn has(names: &str, name: &str) -> bool {
     names.split(' ').any(|known| known == name)
@@ -118,6 +120,14 @@ fn current(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
         reasons.add("pfnList or files", wrong_value("a file name or an object with the key lfn", file));
     }
     reasons.extend(template::problems(params));
+}
+
+/// Warns the owner who expects outputs in a container other than the one that their `dataset` names.
+pub fn container_note(task: &TaskParams<'_>) -> Option<String> {
+    let differs = |item: &Item<'_>| params::scope_and_name(&item.container) != params::scope_and_name(&item.dataset);
+    let item = task.items().chain(task.log.map(Item::of)).find(|item| !item.container.is_empty() && differs(item))?;
+    let (dataset, container) = (quote(&item.dataset), quote(&item.container));
+    Some(format!("moso will not attach {dataset} to the container {container}: attach it yourself with Rucio"))
 }
 
 /// Refuses new values for the parameters that are read only when a task is submitted.

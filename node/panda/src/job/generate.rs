@@ -12,10 +12,7 @@ use crate::job::body::{Body, Rules, TaskBody};
 use crate::job::build;
 use crate::job::chain;
 use crate::job::merge;
-use crate::job::params::{
-    Params, cores, guid, inputs, label, memory_mib, outputs, positive, primary, priority, request_id, scope,
-    wall_time_s,
-};
+use crate::job::params::{Params, TaskParams, guid, inputs, outputs, primary, request_id, scope};
 use crate::job::secondary::Stream;
 use crate::job::spec::{self, Spec};
 use crate::job::split::{self, JobInput};
@@ -83,11 +80,11 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
         None if body.split_rule.is_some() => split::chosen(body).unwrap_or_default(),
         None => inputs(params),
     };
-    let given = spec::text(params, "sourceURL");
+    let asked = TaskParams::of(params);
     let names = Names {
         task: task.to_string(),
         serial: format!("{:06}", u64::from(position) + 1),
-        source: if body.here || given.is_empty() { base.to_owned() } else { given },
+        source: if body.here || asked.source_url.is_empty() { base.to_owned() } else { asked.source_url.to_string() },
         library: build::library(task, params).map(|name| format!("{base}/cache/{name}")),
         job_input: match &body.split_rule {
             _ if let Some(slice) = body.slice => chain::job_input(params, slice, &files),
@@ -104,7 +101,7 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
     let mut put = |key: &str, value: Value| drop(made.insert(key.to_owned(), value));
     let given = Some(spec::text(params, "transPath")).filter(|path| !path.is_empty());
     put("transformation", given.unwrap_or_else(|| format!("{base}{WRAPPER}")).into());
-    put("jobName", format!("{}.{}", spec::text(params, "taskName").trim_end_matches('/'), names.serial).into());
+    put("jobName", format!("{}.{}", asked.task_name.trim_end_matches('/'), names.serial).into());
     put("jobDefinitionID", (u64::from(position) + 1).into());
     put("jediTaskID", task.into());
     put("taskID", task.into());
@@ -112,19 +109,16 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
     put("prodUserID", body.user.clone().into());
     put("prodUserName", body.user.clone().into());
     put("computingSite", body.site.clone().into());
-    put("prodSourceLabel", label(params).into());
-    put("currentPriority", priority(params).into());
-    put("coreCount", cores(params).into());
-    put("minRamCount", memory_mib(params).into());
+    put("prodSourceLabel", asked.label().into());
+    put("currentPriority", asked.priority().into());
+    put("coreCount", asked.cores().into());
+    put("minRamCount", asked.memory_mib().into());
     put("maxDiskCount", disk_mib(body).into());
-    put("maxWalltime", wall_time_s(params).into());
-    if [("noLoopingCheck", true), ("loopingCheck", false)]
-        .iter()
-        .any(|(key, off)| params.get(*key).is_some_and(|v| v == off))
-    {
+    put("maxWalltime", asked.wall_time_s().into());
+    if asked.no_looping_check || asked.looping_check == Some(false) {
         put("loopingCheck", false.into());
     }
-    put("resource_type", spec::resource_type(cores(params), memory_mib(params)).into());
+    put("resource_type", spec::resource_type(asked.cores(), asked.memory_mib()).into());
     for (key, name) in SAME {
         let value = spec::text(params, name);
         if !value.is_empty() {
@@ -198,12 +192,9 @@ fn set_apart(job: &mut Spec, body: &TaskBody) {
 /// Disk for each job, MiB: for its work, and for the output of its events.
 pub fn disk_mib(body: &TaskBody) -> u32 {
     let events = body.split_rule.as_ref().map_or(0, |split_rule| split_rule.events);
-    let kib = |name: &str, unit: &str| {
-        let count = positive(&body.params, name).unwrap_or(0);
-        count.saturating_mul(if spec::text(&body.params, unit).starts_with("kB") { 1 } else { 1_024 })
-    };
-    let output = kib("outDiskCount", "outDiskUnit").saturating_mul(events);
-    let sum = kib("workDiskCount", "workDiskUnit").saturating_add(output);
+    let task = TaskParams::of(&body.params);
+    let output = task.out_disk_unit.kib(task.out_disk_count).saturating_mul(events);
+    let sum = task.work_disk_unit.kib(task.work_disk_count).saturating_add(output);
     u32::try_from(sum.div_ceil(1_024)).unwrap_or(u32::MAX)
 }
 

@@ -13,7 +13,6 @@ pub use task::TaskParams;
 pub use value::{CpuTimeUnit, Problem};
 
 use crate::job::spec;
-use moso_proto::pilot::MEMORY_MIB;
 use serde_json::{Map, Value};
 use sha2::{Digest as _, Sha256};
 
@@ -29,10 +28,6 @@ pub fn is_set(value: &Value) -> bool {
     }
 }
 
-pub fn positive(params: &Params, name: &str) -> Option<u64> {
-    u64::try_from(spec::number(params, name)).ok().filter(|&number| number > 0)
-}
-
 pub fn items(params: &Params) -> impl Iterator<Item = &Params> {
     params.get("jobParameters").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_object)
 }
@@ -41,9 +36,15 @@ pub fn is_input(item: &Params) -> bool {
     spec::text(item, "param_type") == "input"
 }
 
+/// The parameters as they are stored under the current rules.
+///
 /// `pathena` marks every constant that mentions an input as an input itself. This turns such constants into plain
 /// text, so that pilots do not fetch each file twice.
-pub fn without_repeated_inputs(mut params: Params) -> Params {
+pub fn normalized(mut params: Params) -> Params {
+    // In stored tasks, even 0 and "False" turn this flag on.
+    if params.get("noInput").is_some_and(is_set) && !TaskParams::of(&params).no_input {
+        params.remove("noInput");
+    }
     let dataset = |item: &Params, wanted: ItemType| {
         let item = Item::of(item);
         (item.param_type == ParamType::Input && item.item_type == wanted).then(|| item.dataset.into_owned())
@@ -117,54 +118,6 @@ pub fn name_of(file: &Value) -> String {
     }
 }
 
-/// Cores for each job.
-pub fn cores(params: &Params) -> u32 {
-    spec::count(params, "coreCount").max(1)
-}
-
-fn asked_memory(params: &Params) -> Option<u32> {
-    ["ramCount", "memory"].iter().map(|name| spec::count(params, name)).find(|&count| count > 0)
-}
-
-/// Whether the task says how much memory its jobs need.
-pub fn says_memory(params: &Params) -> bool {
-    asked_memory(params).is_some()
-}
-
-/// Memory for each job, MiB.
-pub fn memory_mib(params: &Params) -> u32 {
-    let Some(count) = asked_memory(params) else { return MEMORY_MIB.saturating_mul(cores(params)) };
-    let per_core = ["ramUnit", "ramCountUnit"].iter().any(|unit| spec::text(params, unit).starts_with("MBPerCore"));
-    count.saturating_mul(if per_core { cores(params) } else { 1 }).saturating_add(spec::count(params, "baseRamCount"))
-}
-
-/// Maximum run time of each job, s. 0: not given.
-pub fn wall_time_s(params: &Params) -> u32 {
-    match spec::count(params, "maxWalltime") {
-        0 => spec::count(params, "walltime"),
-        hours => hours.saturating_mul(3_600),
-    }
-}
-
-/// Attempts for each job: PanDA counts attempts and failures, and stops at whichever limit comes first.
-pub fn attempts(params: &Params, default: u32) -> u32 {
-    if params.get("disableAutoRetry").is_some_and(|value| *value != false && *value != 0) {
-        return 1;
-    }
-    let given = ["maxAttempt", "maxFailure"].iter().map(|name| spec::count(params, name)).filter(|&count| count > 0);
-    given.min().unwrap_or(default).min(moso_queue::base::limits::ATTEMPTS_MAX)
-}
-
-pub fn label(params: &Params) -> String {
-    Some(spec::text(params, "prodSourceLabel")).filter(|label| !label.is_empty()).unwrap_or_else(|| "user".to_owned())
-}
-
-pub fn priority(params: &Params) -> i32 {
-    let given = ["taskPriority", "currentPriority"].iter().find(|name| params.contains_key(**name));
-    let max = i64::from(moso_queue::base::limits::PRIORITY_MAX);
-    given.map_or(1_000, |name| spec::number(params, name).clamp(-max, max) as i32)
-}
-
 /// PanDA's number of the request that a task belongs to. Clients treat numbers from ten million on as task ids.
 pub fn request_id(task: u64) -> u64 {
     task % 10_000_000
@@ -188,7 +141,7 @@ mod tests {
     fn a_constant_that_repeats_an_input_is_only_text() {
         let input = |kind, dataset| json!({"type": kind, "param_type": "input", "dataset": dataset, "value": "${IN}"});
         let params = json!({"jobParameters": [input("constant", "a"), input("template", "a"), input("constant", "b")]});
-        let params = without_repeated_inputs(params.as_object().unwrap().clone());
+        let params = normalized(params.as_object().unwrap().clone());
         assert_eq!(items(&params).map(is_input).collect::<Vec<_>>(), [false, true, true]);
         assert_eq!(params["jobParameters"][0], json!({"type": "constant", "value": "${IN}"}));
     }

@@ -34,7 +34,7 @@ fn comparable(old: &Params, asked: &Params) -> Params {
 fn split_differs(old: &Params, new: &Params) -> Option<&'static str> {
     let data = |params| params::items(params).filter(|item| params::is_input(item)).chain(params::outputs(params));
     // New code changes the jobs' arguments, but must read and write the same files.
-    let is_new_code = new.contains_key("fixedSandbox") && data(old).eq(data(new));
+    let is_new_code = params::TaskParams::of(new).fixed_sandbox.0 && data(old).eq(data(new));
     SPLIT.into_iter().find(|&key| old.get(key) != new.get(key) && !(is_new_code && key == "jobParameters"))
 }
 

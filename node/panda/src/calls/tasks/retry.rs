@@ -8,7 +8,7 @@ use crate::job::body::{Body, TaskBody};
 use crate::job::check;
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
-use crate::job::params::{self, Params, queue_of};
+use crate::job::params::{self, Params, TaskParams, queue_of};
 use crate::job::spec::{self, Role};
 use crate::job::steps;
 use crate::service::{Call, PandaService};
@@ -166,7 +166,8 @@ pub async fn rerun(
 
 /// Gives each step the share and the priority that a new task with these parameters would get.
 fn as_submitted(service: &PandaService, task: &ClientTask, params: &Params) -> Vec<v1::StepChange> {
-    let (share, priority) = (steps::share(&service.view(), &task.user, params), Some(params::priority(params)));
+    let (share, priority) =
+        (steps::share(&service.view(), &task.user, params), Some(TaskParams::of(params).priority()));
     let change =
         |role: Role| v1::StepChange { step: role.name().into(), share: share.clone(), priority, ..Default::default() };
     steps::roles(params).map(change).collect()
@@ -225,15 +226,16 @@ pub async fn changes(
     if !matches!(Body::read(&request.replaces), Some(Body::Task(now)) if now.split_rule == old.split_rule) {
         return Err(Refusal::new("the task was changed or extended by another request: try again"));
     }
-    let (was, asked) = (params::TaskParams::of(&old.params), params::TaskParams::of(params));
+    let (was, asked) = (TaskParams::of(&old.params), TaskParams::of(params));
     check::check_change(&was, &asked)?;
     // The task stays where it was moved, unless the retry names other sites.
     let queue = params::changed_queue(&service.view(), &was, &asked).map_err(Refusal::new)?;
-    let priority = Some(params::priority(params)).filter(|priority| *priority != params::priority(&old.params));
+    let priority =
+        Some(TaskParams::of(params).priority()).filter(|priority| *priority != TaskParams::of(&old.params).priority());
     let (short, is_built) = (service.shorten(params, &task.user).await?, service.has_library(task.id, params).await?);
     let defaults = Defaults::of(&service.view());
     request.files = service.files_of_task(params, &short).await?;
-    request.attempts = params::attempts(params, defaults.attempts);
+    request.attempts = TaskParams::of(params).attempts(defaults.attempts);
     new.site = queue.clone().unwrap_or(new.site);
     let [old_share, share] = [&old.params, &new.params].map(|params| steps::share(&service.view(), &task.user, params));
     for role in steps::roles(&new.params) {

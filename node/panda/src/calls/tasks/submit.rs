@@ -82,7 +82,7 @@ fn parse<'a>(service: &PandaService, params: &'a Params, rules: Rules) -> Result
 /// Continues an existing task, under the rules with which that was accepted.
 async fn repeat(service: &PandaService, call: &Call, task: &ClientTask, params: &Params) -> Reply {
     if task.body(service).await?.is_some_and(|body| !body.rules.is_released()) {
-        return known(service, call, task, &params::without_repeated_inputs(params.clone())).await;
+        return known(service, call, task, &params::normalized(params.clone())).await;
     }
     check::check(params, Rules::Released)?;
     known(service, call, task, params).await
@@ -128,7 +128,7 @@ async fn prepare(
     rules: Rules,
 ) -> Result<Prepared, Refusal> {
     if !rules.is_released() {
-        params = params::without_repeated_inputs(params);
+        params = params::normalized(params);
     }
     let parent = live_parent(service, call).await?;
     let follows = match &parent {
@@ -176,6 +176,7 @@ async fn prepare(
     if service.sites(&body.site).iter().map(|site| site.is_open).max() == Some(false) {
         notes.push("none of the task's sites is open at the moment: its jobs will wait".to_owned());
     }
+    notes.extend(check::container_note(&TaskParams::of(&body.params)));
     notes.extend(split::notes(&body));
     notes.extend(needs::note(&body, &defaults));
     let after = parent.iter().filter(|_| !no_wait_parent).flat_map(ClientTask::selected).collect();

@@ -110,3 +110,12 @@ fn the_manual_lists_each_parameter_once() {
         assert_eq!(listed, names, "{heading}");
     }
 }
+
+#[test]
+fn maps_in_the_style_of_atlas_and_epic_are_accepted() {
+    let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/e2e/panda/production/maps");
+    for name in ["generation", "simulation", "pileup", "merge", "derivation", "epic"] {
+        let map = serde_json::from_slice(&std::fs::read(format!("{directory}/{name}.json")).unwrap()).unwrap();
+        assert_eq!(refusal(&map, Rules::Current), "", "{name}");
+    }
+}

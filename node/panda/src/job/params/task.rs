@@ -1,6 +1,6 @@
 //! The parameters of a task that have an effect. `docs/parameters.md` describes each of them.
 
-use super::value::{Amount, Count, CpuTimeUnit, DiskUnit, Gigabytes, MemoryUnit, Names, Text, parameters};
+use super::value::{Amount, Count, CpuTimeUnit, DiskUnit, Gigabytes, MemoryUnit, Names, Present, Text, parameters};
 use super::{Item, Params};
 use moso_proto::pilot::MEMORY_MIB;
 use moso_queue::base::limits::{ATTEMPTS_MAX, PRIORITY_MAX};
@@ -104,7 +104,7 @@ parameters! {
         "scoutSuccessRate" => scout_success_rate: Option<i64>,
         "goal" => goal: Amount,
         "noAutoPause" => no_auto_pause: bool,
-        "fixedSandbox" => fixed_sandbox: Option<&'a Value>,
+        "fixedSandbox" => fixed_sandbox: Present,
         "skipScout" => skip_scout: bool,
         "disableAutoRetry" => disable_auto_retry: bool,
         "disableAutoFinish" => disable_auto_finish: bool,

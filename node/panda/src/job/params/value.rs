@@ -158,6 +158,16 @@ impl<'a> Parse<'a> for Option<&'a Value> {
     }
 }
 
+/// Whether a key is given at all. Its value does not matter, and may be null.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct Present(pub bool);
+
+impl Parse<'_> for Present {
+    fn parse(_: &Value) -> Parsed<Self> {
+        Ok(Present(true))
+    }
+}
+
 /// A size limit in GiB. `None`: the parameter is absent, or it is `MAX`, which sets no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Gigabytes(pub Amount);
