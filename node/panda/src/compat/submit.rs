@@ -5,7 +5,7 @@ use super::{LegacyTask, TaskPart, merge};
 use crate::http::reply::{Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::build;
-use crate::job::check::check_placeholders;
+use crate::job::generate::released;
 use crate::job::needs::Defaults;
 use crate::job::params::{self, Params, TaskParams, queue_of};
 use crate::job::plan;
@@ -66,8 +66,8 @@ async fn start(
     if params.get("buildSpec").is_some_and(params::is_set) && !service.has_library(task.id, params).await? {
         parts.insert(0, TaskPart::of(Role::Build));
     }
-    for part in &parts {
-        check_placeholders(&task.body_of(params.clone(), part))?;
+    if let Some(problem) = parts.iter().find_map(|part| released::problem(task.body_of(params.clone(), part))) {
+        return Err(Refusal::new(problem));
     }
     let short = service.shorten_to_file(params).await?;
     let mut previous: Option<TaskPart> = None;

@@ -10,7 +10,6 @@ use crate::http::reply::Refusal;
 use crate::job::body::Rules;
 use crate::job::params::{self, Item, Params, Problem, Reasons, StepParams, TaskParams, is_set, quote};
 use crate::job::template;
-use crate::job::{body::TaskBody, generate, spec};
 use serde_json::Value;
 
 /// Parameters that are accepted but have no effect. `docs/parameters.md` gives the reason for each.
@@ -144,17 +143,4 @@ pub fn check_change(old: &TaskParams<'_>, new: &TaskParams<'_>) -> Result<(), Re
         }
     }
     reasons.finish()
-}
-
-/// Refuses templates with placeholders that have no value.
-pub fn check_placeholders(body: &TaskBody) -> Result<(), Refusal> {
-    let job = generate::job(body, 1, 0, "");
-    let names =
-        spec::files(&job, &["output", "log"]).flat_map(|file| [spec::text(file, "lfn"), spec::text(file, "dataset")]);
-    let texts = names.chain([spec::text(&job, "jobParameters")]);
-    let left = texts.filter_map(|text| Some(text.split_once("${")?.1.split('}').next()?.to_owned())).next();
-    match left {
-        Some(name) => Err(Refusal::new(format!("the placeholder ${{{name}}} has no value in this task: remove it"))),
-        None => Ok(()),
-    }
 }

@@ -32,6 +32,7 @@ struct Names<'a> {
     job_input: JobInput<'a>,
     streams: Vec<Stream<'a>>,
     position: u32,
+    cores: u32,
     params: &'a Params,
     rules: Rules,
 }
@@ -94,6 +95,7 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
         },
         streams: Stream::all(body, &files).unwrap_or_default(),
         position,
+        cores: asked.cores(),
         params,
         rules: body.rules,
     };

@@ -24,12 +24,6 @@ pub fn key(name: &str) -> String {
     if name.len() <= NAME_BYTES_MAX { name.to_owned() } else { hex(&Hash::from(Sha256::digest(name))) }
 }
 
-/// The body of a step, with an input if that is not known yet, so that its placeholders can be checked.
-pub fn example(work: &TaskBody, role: Role) -> TaskBody {
-    let body = work.clone().of_step(role);
-    TaskBody { inputs: body.follows.then(|| vec!["input".into()]), ..body }
-}
-
 /// The encoded body. `short`: what stands for its parameters, if they are kept apart.
 pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
     let TaskBody { user, site, positions, split_rule, .. } = body;

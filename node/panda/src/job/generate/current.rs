@@ -3,7 +3,7 @@
 use super::{Names, allow_missing, job_files, set_apart};
 use crate::job::attempt;
 use crate::job::body::TaskBody;
-use crate::job::params::{Item, Params, cores, name_of, primary};
+use crate::job::params::{Item, Params, name_of, primary};
 use crate::job::spec::{self, Spec};
 use crate::job::template::{Input, Source, Template, Values, stream_name};
 use crate::job::wrapper;
@@ -19,7 +19,7 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
         task: &names.task,
         position: names.position,
         attempt: attempt.max(1),
-        cores: cores(names.params),
+        cores: names.cores,
         source_url: &names.source,
         library: names.library.as_deref().unwrap_or_default(),
         middle_name: template.middle_name.of(first_file),

@@ -7,7 +7,7 @@ use super::{Names, allow_missing, job, job_files, set_apart, written};
 use crate::job::attempt;
 use crate::job::body::TaskBody;
 use crate::job::params::{Params, TaskParams, items, name_of};
-use crate::job::spec::{self, Role, Spec};
+use crate::job::spec::{self, Spec};
 use crate::job::split::JobInput;
 use serde_json::Value;
 
@@ -22,8 +22,7 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
 }
 
 /// Names the first placeholder of a step that has no value.
-pub fn problem(work: &TaskBody, role: Role) -> Option<String> {
-    let body = work.clone().of_step(role);
+pub fn problem(body: TaskBody) -> Option<String> {
     let job = job(&TaskBody { inputs: body.follows.then(|| vec!["input".into()]), ..body }, 1, 0, "");
     let names =
         spec::files(&job, &["output", "log"]).flat_map(|file| [spec::text(file, "lfn"), spec::text(file, "dataset")]);

@@ -34,7 +34,7 @@ pub fn problems(params: &Params) -> Vec<String> {
 pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
     let roles = || steps::roles(&work.params);
     if work.rules.is_released() {
-        return roles().find_map(|role| generate::released::problem(work, role)).into_iter().collect();
+        return roles().find_map(|role| generate::released::problem(work.clone().of_step(role))).into_iter().collect();
     }
     let mut found = problems(&work.params);
     for role in roles().filter(|role| !role.is_work()) {
