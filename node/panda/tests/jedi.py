@@ -75,7 +75,7 @@ def outputs(position: int) -> tuple[dict[str, Any], int]:
 
 
 def inputs(case: dict[str, Any]) -> list[tuple[Any, list[Any]]]:
-    streams = []
+    streams: list[tuple[Any, list[Any]]] = []
     for dataset in SERVER.inMasterDatasetSpec + SERVER.inSecDatasetSpecList:
         if dataset.type == "random_seed":
             continue
@@ -94,7 +94,7 @@ def job(case: dict[str, Any]) -> dict[str, Any]:
     written, serial = outputs(position)
     spec = SimpleNamespace(attemptNr=1, addFile=lambda _: None)
     seeds = [SimpleNamespace(firstEvent=position + 1, convertToJobFileSpec=lambda *_, **__: None)]
-    given = (SERVER.taskSpec, inputs(case), written, serial, [], spec)
+    given: tuple[Any, ...] = (SERVER.taskSpec, inputs(case), written, serial, [], spec)
     arguments, _ = make_arguments(SERVER, *given, True, params, False, [], False, seeds, None, None)
     return {"arguments": arguments.rstrip(), "outputs": [file.lfn for file in written.values()]}
 

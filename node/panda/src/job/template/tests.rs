@@ -1,13 +1,13 @@
 use super::check;
 use crate::job::body::{Body, Rules, TaskBody};
 use crate::job::spec::{self, Role, Spec};
-use crate::job::{generate, keys};
+use crate::job::{generate, keys, split};
 use serde_json::{Value, json};
 
 /// The body of a new task, or the problems of its templates.
 pub fn accept(params: &Value) -> Result<TaskBody, String> {
     let params = params.as_object().unwrap().clone();
-    let (rule, jobs) = crate::job::split::plan(&params, Rules::Current, true, 0).unwrap();
+    let (rule, jobs) = split::plan(&params, Rules::Current, true, 0).unwrap();
     let body = TaskBody { params, rules: Rules::Current, split_rule: Some(rule), ..TaskBody::default() };
     let problems = check(&body, jobs);
     if problems.is_empty() { Ok(body) } else { Err(problems.join("\n")) }

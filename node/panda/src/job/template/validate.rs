@@ -47,7 +47,11 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
     let middle = &template.middle_name;
 
     let mut parts = template.arguments.iter().chain(template.outputs.iter().flat_map(|output| &output.name));
-    let knows_events = || if work.follows { rule.events > 0 } else { rule.job_input(&files, 0).events > 0 };
+    let task = TaskParams::of(&work.params);
+    let knows_events = || match work.follows {
+        true => task.n_events_per_job.or(task.n_events_per_file).or(task.n_events_per_input_file).is_some(),
+        false => rule.job_input(&files, 0).events > 0,
+    };
     if parts.any(|part| matches!(part, Part::Number { counter: Counter::FirstEvent, .. })) && !knows_events() {
         found.push("${FIRSTEVENT} needs the number of events of each job: set nEventsPerJob".to_owned());
     }
