@@ -28,6 +28,10 @@ pub fn is_set(value: &Value) -> bool {
     }
 }
 
+pub fn positive(map: &Params, name: &str) -> Option<u64> {
+    u64::try_from(spec::number(map, name)).ok().filter(|&number| number > 0)
+}
+
 pub fn items(params: &Params) -> impl Iterator<Item = &Params> {
     params.get("jobParameters").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_object)
 }

@@ -1,6 +1,5 @@
 use super::*;
 use crate::http::reply::Refusal;
-use crate::job::params::attempts;
 
 fn split_task(params: &Params) -> Result<(split::SplitRule, u32), Refusal> {
     split::plan(params, Rules::Released, true, 0)
@@ -107,7 +106,8 @@ fn needs_are_those_of_panda() {
         (json!({"maxAttempt": 10, "disableAutoRetry": 1}), (2_000, 0, 0, 1)),
     ] {
         let task = params(task);
-        let found = (memory_mib(&task), disk_mib(&body(&task).0), wall_time_s(&task), attempts(&task, 3));
+        let asked = TaskParams::of(&task);
+        let found = (asked.memory_mib(), disk_mib(&body(&task).0), asked.wall_time_s(), asked.attempts(3));
         assert_eq!(found, expected, "{task:?}");
     }
 }
