@@ -6,7 +6,7 @@
 use super::{Names, allow_missing, job, job_files, set_apart, written};
 use crate::job::attempt;
 use crate::job::body::TaskBody;
-use crate::job::params::{Params, TaskParams, items, name_of};
+use crate::job::params::{Params, items, name_of};
 use crate::job::spec::{self, Spec};
 use crate::job::split::JobInput;
 use serde_json::Value;
@@ -44,9 +44,7 @@ fn list(files: &[&Value], form: &str) -> String {
 impl Names<'_> {
     /// Fills in all placeholders that have a value.
     fn fill(&self, template: &str, offset: i64) -> String {
-        let template = template
-            .replace("$JEDITASKID", &self.task)
-            .replace("%25CORE_NUMBER", &TaskParams::of(self.params).cores().to_string());
+        let template = template.replace("$JEDITASKID", &self.task).replace("%25CORE_NUMBER", &self.cores.to_string());
         let mut out = String::new();
         let mut rest = template.as_str();
         while let Some((before, (name, after))) =
