@@ -5,6 +5,7 @@ use super::{QUEUE, pilots};
 use crate::common::{Cluster, Program, eventually};
 use crate::security::raw;
 use moso_client::proto::grant::Grants;
+use moso_client::proto::object::kind;
 use moso_local::LocalOptions;
 use moso_needs::needs;
 use serde_json::{Value, json};
@@ -136,6 +137,8 @@ impl Secure {
         let options = LocalOptions { nodes: 1, shards: 2, secure: true, ..LocalOptions::default() };
         let cluster = Cluster::start_with(options).await;
         cluster.queue_with(QUEUE, pilots()).await;
+        let data = json!({"container_type": "apptainer:pilot"});
+        cluster.client.put_object(kind::PANDA_QUEUE, QUEUE, &data, None).await.unwrap();
         let credentials = cluster.nodes.credentials().unwrap();
         let folder = tempfile::tempdir().unwrap();
         std::fs::copy(&credentials.ca, folder.path().join("ca.pem")).unwrap();

@@ -1,7 +1,8 @@
 //! Finds the wrapper and the queues for a task's software, container image and hardware.
 
-use crate::job::body::{Body, Rules};
-use crate::job::params::{Params, Reasons, TaskParams};
+use crate::http::reply::Refusal;
+use crate::job::body::{Body, Rules, TaskBody};
+use crate::job::params::{self, Params, Reasons, TaskParams};
 use crate::job::spec::Spec;
 use crate::job::wrapper::placement::{self, Queue};
 use crate::job::wrapper::{choice, container};
@@ -50,8 +51,34 @@ impl PandaService {
         found
     }
 
+    /// Chooses the wrapper for a task's new parameters, and returns the queues to which the task must move. It stays
+    /// where it was reassigned, unless the parameters name other sites or requirements.
+    pub(crate) fn change_environment(&self, old: &TaskBody, new: &mut TaskBody) -> Result<Option<String>, Refusal> {
+        let (view, was, asked) = (self.view(), TaskParams::of(&old.params), TaskParams::of(&new.params));
+        let mut site = params::changed_queue(&view, &was, &asked).map_err(Refusal::new)?;
+        if new.rules.is_released() {
+            return Ok(site);
+        }
+        let mut reasons = Reasons::default();
+        new.wrapper = choice::choose(&asked, self.wrappers.as_deref(), &mut reasons);
+        reasons.finish()?;
+        if was.architecture != asked.architecture
+            || container::has_image(&old.params) != container::has_image(&new.params)
+        {
+            site = Some(params::queue_in(&view, &asked).map_err(Refusal::new)?);
+        }
+        site.map(|site| self.able_queues(&new.params, &site, &mut Vec::new())).transpose().map_err(Refusal::new)
+    }
+
+    /// The part of `site` to which a task can be reassigned.
+    pub(crate) fn reassignable(&self, body: Option<TaskBody>, site: String) -> Result<String, Refusal> {
+        let Some(mut body) = body.filter(|body| !body.rules.is_released()) else { return Ok(site) };
+        body.params.insert("site".into(), site.as_str().into());
+        self.able_queues(&body.params, &site, &mut Vec::new()).map_err(Refusal::new)
+    }
+
     /// The part of a pool that can run the jobs of a task.
-    pub(crate) fn able_queues(&self, params: &Params, site: &str, notes: &mut Vec<String>) -> Result<String, String> {
+    fn able_queues(&self, params: &Params, site: &str, notes: &mut Vec<String>) -> Result<String, String> {
         let view = self.view();
         let all: Vec<_> =
             view.queues().map(|queue| Queue { name: &queue.name, data: view.queue_data(&queue.name) }).collect();

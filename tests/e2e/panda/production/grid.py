@@ -65,9 +65,10 @@ class Grid:
         command = [self.programs / "moso", "up", "--json", "--shards", str(shards), "--data", self.directory / "cluster"]
         self.up = self.start(command, stdout=subprocess.PIPE)
         text = ""
-        while not text.endswith("\n}\n"):
-            assert self.up.stdout and (line := self.up.stdout.readline()), "moso up failed"
+        for line in self.up.stdout or ():
             text += line
+            if line == "}\n":
+                break
         cluster = json.loads(text)
         self.urls = [f"https://{address}" for address in cluster["panda"]]
         self.env |= {"MOSO_CONNECT": ",".join(cluster["addresses"]), "MOSO_CA": str(self.ca)}

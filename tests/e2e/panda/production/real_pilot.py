@@ -56,6 +56,7 @@ class Pilot:
             "PANDA_AUTH_TOKEN": "token",
             "PANDA_AUTH_ORIGIN": "toy",
             "PANDA_HOSTNAME": self.directory.name,
+            "PILOT_NOKILL": "1",
             "TOY_FAULT": fault,
         }
         with (self.directory / "log").open("w") as log:

@@ -18,6 +18,7 @@ from real_pilot import Pilot
 PILOTS_MAX = 4
 # A task's ID has the number of its shard above these bits.
 SHARD_SHIFT = 40
+LEASED = ("sent", "starting", "running")
 
 
 class Software(BaseHTTPRequestHandler):
@@ -111,7 +112,7 @@ def main() -> None:
             pilot.process.kill()
         say("BNL has lost its pilots, except for one whose job crashes")
 
-        factory.run_until("a simulation job is running", lambda: factory.counts(simulation)["running"])
+        factory.run_until("a pilot has a simulation job", lambda: any(map(factory.counts(simulation).get, LEASED)))
         nodes[victim].kill()
         say(f"killed node {victim}, which led the simulation's shard")
         factory.run_until("BNL has reported the crash", crashing.is_spent)

@@ -167,6 +167,7 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
     }
     let site = call.args.text("site")?.to_owned();
     let task = live(service, call).await?;
+    let site = service.reassignable(task.body(service).await?, site)?;
     act(service, call, task.selected(), &[], Action::Move(v1::Move { queue: site.clone() })).await?;
     task.note(service, call, |task| task.site.clone_from(&site)).await?;
     Ok(registered("reassign"))

@@ -213,6 +213,7 @@ pub async fn changes(
     mut new: TaskBody,
     will_run: bool,
 ) -> Result<v1::AmendRequest, Refusal> {
+    let queue = service.change_environment(old, &mut new)?;
     let (params, mut request) = (&new.params, v1::AmendRequest::default());
     if !task.has_steps_for(params) {
         return Err(reject(
@@ -228,8 +229,6 @@ pub async fn changes(
     }
     let (was, asked) = (TaskParams::of(&old.params), TaskParams::of(params));
     check::check_change(&was, &asked)?;
-    // The task stays where it was moved, unless the retry names other sites.
-    let queue = params::changed_queue(&service.view(), &was, &asked).map_err(Refusal::new)?;
     let priority =
         Some(TaskParams::of(params).priority()).filter(|priority| *priority != TaskParams::of(&old.params).priority());
     let (short, is_built) = (service.shorten(params, &task.user).await?, service.has_library(task.id, params).await?);

@@ -17,6 +17,7 @@ use crate::job::steps::{self, Prepared, accepted};
 use crate::job::template;
 use crate::node::TaskExtras;
 use crate::rucio::inputs::Listed;
+use crate::service::environment::Environment;
 use crate::service::queues::near_of;
 use crate::service::{Call, PandaService};
 use crate::task::{ClientTask, Note};
@@ -75,7 +76,8 @@ fn parse<'a>(service: &PandaService, params: &'a Params, rules: Rules) -> Result
         let share = params::quote(&asked.gshare);
         reasons.add("gshare", format!("there is no share {share}: name an existing one, or remove the parameter"));
     }
-    reasons.extend(queue_in(&view, &asked).err());
+    let site = queue_in(&view, &asked).map_err(|why| reasons.push(why)).unwrap_or_default();
+    service.environment(params, rules, site, &mut reasons);
     reasons.finish().map(|()| asked)
 }
 
@@ -160,8 +162,10 @@ async fn prepare(
     let TaskParams { source_url, no_wait_parent, .. } = TaskParams::of(&params);
     let here = host(&source_url) == host(&call.base);
     let (user, split_rule) = (user.to_owned(), Some(split_rule));
-    let mut body = TaskBody { params, user, site, rules, here, split_rule, follows, ..TaskBody::default() };
     let mut reasons = Reasons::default();
+    let Environment { site, wrapper, notes } = service.environment(&params, rules, site, &mut reasons);
+    listed.notes.extend(notes);
+    let mut body = TaskBody { params, user, site, rules, wrapper, here, split_rule, follows, ..TaskBody::default() };
     reasons.extend(template::check(&body, jobs));
     reasons.finish()?;
     if let Some(catalogue) = &service.catalogue {
