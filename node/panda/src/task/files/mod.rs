@@ -53,7 +53,7 @@ impl PandaService {
         let task = ClientTask::from(view);
         let files = task.files(self).await?.ok_or_else(|| no_datasets(task.id))?;
         let (mut inputs, note) = match files.primary().await {
-            Err(fault) if matches!(fault.code, Code::TooLarge | Code::NotFound) => {
+            Err(fault) if matches!(fault.code, Code::TooLarge | Code::NotFound | Code::Invalid) => {
                 (Vec::new(), fault.message.to_string())
             }
             inputs => (inputs?, String::new()),
