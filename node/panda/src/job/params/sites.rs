@@ -1,9 +1,10 @@
 //! The queues in which a task may run.
 
 use super::{Params, TaskParams, quote};
+use crate::job::wrapper::placement::pool_of;
 use moso_proto::pool::{self, Patterns};
-use moso_queue::base::limits::NAME_BYTES_MAX;
 use moso_queue::meta::MetaView;
+use moso_queue::meta::limits::NAME_BYTES_MAX;
 
 /// The cloud that contains all queues.
 const WORLD: &str = "WORLD";
@@ -54,21 +55,26 @@ fn choose<'a>(queues: impl Iterator<Item = Queue<'a>>, task: &TaskParams<'_>) ->
     }
     let allowed = Patterns::of_list(&named(task));
     let fits = |wanted: &str, own: &str| wanted.is_empty() || wanted.eq_ignore_ascii_case(own);
-    let chosen = queues.filter(|queue| fits(cloud, queue.cloud) && fits(site, queue.site) && allowed.have(queue.name));
-    let mut names: Vec<&str> = chosen.map(|queue| queue.name).collect();
-    names.sort_unstable();
-    let pool = pool::name_of(&names.join(",")).into_owned();
+    let (mut inside, mut outside, mut left_out) = (Vec::new(), Vec::new(), Vec::new());
+    for queue in queues {
+        match fits(cloud, queue.cloud) && fits(site, queue.site) && allowed.have(queue.name) {
+            true => inside.push(queue.name),
+            false => outside.push(queue.name),
+        }
+    }
+    inside.sort_unstable();
+    let (count, pool) = (inside.len(), pool_of(inside, outside, &mut left_out));
 
     let asked = [("cloud", cloud), ("PandaSite", site)].into_iter().filter(|(_, value)| !value.is_empty());
     let asked = asked.map(|(name, value)| format!("{name} {}", quote(value))).collect::<Vec<_>>().join(" and ");
-    match pool.len() {
+    match count {
         0 => Err(format!(
             "no queue that the task allows is in {asked}: choose a queue with site, or ask an operator to set cloud \
              and panda_site in the data of the queues"
         )),
-        1..=NAME_BYTES_MAX => Ok(pool),
-        bytes => Err(format!(
-            "the names of the queues in {asked} take {bytes} bytes, but the limit is {NAME_BYTES_MAX}: choose the \
+        _ if left_out.is_empty() => Ok(pool),
+        _ => Err(format!(
+            "the {count} queues in {asked} cannot be listed within the limit of {NAME_BYTES_MAX} bytes: choose the \
              queues with patterns in site, such as CERN*,BNL*"
         )),
     }
@@ -80,9 +86,15 @@ mod tests {
     use serde_json::{Value, json};
 
     fn chosen(params: &Value) -> Result<String, String> {
-        let long = "L".repeat(NAME_BYTES_MAX);
-        let queues =
-            [("b2", "US", "BNL"), ("b1", "US", "BNL"), ("s", "US", "SLAC"), ("d", "DE", ""), (&*long, "DE", "")];
+        let [long, other] = ["L", "O"].map(|letter| letter.repeat(NAME_BYTES_MAX));
+        let queues = [
+            ("b2", "US", "BNL"),
+            ("b1", "US", "BNL"),
+            ("s", "US", "SLAC"),
+            ("d", "DE", ""),
+            (&*long, "DE", ""),
+            (&*other, "FR", ""),
+        ];
         let queues = queues.into_iter().map(|(name, cloud, site)| Queue { name, cloud, site });
         choose(queues, &TaskParams::of(params.as_object().unwrap()))
     }
@@ -109,6 +121,6 @@ mod tests {
     fn a_cloud_with_no_queues_or_too_many_is_refused() {
         let refused = chosen(&json!({"cloud": "DE", "PandaSite": "BNL"})).unwrap_err();
         assert!(refused.contains("no queue that the task allows is in cloud DE and PandaSite BNL"), "{refused}");
-        assert!(chosen(&json!({"cloud": "DE"})).unwrap_err().contains("258 bytes"));
+        assert!(chosen(&json!({"cloud": "DE"})).unwrap_err().contains("the 2 queues in cloud DE"));
     }
 }

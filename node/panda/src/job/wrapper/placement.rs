@@ -74,7 +74,7 @@ pub fn narrow(params: &Params, wanted: &str, all: &[Queue<'_>], notes: &mut Vec<
 }
 
 /// A pool with the queues `inside` and none of those `outside`. The name of a pool is short, so it may need patterns.
-fn pool_of<'a>(mut inside: Vec<&'a str>, outside: Vec<&'a str>, notes: &mut Vec<String>) -> String {
+pub fn pool_of<'a>(mut inside: Vec<&'a str>, outside: Vec<&'a str>, notes: &mut Vec<String>) -> String {
     let mut name = inside.join(",");
     if name.len() > NAME_BYTES_MAX {
         name = cover(&inside, &outside).join(",");
