@@ -175,7 +175,7 @@ without_lists! {
     ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
     ScheduleKey PauseScheduleRequest ListSchedulesRequest ScheduleList ScheduleView OutputRequest OutputChunk
     NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest MaxRunningRequest TaskIds
-    StepBodyRequest StepBody
+    StepBodyRequest StepBody DatasetsRequest DatasetList DatasetFilesRequest JobFilesRequest DatasetFileList
     DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers AwaitRequest JobEnds WorkerToken
 }
 
