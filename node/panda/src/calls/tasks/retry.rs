@@ -8,7 +8,7 @@ use crate::job::body::{Body, TaskBody};
 use crate::job::check;
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
-use crate::job::params::{self, Params, TaskParams, queue_of};
+use crate::job::params::{Params, TaskParams, queue_of};
 use crate::job::spec::{self, Role};
 use crate::job::steps;
 use crate::service::{Call, PandaService};
