@@ -75,6 +75,9 @@ class Grid:
         self.env["MOSO_TOKEN_FILE"] = str(self.ca.with_name("operator.token"))
         for site in SITES:
             self.moso("queue", "create", f"Q_{site}", f"tags=rse:{site}")
+        # By default, a job waits many minutes for a site that it prefers.
+        for setting in ("retry_elsewhere_s", "near_data_s", "worker_arrival_s"):
+            self.moso("settings", "set", setting, 1)
         self.pilot_tokens = {site: self.token(f"pilot-{site}", f"--role=worker:Q_{site}") for site in SITES}
 
     def set_up_client(self) -> None:

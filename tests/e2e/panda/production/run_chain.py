@@ -97,6 +97,8 @@ def main() -> None:
         nodes, software = take_over_nodes(grid), serve_software()
         # By default, a lost pilot's job is retried after three hours.
         grid.moso("queue", "set", "Q_BNL", "lease_ttl_ms=150000")
+        # The storages are directories, and the pilot reads file: URLs only from storages that count as local.
+        grid.moso("queue", "set", "Q_CERN", "astorages=CERN", "astorages.read_lan=CERN,BNL", "astorages.pr=CERN,BNL")
         tasks = campaign.submit(grid, lambda text: for_generic_pilot(text, software))
         generation, simulation = tasks[:2]
         victim = next(shard["leader"] for shard in grid.moso("cluster")["shards"] if shard["shard"] == simulation >> SHARD_SHIFT)

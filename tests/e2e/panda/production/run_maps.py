@@ -111,6 +111,15 @@ def epic(grid: Grid, pilot: StandIn) -> None:
     assert chunks == {"chunk 501", "chunk 502", "chunk 503"}, chunks
 
 
+def manual(grid: Grid, pilot: StandIn) -> None:
+    page = (HERE.parents[3] / "node/panda/docs/production.md").read_text()
+    task = int(grid.client(page.split("```python\n")[1].split("```")[0]))
+    pilot.complete([task], "managed")
+    files = grid.paths("mc", "mc.sample.EVNT").values()
+    numbers = sorted(json.loads(line)["number"] for file in files for line in file.read_text().splitlines())
+    assert numbers == list(range(1, 301)), numbers
+
+
 def main() -> None:
     with running(shards=4) as grid:
         grid.moso("queue", "set", "Q_BNL", "container_type=apptainer:pilot")
@@ -119,6 +128,7 @@ def main() -> None:
         epic(grid, pilot)
         pilot.complete(campaign.submit(grid), "managed")
         campaign.check(grid)
+        manual(grid, pilot)
 
 
 if __name__ == "__main__":
