@@ -29,9 +29,20 @@ pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
     let TaskBody { user, site, positions, split_rule, .. } = body;
     let (user, site, positions, split_rule) = (user.clone(), site.clone(), positions.clone(), split_rule.clone());
     let params = short.unwrap_or(&body.params).clone();
-    Body::Task(TaskBody { params, user, site, positions, split_rule, inputs: None, streams: Vec::new(), ..*body })
-        .write()
-        .into()
+    let wrapper = body.wrapper.clone();
+    Body::Task(TaskBody {
+        params,
+        user,
+        site,
+        wrapper,
+        positions,
+        split_rule,
+        inputs: None,
+        streams: Vec::new(),
+        ..*body
+    })
+    .write()
+    .into()
 }
 
 pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1::Plan) -> v1::TaskSpec {
