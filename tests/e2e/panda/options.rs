@@ -82,8 +82,8 @@ const ARGUMENTS: &str = "
     --skipFilesUsedBy 7
     --skipEmptyInput --pfnList files
     --persistentFile x
-    --addNthFieldOfInDSToLFN 1
-    --addNthFieldOfInFileToLFN 1
+    --addNthFieldOfInDSToLFN 1 --inDS data --inputFileList files
+    --addNthFieldOfInFileToLFN 1 --inDS data --inputFileList files
     --tarBallViaDDM data:file
     --rootVer 6.28
     --dbRelease data:file
