@@ -114,6 +114,7 @@ impl TaskBody {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[allow(clippy::large_enum_variant, reason = "most bodies are those of tasks, so a box would only add an allocation")]
 pub enum Body {
     /// The specification of a job without a task.
     Job(Spec),
