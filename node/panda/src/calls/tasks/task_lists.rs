@@ -55,6 +55,7 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     let limit = max as u32;
     let mut next = Some(v1::FindRequest { owner: user, since_ms: since, limit, ..v1::FindRequest::default() });
     next = next.filter(|_| service.view().level() >= level::STEPS);
+    let early = without_counts(&filters);
     let (mut rows, mut counter) = (Vec::new(), ListCounter::start());
     while rows.len() < max && (next.is_some() || !legacy.is_empty()) {
         let tasks = match next.take() {
@@ -66,17 +67,29 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
             None => legacy.drain(..legacy.len().min(max)).collect::<Vec<_>>(),
         };
         for task in tasks.into_iter().filter(is_wanted) {
+            if rows.len() == max {
+                break;
+            }
             let progress = task.progress(service).await?;
+            if !early.is_empty() && !matches(&task.row(&progress, task.job_counts(&progress), None), &early) {
+                continue;
+            }
             let row = task.row(&progress, counter.count(service, &task, &progress).await, None);
             rows.extend(matches(&row, &filters).then_some((std::cmp::Reverse(task.created_ms), row)));
         }
     }
-    rows.truncate(max);
     rows.sort_by_key(|(newest, _)| *newest);
     let is_cut = asked > ROWS_MAX && rows.len() == max;
     let message = is_cut.then(|| format!("only {ROWS_MAX} tasks are listed, which is the limit: narrow the search"));
     let message = message.into_iter().chain(counter.warning()).reduce(|first, second| format!("{first}; {second}"));
     Ok(Done { message: message.unwrap_or_default(), data: rows.into_iter().map(|(_, row)| row).collect() })
+}
+
+/// The filters that can exclude a task before its files are counted, which reads its parameters and jobs.
+fn without_counts(filters: &Map<String, Value>) -> Map<String, Value> {
+    let mut early = filters.clone();
+    early.retain(|key, _| !["nFiles", "pct", "userName"].into_iter().any(|start| key.starts_with(start)));
+    early
 }
 
 fn matches(row: &Value, filters: &Map<String, Value>) -> bool {
@@ -94,6 +107,12 @@ fn text(value: &Value) -> String {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn filters_on_files_wait_for_the_counts() {
+        let filters = json!({"status": "running", "nFilesFailed": 3, "pctFinished": 50, "userName": "ann"});
+        assert_eq!(Value::from(without_counts(filters.as_object().unwrap())), json!({"status": "running"}));
+    }
 
     #[test]
     fn tasks_that_share_a_request_id_are_all_listed() {

@@ -44,7 +44,7 @@ impl ListCounter {
 
 impl ClientTask {
     /// One file for each job, which is how PanDA counts a task without input.
-    fn job_counts(&self, progress: &Progress) -> FileCounts {
+    pub fn job_counts(&self, progress: &Progress) -> FileCounts {
         FileCounts { all: self.jobs, finished: progress.finished, failed: progress.failed }
     }
 
