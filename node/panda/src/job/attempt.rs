@@ -13,12 +13,17 @@ const AFTER: [&str; 6] = ["'", "\"", "%20", ":", " ", ","];
 /// From the second attempt on, appends the attempt's number to the names of outputs and log, in the job's arguments
 /// too. As in PanDA, the number replaces one that is already there, unless two names would then be equal.
 pub fn name_files(job: &mut Spec, attempt: u32) {
+    number_files(job, attempt, false);
+}
+
+/// Like [`name_files`]. `keeps_numbers`: a number at the end of a name tells jobs apart, so it must not be replaced.
+pub fn number_files(job: &mut Spec, attempt: u32, keeps_numbers: bool) {
     if attempt <= 1 {
         return;
     }
     let old: BTreeSet<String> = spec::files(job, &["output", "log"]).map(|file| spec::text(file, "lfn")).collect();
     let short: BTreeSet<&str> = old.iter().map(|name| stem(name)).collect();
-    let apart = short.len() == old.len();
+    let apart = !keeps_numbers && short.len() == old.len();
     // Outputs that are matched by a regular expression keep the names that the command gives them.
     let new = |name: &str| match name.starts_with("regex|") {
         true => name.to_owned(),

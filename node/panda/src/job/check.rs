@@ -129,7 +129,7 @@ pub fn container_note(task: &TaskParams<'_>) -> Option<String> {
     Some(format!("moso will not attach {dataset} to the container {container}: attach it yourself with Rucio"))
 }
 
-/// Refuses new values for the parameters that are read only when a task is submitted.
+/// Refuses new values for the parameters that are fixed when a task is submitted.
 pub fn check_change(old: &TaskParams<'_>, new: &TaskParams<'_>) -> Result<(), Refusal> {
     let mut reasons = Reasons::default();
     for (name, differs) in [
@@ -137,6 +137,9 @@ pub fn check_change(old: &TaskParams<'_>, new: &TaskParams<'_>) -> Result<(), Re
         ("useExhausted", old.use_exhausted != new.use_exhausted),
         ("failWhenGoalUnreached", old.fail_when_goal_unreached != new.fail_when_goal_unreached),
         ("disableAutoFinish", old.disable_auto_finish != new.disable_auto_finish),
+        // The outputs of finished jobs are found by computing their names again.
+        ("addNthFieldToLFN", old.add_nth_field_to_lfn != new.add_nth_field_to_lfn),
+        ("useFileAsSourceLFN", old.use_file_as_source_lfn != new.use_file_as_source_lfn),
     ] {
         if differs {
             reasons.add(name, "it cannot be changed after submission; keep its value or submit a new task");

@@ -12,7 +12,7 @@ use crate::job::body::{Body, Rules, TaskBody};
 use crate::job::build;
 use crate::job::chain;
 use crate::job::merge;
-use crate::job::params::{Params, TaskParams, guid, inputs, outputs, primary, request_id, scope};
+use crate::job::params::{Params, TaskParams, guid, inputs, is_set, outputs, primary, request_id, scope};
 use crate::job::secondary::Stream;
 use crate::job::spec::{self, Spec};
 use crate::job::split::{self, JobInput};
@@ -49,7 +49,7 @@ impl Names<'_> {
             file["destinationSE"] = storage.into();
         }
         for (key, name) in [("destinationDBlockToken", "token"), ("allowNoOutput", "allowNoOutput")] {
-            if let Some(value) = item.get(name) {
+            if let Some(value) = item.get(name).filter(|value| self.rules.is_released() || is_set(value)) {
                 file[key] = value.clone();
             }
         }

@@ -81,6 +81,8 @@ fn a_retry_cannot_change_what_is_read_only_at_submission() {
     assert_eq!(check_change(&old, &TaskParams { core_count: 2, ..old.clone() }), Ok(()));
     let refused = check_change(&old, &TaskParams { use_exhausted: true, ..old.clone() }).unwrap_err();
     assert!(refused.message.contains("useExhausted"));
+    let renamed = TaskParams { add_nth_field_to_lfn: "2".into(), use_file_as_source_lfn: true, ..old.clone() };
+    assert_eq!(check_change(&old, &renamed).unwrap_err().message.lines().count(), 2);
 }
 
 /// The names in the first column of the tables under a heading of the manual.

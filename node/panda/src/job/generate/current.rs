@@ -34,7 +34,7 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
     let plain = output_names(job);
     set_apart(job, body);
     let first_attempt = output_names(job);
-    attempt::name_files(job, attempt);
+    attempt::number_files(job, attempt, template.outputs.iter().any(|output| output.ends_with_placeholder()));
     values.outputs = output_names(job);
     let mut arguments = values.fill(&template.arguments);
     let is_input = |name: &str| values.inputs.iter().any(|input| input.files.iter().any(|file| file == name));
@@ -43,6 +43,9 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
             arguments = attempt::replaced(&arguments, plain, name);
             arguments = attempt::replace_end(arguments, first, name, is_input);
         }
+    }
+    if !arguments.is_empty() && !arguments.ends_with(' ') {
+        arguments.push(' ');
     }
     let arguments = allow_missing(arguments, job, wrapper::is_built_in(body));
     job.insert("jobParameters".into(), arguments.into());

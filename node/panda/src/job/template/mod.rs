@@ -47,6 +47,12 @@ const LOG: &str = "LOG0";
 const REGEX: &str = "regex|";
 
 impl Output {
+    /// Whether the name ends with a placeholder, or with only digits after one.
+    pub fn ends_with_placeholder(&self) -> bool {
+        let is_digits = |part: &Part| matches!(part, Part::Literal(text) if text.bytes().all(|b| b.is_ascii_digit()));
+        self.name.iter().rfind(|part| !is_digits(part)).is_some_and(|part| !matches!(part, Part::Literal(_)))
+    }
+
     fn unmerged_stream(&self) -> String {
         format!("TRN_{}", self.stream)
     }

@@ -173,6 +173,8 @@ fn names_that_jobs_could_share_are_refused() {
         ("out.${SEQNUMBER/M[0*#]}", json!({}), true),
         ("${IN}.out", json!({"nFilesPerJob": 1}), false),
         ("${IN}.out", by_events(), true),
+        ("${FIRSTEVENT}.out", json!({"mergeOutput": true}), false),
+        ("${FIRSTEVENT}.out", json!({"mergeOutput": true, "nFilesPerMergeJob": 1}), true),
         ("${SKIPEVENTS}.out", by_events(), true),
         ("${IN}.${SKIPEVENTS}.out", by_events(), false),
     ] {
@@ -200,4 +202,36 @@ fn a_released_task_keeps_its_arguments_names_and_seeds() {
 
     let shell = TaskBody { rules: Rules::Released, ..accept(&task(&[constant("${HOME}")], json!({}))).unwrap() };
     assert_eq!(check(&shell, 2), ["the placeholder ${HOME} has no value in this task: remove it"]);
+}
+
+#[test]
+fn a_retry_keeps_the_number_that_tells_jobs_apart() {
+    for (name, expected) in [
+        ("out.${SN}", "out.000002.3"),
+        ("out.${RNDMSEED}00", "out.200.3"),
+        ("out.${FIRSTEVENT}", "out.21.3"),
+        ("out.${SN}.1", "out.000002.3"),
+    ] {
+        let job = second_job(&task(&[output(name)], json!({})), 3);
+        assert_eq!(output_names(&job), [expected]);
+        assert_eq!(arguments(&job), expected);
+    }
+}
+
+#[test]
+fn malformed_placeholders_do_not_reach_the_shell() {
+    for (value, words) in
+        [("${SKIPEVENTS}_${SEQNUMBER", "not closed"), ("${RNDMSEED:05d}", "width"), ("${SN:4d}", "width")]
+    {
+        assert!(accept(&task(&[constant(value)], json!({}))).unwrap_err().contains(words), "{value}");
+    }
+    assert!(accept(&task(&[constant("${SN:-1} ${HOME:1} ${HOME")], json!({}))).is_ok());
+}
+
+#[test]
+fn an_output_is_optional_only_if_its_flag_is_on() {
+    for (flag, expected) in [(true, "o.000002 --allowNoOutput=o.000002"), (false, "o.000002")] {
+        let item = with(output("o.${SN}"), json!({"allowNoOutput": flag, "padding": false}));
+        assert_eq!(arguments(&second_job(&task(&[item], json!({"transPath": null})), 1)), expected);
+    }
 }

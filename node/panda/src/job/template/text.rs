@@ -140,7 +140,18 @@ impl Scope {
         }
         // In a shell's `${NAME:-${SN}}`, only the inner braces are a placeholder.
         let rest = text.strip_prefix("${")?;
-        let inner = &rest[..rest.find(['{', '}']).filter(|&end| rest[end..].starts_with('}'))?];
+        let Some(end) = rest.find(['{', '}']) else {
+            // `prun` cuts the second placeholder of a word before its brace. The shell would replace it by nothing.
+            if matches!(self.placeholder(rest, place), Ok(Some(_))) {
+                problems.push(format!(
+                    "the placeholder ${{{} is not closed in its item: add the brace, or with prun, put a space or a \
+                     comma between two placeholders",
+                    cut(rest, QUOTED_BYTES_MAX)
+                ));
+            }
+            return None;
+        };
+        let inner = rest[..=end].strip_suffix('}')?;
         let remedy = match self.placeholder(inner, place) {
             Ok(part) if place.is_name && !part.as_ref().is_some_and(Part::fits_a_name) => {
                 "it has no value in the name of an output or dataset, so remove it".to_owned()
@@ -172,6 +183,7 @@ impl Scope {
             _ => match (serial_digits(name), self.counters.iter().find(|(known, ..)| known == name)) {
                 (Some(digits), _) => serial(digits),
                 (_, Some(&(_, counter, offset))) => number(counter, place.own_offset.unwrap_or(offset), 0, form),
+                _ if has_width(name) => Err("use /P for six digits, or write a width as in ${SN:04d}".to_owned()),
                 _ => return self.files(name, form),
             },
         };
@@ -212,6 +224,13 @@ fn is_reserved(name: &str) -> bool {
     ["IN", "TRN_"].iter().any(|start| name.starts_with(start))
         || ["OUTPUT", "LOG"].into_iter().any(is_numbered)
         || matches!(name, "DBR" | "SEGMENT_ID" | "SEGMENT_NAME" | "XML_EXESTR" | "XML_OUTMAP")
+}
+
+/// Whether a built-in name is followed by a width, as in `RNDMSEED:5d`.
+fn has_width(name: &str) -> bool {
+    name.split_once(':').is_some_and(|(name, width)| {
+        width.starts_with(|c: char| c.is_ascii_digit()) && BUILT_IN.split(' ').any(|known| known == name)
+    })
 }
 
 /// The width in `SN:04d`.

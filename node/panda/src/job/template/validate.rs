@@ -55,6 +55,8 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
     if parts.any(|part| matches!(part, Part::Number { counter: Counter::FirstEvent, .. })) && !knows_events() {
         found.push("${FIRSTEVENT} needs the number of events of each job: set nEventsPerJob".to_owned());
     }
+    let has_many_merges = merge::is_asked(&work.params)
+        && (work.follows || merge::is_sliced(&work.params) || merge::count(&work.params, jobs) > 1);
     for output in template.outputs.iter().filter(|output| output.has_own_name()) {
         let Output { pattern, name, dataset, stream } = output;
         let needs_input = |part: &Part| match part {
@@ -66,12 +68,14 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
         let steps_collide = stream == LOG && roles().count() > 1 && !pattern.contains("${SN");
         let jobs_collide =
             (jobs > 1 || work.follows) && !differs_between_jobs(name, !files.is_empty(), rule.events > 0);
+        // Merge jobs have no event numbers, so only their positions differ.
+        let merges_collide = has_many_merges && !has_counter(name, Counter::Position);
         if work.follows && name.iter().chain(dataset).any(needs_input) {
             found.push(format!(
                 "the name {pattern} depends on the job's input, which the parent task has not written yet: use ${{SN}} \
                  instead, or submit this task after the parent has ended"
             ));
-        } else if steps_collide || jobs_collide {
+        } else if steps_collide || jobs_collide || merges_collide {
             found.push(format!("several jobs would write the same file {pattern}: add ${{SN}} to its name"));
         }
     }
@@ -97,18 +101,21 @@ impl Output {
 /// Whether no two jobs can get the same name. This is decided from the placeholders, because a task may have millions
 /// of jobs and may grow later.
 fn differs_between_jobs(name: &[Part], has_files: bool, shares_files: bool) -> bool {
-    let counts = |wanted: Counter| {
-        name.iter().any(|part| match part {
-            Part::Number { form: NumberForm::Formula(formula), .. } if !formula.is_injective() => false,
-            part => matches!(part, Part::Number { counter, .. } if *counter == wanted),
-        })
-    };
+    let counts = |wanted: Counter| has_counter(name, wanted);
     let names_files =
         name.iter().any(|part| matches!(part, Part::Files(sources, _) if sources.contains(&Source::Primary)));
     counts(Counter::Position)
         || counts(Counter::FirstEvent)
         || names_files && !shares_files
         || counts(Counter::SkipEvents) && (names_files || !has_files)
+}
+
+/// Whether each value of this counter gives another name.
+fn has_counter(name: &[Part], wanted: Counter) -> bool {
+    name.iter().any(|part| match part {
+        Part::Number { form: NumberForm::Formula(formula), .. } if !formula.is_injective() => false,
+        part => matches!(part, Part::Number { counter, .. } if *counter == wanted),
+    })
 }
 
 fn without_repeats(mut problems: Vec<String>) -> Vec<String> {
