@@ -192,8 +192,7 @@ mod tests {
     fn task(item: &Value, more: &Value) -> Value {
         let mut second = json!({"param_type": "input", "value": "${DB}", "dataset": "db", "files": ["1", "2", "3"]});
         second.as_object_mut().unwrap().extend(item.as_object().unwrap().clone());
-        let first =
-            json!({"param_type": "input", "value": "${IN}", "dataset": "in", "files": ["a", "b", "c", "d", "e"]});
+        let first = json!({"param_type": "input", "value": "${IN} ${SKIPEVENTS}", "dataset": "in", "files": ["a", "b", "c", "d", "e"]});
         let mut params = json!({"nFilesPerJob": 2, "reuseSecOnDemand": true, "jobParameters": [first, second]});
         params.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
         params

@@ -8,7 +8,7 @@ pub use select::{bytes_of, chosen, chosen_groups, chosen_of, listed_events, shuf
 
 use crate::http::reply::Refusal;
 use crate::job::body::{Rules, TaskBody};
-use crate::job::params::{Item, Params, TaskParams, inputs, primary};
+use crate::job::params::{Item, Params, TaskParams, inputs, name_of, primary};
 use crate::job::secondary;
 use moso_proto::split::Rule;
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
@@ -39,6 +39,9 @@ pub struct SplitRule {
     /// set only under [`Rules::Current`].
     #[serde(default, skip_serializing_if = "is_default")]
     spans: usize,
+    /// A job with several files has all their events, because its program cannot begin within a file.
+    #[serde(default, skip_serializing_if = "is_default")]
+    joins_whole_files: bool,
     /// Whether `events_in` replaces the numbers from Rucio.
     #[serde(default, skip_serializing_if = "is_default")]
     overrides_events: bool,
@@ -139,7 +142,25 @@ pub fn notes(body: &TaskBody) -> Vec<String> {
     });
     let shared =
         "jobs that read the same input file get the same secondary files, because there are too few for each job";
-    fewer.into_iter().chain(rule.shares_secondary.then(|| shared.to_owned())).collect()
+    let mut notes: Vec<String> = fewer.into_iter().chain(rule.shares_secondary.then(|| shared.to_owned())).collect();
+    let files = if rule.spans > 0 { chosen(body).unwrap_or_default() } else { Vec::new() };
+    if rule.joins_whole_files && rule.job_inputs(&files).any(|job| job.skip > 0) {
+        let text = "jobs that share an input file may process the same events, because their arguments lack \
+                    ${SKIPEVENTS} (%SKIPEVENTS in prun)";
+        notes.push(text.to_owned());
+    }
+    let mut counts = files.iter().filter_map(|&file| Some((file, file.get("events")?.as_u64()?)));
+    if rule.overrides_events
+        && let Some((file, events)) = counts.find(|&(_, events)| events != rule.events_in)
+    {
+        notes.push(format!(
+            "{} has {events} events, but is split as if it had {}, so events may be lost or repeated: remove \
+             nEventsPerFile and nEventsPerInputFile to use the real numbers",
+            name_of(file),
+            rule.events_in
+        ));
+    }
+    notes
 }
 
 impl SplitRule {
@@ -171,7 +192,8 @@ impl SplitRule {
             // If the task says how large its files are, it has chosen how many a job reads.
             let implied = in_file.map_or(0, |in_file| events.div_ceil(in_file).saturating_add(1));
             let spans = to_usize(max.unwrap_or(FILES_MAX.max(implied)));
-            return Ok(SplitRule { events, spans, total_events: task.n_events, ..rule });
+            let joins_whole_files = !task.can_skip_events();
+            return Ok(SplitRule { events, spans, joins_whole_files, total_events: task.n_events, ..rule });
         }
         let gib = match rules {
             Rules::Current => task.n_gb_per_job.0.filter(|_| task.n_files_per_job.is_none()),

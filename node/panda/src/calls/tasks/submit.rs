@@ -134,7 +134,7 @@ async fn prepare(
     }
     let parent = live_parent(service, call).await?;
     let follows = match &parent {
-        Some(parent) => chain::reads_outputs(&params, &parent.params(service).await?, rules)?,
+        Some(parent) => chain::reads_outputs(&params, &parent.params(service).await?, parent.id, rules)?,
         None => false,
     };
     if follows && parent.as_ref().is_some_and(|parent| !parent.can_be_followed()) {

@@ -75,13 +75,11 @@ impl<'a> Follower<'a> {
             (None, None, Some(bytes)) => (max.unwrap_or(FILES_MAX), Some(bytes)),
             (None, None, None) => (max.unwrap_or(1), (default_bytes > 0).then_some(default_bytes)),
         };
-        // A program that is not told where to begin would read a shared file twice.
-        let can_skip = task.items().any(|item| item.value.contains("${SKIPEVENTS"));
         Limits {
             files,
             bytes,
             events,
-            splits_files: events.is_some() && (can_skip || events < self.declared_events()),
+            splits_files: events.is_some() && (task.can_skip_events() || events < self.declared_events()),
             needs_counts: self.needs_counts(),
             offset: self.offset,
             total_files: task.n_files,

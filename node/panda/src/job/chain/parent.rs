@@ -22,12 +22,28 @@ fn names_part_of(name: &str, container: &str) -> bool {
     is_dataset || name == container || start != name && container.starts_with(start)
 }
 
+/// Whether a name may be what a dataset with placeholders is called in some job.
+fn may_result_from(name: &str, template: &str) -> bool {
+    let ends = template.split_once("${").zip(template.rsplit_once('}'));
+    ends.is_some_and(|((start, _), (_, end))| name.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)))
+}
+
 /// Whether a task reads outputs of its parent, which has not ended. Refuses a task that would miss some.
-pub fn reads_outputs(params: &Params, parent: &Params, rules: Rules) -> Result<bool, Refusal> {
+pub fn reads_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Rules) -> Result<bool, Refusal> {
+    let (id, is_current) = (parent_id.to_string(), !rules.is_released());
+    let written_to = |item: &Params| {
+        let mut sets = named(item);
+        for (_, name) in sets.iter_mut().filter(|_| is_current) {
+            *name = name.replace("$JEDITASKID", &id).replace("${TASKID}", &id);
+        }
+        sets
+    };
     let log = TaskParams::of(parent).log;
-    let written: Vec<_> = params::outputs(parent).chain(log).flat_map(named).collect();
+    let written: Vec<_> = params::outputs(parent).chain(log).flat_map(written_to).collect();
     let is_written = |(scope, name): &(String, String)| {
-        written.iter().any(|(own, container)| own == scope && names_part_of(name, container))
+        written.iter().any(|(own, container)| {
+            own == scope && (names_part_of(name, container) || is_current && may_result_from(name, container))
+        })
     };
     let unlisted = |item: &&Params| !item.contains_key("files");
     let first = primary(params).filter(unlisted).map(named).unwrap_or_default();
@@ -42,7 +58,7 @@ pub fn reads_outputs(params: &Params, parent: &Params, rules: Rules) -> Result<b
     if !first.iter().all(|set| written.contains(set)) {
         return refuse("the input must consist only of the full names of the parent's outputs");
     }
-    let is_read = |item: &&Params| named(item).iter().any(|set| first.contains(set));
+    let is_read = |item: &&Params| written_to(item).iter().any(|set| first.contains(set));
     if params::outputs(parent).filter(is_read).any(|item| Item::of(item).value.starts_with("regex|")) {
         return refuse("outputs specified by a regular expression cannot be used as input");
     }
@@ -83,10 +99,30 @@ mod tests {
             (json!({"jobParameters": [input("user.a.other/"), input("user.a.p_out/")]}), Err("secondary")),
             (json!({"jobParameters": [input("user.a.p_out/")], "nGBPerJob": 1}), Err("nGBPerJob")),
         ] {
-            match (reads_outputs(params.as_object().unwrap(), parent.as_object().unwrap(), Rules::Released), expected) {
+            match (
+                reads_outputs(params.as_object().unwrap(), parent.as_object().unwrap(), 17, Rules::Released),
+                expected,
+            ) {
                 (Err(refusal), Err(word)) => assert!(refusal.message.contains(word), "{}", refusal.message),
                 (found, expected) => assert_eq!(found.ok(), expected.ok(), "{params}"),
             }
+        }
+    }
+
+    #[test]
+    fn placeholders_do_not_hide_a_parents_dataset() {
+        let task = |kind: &str, dataset: &str| {
+            Params::from_iter([("jobParameters".to_owned(), json!([{"param_type": kind, "dataset": dataset}]))])
+        };
+        for (written, read, follows) in [
+            ("mc.hits_tid$JEDITASKID", "mc.hits_tid17", Some(true)),
+            ("mc.hits_tid${TASKID}_00", "mc.hits_tid17_00", Some(true)),
+            ("mc.hits_tid${TASKID}_00", "mc.hits_tid16_00", Some(false)),
+            ("mc.run${MIDDLENAME}.hits", "mc.run.5.hits", None),
+            ("mc.run${MIDDLENAME}.hits", "mc.run.5.raw", Some(false)),
+        ] {
+            let found = reads_outputs(&task("input", read), &task("output", written), 17, Rules::Current);
+            assert_eq!(found.ok(), follows, "{written} {read}");
         }
     }
 

@@ -118,6 +118,12 @@ impl<'a> TaskParams<'a> {
         self.job_parameters.iter().filter_map(Value::as_object).map(Item::of)
     }
 
+    /// Whether the program is told at which event of a file to begin. Otherwise, jobs that share a file read the same
+    /// events.
+    pub fn can_skip_events(&self) -> bool {
+        self.items().any(|item| !item.hidden && item.value.contains("${SKIPEVENTS"))
+    }
+
     /// The owner that the client names. It counts only if the caller is not authenticated.
     pub fn owner(&self) -> &str {
         if self.user_name.is_empty() { &self.prod_user_name } else { &self.user_name }

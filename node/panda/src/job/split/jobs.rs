@@ -129,6 +129,9 @@ impl SplitRule {
             let mut run = Run { jobs, files: at..at + 1, first_files: 1, skip, first, events: left.min(wanted) };
             skip += jobs * run.events;
             while run.events < wanted && at + 1 < part.end && run.files.len() < self.spans {
+                if self.joins_whole_files && (run.skip > 0 || sizes[at + 1].1 > wanted - run.events) {
+                    break;
+                }
                 at += 1;
                 skip = sizes[at].1.min(wanted - run.events);
                 run.events += skip;

@@ -1,5 +1,4 @@
 use super::*;
-use crate::job::params::name_of;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::json;
@@ -82,8 +81,13 @@ fn added_files_leave_earlier_jobs_as_they_were() {
     }
 }
 
-fn body(mut params: Value, files: &[Value], rules: Rules) -> TaskBody {
-    params["jobParameters"] = json!([{"param_type": "input", "dataset": "in", "expand": true, "files": files}]);
+fn body(params: Value, files: &[Value], rules: Rules) -> TaskBody {
+    body_with("${SKIPEVENTS}", params, files, rules)
+}
+
+fn body_with(arguments: &str, mut params: Value, files: &[Value], rules: Rules) -> TaskBody {
+    params["jobParameters"] =
+        json!([{"param_type": "input", "dataset": "in", "expand": true, "files": files}, {"value": arguments}]);
     let params = params.as_object().unwrap().clone();
     let (rule, _) = plan(&params, rules, true, 0).unwrap();
     TaskBody { params, rules, split_rule: Some(rule), ..TaskBody::default() }
@@ -115,6 +119,30 @@ fn events_beat_files_and_files_beat_size() {
             assert_eq!(jobs.collect::<Vec<_>>().join(" "), expected, "{params} {rules:?}");
             assert_eq!(rule.files_of_jobs(&files, 9).last().unwrap().end, files.len(), "no chosen file lacks a job");
         }
+    }
+}
+
+#[test]
+fn a_program_that_cannot_skip_events_gets_whole_files() {
+    let files = [10, 10, 4, 10].map(|events| json!({"lfn": "f", "events": events}));
+    for (each, expected) in [(15, &[0..1, 1..3, 3..4][..]), (20, &[0..2, 2..4]), (25, &[0..3, 3..4])] {
+        let body = body_with("${MAXEVENTS}", json!({"nEventsPerJob": each}), &files, Rules::Current);
+        let (files, rule) = (chosen(&body).unwrap(), body.split_rule.as_ref().unwrap());
+        assert_eq!(rule.files_of_jobs(&files, 9), expected, "{each}");
+        assert_eq!(rule.job_inputs(&files).map(|job| job.events).sum::<u64>(), 34, "{each}");
+        assert!(notes(&body).is_empty(), "{each}");
+    }
+}
+
+#[test]
+fn the_owner_is_told_if_events_may_be_repeated() {
+    let files = [json!({"lfn": "a", "events": 4}), json!({"lfn": "b", "events": 10})];
+    for (arguments, params, expected) in [
+        ("", json!({"nEventsPerJob": 5}), "lack ${SKIPEVENTS}"),
+        ("${SKIPEVENTS}", json!({"nEventsPerJob": 15, "nEventsPerFile": 10}), "a has 4 events"),
+    ] {
+        let notes = notes(&body_with(arguments, params, &files, Rules::Current));
+        assert!(notes.len() == 1 && notes[0].contains(expected), "{notes:?}");
     }
 }
 
