@@ -95,12 +95,20 @@ fn with_details(named: &[Value], found: &[Value]) -> Vec<Value> {
     files
 }
 
+/// Some programs register 0 events for each file because they do not count them. A 0 therefore means an empty file only
+/// if another file of the dataset has events.
+fn forget_uncounted(files: &mut [File], rules: Rules) {
+    if rules.is_released() || files.iter().all(|file| file.events.unwrap_or(0) == 0) {
+        files.iter_mut().for_each(|file| file.events = file.events.filter(|&events| events > 0));
+    }
+}
+
 fn entry(file: File, set: &str) -> Value {
     let mut entry = json!({"lfn": file.name, "scope": file.scope, "dataset": set, "fsize": file.bytes});
     for (key, value) in [
         ("checksum", file.adler32.map(|sum| format!("ad:{sum}").into())),
         ("GUID", file.guid.map(Value::from)),
-        ("events", file.events.filter(|&events| events > 0).map(Value::from)),
+        ("events", file.events.map(Value::from)),
     ] {
         if let Some(value) = value {
             entry[key] = value;
@@ -157,6 +165,7 @@ impl Catalogue {
     async fn files_in(
         &self,
         names: &str,
+        rules: Rules,
         listed: &mut Listed,
         mut earlier: Option<&mut Vec<String>>,
     ) -> Result<Vec<Value>, Refusal> {
@@ -167,6 +176,7 @@ impl Catalogue {
             if let Some(earlier) = &mut earlier {
                 earlier.extend(take_earlier_attempts(&mut found));
             }
+            forget_uncounted(&mut found, rules);
             // Datasets can share files.
             found.retain(|file| seen.insert((file.scope.clone(), file.name.clone())));
             let sites = self.rucio.sites(&scope, &name).await?;
@@ -193,9 +203,9 @@ impl Catalogue {
         for item in datasets(params).skip(follows.into()) {
             let Item { dataset, files: named, .. } = Item::of(item);
             let files = if !item.contains_key("files") {
-                self.files_in(&dataset, &mut listed, Some(&mut earlier)).await?
+                self.files_in(&dataset, rules, &mut listed, Some(&mut earlier)).await?
             } else if !rules.is_released() && !named.is_empty() && named.iter().all(Value::is_string) {
-                match self.files_in(&dataset, &mut listed, None).await {
+                match self.files_in(&dataset, rules, &mut listed, None).await {
                     Err(refusal) if refusal.is_retryable => return Err(refusal),
                     // A task that lists its files does not need a dataset that Rucio knows.
                     found => with_details(named, &found.unwrap_or_default()),
@@ -240,6 +250,18 @@ mod tests {
             (take_earlier_attempts(&mut files), files.len()),
             (vec!["a.root.2".to_owned(), "b.txt".to_owned()], 4)
         );
+    }
+
+    #[test]
+    fn a_file_is_known_to_be_empty_if_others_have_events() {
+        for (rules, other, expected) in
+            [(Rules::Current, 5, Some(0)), (Rules::Current, 0, None), (Rules::Released, 5, None)]
+        {
+            let files = [0, other].map(|events| json!({"scope": "s", "name": "f", "events": events}));
+            let mut files: Vec<File> = serde_json::from_value(files.into()).unwrap();
+            forget_uncounted(&mut files, rules);
+            assert_eq!(files[0].events, expected, "{rules:?} {other}");
+        }
     }
 
     #[test]
