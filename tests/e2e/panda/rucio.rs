@@ -166,7 +166,8 @@ async fn a_task_waits_for_its_offline_site_and_a_stray_output_gets_a_rule_for_it
     let address = &grid.cluster.nodes.panda_addrs()[0];
     let queue = |state| Queue { state, tags: vec!["rse:CERN".into()], ..super::pilots() };
     grid.cluster.queue_with("DOWN", queue(QueueState::Offline)).await;
-    let output = json!({"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": "user.mock.far", "token": "dst:BNL"});
+    let output = json!({"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": "user.mock.far",
+        "container": "user.mock.all/", "token": "dst:BNL"});
     let task = json!({"taskName": "user.mock.far", "userName": "mock", "site": "DOWN", "noInput": true, "jobParameters": [output]});
     let reply = post(address, "/api/v1/task/submit", &json!({ "task_parameters": task })).await.json();
     let task = reply["data"].as_u64().unwrap_or_else(|| panic!("{reply}"));
@@ -179,6 +180,8 @@ async fn a_task_waits_for_its_offline_site_and_a_stray_output_gets_a_rule_for_it
     let rules =
         "out = [[r['rse_expression'], r['expires_at']] for r in c.list_did_rules('user.mock', 'user.mock.far')]";
     assert_eq!(grid.python(rules).await, json!([["BNL", null]]));
+    let datasets = "out = [d['name'] for d in c.list_content('user.mock', 'user.mock.all')]";
+    assert_eq!(grid.python(datasets).await, json!(["user.mock.far"]));
 }
 
 fn parameters(name: &str, input: &str) -> Value {

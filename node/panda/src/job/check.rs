@@ -121,12 +121,51 @@ fn current(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
     reasons.extend(template::problems(params));
 }
 
-/// Warns the owner who expects outputs in a container other than the one that their `dataset` names.
-pub fn container_note(task: &TaskParams<'_>) -> Option<String> {
-    let differs = |item: &Item<'_>| params::scope_and_name(&item.container) != params::scope_and_name(&item.dataset);
-    let item = task.items().chain(task.log.map(Item::of)).find(|item| !item.container.is_empty() && differs(item))?;
-    let (dataset, container) = (quote(&item.dataset), quote(&item.container));
-    Some(format!("moso will not attach {dataset} to the container {container}: attach it yourself with Rucio"))
+/// Warns the owner if an output will not be attached to its `container`.
+pub fn container_note(task: &TaskParams<'_>, rules: Rules) -> Option<String> {
+    task.items().chain(task.log.map(Item::of)).find_map(|item| {
+        let container = item.other_container()?;
+        let why = if rules.is_released() {
+            "the cluster is not fully upgraded"
+        } else if params::scope_and_name(container).0 != params::scope_and_name(&item.dataset).0 {
+            "their scopes differ"
+        } else {
+            return None;
+        };
+        let (dataset, container) = (quote(&item.dataset), quote(container));
+        Some(format!(
+            "moso will not attach {dataset} to the container {container}, because {why}: attach it yourself with Rucio"
+        ))
+    })
+}
+
+/// Parameters that go into a task's plan, which a retry cannot change. Earlier versions accepted new values for them,
+/// so these cause a warning instead of a refusal.
+pub const PLANNED: [&str; 4] = ["goal", "skipScout", "retryRamMax", "noAutoPause"];
+
+/// Restores the [`PLANNED`] parameters in `new`, so that the stored values are those in effect. Returns the text to
+/// append to the reply, which is empty if none had changed.
+pub fn keep_planned(old: &Params, new: &mut Params) -> String {
+    let differs = {
+        let (old, new) = (TaskParams::of(old), TaskParams::of(new));
+        [
+            old.goal_permille() != new.goal_permille(),
+            old.skip_scout != new.skip_scout,
+            old.retry_ram_max != new.retry_ram_max,
+            old.no_auto_pause != new.no_auto_pause,
+        ]
+    };
+    new.retain(|name, _| !PLANNED.contains(&name.as_str()));
+    new.extend(PLANNED.into_iter().filter_map(|name| Some((name.to_owned(), old.get(name)?.clone()))));
+    let changed: Vec<_> =
+        PLANNED.into_iter().zip(differs).filter_map(|(name, differs)| differs.then_some(name)).collect();
+    if changed.is_empty() {
+        return String::new();
+    }
+    format!(
+        ". Changing {} has no effect on an existing task: submit a new task to use other values",
+        changed.join(", ")
+    )
 }
 
 /// Refuses new values for the parameters that are fixed when a task is submitted.

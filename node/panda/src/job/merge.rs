@@ -113,6 +113,8 @@ pub fn set_apart(job: &mut Spec, params: &Params) {
     let at_end = TaskParams::of(params).um_name_at_end;
     let unmerged = |name: &str| if at_end { format!("{name}.{UNMERGED}") } else { format!("{UNMERGED}.{name}") };
     for file in attempt::rename(job, &["output"], unmerged) {
+        // The container would otherwise have each event twice.
+        file.remove("container");
         for key in ["dataset", "destinationDBlock"] {
             let set = spec::text(file, key);
             let name = set.trim_end_matches('/');

@@ -33,6 +33,8 @@ pub struct Dataset {
     pub scope: String,
     pub name: String,
     container: Option<String>,
+    /// The output's own `container`, if that is in the same scope.
+    other_container: Option<String>,
 }
 
 impl Dataset {
@@ -41,9 +43,13 @@ impl Dataset {
     pub fn of(file: &Spec, task: u64) -> Dataset {
         let dataset = spec::text(file, "dataset");
         let (scope, name) = scope_and_name(&dataset);
+        let other = file.get("container").and_then(Value::as_str).map(scope_and_name);
+        let other_container = other.filter(|(own, _)| *own == scope).map(|(_, name)| name.to_owned());
         match dataset.ends_with('/') {
-            true => Dataset { scope, name: format!("{name}.{task}"), container: Some(name.to_owned()) },
-            false => Dataset { scope, name: name.to_owned(), container: None },
+            true => {
+                Dataset { scope, name: format!("{name}.{task}"), container: Some(name.to_owned()), other_container }
+            }
+            false => Dataset { scope, name: name.to_owned(), container: None, other_container },
         }
     }
 
@@ -61,8 +67,12 @@ impl Dataset {
     }
 
     async fn make(&self, rucio: &Rucio) -> Result<(), Error> {
-        let Dataset { scope, name, container } = self;
-        rucio.create(scope, name, false).await?;
+        rucio.create(&self.scope, &self.name, false).await?;
+        self.add_to(rucio, self.container.as_deref()).await
+    }
+
+    async fn add_to(&self, rucio: &Rucio, container: Option<&str>) -> Result<(), Error> {
+        let Dataset { scope, name, .. } = self;
         if let Some(container) = container {
             rucio.create(scope, container, true).await?;
             rucio.add(scope, container, name).await?;
@@ -97,7 +107,9 @@ impl Dataset {
         if was_closed {
             rucio.set_open(&self.scope, &self.name, false).await?;
         }
-        attached
+        attached?;
+        // This comes last, so that the files are registered even if Rucio refuses the container.
+        self.add_to(rucio, self.other_container.as_deref()).await
     }
 }
 
@@ -241,6 +253,14 @@ impl Catalogue {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn another_container_must_be_in_the_scope_of_the_dataset() {
+        for (container, expected) in [("user.me:user.me.all/", Some("user.me.all")), ("user.you.all/", None)] {
+            let file = json!({"dataset": "user.me.out", "container": container});
+            assert_eq!(Dataset::of(file.as_object().unwrap(), 7).other_container.as_deref(), expected);
+        }
+    }
 
     #[test]
     fn a_task_has_a_dataset_in_each_container() {

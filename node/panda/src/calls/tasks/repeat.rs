@@ -4,6 +4,7 @@ use crate::calls::tasks::growth;
 use crate::calls::tasks::retry::{SPLIT, rerun};
 use crate::calls::tasks::{WRONG_STATE, refused};
 use crate::http::reply::{Done, Refusal, Reply};
+use crate::job::check;
 use crate::job::params::{self, Params};
 use crate::job::spec;
 use crate::rucio::inputs::with_files_of;
@@ -38,16 +39,18 @@ fn split_differs(old: &Params, new: &Params) -> Option<&'static str> {
     SPLIT.into_iter().find(|&key| old.get(key) != new.get(key) && !(is_new_code && key == "jobParameters"))
 }
 
-fn accepted(id: u64, jobs: u64, files: usize) -> Done {
+fn accepted(id: u64, jobs: u64, files: usize, warning: &str) -> Done {
     let more = if files > 0 { format!(", and {files} new input file(s) were added") } else { String::new() };
-    let message = format!("reactivation accepted. jediTaskID={id}: {jobs} job(s) will run again{more}");
+    let message = format!("reactivation accepted. jediTaskID={id}: {jobs} job(s) will run again{more}{warning}");
     Done { message, data: id.into() }
 }
 
 pub async fn known(service: &PandaService, call: &Call, task: &ClientTask, asked: &Params) -> Reply {
     let (id, name, old) = (task.id, spec::text(asked, "taskName"), task.params(service).await?);
     let mut params = comparable(&old, asked);
+    let mut warning = String::new();
     if task.is_amendable() {
+        warning = check::keep_planned(&old, &mut params);
         params = growth::without_new_files(&old, params);
     }
     let progress = task.progress(service).await?;
@@ -57,8 +60,8 @@ pub async fn known(service: &PandaService, call: &Call, task: &ClientTask, asked
             return Err(refused(TAKEN, format!("{text}: wait for that task to end or use another name")));
         }
         return match growth::add_files(service, call, task, params, asked.clone()).await? {
-            0 => Err(refused(KNOWN, format!("the task has been submitted before: jediTaskID={id}"))),
-            files => Ok(accepted(id, 0, files)),
+            0 => Err(refused(KNOWN, format!("the task has been submitted before: jediTaskID={id}{warning}"))),
+            files => Ok(accepted(id, 0, files, &warning)),
         };
     }
     if let Some(key) = split_differs(&old, &params) {
@@ -70,12 +73,12 @@ pub async fn known(service: &PandaService, call: &Call, task: &ClientTask, asked
     }
     let files = growth::add_files(service, call, task, params.clone(), asked.clone()).await?;
     if files == 0 {
-        return Ok(accepted(id, rerun(service, call, task, &old, params).await?, 0));
+        return Ok(accepted(id, rerun(service, call, task, &old, params).await?, 0, &warning));
     }
     // The task has its new parameters by now.
     match rerun(service, call, task, &old, old.clone()).await {
-        Err(Refusal { data, .. }) if data == WRONG_STATE => Ok(accepted(id, 0, files)),
-        jobs => Ok(accepted(id, jobs?, files)),
+        Err(Refusal { data, .. }) if data == WRONG_STATE => Ok(accepted(id, 0, files, &warning)),
+        jobs => Ok(accepted(id, jobs?, files, &warning)),
     }
 }
 

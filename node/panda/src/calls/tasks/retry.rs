@@ -47,7 +47,15 @@ pub async fn retry(service: &PandaService, call: &Call) -> Reply {
     if ["site", "includedSite", "excludedSite"].iter().any(|name| new.contains_key(*name)) {
         check_excluded(task.params(service).await?.into_iter().chain(new.clone()).collect())?;
     }
-    task.alone(service, retry_with(service, call, new)).await
+    let mut warning = String::new();
+    if task.is_amendable() && check::PLANNED.iter().any(|name| new.contains_key(*name)) {
+        let old = task.params(service).await?;
+        let mut params: Params = old.clone().into_iter().chain(new.clone()).collect();
+        warning = check::keep_planned(&old, &mut params);
+    }
+    let mut done: Done = task.alone(service, retry_with(service, call, new)).await?;
+    done.message.push_str(&warning);
+    Ok(done)
 }
 
 /// Refuses parameters that exclude the only site that they name.
@@ -68,6 +76,9 @@ async fn retry_with(service: &PandaService, call: &Call, mut new: Params) -> Rep
     // Another retry may have ended just now.
     let task = steered(service, call).await?;
     let code = if new.is_empty() { 0 } else { WITH_PARAMETERS };
+    if task.is_amendable() {
+        new.retain(|name, _| !check::PLANNED.contains(&name.as_str()));
+    }
     let limits: Params = LIMITS.iter().filter_map(|name| new.remove_entry(*name)).collect();
     let said = |jobs: u64| Done {
         message: format!("command=retry was registered. {jobs} job(s) will be retried"),
@@ -93,7 +104,7 @@ async fn retry_with(service: &PandaService, call: &Call, mut new: Params) -> Rep
         return Ok(said(jobs));
     }
     if progress.ended_ms == 0 {
-        if !new.is_empty() {
+        if code == WITH_PARAMETERS {
             let text = "command rejected: the task has not ended. Parameters can be changed only when retrying a task \
                  that has ended";
             return Err(refused(WRONG_STATE, text));

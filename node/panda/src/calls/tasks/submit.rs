@@ -180,7 +180,7 @@ async fn prepare(
     if service.sites(&body.site).iter().map(|site| site.is_open).max() == Some(false) {
         notes.push("none of the task's sites is open at the moment: its jobs will wait".to_owned());
     }
-    notes.extend(check::container_note(&TaskParams::of(&body.params)));
+    notes.extend(check::container_note(&TaskParams::of(&body.params), rules));
     notes.extend(split::notes(&body));
     notes.extend(needs::note(&body, &defaults));
     let after = parent.iter().filter(|_| !no_wait_parent).flat_map(ClientTask::selected).collect();

@@ -61,7 +61,7 @@ fn outcome(params: &Value) -> String {
     };
     let steps: Vec<_> = steps::roles(&body.params).map(step).collect();
     let last = generate::job(&body, 1, jobs - 1, "http://node");
-    let submission = (task.owner(), params::queue_in(&view, &task), BelowGoal::of(&task), container_note(&task));
+    let submission = (task.owner(), params::queue_in(&view, &task), BelowGoal::of(&task));
     let secrets = uses_secrets(&Body::Task(body.clone()));
     format!("{:?}", (jobs, &plan, steps, last, merge::limits(&body.params), submission, secrets))
 }

@@ -85,6 +85,36 @@ fn a_retry_cannot_change_what_is_read_only_at_submission() {
     assert_eq!(check_change(&old, &renamed).unwrap_err().message.lines().count(), 2);
 }
 
+#[test]
+fn a_retry_keeps_the_planned_parameters_and_names_those_that_differ() {
+    let map = |value: Value| value.as_object().unwrap().clone();
+    let old = map(json!({"goal": 90}));
+    for name in PLANNED {
+        let value = if matches!(name, "goal" | "retryRamMax") { json!(50) } else { json!(true) };
+        let mut new = old.clone();
+        new.insert(name.into(), value);
+        assert!(keep_planned(&old, &mut new).contains(&format!("Changing {name} has no effect")), "{name}");
+        assert_eq!(new, old);
+    }
+    let mut same = map(json!({"goal": "90.0", "skipScout": false, "coreCount": 2}));
+    assert_eq!(keep_planned(&old, &mut same), "");
+    assert_eq!(same, map(json!({"goal": 90, "coreCount": 2})));
+}
+
+#[test]
+fn only_a_container_that_will_not_be_filled_causes_a_warning() {
+    for (container, rules, warns) in [
+        ("mc:mc.out/", Rules::Released, false),
+        ("mc.all/", Rules::Released, true),
+        ("mc.all/", Rules::Current, false),
+        ("data.all/", Rules::Current, true),
+    ] {
+        let params = item(json!({"param_type": "output", "dataset": "mc.out", "container": container}));
+        let note = container_note(&TaskParams::of(params.as_object().unwrap()), rules);
+        assert_eq!(note.is_some(), warns, "{container}: {note:?}");
+    }
+}
+
 /// The names in the first column of the tables under a heading of the manual.
 fn documented(heading: &str) -> Vec<&'static str> {
     let page = include_str!("../../../docs/parameters.md");

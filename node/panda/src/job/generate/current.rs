@@ -28,7 +28,14 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
         outputs: Vec::new(),
     };
     let outputs = template.outputs.iter().map(|output| [values.fill(&output.name), values.fill(&output.dataset)]);
-    job.insert("Files".into(), job_files(names, outputs).into());
+    let mut files = job_files(names, outputs);
+    // The outputs come after the inputs.
+    for (file, output) in files.iter_mut().rev().zip(template.outputs.iter().rev()) {
+        if let Some(container) = &output.container {
+            file["container"] = values.fill(container).into();
+        }
+    }
+    job.insert("Files".into(), files.into());
 
     // The files get their final names first, because `${OUTPUT0}` stands for that name.
     let plain = output_names(job);

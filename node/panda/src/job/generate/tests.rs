@@ -152,3 +152,17 @@ fn tasks_that_cannot_be_cut_are_refused_with_a_reason() {
     }
     assert_eq!(split_task(&params(json!({"nJobs": -4, "nEvents": "x"}))).unwrap().1, 1);
 }
+
+#[test]
+fn only_final_outputs_of_new_tasks_go_to_another_container() {
+    for (rules, merges, expected) in
+        [(Rules::Current, false, "user.me.all.45/"), (Rules::Current, true, ""), (Rules::Released, false, "")]
+    {
+        let mut task = prun();
+        task["jobParameters"][3]["container"] = "user.me.all.$JEDITASKID/".into();
+        task.insert("mergeOutput".into(), merges.into());
+        let job = job(&TaskBody { rules, ..body(&task).0 }, 45, 0, "");
+        let found: Vec<_> = spec::files(&job, &["output", "log"]).map(|file| spec::text(file, "container")).collect();
+        assert_eq!(found, [expected, ""]);
+    }
+}

@@ -1,5 +1,6 @@
 //! The objects within a task's parameters: the items of `jobParameters`, the log, and the build and merge steps.
 
+use super::scope_and_name;
 use super::value::{Amount, Count, Names, Parse, Parsed, Text, parameters};
 use serde_json::Value;
 
@@ -33,6 +34,16 @@ parameters! {
         "destinationSE" => destination_se: Text<'a>,
         "token" => token: Text<'a>,
         "allowNoOutput" => allow_no_output: Option<&'a Value>,
+    }
+}
+
+impl Item<'_> {
+    /// The `container`, unless it only repeats the `dataset`, as it does in the tasks of `prun`.
+    pub fn other_container(&self) -> Option<&str> {
+        let (container, dataset) = (&*self.container, &*self.dataset);
+        let is_same =
+            container.is_empty() || container == dataset || scope_and_name(container) == scope_and_name(dataset);
+        (!is_same).then_some(container)
     }
 }
 

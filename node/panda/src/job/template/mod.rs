@@ -40,6 +40,8 @@ pub struct Output {
     pattern: String,
     pub name: Vec<Part>,
     pub dataset: Vec<Part>,
+    /// A container for the dataset, other than the one that its name implies.
+    pub container: Option<Vec<Part>>,
 }
 
 const LOG: &str = "LOG0";
@@ -97,7 +99,8 @@ impl Template {
             let place = Place { is_name: true, serial_offset: item.offset, own_offset: None };
             let pattern = file_pattern(&item.value).to_owned();
             let [name, dataset] = [&*pattern, &*item.dataset].map(|text| scope.parse(text, place, &mut problems));
-            outputs.push(Output { stream: stream.clone(), pattern, name, dataset });
+            let container = item.other_container().map(|text| scope.parse(text, place, &mut problems));
+            outputs.push(Output { stream: stream.clone(), pattern, name, dataset, container });
         }
         for (index, output) in outputs.iter().enumerate() {
             scope.streams.push((output.stream.clone(), Source::Output(index)));

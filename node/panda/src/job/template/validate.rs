@@ -58,7 +58,7 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
     let has_many_merges = merge::is_asked(&work.params)
         && (work.follows || merge::is_sliced(&work.params) || merge::count(&work.params, jobs) > 1);
     for output in template.outputs.iter().filter(|output| output.has_own_name()) {
-        let Output { pattern, name, dataset, stream } = output;
+        let Output { pattern, name, dataset, container, stream } = output;
         let needs_input = |part: &Part| match part {
             Part::Number { counter, .. } => *counter != Counter::Position,
             Part::MiddleName => middle.of_file,
@@ -70,7 +70,7 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
             (jobs > 1 || work.follows) && !differs_between_jobs(name, !files.is_empty(), rule.events > 0);
         // Merge jobs have no event numbers, so only their positions differ.
         let merges_collide = has_many_merges && !has_counter(name, Counter::Position);
-        if work.follows && name.iter().chain(dataset).any(needs_input) {
+        if work.follows && name.iter().chain(dataset).chain(container.iter().flatten()).any(needs_input) {
             found.push(format!(
                 "the name {pattern} depends on the job's input, which the parent task has not written yet: use ${{SN}} \
                  instead, or submit this task after the parent has ended"
