@@ -302,7 +302,13 @@ impl PandaService {
 
     /// Ends an attempt and returns the command for its pilot.
     async fn end(&self, shard: u16, id: JobId, attempt: u32, outcome: Outcome, args: &Args) -> Result<String, Fault> {
-        let written = self.written_by(id, outcome == Outcome::Finished, args).await?;
+        let finished = outcome == Outcome::Finished;
+        let Some(job) = self.job_with_files(id, finished, args).await? else {
+            return self.end_attempt(shard, id, attempt, outcome, args).await;
+        };
+        let failure = if finished && job.attempt == attempt { self.check_outputs(&job, args).await? } else { None };
+        let (outcome, args) = failure.as_ref().map_or((outcome, args), |update| (Outcome::Failed, update));
+        let written = self.written_by(&job, outcome == Outcome::Finished, args).await?;
         let said = self.end_attempt(shard, id, attempt, outcome, args).await?;
         if let Some(catalogue) = self.catalogue.as_ref().filter(|_| said != KILL) {
             catalogue.add(written);

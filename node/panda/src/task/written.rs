@@ -7,11 +7,15 @@ use crate::job::spec::{self, Spec};
 use crate::rucio::outputs::{Dataset, Written};
 use crate::service::PandaService;
 use crate::task::describe;
+use moso_proto::v1::JobView;
 use moso_proto::{Code, JobId};
 use moso_queue::Fault;
 use moso_rucio::Replica;
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
+
+/// PanDA's `ddmErrorCode` for outputs that cannot be added to their datasets.
+const NOT_ADDED: i32 = 200;
 
 impl PandaService {
     /// What a job at a queue has written, by its pilot's report.
@@ -42,17 +46,33 @@ impl PandaService {
         report::outputs(report).filter(|_| !storage.is_empty()).filter_map(written).collect()
     }
 
-    /// The files of an attempt that this node must register, by the last update before its end.
-    pub async fn written_by(&self, id: JobId, finished: bool, update: &Args) -> Result<Vec<Written>, Fault> {
-        if self.catalogue.is_none() || report::outputs(&report::files(update, id.0)).next().is_none() {
-            return Ok(Vec::new());
+    /// The job with its body, if its final update lists files to check or register. Other updates cost no read.
+    pub async fn job_with_files(&self, id: JobId, finished: bool, update: &Args) -> Result<Option<JobView>, Fault> {
+        let uses_files = finished || self.catalogue.is_some();
+        if !uses_files || report::outputs(&report::files(update, id.0)).next().is_none() {
+            return Ok(None);
         }
-        let job = match self.node.job(id, true).await {
+        match self.node.job(id, true).await {
             // The pilot learns that the job is gone when the attempt is ended.
-            Err(fault) if fault.code == Code::NotFound => return Ok(Vec::new()),
-            job => job?,
-        };
-        if finished && !job.step.is_empty() {
+            Err(fault) if fault.code == Code::NotFound => Ok(None),
+            job => job.map(Some),
+        }
+    }
+
+    /// Returns the update with an error added, if it lacks an output that the job's task requires.
+    pub async fn check_outputs(&self, job: &JobView, update: &Args) -> Result<Option<Args>, Fault> {
+        if job.step.is_empty() {
+            return Ok(None);
+        }
+        let body = self.body(&job.body).await?;
+        let body = body.filter(|body| matches!(body, Body::Task(task) if !task.rules.is_released()));
+        let spec = body.map(|body| body.spec(job.task_id, describe::index(job), job.attempt, ""));
+        Ok(spec.and_then(|spec| missing_output(&spec, update)))
+    }
+
+    /// The files of an attempt that this node must register, by the last update before its end.
+    pub async fn written_by(&self, job: &JobView, finished: bool, update: &Args) -> Result<Vec<Written>, Fault> {
+        if self.catalogue.is_none() || (finished && !job.step.is_empty()) {
             return Ok(Vec::new());
         }
         let Some(body) = self.body(&job.body).await? else { return Ok(Vec::new()) };
@@ -60,9 +80,9 @@ impl PandaService {
             Body::Task(task) => task.task.unwrap_or(job.task_id),
             Body::Job(_) => job.task_id,
         };
-        let report = &report::files_with_events(update, id.0);
+        let report = &report::files_with_events(update, job.job_id);
         let mut written =
-            self.written(&body.spec(job.task_id, describe::index(&job), job.attempt, ""), task, &job.queue, report);
+            self.written(&body.spec(job.task_id, describe::index(job), job.attempt, ""), task, &job.queue, report);
         // The next attempt writes the same events again.
         written.retain(|file| finished || file.is_log);
         Ok(written)
@@ -75,5 +95,43 @@ impl PandaService {
         let Some(catalogue) = &self.catalogue else { return tasks.await };
         let legacy = self.complete_tasks(catalogue, stopping.clone());
         tokio::join!(catalogue.deliver(stopping.clone()), tasks, legacy);
+    }
+}
+
+/// Returns the update with an error that names the first required output that it does not list.
+fn missing_output(job: &Spec, update: &Args) -> Option<Args> {
+    let listed = report::files(update, 0);
+    let name = spec::files(job, &["output"])
+        .filter(|file| !file.contains_key("allowNoOutput"))
+        .map(|file| spec::text(file, "lfn"))
+        .find(|name| !name.contains("regex|") && report::outputs(&listed).all(|(lfn, _)| lfn != name))?;
+    let reason = format!(
+        "the pilot reported success without the output {name}: check the job's log, or set allowNoOutput if the \
+         output is optional"
+    );
+    let mut failed = update.clone();
+    failed.map.insert("ddm_error_code".into(), NOT_ADDED.into());
+    failed.map.insert("ddm_error_diag".into(), reason.into());
+    Some(failed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_required_output_must_be_reported() {
+        let job = json!({"Files": [
+            {"type": "input", "lfn": "in"}, {"type": "log", "lfn": "log"}, {"type": "output", "lfn": "regex|x.*"},
+            {"type": "output", "lfn": "optional", "allowNoOutput": true}, {"type": "output", "lfn": "hits.2"},
+        ]});
+        let check = |files: Value| {
+            let map = Map::from_iter([("job_output_report".to_owned(), Value::from(files.to_string()))]);
+            missing_output(job.as_object().unwrap(), &Args { map, texts: false })
+        };
+        assert!(check(json!({"hits.2": {}})).is_none());
+        let errors = report::report(&check(json!({"log": {}, "hits": {}})).unwrap()).errors;
+        assert_eq!((&*errors[0].0, errors[0].1), ("ddm", NOT_ADDED));
+        assert!(errors[0].2.contains("without the output hits.2"), "{errors:?}");
     }
 }

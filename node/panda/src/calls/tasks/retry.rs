@@ -8,7 +8,7 @@ use crate::job::body::{Body, TaskBody};
 use crate::job::check;
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
-use crate::job::params::{Params, TaskParams, queue_of};
+use crate::job::params::{Item, Params, TaskParams, queue_of};
 use crate::job::spec::{self, Role};
 use crate::job::steps;
 use crate::service::{Call, PandaService};
@@ -232,6 +232,11 @@ pub async fn changes(
         ));
     }
     merge::check_change(&old.params, params).map_err(reject)?;
+    if renames_logs(old, params) {
+        return Err(reject(
+            "the name, dataset and offset of log cannot be changed, because they identify existing logs",
+        ));
+    }
     check_template(&new, task.jobs)?;
     // Writing back an outdated split rule would give files to two jobs, or to none.
     request.replaces = service.node.finished(TaskId(task.id), step::Role::Work, 0..0).await?.body;
@@ -268,4 +273,36 @@ pub async fn changes(
         });
     }
     Ok(request)
+}
+
+/// Whether new parameters would hide the logs of finished jobs, which are found by computing their names again.
+fn renames_logs(old: &TaskBody, new: &Params) -> bool {
+    let naming = |params: &Params| {
+        TaskParams::of(params).log.map(Item::of).map(|log| (log.value.to_string(), log.dataset.to_string(), log.offset))
+    };
+    !old.rules.is_released() && naming(&old.params) != naming(new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::body::Rules;
+    use serde_json::{Value, json};
+
+    #[test]
+    fn a_retry_cannot_rename_logs() {
+        let task = |log: Value| Params::from_iter([("log".to_owned(), log)]);
+        let params = task(json!({"value": "a", "dataset": "d"}));
+        let old = TaskBody { params, rules: Rules::Current, ..TaskBody::default() };
+        assert!(!renames_logs(&old, &task(json!({"value": "a", "dataset": "d", "destination": "BNL"}))));
+        for new in [
+            task(json!({"value": "b", "dataset": "d"})),
+            task(json!({"value": "a", "dataset": "e"})),
+            task(json!({"value": "a", "dataset": "d", "offset": 5})),
+            Params::new(),
+        ] {
+            assert!(renames_logs(&old, &new), "{new:?}");
+            assert!(!renames_logs(&TaskBody { rules: Rules::Released, ..old.clone() }, &new));
+        }
+    }
 }

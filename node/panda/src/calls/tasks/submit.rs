@@ -182,6 +182,7 @@ async fn prepare(
     }
     notes.extend(check::container_note(&TaskParams::of(&body.params), rules));
     notes.extend(split::notes(&body));
+    notes.extend(chain::note(&body));
     notes.extend(needs::note(&body, &defaults));
     let after = parent.iter().filter(|_| !no_wait_parent).flat_map(ClientTask::selected).collect();
     Ok(Prepared { body, jobs, parent: parent.map(|parent| parent.id), after, notes, preference })

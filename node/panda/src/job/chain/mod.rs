@@ -32,6 +32,13 @@ pub fn bytes(gib: Option<f64>) -> Option<u64> {
     gib.map(|gib| (gib * f64::from(1 << 30)) as u64)
 }
 
+/// Tells the submitter of a task that follows its parent that its input datasets are not listed.
+pub fn note(body: &TaskBody) -> Option<String> {
+    let text = "the task will read only its parent's outputs: if the input datasets have other files that it must \
+                read, submit it after the parent has ended";
+    (body.follows && !body.rules.is_released()).then(|| text.to_owned())
+}
+
 /// The steps of a new task whose jobs read slices.
 pub fn sliced_steps(work: &TaskBody) -> Vec<Role> {
     let steps = [work.follows.then_some(Role::Work), merge::is_sliced(&work.params).then_some(Role::Merge)];

@@ -155,3 +155,10 @@ fn a_child_reserves_ids_for_the_jobs_that_it_may_get() {
     let reserved = [Some(10_000), Some(u32::MAX), None].map(|jobs| Follower::of(&params).reserved_jobs(jobs));
     assert_eq!(reserved, [1_000_000, ARRAY_JOBS_MAX, RESERVED_JOBS]);
 }
+
+#[test]
+fn a_follower_is_told_that_it_skips_other_files() {
+    let told = |follows: bool, rules: Rules| note(&TaskBody { follows, rules, ..TaskBody::default() });
+    assert!(told(true, Rules::Current).unwrap().contains("only its parent's outputs"));
+    assert!(told(false, Rules::Current).is_none() && told(true, Rules::Released).is_none());
+}

@@ -74,6 +74,11 @@ fn case(seed: u64) -> Value {
         item(rng, "number", "--seed=${RNDMSEED}", None),
         item(rng, "number", "--first=${FIRSTEVENT}", None),
     ];
+    // PanDA ignores the offset of a second sequence, and moso deliberately does not.
+    let offset = items[2].get("offset").cloned();
+    let again = items[3].as_object_mut().unwrap();
+    again.remove("offset");
+    again.extend(offset.map(|offset| ("offset".to_owned(), offset)));
     let serials = ["${SN}", "${SN/P}", "${SN:04d}"];
     for index in 0..rng.random_range(1..4) {
         let (option, quote) = (pick(rng, &["", "--out=", " a=b out="]), pick(rng, &["", "'"]));

@@ -66,6 +66,16 @@ fn own_offset(item: &Item<'_>) -> Option<i64> {
     (item.offset != 0 && !counts_files && !is_sequence(item)).then_some(item.offset)
 }
 
+/// The offset of a sequence whose placeholder has another offset in an earlier item. Sharing that would repeat seeds.
+fn later_sequence_offset(item: &Item<'_>, counters: &[(String, Counter, i64)]) -> Option<i64> {
+    if !is_sequence(item) || item.offset == 0 {
+        return None;
+    }
+    let name = text::names(&item.value).next()?;
+    let (_, _, shared) = counters.iter().find(|(known, ..)| known == name)?;
+    (*shared != item.offset).then_some(item.offset)
+}
+
 fn is_sequence(item: &Item<'_>) -> bool {
     item.param_type == ParamType::PseudoInput && item.dataset == "seq_number"
 }
@@ -112,7 +122,7 @@ impl Template {
         let serial_offset = written.iter().map(|(_, item)| item.offset).max().unwrap_or(0);
         let mut arguments = Vec::new();
         for item in items.iter().filter(|item| !item.hidden) {
-            let own_offset = own_offset(item);
+            let own_offset = own_offset(item).or_else(|| later_sequence_offset(item, &scope.counters));
             let value = outputs.iter().fold(item.value.to_string(), refer_to);
             arguments.extend(scope.parse(&value, Place { is_name: false, serial_offset, own_offset }, &mut problems));
             arguments.extend(item.padding.unwrap_or(true).then(|| Part::Literal(" ".to_owned())));

@@ -235,3 +235,11 @@ fn an_output_is_optional_only_if_its_flag_is_on() {
         assert_eq!(arguments(&second_job(&task(&[item], json!({"transPath": null})), 1)), expected);
     }
 }
+
+#[test]
+fn each_sequence_keeps_its_own_offset() {
+    let sequence =
+        json!({"type": "template", "param_type": "pseudo_input", "value": "${SEQNUMBER}", "dataset": "seq_number"});
+    let items = [100, 500, 0].map(|offset: u32| with(sequence.clone(), json!({"offset": offset})));
+    assert_eq!(arguments(&second_job(&task(&items, json!({})), 1)), "102 502 102");
+}
