@@ -11,7 +11,7 @@ from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import campaign
-from grid import HERE, Grid, running, wait_for
+from grid import HERE, SITES, Grid, running, wait_for
 from real_pilot import Pilot
 
 # More pilots would only compete for the cores of a small machine.
@@ -95,6 +95,9 @@ class Factory:
 def main() -> None:
     with running(shards=64) as grid:
         nodes, software = take_over_nodes(grid), serve_software()
+        # Each pilot takes only one job, so that it can be stopped as soon as that job has ended.
+        for site in SITES:
+            grid.moso("queue", "set", f"Q_{site}", "timefloor=0")
         # By default, a lost pilot's job is retried after three hours.
         grid.moso("queue", "set", "Q_BNL", "lease_ttl_ms=150000")
         # The storages are directories, and the pilot reads file: URLs only from storages that count as local.
@@ -124,6 +127,7 @@ def main() -> None:
             factory.run_until(f"the {step} is done", partial(grid.is_done, task))
         jobs = [grid.moso("job", generation + number) for number in range(1, 7)]
         assert sum(job["attempt"] > 1 for job in jobs) >= 2, f"the failure of BNL caused no retries: {jobs}"
+        say(f"generation jobs by queue and attempt: {[(job['queue'], job['attempt']) for job in jobs]}")
         campaign.check(grid)
 
 

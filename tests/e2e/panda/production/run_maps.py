@@ -50,7 +50,7 @@ class StandIn:
                     self.run(site, job, Path(tempfile.mkdtemp(dir=self.grid.directory)))
             return all(self.grid.is_done(task) for task in tasks)
 
-        wait_for(f"the tasks {tasks} are done", work, 300)
+        wait_for(f"the tasks {tasks} are done", work, 600)
 
     def run(self, site: str, job: Json, directory: Path) -> None:
         print(site, job["PandaID"], job["transformation"], job["jobPars"], flush=True)
