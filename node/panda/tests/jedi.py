@@ -59,7 +59,8 @@ def read_task(params: dict[str, Any]) -> None:
     SERVER.getParamsForEventServiceMerging = lambda _: None
     SERVER.setJobParamsTemplate = lambda template: setattr(SERVER.taskSpec, "jobParamsTemplate", template)
     SERVER.setSplitRule = lambda *rule: set_rule(SERVER, *rule)
-    refine(SERVER, params)
+    # PanDA removes the template's last character even if the last item has no padding. moso keeps it.
+    refine(SERVER, params | {"jobParameters": [*params["jobParameters"], {"type": "constant", "value": ""}]})
 
 
 def outputs(position: int) -> tuple[dict[str, Any], int]:
