@@ -8,7 +8,7 @@ use moso_queue::machine::check;
 use moso_queue::records::command::{Command, EntryBuilder, read_entry};
 use moso_queue::{Effects, Machine};
 
-pub(super) const KINDS: [&str; 17] = [
+pub(super) const KINDS: [&str; 18] = [
     "job",
     "task",
     "class",
@@ -26,6 +26,7 @@ pub(super) const KINDS: [&str; 17] = [
     "failed_starts",
     "schedule",
     "remade",
+    "slice",
 ];
 
 /// Reads the bytes as the sample `name`. Each value has one encoding.

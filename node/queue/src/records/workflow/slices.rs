@@ -5,8 +5,6 @@
 //! continue at the step's cursor, so repeated and late proposals cannot give an event to two jobs. Each slice is a row,
 //! and takes no memory.
 
-use super::Steps;
-use crate::records::task::Task;
 use moso_proto::step::Role;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -81,31 +79,4 @@ pub struct Unsliced {
     pub outputs: u32,
     /// No more outputs are expected, so the last slice may be short.
     pub is_last: bool,
-}
-
-impl Task {
-    /// `None`: its jobs do not read slices.
-    pub fn slicing(&self) -> Option<&Slicing> {
-        self.plan.as_ref()?.slicing.as_deref()
-    }
-
-    /// See [`Slicing::has_enough`].
-    pub fn has_enough_input(&self) -> bool {
-        self.slicing().is_some_and(|slicing| slicing.has_enough)
-    }
-}
-
-impl Steps<'_> {
-    /// What the leader must slice now. Merging begins after the work, so at most one step is due.
-    pub fn unsliced(&self) -> Option<Unsliced> {
-        let (step, parent, outputs, is_last) = match self.workflow.parent.as_ref().filter(|parent| parent.open) {
-            Some(parent) => (self.work, Some(parent.task), parent.seen.jobs, parent.is_complete()),
-            None => (self.merge?, None, self.work.outputs(), true),
-        };
-        let (role, slicing) = (step.role?, step.slicing()?);
-        let may_begin = parent.is_some() || self.is_work_over() && self.may_merge() && self.is_registered();
-        let done = if is_last { slicing.next.output } else { slicing.examined };
-        let unsliced = Unsliced { role, parent, from: slicing.next, outputs, is_last };
-        (may_begin && done < outputs && step.spare() > 0).then_some(unsliced)
-    }
 }

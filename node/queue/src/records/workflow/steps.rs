@@ -1,5 +1,6 @@
 //! The state of a workflow, which follows from its record and those of its steps.
 
+use super::slices::{Slicing, Unsliced};
 use super::{Outputs, Stop, WatchEnd, Workflow};
 use crate::records::task::Task;
 use moso_proto::step::Role;
@@ -185,5 +186,32 @@ impl<'a> Steps<'a> {
             None if self.workflow.follows() && (self.work.jobs == 0 || self.lacks_input()) => TaskState::Pending,
             None => TaskState::Running,
         }
+    }
+}
+
+impl Task {
+    /// `None`: its jobs do not read slices.
+    pub fn slicing(&self) -> Option<&Slicing> {
+        self.plan.as_ref()?.slicing.as_deref()
+    }
+
+    /// See [`Slicing::has_enough`].
+    pub fn has_enough_input(&self) -> bool {
+        self.slicing().is_some_and(|slicing| slicing.has_enough)
+    }
+}
+
+impl Steps<'_> {
+    /// What the leader must slice now. Merging begins after the work, so at most one step is due.
+    pub fn unsliced(&self) -> Option<Unsliced> {
+        let (step, parent, outputs, is_last) = match self.workflow.parent.as_ref().filter(|parent| parent.open) {
+            Some(parent) => (self.work, Some(parent.task), parent.seen.jobs, parent.is_complete()),
+            None => (self.merge?, None, self.work.outputs(), true),
+        };
+        let (role, slicing) = (step.role?, step.slicing()?);
+        let may_begin = parent.is_some() || self.is_work_over() && self.may_merge() && self.is_registered();
+        let done = if is_last { slicing.next.output } else { slicing.examined };
+        let unsliced = Unsliced { role, parent, from: slicing.next, outputs, is_last };
+        (may_begin && done < outputs && step.spare() > 0).then_some(unsliced)
     }
 }
