@@ -3,12 +3,9 @@
 //! A job without task has its specification as body. The jobs of a task share a body with the task's parameters, from
 //! which [`crate::job::generate`] makes each specification when it is needed.
 
-use crate::job::build;
-use crate::job::merge;
 use crate::job::params::TaskParams;
 use crate::job::spec::{Role, Spec, text};
 use crate::job::split::SplitRule;
-use crate::job::template::middle_name;
 use moso_proto::level;
 use moso_queue::records::workflow::slices::Slice;
 use serde::{Deserialize, Serialize};
@@ -88,17 +85,6 @@ pub fn is_zero(number: &u32) -> bool {
 }
 
 impl TaskBody {
-    /// Makes the body of a task's work that of another step.
-    pub fn of_step(self, role: Role) -> TaskBody {
-        let mut params = match role {
-            Role::Work => return self,
-            Role::Build => build::params(&self.params).unwrap_or_default(),
-            Role::Merge => merge::params(&self.params, self.rules),
-        };
-        middle_name::hand_down(&self, &mut params);
-        TaskBody { params, role, split_rule: Some(SplitRule::default()), follows: false, wrapper: None, ..self }
-    }
-
     /// The position in the client's task of the job at `index` of this moso task.
     pub fn position(&self, index: u32) -> u32 {
         let mut left = index;

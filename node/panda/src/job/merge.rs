@@ -6,7 +6,7 @@
 use crate::job::attempt;
 use crate::job::body::Rules;
 use crate::job::build;
-use crate::job::chain::{self, FileSize, Limits};
+use crate::job::chain::{FileSize, Limits, bytes};
 use crate::job::params::{Params, StepParams, TaskParams, outputs};
 use crate::job::report;
 use crate::job::spec::{self, Spec};
@@ -35,7 +35,7 @@ pub fn limits(params: &Params) -> Limits {
     let task = TaskParams::of(params);
     Limits {
         files: task.n_files_per_merge_job.or(task.n_max_files_per_merge_job).unwrap_or(JOBS),
-        bytes: chain::bytes(task.n_gb_per_merge_job.0),
+        bytes: bytes(task.n_gb_per_merge_job.0),
         events: task.n_events_per_merge_job,
         ..Limits::default()
     }

@@ -1,9 +1,11 @@
 //! How a task's input files and events are split into jobs. The rule is chosen at submission and stored with the task.
 
 mod jobs;
+mod rule;
 mod select;
 
 pub use jobs::RESPLITS_MAX;
+pub use rule::{JobInput, SplitRule};
 pub use select::{bytes_of, chosen, chosen_groups, chosen_of, listed_events, shuffle};
 
 use crate::http::reply::Refusal;
@@ -12,7 +14,6 @@ use crate::job::params::{Item, Params, TaskParams, inputs, name_of, primary};
 use crate::job::secondary;
 use moso_proto::split::Rule;
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 /// Maximum number of files for a job that is limited by size or events, if the task does not say: PanDA's default.
@@ -20,61 +21,8 @@ const FILES_MAX: u64 = 200;
 /// The key that marks an input file which no site had at the submission.
 pub const LOST: &str = "lost";
 
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct SplitRule {
-    /// Input files for a job. 0: the task is split by events.
-    files: usize,
-    /// Events for a job, if `files` is 0.
-    pub events: u64,
-    /// Events in each file that does not say itself how many it has, or in the whole task if it has no input. 0:
-    /// unknown.
-    events_in: u64,
-    /// Maximum total size of a job's files, unless the job has only one. 0: no limit.
-    #[serde(default, skip_serializing_if = "is_default")]
-    bytes: u64,
-    /// Where a job must begin: at files that were added later, so that earlier jobs keep theirs, and at each sample.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub added: Vec<usize>,
-    /// Maximum number of files that a job's range of events may span. 0 means 1. This field and the following ones are
-    /// set only under [`Rules::Current`].
-    #[serde(default, skip_serializing_if = "is_default")]
-    spans: usize,
-    /// A job with several files has all their events, because its program cannot begin within a file.
-    #[serde(default, skip_serializing_if = "is_default")]
-    joins_whole_files: bool,
-    /// Whether `events_in` replaces the numbers from Rucio.
-    #[serde(default, skip_serializing_if = "is_default")]
-    overrides_events: bool,
-    /// The number of events after which the ranges end.
-    #[serde(default, skip_serializing_if = "is_default")]
-    total_events: Option<u64>,
-    /// Jobs that share an input file also share its secondary files, because there are too few for each job.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub shares_secondary: bool,
-    #[serde(default, skip_serializing_if = "is_default")]
-    resplits: Vec<jobs::Resplit>,
-}
-
-fn is_default<T: Default + PartialEq>(value: &T) -> bool {
-    *value == T::default()
-}
-
 fn to_usize(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
-}
-
-/// What one job works on.
-#[derive(Debug, PartialEq)]
-pub struct JobInput<'a> {
-    pub files: &'a [&'a Value],
-    /// Position of its first file in the task's list.
-    pub at: usize,
-    /// Events to skip in its first file.
-    pub skip: u64,
-    /// Number of its first event in the task, from 1.
-    pub first: u64,
-    /// 0: unknown.
-    pub events: u64,
 }
 
 /// Chooses the rule of a new task, and returns it with the number of jobs.

@@ -2,16 +2,32 @@
 
 use crate::http::reply::Done;
 use crate::job::body::{Body, TaskBody};
+use crate::job::build;
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
 use crate::job::params::{Params, TaskParams};
 use crate::job::spec::{self, BODY_TYPE, Role};
+use crate::job::split::SplitRule;
+use crate::job::template::middle_name;
 use moso_proto::{Requirement, v1};
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::NAME_BYTES_MAX;
 use moso_queue::meta::{MetaView, Traits};
 use moso_uploads::{Hash, hex};
 use sha2::{Digest as _, Sha256};
+
+impl TaskBody {
+    /// Makes the body of a task's work that of another step.
+    pub fn of_step(self, role: Role) -> TaskBody {
+        let mut params = match role {
+            Role::Work => return self,
+            Role::Build => build::params(&self.params).unwrap_or_default(),
+            Role::Merge => merge::params(&self.params, self.rules),
+        };
+        middle_name::hand_down(&self, &mut params);
+        TaskBody { params, role, split_rule: Some(SplitRule::default()), follows: false, wrapper: None, ..self }
+    }
+}
 
 /// The steps that the parameters ask for, in the order in which they run.
 pub fn roles(params: &Params) -> impl Iterator<Item = Role> + use<> {

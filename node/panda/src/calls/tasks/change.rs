@@ -1,6 +1,6 @@
 //! `task/change_attribute`: changes the resources that the jobs of a live task request.
 
-use super::{live, retry};
+use super::{amend, live};
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::service::{Call, PandaService};
 use moso_proto::v1::AmendRequest;
@@ -28,7 +28,7 @@ pub async fn change_attribute(service: &PandaService, call: &Call) -> Reply {
     };
     let mut new = old.clone();
     new.params.insert(parameter.into(), value.into());
-    let changes = retry::changes(service, &task, &old, new, false).await?;
+    let changes = amend::changes(service, &task, &old, new, false).await?;
     let has_effect = changes.steps.iter().any(|step| step.needs.is_some());
     let actor = cut(&call.caller.user, NAME_BYTES_MAX).to_owned();
     service.node.amend(&call.caller, AmendRequest { task_id: task.id, actor, attempts: 0, ..changes }).await?;

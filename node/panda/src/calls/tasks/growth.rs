@@ -1,14 +1,13 @@
 //! Adds the input files that are new since a task was submitted: when the same command is given again, and by
 //! `task/reload_input`.
 
-use crate::calls::tasks::retry::changes;
+use crate::calls::tasks::amend::{changes, check_template};
 use crate::calls::tasks::steered;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::needs;
-use crate::job::params::{self, Params, Reasons, TaskParams, primary};
+use crate::job::params::{self, Params, TaskParams, primary};
 use crate::job::split::{self, SplitRule};
-use crate::job::template;
 use crate::rucio::inputs::{Listed, NAMED};
 use crate::service::queues::near_of;
 use crate::service::{Call, PandaService};
@@ -114,13 +113,6 @@ pub async fn add_files(
     };
     service.node.extend(&call.caller, request, steps, None).await?;
     Ok(added)
-}
-
-/// Refuses a template that does not work for so many jobs, such as one that gives all of them the same output name.
-pub fn check_template(body: &TaskBody, jobs: u32) -> Result<(), Refusal> {
-    let mut reasons = Reasons::default();
-    reasons.extend(template::check(body, jobs));
-    reasons.finish()
 }
 
 /// Where the files of the task's primary input are now. That is only a preference, so errors are ignored.

@@ -1,5 +1,6 @@
 //! The calls of module `task`.
 
+mod amend;
 pub mod change;
 pub mod file_states;
 pub mod growth;

@@ -3,8 +3,8 @@
 //! It takes two commands. The first adds the new jobs and stores the new rule, and the second reruns the old jobs. Each
 //! file is in exactly one job at all times, so any later retry completes a call that was interrupted in between.
 
-use crate::calls::tasks::growth::{check_template, locate};
-use crate::calls::tasks::retry::{amend_and_count, changes, fixed, reject, with_own_rights};
+use crate::calls::tasks::amend::{amend_and_count, changes, check_template, fixed, reject, with_own_rights};
+use crate::calls::tasks::growth::locate;
 use crate::calls::tasks::{WRONG_STATE, refused};
 use crate::http::reply::Refusal;
 use crate::job::body::TaskBody;

@@ -7,7 +7,7 @@ mod parent;
 mod slicer;
 
 pub use parent::reads_outputs;
-pub use slicer::{FileSize, Limits};
+pub use slicer::{FileSize, Limits, bytes};
 
 use crate::http::reply::Refusal;
 use crate::job::body::TaskBody;
@@ -26,11 +26,6 @@ use serde_json::Value;
 const FILES_MAX: u64 = 200;
 /// The number of jobs for which IDs are reserved if it cannot be estimated. A shard has IDs for a million such tasks.
 const RESERVED_JOBS: u32 = 1_000_000;
-
-/// A limit in GiB as bytes.
-pub fn bytes(gib: Option<f64>) -> Option<u64> {
-    gib.map(|gib| (gib * f64::from(1 << 30)) as u64)
-}
 
 /// Tells the submitter of a task that follows its parent that its input datasets are not listed.
 pub fn note(body: &TaskBody) -> Option<String> {

@@ -11,6 +11,11 @@ pub struct FileSize {
     pub events: Option<u64>,
 }
 
+/// A limit in GiB as bytes.
+pub fn bytes(gib: Option<f64>) -> Option<u64> {
+    gib.map(|gib| (gib * f64::from(1 << 30)) as u64)
+}
+
 /// How much input each job, and the whole step, gets. A job gets at least one file, or a part of one.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Limits {

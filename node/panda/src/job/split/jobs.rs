@@ -1,26 +1,14 @@
 //! Computes the input of each job from a task's rule. The cost grows with the number of files, not with that of jobs.
 
+use super::rule::Resplit;
 use super::{JobInput, SplitRule, bytes_of, select};
 use moso_proto::split::{Rule, Size};
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::ops::Range;
 
 /// Maximum number of retries that split a task's jobs, because each is replayed whenever a job is made. Halving a job
 /// of 1,000 files this often leaves single files.
 pub const RESPLITS_MAX: usize = 10;
-
-/// A retry that made jobs smaller. Each of them kept its first files, and new jobs at the end of the task got the rest.
-/// No job is left without input, so the task can still succeed completely.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Resplit {
-    /// Number of input files that the task had at the time.
-    after: usize,
-    /// The affected jobs, run-length encoded: how many to skip, then how many to split.
-    jobs: Vec<(usize, usize)>,
-    files: usize,
-    bytes: u64,
-}
 
 /// One job, or consecutive jobs that read equal parts of the same file.
 struct Run {
