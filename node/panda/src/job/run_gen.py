@@ -304,8 +304,8 @@ def write_container_script(commands: "list[str]", variables: "dict[str, str]", r
             names = [name for name in variables if re.fullmatch(r"[A-Za-z_][A-Za-z_0-9]*", name)]
             secrets.writelines(f"export {name}={shlex.quote(variables[name])}\n" for name in names)
         lines += [f". ./{SECRET_SCRIPT}", f": > {SECRET_SCRIPT}"]
-    lines += ["moso_shell=$(command -v bash) || moso_shell=/bin/sh", 'export PATH=".:$PATH"']
-    lines += [f'"$moso_shell" -c {shlex.quote(command)} || exit' for command in commands]
+    lines += ["run_gen_shell=$(command -v bash) || run_gen_shell=/bin/sh", 'export PATH=".:$PATH"']
+    lines += [f'"$run_gen_shell" -c {shlex.quote(command)} || exit' for command in commands]
     with open(CONTAINER_SCRIPT, "w") as script:
         script.write("\n".join(["#!/bin/sh", *lines, ""]))
     os.chmod(CONTAINER_SCRIPT, 0o755)
