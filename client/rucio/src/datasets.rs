@@ -147,7 +147,12 @@ impl Rucio {
 
     /// Adds a registered file to a dataset, or a dataset to a container.
     pub async fn add(&self, scope: &str, to: &str, name: &str) -> Result<()> {
-        self.make(&["dids", scope, to, "dids"], &json!({ "dids": [{ "scope": scope, "name": name }] })).await
+        self.add_across((scope, to), (scope, name)).await
+    }
+
+    /// Like [`add`](Self::add), but each of the two names comes with its own scope.
+    pub async fn add_across(&self, to: (&str, &str), (scope, name): (&str, &str)) -> Result<()> {
+        self.make(&["dids", to.0, to.1, "dids"], &json!({ "dids": [{ "scope": scope, "name": name }] })).await
     }
 
     /// Whether a dataset takes further files.
@@ -193,8 +198,7 @@ impl Rucio {
         let file = &one.files[0];
         match self.attach_all(std::slice::from_ref(&one)).await {
             Err(error) if error.is_duplicate() && self.is_stored(&file.scope, &file.name).await? => {
-                let body = json!({ "dids": [{ "scope": file.scope, "name": file.name }] });
-                self.make(&["dids", &one.scope, &one.name, "dids"], &body).await
+                self.add_across((&one.scope, &one.name), (&file.scope, &file.name)).await
             }
             done => done,
         }
