@@ -11,6 +11,7 @@ mod host;
 pub mod limits;
 pub mod names;
 mod receive;
+mod slots;
 mod stored;
 
 pub use disk::{Incoming, Sandboxes, hex, unhex};

@@ -6,6 +6,10 @@ use std::time::Duration;
 pub const FILE_BYTES_MAX: u64 = 768 << 20;
 /// Maximum number of concurrent uploads. Each may take hundreds of MiB on disk.
 pub const UPLOADS_MAX: usize = 8;
+/// Maximum number of uploads that wait for their turn. Each holds a connection with full buffers.
+pub const WAITING_MAX: usize = 256;
+/// Maximum time that an upload waits for its turn. A build job gives up after 300 s, and `prun` after 600 s.
+pub const WAIT_TIME: Duration = Duration::from_secs(120);
 /// Maximum size of a file's chunk in one call between nodes.
 pub const CHUNK_BYTES: usize = 1 << 20;
 /// Minimum speed of an upload. A slower one is aborted, because it occupies one of few slots. See [`UPLOAD_GRACE`].

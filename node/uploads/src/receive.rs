@@ -1,7 +1,7 @@
 //! Writes an upload to this node's disk, within the limits of size, speed and number.
 
 use crate::disk::{Incoming, on_disk};
-use crate::limits::{UPLOAD_BYTES_PER_S, UPLOAD_GRACE};
+use crate::limits::{UPLOAD_BYTES_PER_S, UPLOAD_GRACE, WAIT_TIME};
 use crate::stored::Uploads;
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
@@ -31,7 +31,12 @@ pub fn deadline(began: Instant, bytes: u64) -> Instant {
 impl Uploads {
     /// The right to receive one upload. `None`: too many are under way at this node.
     pub fn admit(&self) -> Option<SemaphorePermit<'_>> {
-        self.slots.try_acquire().ok()
+        self.slots.take()
+    }
+
+    /// Like [`admit`](Self::admit), but waits for up to [`WAIT_TIME`]. This is for clients that do not retry.
+    pub async fn admit_in_turn(&self) -> Option<SemaphorePermit<'_>> {
+        self.slots.wait(WAIT_TIME).await
     }
 
     /// Receives at most `bytes_max` bytes of a request that began to arrive at `began`.

@@ -6,7 +6,8 @@ pub use compat::{hash_of, is_expired};
 
 use crate::disk::{Incoming, Sandboxes, on_disk};
 use crate::host::{Chunks, Hash, Host};
-use crate::limits::UPLOADS_MAX;
+use crate::limits::{UPLOADS_MAX, WAITING_MAX};
+use crate::slots::Slots;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
 use moso_proto::{Code, level};
@@ -17,13 +18,12 @@ use std::fs::File;
 use std::io::{self, Read as _};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::Semaphore;
 
 /// The cluster's files, as one node reaches them.
 pub struct Uploads {
     host: Arc<dyn Host>,
     pub(crate) sandboxes: Arc<Sandboxes>,
-    pub(crate) slots: Semaphore,
+    pub(crate) slots: Slots,
     /// How long a file stays that no task needs.
     pub life: Duration,
 }
@@ -109,7 +109,7 @@ fn chunks_of(file: File, bytes: u64) -> Chunks {
 
 impl Uploads {
     pub fn new(host: Arc<dyn Host>, sandboxes: Arc<Sandboxes>, life: Duration) -> Self {
-        Uploads { host, sandboxes, slots: Semaphore::new(UPLOADS_MAX), life }
+        Uploads { host, sandboxes, slots: Slots::new(UPLOADS_MAX, WAITING_MAX), life }
     }
 
     pub fn life_ms(&self) -> u64 {

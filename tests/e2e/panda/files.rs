@@ -5,7 +5,7 @@ use crate::common::http::{self, raw};
 use crate::common::{Cluster, eventually, until};
 use moso_local::LocalOptions;
 use serde_json::{Value, json};
-use tokio::io::AsyncWriteExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Waits until a pilot gets a job.
 pub async fn acquired(address: &str) -> Value {
@@ -108,20 +108,31 @@ async fn slow_bodies_are_refused_and_old_uploads_deleted() {
 }
 
 #[tokio::test]
-async fn slow_uploads_do_not_hold_up_a_small_file() {
+async fn slow_uploads_do_not_hold_up_a_small_file_or_fail_a_sandbox() {
     let cluster = Cluster::start_with(LocalOptions { nodes: 1, ..LocalOptions::default() }).await;
     let (address, path) = (&cluster.nodes.panda_addrs()[0], "/api/v1/file_server/upload_cache_file");
     let part = "--b7f\r\nContent-Disposition: form-data; name=\"file\"; filename=\"sources.slow.tar.gz\"\r\n\r\n";
-    let head = http::head(address, "POST", path, &["Content-Type: multipart/form-data; boundary=b7f"], 64 << 20);
-    // Nodes allow two minutes for each of these beginnings.
-    let (beginning, mut slow) = ([head.as_bytes(), part.as_bytes(), &vec![b'x'; 4 << 20]].concat(), Vec::new());
+    let headers = ["Content-Type: multipart/form-data; boundary=b7f", "Expect: 100-continue"];
+    let (head, mut slow) = (http::head(address, "POST", path, &headers, 64 << 20), Vec::new());
     until("all slots are taken", async || {
-        let mut stream = tokio::net::TcpStream::connect(address).await.unwrap();
-        slow.extend(stream.write_all(&beginning).await.ok().map(|()| stream));
-        http::upload(address, path, "jobO.x.tar.gz", b"x", "").await.body.contains("too many uploads")
+        let (mut stream, mut status) = (tokio::net::TcpStream::connect(address).await.unwrap(), [0; 12]);
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream.read_exact(&mut status).await.unwrap();
+        // The node asks for the body once the upload has a slot, and allows two minutes for this much of it.
+        if &status == b"HTTP/1.1 100" {
+            stream.write_all(&[part.as_bytes(), &vec![b'x'; 4 << 20]].concat()).await.unwrap();
+            slow.push(stream);
+        }
+        slow.len() == 8
     })
     .await;
-    let name = cluster.client.put_file("list".into()).await.unwrap().name;
-    assert_eq!(cluster.client.get_file(&name, 0, 0).await.unwrap(), "list");
-    assert!(http::upload(address, path, "jobO.x.tar.gz", b"x", "").await.body.contains("too many uploads"));
+    let sandboxes =
+        (0..20).map(|n| async move { http::upload(address, path, &format!("jobO.{n}.tar.gz"), b"x", "").await });
+    let small = async {
+        let name = cluster.client.put_file("list".into()).await.unwrap().name;
+        assert_eq!(cluster.client.get_file(&name, 0, 0).await.unwrap(), "list");
+        drop(slow);
+    };
+    let (replies, ()) = tokio::join!(futures::future::join_all(sandboxes), small);
+    assert!(replies.iter().all(|reply| reply.json()["success"] == true), "{replies:?}");
 }

@@ -119,7 +119,7 @@ pub async fn receive_file<E: Display>(
 /// `file_server/upload_cache_file`.
 pub async fn upload(service: &PandaService, call: &Call, body: Body) -> Reply {
     let user = call.user().unwrap_or_else(|_| NOBODY.to_owned());
-    let _permit = admit(service, &call.headers)?;
+    let _permit = admit(service, &call.headers).await?;
     let received = receive(service, &call.headers, body.into_data_stream(), false).await?;
     let Uploaded { name, file, checksum } = received;
     let (hash, sum) = (hex(&file.hash()), sum_name(&user, file.bytes, checksum));
@@ -135,7 +135,7 @@ pub async fn upload(service: &PandaService, call: &Call, body: Body) -> Reply {
 /// `file_server/upload_jedi_log`: returns the log's address.
 pub async fn upload_log(service: &PandaService, call: &Call, body: Body) -> Reply {
     let user = call.user().unwrap_or_else(|_| NOBODY.to_owned());
-    let _permit = admit(service, &call.headers)?;
+    let _permit = admit(service, &call.headers).await?;
     let received = receive(service, &call.headers, body.into_data_stream(), true).await?;
     let name = format!("jedilog/{}", received.name);
     service
@@ -147,15 +147,15 @@ pub async fn upload_log(service: &PandaService, call: &Call, body: Body) -> Repl
     Ok(Done { message: url.clone(), data: url.into() })
 }
 
-/// Refuses an upload that is too large, or exceeds the maximum number of concurrent uploads.
-pub fn admit<'a>(service: &'a PandaService, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
+/// Refuses an upload that is too large. Others wait for their turn, because `prun` does not retry.
+pub async fn admit<'a>(service: &'a PandaService, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
     let length = headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
     if length.is_some_and(|length| length > SOURCES_BYTES_MAX + (1 << 20)) {
         return Err(Refusal::new(format!("ERROR : Upload failure. Exceeded size limit {SOURCES_BYTES_MAX}")));
     }
     let busy =
         || Refusal { is_retryable: true, ..Refusal::new("too many uploads in progress on this node: try again later") };
-    service.uploads.admit().ok_or_else(busy)
+    service.uploads.admit_in_turn().await.ok_or_else(busy)
 }
 
 /// `file_server/validate_cache_file`: whether the user has already uploaded a file of this size and checksum.

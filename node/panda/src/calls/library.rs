@@ -79,11 +79,17 @@ impl PandaService {
         };
         let [job, attempt] = ["job", "attempt"].map(|field| kept.get(field).and_then(Value::as_u64).unwrap_or(0));
         let is_key = kept.get("key").is_some_and(|key| given.is_some_and(|given| *key == sum(given)));
-        if !is_key || !self.holds(JobId(job), u32::try_from(attempt).unwrap_or(0)).await? {
-            return Err(Refusal::new("only the running build job of a task may upload its library"));
-        }
-        let _permit = files::admit(self, headers)?;
+        let check_attempt = || async {
+            match is_key && self.holds(JobId(job), u32::try_from(attempt).unwrap_or(0)).await? {
+                true => Ok(()),
+                false => Err(Refusal::new("only the running build job of a task may upload its library")),
+            }
+        };
+        check_attempt().await?;
+        let _permit = files::admit(self, headers).await?;
         let file = files::receive_file(self, name, body.into_data_stream(), Instant::now(), false).await?.file;
+        // The attempt may have ended while the upload waited or arrived.
+        check_attempt().await?;
         if let Some(noted) = noted {
             let naming = Naming { task: noted.task, replaces_foreign: true, ..Naming::new(name, &noted.user, BUILT) };
             return Ok(self.uploads.store(naming, Content::File(file)).await.map(drop)?);
