@@ -174,7 +174,7 @@ impl PandaService {
             return Ok(None);
         }
         let mut spec = body.spec(lease.task_id, lease.index, lease.attempt, &call.base);
-        self.check_container(&body, &spec, queue)?;
+        self.guard_image(&body, &mut spec, queue)?;
         // Scouts may have shown what the job needs, it has lacked memory before, or its owner has changed that.
         if let Some(needs) = lease.needs.filter(|needs| needs.memory_mib > 0) {
             let told = (spec::count(&spec, "coreCount").max(1), spec::count(&spec, "minRamCount"));

@@ -49,6 +49,9 @@ pub struct TaskBody {
     /// The URL of one of PanDA's own wrappers, if the built-in one cannot run the jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wrapper: Option<String>,
+    /// The processor type for which the task's library is compiled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub processor: Option<String>,
     /// The client's task, if this moso task retries some of its jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub task: Option<u64>,

@@ -19,6 +19,11 @@ pub fn sources(params: &Params) -> Option<String> {
     asked(params).map(|build| spec::text(build, "archiveName"))
 }
 
+/// Whether the build runs a command. Otherwise it only packs the sandbox, which gives the same library on any processor.
+pub fn compiles(params: &Params) -> bool {
+    asked(params).is_some_and(|build| spec::text(build, "jobParameters").contains("--bexec"))
+}
+
 /// The name of the library that a task's build uploads. A different build has a library of its own.
 pub fn library(task: u64, params: &Params) -> Option<String> {
     let build = Value::from(asked(params)?.clone()).to_string();

@@ -5,10 +5,11 @@ pub mod choice;
 pub mod container;
 pub mod placement;
 
-use crate::job::body::TaskBody;
+use crate::job::body::{Body, Rules, TaskBody};
 use crate::job::params::is_set;
 use crate::job::spec::{self, Spec};
 use architecture::Architecture;
+use placement::Queue;
 
 /// Runs a user's job: moso's own version of PanDA's `runGen`.
 pub const RUN_GEN: &str = include_str!("run_gen.py");
@@ -32,10 +33,7 @@ pub fn complete(job: &mut Spec, body: &TaskBody, library: Option<&str>) {
     if let Some(steps) = body.params.get(container::STEPS).filter(|steps| is_set(steps)) {
         job.insert(container::STEPS.into(), steps.clone());
     }
-    if container::has_image(job) && is_built_in(body) {
-        let arguments = format!("{} --requireImage", spec::text(job, "jobParameters"));
-        job.insert("jobParameters".into(), arguments.into());
-    }
+    require_image(job, body);
     // Pilots pass this field to setup scripts, which do not understand the hardware part.
     if let Some(text) = job.get("cmtConfig").and_then(|text| text.as_str())
         && text.contains(['#', '&', '{'])
@@ -45,10 +43,42 @@ pub fn complete(job: &mut Spec, body: &TaskBody, library: Option<&str>) {
     }
 }
 
+/// Makes the built-in wrapper fail if it finds itself outside the job's image.
+fn require_image(job: &mut Spec, body: &TaskBody) {
+    if container::has_image(job) && is_built_in(body) {
+        let arguments = format!("{} --requireImage", spec::text(job, "jobParameters"));
+        job.insert("jobParameters".into(), arguments.into());
+    }
+}
+
+/// Keeps a leased job from running outside its image. It may have been moved since it was submitted, or its queue changed.
+///
+/// `cluster`: the rules for new tasks. While they are the released ones, an older node may serve the wrapper.
+pub fn guard_image(job: &mut Spec, body: &Body, queue: Queue<'_>, cluster: Rules) -> Result<(), String> {
+    match body {
+        _ if !container::has_image(job) => {}
+        // Queues did not have to declare containers for such a task, so only the wrapper can tell whether there is one.
+        Body::Task(task) if task.rules.is_released() => {
+            if !cluster.is_released() && !container::encloses_pilot(queue.data) {
+                require_image(job, task);
+            }
+        }
+        Body::Job(_) if cluster.is_released() => {}
+        _ if container::is_supported(queue.data) => {}
+        _ => {
+            return Err(format!(
+                "the job has a container image, but the container_type of queue {} has no entry for pilot: retry it \
+                 at a queue that starts containers",
+                queue.name
+            ));
+        }
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::body::Rules;
     use crate::job::generate;
     use crate::job::keys::{self, Leased};
     use crate::job::spec::Role;
@@ -89,5 +119,33 @@ mod tests {
         assert_eq!(job["transformation"], "http://panda/runAthena");
         assert_eq!(job["jobPars"], format!("-a {library} --sourceURL http://node"));
         assert_eq!(for_pilot(&body.of_step(Role::Build))["transformation"], "http://node/trf/user/runGen-00-00-02");
+    }
+
+    #[test]
+    fn a_leased_job_is_kept_from_running_outside_its_image() {
+        use Rules::{Current, Released};
+        let image = json!({"container_name": "alpine"});
+        let task = |params: &Value, rules| Body::Task(TaskBody { rules, ..body(params) });
+        let single = Body::Job(image.as_object().unwrap().clone());
+        // `None` is a refusal. A number says how often the wrapper is told to check.
+        for (body, types, cluster, expected) in [
+            (task(&json!({}), Current), "", Current, Some(0)),
+            (task(&image, Current), "", Current, None),
+            (task(&image, Current), "docker:wrapper", Current, None),
+            (task(&image, Current), "apptainer:pilot", Current, Some(1)),
+            (task(&image, Released), "", Released, Some(0)),
+            (task(&image, Released), "", Current, Some(1)),
+            (task(&image, Released), "docker:wrapper", Current, Some(0)),
+            (task(&image, Released), "docker:wrapper;apptainer:pilot", Current, Some(1)),
+            (task(&json!({"container_name": "alpine", "transPath": "own"}), Released), "", Current, Some(0)),
+            (single.clone(), "", Released, Some(0)),
+            (single.clone(), "", Current, None),
+            (single, "apptainer:pilot", Current, Some(0)),
+        ] {
+            let (data, mut job) = (json!({"container_type": types}), body.spec(7, 0, 1, ""));
+            let guarded = guard_image(&mut job, &body, Queue { name: "Q", data: data.as_object() }, cluster);
+            let checks = guarded.ok().map(|()| spec::text(&job, "jobParameters").matches("--requireImage").count());
+            assert_eq!(checks, expected, "{body:?} at {types:?} under {cluster:?}");
+        }
     }
 }

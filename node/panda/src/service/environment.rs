@@ -2,10 +2,11 @@
 
 use crate::http::reply::Refusal;
 use crate::job::body::{Body, Rules, TaskBody};
+use crate::job::build;
 use crate::job::params::{self, Params, Reasons, TaskParams};
 use crate::job::spec::Spec;
 use crate::job::wrapper::placement::{self, Queue};
-use crate::job::wrapper::{choice, container};
+use crate::job::wrapper::{self, choice, container};
 use crate::service::PandaService;
 use moso_proto::Code;
 use moso_queue::Fault;
@@ -16,6 +17,8 @@ pub struct Environment {
     pub site: String,
     /// The URL of one of PanDA's own wrappers, if the task needs it.
     pub wrapper: Option<String>,
+    /// The processor type for which the task compiles its library.
+    pub processor: Option<String>,
     /// Warnings for the task's owner.
     pub notes: Vec<String>,
 }
@@ -36,15 +39,13 @@ impl PandaService {
         site: String,
         reasons: &mut Reasons,
     ) -> Environment {
-        let mut found = Environment { site, wrapper: None, notes: Vec::new() };
+        let mut found = Environment { site, wrapper: None, processor: None, notes: Vec::new() };
         if rules.is_released() {
-            let warning = "until the cluster is fully upgraded, moso does not check that pilots start the container: \
-                jobs may run directly on the host";
-            found.notes.extend(container::has_image(params).then(|| warning.to_owned()));
+            found.notes.extend(container::has_image(params).then(|| container::UNCHECKED.to_owned()));
             return found;
         }
         found.wrapper = choice::choose(&TaskParams::of(params), self.wrappers.as_deref(), reasons);
-        match self.able_queues(params, &found.site, &mut found.notes) {
+        match self.able_queues(params, &found.site, &mut found.processor, &mut found.notes) {
             Ok(site) => found.site = site,
             Err(why) => reasons.push(why),
         }
@@ -64,42 +65,41 @@ impl PandaService {
         reasons.finish()?;
         if was.architecture != asked.architecture
             || container::has_image(&old.params) != container::has_image(&new.params)
+            || (build::compiles(&new.params) && !build::compiles(&old.params))
         {
             site = Some(params::queue_in(&view, &asked).map_err(Refusal::new)?);
         }
-        site.map(|site| self.able_queues(&new.params, &site, &mut Vec::new())).transpose().map_err(Refusal::new)
+        site.map(|site| self.able_queues(&new.params, &site, &mut new.processor, &mut Vec::new()))
+            .transpose()
+            .map_err(Refusal::new)
     }
 
     /// The part of `site` to which a task can be reassigned.
     pub(crate) fn reassignable(&self, body: Option<TaskBody>, site: String) -> Result<String, Refusal> {
         let Some(mut body) = body.filter(|body| !body.rules.is_released()) else { return Ok(site) };
         body.params.insert("site".into(), site.as_str().into());
-        self.able_queues(&body.params, &site, &mut Vec::new()).map_err(Refusal::new)
+        self.able_queues(&body.params, &site, &mut body.processor, &mut Vec::new()).map_err(Refusal::new)
     }
 
     /// The part of a pool that can run the jobs of a task.
-    fn able_queues(&self, params: &Params, site: &str, notes: &mut Vec<String>) -> Result<String, String> {
+    fn able_queues(
+        &self,
+        params: &Params,
+        site: &str,
+        processor: &mut Option<String>,
+        notes: &mut Vec<String>,
+    ) -> Result<String, String> {
         let view = self.view();
         let all: Vec<_> =
             view.queues().map(|queue| Queue { name: &queue.name, data: view.queue_data(&queue.name) }).collect();
-        placement::narrow(params, site, &all, notes)
+        placement::narrow(params, site, &all, processor, notes)
     }
 
-    /// Keeps a job with an image from a pilot that would ignore the image. The job may have been moved since it was
-    /// submitted, or its queue changed.
-    pub(crate) fn check_container(&self, body: &Body, job: &Spec, queue: &str) -> Result<(), Fault> {
-        if !container::has_image(job) {
-            return Ok(());
-        }
+    /// Keeps a leased job from running outside its image.
+    pub(crate) fn guard_image(&self, body: &Body, job: &mut Spec, queue: &str) -> Result<(), Fault> {
         let view = self.view();
-        let rules = if let Body::Task(task) = body { task.rules } else { Rules::at_level(view.level()) };
-        if rules.is_released() || container::is_supported(view.queue_data(queue)) {
-            return Ok(());
-        }
-        let why = format!(
-            "the job has a container image, but the container_type of queue {queue} has no entry for pilot: retry it \
-             at a queue that starts containers"
-        );
-        Err(Fault::new(Code::Invalid, why))
+        let queue = Queue { name: queue, data: view.queue_data(queue) };
+        wrapper::guard_image(job, body, queue, Rules::at_level(view.level()))
+            .map_err(|why| Fault::new(Code::Invalid, why))
     }
 }

@@ -15,6 +15,7 @@ pub mod task_lists;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::params::{self, Params};
 use crate::job::spec;
+use crate::job::wrapper::container;
 use crate::limits::BULK_MAX;
 use crate::service::{Call, PandaService};
 use crate::task::{ClientTask, JOBS_MAX, known};
@@ -217,8 +218,12 @@ pub async fn get_detailed_info(service: &PandaService, call: &Call) -> Reply {
 async fn full_row(service: &PandaService, task: &ClientTask) -> Result<Value, Fault> {
     let progress = task.progress(service).await?;
     let files = task.file_counts(service, &progress).await?;
-    let mut row = task.row(&progress, files, Some(task.params(service).await?));
-    row["errorDialog"] = task.complaint(service, &progress).await?.into();
+    let (params, mut complaint) = (task.params(service).await?, task.complaint(service, &progress).await?);
+    if container::has_image(&params) && task.body(service).await?.is_none_or(|body| body.rules.is_released()) {
+        complaint.get_or_insert_with(|| container::UNCHECKED.to_owned());
+    }
+    let mut row = task.row(&progress, files, Some(params));
+    row["errorDialog"] = complaint.into();
     Ok(row)
 }
 

@@ -163,9 +163,10 @@ async fn prepare(
     let here = host(&source_url) == host(&call.base);
     let (user, split_rule) = (user.to_owned(), Some(split_rule));
     let mut reasons = Reasons::default();
-    let Environment { site, wrapper, notes } = service.environment(&params, rules, site, &mut reasons);
+    let Environment { site, wrapper, processor, notes } = service.environment(&params, rules, site, &mut reasons);
     listed.notes.extend(notes);
-    let mut body = TaskBody { params, user, site, rules, wrapper, here, split_rule, follows, ..TaskBody::default() };
+    let mut body =
+        TaskBody { params, user, site, rules, wrapper, processor, here, split_rule, follows, ..TaskBody::default() };
     reasons.extend(template::check(&body, jobs));
     reasons.finish()?;
     if let Some(catalogue) = &service.catalogue {

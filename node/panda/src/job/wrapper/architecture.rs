@@ -5,17 +5,19 @@ use serde::Deserialize;
 use serde_json::Value;
 
 /// The processor of a queue that does not describe its own.
-const DEFAULT_CPU: &str = "x86_64";
+pub const DEFAULT_CPU: &str = "x86_64";
 /// The processors with which the names of platforms begin.
 const PLATFORM_CPUS: [&str; 3] = [DEFAULT_CPU, "aarch64", "ppc64le"];
 
 /// A kind of processor. A field that is empty or `*` matches anything.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[serde(default)]
 struct Cpu {
     arch: String,
     vendor: String,
     instr: String,
+    #[serde(flatten)]
+    others: Params,
 }
 
 #[derive(Default, Deserialize)]
@@ -50,8 +52,9 @@ impl Architecture {
         let json: JsonForm = serde_json::from_str(text).map_err(|error| quote(&format!("invalid JSON: {error}")))?;
         let base = if json.base_platform.is_empty() { json.encoded_platform } else { json.base_platform };
         let mut parsed = Architecture::from_short_form(&format!("{}@{base}", json.sw_platform));
-        parsed.cpus.extend(json.cpu_specs);
         let mut others = json.others;
+        others.extend(json.cpu_specs.iter().flat_map(|cpu| cpu.others.clone()));
+        parsed.cpus.extend(json.cpu_specs);
         if let Some(mut gpu) = json.gpu_spec {
             parsed.gpu_vendor = Some(gpu.remove("vendor").as_ref().and_then(Value::as_str).unwrap_or("*").to_owned());
             others.extend(gpu);
@@ -70,7 +73,7 @@ impl Architecture {
         let cpu = |text: &str| {
             let mut fields = text.splitn(3, '-');
             let mut next = || fields.next().unwrap_or_default().to_owned();
-            Cpu { arch: next(), vendor: next(), instr: next() }
+            Cpu { arch: next(), vendor: next(), instr: next(), others: Params::new() }
         };
         let mut gpu = part('&').into_iter().flat_map(|gpu| gpu.split(['-', ':'])).map(str::to_owned);
         let software = first_part(text);
@@ -100,7 +103,7 @@ impl Architecture {
             let implied = PLATFORM_CPUS.into_iter().find(|cpu| self.platform.starts_with(cpu));
             implied.is_none_or(|arch| offers(own, "arch", arch))
         } else {
-            self.cpus.iter().any(|Cpu { arch, vendor, instr }| {
+            self.cpus.iter().any(|Cpu { arch, vendor, instr, .. }| {
                 offers(own, "arch", arch) && offers(own, "vendor", vendor) && offers(own, "instr", instr)
             })
         };
@@ -108,11 +111,23 @@ impl Architecture {
     }
 }
 
-/// Whether a field of a queue's description, which is a name or a list of names, has one of the wanted names.
+/// The processor type of a queue with this hardware. `None`: its machines may differ in that.
+pub fn processor(hardware: &[Value]) -> Option<String> {
+    let cpus = hardware.iter().filter(|entry| entry["type"] == "cpu");
+    let mut types = cpus.flat_map(|cpu| names(cpu, "arch")).filter(|name| !matches!(*name, "" | "excl"));
+    let first = types.next().unwrap_or(DEFAULT_CPU);
+    (first != "any" && types.all(|name| name.eq_ignore_ascii_case(first))).then(|| first.to_ascii_lowercase())
+}
+
+/// A field of a queue's description, which is a name or a list of names.
+fn names<'a>(entry: &'a Value, field: &'a str) -> impl Iterator<Item = &'a str> {
+    entry[field].as_array().map_or(std::slice::from_ref(&entry[field]), Vec::as_slice).iter().filter_map(Value::as_str)
+}
+
+/// Whether a field of a queue's description has one of the wanted names.
 fn offers(entry: &Value, field: &str, wanted: &str) -> bool {
-    let names = entry[field].as_array().map_or(std::slice::from_ref(&entry[field]), Vec::as_slice);
     let is_wanted = |name: &str| wanted.trim_matches(['(', ')']).split('|').any(|one| one.eq_ignore_ascii_case(name));
-    matches!(wanted, "" | "*") || names.iter().filter_map(Value::as_str).any(|name| name == "any" || is_wanted(name))
+    matches!(wanted, "" | "*") || names(entry, field).any(|name| name == "any" || is_wanted(name))
 }
 
 #[cfg(test)]
@@ -134,6 +149,7 @@ mod tests {
             ("@el9#aarch64", "@el9", "arm", ""),
             ("#(x86_64-intel-avx2|aarch64)", "", "arm gpu", ""),
             ("&NVIDIA-*", "", "gpu", ""),
+            (r#"{"cpu_specs": [{"arch": "aarch64", "model": "n1"}]}"#, "", "arm", "model"),
             ("#&amd", "", "", ""),
             ("&nvidia-a100:vram>=40960", "", "gpu", "a100 vram>=40960"),
             (r#"{"sw_platform": "p", "encoded_platform": "el9#aarch64"}"#, "p@el9", "arm", ""),

@@ -9,16 +9,30 @@ pub const STEPS: &str = "multiStepExec";
 /// The parts of that parameter that pilots understand.
 const PARTS: [&str; 4] = ["preprocess", "coprocess", "postprocess", "containerOptions"];
 
+/// The warning for a task that has an image and the released rules.
+pub const UNCHECKED: &str = "the task was submitted before the cluster was fully upgraded, so it is not limited to queues \
+    that start containers: check that its jobs run in their image, and not directly on the host";
+
 /// Whether a task's parameters or a job's specification name an image.
 pub fn has_image(fields: &Params) -> bool {
     fields.get("container_name").is_some_and(is_set)
         || fields.get(STEPS).is_some_and(|steps| is_set(&steps["containerOptions"]["containerImage"]))
 }
 
-/// Whether a queue's pilots start containers. Its `container_type` is a list such as `apptainer:pilot;docker:wrapper`.
+/// Whether a queue's pilots start containers.
 pub fn is_supported(queue_data: Option<&Params>) -> bool {
+    is_started_by("pilot", queue_data)
+}
+
+/// Whether a queue's pilots run in a container themselves, and start none.
+pub fn encloses_pilot(queue_data: Option<&Params>) -> bool {
+    is_started_by("wrapper", queue_data) && !is_supported(queue_data)
+}
+
+/// A queue's `container_type` is a list such as `apptainer:pilot;docker:wrapper`.
+fn is_started_by(program: &str, queue_data: Option<&Params>) -> bool {
     let types = queue_data.and_then(|data| data.get("container_type")?.as_str()).unwrap_or_default();
-    types.split(';').filter_map(|entry| entry.split_once(':')).any(|(_, starter)| starter.trim() == "pilot")
+    types.split(';').filter_map(|entry| entry.split_once(':')).any(|(_, starter)| starter.trim() == program)
 }
 
 pub fn check_steps(steps: &Params, reasons: &mut Reasons) {

@@ -1,9 +1,9 @@
 //! Limits a task to those of its queues that can start its container and have its hardware.
 
-use super::architecture::Architecture;
+use super::architecture::{self, Architecture, DEFAULT_CPU};
 use super::container;
 use crate::job::params::{Params, TaskParams, quote};
-use crate::job::spec;
+use crate::job::{build, spec};
 use moso_proto::pool::{self, Patterns};
 use moso_queue::meta::limits::NAME_BYTES_MAX;
 use serde_json::Value;
@@ -22,11 +22,26 @@ impl Queue<'_> {
 }
 
 /// Returns the queue or pool for a task that asks for `wanted`, or why none will do. Adds warnings to `notes`.
-pub fn narrow(params: &Params, wanted: &str, all: &[Queue<'_>], notes: &mut Vec<String>) -> Result<String, String> {
+///
+/// `processor`: the type for which the task compiles its library. It is chosen here if the task has none yet.
+pub fn narrow(
+    params: &Params,
+    wanted: &str,
+    all: &[Queue<'_>],
+    processor: &mut Option<String>,
+    notes: &mut Vec<String>,
+) -> Result<String, String> {
     let (task, text) = (TaskParams::of(params), spec::text(params, "architecture"));
-    let architecture = Architecture::parse(&text).map_err(|why| format!("architecture has {why}"))?;
     // An owner who names sites may know more about them than their descriptions say.
     let names_sites = !task.site.is_empty() || !task.included_site.is_empty();
+    let architecture = match Architecture::parse(&text) {
+        Ok(architecture) => architecture,
+        Err(why) if names_sites => {
+            notes.push(format!("moso cannot check architecture, which has {why}"));
+            Architecture::default()
+        }
+        Err(why) => return Err(format!("architecture has {why}")),
+    };
     if !architecture.unchecked.is_empty() {
         let why = format!("moso cannot check this part of architecture: {}", quote(&architecture.unchecked.join(", ")));
         if !names_sites {
@@ -50,7 +65,8 @@ pub fn narrow(params: &Params, wanted: &str, all: &[Queue<'_>], notes: &mut Vec<
             quote(wanted)
         ));
     }
-    if able.iter().any(|queue| architecture.matches(queue.hardware())) {
+    let is_known = able.iter().any(|queue| architecture.matches(queue.hardware()));
+    if is_known {
         able.retain(|queue| architecture.matches(queue.hardware()));
     } else {
         let why = format!("none of the task's queues is known to have the architecture {}", quote(&text));
@@ -63,6 +79,9 @@ pub fn narrow(params: &Params, wanted: &str, all: &[Queue<'_>], notes: &mut Vec<
         }
         notes.push(format!("{why}: its jobs will run on queues that do not describe their hardware"));
     }
+    if build::compiles(params) && (is_known || processor.is_some()) {
+        keep_one_processor(&mut able, processor, notes)?;
+    }
     // A pool also takes in queues that are created later, and a new queue has neither containers nor GPUs.
     if able.len() == allowed && !has_image && !architecture.needs_gpu() {
         return Ok(wanted.to_owned());
@@ -71,6 +90,40 @@ pub fn narrow(params: &Params, wanted: &str, all: &[Queue<'_>], notes: &mut Vec<
     able.sort_unstable();
     let others = all.iter().map(|queue| queue.name).filter(|name| able.binary_search(name).is_err()).collect();
     Ok(pool_of(able, others, notes))
+}
+
+/// A task is built only once, so its build job and its other jobs need the same processor type.
+fn keep_one_processor(
+    able: &mut Vec<Queue<'_>>,
+    processor: &mut Option<String>,
+    notes: &mut Vec<String>,
+) -> Result<(), String> {
+    if processor.is_none() {
+        let types: Vec<_> = able.iter().filter_map(|queue| architecture::processor(queue.hardware())).collect();
+        let count = |name: &String| types.iter().filter(|other| *other == name).count();
+        *processor = types.iter().max_by_key(|&name| (name == DEFAULT_CPU, count(name), name)).cloned();
+    }
+    let Some(chosen) = processor.as_deref() else {
+        let warning = "each of the task's queues has several processor types, so its jobs may get another type than its \
+            build job: use --noBuild and compile in --exec";
+        notes.push(warning.to_owned());
+        return Ok(());
+    };
+    let before = able.len();
+    able.retain(|queue| architecture::processor(queue.hardware()).as_deref() == Some(chosen));
+    if able.is_empty() {
+        return Err(format!(
+            "the task's library is compiled for {chosen}, but none of the requested queues has only such processors: \
+             choose other sites, or submit a new task"
+        ));
+    }
+    if able.len() < before {
+        notes.push(format!(
+            "the task is built once, so it will run only on queues with {chosen} processors: use --architecture to \
+             choose another type"
+        ));
+    }
+    Ok(())
 }
 
 /// A pool with the queues `inside` and none of those `outside`. The name of a pool is short, so it may need patterns.
@@ -147,11 +200,13 @@ mod tests {
             (json!({"architecture": "&nvidia", "excludedSite": "G*"}), Err("architectures")),
             (json!({"architecture": "&nvidia", "site": "plain"}), Ok(("plain", 1))),
             (json!({"architecture": "&nvidia", "site": "ARM"}), Err("architectures")),
+            (json!({"architecture": "{gpu"}), Err("invalid JSON")),
+            (json!({"architecture": "{gpu", "site": "GPU"}), Ok(("GPU", 1))),
             (json!({"architecture": "&nvidia-a100"}), Err("a100")),
             (json!({"architecture": "&nvidia-a100", "site": "GPU"}), Ok(("GPU", 1))),
         ] {
             let (map, mut notes) = (params.as_object().unwrap(), Vec::new());
-            match (narrow(map, &queue_of(map), &all, &mut notes), expected) {
+            match (narrow(map, &queue_of(map), &all, &mut None, &mut notes), expected) {
                 (Ok(queue), Ok(expected)) => assert_eq!((queue.as_str(), notes.len()), expected, "{params}"),
                 (Err(why), Err(word)) => assert!(why.contains(word), "{params}: {why}"),
                 (found, _) => panic!("{params}: {found:?}"),
@@ -168,5 +223,30 @@ mod tests {
         assert!(notes.is_empty());
         assert_eq!(pool_of(names[100..].to_vec(), names[..100].to_vec(), &mut notes), names[100..116].join(","));
         assert!(notes[0].starts_with("100 queues"), "{notes:?}");
+    }
+
+    #[test]
+    fn a_task_that_compiles_stays_on_one_processor_type() {
+        let data =
+            [("ARM", json!(["aarch64", "excl"])), ("MIXED", json!(["aarch64", "x86_64"])), ("X86", json!("x86_64"))]
+                .map(|(name, arch)| (name, json!({"architectures": [{"type": "cpu", "arch": arch}]})));
+        let mut all: Vec<_> = data.iter().map(|(name, data)| Queue { name, data: data.as_object() }).collect();
+        all.push(Queue { name: "PLAIN", data: None });
+        let (arm, x86) = (Some("aarch64"), Some("x86_64"));
+        for (build, architecture, wanted, before, expected) in [
+            ("-r .", "", "*", None, (Some("*"), None, 0)),
+            ("--bexec make", "", "*", None, (Some("PLAIN,X86"), x86, 1)),
+            ("--bexec make", "#(aarch64|x86_64)", "*", None, (Some("PLAIN,X86"), x86, 1)),
+            ("--bexec make", "#aarch64", "*", None, (Some("ARM"), arm, 1)),
+            ("--bexec make", "", "X*", None, (Some("X*"), x86, 0)),
+            ("--bexec make", "", "MIXED", None, (Some("MIXED"), None, 1)),
+            ("--bexec make", "", "*", arm, (Some("ARM"), arm, 1)),
+            ("--bexec make", "", "X86", arm, (None, arm, 0)),
+        ] {
+            let params = json!({"buildSpec": {"jobParameters": build}, "architecture": architecture});
+            let (mut processor, mut notes) = (before.map(str::to_owned), Vec::new());
+            let queue = narrow(params.as_object().unwrap(), wanted, &all, &mut processor, &mut notes).ok();
+            assert_eq!((queue.as_deref(), processor.as_deref(), notes.len()), expected, "{params} at {wanted}");
+        }
     }
 }
