@@ -111,8 +111,7 @@ impl Caller {
             Call::ListOfUser => {
                 let rows =
                     self.call(Method::GET, &format!("get_tasks_modified_since?dn={LISTED_USER}"), Vec::new()).await?;
-                // Older nodes answer with a list.
-                (json!(rows.as_object().map(serde_json::Map::len).or(rows.as_array().map(Vec::len))), json!(listed))
+                (json!(rows.as_array().map(Vec::len)), json!(listed))
             }
             Call::Status => {
                 (self.call(Method::GET, &format!("get_status?task_id={known}"), Vec::new()).await?, json!("aborted"))

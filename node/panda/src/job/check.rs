@@ -1,4 +1,4 @@
-//! Checks a task's parameters. Each one has an effect, is listed as having none, or is refused.
+//! Checks a task's parameters. Each one has an effect, is listed as having none, causes a warning, or is refused.
 
 #[cfg(test)]
 mod effect_tests;
@@ -57,8 +57,14 @@ fn wrong_value(expected: &str, value: &Value) -> String {
     format!("the value must be {expected}, not {}", quote(&value.to_string()))
 }
 
-/// Turns the problems of a parser into reasons. `place` follows the key in the message.
-fn report(reasons: &mut Reasons, place: &str, without_effect: &str) -> impl FnMut(&str, &Value, Problem) {
+/// Turns the problems of a parser into reasons. `place` follows the key in the message. Keys for which `only_warns`
+/// holds cause warnings instead.
+fn report(
+    reasons: &mut Reasons,
+    place: &str,
+    without_effect: &str,
+    only_warns: fn(&str) -> bool,
+) -> impl FnMut(&str, &Value, Problem) {
     move |key: &str, value: &Value, problem: Problem| {
         let why = match (problem, REFUSED.iter().find(|(names, _)| has(names, key))) {
             (Problem::Expected(expected), _) => wrong_value(expected, value),
@@ -66,25 +72,27 @@ fn report(reasons: &mut Reasons, place: &str, without_effect: &str) -> impl FnMu
             (Problem::Unknown, Some((_, instead))) => (*instead).to_owned(),
             (Problem::Unknown, None) => "this parameter is unknown to moso; remove it".to_owned(),
         };
-        reasons.add(&format!("{key}{place}"), why);
+        let name = format!("{key}{place}");
+        if only_warns(key) { reasons.warn(&name, why) } else { reasons.add(&name, why) }
     }
 }
 
-/// Refuses parameters that moso does not know or cannot obey.
-pub fn check(params: &Params, rules: Rules) -> Result<(), Refusal> {
+/// Refuses parameters that moso does not know or cannot obey. Returns the warnings to append to the reply.
+pub fn check(params: &Params, rules: Rules) -> Result<String, Refusal> {
     let mut reasons = Reasons::default();
     parse(params, rules, &mut reasons);
-    reasons.finish()
+    reasons.finish_with_warnings()
 }
 
 /// Parses the parameters, and collects all reasons to refuse them that depend on neither the cluster nor Rucio.
 pub fn parse<'a>(params: &'a Params, rules: Rules, reasons: &mut Reasons) -> TaskParams<'a> {
-    let task = TaskParams::read(params, &mut report(reasons, "", WITHOUT_EFFECT));
-    for (number, item) in (1..).zip(task.job_parameters) {
+    let task =
+        TaskParams::read(params, &mut report(reasons, "", WITHOUT_EFFECT, |key| has("noAutoPause multiStepExec", key)));
+    for (number, item) in (1..).zip(task.job_parameters).filter(|(_, item)| is_set(item)) {
         match item.as_object() {
             Some(item) => {
                 let place = format!(" in jobParameters (item {number})");
-                Item::read(item, &mut report(reasons, &place, ITEM_WITHOUT_EFFECT));
+                Item::read(item, &mut report(reasons, &place, ITEM_WITHOUT_EFFECT, |key| has("type container", key)));
             }
             None => reasons.add(&format!("jobParameters (item {number})"), wrong_value("an object", item)),
         }
@@ -92,6 +100,7 @@ pub fn parse<'a>(params: &'a Params, rules: Rules, reasons: &mut Reasons) -> Tas
     for key in params::primary(params).into_iter().flat_map(|item| given(item, SECONDARY)) {
         reasons.add(&format!("{key} of the first input"), "set this parameter on the task or on a secondary input");
     }
+    check_log_and_steps(&task, reasons);
     match rules {
         Rules::Released => released::check(params, &task, reasons),
         Rules::Current => current(params, &task, reasons),
@@ -99,18 +108,25 @@ pub fn parse<'a>(params: &'a Params, rules: Rules, reasons: &mut Reasons) -> Tas
     task
 }
 
-fn current(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
+/// Earlier versions did not check these objects, so only a value without which jobs cannot run is refused.
+fn check_log_and_steps(task: &TaskParams<'_>, reasons: &mut Reasons) {
     if let Some(log) = task.log {
-        Item::read(log, &mut report(reasons, " in log", ITEM_WITHOUT_EFFECT));
+        Item::read(log, &mut report(reasons, " in log", ITEM_WITHOUT_EFFECT, |key| !has("value dataset", key)));
     }
     for (place, step) in [(" in buildSpec", task.build_spec), (" in mergeSpec", task.merge_spec)] {
         if let Some(step) = step {
-            StepParams::read(step, &mut report(reasons, place, WITHOUT_EFFECT));
+            StepParams::read(
+                step,
+                &mut report(reasons, place, WITHOUT_EFFECT, |key| !has("jobParameters archiveName", key)),
+            );
         }
     }
     if task.build_spec.is_some_and(|build| !StepParams::of(build).trans_path.is_empty()) {
-        reasons.add("transPath in buildSpec", "builds always use moso's wrapper: remove it, or use --noBuild");
+        reasons.warn("transPath in buildSpec", "builds always use moso's wrapper: remove it, or use --noBuild");
     }
+}
+
+fn current(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
     if let Some(rate) = task.scout_success_rate.filter(|rate| !(0..=10).contains(rate)) {
         reasons.add("scoutSuccessRate", wrong_value("0 to 10, in tenths of the scouts", &rate.into()));
     }

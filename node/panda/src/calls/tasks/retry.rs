@@ -36,15 +36,14 @@ pub async fn retry(service: &PandaService, call: &Call) -> Reply {
     if let Some(name) = SPLIT.iter().find(|name| new.contains_key(**name) && !LIMITS.contains(name)) {
         return Err(fixed(name));
     }
-    check::check(&new, task.body(service).await?.map(|body| body.rules).unwrap_or_default())?;
+    let mut warning = check::check(&new, task.body(service).await?.map(|body| body.rules).unwrap_or_default())?;
     if ["site", "includedSite", "excludedSite"].iter().any(|name| new.contains_key(*name)) {
         check_excluded(task.params(service).await?.into_iter().chain(new.clone()).collect())?;
     }
-    let mut warning = String::new();
     if task.is_amendable() && check::PLANNED.iter().any(|name| new.contains_key(*name)) {
         let old = task.params(service).await?;
         let mut params: Params = old.clone().into_iter().chain(new.clone()).collect();
-        warning = check::keep_planned(&old, &mut params);
+        warning.insert_str(0, &check::keep_planned(&old, &mut params));
     }
     let mut done: Done = task.alone(service, retry_with(service, call, new)).await?;
     done.message.push_str(&warning);

@@ -32,7 +32,14 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let params = call.args.json_object("task_parameters")?;
     let has_steps = service.node.has_steps().await;
     let rules = if has_steps { Rules::at_level(service.view().level()) } else { Rules::Released };
-    let asked = parse(service, &params, rules)?;
+    let warnings = validate(service, &params, rules)?;
+    let mut done = submit_valid(service, call, params, rules, has_steps).await?;
+    done.message.push_str(&warnings);
+    Ok(done)
+}
+
+async fn submit_valid(service: &PandaService, call: &Call, params: Params, rules: Rules, has_steps: bool) -> Reply {
+    let asked = TaskParams::of(&params);
     let (name, is_unique) = (asked.task_name.to_string(), asked.unique_task_name);
     let user = call.owner(Some(&asked.owner().into()))?;
     let (owner, group, label) = (&user, &*asked.working_group, &spec::label(&params));
@@ -65,8 +72,8 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     }
 }
 
-/// Parses the parameters, or refuses them with all reasons.
-fn parse<'a>(service: &PandaService, params: &'a Params, rules: Rules) -> Result<TaskParams<'a>, Refusal> {
+/// Refuses the parameters with all reasons, or returns the warnings to append to the reply.
+fn validate(service: &PandaService, params: &Params, rules: Rules) -> Result<String, Refusal> {
     let (view, mut reasons) = (service.view(), Reasons::default());
     let asked = check::parse(params, rules, &mut reasons);
     if asked.task_name.is_empty() {
@@ -78,7 +85,7 @@ fn parse<'a>(service: &PandaService, params: &'a Params, rules: Rules) -> Result
     }
     let site = queue_in(&view, &asked).map_err(|why| reasons.push(why)).unwrap_or_default();
     service.environment(params, rules, site, &mut reasons);
-    reasons.finish().map(|()| asked)
+    reasons.finish_with_warnings()
 }
 
 /// Continues an existing task, under the rules with which that was accepted.

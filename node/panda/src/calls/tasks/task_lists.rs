@@ -16,7 +16,10 @@ const ROWS_MAX: i64 = 2_000;
 /// `task/get_tasks_modified_since`.
 pub async fn modified_since(service: &PandaService, call: &Call) -> Reply {
     let mut done = list_since(service, call).await?;
-    if let Value::Array(rows) = done.data {
+    // PanDA requires `since`, so a caller that omits it was written for moso, whose earlier versions return a list.
+    if call.args.get("since").is_some()
+        && let Value::Array(rows) = done.data
+    {
         done.data = by_request(rows).into();
     }
     Ok(done)
@@ -118,5 +121,16 @@ mod tests {
     fn tasks_that_share_a_request_id_are_all_listed() {
         let rows = [20_000_007, 10_000_007].map(|id| json!({"jediTaskID": id, "reqID": 7}));
         assert_eq!(Value::from(by_request(rows.to_vec())), json!({"7": rows[0], "10000007": rows[1]}));
+    }
+
+    #[tokio::test]
+    async fn only_a_request_that_panda_would_accept_gets_an_object() {
+        let api =
+            crate::fake::Api::of(moso_queue::leader::rights::Principal { user: "ann".into(), ..Default::default() });
+        for (query, data) in [("dn=ann", json!([])), ("since=2020-01-01%2000:00:00", json!({}))] {
+            let request = axum::http::Request::get(format!("/api/v1/task/get_tasks_modified_since?{query}"));
+            let (_, reply) = api.send(request.body(axum::body::Body::empty()).unwrap()).await;
+            assert_eq!(serde_json::from_str::<Value>(&reply).unwrap()["data"], data, "{reply}");
+        }
     }
 }

@@ -16,14 +16,14 @@ fn what_does_not_parse_is_refused_by_name() {
         (json!({"nFilesPerJob": "ten"}), "must be a number, not \"ten\""),
         (json!({"cpuTime": "inf"}), "must be a number"),
         (json!({"coreCount": 1_u64 << 40}), "at most"),
-        (json!({"mergeOutput": "yes"}), "true or false"),
+        (json!({"mergeOutput": "maybe"}), "true or false"),
         (json!({"pfnList": "a,b"}), "a list"),
         (json!({"pfnList": ["a", {"name": "b"}]}), "the key lfn"),
         (json!({"site": {"name": "Q"}}), "a list of strings"),
         (json!({"ramCountUnit": "GB", "ramCount": 2}), "GB"),
         (json!({"scoutSuccessRate": 50}), "0 to 10"),
-        (json!({"log": {"value": "log", "transient": true}}), "transient in log"),
-        (json!({"mergeSpec": {"program": "x"}}), "program in mergeSpec"),
+        (json!({"log": {"value": ["log"]}}), "value in log"),
+        (json!({"mergeSpec": {"jobParameters": ["x"]}}), "jobParameters in mergeSpec"),
         (item(json!("-x")), "an object"),
         (item(json!({"value": "x", "es_only": true})), "es_only in jobParameters (item 1)"),
         (item(json!({"value": "x", "param_type": "ouptut"})), "ouptut"),
@@ -45,6 +45,35 @@ fn values_are_accepted_as_clients_send_them() {
     let task = TaskParams::of(params.as_object().unwrap());
     assert_eq!((task.n_jobs, task.n_files, &*task.campaign), (Some(3), None, "2027"));
     assert!(task.disable_auto_retry && !task.merge_output);
+}
+
+#[test]
+fn what_earlier_versions_ran_is_accepted_with_a_warning() {
+    for rules in [Rules::Released, Rules::Current] {
+        for (params, name) in [
+            (json!({"log": {"value": "log", "transient": true}}), "transient in log"),
+            (json!({"log": {"value": "log", "param_type": "logs"}}), "param_type in log"),
+            (json!({"mergeSpec": {"program": "x"}}), "program in mergeSpec"),
+            (json!({"buildSpec": {"site": "x"}}), "site in buildSpec"),
+            (json!({"buildSpec": {"transPath": "x"}}), "transPath in buildSpec"),
+            (json!({"multiStepExec": true}), "multiStepExec"),
+            (item(json!({"type": "const", "value": "x"})), "type in jobParameters (item 1)"),
+        ] {
+            let warnings = check(params.as_object().unwrap(), rules).unwrap();
+            assert!(warnings.contains(&format!("{name} has no effect")), "{params}: {warnings}");
+        }
+        let params = json!({"skipScout": "yes", "jobParameters": [null]});
+        assert_eq!(check(params.as_object().unwrap(), rules).unwrap(), "");
+        assert!(TaskParams::of(params.as_object().unwrap()).skip_scout);
+    }
+}
+
+#[tokio::test]
+async fn the_reply_to_a_submission_has_the_warnings() {
+    let caller = moso_queue::leader::rights::Principal { user: "ann".into(), operator: true, ..Default::default() };
+    let task = json!({"task_parameters": {"taskName": "a", "log": {"value": "log", "transient": true}}});
+    let (_, reply) = crate::fake::Api::of(caller).post("/api/v1/task/submit", task.to_string()).await;
+    assert!(reply.contains("jediTaskID") && reply.contains("transient in log has no effect"), "{reply}");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Collects the reasons for refusing a task, so that its owner can fix them all at once.
+//! Collects the reasons for refusing a task, so that its owner can fix them all at once, and warnings about its keys.
 
 use crate::http::reply::Refusal;
 use moso_queue::base::codec::cut;
@@ -15,7 +15,10 @@ pub fn quote(text: &str) -> String {
 }
 
 #[derive(Debug, Default)]
-pub struct Reasons(Vec<String>);
+pub struct Reasons {
+    refusals: Vec<String>,
+    warnings: Vec<String>,
+}
 
 impl Reasons {
     /// Refuses a parameter. `why` should also say what to do instead.
@@ -23,17 +26,30 @@ impl Reasons {
         self.push(format!("moso cannot accept the task parameter {}: {why}", quote(parameter)));
     }
 
+    /// Warns that a key has no effect. This is for keys that earlier versions accepted, and that cannot be refused now.
+    pub fn warn(&mut self, parameter: &str, why: impl Display) {
+        if self.warnings.len() < REASONS_MAX {
+            self.warnings.push(format!("the task parameter {} has no effect: {why}", quote(parameter)));
+        }
+    }
+
+    /// Like [`finish`](Self::finish), but returns the warnings as lines to append to the reply.
+    pub fn finish_with_warnings(self) -> Result<String, Refusal> {
+        let warnings = self.warnings.iter().flat_map(|warning| ["\n", warning.as_str()]).collect();
+        self.finish().map(|()| warnings)
+    }
+
     /// Adds a reason that is not about a single parameter.
     pub fn push(&mut self, reason: impl Into<String>) {
         let reason = reason.into();
-        if self.0.len() < REASONS_MAX && !self.0.contains(&reason) {
-            self.0.push(reason);
+        if self.refusals.len() < REASONS_MAX && !self.refusals.contains(&reason) {
+            self.refusals.push(reason);
         }
     }
 
     /// Returns a refusal with one line for each reason, if there are any.
     pub fn finish(self) -> Result<(), Refusal> {
-        if self.0.is_empty() { Ok(()) } else { Err(Refusal::new(self.0.join("\n"))) }
+        if self.refusals.is_empty() { Ok(()) } else { Err(Refusal::new(self.refusals.join("\n"))) }
     }
 }
 

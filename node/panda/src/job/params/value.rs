@@ -83,7 +83,11 @@ impl<'a> Parse<'a> for Text<'a> {
 
 impl Parse<'_> for bool {
     fn parse(value: &Value) -> Parsed<Self> {
-        let word = || value.as_str()?.trim().to_ascii_lowercase().parse().ok();
+        let word = || match value.as_str()?.trim().to_ascii_lowercase().as_str() {
+            "true" | "yes" | "on" => Some(true),
+            "false" | "no" | "off" => Some(false),
+            _ => None,
+        };
         whole(value).map(|number| number != 0).or_else(word).ok_or("true or false")
     }
 }

@@ -154,7 +154,7 @@ mod tests {
             (merge("--rootVer 6"), "--mergeOutput"),
             (merge("--useAthenaPackages --useCMake"), "--mergeScript"),
             (merge("--useAthenaPackages --useCMake -j merge.sh"), "built-in"),
-            (json!({"multiStepExec": {"PandaID": {}}}), "is not one of"),
+            (json!({"multiStepExec": {"PandaID": 1, "preprocess": null}}), "built-in"),
             (json!({"multiStepExec": {"preprocess": "x"}}), "must be an object"),
         ] {
             let found = outcome(&params, Some("http://w"));

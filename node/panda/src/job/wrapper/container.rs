@@ -1,6 +1,6 @@
 //! Jobs with a container image. The pilot starts the container, and runs the steps before and after it.
 
-use crate::job::params::{Params, Reasons, is_set, quote};
+use crate::job::params::{Params, Reasons, is_set};
 use crate::job::spec::{self, Spec};
 use serde_json::Value;
 
@@ -36,9 +36,9 @@ fn is_started_by(program: &str, queue_data: Option<&Params>) -> bool {
 }
 
 pub fn check_steps(steps: &Params, reasons: &mut Reasons) {
-    for (name, part) in steps {
+    for (name, part) in steps.iter().filter(|(_, part)| is_set(part)) {
         if !PARTS.contains(&name.as_str()) {
-            reasons.add(STEPS, format!("the key {} is not one of {}", quote(name), PARTS.join(", ")));
+            reasons.warn(&format!("{name} in {STEPS}"), format!("it is not one of {}", PARTS.join(", ")));
         } else if !part.as_object().is_some_and(|part| part.values().all(Value::is_string)) {
             reasons.add(STEPS, format!("{name} must be an object whose values are strings"));
         }
