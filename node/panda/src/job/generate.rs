@@ -32,8 +32,9 @@ struct Names<'a> {
     job_input: JobInput<'a>,
     streams: Vec<Stream<'a>>,
     position: u32,
-    cores: u32,
     params: &'a Params,
+    /// The same parameters, parsed.
+    asked: &'a TaskParams<'a>,
     rules: Rules,
 }
 
@@ -95,8 +96,8 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
         },
         streams: Stream::all(body, &files).unwrap_or_default(),
         position,
-        cores: asked.cores(),
         params,
+        asked: &asked,
         rules: body.rules,
     };
     let mut made = Spec::new();
@@ -115,7 +116,7 @@ fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &st
     put("currentPriority", asked.priority().into());
     put("coreCount", asked.cores().into());
     put("minRamCount", asked.memory_mib().into());
-    put("maxDiskCount", disk_mib(body).into());
+    put("maxDiskCount", disk_of(body, &asked).into());
     put("maxWalltime", asked.wall_time_s().into());
     if asked.no_looping_check || asked.looping_check == Some(false) {
         put("loopingCheck", false.into());
@@ -185,16 +186,19 @@ fn allow_missing(mut arguments: String, job: &Spec, is_built_in: bool) -> String
 }
 
 /// Renames the outputs of a job if they are to be merged.
-fn set_apart(job: &mut Spec, body: &TaskBody) {
-    if body.role.is_work() && merge::is_asked(&body.params) {
-        merge::set_apart(job, &body.params);
+fn set_apart(job: &mut Spec, body: &TaskBody, asked: &TaskParams<'_>) {
+    if body.role.is_work() && asked.merge_output {
+        merge::set_apart(job, asked);
     }
 }
 
 /// Disk for each job, MiB: for its work, and for the output of its events.
 pub fn disk_mib(body: &TaskBody) -> u32 {
+    disk_of(body, &TaskParams::of(&body.params))
+}
+
+fn disk_of(body: &TaskBody, task: &TaskParams<'_>) -> u32 {
     let events = body.split_rule.as_ref().map_or(0, |split_rule| split_rule.events);
-    let task = TaskParams::of(&body.params);
     let output = task.out_disk_unit.kib(task.out_disk_count).saturating_mul(events);
     let sum = task.work_disk_unit.kib(task.work_disk_count).saturating_add(output);
     u32::try_from(sum.div_ceil(1_024)).unwrap_or(u32::MAX)

@@ -109,8 +109,8 @@ fn without_streams(arguments: &str) -> String {
 }
 
 /// Gives the outputs of a job that are to be merged names and datasets of their own.
-pub fn set_apart(job: &mut Spec, params: &Params) {
-    let at_end = TaskParams::of(params).um_name_at_end;
+pub fn set_apart(job: &mut Spec, task: &TaskParams<'_>) {
+    let at_end = task.um_name_at_end;
     let unmerged = |name: &str| if at_end { format!("{name}.{UNMERGED}") } else { format!("{UNMERGED}.{name}") };
     for file in attempt::rename(job, &["output"], unmerged) {
         // The container would otherwise have each event twice.

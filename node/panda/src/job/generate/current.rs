@@ -11,7 +11,7 @@ use serde_json::Value;
 
 /// Adds a job's files and arguments to its specification.
 pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attempt: u32) {
-    let template = Template::parse(names.params, body.role);
+    let template = Template::of(names.params, names.asked, body.role);
     // The outputs of a task that follows its parent are also named when the job's files are not at hand.
     let first_file = names.job_input.files.first().copied().filter(|_| !body.follows);
     let mut values = Values {
@@ -19,7 +19,7 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
         task: &names.task,
         position: names.position,
         attempt: attempt.max(1),
-        cores: names.cores,
+        cores: names.asked.cores(),
         source_url: &names.source,
         library: names.library.as_deref().unwrap_or_default(),
         middle_name: template.middle_name.of(first_file),
@@ -39,7 +39,7 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
 
     // The files get their final names first, because `${OUTPUT0}` stands for that name.
     let plain = output_names(job);
-    set_apart(job, body);
+    set_apart(job, body, names.asked);
     let first_attempt = output_names(job);
     attempt::number_files(job, attempt, template.outputs.iter().any(|output| output.ends_with_placeholder()));
     values.outputs = output_names(job);

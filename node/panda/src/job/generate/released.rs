@@ -17,7 +17,7 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
     job.insert("Files".into(), job_files(names, written(names.params).map(name)).into());
     let arguments = allow_missing(names.arguments(), job, !names.params.contains_key("transPath"));
     job.insert("jobParameters".into(), arguments.into());
-    set_apart(job, body);
+    set_apart(job, body, names.asked);
     attempt::name_files(job, attempt);
 }
 
@@ -44,7 +44,8 @@ fn list(files: &[&Value], form: &str) -> String {
 impl Names<'_> {
     /// Fills in all placeholders that have a value.
     fn fill(&self, template: &str, offset: i64) -> String {
-        let template = template.replace("$JEDITASKID", &self.task).replace("%25CORE_NUMBER", &self.cores.to_string());
+        let template =
+            template.replace("$JEDITASKID", &self.task).replace("%25CORE_NUMBER", &self.asked.cores().to_string());
         let mut out = String::new();
         let mut rest = template.as_str();
         while let Some((before, (name, after))) =

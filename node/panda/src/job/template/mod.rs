@@ -92,7 +92,11 @@ fn file_pattern(value: &str) -> &str {
 
 impl Template {
     pub fn parse(params: &Params, role: Role) -> Template {
-        let task = TaskParams::of(params);
+        Template::of(params, &TaskParams::of(params), role)
+    }
+
+    /// Like [`parse`](Self::parse), for a caller that has already read the parameters into `task`.
+    pub fn of(params: &Params, task: &TaskParams<'_>, role: Role) -> Template {
         let (items, log) = (task.items().collect::<Vec<_>>(), task.log.map(Item::of));
         let written = items.iter().filter(|item| item.param_type == ParamType::Output).enumerate();
         let written = written.map(|(index, item)| (format!("OUTPUT{index}"), item));
@@ -127,8 +131,7 @@ impl Template {
             arguments.extend(scope.parse(&value, Place { is_name: false, serial_offset, own_offset }, &mut problems));
             arguments.extend(item.padding.unwrap_or(true).then(|| Part::Literal(" ".to_owned())));
         }
-        let middle_name =
-            MiddleName::parse(&task, params).map_err(|problem| problems.push(problem)).unwrap_or_default();
+        let middle_name = MiddleName::parse(task, params).map_err(|problem| problems.push(problem)).unwrap_or_default();
         let (lists_inputs, encodes_arguments) = (task.write_input_to_file, task.enc_job_params);
         Template { arguments, outputs, middle_name, lists_inputs, encodes_arguments, problems }
     }
