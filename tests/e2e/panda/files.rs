@@ -108,7 +108,7 @@ async fn slow_bodies_are_refused_and_old_uploads_deleted() {
 }
 
 #[tokio::test]
-async fn slow_uploads_do_not_hold_up_a_small_file_or_fail_a_sandbox() {
+async fn slow_uploads_do_not_hold_up_a_small_file() {
     let cluster = Cluster::start_with(LocalOptions { nodes: 1, ..LocalOptions::default() }).await;
     let (address, path) = (&cluster.nodes.panda_addrs()[0], "/api/v1/file_server/upload_cache_file");
     let part = "--b7f\r\nContent-Disposition: form-data; name=\"file\"; filename=\"sources.slow.tar.gz\"\r\n\r\n";
@@ -126,6 +126,7 @@ async fn slow_uploads_do_not_hold_up_a_small_file_or_fail_a_sandbox() {
         slow.len() == 8
     })
     .await;
+    // Sandboxes need a slot, and wait for one.
     let sandboxes =
         (0..20).map(|n| async move { http::upload(address, path, &format!("jobO.{n}.tar.gz"), b"x", "").await });
     let small = async {

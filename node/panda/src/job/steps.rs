@@ -45,12 +45,13 @@ pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
     let TaskBody { user, site, positions, split_rule, .. } = body;
     let (user, site, positions, split_rule) = (user.clone(), site.clone(), positions.clone(), split_rule.clone());
     let params = short.unwrap_or(&body.params).clone();
-    let wrapper = body.wrapper.clone();
+    let (wrapper, processor) = (body.wrapper.clone(), body.processor.clone());
     Body::Task(TaskBody {
         params,
         user,
         site,
         wrapper,
+        processor,
         positions,
         split_rule,
         inputs: None,
