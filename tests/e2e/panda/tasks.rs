@@ -304,6 +304,25 @@ async fn a_task_waits_for_its_parent_and_its_jobs_get_the_memory_that_they_lacke
 }
 
 #[tokio::test]
+async fn a_task_cannot_read_what_an_earlier_task_of_its_chain_is_still_writing() {
+    let cluster = panda_cluster().await;
+    let address = &cluster.nodes.panda_addrs()[0];
+    let item =
+        |kind, value| json!([{"type": "template", "param_type": kind, "dataset": "user.ann.gen/", "value": value}]);
+    let first = submit(address, &task("user.ann.a/", json!({"jobParameters": item("output", "gen.${SN}")}))).await;
+    let mut last = first.clone();
+    for (name, more) in [
+        ("user.ann.b/", json!({})),
+        ("user.ann.c/", json!({"noWaitParent": true})),
+        ("user.ann.d/", json!({"jobParameters": item("input", "${IN}")})),
+    ] {
+        assert_eq!(last["success"], true, "{last}");
+        last = call(address, "submit", json!({"task_parameters": task(name, more), "parent_tid": last["data"]})).await;
+    }
+    assert!(last.to_string().contains(&format!("still being written by jediTaskID={}", first["data"])), "{last}");
+}
+
+#[tokio::test]
 async fn a_task_of_which_a_step_is_refused_leaves_no_jobs() {
     let cluster = panda_cluster().await;
     let addresses = cluster.nodes.panda_addrs();

@@ -69,6 +69,9 @@ pub struct TaskBody {
     pub split_rule: Option<SplitRule>,
     #[serde(default, skip_serializing_if = "Role::is_work")]
     pub role: Role,
+    /// The task that was named as the parent, even if this one neither follows it nor waits for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parent: Option<u64>,
     /// The jobs read outputs of the task's parent, which are known when a pilot takes the job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows: bool,

@@ -15,7 +15,7 @@ use crate::job::merge;
 use crate::job::params::{Params, TaskParams, guid, inputs, is_set, outputs, primary, request_id, scope};
 use crate::job::secondary::Stream;
 use crate::job::spec::{self, Spec};
-use crate::job::split::{self, JobInput};
+use crate::job::split::{self, JobIndex, JobInput};
 use crate::job::wrapper;
 use serde_json::{Map, Value, json};
 
@@ -30,7 +30,7 @@ struct Names<'a> {
     /// The address of the task's library.
     library: Option<String>,
     job_input: JobInput<'a>,
-    streams: Vec<Stream<'a>>,
+    streams: &'a [Stream<'a>],
     position: u32,
     params: &'a Params,
     /// The same parameters, parsed.
@@ -72,29 +72,44 @@ fn input(file: &Value, dataset: &str) -> Value {
 
 /// Makes the job at `position` of a client's task. `base`: scheme and host by which the pilot reaches this node.
 pub fn job(body: &TaskBody, task: u64, position: u32, base: &str) -> Spec {
-    attempt_of(body, task, position, 1, base)
+    attempt_of(body, &SplitInput::of(body), task, position, 1, base)
 }
 
-fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &str) -> Spec {
-    let params = &body.params;
-    let files = match &body.inputs {
-        Some(files) => files.iter().collect(),
-        None if body.split_rule.is_some() => split::chosen(body).unwrap_or_default(),
-        None => inputs(params),
-    };
+/// The part of making a job whose cost grows with the task's input, and which is the same for all its jobs.
+#[derive(Default)]
+struct SplitInput<'a> {
+    files: Vec<&'a Value>,
+    index: Option<JobIndex>,
+    streams: Vec<Stream<'a>>,
+}
+
+impl<'a> SplitInput<'a> {
+    fn of(body: &'a TaskBody) -> Self {
+        let files = match &body.inputs {
+            Some(files) => files.iter().collect(),
+            None if body.split_rule.is_some() => split::chosen(body).unwrap_or_default(),
+            None => inputs(&body.params),
+        };
+        let index = body.split_rule.as_ref().filter(|_| !body.follows).map(|rule| rule.index(&files));
+        SplitInput { index, streams: Stream::all(body, &files).unwrap_or_default(), files }
+    }
+}
+
+fn attempt_of(body: &TaskBody, input: &SplitInput<'_>, task: u64, position: u32, attempt: u32, base: &str) -> Spec {
+    let (params, SplitInput { files, index, streams }) = (&body.params, input);
     let asked = TaskParams::of(params);
     let names = Names {
         task: task.to_string(),
         serial: format!("{:06}", u64::from(position) + 1),
         source: if body.here || asked.source_url.is_empty() { base.to_owned() } else { asked.source_url.to_string() },
         library: build::library(task, params).map(|name| format!("{base}/cache/{name}")),
-        job_input: match &body.split_rule {
-            _ if let Some(slice) = body.slice => chain::job_input(params, slice, &files),
-            Some(split_rule) if body.follows => split_rule.all_of(&files, position),
-            Some(split_rule) => split_rule.job_input(&files, position),
-            None => split::portion_of_old(params, &files, position),
+        job_input: match (body.slice, index, &body.split_rule) {
+            (Some(slice), ..) => chain::job_input(slice, files),
+            (_, Some(index), _) => index.job_input(files, position),
+            (.., Some(split_rule)) => split_rule.all_of(files, position),
+            _ => split::portion_of_old(params, files, position),
         },
-        streams: Stream::all(body, &files).unwrap_or_default(),
+        streams,
         position,
         params,
         asked: &asked,
@@ -160,7 +175,7 @@ pub fn fetched(item: Option<&Params>, files: &[&Value]) -> Vec<Value> {
 fn job_files(names: &Names<'_>, outputs: impl Iterator<Item = [String; 2]>) -> Vec<Value> {
     let params = names.params;
     let mut files = fetched(primary(params), names.job_input.files);
-    for stream in &names.streams {
+    for stream in names.streams {
         files.extend(fetched(Some(stream.item), &stream.files(names.position, &names.job_input)));
     }
     files.extend(written(params).zip(outputs).map(|((item, kind), name)| names.output(item, kind, name)));
@@ -205,10 +220,31 @@ fn disk_of(body: &TaskBody, task: &TaskParams<'_>) -> u32 {
 }
 
 impl Body {
+    /// Like [`Generator::spec`], for a single job.
+    pub fn spec(&self, task: u64, index: u32, attempt: u32, base: &str) -> Spec {
+        self.generator().spec(task, index, attempt, base)
+    }
+
+    pub fn generator(&self) -> Generator<'_> {
+        let input = match self {
+            Body::Job(_) => SplitInput::default(),
+            Body::Task(body) => SplitInput::of(body),
+        };
+        Generator { body: self, input }
+    }
+}
+
+/// Makes any number of a task's jobs, and splits its input only once.
+pub struct Generator<'a> {
+    body: &'a Body,
+    input: SplitInput<'a>,
+}
+
+impl Generator<'_> {
     /// The specification of an attempt of the job at `index` of a moso task. `base`: scheme and host by which the
     /// caller reaches this node.
     pub fn spec(&self, task: u64, index: u32, attempt: u32, base: &str) -> Spec {
-        match self {
+        match self.body {
             Body::Job(spec) => {
                 let mut spec = spec.clone();
                 attempt::name_files(&mut spec, attempt);
@@ -216,7 +252,7 @@ impl Body {
             }
             Body::Task(body) => {
                 let attempt = attempt.saturating_add(body.earlier);
-                attempt_of(body, body.task.unwrap_or(task), body.position(index), attempt, base)
+                attempt_of(body, &self.input, body.task.unwrap_or(task), body.position(index), attempt, base)
             }
         }
     }

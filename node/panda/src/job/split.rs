@@ -4,7 +4,7 @@ mod jobs;
 mod rule;
 mod select;
 
-pub use jobs::RESPLITS_MAX;
+pub use jobs::{JobIndex, RESPLITS_MAX};
 pub use rule::{JobInput, SplitRule};
 pub use select::{bytes_of, chosen, chosen_groups, chosen_of, listed_events, shuffle};
 
@@ -17,9 +17,12 @@ use moso_queue::base::limits::ARRAY_JOBS_MAX;
 use serde_json::Value;
 
 /// Maximum number of files for a job that is limited by size or events, if the task does not say: PanDA's default.
-const FILES_MAX: u64 = 200;
+pub const FILES_MAX: u64 = 200;
 /// The key that marks an input file which no site had at the submission.
 pub const LOST: &str = "lost";
+/// The warning for a task whose program is not told where in a file to begin.
+pub const CANNOT_SKIP: &str = "jobs that share an input file may process the same events, because their arguments lack \
+                               ${SKIPEVENTS} (%SKIPEVENTS in prun)";
 
 fn to_usize(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
@@ -30,7 +33,29 @@ fn to_usize(count: u64) -> usize {
 /// `keeps_apart`: no node is so old that it would not know where samples begin. `input_bytes`: the limit for a job whose
 /// size the task leaves open; 0: none.
 pub fn plan(params: &Params, rules: Rules, keeps_apart: bool, input_bytes: u64) -> Result<(SplitRule, u32), Refusal> {
-    let (task, files) = (TaskParams::of(params), select::select(params, rules, None)?);
+    plan_with(params, rules, keeps_apart, input_bytes, !rules.is_released())
+}
+
+/// Like [`plan`], for a task that reads the outputs of a parent that has ended. As for one that follows its parent,
+/// `nEventsPerFile` does not replace the numbers that the parent has reported.
+pub fn plan_child(
+    params: &Params,
+    rules: Rules,
+    keeps_apart: bool,
+    input_bytes: u64,
+) -> Result<(SplitRule, u32), Refusal> {
+    plan_with(params, rules, keeps_apart, input_bytes, false)
+}
+
+fn plan_with(
+    params: &Params,
+    rules: Rules,
+    keeps_apart: bool,
+    input_bytes: u64,
+    overrides_events: bool,
+) -> Result<(SplitRule, u32), Refusal> {
+    let task = TaskParams::of(params);
+    let files = select::select(params, rules, Some(&SplitRule { overrides_events, ..SplitRule::default() }))?;
     let input = primary(params).map(Item::of);
     if let Some(input) = &input {
         check_primary(input, inputs(params).len(), files.len())?;
@@ -39,6 +64,7 @@ pub fn plan(params: &Params, rules: Rules, keeps_apart: bool, input_bytes: u64) 
         true => SplitRule::without_input(&task),
         false => SplitRule::of(&task, rules, &files)?,
     };
+    rule.overrides_events &= overrides_events;
     // Only what pilots copy is limited.
     let is_open = task.n_files_per_job.or(task.n_events_per_job).is_none() && rule.bytes == 0;
     if is_open && rule.files > 1 && input.is_some() && files.iter().any(|file| bytes_of(file).is_some()) {
@@ -62,14 +88,28 @@ fn check_primary(input: &Item<'_>, listed: usize, chosen: usize) -> Result<(), R
         )
     } else if chosen == 0 {
         format!("none of the {listed} input files is left after applying include, exclude, offset and nFiles")
-    } else if input.attributes.nosplit || input.attributes.repeat {
-        format!(
-            "{dataset} cannot have the attributes nosplit or repeat, because the first input is split into jobs: put \
-             another input first, or set noInput"
-        )
     } else {
-        return Ok(());
+        return check_splittable(input);
     }))
+}
+
+pub fn check_splittable(input: &Item<'_>) -> Result<(), Refusal> {
+    if input.attributes.nosplit || input.attributes.repeat {
+        return Err(Refusal::new(format!(
+            "{} cannot have the attributes nosplit or repeat, because the first input is split into jobs: put another \
+             input first, or set noInput",
+            input.dataset
+        )));
+    }
+    Ok(())
+}
+
+/// The maximum number of files of a job that gets this many events.
+pub fn spans(task: &TaskParams<'_>, events: u64) -> u64 {
+    // If the task says how large its files are, it has chosen how many a job reads.
+    let in_file = task.n_events_per_file.or(task.n_events_per_input_file);
+    let implied = in_file.map_or(0, |in_file| events.div_ceil(in_file).saturating_add(1));
+    task.n_max_files_per_job.unwrap_or(FILES_MAX.max(implied))
 }
 
 /// The limit that `nGBPerJob` sets, in bytes.
@@ -93,9 +133,7 @@ pub fn notes(body: &TaskBody) -> Vec<String> {
     let mut notes: Vec<String> = fewer.into_iter().chain(rule.shares_secondary.then(|| shared.to_owned())).collect();
     let files = if rule.spans > 0 { chosen(body).unwrap_or_default() } else { Vec::new() };
     if rule.joins_whole_files && rule.job_inputs(&files).any(|job| job.skip > 0) {
-        let text = "jobs that share an input file may process the same events, because their arguments lack \
-                    ${SKIPEVENTS} (%SKIPEVENTS in prun)";
-        notes.push(text.to_owned());
+        notes.push(CANNOT_SKIP.to_owned());
     }
     let mut counts = files.iter().filter_map(|&file| Some((file, file.get("events")?.as_u64()?)));
     if rule.overrides_events
@@ -137,9 +175,7 @@ impl SplitRule {
         let overrides_events = is_current && in_file.is_some();
         let rule = SplitRule { events_in: in_file.unwrap_or(0), overrides_events, ..SplitRule::default() };
         if let Some(events) = task.n_events_per_job.filter(|_| is_current) {
-            // If the task says how large its files are, it has chosen how many a job reads.
-            let implied = in_file.map_or(0, |in_file| events.div_ceil(in_file).saturating_add(1));
-            let spans = to_usize(max.unwrap_or(FILES_MAX.max(implied)));
+            let spans = to_usize(spans(task, events));
             let joins_whole_files = !task.can_skip_events();
             return Ok(SplitRule { events, spans, joins_whole_files, total_events: task.n_events, ..rule });
         }

@@ -8,7 +8,7 @@ use crate::job::needs::{self, Defaults};
 use crate::job::params::{Params, TaskParams};
 use crate::job::spec::{self, BODY_TYPE, Role};
 use crate::job::split::SplitRule;
-use crate::job::template::middle_name;
+use crate::job::template::{self, middle_name};
 use moso_proto::{Requirement, v1};
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::NAME_BYTES_MAX;
@@ -25,6 +25,9 @@ impl TaskBody {
             Role::Merge => merge::params(&self.params, self.rules),
         };
         middle_name::hand_down(&self, &mut params);
+        if !self.rules.is_released() {
+            template::hand_down_counters(&self.params, &mut params);
+        }
         TaskBody { params, role, split_rule: Some(SplitRule::default()), follows: false, wrapper: None, ..self }
     }
 }

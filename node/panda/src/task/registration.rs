@@ -160,7 +160,8 @@ impl PandaService {
     /// Specification and report of each of these finished jobs.
     pub(crate) async fn specs_of(&self, inputs: &Inputs) -> Result<Vec<(Spec, Map<String, Value>)>, Fault> {
         let body = self.body_of(inputs).await?;
-        let spec = |job: &moso_proto::v1::JobOutput| body.spec(inputs.task_id, job.index, job.attempt, "");
+        let generator = body.generator();
+        let spec = |job: &moso_proto::v1::JobOutput| generator.spec(inputs.task_id, job.index, job.attempt, "");
         Ok(inputs.jobs.iter().map(|job| (spec(job), report::read_details(&job.details, job.job_id))).collect())
     }
 }

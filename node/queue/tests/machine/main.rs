@@ -10,6 +10,7 @@ mod phrases;
 mod print;
 mod print_rows;
 mod random;
+mod random_slices;
 mod random_workflows;
 mod schedules;
 mod scripts;

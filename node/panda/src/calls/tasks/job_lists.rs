@@ -10,6 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use moso_proto::{Code, JobId};
 use moso_queue::Fault;
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use tokio::sync::SemaphorePermit;
 
@@ -57,10 +58,11 @@ pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply 
     views.retain(|view| ranges.iter().any(|ids| ids.contains(&view.job_id)));
     views.sort_by_key(|view| view.job_id);
     let bodies = task.bodies(service).await?;
+    let generators: BTreeMap<_, _> = bodies.iter().map(|(&step, body)| (step, body.generator())).collect();
     let mut rows = Vec::with_capacity(views.len());
     for view in &views {
-        let body = bodies.get(&(view.task_id, view.step.as_str()));
-        let spec = body.map(|body| body.spec(task.id, describe::index(view), view.attempt, &call.base));
+        let generator = generators.get(&(view.task_id, view.step.as_str()));
+        let spec = generator.map(|generator| generator.spec(task.id, describe::index(view), view.attempt, &call.base));
         rows.push(describe::row(view, spec, None));
         // On a small machine this thread also answers heartbeats.
         tokio::task::coop::consume_budget().await;

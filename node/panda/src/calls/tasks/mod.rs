@@ -1,6 +1,7 @@
 //! The calls of module `task`.
 
 mod amend;
+mod ancestry;
 pub mod change;
 pub mod file_states;
 pub mod growth;

@@ -1,5 +1,6 @@
 //! `task/submit`, and how a task gets its queue.
 
+use crate::calls::tasks::ancestry::Ancestry;
 use crate::calls::tasks::repeat::known;
 use crate::compat::{self, LegacyTask, claim};
 use crate::http::reply::{Done, Refusal, Reply};
@@ -122,13 +123,6 @@ fn with_notes(mut done: Done, notes: &[String]) -> Done {
     done
 }
 
-async fn live_parent(service: &PandaService, call: &Call) -> Result<Option<ClientTask>, Refusal> {
-    let Some(id) = call.args.get("parent_tid").and_then(crate::http::args::whole) else { return Ok(None) };
-    let parent = ClientTask::load(service, id.unsigned_abs()).await?;
-    let parent = parent.ok_or_else(|| Refusal::new(format!("there is no parent task jediTaskID={id}")))?;
-    Ok((parent.progress(service).await?.ended_ms == 0).then_some(parent))
-}
-
 async fn prepare(
     service: &PandaService,
     call: &Call,
@@ -139,17 +133,8 @@ async fn prepare(
     if !rules.is_released() {
         params = params::normalized(params);
     }
-    let parent = live_parent(service, call).await?;
-    let follows = match &parent {
-        Some(parent) => chain::reads_outputs(&params, &parent.params(service).await?, parent.id, rules)?,
-        None => false,
-    };
-    if follows && parent.as_ref().is_some_and(|parent| !parent.can_be_followed()) {
-        return Err(Refusal::new(
-            "the parent task was submitted before the cluster was upgraded: submit this task after the parent has \
-             ended",
-        ));
-    }
+    let Ancestry { parent, live_parent, reads_parent, note } = Ancestry::of(service, call, &params, rules).await?;
+    let follows = reads_parent && live_parent.is_some();
     let site = queue_in(&service.view(), &TaskParams::of(&params)).map_err(Refusal::new)?;
     let (mut listed, has_steps) = (Listed::default(), service.node.has_steps().await);
     if let Some(catalogue) = &service.catalogue {
@@ -163,6 +148,7 @@ async fn prepare(
     let (split_rule, jobs) = match follows {
         true if rules.is_released() => (SplitRule::by_files(&params), 0),
         true => (chain::split_rule(&params)?, 0),
+        false if reads_parent => split::plan_child(&params, rules, has_steps, defaults.input_bytes)?,
         false => split::plan(&params, rules, has_steps, defaults.input_bytes)?,
     };
     let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
@@ -172,8 +158,19 @@ async fn prepare(
     let mut reasons = Reasons::default();
     let Environment { site, wrapper, processor, notes } = service.environment(&params, rules, site, &mut reasons);
     listed.notes.extend(notes);
-    let mut body =
-        TaskBody { params, user, site, rules, wrapper, processor, here, split_rule, follows, ..TaskBody::default() };
+    let mut body = TaskBody {
+        params,
+        user,
+        site,
+        rules,
+        wrapper,
+        processor,
+        here,
+        split_rule,
+        parent,
+        follows,
+        ..TaskBody::default()
+    };
     reasons.extend(template::check(&body, jobs));
     reasons.finish()?;
     if let Some(catalogue) = &service.catalogue {
@@ -190,10 +187,10 @@ async fn prepare(
     }
     notes.extend(check::container_note(&TaskParams::of(&body.params), rules));
     notes.extend(split::notes(&body));
-    notes.extend(chain::note(&body));
+    notes.extend(chain::notes(&body).into_iter().chain(note));
     notes.extend(needs::note(&body, &defaults));
-    let after = parent.iter().filter(|_| !no_wait_parent).flat_map(ClientTask::selected).collect();
-    Ok(Prepared { body, jobs, parent: parent.map(|parent| parent.id), after, notes, preference })
+    let after = live_parent.iter().filter(|_| !no_wait_parent).flat_map(ClientTask::selected).collect();
+    Ok(Prepared { body, jobs, parent: live_parent.map(|parent| parent.id), after, notes, preference })
 }
 
 async fn submit_new(

@@ -6,7 +6,7 @@
 mod parent;
 mod slicer;
 
-pub use parent::reads_outputs;
+pub use parent::{check_ancestor, check_selection, is_split_by_outputs, reads_outputs};
 pub use slicer::{FileSize, Limits, bytes};
 
 use crate::http::reply::Refusal;
@@ -15,23 +15,27 @@ use crate::job::merge::{self, Finished};
 use crate::job::params::{Item, Params, TaskParams, input_items, name_of, primary};
 use crate::job::secondary;
 use crate::job::spec::{self, Spec};
-use crate::job::split::{JobInput, SplitRule, bytes_of, chosen_of};
+use crate::job::split::{self, FILES_MAX, JobInput, SplitRule, bytes_of, chosen_of};
 use moso_proto::step::Role;
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
 use moso_queue::records::workflow::slices::{SECONDARIES_MAX, Slice};
 use parent::named;
 use serde_json::Value;
 
-/// Maximum number of files of a job that is limited by events or size, unless the task sets one: PanDA's default.
-const FILES_MAX: u64 = 200;
 /// The number of jobs for which IDs are reserved if it cannot be estimated. A shard has IDs for a million such tasks.
 const RESERVED_JOBS: u32 = 1_000_000;
 
-/// Tells the submitter of a task that follows its parent that its input datasets are not listed.
-pub fn note(body: &TaskBody) -> Option<String> {
+/// Tells the submitter of a task that follows its parent what may be unexpected about its input.
+pub fn notes(body: &TaskBody) -> Vec<String> {
+    if !body.follows || body.rules.is_released() {
+        return Vec::new();
+    }
     let text = "the task will read only its parent's outputs: if the input datasets have other files that it must \
                 read, submit it after the parent has ended";
-    (body.follows && !body.rules.is_released()).then(|| text.to_owned())
+    let follower = Follower::of(&body.params);
+    let may_share = |events| follower.declared_events().is_none_or(|in_file| in_file > events);
+    let may_repeat = follower.task.n_events_per_job.is_some_and(may_share) && !follower.task.can_skip_events();
+    [text].into_iter().chain(may_repeat.then_some(split::CANNOT_SKIP)).map(str::to_owned).collect()
 }
 
 /// The steps of a new task whose jobs read slices.
@@ -43,9 +47,7 @@ pub fn sliced_steps(work: &TaskBody) -> Vec<Role> {
 /// The primary input of a task that follows its parent.
 pub struct Follower<'a> {
     task: TaskParams<'a>,
-    /// Without its offset, which applies to all files and not to those of each finished job.
     item: Params,
-    offset: u64,
     datasets: Vec<(String, String)>,
     /// Those of the secondary inputs.
     ratios: Vec<f64>,
@@ -53,10 +55,9 @@ pub struct Follower<'a> {
 
 impl<'a> Follower<'a> {
     pub fn of(params: &'a Params) -> Self {
-        let mut item = primary(params).cloned().unwrap_or_default();
-        item.remove("offset");
+        let item = primary(params).cloned().unwrap_or_default();
         let ratios = input_items(params).1.map(|item| Item::of(item).ratio.unwrap_or(1.0)).collect();
-        Follower { ratios, task: TaskParams::of(params), datasets: named(&item), item, offset: offset(params) }
+        Follower { ratios, task: TaskParams::of(params), datasets: named(&item), item }
     }
 
     fn declared_events(&self) -> Option<u64> {
@@ -72,7 +73,7 @@ impl<'a> Follower<'a> {
         let task = &self.task;
         let (events, max) = (task.n_events_per_job, task.n_max_files_per_job);
         let (files, bytes) = match (events, task.n_files_per_job, bytes(task.n_gb_per_job.0)) {
-            (Some(_), ..) => (max.unwrap_or(FILES_MAX), None),
+            (Some(events), ..) => (split::spans(task, events), None),
             (None, Some(files), _) => (files.min(max.unwrap_or(files)), None),
             (None, None, Some(bytes)) => (max.unwrap_or(FILES_MAX), Some(bytes)),
             (None, None, None) => (max.unwrap_or(1), (default_bytes > 0).then_some(default_bytes)),
@@ -81,9 +82,9 @@ impl<'a> Follower<'a> {
             files,
             bytes,
             events,
-            splits_files: events.is_some() && (task.can_skip_events() || events < self.declared_events()),
+            splits_files: events.is_some(),
+            joins_whole_files: !task.can_skip_events(),
             needs_counts: self.needs_counts(),
-            offset: self.offset,
             total_files: task.n_files,
             total_events: task.n_events,
             ratios: std::array::from_fn(|at| self.ratios.get(at).copied().unwrap_or(0.0)),
@@ -139,14 +140,10 @@ impl<'a> Follower<'a> {
     }
 }
 
-fn offset(params: &Params) -> u64 {
-    primary(params).map_or(0, |item| Item::of(item).offset.max(0).unsigned_abs())
-}
-
 /// What the job with this slice and these files works on.
-pub fn job_input<'a>(params: &Params, slice: Slice, files: &'a [&'a Value]) -> JobInput<'a> {
+pub fn job_input<'a>(slice: Slice, files: &'a [&'a Value]) -> JobInput<'a> {
     let Slice { start, events, .. } = slice;
-    let at = usize::try_from(start.total_files.saturating_sub(offset(params))).unwrap_or(usize::MAX);
+    let at = usize::try_from(start.total_files).unwrap_or(usize::MAX);
     JobInput { files, at, skip: start.event, first: start.total_events.saturating_add(1), events: events.unwrap_or(0) }
 }
 
@@ -160,8 +157,9 @@ pub fn split_rule(params: &Params) -> Result<SplitRule, Refusal> {
             follower.ratios.len()
         )));
     }
+    split::check_splittable(&Item::of(&follower.item))?;
     chosen_of(&follower.item, Vec::new())?;
-    secondary::check_follower(params, 0, Slice::default(), &job_input(params, Slice::default(), &[&Value::Null]))?;
+    secondary::check_follower(params, 0, Slice::default(), &job_input(Slice::default(), &[&Value::Null]))?;
     let mut rule = SplitRule::by_files(params);
     rule.events = follower.task.n_events_per_job.unwrap_or(0);
     Ok(rule)
@@ -177,8 +175,10 @@ pub fn check_job(body: &TaskBody, position: u32) -> Result<(), Refusal> {
             name_of(file)
         )));
     }
-    secondary::check_follower(&body.params, position, slice, &job_input(&body.params, slice, &files))
+    secondary::check_follower(&body.params, position, slice, &job_input(slice, &files))
 }
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod timing_tests;

@@ -28,38 +28,108 @@ fn may_result_from(name: &str, template: &str) -> bool {
     ends.is_some_and(|((start, _), (_, end))| name.strip_prefix(start).is_some_and(|rest| rest.ends_with(end)))
 }
 
+/// The datasets that the inputs name, unless they list their files.
+fn unlisted<'a>(inputs: impl IntoIterator<Item = &'a Params>) -> Vec<(String, String)> {
+    inputs.into_iter().filter(|item| !item.contains_key("files")).flat_map(named).collect()
+}
+
+/// The datasets to which a task writes, each with the item of its output or log.
+struct Written<'a> {
+    datasets: Vec<((String, String), &'a Params)>,
+    is_current: bool,
+}
+
+impl<'a> Written<'a> {
+    fn by(task: &'a Params, id: u64, rules: Rules) -> Self {
+        let (id, is_current, mut datasets) = (id.to_string(), !rules.is_released(), Vec::new());
+        for item in params::outputs(task).chain(TaskParams::of(task).log) {
+            for (scope, name) in named(item) {
+                let name = if is_current { name.replace("$JEDITASKID", &id).replace("${TASKID}", &id) } else { name };
+                datasets.push(((scope, name), item));
+            }
+        }
+        Written { datasets, is_current }
+    }
+
+    /// Whether an input with this name may get files from the task.
+    fn feeds(&self, (scope, name): &(String, String)) -> bool {
+        let matches = |own: &str, written: &str| {
+            own == scope && (names_part_of(name, written) || self.is_current && may_result_from(name, written))
+        };
+        self.datasets.iter().any(|((own, dataset), item)| {
+            let item = Item::of(item);
+            let container = item.other_container().filter(|_| self.is_current).map(scope_and_name);
+            matches(own, dataset) || container.is_some_and(|(own, container)| matches(&own, container))
+        })
+    }
+
+    /// The outputs that go to exactly these datasets.
+    fn items_in(&self, datasets: &[(String, String)]) -> Vec<&'a Params> {
+        self.datasets.iter().filter(|(set, _)| datasets.contains(set)).map(|&(_, item)| item).collect()
+    }
+}
+
+/// Refuses a task that reads outputs of a running ancestor other than its parent, because it would miss the later ones.
+pub fn check_ancestor(params: &Params, ancestor: &Params, id: u64, rules: Rules) -> Result<(), Refusal> {
+    let written = Written::by(ancestor, id, rules);
+    let inputs = unlisted(params::items(params).filter(|item| params::is_input(item)));
+    let Some((_, name)) = inputs.iter().find(|set| written.feeds(set)) else { return Ok(()) };
+    Err(Refusal::new(format!(
+        "the input {name} is still being written by jediTaskID={id}, which is earlier in the chain than the parent \
+         task: submit this task after that task has ended, or make that task its parent"
+    )))
+}
+
+/// Whether a task's first input has outputs of its parent.
+pub fn is_split_by_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Rules) -> bool {
+    let written = Written::by(parent, parent_id, rules);
+    unlisted(primary(params)).iter().any(|set| written.feeds(set))
+}
+
+/// Refuses a task that follows its parent if the order in which the parent's jobs finish would decide what it reads,
+/// unless it asks for a random sample. `parent_jobs` is `None` if the parent gets its jobs one by one.
+pub fn check_selection(
+    params: &Params,
+    parent: &Params,
+    parent_id: u64,
+    parent_jobs: Option<u32>,
+) -> Result<(), Refusal> {
+    if primary(params).is_some_and(|item| Item::of(item).random) {
+        return Ok(());
+    }
+    let outputs = Written::by(parent, parent_id, Rules::Current).items_in(&unlisted(primary(params))).len() as u64;
+    let (task, writer) = (TaskParams::of(params), TaskParams::of(parent));
+    // A task that reads whole files may pass its nEvents.
+    let has_input = primary(parent).is_some() || !writer.pfn_list.is_empty();
+    let events = writer.n_events.filter(|_| !has_input || writer.n_events_per_job.is_some());
+    for (name, limit, written) in
+        [("nFiles", task.n_files, parent_jobs.map(u64::from)), ("nEvents", task.n_events, events)]
+    {
+        if let Some(limit) = limit.filter(|&limit| written.is_none_or(|each| limit < each.saturating_mul(outputs))) {
+            return Err(Refusal::new(format!(
+                "until the parent task has ended, {name} ({limit}) would select whichever outputs are written first: \
+                 remove {name}, submit this task later, or set `random` on the input if any files will do"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Whether a task reads outputs of its parent, which has not ended. Refuses a task that would miss some.
 pub fn reads_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Rules) -> Result<bool, Refusal> {
-    let (id, is_current) = (parent_id.to_string(), !rules.is_released());
-    let written_to = |item: &Params| {
-        let mut sets = named(item);
-        for (_, name) in sets.iter_mut().filter(|_| is_current) {
-            *name = name.replace("$JEDITASKID", &id).replace("${TASKID}", &id);
-        }
-        sets
-    };
-    let log = TaskParams::of(parent).log;
-    let written: Vec<_> = params::outputs(parent).chain(log).flat_map(written_to).collect();
-    let is_written = |(scope, name): &(String, String)| {
-        written.iter().any(|(own, container)| {
-            own == scope && (names_part_of(name, container) || is_current && may_result_from(name, container))
-        })
-    };
-    let unlisted = |item: &&Params| !item.contains_key("files");
-    let first = primary(params).filter(unlisted).map(named).unwrap_or_default();
+    let (written, first) = (Written::by(parent, parent_id, rules), unlisted(primary(params)));
     let refuse =
         |why: &str| Err(Refusal::new(format!("until the parent task has ended, {why}: submit this task later")));
-    if params::input_items(params).1.filter(unlisted).flat_map(named).any(|set| is_written(&set)) {
+    if unlisted(params::input_items(params).1).iter().any(|set| written.feeds(set)) {
         return refuse("a secondary input cannot be an output of the parent");
     }
-    if !first.iter().any(is_written) {
+    if !first.iter().any(|set| written.feeds(set)) {
         return Ok(false);
     }
-    if !first.iter().all(|set| written.contains(set)) {
+    if !first.iter().all(|set| written.datasets.iter().any(|(own, _)| own == set)) {
         return refuse("the input must consist only of the full names of the parent's outputs");
     }
-    let is_read = |item: &&Params| written_to(item).iter().any(|set| first.contains(set));
-    if params::outputs(parent).filter(is_read).any(|item| Item::of(item).value.starts_with("regex|")) {
+    if written.items_in(&first).into_iter().any(|item| Item::of(item).value.starts_with("regex|")) {
         return refuse("outputs specified by a regular expression cannot be used as input");
     }
     match needs_all_files(params, rules) {
@@ -70,11 +140,13 @@ pub fn reads_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Ru
 
 /// The parameter, if any, that cannot be applied to files as they arrive.
 fn needs_all_files(params: &Params, rules: Rules) -> Option<&'static str> {
-    if !rules.is_released() {
-        return TaskParams::of(params).goal.is_some_and(|percent| percent < 100.0).then_some("a goal below 100");
-    }
+    let given = match rules {
+        Rules::Current => {
+            TaskParams::of(params).goal.is_some_and(|percent| percent < 100.0).then_some("a goal below 100")
+        }
+        Rules::Released => NEED_ALL_FILES.into_iter().find(|name| params.get(*name).is_some_and(is_set)),
+    };
     let has_offset = primary(params).is_some_and(|item| Item::of(item).offset > 0);
-    let given = NEED_ALL_FILES.into_iter().find(|name| params.get(*name).is_some_and(is_set));
     given.or(has_offset.then_some("an offset"))
 }
 
@@ -127,7 +199,24 @@ mod tests {
     }
 
     #[test]
-    fn under_the_current_rules_only_a_partial_goal_needs_all_files() {
+    fn no_input_may_be_an_output_of_a_running_ancestor() {
+        let output = json!({"param_type": "output", "dataset": "mc.gen_tid${TASKID}", "container": "mc.all/"});
+        let input = |dataset: &str| json!({"param_type": "input", "dataset": dataset});
+        let task = |items| Params::from_iter([("jobParameters".to_owned(), items)]);
+        for (items, is_refused) in [
+            (json!([input("mc.gen_tid17")]), true),
+            (json!([input("mc.hits"), input("mc.other,mc:mc.gen_*")]), true),
+            (json!([input("mc.all")]), true),
+            (json!([input("mc.gen_tid16")]), false),
+            (json!([{"param_type": "input", "dataset": "mc.gen_tid17", "files": ["a"]}]), false),
+        ] {
+            let found = check_ancestor(&task(items.clone()), &task(json!([output])), 17, Rules::Current);
+            assert_eq!(found.is_err(), is_refused, "{items}");
+        }
+    }
+
+    #[test]
+    fn under_the_current_rules_a_partial_goal_needs_all_files() {
         for (goal, expected) in [("100.0", None), ("90", Some("a goal below 100"))] {
             let params = json!({"nEvents": 9, "nEventsPerJob": 3, "nFiles": 2, "nGBPerJob": 1, "goal": goal});
             assert_eq!(needs_all_files(params.as_object().unwrap(), Rules::Current), expected);

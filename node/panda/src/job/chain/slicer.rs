@@ -13,7 +13,7 @@ pub struct FileSize {
 
 /// A limit in GiB as bytes.
 pub fn bytes(gib: Option<f64>) -> Option<u64> {
-    gib.map(|gib| (gib * f64::from(1 << 30)) as u64)
+    gib.map(|gib| (gib * f64::from(1 << 30)).ceil() as u64)
 }
 
 /// How much input each job, and the whole step, gets. A job gets at least one file, or a part of one.
@@ -24,10 +24,10 @@ pub struct Limits {
     pub events: Option<u64>,
     /// Whether a job may begin and end within a file, so that it has exactly `events`.
     pub splits_files: bool,
+    /// Whether a job with several files must have all their events even so.
+    pub joins_whole_files: bool,
     /// Whether a file whose events are unknown cannot be processed. It then gets a slice of its own.
     pub needs_counts: bool,
-    /// The number of files to skip at the beginning.
-    pub offset: u64,
     pub total_files: Option<u64>,
     pub total_events: Option<u64>,
     /// How many files of each secondary input a job gets for each of its own.
@@ -38,7 +38,8 @@ impl Limits {
     /// The next slices. `outputs` has the files of each finished job from `from.output` on. Files that do not fill a
     /// slice are left for the next call, unless they are the last.
     pub fn slice(&self, from: Cursor, outputs: &[Vec<FileSize>], is_last: bool) -> Sliced {
-        let mut slicer = Slicer { limits: self, at: from, open: None, open_bytes: 0, slices: Vec::new() };
+        let mut slicer =
+            Slicer { limits: self, at: from, open: None, open_bytes: 0, drops_rest: false, slices: Vec::new() };
         while let Some(files) = outputs.get((slicer.at.output - from.output) as usize) {
             match files.get(slicer.at.file as usize) {
                 None => (slicer.at.output, slicer.at.file) = (slicer.at.output + 1, 0),
@@ -61,6 +62,8 @@ struct Slicer<'a> {
     /// The slice that is being filled.
     open: Option<Slice>,
     open_bytes: u64,
+    /// The next range of events would pass the limit for the whole step.
+    drops_rest: bool,
     slices: Vec<Slice>,
 }
 
@@ -75,7 +78,8 @@ fn room(amount: u64, limit: Option<u64>) -> u64 {
 
 impl Slicer<'_> {
     fn has_enough(&self) -> bool {
-        reaches(self.at.total_files.saturating_sub(self.limits.offset), self.limits.total_files)
+        self.drops_rest
+            || reaches(self.at.total_files, self.limits.total_files)
             || reaches(self.at.total_events, self.limits.total_events)
     }
 
@@ -83,24 +87,32 @@ impl Slicer<'_> {
     fn advance(&mut self, file: FileSize) {
         let limits = self.limits;
         let unread = file.events.map(|events| events.saturating_sub(self.at.event));
-        if self.at.total_files < limits.offset || limits.needs_counts && unread == Some(0) && self.open.is_none() {
+        if limits.splits_files && unread == Some(0) && self.open.is_none() {
             return self.pass_file();
         }
         let is_unusable = limits.needs_counts && unread.is_none();
         let wanted = room(self.open.and_then(|open| open.events).unwrap_or(0), limits.events);
-        let events = match limits.splits_files {
-            true => unread.map(|unread| unread.min(wanted).min(room(self.at.total_events, limits.total_events))),
-            false => unread,
-        };
+        let takes_part = limits.splits_files && !(limits.joins_whole_files && self.open.is_some());
+        let mut events = unread.map(|unread| if takes_part { unread.min(wanted) } else { unread });
         let fits = !is_unusable && events.unwrap_or(0) <= wanted && file.bytes <= room(self.open_bytes, limits.bytes);
         if self.open.is_some() && !fits {
             return self.close();
+        }
+        // As in any other task, a range that would pass the limit is left out, unless it is the only one.
+        let allowed = room(self.at.total_events, limits.total_events);
+        if limits.splits_files && events > Some(allowed) {
+            if self.at.total_events > 0 {
+                self.drops_rest = true;
+                return;
+            }
+            events = Some(allowed);
         }
         let open = self.add(file.bytes, events);
         if events == unread {
             self.pass_file();
         }
         let is_full = u64::from(open.files) >= limits.files
+            || limits.joins_whole_files && open.start.event > 0
             || reaches(open.events.unwrap_or(0), limits.events)
             || reaches(self.open_bytes, limits.bytes);
         if is_full || is_unusable {

@@ -3,14 +3,14 @@ use crate::job::body::{Body, Rules};
 use moso_queue::records::workflow::slices::{Cursor, SLICES_MAX};
 use serde_json::json;
 
-const RANGE: &str = "${IN/L} ${SKIPEVENTS} ${MAXEVENTS}";
+pub(super) const RANGE: &str = "${IN/L} ${SKIPEVENTS} ${MAXEVENTS}";
 
-fn object(value: Value) -> Params {
+pub(super) fn object(value: Value) -> Params {
     serde_json::from_value(value).unwrap()
 }
 
 /// A task with the input `mc.hits`, whose item has this value.
-fn child(value: &str, more: Value) -> Params {
+pub(super) fn child(value: &str, more: Value) -> Params {
     let input = json!({"type": "template", "param_type": "input", "dataset": "mc:mc.hits", "value": value});
     object(json!({"transPath": "reco", "jobParameters": [input]})).into_iter().chain(object(more)).collect()
 }
@@ -23,7 +23,7 @@ fn written(name: char, events: Option<u64>) -> (u32, Finished) {
 }
 
 /// The arguments of each job, or why it cannot run. The parent's jobs finish in the order of `files`.
-fn jobs(params: &Params, files: &[(char, Option<u64>)]) -> Vec<String> {
+pub(super) fn jobs(params: &Params, files: &[(char, Option<u64>)]) -> Vec<String> {
     let follower = Follower::of(params);
     let read: Vec<_> = files.iter().map(|&(name, events)| written(name, events)).collect();
     let sizes = |job| follower.files(job).unwrap().iter().map(|file| follower.size(file)).collect();
@@ -66,9 +66,8 @@ fn a_child_splits_its_parents_files_as_asked() {
     let cannot_skip = child("${IN/L} ${FIRSTEVENT} ${RNDMSEED}", json!({"nEventsPerJob": 20}));
     assert_eq!(jobs(&cannot_skip, &files), ["a,c 1 1", "b 15 2"]);
     let mut filtered = child(RANGE, json!({}));
-    filtered["jobParameters"][0]["offset"] = 1.into();
     filtered["jobParameters"][0]["exclude"] = "c".into();
-    assert_eq!(jobs(&filtered, &files), ["b 0 10"]);
+    assert_eq!(jobs(&filtered, &files), ["a 0 10", "b 0 10"]);
 }
 
 #[test]
@@ -158,7 +157,12 @@ fn a_child_reserves_ids_for_the_jobs_that_it_may_get() {
 
 #[test]
 fn a_follower_is_told_that_it_skips_other_files() {
-    let told = |follows: bool, rules: Rules| note(&TaskBody { follows, rules, ..TaskBody::default() });
-    assert!(told(true, Rules::Current).unwrap().contains("only its parent's outputs"));
-    assert!(told(false, Rules::Current).is_none() && told(true, Rules::Released).is_none());
+    let told = |follows: bool, rules: Rules| notes(&TaskBody { follows, rules, ..TaskBody::default() });
+    assert!(told(true, Rules::Current)[0].contains("only its parent's outputs"));
+    assert!(told(false, Rules::Current).is_empty() && told(true, Rules::Released).is_empty());
+    let params = child("${IN/L}", json!({"nEventsPerJob": 5}));
+    assert_eq!(
+        notes(&TaskBody { params, follows: true, rules: Rules::Current, ..TaskBody::default() })[1],
+        split::CANNOT_SKIP
+    );
 }

@@ -72,7 +72,7 @@ fn inputs(names: &Names<'_>, body: &TaskBody) -> Vec<Input> {
         files: files.iter().copied().map(name_of).collect(),
     };
     let mut inputs = vec![input(Source::Primary, primary(names.params), names.job_input.files)];
-    for stream in &names.streams {
+    for stream in names.streams {
         let name = stream_name(&Item::of(stream.item).value).unwrap_or_default().to_owned();
         inputs.push(input(Source::Named(name), Some(stream.item), &stream.files(names.position, &names.job_input)));
     }

@@ -166,3 +166,25 @@ fn only_final_outputs_of_new_tasks_go_to_another_container() {
         assert_eq!(found, [expected, ""]);
     }
 }
+
+#[test]
+fn the_cost_of_a_further_job_does_not_grow_with_the_input() {
+    let fastest_job = |files: u32| {
+        let names: Vec<_> = (0..files).map(|at| format!("f{at}")).collect();
+        let input = |value| json!({"param_type": "input", "dataset": "in", "value": value, "files": names});
+        let items = [input("${IN/L} ${SKIPEVENTS}"), input("${IN2/L}")];
+        let params = params(json!({"nEventsPerFile": 2, "nEventsPerJob": 2, "jobParameters": items}));
+        let split_rule = Some(split::plan(&params, Rules::Current, true, 0).unwrap().0);
+        let body = Body::Task(TaskBody { params, split_rule, rules: Rules::Current, ..TaskBody::default() });
+        let generator = body.generator();
+        let time = |at| {
+            let start = std::time::Instant::now();
+            assert_eq!(generator.spec(1, at, 1, "")["jobParameters"], format!("f{at} 0 f{at}"));
+            start.elapsed()
+        };
+        // The minimum does not depend on the machine's load.
+        (files - 100..files).map(time).min().unwrap()
+    };
+    let (small, large) = (fastest_job(100), fastest_job(100_000));
+    assert!(large < 10 * small, "{small:?} {large:?}");
+}

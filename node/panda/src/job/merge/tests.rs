@@ -84,3 +84,13 @@ fn a_retry_can_change_limits_but_not_their_kind_or_the_names() {
     assert!(check_change(&plain, &by_size).unwrap_err().contains("nGBPerMergeJob"));
     assert!(check_change(&plain, &renamed).unwrap_err().contains("umNameAtEnd"));
 }
+
+#[test]
+fn the_names_of_merged_files_keep_all_offsets() {
+    let work = task(json!({"jobParameters": [
+        {"param_type": "pseudo_input", "dataset": "seq_number", "value": "--job=${SEQNUMBER}", "offset": 500},
+        {"param_type": "number", "value": "--seed=${RNDMSEED}", "offset": 70},
+        {"param_type": "output", "dataset": "mc.h", "value": "h.${SEQNUMBER}.${RNDMSEED}.${SN}.root", "offset": 3},
+    ], "mergeSpec": {"transPath": "join", "jobParameters": "${OUTPUT0}"}}));
+    assert_eq!(merge_job(&work)["jobParameters"], "h.501.71.000004.root");
+}

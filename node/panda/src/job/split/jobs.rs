@@ -35,6 +35,23 @@ impl Run {
     }
 }
 
+/// The result of splitting a task, in which any job is found in logarithmic time.
+pub struct JobIndex {
+    /// Each with the position of its first job.
+    runs: Vec<(u64, Run)>,
+}
+
+impl JobIndex {
+    /// What the job at `position` works on. Empty for a position beyond the last job.
+    pub fn job_input<'a>(&self, files: &'a [&'a Value], position: u32) -> JobInput<'a> {
+        let position = u64::from(position);
+        match self.runs[..self.runs.partition_point(|(start, _)| *start <= position)].last() {
+            Some((start, run)) if position - start < run.jobs => run.job(files, position - start),
+            _ => JobInput { files: &[], at: files.len(), skip: 0, first: 0, events: 0 },
+        }
+    }
+}
+
 /// Groups a part of the files into jobs. `first` is the number of its first event.
 fn by_files(rule: Rule, sizes: &[Size], part: Range<usize>, first: u64) -> impl Iterator<Item = Run> {
     let at = part.start;
@@ -190,18 +207,21 @@ impl SplitRule {
         self.runs(&self.sizes(files)).iter().map(|run| run.events).max().unwrap_or(0)
     }
 
-    /// What the job at `position` works on. Empty for a position beyond the last job.
+    pub fn index(&self, files: &[&Value]) -> JobIndex {
+        let mut next = 0_u64;
+        let numbered = |run: Run| {
+            let start = next;
+            next = next.saturating_add(run.jobs);
+            (start, run)
+        };
+        JobIndex { runs: self.runs(&self.sizes(files)).into_iter().map(numbered).collect() }
+    }
+
+    /// What one job works on. Use [`Self::index`] for several jobs.
     pub fn job_input<'a>(&self, files: &'a [&'a Value], position: u32) -> JobInput<'a> {
-        let mut index = u64::from(position);
         // A job's input does not depend on the files after its own, unless a retry has moved them.
         let reach = (position as usize).saturating_add(1).saturating_mul(self.files);
         let relevant = if reach > 0 && self.resplits.is_empty() { &files[..reach.min(files.len())] } else { files };
-        for run in self.runs(&self.sizes(relevant)) {
-            match index.checked_sub(run.jobs) {
-                Some(left) => index = left,
-                None => return run.job(files, index),
-            }
-        }
-        JobInput { files: &[], at: files.len(), skip: 0, first: 0, events: 0 }
+        self.index(relevant).job_input(files, position)
     }
 }

@@ -87,9 +87,10 @@ pub(super) fn select<'a>(
     }
     if let Some(max) = rule.and_then(|rule| rule.total_events).or(task.n_events) {
         let each = task.n_events_per_file.or(task.n_events_per_input_file.filter(|_| is_current));
+        let overrides = rule.map_or(is_current, |rule| rule.overrides_events);
         let mut sum = 0_u64;
         let enough = files.iter().position(|file| {
-            sum = sum.saturating_add(events_in(file, each, is_current).unwrap_or(0));
+            sum = sum.saturating_add(events_in(file, each, overrides).unwrap_or(0));
             sum >= max
         });
         files.truncate(enough.map_or(files.len(), |last| last + 1));

@@ -161,6 +161,16 @@ fn counters(items: &[Item<'_>]) -> Vec<(String, Counter, i64)> {
     sequences.chain(built_in.map(|(name, counter)| (name.to_owned(), counter, offset(name).unwrap_or(0)))).collect()
 }
 
+/// Gives a build or merge step the sequences and offsets of the work, because its output names may contain them.
+pub fn hand_down_counters(work: &Params, step: &mut Params) {
+    let Some(serde_json::Value::Array(items)) = step.get_mut("jobParameters") else { return };
+    let defines_counter = |item: &Item<'_>| is_sequence(item) || own_offset(item).is_some();
+    for mut item in params::items(work).filter(|item| defines_counter(&Item::of(item))).cloned() {
+        item.insert("hidden".into(), true.into());
+        items.push(item.into());
+    }
+}
+
 /// Replaces an output's name, where the arguments spell it out, by the placeholder of its stream. The arguments then
 /// agree with the file whatever its offset, and however a retry or a merge renames it.
 fn refer_to(mut text: String, output: &Output) -> String {

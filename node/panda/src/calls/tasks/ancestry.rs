@@ -1,0 +1,106 @@
+//! How a new task relates to its parent, and to the tasks before that in its chain.
+
+use crate::http::args::whole;
+use crate::http::reply::Refusal;
+use crate::job::body::{Body, Rules};
+use crate::job::chain;
+use crate::job::params::{self, Params};
+use crate::service::{Call, PandaService};
+use crate::task::ClientTask;
+use moso_proto::step::Role;
+use moso_proto::{Code, TaskId};
+use moso_queue::Fault;
+
+/// Maximum number of ancestors that a submission looks up, one after the other. Production chains have about ten tasks.
+const ANCESTORS_MAX: usize = 100;
+
+#[derive(Default)]
+pub struct Ancestry {
+    pub parent: Option<u64>,
+    /// The parent, unless it has ended.
+    pub live_parent: Option<ClientTask>,
+    /// The first input has outputs of the parent.
+    pub reads_parent: bool,
+    pub note: Option<String>,
+}
+
+impl Ancestry {
+    /// Refuses a task whose input would depend on how far its ancestors have got.
+    pub async fn of(service: &PandaService, call: &Call, params: &Params, rules: Rules) -> Result<Ancestry, Refusal> {
+        let Some(id) = call.args.get("parent_tid").and_then(whole) else { return Ok(Ancestry::default()) };
+        let parent = ClientTask::load(service, id.unsigned_abs()).await?;
+        let parent = parent.ok_or_else(|| Refusal::new(format!("there is no parent task jediTaskID={id}")))?;
+        let is_live = parent.progress(service).await?.ended_ms == 0;
+        let (mut reads_parent, mut note) = (false, None);
+        if params::items(params).any(params::is_input) {
+            note = check_ancestors(service, params, parent.id, rules).await?;
+            if is_live {
+                reads_parent = follows(service, params, &parent, rules).await?;
+            } else if parent.can_be_followed()
+                && let Some(written) = if_kept(parent.params(service).await)?
+            {
+                reads_parent = chain::is_split_by_outputs(params, &written, parent.id, rules);
+            }
+        }
+        Ok(Ancestry { parent: Some(parent.id), live_parent: is_live.then_some(parent), reads_parent, note })
+    }
+}
+
+async fn follows(service: &PandaService, params: &Params, parent: &ClientTask, rules: Rules) -> Result<bool, Refusal> {
+    let written = parent.params(service).await?;
+    if !chain::reads_outputs(params, &written, parent.id, rules)? {
+        return Ok(false);
+    }
+    if !parent.can_be_followed() {
+        return Err(Refusal::new(
+            "the parent task was submitted before the cluster was upgraded: submit this task after the parent has \
+             ended",
+        ));
+    }
+    chain::check_selection(params, &written, parent.id, (!parent.follows()).then_some(parent.jobs))?;
+    Ok(true)
+}
+
+/// Checks the tasks before the parent. Returns a note if there are too many.
+async fn check_ancestors(
+    service: &PandaService,
+    params: &Params,
+    mut id: u64,
+    rules: Rules,
+) -> Result<Option<String>, Refusal> {
+    for _ in 0..ANCESTORS_MAX {
+        let Some(next) = if_kept(parent_of(service, id).await)?.flatten() else { return Ok(None) };
+        id = next;
+        // A task can end before its parent does, so the search goes on after one that has ended.
+        if let Some(task) = ClientTask::load(service, id).await?
+            && task.progress(service).await?.ended_ms == 0
+        {
+            chain::check_ancestor(params, &task.params(service).await?, id, rules)?;
+        }
+    }
+    Ok(Some(format!(
+        "only the {ANCESTORS_MAX} tasks before the parent were checked: if an earlier one is still writing this \
+         task's input, this task will miss the later files"
+    )))
+}
+
+async fn parent_of(service: &PandaService, id: u64) -> Result<Option<u64>, Fault> {
+    let view = service.node.task(TaskId(id)).await?;
+    // The bodies of older tasks do not name the parent.
+    let awaited = Some(view.parent).filter(|&parent| parent > 0).or(view.after.first().copied());
+    if awaited.is_some() || view.steps.is_empty() {
+        return Ok(awaited);
+    }
+    Ok(match Body::read(&service.node.finished(TaskId(id), Role::Work, 0..0).await?.body) {
+        Some(Body::Task(body)) => body.parent,
+        _ => None,
+    })
+}
+
+/// Returns `None` for what has been deleted since its task ended.
+fn if_kept<T>(found: Result<T, Fault>) -> Result<Option<T>, Fault> {
+    match found {
+        Err(fault) if fault.code == Code::NotFound => Ok(None),
+        found => found.map(Some),
+    }
+}

@@ -1,0 +1,97 @@
+//! A child reads the same events whether it is submitted before or after its parent has ended, or it is refused.
+
+use super::tests::{RANGE, child, jobs, object};
+use super::*;
+use crate::job::body::{Body, Rules};
+use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
+use rand::{Rng as _, SeedableRng as _};
+use serde_json::json;
+
+/// The name of one of the parent's files, and the number of events that was reported for it.
+type File = (char, Option<u64>);
+
+fn random_case(rng: &mut StdRng, value: &str) -> (Params, Vec<File>) {
+    let mut params = child(value, json!({}));
+    for (name, chance, max) in [
+        ("nEventsPerJob", 0.7, 15),
+        ("nEventsPerFile", 0.2, 9),
+        ("nEventsPerInputFile", 0.2, 9),
+        ("nFilesPerJob", 0.3, 3),
+        ("nMaxFilesPerJob", 0.3, 3),
+        ("nGBPerJob", 0.3, 3),
+        ("nFiles", 0.3, 8),
+        ("nEvents", 0.4, 40),
+    ] {
+        if rng.random_bool(chance) {
+            params.insert(name.into(), rng.random_range(1..=max).into());
+        }
+    }
+    for (name, value) in [("include", "[a-d]"), ("exclude", "b")].into_iter().filter(|_| rng.random_bool(0.2)) {
+        params["jobParameters"][0][name] = value.into();
+    }
+    let is_declared = Follower::of(&params).declared_events().is_some();
+    let names = ('a'..='g').take(rng.random_range(1..8));
+    let file = |name| {
+        let events = rng.random_range(u64::from(name == 'a')..10);
+        (name, (!is_declared || rng.random_bool(0.7)).then_some(events))
+    };
+    (params, names.map(file).collect())
+}
+
+/// The arguments of each job if the parent has ended.
+fn jobs_after_end(params: &Params, files: &[File]) -> Vec<String> {
+    let mut params = params.clone();
+    let listed = |(name, events): &File| json!({"lfn": name, "fsize": 1 << 30, "events": events});
+    params["jobParameters"][0]["files"] = files.iter().map(listed).collect();
+    let (rule, jobs) = split::plan_child(&params, Rules::Current, true, 0).unwrap();
+    let body = Body::Task(TaskBody { params, rules: Rules::Current, split_rule: Some(rule), ..TaskBody::default() });
+    (0..jobs).map(|position| spec::text(&body.spec(1, position, 1, ""), "jobParameters")).collect()
+}
+
+#[test]
+fn the_jobs_are_the_same_if_the_parents_jobs_finish_in_order() {
+    for seed in 0..2_000 {
+        let value = ["${IN/L} ${FIRSTEVENT} ${MAXEVENTS} ${SKIPEVENTS}", "${IN/L} ${FIRSTEVENT} ${MAXEVENTS}"];
+        let (params, files) = random_case(&mut StdRng::seed_from_u64(seed), value[seed as usize % 2]);
+        // It makes no difference whether the last job also gets the empty files after its last event.
+        let is_irrelevant = |c: char| c == ',' || files.contains(&(c, Some(0)));
+        let [early, late] =
+            [jobs, jobs_after_end].map(|make| make(&params, &files).join(";").replace(is_irrelevant, ""));
+        assert_eq!(early, late, "seed {seed}: {params:?} {files:?}");
+    }
+}
+
+#[test]
+fn the_events_are_the_same_in_any_order_or_the_task_is_refused() {
+    let mut accepted_limits = 0;
+    for seed in 0..2_000 {
+        let mut rng = StdRng::seed_from_u64(seed);
+        let (mut params, files) = random_case(&mut rng, RANGE);
+        params["jobParameters"][0]["offset"] = u8::from(rng.random_bool(0.1)).into();
+        let declared = Follower::of(&params).declared_events();
+        let content = |&(name, events): &File| (0..events.or(declared).unwrap()).map(move |event| (name, event));
+        let output = json!({"param_type": "output", "dataset": "mc.hits"});
+        let parent = object(json!({"nEvents": files.iter().flat_map(content).count(), "jobParameters": [output]}));
+        let selection = |params: &Params| check_selection(params, &parent, 1, Some(files.len() as u32));
+        if let Err(refusal) = reads_outputs(&params, &parent, 1, Rules::Current).and_then(|_| selection(&params)) {
+            assert!(["offset", "nFiles", "nEvents"].iter().any(|name| refusal.message.contains(name)));
+            params["jobParameters"][0]["random"] = true.into();
+            assert!(selection(&params).is_ok());
+            continue;
+        }
+        accepted_limits += u32::from(params.contains_key("nFiles") && params.contains_key("nEvents"));
+        let read = |arguments: &String| -> Vec<(char, u64)> {
+            let words: Vec<_> = arguments.split(' ').collect();
+            let own = words[0].chars().filter_map(|name| files.iter().find(|file| file.0 == name));
+            own.flat_map(content).skip(words[1].parse().unwrap()).take(words[2].parse().unwrap_or(usize::MAX)).collect()
+        };
+        let mut shuffled = files.clone();
+        shuffled.shuffle(&mut rng);
+        let mut early: Vec<_> = jobs(&params, &shuffled).iter().flat_map(read).collect();
+        early.sort_unstable();
+        let late: Vec<_> = jobs_after_end(&params, &files).iter().flat_map(read).collect();
+        assert_eq!(early, late, "seed {seed}: {params:?} {shuffled:?}");
+    }
+    assert!(accepted_limits > 20, "{accepted_limits}");
+}
