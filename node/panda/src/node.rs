@@ -66,6 +66,8 @@ pub struct Unregistered {
     pub steps: Vec<(Role, Range<u32>)>,
     /// No more jobs will finish.
     pub is_over: bool,
+    /// An output was refused, so the task cannot succeed.
+    pub has_refusal: bool,
 }
 
 /// A node of the cluster, as PanDA's API sees it.

@@ -68,7 +68,8 @@ fn unregistered(machine: &Machine) -> Vec<Unregistered> {
     let due = machine.due_workflows().filter(Steps::needs_registration).map(|steps| {
         let range = |step: &Task| Some((step.role?, steps.registered(step)..step.finished()));
         let task = TaskId::new(machine.shard(), steps.work.seq);
-        Unregistered { task, steps: steps.iter().filter_map(range).collect(), is_over: steps.is_over() }
+        let has_refusal = steps.workflow.registration.as_ref().is_some_and(|done| !done.refused.is_empty());
+        Unregistered { task, steps: steps.iter().filter_map(range).collect(), is_over: steps.is_over(), has_refusal }
     });
     due.collect()
 }

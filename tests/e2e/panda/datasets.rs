@@ -27,13 +27,16 @@ async fn every_interface_shows_the_same_files() {
     let failed = id + 3;
     for _ in 0..3 {
         let job = acquired(address).await;
-        let (state, written) = if job["PandaID"] == failed { ("failed", "logFile") } else { ("finished", "outFiles") };
+        // The last job's pilot reports success, but lists only the log.
+        let written = if job["PandaID"] == failed { "logFile" } else { "outFiles" };
         let names = job[written].as_str().unwrap().split(',');
         let report: Value =
             names.map(|name| (name, json!({"guid": name, "fsize": 7, "adler32": "0a0b0c0d"}))).collect();
-        update(address, &job, json!({"job_status": state, "job_output_report": report.to_string()})).await;
+        update(address, &job, json!({"job_status": "finished", "job_output_report": report.to_string()})).await;
     }
     cluster.ended_task(id).await;
+    let job = cluster.job(failed).await;
+    assert!(job.state == "failed" && job.errors[0].text.contains("without the output out.000003.txt"), "{job:?}");
 
     let get = async |path: String| http::get(address, &format!("/api/v1/task/{path}")).await.json()["data"].clone();
     let counters = ["/nFiles", "/nFilesFinished", "/nFilesFailed"];

@@ -22,6 +22,10 @@ const LOCAL: &str = "import socket\n\n\nclass Local(socket.socket):\n    def con
     if address[0] not in ('127.0.0.1', 'localhost'):\n            raise OSError('there are no other hosts')\n        \
     super().connect(address)\n\n\nsocket.socket = Local\n";
 
+/// Records the copy of an output, as Rucio's daemons would.
+const COPY_TO_BNL: &str = "file = dict(scope='user.mock', name='000001.txt', bytes=5, adler32='0123abcd', state='A')\n\
+    c.add_replicas('BNL', [file])\nout = c.update_replicas_states('BNL', [file])";
+
 /// Maximum run time of Rucio's client on a busy machine.
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -160,14 +164,14 @@ async fn prun_reads_writes_and_merges_datasets() {
 
 #[needs(rucio)]
 #[tokio::test]
-async fn a_task_waits_for_its_offline_site_and_a_stray_output_gets_a_rule_for_its_destination() {
+async fn a_task_waits_for_its_offline_site_and_for_the_copy_of_a_stray_output() {
     use moso_client::proto::object::{Queue, QueueState};
     let grid = Grid::start().await;
     let address = &grid.cluster.nodes.panda_addrs()[0];
     let queue = |state| Queue { state, tags: vec!["rse:CERN".into()], ..super::pilots() };
     grid.cluster.queue_with("DOWN", queue(QueueState::Offline)).await;
     let output = json!({"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": "user.mock.far",
-        "container": "user.mock.all/", "token": "dst:BNL"});
+        "container": "user.me.all/", "token": "dst:BNL"});
     let task = json!({"taskName": "user.mock.far", "userName": "mock", "site": "DOWN", "noInput": true, "jobParameters": [output]});
     let reply = post(address, "/api/v1/task/submit", &json!({ "task_parameters": task })).await.json();
     let task = reply["data"].as_u64().unwrap_or_else(|| panic!("{reply}"));
@@ -176,11 +180,24 @@ async fn a_task_waits_for_its_offline_site_and_a_stray_output_gets_a_rule_for_it
     assert_eq!(job["ddmEndPointOut"], "BNL");
     let file = json!({"000001.txt": {"guid": "", "fsize": 5, "adler32": "0123abcd", "endpoint": "CERN"}});
     update(address, &job, json!({"job_status": "finished", "job_output_report": file.to_string()})).await;
-    until("the task is done", async || task_status(address, task).await["status"] == "done").await;
+    let copy = "000001.txt from CERN to BNL";
+    until("the task names the copy that it waits for", async || {
+        let shown = task_status(address, task).await;
+        shown["status"] == "running" && shown["errorDialog"].to_string().contains(copy)
+    })
+    .await;
+    grid.cluster.set("transfer_wait_s", 1).await;
+    let ended = grid.cluster.ended_task(task).await;
+    assert!(ended.state == "finished" && ended.verdict.contains(&format!("has not copied {copy}")), "{ended:?}");
+    grid.cluster.set("transfer_wait_s", 3_600).await;
+    assert_eq!(post(address, "/api/v1/task/retry", &json!({ "task_id": task })).await.json()["success"], true);
+    until("the task waits again", async || grid.cluster.task(task).await.verdict.contains("waiting for Rucio")).await;
+    grid.python(COPY_TO_BNL).await;
+    assert_eq!(grid.cluster.ended_task(task).await.state, "done");
     let rules =
         "out = [[r['rse_expression'], r['expires_at']] for r in c.list_did_rules('user.mock', 'user.mock.far')]";
     assert_eq!(grid.python(rules).await, json!([["BNL", null]]));
-    let datasets = "out = [d['name'] for d in c.list_content('user.mock', 'user.mock.all')]";
+    let datasets = "out = [d['name'] for d in c.list_content('user.me', 'user.me.all')]";
     assert_eq!(grid.python(datasets).await, json!(["user.mock.far"]));
 }
 
@@ -264,6 +281,36 @@ async fn an_output_that_rucio_refuses_holds_up_no_other() {
     ))
     .await;
     assert_eq!(post(address, "/api/v1/task/retry", &json!({ "task_id": task })).await.json()["success"], true);
+    until("the output is registered", async || grid.cluster.task(task).await.verdict.contains("from NEW to BNL")).await;
+    grid.python(COPY_TO_BNL).await;
     assert_eq!(grid.cluster.ended_task(task).await.state, "done");
     assert_eq!(grid.content("user.mock.part_x").await.0, ["000001.txt", "000002.txt"]);
+}
+
+#[needs(rucio)]
+#[tokio::test]
+async fn two_tasks_cannot_share_an_output() {
+    let grid = Grid::start().await;
+    let address = &grid.cluster.nodes.panda_addrs()[0];
+    let submit = async |user: &str, site: &str| {
+        let name = format!("user.mock.{user}.{site}/");
+        let output = json!({"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": name});
+        let task =
+            json!({"taskName": name, "userName": user, "site": site, "noInput": true, "jobParameters": [output]});
+        post(address, "/api/v1/task/submit", &json!({ "task_parameters": task })).await.json()
+    };
+    let (first, second) = (submit("ann", "Q_CERN").await, submit("bob", "Q_BNL").await);
+    let refused = submit("ann", "Q_BNL").await.to_string();
+    assert!(refused.contains(&format!("task {} also writes", first["data"])), "{refused}");
+    let file = json!({"000001.txt": {"guid": "", "fsize": 5, "adler32": "0123abcd"}}).to_string();
+    for (reply, site, state, text) in [(first, "Q_CERN", "done", ""), (second, "Q_BNL", "finished", "to another file")]
+    {
+        let job = acquired_at(address, site).await;
+        update(address, &job, json!({"job_status": "finished", "job_output_report": file})).await;
+        let ended = grid.cluster.ended_task(reply["data"].as_u64().unwrap()).await;
+        assert!(ended.state == state && ended.verdict.contains(text), "{ended:?}");
+    }
+    assert_eq!(grid.content("user.mock.bob.Q_BNL").await, (Vec::new(), json!([])));
+    let refused = submit("ann", "Q_BNL").await.to_string();
+    assert!(refused.contains("user.mock:000001.txt already exists"), "{refused}");
 }

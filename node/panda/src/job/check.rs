@@ -140,17 +140,11 @@ fn current(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
 /// Warns the owner if an output will not be attached to its `container`.
 pub fn container_note(task: &TaskParams<'_>, rules: Rules) -> Option<String> {
     task.items().chain(task.log.map(Item::of)).find_map(|item| {
-        let container = item.other_container()?;
-        let why = if rules.is_released() {
-            "the cluster is not fully upgraded"
-        } else if params::scope_and_name(container).0 != params::scope_and_name(&item.dataset).0 {
-            "their scopes differ"
-        } else {
-            return None;
-        };
+        let container = item.other_container().filter(|_| rules.is_released())?;
         let (dataset, container) = (quote(&item.dataset), quote(container));
         Some(format!(
-            "moso will not attach {dataset} to the container {container}, because {why}: attach it yourself with Rucio"
+            "moso will not attach {dataset} to the container {container}, because the cluster is not fully upgraded: \
+             attach it yourself with Rucio"
         ))
     })
 }

@@ -7,9 +7,9 @@ use crate::http::reply::Refusal;
 use crate::job::body::Rules;
 use crate::job::generate::destination;
 use crate::job::merge;
-use crate::job::params::{self, Params, scope_and_name};
+use crate::job::params::{self, Item, Params, scope_and_name};
 use crate::job::spec::{self, Spec};
-use moso_rucio::{Attachment, Error, Replica, Rucio};
+use moso_rucio::{Attachment, Error, File, FileName, Replica, Rucio};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -26,6 +26,8 @@ pub const BATCH: usize = 1_000;
 const MADE_MAX: usize = 10_000;
 /// Maximum number of files that wait for registration. Further ones are found at the end of their task.
 const WAITING_MAX: usize = 100_000;
+/// What to do about an output whose name is in use.
+pub const RENAME: &str = "submit the task with $JEDITASKID in the names of its outputs and log, or with an offset";
 
 /// A dataset for outputs, and the container that it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,8 +35,8 @@ pub struct Dataset {
     pub scope: String,
     pub name: String,
     container: Option<String>,
-    /// The output's own `container`, if that is in the same scope.
-    other_container: Option<String>,
+    /// The scope and name of the output's own `container`.
+    other_container: Option<(String, String)>,
 }
 
 impl Dataset {
@@ -44,7 +46,7 @@ impl Dataset {
         let dataset = spec::text(file, "dataset");
         let (scope, name) = scope_and_name(&dataset);
         let other = file.get("container").and_then(Value::as_str).map(scope_and_name);
-        let other_container = other.filter(|(own, _)| *own == scope).map(|(_, name)| name.to_owned());
+        let other_container = other.map(|(scope, name)| (scope, name.to_owned()));
         match dataset.ends_with('/') {
             true => {
                 Dataset { scope, name: format!("{name}.{task}"), container: Some(name.to_owned()), other_container }
@@ -68,14 +70,13 @@ impl Dataset {
 
     async fn make(&self, rucio: &Rucio) -> Result<(), Error> {
         rucio.create(&self.scope, &self.name, false).await?;
-        self.add_to(rucio, self.container.as_deref()).await
+        self.add_to(rucio, self.container.as_ref().map(|name| (&self.scope, name))).await
     }
 
-    async fn add_to(&self, rucio: &Rucio, container: Option<&str>) -> Result<(), Error> {
-        let Dataset { scope, name, .. } = self;
-        if let Some(container) = container {
-            rucio.create(scope, container, true).await?;
-            rucio.add(scope, container, name).await?;
+    async fn add_to(&self, rucio: &Rucio, container: Option<(&String, &String)>) -> Result<(), Error> {
+        if let Some((scope, name)) = container {
+            rucio.create(scope, name, true).await?;
+            rucio.add_across((scope, name), (&self.scope, &self.name)).await?;
         }
         Ok(())
     }
@@ -109,7 +110,7 @@ impl Dataset {
         }
         attached?;
         // This comes last, so that the files are registered even if Rucio refuses the container.
-        self.add_to(rucio, self.other_container.as_deref()).await
+        self.add_to(rucio, self.other_container.as_ref().map(|(scope, name)| (scope, name))).await
     }
 }
 
@@ -122,6 +123,37 @@ pub struct Written {
     pub copy_to: Option<String>,
     pub file: Replica,
     pub is_log: bool,
+    pub task: u64,
+}
+
+impl Written {
+    pub fn name(&self) -> FileName {
+        (self.file.scope.clone(), self.file.name.clone())
+    }
+
+    /// Whether the name has the task's ID as a number of its own, which keeps it apart from those of other tasks.
+    fn has_task_id(&self) -> bool {
+        let id = self.task.to_string();
+        self.file.name.split(|c: char| !c.is_ascii_digit()).any(|number| number == id)
+    }
+
+    /// Rucio returns GUIDs in lower case and without hyphens.
+    fn has_guid(&self, guid: &str) -> bool {
+        let own = self.file.meta["guid"].as_str().unwrap_or_default();
+        own.replace('-', "").eq_ignore_ascii_case(&guid.replace('-', ""))
+    }
+}
+
+fn drop_taken(files: &mut Vec<Written>, guids: BTreeMap<FileName, String>) -> Option<Refusal> {
+    let is_taken = |file: &Written| guids.get(&file.name()).is_some_and(|guid| !file.has_guid(guid));
+    let refusal = files.iter().find(|file| is_taken(file)).map(|Written { file, rse, .. }| {
+        Refusal::new(format!(
+            "the name {}:{} belongs to another file: check that the job has not overwritten it at {rse}, and {RENAME}",
+            file.scope, file.name
+        ))
+    });
+    files.retain(|file| !is_taken(file));
+    refusal
 }
 
 /// Files that share a dataset, a storage and a rule.
@@ -156,8 +188,43 @@ impl Catalogue {
         std::mem::take(&mut *self.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner()))
     }
 
+    /// The GUID of each of these names that Rucio knows. It is empty if Rucio has none.
+    pub async fn guids(&self, names: BTreeSet<FileName>) -> Result<BTreeMap<FileName, String>, Error> {
+        let (mut scopes, mut guids) = (BTreeMap::<String, Vec<String>>::new(), BTreeMap::new());
+        names.into_iter().for_each(|(scope, name)| scopes.entry(scope).or_default().push(name));
+        for (scope, names) in scopes {
+            for file in self.known(&scope, &names).await? {
+                guids.insert((file.scope, file.name), file.guid.unwrap_or_default());
+            }
+        }
+        Ok(guids)
+    }
+
+    /// Rucio refuses a whole query for one name that its schema forbids, although no file can have that name.
+    async fn known(&self, scope: &str, names: &[String]) -> Result<Vec<File>, Error> {
+        let (mut queries, mut found) = (Vec::from_iter(names.chunks(BATCH)), Vec::new());
+        while let Some(names) = queries.pop() {
+            match self.rucio.known(scope, names).await {
+                Err(error) if error.is_invalid() && names.len() > 1 => queries.extend(names.chunks(1)),
+                Err(error) if error.is_invalid() => {}
+                files => found.extend(files?),
+            }
+        }
+        Ok(found)
+    }
+
+    /// Removes the files whose names Rucio knows with another GUID, and returns the refusal of the first. Rucio itself
+    /// would attach the other file if it had the same checksum.
+    pub async fn drop_taken(&self, files: &mut Vec<Written>) -> Result<Option<Refusal>, Error> {
+        let names = files.iter().filter(|file| !file.has_task_id()).map(Written::name).collect();
+        Ok(drop_taken(files, self.guids(names).await?))
+    }
+
     /// Registers files, and makes datasets that are missing. Files that are registered already stay.
     pub async fn register(&self, written: &[Written]) -> Result<(), Error> {
+        if written.is_empty() {
+            return Ok(());
+        }
         let mut groups: BTreeMap<Group, Vec<Replica>> = BTreeMap::new();
         for Written { set, rse, copy_to, file, .. } in written.iter().cloned() {
             groups.entry(Group { set, rse, copy_to }).or_default().push(file);
@@ -210,12 +277,15 @@ impl Catalogue {
     }
 
     /// Makes the containers for a new task's outputs, so that a user who may not write there learns it at once.
-    pub async fn make_containers(&self, params: &Params) -> Result<(), Refusal> {
+    pub async fn make_containers(&self, params: &Params, rules: Rules) -> Result<(), Refusal> {
         let log = params.get("log").and_then(Value::as_object);
         for item in params::outputs(params).chain(log) {
-            let dataset = spec::text(item, "dataset");
-            if dataset.ends_with('/') {
-                let (scope, name) = scope_and_name(&dataset);
+            let item = Item::of(item);
+            let own = Some(&*item.dataset).filter(|dataset| dataset.ends_with('/'));
+            // A name with placeholders is known only when the first file is registered.
+            let other = item.other_container().filter(|name| !rules.is_released() && !name.contains('$'));
+            for container in [own, other] {
+                let Some((scope, name)) = container.map(scope_and_name) else { continue };
                 self.rucio.create(&scope, name, true).await?;
             }
         }
@@ -232,8 +302,14 @@ impl Catalogue {
             }
             let mut written = self.take();
             while !written.is_empty() {
-                let batch = written.split_off(written.len().saturating_sub(BATCH));
-                match self.register(&batch).await {
+                let mut batch = written.split_off(written.len().saturating_sub(BATCH));
+                let register = async {
+                    if let Some(refusal) = self.drop_taken(&mut batch).await? {
+                        tracing::warn!(error = refusal.message, "cannot register an output in Rucio");
+                    }
+                    self.register(&batch).await
+                };
+                match register.await {
                     Ok(()) => {}
                     Err(error) if error.is_temporary() => {
                         written.extend(batch);
@@ -255,11 +331,32 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn another_container_must_be_in_the_scope_of_the_dataset() {
-        for (container, expected) in [("user.me:user.me.all/", Some("user.me.all")), ("user.you.all/", None)] {
-            let file = json!({"dataset": "user.me.out", "container": container});
-            assert_eq!(Dataset::of(file.as_object().unwrap(), 7).other_container.as_deref(), expected);
-        }
+    fn another_container_has_its_own_scope() {
+        let file = json!({"dataset": "user.me.out", "container": "user.you.all/"});
+        let container = Dataset::of(file.as_object().unwrap(), 7).other_container;
+        assert_eq!(container, Some(("user.you".into(), "user.you.all".into())));
+    }
+
+    #[test]
+    fn a_name_is_taken_only_by_a_file_with_another_guid() {
+        let written = |name: &str| {
+            let meta = json!({"guid": "AB-CD"});
+            let file = Replica { scope: "mc".into(), name: name.into(), bytes: 1, adler32: String::new(), meta };
+            Written {
+                set: Dataset::of(&Spec::new(), 7),
+                rse: "CERN".into(),
+                copy_to: None,
+                file,
+                is_log: false,
+                task: 7,
+            }
+        };
+        let mut files = ["new", "repeated", "taken", "uploaded"].map(written).to_vec();
+        let known = [("repeated", "abcd"), ("taken", "1234"), ("uploaded", "")];
+        let refusal = drop_taken(&mut files, known.map(|(name, guid)| (written(name).name(), guid.to_owned())).into());
+        assert!(refusal.unwrap().message.contains("mc:taken"));
+        assert_eq!(files.iter().map(|file| &*file.file.name).collect::<Vec<_>>(), ["new", "repeated"]);
+        assert!(written("a.7._000001").has_task_id() && !written("a._000007").has_task_id());
     }
 
     #[test]

@@ -1,9 +1,11 @@
 //! A task as PanDA's clients see it. Its record is in its shard, and its parameters are the body of its work step.
 
+mod delivery;
 pub mod describe;
 pub mod files;
 pub mod follow;
 mod forms;
+mod output_names;
 mod registration;
 mod slicing;
 mod transfer;

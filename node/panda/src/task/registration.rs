@@ -4,6 +4,7 @@
 //! registered at least once, and a repeat changes nothing in Rucio. An output that Rucio refuses for good is passed
 //! over, and keeps the task from being `done`.
 
+use super::delivery::{Delivery, Verdict};
 use crate::http::reply::Refusal;
 use crate::job::body::Body;
 use crate::job::progress::of_state;
@@ -48,18 +49,44 @@ fn note(done: &mut Registration, refusal: Option<Refusal>) {
     }
 }
 
+/// Whether all jobs have ended and their outputs are registered.
+fn is_at_end(due: &Unregistered) -> bool {
+    due.is_over && due.steps.iter().all(|(_, jobs)| jobs.is_empty())
+}
+
+/// Registers files, except those whose names belong to other files.
+async fn register(catalogue: &Catalogue, files: &[Written], done: &mut Registration) -> Result<(), Refusal> {
+    let mut files = files.to_vec();
+    note(done, catalogue.drop_taken(&mut files).await?);
+    let mut refusal = None;
+    if is_refused(catalogue.register(&files).await)?.is_some() {
+        // Rucio refuses a whole call for one file.
+        for file in files.chunks(1) {
+            refusal = refusal.or(is_refused(catalogue.register(file).await)?);
+        }
+    }
+    // Another task may have registered one of the names since the first check.
+    note(done, catalogue.drop_taken(&mut files).await?.or(refusal));
+    Ok(())
+}
+
 impl PandaService {
     /// Runs until `stopping`. A task that Rucio refuses or keeps waiting holds up no other.
     pub(crate) async fn register_tasks(&self, mut stopping: watch::Receiver<bool>) {
         let mut running = FuturesUnordered::new();
         // When each task may have its next turn; `None`: it has one now.
         let mut turns: BTreeMap<TaskId, Option<Instant>> = BTreeMap::new();
+        // The tasks whose datasets are closed, and that only wait for copies.
+        let mut deliveries: BTreeMap<TaskId, Delivery> = BTreeMap::new();
         let (mut due, mut ticks) = (Vec::new(), tokio::time::interval(EVERY));
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
             let is_time = tokio::select! {
                 _ = ticks.tick() => true,
-                Some((task, pause)) = running.next() => {
+                Some((task, pause, delivery)) = running.next() => {
+                    if let Some(delivery) = delivery {
+                        deliveries.insert(task, delivery);
+                    }
                     turns.insert(task, Some(Instant::now() + pause));
                     false
                 }
@@ -68,60 +95,86 @@ impl PandaService {
             if is_time && due.is_empty() {
                 turns.retain(|_, turn| turn.is_none_or(|time| time > Instant::now()));
                 due = self.node.unregistered().await;
+                let at_end: BTreeSet<TaskId> = due.iter().filter(|due| is_at_end(due)).map(|due| due.task).collect();
+                deliveries.retain(|task, _| at_end.contains(task));
                 due.retain(|due: &Unregistered| !turns.contains_key(&due.task));
             }
             while running.len() < TASKS_AT_ONCE
                 && let Some(next) = due.pop()
             {
                 turns.insert(next.task, None);
-                running.push(self.take_turn(next));
+                let delivery = deliveries.remove(&next.task);
+                running.push(self.take_turn(next, delivery));
             }
         }
     }
 
-    /// Returns the task, and the pause before its next turn.
-    async fn take_turn(&self, due: Unregistered) -> (TaskId, Duration) {
+    /// Returns the task, the pause before its next turn, and the copies that it waits for.
+    async fn take_turn(
+        &self,
+        due: Unregistered,
+        mut delivery: Option<Delivery>,
+    ) -> (TaskId, Duration, Option<Delivery>) {
         let mut done = Registration::default();
         due.steps.iter().for_each(|(role, jobs)| done.jobs[*role as usize] = jobs.start);
         let result = match &self.catalogue {
-            Some(catalogue) => self.register_some(catalogue, &due, &mut done).await,
+            Some(catalogue) => self.register_some(catalogue, &due, &mut done, &mut delivery).await,
             None => Err(Refusal::new(format!("node {} has no `rucio` in its configuration", self.node.number()))),
         };
         if let Err(refusal) = &result {
             tracing::warn!(task = due.task.0, error = refusal.message, "cannot register outputs in Rucio; will retry");
             done.error = cut(&refusal.message, TEXT_BYTES_MAX).into();
         }
+        let delivery = delivery.filter(|_| !done.closed);
         // If this is lost, the next turn repeats the work.
         let _ = self.node.registered(due.task, done).await;
-        (due.task, if result.is_ok() { Duration::ZERO } else { PAUSE })
+        (due.task, result.unwrap_or(PAUSE), delivery)
     }
 
-    /// Registers a batch of each step's outputs, and closes the datasets if these were the last.
+    /// Registers a batch of each step's outputs, and after the last one closes the datasets and waits for copies.
+    /// Returns the pause before the next turn.
     async fn register_some(
         &self,
         catalogue: &Catalogue,
         due: &Unregistered,
         done: &mut Registration,
-    ) -> Result<(), Refusal> {
+        delivery: &mut Option<Delivery>,
+    ) -> Result<Duration, Refusal> {
         for (role, jobs) in due.steps.iter().filter(|(_, jobs)| !jobs.is_empty()) {
             let inputs =
                 self.node.finished(due.task, *role, jobs.start..jobs.end.min(jobs.start + BATCH as u32)).await?;
-            let finished = self.specs_of(&inputs).await?.into_iter().zip(&inputs.jobs);
-            let written: Vec<Vec<Written>> =
-                finished.map(|((spec, details), job)| self.written(&spec, due.task.0, &job.queue, &details)).collect();
-            for files in written.concat().chunks(BATCH) {
-                if is_refused(catalogue.register(files).await)?.is_some() {
-                    // Rucio refuses a whole call for one file.
-                    for file in files {
-                        note(done, is_refused(catalogue.register(std::slice::from_ref(file)).await)?);
-                    }
-                }
+            for files in self.written_in(due.task, &inputs).await?.chunks(BATCH) {
+                register(catalogue, files, done).await?;
             }
             done.jobs[*role as usize] += inputs.jobs.len() as u32;
         }
         if !due.is_over || due.steps.iter().any(|(role, jobs)| done.jobs[*role as usize] < jobs.end) {
-            return Ok(());
+            return Ok(Duration::ZERO);
         }
+        if delivery.is_none() {
+            self.close_datasets(catalogue, due, done).await?;
+        }
+        // A refused file would never arrive. The retry that registers it also checks the copies.
+        if !due.has_refusal && done.refused.is_empty() {
+            match self.check_delivery(&catalogue.rucio, due, delivery.get_or_insert_default()).await? {
+                Verdict::Arrived => {}
+                Verdict::GivenUp(reason) => note(done, Some(Refusal::new(reason))),
+                Verdict::Waiting { reason, pause } => {
+                    done.error = cut(&reason, TEXT_BYTES_MAX).into();
+                    return Ok(pause);
+                }
+            }
+        }
+        done.closed = true;
+        Ok(Duration::ZERO)
+    }
+
+    async fn close_datasets(
+        &self,
+        catalogue: &Catalogue,
+        due: &Unregistered,
+        done: &mut Registration,
+    ) -> Result<(), Refusal> {
         let mut sets = BTreeSet::new();
         for (role, _) in &due.steps {
             let body = self.body_of(&self.node.finished(due.task, *role, 0..0).await?).await?;
@@ -136,7 +189,6 @@ impl PandaService {
                 note(done, is_refused(expires.or_else(|error| if error.is_missing() { Ok(()) } else { Err(error) }))?);
             }
         }
-        done.closed = true;
         Ok(())
     }
 

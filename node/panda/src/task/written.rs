@@ -7,8 +7,8 @@ use crate::job::spec::{self, Spec};
 use crate::rucio::outputs::{Dataset, Written};
 use crate::service::PandaService;
 use crate::task::describe;
-use moso_proto::v1::JobView;
-use moso_proto::{Code, JobId};
+use moso_proto::v1::{Inputs, JobView};
+use moso_proto::{Code, JobId, TaskId};
 use moso_queue::Fault;
 use moso_rucio::Replica;
 use serde_json::{Map, Value, json};
@@ -40,10 +40,16 @@ impl PandaService {
             let rse = reported.or_else(|| destination.clone()).unwrap_or_else(|| storage.clone());
             // A merge job reads its input wherever that is.
             let copy_to = destination.filter(|destination| *destination != rse && !set.is_unmerged());
-            Some(Written { set, rse, copy_to, file: replica, is_log: spec::text(file, "type") == "log" })
+            Some(Written { set, rse, copy_to, task, file: replica, is_log: spec::text(file, "type") == "log" })
         };
         // Files are not registered at a queue without a storage that Rucio knows.
         report::outputs(report).filter(|_| !storage.is_empty()).filter_map(written).collect()
+    }
+
+    /// What these finished jobs of a task have written.
+    pub(super) async fn written_in(&self, task: TaskId, inputs: &Inputs) -> Result<Vec<Written>, Fault> {
+        let finished = self.specs_of(inputs).await?.into_iter().zip(&inputs.jobs);
+        Ok(finished.flat_map(|((spec, details), job)| self.written(&spec, task.0, &job.queue, &details)).collect())
     }
 
     /// The job with its body, if its final update lists files to check or register. Other updates cost no read.

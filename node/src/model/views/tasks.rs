@@ -114,9 +114,9 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
     let refused = workflow.registration.as_ref().map_or("", |registration| &registration.refused);
     let failed = |step: &Task| step.counts[JobState::Failed as usize] > 0 && !step.is_live();
     Some(match unregistered {
-        Some(registration) => format!("not all outputs are registered yet: {}", registration.error),
+        Some(registration) => format!("not all outputs are in place yet: {}", registration.error),
         _ if !refused.is_empty() => {
-            format!("not all outputs are registered (retry the task to register them): {refused}")
+            format!("not all outputs are in place (retry the task once the cause is fixed): {refused}")
         }
         _ if workflow.held => format!("it is held: run `moso release --task {id}` to continue"),
         _ if steps.build.is_some_and(failed) => format!("its build has failed: run `moso retry {id}` to build again"),

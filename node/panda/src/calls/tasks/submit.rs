@@ -174,7 +174,8 @@ async fn prepare(
     reasons.extend(template::check(&body, jobs));
     reasons.finish()?;
     if let Some(catalogue) = &service.catalogue {
-        catalogue.make_containers(&body.params).await?;
+        service.check_output_names(catalogue, &body, jobs).await?;
+        catalogue.make_containers(&body.params, rules).await?;
     }
     let (preference, mut notes) = (service.prefer(&body.site, &body, &listed, 0, has_steps), listed.notes);
     if !has_steps && let Some(queues) = preference.as_pool(&service.sites(&body.site)) {

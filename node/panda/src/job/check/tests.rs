@@ -136,7 +136,7 @@ fn only_a_container_that_will_not_be_filled_causes_a_warning() {
         ("mc:mc.out/", Rules::Released, false),
         ("mc.all/", Rules::Released, true),
         ("mc.all/", Rules::Current, false),
-        ("data.all/", Rules::Current, true),
+        ("data.all/", Rules::Current, false),
     ] {
         let params = item(json!({"param_type": "output", "dataset": "mc.out", "container": container}));
         let note = container_note(&TaskParams::of(params.as_object().unwrap()), rules);
