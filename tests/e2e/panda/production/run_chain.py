@@ -71,7 +71,8 @@ class Factory:
         self.pilots: list[Pilot] = []
 
     def counts(self, task: int) -> Counter[str]:
-        return Counter({count["state"]: count["jobs"] for count in self.grid.moso("task", task)["counts"]})
+        # The task's own counts leave out its merge jobs.
+        return Counter(job["state"] for job in self.grid.moso("jobs", "--task", task))
 
     def supply(self) -> None:
         for pilot in [pilot for pilot in self.pilots if pilot.is_spent()]:
