@@ -112,6 +112,24 @@ fn a_task_that_saw_an_earlier_end_is_resumed() {
 }
 
 #[test]
+fn a_task_that_failed_only_for_lack_of_outputs_is_resumed() {
+    let (meta, mut machine) = (&MetaView::default(), shard(level::LEVEL, seen(0, Some(false)), false));
+    let release = Command::Act { action: Action::Release, targets: vec![Target::Whole(TASK)], actor: "".into() };
+    let failed = EndedTask::decode(TASK, apply(&mut machine, release).ended_tasks.remove(0).2).unwrap();
+    assert_eq!(failed.state(), moso_proto::TaskState::Failed);
+
+    let mut set_back = failed.clone();
+    set_back.workflow.as_mut().unwrap().workflow.parent.as_mut().unwrap().is_set_back = true;
+    assert!(resume(set_back, seen(0, None), machine.rounds(), meta).is_none());
+
+    let rerun = resume(failed, seen(0, None), machine.rounds(), meta).unwrap();
+    apply(&mut machine, Command::Rerun(Box::new(rerun)));
+    apply(&mut machine, Command::Update(Box::new(Update::Parent { task: TASK, seen: Some(seen(2, None)) })));
+    assert_eq!(machine.task(TASK).unwrap().jobs, 2);
+    assert_eq!(due_in(&machine).reopened.len(), 1, "its own downstream tasks are next");
+}
+
+#[test]
 fn resuming_undoes_an_earlier_end_that_was_still_being_committed() {
     let mut machine = shard(level::LEVEL, seen(1, None), false);
     let rerun = resume(record(&machine), seen(1, None), machine.rounds(), &MetaView::default()).unwrap();

@@ -64,10 +64,17 @@ impl<'a> Steps<'a> {
 
     /// Whether the work has read all its input, and as many of its jobs have finished as needed.
     pub(crate) fn has_work_succeeded(&self) -> bool {
+        self.work.jobs > 0 && self.work.has_succeeded() && self.has_all_input() && !self.must_redo(self.work)
+    }
+
+    fn has_all_input(&self) -> bool {
         let read = |parent: &super::Parent| parent.is_complete() && parent.batches.taken >= parent.seen.jobs;
-        let has_all_input =
-            self.work.has_enough_input() || self.has_seen_all() && self.workflow.parent.as_ref().is_none_or(read);
-        self.work.jobs > 0 && self.work.has_succeeded() && has_all_input && !self.must_redo(self.work)
+        self.work.has_enough_input() || self.has_seen_all() && self.workflow.parent.as_ref().is_none_or(read)
+    }
+
+    /// Whether the work has no jobs only because its input was empty. The task then fails through no fault of its own.
+    pub(crate) fn had_nothing_to_read(&self) -> bool {
+        self.work.jobs == 0 && self.is_built() && self.has_all_input()
     }
 
     /// Whether stale jobs keep a step from succeeding. If they cannot run again, they are only shown.
