@@ -63,6 +63,7 @@ async fn run(cli: &mut Cli) -> Result<bool> {
         cli.command,
         Command::Capacity(_)
             | Command::Chaos(_)
+            | Command::Overload(_)
             | Command::Running(_)
             | Command::ScaleOut(_)
             | Command::Survive(_)
@@ -70,7 +71,7 @@ async fn run(cli: &mut Cli) -> Result<bool> {
     );
     anyhow::ensure!(
         has_production || !common.production,
-        "--production can only be used with `capacity`, `chaos`, `running`, `scale-out`, `survive` and `upkeep`"
+        "--production can only be used with `capacity`, `chaos`, `overload`, `running`, `scale-out`, `survive` and `upkeep`"
     );
     match &cli.command {
         Command::Capacity(args) => capacity::run(common, args).await,

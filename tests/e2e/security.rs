@@ -148,7 +148,7 @@ async fn work_goes_on_encrypted_while_nodes_are_lost_and_added() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn callers_need_a_token_or_a_certificate() {
-    let cluster = secure().await;
+    let cluster = Cluster::production().await;
     let good = || Some(token(&cluster, "anna", &[], &["submitter"]));
     refused_as(&cluster, options(&cluster, None), Code::Unauthenticated, "authentication is required").await;
     // Clients refuse nodes of another authority, even of the same name.

@@ -10,8 +10,9 @@ mod resources;
 mod trouble;
 
 use crate::common::{Cluster, Program, checkout, failure, program, report, retry, run, take_one, task, until};
-use moso_client::Command;
+use crate::security::{token, user};
 use moso_client::v1::{Needs, Selector, TaskSpec};
+use moso_client::{Command, Submission};
 use moso_local::LocalOptions;
 use nix::sys::signal::Signal;
 use std::path::Path;
@@ -32,6 +33,14 @@ fn of_queue(cluster: &Cluster, queue: &str) -> tokio::process::Command {
 fn command(cluster: &Cluster, options: &str) -> tokio::process::Command {
     let mut command = of_queue(cluster, "Q");
     command.args(options.split_whitespace());
+    command
+}
+
+/// A worker for the queue `Q` of a cluster with TLS. It has no other rights.
+fn with_token(cluster: &Cluster, options: &str) -> tokio::process::Command {
+    let mut command = command(cluster, options);
+    command.arg("--ca").arg(&cluster.nodes.credentials().unwrap().ca);
+    command.env("MOSO_TOKEN", token(cluster, "site", &[], &["worker:Q"]));
     command
 }
 
@@ -148,18 +157,19 @@ async fn a_kill_ends_the_process() {
 
 #[tokio::test]
 async fn jobs_of_a_killed_worker_run_again_elsewhere() {
-    let cluster = Cluster::single().await;
+    let cluster = Cluster::production().await;
     cluster.short_lease_queue("Q").await;
     let folder = tempfile::tempdir().unwrap();
-    let first = worker(&cluster, "Q", "1");
-    let reply = cluster.submit_array(shell("Q", &waits_in(folder.path())), 1).await;
+    let ann = user(&cluster, "ann", &[], &["submitter"]).await;
+    let reply = ann.submit(Submission::new(shell("Q", &waits_in(folder.path()))).array(1)).await.unwrap();
+    let first = Program::start(&mut with_token(&cluster, "--slots 1"));
     until("the job runs", async || folder.path().join("began-1").exists()).await;
     let began = cluster.job_in(reply.first_job_id, "running").await;
     first.signal(Signal::SIGKILL);
     assert_eq!(first.end().await.code, None);
     let process = std::fs::read_to_string(folder.path().join("began-1")).unwrap();
     until("its job ends too", async || !Path::new("/proc").join(process.trim()).exists()).await;
-    let second = worker(&cluster, "Q", "1");
+    let second = Program::start(&mut with_token(&cluster, "--slots 1"));
     until("it runs again", async || folder.path().join("began-2").exists()).await;
     std::fs::write(folder.path().join("go"), "").unwrap();
     let view = cluster.job_in(reply.first_job_id, "finished").await;

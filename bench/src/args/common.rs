@@ -33,7 +33,7 @@ pub struct Common {
     #[arg(long, global = true)]
     pub tls: bool,
     /// Start the cluster with production settings: TLS and tokens, 64 shards, 4 reactors and 4 API threads (for
-    /// capacity, chaos, running, scale-out, survive and upkeep)
+    /// capacity, chaos, overload, running, scale-out, survive and upkeep)
     #[arg(long, global = true, conflicts_with = "connect")]
     pub production: bool,
     /// CA certificate (PEM) of the running cluster; for `pages`, that of the web UI

@@ -57,6 +57,10 @@ impl Connector {
         Connection::over(address, stream.with_context(|| format!("TLS handshake with {address} failed"))?).await
     }
 
+    pub fn tls(&self) -> Option<&TlsConnector> {
+        self.tls.as_ref()
+    }
+
     /// The current token.
     pub fn bearer(&self) -> Result<Option<String>> {
         let Some(token) = &self.token else { return Ok(None) };

@@ -36,6 +36,12 @@ impl Cluster {
         Self::start_with(LocalOptions { nodes: 1, ..LocalOptions::default() }).await
     }
 
+    /// Starts three nodes as they run on real servers, for the tests of the README's guarantees.
+    pub async fn production() -> Self {
+        let env = ["MOSO_NODE_REACTORS", "MOSO_NODE_API_THREADS"].map(|name| (name.into(), "4".into())).into();
+        Self::start_with(LocalOptions { secure: true, shards: 64, env, ..LocalOptions::default() }).await
+    }
+
     pub async fn start_with(options: LocalOptions) -> Self {
         let cluster = Self::of(LocalCluster::start(options).await.unwrap()).await;
         assert_eq!(cluster.client.cluster().await.unwrap().feature_level, LEVEL, "a ready cluster has all features");

@@ -4,7 +4,6 @@ use crate::common::{Cluster, Program, eventually, program, refusal, run, until};
 use crate::security::{token, user};
 use moso_client::Code;
 use moso_client::v1::Selector;
-use moso_local::LocalOptions;
 use moso_proto::id::TaskId;
 use std::collections::BTreeSet;
 use tokio::process::Command;
@@ -19,9 +18,7 @@ fn moso(cluster: &Cluster, token: &str, line: &str) -> Command {
 
 #[tokio::test]
 async fn a_schedule_survives_its_leader_and_runs_no_period_twice() {
-    let env = ["MOSO_NODE_REACTORS", "MOSO_NODE_API_THREADS"].map(|name| (name.into(), "4".into())).into();
-    let mut cluster =
-        Cluster::start_with(LocalOptions { secure: true, shards: 64, env, ..LocalOptions::default() }).await;
+    let mut cluster = Cluster::production().await;
     cluster.queue("Q").await;
     let (ann, home) = (token(&cluster, "ann", &[], &["submitter"]), tempfile::tempdir().unwrap());
     let mut create = moso(&cluster, &ann, "schedule create tick --queue Q --overlap allow --stdout logs/ --cron");

@@ -1,9 +1,10 @@
 //! What happens to the jobs of `moso worker` when nodes or the network fail.
 
-use super::{command, shell, start, waits_in};
+use super::{shell, start, waits_in, with_token};
 use crate::common::tunnel::Tunnel;
 use crate::common::{Cluster, Program, eventually, retry, until};
-use crate::security::token;
+use crate::security::user;
+use moso_client::Submission;
 use moso_client::v1::TaskSpec;
 use moso_local::LocalOptions;
 use moso_needs::needs;
@@ -27,21 +28,17 @@ pub fn is_suspended(pid: u32) -> bool {
 #[needs(time)]
 #[tokio::test]
 async fn jobs_in_an_allocation_survive_an_outage_of_all_nodes() {
-    let env = ["MOSO_NODE_REACTORS", "MOSO_NODE_API_THREADS"].map(|name| (name.into(), "4".into())).into();
-    let mut cluster =
-        Cluster::start_with(LocalOptions { secure: true, shards: 64, env, ..LocalOptions::default() }).await;
+    let mut cluster = Cluster::production().await;
     cluster.short_lease_queue("Q").await;
-    let mut worker = command(&cluster, "--slots 2");
-    worker
-        .arg("--ca")
-        .arg(&cluster.nodes.credentials().unwrap().ca)
-        .envs([("SLURM_JOB_ID", "7"), ("SLURM_CPUS_ON_NODE", "2")]);
-    let _worker = Program::start(worker.env("MOSO_TOKEN", token(&cluster, "site", &[], &["worker:Q"])));
+    let mut worker = with_token(&cluster, "--slots 2");
+    let _worker = Program::start(worker.envs([("SLURM_JOB_ID", "7"), ("SLURM_CPUS_ON_NODE", "2")]));
+    let ann = user(&cluster, "ann", &[], &["submitter"]).await;
     let [once, usual] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let mut jobs = Vec::new();
     for (directory, attempts) in [(&once, 1), (&usual, 3)] {
         let task = TaskSpec { retry: retry(attempts, 0), ..shell("Q", &waits_in(directory.path())) };
-        jobs.push((cluster.submit_array(task, 1).await.first_job_id, first_process(directory.path()).await));
+        let reply = ann.submit(Submission::new(task).array(1)).await.unwrap();
+        jobs.push((reply.first_job_id, first_process(directory.path()).await));
     }
 
     (1..=3).for_each(|node| cluster.nodes.kill(node).unwrap());

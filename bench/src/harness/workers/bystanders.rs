@@ -34,7 +34,17 @@ pub struct Bystanders {
 impl Bystanders {
     /// Returns once jobs are running. With `mixed`, every other worker has no grace period, as by the crate's default.
     pub async fn start(cluster: &LocalCluster, operator: &Client, mixed: bool) -> Result<Bystanders> {
-        operator.put_object(kind::QUEUE, QUEUE, &Queue::default(), None).await?;
+        Bystanders::start_with(cluster, operator, mixed, &Queue::default()).await
+    }
+
+    /// Like [`start`](Self::start), with other settings for the workers' queue.
+    pub async fn start_with(
+        cluster: &LocalCluster,
+        operator: &Client,
+        mixed: bool,
+        queue: &Queue,
+    ) -> Result<Bystanders> {
+        operator.put_object(kind::QUEUE, QUEUE, queue, None).await?;
         let (access, mut fleet) = (Access::worker(cluster)?, Fleet::default());
         for number in 0..WORKERS {
             let worker = fleet::worker(&access.client().await?, number, SLOTS).queue(QUEUE).lease_batch(2);

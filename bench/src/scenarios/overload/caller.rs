@@ -1,19 +1,24 @@
-//! A submitter's connection: plain HTTP/2 without a gRPC client, so that one process can have ten thousand.
+//! A submitter's connection: HTTP/2 without a gRPC client, so that one process can have ten thousand.
 
+use crate::harness::http::Connector;
 use crate::harness::load::to_one_of;
 use anyhow::{Context, Result};
 use bytes::{Buf, Bytes};
 use h2::SendStream;
 use h2::client::{ResponseFuture, SendRequest};
+use http::{HeaderValue, header};
 use moso_client::proto::META_RETRY_AFTER;
 use moso_client::v1::{JobSpec, SubmitRequest, TaskSpec};
 use prost::Message;
 use rand::RngCore;
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpSocket;
 use tokio::task::JoinHandle;
 
+/// The user who makes the load.
+pub const USER: &str = "overload";
 pub const SUBMIT: &str = "/moso.v1.Jobs/Submit";
 const CONNECT: Duration = Duration::from_secs(10);
 pub const REPLY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -42,7 +47,7 @@ impl Requests {
     pub fn new(queue: &str, jobs: u32, body: usize, open_shards: Vec<u16>) -> Requests {
         let task = TaskSpec {
             queue: queue.to_owned(),
-            owner: "overload".to_owned(),
+            owner: USER.to_owned(),
             priority: 1_000,
             body_type: "bench".to_owned(),
             ..TaskSpec::default()
@@ -72,6 +77,7 @@ pub fn message(bytes: &[u8]) -> Bytes {
 pub struct Caller {
     send: SendRequest<Bytes>,
     connection: JoinHandle<()>,
+    authorization: Option<HeaderValue>,
 }
 
 impl Drop for Caller {
@@ -82,17 +88,28 @@ impl Drop for Caller {
 
 impl Caller {
     /// `from`: an address of this machine. `window`: bytes of a reply that the connection accepts.
-    pub async fn open(node: SocketAddr, from: IpAddr, window: u32) -> Result<Caller> {
+    pub async fn open(connector: &Connector, node: SocketAddr, from: IpAddr, window: u32) -> Result<Caller> {
         let socket = TcpSocket::new_v4().context("cannot create a socket")?;
         socket.bind(SocketAddr::new(from, 0)).context("cannot bind the source address")?;
         let stream = tokio::time::timeout(CONNECT, socket.connect(node)).await.context("connection timed out")??;
         stream.set_nodelay(true)?;
+        let Some(tls) = connector.tls() else { return Caller::over(stream, None, window).await };
+        let secured = tokio::time::timeout(CONNECT, tls.connect(node.ip().into(), stream)).await;
+        Caller::over(secured.context("the TLS handshake timed out")??, connector.bearer()?, window).await
+    }
+
+    async fn over(
+        stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        token: Option<String>,
+        window: u32,
+    ) -> Result<Caller> {
+        let authorization = token.map(|token| HeaderValue::try_from(format!("Bearer {token}"))).transpose()?;
         let mut client = h2::client::Builder::new();
         client.initial_window_size(window).max_send_buffer_size(64 << 10);
         let shaken = tokio::time::timeout(CONNECT, client.handshake(stream)).await;
         let (send, connection) = shaken.context("HTTP/2 handshake")??;
         let connection = tokio::spawn(async move { drop(connection.await) });
-        Ok(Caller { send, connection })
+        Ok(Caller { send, connection, authorization })
     }
 
     pub fn is_broken(&self) -> bool {
@@ -106,12 +123,13 @@ impl Caller {
 
     /// The call is reset if the result is dropped before its `end`.
     pub fn begin(&mut self, path: &str, data: Bytes, end: bool) -> Result<(ResponseFuture, SendStream<Bytes>)> {
-        let request = http::Request::builder()
+        let mut request = http::Request::builder()
             .method("POST")
             .uri(format!("http://node{path}"))
             .header("content-type", "application/grpc")
             .header("te", "trailers")
             .body(())?;
+        request.headers_mut().extend(self.authorization.clone().map(|value| (header::AUTHORIZATION, value)));
         let (response, mut body) = self.send.send_request(request, false)?;
         body.send_data(data, end)?;
         Ok((response, body))

@@ -3,6 +3,7 @@
 
 use super::caller::{Caller, Requests, SUBMIT, message, read_reply};
 use super::tally::Tally;
+use crate::harness::http::Connector;
 use anyhow::Result;
 use rand::Rng;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -40,6 +41,7 @@ pub enum Behaviour {
 #[derive(Clone)]
 pub struct Plan {
     pub nodes: Vec<SocketAddr>,
+    pub connector: Arc<Connector>,
     pub requests: Requests,
     pub members: Vec<(Behaviour, usize)>,
     /// Submissions per second of all members that send at fixed times.
@@ -113,7 +115,7 @@ async fn member(shared: Arc<Shared>, index: usize, behaviour: Behaviour) {
 impl Shared {
     async fn connect(&self, node: SocketAddr, from: IpAddr, window: u32) -> Result<Caller> {
         let _turn = self.connecting.acquire().await?;
-        Caller::open(node, from, window).await
+        Caller::open(&self.plan.connector, node, from, window).await
     }
 }
 

@@ -13,18 +13,22 @@ mod report;
 mod tally;
 
 use crate::args::{Common, Overload};
+use crate::harness::cluster::access::Access;
 use crate::harness::cluster::client_options;
+use crate::harness::http::Connector;
 use crate::harness::ledger::Ending;
-use crate::harness::load::{Load, submit_all};
+use crate::harness::load::Load;
 use crate::harness::mark::{Bodies, MARK_BYTES};
 use crate::harness::measure::histogram::Step;
 use crate::harness::report::write_json;
 use crate::harness::run::Run;
+use crate::harness::workers::bystanders::Bystanders;
 use crate::harness::workers::holder::{Plan as HolderPlan, hold};
 use anyhow::{Context, Result, bail, ensure};
 use caller::{Caller, Reply, Requests, read_reply};
 use crowd::{Behaviour, Crowd, Plan};
 use moso_client::Client;
+use moso_client::proto::grant::Role;
 use moso_client::proto::object::{Queue, kind};
 use moso_local::LocalCluster;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
@@ -84,7 +88,9 @@ fn descriptors(connections: usize) -> Result<()> {
 
 struct Stage {
     cluster: LocalCluster,
-    client: Client,
+    operator: Client,
+    /// Has the credentials of the user who makes the load.
+    connector: Arc<Connector>,
     nodes: Vec<SocketAddr>,
     requests: Requests,
     /// Threads of the crowd, so that it does not slow the workers down within this process.
@@ -108,9 +114,14 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
         held: args.held.into(),
         ..Report::default()
     };
-    let run = Run::new(stage.client.clone(), None);
+    let run = Run::new(Access::worker(&stage.cluster)?.client_with(client_options(common)).await?, None);
     let (release, released) = watch::channel(false);
     stage.hold(common, args, &run, released).await?;
+    // Only bare sessions can time their heartbeats, so the workers that users have run beside them.
+    let bystanders = match common.production {
+        true => Some(Bystanders::start_with(&stage.cluster, &stage.operator, true, &held_queue(args)).await?),
+        false => None,
+    };
     report.capacity_per_s = stage.carried(args.calibrate, CALM_CONNECTIONS).await?;
     let calm = stage.calm_latency().await?;
     report.heartbeats_before = run.heartbeats.spread();
@@ -139,34 +150,49 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
     report.heartbeats = run.heartbeats.spread();
     report.results = run.latencies.of(Step::Finish).spread();
     report.leases_lost = run.leases_lost.get() + run.ledger.balance().fenced;
+    if let Some(mut bystanders) = bystanders {
+        bystanders.finish(common.timeout).await?;
+        report.leases_lost += bystanders.interruptions().len() as u64;
+    }
     report.streams_broken = run.reconnects.get();
-    report.memory = nodes::memory(&stage.cluster).await?;
-    report.refused = nodes::refused(&stage.cluster).await?;
+    let operator = Connector::new(stage.operator.options())?;
+    report.memory = nodes::memory(&stage.cluster, &operator).await?;
+    report.refused = nodes::refused(&stage.cluster, &operator).await?;
     stage.cluster.check().context("a node exited after the load stopped")?;
     report.judge(args.recover.as_secs_f64());
     stage.cluster.stop().await.context("cannot stop the local cluster")?;
     Ok(report)
 }
 
+fn held_queue(args: &Overload) -> Queue {
+    let lease_ms = args.lease.as_millis() as u32;
+    Queue { lease_ttl_ms: lease_ms, heartbeat_ms: lease_ms / 4, ..Queue::default() }
+}
+
 impl Stage {
     async fn open(common: &Common, args: &Overload) -> Result<Stage> {
-        let cluster = LocalCluster::start(common.dedicated_cluster("overload")?)
+        let cluster = LocalCluster::start(common.hardened(common.dedicated_cluster("overload")?))
             .await
             .context("cannot start the local cluster")?;
-        let client =
-            Client::connect_with(cluster.addrs(), client_options(common)).await.context("cannot reach the cluster")?;
-        let lease_ms = args.lease.as_millis() as u32;
-        let held = Queue { lease_ttl_ms: lease_ms, heartbeat_ms: lease_ms / 4, ..Queue::default() };
-        client.put_object(kind::QUEUE, HELD_QUEUE, &held, None).await.context("cannot configure the queue")?;
-        client
-            .put_object(kind::QUEUE, FLOOD_QUEUE, &Queue::default(), None)
-            .await
-            .context("cannot configure the queue")?;
+        let options = cluster.client_options(client_options(common));
+        let operator = Client::connect_with(cluster.addrs(), options).await.context("cannot reach the cluster")?;
+        for (name, queue) in [(HELD_QUEUE, held_queue(args)), (FLOOD_QUEUE, Queue::default())] {
+            operator.put_object(kind::QUEUE, name, &queue, None).await.context("cannot configure the queue")?;
+        }
+        let user = Access::new(&cluster, caller::USER, Role::Submitter)?.client_with(client_options(common)).await?;
+        let connector = Arc::new(Connector::new(user.options())?);
         let nodes = cluster.addrs().iter().map(|address| address.parse()).collect::<Result<_, _>>()?;
         let threads = Builder::new_multi_thread().worker_threads(common.threads.max(1)).enable_all().build();
-        let open_shards = client.status().await.context("cannot reach the cluster")?.open_shards;
+        let open_shards = operator.status().await.context("cannot reach the cluster")?.open_shards;
         let requests = Requests::new(FLOOD_QUEUE, args.batch, args.body, open_shards);
-        Ok(Stage { cluster, client, nodes, requests, crowd: Some(threads.context("cannot start the async runtime")?) })
+        Ok(Stage {
+            cluster,
+            operator,
+            connector,
+            nodes,
+            requests,
+            crowd: Some(threads.context("cannot start the async runtime")?),
+        })
     }
 
     /// Starts workers that hold the jobs until `release`. Each reports one with every heartbeat.
@@ -179,7 +205,11 @@ impl Stage {
     ) -> Result<()> {
         let bodies = Bodies::new(common.seed, MARK_BYTES);
         let load = Load::new(vec![HELD_QUEUE.to_owned()], args.held, HELD_BATCH, bodies);
-        submit_all(run.clone(), load).await.context("cannot submit the long-running jobs")?;
+        let user = Access::submitter(&self.cluster)?.client_with(client_options(common)).await?;
+        while let Some(due) = load.take(run).await {
+            let jobs = load.submission(run.number, due.batch, due.at_us);
+            run.submit_with(&user, jobs, due.at_us).await.context("cannot submit the long-running jobs")?;
+        }
         let heartbeat_us = (args.lease / 10).as_micros() as u64;
         let each = args.held.div_ceil(args.workers);
         let wanted = Arc::new(AtomicI64::new(args.held.into()));
@@ -217,7 +247,17 @@ impl Stage {
         ];
         let rest = all.saturating_sub(odd.iter().map(|(_, count)| count).sum());
         let members = odd.into_iter().chain([(Behaviour::Open, rest)]).collect();
-        Plan { nodes: self.nodes.clone(), requests: self.requests.clone(), members, rate }
+        self.plan_for(members, rate)
+    }
+
+    fn plan_for(&self, members: Vec<(Behaviour, usize)>, rate: f64) -> Plan {
+        Plan {
+            nodes: self.nodes.clone(),
+            connector: self.connector.clone(),
+            requests: self.requests.clone(),
+            members,
+            rate,
+        }
     }
 
     fn start(&self, plan: Plan, tally: &Arc<Tally>) -> Crowd {
@@ -233,8 +273,7 @@ impl Stage {
     /// Submissions carried per second when submitters wait for their replies.
     async fn carried(&self, time: Duration, connections: usize) -> Result<f64> {
         let tally = Arc::new(Tally::default());
-        let members = vec![(Behaviour::Eager, connections)];
-        let plan = Plan { nodes: self.nodes.clone(), requests: self.requests.clone(), members, rate: f64::MAX };
+        let plan = self.plan_for(vec![(Behaviour::Eager, connections)], f64::MAX);
         let crowd = self.start(plan, &tally);
         // Opening the connections is not measured, however long it takes: it would count more in a short measurement.
         let opening = Instant::now();
@@ -254,7 +293,7 @@ impl Stage {
         let mut slowest = Duration::ZERO;
         let mut requests = self.requests.clone();
         for node in &self.nodes {
-            let mut caller = Caller::open(*node, IpAddr::V4(Ipv4Addr::LOCALHOST), 64 << 10).await?;
+            let mut caller = Caller::open(&self.connector, *node, IpAddr::V4(Ipv4Addr::LOCALHOST), 64 << 10).await?;
             for _ in 0..PROBES {
                 let sent = Instant::now();
                 if read_reply(caller.submit(&mut requests)?).await != Reply::Carried {

@@ -1,6 +1,7 @@
 //! What the nodes use and refuse, by their metrics.
 
 use crate::harness::cluster::metrics::Metrics;
+use crate::harness::http::Connector;
 use anyhow::{Context, Result};
 use moso_local::LocalCluster;
 use serde::Serialize;
@@ -22,10 +23,10 @@ pub fn status_kib(pid: u32, key: &str) -> u64 {
 }
 
 /// The peak memory of each node, and what its configuration allows.
-pub async fn memory(cluster: &LocalCluster) -> Result<Vec<Memory>> {
+pub async fn memory(cluster: &LocalCluster, operator: &Connector) -> Result<Vec<Memory>> {
     let mut all = Vec::new();
     for (address, node) in cluster.http_addrs().iter().zip(1..) {
-        let metrics = Metrics::read(address).await?;
+        let metrics = Metrics::read_with(operator, address).await?;
         let pid = cluster.pid(node).with_context(|| format!("node {node} has exited"))?;
         let limit = metrics.get("moso_memory_limit_bytes") + metrics.get("moso_job_bytes");
         let mib = |bytes: f64| (bytes / f64::from(1 << 20)) as u64;
@@ -34,10 +35,10 @@ pub async fn memory(cluster: &LocalCluster) -> Result<Vec<Memory>> {
     Ok(all)
 }
 
-pub async fn refused(cluster: &LocalCluster) -> Result<BTreeMap<String, u64>> {
+pub async fn refused(cluster: &LocalCluster, operator: &Connector) -> Result<BTreeMap<String, u64>> {
     let mut all = BTreeMap::new();
     for address in cluster.http_addrs() {
-        for (reason, count) in Metrics::read(&address).await?.labelled("moso_refused_total") {
+        for (reason, count) in Metrics::read_with(operator, &address).await?.labelled("moso_refused_total") {
             *all.entry(reason).or_default() += count as u64;
         }
     }
