@@ -18,6 +18,14 @@ struct Read {
     slice: Option<Slice>,
 }
 
+/// What a job reads of its task's parent.
+pub struct ParentsInput {
+    pub files: Vec<Value>,
+    pub slice: Option<Slice>,
+    /// The number of the parent's jobs that have written the files.
+    pub outputs: u32,
+}
+
 impl PandaService {
     async fn fetch_read(&self, job_id: u64) -> Result<Read, Fault> {
         let (mut inputs, slice) = self.node.inputs(InputsRequest { job_id, skip: 0 }).await?;
@@ -49,7 +57,8 @@ impl PandaService {
         }
     }
 
-    async fn parents_input(&self, job_id: u64, body: &TaskBody) -> Result<(Vec<Value>, Option<Slice>), Fault> {
+    /// The input of a job whose task follows its parent.
+    pub async fn parents_input(&self, job_id: u64, body: &TaskBody) -> Result<ParentsInput, Fault> {
         let Read { jobs, slice } = self.fetch_read(job_id).await?;
         // A node that has not yet heard of the current feature level asks in a format without slices.
         if slice.is_none() && !body.rules.is_released() {
@@ -59,17 +68,13 @@ impl PandaService {
             ));
         }
         let files = Follower::of(&body.params).job_files(&jobs, slice);
-        Ok((files.map_err(|refusal| Fault::new(Code::Invalid, refusal.message))?, slice))
-    }
-
-    /// The input files of a job whose task follows its parent.
-    pub async fn parents_files(&self, job_id: u64, body: &TaskBody) -> Result<Vec<Value>, Fault> {
-        Ok(self.parents_input(job_id, body).await?.0)
+        let files = files.map_err(|refusal| Fault::new(Code::Invalid, refusal.message))?;
+        Ok(ParentsInput { files, slice, outputs: jobs.len() as u32 })
     }
 
     /// Makes the body of a task that follows its parent that of one job.
     pub async fn add_parents_input(&self, job_id: u64, body: &mut TaskBody) -> Result<(), Fault> {
-        let (files, slice) = self.parents_input(job_id, body).await?;
+        let ParentsInput { files, slice, .. } = self.parents_input(job_id, body).await?;
         (body.inputs, body.slice) = (Some(files), slice);
         Ok(())
     }

@@ -132,7 +132,10 @@ impl Data {
                 };
                 out.show(&reasons, |reasons| {
                     let mut table = Table::new(["FILES", "JOB", "REASON"]);
-                    reasons.iter().for_each(|stuck| table.row([&stuck.files, &stuck.job, &stuck.reason]));
+                    for stuck in reasons.iter() {
+                        let job = if stuck.job == 0 { "-".to_owned() } else { stuck.job.to_string() };
+                        table.row([&stuck.files, &job, &stuck.reason]);
+                    }
                     table.render()
                 })?;
                 let awaited = awaited_outputs(&client.task(task).await?);

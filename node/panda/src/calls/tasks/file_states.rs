@@ -19,7 +19,8 @@ pub async fn get_datasets_and_files(service: &PandaService, call: &Call) -> Repl
             None => without_states(&task.params(service).await?)?,
         };
         for input in &inputs {
-            add_rows(&mut rows, "input", &datasets_of(input), if with_files { input } else { &[] });
+            let datasets = files.as_ref().map_or_else(|| datasets_of(input), |files| files.input_datasets(input));
+            add_rows(&mut rows, "input", &datasets, if with_files { input } else { &[] });
         }
     }
     for (name, kind) in [("output", DatasetKind::Output), ("log", DatasetKind::Log)] {

@@ -36,30 +36,32 @@ fn unlisted<'a>(inputs: impl IntoIterator<Item = &'a Params>) -> Vec<(String, St
 /// The datasets to which a task writes, each with the item of its output or log.
 struct Written<'a> {
     datasets: Vec<((String, String), &'a Params)>,
+    /// The containers to which it adds them, if these have other names.
+    containers: Vec<(String, String)>,
     is_current: bool,
 }
 
 impl<'a> Written<'a> {
     fn by(task: &'a Params, id: u64, rules: Rules) -> Self {
-        let (id, is_current, mut datasets) = (id.to_string(), !rules.is_released(), Vec::new());
+        let (id, is_current) = (id.to_string(), !rules.is_released());
+        let with_id = |name: &str| match is_current {
+            true => name.replace("$JEDITASKID", &id).replace("${TASKID}", &id),
+            false => name.to_owned(),
+        };
+        let (mut datasets, mut containers) = (Vec::new(), Vec::new());
         for item in params::outputs(task).chain(TaskParams::of(task).log) {
-            for (scope, name) in named(item) {
-                let name = if is_current { name.replace("$JEDITASKID", &id).replace("${TASKID}", &id) } else { name };
-                datasets.push(((scope, name), item));
-            }
+            datasets.extend(named(item).into_iter().map(|(scope, name)| ((scope, with_id(&name)), item)));
+            let item = Item::of(item);
+            let container = item.other_container().filter(|_| is_current).map(scope_and_name);
+            containers.extend(container.map(|(scope, name)| (scope, with_id(name))));
         }
-        Written { datasets, is_current }
+        Written { datasets, containers, is_current }
     }
 
     /// Whether an input with this name may get files from the task.
     fn feeds(&self, (scope, name): &(String, String)) -> bool {
-        let matches = |own: &str, written: &str| {
+        self.datasets.iter().map(|(set, _)| set).chain(&self.containers).any(|(own, written)| {
             own == scope && (names_part_of(name, written) || self.is_current && may_result_from(name, written))
-        };
-        self.datasets.iter().any(|((own, dataset), item)| {
-            let item = Item::of(item);
-            let container = item.other_container().filter(|_| self.is_current).map(scope_and_name);
-            matches(own, dataset) || container.is_some_and(|(own, container)| matches(&own, container))
         })
     }
 
@@ -126,8 +128,11 @@ pub fn reads_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Ru
     if !first.iter().any(|set| written.feeds(set)) {
         return Ok(false);
     }
-    if !first.iter().all(|set| written.datasets.iter().any(|(own, _)| own == set)) {
-        return refuse("the input must consist only of the full names of the parent's outputs");
+    if let Some((_, name)) = first.iter().find(|set| written.datasets.iter().all(|(own, _)| own != *set)) {
+        return refuse(&format!(
+            "the input must consist only of the full names of the parent's outputs, and {name} is not the `dataset` of \
+             any of them"
+        ));
     }
     if written.items_in(&first).into_iter().any(|item| Item::of(item).value.starts_with("regex|")) {
         return refuse("outputs specified by a regular expression cannot be used as input");
@@ -195,6 +200,20 @@ mod tests {
         ] {
             let found = reads_outputs(&task("input", read), &task("output", written), 17, Rules::Current);
             assert_eq!(found.ok(), follows, "{written} {read}");
+        }
+    }
+
+    #[test]
+    fn the_container_of_a_running_parent_is_refused() {
+        let task = |item| Params::from_iter([("jobParameters".to_owned(), json!([item]))]);
+        for container in ["mc.all.v17/", "mc:mc.all.v$JEDITASKID/", "mc.all.v${TASKID}"] {
+            let parent = task(json!({"param_type": "output", "dataset": "mc.hits", "container": container}));
+            for (read, follows) in
+                [("mc:mc.all.v17/", None), ("mc.all.*", None), ("mc.all.v16/", Some(false)), ("mc.hits", Some(true))]
+            {
+                let child = task(json!({"param_type": "input", "dataset": read}));
+                assert_eq!(reads_outputs(&child, &parent, 17, Rules::Current).ok(), follows, "{container} {read}");
+            }
         }
     }
 

@@ -54,6 +54,30 @@ impl Limits {
         let next = slicer.open.map_or(slicer.at, |open| open.start);
         Sliced { from, to: Slicing { next, examined: slicer.at.output, has_enough }, slices: slicer.slices }
     }
+
+    /// The positions of the files that the step still needs, wholly or in part, after its `last` slice, and whether it
+    /// needs no later ones. `files` begins with the first file of the finished job in which that slice starts.
+    pub fn unsliced(&self, last: Slice, files: &[FileSize]) -> (Vec<usize>, bool) {
+        let (start, in_last) = (last.start, last.events.unwrap_or(0));
+        let (mut sliced, mut total) = (start.event.saturating_add(in_last), start.total_events.saturating_add(in_last));
+        let mut needed = Vec::new();
+        for (nth, (position, file)) in (0_u64..).zip(files.iter().enumerate().skip(start.file as usize)) {
+            let events = file.events.unwrap_or(0);
+            let unread = events.saturating_sub(sliced);
+            sliced = sliced.saturating_sub(events);
+            let is_sliced = nth < u64::from(last.files) && (unread == 0 || last.events.is_none());
+            if is_sliced || self.splits_files && file.events == Some(0) {
+                continue;
+            }
+            let least = if self.splits_files && total > 0 { unread.min(room(0, self.events)).max(1) } else { 1 };
+            if reaches(start.total_files + nth, self.total_files) || least > room(total, self.total_events) {
+                return (needed, true);
+            }
+            needed.push(position);
+            total = total.saturating_add(unread);
+        }
+        (needed, false)
+    }
 }
 
 struct Slicer<'a> {

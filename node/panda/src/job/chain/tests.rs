@@ -140,6 +140,32 @@ fn each_event_is_read_once_whenever_the_files_arrive() {
 }
 
 #[test]
+fn the_files_without_a_slice_are_those_that_later_slices_would_have() {
+    let by_files = Limits { files: 2, ..Limits::default() };
+    let by_events =
+        |events| Limits { files: 9, events: Some(events), splits_files: true, needs_counts: true, ..by_files };
+    for limits in [
+        by_files,
+        by_events(4),
+        by_events(15),
+        Limits { total_files: Some(3), ..by_files },
+        Limits { total_files: Some(2), ..by_events(15) },
+        Limits { total_events: Some(15), ..by_events(15) },
+        Limits { total_events: Some(17), ..by_events(15) },
+    ] {
+        let files = [Some(10), Some(10), Some(10), None, Some(10)].map(|events| FileSize { bytes: 1, events });
+        let slices = limits.slice(Cursor::default(), &[files.to_vec()], true).slices;
+        for (done, last) in std::iter::once(&Slice::default()).chain(&slices).enumerate() {
+            let positions = |slice: &Slice| (slice.start.file as usize..).take(slice.files as usize);
+            let mut later: Vec<usize> = slices[done..].iter().flat_map(positions).collect();
+            later.dedup();
+            let is_limited = limits.total_files.or(limits.total_events).is_some();
+            assert_eq!(limits.unsliced(*last, &files), (later, is_limited), "{limits:?} after {done}");
+        }
+    }
+}
+
+#[test]
 fn a_large_file_is_sliced_by_several_commands() {
     let limits = Limits { files: 1, events: Some(1), splits_files: true, ..Limits::default() };
     let outputs = [vec![FileSize { bytes: 1, events: Some(SLICES_MAX as u64 + 3) }]];

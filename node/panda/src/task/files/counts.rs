@@ -3,7 +3,7 @@
 use super::inputs::is_failed;
 use crate::job::progress::{FileCounts, Progress};
 use crate::service::PandaService;
-use crate::task::ClientTask;
+use crate::task::{ClientTask, Form};
 use moso_proto::Code;
 use moso_queue::Fault;
 use std::sync::PoisonError;
@@ -51,7 +51,10 @@ impl ClientTask {
     /// Counts the files of the primary input, or the jobs if there are no files that can be listed.
     pub async fn file_counts(&self, service: &PandaService, progress: &Progress) -> Result<FileCounts, Fault> {
         let jobs = self.job_counts(progress);
-        let version = (jobs, if progress.ended_ms > 0 { progress.ended_ms } else { service.node.now_ms() / LIVE_MS });
+        // The parent of a task that has ended early may go on writing files for it.
+        let may_grow = matches!(&self.form, Form::Whole(view) if view.parent > 0 && !view.succeeded);
+        let period = if progress.ended_ms == 0 || may_grow { service.node.now_ms() / LIVE_MS } else { 0 };
+        let version = (jobs, progress.ended_ms + period);
         let cache = || service.file_counts.lock().unwrap_or_else(PoisonError::into_inner);
         let cached = cache().get(&self.id).copied();
         if let Some((_, counts)) = cached.filter(|(known, _)| *known == version) {

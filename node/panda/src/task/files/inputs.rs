@@ -12,7 +12,7 @@ use crate::task::PAGE;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_proto::step::Role;
 use moso_proto::v1::{self, Dataset, DatasetFile, DatasetKind, JobView};
-use moso_proto::{Code, JobState, TaskId, pilot};
+use moso_proto::{JobState, TaskId, pilot};
 use moso_queue::Fault;
 use serde_json::Value;
 use std::collections::HashMap;
@@ -24,6 +24,8 @@ const CONCURRENT_READS: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Stage {
     Finished,
+    /// The job will be created once the parent task has written enough for it.
+    Expected,
     Cancelled,
     Failed,
     Unreadable,
@@ -58,11 +60,16 @@ impl Readers {
         self.any_finished |= stage == Stage::Finished;
     }
 
+    /// Notes that some or all of the file's events have no job.
+    pub(super) fn add_missing(&mut self, stage: Stage) {
+        self.add(stage, self.decisive.map_or(0, |(_, job_id)| job_id));
+    }
+
     /// Gives the file PanDA's name for its state.
     pub(super) fn mark(self, file: DatasetFile) -> DatasetFile {
         let Some((stage, job_id)) = self.decisive else { return file };
         let state = match stage {
-            Stage::Running => "running",
+            Stage::Running | Stage::Expected => "running",
             Stage::Ready => "ready",
             Stage::Finished => "finished",
             _ if self.any_finished => "partial",
@@ -152,31 +159,40 @@ impl TaskFiles<'_> {
         secondary(&self.body)
     }
 
-    /// The outputs of the parent task that have been given to jobs so far.
+    /// The outputs of the parent task that have been given to jobs, and those that the task has left unread.
     async fn of_parent(&self) -> Result<Vec<DatasetFile>, Fault> {
         let (first, jobs) = (self.view.first_job_id, self.view.jobs);
         if jobs as usize > BULK_MAX {
-            let text = format!(
-                "cannot list the input files that come from the parent task: this task has {jobs} jobs, and the limit \
-                 is {BULK_MAX}. List the outputs of task {} instead",
-                self.view.parent
-            );
-            return Err(Fault::new(Code::TooLarge, text));
+            return Err(self.too_many(&format!("has {jobs} jobs")));
         }
-        let reads = stream::iter(first..first + u64::from(jobs)).map(|job| self.service.parents_files(job, &self.body));
-        let read: Vec<Vec<Value>> = reads.buffered(CONCURRENT_READS).try_collect().await?;
-        let stages = self.stages().await?;
+        let reads = stream::iter(first..first + u64::from(jobs)).map(|job| self.service.parents_input(job, &self.body));
+        let read: Vec<_> = reads.buffered(CONCURRENT_READS).try_collect().await?;
+        let (stages, unread) = (self.stages().await?, self.without_jobs(&read).await?);
+        let given = read.iter().zip(stages).zip(first..).map(|((own, stage), job)| (&own.files, stage, Some(job)));
+        let missing = if self.may_get_jobs() { Stage::Expected } else { Stage::Cancelled };
         let (mut files, mut places) = (Vec::new(), HashMap::new());
-        for ((own, stage), job_id) in read.iter().zip(stages).zip(first..) {
+        for (own, stage, job_id) in given.chain([(&unread, missing, None)]) {
             for file in own.iter().filter_map(Value::as_object).map(|file| file_of(file, DatasetKind::Input)) {
                 let at = *places.entry((file.scope.clone(), file.name.clone())).or_insert(files.len());
                 if at == files.len() {
                     files.push((file, Readers::default()));
                 }
-                files[at].1.add(stage, job_id);
+                match job_id {
+                    Some(job_id) => files[at].1.add(stage, job_id),
+                    None => files[at].1.add_missing(stage),
+                }
             }
         }
         Ok(files.into_iter().map(|(file, readers)| readers.mark(file)).collect())
+    }
+
+    /// Like [`datasets_of`], but no dataset has ended while the parent task may add to it.
+    pub fn input_datasets(&self, files: &[DatasetFile]) -> Vec<Dataset> {
+        let mut sets = datasets_of(files);
+        for set in sets.iter_mut().filter(|set| self.may_get_jobs() && set.finished + set.failed == set.files) {
+            "running".clone_into(&mut set.state);
+        }
+        sets
     }
 
     /// Whether each job of the work step has finished.
@@ -248,6 +264,23 @@ mod tests {
         ] {
             let file = read_by(stages);
             assert_eq!((file.state.as_str(), file.job_id), expected, "{stages:?}");
+        }
+    }
+
+    #[test]
+    fn a_file_is_not_finished_while_some_of_its_events_have_no_job() {
+        for (job, rest, expected) in [
+            (Some(Finished), Cancelled, ("partial", 7)),
+            (Some(Finished), Expected, ("running", 7)),
+            (Some(Ready), Expected, ("ready", 7)),
+            (Some(Failed), Cancelled, ("failed", 7)),
+            (None, Cancelled, ("cancelled", 0)),
+        ] {
+            let mut readers = Readers::default();
+            job.into_iter().for_each(|stage| readers.add(stage, 7));
+            readers.add_missing(rest);
+            let file = readers.mark(DatasetFile::default());
+            assert_eq!((file.state.as_str(), file.job_id), expected, "{job:?} {rest:?}");
         }
     }
 

@@ -5,6 +5,7 @@
 //! pilots' reports.
 
 mod counts;
+mod followed;
 mod inputs;
 mod job;
 mod outputs;
@@ -58,7 +59,7 @@ impl PandaService {
             }
             inputs => (inputs?, String::new()),
         };
-        let mut datasets: Vec<Dataset> = [datasets_of(&inputs), datasets_of(&files.secondary()?)].concat();
+        let mut datasets: Vec<Dataset> = [files.input_datasets(&inputs), datasets_of(&files.secondary()?)].concat();
         for kind in [DatasetKind::Output, DatasetKind::Log] {
             datasets.extend(files.written_datasets(kind).await?);
         }
