@@ -52,10 +52,11 @@ impl PandaService {
         Ok(finished.flat_map(|((spec, details), job)| self.written(&spec, task.0, &job.queue, &details)).collect())
     }
 
-    /// The job with its body, if its final update lists files to check or register. Other updates cost no read.
+    /// The job with its body, if its final update must be checked or has files to register. Others cost no read.
     pub async fn job_with_files(&self, id: JobId, finished: bool, update: &Args) -> Result<Option<JobView>, Fault> {
-        let uses_files = finished || self.catalogue.is_some();
-        if !uses_files || report::outputs(&report::files(update, id.0)).next().is_none() {
+        let has_rucio = self.catalogue.is_some();
+        let is_needed = finished && has_rucio || (finished || has_rucio) && lists_files(update);
+        if !is_needed {
             return Ok(None);
         }
         match self.node.job(id, true).await {
@@ -73,7 +74,8 @@ impl PandaService {
         let body = self.body(&job.body).await?;
         let body = body.filter(|body| matches!(body, Body::Task(task) if !task.rules.is_released()));
         let spec = body.map(|body| body.spec(job.task_id, describe::index(job), job.attempt, ""));
-        Ok(spec.and_then(|spec| missing_output(&spec, update)))
+        let registers = self.catalogue.is_some() && !self.endpoint(&job.queue).is_empty();
+        Ok(spec.and_then(|spec| missing_output(&spec, update, registers)))
     }
 
     /// The files of an attempt that this node must register, by the last update before its end.
@@ -104,8 +106,16 @@ impl PandaService {
     }
 }
 
-/// Returns the update with an error that names the first required output that it does not list.
-fn missing_output(job: &Spec, update: &Args) -> Option<Args> {
+fn lists_files(update: &Args) -> bool {
+    report::outputs(&report::files(update, 0)).next().is_some()
+}
+
+/// Returns the update with an error that names the first required output that it does not list. A pilot need not list
+/// any files, unless the cluster `registers` them.
+fn missing_output(job: &Spec, update: &Args, registers: bool) -> Option<Args> {
+    if !registers && !lists_files(update) {
+        return None;
+    }
     let listed = report::files(update, 0);
     let name = spec::files(job, &["output"])
         .filter(|file| !file.contains_key("allowNoOutput"))
@@ -133,8 +143,12 @@ mod tests {
         ]});
         let check = |files: Value| {
             let map = Map::from_iter([("job_output_report".to_owned(), Value::from(files.to_string()))]);
-            missing_output(job.as_object().unwrap(), &Args { map, texts: false })
+            missing_output(job.as_object().unwrap(), &Args { map, texts: false }, false)
         };
+        for registers in [false, true] {
+            let silent = Args { map: Map::new(), texts: false };
+            assert_eq!(missing_output(job.as_object().unwrap(), &silent, registers).is_some(), registers);
+        }
         assert!(check(json!({"hits.2": {}})).is_none());
         let errors = report::report(&check(json!({"log": {}, "hits": {}})).unwrap()).errors;
         assert_eq!((&*errors[0].0, errors[0].1), ("ddm", NOT_ADDED));

@@ -203,7 +203,36 @@ fn parent_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         }
         _ if seen.jobs == 0 => format!("it received no outputs from task {other}"),
         _ if taken < seen.jobs || !parent.is_complete() => format!("it has read only {taken} outputs of task {other}"),
+        _ if steps.work.jobs == 0 => format!(
+            "it has no jobs, because the {taken} outputs of task {other} have no files or events that its input \
+             selects: check those outputs, and the input's include and exclude patterns"
+        ),
         Some(false) => format!("it has read the {taken} outputs of task {other}, which did not succeed"),
         _ => return None,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use moso_queue::Effects;
+    use moso_queue::records::command::{Command, EntryBuilder, ParentOptions, Submit, SubmitWorkflow, WorkflowOptions};
+
+    #[test]
+    fn a_task_that_found_nothing_in_its_parents_outputs_says_so() {
+        let work =
+            Submit { class: ClassKey { queue: 1, cores: 1, ..ClassKey::default() }, array: 1, ..Submit::default() };
+        let parent = Some(ParentOptions { task: 77, batch: 1, any_end: true });
+        let options = WorkflowOptions { parent, quota: 1, ..WorkflowOptions::default() };
+        let (mut machine, mut entry) = (Machine::new(ShardId(1)), EntryBuilder::default());
+        entry.push_command(&Command::SubmitWorkflow(Box::new(SubmitWorkflow { work, options, ..Default::default() })));
+        machine.apply(entry.finish(1), &mut Effects::default(), &mut Vec::new()).unwrap();
+
+        let steps = machine.steps(1).unwrap();
+        let mut workflow = steps.workflow.clone();
+        let parent = workflow.parent.as_mut().unwrap();
+        (parent.open, parent.batches.taken, parent.seen.jobs, parent.seen.succeeded) = (false, 4, 4, Some(true));
+        let verdict = whole_verdict(Steps { workflow: &workflow, ..steps }, 1).unwrap();
+        assert!(verdict.contains("the 4 outputs of task 77 have no files or events"), "{verdict}");
+    }
 }
