@@ -10,7 +10,7 @@ use std::process::Command;
 const WRAPPER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/job/run_gen.py");
 
 /// Arguments, exit code, and what it leaves: files in the job's folder, or the last line that it writes.
-const CASES: [(&str, i32, &str); 22] = [
+const CASES: [(&str, i32, &str); 24] = [
     (r#"-o "{'out': 'u.out'}" -p "echo%20a%3Eout""#, 0, "u.out"),
     (r#"-o "{'out': 'u.out'}" -p true"#, 102, "did not write out"),
     (r#"-o "{'out': 'u.out'}" -p true --allowNoOutput=u.out"#, 0, ""),
@@ -32,6 +32,8 @@ const CASES: [(&str, i32, &str); 22] = [
     (r#"-p "echo%20x%20%3EuserJobMetadata.json""#, 102, "is not JSON"),
     (r#"-p "echo%20{}%20%3EuserJobMetadata.json""#, 0, "jobReport.json"),
     (r#"-i "['a;touch RAN']" --givenPFN -p "cat%20%25IN""#, 41, "contains special shell characters"),
+    (r#"--trf --useArgJson --givenPFN --dbrFile=in2 --noExpandDBR -j "grep%20-q%20two%20in2""#, 0, ""),
+    (r"--dbrFile=in3 --noExpandDBR -p true", 41, "in3 was not found"),
     (r"--no-such-option", 2, "wrong arguments"),
 ];
 

@@ -14,6 +14,13 @@ const NAMED_BYTES_MAX: usize = 200;
 /// Maximum number of secrets of one user.
 const SECRETS_MAX: usize = 100;
 
+/// Clients store a file under a key with a prefix, but list and delete it by its name alone.
+fn remove(secrets: &mut Map<String, Value>, name: &str) {
+    if secrets.remove(name).is_none() {
+        secrets.remove(&format!("___file___:{name}"));
+    }
+}
+
 fn done() -> Done {
     Done { message: "OK".into(), data: "OK".into() }
 }
@@ -30,7 +37,7 @@ pub async fn set_user_secrets(service: &PandaService, call: &Call) -> Reply {
     let set = |map: &mut Map<String, Value>| {
         match value {
             Some(value) => drop(map.insert(key.to_owned(), value.into())),
-            None => drop(map.remove(key)),
+            None => remove(map, key),
         }
         let bytes: usize = map.iter().map(|(key, value)| key.len() + value.to_string().len() + 4).sum();
         map.len() <= SECRETS_MAX && bytes <= SECRETS_BYTES_MAX
@@ -129,4 +136,18 @@ pub fn get_old(call: &Call, name: &str) -> Pairs {
         _ => (missing_proxy(call), status::NO_PROXY),
     };
     Pairs::error(code, &message.unwrap_or_else(|refusal| refusal.message))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    #[test]
+    fn a_file_is_deleted_by_its_name_unless_a_variable_has_that_name() {
+        let mut secrets = json!({"a": "1", "___file___:a": "2", "b": "3"});
+        for left in [json!({"___file___:a": "2", "b": "3"}), json!({"b": "3"}), json!({"b": "3"})] {
+            super::remove(secrets.as_object_mut().unwrap(), "a");
+            assert_eq!(secrets, left);
+        }
+    }
 }

@@ -101,6 +101,7 @@ pub fn parse<'a>(params: &'a Params, rules: Rules, reasons: &mut Reasons) -> Tas
         reasons.add(&format!("{key} of the first input"), "set this parameter on the task or on a secondary input");
     }
     check_log_and_steps(&task, reasons);
+    params::command::check(params, &task, !rules.is_released(), reasons);
     match rules {
         Rules::Released => released::check(params, &task, reasons),
         Rules::Current => current(params, &task, reasons),
@@ -134,7 +135,10 @@ fn current(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
     if let Some(file) = files.find(|file| !file.is_string() && !file["lfn"].is_string()) {
         reasons.add("pfnList or files", wrong_value("a file name or an object with the key lfn", file));
     }
-    reasons.extend(template::problems(params));
+    // These are refused, and advice about the placeholders that the client adds for them would mislead.
+    if given(params, "segmentedWork loadXML").next().is_none() {
+        reasons.extend(template::problems(params));
+    }
 }
 
 /// Warns the owner if an output will not be attached to its `container`.

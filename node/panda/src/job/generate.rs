@@ -133,6 +133,10 @@ fn attempt_of(body: &TaskBody, input: &SplitInput<'_>, task: u64, position: u32,
     put("minRamCount", asked.memory_mib().into());
     put("maxDiskCount", disk_of(body, &asked).into());
     put("maxWalltime", asked.wall_time_s().into());
+    // Scripts send -1 for a number that is not set.
+    if asked.walltime.max_cpu_count > 1 {
+        put("maxCpuCount", asked.walltime.max_cpu_count.into());
+    }
     if asked.no_looping_check || asked.looping_check == Some(false) {
         put("loopingCheck", false.into());
     }

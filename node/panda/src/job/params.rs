@@ -1,5 +1,6 @@
 //! The parameters of a client's task, and the types that their values have.
 
+pub mod command;
 mod item;
 mod reasons;
 mod sites;
@@ -36,6 +37,10 @@ pub fn items(params: &Params) -> impl Iterator<Item = &Params> {
     params.get("jobParameters").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_object)
 }
 
+fn items_mut(params: &mut Params) -> impl Iterator<Item = &mut Params> {
+    params.get_mut("jobParameters").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut)
+}
+
 pub fn is_input(item: &Params) -> bool {
     spec::text(item, "param_type") == "input"
 }
@@ -55,12 +60,12 @@ pub fn normalized(mut params: Params) -> Params {
     };
     let named: std::collections::BTreeSet<_> =
         items(&params).filter_map(|item| dataset(item, ItemType::Template)).collect();
-    let all = params.get_mut("jobParameters").and_then(Value::as_array_mut).into_iter().flatten();
-    for item in all.filter_map(Value::as_object_mut) {
+    for item in items_mut(&mut params) {
         if dataset(item, ItemType::Constant).is_some_and(|dataset| named.contains(&dataset)) {
             item.retain(|key, _| !matches!(key.as_str(), "param_type" | "dataset" | "files"));
         }
     }
+    command::restore(&mut params);
     params
 }
 

@@ -52,11 +52,12 @@ SECRET_SCRIPT = "panda_secrets.sh"
 
 SHORT = "i:o:r:j:l:p:a:m:n:f:u:"
 LONG = ["build", "bexec=", "key=", "merge=", "mergeSingleFile", "sourceURL=", "libTgz=", "inMap=", "givenPFN", "directIn", "writeInputToTxt=", "allowNoOutput=",
-        "execWithRealFileNames", "useAthenaPackages", "trf", "beamHalo=", "beamGas=", "preprocess", "postprocess", "requireImage"]
+        "execWithRealFileNames", "useAthenaPackages", "trf", "beamHalo=", "beamGas=", "preprocess", "postprocess", "requireImage",
+        "dbrFile="]
 # Options of PanDA's wrappers that make no difference to this one. `task/submit` refuses those that would.
 IDLE = ["lfcHost=", "inputGUIDs=", "usePFCTurl", "oldPrefix=", "newPrefix=", "outMinBiasDS=", "cmtConfig=", "useCMake",
         "useMana", "useRootCore", "rootVer=", "wrkDir=", "execInContainer", "debug", "overwriteQueuedata=", "noCompile",
-        "notSkipMissing", "generalInput", "useAthenaMT"]
+        "notSkipMissing", "generalInput", "useAthenaMT", "useArgJson", "noExpandDBR"]
 
 
 def say(text):
@@ -418,6 +419,9 @@ def prepare_work(given: "dict[str, str]", top: str, run: str) -> str:
     command = command_and_outputs(given)[0]
     for name in ("CORE_NUMBER", "PROC_NUMBER"):
         command = command.replace(f"%{name}", os.environ.get(f"ATHENA_{name}", "1"))
+    # Pilots copy a database release, however the job reads its other inputs.
+    copied = {option: value for option, value in given.items() if option not in ("--givenPFN", "--directIn")}
+    find_inputs(as_list(given.get("--dbrFile", "")), copied, top, run)
     if "--trf" in given:
         names = [name for option in ("-i", "-m", "-n", "--beamHalo", "--beamGas") for name in as_list(given.get(option, ""))]
         found = dict(zip(names, find_inputs(names, given, top, run)))

@@ -22,7 +22,7 @@ pub const FILES_MAX: u64 = 200;
 pub const LOST: &str = "lost";
 /// The warning for a task whose program is not told where in a file to begin.
 pub const CANNOT_SKIP: &str = "jobs that share an input file may process the same events, because their arguments lack \
-                               ${SKIPEVENTS} (%SKIPEVENTS in prun)";
+                               ${SKIPEVENTS} (%SKIPEVENTS in --exec or --trf)";
 
 fn to_usize(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)

@@ -82,6 +82,15 @@ pub fn row(view: &JobView, spec: Option<Spec>, debug: Option<(String, String)>) 
     row.into()
 }
 
+/// Why a job failed, in one line.
+pub fn failure(view: &JobView) -> String {
+    let errors = view.errors.iter().map(|error| format!("{} {}: {}", error.source, error.code, error.text));
+    errors.reduce(|first, second| format!("{first}; {second}")).unwrap_or_else(|| match view.exit_code {
+        0 => view.reason.clone(),
+        code => format!("exit code {code}"),
+    })
+}
+
 fn set_errors(errors: &[ErrorPair], row: &mut Map<String, Value>) {
     // PanDA has one error for each source, and the first is the most telling.
     for error in errors.iter().rev() {
@@ -275,5 +284,15 @@ impl PandaService {
         let Some(task) = LegacyTask::of_part(self, TaskId(view.task_id)).await? else { return Ok(None) };
         let Some(body) = task.body(task.params(self).await?, view.task_id) else { return Ok(None) };
         Ok(Some(Body::Task(body).spec(view.task_id, index(view), view.attempt, base)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_without_a_diagnosis_has_its_exit_code() {
+        assert_eq!(failure(&JobView { exit_code: 127, ..JobView::default() }), "exit code 127");
     }
 }

@@ -190,10 +190,8 @@ impl ClientTask {
                 Role::Merge => "the merging, job",
             };
             let verdict = service.node.task(TaskId(task)).await?.verdict;
-            let errors: Vec<_> =
-                job.errors.iter().map(|error| format!("{} {}: {}", error.source, error.code, error.text)).collect();
             let output = String::from_utf8_lossy(&job.output);
-            let text = format!("{verdict}\n{what} {} failed: {}\n{output}", job.job_id, errors.join("; "));
+            let text = format!("{verdict}\n{what} {} failed: {}\n{output}", job.job_id, describe::failure(&job));
             return Ok(Some(text.trim().to_owned()));
         }
         let Form::Whole(view) = &self.form else { return Ok(None) };

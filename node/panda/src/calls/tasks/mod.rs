@@ -4,6 +4,7 @@ mod amend;
 mod ancestry;
 pub mod change;
 pub mod file_states;
+mod filter;
 pub mod growth;
 pub mod job_lists;
 pub mod repeat;

@@ -1,5 +1,6 @@
 //! The calls that list tasks.
 
+use super::filter::{Filter, text};
 use super::full_row;
 use crate::compat::LegacyTask;
 use crate::http::reply::{Done, Reply};
@@ -58,7 +59,7 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     let limit = max as u32;
     let mut next = Some(v1::FindRequest { owner: user, since_ms: since, limit, ..v1::FindRequest::default() });
     next = next.filter(|_| service.view().level() >= level::STEPS);
-    let early = without_counts(&filters);
+    let (late, early): (Vec<_>, Vec<_>) = Filter::all(&filters).into_iter().partition(Filter::needs_counts);
     let (mut rows, mut counter) = (Vec::new(), ListCounter::start());
     while rows.len() < max && (next.is_some() || !legacy.is_empty()) {
         let tasks = match next.take() {
@@ -78,44 +79,25 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
                 continue;
             }
             let row = task.row(&progress, counter.count(service, &task, &progress).await, None);
-            rows.extend(matches(&row, &filters).then_some((std::cmp::Reverse(task.created_ms), row)));
+            rows.extend(matches(&row, &late).then_some((std::cmp::Reverse(task.created_ms), row)));
         }
     }
     rows.sort_by_key(|(newest, _)| *newest);
     let is_cut = asked > ROWS_MAX && rows.len() == max;
     let message = is_cut.then(|| format!("only {ROWS_MAX} tasks are listed, which is the limit: narrow the search"));
-    let message = message.into_iter().chain(counter.warning()).reduce(|first, second| format!("{first}; {second}"));
+    let warnings = early.iter().chain(&late).filter_map(Filter::warning).chain(counter.warning());
+    let message = message.into_iter().chain(warnings).reduce(|first, second| format!("{first}; {second}"));
     Ok(Done { message: message.unwrap_or_default(), data: rows.into_iter().map(|(_, row)| row).collect() })
 }
 
-/// The filters that can exclude a task before its files are counted, which reads its parameters and jobs.
-fn without_counts(filters: &Map<String, Value>) -> Map<String, Value> {
-    let mut early = filters.clone();
-    early.retain(|key, _| !["nFiles", "pct", "userName"].into_iter().any(|start| key.starts_with(start)));
-    early
-}
-
-fn matches(row: &Value, filters: &Map<String, Value>) -> bool {
-    filters.iter().all(|(key, wanted)| {
-        let any = |value: &Value| text(wanted).split('|').any(|wanted| text(value) == wanted);
-        key == "userName" || row.get(key).is_some_and(any)
-    })
-}
-
-fn text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
+fn matches(row: &Value, filters: &[Filter<'_>]) -> bool {
+    filters.iter().all(|filter| filter.matches(row))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use serde_json::json;
-
-    #[test]
-    fn filters_on_files_wait_for_the_counts() {
-        let filters = json!({"status": "running", "nFilesFailed": 3, "pctFinished": 50, "userName": "ann"});
-        assert_eq!(Value::from(without_counts(filters.as_object().unwrap())), json!({"status": "running"}));
-    }
 
     #[test]
     fn tasks_that_share_a_request_id_are_all_listed() {

@@ -44,13 +44,14 @@ pub fn check(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
     if !params.contains_key("transPath") {
         check_wrapper(task, reasons);
     } else if task.build_spec.is_some() {
-        reasons.add("buildSpec", "only moso's own wrapper can unpack the library: use --noBuild");
+        reasons
+            .add("buildSpec", "only moso's own wrapper can unpack the library: use --noBuild, and compile in --exec");
     }
 }
 
 /// Refuses what only PanDA's own wrappers do.
 fn check_wrapper(task: &TaskParams<'_>, reasons: &mut Reasons) {
-    if task.processing_type.split('-').any(|part| matches!(part, "athena" | "cont")) {
+    if task.is_kind("athena") || task.is_kind("cont") {
         let why = "moso provides only the prun wrapper: use prun, or specify a wrapper with --transPath";
         reasons.add("processingType", why);
         return;

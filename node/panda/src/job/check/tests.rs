@@ -180,3 +180,9 @@ fn maps_in_the_style_of_atlas_and_epic_are_accepted() {
         assert_eq!(refusal(&map, Rules::Current), "", "{name}");
     }
 }
+
+#[test]
+fn a_refused_feature_gets_no_advice_about_its_placeholders() {
+    let said = refusal(&json!({"segmentedWork": true, "jobParameters": [{"value": "${SEGMENT_ID}"}]}), Rules::Current);
+    assert!(said.contains("iDDS") && !said.contains("SEGMENT_ID"), "{said}");
+}

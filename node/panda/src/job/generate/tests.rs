@@ -188,3 +188,13 @@ fn the_cost_of_a_further_job_does_not_grow_with_the_input() {
     let (small, large) = (fastest_job(100), fastest_job(100_000));
     assert!(large < 10 * small, "{small:?} {large:?}");
 }
+
+#[test]
+fn a_negative_walltime_is_the_jobs_max_cpu_count() {
+    for (walltime, expected) in [(-50_000, [50_000, 0]), (-1, [0, 0]), (60, [0, 60])] {
+        let mut task = prun();
+        task.insert("walltime".into(), walltime.into());
+        let job = job(&body(&task).0, 45, 0, "");
+        assert_eq!(["maxCpuCount", "maxWalltime"].map(|key| spec::number(&job, key)), expected);
+    }
+}

@@ -14,6 +14,15 @@ pub fn quote(text: &str) -> String {
     cut(text, QUOTE_BYTES_MAX).replace(char::is_control, " ")
 }
 
+fn subject(name: &str) -> String {
+    let kind = match name.chars().next() {
+        Some('-') => "option",
+        Some('%') => "placeholder",
+        _ => "task parameter",
+    };
+    format!("the {kind} {}", quote(name))
+}
+
 #[derive(Debug, Default)]
 pub struct Reasons {
     refusals: Vec<String>,
@@ -23,13 +32,13 @@ pub struct Reasons {
 impl Reasons {
     /// Refuses a parameter. `why` should also say what to do instead.
     pub fn add(&mut self, parameter: &str, why: impl Display) {
-        self.push(format!("moso cannot accept the task parameter {}: {why}", quote(parameter)));
+        self.push(format!("moso cannot accept {}: {why}", subject(parameter)));
     }
 
     /// Warns that a key has no effect. This is for keys that earlier versions accepted, and that cannot be refused now.
     pub fn warn(&mut self, parameter: &str, why: impl Display) {
         if self.warnings.len() < REASONS_MAX {
-            self.warnings.push(format!("the task parameter {} has no effect: {why}", quote(parameter)));
+            self.warnings.push(format!("{} has no effect: {why}", subject(parameter)));
         }
     }
 

@@ -1,6 +1,8 @@
 //! The parameters of a task that have an effect. `docs/parameters.md` describes each of them.
 
-use super::value::{Amount, Count, CpuTimeUnit, DiskUnit, Gigabytes, MemoryUnit, Names, Present, Text, parameters};
+use super::value::{
+    Amount, Count, CpuTimeUnit, DiskUnit, Gigabytes, MemoryUnit, Names, Present, Text, Walltime, parameters,
+};
 use super::{Item, Params};
 use moso_proto::pilot::MEMORY_MIB;
 use moso_queue::base::limits::{ATTEMPTS_MAX, PRIORITY_MAX};
@@ -84,7 +86,7 @@ parameters! {
         "ramCount" => ram_count: u32,
         "memory" => memory: u32,
         "baseRamCount" => base_ram_count: u32,
-        "walltime" => walltime: u32,
+        "walltime" => walltime: Walltime,
         "maxWalltime" => max_walltime: u32,
         "ramUnit" => ram_unit: MemoryUnit,
         "ramCountUnit" => ram_count_unit: MemoryUnit,
@@ -124,6 +126,11 @@ impl<'a> TaskParams<'a> {
         self.items().any(|item| !item.hidden && item.value.contains("${SKIPEVENTS"))
     }
 
+    /// Whether `processingType` has this word, with which the clients mark their kinds of task.
+    pub fn is_kind(&self, kind: &str) -> bool {
+        self.processing_type.split('-').any(|part| part == kind)
+    }
+
     /// The owner that the client names. It counts only if the caller is not authenticated.
     pub fn owner(&self) -> &str {
         if self.user_name.is_empty() { &self.prod_user_name } else { &self.user_name }
@@ -157,7 +164,7 @@ impl<'a> TaskParams<'a> {
 
     /// Maximum run time of each job, in seconds. 0: not given.
     pub fn wall_time_s(&self) -> u32 {
-        if self.max_walltime == 0 { self.walltime } else { self.max_walltime.saturating_mul(3_600) }
+        if self.max_walltime == 0 { self.walltime.limit_s } else { self.max_walltime.saturating_mul(3_600) }
     }
 
     /// The part of the jobs that must finish, in thousandths. 0: all. Clients give a percentage.

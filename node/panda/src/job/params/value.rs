@@ -122,6 +122,19 @@ impl Parse<'_> for u32 {
     }
 }
 
+/// `pathena` sends `--maxCpuCount` as a negative `walltime`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Walltime {
+    pub limit_s: u32,
+    pub max_cpu_count: u64,
+}
+
+impl Parse<'_> for Walltime {
+    fn parse(value: &Value) -> Parsed<Self> {
+        Ok(Walltime { limit_s: u32::parse(value)?, max_cpu_count: i64::parse(value)?.min(0).unsigned_abs() })
+    }
+}
+
 impl Parse<'_> for Amount {
     fn parse(value: &Value) -> Parsed<Self> {
         let number = value.as_f64().or_else(|| value.as_str()?.trim().parse().ok());

@@ -30,13 +30,11 @@ fn unsupported<'a>(options: &[&'a str]) -> Vec<&'a str> {
     let is_obeyed = |option: &str| match option {
         // Releases before CMake need CMT to set up packages.
         "--useAthenaPackages" | "--trf" => options.contains(&"--useCMake"),
+        // The built-in wrapper provides a database release as a file, but does not set it up.
+        "--dbrFile" => options.contains(&"--noExpandDBR"),
         _ => !FOREIGN_SETUP.contains(&option) && option.strip_prefix("--").is_none_or(is_parsed),
     };
     options.iter().copied().filter(|option| !is_obeyed(option)).collect()
-}
-
-fn is_kind(task: &TaskParams<'_>, kind: &str) -> bool {
-    task.processing_type.split('-').any(|part| part == kind)
 }
 
 /// Returns the URL of one of PanDA's own wrappers if the task needs it. `directory`: where the operator keeps these.
@@ -44,13 +42,13 @@ pub fn choose(task: &TaskParams<'_>, directory: Option<&str>, reasons: &mut Reas
     if let Some(steps) = task.multi_step_exec {
         container::check_steps(steps, reasons);
     }
-    check_build(task, reasons);
+    let must_go = check_build(task, reasons);
     if !task.trans_path.is_empty() {
         return None;
     }
     check_merge(task, reasons);
-    if is_kind(task, "cont") {
-        reasons.add("processingType", "PanDA's old container mode is not supported: remove --oldContMode");
+    if task.is_kind("cont") {
+        reasons.add("--oldContMode", "PanDA's old container mode is not supported: remove this option");
         return None;
     }
     let mut arguments = String::new();
@@ -59,22 +57,24 @@ pub fn choose(task: &TaskParams<'_>, directory: Option<&str>, reasons: &mut Reas
         arguments.push_str(if item.padding == Some(false) { "" } else { " " });
     }
     let options = options(&arguments);
-    let (unsupported, is_athena) = (unsupported(&options), is_kind(task, "athena"));
+    let (unsupported, is_athena) = (unsupported(&options), task.is_kind("athena"));
     let has_job_options = is_athena && !options.contains(&"--trf");
     let ask = "or ask the operator to set `panda_wrappers` in the node configuration";
     if has_job_options && directory.is_none() {
-        let why = format!("Athena job options need PanDA's own wrapper: use pathena --trf or prun, {ask}");
-        reasons.add("processingType", why);
+        reasons.push(format!("Athena job options need PanDA's own wrapper: use pathena --trf or prun, {ask}"));
     }
-    for option in &unsupported {
-        if NEVER.contains(option) {
-            reasons.add(option, "moso does not support this option: do the equivalent in your command");
+    for &option in unsupported.iter().filter(|option| !must_go.iter().any(|gone| gone == *option)) {
+        // The clients rename some of the user's options.
+        let (typed, instead) = match option {
+            "--useAthenaPackages" | "--trf" => (option, "set up an Athena release that uses CMake"),
+            "--dbrFile" => ("--dbRelease", "write %DB:DATASET:FILE in your command to get the packed file"),
+            "--fileToSave" | "--fileToLoad" => ("--persistentFile", "pass the file on as an output and an input"),
+            _ => (option, "do the equivalent in your command"),
+        };
+        if NEVER.contains(&option) {
+            reasons.add(typed, format!("moso does not support this option: {instead}"));
         } else if directory.is_none() {
-            let instead = match *option {
-                "--useAthenaPackages" | "--trf" => "set up an Athena release that uses CMake",
-                _ => "do the equivalent in your command",
-            };
-            reasons.add(option, format!("this option needs PanDA's own wrapper: {instead}, {ask}"));
+            reasons.add(typed, format!("this option needs PanDA's own wrapper: {instead}, {ask}"));
         }
     }
     let directory = directory.filter(|_| has_job_options || !unsupported.is_empty())?.trim_end_matches('/');
@@ -82,20 +82,34 @@ pub fn choose(task: &TaskParams<'_>, directory: Option<&str>, reasons: &mut Reas
 }
 
 /// A build always uses the built-in wrapper, because only that one uploads the library to moso.
-fn check_build(task: &TaskParams<'_>, reasons: &mut Reasons) {
-    let Some(build) = task.build_spec.filter(|build| !build.is_empty()).map(StepParams::of) else { return };
+///
+/// Returns the options that the user is told to remove, which need no other advice.
+fn check_build(task: &TaskParams<'_>, reasons: &mut Reasons) -> Vec<String> {
+    let Some(build) = task.build_spec.filter(|build| !build.is_empty()).map(StepParams::of) else { return Vec::new() };
     let options = options(&build.job_parameters);
+    // With --noBuild, the client drops --bexec without saying so.
+    let has_command = options.contains(&"--bexec");
     if !task.trans_path.is_empty() {
-        reasons.add("buildSpec", "a wrapper named by transPath cannot download the library: use --noBuild");
-    } else if is_kind(task, "athena") && !options.contains(&"--useCMake") {
+        let also = if has_command { ", and move the command of --bexec to the start of --exec" } else { "" };
+        reasons
+            .add("buildSpec", format!("a wrapper named by transPath cannot download the library: use --noBuild{also}"));
+    } else if task.is_kind("athena") && !options.contains(&"--useCMake") {
         reasons.add("buildSpec", "moso cannot build packages with CMT: use --noBuild, or a release that uses CMake");
     }
-    // A build without a command only packs the sandbox, which needs no ROOT.
+    let mut must_go = Vec::new();
     for option in unsupported(&options) {
-        if option != "--rootVer" || options.contains(&"--bexec") {
-            reasons.add(option, "a build job does not support this option: use --noBuild");
+        match option {
+            _ if has_command => {
+                let instead = "remove it, and set up the software at the start of both --bexec and --exec";
+                reasons.add(option, format!("it cannot be combined with --bexec: {instead}"));
+                must_go.push(option.to_owned());
+            }
+            // A build without a command only packs the sandbox, which needs no ROOT.
+            "--rootVer" => {}
+            _ => reasons.add(option, "a build job does not support this option: use --noBuild"),
         }
     }
+    must_go
 }
 
 fn check_merge(task: &TaskParams<'_>, reasons: &mut Reasons) {
@@ -132,12 +146,23 @@ mod tests {
             ("athena-trf", "--trf", "CMake", "http://w/runAthena-00-00-12"),
             ("athena", "--useCMake", "panda_wrappers", "http://w/runAthena-00-00-12"),
             ("run", "--rootVer 6.28", "panda_wrappers", "http://w/runGen-00-00-02"),
-            ("run", "--fileToSave=a:b", "--fileToSave", "--fileToSave"),
+            ("run", "--fileToSave=a:b", "--persistentFile", "--persistentFile"),
+            ("athena-trf", "--trf --useCMake --useArgJson --dbrFile=a --noExpandDBR", "built-in", "built-in"),
+            ("run", "--dbrFile=a", "the option --dbRelease", "http://w/runGen-00-00-02"),
             ("cont", "", "--oldContMode", "--oldContMode"),
         ] {
             let params = json!({"processingType": kind, "jobParameters": [{"value": arguments}]});
             let found = [None, Some("http://w/")].map(|directory| outcome(&params, directory));
             assert!(found[0].contains(without) && found[1].contains(with), "{params}: {found:?}");
+        }
+    }
+
+    #[test]
+    fn a_build_with_root_gets_only_advice_that_works() {
+        let params = json!({"buildSpec": {"jobParameters": "--rootVer 6 --bexec make"},
+            "jobParameters": [{"value": "--rootVer 6"}]});
+        for found in [None, Some("http://w")].map(|directory| outcome(&params, directory)) {
+            assert!(found.ends_with("both --bexec and --exec") && found.lines().count() == 1, "{found}");
         }
     }
 
@@ -150,7 +175,7 @@ mod tests {
         for (params, expected) in [
             (json!({"buildSpec": {"archiveName": "x"}, "transPath": "x"}), "--noBuild"),
             (json!({"buildSpec": {"jobParameters": "--rootVer 6"}}), "built-in"),
-            (json!({"buildSpec": {"jobParameters": "--rootVer 6 --bexec make"}}), "--noBuild"),
+            (json!({"buildSpec": {"jobParameters": "--bexec make"}, "transPath": "x"}), "start of --exec"),
             (merge("--rootVer 6"), "--mergeOutput"),
             (merge("--useAthenaPackages --useCMake"), "--mergeScript"),
             (merge("--useAthenaPackages --useCMake -j merge.sh"), "built-in"),

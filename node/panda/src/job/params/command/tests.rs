@@ -1,0 +1,74 @@
+use crate::job::body::{Rules, TaskBody};
+use crate::job::{check, generate, params, spec, split};
+use serde_json::{Value, json};
+
+fn task(kind: &str, line: &str, items: &[Value]) -> Value {
+    json!({"processingType": kind, "cliParams": line, "jobParameters": items, "noInput": true, "nEvents": 6,
+        "nEventsPerJob": 3})
+}
+
+fn seed(offset: i64) -> Value {
+    json!({"param_type": "pseudo_input", "dataset": "seq_number", "value": "${SEQNUMBER}", "offset": offset})
+}
+
+fn reply(task: &Value, rules: Rules) -> String {
+    check::check(task.as_object().unwrap(), rules).unwrap_or_else(|refusal| refusal.message)
+}
+
+fn second_job(task: &Value) -> String {
+    let (params, rules) = (params::normalized(task.as_object().unwrap().clone()), Rules::Current);
+    assert_eq!(params::normalized(params.clone()), params, "stored parameters can be submitted again");
+    check::check(&params, rules).unwrap();
+    let split_rule = Some(split::plan(&params, rules, true, 0).unwrap().0);
+    spec::text(
+        &generate::job(&TaskBody { params, rules, split_rule, ..TaskBody::default() }, 7, 1, ""),
+        "jobParameters",
+    )
+}
+
+#[test]
+fn each_number_counts_from_its_own_base() {
+    let event = json!({"param_type": "number", "value": "${FIRSTEVENT}", "offset": 100});
+    for (line, items, expected) in [
+        ("%RNDM:123 %RNDM=456%", vec![seed(123); 2], "125 458"),
+        ("%RNDM:9 %RNDM:0 %RNDM:9", vec![seed(9); 3], "11 2 11"),
+        ("%RNDM:0 %RNDM:9", vec![seed(0); 2], "2 11"),
+        ("%FIRSTEVENT:100 %FIRSTEVENT:0", vec![event; 2], "104 4"),
+        ("%RNDM:1 %RNDM:5", vec![seed(1), seed(70)], "3 72"),
+        ("script.py", vec![seed(1); 2], "3 3"),
+    ] {
+        let task = task("run", line, &items);
+        assert_eq!((&*reply(&task, Rules::Current), &*second_job(&task)), ("", expected), "{line}");
+    }
+}
+
+#[test]
+fn bases_that_cannot_be_restored_are_reported() {
+    let said = |line, rules| reply(&task("run", line, &[seed(1), seed(1)]), rules);
+    assert!(said("%RNDM:1 %RNDM:5 %RNDM:9", Rules::Current).contains("cannot accept the placeholder %RNDM"));
+    assert!(said("%RNDM:1 %RNDM:5", Rules::Released).contains("has no effect"));
+    assert_eq!(said("%RNDM:1 %RNDM:1", Rules::Released), "");
+}
+
+#[test]
+fn a_number_without_a_base_is_filled_in_or_causes_a_warning() {
+    for (kind, value, expected) in [
+        ("athena-trf", "s%3D%25RNDM%20%25FIRSTEVENT", "s%3D2%204"),
+        ("athena-trf", "%25RNDM%3Dx", "%25RNDM%3Dx"),
+        ("run", "%25RNDM", "%25RNDM"),
+    ] {
+        let task = task(kind, "", &[json!({"type": "constant", "value": value})]);
+        assert_eq!(second_job(&task), expected);
+        assert_eq!(reply(&task, Rules::Current).contains("write %RNDM:0"), value == expected, "{value}");
+    }
+}
+
+#[test]
+fn every_job_gets_the_named_database_release() {
+    let input =
+        |dataset| [json!({"param_type": "input", "value": super::DATABASE, "dataset": dataset, "files": ["a", "ab"]})];
+    for line in ["--trf \"x db=%DB:ddo.1:a\"", "--dbRelease ddo.1:a --noBuild"] {
+        assert_eq!(second_job(&task("run", line, &input("ddo.1"))), "--dbrFile=a");
+    }
+    assert!(reply(&task("run", "", &input("DBR_LATEST")), Rules::Current).contains("replace LATEST"));
+}
