@@ -330,3 +330,12 @@ impl Api {
         (status, String::from_utf8(body.into()).unwrap())
     }
 }
+
+/// A client of a Rucio server that answers with these routes.
+pub async fn rucio(server: axum::Router) -> moso_rucio::Rucio {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let host = listener.local_addr().unwrap();
+    tokio::spawn(axum::serve(listener, server).into_future());
+    let settings = format!("[client]\nrucio_host = http://{host}\naccount = moso\nauth_token = t\n");
+    moso_rucio::Rucio::new(moso_rucio::Settings::read(&settings)).unwrap()
+}

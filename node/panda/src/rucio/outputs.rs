@@ -137,15 +137,28 @@ impl Written {
         self.file.name.split(|c: char| !c.is_ascii_digit()).any(|number| number == id)
     }
 
-    /// Rucio returns GUIDs in lower case and without hyphens.
-    fn has_guid(&self, guid: &str) -> bool {
-        let own = self.file.meta["guid"].as_str().unwrap_or_default();
-        own.replace('-', "").eq_ignore_ascii_case(&guid.replace('-', ""))
+    /// Whether Rucio's record with this name is of this file. An uploader may have registered it without a GUID.
+    fn is_same(&self, known: &File) -> bool {
+        // Rucio returns GUIDs in lower case and without hyphens.
+        let same = |own: &str, other: &str| own.replace('-', "").eq_ignore_ascii_case(&other.replace('-', ""));
+        match (&known.guid, &known.adler32) {
+            (Some(guid), _) => same(self.file.meta["guid"].as_str().unwrap_or_default(), guid),
+            (None, Some(sum)) => known.bytes == Some(self.file.bytes) && same(&self.file.adler32, sum),
+            (None, None) => false,
+        }
+    }
+
+    #[cfg(test)]
+    pub fn example(name: &str) -> Written {
+        let meta = serde_json::json!({"guid": "AB-CD"});
+        let file = Replica { scope: "mc".into(), name: name.into(), bytes: 1, adler32: "0a".into(), meta };
+        let set = Dataset::of(&Spec::from_iter([("dataset".to_owned(), "mc.out".into())]), 7);
+        Written { set, rse: "CERN".into(), copy_to: None, file, is_log: false, task: 7 }
     }
 }
 
-fn drop_taken(files: &mut Vec<Written>, guids: BTreeMap<FileName, String>) -> Option<Refusal> {
-    let is_taken = |file: &Written| guids.get(&file.name()).is_some_and(|guid| !file.has_guid(guid));
+fn drop_taken(files: &mut Vec<Written>, known: BTreeMap<FileName, File>) -> Option<Refusal> {
+    let is_taken = |file: &Written| known.get(&file.name()).is_some_and(|known| !file.is_same(known));
     let refusal = files.iter().find(|file| is_taken(file)).map(|Written { file, rse, .. }| {
         Refusal::new(format!(
             "the name {}:{} belongs to another file: check that the job has not overwritten it at {rse}, and {RENAME}",
@@ -188,16 +201,16 @@ impl Catalogue {
         std::mem::take(&mut *self.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner()))
     }
 
-    /// The GUID of each of these names that Rucio knows. It is empty if Rucio has none.
-    pub async fn guids(&self, names: BTreeSet<FileName>) -> Result<BTreeMap<FileName, String>, Error> {
-        let (mut scopes, mut guids) = (BTreeMap::<String, Vec<String>>::new(), BTreeMap::new());
+    /// The record of each of these names that Rucio knows.
+    pub async fn records(&self, names: BTreeSet<FileName>) -> Result<BTreeMap<FileName, File>, Error> {
+        let (mut scopes, mut records) = (BTreeMap::<String, Vec<String>>::new(), BTreeMap::new());
         names.into_iter().for_each(|(scope, name)| scopes.entry(scope).or_default().push(name));
         for (scope, names) in scopes {
             for file in self.known(&scope, &names).await? {
-                guids.insert((file.scope, file.name), file.guid.unwrap_or_default());
+                records.insert((file.scope.clone(), file.name.clone()), file);
             }
         }
-        Ok(guids)
+        Ok(records)
     }
 
     /// Rucio refuses a whole query for one name that its schema forbids, although no file can have that name.
@@ -217,7 +230,11 @@ impl Catalogue {
     /// would attach the other file if it had the same checksum.
     pub async fn drop_taken(&self, files: &mut Vec<Written>) -> Result<Option<Refusal>, Error> {
         let names = files.iter().filter(|file| !file.has_task_id()).map(Written::name).collect();
-        Ok(drop_taken(files, self.guids(names).await?))
+        match self.records(names).await {
+            // Asking again would keep the task from ever ending.
+            Err(error) if error.is_final() => Ok(Some(error.into())),
+            known => Ok(drop_taken(files, known?)),
+        }
     }
 
     /// Registers files, and makes datasets that are missing. Files that are registered already stay.
@@ -337,25 +354,31 @@ mod tests {
         assert_eq!(container, Some(("user.you".into(), "user.you.all".into())));
     }
 
+    #[tokio::test]
+    async fn a_check_of_names_that_rucio_refuses_is_not_repeated() {
+        let server = axum::Router::new().fallback(async || axum::http::StatusCode::FORBIDDEN);
+        let (catalogue, mut files) = (Catalogue::new(crate::fake::rucio(server).await), vec![Written::example("a")]);
+        assert!(catalogue.drop_taken(&mut files).await.unwrap().is_some());
+        assert_eq!(files.len(), 1);
+    }
+
     #[test]
-    fn a_name_is_taken_only_by_a_file_with_another_guid() {
-        let written = |name: &str| {
-            let meta = json!({"guid": "AB-CD"});
-            let file = Replica { scope: "mc".into(), name: name.into(), bytes: 1, adler32: String::new(), meta };
-            Written {
-                set: Dataset::of(&Spec::new(), 7),
-                rse: "CERN".into(),
-                copy_to: None,
-                file,
-                is_log: false,
-                task: 7,
-            }
-        };
-        let mut files = ["new", "repeated", "taken", "uploaded"].map(written).to_vec();
-        let known = [("repeated", "abcd"), ("taken", "1234"), ("uploaded", "")];
-        let refusal = drop_taken(&mut files, known.map(|(name, guid)| (written(name).name(), guid.to_owned())).into());
-        assert!(refusal.unwrap().message.contains("mc:taken"));
-        assert_eq!(files.iter().map(|file| &*file.file.name).collect::<Vec<_>>(), ["new", "repeated"]);
+    fn a_name_is_taken_only_by_another_file() {
+        let written = Written::example;
+        for (guid, bytes, adler32, is_taken) in [
+            (Some("abcd"), 1, Some("0a"), false),
+            (Some("1234"), 1, Some("0a"), true),
+            (None, 1, Some("0A"), false),
+            (None, 2, Some("0a"), true),
+            (None, 1, Some("0b"), true),
+            (None, 1, None, true),
+        ] {
+            let record = json!({"scope": "mc", "name": "old", "guid": guid, "bytes": bytes, "adler32": adler32});
+            let known = [(written("old").name(), serde_json::from_value(record.clone()).unwrap())];
+            let mut files = vec![written("new"), written("old")];
+            let is_named = drop_taken(&mut files, known.into()).is_some_and(|why| why.message.contains("mc:old"));
+            assert_eq!((is_named, files.len()), (is_taken, 2 - usize::from(is_taken)), "{record}");
+        }
         assert!(written("a.7._000001").has_task_id() && !written("a._000007").has_task_id());
     }
 

@@ -53,8 +53,14 @@ impl PandaService {
     }
 
     /// Chooses the wrapper for a task's new parameters, and returns the queues to which the task must move. It stays
-    /// where it was reassigned, unless the parameters name other sites or requirements.
-    pub(crate) fn change_environment(&self, old: &TaskBody, new: &mut TaskBody) -> Result<Option<String>, Refusal> {
+    /// where it was reassigned, unless the parameters name other sites or requirements. If it `is_unbuilt`, these may
+    /// have another processor type.
+    pub(crate) fn change_environment(
+        &self,
+        old: &TaskBody,
+        new: &mut TaskBody,
+        is_unbuilt: bool,
+    ) -> Result<Option<String>, Refusal> {
         let (view, was, asked) = (self.view(), TaskParams::of(&old.params), TaskParams::of(&new.params));
         let mut site = params::changed_queue(&view, &was, &asked).map_err(Refusal::new)?;
         if new.rules.is_released() {
@@ -68,6 +74,9 @@ impl PandaService {
             || (build::compiles(&new.params) && !build::compiles(&old.params))
         {
             site = Some(params::queue_in(&view, &asked).map_err(Refusal::new)?);
+        }
+        if is_unbuilt && site.is_some() {
+            new.processor = None;
         }
         site.map(|site| self.able_queues(&new.params, &site, &mut new.processor, &mut Vec::new()))
             .transpose()
@@ -101,5 +110,27 @@ impl PandaService {
         let queue = Queue { name: queue, data: view.queue_data(queue) };
         wrapper::guard_image(job, body, queue, Rules::at_level(view.level()))
             .map_err(|why| Fault::new(Code::Invalid, why))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn a_retry_can_change_the_processor_type_only_if_nothing_was_built() {
+        let api = crate::fake::Api::of(Default::default());
+        let params = Params::from_iter([("buildSpec".to_owned(), json!({"jobParameters": "--bexec make"}))]);
+        let old = TaskBody { params, rules: Rules::Current, processor: Some("aarch64".into()), ..TaskBody::default() };
+        for (architecture, is_unbuilt, is_kept) in
+            [("#x86_64", true, false), ("#x86_64", false, true), ("", true, true)]
+        {
+            let mut new = old.clone();
+            new.params.insert("architecture".into(), architecture.into());
+            let changed = api.service.change_environment(&old, &mut new, is_unbuilt);
+            assert!(is_kept || changed.is_ok());
+            assert_eq!(new.processor == old.processor, is_kept, "{architecture} {is_unbuilt}");
+        }
     }
 }

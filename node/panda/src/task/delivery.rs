@@ -61,18 +61,31 @@ async fn drop_arrived(rucio: &Rucio, files: &mut Vec<Written>) -> Result<(), Err
     Ok(())
 }
 
-/// Names a missing copy and the state of its rule.
-async fn describe(rucio: &Rucio, Written { set, rse, copy_to, file, .. }: &Written) -> Result<String, Error> {
+/// Names a missing copy and the state of its rule. Makes the rule if there is none, as when an older node has registered
+/// the file.
+async fn request_copy(rucio: &Rucio, Written { set, rse, copy_to, file, .. }: &Written) -> Result<String, Error> {
     let to = copy_to.as_deref().unwrap_or_default();
-    let rules = match rucio.rules(&set.scope, &set.name).await {
-        Err(error) if error.is_missing() => Vec::new(),
-        rules => rules?,
-    };
+    let rules = rucio.rules(&set.scope, &set.name).await?;
     let state = match rules.into_iter().find(|rule| rule.rse_expression == to) {
         Some(rule) => rule.state + &rule.error.map(|error| format!(": {error}")).unwrap_or_default(),
-        None => "missing".to_owned(),
+        None => rucio.deliver(&set.scope, &set.name, to).await.map(|()| "new".to_owned())?,
     };
     Ok(format!("{} from {rse} to {to} (the rule for {}:{} is {state})", file.name, set.scope, set.name))
+}
+
+/// Removes the files that have arrived, and decides whether to wait for the others.
+async fn check(rucio: &Rucio, files: &mut Vec<Written>, stall: &mut Stall, wait_s: u64) -> Result<Verdict, Error> {
+    let verdict = async {
+        drop_arrived(rucio, files).await?;
+        let Some(first) = files.first() else { return Ok(Verdict::Arrived) };
+        request_copy(rucio, first).await.map(|copy| stall.judge(files.len(), &copy, wait_s, Instant::now()))
+    };
+    match verdict.await {
+        Err(error) if Error::is_final(&error) => {
+            Ok(Verdict::GivenUp(format!("cannot copy the outputs to their destination: {error}")))
+        }
+        verdict => verdict,
+    }
 }
 
 impl PandaService {
@@ -102,13 +115,11 @@ impl PandaService {
                     state.missing.retain(|file| file.copy_to.is_some());
                     (state.batch, state.stall) = (inputs.jobs.len() as u32, Stall::default());
                 }
-                drop_arrived(rucio, &mut state.missing).await?;
-                if let Some(first) = state.missing.first() {
-                    let copy = describe(rucio, first).await?;
-                    let wait_s = self.view().setting(&setting::TRANSFER_WAIT_S);
-                    return Ok(state.stall.judge(state.missing.len(), &copy, wait_s, Instant::now()));
+                let wait_s = self.view().setting(&setting::TRANSFER_WAIT_S);
+                match check(rucio, &mut state.missing, &mut state.stall, wait_s).await? {
+                    Verdict::Arrived => *checked += state.batch,
+                    verdict => return Ok(verdict),
                 }
-                *checked += state.batch;
             }
         }
         Ok(Verdict::Arrived)
@@ -118,6 +129,7 @@ impl PandaService {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use axum::http::{StatusCode, Uri};
 
     #[test]
     fn each_arrival_restarts_the_time_limit() {
@@ -126,6 +138,27 @@ mod tests {
         {
             let verdict = stall.judge(files, "a", 60, start + Duration::from_secs(at_s));
             assert_eq!(matches!(verdict, Verdict::GivenUp(_)), gives_up, "after {at_s} s: {verdict:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_missing_rule_is_made_and_a_refusal_ends_the_wait() {
+        for (refused, last, waits) in
+            [("", "/rules/", true), ("/rules/", "/rules/", false), ("/replicas/list", "/replicas/list", false)]
+        {
+            let (called, calls) = std::sync::mpsc::channel();
+            let answer = async move |uri: Uri, _body: String| {
+                called.send(uri.path().to_owned()).unwrap();
+                if uri.path() == refused { StatusCode::FORBIDDEN } else { StatusCode::OK }
+            };
+            let rucio = crate::fake::rucio(axum::Router::new().fallback(answer)).await;
+            let mut files = vec![Written { copy_to: Some("BNL".into()), ..Written::example("a") }];
+            let verdict = check(&rucio, &mut files, &mut Stall::default(), 60).await.unwrap();
+            assert!(
+                matches!((&verdict, waits), (Verdict::Waiting { .. }, true) | (Verdict::GivenUp(_), false)),
+                "{verdict:?}"
+            );
+            assert_eq!(calls.try_iter().last().unwrap(), last);
         }
     }
 }

@@ -4,24 +4,25 @@
 
 use super::ClientTask;
 use crate::http::reply::Refusal;
-use crate::job::body::TaskBody;
+use crate::job::body::{Body, TaskBody};
+use crate::job::generate::Generator;
 use crate::job::params::{TaskParams, scope_and_name};
 use crate::job::spec::{self, BODY_TYPE};
-use crate::job::{generate, steps};
+use crate::job::steps;
 use crate::rucio::outputs::{Catalogue, RENAME};
 use crate::service::PandaService;
 use moso_rucio::FileName;
 use std::collections::BTreeSet;
 
-/// Number of jobs of a new task whose names are checked. Generating one takes time in proportion to the task's input.
+/// Number of jobs of a new task whose names are checked. They fit into one query to Rucio.
 const SAMPLE_JOBS: u32 = 32;
 /// Maximum number of the owner's live tasks with which a new one is compared. Each costs a read of its parameters.
 const LIVE_TASKS_MAX: usize = 20;
 
 /// The names of a job's outputs and log that do not depend on the task's ID.
-fn fixed_names(step: &TaskBody, position: u32) -> BTreeSet<FileName> {
+fn fixed_names(step: &Generator<'_>, position: u32) -> BTreeSet<FileName> {
     let [one, other] = [1, 2].map(|task| {
-        spec::files(&generate::job(step, task, position, ""), &["output", "log"])
+        spec::files(&step.spec(task, position, 1, ""), &["output", "log"])
             .map(|file| (scope_and_name(&spec::text(file, "dataset")).0, spec::text(file, "lfn")))
             .filter(|(scope, name)| !scope.is_empty() && !name.is_empty() && !name.contains("regex|"))
             .collect::<BTreeSet<_>>()
@@ -31,10 +32,15 @@ fn fixed_names(step: &TaskBody, position: u32) -> BTreeSet<FileName> {
 
 /// The fixed names of each step's first job, and of up to `count` jobs that are spread evenly over the work.
 fn sample(work: &TaskBody, jobs: u32, count: u32) -> BTreeSet<FileName> {
-    let mut names: BTreeSet<_> =
-        steps::roles(&work.params).flat_map(|role| fixed_names(&work.clone().of_step(role), 0)).collect();
-    let gaps = if names.is_empty() { 0 } else { u64::from(jobs.min(count).saturating_sub(1)) };
-    names.extend((1..=gaps).flat_map(|gap| fixed_names(work, (gap * u64::from(jobs - 1) / gaps) as u32)));
+    let mut names = BTreeSet::new();
+    for role in steps::roles(&work.params) {
+        let body = Body::Task(work.clone().of_step(role));
+        let step = body.generator();
+        let first = fixed_names(&step, 0);
+        let gaps = if role.is_work() && !first.is_empty() { u64::from(jobs.min(count).saturating_sub(1)) } else { 0 };
+        names.extend(first);
+        names.extend((1..=gaps).flat_map(|gap| fixed_names(&step, (gap * u64::from(jobs - 1) / gaps) as u32)));
+    }
     names
 }
 
@@ -50,7 +56,7 @@ impl PandaService {
         if names.is_empty() {
             return Ok(());
         }
-        if let Some(((scope, name), _)) = catalogue.guids(names.clone()).await?.pop_first() {
+        if let Some(((scope, name), _)) = catalogue.records(names.clone()).await?.pop_first() {
             return Err(Refusal::new(format!("the output {scope}:{name} already exists in Rucio: {RENAME}")));
         }
         let TaskParams { task_name, unique_task_name, .. } = TaskParams::of(&work.params);

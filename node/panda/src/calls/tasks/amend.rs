@@ -5,6 +5,7 @@ use crate::http::reply::Refusal;
 use crate::job::body::{Body, TaskBody};
 use crate::job::needs::{self, Defaults};
 use crate::job::params::{Item, Params, Reasons, TaskParams};
+use crate::job::progress::of_state;
 use crate::job::spec::{self, Role};
 use crate::job::{check, merge, steps, template};
 use crate::service::{Call, PandaService};
@@ -88,7 +89,10 @@ pub async fn changes(
     mut new: TaskBody,
     will_run: bool,
 ) -> Result<v1::AmendRequest, Refusal> {
-    let queue = service.change_environment(old, &mut new)?;
+    let is_built = service.has_library(task.id, &new.params).await?;
+    let is_unbuilt =
+        !is_built && new.processor.is_some() && has_ended_unbuilt(&service.node.task(TaskId(task.id)).await?);
+    let queue = service.change_environment(old, &mut new, is_unbuilt)?;
     let (params, mut request) = (&new.params, v1::AmendRequest::default());
     if !task.has_steps_for(params) {
         return Err(reject(
@@ -111,7 +115,7 @@ pub async fn changes(
     check::check_change(&was, &asked)?;
     let priority =
         Some(TaskParams::of(params).priority()).filter(|priority| *priority != TaskParams::of(&old.params).priority());
-    let (short, is_built) = (service.shorten(params, &task.user).await?, service.has_library(task.id, params).await?);
+    let short = service.shorten(params, &task.user).await?;
     let defaults = Defaults::of(&service.view());
     request.files = service.files_of_task(params, &short).await?;
     request.attempts = TaskParams::of(params).attempts(defaults.attempts);
@@ -137,6 +141,12 @@ pub async fn changes(
         });
     }
     Ok(request)
+}
+
+/// Whether a task has no library, and no running build job that could still upload one.
+fn has_ended_unbuilt(task: &v1::TaskView) -> bool {
+    let mut builds = task.steps.iter().filter(|step| step.step == Role::Build.name());
+    task.ended_ms > 0 && builds.all(|build| of_state(&build.counts, "finished") == 0)
 }
 
 /// Whether new parameters would hide the logs of finished jobs, which are found by computing their names again.

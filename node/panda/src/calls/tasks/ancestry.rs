@@ -33,7 +33,6 @@ impl Ancestry {
         let is_live = parent.progress(service).await?.ended_ms == 0;
         let (mut reads_parent, mut note) = (false, None);
         if params::items(params).any(params::is_input) {
-            note = check_ancestors(service, params, parent.id, rules).await?;
             if is_live {
                 reads_parent = follows(service, params, &parent, rules).await?;
             } else if parent.can_be_followed()
@@ -41,6 +40,7 @@ impl Ancestry {
             {
                 reads_parent = chain::is_split_by_outputs(params, &written, parent.id, rules);
             }
+            note = check_ancestors(service, params, is_live && reads_parent, parent.id, rules).await?;
         }
         Ok(Ancestry { parent: Some(parent.id), live_parent: is_live.then_some(parent), reads_parent, note })
     }
@@ -57,7 +57,6 @@ async fn follows(service: &PandaService, params: &Params, parent: &ClientTask, r
              ended",
         ));
     }
-    chain::check_selection(params, &written, parent.id, (!parent.follows()).then_some(parent.jobs))?;
     Ok(true)
 }
 
@@ -65,6 +64,7 @@ async fn follows(service: &PandaService, params: &Params, parent: &ClientTask, r
 async fn check_ancestors(
     service: &PandaService,
     params: &Params,
+    follows: bool,
     mut id: u64,
     rules: Rules,
 ) -> Result<Option<String>, Refusal> {
@@ -75,7 +75,7 @@ async fn check_ancestors(
         if let Some(task) = ClientTask::load(service, id).await?
             && task.progress(service).await?.ended_ms == 0
         {
-            chain::check_ancestor(params, &task.params(service).await?, id, rules)?;
+            chain::check_ancestor(params, follows, &task.params(service).await?, id, rules)?;
         }
     }
     Ok(Some(format!(

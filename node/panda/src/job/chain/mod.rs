@@ -6,7 +6,7 @@
 mod parent;
 mod slicer;
 
-pub use parent::{check_ancestor, check_selection, is_split_by_outputs, reads_outputs};
+pub use parent::{check_ancestor, is_split_by_outputs, reads_outputs};
 pub use slicer::{FileSize, Limits, bytes};
 
 use crate::http::reply::Refusal;
@@ -35,7 +35,18 @@ pub fn notes(body: &TaskBody) -> Vec<String> {
     let follower = Follower::of(&body.params);
     let may_share = |events| follower.declared_events().is_none_or(|in_file| in_file > events);
     let may_repeat = follower.task.n_events_per_job.is_some_and(may_share) && !follower.task.can_skip_events();
-    [text].into_iter().chain(may_repeat.then_some(split::CANNOT_SKIP)).map(str::to_owned).collect()
+    let limits = [("nFiles", follower.task.n_files), ("nEvents", follower.task.n_events)];
+    let limits: Vec<_> = limits.into_iter().filter_map(|(name, limit)| Some(format!("{name} ({})", limit?))).collect();
+    let first_come = (!limits.is_empty()).then(|| {
+        format!(
+            "up to {}, the task will read the files that its parent writes first, which may not be the first by name: \
+             a later task with an offset may read some of them again and miss others",
+            limits.join(" or ")
+        )
+    });
+    let unshuffled = "random does not shuffle the parent's outputs: the task will read them as they are written";
+    let others = [may_repeat.then_some(split::CANNOT_SKIP), Item::of(&follower.item).random.then_some(unshuffled)];
+    [text].into_iter().chain(others.into_iter().flatten()).map(str::to_owned).chain(first_come).collect()
 }
 
 /// The steps of a new task whose jobs read slices.

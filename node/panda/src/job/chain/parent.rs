@@ -14,11 +14,11 @@ pub(super) fn named(item: &Params) -> Vec<(String, String)> {
     names.map(|(scope, name)| (scope, name.to_owned())).collect()
 }
 
-/// Whether a name or pattern may stand for a container, or for a task's dataset in it.
-fn names_part_of(name: &str, container: &str) -> bool {
+/// Whether a name or pattern may stand for a container, or for the dataset that the task `id` has in it.
+fn names_part_of(name: &str, container: &str, id: &str) -> bool {
     let start = name.split('*').next().unwrap_or_default();
     let number = start.strip_prefix(container).and_then(|rest| rest.strip_prefix('.'));
-    let is_dataset = number.is_some_and(|number| number.bytes().all(|byte| byte.is_ascii_digit()));
+    let is_dataset = number.is_some_and(|number| number == id || start != name && id.starts_with(number));
     is_dataset || name == container || start != name && container.starts_with(start)
 }
 
@@ -38,6 +38,7 @@ struct Written<'a> {
     datasets: Vec<((String, String), &'a Params)>,
     /// The containers to which it adds them, if these have other names.
     containers: Vec<(String, String)>,
+    id: String,
     is_current: bool,
 }
 
@@ -55,13 +56,14 @@ impl<'a> Written<'a> {
             let container = item.other_container().filter(|_| is_current).map(scope_and_name);
             containers.extend(container.map(|(scope, name)| (scope, with_id(name))));
         }
-        Written { datasets, containers, is_current }
+        Written { datasets, containers, id, is_current }
     }
 
     /// Whether an input with this name may get files from the task.
     fn feeds(&self, (scope, name): &(String, String)) -> bool {
         self.datasets.iter().map(|(set, _)| set).chain(&self.containers).any(|(own, written)| {
-            own == scope && (names_part_of(name, written) || self.is_current && may_result_from(name, written))
+            own == scope
+                && (names_part_of(name, written, &self.id) || self.is_current && may_result_from(name, written))
         })
     }
 
@@ -72,9 +74,10 @@ impl<'a> Written<'a> {
 }
 
 /// Refuses a task that reads outputs of a running ancestor other than its parent, because it would miss the later ones.
-pub fn check_ancestor(params: &Params, ancestor: &Params, id: u64, rules: Rules) -> Result<(), Refusal> {
+/// If it `follows` its parent, its first input has only the parent's outputs, whoever else writes to those datasets.
+pub fn check_ancestor(params: &Params, follows: bool, ancestor: &Params, id: u64, rules: Rules) -> Result<(), Refusal> {
     let written = Written::by(ancestor, id, rules);
-    let inputs = unlisted(params::items(params).filter(|item| params::is_input(item)));
+    let inputs = unlisted(primary(params).filter(|_| !follows).into_iter().chain(params::input_items(params).1));
     let Some((_, name)) = inputs.iter().find(|set| written.feeds(set)) else { return Ok(()) };
     Err(Refusal::new(format!(
         "the input {name} is still being written by jediTaskID={id}, which is earlier in the chain than the parent \
@@ -86,35 +89,6 @@ pub fn check_ancestor(params: &Params, ancestor: &Params, id: u64, rules: Rules)
 pub fn is_split_by_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Rules) -> bool {
     let written = Written::by(parent, parent_id, rules);
     unlisted(primary(params)).iter().any(|set| written.feeds(set))
-}
-
-/// Refuses a task that follows its parent if the order in which the parent's jobs finish would decide what it reads,
-/// unless it asks for a random sample. `parent_jobs` is `None` if the parent gets its jobs one by one.
-pub fn check_selection(
-    params: &Params,
-    parent: &Params,
-    parent_id: u64,
-    parent_jobs: Option<u32>,
-) -> Result<(), Refusal> {
-    if primary(params).is_some_and(|item| Item::of(item).random) {
-        return Ok(());
-    }
-    let outputs = Written::by(parent, parent_id, Rules::Current).items_in(&unlisted(primary(params))).len() as u64;
-    let (task, writer) = (TaskParams::of(params), TaskParams::of(parent));
-    // A task that reads whole files may pass its nEvents.
-    let has_input = primary(parent).is_some() || !writer.pfn_list.is_empty();
-    let events = writer.n_events.filter(|_| !has_input || writer.n_events_per_job.is_some());
-    for (name, limit, written) in
-        [("nFiles", task.n_files, parent_jobs.map(u64::from)), ("nEvents", task.n_events, events)]
-    {
-        if let Some(limit) = limit.filter(|&limit| written.is_none_or(|each| limit < each.saturating_mul(outputs))) {
-            return Err(Refusal::new(format!(
-                "until the parent task has ended, {name} ({limit}) would select whichever outputs are written first: \
-                 remove {name}, submit this task later, or set `random` on the input if any files will do"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// Whether a task reads outputs of its parent, which has not ended. Refuses a task that would miss some.
@@ -171,6 +145,8 @@ mod tests {
             (json!({"jobParameters": [input("user.a.p_*")]}), Err("full names")),
             (json!({"jobParameters": [input("user.a.p_out.17")]}), Err("full names")),
             (json!({"jobParameters": [input("user.a.p_out.*")]}), Err("full names")),
+            (json!({"jobParameters": [input("user.a.p_out.1*")]}), Err("full names")),
+            (json!({"jobParameters": [input("user.a.p_out.1")]}), Ok(false)),
             (json!({"jobParameters": [input("user.a.p_out.v2")]}), Ok(false)),
             (json!({"jobParameters": [input("user.a.p_out/,user.a.other/")]}), Err("consist only of")),
             (json!({"jobParameters": [input("user.a.other/"), input("user.a.p_out/")]}), Err("secondary")),
@@ -226,11 +202,14 @@ mod tests {
             (json!([input("mc.gen_tid17")]), true),
             (json!([input("mc.hits"), input("mc.other,mc:mc.gen_*")]), true),
             (json!([input("mc.all")]), true),
+            (json!([input("mc.all.16")]), false),
             (json!([input("mc.gen_tid16")]), false),
             (json!([{"param_type": "input", "dataset": "mc.gen_tid17", "files": ["a"]}]), false),
         ] {
-            let found = check_ancestor(&task(items.clone()), &task(json!([output])), 17, Rules::Current);
-            assert_eq!(found.is_err(), is_refused, "{items}");
+            let check =
+                |follows| check_ancestor(&task(items.clone()), follows, &task(json!([output])), 17, Rules::Current);
+            assert_eq!(check(false).is_err(), is_refused, "{items}");
+            assert_eq!(check(true).is_err(), is_refused && items.get(1).is_some(), "{items}");
         }
     }
 

@@ -1,4 +1,4 @@
-//! A child reads the same events whether it is submitted before or after its parent has ended, or it is refused.
+//! A child reads the same events whether it is submitted before or after its parent has ended, or its owner is told.
 
 use super::tests::{RANGE, child, jobs, object};
 use super::*;
@@ -63,8 +63,7 @@ fn the_jobs_are_the_same_if_the_parents_jobs_finish_in_order() {
 }
 
 #[test]
-fn the_events_are_the_same_in_any_order_or_the_task_is_refused() {
-    let mut accepted_limits = 0;
+fn the_events_are_the_same_in_any_order_or_the_owner_is_told() {
     for seed in 0..2_000 {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut params, files) = random_case(&mut rng, RANGE);
@@ -72,15 +71,17 @@ fn the_events_are_the_same_in_any_order_or_the_task_is_refused() {
         let declared = Follower::of(&params).declared_events();
         let content = |&(name, events): &File| (0..events.or(declared).unwrap()).map(move |event| (name, event));
         let output = json!({"param_type": "output", "dataset": "mc.hits"});
-        let parent = object(json!({"nEvents": files.iter().flat_map(content).count(), "jobParameters": [output]}));
-        let selection = |params: &Params| check_selection(params, &parent, 1, Some(files.len() as u32));
-        if let Err(refusal) = reads_outputs(&params, &parent, 1, Rules::Current).and_then(|_| selection(&params)) {
-            assert!(["offset", "nFiles", "nEvents"].iter().any(|name| refusal.message.contains(name)));
-            params["jobParameters"][0]["random"] = true.into();
-            assert!(selection(&params).is_ok());
+        let parent = object(json!({"jobParameters": [output]}));
+        if let Err(refusal) = reads_outputs(&params, &parent, 1, Rules::Current) {
+            assert!(refusal.message.contains("offset") && params["jobParameters"][0]["offset"] == 1, "seed {seed}");
             continue;
         }
-        accepted_limits += u32::from(params.contains_key("nFiles") && params.contains_key("nEvents"));
+        let body = TaskBody { params: params.clone(), rules: Rules::Current, follows: true, ..TaskBody::default() };
+        let is_warned = notes(&body).iter().any(|note| note.contains("writes first") && note.contains("offset"));
+        assert_eq!(is_warned, params.contains_key("nFiles") || params.contains_key("nEvents"), "seed {seed}");
+        if is_warned {
+            continue;
+        }
         let read = |arguments: &String| -> Vec<(char, u64)> {
             let words: Vec<_> = arguments.split(' ').collect();
             let own = words[0].chars().filter_map(|name| files.iter().find(|file| file.0 == name));
@@ -93,5 +94,4 @@ fn the_events_are_the_same_in_any_order_or_the_task_is_refused() {
         let late: Vec<_> = jobs_after_end(&params, &files).iter().flat_map(read).collect();
         assert_eq!(early, late, "seed {seed}: {params:?} {shuffled:?}");
     }
-    assert!(accepted_limits > 20, "{accepted_limits}");
 }
