@@ -194,6 +194,13 @@ impl Rucio {
         Ok(())
     }
 
+    /// Takes files of a dataset's own scope out of it, even if it is closed. The files stay registered.
+    pub async fn detach(&self, scope: &str, dataset: &str, names: &[String]) -> Result<()> {
+        let dids: Vec<Value> = names.iter().map(|name| json!({ "scope": scope, "name": name })).collect();
+        let url = self.address(&["dids", scope, dataset, "dids"], &[])?;
+        self.call(Method::DELETE, url, Some(&json!({ "dids": dids }))).await.map(drop)
+    }
+
     async fn attach_one(&self, one: Attachment) -> Result<()> {
         let file = &one.files[0];
         match self.attach_all(std::slice::from_ref(&one)).await {

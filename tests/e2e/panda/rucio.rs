@@ -4,6 +4,7 @@ use super::client::Venv;
 use super::files::{acquired_at, update};
 use super::pilot::{Arguments, offered, start};
 use super::{panda_cluster_with, pilots};
+use crate::cluster::backup::{moso, restore};
 use crate::common::http::{get, post};
 use crate::common::{Cluster, Program, eventually, run, until};
 use crate::data::{server, stores};
@@ -313,4 +314,43 @@ async fn two_tasks_cannot_share_an_output() {
     assert_eq!(grid.content("user.mock.bob.Q_BNL").await, (Vec::new(), json!([])));
     let refused = submit("ann", "Q_BNL").await.to_string();
     assert!(refused.contains("user.mock:000001.txt already exists"), "{refused}");
+}
+
+#[needs(rucio)]
+#[tokio::test]
+async fn a_restored_task_replaces_the_outputs_that_were_registered_after_the_backup() {
+    let mut grid = Grid::start().await;
+    let addresses = grid.cluster.nodes.panda_addrs();
+    let (address, nodes) = (&addresses[0], 1..=addresses.len() as u32);
+    let output = json!({"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": "user.mock.re/"});
+    let task = json!({"taskName": "user.mock.re", "userName": "mock", "site": "Q_CERN", "noInput": true,
+        "nEvents": 2, "nEventsPerJob": 1, "jobParameters": [output]});
+    let reply = post(address, "/api/v1/task/submit", &json!({ "task_parameters": task })).await.json();
+    let task = reply["data"].as_u64().unwrap_or_else(|| panic!("{reply}"));
+    let write = async |bytes: u32| {
+        let job = acquired_at(address, "Q_CERN").await;
+        let name = job["outFiles"].as_str().unwrap();
+        let file = json!({name: {"guid": "", "fsize": bytes, "adler32": "0123abcd"}});
+        update(address, &job, json!({"job_status": "finished", "job_output_report": file.to_string()})).await;
+        name.to_owned()
+    };
+    let (kept, backup) = (write(1).await, grid.folder.path().join("backup"));
+    moso(&grid.cluster.nodes.addrs()[0], &["backup", "create", backup.to_str().unwrap()]).await.json();
+    write(2).await;
+    assert_eq!(grid.cluster.ended_task(task).await.state, "done");
+
+    for node in nodes.clone() {
+        grid.cluster.nodes.stop_node(node).await.unwrap();
+        std::fs::remove_dir_all(grid.cluster.nodes.data(node)).unwrap();
+        assert_eq!(restore(&backup, &grid.cluster.nodes.config(node)).await.code, Some(0));
+    }
+    for node in nodes {
+        grid.cluster.nodes.start_node(node).unwrap();
+    }
+    grid.cluster.nodes.wait_ready().await.unwrap();
+    super::knows_the_queue(&grid.cluster).await;
+    let repeated = write(3).await;
+    let ended = grid.cluster.ended_task(task).await;
+    assert_eq!(ended.state, "done", "{ended:?}");
+    assert_eq!(grid.content("user.mock.re").await, (vec![kept, repeated], json!([false])));
 }

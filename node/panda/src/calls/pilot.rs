@@ -14,6 +14,7 @@ use crate::job::chain;
 use crate::job::keys::{self, Leased};
 use crate::job::merge;
 use crate::job::report;
+use crate::job::restored;
 use crate::job::spec::{self, BODY_TYPE, Role};
 use crate::limits::{ACQUIRE_JOBS_MAX, BULK_MAX, LEADER_TIME};
 use crate::node::{Heartbeat, LeaseRequest};
@@ -173,7 +174,11 @@ impl PandaService {
         if unmerged.as_ref().is_some_and(merge::Unmerged::is_nothing_to_run) {
             return Ok(None);
         }
-        let mut spec = body.spec(lease.task_id, lease.index, lease.attempt, &call.base);
+        let stamp = match body.needs_stamp(self.backup_ms()) {
+            true => Some(restored::stamp(self.node.job(JobId(lease.job_id), false).await?.leased_ms, lease.attempt)),
+            false => None,
+        };
+        let mut spec = body.generator().stamped(lease.task_id, lease.index, lease.attempt, &call.base, stamp);
         self.guard_image(&body, &mut spec, queue)?;
         // Scouts may have shown what the job needs, it has lacked memory before, or its owner has changed that.
         if let Some(needs) = lease.needs.filter(|needs| needs.memory_mib > 0) {

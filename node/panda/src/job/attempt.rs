@@ -60,7 +60,7 @@ pub fn rename<'a>(job: &'a mut Spec, kinds: &[&str], new: impl Fn(&str) -> Strin
 }
 
 /// The name without a number at its end.
-fn stem(name: &str) -> &str {
+pub fn stem(name: &str) -> &str {
     match name.rsplit_once('.') {
         Some((stem, end)) if !stem.is_empty() && !end.is_empty() && end.bytes().all(|b| b.is_ascii_digit()) => stem,
         _ => name,

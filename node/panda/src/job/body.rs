@@ -72,6 +72,9 @@ pub struct TaskBody {
     /// The task that was named as the parent, even if this one neither follows it nor waits for it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parent: Option<u64>,
+    /// The time of the last backup that had been restored when the task was accepted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_ms: Option<u64>,
     /// The jobs read outputs of the task's parent, which are known when a pilot takes the job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows: bool,

@@ -72,7 +72,7 @@ fn input(file: &Value, dataset: &str) -> Value {
 
 /// Makes the job at `position` of a client's task. `base`: scheme and host by which the pilot reaches this node.
 pub fn job(body: &TaskBody, task: u64, position: u32, base: &str) -> Spec {
-    attempt_of(body, &SplitInput::of(body), task, position, 1, base)
+    attempt_of(body, &SplitInput::of(body), task, position, 1, base, None)
 }
 
 /// The part of making a job whose cost grows with the task's input, and which is the same for all its jobs.
@@ -95,7 +95,15 @@ impl<'a> SplitInput<'a> {
     }
 }
 
-fn attempt_of(body: &TaskBody, input: &SplitInput<'_>, task: u64, position: u32, attempt: u32, base: &str) -> Spec {
+fn attempt_of(
+    body: &TaskBody,
+    input: &SplitInput<'_>,
+    task: u64,
+    position: u32,
+    attempt: u32,
+    base: &str,
+    stamp: Option<u32>,
+) -> Spec {
     let (params, SplitInput { files, index, streams }) = (&body.params, input);
     let asked = TaskParams::of(params);
     let names = Names {
@@ -150,7 +158,7 @@ fn attempt_of(body: &TaskBody, input: &SplitInput<'_>, task: u64, position: u32,
     match body.rules {
         Rules::Released => released::complete(&mut made, &names, body, attempt),
         Rules::Current => {
-            current::complete(&mut made, &names, body, attempt);
+            current::complete(&mut made, &names, body, attempt, stamp);
             wrapper::complete(&mut made, body, names.library.as_deref());
         }
     }
@@ -240,7 +248,7 @@ impl Body {
 
 /// Makes any number of a task's jobs, and splits its input only once.
 pub struct Generator<'a> {
-    body: &'a Body,
+    pub(super) body: &'a Body,
     input: SplitInput<'a>,
 }
 
@@ -248,6 +256,11 @@ impl Generator<'_> {
     /// The specification of an attempt of the job at `index` of a moso task. `base`: scheme and host by which the
     /// caller reaches this node.
     pub fn spec(&self, task: u64, index: u32, attempt: u32, base: &str) -> Spec {
+        self.stamped(task, index, attempt, base, None)
+    }
+
+    /// Like [`spec`](Self::spec). After a restore, a stamp replaces the attempt's number in the names of files.
+    pub fn stamped(&self, task: u64, index: u32, attempt: u32, base: &str, stamp: Option<u32>) -> Spec {
         match self.body {
             Body::Job(spec) => {
                 let mut spec = spec.clone();
@@ -256,7 +269,7 @@ impl Generator<'_> {
             }
             Body::Task(body) => {
                 let attempt = attempt.saturating_add(body.earlier);
-                attempt_of(body, &self.input, body.task.unwrap_or(task), body.position(index), attempt, base)
+                attempt_of(body, &self.input, body.task.unwrap_or(task), body.position(index), attempt, base, stamp)
             }
         }
     }

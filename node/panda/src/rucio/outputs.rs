@@ -6,6 +6,7 @@
 use crate::http::reply::Refusal;
 use crate::job::body::Rules;
 use crate::job::generate::destination;
+use crate::job::leftovers::has_task_id;
 use crate::job::merge;
 use crate::job::params::{self, Item, Params, scope_and_name};
 use crate::job::spec::{self, Spec};
@@ -131,10 +132,8 @@ impl Written {
         (self.file.scope.clone(), self.file.name.clone())
     }
 
-    /// Whether the name has the task's ID as a number of its own, which keeps it apart from those of other tasks.
     fn has_task_id(&self) -> bool {
-        let id = self.task.to_string();
-        self.file.name.split(|c: char| !c.is_ascii_digit()).any(|number| number == id)
+        has_task_id(&self.file.name, self.task)
     }
 
     /// Whether Rucio's record with this name is of this file. An uploader may have registered it without a GUID.

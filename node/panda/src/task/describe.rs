@@ -279,7 +279,7 @@ impl PandaService {
                 let _ = self.add_parents_input(view.job_id, task).await;
             }
             let _ = self.add_unmerged(view.job_id, &mut body).await;
-            return Ok(Some(body.spec(view.task_id, index(view), view.attempt, base)));
+            return Ok(Some(body.generator().shown(view.task_id, index(view), view, base, self.backup_ms())));
         }
         let Some(task) = LegacyTask::of_part(self, TaskId(view.task_id)).await? else { return Ok(None) };
         let Some(body) = task.body(task.params(self).await?, view.task_id) else { return Ok(None) };

@@ -7,6 +7,7 @@ pub mod follow;
 mod forms;
 mod output_names;
 mod registration;
+mod restored;
 mod slicing;
 mod transfer;
 mod written;

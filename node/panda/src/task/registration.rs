@@ -176,8 +176,12 @@ impl PandaService {
         done: &mut Registration,
     ) -> Result<(), Refusal> {
         let mut sets = BTreeSet::new();
-        for (role, _) in &due.steps {
+        for (role, jobs) in &due.steps {
             let body = self.body_of(&self.node.finished(due.task, *role, 0..0).await?).await?;
+            if body.is_restored(self.backup_ms()) {
+                let refusal = self.detach_leftovers(&catalogue.rucio, due.task, (*role, jobs.end), &body).await?;
+                note(done, refusal.filter(|_| !due.has_refusal));
+            }
             let spec = body.spec(due.task.0, 0, 1, "");
             sets.extend(spec::files(&spec, &["output", "log"]).map(|file| Dataset::of(file, due.task.0)));
         }
@@ -213,7 +217,10 @@ impl PandaService {
     pub(crate) async fn specs_of(&self, inputs: &Inputs) -> Result<Vec<(Spec, Map<String, Value>)>, Fault> {
         let body = self.body_of(inputs).await?;
         let generator = body.generator();
-        let spec = |job: &moso_proto::v1::JobOutput| generator.spec(inputs.task_id, job.index, job.attempt, "");
-        Ok(inputs.jobs.iter().map(|job| (spec(job), report::read_details(&job.details, job.job_id))).collect())
+        let spec = |job: &moso_proto::v1::JobOutput| {
+            let report = report::read_details(&job.details, job.job_id);
+            (generator.reported(inputs.task_id, job.index, job.attempt, "", &report), report)
+        };
+        Ok(inputs.jobs.iter().map(spec).collect())
     }
 }

@@ -73,7 +73,7 @@ impl PandaService {
         }
         let body = self.body(&job.body).await?;
         let body = body.filter(|body| matches!(body, Body::Task(task) if !task.rules.is_released()));
-        let spec = body.map(|body| body.spec(job.task_id, describe::index(job), job.attempt, ""));
+        let spec = body.map(|body| reported(&body, job, &report::files(update, job.job_id)));
         let registers = self.catalogue.is_some() && !self.endpoint(&job.queue).is_empty();
         Ok(spec.and_then(|spec| missing_output(&spec, update, registers)))
     }
@@ -89,8 +89,7 @@ impl PandaService {
             Body::Job(_) => job.task_id,
         };
         let report = &report::files_with_events(update, job.job_id);
-        let mut written =
-            self.written(&body.spec(job.task_id, describe::index(job), job.attempt, ""), task, &job.queue, report);
+        let mut written = self.written(&reported(&body, job, report), task, &job.queue, report);
         // The next attempt writes the same events again.
         written.retain(|file| finished || file.is_log);
         Ok(written)
@@ -108,6 +107,10 @@ impl PandaService {
 
 fn lists_files(update: &Args) -> bool {
     report::outputs(&report::files(update, 0)).next().is_some()
+}
+
+fn reported(body: &Body, job: &JobView, report: &Map<String, Value>) -> Spec {
+    body.generator().reported(job.task_id, describe::index(job), job.attempt, "", report)
 }
 
 /// Returns the update with an error that names the first required output that it does not list. A pilot need not list

@@ -62,7 +62,8 @@ pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply 
     let mut rows = Vec::with_capacity(views.len());
     for view in &views {
         let generator = generators.get(&(view.task_id, view.step.as_str()));
-        let spec = generator.map(|generator| generator.spec(task.id, describe::index(view), view.attempt, &call.base));
+        let spec = generator
+            .map(|generator| generator.shown(task.id, describe::index(view), view, &call.base, service.backup_ms()));
         rows.push(describe::row(view, spec, None));
         // On a small machine this thread also answers heartbeats.
         tokio::task::coop::consume_budget().await;

@@ -169,6 +169,7 @@ async fn prepare(
         split_rule,
         parent,
         follows,
+        backup_ms: service.backup_ms(),
         ..TaskBody::default()
     };
     reasons.extend(template::check(&body, jobs));

@@ -10,7 +10,7 @@ use crate::job::wrapper;
 use serde_json::Value;
 
 /// Adds a job's files and arguments to its specification.
-pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attempt: u32) {
+pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attempt: u32, stamp: Option<u32>) {
     let template = Template::of(names.params, names.asked, body.role);
     // The outputs of a task that follows its parent are also named when the job's files are not at hand.
     let first_file = names.job_input.files.first().copied().filter(|_| !body.follows);
@@ -41,7 +41,8 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
     let plain = output_names(job);
     set_apart(job, body, names.asked);
     let first_attempt = output_names(job);
-    attempt::number_files(job, attempt, template.outputs.iter().any(|output| output.ends_with_placeholder()));
+    let keeps_numbers = template.outputs.iter().any(|output| output.ends_with_placeholder());
+    attempt::number_files(job, stamp.unwrap_or(attempt), keeps_numbers);
     values.outputs = output_names(job);
     let mut arguments = values.fill(&template.arguments);
     let is_input = |name: &str| values.inputs.iter().any(|input| input.files.iter().any(|file| file == name));

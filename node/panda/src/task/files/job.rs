@@ -23,6 +23,7 @@ impl PandaService {
         if (1..view.attempt).contains(&attempt) {
             // Only the last report is kept.
             (view.attempt, view.details) = (attempt, Default::default());
+            view.leased_ms = view.attempts.iter().find(|one| one.number == attempt).map_or(0, |one| one.leased_ms);
         }
         let job = self.spec_of(&view, "").await?.unwrap_or_default();
         let mut readers = Readers::default();

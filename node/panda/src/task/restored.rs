@@ -1,0 +1,128 @@
+//! Makes the datasets of a task from a backup agree with its finished jobs.
+//!
+//! The backup's cluster may have registered outputs of jobs that have run again since. Logs stay, like those of failed
+//! attempts.
+
+use crate::http::reply::Refusal;
+use crate::job::body::Body;
+use crate::job::leftovers::{Names, Writer};
+use crate::job::progress::of_state;
+use crate::job::report;
+use crate::job::spec::{self, Role};
+use crate::rucio::outputs::{BATCH, Dataset};
+use crate::service::PandaService;
+use moso_proto::{TaskId, step};
+use moso_rucio::{Error, Rucio};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The names of files, by the scope and name of their dataset.
+type Contents = BTreeMap<(String, String), BTreeSet<String>>;
+
+async fn list(rucio: &Rucio, task: TaskId, body: &Body) -> Result<Contents, Error> {
+    let (mut contents, job) = (Contents::new(), body.spec(task.0, 0, 1, ""));
+    let sets: BTreeSet<_> = spec::files(&job, &["output"]).map(|file| Dataset::of(file, task.0)).collect();
+    for Dataset { scope, name, .. } in sets {
+        let files = match rucio.files(&scope, &name).await {
+            Err(error) if error.is_missing() => continue,
+            files => files?,
+        };
+        let names = files.into_iter().filter(|file| file.scope == scope).map(|file| file.name).collect();
+        contents.insert((scope, name), names);
+    }
+    Ok(contents)
+}
+
+/// The names that the first `jobs` jobs of a step write to a dataset.
+async fn names_in(dataset: &str, task: TaskId, body: &Body, jobs: u32) -> Names {
+    let may_lack_jobs = matches!(body, Body::Task(body) if body.follows || body.role == Role::Merge);
+    let (mut names, generator) = (Names::new(task.0, dataset, may_lack_jobs), body.generator());
+    for index in 0..jobs.max(1) {
+        spec::files(&generator.spec(task.0, index, 2, ""), &["output"])
+            .filter(|file| Dataset::of(file, task.0).name == dataset)
+            .for_each(|file| names.add(&spec::text(file, "lfn")));
+        // On a small machine this thread also answers heartbeats.
+        tokio::task::coop::consume_budget().await;
+    }
+    names
+}
+
+impl PandaService {
+    /// Identifies the last backup from which the cluster was restored.
+    pub fn backup_ms(&self) -> Option<u64> {
+        self.view().growth().backup_ms
+    }
+
+    /// Detaches the outputs of a step that none of its `finished` jobs has reported. `Some`: why its datasets may still
+    /// be wrong. `Err`: a later call may succeed.
+    pub(super) async fn detach_leftovers(
+        &self,
+        rucio: &Rucio,
+        task: TaskId,
+        (role, finished): (step::Role, u32),
+        body: &Body,
+    ) -> Result<Option<Refusal>, Refusal> {
+        let mut contents = match list(rucio, task, body).await {
+            Err(error) if error.is_final() => return Ok(Some(error.into())),
+            contents => contents?,
+        };
+        // This is read after the listing, so that an output that a new leader has just registered is never detached.
+        let step = self.node.task(task).await?.steps.into_iter().find(|step| step.step == role.name());
+        let Some(step) = step.filter(|step| of_state(&step.counts, "finished") == finished) else {
+            return Err(Refusal::new("more jobs have finished while the task's datasets were being checked"));
+        };
+        let mut refusal = self.drop_reported(task, (role, finished), &mut contents).await?;
+        contents.retain(|_, files| !files.is_empty());
+        for ((scope, dataset), files) in contents {
+            let names = names_in(&dataset, task, body, step.jobs).await;
+            let of = |writer| Vec::from_iter(files.iter().filter(|file| names.writer(file) == writer).cloned());
+            for own in of(Writer::ThisTask).chunks(BATCH) {
+                match rucio.detach(&scope, &dataset, own).await {
+                    Ok(()) => tracing::info!(task = task.0, dataset, files = own.len(), "detached undone outputs"),
+                    Err(error) if error.is_final() && !error.is_missing() => {
+                        let text = format!("cannot detach {}, which predates a restore: {error}", own[0]);
+                        refusal.get_or_insert(Refusal::new(text));
+                    }
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            if let unknown @ [first, ..] = &of(Writer::Unknown)[..] {
+                refusal.get_or_insert(Refusal::new(format!(
+                    "after a restore, {} file(s) may duplicate the task's outputs: detach those that it wrote, \
+                     beginning with {first} in {scope}:{dataset}",
+                    unknown.len()
+                )));
+            }
+        }
+        Ok(refusal)
+    }
+
+    /// Removes the files that the finished jobs have reported, and returns a refusal if one is missing. A cluster that
+    /// was restored from an older backup may have detached it.
+    async fn drop_reported(
+        &self,
+        task: TaskId,
+        (role, finished): (step::Role, u32),
+        contents: &mut Contents,
+    ) -> Result<Option<Refusal>, Refusal> {
+        let (mut next, mut missing) = (0, None);
+        while next < finished {
+            let page = self.node.finished(task, role, next..finished.min(next + BATCH as u32)).await?;
+            if page.jobs.is_empty() {
+                return Err(Refusal::new("the reports of the task's finished jobs cannot be read"));
+            }
+            next += page.jobs.len() as u32;
+            for ((spec, details), job) in self.specs_of(&page).await?.iter().zip(&page.jobs) {
+                for written in self.written(spec, task.0, &job.queue, details) {
+                    let files = contents.get(&(written.set.scope, written.set.name));
+                    if files.is_some_and(|files| !files.contains(&written.file.name)) {
+                        missing.get_or_insert(written.file.name);
+                    }
+                }
+                for (name, _) in report::outputs(details) {
+                    contents.values_mut().for_each(|files| _ = files.remove(name));
+                }
+            }
+        }
+        Ok(missing.map(|name| Refusal::new(format!("{name} is no longer in its dataset: a retry attaches it again"))))
+    }
+}
