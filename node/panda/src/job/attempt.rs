@@ -59,6 +59,13 @@ pub fn rename<'a>(job: &'a mut Spec, kinds: &[&str], new: impl Fn(&str) -> Strin
     renamed
 }
 
+/// The name without its end, if that may be the number of an attempt.
+pub fn without_attempt(name: &str) -> Option<&str> {
+    let stem = stem(name);
+    let number = name[stem.len()..].strip_prefix('.')?;
+    (!number.starts_with('0')).then_some(stem)
+}
+
 /// The name without a number at its end.
 pub fn stem(name: &str) -> &str {
     match name.rsplit_once('.') {

@@ -85,7 +85,7 @@ fn streams<'a>(
     let mut streams = Vec::new();
     for item in input_items(params).1 {
         let input = Item::of(item);
-        let groups = chosen_groups(item, input.expand && !rules.is_released())?;
+        let groups = chosen_groups(item, rules, input.expand && !rules.is_released())?;
         let listed = input.files;
         let groups: Vec<Vec<_>> = groups.iter().map(|group| group.iter().map(|&at| &listed[at]).collect()).collect();
         streams.push(Stream { item, all: groups.concat(), groups, share: Share::of(&input, rules, rule, files) });

@@ -3,7 +3,7 @@
 //! Each turn starts from replicated state, so a new leader simply continues, and a lost proposal is made again.
 
 use crate::http::reply::Refusal;
-use crate::job::body::Body;
+use crate::job::body::{Body, Rules};
 use crate::job::chain::{FileSize, Follower};
 use crate::job::merge::{self, Finished};
 use crate::job::needs::Defaults;
@@ -106,7 +106,7 @@ impl PandaService {
 
 fn sizes(follower: Option<&Follower<'_>>, job: &Finished) -> Result<Vec<FileSize>, Refusal> {
     match follower {
-        Some(follower) => Ok(follower.files(job)?.iter().map(|file| follower.size(file)).collect()),
+        Some(follower) => Ok(follower.files(job, Rules::Current)?.iter().map(|file| follower.size(file)).collect()),
         None => Ok(vec![merge::size(job)]),
     }
 }

@@ -10,7 +10,7 @@ pub use parent::{check_ancestor, is_split_by_outputs, reads_outputs};
 pub use slicer::{FileSize, Limits, bytes};
 
 use crate::http::reply::Refusal;
-use crate::job::body::TaskBody;
+use crate::job::body::{Rules, TaskBody};
 use crate::job::merge::{self, Finished};
 use crate::job::params::{Item, Params, TaskParams, input_items, name_of, primary};
 use crate::job::secondary;
@@ -115,11 +115,11 @@ impl<'a> Follower<'a> {
     }
 
     /// The files that the task reads of one finished job of its parent.
-    pub fn files(&self, (job, details): &Finished) -> Result<Vec<Value>, Refusal> {
+    pub fn files(&self, (job, details): &Finished, rules: Rules) -> Result<Vec<Value>, Refusal> {
         let is_read = |file: &&Spec| named(file).iter().any(|set| self.datasets.contains(set));
         let written = spec::files(job, &["output", "log"]).filter(is_read);
         let files: Vec<Value> = written.filter_map(|file| merge::as_input(file, details)).collect();
-        Ok(chosen_of(&self.item, files.iter().collect())?.into_iter().cloned().collect())
+        Ok(chosen_of(&self.item, rules, files.iter().collect())?.into_iter().cloned().collect())
     }
 
     /// A reported count overrides the declared one. The parent's last job is often short but need not finish last, and
@@ -130,9 +130,10 @@ impl<'a> Follower<'a> {
 
     /// The files of a job. `read` has the parent's jobs in the order in which they finished, each with its position.
     pub fn job_files(&self, read: &[(u32, Finished)], slice: Option<Slice>) -> Result<Vec<Value>, Refusal> {
+        let rules = if slice.is_some() { Rules::Current } else { Rules::Released };
         let mut files = Vec::new();
         for (position, job) in read {
-            files.extend(self.files(job)?.into_iter().map(|file| (*position, file)));
+            files.extend(self.files(job, rules)?.into_iter().map(|file| (*position, file)));
         }
         if let Some(slice) = slice {
             files = files.into_iter().skip(slice.start.file as usize).take(slice.files as usize).collect();
@@ -169,7 +170,7 @@ pub fn split_rule(params: &Params) -> Result<SplitRule, Refusal> {
         )));
     }
     split::check_splittable(&Item::of(&follower.item))?;
-    chosen_of(&follower.item, Vec::new())?;
+    chosen_of(&follower.item, Rules::Current, Vec::new())?;
     secondary::check_follower(params, 0, Slice::default(), &job_input(Slice::default(), &[&Value::Null]))?;
     let mut rule = SplitRule::by_files(params);
     rule.events = follower.task.n_events_per_job.unwrap_or(0);

@@ -26,7 +26,7 @@ fn written(name: char, events: Option<u64>) -> (u32, Finished) {
 pub(super) fn jobs(params: &Params, files: &[(char, Option<u64>)]) -> Vec<String> {
     let follower = Follower::of(params);
     let read: Vec<_> = files.iter().map(|&(name, events)| written(name, events)).collect();
-    let sizes = |job| follower.files(job).unwrap().iter().map(|file| follower.size(file)).collect();
+    let sizes = |job| follower.files(job, Rules::Current).unwrap().iter().map(|file| follower.size(file)).collect();
     let outputs: Vec<Vec<FileSize>> = read.iter().map(|(_, job)| sizes(job)).collect();
     let job = |(position, slice): (u32, Slice)| {
         let own = &read[slice.start.output as usize..slice.end as usize];

@@ -2,6 +2,7 @@
 
 use super::SplitRule;
 use crate::http::reply::Refusal;
+use crate::job::attempt::without_attempt;
 use crate::job::body::{Rules, TaskBody};
 use crate::job::params::{Item, Params, TaskParams, inputs, name_of, primary};
 use crate::job::spec;
@@ -39,10 +40,15 @@ fn patterns(item: &Params, name: &str) -> Result<Option<RegexSet>, Refusal> {
     })
 }
 
-/// Tests whether a file passes an input's `include` and `exclude`.
-fn filter(item: &Params) -> Result<impl Fn(&Value) -> bool + use<>, Refusal> {
+/// Tests whether a file passes an input's `include` and `exclude`. The result must not depend on which attempt of a job
+/// has written the file.
+fn filter(item: &Params, rules: Rules) -> Result<impl Fn(&Value) -> bool + use<>, Refusal> {
     let (include, exclude) = (patterns(item, "include")?, patterns(item, "exclude")?);
-    let matches = |set: &Option<RegexSet>, file: &Value| set.as_ref().map(|set| set.is_match(&name_of(file)));
+    let matches = move |set: &Option<RegexSet>, file: &Value| {
+        let (set, name) = (set.as_ref()?, name_of(file));
+        let original = without_attempt(&name).filter(|_| !rules.is_released());
+        Some(set.is_match(&name) || original.is_some_and(|name| set.is_match(name)))
+    };
     Ok(move |file: &Value| matches(&include, file) != Some(false) && matches(&exclude, file) != Some(true))
 }
 
@@ -51,14 +57,14 @@ fn offset(item: &Params) -> usize {
 }
 
 /// The files of an input that its parameters select.
-pub fn chosen_of<'a>(item: &Params, files: Vec<&'a Value>) -> Result<Vec<&'a Value>, Refusal> {
-    let passes = filter(item)?;
+pub fn chosen_of<'a>(item: &Params, rules: Rules, files: Vec<&'a Value>) -> Result<Vec<&'a Value>, Refusal> {
+    let passes = filter(item, rules)?;
     Ok(files.into_iter().filter(|file| passes(file)).skip(offset(item)).collect())
 }
 
 /// Like [`chosen_of`], but returns positions in the input's list: one group, or one for each dataset.
-pub fn chosen_groups(item: &Params, by_dataset: bool) -> Result<Vec<Vec<usize>>, Refusal> {
-    let (files, passes, offset) = (Item::of(item).files, filter(item)?, offset(item));
+pub fn chosen_groups(item: &Params, rules: Rules, by_dataset: bool) -> Result<Vec<Vec<usize>>, Refusal> {
+    let (files, passes, offset) = (Item::of(item).files, filter(item, rules)?, offset(item));
     let passing: Vec<usize> = (0..files.len()).filter(|&at| passes(&files[at])).collect();
     let groups = passing.chunk_by(|&a, &b| !by_dataset || files[a].get("dataset") == files[b].get("dataset"));
     Ok(groups.filter(|group| group.len() > offset).map(|group| group[offset..].to_vec()).collect())
@@ -76,7 +82,7 @@ pub(super) fn select<'a>(
 ) -> Result<Vec<&'a Value>, Refusal> {
     let mut files = inputs(params);
     if let Some(item) = primary(params) {
-        files = chosen_of(item, files)?;
+        files = chosen_of(item, rules, files)?;
     }
     if files.is_empty() {
         return Ok(files);
@@ -103,7 +109,7 @@ pub(super) fn select<'a>(
 pub fn shuffle(params: &mut Params, rng: &mut impl rand::Rng) -> Result<(), Refusal> {
     let items = params.get_mut("jobParameters").and_then(Value::as_array_mut).into_iter().flatten();
     for item in items.filter_map(Value::as_object_mut).filter(|item| Item::of(item).random) {
-        let groups = chosen_groups(item, Item::of(item).expand)?;
+        let groups = chosen_groups(item, Rules::Current, Item::of(item).expand)?;
         let Some(files) = item.get_mut("files").and_then(Value::as_array_mut) else { continue };
         for group in groups {
             let mut taken: Vec<Value> = group.iter().map(|&at| files[at].take()).collect();
@@ -112,4 +118,23 @@ pub fn shuffle(params: &mut Params, rng: &mut impl rand::Rng) -> Result<(), Refu
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_match_the_outputs_of_later_attempts() {
+        let files = ["a.root", "b.root.2", "c.root.002", "d.txt.2"].map(Value::from);
+        for (option, rules, expected) in [
+            ("include", Rules::Current, "a.root b.root.2"),
+            ("exclude", Rules::Current, "c.root.002 d.txt.2"),
+            ("include", Rules::Released, "a.root"),
+        ] {
+            let item = Params::from_iter([(option.to_owned(), r"\.root$".into())]);
+            let chosen = chosen_of(&item, rules, files.iter().collect()).unwrap();
+            assert_eq!(chosen.into_iter().map(name_of).collect::<Vec<_>>().join(" "), expected);
+        }
+    }
 }

@@ -36,7 +36,7 @@ impl TaskFiles<'_> {
             }
             let page = self.service.node.final_outputs(TaskId(self.view.parent), next..limit).await?;
             for job in self.service.specs_of(&page).await? {
-                files.extend(follower.files(&job).map_err(invalid)?);
+                files.extend(follower.files(&job, self.body.rules).map_err(invalid)?);
             }
             sizes.extend(files[sizes.len()..].iter().map(|file| follower.size(file)));
             (needed, has_enough) = follower.limits(0).unsliced(last, &sizes);
