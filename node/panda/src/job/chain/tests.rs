@@ -143,7 +143,7 @@ fn each_event_is_read_once_whenever_the_files_arrive() {
 fn the_files_without_a_slice_are_those_that_later_slices_would_have() {
     let by_files = Limits { files: 2, ..Limits::default() };
     let by_events =
-        |events| Limits { files: 9, events: Some(events), splits_files: true, needs_counts: true, ..by_files };
+        |events| Limits { files: 9, events: Some(events), splits_files: true, needs_counts: true, ..Limits::default() };
     for limits in [
         by_files,
         by_events(4),
