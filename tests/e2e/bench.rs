@@ -30,7 +30,7 @@ fn read(path: &Path) -> Value {
 async fn running_jobs_survive_an_overload_and_memory_stays_within_its_limit() {
     let folder = tempfile::tempdir().unwrap();
     let json = folder.path().join("report.json");
-    let args = "overload --production --connections 500 --seconds 5 --calibrate 2s --held 300 --workers 6";
+    let args = "overload --connections 500 --seconds 5 --calibrate 2s --held 300 --workers 6";
     passes("moso-bench", &format!("{args} --any-speed --recover 240s --json {}", json.display())).await;
     let report = read(&json);
     assert_eq!(report["leases_lost"], 0, "{report}");

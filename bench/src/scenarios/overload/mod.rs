@@ -131,7 +131,13 @@ async fn measure(common: &Common, args: &Overload) -> Result<Report> {
     let tally = Arc::new(Tally::default());
     let (began, plan) = (Instant::now(), stage.plan(args, report.asked_per_s));
     let crowd = stage.start(plan, &tally);
-    while began.elapsed() < Duration::from_secs(args.seconds) {
+    // On a slow machine, the TLS handshakes could take up all the time, before any submission is sent.
+    let is_opening = || tally.carried.get() + tally.later.get() < u64::from(args.connections);
+    while stage.connector.tls().is_some() && is_opening() && began.elapsed() < TIMEOUT {
+        tokio::time::sleep(POLL).await;
+    }
+    let opened = Instant::now();
+    while opened.elapsed() < Duration::from_secs(args.seconds) {
         tokio::time::sleep(POLL).await;
         report.open_peak = report.open_peak.max(Arc::strong_count(&tally.open) as u64 - 1);
         stage.cluster.check().context("a node exited under load")?;
