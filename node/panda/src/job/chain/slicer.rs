@@ -60,7 +60,7 @@ impl Limits {
     pub fn unsliced(&self, last: Slice, files: &[FileSize]) -> (Vec<usize>, bool) {
         let (start, in_last) = (last.start, last.events.unwrap_or(0));
         let (mut sliced, mut total) = (start.event.saturating_add(in_last), start.total_events.saturating_add(in_last));
-        let mut needed = Vec::new();
+        let (mut needed, before) = (Vec::new(), total);
         for (nth, (position, file)) in (0_u64..).zip(files.iter().enumerate().skip(start.file as usize)) {
             let events = file.events.unwrap_or(0);
             let unread = events.saturating_sub(sliced);
@@ -69,7 +69,9 @@ impl Limits {
             if is_sliced || self.splits_files && file.events == Some(0) {
                 continue;
             }
-            let least = if self.splits_files && total > 0 { unread.min(room(0, self.events)).max(1) } else { 1 };
+            // The file's first range completes the job that the files before it have begun.
+            let begun = self.events.and_then(|each| (total - before).checked_rem(each)).unwrap_or(0);
+            let least = if self.splits_files && total > 0 { unread.min(room(begun, self.events)).max(1) } else { 1 };
             if reaches(start.total_files + nth, self.total_files) || least > room(total, self.total_events) {
                 return (needed, true);
             }
