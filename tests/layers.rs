@@ -14,7 +14,7 @@ const CRATES: &[(&str, &[&str])] = &[
         &["model", "supervisor", "config", "store", "net", "node_state", "shards", "offline", "cluster", "serve"],
     ),
     ("node/panda/src", &["limits", "node", "http", "job", "rucio", "service", "compat", "task", "calls"]),
-    ("node/uploads/src", &["limits", "host", "disk", "names", "stored", "receive"]),
+    ("node/uploads/src", &["limits", "slots", "host", "disk", "names", "stored", "receive"]),
     ("bench/src", &["args", "harness", "chaos", "scenarios", "compare"]),
     ("ops/src", &["error", "format", "fields", "setup", "shares", "sites", "provision", "web", "cli"]),
     ("client/actions/src", &[]),
