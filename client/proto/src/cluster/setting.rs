@@ -317,7 +317,7 @@ pub const TRANSFER_WAIT_S: Schema = Schema {
     min: 1,
     max: 2_592_000,
     default: 43_200,
-    doc: "how long a PanDA task's input transfer can stall before its jobs read the input remotely",
+    doc: "how long a PanDA task waits for a stalled transfer of its input or output",
     since: level::PLACEMENT,
 };
 
