@@ -147,6 +147,13 @@ fn details(args: &Args) -> Bytes {
     if map.is_empty() { Bytes::new() } else { bytes.into() }
 }
 
+/// Whether the update's list of files is so long that the stored report would leave it out.
+pub fn loses_files(args: &Args) -> bool {
+    // This spares ordinary updates a second parse of their metadata.
+    let is_long = args.get("job_output_report").is_some_and(|files| files.to_string().len() > DETAILS_BYTES_MAX / 4);
+    is_long && !read_details(&details(args), 0).contains_key("job_output_report")
+}
+
 /// Copies each output's number of events from the payload's metadata to the report of outputs, because metadata that
 /// are too large are not stored.
 fn note_events(details: &mut Map<String, Value>) {

@@ -10,6 +10,7 @@ use crate::task::describe;
 use moso_proto::v1::{Inputs, JobView};
 use moso_proto::{Code, JobId, TaskId};
 use moso_queue::Fault;
+use moso_queue::base::limits::DETAILS_BYTES_MAX;
 use moso_rucio::Replica;
 use serde_json::{Map, Value, json};
 use tokio::sync::watch;
@@ -120,6 +121,14 @@ fn missing_output(job: &Spec, update: &Args, registers: bool) -> Option<Args> {
         return None;
     }
     let listed = report::files(update, 0);
+    if registers && report::loses_files(update) {
+        let reason = format!(
+            "the report of the job's {} files exceeds {} KiB and cannot be stored: write fewer outputs per job",
+            report::outputs(&listed).count(),
+            DETAILS_BYTES_MAX / 1_024
+        );
+        return Some(not_added(update, reason));
+    }
     let name = spec::files(job, &["output"])
         .filter(|file| !file.contains_key("allowNoOutput"))
         .map(|file| spec::text(file, "lfn"))
@@ -128,15 +137,28 @@ fn missing_output(job: &Spec, update: &Args, registers: bool) -> Option<Args> {
         "the pilot reported success without the output {name}: check the job's log, or set allowNoOutput if the \
          output is optional"
     );
+    Some(not_added(update, reason))
+}
+
+fn not_added(update: &Args, reason: String) -> Args {
     let mut failed = update.clone();
     failed.map.insert("ddm_error_code".into(), NOT_ADDED.into());
     failed.map.insert("ddm_error_diag".into(), reason.into());
-    Some(failed)
+    failed
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_job_fails_if_its_list_of_files_cannot_be_stored() {
+        for (count, fails) in [(200, false), (300, true)] {
+            let files = (0..count).map(|number| (number.to_string(), json!({"surl": "x".repeat(1_000)}))).collect();
+            let map = Map::from_iter([("job_output_report".to_owned(), Value::Object(files))]);
+            assert_eq!(missing_output(&Spec::new(), &Args { map, texts: false }, true).is_some(), fails);
+        }
+    }
 
     #[test]
     fn only_a_required_output_must_be_reported() {
