@@ -51,7 +51,7 @@ fn jobs_after_end(params: &Params, files: &[File]) -> Vec<String> {
 
 #[test]
 fn the_jobs_are_the_same_if_the_parents_jobs_finish_in_order() {
-    for seed in 0..500 {
+    for seed in 0..2_000 {
         let value = ["${IN/L} ${FIRSTEVENT} ${MAXEVENTS} ${SKIPEVENTS}", "${IN/L} ${FIRSTEVENT} ${MAXEVENTS}"];
         let (params, files) = random_case(&mut StdRng::seed_from_u64(seed), value[seed as usize % 2]);
         // It makes no difference whether the last job also gets the empty files after its last event.
@@ -64,7 +64,7 @@ fn the_jobs_are_the_same_if_the_parents_jobs_finish_in_order() {
 
 #[test]
 fn the_events_are_the_same_in_any_order_or_the_owner_is_told() {
-    for seed in 0..500 {
+    for seed in 0..2_000 {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut params, files) = random_case(&mut rng, RANGE);
         params["jobParameters"][0]["offset"] = u8::from(rng.random_bool(0.1)).into();
