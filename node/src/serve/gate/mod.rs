@@ -3,6 +3,7 @@
 //! ```text
 //! limiter.rs     limits connections, in total and per address
 //! connection.rs  closes silent, idle and slow connections
+//! kind.rs        decides which calls are admitted at which load
 //! call.rs        limits the time and memory of a call
 //! framing.rs     finds the messages in a call's body
 //! pace.rs        backpressure: connections take turns while the node is overloaded
@@ -19,6 +20,7 @@ pub mod connection;
 mod framing;
 pub mod http;
 pub mod incoming;
+mod kind;
 pub mod limiter;
 pub mod memory;
 pub mod pace;
