@@ -9,6 +9,7 @@ mod failover;
 mod growth;
 mod machine;
 mod membership;
+mod overload;
 mod partial;
 mod released;
 mod repair;

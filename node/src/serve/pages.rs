@@ -171,7 +171,7 @@ fn render(state: &HttpState) -> String {
     state.gate.refusals.publish();
     crate::shards::group::outcomes::register(&node_state.meta.load());
     metrics::counter!("moso_behind_total").absolute(state.gate.pace.falls());
-    metrics::gauge!("moso_memory_in_flight_bytes").set(state.gate.memory.in_use_bytes() as f64);
+    metrics::gauge!("moso_memory_in_flight_bytes").set(state.gate.in_use_bytes() as f64);
     metrics::gauge!("moso_memory_limit_bytes").set(state.memory_limit_bytes as f64);
     let mut page = state.metrics.render();
     add(

@@ -145,7 +145,7 @@ impl Ports {
             JobsApi::new(services.router.clone(), services.guard.clone(), upload_life, gate.clone(), stop.clone());
         background.restarting("schedules", &jobs, JobsApi::run_schedules);
         let (service, uploads) = panda_and_uploads(&services, rucio, config, jobs.clone());
-        let files = FilesApi { uploads, jobs: jobs.clone(), router: services.router.clone() };
+        let files = FilesApi { uploads, jobs: jobs.clone(), router: services.router.clone(), gate: gate.clone() };
         let datasets = DatasetsApi { jobs: jobs.clone(), panda: service.clone() };
         let may_end = is_told_to_stop(&stop);
         let http = gate::http::serve(http, pages, heads, stop.clone());

@@ -38,8 +38,12 @@ impl Cluster {
 
     /// Starts three nodes as they run on real servers, for the tests of the README's guarantees.
     pub async fn production() -> Self {
+        Self::start_with(Self::production_options()).await
+    }
+
+    pub fn production_options() -> LocalOptions {
         let env = ["MOSO_NODE_REACTORS", "MOSO_NODE_API_THREADS"].map(|name| (name.into(), "4".into())).into();
-        Self::start_with(LocalOptions { secure: true, shards: 64, env, ..LocalOptions::default() }).await
+        LocalOptions { secure: true, shards: 64, env, ..LocalOptions::default() }
     }
 
     pub async fn start_with(options: LocalOptions) -> Self {

@@ -3,6 +3,7 @@
 use super::caller::caller;
 use super::jobs::JobsApi;
 use crate::cluster::router::Router;
+use crate::serve::gate::{Gate, share};
 use crate::serve::status::{invalid, status_of};
 use crate::shards::calls::MetaQueryCall;
 use bytes::Bytes;
@@ -34,6 +35,7 @@ pub struct FilesApi {
     pub uploads: Arc<Uploads>,
     pub jobs: JobsApi,
     pub router: Arc<Router>,
+    pub gate: Arc<Gate>,
 }
 
 impl FilesApi {
@@ -52,6 +54,8 @@ impl FilesApi {
             None if who.submitter || who.operator => {}
             None => return Err(Fault::new(Code::Forbidden, "uploading files requires permission to submit tasks")),
         }
+        // A user's file belongs to a submission, so an overloaded node refuses it before the result of a job.
+        let _held = self.gate.hold(SMALL_BYTES, if made_by.is_some() { share::READS } else { share::SUBMISSIONS })?;
         let (content, _permit) =
             self.receive(content, if is_value { VALUE_BYTES_MAX as u64 } else { FILE_BYTES_MAX }).await?;
         let Some(attempt) = made_by else {

@@ -3,8 +3,8 @@
 
 use super::connection::{Connection, time_for};
 use super::framing::Framing;
-use super::kind::Kind;
-use super::{Gate, Held, Reason, share};
+use super::kind::{Admitted, Kind};
+use super::{Gate, Reason};
 use crate::serve::status::status_of;
 use http_body::{Frame, SizeHint};
 use parking_lot::Mutex;
@@ -86,7 +86,7 @@ pub struct Call {
     gate: Arc<Gate>,
     connection: Option<Arc<Connection>>,
     number: u64,
-    held: Mutex<Held>,
+    held: Mutex<Admitted>,
 }
 
 impl Call {
@@ -94,11 +94,11 @@ impl Call {
     pub fn made(&self, bytes: usize) {
         self.with_held(|held| {
             let less = bytes.min(held.bytes());
-            held.set(&self.gate.memory, less, share::RUNNING)
+            held.resize(&self.gate, less)
         });
     }
 
-    fn with_held<T>(&self, change: impl FnOnce(&mut Held) -> T) -> T {
+    fn with_held<T>(&self, change: impl FnOnce(&mut Admitted) -> T) -> T {
         change(&mut self.held.lock())
     }
 }
@@ -139,7 +139,7 @@ impl RequestBody {
         // Once complete, a message of a stream is passed on. The body of any other call stays in memory until the end.
         let here = if self.kind.stream { waiting } else { self.bytes };
         let (gate, kind) = (&self.call.gate, self.kind);
-        match self.call.with_held(|held| held.set(&gate.memory, kind.bytes + here, kind.share)) {
+        match self.call.with_held(|held| held.resize(gate, kind.bytes + here)) {
             true => Ok(()),
             false => Err(status_of(gate.refuse(Reason::Memory))),
         }

@@ -9,7 +9,9 @@ use tonic::Status;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kind {
     /// The call is refused if more than this percentage of the memory would be in use.
-    pub share: usize,
+    share: usize,
+    /// The same for [`Gate::reserve`], which the call falls back on. With 0, it cannot use the reserve.
+    reserve_share: usize,
     /// Minimum reservation, bytes.
     pub bytes: usize,
     /// The body is a stream of messages that are handled one by one.
@@ -19,32 +21,109 @@ pub struct Kind {
 
 impl Kind {
     pub fn of(path: &str) -> Kind {
-        let question = Kind { share: share::READS, bytes: QUESTION_BYTES, stream: false, submits: false };
+        let question =
+            Kind { share: share::READS, reserve_share: 0, bytes: QUESTION_BYTES, stream: false, submits: false };
+        let list = Kind { share: share::LISTS, reserve_share: 50, bytes: LIST_BYTES, ..question };
         match path.rsplit('/').next().unwrap_or_default() {
             "Submit" | "SubmitPlan" | "Extend" | "SubmitTask" | "PutSchedule" => {
                 Kind { share: share::SUBMISSIONS, bytes: CALL_BYTES, submits: true, ..question }
             }
             "SubmitStream" => Kind { share: share::SUBMISSIONS, bytes: STREAM_BYTES, stream: true, ..question },
-            "PutFile" => Kind { share: share::SUBMISSIONS, bytes: STREAM_BYTES, stream: true, ..question },
+            // The file may be a job's result. The service refuses other files together with submissions.
+            "PutFile" => Kind { bytes: STREAM_BYTES, stream: true, ..question },
             "Session" => Kind { share: share::RUNNING, bytes: STREAM_BYTES, stream: true, ..question },
-            "ListJobs" | "ListTasks" | "ListEnded" | "ListObjects" | "ListWorkers" | "CountLive" | "History"
-            | "Cluster" | "FindTasks" | "GetInputs" | "GetStepBody" => {
-                Kind { share: share::LISTS, bytes: LIST_BYTES, ..question }
-            }
+            // Every client calls `Cluster` to connect, and running jobs need the others.
+            "Cluster" | "GetInputs" | "GetStepBody" | "ListObjects" => Kind { reserve_share: 100, ..list },
+            "ListJobs" | "ListTasks" | "ListEnded" | "ListWorkers" | "CountLive" | "History" | "FindTasks"
+            | "DryRun" | "FindDownstream" | "ListAttempts" | "ListSchedules" | "ListDatasets" | "ListDatasetFiles"
+            | "ListJobFiles" => list,
             // These mostly wait, and their replies are small for a list.
             "AwaitJobs" | "ReadOutput" => Kind { bytes: 4 * STREAM_BYTES, ..question },
-            "DryRun" | "FindDownstream" | "ListAttempts" | "ListSchedules" | "ListDatasets" | "ListDatasetFiles"
-            | "ListJobFiles" => Kind { share: share::LISTS, bytes: LIST_BYTES, ..question },
             // A reply holds the descriptor of a whole `.proto` file.
             "ServerReflectionInfo" => Kind { share: share::LISTS, bytes: 4 * STREAM_BYTES, stream: true, ..question },
             _ => question,
         }
     }
 
-    pub fn admit(self, gate: &Gate) -> Result<Held, Status> {
+    pub fn admit(self, gate: &Gate) -> Result<Admitted, Status> {
         if self.submits && !gate.takes_submissions() {
             return Err(status_of(gate.refuse(Reason::Submissions)));
         }
-        gate.hold(self.bytes, self.share).map_err(status_of)
+        let take = |in_reserve, share| {
+            let mut admitted = Admitted { held: Held::default(), in_reserve, share };
+            admitted.resize(gate, self.bytes).then_some(admitted)
+        };
+        let admitted = take(false, self.share).or_else(|| take(true, self.reserve_share));
+        admitted.ok_or_else(|| status_of(gate.refuse(Reason::Memory)))
+    }
+}
+
+/// The memory of a call, released when dropped.
+#[derive(Debug, Default)]
+pub struct Admitted {
+    held: Held,
+    in_reserve: bool,
+    share: usize,
+}
+
+impl Admitted {
+    pub fn bytes(&self) -> usize {
+        self.held.bytes()
+    }
+
+    /// Returns `false`, and changes nothing, if growing would exceed the share under which the call was admitted.
+    pub fn resize(&mut self, gate: &Gate, bytes: usize) -> bool {
+        self.held.set(if self.in_reserve { &gate.reserve } else { &gate.memory }, bytes, self.share)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The smallest value of `api_memory_mib`, and its default.
+    const SIZES: [usize; 2] = [32 << 20, 1_024 << 20];
+    const NEEDED_BY_WORKERS: [&str; 8] =
+        ["Cluster", "Session", "GetObject", "ListObjects", "GetInputs", "GetStepBody", "GetFile", "PutFile"];
+
+    fn flood(gate: &Gate, method: &str) -> Vec<Admitted> {
+        std::iter::from_fn(|| Kind::of(method).admit(gate).ok()).collect()
+    }
+
+    /// Whether a call is admitted, and has room for its request.
+    fn serves(gate: &Gate, method: &str) -> bool {
+        Kind::of(method).admit(gate).is_ok_and(|mut call| call.resize(gate, call.bytes() + 4_096))
+    }
+
+    #[test]
+    fn submissions_do_not_crowd_out_other_calls() {
+        for gate in SIZES.map(Gate::new) {
+            let _submissions = flood(&gate, "Submit");
+            for method in NEEDED_BY_WORKERS.into_iter().chain(["GetJob", "ListTasks", "Act", "PutObject"]) {
+                assert!(serves(&gate, method), "{method}");
+            }
+        }
+    }
+
+    #[test]
+    fn lists_do_not_crowd_out_submissions_or_workers() {
+        for gate in SIZES.map(Gate::new) {
+            let lists = flood(&gate, "ListJobs");
+            assert!(!lists.is_empty() && serves(&gate, "Submit"));
+            let submissions = flood(&gate, "Submit");
+            for method in NEEDED_BY_WORKERS {
+                assert!(serves(&gate, method), "{method}");
+            }
+            drop((lists, submissions));
+            assert_eq!(gate.in_use_bytes(), 0);
+        }
+    }
+
+    #[test]
+    fn sessions_are_refused_last() {
+        for gate in SIZES.map(Gate::new) {
+            let _calls = ["Cluster", "Submit", "PutFile", "GetJob"].map(|method| flood(&gate, method));
+            assert!(serves(&gate, "Session"));
+        }
     }
 }

@@ -30,7 +30,7 @@ pub use memory::{Held, Memory};
 pub use refusals::Reason;
 
 use crate::config::Config;
-use crate::model::limits::{BASE_BYTES, CONNECTION_BYTES, SUBMISSIONS_MAX, UNWRITTEN_BYTES};
+use crate::model::limits::{BASE_BYTES, CONNECTION_BYTES, LIST_RESERVE_BYTES, SUBMISSIONS_MAX, UNWRITTEN_BYTES};
 use crate::serve::status::busy;
 use moso_queue::Fault;
 use pace::Pace;
@@ -40,7 +40,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// For each kind of call, the maximum percentage of the memory for calls that may be in use if it is to be admitted.
 pub mod share {
-    /// Lowest, so that lists that nobody reads do not keep others from submitting.
+    /// Lowest, so that lists that nobody reads do not keep others from submitting. Above it, lists use a reserve.
     pub const LISTS: usize = 35;
     pub const SUBMISSIONS: usize = 50;
     /// Bodies of leased jobs.
@@ -53,6 +53,8 @@ pub mod share {
 /// Limits that all connections and calls of a node share.
 pub struct Gate {
     pub memory: Memory,
+    /// For a few lists at a time while `memory` admits none. It is separate so that they take nothing from other calls.
+    reserve: Memory,
     pub pace: Pace,
     pub refusals: Refusals,
     submissions: Arc<Semaphore>,
@@ -63,10 +65,15 @@ impl Gate {
     pub fn new(memory_bytes: usize) -> Arc<Gate> {
         Arc::new(Gate {
             memory: Memory::new(memory_bytes),
+            reserve: Memory::new(LIST_RESERVE_BYTES),
             pace: Pace::default(),
             refusals: Refusals::default(),
             submissions: Arc::new(Semaphore::new(SUBMISSIONS_MAX)),
         })
+    }
+
+    pub fn in_use_bytes(&self) -> u64 {
+        self.memory.in_use_bytes() + self.reserve.in_use_bytes()
     }
 
     /// Admits a submission, unless too many are in progress.
@@ -98,5 +105,5 @@ pub fn memory_limit_bytes(config: &Config) -> u64 {
     let connections = (config.api_connections + config.http_connections) * CONNECTION_BYTES;
     // One write is in progress while the next gathers.
     let unwritten = config.reactors * 2 * UNWRITTEN_BYTES;
-    ((mib << 20) + connections + unwritten + BASE_BYTES) as u64
+    ((mib << 20) + connections + unwritten + LIST_RESERVE_BYTES + BASE_BYTES) as u64
 }
