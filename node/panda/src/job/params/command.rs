@@ -35,12 +35,28 @@ impl Counter {
         !item.hidden && item.value.contains(self.sent)
     }
 
-    /// The clients send the first base as the offset of every item. The others are only in the command line.
-    fn bases(&self, params: &Params) -> Bases {
+    fn typed_bases(&self, params: &Params) -> Vec<i64> {
         let base =
             |rest: &str| rest.strip_prefix([':', '='])?.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
         let line = spec::text(params, "cliParams");
-        let typed: Vec<i64> = line.split(&format!("%{}", self.typed)).skip(1).filter_map(base).collect();
+        line.split(&format!("%{}", self.typed)).skip(1).filter_map(base).collect()
+    }
+
+    /// PanDA's guide says that the first job gets the base, but PanDA adds 1. moso does the same, so that a task gets
+    /// the same seeds from both. Whoever gives the base 0 expects to count from 1, and needs no warning.
+    fn warn_of_first_number(&self, params: &Params, reasons: &mut Reasons) {
+        let typed = self.typed_bases(params);
+        let is_used = items(params).any(|item| self.is_in(item) && typed.contains(&Item::of(item).offset));
+        if let Some(base) = typed.into_iter().find(|&base| is_used && base > 0) {
+            let (first, lower) = (base.saturating_add(1), base - 1);
+            let effect = format!("starts at {first}, as in PanDA: to start at {base}, use the base {lower}");
+            reasons.note(&format!("%{}:{base}", self.typed), effect);
+        }
+    }
+
+    /// The clients send the first base as the offset of every item. The others are only in the command line.
+    fn bases(&self, params: &Params) -> Bases {
+        let typed = self.typed_bases(params);
         let offsets: Vec<_> = items(params).filter(|item| self.is_in(item)).map(|item| Item::of(item).offset).collect();
         let [first, _, ..] = offsets[..] else { return Bases::Intact };
         // Scripts submit the stored parameters of other tasks, and may change their offsets.
@@ -136,6 +152,9 @@ pub fn check(params: &Params, task: &TaskParams<'_>, restores: bool, reasons: &m
                 reasons.warn(&format!("{word} with another base"), why);
             }
             _ => {}
+        }
+        if restores {
+            counter.warn_of_first_number(params, reasons);
         }
         let is_left = |item: Item<'_>| {
             let value = if restores && fills_bare(task) { counter.fill_bare(&item.value).into() } else { item.value };

@@ -37,8 +37,13 @@ impl Reasons {
 
     /// Warns that a key has no effect. This is for keys that earlier versions accepted, and that cannot be refused now.
     pub fn warn(&mut self, parameter: &str, why: impl Display) {
+        self.note(parameter, format_args!("has no effect: {why}"));
+    }
+
+    /// Warns that a parameter has another effect than its owner may expect. `effect` continues the sentence.
+    pub fn note(&mut self, parameter: &str, effect: impl Display) {
         if self.warnings.len() < REASONS_MAX {
-            self.warnings.push(format!("{} has no effect: {why}", subject(parameter)));
+            self.warnings.push(format!("{} {effect}", subject(parameter)));
         }
     }
 

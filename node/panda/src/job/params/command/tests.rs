@@ -38,7 +38,22 @@ fn each_number_counts_from_its_own_base() {
         ("script.py", vec![seed(1); 2], "3 3"),
     ] {
         let task = task("run", line, &items);
-        assert_eq!((&*reply(&task, Rules::Current), &*second_job(&task)), ("", expected), "{line}");
+        assert_eq!(second_job(&task), expected, "{line}");
+        assert!(reply(&task, Rules::Current).trim().lines().all(|said| said.contains("starts at")), "{line}");
+    }
+}
+
+#[test]
+fn the_reply_names_the_first_number_if_the_user_has_typed_a_base() {
+    let said = |line, item| reply(&task("run", line, &[item]), Rules::Current);
+    assert_eq!(
+        said("%RNDM:100", seed(100)),
+        "\nthe placeholder %RNDM:100 starts at 101, as in PanDA: to start at 100, use the base 99"
+    );
+    let event = json!({"param_type": "number", "value": "${FIRSTEVENT}", "offset": 100});
+    assert!(said("%FIRSTEVENT=100", event).contains("%FIRSTEVENT:100 starts at 101"));
+    for (line, offset) in [("%RNDM:0", 0), ("script.py", 100), ("%RNDM:100", 500)] {
+        assert_eq!(said(line, seed(offset)), "", "{line}");
     }
 }
 
