@@ -44,6 +44,10 @@ const REFUSED: &[(&str, &str)] = &[
 /// Keys that say how the files of secondary inputs are divided among the jobs.
 const SECONDARY: &str = "nFilesPerJob ratio reusable attributes";
 
+/// Parameters that count files, events or jobs.
+const COUNTS: &str = "nFiles nFilesPerJob nMaxFilesPerJob nJobs nEvents nEventsPerJob nEventsPerFile \
+    nEventsPerInputFile nFilesPerMergeJob nMaxFilesPerMergeJob nEventsPerMergeJob";
+
 fn has(names: &str, name: &str) -> bool {
     names.split(' ').any(|known| known == name)
 }
@@ -101,12 +105,28 @@ pub fn parse<'a>(params: &'a Params, rules: Rules, reasons: &mut Reasons) -> Tas
         reasons.add(&format!("{key} of the first input"), "set this parameter on the task or on a secondary input");
     }
     check_log_and_steps(&task, reasons);
+    warn_of_fractions(params, reasons);
     params::command::check(params, &task, !rules.is_released(), reasons);
     match rules {
         Rules::Released => released::check(params, &task, reasons),
         Rules::Current => current(params, &task, reasons),
     }
     task
+}
+
+/// Scripts often compute a count by division. Earlier versions dropped the fraction, so it cannot be refused now.
+fn warn_of_fractions(params: &Params, reasons: &mut Reasons) {
+    let own = given(params, COUNTS).map(|key| (key, &params[key]));
+    let of_items =
+        params::items(params).filter_map(|item| Some(("nFilesPerJob of an input", item.get("nFilesPerJob")?)));
+    for (name, value) in own.chain(of_items) {
+        let number: Option<f64> = value.as_f64().or_else(|| value.as_str()?.trim().parse().ok());
+        match number.filter(|number| number.fract() > 0.0) {
+            Some(number) if number < 1.0 => reasons.warn(name, format!("{number} is less than 1: use a whole number")),
+            Some(number) => reasons.note(name, format!("is rounded down from {number} to {}", number.trunc())),
+            None => {}
+        }
+    }
 }
 
 /// Earlier versions did not check these objects, so only a value without which jobs cannot run is refused.

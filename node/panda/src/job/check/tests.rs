@@ -37,6 +37,14 @@ fn what_does_not_parse_is_refused_by_name() {
 }
 
 #[test]
+fn a_count_with_a_fraction_causes_a_warning() {
+    let said = |params: Value| check(params.as_object().unwrap(), Rules::Current).unwrap();
+    assert!(said(json!({"nEventsPerJob": 2.5})).contains("nEventsPerJob is rounded down from 2.5 to 2"));
+    assert!(said(json!({"nFiles": " 0.5"})).contains("nFiles has no effect"));
+    assert_eq!(said(json!({"nEventsPerJob": 2.0, "nEvents": "1e3", "nGBPerJob": 2.5})), "");
+}
+
+#[test]
 fn values_are_accepted_as_clients_send_them() {
     let params = json!({"buildSpec": null, "mergeOutput": "False", "nGBPerJob": "MAX", "nJobs": "3", "nFiles": -1,
         "noEmail": true, "excludedSite": [], "site": "Q", "campaign": 2027, "nucleus": "", "disableAutoRetry": 1,
