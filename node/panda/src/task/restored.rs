@@ -46,6 +46,35 @@ async fn names_in(dataset: &str, task: TaskId, body: &Body, jobs: u32) -> Names 
     names
 }
 
+/// Detaches a task's leftovers from a dataset, unless they `may_be_needed`: Rucio may delete what is detached.
+async fn detach(
+    rucio: &Rucio,
+    scope: &str,
+    dataset: &str,
+    files: &[String],
+    may_be_needed: bool,
+) -> Result<Option<Refusal>, Error> {
+    if may_be_needed && let Some(first) = files.first() {
+        return Ok(Some(Refusal::new(format!(
+            "{} output(s) from before a restore were kept and may duplicate newer ones, beginning with {first} in \
+             {scope}:{dataset}",
+            files.len()
+        ))));
+    }
+    let mut refusal = None;
+    for batch in files.chunks(BATCH) {
+        match rucio.detach(scope, dataset, batch).await {
+            Ok(()) => tracing::info!(scope, dataset, files = batch.len(), "detached undone outputs"),
+            Err(error) if error.is_final() && !error.is_missing() => {
+                let text = format!("cannot detach {}, which predates a restore: {error}", batch[0]);
+                refusal.get_or_insert(Refusal::new(text));
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(refusal)
+}
+
 impl PandaService {
     /// Identifies the last backup from which the cluster was restored.
     pub fn backup_ms(&self) -> Option<u64> {
@@ -66,25 +95,20 @@ impl PandaService {
             contents => contents?,
         };
         // This is read after the listing, so that an output that a new leader has just registered is never detached.
-        let step = self.node.task(task).await?.steps.into_iter().find(|step| step.step == role.name());
+        let view = self.node.task(task).await?;
+        let step = view.steps.iter().find(|step| step.step == role.name());
         let Some(step) = step.filter(|step| of_state(&step.counts, "finished") == finished) else {
             return Err(Refusal::new("more jobs have finished while the task's datasets were being checked"));
         };
         let mut refusal = self.drop_reported(task, (role, finished), &mut contents).await?;
+        // In both cases the leftovers may be the only files with their events.
+        let may_be_needed = refusal.is_some() || view.stopped_by == "kill";
         contents.retain(|_, files| !files.is_empty());
         for ((scope, dataset), files) in contents {
             let names = names_in(&dataset, task, body, step.jobs).await;
             let of = |writer| Vec::from_iter(files.iter().filter(|file| names.writer(file) == writer).cloned());
-            for own in of(Writer::ThisTask).chunks(BATCH) {
-                match rucio.detach(&scope, &dataset, own).await {
-                    Ok(()) => tracing::info!(task = task.0, dataset, files = own.len(), "detached undone outputs"),
-                    Err(error) if error.is_final() && !error.is_missing() => {
-                        let text = format!("cannot detach {}, which predates a restore: {error}", own[0]);
-                        refusal.get_or_insert(Refusal::new(text));
-                    }
-                    Err(error) => return Err(error.into()),
-                }
-            }
+            let own = of(Writer::ThisTask);
+            refusal = refusal.or(detach(rucio, &scope, &dataset, &own, may_be_needed).await?);
             if let unknown @ [first, ..] = &of(Writer::Unknown)[..] {
                 refusal.get_or_insert(Refusal::new(format!(
                     "after a restore, {} file(s) may duplicate the task's outputs: detach those that it wrote, \
@@ -124,5 +148,23 @@ impl PandaService {
             }
         }
         Ok(missing.map(|name| Refusal::new(format!("{name} is no longer in its dataset: a retry attaches it again"))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn leftovers_that_may_be_needed_are_named_and_stay_attached() {
+        let files = ["a.7.root".to_owned()];
+        for (count, may_be_needed, expected) in [(1, false, (1, false)), (1, true, (0, true)), (0, true, (0, false))] {
+            let (called, calls) = std::sync::mpsc::channel();
+            let answer = async move |body: String| called.send(body).unwrap();
+            let rucio = crate::fake::rucio(axum::Router::new().fallback(answer)).await;
+            let refusal = detach(&rucio, "mc", "out", &files[..count], may_be_needed).await.unwrap();
+            assert_eq!((calls.try_iter().count(), refusal.is_some()), expected);
+            assert!(refusal.is_none_or(|refusal| refusal.message.contains("a.7.root in mc:out")));
+        }
     }
 }
