@@ -10,6 +10,7 @@ use crate::job::body::Body;
 use crate::job::progress::of_state;
 use crate::job::report;
 use crate::job::spec::{self, Role, Spec};
+use crate::job::template::Template;
 use crate::node::Unregistered;
 use crate::rucio::outputs::{BATCH, Catalogue, Dataset, PAUSE, Written};
 use crate::service::PandaService;
@@ -68,6 +69,20 @@ async fn register(catalogue: &Catalogue, files: &[Written], done: &mut Registrat
     // Another task may have registered one of the names since the first check.
     note(done, catalogue.drop_taken(&mut files).await?.or(refusal));
     Ok(())
+}
+
+/// The datasets to which the first `jobs` jobs of a step write their files of these types.
+async fn datasets_of(body: &Body, task: TaskId, jobs: u32, kinds: &[&str]) -> BTreeSet<Dataset> {
+    let differ = matches!(body, Body::Task(body)
+        if !body.rules.is_released() && Template::parse(&body.params, body.role).has_varying_datasets());
+    let jobs = if differ { jobs.max(1) } else { 1 };
+    let (mut sets, generator) = (BTreeSet::new(), body.generator());
+    for index in 0..jobs {
+        sets.extend(spec::files(&generator.spec(task.0, index, 1, ""), kinds).map(|file| Dataset::of(file, task.0)));
+        // On a small machine this thread also answers heartbeats.
+        tokio::task::coop::consume_budget().await;
+    }
+    sets
 }
 
 impl PandaService {
@@ -175,15 +190,18 @@ impl PandaService {
         due: &Unregistered,
         done: &mut Registration,
     ) -> Result<(), Refusal> {
+        let view = self.node.task(due.task).await?;
         let mut sets = BTreeSet::new();
         for (role, jobs) in &due.steps {
             let body = self.body_of(&self.node.finished(due.task, *role, 0..0).await?).await?;
+            let count = view.steps.iter().find(|step| step.step == role.name()).map_or(0, |step| step.jobs);
             if body.is_restored(self.backup_ms()) {
-                let refusal = self.detach_leftovers(&catalogue.rucio, due.task, (*role, jobs.end), &body).await?;
+                let outputs = datasets_of(&body, due.task, count, &["output"]).await;
+                let refusal =
+                    self.detach_leftovers(&catalogue.rucio, due.task, (*role, jobs.end), &body, outputs).await?;
                 note(done, refusal.filter(|_| !due.has_refusal));
             }
-            let spec = body.spec(due.task.0, 0, 1, "");
-            sets.extend(spec::files(&spec, &["output", "log"]).map(|file| Dataset::of(file, due.task.0)));
+            sets.extend(datasets_of(&body, due.task, count, &["output", "log"]).await);
         }
         for set in sets {
             note(done, is_refused(set.close(&catalogue.rucio).await)?);
@@ -222,5 +240,28 @@ impl PandaService {
             (generator.reported(inputs.task_id, job.index, job.attempt, "", &report), report)
         };
         Ok(inputs.jobs.iter().map(spec).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::body::{Rules, TaskBody};
+    use crate::job::split;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn the_datasets_of_all_jobs_are_found() {
+        for (dataset, expected) in [("mc.out${MIDDLENAME}", "mc.out.a mc.out.b"), ("mc.out${TASKID}", "mc.out7")] {
+            let params = json!({"nFilesPerJob": 1, "addNthFieldToLFN": "1", "useFileAsSourceLFN": true, "jobParameters": [
+                {"type": "template", "param_type": "input", "value": "${IN}", "dataset": "mc.in", "files": ["a.x", "b.x"]},
+                {"type": "template", "param_type": "output", "value": "${SN}.root", "dataset": dataset},
+            ]});
+            let (params, rules) = (params.as_object().unwrap().clone(), Rules::Current);
+            let (rule, jobs) = split::plan(&params, rules, true, 0).unwrap();
+            let body = Body::Task(TaskBody { params, rules, split_rule: Some(rule), ..TaskBody::default() });
+            let sets = datasets_of(&body, TaskId(7), jobs, &["output"]).await;
+            assert_eq!(sets.into_iter().map(|set| set.name).collect::<Vec<_>>().join(" "), expected);
+        }
     }
 }

@@ -18,9 +18,8 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The names of files, by the scope and name of their dataset.
 type Contents = BTreeMap<(String, String), BTreeSet<String>>;
 
-async fn list(rucio: &Rucio, task: TaskId, body: &Body) -> Result<Contents, Error> {
-    let (mut contents, job) = (Contents::new(), body.spec(task.0, 0, 1, ""));
-    let sets: BTreeSet<_> = spec::files(&job, &["output"]).map(|file| Dataset::of(file, task.0)).collect();
+async fn list(rucio: &Rucio, sets: BTreeSet<Dataset>) -> Result<Contents, Error> {
+    let mut contents = Contents::new();
     for Dataset { scope, name, .. } in sets {
         let files = match rucio.files(&scope, &name).await {
             Err(error) if error.is_missing() => continue,
@@ -32,14 +31,17 @@ async fn list(rucio: &Rucio, task: TaskId, body: &Body) -> Result<Contents, Erro
     Ok(contents)
 }
 
-/// The names that the first `jobs` jobs of a step write to a dataset.
-async fn names_in(dataset: &str, task: TaskId, body: &Body, jobs: u32) -> Names {
+/// The names that the first `jobs` jobs of a step write, by the name of their dataset.
+async fn names_of(task: TaskId, body: &Body, jobs: u32) -> BTreeMap<String, Names> {
     let may_lack_jobs = matches!(body, Body::Task(body) if body.follows || body.role == Role::Merge);
-    let (mut names, generator) = (Names::new(task.0, dataset, may_lack_jobs), body.generator());
+    let (mut names, generator) = (BTreeMap::<String, Names>::new(), body.generator());
     for index in 0..jobs.max(1) {
-        spec::files(&generator.spec(task.0, index, 2, ""), &["output"])
-            .filter(|file| Dataset::of(file, task.0).name == dataset)
-            .for_each(|file| names.add(&spec::text(file, "lfn")));
+        for file in spec::files(&generator.spec(task.0, index, 2, ""), &["output"]) {
+            let entry = names.entry(Dataset::of(file, task.0).name);
+            entry
+                .or_insert_with_key(|dataset| Names::new(task.0, dataset, may_lack_jobs))
+                .add(&spec::text(file, "lfn"));
+        }
         // On a small machine this thread also answers heartbeats.
         tokio::task::coop::consume_budget().await;
     }
@@ -89,8 +91,9 @@ impl PandaService {
         task: TaskId,
         (role, finished): (step::Role, u32),
         body: &Body,
+        sets: BTreeSet<Dataset>,
     ) -> Result<Option<Refusal>, Refusal> {
-        let mut contents = match list(rucio, task, body).await {
+        let mut contents = match list(rucio, sets).await {
             Err(error) if error.is_final() => return Ok(Some(error.into())),
             contents => contents?,
         };
@@ -104,8 +107,12 @@ impl PandaService {
         // In both cases the leftovers may be the only files with their events.
         let may_be_needed = refusal.is_some() || view.stopped_by == "kill";
         contents.retain(|_, files| !files.is_empty());
+        if contents.is_empty() {
+            return Ok(refusal);
+        }
+        let all_names = names_of(task, body, step.jobs).await;
         for ((scope, dataset), files) in contents {
-            let names = names_in(&dataset, task, body, step.jobs).await;
+            let Some(names) = all_names.get(&dataset) else { continue };
             let of = |writer| Vec::from_iter(files.iter().filter(|file| names.writer(file) == writer).cloned());
             let own = of(Writer::ThisTask);
             refusal = refusal.or(detach(rucio, &scope, &dataset, &own, may_be_needed).await?);

@@ -135,6 +135,12 @@ impl Template {
         let (lists_inputs, encodes_arguments) = (task.write_input_to_file, task.enc_job_params);
         Template { arguments, outputs, middle_name, lists_inputs, encodes_arguments, problems }
     }
+
+    /// Whether two jobs may write to different datasets.
+    pub fn has_varying_datasets(&self) -> bool {
+        let mut parts = self.outputs.iter().flat_map(|output| &output.dataset);
+        parts.any(|part| !matches!(part, Part::Literal(_) | Part::TaskId))
+    }
 }
 
 fn input_streams(params: &Params, is_listed: bool) -> Vec<(String, Source)> {
