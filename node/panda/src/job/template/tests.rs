@@ -243,3 +243,11 @@ fn each_sequence_keeps_its_own_offset() {
     let items = [100, 500, 0].map(|offset: u32| with(sequence.clone(), json!({"offset": offset})));
     assert_eq!(arguments(&second_job(&task(&items, json!({})), 1)), "102 502 102");
 }
+
+#[test]
+fn outputs_for_the_datasets_of_different_samples_are_not_merged() {
+    let item = with(output("o.${SN}"), json!({"dataset": "mc.out${MIDDLENAME}"}));
+    let more = json!({"addNthFieldToLFN": "1", "useFileAsSourceLFN": true, "mergeOutput": true});
+    let problems = accept(&task(&[item], more)).unwrap_err();
+    assert!(problems.contains("would be merged into one file"), "{problems}");
+}

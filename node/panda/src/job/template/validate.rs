@@ -79,7 +79,10 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
             found.push(format!("several jobs would write the same file {pattern}: add ${{SN}} to its name"));
         }
     }
-    let has_middle = template.outputs.iter().any(|output| output.name.contains(&Part::MiddleName));
+    let has_middle = template
+        .outputs
+        .iter()
+        .any(|output| output.name.contains(&Part::MiddleName) || output.dataset.contains(&Part::MiddleName));
     if has_middle && merge::is_asked(&work.params) {
         let first = middle.of(files.first().copied());
         found.extend(files.iter().map(|&file| middle.of(Some(file))).find(|name| *name != first).map(|other| {
