@@ -58,7 +58,8 @@ impl Names {
         let is_alike = forms.iter().any(|name| self.shapes.contains(&self.shape(name)));
         if (is_alike && has_task_id(file, self.task)) || (is_named && self.is_own_dataset) {
             Writer::ThisTask
-        } else if is_named || (is_alike && self.may_lack_jobs) || self.has_regex {
+        } else if is_named || (is_alike && (self.may_lack_jobs || self.is_own_dataset)) || self.has_regex {
+            // Any task may have had more jobs, if it was retried in smaller ones after the backup.
             Writer::Unknown
         } else {
             Writer::Other
@@ -81,7 +82,8 @@ mod tests {
             ("a.77.76._01.2", "all", true, "a.78.77._01", Other),
             ("a.01.2", "own.77", false, "a.01", ThisTask),
             ("a.01.2", "own.77", false, "a.01.3", ThisTask),
-            ("a.01.2", "own.77", false, "a.02", Other),
+            ("a.01.2", "own.77", false, "a.02", Unknown),
+            ("a.01.2", "all", false, "a.02", Other),
             ("a.01.2", "all", false, "a.01", Unknown),
             ("a.01.2", "all", true, "a.02", Unknown),
             ("regex|a.*", "own.77", false, "abc", Unknown),
