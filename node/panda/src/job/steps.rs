@@ -128,6 +128,8 @@ pub struct Prepared {
     pub jobs: u32,
     /// Its parent, if that has not ended.
     pub parent: Option<u64>,
+    /// Its parent, if that has ended and may have written only part of its input.
+    pub incomplete_parent: Option<u64>,
     /// The tasks that must end first.
     pub after: Vec<u64>,
     /// What its owner must be told about its inputs.

@@ -47,10 +47,21 @@ pub struct Note {
     pub label: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub below_goal: Option<BelowGoal>,
+    /// The parent, if it had ended without being `done` when the task's input was listed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incomplete_parent: Option<u64>,
 }
 
 impl Note {
     pub const NAME_BYTES_MAX: usize = 1_024;
+}
+
+pub fn partial_input_warning(parent: u64) -> String {
+    format!(
+        "the input may be incomplete, because the parent task {parent} had ended without being done when this task was \
+         submitted: to add missing files, retry the parent, and run `pbook reload_input` on this task once the parent \
+         has ended"
+    )
 }
 
 #[derive(Clone, Debug)]
@@ -206,6 +217,12 @@ impl ClientTask {
         }
     }
 
+    /// Why the task may lack input even if it is `done`.
+    pub fn input_warning(&self) -> Option<String> {
+        let Form::Whole(view) = &self.form else { return None };
+        serde_json::from_str::<Note>(&view.note).ok()?.incomplete_parent.map(partial_input_warning)
+    }
+
     /// Everybody may see PanDA's tasks, but others show their jobs' output only to those who may read it.
     pub fn is_visible(&self, call: &Call) -> bool {
         let is_pandas = !matches!(&self.form, Form::Whole(view) if view.body_type != crate::job::spec::BODY_TYPE);
@@ -288,4 +305,18 @@ pub async fn known(service: &PandaService, call: &Call) -> Result<ClientTask, Re
     let id = call.args.id("task_id")?;
     let missing = || Refusal { data: 2.into(), ..Refusal::new(format!("jediTaskID={id} is not found")) };
     ClientTask::load(service, id).await?.filter(|task| task.is_visible(call)).ok_or_else(missing)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_child_of_an_incomplete_parent_keeps_its_warning() {
+        let warning =
+            |note: &str| ClientTask::from(TaskView { note: note.into(), ..TaskView::default() }).input_warning();
+        let note = serde_json::to_string(&Note { incomplete_parent: Some(17), ..Note::default() }).unwrap();
+        assert!(warning(&note).is_some_and(|text| text.contains("parent task 17")));
+        assert_eq!(warning(r#"{"vo":"atlas","label":"user"}"#), None);
+    }
 }

@@ -21,6 +21,8 @@ pub struct Ancestry {
     pub live_parent: Option<ClientTask>,
     /// The first input has outputs of the parent.
     pub reads_parent: bool,
+    /// The parent, if the task has input and the parent has ended without being `done`.
+    pub incomplete_parent: Option<u64>,
     pub note: Option<String>,
 }
 
@@ -30,9 +32,11 @@ impl Ancestry {
         let Some(id) = call.args.get("parent_tid").and_then(whole) else { return Ok(Ancestry::default()) };
         let parent = ClientTask::load(service, id.unsigned_abs()).await?;
         let parent = parent.ok_or_else(|| Refusal::new(format!("there is no parent task jediTaskID={id}")))?;
-        let is_live = parent.progress(service).await?.ended_ms == 0;
-        let (mut reads_parent, mut note) = (false, None);
+        let progress = parent.progress(service).await?;
+        let is_live = progress.ended_ms == 0;
+        let (mut reads_parent, mut incomplete_parent, mut note) = (false, None, None);
         if params::items(params).any(params::is_input) {
+            incomplete_parent = (!is_live && progress.status != "done").then_some(parent.id);
             if is_live {
                 reads_parent = follows(service, params, &parent, rules).await?;
             } else if parent.can_be_followed()
@@ -42,7 +46,13 @@ impl Ancestry {
             }
             note = check_ancestors(service, params, is_live && reads_parent, parent.id, rules).await?;
         }
-        Ok(Ancestry { parent: Some(parent.id), live_parent: is_live.then_some(parent), reads_parent, note })
+        Ok(Ancestry {
+            parent: Some(parent.id),
+            live_parent: is_live.then_some(parent),
+            reads_parent,
+            incomplete_parent,
+            note,
+        })
     }
 }
 

@@ -225,7 +225,8 @@ async fn full_row(service: &PandaService, task: &ClientTask) -> Result<Value, Fa
         complaint.get_or_insert_with(|| container::UNCHECKED.to_owned());
     }
     let mut row = task.row(&progress, files, Some(params));
-    row["errorDialog"] = complaint.into();
+    let lines = complaint.into_iter().chain(task.input_warning());
+    row["errorDialog"] = lines.reduce(|first, second| format!("{first}\n{second}")).into();
     Ok(row)
 }
 

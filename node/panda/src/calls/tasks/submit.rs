@@ -21,7 +21,7 @@ use crate::rucio::inputs::Listed;
 use crate::service::environment::Environment;
 use crate::service::queues::near_of;
 use crate::service::{Call, PandaService};
-use crate::task::{ClientTask, Note};
+use crate::task::{ClientTask, Note, partial_input_warning};
 use moso_proto::object::kind;
 use moso_proto::{TaskId, v1};
 use moso_queue::base::codec::cut;
@@ -133,7 +133,8 @@ async fn prepare(
     if !rules.is_released() {
         params = params::normalized(params);
     }
-    let Ancestry { parent, live_parent, reads_parent, note } = Ancestry::of(service, call, &params, rules).await?;
+    let Ancestry { parent, live_parent, reads_parent, incomplete_parent, note } =
+        Ancestry::of(service, call, &params, rules).await?;
     let follows = reads_parent && live_parent.is_some();
     let site = queue_in(&service.view(), &TaskParams::of(&params)).map_err(Refusal::new)?;
     let (mut listed, has_steps) = (Listed::default(), service.node.has_steps().await);
@@ -190,9 +191,18 @@ async fn prepare(
     notes.extend(check::container_note(&TaskParams::of(&body.params), rules));
     notes.extend(split::notes(&body));
     notes.extend(chain::notes(&body).into_iter().chain(note));
+    notes.extend(incomplete_parent.map(partial_input_warning));
     notes.extend(needs::note(&body, &defaults));
     let after = live_parent.iter().filter(|_| !no_wait_parent).flat_map(ClientTask::selected).collect();
-    Ok(Prepared { body, jobs, parent: live_parent.map(|parent| parent.id), after, notes, preference })
+    Ok(Prepared {
+        body,
+        jobs,
+        parent: live_parent.map(|parent| parent.id),
+        incomplete_parent,
+        after,
+        notes,
+        preference,
+    })
 }
 
 async fn submit_new(
@@ -242,6 +252,7 @@ async fn submit_new(
         vo: cut(&asked.vo, NAME_BYTES_MAX).to_owned(),
         label: asked.label().to_owned(),
         below_goal: BelowGoal::of(&asked),
+        incomplete_parent: task.incomplete_parent,
     };
     let extras = TaskExtras {
         note: serde_json::to_string(&note).expect("texts are JSON"),
