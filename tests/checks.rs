@@ -7,4 +7,3 @@ mod formats;
 mod fuzzing;
 mod layers;
 mod models;
-mod simulation;

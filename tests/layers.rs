@@ -55,6 +55,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("node/shard/src", &[]),
     ("ops/local/src", &[]),
     ("tests/src", &[]),
+    ("tests/sim/src", &[]),
     ("tests/e2e", &[]),
     ("tests/suite/attribute", &[]),
 ];

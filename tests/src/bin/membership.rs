@@ -13,7 +13,7 @@ pub struct Options {
 
 /// Returns whether all seeds passed.
 pub fn run(&Options { seeds, from }: &Options) -> bool {
-    let failures = (from..from + seeds).filter_map(|seed| moso_tests::membership::run(seed).err());
+    let failures = (from..from + seeds).filter_map(|seed| moso_sim::membership::run(seed).err());
     let failures = failures.inspect(|failure| println!("{failure}")).count();
     println!("{failures} of {seeds} seeds failed");
     failures == 0

@@ -1,6 +1,6 @@
 //! Runs seeds of the simulator: many, to look for bugs, or one again, to see what happened.
 
-use moso_tests::sim::{self, Case, Coverage};
+use moso_sim::{self as sim, Case, Coverage};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 

@@ -1,10 +1,10 @@
 //! Opens a replica from its node's disk.
 
 use super::{Around, Group, check_digest, check_machine};
-use crate::sim::Env;
-use crate::sim::log::Key;
-use crate::sim::state::Folders;
-use crate::sim::violation::Violation;
+use crate::Env;
+use crate::log::Key;
+use crate::state::Folders;
+use crate::violation::Violation;
 use moso_shard::core::{Core, CoreOutput};
 use moso_shard::group::GroupConfig;
 use moso_shard::jobs::Jobs;

@@ -1,7 +1,7 @@
 //! Runs seeds of the simulator: the same ones each time, and those that once found a bug. `moso-tests simulate` tries others.
 
 use moso_needs::needs;
-use moso_tests::sim::{self, Coverage};
+use moso_sim::{self as sim, Coverage};
 
 /// Runs seeds. Fails with the last events of the first seed that violates an invariant.
 fn run(seeds: impl IntoIterator<Item = u64>) -> Coverage {
@@ -147,5 +147,5 @@ fn clusters_add_shards() {
 fn every_change_of_members_ends_and_keeps_a_majority() {
     // These rare seeds need a leaving replica to be kept, taken back, or reported as lost.
     let rare = [1_343, 1_543, 3_175, 49_693, 67_595];
-    (0..200).chain(rare).try_for_each(moso_tests::membership::run).unwrap();
+    (0..200).chain(rare).try_for_each(moso_sim::membership::run).unwrap();
 }

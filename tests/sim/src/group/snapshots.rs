@@ -3,10 +3,10 @@
 
 use super::{Around, Group, check_machine};
 use crate::ensure_that;
-use crate::sim::network::{Held, Snapshot};
-use crate::sim::state::{Folders, Records};
-use crate::sim::violation::{Check, Violation};
-use crate::sim::{Env, network, node_of};
+use crate::network::{Held, Snapshot};
+use crate::state::{Folders, Records};
+use crate::violation::{Check, Violation};
+use crate::{Env, network, node_of};
 use moso_shard::{Position, TransferProgress};
 use std::sync::Arc;
 

@@ -1,10 +1,10 @@
 //! Users who store, replace and delete blobs. A large one is an upload, under a name of its own, until it is whole.
 
-use crate::sim::Env;
-use crate::sim::objects::BLOB_BYTES_MAX;
-use crate::sim::oracle::is_upload;
-use crate::sim::submitter::{draw_id, pick};
-use crate::sim::watch::Watch;
+use crate::Env;
+use crate::objects::BLOB_BYTES_MAX;
+use crate::oracle::is_upload;
+use crate::submitter::{draw_id, pick};
+use crate::watch::Watch;
 use moso_queue::records::blob::{Blob, BlobChange, CHUNK_BYTES};
 use moso_queue::records::command::Command;
 use rand::seq::IteratorRandom;

@@ -1,6 +1,6 @@
 //! Picks jobs from one shard with the node's own rules. Scheduling across shards is simulated in `node/queue/tests`.
 
-use crate::sim::objects::POOL;
+use crate::objects::POOL;
 use moso_queue::dispatch::Place;
 use moso_queue::dispatch::choice::{Dice, Ledger, Search};
 use moso_queue::dispatch::facts::Facts;

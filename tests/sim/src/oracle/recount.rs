@@ -2,8 +2,8 @@
 
 use super::Oracle;
 use crate::ensure_that;
-use crate::sim::objects::{BLOB_BYTES_MAX, WORKFLOWS_MAX};
-use crate::sim::violation::Check;
+use crate::objects::{BLOB_BYTES_MAX, WORKFLOWS_MAX};
+use crate::violation::Check;
 use moso_queue::base::codec::decode_value;
 use moso_queue::records::blob::Blob;
 use moso_queue::records::rows;

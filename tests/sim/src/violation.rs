@@ -22,7 +22,7 @@ impl Violation {
 macro_rules! ensure_that {
     ($invariant:expr, $holds:expr, $($text:tt)+) => {
         if !$holds {
-            return Err($crate::sim::violation::Violation { invariant: $invariant, detail: format!($($text)+) });
+            return Err($crate::violation::Violation { invariant: $invariant, detail: format!($($text)+) });
         }
     };
 }

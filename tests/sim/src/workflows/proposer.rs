@@ -1,11 +1,11 @@
 //! A client that decides from what it reads in a shard, and proposes the decision. While there are faults, that may
 //! arrive long after the read, or twice, as it does from a node that was paused or has lost its leadership.
 
+use crate::Env;
+use crate::calls::{Answer, Ask, Calls, Client};
 use crate::ensure_that;
-use crate::sim::Env;
-use crate::sim::calls::{Answer, Ask, Calls, Client};
-use crate::sim::violation::Check;
-use crate::sim::watch::Watch;
+use crate::violation::Check;
+use crate::watch::Watch;
 use bytes::Bytes;
 use moso_proto::Code;
 use moso_queue::records::command::{Command, Reply};

@@ -1,10 +1,10 @@
 //! What the tasks with steps of a shard were asked to do, what their jobs have read and written, and what the world
 //! outside has heard. It takes only numbers, batches and verdicts from the machine, and checks the last two.
 
+use crate::Env;
 use crate::ensure_that;
-use crate::sim::Env;
-use crate::sim::state::Keyed;
-use crate::sim::violation::Check;
+use crate::state::Keyed;
+use crate::violation::Check;
 use moso_proto::step::Role;
 use moso_proto::{JobState, TaskId};
 use moso_queue::records::command::{Action, Command, Reply, SubmitWorkflow, Target, Update, WorkflowOptions};

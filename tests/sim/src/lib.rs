@@ -14,6 +14,7 @@
 //! calls.rs submitter.rs worker.rs operator.rs history.rs      clients, and what they were told
 //! workflows/             tasks with steps, effects and blobs: their clients and checks
 //! growth/                a run of its own: how a cluster adds shards
+//! membership/            a run of its own: how replicas move between nodes
 //! oracle.rs oracle/ gates.rs rules.rs members_log.rs stored.rs watch.rs leaderships.rs violation.rs    the invariants
 //! trace.rs coverage.rs trim.rs      the record of a run, counts, and minimising a failing plan
 //! world.rs     the run: first faults, then a calm phase in which all work must get done
@@ -32,6 +33,7 @@ mod leaderships;
 mod local;
 mod log;
 mod members_log;
+pub mod membership;
 mod meta;
 mod network;
 mod node;

@@ -3,11 +3,11 @@
 //! Once the faults have ended, the owner removes a schedule only after it has fired again, and a run ends only when no
 //! schedule is left. So a schedule that a failover or a wrong clock has silenced fails the run.
 
-use crate::sim::Env;
-use crate::sim::objects::{QUEUE_NAMES, USUAL, WITH_BAN};
-use crate::sim::submitter::pick;
-use crate::sim::time::EPOCH_MS;
-use crate::sim::watch::Watch;
+use crate::Env;
+use crate::objects::{QUEUE_NAMES, USUAL, WITH_BAN};
+use crate::submitter::pick;
+use crate::time::EPOCH_MS;
+use crate::watch::Watch;
 use moso_proto::{level, v1};
 use moso_queue::leader::admission::{Facts, Rejection};
 use moso_queue::leader::rights::Principal;

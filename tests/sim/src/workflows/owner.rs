@@ -1,10 +1,10 @@
 //! Users who submit tasks with steps, and steer, retry and extend them.
 
-use crate::sim::Env;
-use crate::sim::objects::WORKFLOWS_MAX;
-use crate::sim::oracle::Oracle;
-use crate::sim::submitter::{draw_id, draw_submit, pick};
-use crate::sim::watch::Watch;
+use crate::Env;
+use crate::objects::WORKFLOWS_MAX;
+use crate::oracle::Oracle;
+use crate::submitter::{draw_id, draw_submit, pick};
+use crate::watch::Watch;
 use moso_proto::step::Role;
 use moso_proto::{JobState, ShardId};
 use moso_queue::records::command::{

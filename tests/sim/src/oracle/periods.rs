@@ -1,8 +1,8 @@
 //! Checks that no period of a schedule gets two tasks.
 
+use crate::Env;
 use crate::ensure_that;
-use crate::sim::Env;
-use crate::sim::violation::Check;
+use crate::violation::Check;
 use moso_queue::records::schedule::{Change, ScheduleKey, Verdict};
 use moso_queue::{Command, Machine, Reply};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,10 +1,10 @@
 //! What the leader of a shard does outside the log, and then records: it follows parents, resumes downstream tasks,
 //! registers outputs, sends notifications, and forgets old tasks.
 
-use crate::sim::Env;
-use crate::sim::objects::{USUAL, WITH_BAN};
-use crate::sim::oracle::Oracle;
-use crate::sim::watch::Watch;
+use crate::Env;
+use crate::objects::{USUAL, WITH_BAN};
+use crate::oracle::Oracle;
+use crate::watch::Watch;
 use moso_proto::step::Role;
 use moso_proto::{ShardId, TaskId};
 use moso_queue::dispatch::usage::Usage;

@@ -2,10 +2,10 @@
 
 use super::{Around, CHECK_EVERY, Group};
 use crate::ensure_that;
-use crate::sim::leaderships::Serving;
-use crate::sim::log::Disk;
-use crate::sim::violation::{Check, Violation};
-use crate::sim::watch::Watch;
+use crate::leaderships::Serving;
+use crate::log::Disk;
+use crate::violation::{Check, Violation};
+use crate::watch::Watch;
 use moso_proto::JobState;
 use moso_queue::Machine;
 use moso_queue::dispatch::filter::WorkerOffer;

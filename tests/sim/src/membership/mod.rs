@@ -1,5 +1,5 @@
 //! Runs the shipped rules of placement, repair and membership together, with random faults and commands between any two
-//! steps. Logs and messages are left out, so a seed takes milliseconds; [`crate::sim`] has those.
+//! steps. Logs and messages are left out, so a seed takes milliseconds; the [main simulator](crate) has those.
 //!
 //! Faults never take the last majority of a group, so if one is lost, a rule has destroyed it. Once the faults end, every
 //! change must end too.

@@ -1,6 +1,6 @@
 //! What a leader reads about workflows and blobs, from the newest committed state.
 
-use crate::sim::oracle::Oracle;
+use crate::oracle::Oracle;
 use moso_queue::base::codec::decode_value;
 use moso_queue::records::blob::Blob;
 use moso_queue::records::ended::EndedTask;

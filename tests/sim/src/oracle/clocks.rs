@@ -1,9 +1,9 @@
 //! What must hold in spite of wrong wall clocks (L2).
 
+use crate::Env;
 use crate::ensure_that;
-use crate::sim::Env;
-use crate::sim::time::{EPOCH_MS, FAR_CODE, FAR_MS};
-use crate::sim::violation::Check;
+use crate::time::{EPOCH_MS, FAR_CODE, FAR_MS};
+use crate::violation::Check;
 use moso_proto::{Code, JobState, level};
 use moso_queue::Machine;
 use moso_queue::base::limits::JUMP_MS;

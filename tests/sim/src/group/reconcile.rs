@@ -1,7 +1,7 @@
 //! The leader's node reconciles a shard's members with the target.
 
 use super::{Around, Group};
-use crate::sim::{meta, placement};
+use crate::{meta, placement};
 use moso_shard::members::Step;
 
 /// Time between two steps, ms on the node's clock.
