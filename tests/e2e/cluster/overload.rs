@@ -6,6 +6,8 @@ use moso_client::v1::jobs_client::JobsClient;
 use moso_client::v1::{JobSpec, Outcome, Selector, SubmitAnswers, SubmitFrame};
 use moso_client::{Client, ClientOptions, Code, Error, JobKind, Submission};
 use std::time::Duration;
+use tokio::sync::mpsc::{Sender, channel};
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Streaming};
 
 /// A job whose return value is so large that the worker must upload it.
@@ -21,16 +23,17 @@ const LARGE_BYTES: usize = 300_000;
 
 /// Opens streams for submissions until every node refuses them. Unlike a flood, this does not depend on the machine's
 /// speed, and the overload lasts until the streams are dropped.
-async fn overload(cluster: &Cluster) -> Vec<Streaming<SubmitAnswers>> {
+async fn overload(cluster: &Cluster) -> Vec<(Sender<SubmitFrame>, Streaming<SubmitAnswers>)> {
     let token = std::fs::read_to_string(&cluster.nodes.credentials().unwrap().token).unwrap();
     let mut streams = Vec::new();
     for node in 0..cluster.nodes.addrs().len() {
         let mut jobs = JobsClient::new(raw::channel(cluster, node).await);
         let refused = loop {
-            let mut request = Request::new(tokio_stream::pending::<SubmitFrame>());
+            let (sender, frames) = channel(1);
+            let mut request = Request::new(ReceiverStream::new(frames));
             request.metadata_mut().insert("authorization", format!("Bearer {}", token.trim()).parse().unwrap());
             match jobs.submit_stream(request).await {
-                Ok(stream) => streams.push(stream.into_inner()),
+                Ok(stream) => streams.push((sender, stream.into_inner())),
                 Err(status) => break status,
             }
         };
