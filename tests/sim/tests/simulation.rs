@@ -1,5 +1,7 @@
 //! Runs seeds of the simulator: the same ones each time, and those that once found a bug. `moso-tests simulate` tries others.
 
+#![allow(clippy::unwrap_used)]
+
 use moso_needs::needs;
 use moso_sim::{self as sim, Coverage};
 
