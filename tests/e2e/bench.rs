@@ -230,6 +230,7 @@ async fn a_node_at_rest_is_measured() {
 }
 
 /// The load generator fails unless every job has ended exactly once, by its own ledger and by the cluster's count.
+#[needs(time)]
 #[tokio::test]
 async fn every_load_ends_every_job_once() {
     let folder = tempfile::tempdir().unwrap();
@@ -273,6 +274,7 @@ async fn users_do_not_notice_maintenance() {
     assert!(printed.contains("5000 of 5000 jobs"), "{printed}");
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn nothing_is_lost_or_done_twice_under_faults() {
     let folder = tempfile::tempdir().unwrap();
@@ -308,6 +310,7 @@ async fn tasks_of_both_apis_leave_the_meta_group_alone() {
     assert!(printed.contains("the meta group has changed 0 times"), "{printed}");
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn nothing_is_lost_in_power_losses() {
     let args = "chaos --kinds power-loss,power-loss-all --faults 2 --calm 1s --hold-max 1s --job-max 1s --min-rate 0";
