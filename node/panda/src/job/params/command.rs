@@ -48,8 +48,8 @@ impl Counter {
         let typed = self.typed_bases(params);
         let is_used = items(params).any(|item| self.is_in(item) && typed.contains(&Item::of(item).offset));
         if let Some(base) = typed.into_iter().find(|&base| is_used && base > 0) {
-            let (first, lower) = (base.saturating_add(1), base - 1);
-            let effect = format!("starts at {first}, as in PanDA: to start at {base}, use the base {lower}");
+            let effect =
+                format!("starts at {}: as in PanDA, the first job gets the base plus 1", base.saturating_add(1));
             reasons.note(&format!("%{}:{base}", self.typed), effect);
         }
     }

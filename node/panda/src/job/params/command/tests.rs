@@ -48,7 +48,7 @@ fn the_reply_names_the_first_number_if_the_user_has_typed_a_base() {
     let said = |line, item| reply(&task("run", line, &[item]), Rules::Current);
     assert_eq!(
         said("%RNDM:100", seed(100)),
-        "\nthe placeholder %RNDM:100 starts at 101, as in PanDA: to start at 100, use the base 99"
+        "\nthe placeholder %RNDM:100 starts at 101: as in PanDA, the first job gets the base plus 1"
     );
     let event = json!({"param_type": "number", "value": "${FIRSTEVENT}", "offset": 100});
     assert!(said("%FIRSTEVENT=100", event).contains("%FIRSTEVENT:100 starts at 101"));
