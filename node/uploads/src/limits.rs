@@ -6,6 +6,8 @@ use std::time::Duration;
 pub const FILE_BYTES_MAX: u64 = 768 << 20;
 /// Maximum number of concurrent uploads. Each may take hundreds of MiB on disk.
 pub const UPLOADS_MAX: usize = 8;
+/// Maximum additional uploads at a node that come from running jobs.
+pub const JOB_UPLOADS_MAX: usize = 4;
 /// Maximum number of uploads that wait for their turn. Each holds a connection with full buffers.
 pub const WAITING_MAX: usize = 256;
 /// Maximum time that an upload waits for its turn. A build job gives up after 300 s, and `prun` after 600 s.

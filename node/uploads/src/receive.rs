@@ -34,6 +34,11 @@ impl Uploads {
         self.slots.take()
     }
 
+    /// Like [`admit`](Self::admit), for the result of a running job.
+    pub fn admit_job(&self) -> Option<SemaphorePermit<'_>> {
+        self.slots.take_for_job()
+    }
+
     /// Like [`admit`](Self::admit), but waits for up to [`WAIT_TIME`]. This is for clients that do not retry.
     pub async fn admit_in_turn(&self) -> Option<SemaphorePermit<'_>> {
         self.slots.wait(WAIT_TIME).await

@@ -7,15 +7,25 @@ use tokio::time::timeout;
 pub(crate) struct Slots {
     receiving: Semaphore,
     waiting: Semaphore,
+    for_jobs: Semaphore,
 }
 
 impl Slots {
-    pub fn new(receiving: usize, waiting: usize) -> Self {
-        Slots { receiving: Semaphore::new(receiving), waiting: Semaphore::new(waiting) }
+    pub fn new(receiving: usize, waiting: usize, for_jobs: usize) -> Self {
+        Slots {
+            receiving: Semaphore::new(receiving),
+            waiting: Semaphore::new(waiting),
+            for_jobs: Semaphore::new(for_jobs),
+        }
     }
 
     pub fn take(&self) -> Option<SemaphorePermit<'_>> {
         self.receiving.try_acquire().ok()
+    }
+
+    /// Jobs have additional slots, because [`take`](Self::take) fails for as long as any upload is waiting.
+    pub fn take_for_job(&self) -> Option<SemaphorePermit<'_>> {
+        self.for_jobs.try_acquire().ok().or_else(|| self.take())
     }
 
     /// Waits for a slot, in order of arrival. Returns `None` after `time`, or at once if too many are waiting.
@@ -31,9 +41,20 @@ mod tests {
     use futures::FutureExt as _;
     use std::pin::pin;
 
+    #[test]
+    fn users_cannot_take_the_slots_of_jobs() {
+        let slots = Slots::new(1, 0, 1);
+        let user = slots.take();
+        assert!(slots.take().is_none());
+        let job = slots.take_for_job();
+        assert!(job.is_some() && slots.take_for_job().is_none());
+        drop(user);
+        assert!(slots.take_for_job().is_some());
+    }
+
     #[tokio::test]
     async fn uploads_wait_in_order_within_the_limits() {
-        let (slots, long) = (Slots::new(1, 2), Duration::from_secs(3_600));
+        let (slots, long) = (Slots::new(1, 2, 0), Duration::from_secs(3_600));
         let held = slots.take();
         assert!(slots.wait(Duration::from_millis(1)).await.is_none());
 

@@ -6,7 +6,7 @@ pub use compat::{hash_of, is_expired};
 
 use crate::disk::{Incoming, Sandboxes, on_disk};
 use crate::host::{Chunks, Hash, Host};
-use crate::limits::{UPLOADS_MAX, WAITING_MAX};
+use crate::limits::{JOB_UPLOADS_MAX, UPLOADS_MAX, WAITING_MAX};
 use crate::slots::Slots;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
@@ -109,7 +109,7 @@ fn chunks_of(file: File, bytes: u64) -> Chunks {
 
 impl Uploads {
     pub fn new(host: Arc<dyn Host>, sandboxes: Arc<Sandboxes>, life: Duration) -> Self {
-        Uploads { host, sandboxes, slots: Slots::new(UPLOADS_MAX, WAITING_MAX), life }
+        Uploads { host, sandboxes, slots: Slots::new(UPLOADS_MAX, WAITING_MAX, JOB_UPLOADS_MAX), life }
     }
 
     pub fn life_ms(&self) -> u64 {

@@ -4,7 +4,7 @@ use super::caller::caller;
 use super::jobs::JobsApi;
 use crate::cluster::router::Router;
 use crate::serve::gate::{Gate, share};
-use crate::serve::status::{invalid, status_of};
+use crate::serve::status::{busy, invalid, status_of};
 use crate::shards::calls::MetaQueryCall;
 use bytes::Bytes;
 use futures::StreamExt as _;
@@ -29,6 +29,7 @@ use tonic::{Request, Response, Status, Streaming};
 const SMALL_BYTES: usize = 64 << 10;
 /// How long the end of such a file may follow its bytes.
 const SMALL_WAIT: Duration = Duration::from_millis(200);
+const RETRY_AFTER_MS: u32 = 1_000;
 
 #[derive(Clone)]
 pub struct FilesApi {
@@ -56,8 +57,8 @@ impl FilesApi {
         }
         // A user's file belongs to a submission, so an overloaded node refuses it before the result of a job.
         let _held = self.gate.hold(SMALL_BYTES, if made_by.is_some() { share::READS } else { share::SUBMISSIONS })?;
-        let (content, _permit) =
-            self.receive(content, if is_value { VALUE_BYTES_MAX as u64 } else { FILE_BYTES_MAX }).await?;
+        let bytes_max = if is_value { VALUE_BYTES_MAX as u64 } else { FILE_BYTES_MAX };
+        let (content, _permit) = self.receive(content, bytes_max, made_by.is_some()).await?;
         let Some(attempt) = made_by else {
             return self.uploads.store(Naming::new(&names::random(), &who.user, ""), content).await;
         };
@@ -76,6 +77,7 @@ impl FilesApi {
         &self,
         mut parts: impl Stream<Item = Result<Bytes, Status>> + Unpin,
         bytes_max: u64,
+        is_from_job: bool,
     ) -> Result<(Content, Option<SemaphorePermit<'_>>), Fault> {
         let (began, first) = (Instant::now(), parts.next().await);
         let mut rest = parts.peekable();
@@ -86,11 +88,16 @@ impl FilesApi {
         {
             return Ok((Content::Bytes(bytes.clone()), None));
         }
-        let busy =
-            || Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, "too many uploads in progress on this node") };
-        let permit = self.uploads.admit().ok_or_else(busy)?;
-        let file = self.uploads.receive(tokio_stream::iter(first).chain(rest), bytes_max, began).await;
-        Ok((Content::File(file.map_err(|why| fault(why, bytes_max))?), Some(permit)))
+        let permit = if is_from_job { self.uploads.admit_job() } else { self.uploads.admit() };
+        let permit = permit.ok_or_else(|| busy("too many uploads in progress on this node", RETRY_AFTER_MS))?;
+        let mut was_refused = false;
+        let parts = tokio_stream::iter(first).chain(rest).map(|part| {
+            was_refused |= part.as_ref().is_err_and(|status| status.code() == tonic::Code::ResourceExhausted);
+            part
+        });
+        let file = self.uploads.receive(parts, bytes_max, began).await;
+        let is_overloaded = was_refused || self.gate.pace.is_behind();
+        Ok((Content::File(file.map_err(|why| fault(why, bytes_max, is_overloaded))?), Some(permit)))
     }
 
     /// The job of a build or a watch, or any that returns a value, if this attempt has its lease.
@@ -160,8 +167,12 @@ impl FilesApi {
     }
 }
 
-fn fault(rejected: Rejected, bytes_max: u64) -> Fault {
+fn fault(rejected: Rejected, bytes_max: u64, is_overloaded: bool) -> Fault {
     match rejected {
+        // Clients do not repeat an invalid call, so a job would fail through the node's fault.
+        Rejected::TooSlow | Rejected::Broken(_) if is_overloaded => {
+            busy("this node is too busy to receive the file: try again later", RETRY_AFTER_MS)
+        }
         Rejected::TooLarge => invalid(format!("the file is too large: the maximum is {bytes_max} bytes")),
         Rejected::TooSlow => invalid("the upload is too slow"),
         Rejected::Broken(error) => invalid(format!("the upload was interrupted: {error}")),
@@ -243,5 +254,20 @@ impl Files for FilesApi {
         let is_listed = |file: &StoredFile| may_read(&who, file) && (is_its_worker || owns(&who, file));
         let own = self.of_task(task_id).await.map_err(status_of)?.into_iter().filter(is_listed);
         Ok(Response::new(v1::FileList { files: own.map(|file| v1::FileView { task_id, ..view(file) }).collect() }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_upload_that_overload_has_stopped_is_to_be_repeated() {
+        let codes = |is_overloaded| {
+            [Rejected::TooSlow, Rejected::Broken("no memory".into()), Rejected::TooLarge]
+                .map(|why| fault(why, 1, is_overloaded).code)
+        };
+        assert_eq!(codes(true), [Code::Busy, Code::Busy, Code::Invalid]);
+        assert_eq!(codes(false), [Code::Invalid; 3]);
     }
 }
