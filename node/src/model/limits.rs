@@ -94,8 +94,8 @@ pub const CALL_BYTES: usize = 10 * KIB;
 pub const QUESTION_BYTES: usize = 16 * KIB;
 /// Memory of a listing, bytes: a page of 4 MiB, both as read and as sent.
 pub const LIST_BYTES: usize = 12 * MIB;
-/// Memory for listings on an overloaded node, in addition to `api_memory_mib`: enough for five and their requests.
-pub const LIST_RESERVE_BYTES: usize = 64 * MIB;
+/// Memory for listings on an overloaded node, in addition to `api_memory_mib`: enough for ten and their requests.
+pub const LIST_RESERVE_BYTES: usize = 128 * MIB;
 /// Maximum submissions in progress at a node: as many as an inbox holds. More would only wait.
 pub const SUBMISSIONS_MAX: usize = 8_192;
 /// Maximum streams on one gRPC connection. Clients open another connection for more.

@@ -32,8 +32,10 @@ impl Kind {
             // The file may be a job's result. The service refuses other files together with submissions.
             "PutFile" => Kind { bytes: STREAM_BYTES, stream: true, ..question },
             "Session" => Kind { share: share::RUNNING, bytes: STREAM_BYTES, stream: true, ..question },
-            // Every client calls `Cluster` to connect, and running jobs need the others.
-            "Cluster" | "GetInputs" | "GetStepBody" | "ListObjects" => Kind { reserve_share: 100, ..list },
+            // Every client calls this to connect. Unlike the other lists, it never waits for a shard.
+            "Cluster" => Kind { reserve_share: 100, ..list },
+            // Running jobs need these.
+            "GetInputs" | "GetStepBody" | "ListObjects" => Kind { reserve_share: 80, ..list },
             "ListJobs" | "ListTasks" | "ListEnded" | "ListWorkers" | "CountLive" | "History" | "FindTasks"
             | "DryRun" | "FindDownstream" | "ListAttempts" | "ListSchedules" | "ListDatasets" | "ListDatasetFiles"
             | "ListJobFiles" => list,
@@ -116,6 +118,14 @@ mod tests {
             }
             drop((lists, submissions));
             assert_eq!(gate.in_use_bytes(), 0);
+        }
+    }
+
+    #[test]
+    fn clients_can_connect_while_jobs_wait_for_their_inputs() {
+        for gate in SIZES.map(Gate::new) {
+            let _calls = ["Submit", "ListJobs", "GetInputs"].map(|method| flood(&gate, method));
+            assert!(serves(&gate, "Cluster"));
         }
     }
 
