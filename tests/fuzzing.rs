@@ -8,7 +8,7 @@ use std::time::Duration;
 /// The inputs are the same each time, so that a change fails only for what it has broken.
 const SEED: u64 = 1;
 /// For each target.
-const TIME: Duration = Duration::from_millis(600);
+const TIME: Duration = Duration::from_millis(1_200);
 
 fn engine(target: &Target, seed: u64) -> Engine<'_> {
     // A fixed name in the system's temporary directory may belong to another user.
