@@ -88,6 +88,21 @@ impl Grid {
         assert_eq!(self.python(&code).await, 0);
     }
 
+    /// Replaces the data of all nodes with a backup.
+    async fn restore(&mut self, backup: &Path) {
+        let nodes = 1..=self.cluster.nodes.addrs().len() as u32;
+        for node in nodes.clone() {
+            self.cluster.nodes.stop_node(node).await.unwrap();
+            std::fs::remove_dir_all(self.cluster.nodes.data(node)).unwrap();
+            assert_eq!(restore(backup, &self.cluster.nodes.config(node)).await.code, Some(0));
+        }
+        for node in nodes {
+            self.cluster.nodes.start_node(node).unwrap();
+        }
+        self.cluster.nodes.wait_ready().await.unwrap();
+        super::knows_the_queue(&self.cluster).await;
+    }
+
     /// The names of the files in a container, and whether its datasets are open.
     async fn content(&self, container: &str) -> (Vec<String>, Value) {
         let code = format!(
@@ -320,11 +335,10 @@ async fn two_tasks_cannot_share_an_output() {
 #[tokio::test]
 async fn a_restored_task_replaces_the_outputs_that_were_registered_after_the_backup() {
     let mut grid = Grid::start().await;
-    let addresses = grid.cluster.nodes.panda_addrs();
-    let (address, nodes) = (&addresses[0], 1..=addresses.len() as u32);
+    let address = &grid.cluster.nodes.panda_addrs()[0];
     let output = json!({"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": "user.mock.re/"});
     let task = json!({"taskName": "user.mock.re", "userName": "mock", "site": "Q_CERN", "noInput": true,
-        "nEvents": 2, "nEventsPerJob": 1, "jobParameters": [output]});
+        "nEvents": 3, "nEventsPerJob": 1, "maxAttempt": 1, "skipScout": true, "jobParameters": [output]});
     let reply = post(address, "/api/v1/task/submit", &json!({ "task_parameters": task })).await.json();
     let task = reply["data"].as_u64().unwrap_or_else(|| panic!("{reply}"));
     let write = async |bytes: u32| {
@@ -336,21 +350,30 @@ async fn a_restored_task_replaces_the_outputs_that_were_registered_after_the_bac
     };
     let (kept, backup) = (write(1).await, grid.folder.path().join("backup"));
     moso(&grid.cluster.nodes.addrs()[0], &["backup", "create", backup.to_str().unwrap()]).await.json();
-    write(2).await;
+    let lost = [write(2).await, write(2).await];
     assert_eq!(grid.cluster.ended_task(task).await.state, "done");
+    let closed_with = |mut names: [&str; 3]| {
+        names.sort_unstable();
+        (names.map(str::to_owned).to_vec(), json!([false]))
+    };
 
-    for node in nodes.clone() {
-        grid.cluster.nodes.stop_node(node).await.unwrap();
-        std::fs::remove_dir_all(grid.cluster.nodes.data(node)).unwrap();
-        assert_eq!(restore(&backup, &grid.cluster.nodes.config(node)).await.code, Some(0));
-    }
-    for node in nodes {
-        grid.cluster.nodes.start_node(node).unwrap();
-    }
-    grid.cluster.nodes.wait_ready().await.unwrap();
-    super::knows_the_queue(&grid.cluster).await;
-    let repeated = write(3).await;
+    grid.restore(&backup).await;
+    let (repeated, failing) = (write(3).await, acquired_at(address, "Q_CERN").await);
+    update(address, &failing, json!({"job_status": "failed", "pilot_error_code": 1305})).await;
+    let only_copy = lost.iter().find(|name| !repeated.starts_with(name.as_str())).unwrap();
+    let ended = grid.cluster.ended_task(task).await;
+    assert!(ended.state == "finished" && ended.verdict.contains(only_copy.as_str()), "{ended:?}");
+    assert_eq!(grid.content("user.mock.re").await, closed_with([&kept, &repeated, only_copy]));
+
+    assert_eq!(post(address, "/api/v1/task/retry", &json!({ "task_id": task })).await.json()["success"], true);
+    let retried = write(4).await;
     let ended = grid.cluster.ended_task(task).await;
     assert_eq!(ended.state, "done", "{ended:?}");
-    assert_eq!(grid.content("user.mock.re").await, (vec![kept, repeated], json!([false])));
+    assert_eq!(grid.content("user.mock.re").await, closed_with([&kept, &repeated, &retried]));
+
+    grid.restore(&backup).await;
+    let (second, third) = (write(5).await, write(5).await);
+    let ended = grid.cluster.ended_task(task).await;
+    assert_eq!(ended.state, "done", "{ended:?}");
+    assert_eq!(grid.content("user.mock.re").await, closed_with([&kept, &second, &third]));
 }

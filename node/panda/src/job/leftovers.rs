@@ -1,6 +1,9 @@
 //! Recognises the outputs of attempts that a restore has undone. Only their names are left to go by.
 
 use crate::job::attempt::stem;
+use crate::job::progress::of_state;
+use crate::job::spec::Role;
+use moso_proto::v1::TaskView;
 use std::collections::BTreeSet;
 
 /// Who has written a file that no finished job accounts for.
@@ -11,6 +14,32 @@ pub enum Writer {
     Other,
 }
 
+/// Which of a task's leftovers the outputs of its finished jobs replace. The others may be the only files with their
+/// events.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Replaced {
+    All,
+    OfFinishedJobs,
+    Nothing,
+}
+
+impl Replaced {
+    /// `has_all_input` is false if the task follows a parent that has ended incomplete. `keeps_jobs`: a job with the
+    /// same serial number read the same input before the restore.
+    pub fn in_task(task: &TaskView, has_all_input: bool, keeps_jobs: bool) -> Replaced {
+        // An earlier merged file may hold the events of a job that has failed since, so all steps count.
+        let mut steps = task.steps.iter().filter(|step| step.step != Role::Build.name());
+        let has_finished = steps.all(|step| of_state(&step.counts, "finished") == step.jobs);
+        if has_finished && has_all_input && task.stopped_by.is_empty() {
+            Replaced::All
+        } else if keeps_jobs {
+            Replaced::OfFinishedJobs
+        } else {
+            Replaced::Nothing
+        }
+    }
+}
+
 /// The names that a task's jobs may have written to one dataset.
 #[derive(Default)]
 pub struct Names {
@@ -18,6 +47,8 @@ pub struct Names {
     is_own_dataset: bool,
     /// The names without the numbers of attempts.
     stems: BTreeSet<String>,
+    /// Those of jobs that have not finished.
+    unfinished: BTreeSet<String>,
     /// These also match the outputs of jobs that existed only before the restore.
     shapes: BTreeSet<String>,
     may_lack_jobs: bool,
@@ -37,7 +68,10 @@ impl Names {
     }
 
     /// Adds an output by a name that ends with the number of an attempt.
-    pub fn add(&mut self, name: &str) {
+    pub fn add(&mut self, name: &str, is_finished: bool) {
+        if !is_finished {
+            self.unfinished.insert(stem(name).to_owned());
+        }
         self.has_regex |= name.starts_with("regex|");
         self.shapes.insert(self.shape(stem(name)));
         self.stems.insert(stem(name).to_owned());
@@ -50,6 +84,16 @@ impl Names {
         runs.map(|run| if run[0].is_ascii_digit() && run != id.as_bytes() { b"#" } else { run })
             .map(String::from_utf8_lossy)
             .collect()
+    }
+
+    /// Whether a leftover of this task can be detached without losing events.
+    pub fn is_replaced(&self, file: &str, replaced: Replaced) -> bool {
+        let is_in = |stems: &BTreeSet<String>| stems.contains(file) || stems.contains(stem(file));
+        match replaced {
+            Replaced::All => true,
+            Replaced::OfFinishedJobs => is_in(&self.stems) && !is_in(&self.unfinished),
+            Replaced::Nothing => false,
+        }
     }
 
     pub fn writer(&self, file: &str) -> Writer {
@@ -71,6 +115,50 @@ impl Names {
 mod tests {
     use super::Writer::*;
     use super::*;
+    use moso_proto::v1::{StateCount, StepView};
+
+    #[test]
+    fn only_a_complete_task_replaces_all_its_leftovers() {
+        let step = |role: Role, finished| StepView {
+            step: role.name().into(),
+            jobs: 2,
+            counts: vec![StateCount { state: "finished".into(), jobs: finished }],
+            ..StepView::default()
+        };
+        for (work, merge, stopped_by, has_all_input, keeps_jobs, expected) in [
+            (2, 2, "", true, false, Replaced::All),
+            (1, 2, "", true, true, Replaced::OfFinishedJobs),
+            (1, 2, "", true, false, Replaced::Nothing),
+            (2, 1, "", true, false, Replaced::Nothing),
+            (2, 2, "kill", true, false, Replaced::Nothing),
+            (2, 2, "finish", true, false, Replaced::Nothing),
+            (2, 2, "", false, false, Replaced::Nothing),
+        ] {
+            let steps = vec![step(Role::Build, 1), step(Role::Work, work), step(Role::Merge, merge)];
+            let task = TaskView { steps, stopped_by: stopped_by.into(), ..TaskView::default() };
+            assert_eq!(Replaced::in_task(&task, has_all_input, keeps_jobs), expected, "{task:?}");
+        }
+    }
+
+    #[test]
+    fn a_finished_job_replaces_only_its_own_leftovers() {
+        for (finished, failed, file, is_replaced) in [
+            ("a.01.root.2", "a.02.root.2", "a.01.root", true),
+            ("a.01.root.2", "a.02.root.2", "a.01.root.1800000001", true),
+            ("a.01.root.2", "a.02.root.2", "a.02.root", false),
+            ("a.01.root.2", "a.02.root.2", "a.02.root.3", false),
+            ("a.01.root.2", "a.02.root.2", "a.03.root", false),
+            ("a.01.2", "a.02.2", "a.01", true),
+            ("a.01.2", "a.02.2", "a.02", false),
+            ("a.2", "a.2", "a.01", false),
+        ] {
+            let mut names = Names::new(77, "own.77", false);
+            names.add(finished, true);
+            names.add(failed, false);
+            assert_eq!(names.is_replaced(file, Replaced::OfFinishedJobs), is_replaced, "{file}");
+            assert!(names.is_replaced(file, Replaced::All) && !names.is_replaced(file, Replaced::Nothing));
+        }
+    }
 
     #[test]
     fn only_the_task_id_proves_who_has_written_a_file() {
@@ -89,7 +177,7 @@ mod tests {
             ("regex|a.*", "own.77", false, "abc", Unknown),
         ] {
             let mut names = Names::new(77, dataset, may_lack_jobs);
-            names.add(output);
+            names.add(output, true);
             assert_eq!(names.writer(file), writer, "{file} in {dataset}");
         }
     }

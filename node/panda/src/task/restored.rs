@@ -5,13 +5,15 @@
 
 use crate::http::reply::Refusal;
 use crate::job::body::Body;
-use crate::job::leftovers::{Names, Writer};
+use crate::job::leftovers::{Names, Replaced, Writer};
 use crate::job::progress::of_state;
 use crate::job::report;
 use crate::job::spec::{self, Role};
 use crate::rucio::outputs::{BATCH, Dataset};
 use crate::service::PandaService;
-use moso_proto::{TaskId, step};
+use moso_proto::v1::TaskView;
+use moso_proto::{Code, TaskId, step};
+use moso_queue::Fault;
 use moso_rucio::{Error, Rucio};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -31,16 +33,27 @@ async fn list(rucio: &Rucio, sets: BTreeSet<Dataset>) -> Result<Contents, Error>
     Ok(contents)
 }
 
-/// The names that the first `jobs` jobs of a step write, by the name of their dataset.
-async fn names_of(task: TaskId, body: &Body, jobs: u32) -> BTreeMap<String, Names> {
-    let may_lack_jobs = matches!(body, Body::Task(body) if body.follows || body.role == Role::Merge);
+/// Whether the step's jobs are made from the outputs of other jobs, in the order in which those finish.
+fn is_split_late(body: &Body) -> bool {
+    matches!(body, Body::Task(body) if body.follows || body.role == Role::Merge)
+}
+
+/// Whether a retry has moved files from some of the step's jobs to new ones.
+fn is_resplit(body: &Body) -> bool {
+    matches!(body, Body::Task(body) if body.split_rule.as_ref().is_some_and(|rule| rule.resplits() > 0))
+}
+
+/// The names that the first `jobs` jobs of a step write, by the name of their dataset. `finished` has the indexes of
+/// the finished jobs.
+async fn names_of(task: TaskId, body: &Body, jobs: u32, finished: &BTreeSet<u32>) -> BTreeMap<String, Names> {
+    let may_lack_jobs = is_split_late(body);
     let (mut names, generator) = (BTreeMap::<String, Names>::new(), body.generator());
     for index in 0..jobs.max(1) {
         for file in spec::files(&generator.spec(task.0, index, 2, ""), &["output"]) {
             let entry = names.entry(Dataset::of(file, task.0).name);
             entry
                 .or_insert_with_key(|dataset| Names::new(task.0, dataset, may_lack_jobs))
-                .add(&spec::text(file, "lfn"));
+                .add(&spec::text(file, "lfn"), finished.contains(&index));
         }
         // On a small machine this thread also answers heartbeats.
         tokio::task::coop::consume_budget().await;
@@ -48,21 +61,7 @@ async fn names_of(task: TaskId, body: &Body, jobs: u32) -> BTreeMap<String, Name
     names
 }
 
-/// Detaches a task's leftovers from a dataset, unless they `may_be_needed`: Rucio may delete what is detached.
-async fn detach(
-    rucio: &Rucio,
-    scope: &str,
-    dataset: &str,
-    files: &[String],
-    may_be_needed: bool,
-) -> Result<Option<Refusal>, Error> {
-    if may_be_needed && let Some(first) = files.first() {
-        return Ok(Some(Refusal::new(format!(
-            "{} output(s) from before a restore were kept and may duplicate newer ones, beginning with {first} in \
-             {scope}:{dataset}",
-            files.len()
-        ))));
-    }
+async fn detach(rucio: &Rucio, scope: &str, dataset: &str, files: &[String]) -> Result<Option<Refusal>, Error> {
     let mut refusal = None;
     for batch in files.chunks(BATCH) {
         match rucio.detach(scope, dataset, batch).await {
@@ -83,8 +82,8 @@ impl PandaService {
         self.view().growth().backup_ms
     }
 
-    /// Detaches the outputs of a step that none of its `finished` jobs has reported. `Some`: why its datasets may still
-    /// be wrong. `Err`: a later call may succeed.
+    /// Detaches the outputs of a step that its `finished` jobs have replaced. Other leftovers stay, because Rucio may
+    /// delete what is detached. `Some`: why its datasets may still be wrong. `Err`: a later call may succeed.
     pub(super) async fn detach_leftovers(
         &self,
         rucio: &Rucio,
@@ -103,19 +102,30 @@ impl PandaService {
         let Some(step) = step.filter(|step| of_state(&step.counts, "finished") == finished) else {
             return Err(Refusal::new("more jobs have finished while the task's datasets were being checked"));
         };
-        let mut refusal = self.drop_reported(task, (role, finished), &mut contents).await?;
-        // In both cases the leftovers may be the only files with their events.
-        let may_be_needed = refusal.is_some() || view.stopped_by == "kill";
+        let (indexes, mut refusal) = self.drop_reported(task, (role, finished), &mut contents).await?;
         contents.retain(|_, files| !files.is_empty());
         if contents.is_empty() {
             return Ok(refusal);
         }
-        let all_names = names_of(task, body, step.jobs).await;
+        let replaced = if refusal.is_some() {
+            Replaced::Nothing
+        } else {
+            Replaced::in_task(&view, self.has_all_input(&view).await?, !is_split_late(body) && !is_resplit(body))
+        };
+        let all_names = names_of(task, body, step.jobs, &indexes).await;
         for ((scope, dataset), files) in contents {
             let Some(names) = all_names.get(&dataset) else { continue };
             let of = |writer| Vec::from_iter(files.iter().filter(|file| names.writer(file) == writer).cloned());
-            let own = of(Writer::ThisTask);
-            refusal = refusal.or(detach(rucio, &scope, &dataset, &own, may_be_needed).await?);
+            let (duplicates, kept): (Vec<_>, Vec<_>) =
+                of(Writer::ThisTask).into_iter().partition(|file| names.is_replaced(file, replaced));
+            refusal = refusal.or(detach(rucio, &scope, &dataset, &duplicates).await?);
+            if let Some(first) = kept.first() {
+                refusal.get_or_insert(Refusal::new(format!(
+                    "{} output(s) from before a restore were kept and may duplicate newer ones until a retry \
+                     completes the task, beginning with {first} in {scope}:{dataset}",
+                    kept.len()
+                )));
+            }
             if let unknown @ [first, ..] = &of(Writer::Unknown)[..] {
                 refusal.get_or_insert(Refusal::new(format!(
                     "after a restore, {} file(s) may duplicate the task's outputs: detach those that it wrote, \
@@ -127,21 +137,35 @@ impl PandaService {
         Ok(refusal)
     }
 
-    /// Removes the files that the finished jobs have reported, and returns a refusal if one is missing. A cluster that
-    /// was restored from an older backup may have detached it.
+    async fn has_all_input(&self, task: &TaskView) -> Result<bool, Fault> {
+        if task.parent == 0 {
+            return Ok(true);
+        }
+        match self.node.task(TaskId(task.parent)).await {
+            // A deleted parent cannot be retried, so the task has all the input that it will ever get.
+            Err(fault) if fault.code == Code::NotFound => Ok(true),
+            Err(fault) => Err(fault),
+            // A task ends before its parent only if it needs no more input, or was stopped.
+            Ok(parent) => Ok(parent.ended_ms == 0 || parent.state == "done"),
+        }
+    }
+
+    /// Removes the files that the finished jobs have reported. Returns the indexes of these jobs, and a refusal if one
+    /// of the files is missing. A cluster that was restored from an older backup may have detached it.
     async fn drop_reported(
         &self,
         task: TaskId,
         (role, finished): (step::Role, u32),
         contents: &mut Contents,
-    ) -> Result<Option<Refusal>, Refusal> {
-        let (mut next, mut missing) = (0, None);
+    ) -> Result<(BTreeSet<u32>, Option<Refusal>), Refusal> {
+        let (mut next, mut indexes, mut missing) = (0, BTreeSet::new(), None);
         while next < finished {
             let page = self.node.finished(task, role, next..finished.min(next + BATCH as u32)).await?;
             if page.jobs.is_empty() {
                 return Err(Refusal::new("the reports of the task's finished jobs cannot be read"));
             }
             next += page.jobs.len() as u32;
+            indexes.extend(page.jobs.iter().map(|job| job.index));
             for ((spec, details), job) in self.specs_of(&page).await?.iter().zip(&page.jobs) {
                 for written in self.written(spec, task.0, &job.queue, details) {
                     let files = contents.get(&(written.set.scope, written.set.name));
@@ -154,24 +178,7 @@ impl PandaService {
                 }
             }
         }
-        Ok(missing.map(|name| Refusal::new(format!("{name} is no longer in its dataset: a retry attaches it again"))))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn leftovers_that_may_be_needed_are_named_and_stay_attached() {
-        let files = ["a.7.root".to_owned()];
-        for (count, may_be_needed, expected) in [(1, false, (1, false)), (1, true, (0, true)), (0, true, (0, false))] {
-            let (called, calls) = std::sync::mpsc::channel();
-            let answer = async move |body: String| called.send(body).unwrap();
-            let rucio = crate::fake::rucio(axum::Router::new().fallback(answer)).await;
-            let refusal = detach(&rucio, "mc", "out", &files[..count], may_be_needed).await.unwrap();
-            assert_eq!((calls.try_iter().count(), refusal.is_some()), expected);
-            assert!(refusal.is_none_or(|refusal| refusal.message.contains("a.7.root in mc:out")));
-        }
+        let refusal = |name| Refusal::new(format!("{name} is no longer in its dataset: a retry attaches it again"));
+        Ok((indexes, missing.map(refusal)))
     }
 }
