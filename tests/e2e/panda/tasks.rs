@@ -323,6 +323,26 @@ async fn a_task_cannot_read_what_an_earlier_task_of_its_chain_is_still_writing()
 }
 
 #[tokio::test]
+async fn a_child_is_warned_only_if_its_parent_has_ended_incomplete() {
+    let cluster = panda_cluster().await;
+    let address = &cluster.nodes.panda_addrs()[0];
+    let input = json!({"type": "template", "param_type": "input", "dataset": "user.ann.in", "value": "${IN}",
+        "files": [{"lfn": "in.1"}]});
+    for (end, is_warned) in [("finished", false), ("failed", true)] {
+        let parent = task(&format!("user.ann.{end}/"), json!({"maxAttempt": 1}));
+        let parent = submit(address, &parent).await["data"].clone();
+        update(address, &acquired_of(address, &parent).await, json!({"job_status": end})).await;
+        cluster.ended_task(parent.as_u64().unwrap()).await;
+        let child = task(&format!("user.ann.{end}.child/"), json!({"noInput": false, "jobParameters": [input]}));
+        let reply = call(address, "submit", json!({"task_parameters": child, "parent_tid": parent})).await;
+        assert_eq!(reply["success"], true, "{reply}");
+        for text in [reply["message"].to_string(), shown(address, &reply["data"]).await.1] {
+            assert_eq!(text.contains(&format!("the parent task {parent} had ended")), is_warned, "{text}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_task_of_which_a_step_is_refused_leaves_no_jobs() {
     let cluster = panda_cluster().await;
     let addresses = cluster.nodes.panda_addrs();
