@@ -29,6 +29,12 @@ fn the_history_of_v0_3_has_the_earlier_attempts_too() {
 }
 
 #[test]
+fn the_history_of_v0_4_has_its_typed_and_panda_jobs() {
+    let (_, sum) = Query::default().since(Duration::MAX).run(&sample().join("../../v0.4/history")).unwrap().remove(0);
+    assert_eq!((sum.jobs, sum.attempts, sum.failed_attempts), (3, 3, 0));
+}
+
+#[test]
 fn the_rows_of_jobs_stand_for_their_last_attempts() {
     let (_, sum) = Query::default().since(Duration::MAX).run(&sample()).unwrap().remove(0);
     assert_eq!((sum.attempts, sum.failed_attempts, sum.failures), (6, 2, 2));

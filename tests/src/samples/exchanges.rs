@@ -3,18 +3,10 @@
 //! A sample consists of the kind of call, the length of the request in four bytes, the request, and the reply.
 
 use super::Value;
-use super::schedules::schedule;
 use bytes::Bytes;
-use moso_node::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use moso_node::model::rpc::{Call, Format};
-use moso_node::shards::calls;
-use moso_node::shards::calls::{
-    FindDownstream, GetRemade, GetSchedule, ListNewest, ListSchedules, Page, PutBatchRows, Receive, ResumeTask,
-};
-use moso_proto::v1::{JobView, OutputChunk, OutputRequest};
+use moso_node::shards::calls::{self, Receive};
 use moso_queue::Fault;
-use moso_queue::records::rows::batch::Key;
-use moso_queue::records::workflow::Outputs;
 
 /// Name, kind, request and reply in the released format, so these must not change. A number is a byte, `B*N` is a byte
 /// repeated `N` times, a word is a string with its length, and `_` is an empty string.
@@ -141,45 +133,4 @@ pub fn all() -> impl Iterator<Item = (&'static str, Vec<u8>, Vec<u8>)> {
         let (_, new) = decode(&old).unwrap_or_else(|error| panic!("{name}: {error}"));
         (name, old, new)
     })
-}
-
-/// The sample of a call that has no old format.
-fn current<C: Call>(name: &str, call: &C, reply: &C::Reply) -> (String, Vec<u8>) {
-    let format = C::FORMAT;
-    (format!("call/exchange-{name}"), join(format.kind, &format.encode(call), &format.encode_reply(reply)))
-}
-
-pub(super) fn samples() -> impl Iterator<Item = (String, Vec<u8>)> {
-    let in_both_formats = all().flat_map(|(name, old, new)| {
-        [(format!("call/exchange-{name}-old"), old), (format!("call/exchange-{name}"), new)]
-    });
-    let parent = Outputs { jobs: 3, last_ms: 9, succeeded: Some(true) };
-    let heartbeat = |shard| (shard, HeartbeatCall { session: 7, beats: vec![(2, 1, 2)], ..HeartbeatCall::default() });
-    in_both_formats.chain([
-        current(
-            "HeartbeatBatch",
-            &HeartbeatBatch { shards: vec![heartbeat(1), heartbeat(4)] },
-            &vec![Some(HeartbeatAnswer { lost: vec![2], kill: vec![(3, 4)], settled: true }), None],
-        ),
-        current("FindDownstream", &FindDownstream { upstream: [5, 6].into() }, &vec![7, 8]),
-        current(
-            "ListNewest-part",
-            &ListNewest::<JobView> { filter: Default::default(), of: Default::default(), limit: 9, part: Some(3) },
-            &Page::default(),
-        ),
-        current("GetSchedule", &GetSchedule { key: schedule().key }, &Some(schedule())),
-        current("ListSchedules", &ListSchedules { from: schedule().key, one_owner: true, limit: 9 }, &vec![schedule()]),
-        current(
-            "OutputRequest",
-            &OutputRequest { job_id: 7, attempt: 2, offset: Some(3), session: 5, node: 1 },
-            &OutputChunk { status: 1, offset: 4, data: "text".into(), size: 8, session: 5, node: 1 },
-        ),
-        current(
-            "PutLostOutput",
-            &PutBatchRows { rows: vec![(Key::LostOutput { job: 7, attempt: 2 }, "text".into())] },
-            &(),
-        ),
-        current("ResumeTask", &ResumeTask { task: 7, parent, remade: Some(super::redo::remade()) }, &()),
-        current("GetRemade", &GetRemade { task: 1 }, &Some(super::redo::remade())),
-    ])
 }

@@ -9,22 +9,13 @@ pub(crate) mod files;
 pub(crate) mod meta;
 pub(crate) mod peers;
 mod records;
-mod redo;
-mod schedules;
-mod scouts;
 mod segments;
-mod slices;
 mod state;
 
 pub use api::MESSAGES;
 pub use records::submit_to;
 pub use segments::write_folder;
 
-use moso_queue::base::codec::encode_value;
-use moso_queue::machine::tables::{FailedStarts, Setbacks};
-use moso_queue::records::command::{Amend, Command, JobResult, Outcome, Rerun, Submit, Update};
-use moso_queue::records::origin::{Origin, Trace, UniqueKey};
-use moso_queue::records::workflow::{Outputs, Reopened};
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
@@ -43,59 +34,7 @@ pub struct Sample {
 /// Names and bytes of the samples that this version adds. Remove them once `MOSO_WRITE_FORMATS` has written them to the
 /// folder of this version.
 fn added() -> Vec<(&'static str, Vec<u8>)> {
-    let returned = |outcome| JobResult { seq: 2, attempt: 1, outcome, report: None, then: None };
-    let results =
-        [Outcome::Declined, Outcome::NotStarted, Outcome::Postponed { delay_ms: 30_000 }].map(returned).into();
-    let key =
-        UniqueKey { key: "cat.png".into(), owner: "anna".into(), queue: "images".into(), body_type: "resize".into() };
-    let trace = Trace { parent: "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01".into(), state: "a=1".into() };
-    let keyed = Submit { origin: Origin::new(Some(key), Some(trace)), array: 1, ..Submit::default() };
-    let keyed = Command::Submit(keyed.into());
-    let seen = Outputs { jobs: 4, last_ms: 1_800_000_000_000, succeeded: Some(true) };
-    let body_types = vec![(moso_proto::step::Role::Work, "command with files".into())];
-    let amend = Some(Amend { body_types, ..Amend::default() }.into());
-    let retyped = Rerun {
-        round: 3,
-        task: 1,
-        ended: None,
-        jobs: Vec::new(),
-        attempts: 0,
-        actor: "anna".into(),
-        amend,
-        outputs: Default::default(),
-    };
-    let limited = Submit { max_running: 20, array: 1_000, ..Submit::default() };
-    let overlapping = Submit { allows_overlap: true, array: 1, ..Submit::default() };
-    vec![
-        ("command/results-returned", Command::Results { session: 7, results }.to_bytes()),
-        ("command/again-body_type", Command::Rerun(retyped.into()).to_bytes()),
-        ("command/submit-origin", keyed.to_bytes()),
-        ("record/task-origin", records::task_of(&keyed)),
-        (
-            "command/update-parent_ended",
-            Command::Update(Update::ParentEnded { round: 3, task: 1, seen }.into()).to_bytes(),
-        ),
-        ("command/submit-limit", Command::Submit(limited.into()).to_bytes()),
-        (
-            "command/update-arrived-ahead",
-            Command::Update(Update::ArrivedAhead { task: 1, jobs: vec![(2, 5)] }.into()).to_bytes(),
-        ),
-        ("command/update-limit", Command::Update(Update::MaxRunning { task: 1, max_running: 5 }.into()).to_bytes()),
-        ("command/update-resumed", Command::Update(Update::Resumed(Reopened { task: 1, round: 3 }).into()).to_bytes()),
-        ("command/submit-overlap", Command::Submit(overlapping.into()).to_bytes()),
-        (
-            "record/setbacks",
-            encode_value(&Setbacks {
-                seq: 2,
-                ignored: 5,
-                returns: 4,
-                obstacle: "no space".into(),
-                lost_workers: 3,
-                postponements: 1,
-            }),
-        ),
-        ("record/failed_starts", encode_value(&FailedStarts { task: 1, count: 4, since_ms: 1_800_000_000_000 })),
-    ]
+    Vec::new()
 }
 
 /// All samples of this version.
@@ -103,18 +42,10 @@ pub fn all() -> &'static [Sample] {
     static ALL: LazyLock<Vec<Sample>> = LazyLock::new(|| {
         let (_, newest) = versions().pop().expect("a version was released");
         let mut samples = read_folder(&newest);
-        let added = added()
-            .into_iter()
-            .chain(schedules::samples())
-            .chain(redo::samples())
-            .chain(scouts::samples())
-            .chain(slices::samples())
-            .chain(state::samples())
-            .map(|(name, bytes)| (name.to_owned(), bytes));
-        for (name, bytes) in added.chain(exchanges::samples()) {
+        for (name, bytes) in added() {
             if samples.iter().all(|written| written.name != name) {
-                let text = read(&name, &bytes).expect("what was just written can be read").text;
-                samples.push(Sample { name, bytes, text });
+                let text = read(name, &bytes).expect("what was just written can be read").text;
+                samples.push(Sample { name: name.to_owned(), bytes, text });
             }
         }
         samples

@@ -82,15 +82,6 @@ pub fn submit_to(machine: &mut Machine) -> (Vec<Reply>, Vec<u8>) {
     (replies, effects.submissions.iter().flat_map(|(id, record)| [*id, *record].concat()).collect())
 }
 
-/// The record of the task that a submission creates.
-pub(super) fn task_of(submit: &Command) -> Vec<u8> {
-    let (mut machine, mut builder, mut record) = (Machine::new(ShardId(1)), EntryBuilder::default(), Vec::new());
-    builder.push_command(submit);
-    machine.apply(builder.finish(1_000), &mut Effects::default(), &mut Vec::new()).expect("the sample is a command");
-    assert!(machine.encode_task(1, &mut record), "the submission was refused");
-    record
-}
-
 /// Reads the record by submitting again: the value is the reply.
 fn read_submission(bytes: &[u8]) -> Result<Value, String> {
     let (id, record) = bytes.split_at_checked(16).ok_or("too short")?;

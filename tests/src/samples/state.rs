@@ -3,16 +3,6 @@
 use super::{Value, unknown};
 use moso_node::store::state::{Series, split_body_file};
 
-pub(super) fn samples() -> Vec<(&'static str, Vec<u8>)> {
-    let members: u128 = (1 << 127) | 0x1fd;
-    // The store does not interpret the record, which has its own samples.
-    let series = [&members.to_be_bytes()[..], &b"record"[..]].concat();
-    let body = |seq: u64, text: &str| {
-        [&seq.to_be_bytes()[..], &(text.len() as u32).to_be_bytes()[..], text.as_bytes()].concat()
-    };
-    vec![("state/series", series), ("state/body_file", [body(2, "first"), body(258, "second")].concat())]
-}
-
 pub(super) fn read(what: &str, mut bytes: &[u8]) -> Result<Value, String> {
     match what {
         "series" => {
