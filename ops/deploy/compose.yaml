@@ -6,7 +6,7 @@
 name: moso
 
 x-container: &container
-  image: ${MOSO_IMAGE:-moso:0.4.0}
+  image: ${MOSO_IMAGE:-moso:0.5.0}
   # Otherwise an image of this name would be fetched from whoever has published one.
   pull_policy: ${MOSO_PULL_POLICY:-never}
   init: true
