@@ -53,6 +53,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("client/python/src", &[]),
     ("node/queue/src", &["base", "records", "meta", "dispatch", "machine", "leader"]),
     ("node/shard/src", &[]),
+    ("node/async-impl", &[]),
     ("ops/local/src", &[]),
     ("tests/src", &[]),
     ("tests/sim/src", &[]),

@@ -116,7 +116,7 @@ impl BackupsApi {
     }
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Backups for BackupsApi {
     type BackupStream = ReceiverStream<Result<v1::BackupPart, Status>>;
 

@@ -26,7 +26,7 @@ impl ThisNode {
     }
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Host for ThisNode {
     fn view(&self) -> Arc<MetaView> {
         self.node_state().meta.load_full()

@@ -88,7 +88,7 @@ fn undelivered(machine: &Machine, now_ms: u64) -> Vec<Undelivered> {
     due.collect()
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Node for ThisNode {
     fn asks_callers(&self) -> bool {
         self.guard.asks()

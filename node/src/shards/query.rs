@@ -24,6 +24,7 @@ use crate::model::rpc::Call;
 use crate::node_state::request::{ConfirmedState, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::store::state::StateStore;
+use futures::FutureExt;
 use moso_proto::{Code, ShardId};
 use moso_queue::Fault;
 use moso_queue::meta::MetaView;
@@ -71,12 +72,11 @@ fn store_of(local: &LocalShards, shard: u16) -> Result<Arc<StateStore>, Fault> {
 }
 
 /// A call that a shard's leader answers.
-#[tonic::async_trait]
 pub trait ShardCall: Call + Clone {
     /// Whether the reply has the names of queues or shares, which this node must then know.
     const SHOWS_NAMES: bool = false;
 
-    async fn run(self, asked: ShardQuery<'_>) -> Result<Self::Reply, Fault>;
+    fn run(self, asked: ShardQuery<'_>) -> impl Future<Output = Result<Self::Reply, Fault>> + Send;
 }
 
 pub async fn run<C: ShardCall>(local: &LocalShards, shard: u16, call: C) -> Result<C::Reply, Fault> {
@@ -87,10 +87,11 @@ async fn run_here<C: ShardCall>(local: &LocalShards, shard: u16, call: C) -> Res
     loop {
         let meta = local.node_state.meta_for(shard).await?;
         let asked = ShardQuery { local, shard, meta: meta.clone() };
+        // Boxing keeps the futures of all callers small.
         if !C::SHOWS_NAMES {
-            return call.run(asked).await;
+            return call.run(asked).boxed().await;
         }
-        let reply = call.clone().run(asked).await;
+        let reply = call.clone().run(asked).boxed().await;
         // The first job of a queue may have come during the read.
         if local.node_state.shard(shard).is_none_or(|slot| !local.node_state.is_ahead_of(slot, &meta)) {
             return reply;

@@ -253,7 +253,7 @@ fn object_view(object: Object) -> v1::Object {
     v1::Object { kind, name, version, json, author, time_ms, id }
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Admin for AdminApi {
     async fn put_object(&self, request: Request<v1::PutObjectRequest>) -> Result<Response<v1::Object>, Status> {
         let who = caller(&request)?;

@@ -8,7 +8,7 @@ use moso_proto::v1::{self, attempts_server::Attempts, jobs_server::Jobs};
 use moso_queue::Fault;
 use tonic::{Request, Response, Status};
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Attempts for JobsApi {
     async fn list_attempts(&self, request: Request<v1::ListAttemptsRequest>) -> Result<Response<v1::JobList>, Status> {
         let cursor = match position(request.get_ref()) {

@@ -49,7 +49,7 @@ impl DatasetsApi {
     }
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Datasets for DatasetsApi {
     async fn list_datasets(&self, request: Request<DatasetsRequest>) -> Result<Response<DatasetList>, Status> {
         let who = caller(&request)?;

@@ -201,7 +201,7 @@ fn answer(result: Result<StoredFile, Fault>) -> Result<Response<v1::FileView>, S
     result.map(|file| Response::new(view(file))).map_err(status_of)
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Files for FilesApi {
     type GetFileStream = Pin<Box<dyn Stream<Item = Result<v1::FileBytes, Status>> + Send>>;
 

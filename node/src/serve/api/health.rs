@@ -70,7 +70,7 @@ impl HealthApi {
     }
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Health for HealthApi {
     type WatchStream = BoxStream<'static, Result<HealthCheckResponse, Status>>;
 

@@ -8,7 +8,7 @@ use tonic::{Request, Response, Status};
 
 pub struct LoginApi(pub Arc<Guard>);
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Login for LoginApi {
     async fn get_login_offer(&self, _: Request<v1::LoginOfferRequest>) -> Result<Response<v1::LoginOffer>, Status> {
         Ok(Response::new(self.0.login_offer()))

@@ -69,7 +69,7 @@ impl OutputApi {
     }
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl LiveOutput for OutputApi {
     async fn read_output(&self, request: Request<OutputRequest>) -> Result<Response<OutputChunk>, Status> {
         let who = caller(&request)?;

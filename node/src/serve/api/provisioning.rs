@@ -114,7 +114,7 @@ impl ProvisioningApi {
     }
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Provisioning for ProvisioningApi {
     async fn demand(&self, request: Request<v1::DemandRequest>) -> Result<Response<v1::DemandReply>, Status> {
         let who = caller(&request)?;
@@ -130,7 +130,7 @@ impl Provisioning for ProvisioningApi {
     }
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl WorkerTokens for ProvisioningApi {
     async fn issue(&self, request: Request<v1::WorkerTokenRequest>) -> Result<Response<v1::WorkerToken>, Status> {
         let who = caller(&request)?;

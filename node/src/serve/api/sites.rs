@@ -71,7 +71,7 @@ pub(super) async fn meta_at_level(router: &Router, needed: u32, what: &str) -> R
     Ok(meta)
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Sites for SitesApi {
     async fn dry_run(&self, request: Request<v1::DryRunRequest>) -> Result<Response<v1::DryRunReply>, Status> {
         let who = caller(&request)?;

@@ -6,7 +6,7 @@ use moso_proto::v1::{self, tasks_server::Tasks};
 use moso_queue::leader::admission::TaskExtras;
 use tonic::{Request, Response, Status};
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Tasks for JobsApi {
     async fn submit_task(&self, request: Request<v1::TaskSubmission>) -> Result<Response<v1::SubmitReply>, Status> {
         let who = caller(&request)?;

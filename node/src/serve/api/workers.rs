@@ -92,7 +92,7 @@ impl WorkersApi {
     }
 }
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Workers for WorkersApi {
     type SessionStream = Frames;
 

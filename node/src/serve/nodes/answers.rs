@@ -32,24 +32,20 @@ type EncodedReply<'a> = BoxFuture<'a, Result<Bytes, Fault>>;
 
 impl<'a, C: Answer> Receive<C, EncodedReply<'a>> for Incoming<'a> {
     fn receive(self, call: C, format: Format<C>) -> EncodedReply<'a> {
-        let reply = call.answer(self.node, self.shard);
-        Box::pin(async move { reply.await.map(|reply| format.encode_reply(&reply)) })
+        Box::pin(async move { call.answer(self.node, self.shard).await.map(|reply| format.encode_reply(&reply)) })
     }
 }
 
-#[tonic::async_trait]
 trait Answer: Call {
-    async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault>;
+    fn answer(self, node: &Calls, shard: u16) -> impl Future<Output = Result<Self::Reply, Fault>> + Send;
 }
 
-#[tonic::async_trait]
 impl<C: ShardCall> Answer for C {
     async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
         query::run(&node.local, shard, self).await
     }
 }
 
-#[tonic::async_trait]
 impl Answer for Propose {
     async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
         // A malformed command would stop the shard when it is applied.
@@ -59,7 +55,6 @@ impl Answer for Propose {
     }
 }
 
-#[tonic::async_trait]
 impl Answer for ProposeResult {
     async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
         let result = match Command::decode(self.0) {
@@ -70,70 +65,60 @@ impl Answer for ProposeResult {
     }
 }
 
-#[tonic::async_trait]
 impl Answer for HeartbeatCall {
     async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
         Ok(node.local.heartbeat(shard, self).await)
     }
 }
 
-#[tonic::async_trait]
 impl Answer for HeartbeatBatch {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         Ok(node.local.heartbeats(self, HEARTBEAT_PATIENCE).await)
     }
 }
 
-#[tonic::async_trait]
 impl Answer for QuotaCall {
     async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
         Ok(node.local.quota(shard, self).await)
     }
 }
 
-#[tonic::async_trait]
 impl Answer for ProposeMeta {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         node.local.meta_command(self.0).await
     }
 }
 
-#[tonic::async_trait]
 impl Answer for MetaQueryCall {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         query::run_meta(&node.local, self).await
     }
 }
 
-#[tonic::async_trait]
 impl Answer for GetOffers {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         Ok(node.local.node_state.workers(self.queue))
     }
 }
 
-#[tonic::async_trait]
 impl Answer for ListWorkers {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         Ok(node.local.node_state.worker_page(self.queue, self.limit))
     }
 }
 
-#[tonic::async_trait]
 impl Answer for StopCall {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         Ok(node.local.node_state.registry.stop(&self, &node.sessions))
     }
 }
 
-#[tonic::async_trait]
 impl Answer for OutputRequest {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         node.sessions.read_output(self).await
     }
 }
 
-#[tonic::async_trait]
 impl Answer for GetNodes {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         let meta = node.local.node_state.meta.load();
@@ -142,14 +127,12 @@ impl Answer for GetNodes {
     }
 }
 
-#[tonic::async_trait]
 impl Answer for Chunk {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         node.sandboxes.take(self).await
     }
 }
 
-#[tonic::async_trait]
 impl Answer for ChunkRequest {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
         let (size, bytes) = node.sandboxes.give(self).await?;
@@ -157,7 +140,6 @@ impl Answer for ChunkRequest {
     }
 }
 
-#[tonic::async_trait]
 impl Answer for snapshot::Offer {
     async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
         let node_state = &node.local.node_state;
@@ -169,14 +151,12 @@ impl Answer for snapshot::Offer {
     }
 }
 
-#[tonic::async_trait]
 impl Answer for SnapshotChunk {
     async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
         with_receiver(node, shard, move |receiver| receiver.chunk(shard, self.head, &self.bytes)).await
     }
 }
 
-#[tonic::async_trait]
 impl Answer for snapshot::Done {
     async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
         with_receiver(node, shard, move |receiver| receiver.done(shard, &self)).await

@@ -131,21 +131,18 @@ fn kept(mut blob: Blob, keep: &Keep, now_ms: u64) -> Blob {
     Blob { task: keep.task.unwrap_or(blob.task), ..blob }
 }
 
-#[tonic::async_trait]
 impl ShardCall for ChangeBlob {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Option<Blob>, Fault> {
         change(asked.local, asked.shard, self).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for GetBlob {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Option<Blob>, Fault> {
         asked.read_store(move |store| get(store, &self.name)).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for ReadChunk {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Bytes, Fault> {
         let key = rows::chunk(&self.content, self.number);
@@ -154,7 +151,6 @@ impl ShardCall for ReadChunk {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for BlobsOfTask {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<Blob>, Fault> {
         let keys = rows::blob_by_task(self.task, "")..rows::blob_by_task(self.task.saturating_add(1), "");
@@ -162,7 +158,6 @@ impl ShardCall for BlobsOfTask {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for IsBlobKept {
     async fn run(self, asked: ShardQuery<'_>) -> Result<bool, Fault> {
         let keys = rows::by_blob(&self.name, 0)..rows::by_blob(&self.name, u64::MAX);

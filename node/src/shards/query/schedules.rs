@@ -5,14 +5,12 @@ use crate::shards::calls::{GetSchedule, ListSchedules};
 use moso_queue::Fault;
 use moso_queue::records::schedule::Schedule;
 
-#[tonic::async_trait]
 impl ShardCall for GetSchedule {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Option<Schedule>, Fault> {
         on_reactor(asked.local, asked.shard, move |s| s.machine.schedule(&self.key).cloned()).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for ListSchedules {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<Schedule>, Fault> {
         on_reactor(asked.local, asked.shard, move |s| {

@@ -81,7 +81,6 @@ impl ShardQuery<'_> {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for GetJob {
     const SHOWS_NAMES: bool = true;
 
@@ -90,7 +89,6 @@ impl ShardCall for GetJob {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for GetTask {
     const SHOWS_NAMES: bool = true;
 

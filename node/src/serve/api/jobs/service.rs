@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status, Streaming};
 /// How often to check a watched task for changes.
 const WATCH: Duration = Duration::from_millis(100);
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Jobs for JobsApi {
     async fn submit(&self, request: Request<v1::SubmitRequest>) -> Result<Response<v1::SubmitReply>, Status> {
         let who = caller(&request)?;

@@ -39,21 +39,18 @@ fn counts(machine: &Machine) -> ClassCounts {
     machine.classes().iter().map(|(_, class)| count(class)).collect()
 }
 
-#[tonic::async_trait]
 impl ShardCall for CountStates {
     async fn run(self, asked: ShardQuery<'_>) -> Result<ClassCounts, Fault> {
         on_reactor(asked.local, asked.shard, |s| counts(s.machine)).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for CountClasses {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Classes, Fault> {
         on_reactor(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, None, "")).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for CountClassesIn {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Classes, Fault> {
         on_reactor(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, Some(&self.queues), &self.owner))
@@ -61,7 +58,6 @@ impl ShardCall for CountClassesIn {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for CountLate {
     async fn run(self, asked: ShardQuery<'_>) -> Result<LateJobs, Fault> {
         let table = TimeoutTable::new(&self.table, |name| asked.meta.queue(name).map(|queue| queue.id));
@@ -73,7 +69,6 @@ impl ShardCall for CountLate {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for QueuesInUse {
     async fn run(self, asked: ShardQuery<'_>) -> Result<BTreeSet<u32>, Fault> {
         let node_state = asked.local.node_state.clone();

@@ -26,7 +26,6 @@ fn count(machine: &Machine, filter: &Filter, by: By) -> Vec<(Group, Counts)> {
     groups.into_iter().collect()
 }
 
-#[tonic::async_trait]
 impl ShardCall for CountLive {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<(Group, Counts)>, Fault> {
         on_reactor(asked.local, asked.shard, move |s| count(s.machine, &self.filter, self.by)).await

@@ -6,7 +6,6 @@ use moso_queue::Fault;
 use moso_queue::leader::select::{RightfulTargets, Startable, Targets, targets};
 use moso_queue::records::command::{Command, Reply};
 
-#[tonic::async_trait]
 impl ShardCall for FindTargets {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Targets, Fault> {
         let FindTargets { filter, from, limit } = self;
@@ -15,7 +14,6 @@ impl ShardCall for FindTargets {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for FindPermitted {
     async fn run(self, asked: ShardQuery<'_>) -> Result<RightfulTargets, Fault> {
         let FindPermitted { filter, right, from, limit } = self;
@@ -23,7 +21,6 @@ impl ShardCall for FindPermitted {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for FindStartable {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Startable, Fault> {
         let FindStartable { filter, starter, from, limit } = self;
@@ -32,7 +29,6 @@ impl ShardCall for FindStartable {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for WouldAct {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Reply, Fault> {
         let Ok(Command::Act { action, targets, .. }) = Command::decode(self.command) else {

@@ -126,7 +126,6 @@ impl Archive {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for Awaited {
     async fn run(self, asked: ShardQuery<'_>) -> Result<v1::JobEnds, Fault> {
         asked.awaited(self).await

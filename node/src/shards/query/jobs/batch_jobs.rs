@@ -127,14 +127,12 @@ fn is_needed(store: &StateStore, row: &Checked, oldest_ms: u64) -> Result<bool, 
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for GetBatchWorkers {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<StoredWorker>, Fault> {
         asked.read_store(move |store| self.names.into_iter().map(|name| worker(store, name)).collect()).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for PutBatchRows {
     async fn run(self, asked: ShardQuery<'_>) -> Result<(), Fault> {
         let change = asked.read_store(move |store| differences(store, self.rows)).await?;
@@ -142,7 +140,6 @@ impl ShardCall for PutBatchRows {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for FindByBatchJob {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<u64>, Fault> {
         let (keys, limit) = (batch::jobs_named(&self.name), BATCH_JOB_ATTEMPTS_MAX + 1);

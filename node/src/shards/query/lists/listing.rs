@@ -84,7 +84,6 @@ impl<V: View> List<V> {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for List<v1::JobView> {
     const SHOWS_NAMES: bool = true;
 
@@ -115,7 +114,6 @@ impl ShardCall for List<v1::JobView> {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for List<v1::TaskView> {
     const SHOWS_NAMES: bool = true;
 

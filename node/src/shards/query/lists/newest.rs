@@ -110,7 +110,6 @@ fn live_newest_jobs(
     (jobs.len(), views.collect())
 }
 
-#[tonic::async_trait]
 impl ShardCall for ListNewest<v1::JobView> {
     const SHOWS_NAMES: bool = true;
 
@@ -119,7 +118,6 @@ impl ShardCall for ListNewest<v1::JobView> {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for ListNewest<v1::TaskView> {
     const SHOWS_NAMES: bool = true;
 

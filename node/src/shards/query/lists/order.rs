@@ -86,7 +86,6 @@ impl Archive {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for ListEnded<v1::JobView> {
     const SHOWS_NAMES: bool = true;
 
@@ -95,7 +94,6 @@ impl ShardCall for ListEnded<v1::JobView> {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for ListEnded<v1::TaskView> {
     const SHOWS_NAMES: bool = true;
 

@@ -13,7 +13,6 @@ use moso_queue::records::rows;
 use std::collections::BTreeSet;
 use tokio::sync::oneshot;
 
-#[tonic::async_trait]
 impl ShardCall for FindDownstream {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<u64>, Fault> {
         let (shard, parents) = (asked.shard, self.upstream.clone());

@@ -33,7 +33,6 @@ async fn run(local: &LocalShards, shard: u16, tasks: Vec<u64>) -> Result<Ended, 
     .await
 }
 
-#[tonic::async_trait]
 impl ShardCall for WhichEnded {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Ended, Fault> {
         run(asked.local, asked.shard, self.tasks).await

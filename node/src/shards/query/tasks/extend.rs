@@ -31,7 +31,6 @@ async fn run(local: &LocalShards, shard: u16, mut extend: Extend) -> Result<Repl
     local.command(shard, Command::Extend(Box::new(extend)).to_bytes().into()).await
 }
 
-#[tonic::async_trait]
 impl ShardCall for ExtendTask {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Reply, Fault> {
         let Ok(Command::Extend(extend)) = Command::decode(self.command) else {

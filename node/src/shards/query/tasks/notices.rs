@@ -50,7 +50,6 @@ async fn change(local: &LocalShards, shard: u16, task: u64, stop: bool, add: Vec
     Ok(read(local, shard, task).await?.unwrap_or_default())
 }
 
-#[tonic::async_trait]
 impl ShardCall for ChangeNotices {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Notices, Fault> {
         change(asked.local, asked.shard, self.task, self.stop, self.add).await

@@ -142,21 +142,18 @@ fn finished_job(store: &StateStore, task: u64, step: u64, n: u32) -> Result<Ende
     Ok(ended)
 }
 
-#[tonic::async_trait]
 impl ShardCall for GetInputBatch {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Batch, Fault> {
         asked.batch(self.job).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for GetFinished {
     async fn run(self, asked: ShardQuery<'_>) -> Result<v1::Inputs, Fault> {
         asked.finished(self.batch).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for GetOutputs {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<Option<Outputs>>, Fault> {
         asked.outputs(self.seen).await

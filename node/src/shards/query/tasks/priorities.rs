@@ -26,7 +26,6 @@ fn of_live_jobs(machine: &Machine, step: u64) -> Priorities {
     all
 }
 
-#[tonic::async_trait]
 impl ShardCall for GetPriorities {
     async fn run(self, asked: ShardQuery<'_>) -> Result<StepPriorities, Fault> {
         of_step(asked.local, asked.shard, self.step).await

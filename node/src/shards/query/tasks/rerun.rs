@@ -124,14 +124,12 @@ fn choose(live: &Live, archived: &ArchivedTask, end: u32, call: &RerunCall) -> R
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for RerunCall {
     async fn run(self, asked: ShardQuery<'_>) -> Result<RerunReply, Fault> {
         run(asked.local, asked.shard, self, None).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for AmendTask {
     async fn run(self, asked: ShardQuery<'_>) -> Result<RerunReply, Fault> {
         run(asked.local, asked.shard, self.rerun, Some(self.amendment)).await

@@ -162,7 +162,6 @@ pub async fn forget(
     Ok(())
 }
 
-#[tonic::async_trait]
 impl ShardCall for ResumeTask {
     async fn run(self, asked: ShardQuery<'_>) -> Result<(), Fault> {
         // In this order, because an ended task with stale jobs has not succeeded, and would not be resumed.
@@ -174,14 +173,12 @@ impl ShardCall for ResumeTask {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for GetRemade {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Option<Remade>, Fault> {
         on_reactor(asked.local, asked.shard, move |s| s.machine.remade(self.task).cloned()).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for SubmitUnique {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Reply, Fault> {
         let Ok(Command::SubmitWorkflow(submit)) = Command::decode(self.command) else {
@@ -191,21 +188,18 @@ impl ShardCall for SubmitUnique {
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for FindCall {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<Found>, Fault> {
         asked.find(self).await
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for GetWorkflows {
     async fn run(self, asked: ShardQuery<'_>) -> Result<TaskViews, Fault> {
         Ok(TaskViews { tasks: asked.views(self.tasks).await? })
     }
 }
 
-#[tonic::async_trait]
 impl ShardCall for FindFollowers {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<(u64, u64)>, Fault> {
         asked.read_store(move |store| followers(store, &self.parents)).await

@@ -28,7 +28,7 @@ const PERIODS_SHOWN: usize = 5;
 
 type Answer<T> = Result<Response<T>, Status>;
 
-#[tonic::async_trait]
+#[moso_async_impl::async_impl]
 impl Schedules for JobsApi {
     async fn put_schedule(&self, request: Request<v1::ScheduleSpec>) -> Answer<v1::ScheduleView> {
         let who = caller(&request)?;
