@@ -47,6 +47,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("client/history/src", &["error", "time", "files", "column", "sum", "query", "export", "mirror", "copy", "source"]),
     ("client/parquet/src", &["error", "row", "runs", "access", "checksum", "file", "listing", "draft", "day", "merge"]),
     ("client/proto/src", &[]),
+    ("client/proto/generator", &[]),
     ("client/src", &["limits", "error", "bodies"]),
     ("client/rucio/src", &[]),
     ("client/tls/src", &[]),

@@ -39,12 +39,12 @@ pub use tag::BadTag;
 #[cfg(feature = "messages")]
 #[allow(missing_docs, clippy::all, clippy::unwrap_used)]
 pub mod v1 {
-    include!(concat!(env!("OUT_DIR"), "/moso.v1.rs"));
+    include!("../generated/moso.v1.rs");
 }
 
 /// The encoded `FileDescriptorSet` of the API, for server reflection.
 #[cfg(feature = "server")]
-pub static FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+pub static FILE_DESCRIPTOR_SET: &[u8] = include_bytes!("../generated/descriptors.bin");
 
 /// Maximum size of a gRPC message in either direction, bytes: twice a full submission (4 MiB of bodies) or lease reply.
 pub const MESSAGE_BYTES_MAX: usize = 8 * 1024 * 1024;
