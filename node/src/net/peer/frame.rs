@@ -144,7 +144,7 @@ impl Frame {
 
 impl Handshake {
     fn encode(&self, out: &mut BytesMut) {
-        debug_assert!(self.cluster.len() <= CLUSTER_NAME_BYTES_MAX);
+        assert!(self.cluster.len() <= CLUSTER_NAME_BYTES_MAX);
         out.put_u16_le(self.protocol);
         out.put_u32_le(self.node);
         out.put_u32_le(self.to);
@@ -203,7 +203,7 @@ fn frame(out: &mut BytesMut, kind: u8, body: impl FnOnce(&mut BytesMut)) {
     out.put_u8(kind);
     body(out);
     let (head, rest) = out[start..].split_at_mut(HEAD_BYTES);
-    debug_assert!(rest.len() <= PEER_FRAME_BYTES_MAX);
+    assert!(rest.len() <= PEER_FRAME_BYTES_MAX);
     head[..4].copy_from_slice(&(rest.len() as u32).to_le_bytes());
     head[4..].copy_from_slice(&crc::of(rest).to_le_bytes());
 }
