@@ -26,6 +26,7 @@ fn link_rocksdb() {
     let output = script.stderr(Stdio::inherit()).output().expect("ops/rocksdb can be started");
     assert!(output.status.success(), "ops/rocksdb failed; after `ops/rocksdb --clean`, cargo compiles RocksDB itself");
     println!("cargo::rerun-if-changed=../ops/rocksdb");
+    println!("cargo::rerun-if-env-changed=CXX");
     let directory = String::from_utf8_lossy(output.stdout.trim_ascii_end());
     println!("cargo::rerun-if-changed={directory}/SHA256");
     println!("cargo::rustc-link-search=native={directory}");
