@@ -17,6 +17,7 @@ pub mod rejections;
 pub mod request;
 pub mod sessions;
 pub mod shards;
+mod space;
 mod sync;
 pub mod updates;
 pub mod waiting;

@@ -62,6 +62,7 @@ pub struct Figures {
 #[serde(default)]
 pub struct Vitals {
     pub sessions: u64,
+    pub disk_low: bool,
     pub damaged_replicas: Vec<u16>,
     pub health: NodeHealth,
 }
@@ -70,7 +71,7 @@ impl From<Figures> for Vitals {
     fn from(Figures { view, mut health }: Figures) -> Self {
         // This varies from one reading to the next, and nodes compare their clocks by `NodeHints::system_ms`.
         health.clock_off_ms = None;
-        Vitals { sessions: view.sessions, damaged_replicas: view.damaged_replicas, health }
+        Vitals { sessions: view.sessions, disk_low: view.disk_low, damaged_replicas: view.damaged_replicas, health }
     }
 }
 

@@ -90,7 +90,7 @@ impl LocalShards {
 
     /// Proposes an encoded command.
     pub async fn command(&self, shard: u16, bytes: Bytes) -> Result<Reply, Fault> {
-        self.admit(&bytes)?;
+        self.admit(shard, &bytes)?;
         let start = Instant::now();
         let (reply, answer) = oneshot::channel();
         self.request(shard, Request::Command { bytes: bytes.clone(), reply })?;
@@ -108,9 +108,8 @@ impl LocalShards {
         fault
     }
 
-    /// Refuses commands too large for a log entry, and submissions while the disk is nearly full or compaction is
-    /// behind. Results and leases are still accepted then, so that running jobs can end.
-    fn admit(&self, command: &Bytes) -> Result<(), Fault> {
+    /// Refuses commands too large for a log entry, and submissions that cannot be stored now.
+    fn admit(&self, shard: u16, command: &Bytes) -> Result<(), Fault> {
         if command.len() + ENTRY_HEAD_BYTES > ENTRY_BYTES_MAX {
             let bytes = command.len();
             return Err(Fault::new(
@@ -121,10 +120,14 @@ impl LocalShards {
                 ),
             ));
         }
+        if is_submission(command) { self.admit_work(shard) } else { Ok(()) }
+    }
+
+    /// Refuses new work while disks are nearly full or compaction is behind. Results and leases are still accepted then,
+    /// so that running jobs can end.
+    pub fn admit_work(&self, shard: u16) -> Result<(), Fault> {
         let disk = &self.node_state.disk;
-        if is_submission(command)
-            && let Some(why) = disk.refusal().or_else(|| disk.compaction.refusal(disk.node()))
-        {
+        if let Some(why) = self.node_state.space_refusal(shard).or_else(|| disk.compaction.refusal(disk.node())) {
             Counters::add(&self.node_state.counters.shed, 1);
             return Err(Fault { retry_after_ms: DISK_RETRY_MS, ..Fault::new(Code::Busy, why) });
         }

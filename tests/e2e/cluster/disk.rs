@@ -6,7 +6,7 @@ use crate::common::{self, Cluster, DEADLINE, Program, http, program, result, run
 use moso_client::proto::level;
 use moso_client::proto::view::NodeView;
 use moso_client::schedules::ScheduleSpec;
-use moso_client::v1::{JobSpec, Outcome};
+use moso_client::v1::{AgainRequest, JobSpec, Outcome, Selector, TaskSpec};
 use moso_client::{Client, ClientOptions, Code, Submission};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
 use moso_needs::needs;
@@ -16,7 +16,7 @@ use std::fs;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 use tokio::process::Command;
 
@@ -84,19 +84,51 @@ async fn a_node_whose_disk_is_low_refuses_submissions_and_lets_jobs_end() {
     cluster.nodes.stop().await.unwrap();
 }
 
-/// Once set, node 1 starts with a nearly full disk.
+/// The nodes up to this number start with a nearly full disk.
 #[derive(Debug, Default)]
-struct FirstIsLow(AtomicBool);
+struct LowUpTo(AtomicU32);
 
-impl Hooks for FirstIsLow {
+impl Hooks for LowUpTo {
     fn env(&self, node: u32) -> Vec<(String, String)> {
-        if node == 1 && self.0.load(Ordering::Relaxed) { env(&[("DISK_LOW_MIB", "1048576")]) } else { Vec::new() }
+        if node <= self.0.load(Ordering::Relaxed) { env(&[("DISK_LOW_MIB", "1048576")]) } else { Vec::new() }
     }
 }
 
 #[tokio::test]
+async fn submissions_and_retries_need_space_on_a_majority() {
+    let low = Arc::new(LowUpTo::default());
+    let mut cluster =
+        Cluster::start_with(LocalOptions { shards: 1, hooks: low.clone(), ..LocalOptions::default() }).await;
+    cluster.queue("Q").await;
+    let job = cluster.submit_one(TaskSpec { retry: common::retry(1, 0), ..task("Q") }).await;
+    low.0.store(2, Ordering::Relaxed);
+    for node in [1, 2] {
+        cluster.kill_and_restart(node).await;
+    }
+    let mut session = cluster.session("wn").await;
+    let lease = common::take_one(&mut session, "Q").await;
+    common::report(&mut session, vec![result(&lease, Outcome::Failed)]).await;
+
+    let alone = without_retries(cluster.nodes.addrs()[2..].to_vec()).await;
+    let blames_followers = |error: moso_client::Error| {
+        error.code() == Some(Code::Busy) && error.to_string().contains("the disks of nodes 1, 2 are nearly full")
+    };
+    let submit = async || alone.submit(Submission::new(task("Q")).job("x")).await;
+    until("node 3 refuses submissions", async || submit().await.is_err_and(blames_followers)).await;
+    let selector = Some(Selector { tasks: vec![cluster.job(job).await.task_id], ..Selector::default() });
+    let retry = AgainRequest { selector, ..AgainRequest::default() };
+    until("it refuses retries", async || alone.again(retry.clone()).await.is_err_and(blames_followers)).await;
+    assert_eq!(cluster.job(job).await.state, "failed");
+
+    low.0.store(1, Ordering::Relaxed);
+    cluster.kill_and_restart(2).await;
+    until("submissions are accepted", async || submit().await.is_ok()).await;
+    assert_eq!(cluster.client.again(retry).await.unwrap().changed, 1);
+}
+
+#[tokio::test]
 async fn a_nearly_full_node_with_the_only_replica_can_be_drained() {
-    let low = Arc::new(FirstIsLow::default());
+    let low = Arc::new(LowUpTo::default());
     let options = LocalOptions { nodes: 1, shards: 1, hooks: low.clone(), ..LocalOptions::default() };
     let mut cluster = Cluster::start_with(options).await;
     cluster.queue("Q").await;
@@ -108,7 +140,7 @@ async fn a_nearly_full_node_with_the_only_replica_can_be_drained() {
         cluster.submit(task("Q"), jobs.collect()).await;
     }
     assert!(cluster.nodes.stop_node(1).await.unwrap());
-    low.0.store(true, Ordering::Relaxed);
+    low.0.store(1, Ordering::Relaxed);
     cluster.nodes.restart(1).await.unwrap();
     until("the bodies are in the log", async || cluster.metric(1, "moso_log_body_bytes").await > 1_100_000.0).await;
 

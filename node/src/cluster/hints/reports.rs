@@ -205,6 +205,8 @@ impl Reports {
             Some((number, _)) => std::mem::replace(&mut self.round, number) != number,
             None => due(&mut self.figures_at, FIGURES_EVERY),
         };
+        // The nodes that take over from a nearly full one must learn the reason at once.
+        let is_due = is_due || hints.draining != node_state.updates.known.load().draining;
         if is_due {
             let figures = node();
             self.figures = serde_json::to_string(&figures).expect("numbers, texts and lists are JSON");

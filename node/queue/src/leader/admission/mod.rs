@@ -6,6 +6,7 @@
 pub mod capacity;
 pub mod check;
 pub mod extension;
+pub mod space;
 mod steps;
 mod submission;
 #[cfg(test)]

@@ -64,6 +64,10 @@ async fn run(
     };
     let (reply, rerun) = on_disk(plan).await?;
     let Some(mut rerun) = rerun else { return Ok(reply) };
+    // Without jobs, the command only changes the task, which may be what lets a full cluster drain.
+    if !rerun.jobs.is_empty() {
+        local.admit_work(shard)?;
+    }
     if let Some(ended) = &mut rerun.ended {
         notices::add_to(&mut ended.0, local, shard).await?;
     }

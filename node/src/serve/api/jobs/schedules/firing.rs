@@ -82,10 +82,10 @@ impl JobsApi {
 
     async fn admit_firing(&self, firing: &Firing) -> Result<Command, Fault> {
         let Schedule { key, definition, .. } = &firing.schedule;
-        if let Some(why) = self.router.node_state.disk.refusal() {
+        let (shard, meta) = (self.shard_of_schedule(key), self.meta());
+        if let Some(why) = self.router.node_state.space_refusal(shard.0) {
             return Err(Fault::new(Code::Busy, why));
         }
-        let (shard, meta) = (self.shard_of_schedule(key), self.meta());
         let who = schedules::submitter(&firing.schedule, &meta)?;
         let command = self.admit_scheduled(&who, key, firing.task()?).await?;
         self.check_shard_capacity(shard, &meta)?;
