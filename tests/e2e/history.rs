@@ -132,6 +132,9 @@ async fn each_job_is_in_the_history_once_whoever_writes_it() {
     }
     wait_for(&folder, &ended).await;
     assert!(has_parts());
+    for node in 1..=3 {
+        until("the lag is gone", async || cluster.metric(node, "moso_history_lag_seconds").await == 0.0).await;
+    }
     cluster.nodes.stop().await.unwrap();
     assert!(by_pattern(&folder) == Some(ended));
 }

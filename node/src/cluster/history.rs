@@ -4,8 +4,8 @@
 //! is read too. `moso-parquet` drops those that the folder has already.
 
 mod archive;
+mod background;
 mod merger;
-mod pace;
 mod writer;
 
 use crate::node_state::request::{ConfirmedState, Request};
@@ -20,12 +20,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinHandle;
 use writer::Writer;
 
-/// Interval between rounds.
+/// Maximum pause between rounds. There is none while the history is behind.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// Pause after each round, as a multiple of its CPU time. With the pauses in it, writing uses a sixtieth of a core.
-const PAUSE: u32 = 50;
-/// Maximum pause: if more jobs end than that share can write, it grows.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
 /// Maximum time that a stopping node waits for its last file.
 const LAST_WRITE: Duration = Duration::from_secs(5);
 
@@ -64,8 +60,8 @@ async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Re
     let mut writer = Writer::new(folder, local.node_state.clone());
     loop {
         let is_last = *stopping.borrow();
-        let collect = pace::run(stopping.clone(), move |pacer| writer.collect(pacer));
-        let Some((collected, collecting)) = collect.await else { return };
+        let collect = background::run(stopping.clone(), move |shutdown| writer.collect(shutdown));
+        let Some(collected) = collect.await else { return };
         writer = collected;
         let mut stores = BTreeMap::new();
         for shard in writer.unread_shards() {
@@ -75,12 +71,18 @@ async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Re
                 store = store(&local, shard) => stores.extend(store.map(|store| (shard, store))),
             }
         }
-        let write = pace::run(stopping.clone(), move |pacer| writer.write(stores, is_last, pacer));
-        let Some((written, writing)) = write.await else { return };
+        let write = background::run(stopping.clone(), move |shutdown| writer.write(stores, is_last, shutdown));
+        let Some(written) = write.await else { return };
         writer = written;
-        let pause = ((collecting + writing) * PAUSE).clamp(INTERVAL, PAUSE_MAX);
-        if is_last || matches!(tokio::time::timeout(pause, stopping.wait_for(|stopping| *stopping)).await, Ok(Err(_))) {
+        if is_last || stopping.has_changed().is_err() {
             return;
+        }
+        if !writer.is_catching_up() {
+            tokio::select! {
+                () = tokio::time::sleep(INTERVAL) => {}
+                () = local.node_state.ends.half_full.notified() => {}
+                told = stopping.wait_for(|stopping| *stopping) => if told.is_err() { return },
+            }
         }
     }
 }

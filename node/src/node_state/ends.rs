@@ -7,6 +7,9 @@ use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
+use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// Maximum bytes of records that wait here: some 100,000 jobs. Of further ones only their place in the archive is kept.
 const BYTES_MAX: usize = 32 << 20;
@@ -39,10 +42,27 @@ pub struct Taken {
     pub begun: BTreeSet<u16>,
 }
 
+impl Taken {
+    fn size(&self) -> usize {
+        self.bytes.len() + self.shared_bytes
+    }
+}
+
+#[derive(Default)]
+struct Waiting {
+    has_history: bool,
+    /// What the history has not taken yet, and when the first of that arrived.
+    next: Taken,
+    next_since: Option<Instant>,
+    /// The same time for what it has taken, but not written.
+    taken_since: Option<Instant>,
+}
+
 #[derive(Default)]
 pub struct Ends {
-    /// Whether a history takes them, and those that it has not taken yet.
-    waiting: Mutex<(bool, Taken)>,
+    waiting: Mutex<Waiting>,
+    /// Wakes the history before records are left out, because reading them from the archive costs more.
+    pub half_full: Notify,
     /// Whether the history's last write has failed.
     pub fails: AtomicBool,
 }
@@ -50,7 +70,9 @@ pub struct Ends {
 impl Ends {
     /// This node begins to serve a shard as its leader.
     pub fn begin(&self, shard: u16) {
-        self.waiting.lock().1.begun.insert(shard);
+        let mut waiting = self.waiting.lock();
+        waiting.next.begun.insert(shard);
+        waiting.next_since.get_or_insert_with(Instant::now);
     }
 
     /// Takes the number, time and record of each job. Does nothing until the first [`take`](Self::take), and so on a
@@ -61,13 +83,16 @@ impl Ends {
 
     /// The same for attempts.
     pub fn add_attempts(&self, shard: u16, ended: &[(u64, u64, Bytes)]) {
-        if !ended.is_empty() {
-            self.add_to(|taken| &mut taken.attempts, shard, ended);
-        }
+        self.add_to(|taken| &mut taken.attempts, shard, ended);
     }
 
     fn add_to(&self, list: fn(&mut Taken) -> &mut Records, shard: u16, ended: &[(u64, u64, Bytes)]) {
-        let (true, taken) = &mut *self.waiting.lock() else { return };
+        if ended.is_empty() {
+            return;
+        }
+        let Waiting { has_history: true, next: taken, next_since, .. } = &mut *self.waiting.lock() else { return };
+        next_since.get_or_insert_with(Instant::now);
+        let size_before = taken.size();
         let mut previous: Range<usize> = 0..0;
         // Empty records belong to jobs that are rerun.
         for (seq, time_ms, record) in ended.iter().filter(|(.., record)| !record.is_empty()) {
@@ -84,18 +109,65 @@ impl Ends {
                 include(&mut taken.missed, (day_of(*time_ms), shard), *seq..seq + 1);
             }
         }
+        if (size_before..taken.size()).contains(&(BYTES_MAX / 2)) {
+            self.half_full.notify_one();
+        }
     }
 
     /// What has happened since the last call.
     pub fn take(&self) -> Taken {
-        std::mem::replace(&mut *self.waiting.lock(), (true, Taken::default())).1
+        let mut waiting = self.waiting.lock();
+        waiting.has_history = true;
+        waiting.taken_since = waiting.taken_since.or(waiting.next_since.take());
+        std::mem::take(&mut waiting.next)
+    }
+
+    /// Records whether the history's files have everything that it has taken.
+    pub fn set_written(&self, is_written: bool) {
+        let since = &mut self.waiting.lock().taken_since;
+        *since = (!is_written).then(|| since.unwrap_or_else(Instant::now));
+    }
+
+    /// For how long the history may have lacked a job. This keeps growing while a write hangs.
+    pub fn lag(&self) -> Duration {
+        let waiting = self.waiting.lock();
+        waiting.taken_since.or(waiting.next_since).map_or(Duration::ZERO, |since| since.elapsed())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt as _;
     use moso_queue::meta::limits::DAY_MS;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_lag_is_the_age_of_the_oldest_unwritten_job() {
+        let ends = Ends::default();
+        for seq in [1, 2, 3] {
+            ends.take();
+            ends.set_written(seq == 1);
+            ends.add(3, &[(seq, 0, "a".into())]);
+            tokio::time::advance(Duration::from_secs(10)).await;
+        }
+        assert_eq!(ends.lag().as_secs(), 30);
+        ends.set_written(true);
+        assert_eq!(ends.lag().as_secs(), 10, "the last job has not been taken");
+        ends.take();
+        ends.set_written(true);
+        assert_eq!(ends.lag(), Duration::ZERO);
+    }
+
+    #[test]
+    fn the_history_is_woken_once_before_the_buffer_is_full() {
+        let (ends, third) = (Ends::default(), Bytes::from(vec![1; BYTES_MAX / 3]));
+        ends.take();
+        let wakes = [1, 2, 3, 4].map(|seq| {
+            ends.add(3, &[(seq, 0, third.clone())]);
+            ends.half_full.notified().now_or_never().is_some()
+        });
+        assert_eq!(wakes, [false, true, false, false]);
+    }
 
     #[test]
     fn equal_records_of_one_shard_share_a_copy() {

@@ -1,6 +1,6 @@
 //! Merges the parts of days that are over. A wrong clock makes that early or late, and does no other harm.
 
-use super::pace::{self, Pacer};
+use super::background::{self, Shutdown};
 use crate::node_state::NodeState;
 use moso_parquet::Listing;
 use moso_proto::history::day_folder;
@@ -34,11 +34,11 @@ pub async fn run(folder: PathBuf, node_state: Arc<NodeState>, mut stopping: watc
     let mut merger = Merger { folder, node: node_state.node, days: BTreeMap::new(), surveyed: None };
     loop {
         let clock = node_state.clock;
-        let look = move |pacer: &mut Pacer| {
-            merger.look(clock.mono_ms(), clock.wall_ms(), pacer);
+        let look = move |shutdown: &Shutdown| {
+            merger.look(clock.mono_ms(), clock.wall_ms(), shutdown);
             merger
         };
-        let Some((looked, _)) = pace::run(stopping.clone(), look).await else { return };
+        let Some(looked) = background::run(stopping.clone(), look).await else { return };
         merger = looked;
         if tokio::time::timeout(INTERVAL, stopping.wait_for(|stopping| *stopping)).await.is_ok() {
             return;
@@ -47,7 +47,7 @@ pub async fn run(folder: PathBuf, node_state: Arc<NodeState>, mut stopping: watc
 }
 
 impl Merger {
-    fn look(&mut self, mono_ms: u64, wall_ms: u64, pacer: &mut Pacer) {
+    fn look(&mut self, mono_ms: u64, wall_ms: u64, shutdown: &Shutdown) {
         let open = self.folder.join(day_folder(wall_ms.saturating_sub(SETTLED_MS)));
         if self.surveyed.as_ref().is_none_or(|(at_ms, first)| mono_ms >= at_ms + SURVEY_MS || *first != open) {
             // If the folder fails, the writer says so.
@@ -57,7 +57,7 @@ impl Merger {
             self.surveyed = Some((mono_ms, open.clone()));
         }
         self.days.retain(|day, seen| {
-            tend(day, *day < open, seen, self.node, pacer).unwrap_or_else(|error| {
+            tend(day, *day < open, seen, self.node, shutdown).unwrap_or_else(|error| {
                 if error.kind() != io::ErrorKind::Interrupted {
                     tracing::warn!(%error, "cannot merge one day's history files; will retry");
                 }
@@ -68,8 +68,8 @@ impl Merger {
 }
 
 /// Returns whether to look at the day again soon.
-fn tend(day: &Path, is_over: bool, seen: &mut Option<Seen>, node: u32, pacer: &mut Pacer) -> io::Result<bool> {
-    let mut pace = || if pacer.is_stopping() { Err(io::ErrorKind::Interrupted.into()) } else { pacer.pause() };
+fn tend(day: &Path, is_over: bool, seen: &mut Option<Seen>, node: u32, shutdown: &Shutdown) -> io::Result<bool> {
+    let mut pace = || if shutdown.has_begun() { Err(io::ErrorKind::Interrupted.into()) } else { shutdown.check() };
     pace()?;
     let listing = Listing::of(day)?;
     if listing.is_being_replaced() {

@@ -1,7 +1,7 @@
 //! Collects ended jobs, and decides when they are worth a file.
 
 use super::archive::{Stores, Table, Unread};
-use super::pace::Pacer;
+use super::background::Shutdown;
 use crate::model::clock::day_of;
 use crate::model::error::damaged_record;
 use crate::model::views;
@@ -54,6 +54,7 @@ pub struct Writer {
     folder: PathBuf,
     node_state: Arc<NodeState>,
     is_prepared: bool,
+    is_catching_up: bool,
     /// For each table.
     archive: [Unread; 2],
     /// Rows that may be new, by day.
@@ -69,7 +70,17 @@ pub struct Writer {
 impl Writer {
     pub fn new(folder: PathBuf, node_state: Arc<NodeState>) -> Writer {
         let (archive, waiting, watched, allowance) = Default::default();
-        Writer { folder, node_state, is_prepared: false, archive, waiting, watched, allowance, previous: None }
+        Writer {
+            folder,
+            node_state,
+            is_prepared: false,
+            is_catching_up: false,
+            archive,
+            waiting,
+            watched,
+            allowance,
+            previous: None,
+        }
     }
 
     /// The shards whose archives are still to be read.
@@ -77,8 +88,13 @@ impl Writer {
         self.archive.iter().flat_map(Unread::shards).collect()
     }
 
+    /// Whether the last round has left jobs in the archive only because it could not hold more.
+    pub fn is_catching_up(&self) -> bool {
+        self.is_catching_up
+    }
+
     /// Takes the jobs that have ended, and notes what must be read from the archive.
-    pub fn collect(mut self, pacer: &mut Pacer) -> Writer {
+    pub fn collect(mut self, shutdown: &Shutdown) -> Writer {
         if !std::mem::replace(&mut self.is_prepared, true) {
             let prepared = moso_parquet::prepare(&self.folder);
             if let Err(error) = prepared.and(moso_parquet::remove_unfinished(&self.folder, self.node_state.node)) {
@@ -102,14 +118,14 @@ impl Writer {
         self.waiting.entry((today, Table::Attempts)).or_default().reserve(jobs.len() + attempts.len());
         for (shard, seq, place) in attempts {
             self.push(Table::Attempts, shard, (seq, bytes.slice(place)));
-            if pacer.pause().is_err() {
+            if shutdown.check().is_err() {
                 break;
             }
         }
         for same in jobs.chunk_by(|a, b| a.2 == b.2) {
             let (shard, _, place) = same[0].clone();
             self.push_same(shard, same.iter().map(|(_, seq, _)| *seq), &bytes.slice(place));
-            if pacer.pause().is_err() {
+            if shutdown.check().is_err() {
                 break;
             }
         }
@@ -131,11 +147,10 @@ impl Writer {
     }
 
     /// Reads on in the archive, and writes what is due.
-    pub fn write(mut self, stores: Stores, is_last: bool, pacer: &mut Pacer) -> Writer {
+    pub fn write(mut self, stores: Stores, is_last: bool, shutdown: &Shutdown) -> Writer {
         let meta = self.node_state.meta.load_full();
-        if self.knows_objects() {
-            Table::ALL.into_iter().for_each(|table| self.read(table, &stores, pacer));
-        }
+        self.is_catching_up =
+            self.knows_objects() && Table::ALL.map(|table| self.read(table, &stores, shutdown)).contains(&true);
         drop(stores);
         // Older nodes may share the folder until the cluster has this level.
         let layout = if meta.level() >= level::STEPS { Layout::Parts } else { Layout::Shards };
@@ -143,7 +158,7 @@ impl Writer {
         if is_last || self.waiting() >= FILE_JOBS || self.allowance.allows(now_ms) {
             let mut days = BTreeSet::new();
             for ((day, table), mut rows) in std::mem::take(&mut self.waiting) {
-                match self.day(day)[table as usize].add(&mut rows, layout, &mut || pacer.pause()) {
+                match self.day(day)[table as usize].add(&mut rows, layout, &mut || shutdown.check()) {
                     Ok(0) => {}
                     Ok(bytes) => {
                         metrics::counter!("moso_history_written_bytes_total").increment(bytes);
@@ -154,18 +169,21 @@ impl Writer {
                     Err(error) => {
                         tracing::warn!(%error, "cannot write the history files; will retry");
                         self.waiting.insert((day, table), rows);
+                        self.is_catching_up = false;
                     }
                 }
             }
             self.node_state.ends.fails.store(!self.waiting.is_empty(), Ordering::Relaxed);
             metrics::gauge!("moso_history_failing").set(u8::from(!self.waiting.is_empty()));
         }
+        self.node_state.ends.set_written(self.waiting.is_empty() && self.unread_shards().is_empty());
         self
     }
 
-    fn read(&mut self, table: Table, stores: &Stores, pacer: &mut Pacer) {
+    /// Returns whether it has stopped because enough rows wait.
+    fn read(&mut self, table: Table, stores: &Stores, shutdown: &Shutdown) -> bool {
         let most = WAITING_MAX.min(self.waiting() + FILE_JOBS);
-        while self.waiting() < most && !pacer.is_stopping() && pacer.pause().is_ok() {
+        while self.waiting() < most && !shutdown.has_begun() && shutdown.check().is_ok() {
             match self.archive[table as usize].next_page(table, stores) {
                 Ok(Some((shard, page))) => page.into_iter().for_each(|record| self.push(table, shard, record)),
                 Ok(None) => break,
@@ -175,6 +193,7 @@ impl Writer {
                 }
             }
         }
+        self.waiting() >= most
     }
 
     /// The rows that wait for the table that has more.
@@ -293,6 +312,53 @@ fn push_rows(waiting: &mut BTreeMap<(u16, Table), Vec<Row>>, view: &JobView) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::shards::local::tests::leader;
+    use crate::store::state::{Applied, StateStore};
+    use crate::store::{SharedOptions, SharedRocks};
+    use moso_queue::records::command::{Command, EntryBuilder, JobResult, Outcome, Submit};
+    use moso_queue::{ClassKey, Effects, Machine};
+    use std::path::Path;
+
+    /// A store whose archive has so many jobs.
+    fn archive(directory: &Path, jobs: usize) -> Stores {
+        let class = ClassKey { queue: 1, cores: 1, ..ClassKey::default() };
+        let result = JobResult { seq: 2, attempt: 1, outcome: Outcome::Finished, report: None, then: None };
+        let (mut entry, mut effects) = (EntryBuilder::default(), Effects::default());
+        for command in [
+            Command::Submit(Submit { class, array: 1, ..Submit::default() }.into()),
+            Command::Lease { session: 1, worker: "w".into(), ttl_ms: 1_000, request: 1, queue: 0, jobs: vec![2] },
+            Command::Results { session: 1, results: vec![result] },
+        ] {
+            entry.push_command(&command);
+        }
+        Machine::new(ShardId(1)).apply(entry.finish(1_000), &mut effects, &mut Vec::new()).unwrap();
+        let store = StateStore::open(directory, 1, &SharedRocks::new(&SharedOptions::default()).unwrap()).unwrap();
+        let mut batch = store.writer();
+        (2..).take(jobs).for_each(|seq| batch.put_ended_job(0, seq, &effects.ended_jobs[0].2));
+        store.commit(batch, Applied { index: 1, term: 1 }, Some(&Default::default())).unwrap();
+        [(1, Arc::new(store))].into()
+    }
+
+    #[test]
+    fn the_writer_pauses_only_when_it_has_caught_up_or_cannot_write() {
+        let (directory, node_state) = (tempfile::tempdir().unwrap(), leader().0.node_state.clone());
+        let stores = archive(&directory.path().join("state"), 2 * FILE_JOBS + 1);
+        node_state.meta.store(moso_queue::meta::example::view(1, &[("queue", "Q", "{}")]).into());
+        node_state.ends.begin(1);
+        let (_running, stopping) = tokio::sync::watch::channel(false);
+        let (history, shutdown) = (directory.path().join("history"), Shutdown(stopping));
+        let round = |writer: Writer| writer.collect(&shutdown).write(stores.clone(), false, &shutdown);
+        let has_lag = || !node_state.ends.lag().is_zero();
+
+        std::fs::write(&history, "not a directory").unwrap();
+        let writer = round(Writer::new(history.clone(), node_state.clone()));
+        assert!(!writer.is_catching_up() && has_lag());
+        std::fs::remove_file(&history).unwrap();
+        std::fs::create_dir(&history).unwrap();
+        let writer = round(writer);
+        assert!(writer.is_catching_up() && has_lag());
+        assert!(!round(writer).is_catching_up() && !has_lag());
+    }
 
     #[test]
     fn a_day_of_steady_load_makes_a_file_a_minute() {
