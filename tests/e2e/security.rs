@@ -1,5 +1,6 @@
 //! Clusters with TLS: who may connect, what they may do, and how keys and certificates are replaced while nodes run.
 
+mod authors;
 mod grpc;
 mod issuer;
 mod output;

@@ -5,6 +5,7 @@ use crate::calls::jobs;
 use crate::http::args::Args;
 use crate::http::number::job_id;
 use crate::http::reply::{Done, Refusal, Reply};
+use crate::job::check::authorship::only_inspects;
 use crate::job::report;
 use crate::job::spec;
 use crate::limits::{COMMAND_BYTES_MAX, DEBUG_BYTES_MAX, DEBUG_LIFE_MS};
@@ -56,6 +57,12 @@ impl PandaService {
         };
         if !call.caller.may_steer(&view.owner, &view.group) {
             return Err(Refusal::new("production or pilot role required"));
+        }
+        if !call.caller.may_supply_code(&view.owner) && !only_inspects(command) {
+            return Err(Refusal::new(format!(
+                "only the job's owner {} or an operator may send this command: use tail, ls, ps or du with plain arguments",
+                view.owner
+            )));
         }
         if view.ended_ms > 0 {
             return Err(Refusal::new(format!("job {job} has already ended (status: {})", view.state)));

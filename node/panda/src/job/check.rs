@@ -1,5 +1,6 @@
 //! Checks a task's parameters. Each one has an effect, is listed as having none, causes a warning, or is refused.
 
+pub mod authorship;
 #[cfg(test)]
 mod effect_tests;
 mod released;

@@ -7,7 +7,9 @@ mod start_tests;
 
 pub use redact::{redact, redact_task};
 
+use moso_proto::JobState;
 use moso_proto::grant::{Grants, Role};
+use moso_proto::v1::JobView;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -124,6 +126,11 @@ impl Principal {
         self.operator || *self.user == *owner || !group.is_empty() && self.production.contains(group)
     }
 
+    /// Whether the caller may choose what runs in this owner's name: a command, an image, variables or uploaded files.
+    pub fn may_supply_code(&self, owner: &str) -> bool {
+        self.operator || *self.user == *owner
+    }
+
     /// Whether the caller may kill a job with this code. The production role cannot use every code on a user's own job.
     pub fn may_kill(&self, owner: &str, group: &str, label: &str, code: u8) -> bool {
         let own = self.operator || *self.user == *owner;
@@ -133,6 +140,12 @@ impl Principal {
     /// Whether the caller may read a job's body and output.
     pub fn may_read(&self, owner: &str, group: &str) -> bool {
         self.may_steer(owner, group) || !group.is_empty() && self.groups.contains(group)
+    }
+
+    /// Whether the caller may read what a job needs to run. A worker may do so only while the job is leased.
+    pub fn may_read_inputs(&self, job: &JobView) -> bool {
+        let is_leased = job.state.parse().is_ok_and(JobState::is_leased);
+        self.may_read(&job.owner, &job.group) || is_leased && self.may_work(&job.queue)
     }
 
     /// The name to record for their actions. `said` is the name that they claim, which only counts without
@@ -197,6 +210,16 @@ mod tests {
         let worker = Principal::sponsored("anna", &["CERN".into()]);
         assert!(worker.may_work("CERN") && !worker.may_work("BNL") && worker.responsible() == "anna");
         assert!(!worker.may_submit("anna", "") && !worker.may_steer("anna", "") && !worker.may_read("anna", ""));
+    }
+
+    #[test]
+    fn a_worker_reads_inputs_only_while_the_job_is_leased_in_its_queue() {
+        let [near, far] = ["CERN", "BNL"].map(|queue| Principal::sponsored("anna", &[queue.into()]));
+        for (state, is_leased) in [("activated", false), ("sent", true), ("running", true), ("finished", false)] {
+            let job = JobView { owner: "anna".into(), queue: "CERN".into(), state: state.into(), ..JobView::default() };
+            let allowed = [&near, &far, &user("anna")].map(|who| who.may_read_inputs(&job));
+            assert_eq!(allowed, [is_leased, false, true], "{state}");
+        }
     }
 
     #[test]

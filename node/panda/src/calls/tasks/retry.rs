@@ -2,7 +2,7 @@
 
 use crate::calls::tasks::amend::{amend_and_count, changes, fixed, reject};
 use crate::calls::tasks::resplit::{self, LIMITS};
-use crate::calls::tasks::{WRONG_STATE, act, refused, steered};
+use crate::calls::tasks::{NO_PERMISSION, WRONG_STATE, act, refused, steered};
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
 use crate::job::check;
@@ -64,9 +64,23 @@ fn check_excluded(mut params: Params) -> Result<(), Refusal> {
     Err(refused(WRONG_STATE, text))
 }
 
+async fn check_author(service: &PandaService, call: &Call, task: &ClientTask, new: &Params) -> Result<(), Refusal> {
+    if new.is_empty() || call.caller.may_supply_code(&task.user) {
+        return Ok(());
+    }
+    match check::authorship::reserved_changes(&task.params(service).await?, new).join(", ") {
+        names if names.is_empty() => Ok(()),
+        names => Err(refused(
+            NO_PERMISSION,
+            format!("command rejected: only the task's owner {} or an operator may change {names}", task.user),
+        )),
+    }
+}
+
 async fn retry_with(service: &PandaService, call: &Call, mut new: Params) -> Reply {
     // Another retry may have ended just now.
     let task = steered(service, call).await?;
+    check_author(service, call, &task, &new).await?;
     let code = if new.is_empty() { 0 } else { WITH_PARAMETERS };
     if task.is_amendable() {
         new.retain(|name, _| !check::PLANNED.contains(&name.as_str()));

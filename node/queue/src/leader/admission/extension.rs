@@ -1,5 +1,6 @@
 //! Admission of more jobs for an existing task.
 
+use super::authorship;
 use super::check::invalid;
 use super::submission::{Facts, Rejection};
 use crate::Fault;
@@ -34,6 +35,10 @@ impl Extension<'_> {
             return Err(Fault::new(Code::Unavailable, text).into());
         }
         let who = self.extender(facts.who)?;
+        // PanDA's API checks the new parameters itself, and derives the body and the files from them.
+        if !self.by_panda {
+            authorship::check(&who, self.task, [&self.request.body[..]], &self.request.files)?;
+        }
         if self.watch_job.is_some() && !self.changes_only_the_list() {
             let text = format!("a watch job may change only the task's `{LIST}`, and must specify the previous value");
             return Err(Fault::new(Code::Conflict, text).into());

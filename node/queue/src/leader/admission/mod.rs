@@ -3,6 +3,7 @@
 //! The node first fetches the [`Prerequisites`] of a request, and then calls [`admit`] or [`admit_task`]. Afterwards it
 //! charges the jobs to the caller's rate and live-job limits, which depend on counters of its own.
 
+pub mod authorship;
 pub mod capacity;
 pub mod check;
 pub mod extension;

@@ -266,3 +266,20 @@ fn a_full_shard_suggests_another_key_only_if_the_task_has_one() {
     assert!(capacity::with_key_advice(full(), "nightly").message.contains("later, or use another task key"));
     assert_eq!(capacity::with_key_advice(full(), "").message, full().message);
 }
+
+#[test]
+fn a_production_manager_adds_jobs_but_no_code() {
+    let manager = &Principal { production: ["higgs".into()].into(), ..user("carol") };
+    let task = &v1::TaskView { owner: "anna".into(), group: "higgs".into(), ..Default::default() };
+    let admit = |who, body: &'static str, file: Option<&str>| {
+        let files = file.into_iter().map(String::from).collect();
+        let request = &v1::ExtendRequest { body: body.into(), files, ..Default::default() };
+        Extension { request, task, watch_job: None, by_panda: false }.admit(Facts { who, meta: &cluster(), now_ms: 0 })
+    };
+    let (owner, operator) = (&user("anna"), &Principal { operator: true, ..user("olga") });
+    assert!(admit(manager, "", None).is_ok());
+    for (body, file) in [("cat private", None), ("", Some("upload"))] {
+        refused(admit(manager, body, file), "ask its owner anna");
+        assert!(admit(owner, body, file).is_ok() && admit(operator, body, file).is_ok());
+    }
+}

@@ -11,6 +11,7 @@ use moso_proto::object::kind;
 use moso_proto::step::Role;
 use moso_proto::{Code, JobId, JobState, ShardId, setting, v1};
 use moso_queue::base::limits::ATTEMPTS_MAX;
+use moso_queue::leader::admission::authorship;
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::rights::start::{Start, Way, max_priority};
 use moso_queue::records::command::{Amend, StepChange};
@@ -23,12 +24,12 @@ pub(super) fn replaced(task: &v1::TaskView, body: &[u8]) -> Option<u64> {
 }
 
 impl JobsApi {
-    /// `any_files`: the task may keep files of other users.
+    /// `by_panda`: PanDA's API has checked the new parameters, and has derived the bodies and files from them.
     pub(crate) async fn amend_request(
         &self,
         who: &Principal,
         request: v1::AmendRequest,
-        any_files: bool,
+        by_panda: bool,
     ) -> Result<v1::AgainReply, Fault> {
         self.needs_steps().await?;
         let v1::AmendRequest {
@@ -50,6 +51,10 @@ impl JobsApi {
             let text = format!("user {} may not change task {task_id}: it belongs to {}", who.user, task.owner);
             return Err(self.guard.forbid(who, "jobs of others", text));
         }
+        if !by_panda {
+            let bodies = steps.iter().map(|step| &step.body[..]);
+            authorship::check(who, &task, bodies, &files).map_err(|why| self.rejected(who, why))?;
+        }
         if attempts > ATTEMPTS_MAX || attempts > 0 && !retry {
             return Err(invalid(format!(
                 "attempts can be set only for a retry, and must be at most {ATTEMPTS_MAX}, not {attempts}"
@@ -64,7 +69,7 @@ impl JobsApi {
         let (steps, task) = self.step_changes(who, task, steps, way).await?;
         let mut amend =
             Amend { steps, replaces: replaced(&task, &replaces), ends_watch, body_types, ..Amend::default() };
-        amend.files = self.new_files(who, &task, ShardId(shard), files, any_files).await?;
+        amend.files = self.new_files(who, &task, ShardId(shard), files, by_panda).await?;
         let actor = check::name("actor", who.name_or(&actor))?.to_owned();
         let call = RerunCall { task: seq, attempts, actor, ..RerunCall::default() };
         let mut done = Done::default();

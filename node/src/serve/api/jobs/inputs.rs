@@ -8,7 +8,7 @@ use moso_queue::leader::rights::Principal;
 use moso_queue::records::workflow::slices::Slice;
 
 impl JobsApi {
-    /// For the job's owner, and for workers that may run it.
+    /// For the job's owner, and for the workers of its queue while it is leased.
     pub(in crate::serve) async fn inputs_for(
         &self,
         who: &Principal,
@@ -17,9 +17,10 @@ impl JobsApi {
         self.needs_steps().await?;
         if !who.is_anyone() {
             let job = self.job(request.job_id, false).await?;
-            if !who.may_read(&job.owner, &job.group) && !who.may_work(&job.queue) {
+            if !who.may_read_inputs(&job) {
                 let text = format!(
-                    "user {} may not read the inputs of job {}: it belongs to {}",
+                    "user {} may not read the inputs of job {}: it belongs to {}, and is not running in a queue that \
+                     the caller works for",
                     who.user, job.job_id, job.owner
                 );
                 return Err(self.guard.forbid(who, "body of a job", text));
