@@ -41,22 +41,30 @@ impl Environment {
         Self::new(std::env::vars_os())
     }
 
-    /// Filters variables. moso's own settings and [machine-specific](is_machine_specific) ones are dropped silently.
+    /// Filters variables. moso's own settings, the state of tools such as direnv, and
+    /// [machine-specific](is_machine_specific) variables are dropped silently.
     pub fn new(variables: impl IntoIterator<Item = (OsString, OsString)>) -> Self {
-        let mut environment = Self::default();
+        let (mut environment, mut hidden) = (Self::default(), Vec::new());
         for (raw_name, value) in BTreeMap::from_iter(variables) {
             let name = raw_name.to_string_lossy().into_owned();
             // In a simulation, `TEMP` is as often a temperature as a directory.
             let is_temperature = name == "TEMP" && !value.as_encoded_bytes().contains(&b'/');
-            if name.starts_with("MOSO_") || is_machine_specific(&name) && !is_temperature {
+            if name.starts_with("MOSO_") || names::is_snapshot(&name) || is_machine_specific(&name) && !is_temperature {
                 continue;
             }
             match raw_name.to_str().and(value.to_str()) {
                 None => environment.not_utf8.push(name),
-                Some(value) if secrets::is_likely(&name, value) => environment.secrets.push(name),
+                Some(value) if secrets::is_likely(&name, value) => {
+                    hidden.push(value.to_owned());
+                    environment.secrets.push(name);
+                }
                 Some(value) => _ = environment.variables.insert(name, value.to_owned()),
             }
         }
+        let copies = environment.variables.extract_if(.., |name, value| {
+            !names::selects_software(name) && hidden.iter().any(|secret| secrets::is_copied_in(secret, value))
+        });
+        environment.secrets.extend(copies.map(|(name, _)| name));
         environment
     }
 

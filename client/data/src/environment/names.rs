@@ -22,6 +22,9 @@ const MACHINE_SPECIFIC: [&str; 7] = [
     "_ PWD OLDPWD SHLVL PS1 PS2 PROMPT_COMMAND",
 ];
 
+/// direnv, mise and shadowenv keep encoded copies of the variables that they have set, including secrets.
+const SNAPSHOTS: &str = "DIRENV_* __MISE_DIFF __MISE_SESSION __shadowenv_data";
+
 const SOFTWARE: &str = "PATH *LIBRARY_PATH *PREFIX_PATH *INCLUDE_PATH PKG_CONFIG_PATH CPATH CLASSPATH MANPATH *HOME \
     LD_* PYTHONPATH PYTHONUSERBASE VIRTUAL_ENV* CONDA_* _CONDA_* MAMBA_* PERL5LIB R_LIBS* JULIA_DEPOT_PATH \
     JULIA_LOAD_PATH ROOTSYS CC CXX FC SSL_CERT_* SHELL BASH_ENV ENV BASH_FUNC_* MODULEPATH LOADEDMODULES LMOD_*";
@@ -30,6 +33,11 @@ const SOFTWARE: &str = "PATH *LIBRARY_PATH *PREFIX_PATH *INCLUDE_PATH PKG_CONFIG
 /// variable, never its submitter's.
 pub fn is_machine_specific(name: &str) -> bool {
     MACHINE_SPECIFIC.iter().any(|patterns| matches(patterns, name))
+}
+
+/// Whether a variable holds copies of others. A job gets neither its submitter's nor its worker's.
+pub(super) fn is_snapshot(name: &str) -> bool {
+    matches(SNAPSHOTS, name)
 }
 
 /// Whether a variable says where programs and libraries are installed.

@@ -13,12 +13,28 @@ const HARMLESS_NAMES: &str = "*_FILE *_PATH *_DIR *_TYPE *_HOST BASH_FUNC_* GIT_
 /// The API keys of widely used services.
 const KNOWN_KEYS: &str = "ghp_* gho_* ghs_* ghu_* github_pat_* glpat-* sk-* sk_live_* xox* hf_* pypi-* AKIA* ASIA*";
 /// Parts of private keys, connection strings and HTTP headers, in lower case.
-const SECRET_TEXTS: [&str; 7] = ["private key-----", "password=", "secret=", "token=", "api_key=", ";pwd=", "bearer "];
+const SECRET_TEXTS: [&str; 10] = [
+    "private key-----",
+    "password=",
+    "secret=",
+    "token=",
+    "api_key=",
+    ";pwd=",
+    "bearer ",
+    "accountkey=",
+    "sharedaccesskey=",
+    "sharedaccesssignature=",
+];
 /// Generated keys have at least this many bytes.
 const KEY_BYTES_MIN: usize = 20;
 
 pub(super) fn is_likely(name: &str, value: &str) -> bool {
     !value.is_empty() && (has_secret_name(&name.to_ascii_uppercase(), value) || has_secret_value(value))
+}
+
+/// Whether a value contains a secret that is too distinctive to be there by chance, unlike a word or a directory.
+pub(super) fn is_copied_in(secret: &str, value: &str) -> bool {
+    secret.len() >= KEY_BYTES_MIN && !secret.starts_with('/') && value.contains(secret)
 }
 
 fn has_secret_name(name: &str, value: &str) -> bool {

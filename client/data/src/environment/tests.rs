@@ -36,6 +36,18 @@ fn variables_of_the_machine_are_left_out_silently() {
 }
 
 #[test]
+fn encoded_copies_of_secrets_are_left_out() {
+    assert_eq!(of(&["DIRENV_DIFF=eJyrVg", "DIRENV_WATCHES=eJyrVg", "__MISE_DIFF=eAFrXp"]), Environment::default());
+    assert!(!is_machine_specific("DIRENV_DIFF"), "the job would get its worker's secrets");
+}
+
+#[test]
+fn a_long_secret_is_left_out_under_any_name() {
+    let all = ["TOKEN=0123456789abcdefghij", "ARGS=-u 0123456789abcdefghij", "PGPASSWORD=postgres", "PGUSER=postgres"];
+    assert_eq!(of(&all).secrets, ["PGPASSWORD", "TOKEN", "ARGS"]);
+}
+
+#[test]
 fn secrets_are_named_but_not_shown() {
     for assignment in [
         "AWS_SECRET_ACCESS_KEY=/ab+cd",
@@ -45,6 +57,8 @@ fn secrets_are_named_but_not_shown() {
         "OPENAI_API_KEY=xyz",
         "DATABASE=postgres://ann:hunter2@db/runs",
         "CONNECTION=host=db password=hunter2",
+        "STORAGE=AccountName=runs;AccountKey=c2VjcmV0",
+        "BUS=Endpoint=sb://runs/;SharedAccessKey=c2VjcmV0",
         "HEADER=id:eyJhbGc.eyJzdWI.c2ln",
         "KEY_FILE=-----BEGIN RSA PRIVATE KEY-----",
         "MINE=glpat-00000000000000000000",
