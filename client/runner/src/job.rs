@@ -15,6 +15,7 @@ use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
 use moso_client::{Code, Job, JobOutcome, Phase, StagedCommand, StagedKind, Stop};
 use moso_data::outputs::Outputs;
+use moso_data::overwrite::ClosedStream;
 use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
 use moso_proto::call::PYTHON;
@@ -25,6 +26,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
+use tokio::sync::watch;
 
 /// The result of a job with a handler for SIGTERM waits for this long, without its slot. A busy machine can leave many
 /// milliseconds between the job's signal and the worker's.
@@ -183,9 +185,9 @@ impl Host {
         let (path, started) = (scratch.as_ref().map(|scratch| &*scratch.path), Instant::now());
         let (mut ended, disk_kib) =
             stage.measure(path, Box::pin(self.run_process(job, stage, path, sandbox.as_ref(), streams.as_ref()))).await;
-        let mut closed = Ok(());
+        let (mut closed, mut printed) = (Ok(()), Vec::new());
         if let Some(streams) = streams {
-            closed = Box::pin(close_streams(streams, ended.as_mut().ok())).await;
+            closed = Box::pin(close_streams(streams, ended.as_mut().ok())).await.map(|files| printed = files);
         }
         let ended = ended.map_err(|error| start_error::outcome(&stage.command, &error))?;
         (self.listener)(Event::Ended { job, ended: &ended });
@@ -197,7 +199,13 @@ impl Host {
             closed = Box::pin(stage.check_results(&sandbox.view)).await;
         }
         let mut attempt = self.conclude(job, stage, path, &ended, closed, disk_kib).await;
-        if ended.cause == Cause::Exited && ended.catches_sigterm {
+        let may_be_cut_short = ended.cause == Cause::Exited && ended.catches_sigterm;
+        if !printed.is_empty()
+            && attempt.as_ref().is_ok_and(|outcome| outcome.outcome() == Outcome::Finished)
+            && !confirm_streams(printed, may_be_cut_short, self.stopping.clone()).await
+        {
+            attempt = Ok(with_usage(JobOutcome::released(), &ended));
+        } else if may_be_cut_short {
             // It may have exited with 0 at the batch system's signal, and an output may be missing for that reason.
             let withhold = |outcome: JobOutcome| outcome.unless_evicted_within(WITHHELD);
             attempt = attempt.map(withhold).map_err(withhold);
@@ -309,9 +317,44 @@ async fn run_leased(process: Process<'_>, job: &Job) -> io::Result<Ended> {
 }
 
 /// Closes the files with what a job has printed, and adds their ends to its output.
-async fn close_streams(streams: Streams, ended: Option<&mut Ended>) -> moso_data::Result<()> {
+async fn close_streams(streams: Streams, ended: Option<&mut Ended>) -> moso_data::Result<Vec<ClosedStream>> {
     let others = ended.as_ref().map(|ended| ended.output.clone()).unwrap_or_default();
     let (output, closed) = blocking(move || Ok(streams.close(&others))).await?;
     ended.into_iter().for_each(|ended| ended.output = output.clone());
     closed
+}
+
+/// Marks the files of a job that has exited with 0 as its result. Returns `false` if an eviction shows that it was cut
+/// short. The job keeps its slot to wait for that only if an earlier result is at stake.
+async fn confirm_streams(
+    files: Vec<ClosedStream>,
+    may_be_cut_short: bool,
+    mut stopping: watch::Receiver<Stopping>,
+) -> bool {
+    let inspect = move || Ok((may_be_cut_short && files.iter().any(ClosedStream::has_previous), files));
+    let Ok((must_wait, files)) = blocking(inspect).await else { return false };
+    let evicted = stopping.wait_for(|stopping| *stopping == Stopping::Evicted);
+    if must_wait && tokio::time::timeout(WITHHELD, evicted).await.is_ok_and(|told| told.is_ok()) {
+        return false;
+    }
+    let _ = tokio::task::spawn_blocking(move || files.into_iter().for_each(ClosedStream::confirm)).await;
+    true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use moso_data::overwrite::{StreamFile, Writer};
+
+    #[tokio::test]
+    async fn an_evicted_rerun_leaves_the_earlier_result() {
+        let directory = tempfile::tempdir().unwrap();
+        let attempt = || StreamFile::create(&directory.path().join("fit"), &[], Writer::ANYBODY, 7, || true).unwrap();
+        attempt().close().unwrap();
+        for (stopping, succeeds) in [(Stopping::Evicted, false), (Stopping::Yes, true)] {
+            let ((_worker, stopping), files) = (watch::channel(stopping), vec![attempt().close_unconfirmed().unwrap()]);
+            assert_eq!(confirm_streams(files, true, stopping).await, succeeds);
+            assert_eq!(directory.path().join("fit.previous").exists(), !succeeds);
+        }
+    }
 }

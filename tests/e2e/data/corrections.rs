@@ -73,6 +73,22 @@ async fn a_retry_that_would_lose_or_mix_results_is_refused() {
 }
 
 #[tokio::test]
+async fn failed_reruns_keep_what_the_successful_run_has_printed() {
+    let site = Site::with(0).await;
+    let _worker = site.worker();
+    let line = "--queue Q --count 1 --max-attempts 1 --output out --stdout fit";
+    let id = site.submit(line, &["sh", "-c", "echo 42; touch {output}"]).await;
+    assert_eq!(site.cluster.ended_task(id).await.state, "done");
+    // The first rerun exits with 0, and fails only because its output is missing.
+    for options in ["--finished -- echo {output}", "-- false {output}"] {
+        assert_eq!(retry(&site, id, options).await.0, "failed");
+        assert_eq!(site.read("work/fit.previous"), "42\n");
+    }
+    assert_eq!(retry(&site, id, "-- touch {output}").await.0, "done");
+    assert!(!site.path("work/fit.previous").exists());
+}
+
+#[tokio::test]
 async fn a_repeated_submission_warns_that_it_replaces_outputs() {
     let site = Site::with(0).await;
     let _worker = site.worker();

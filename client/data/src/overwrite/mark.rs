@@ -5,7 +5,7 @@
 
 use super::{Writer, beside};
 use crate::stamp;
-use rustix::fs::{XattrFlags, lgetxattr, lsetxattr};
+use rustix::fs::{XattrFlags, lgetxattr, lremovexattr, lsetxattr};
 use std::fs::{self, Metadata};
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -38,16 +38,51 @@ pub fn open_apart(path: &Path, job: u64) -> Option<PathBuf> {
     Some(file(path, open_state(path, job).ok()?)).filter(|file| file.exists())
 }
 
+/// A further mark on a closed file. It counts only under the name for which it was set, so a copy does not inherit it.
+#[derive(Clone, Copy)]
+pub struct Flag(&'static str);
+
+/// The file's attempt has not succeeded.
+pub const UNSUCCESSFUL: Flag = Flag("user.moso.unsuccessful");
+/// moso has renamed the file to keep it during a rerun.
+pub const SAVED: Flag = Flag("user.moso.saved");
+
+impl Flag {
+    /// Sets the flag on a file that is at `destination`, or is about to be moved there.
+    pub fn set(self, path: &Path, destination: &Path) -> io::Result<()> {
+        store(self.0, &name_digest(destination), path, &file(destination, state(path)?).with_extension(self.0))
+    }
+
+    pub fn is_set(self, path: &Path) -> bool {
+        let mut name = [0; 16];
+        lgetxattr(path, self.0, &mut name[..]).is_ok() && name == name_digest(path).as_bytes()
+            || self.apart(path).is_some()
+    }
+
+    pub fn clear(self, path: &Path) {
+        let _ = lremovexattr(path, self.0);
+        let _ = self.apart(path).map(fs::remove_file);
+    }
+
+    /// Like [`apart`], for this flag.
+    pub fn apart(self, path: &Path) -> Option<PathBuf> {
+        Some(file(path, state(path).ok()?).with_extension(self.0)).filter(|file| file.exists())
+    }
+}
+
 fn write_for(state: u64, output: &Path, destination: &Path, writer: Writer, names: &[String]) -> io::Result<()> {
+    store(ATTRIBUTE, &format!("{state:x} {writer} {}", beside::encode(names)), output, &file(destination, state))
+}
+
+/// Stores a text in an attribute of the output, or else in `file`.
+fn store(attribute: &str, text: &str, output: &Path, file: &Path) -> io::Result<()> {
     let found = output.symlink_metadata()?;
-    let text = format!("{state:x} {writer} {}", beside::encode(names));
     // An attribute would also mark the other names of the file, of which one may be an input.
     let is_alone = found.is_dir() || found.nlink() == 1;
-    if is_alone && lsetxattr(output, ATTRIBUTE, text.as_bytes(), XattrFlags::empty()).is_ok() {
+    if is_alone && lsetxattr(output, attribute, text.as_bytes(), XattrFlags::empty()).is_ok() {
         return Ok(());
     }
-    let file = file(destination, state);
-    fs::create_dir_all(file.parent().unwrap_or(&file))?;
+    fs::create_dir_all(file.parent().unwrap_or(file))?;
     if file.is_symlink() || file.parent().is_some_and(Path::is_symlink) {
         return Err(io::Error::other(format!("{} leads through a symbolic link: delete the link", file.display())));
     }
@@ -81,8 +116,11 @@ fn open_state(file: &Path, job: u64) -> io::Result<u64> {
 }
 
 fn file(output: &Path, state: u64) -> PathBuf {
-    let name = stamp::digest(&[output.file_name().unwrap_or_default().to_string_lossy()]);
-    output.with_file_name(FOLDER).join(format!("{name:016x}{state:016x}"))
+    output.with_file_name(FOLDER).join(format!("{}{state:016x}", name_digest(output)))
+}
+
+fn name_digest(path: &Path) -> String {
+    format!("{:016x}", stamp::digest(&[path.file_name().unwrap_or_default().to_string_lossy()]))
 }
 
 /// A digest of the size and time of a file, or of the names, sizes and times of all that a folder has.

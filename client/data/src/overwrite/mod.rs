@@ -5,11 +5,12 @@
 
 pub(crate) mod beside;
 mod mark;
+mod previous;
 mod stream_file;
 mod stream_names;
 mod writer;
 
-pub use stream_file::StreamFile;
+pub use stream_file::{ClosedStream, StreamFile};
 pub(crate) use stream_names::{check_stream_names, existing_stream};
 pub use writer::Writer;
 

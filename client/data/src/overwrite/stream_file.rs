@@ -1,6 +1,6 @@
 //! A file that is at its place while a job writes it.
 
-use super::{Writer, check_paths, identity, mark};
+use super::{Writer, check_paths, identity, mark, previous};
 use crate::error::{IoContext as _, Result, refuse};
 use crate::find::in_parallel;
 use crate::location::Input;
@@ -22,6 +22,8 @@ pub struct StreamFile {
 impl StreamFile {
     /// Creates the file and its folders. `is_current`: whether the attempt still has its lease.
     ///
+    /// The file of an earlier, successful attempt is kept as `NAME.previous` until another attempt has succeeded.
+    ///
     /// # Errors
     /// [`Error::Refused`](crate::Error::Refused) if that would replace an input, or what the writer may not replace.
     pub fn create(
@@ -38,12 +40,13 @@ impl StreamFile {
         let mut draft = tempfile::Builder::new();
         let draft =
             draft.prefix(".moso-").permissions(Permissions::from_mode(0o666)).tempfile_in(folder).context(failed)?;
-        let replaced = [mark::apart(path), mark::open_apart(path, job)];
+        let replaced = [mark::apart(path), mark::open_apart(path, job), mark::UNSUCCESSFUL.apart(path)];
         mark::write_open(draft.path(), path, writer, job).context(failed)?;
         // Without the lease, the file may be that of a later attempt.
         if !is_current() {
             return Err(io::Error::other("the job was stopped before it began")).context(failed);
         }
+        previous::save(path, writer).context(failed)?;
         let file = if is_taken { draft.persist(path) } else { draft.persist_noclobber(path) };
         let file = file.map_err(|failure| failure.error).context(failed)?;
         replaced.into_iter().flatten().for_each(|mark| _ = fs::remove_file(mark));
@@ -60,14 +63,48 @@ impl StreamFile {
     /// # Errors
     /// If the file cannot be stored, or is no longer at its place.
     pub fn close(self) -> Result<()> {
+        self.close_unconfirmed().map(ClosedStream::confirm)
+    }
+
+    /// Like [`close`](Self::close), for an attempt that has failed or may still fail.
+    ///
+    /// # Errors
+    /// The same as for [`close`](Self::close).
+    pub fn close_unconfirmed(self) -> Result<ClosedStream> {
         let failed = || format!("cannot write {}", self.path.display());
-        let own = self.file.sync_all().and_then(|()| self.file.metadata()).context(failed)?;
-        if !self.path.symlink_metadata().is_ok_and(|found| identity(&found) == identity(&own)) {
+        self.file.sync_all().context(failed)?;
+        if !self.is_in_place() {
             refuse!("{} was deleted or replaced while the job was writing it", self.path.display());
         }
         let open = mark::open_apart(&self.path, self.job);
+        mark::UNSUCCESSFUL.set(&self.path, &self.path).context(failed)?;
         mark::write(&self.path, &self.path, self.writer, &[]).context(failed)?;
-        open.into_iter().try_for_each(fs::remove_file).context(failed)
+        open.into_iter().try_for_each(fs::remove_file).context(failed)?;
+        Ok(ClosedStream(self))
+    }
+
+    fn is_in_place(&self) -> bool {
+        matches!((self.file.metadata(), self.path.symlink_metadata()), (Ok(own), Ok(found)) if identity(&own) == identity(&found))
+    }
+}
+
+/// A complete file, which the job's next attempt overwrites unless it is confirmed.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ClosedStream(StreamFile);
+
+impl ClosedStream {
+    /// Whether confirming this file would delete an earlier result.
+    pub fn has_previous(&self) -> bool {
+        previous::find(&self.0.path, self.0.writer).is_some()
+    }
+
+    /// Records that the attempt has succeeded, and deletes the saved file of the previous success.
+    pub fn confirm(self) {
+        if self.0.is_in_place() {
+            mark::UNSUCCESSFUL.clear(&self.0.path);
+            previous::remove(&self.0.path, self.0.writer);
+        }
     }
 }
 
@@ -89,6 +126,62 @@ pub(super) fn check_streams(paths: &[PathBuf], inputs: &[Input], writer: Writer)
 mod tests {
     use super::*;
     use std::io::Write as _;
+
+    fn attempt(path: &Path, text: &str) -> StreamFile {
+        let stream = StreamFile::create(path, &[], Writer::COPIER, 7, || true).unwrap();
+        stream.file().write_all(text.as_bytes()).unwrap();
+        stream
+    }
+
+    #[test]
+    fn a_result_is_kept_until_another_attempt_succeeds() {
+        for has_attributes in [true, false] {
+            let directory = tempfile::tempdir().unwrap();
+            let [path, saved] = ["fit", "fit.previous"].map(|name| directory.path().join(name));
+            let run = |text| {
+                let stream = attempt(&path, text);
+                // The marks of a file with two names are files of their own.
+                if !has_attributes {
+                    fs::hard_link(&path, directory.path().join(text)).unwrap();
+                }
+                stream.close_unconfirmed().unwrap()
+            };
+            run("error");
+            let good = run("42");
+            assert!(!saved.exists(), "a failure is not saved");
+            good.confirm();
+            let late = run("late");
+            attempt(&path, "its worker is lost");
+            run("another error");
+            late.confirm();
+            let last = run("43.5");
+            assert_eq!([&path, &saved].map(|file| fs::read_to_string(file).unwrap()), ["43.5", "42"]);
+            last.confirm();
+            assert!(!saved.exists());
+            assert!(fs::read_dir(directory.path().join(".moso-marks")).map_or(0, Iterator::count) <= 1);
+        }
+    }
+
+    #[test]
+    fn saving_a_result_touches_no_file_of_the_user() {
+        for name in ["fit".to_owned(), "n".repeat(255)] {
+            let directory = tempfile::tempdir().unwrap();
+            let contents = || {
+                let files = fs::read_dir(&directory).unwrap().flatten();
+                let mut all: Vec<_> = files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect();
+                all.sort();
+                all
+            };
+            // A file that the user has renamed still has moso's mark.
+            attempt(&directory.path().join(&name), "my notes").close().unwrap();
+            fs::rename(directory.path().join(&name), directory.path().join("fit.previous")).unwrap();
+            attempt(&directory.path().join(&name), "42").close().unwrap();
+            let rerun = attempt(&directory.path().join(&name), "43");
+            assert_eq!(contents(), ["42", "43", "my notes"]);
+            rerun.close().unwrap();
+            assert_eq!(contents(), ["43", "my notes"]);
+        }
+    }
 
     #[test]
     fn an_attempt_replaces_the_file_of_a_lost_one_but_not_one_that_was_edited() {

@@ -7,7 +7,7 @@ use crate::outage::may_go_on_blocking;
 use bytes::Bytes;
 use moso_client::limits::OUTPUT_BYTES_MAX;
 use moso_client::{Job, LiveOutput};
-use moso_data::overwrite::{StreamFile, Writer};
+use moso_data::overwrite::{ClosedStream, StreamFile, Writer};
 use moso_data::streams::DISCARDED;
 use moso_data::{Input, Result};
 use std::fs::File;
@@ -71,7 +71,7 @@ impl Copy {
     }
 
     /// Also returns the end of the file.
-    fn close(self) -> (Vec<u8>, Result<()>) {
+    fn close(self) -> (Vec<u8>, Result<ClosedStream>) {
         let began = Instant::now();
         while !self.thread.is_finished() && began.elapsed() < DRAIN {
             std::thread::sleep(began.elapsed().min(Duration::from_millis(100)));
@@ -80,7 +80,7 @@ impl Copy {
         let copied =
             copied.unwrap_or_else(|| Err(io::Error::other("a process left behind by the job is still writing to it")));
         let copied = copied.map_err(|error| cannot("write", &self.path, error));
-        (end_of(self.to.file()).unwrap_or_default(), copied.and(self.to.close()))
+        (end_of(self.to.file()).unwrap_or_default(), copied.and(self.to.close_unconfirmed()))
     }
 }
 
@@ -111,7 +111,7 @@ impl Streams {
     }
 
     /// Also returns the end of all that the job has printed, with its standard error last, which tells why it failed.
-    pub fn close(self, others: &[u8]) -> (Bytes, Result<()>) {
+    pub fn close(self, others: &[u8]) -> (Bytes, Result<Vec<ClosedStream>>) {
         let has_stderr = self.files[1].is_some();
         drop(self.files);
         let (mut ends, closed): (Vec<_>, Vec<_>) = self.copies.into_iter().map(Copy::close).unzip();
