@@ -84,7 +84,8 @@ def inputs(case: dict[str, Any]) -> list[tuple[Any, list[Any]]]:
         sequence = [str(1 + dataset.getOffset() + case["position"])]
         names = sequence if dataset.isSeqNumber() else case["files"][dataset.datasetName]
         first = 1 + SERVER.taskSpec.getFirstEventOffset() + case["position"] * len(names) * case["events"]
-        events = {"firstEvent": first, "startEvent": 0, "endEvent": case["events"] - 1}
+        # PanDA gives a file a range of events only if the task has nEventsPerJob.
+        events = {"firstEvent": first, "startEvent": None, "endEvent": None}
         streams.append((dataset, [SimpleNamespace(lfn=name, fsize=1, **events) for name in names]))
     return streams
 

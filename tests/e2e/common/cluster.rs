@@ -64,6 +64,7 @@ impl Cluster {
         let cluster = Self::of(nodes).await;
         // A real release is ready before it has its level.
         cluster.has_level(level).await;
+        assert_eq!(cluster.client.cluster().await.unwrap().feature_level, level);
         cluster
     }
 
@@ -89,7 +90,7 @@ impl Cluster {
     /// Waits until every node knows that the cluster has this feature level.
     pub async fn has_level(&self, level: u32) {
         for node in 1..=self.nodes.nodes() {
-            let knows = async || self.nodes.view(node).await.is_some_and(|view| view.feature_level == level);
+            let knows = async || self.nodes.view(node).await.is_some_and(|view| view.feature_level >= level);
             super::until("the node has the feature level", knows).await;
         }
     }

@@ -6,7 +6,7 @@
 //! then on, nodes that do not support this level cannot run in it.
 
 /// Highest level that this version supports.
-pub const LEVEL: u32 = 9;
+pub const LEVEL: u32 = 10;
 
 /// Level of a cluster that has not recorded one.
 pub const FIRST: u32 = 1;
@@ -92,3 +92,7 @@ pub const ORDERED_LISTS: u32 = 9;
 /// Since this level, new tasks of PanDA's clients follow PanDA's rules for templates, splitting and merging, which
 /// production tasks need.
 pub const PRODUCTION: u32 = 9;
+
+/// Since this level, new tasks of PanDA's clients obey `nFilesPerJob` beside `nEventsPerJob`, process whole files
+/// completely, and end a job where the fields of `useFileAsSourceLFN` change.
+pub const PANDA_SPLITTING: u32 = 10;

@@ -24,13 +24,21 @@ pub enum Rules {
     /// The task was accepted below [`level::PRODUCTION`], where an older node may hand out its jobs.
     #[default]
     Released,
+    /// The task was accepted below [`level::PANDA_SPLITTING`].
+    #[serde(rename = "current")]
+    Level9,
+    #[serde(rename = "level10")]
     Current,
 }
 
 impl Rules {
     /// The rules for a task that is accepted at this feature level.
     pub fn at_level(level: u32) -> Rules {
-        if level >= level::PRODUCTION { Rules::Current } else { Rules::Released }
+        match level {
+            level::PANDA_SPLITTING.. => Rules::Current,
+            level::PRODUCTION => Rules::Level9,
+            _ => Rules::Released,
+        }
     }
 
     pub fn is_released(&self) -> bool {

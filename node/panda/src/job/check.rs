@@ -10,6 +10,7 @@ mod tests;
 use crate::http::reply::Refusal;
 use crate::job::body::Rules;
 use crate::job::params::{self, Item, Params, Problem, Reasons, StepParams, TaskParams, is_set, quote};
+use crate::job::split::ranges::events_per_range;
 use crate::job::template;
 use serde_json::Value;
 
@@ -17,7 +18,7 @@ use serde_json::Value;
 const WITHOUT_EFFECT: &str = "cliParams osInfo ticketID ticketSystemType reqID taskType requestType ttcrTimestamp \
     noEmail respectSplitRule messageDriven pushStatusChanges ddmBackEnd disableReassign noThrottle ioIntensity \
     ioIntensityUnit maxCoreCount retryRamOffset retryRamStep useLocalIO forceStaged allowInputLAN allowInputWAN \
-    transferType avoidVP official ignoreMissingInDS dsForIN useRealNumEvents getNumEventsInMetadata debugMode noOutput";
+    transferType avoidVP official ignoreMissingInDS dsForIN getNumEventsInMetadata debugMode noOutput";
 /// The same for the keys of an item of `jobParameters`.
 const ITEM_WITHOUT_EFFECT: &str = "consolidate";
 
@@ -110,7 +111,7 @@ pub fn parse<'a>(params: &'a Params, rules: Rules, reasons: &mut Reasons) -> Tas
     params::command::check(params, &task, !rules.is_released(), reasons);
     match rules {
         Rules::Released => released::check(params, &task, reasons),
-        Rules::Current => current(params, &task, reasons),
+        Rules::Level9 | Rules::Current => current(params, &task, reasons),
     }
     task
 }
@@ -211,6 +212,7 @@ pub fn check_change(old: &TaskParams<'_>, new: &TaskParams<'_>) -> Result<(), Re
         ("useExhausted", old.use_exhausted != new.use_exhausted),
         ("failWhenGoalUnreached", old.fail_when_goal_unreached != new.fail_when_goal_unreached),
         ("disableAutoFinish", old.disable_auto_finish != new.disable_auto_finish),
+        ("useRealNumEvents", events_per_range(old, Rules::Current) != events_per_range(new, Rules::Current)),
         // The outputs of finished jobs are found by computing their names again.
         ("addNthFieldToLFN", old.add_nth_field_to_lfn != new.add_nth_field_to_lfn),
         ("useFileAsSourceLFN", old.use_file_as_source_lfn != new.use_file_as_source_lfn),

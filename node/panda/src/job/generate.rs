@@ -157,7 +157,7 @@ fn attempt_of(
     }
     match body.rules {
         Rules::Released => released::complete(&mut made, &names, body, attempt),
-        Rules::Current => {
+        Rules::Level9 | Rules::Current => {
             current::complete(&mut made, &names, body, attempt, stamp);
             wrapper::complete(&mut made, body, names.library.as_deref());
         }
@@ -225,7 +225,7 @@ pub fn disk_mib(body: &TaskBody) -> u32 {
 }
 
 fn disk_of(body: &TaskBody, task: &TaskParams<'_>) -> u32 {
-    let events = body.split_rule.as_ref().map_or(0, |split_rule| split_rule.events);
+    let events = body.split_rule.as_ref().map_or(0, |split_rule| split_rule.events_per_job(task));
     let output = task.out_disk_unit.kib(task.out_disk_count).saturating_mul(events);
     let sum = task.work_disk_unit.kib(task.work_disk_count).saturating_add(output);
     u32::try_from(sum.div_ceil(1_024)).unwrap_or(u32::MAX)

@@ -95,7 +95,11 @@ pub fn changed(before: &TaskBody, after: &TaskBody, defaults: &Defaults) -> Opti
 /// The run time of the job with the most events, by PanDA's formula, s. 0: unknown.
 fn expected_s(body: &TaskBody, task: &TaskParams<'_>, defaults: &Defaults) -> u32 {
     let (Some(cpu_time), Some(rule)) = (task.cpu_time, &body.split_rule) else { return 0 };
-    let events = if body.follows { rule.events } else { rule.events_max(&split::chosen(body).unwrap_or_default()) };
+    let events = if body.follows {
+        rule.events_per_job(task)
+    } else {
+        rule.events_max(&split::chosen(body).unwrap_or_default())
+    };
     if events == 0 {
         return 0;
     }

@@ -228,7 +228,8 @@ mod tests {
         let nine: Vec<_> = (1..=9).map(|name| name.to_string()).collect();
         let two = ["a1", "a2", "a3", "b7", "b8"].map(|name| json!({"dataset": name[..1], "lfn": name[1..]}));
         let (once, plain) = (json!({"reuseSecOnDemand": false}), json!({}));
-        let halves = json!({"nFiles": 2, "nEventsPerFile": 2, "nEventsPerJob": 1, "reuseSecOnDemand": false});
+        let halves =
+            json!({"nFiles": 2, "nFilesPerJob": 1, "nEventsPerFile": 2, "nEventsPerJob": 1, "reuseSecOnDemand": false});
         let spanning = json!({"nEventsPerFile": 2, "nEventsPerJob": 3});
         for (item, more, current, released) in [
             (json!({"ratio": 0.5}), &plain, "1 2 3", Some("12 31 2")),

@@ -7,6 +7,7 @@ use crate::job::merge;
 use crate::job::needs::{self, Defaults};
 use crate::job::params::{Params, TaskParams};
 use crate::job::spec::{self, BODY_TYPE, Role};
+use crate::job::split;
 use crate::job::split::SplitRule;
 use crate::job::template::{self, middle_name};
 use moso_proto::{Requirement, v1};
@@ -24,7 +25,7 @@ impl TaskBody {
             Role::Build => build::params(&self.params).unwrap_or_default(),
             Role::Merge => merge::params(&self.params, self.rules),
         };
-        middle_name::hand_down(&self, &mut params);
+        middle_name::hand_down(&self, || split::chosen(&self).ok()?.first().copied(), &mut params);
         if !self.rules.is_released() {
             template::hand_down_counters(&self.params, &mut params);
         }

@@ -67,7 +67,7 @@ impl PandaService {
                 format!("the input of job {job_id} is not known yet: try again"),
             ));
         }
-        let files = Follower::of(&body.params).job_files(&jobs, slice);
+        let files = Follower::of(&body.params, body.rules).job_files(&jobs, slice);
         let files = files.map_err(|refusal| Fault::new(Code::Invalid, refusal.message))?;
         Ok(ParentsInput { files, slice, outputs: jobs.len() as u32 })
     }

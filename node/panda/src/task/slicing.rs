@@ -80,7 +80,7 @@ impl PandaService {
         let Body::Task(body) = self.body_of(&self.node.finished(task, due.role, 0..0).await?).await? else {
             return Err(Refusal::new("the task has no PanDA parameters"));
         };
-        let follower = due.parent.map(|_| Follower::of(&body.params));
+        let follower = due.parent.map(|_| Follower::of(&body.params, body.rules));
         let limits = match &follower {
             Some(follower) => follower.limits(Defaults::of(&self.view()).input_bytes),
             None => merge::limits(&body.params),

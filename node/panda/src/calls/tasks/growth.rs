@@ -92,7 +92,7 @@ pub async fn add_files(
     // The new files must have the sizes or numbers of events that the rule needs.
     SplitRule::of(&TaskParams::of(&body.params), body.rules, &files)?;
     rule.added.push(before);
-    rule.keep_apart(&body.params, &files, before);
+    rule.keep_apart(&body.params, body.rules, &files, before);
     let jobs = rule.check(&body.params, body.rules, &files)?;
     body.split_rule = Some(rule);
     check_template(&body, jobs)?;

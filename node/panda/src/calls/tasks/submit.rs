@@ -148,7 +148,7 @@ async fn prepare(
     }
     let (split_rule, jobs) = match follows {
         true if rules.is_released() => (SplitRule::by_files(&params), 0),
-        true => (chain::split_rule(&params)?, 0),
+        true => (chain::split_rule(&params, rules)?, 0),
         false if reads_parent => split::plan_child(&params, rules, has_steps, defaults.input_bytes)?,
         false => split::plan(&params, rules, has_steps, defaults.input_bytes)?,
     };
@@ -271,5 +271,5 @@ async fn submit_new(
 async fn reserved_jobs(service: &PandaService, Prepared { body, parent, .. }: &Prepared) -> Result<u32, Refusal> {
     let Some(id) = parent.filter(|_| body.follows && !body.rules.is_released()) else { return Ok(0) };
     let parent = service.node.task(TaskId(id)).await?;
-    Ok(Follower::of(&body.params).reserved_jobs((parent.parent == 0).then_some(parent.jobs)))
+    Ok(Follower::of(&body.params, body.rules).reserved_jobs((parent.parent == 0).then_some(parent.jobs)))
 }

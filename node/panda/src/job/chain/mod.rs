@@ -15,7 +15,7 @@ use crate::job::merge::{self, Finished};
 use crate::job::params::{Item, Params, TaskParams, input_items, name_of, primary};
 use crate::job::secondary;
 use crate::job::spec::{self, Spec};
-use crate::job::split::{self, FILES_MAX, JobInput, SplitRule, bytes_of, chosen_of};
+use crate::job::split::{self, FILES_MAX, JobInput, SplitRule, bytes_of, chosen_of, ranges};
 use moso_proto::step::Role;
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
 use moso_queue::records::workflow::slices::{SECONDARIES_MAX, Slice};
@@ -32,8 +32,11 @@ pub fn notes(body: &TaskBody) -> Vec<String> {
     }
     let text = "the task will read only its parent's outputs: if the input datasets have other files that it must \
                 read, submit it after the parent has ended";
-    let follower = Follower::of(&body.params);
-    let may_share = |events| follower.declared_events().is_none_or(|in_file| in_file > events);
+    let follower = Follower::of(&body.params, body.rules);
+    let may_share = |events: u64| {
+        let is_cut = |in_file| in_file > events || follower.ranges.is_some() && !events.is_multiple_of(in_file);
+        follower.declared_events().is_none_or(is_cut)
+    };
     let may_repeat = follower.task.n_events_per_job.is_some_and(may_share) && !follower.task.can_skip_events();
     let limits = [("nFiles", follower.task.n_files), ("nEvents", follower.task.n_events)];
     let limits: Vec<_> = limits.into_iter().filter_map(|(name, limit)| Some(format!("{name} ({})", limit?))).collect();
@@ -62,13 +65,17 @@ pub struct Follower<'a> {
     datasets: Vec<(String, String)>,
     /// Those of the secondary inputs.
     ratios: Vec<f64>,
+    /// The number of [`ranges`] in a job, if that determines its size.
+    ranges: Option<u64>,
 }
 
 impl<'a> Follower<'a> {
-    pub fn of(params: &'a Params) -> Self {
+    pub fn of(params: &'a Params, rules: Rules) -> Self {
+        let mut task = TaskParams::of(params);
+        task.n_events_per_job = ranges::events_per_range(&task, rules);
         let item = primary(params).cloned().unwrap_or_default();
         let ratios = input_items(params).1.map(|item| Item::of(item).ratio.unwrap_or(1.0)).collect();
-        Follower { ratios, task: TaskParams::of(params), datasets: named(&item), item }
+        Follower { ratios, ranges: ranges::per_job(&task, rules), task, datasets: named(&item), item }
     }
 
     fn declared_events(&self) -> Option<u64> {
@@ -84,7 +91,7 @@ impl<'a> Follower<'a> {
         let task = &self.task;
         let (events, max) = (task.n_events_per_job, task.n_max_files_per_job);
         let (files, bytes) = match (events, task.n_files_per_job, bytes(task.n_gb_per_job.0)) {
-            (Some(events), ..) => (split::spans(task, events), None),
+            (Some(events), ..) => (self.ranges.unwrap_or_else(|| split::spans(task, events)), None),
             (None, Some(files), _) => (files.min(max.unwrap_or(files)), None),
             (None, None, Some(bytes)) => (max.unwrap_or(FILES_MAX), Some(bytes)),
             (None, None, None) => (max.unwrap_or(1), (default_bytes > 0).then_some(default_bytes)),
@@ -94,7 +101,8 @@ impl<'a> Follower<'a> {
             bytes,
             events,
             splits_files: events.is_some(),
-            joins_whole_files: !task.can_skip_events(),
+            counts_ranges: self.ranges.is_some(),
+            joins_whole_files: !task.can_skip_events() && self.ranges.is_none(),
             needs_counts: self.needs_counts(),
             total_files: task.n_files,
             total_events: task.n_events,
@@ -104,8 +112,11 @@ impl<'a> Follower<'a> {
 
     /// For how many jobs the task must reserve IDs. A parent that follows another task has an unknown number of jobs.
     pub fn reserved_jobs(&self, parent_jobs: Option<u32>) -> u32 {
+        // A file that begins between two cuts has one more range.
         let per_file = match self.task.n_events_per_job {
-            Some(events) => self.declared_events().map(|all| all.div_ceil(events)),
+            Some(events) => {
+                self.declared_events().map(|all| all.div_ceil(events).saturating_add(self.ranges.is_some().into()))
+            }
             None => Some(1),
         };
         let Some((jobs, per_file)) = parent_jobs.zip(per_file) else { return RESERVED_JOBS };
@@ -160,8 +171,8 @@ pub fn job_input<'a>(slice: Slice, files: &'a [&'a Value]) -> JobInput<'a> {
 }
 
 /// The rule of a new task that follows its parent. Refuses a task of which not even the first job could run.
-pub fn split_rule(params: &Params) -> Result<SplitRule, Refusal> {
-    let follower = Follower::of(params);
+pub fn split_rule(params: &Params, rules: Rules) -> Result<SplitRule, Refusal> {
+    let follower = Follower::of(params, rules);
     if follower.ratios.len() > SECONDARIES_MAX {
         return Err(Refusal::new(format!(
             "until the parent task has ended, a task can have at most {SECONDARIES_MAX} secondary inputs, not {}: \
@@ -174,6 +185,7 @@ pub fn split_rule(params: &Params) -> Result<SplitRule, Refusal> {
     secondary::check_follower(params, 0, Slice::default(), &job_input(Slice::default(), &[&Value::Null]))?;
     let mut rule = SplitRule::by_files(params);
     rule.events = follower.task.n_events_per_job.unwrap_or(0);
+    rule.ranges = follower.ranges.unwrap_or(0);
     Ok(rule)
 }
 
@@ -181,7 +193,9 @@ pub fn split_rule(params: &Params) -> Result<SplitRule, Refusal> {
 pub fn check_job(body: &TaskBody, position: u32) -> Result<(), Refusal> {
     let Some(slice) = body.slice else { return Ok(()) };
     let files: Vec<&Value> = body.inputs.iter().flatten().collect();
-    if let Some(file) = files.first().filter(|_| slice.events.is_none() && Follower::of(&body.params).needs_counts()) {
+    if let Some(file) =
+        files.first().filter(|_| slice.events.is_none() && Follower::of(&body.params, body.rules).needs_counts())
+    {
         return Err(Refusal::new(format!(
             "the parent task has not reported the number of events in {}: submit a new task with nEventsPerFile",
             name_of(file)

@@ -120,7 +120,7 @@ pub fn reads_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Ru
 /// The parameter, if any, that cannot be applied to files as they arrive.
 fn needs_all_files(params: &Params, rules: Rules) -> Option<&'static str> {
     let given = match rules {
-        Rules::Current => {
+        Rules::Level9 | Rules::Current => {
             TaskParams::of(params).goal.is_some_and(|percent| percent < 100.0).then_some("a goal below 100")
         }
         Rules::Released => NEED_ALL_FILES.into_iter().find(|name| params.get(*name).is_some_and(is_set)),

@@ -24,7 +24,7 @@ fn written(name: char, events: Option<u64>) -> (u32, Finished) {
 
 /// The arguments of each job, or why it cannot run. The parent's jobs finish in the order of `files`.
 pub(super) fn jobs(params: &Params, files: &[(char, Option<u64>)]) -> Vec<String> {
-    let follower = Follower::of(params);
+    let follower = Follower::of(params, Rules::Current);
     let read: Vec<_> = files.iter().map(|&(name, events)| written(name, events)).collect();
     let sizes = |job| follower.files(job, Rules::Current).unwrap().iter().map(|file| follower.size(file)).collect();
     let outputs: Vec<Vec<FileSize>> = read.iter().map(|(_, job)| sizes(job)).collect();
@@ -33,7 +33,7 @@ pub(super) fn jobs(params: &Params, files: &[(char, Option<u64>)]) -> Vec<String
         let body = TaskBody {
             params: params.clone(),
             rules: Rules::Current,
-            split_rule: Some(split_rule(params).unwrap()),
+            split_rule: Some(split_rule(params, Rules::Current).unwrap()),
             follows: true,
             inputs: Some(follower.job_files(own, Some(slice)).unwrap()),
             slice: Some(slice),
@@ -51,14 +51,15 @@ pub(super) fn jobs(params: &Params, files: &[(char, Option<u64>)]) -> Vec<String
 fn a_child_splits_its_parents_files_as_asked() {
     let files = [('c', Some(4)), ('a', Some(10)), ('b', Some(10))];
     for (more, expected) in [
-        (json!({}), &["c 0 4", "a 0 10", "b 0 10"][..]),
-        (json!({"nFilesPerJob": 2, "nGBPerJob": 1}), &["a,c 0 14", "b 0 10"]),
-        (json!({"nGBPerJob": 2.5}), &["a,c 0 14", "b 0 10"]),
-        (json!({"nFiles": 2}), &["c 0 4", "a 0 10"]),
-        (json!({"nEvents": 5}), &["c 0 4", "a 0 10"]),
+        (json!({}), &["c 0 -1", "a 0 -1", "b 0 -1"][..]),
+        (json!({"nFilesPerJob": 2, "nGBPerJob": 1}), &["a,c 0 -1", "b 0 -1"]),
+        (json!({"nGBPerJob": 2.5}), &["a,c 0 -1", "b 0 -1"]),
+        (json!({"nFiles": 2}), &["c 0 -1", "a 0 -1"]),
+        (json!({"nEvents": 5}), &["c 0 -1", "a 0 -1"]),
         (json!({"nEventsPerJob": 6}), &["c,a 0 6", "a 2 6", "a,b 8 6", "b 4 6"]),
         (json!({"nEventsPerJob": 6, "nEvents": 12}), &["c,a 0 6", "a 2 6"]),
         (json!({"nEventsPerJob": 15, "nEventsPerInputFile": 10}), &["c,a,b 0 15", "b 1 9"]),
+        (json!({"nEventsPerJob": 6, "nFilesPerJob": 3, "useRealNumEvents": true}), &["c,a 0 12", "a,b 8 12"]),
         (json!({"nEventsPerJob": 15, "nMaxFilesPerJob": 2}), &["a,c 0 14", "b 0 10"]),
     ] {
         assert_eq!(jobs(&child(RANGE, more.clone()), &files), expected, "{more}");
@@ -67,7 +68,7 @@ fn a_child_splits_its_parents_files_as_asked() {
     assert_eq!(jobs(&cannot_skip, &files), ["a,c 1 1", "b 15 2"]);
     let mut filtered = child(RANGE, json!({}));
     filtered["jobParameters"][0]["exclude"] = "c".into();
-    assert_eq!(jobs(&filtered, &files), ["a 0 10", "b 0 10"]);
+    assert_eq!(jobs(&filtered, &files), ["a 0 -1", "b 0 -1"]);
 }
 
 #[test]
@@ -177,7 +178,8 @@ fn a_large_file_is_sliced_by_several_commands() {
 #[test]
 fn a_child_reserves_ids_for_the_jobs_that_it_may_get() {
     let params = child(RANGE, json!({"nEventsPerJob": 100, "nEventsPerInputFile": 5_000}));
-    let reserved = [Some(10_000), Some(u32::MAX), None].map(|jobs| Follower::of(&params).reserved_jobs(jobs));
+    let reserved =
+        [Some(10_000), Some(u32::MAX), None].map(|jobs| Follower::of(&params, Rules::Current).reserved_jobs(jobs));
     assert_eq!(reserved, [1_000_000, ARRAY_JOBS_MAX, RESERVED_JOBS]);
 }
 

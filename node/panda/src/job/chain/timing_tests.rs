@@ -18,6 +18,7 @@ fn random_case(rng: &mut StdRng, value: &str) -> (Params, Vec<File>) {
         ("nEventsPerFile", 0.2, 9),
         ("nEventsPerInputFile", 0.2, 9),
         ("nFilesPerJob", 0.3, 3),
+        ("useRealNumEvents", 0.5, 1),
         ("nMaxFilesPerJob", 0.3, 3),
         ("nGBPerJob", 0.3, 3),
         ("nFiles", 0.3, 8),
@@ -30,7 +31,7 @@ fn random_case(rng: &mut StdRng, value: &str) -> (Params, Vec<File>) {
     for (name, value) in [("include", "[a-d]"), ("exclude", "b")].into_iter().filter(|_| rng.random_bool(0.2)) {
         params["jobParameters"][0][name] = value.into();
     }
-    let is_declared = Follower::of(&params).declared_events().is_some();
+    let is_declared = Follower::of(&params, Rules::Current).declared_events().is_some();
     let names = ('a'..='g').take(rng.random_range(1..8));
     let file = |name| {
         let events = rng.random_range(u64::from(name == 'a')..10);
@@ -68,7 +69,7 @@ fn the_events_are_the_same_in_any_order_or_the_owner_is_told() {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut params, files) = random_case(&mut rng, RANGE);
         params["jobParameters"][0]["offset"] = u8::from(rng.random_bool(0.1)).into();
-        let declared = Follower::of(&params).declared_events();
+        let declared = Follower::of(&params, Rules::Current).declared_events();
         let content = |&(name, events): &File| (0..events.or(declared).unwrap()).map(move |event| (name, event));
         let output = json!({"param_type": "output", "dataset": "mc.hits"});
         let parent = object(json!({"jobParameters": [output]}));

@@ -126,6 +126,7 @@ fn each_supported_parameter_has_an_effect() {
             "",
             json!({"nEventsPerFile": 5, "nEventsPerInputFile": 5, "outDiskCount": 9, "outDiskUnit": "kB"}),
         ),
+        (&with(&by_events, "", &json!({"nFilesPerJob": 2})), "", json!({"useRealNumEvents": true})),
         (&short, "", json!({"reuseSecOnDemand": true})),
         (&one_input, "", json!({"noInput": true})),
         (

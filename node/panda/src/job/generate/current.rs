@@ -2,7 +2,7 @@
 
 use super::{Names, allow_missing, job_files, set_apart};
 use crate::job::attempt;
-use crate::job::body::TaskBody;
+use crate::job::body::{Rules, TaskBody};
 use crate::job::params::{Item, Params, name_of, primary};
 use crate::job::spec::{self, Spec};
 use crate::job::template::{Input, Source, Template, Values, stream_name};
@@ -24,6 +24,8 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
         library: names.library.as_deref().unwrap_or_default(),
         middle_name: template.middle_name.of(first_file),
         job_input: &names.job_input,
+        reads_whole_files: body.rules == Rules::Current
+            && body.split_rule.as_ref().is_some_and(|rule| rule.events == 0),
         inputs: inputs(names, body),
         outputs: Vec::new(),
     };

@@ -65,6 +65,7 @@ parameters! {
         "nEventsPerJob" => n_events_per_job: Count,
         "nEventsPerFile" => n_events_per_file: Count,
         "nEventsPerInputFile" => n_events_per_input_file: Count,
+        "useRealNumEvents" => use_real_num_events: Present,
         "nGBPerJob" => n_gb_per_job: Gigabytes,
 
         // Outputs and merging.

@@ -19,9 +19,12 @@ pub struct SplitRule {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added: Vec<usize>,
     /// Maximum number of files that a job's range of events may span. 0 means 1. This field and the following ones are
-    /// set only under `Rules::Current`.
+    /// never set under `Rules::Released`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) spans: usize,
+    /// If not 0, a job gets this many [ranges](super::ranges) instead of `events` events.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ranges: u64,
     /// A job with several files has all their events, because its program cannot begin within a file.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) joins_whole_files: bool,

@@ -23,6 +23,8 @@ pub struct Values<'a> {
     pub library: &'a str,
     pub middle_name: String,
     pub job_input: &'a JobInput<'a>,
+    /// The job must process all events of its files, of which there may be more than the task has declared.
+    pub reads_whole_files: bool,
     pub inputs: Vec<Input>,
     /// The final names of the template's outputs. Empty while these names are being made.
     pub outputs: Vec<String>,
@@ -105,7 +107,7 @@ impl Values<'_> {
             Counter::FirstEvent => signed(self.job_input.first),
             Counter::SkipEvents => signed(self.job_input.skip),
             // Some programs take 0 for no events at all.
-            Counter::MaxEvents if self.job_input.events == 0 => -1,
+            Counter::MaxEvents if self.reads_whole_files || self.job_input.events == 0 => -1,
             Counter::MaxEvents => signed(self.job_input.events),
         });
         match form {

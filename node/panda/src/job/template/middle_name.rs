@@ -3,7 +3,6 @@
 use super::fill::bare_dataset;
 use crate::job::body::TaskBody;
 use crate::job::params::{Item, Params, TaskParams, name_of, primary};
-use crate::job::split;
 use regex::Regex;
 use serde_json::Value;
 use std::num::NonZeroUsize;
@@ -53,12 +52,12 @@ impl MiddleName {
 
 /// Writes the middle name of the task's first job into the parameters of its build or merge step, which has no input of
 /// its own to take one from.
-pub fn hand_down(work: &TaskBody, step: &mut Params) {
+pub fn hand_down<'a>(work: &TaskBody, first_file: impl FnOnce() -> Option<&'a Value>, step: &mut Params) {
     let rule = MiddleName::parse(&TaskParams::of(&work.params), &work.params).unwrap_or_default();
     if rule.fields.is_empty() || work.rules.is_released() {
         return;
     }
-    let name = rule.of(split::chosen(work).unwrap_or_default().first().copied());
+    let name = rule.of(first_file());
     step.values_mut().for_each(|value| replace(value, &name));
 }
 

@@ -63,7 +63,7 @@ fn each_form_of_a_placeholder_is_obeyed() {
         ("${EVNT/L/S} ${EVNT/L/A} ${EVNT/T}", "c.3 d.4 'c.3','d.4' ['c.3', 'd.4']"),
         ("${IN_LOW,EVNT/L} @${IN_LOW/F}", "y,c.3,d.4 @tmpin_mc.low"),
         ("${SN} ${SN/P} ${SN:03d} ${SEQNUMBER/M[(100*(#-1))+1]}", "2 000002 002 101"),
-        ("${FIRSTEVENT} ${SKIPEVENTS} ${MAXEVENTS} ${ATTEMPTNR}", "21 0 20 3"),
+        ("${FIRSTEVENT} ${SKIPEVENTS} ${MAXEVENTS} ${ATTEMPTNR}", "21 0 -1 3"),
         ("$JEDITASKID ${TASKID} %25CORE_NUMBER ${SURL}", "7 7 1 http://node"),
         ("${HOME}/é ${A:-${SN}} ${} 5% ${", "${HOME}/é ${A:-2} ${} 5% ${"),
     ] {
@@ -138,7 +138,7 @@ fn middle_names_come_from_the_input() {
         (json!({}), "u._000002"),
         (json!({"addNthFieldToLFN": "3,2"}), "u.tt.601._000002"),
         (json!({"addNthFieldToLFN": "2,9"}), "u._000002"),
-        (json!({"addNthFieldToLFN": 2, "useFileAsSourceLFN": true}), "u.3._000002"),
+        (json!({"addNthFieldToLFN": 2, "useFileAsSourceLFN": true}), "u.2._000002"),
     ] {
         assert_eq!(output_names(&second_job(&task(&items, more), 1)), [expected]);
     }

@@ -49,7 +49,10 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
     let mut parts = template.arguments.iter().chain(template.outputs.iter().flat_map(|output| &output.name));
     let task = TaskParams::of(&work.params);
     let knows_events = || match work.follows {
-        true => task.n_events_per_job.or(task.n_events_per_file).or(task.n_events_per_input_file).is_some(),
+        true => split::ranges::events_per_range(&task, work.rules)
+            .or(task.n_events_per_file)
+            .or(task.n_events_per_input_file)
+            .is_some(),
         false => rule.job_input(&files, 0).events > 0,
     };
     if parts.any(|part| matches!(part, Part::Number { counter: Counter::FirstEvent, .. })) && !knows_events() {

@@ -27,7 +27,7 @@ impl TaskFiles<'_> {
         let mut next = last.map_or_else(|| jobs.iter().map(|job| job.outputs).sum(), |last| last.start.output);
         let taken = last.map_or(next, |last| last.end);
         let end = if self.may_get_jobs() { taken } else { self.parents_outputs().await? };
-        let (follower, last) = (Follower::of(&self.body.params), last.unwrap_or_default());
+        let (follower, last) = (Follower::of(&self.body.params, self.body.rules), last.unwrap_or_default());
         let (mut files, mut sizes, mut needed, mut has_enough) = (Vec::new(), Vec::new(), Vec::new(), false);
         let limit = end.min(taken.saturating_add(BULK_MAX as u32));
         while next < end && !has_enough {
