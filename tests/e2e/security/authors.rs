@@ -24,6 +24,7 @@ async fn submit(cluster: &Cluster) -> (Client, u64) {
     let submission = TaskSubmission {
         work: Some(SubmitRequest { task, array: 1, ..SubmitRequest::default() }),
         merge: Some(Merge { step, ..Merge::default() }),
+        files: vec![anna.put_file("private".into()).await.unwrap().name],
         ..TaskSubmission::default()
     };
     let id = anna.submit_task(submission).await.unwrap().task_id;
@@ -76,14 +77,16 @@ async fn a_production_manager_retries_a_panda_task_but_not_with_other_code() {
 #[tokio::test]
 async fn a_worker_reads_the_inputs_of_a_job_only_while_that_is_leased() {
     let cluster = cluster().await;
-    let (anna, _) = submit(&cluster).await;
-    let worker = user(&cluster, "site", &[], &["worker:Q"]).await;
+    let (anna, task) = submit(&cluster).await;
+    let worker = user(&cluster, "site", &[], &["worker:*"]).await;
     let mut session = worker.session(SessionOptions { worker: "wn".into(), node: None }).await.unwrap();
     let work = take_one(&mut session, "Q").await;
     report(&mut session, vec![result(&work, Outcome::Finished)]).await;
     let merge = take_one(&mut session, "Q").await;
     assert_eq!(worker.inputs(merge.job_id).await.unwrap().body, "secret");
+    assert_eq!(worker.task(task).await.unwrap().files.len(), 1);
     report(&mut session, vec![result(&merge, Outcome::Finished)]).await;
     forbidden(worker.inputs(merge.job_id).await);
+    assert!(worker.task(task).await.unwrap().files.is_empty() && worker.files_of(task).await.unwrap().is_empty());
     assert_eq!(anna.inputs(merge.job_id).await.unwrap().body, "secret");
 }

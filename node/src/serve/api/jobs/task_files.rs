@@ -10,9 +10,12 @@ use moso_queue::leader::rights::{Principal, Queues, redact_task};
 impl JobsApi {
     /// Whether the caller may learn the names of a task's files as a worker.
     pub(in crate::serve) async fn may_see_files(&self, who: &Principal, task: u64) -> Result<bool, Fault> {
-        let queues = match &who.worker {
-            Queues::Named(queues) if !who.operator => queues,
-            worker => return Ok(who.operator || *worker == Queues::All),
+        let queues: Vec<&str> = match &who.worker {
+            _ if who.operator => return Ok(true),
+            Queues::Named(queues) => queues.iter().map(|queue| &**queue).collect(),
+            // A selector without a queue matches all.
+            Queues::All => vec![""],
+            Queues::None => return Ok(false),
         };
         // The task's own queue does not decide, because it may be a pool, and jobs may have been moved.
         let states: Vec<_> =
