@@ -1,11 +1,12 @@
 //! Rights follow the author of the code, and the lease of a job.
 
 use super::{forbidden, own, raw, token, user};
-use crate::common::{Cluster, report, result, take_one};
+use crate::common::{Cluster, report, result, retry, take_one};
 use moso_client::v1::{
     AmendRequest, Merge, Needs, Outcome, StepChange, StepSpec, SubmitRequest, TaskSpec, TaskSubmission,
 };
-use moso_client::{Client, SessionOptions};
+use moso_client::{Client, SessionOptions, StagedCommand};
+use moso_data::Amendment;
 use moso_local::LocalOptions;
 use serde_json::{Value, json};
 
@@ -19,7 +20,9 @@ async fn cluster() -> Cluster {
 /// Submits one job and its merge for anna's group.
 async fn submit(cluster: &Cluster) -> (Client, u64) {
     let anna = user(cluster, "anna", &["higgs"], &["submitter"]).await;
-    let task = Some(TaskSpec { group: "higgs".into(), body: "secret".into(), ..own("Q") });
+    let body_type = StagedCommand::BODY_TYPE.into();
+    let task =
+        Some(TaskSpec { group: "higgs".into(), body_type, retry: retry(1, 0), body: "secret".into(), ..own("Q") });
     let step = Some(StepSpec { body: "merge".into(), ..StepSpec::default() });
     let submission = TaskSubmission {
         work: Some(SubmitRequest { task, array: 1, ..SubmitRequest::default() }),
@@ -47,6 +50,12 @@ async fn a_production_manager_changes_the_needs_of_a_task_but_not_its_code() {
     }
     let files = vec![carol.put_file("code".into()).await.unwrap().name];
     forbidden(carol.amend(AmendRequest { task_id, files, ..AmendRequest::default() }).await);
+
+    let mut session = cluster.session("wn").await;
+    let lease = take_one(&mut session, "Q").await;
+    report(&mut session, vec![result(&lease, Outcome::Failed)]).await;
+    Amendment::default().needs(Needs { memory_mib: 200, ..Needs::default() }).retry(&carol, task_id, 0).await.unwrap();
+    assert_eq!(take_one(&mut session, "Q").await.job_id, lease.job_id);
 }
 
 #[tokio::test]

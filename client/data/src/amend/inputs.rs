@@ -1,6 +1,6 @@
 //! Lets a retry read input files that were mended after their jobs had failed.
 
-use crate::error::{Result, blocking};
+use crate::error::{Error, Result, blocking};
 use crate::find::in_parallel;
 use crate::location::{Input, Location};
 use crate::manifest::{self, Manifest};
@@ -8,7 +8,7 @@ use crate::storage::s3::Bucket;
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_client::v1::{Selector, TaskView};
-use moso_client::{Client, StagedCommand};
+use moso_client::{Client, Code, StagedCommand};
 use moso_proto::JobState;
 use moso_proto::step::Role;
 use std::collections::BTreeSet;
@@ -25,7 +25,12 @@ pub(crate) async fn manifest(client: &Client, task: &TaskView, roots: Option<Vec
     if !has_failed || task.steps.is_empty() || !StagedCommand::is_body_type(&task.body_type) {
         return Ok(None);
     }
-    let Some(manifest) = Manifest::of(client, task).await?.filter(Manifest::has_inputs) else { return Ok(None) };
+    let manifest = match Manifest::of(client, task).await {
+        // The manager of a group may retry its tasks, but may neither read nor replace their uploads.
+        Err(Error::Cluster(error)) if error.code() == Some(Code::NotFound) => None,
+        found => found?,
+    };
+    let Some(manifest) = manifest.filter(Manifest::has_inputs) else { return Ok(None) };
     let mut jobs = manifest.jobs().await?;
     // The jobs of an ended task that have no record were closed before they ran.
     let states = if task.ended_ms > 0 { vec![JobState::Finished.name().to_owned()] } else { unsuccessful.to_vec() };
