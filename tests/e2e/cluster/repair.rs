@@ -7,6 +7,7 @@ use moso_client::proto::object::{ShardTable, kind};
 use moso_client::v1::{JobSpec, RetryPolicy, TaskSpec};
 use moso_client::{Job, JobOutcome, Worker};
 use moso_local::LocalOptions;
+use moso_needs::needs;
 use moso_proto::backup::{Backup, LIST};
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -252,6 +253,7 @@ async fn survives_in_a_retained_segment(harm: fn(&Path)) {
     assert!(leases.iter().map(|lease| &lease.body[..]).eq(bodies.iter().map(Vec::as_slice)));
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn a_deleted_retained_segment_loses_no_body() {
     survives_in_a_retained_segment(|path| fs::remove_file(path).unwrap()).await;

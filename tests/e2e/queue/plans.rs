@@ -10,6 +10,7 @@ use moso_client::proto::level;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{AgainRequest, ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskSpec};
 use moso_client::{Client, ClientOptions, Code, Submission};
+use moso_needs::needs;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -354,6 +355,7 @@ async fn tasks_get_more_jobs_once_all_nodes_are_upgraded() {
 }
 
 /// What a user does with broken code, by the command alone.
+#[needs(time)]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_is_mended_measured_and_merged_at_two_sites_without_a_node() {
     let mut cluster = Cluster::start().await;

@@ -4,6 +4,7 @@ use super::{CAT, COPY, site};
 use crate::common::{Program, run, until};
 use crate::data::Site;
 use crate::security::{secure, token};
+use moso_needs::needs;
 use std::fs;
 
 #[tokio::test]
@@ -29,6 +30,7 @@ async fn files_are_taken_as_they_come_until_the_watch_is_ended() {
     assert_eq!(site.read("all"), "a\nB\nC\n");
 }
 
+#[needs(time)]
 #[tokio::test]
 async fn the_end_of_a_watch_waits_for_files_that_still_grow_but_not_for_its_own_time() {
     let site = site(2).await;

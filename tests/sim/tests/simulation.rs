@@ -86,20 +86,20 @@ fn fixed_seeds_1() {
     fixed(0..140);
 }
 
-#[needs(time)]
+#[needs(seeds)]
 #[test]
 fn fixed_seeds_2() {
     // The first range alone forgets too few workflows.
     fixed((140..280).chain(560..600));
 }
 
-#[needs(time)]
+#[needs(seeds)]
 #[test]
 fn fixed_seeds_3() {
     fixed(280..420);
 }
 
-#[needs(time)]
+#[needs(seeds)]
 #[test]
 fn fixed_seeds_4() {
     fixed(420..560);
