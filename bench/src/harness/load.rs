@@ -17,7 +17,7 @@ use moso_client::v1::{JobResult, JobSpec, LeaseReply, ResultAck, TaskSpec};
 use moso_client::{NodeRef, Session, SessionOptions, Submission, Turn};
 use moso_proto::id::{ShardId, name_shard};
 use moso_proto::object::{Queue, kind};
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use tokio::time::Instant;
 
@@ -30,7 +30,6 @@ pub struct Load {
     pub batch: u32,
     pub bodies: Bodies,
     next: AtomicU32,
-    ahead_ms: AtomicU64,
     /// The shards that get the batches in turns; none: the client chooses.
     shards: Mutex<Vec<u16>>,
     /// Batches a second, counted from the first; `None`: as fast as they are acknowledged.
@@ -61,8 +60,8 @@ impl Load {
     }
 
     pub fn at_rate(rate: Option<f64>, queues: Vec<String>, jobs: u32, batch: u32, bodies: Bodies) -> Arc<Load> {
-        let (next, ahead_ms, pace) = (AtomicU32::new(0), AtomicU64::new(0), OnceLock::new());
-        Arc::new(Load { queues, jobs, batch, bodies, next, ahead_ms, shards: Mutex::default(), rate, pace })
+        let (next, pace) = (AtomicU32::new(0), OnceLock::new());
+        Arc::new(Load { queues, jobs, batch, bodies, next, shards: Mutex::default(), rate, pace })
     }
 
     pub fn batches(&self) -> u32 {
@@ -89,23 +88,17 @@ impl Load {
         let count = bodies.len() as u32;
         let jobs = bodies.into_iter().map(|body| JobSpec { body, ..JobSpec::default() });
         let submission = Submission::new(task(&self.queues[self.queue_of(batch)])).jobs(jobs.collect());
-        let (ahead_ms, shards) =
-            (self.ahead_ms.load(Relaxed), self.shards.lock().unwrap_or_else(PoisonError::into_inner));
-        if ahead_ms == 0 && shards.is_empty() {
+        let shards = self.shards.lock().unwrap_or_else(PoisonError::into_inner);
+        if shards.is_empty() {
             return (submission, count);
         }
-        let id = to_one_of(later(submission.id(), ahead_ms), &shards, batch as usize);
+        let id = to_one_of(submission.id(), &shards, batch as usize);
         (submission.with_id(id), count)
     }
 
     pub fn make(&self, run: u32, batch: u32, intended_us: u64) -> Vec<Bytes> {
         let count = self.batch.min(self.jobs - batch * self.batch);
         self.bodies.make(Mark { run, record: batch, intended_us }, count)
-    }
-
-    /// Sets how far the nodes' clocks are ahead, ms. Submission ids contain the time, and must match those clocks.
-    pub fn set_ahead(&self, ms: u64) {
-        self.ahead_ms.store(ms, Relaxed);
     }
 
     pub fn set_shards(&self, shards: Vec<u16>) {
@@ -120,15 +113,6 @@ impl Load {
 /// Makes a submission's id lead to the shard whose turn it is. Without shards, it leads to any.
 pub fn to_one_of(id: [u8; 16], shards: &[u16], turn: usize) -> [u8; 16] {
     turn.checked_rem(shards.len()).map_or(id, |at| name_shard(id, ShardId(shards[at])))
-}
-
-/// Moves the time in a submission's id: its first six bytes are Unix time in ms, big endian.
-fn later(mut id: [u8; 16], ms: u64) -> [u8; 16] {
-    let mut time = [0; 8];
-    time[2..].copy_from_slice(&id[..6]);
-    let time = u64::from_be_bytes(time).wrapping_add(ms).to_be_bytes();
-    id[..6].copy_from_slice(&time[2..]);
-    id
 }
 
 pub fn task(queue: &str) -> TaskSpec {

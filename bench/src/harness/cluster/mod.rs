@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod clock;
+pub mod days;
 pub mod links;
 pub mod metrics;
 pub mod namespace;
