@@ -1,5 +1,6 @@
 //! The client crate's `Worker`s, as users run them, and a record of whether their jobs ran undisturbed.
 
+use crate::harness::workers::shipped::occupy;
 use crate::harness::workers::worker::labelled_worker;
 use anyhow::{Context as _, Result, bail};
 use moso_client::{Client, Job, JobOutcome, Stop, Worker, WorkerReport};
@@ -74,13 +75,7 @@ impl Handlers {
     /// Runs a job until `work` ends or all jobs [finish](Self::finish).
     pub async fn run(self: Arc<Self>, job: Job, work: impl Future<Output = ()>) -> JobOutcome {
         self.begin(&job);
-        let mut finish = self.finish.subscribe();
-        let stop = tokio::select! {
-            biased;
-            stop = job.stopped() => Some(stop),
-            _ = finish.wait_for(|finish| *finish) => None,
-            () = work => None,
-        };
+        let stop = occupy(&job, &self.finish, work).await;
         let mut jobs = self.jobs.lock();
         jobs.running.remove(&(job.id, job.attempt));
         if stop.is_none() {

@@ -1,4 +1,4 @@
-//! A `Worker` of the client crate whose jobs end as soon as they start.
+//! Runs the client crate's `Worker`, and has the parts from which all of the bench's handlers are made.
 
 use crate::harness::backlog::Side;
 use crate::harness::ledger::Ending;
@@ -7,9 +7,11 @@ use crate::harness::measure::histogram::Step;
 use crate::harness::run::Run;
 use crate::harness::workers::worker::labelled_worker;
 use anyhow::{Context, Result};
-use moso_client::{Client, Job, JobOutcome, Worker};
+use futures::FutureExt as _;
+use moso_client::{Client, Job, JobOutcome, Stop, Worker, WorkerHandle, WorkerReport};
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::watch;
 
 /// A worker with the same order of queues and number of jobs as a bare session. It chooses its node itself.
 pub fn worker(client: &Client, index: usize, queues: &[String], batch: usize) -> Worker {
@@ -28,27 +30,54 @@ pub async fn run_with<F>(run: Arc<Run>, worker: Worker, patience: Duration, hand
 where
     F: Future<Output = JobOutcome> + Send + 'static,
 {
-    let handle = worker.handle();
-    let mut working = std::pin::pin!(worker.run(handler));
-    tokio::select! {
-        ended = &mut working => return ended.map(drop).context("a worker failed"),
-        () = run.stopped() => handle.drain(),
-    }
-    tokio::time::timeout(patience, working)
-        .await
-        .context("a worker could not report its results within --patience")??;
-    Ok(())
+    drain_after(worker.handle(), worker.run(handler), run.stopped(), patience).await.map(drop)
 }
 
-async fn finish(run: Arc<Run>, job: Job) -> JobOutcome {
-    if let Some(mark) = Mark::of(&job.body).filter(|mark| mark.run == run.number) {
-        run.latencies.record(Step::Dispatch, mark.intended_us, run.now_us());
-        run.ledger.leases.add(1);
-        run.hold(1);
-        run.keep_backlog(Side::Workers).await;
-        run.release(1);
-        // A handler does not see acknowledgements. The cluster's count confirms them at the end.
-        run.ledger.accepted(job.id, Ending::Finished);
+/// Lets a plain or typed worker work until `stop`, and then waits until its results are recorded.
+pub async fn drain_after(
+    handle: WorkerHandle,
+    working: impl Future<Output = moso_client::Result<WorkerReport>>,
+    stop: impl Future,
+    patience: Duration,
+) -> Result<WorkerReport> {
+    let mut working = std::pin::pin!(working);
+    tokio::select! {
+        ended = &mut working => return ended.context("a worker failed"),
+        _ = stop => handle.drain(),
     }
+    let drained = tokio::time::timeout(patience, working).await;
+    Ok(drained.context("a worker could not report its results within --patience")??)
+}
+
+/// Occupies a slot until `work` ends or `finish` is true. Returns the reason if the job is stopped before that.
+pub async fn occupy(job: &Job, finish: &watch::Sender<bool>, work: impl Future<Output = ()>) -> Option<Stop> {
+    let mut finish = finish.subscribe();
+    tokio::select! {
+        biased;
+        stop = job.stopped() => Some(stop),
+        () = work => None,
+        _ = finish.wait_for(|finish| *finish) => None,
+    }
+}
+
+/// Enters a job in the run's ledger: as running during `work`, and then as finished unless it was stopped.
+pub async fn account(run: &Run, job: &Job, work: impl Future<Output = Option<Stop>>) -> JobOutcome {
+    run.ledger.leases.add(1);
+    run.hold(1);
+    let stop = work.await;
+    run.release(1);
+    if stop.is_some() {
+        run.leases_lost.add(1);
+        return JobOutcome::cancelled();
+    }
+    // A handler does not see acknowledgements. The cluster's count confirms them at the end.
+    run.ledger.accepted(job.id, Ending::Finished);
     JobOutcome::finished()
+}
+
+/// The handler of jobs that take no time.
+pub async fn finish(run: Arc<Run>, job: Job) -> JobOutcome {
+    let Some(mark) = Mark::of(&job.body).filter(|mark| mark.run == run.number) else { return JobOutcome::finished() };
+    run.latencies.record(Step::Dispatch, mark.intended_us, run.now_us());
+    account(&run, &job, run.keep_backlog(Side::Workers).map(|()| None)).await
 }

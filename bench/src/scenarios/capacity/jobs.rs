@@ -3,17 +3,16 @@
 use super::plan::Plan;
 use crate::args::Capacity;
 use crate::harness::counter::Counter;
-use crate::harness::ledger::Ending;
 use crate::harness::mark::Mark;
 use crate::harness::measure::histogram::{Step, Times};
 use crate::harness::run::Run;
-use anyhow::{Context, Result, anyhow};
+use crate::harness::workers::shipped::{account, occupy, run_with};
+use anyhow::{Result, anyhow};
 use moso_client::{Job, JobOutcome, Worker};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{sleep, sleep_until, timeout};
+use tokio::time::{sleep, sleep_until};
 
 pub struct Jobs {
     run: Arc<Run>,
@@ -26,7 +25,6 @@ pub struct Jobs {
     pub finish: watch::Sender<bool>,
     /// Measured jobs that started within the latency limit.
     pub in_time: Counter,
-    pub interrupted: Counter,
     /// Latencies in each half of the measurement.
     halves: [Times; 2],
 }
@@ -41,21 +39,13 @@ impl Jobs {
             begin_us: watch::Sender::new(None),
             finish: watch::Sender::new(false),
             in_time: Counter::default(),
-            interrupted: Counter::default(),
             halves: Default::default(),
         })
     }
 
     /// Runs a worker until the run stops and the worker's results are recorded.
     pub async fn work(self: Arc<Self>, worker: Worker, patience: Duration) -> Result<()> {
-        let (handle, run) = (worker.handle(), self.run.clone());
-        let mut working = pin!(worker.run(move |job| self.clone().handle(job)));
-        tokio::select! {
-            ended = &mut working => return ended.map(drop).context("a worker failed"),
-            () = run.stopped() => handle.abort(),
-        }
-        timeout(patience, working).await.context("a worker could not report its results within --patience")??;
-        Ok(())
+        run_with(self.run.clone(), worker, patience, move |job| self.clone().handle(job)).await
     }
 
     pub fn latency_growth_ms(&self) -> f64 {
@@ -68,23 +58,7 @@ impl Jobs {
             self.run.fail(anyhow!("job {} in queue {} was not submitted by this test", job.id, job.queue));
             return JobOutcome::released();
         };
-        self.run.ledger.leases.add(1);
-        self.run.hold(1);
-        let mut finish = self.finish.subscribe();
-        let is_stopped = tokio::select! {
-            biased;
-            () = self.execute(mark) => false,
-            _ = finish.wait_for(|finish| *finish) => false,
-            _ = job.stopped() => true,
-        };
-        self.run.release(1);
-        if is_stopped {
-            self.interrupted.add(1);
-            return JobOutcome::cancelled();
-        }
-        // A handler does not see acknowledgements. The cluster's count confirms them at the end.
-        self.run.ledger.accepted(job.id, Ending::Finished);
-        JobOutcome::finished()
+        account(&self.run, &job, occupy(&job, &self.finish, self.execute(mark))).await
     }
 
     async fn execute(&self, mark: Mark) {

@@ -116,7 +116,7 @@ impl<'a> Testbed<'a> {
         run.wait_until(common.timeout, is_over).await;
         run.end().await?;
         let mut checked = Report::new("capacity", common.seed, run.ledger.submitted.get());
-        checked.interrupted = Some(jobs.interrupted.get());
+        checked.interrupted = Some(run.leases_lost.get());
         checked.checked(&overload.adjust(run.ledger.balance()), &check::count(&run, &[queue]).await?);
 
         let facts = Facts {

@@ -4,14 +4,13 @@ use crate::args::{Common, ScaleOut};
 use crate::harness::check;
 use crate::harness::cluster::Target;
 use crate::harness::cluster::access::Access;
-use crate::harness::ledger::Ending;
 use crate::harness::load::{Load, make_queues};
 use crate::harness::mark::Bodies;
 use crate::harness::report::Report;
 use crate::harness::run::Run;
 use crate::harness::workers::{fleet, shipped};
 use anyhow::Result;
-use moso_client::{Client, Job, JobOutcome};
+use moso_client::{Client, Job};
 use moso_proto::object::Queue;
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +40,10 @@ impl Traffic {
         for number in 0..nodes * args.workers {
             let worker = fleet::worker(&target.client_as(Access::worker).await?, number, args.batch).queue(QUEUE);
             let (shared, window) = (run.clone(), window.clone());
-            let handler = move |job: Job| execute(shared.clone(), window.clone(), job.id);
+            let handler = move |job: Job| {
+                window.add_permits(1);
+                shipped::finish(shared.clone(), job)
+            };
             run.spawn(shipped::run_with(run.clone(), worker, common.timeout, handler));
         }
         for _ in 0..nodes {
@@ -97,11 +99,4 @@ async fn submit(
         let Some(due) = due else { return Ok(()) };
         run.submit_with(&client, load.submission(run.number, due.batch, due.at_us), due.at_us).await?;
     }
-}
-
-async fn execute(run: Arc<Run>, window: Arc<Semaphore>, job: u64) -> JobOutcome {
-    // A handler does not see acknowledgements. The cluster's count confirms them at the end.
-    run.ledger.accepted(job, Ending::Finished);
-    window.add_permits(1);
-    JobOutcome::finished()
 }
