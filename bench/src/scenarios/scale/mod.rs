@@ -15,6 +15,10 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 
 const NODES: [u32; 3] = [10, 100, 1_000];
+/// The largest cluster whose measured rate was close to the model's.
+const MEASURED_NODES: u32 = 9;
+/// All measurements ran on one machine with this many cores.
+const MEASURED_CORES: f64 = 2.0;
 const SHARDS: [u16; 2] = [64, 4_095];
 
 #[derive(Serialize)]
@@ -25,6 +29,8 @@ struct Report<'a> {
     rate: f64,
     costs: Costs,
     cases: Vec<Case>,
+    /// Where the prediction goes beyond what was measured.
+    warnings: Vec<String>,
 }
 
 #[derive(Serialize)]
@@ -51,6 +57,7 @@ pub async fn run(common: &Common, args: &Scale) -> Result<bool> {
     let costs = args.costs.as_deref().map_or_else(|| Ok(Costs::default()), Costs::read)?;
     let report = compute(common, args, costs);
     print!("{}", text(&report));
+    report.warnings.iter().for_each(|warning| eprintln!("moso-bench: warning: {warning}"));
     write_json(common, &report)?;
     if let Some(path) = &common.svg {
         picture::write(path, "highest rate by number of nodes", picture::power, &panels(&report))?;
@@ -79,7 +86,23 @@ fn compute<'a>(common: &Common, args: &'a Scale, costs: Costs) -> Report<'a> {
     };
     let cases = nodes.iter().flat_map(|&nodes| shards.iter().map(move |&shards| (nodes, shards)));
     let cases = cases.map(|(nodes, shards)| case(nodes, shards)).collect();
-    Report { command: "scale", args, rate, costs, cases }
+    Report { command: "scale", args, rate, costs, cases, warnings: warnings(nodes, args) }
+}
+
+fn warnings(nodes: &[u32], args: &Scale) -> Vec<String> {
+    let mut warnings = Vec::new();
+    if let Some(most) = nodes.iter().max().filter(|most| **most > MEASURED_NODES) {
+        warnings.push(format!(
+            "the model has matched measurements only up to {MEASURED_NODES} nodes, so do not plan with its rate for {most}"
+        ));
+    }
+    if !args.one_machine || args.cores > MEASURED_CORES {
+        warnings.push(format!(
+            "the model was checked only with all nodes on one machine of {MEASURED_CORES} cores; measure your own \
+             cluster with `moso-bench capacity`"
+        ));
+    }
+    warnings
 }
 
 fn text(report: &Report) -> String {
@@ -142,6 +165,14 @@ mod tests {
     fn cases(args: &str) -> Vec<Case> {
         let (common, args) = parse(args);
         compute(&common, &args, Costs::default()).cases
+    }
+
+    #[test]
+    fn predictions_beyond_the_measurements_have_a_warning() {
+        let measured = args("--one-machine --cores 2");
+        assert!(warnings(&[3, 9], &measured).is_empty());
+        assert!(warnings(&[3, 10], &measured)[0].contains("up to 9 nodes"));
+        assert!(warnings(&[3], &args(""))[0].contains("one machine"));
     }
 
     fn highest(args: &str) -> f64 {
