@@ -15,7 +15,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ),
     ("node/panda/src", &["limits", "node", "http", "job", "rucio", "service", "compat", "task", "calls"]),
     ("node/uploads/src", &["limits", "slots", "host", "disk", "names", "stored", "receive"]),
-    ("bench/src", &["args", "harness", "chaos", "scenarios", "compare"]),
+    ("bench/src", &["args", "harness", "chaos", "mix", "scenarios", "compare"]),
     ("ops/src", &["error", "format", "fields", "setup", "shares", "sites", "provision", "web", "cli"]),
     ("client/actions/src", &[]),
     ("client/data/src", &[]),

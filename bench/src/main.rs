@@ -6,6 +6,7 @@
 //! ```text
 //! compare/     the same load on other servers
 //! scenarios/   the commands that measure a moso cluster
+//! mix/         the workloads `service` and `grid`, and their checks
 //! chaos/       faults under load, and the checker of what clients were told
 //! harness/     the cluster under test, submitters, workers, ledger, measurements, reports
 //! args/        the command line
@@ -15,6 +16,7 @@ mod args;
 mod chaos;
 mod compare;
 mod harness;
+mod mix;
 mod scenarios;
 
 use anyhow::{Context, Result};
@@ -59,19 +61,21 @@ fn main() -> ExitCode {
 async fn run(cli: &mut Cli) -> Result<bool> {
     cli.common.find_cluster()?;
     let common = &cli.common;
-    let has_production = matches!(
-        cli.command,
-        Command::Capacity(_)
-            | Command::Chaos(_)
-            | Command::Overload(_)
-            | Command::Running(_)
-            | Command::ScaleOut(_)
-            | Command::Survive(_)
-            | Command::Maintenance(_)
-    );
+    let has_production = cli.command.has_workload()
+        || matches!(
+            cli.command,
+            Command::Capacity(_)
+                | Command::Chaos(_)
+                | Command::Overload(_)
+                | Command::Running(_)
+                | Command::ScaleOut(_)
+                | Command::Survive(_)
+                | Command::Maintenance(_)
+        );
     anyhow::ensure!(
         has_production || !common.production,
-        "--production can only be used with `capacity`, `chaos`, `overload`, `running`, `scale-out`, `survive` and `upkeep`"
+        "--production can only be used with `capacity`, `chaos`, `overload`, `running`, `scale-out`, `survive`, \
+         `upkeep` and `soak --workload`"
     );
     match &cli.command {
         Command::Capacity(args) => capacity::run(common, args).await,

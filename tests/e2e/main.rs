@@ -24,3 +24,4 @@ mod tutorial;
 mod typed;
 mod web;
 mod workers;
+mod workloads;

@@ -1,19 +1,22 @@
 //! Options of `capacity`.
 
-use super::{body_bytes, duration, positive};
-use clap::{Args, value_parser};
+use super::{WorkloadArgs, body_bytes, duration, positive};
+use clap::{ArgGroup, Args, value_parser};
 use std::time::Duration;
 
 /// Longer than any job runs, and short enough for arithmetic on clocks.
 const DURATION_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 #[derive(Clone, Debug, Args)]
+#[command(group = ArgGroup::new("searches").args(["search", "workload"]).multiple(true))]
 pub struct Capacity {
+    #[command(flatten)]
+    pub mixed: WorkloadArgs,
     /// Jobs submitted per second; with --search, the first rate to try
     #[arg(long, default_value_t = 1_000.0, value_parser = positive)]
     pub rate: f64,
     /// Run time of each job, such as 50ms or 2h; it may be longer than the test
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = bounded_duration)]
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = bounded_duration, conflicts_with = "workload")]
     pub job_duration: Duration,
     /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
@@ -22,13 +25,13 @@ pub struct Capacity {
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=10_000))]
     pub batch: u32,
     /// Number of jobs that wait in another queue throughout the test
-    #[arg(long, default_value_t = 0)]
+    #[arg(long, default_value_t = 0, conflicts_with = "workload")]
     pub backlog: u32,
     /// Number of workers, each with its own connections
     #[arg(long, default_value_t = 16, value_parser = value_parser!(u32).range(1..=100_000))]
     pub workers: u32,
     /// Jobs that each worker runs at once; by default, enough for the rate
-    #[arg(long, value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, value_parser = value_parser!(u32).range(1..), conflicts_with = "workload")]
     pub slots: Option<u32>,
     /// Maximum number of concurrent submissions
     #[arg(long, default_value_t = 512, value_parser = value_parser!(u32).range(1..=100_000))]
@@ -45,12 +48,18 @@ pub struct Capacity {
     /// How long to apply each rate before measuring, in seconds
     #[arg(long, default_value_t = 3)]
     pub warmup: u32,
-    /// Search for the highest rate that passes; this overloads the cluster at times
+    /// Search for the highest rate that passes, as --workload always does; this overloads the cluster at times
     #[arg(long)]
     pub search: bool,
     /// Maximum number of rates that the search tries
-    #[arg(long, default_value_t = 12, requires = "search", value_parser = value_parser!(u32).range(1..))]
+    #[arg(long, default_value_t = 12, requires = "searches", value_parser = value_parser!(u32).range(1..))]
     pub trials: u32,
+}
+
+impl Capacity {
+    pub fn searches(&self) -> bool {
+        self.search || self.mixed.workload.is_some()
+    }
 }
 
 fn bounded_duration(text: &str) -> Result<Duration, String> {

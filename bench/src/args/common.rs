@@ -1,6 +1,7 @@
 //! The options that all commands share, and the cluster that they select.
 
 use super::{Invocation, duration};
+use anyhow::Context as _;
 use clap::Args;
 use moso_client::{Discovery, Source};
 use moso_local::{LocalCluster, LocalOptions};
@@ -33,7 +34,7 @@ pub struct Common {
     #[arg(long, global = true)]
     pub tls: bool,
     /// Start the cluster with production settings: TLS and tokens, 64 shards, 4 reactors and 4 API threads (for
-    /// capacity, chaos, overload, running, scale-out, survive and upkeep)
+    /// capacity, chaos, overload, running, scale-out, survive, upkeep and soak --workload)
     #[arg(long, global = true, conflicts_with = "connect")]
     pub production: bool,
     /// CA certificate (PEM) of the running cluster; for `pages`, that of the web UI
@@ -130,6 +131,13 @@ impl Common {
             );
         }
         self.own_cluster(name)
+    }
+
+    /// A temporary directory for one of several clusters or servers, inside `--data` if that is given.
+    pub fn scratch_directory(&self) -> anyhow::Result<tempfile::TempDir> {
+        let parent = self.data.clone().unwrap_or_else(std::env::temp_dir);
+        let made = std::fs::create_dir_all(&parent).and_then(|()| tempfile::tempdir_in(&parent));
+        made.with_context(|| format!("cannot create a directory in {}", parent.display()))
     }
 
     /// Applies `--tls` and `--production`.

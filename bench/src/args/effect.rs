@@ -1,6 +1,6 @@
 //! Which options have no effect in a run. They cause a warning instead of an error, because existing scripts pass them.
 
-use super::{Axis, Cli, Command};
+use super::{Axis, Cli, Command, Kind, Part};
 
 /// The common options that a command neither uses nor refuses.
 fn ignored_by(command: &str) -> &'static str {
@@ -18,7 +18,7 @@ fn ignored_by(command: &str) -> &'static str {
         "cleanup" => "json svg hdr seed settle",
         "scale" => "connect login context ca token-file data keep hdr",
         "peer" => "connect login context ca token-file nodes shards data tls keep settle",
-        "compare" => "connect login context ca token-file nodes tls keep json svg hdr seed threads patience settle",
+        "compare" => "connect login context ca token-file nodes tls keep json svg hdr settle",
         "pages" => "connect login context token-file nodes shards data tls keep json svg hdr seed patience settle",
         "merge" => "connect login context ca token-file nodes shards data tls keep svg seed threads patience settle",
         _ => "",
@@ -35,6 +35,10 @@ pub fn lacking(cli: &Cli, command: &str, option: &str, is_common: bool) -> Optio
     let can_connect = !ignored_by(command).contains("connect");
     let when = match &cli.command {
         _ if is_running && can_connect && among("nodes shards data tls keep") => "on a running cluster",
+        command if command.has_workload() && among(NOT_IN_WORKLOADS) => "with --workload",
+        Command::Compare(args) if !args.has(Part::Service) && among("mix seed threads patience") => {
+            "with these --tables"
+        }
         Command::Pages(args) if !args.address.starts_with("https://") && among("ca") => "without an https address",
         _ if !is_running && can_connect && among("ca token-file") => "without --connect or --login",
         Command::Panda(args) if args.jobs > 0 && among("seconds") => "unless --jobs is 0",
@@ -53,6 +57,7 @@ pub fn lacking(cli: &Cli, command: &str, option: &str, is_common: bool) -> Optio
         Command::Compare(args) if !args.has_peak_rates() && among("backlog") => "with these --tables",
         Command::ScaleOut(args) if args.rate.is_some() && among("cpu") => "with --rate",
         Command::Peer(args) if !args.kind.has_replicas() && among("replicas") => "with this --kind",
+        Command::Peer(args) if args.kind != Kind::Redis && among("synced-replicas") => "with this --kind",
         Command::Scale(_) if among("no-simulation") => "because nothing is simulated",
         Command::Scale(args) if args.calibrate && among(NOT_CALIBRATED) => "with --calibrate",
         Command::Scale(args) if !args.calibrate && among("tls seed threads patience settle") => "without --calibrate",
@@ -60,6 +65,8 @@ pub fn lacking(cli: &Cli, command: &str, option: &str, is_common: bool) -> Optio
     };
     Some(when.to_owned())
 }
+
+const NOT_IN_WORKLOADS: &str = "batch body queues workers submitters job-duration backlog keep settle";
 
 /// The options of `scale` that describe the modelled cluster or its report, and not the calibration run.
 const NOT_CALIBRATED: &str =

@@ -9,6 +9,7 @@ mod help;
 mod http;
 mod invocation;
 mod loads;
+mod mix;
 mod peers;
 mod placement;
 mod runs;
@@ -25,11 +26,8 @@ pub use fault_kind::FaultKind;
 pub use http::{Pages, Panda};
 pub use invocation::Invocation;
 pub use loads::{Latency, Lifecycle, Overload, QUEUES_SERVED, Replay, Running};
-#[cfg(any(test, feature = "peers"))]
-pub use peers::Kind;
-#[cfg(feature = "peers")]
-pub use peers::Part;
-pub use peers::{BareNode, Compare, Peer};
+pub use mix::{Mix, Workload, WorkloadArgs};
+pub use peers::{BareNode, Compare, Kind, Part, Peer};
 pub use placement::{BrokenSites, WideJobs};
 pub use runs::{Cleanup, Merge};
 pub use scale::Scale;
@@ -87,7 +85,7 @@ pub enum Command {
     /// and how it affects users
     #[command(name = "upkeep")]
     Maintenance(Maintenance),
-    /// Run a constant load for an hour, and check that memory, disk usage and latency do not grow
+    /// Run a constant load or a realistic workload for an hour, and check that memory, disk usage and latency do not grow
     Soak(Soak),
     /// Overload a cluster while jobs are running, and check that no lease is lost
     Overload(Overload),
@@ -118,6 +116,15 @@ pub enum Command {
     Merge(Merge),
     /// List or remove the queues, shares and jobs that killed runs left on a cluster
     Cleanup(Cleanup),
+}
+
+impl Command {
+    pub fn has_workload(&self) -> bool {
+        match self {
+            Command::Soak(Soak { mixed, .. }) | Command::Capacity(Capacity { mixed, .. }) => mixed.workload.is_some(),
+            _ => false,
+        }
+    }
 }
 
 /// Reads `250ms`, `20s`, `1.5m` or `2h`; a plain number is seconds.

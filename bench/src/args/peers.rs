@@ -43,11 +43,18 @@ pub struct Compare {
     /// Measure the peak rates behind this many waiting jobs, and leave out the latency at half of the peak
     #[arg(long, default_value_t = 0, value_name = "JOBS")]
     pub backlog: u32,
+    /// Change properties of the service workload, such as unique=0,awaited=0
+    #[arg(long, value_name = "NAME=VALUE", value_delimiter = ',')]
+    pub mix: Vec<String>,
 }
 
 impl Compare {
+    pub fn has(&self, table: Part) -> bool {
+        self.tables.is_empty() || self.tables.contains(&table)
+    }
+
     pub fn has_peak_rates(&self) -> bool {
-        self.tables.is_empty() || self.tables.iter().any(|part| matches!(part, Part::Single | Part::Batches))
+        self.has(Part::Single) || self.has(Part::Batches)
     }
 
     #[cfg(feature = "peers")]
@@ -58,8 +65,10 @@ impl Compare {
     }
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub enum Part {
+    /// The background jobs of a web service, on moso and BullMQ
+    Service,
     /// One job per call
     Single,
     /// Throughput with batches of 100, and latency at half of the peak rate
@@ -102,6 +111,9 @@ pub struct Peer {
     /// Replicas of a stream or queue (nats, rabbitmq)
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u8).range(1..=5))]
     pub replicas: u8,
+    /// Wait until this many replicas have synced each step, with WAITAOF (redis)
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    pub synced_replicas: u8,
     /// Remove what an earlier run left on the server
     #[arg(long)]
     pub replace: bool,

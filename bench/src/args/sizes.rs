@@ -131,11 +131,14 @@ pub struct Plans {
 
 #[derive(Clone, Debug, Args)]
 pub struct Soak {
+    #[command(flatten)]
+    pub mixed: super::WorkloadArgs,
     /// How long the load lasts
     #[arg(long, default_value_t = 60.0, value_parser = positive)]
     pub minutes: f64,
-    /// Jobs per second
+    /// Jobs per second; with --workload, the default is 500
     #[arg(long, default_value_t = 20_000.0, value_parser = positive)]
+    #[arg(default_value_if("workload", clap::builder::ArgPredicate::IsPresent, "500"))]
     pub rate: f64,
     /// Jobs per submission (one task) and per lease request
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -145,6 +148,7 @@ pub struct Soak {
     pub body: usize,
     /// Number of queues to spread the jobs over
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    #[arg(conflicts_with = "workload")]
     pub queues: u32,
     /// Maximum number of submissions in flight; later ones start late, but are timed from when they were due
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..))]

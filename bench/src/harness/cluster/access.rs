@@ -23,7 +23,10 @@ pub struct Access {
 impl Access {
     /// For a user who is in a group of the same name.
     pub fn new(cluster: &LocalCluster, user: &str, role: Role) -> Result<Access> {
-        let grants = Grants { user: user.into(), groups: vec![user.into()], roles: vec![role] };
+        Access::with(cluster, Grants { user: user.into(), groups: vec![user.into()], roles: vec![role] })
+    }
+
+    pub fn with(cluster: &LocalCluster, grants: Grants) -> Result<Access> {
         let credentials = match cluster.credentials() {
             Some(secure) => Some((secure.ca.clone(), secure.authority()?.token(grants, TOKEN_LIFETIME)?)),
             None => None,

@@ -44,6 +44,13 @@ impl Metrics {
         self.0.get(name).copied().unwrap_or(0.0)
     }
 
+    /// The sum of those series of a metric that have this label, such as `state="failed"`.
+    pub fn sum(&self, name: &str, label: &str) -> f64 {
+        let matches =
+            |key: &str| key.split_once('{').is_some_and(|(own, labels)| own == name && labels.contains(label));
+        self.0.iter().filter(|(key, _)| matches(key)).map(|(_, value)| value).sum()
+    }
+
     /// The values of a metric by its first label.
     pub fn labelled(&self, name: &str) -> BTreeMap<String, f64> {
         let value = |key: &String| key.strip_prefix(name)?.strip_prefix('{')?.split('"').nth(1).map(str::to_owned);

@@ -149,6 +149,12 @@ impl Default for Times {
 }
 
 impl Times {
+    /// How much the median has risen from the first half of a measurement to the second.
+    pub fn growth_ms(halves: &[Times; 2]) -> f64 {
+        let [first, second] = halves.each_ref().map(Times::spread);
+        if second.count == 0 { 0.0 } else { second.p50_ms - first.p50_ms }
+    }
+
     pub fn record(&self, took: Duration) {
         self.0.lock().saturating_record((took.as_micros() as u64).clamp(1, LONGEST_US));
     }

@@ -5,3 +5,4 @@ pub mod histogram;
 pub mod meter;
 pub mod monitor;
 pub mod rate;
+pub mod threads;

@@ -49,8 +49,7 @@ impl Jobs {
     }
 
     pub fn latency_growth_ms(&self) -> f64 {
-        let [first, second] = self.halves.each_ref().map(Times::spread);
-        if second.count == 0 { 0.0 } else { second.p50_ms - first.p50_ms }
+        Times::growth_ms(&self.halves)
     }
 
     async fn handle(self: Arc<Self>, job: Job) -> JobOutcome {

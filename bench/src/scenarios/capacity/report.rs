@@ -4,6 +4,7 @@ use super::plan::rate_of_slots;
 use super::verdict::{Facts, Verdict};
 use crate::args::Capacity;
 use crate::harness::measure::histogram::{Histograms, Percentiles};
+use crate::mix::report::Costs;
 use serde::Serialize;
 use std::fmt;
 
@@ -22,6 +23,9 @@ pub struct Trial {
     pub nodes_cores: Option<f64>,
     pub nodes_rss_mib: u64,
     pub generator_cores: f64,
+    /// Only measured for a workload.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub costs: Option<Costs>,
     #[serde(skip)]
     pub histograms: Histograms,
 }
@@ -33,6 +37,7 @@ pub fn jobs_per_s(rate: f64) -> String {
 
 impl fmt::Display for Trial {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.costs.iter().try_for_each(|costs| write!(f, "{costs}"))?;
         let mut line = |name: &str, value: String| writeln!(f, "{name:>24}  {value}");
         let Facts { jobs_due, jobs_in_time, .. } = self.facts;
         line("started in time", format!("{jobs_in_time} of {jobs_due} jobs ({:.2} %)", self.facts.percent_in_time()))?;
@@ -90,7 +95,7 @@ impl<'a> Report<'a> {
         let pass = format!("PASS: the cluster carries {}", jobs_per_s(rate));
         match failure {
             Some(failure) => format!("{pass}; {failure}"),
-            None if !args.search => pass,
+            None if !args.searches() => pass,
             None if rate >= rate_of_slots(args) => format!("{pass}; a higher rate needs more --workers or --slots"),
             None => format!("{pass}; no rate failed, so it may carry more"),
         }

@@ -4,7 +4,6 @@ use super::jobs::Jobs;
 use super::overload::Overload;
 use super::plan::Plan;
 use super::report::Trial;
-use super::threads::Threads;
 use super::verdict::Facts;
 use crate::args::{Capacity, Common};
 use crate::harness::check;
@@ -14,6 +13,7 @@ use crate::harness::load::{Load, make_queues, submit_all};
 use crate::harness::mark::Bodies;
 use crate::harness::measure::histogram::Step;
 use crate::harness::measure::monitor::Monitor;
+use crate::harness::measure::threads::Threads;
 use crate::harness::report::Report;
 use crate::harness::run::Run;
 use crate::harness::workers::fleet;
@@ -126,6 +126,7 @@ impl<'a> Testbed<'a> {
             generator_limited: is_saturated || run.pacing.rate().is_some_and(|rate| rate.generator_limited),
             slots_full: args.slots.is_some_and(|slots| peak_running >= u64::from(slots) * u64::from(args.workers)),
             overload: overload.reason().map(str::to_owned),
+            history_behind: false,
             problems: checked.problems,
         };
         let cores = |cpu_us: u64| cpu_us as f64 / 1e6 / seen.seconds;
@@ -140,6 +141,7 @@ impl<'a> Testbed<'a> {
             nodes_cores: seen.used.map(|used| cores(used.cpu_us)),
             nodes_rss_mib: seen.rss_peak_bytes >> 20,
             generator_cores: cores(seen.generator_cpu_us),
+            costs: None,
             histograms: run.latencies.histograms(),
         })
     }

@@ -22,6 +22,9 @@ pub struct Facts {
     pub slots_full: bool,
     /// Why the trial ended early, if the cluster did not take its jobs.
     pub overload: Option<String>,
+    /// The history did not keep up. Only workloads check this.
+    #[serde(skip)]
+    pub history_behind: bool,
     /// Jobs that were lost, doubled or interrupted.
     pub problems: Vec<String>,
 }
@@ -32,6 +35,7 @@ pub enum Verdict {
     Passed,
     TooSlow,
     FallingBehind,
+    HistoryBehind,
     Overloaded,
     SlotsLimited,
     GeneratorLimited,
@@ -53,7 +57,7 @@ impl Facts {
         } else if self.overload.is_some() {
             Verdict::Overloaded
         } else if !is_late && !falls_behind {
-            Verdict::Passed
+            if self.history_behind { Verdict::HistoryBehind } else { Verdict::Passed }
         } else if self.generator_limited {
             Verdict::GeneratorLimited
         } else if self.slots_full {
@@ -72,7 +76,8 @@ impl Verdict {
             Verdict::Passed => "the jobs started in time, and none was lost or doubled",
             Verdict::TooSlow => "too many jobs started late",
             Verdict::FallingBehind => "the latency kept growing, so a longer test would exceed the limit",
-            Verdict::Overloaded => "the cluster did not accept or start jobs within --patience",
+            Verdict::HistoryBehind => "the history did not keep up",
+            Verdict::Overloaded => "the cluster did not accept or start jobs in time",
             Verdict::SlotsLimited => "jobs waited while all slots were busy; raise --workers or --slots",
             Verdict::GeneratorLimited => {
                 "the generator was the limit, so the cluster may carry more; give the generator its own machine, \
@@ -118,6 +123,11 @@ mod tests {
     #[test]
     fn a_failed_submission_fails_the_rate() {
         assert_eq!(Facts { overload: Some("busy".into()), ..in_time(999) }.judge(99.0, 20), Verdict::Overloaded);
+    }
+
+    #[test]
+    fn deferred_work_fails_the_rate() {
+        assert_eq!(Facts { history_behind: true, ..in_time(1_000) }.judge(99.0, 20), Verdict::HistoryBehind);
     }
 
     #[test]

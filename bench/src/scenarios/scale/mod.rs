@@ -18,7 +18,7 @@ const NODES: [u32; 3] = [10, 100, 1_000];
 /// The largest cluster whose measured rate was close to the model's.
 const MEASURED_NODES: u32 = 9;
 /// All measurements ran on one machine with this many cores.
-const MEASURED_CORES: f64 = 2.0;
+const MEASURED_CORES: u32 = 2;
 const SHARDS: [u16; 2] = [64, 4_095];
 
 #[derive(Serialize)]

@@ -1,6 +1,7 @@
 //! `soak`: the same load for an hour or more, to see whether memory, disk use or latency grow.
 
 mod report;
+mod workload;
 
 use crate::args::{Common, Soak};
 use crate::harness::cluster::days::Days;
@@ -24,6 +25,9 @@ const POLL: Duration = Duration::from_millis(100);
 
 /// `true`: every job ended once, and nothing grew.
 pub async fn run(common: &Common, args: &Soak) -> Result<bool> {
+    if let Some(mix) = args.mixed.mix()? {
+        return workload::run(common, args, mix).await;
+    }
     ensure!(
         args.minutes * 60.0 >= 3.0 * args.every.as_secs_f64(),
         "`soak` needs at least three intervals to detect growth: raise --minutes or lower --every"

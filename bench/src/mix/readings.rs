@@ -1,0 +1,122 @@
+//! Reads what the nodes and this process have used.
+
+use super::record::Tally;
+use crate::harness::cluster::metrics::Metrics;
+use crate::harness::cluster::{Target, bytes_in};
+use crate::harness::http::Connector;
+use anyhow::Result;
+use futures::future::try_join_all;
+use moso_client::Client;
+use nix::time::ClockId;
+use parking_lot::Mutex;
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+
+/// Counters, each summed over all nodes.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Used {
+    pub nodes_cpu_s: f64,
+    pub clients_cpu_s: f64,
+    /// An entry counts once, however many replicas it has.
+    pub raft_entries: f64,
+    pub peer_messages: f64,
+    pub state_writes: f64,
+    pub written_bytes: f64,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Reading {
+    /// Time since the load began.
+    pub seconds: f64,
+    /// The same on the nodes' clocks.
+    pub days: f64,
+    /// Whether there was an incident at any time since the previous reading.
+    pub has_incident: bool,
+    pub ended: u64,
+    pub waiting: u64,
+    pub running: u64,
+    /// The duration of the operator's latest round.
+    pub operator_ms: f64,
+    pub history_lag_s: f64,
+    pub memory_bytes: u64,
+    pub disk_bytes: u64,
+    #[serde(flatten)]
+    pub used: Used,
+}
+
+/// The sizes of the cluster's files, in bytes.
+#[derive(Clone, Copy)]
+pub struct Files {
+    /// The Raft logs, which do not grow with the number of ended jobs.
+    pub logs: u64,
+    pub state: u64,
+    pub history: u64,
+}
+
+pub struct Probe {
+    connector: Connector,
+    addresses: Vec<String>,
+    directories: Vec<PathBuf>,
+    pub history: PathBuf,
+    /// The applied index of each shard, which no node reports while the shard has no leader.
+    applied: Mutex<BTreeMap<String, f64>>,
+}
+
+impl Probe {
+    pub async fn new(target: &Target, operator: &Client) -> Result<Probe> {
+        let cluster = target.local().await?;
+        Ok(Probe {
+            connector: Connector::new(operator.options())?,
+            addresses: cluster.http_addrs(),
+            directories: (1..=cluster.nodes()).map(|node| cluster.data(node)).collect(),
+            history: operator.cluster().await?.history.into(),
+            applied: Mutex::default(),
+        })
+    }
+
+    pub async fn scrape(&self) -> Result<Vec<Metrics>> {
+        try_join_all(self.addresses.iter().map(|address| Metrics::read_with(&self.connector, address))).await
+    }
+
+    /// Leaves the times and incidents to the caller.
+    pub async fn read(&self, target: &Target, tally: Tally) -> Result<Reading> {
+        target.local().await?.check()?;
+        let nodes_cpu_s = target.cpu_time().await?.as_secs_f64();
+        let clients_cpu_s = Duration::from(ClockId::CLOCK_PROCESS_CPUTIME_ID.now()?).as_secs_f64();
+        let nodes = self.scrape().await?;
+        let sum = |name| nodes.iter().map(|node| node.get(name)).sum::<f64>();
+        let mut applied = self.applied.lock();
+        for (shard, index) in nodes.iter().flat_map(|node| node.labelled("moso_shard_applied_index")) {
+            applied.entry(shard).and_modify(|known| *known = index.max(*known)).or_insert(index);
+        }
+        Ok(Reading {
+            ended: tally.ended,
+            waiting: tally.live - tally.running,
+            running: tally.running,
+            history_lag_s: history_lag_s(&nodes),
+            memory_bytes: sum("moso_rss_bytes") as u64,
+            disk_bytes: self.directories.iter().map(|directory| bytes_in(directory)).sum(),
+            used: Used {
+                nodes_cpu_s,
+                clients_cpu_s,
+                raft_entries: applied.values().sum(),
+                peer_messages: sum("moso_peer_frames_received_total"),
+                state_writes: sum(r#"moso_stage_seconds_count{stage="state"}"#),
+                written_bytes: sum("moso_written_bytes_total"),
+            },
+            ..Reading::default()
+        })
+    }
+
+    pub fn files(&self) -> Files {
+        let size = |part| self.directories.iter().map(|directory| bytes_in(&directory.join(part))).sum::<u64>();
+        let logs = size("log");
+        Files { logs, state: size("").saturating_sub(logs), history: bytes_in(&self.history) }
+    }
+}
+
+pub fn history_lag_s(nodes: &[Metrics]) -> f64 {
+    nodes.iter().map(|node| node.get("moso_history_lag_seconds")).fold(0.0, f64::max)
+}
