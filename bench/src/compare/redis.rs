@@ -7,7 +7,7 @@ use crate::harness::report::PeerServer;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use bytes::Bytes;
 use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, ErrorKind, RedisError};
+use redis::{AsyncConnectionConfig, Client, ErrorKind, Pipeline, RedisError};
 use std::time::{Duration, Instant};
 
 const GROUP: &str = "workers";
@@ -23,6 +23,18 @@ pub struct Redis {
     client: Client,
     connection: MultiplexedConnection,
     queues: u32,
+    replicas: Synced,
+}
+
+/// The number of replicas that must have synced a write before it counts.
+#[derive(Clone, Copy)]
+struct Synced(u8);
+
+impl Synced {
+    /// The wait is part of the pipeline, so it costs no further round trip.
+    fn after(self, pipeline: &mut Pipeline) -> &mut Pipeline {
+        if self.0 == 0 { pipeline } else { pipeline.cmd("WAITAOF").arg(1).arg(self.0).arg(0).ignore() }
+    }
 }
 
 fn key(queue: u32) -> String {
@@ -34,8 +46,19 @@ impl Redis {
         let client = Client::open(args.url.as_str())
             .context("invalid --url: expected redis://[USER:PASSWORD@]HOST:PORT[/DB]")?;
         let mut connection = connect(&client).await?;
-        let about = about(&mut connection).await?;
-        let redis = Redis { client, connection: connection.clone(), queues: args.load.queues };
+        let mut about = about(&mut connection).await?;
+        let replicas = Synced(args.synced_replicas);
+        if replicas.0 > 0 {
+            let online =
+                online_replicas(&redis::cmd("INFO").arg("replication").query_async::<String>(&mut connection).await?);
+            ensure!(
+                online >= replicas.0.into(),
+                "--synced-replicas is {}, but the server has {online} replicas",
+                replicas.0
+            );
+            about.settings.insert("synced replicas".to_owned(), replicas.0.to_string());
+        }
+        let redis = Redis { client, connection: connection.clone(), queues: args.load.queues, replicas };
         if args.replace {
             redis.remove().await?;
         }
@@ -54,6 +77,17 @@ impl Redis {
         }
         Ok((redis, about))
     }
+}
+
+/// Reads the reply to `INFO`.
+pub fn online_replicas(info: &str) -> usize {
+    info.matches("state=online").count()
+}
+
+/// Reads the reply to `INFO`. Valkey also states the version of Redis from which it was forked.
+pub fn version(info: &str) -> String {
+    let field = |name| info.lines().find_map(|line| line.strip_prefix(name));
+    field("valkey_version:").map_or(field("redis_version:").unwrap_or_default().to_owned(), |it| format!("Valkey {it}"))
 }
 
 async fn connect(client: &Client) -> Result<MultiplexedConnection> {
@@ -81,8 +115,7 @@ async fn about(connection: &mut MultiplexedConnection) -> Result<PeerServer> {
     let info: String = redis::cmd("INFO").arg("server").query_async(connection).await.map_err(|error| {
         anyhow!(error).context("INFO failed: the server may require a password (--url redis://:PASSWORD@HOST:PORT)")
     })?;
-    let version = info.lines().find_map(|line| line.strip_prefix("redis_version:"));
-    about.version = version.unwrap_or_default().to_owned();
+    about.version = version(&info);
     for name in ["appendonly", "appendfsync"] {
         // Hosted servers may not reveal these settings.
         let value: redis::RedisResult<Vec<String>> =
@@ -98,12 +131,18 @@ impl Peer for Redis {
     type Worker = Jobs;
 
     async fn submitter(&self) -> Result<Submissions> {
-        Ok(Submissions { connection: connect(&self.client).await? })
+        Ok(Submissions { connection: connect(&self.client).await?, replicas: self.replicas })
     }
 
     async fn worker(&self, index: u32, queue: u32) -> Result<Jobs> {
         let connection = connect(&self.client).await?;
-        Ok(Jobs { connection, key: key(queue), name: format!("bench-{index}"), reclaimed: Instant::now() })
+        Ok(Jobs {
+            connection,
+            key: key(queue),
+            name: format!("bench-{index}"),
+            reclaimed: Instant::now(),
+            replicas: self.replicas,
+        })
     }
 
     async fn left(&self) -> Result<u64> {
@@ -124,17 +163,18 @@ impl Peer for Redis {
 }
 
 pub struct Submissions {
+    replicas: Synced,
     connection: MultiplexedConnection,
 }
 
 impl Submitter for Submissions {
     async fn submit(&mut self, queue: u32, bodies: &[Bytes]) -> Result<()> {
         let key = key(queue);
-        let mut pipeline = redis::Pipeline::with_capacity(bodies.len());
+        let mut pipeline = Pipeline::with_capacity(bodies.len());
         for body in bodies {
             pipeline.cmd("XADD").arg(&key).arg("*").arg("body").arg(&body[..]).ignore();
         }
-        pipeline.exec_async(&mut self.connection).await.context("XADD")
+        self.replicas.after(&mut pipeline).exec_async(&mut self.connection).await.context("XADD")
     }
 }
 
@@ -143,6 +183,7 @@ pub struct Jobs {
     key: String,
     name: String,
     reclaimed: Instant,
+    replicas: Synced,
 }
 
 impl Jobs {
@@ -167,11 +208,11 @@ impl Worker for Jobs {
                 return Ok(jobs);
             }
         }
-        let mut read = redis::cmd("XREADGROUP");
-        read.arg("GROUP").arg(GROUP).arg(&self.name).arg("COUNT").arg(max).arg("BLOCK").arg(WAIT_MS);
+        let mut read = redis::pipe();
+        read.cmd("XREADGROUP").arg("GROUP").arg(GROUP).arg(&self.name).arg("COUNT").arg(max).arg("BLOCK").arg(WAIT_MS);
         read.arg("STREAMS").arg(&self.key).arg(">");
-        let reply: Option<Vec<(String, Entries)>> =
-            read.query_async(&mut self.connection).await.context("XREADGROUP")?;
+        let (reply,): (Option<Vec<(String, Entries)>>,) =
+            self.replicas.after(&mut read).query_async(&mut self.connection).await.context("XREADGROUP")?;
         jobs(reply.into_iter().flatten().flat_map(|(_, entries)| entries))
     }
 
@@ -180,7 +221,7 @@ impl Worker for Jobs {
         pipeline.cmd("XACK").arg(&self.key).arg(GROUP).arg(&jobs);
         pipeline.cmd("XDEL").arg(&self.key).arg(&jobs);
         let (acked, _deleted): (usize, usize) =
-            pipeline.query_async(&mut self.connection).await.context("XACK and XDEL")?;
+            self.replicas.after(&mut pipeline).query_async(&mut self.connection).await.context("XACK and XDEL")?;
         if acked != jobs.len() {
             // The reply is only a number, so the lost jobs cannot be identified.
             bail!(

@@ -34,12 +34,44 @@ impl Drop for Servers {
     }
 }
 
-pub fn redis(folder: &Path) -> Result<Servers> {
+pub const VALKEY: &str = "valkey-server";
+
+pub fn is_installed(program: &str) -> bool {
+    Command::new(program).arg("--version").output().is_ok()
+}
+
+/// Redis or Valkey, syncing every write.
+fn synced(program: &str, port: u16, folder: &Path) -> Result<Command> {
+    let (mut server, own) = (Command::new(program), folder.join(port.to_string()));
+    std::fs::create_dir_all(&own)?;
+    server.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--dir"]).arg(own);
+    server.args(["--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0"]);
+    Ok(server)
+}
+
+pub fn one_copy(program: &str, folder: &Path) -> Result<Servers> {
     let [port] = ports()?;
-    let mut redis = Command::new("redis-server");
-    redis.args(["--bind", "127.0.0.1", "--port", &port.to_string(), "--save", "", "--dir"]).arg(folder);
-    redis.args(["--appendonly", "yes", "--appendfsync", "always"]);
-    start(vec![redis], &[port], format!("redis://127.0.0.1:{port}"))
+    start(vec![synced(program, port, folder)?], &[port], format!("redis://127.0.0.1:{port}"))
+}
+
+pub fn redis(folder: &Path) -> Result<Servers> {
+    one_copy("redis-server", folder)
+}
+
+/// A primary and two replicas.
+pub fn valkey(folder: &Path) -> Result<Servers> {
+    let ports: [u16; 3] = ports()?;
+    let mut servers = ports.iter().map(|port| synced(VALKEY, *port, folder)).collect::<Result<Vec<_>>>()?;
+    for replica in &mut servers[1..] {
+        replica.args(["--replicaof", "127.0.0.1", &ports[0].to_string()]);
+    }
+    let started = start(servers, &ports, format!("redis://127.0.0.1:{}", ports[0]))?;
+    let until = Instant::now() + READY;
+    while super::redis::online_replicas(&started.redis_info()?) < 2 {
+        ensure!(Instant::now() < until, "Valkey's replicas are not online after {READY:?}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+    Ok(started)
 }
 
 /// Three servers, each of which has every stream.
@@ -199,6 +231,10 @@ fn ports<const N: usize>() -> Result<[u16; N]> {
 }
 
 impl Servers {
+    pub fn redis_info(&self) -> Result<String> {
+        Ok(::redis::cmd("INFO").query(&mut ::redis::Client::open(&*self.url)?.get_connection()?)?)
+    }
+
     /// CPU time of all processes so far, and of those that they have started, s.
     pub fn cpu_s(&self) -> f64 {
         let mut all: BTreeMap<u32, (u32, u64)> = BTreeMap::new();

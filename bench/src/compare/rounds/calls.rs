@@ -1,6 +1,5 @@
 //! Calls a Python function that does nothing, in two worker processes, with moso's executor and with others.
 
-use super::folder;
 use super::programs::{Site, has_module, output};
 use super::table::Tables;
 use crate::args::{Common, Compare};
@@ -26,7 +25,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 pub fn measure(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()> {
     for (name, module, part) in ROWS.iter().filter(|row| args.wants(row.0)) {
         eprintln!("{name}: {TITLE}");
-        let folder = folder(common)?;
+        let folder = common.scratch_directory()?;
         let run = figures(module, folder.path(), common.size()?.1, args.jobs / part);
         if let Some(figures) = tokio::runtime::Handle::current().block_on(run).context(*name)? {
             tables.add(TITLE, name, &COLUMNS.into_iter().zip(figures).collect::<Vec<_>>());

@@ -1,6 +1,5 @@
 //! Runs `true` many times, from the submission to the last result, with moso's worker and with other programs.
 
-use super::folder;
 use super::programs::{Site, has_module, output};
 use super::table::Tables;
 use crate::args::{Common, Compare};
@@ -35,7 +34,7 @@ pub fn measure(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
         let title = format!("`true` in {slots} slots");
         for (name, runner) in ROWS.iter().filter(|row| args.wants(row.0)) {
             eprintln!("{name}: {title}");
-            let folder = folder(common)?;
+            let folder = common.scratch_directory()?;
             let run = rate(runner, folder.path(), common.size()?.1, args.jobs / 5, slots);
             if let Some(rate) = tokio::runtime::Handle::current().block_on(run).context(*name)? {
                 tables.add(&title, name, &[("jobs/s", rate)]);

@@ -1,7 +1,6 @@
 //! What the steps cost that no replicated queue can avoid, each alone. The machine rests between them, as it does at
 //! low rates.
 
-use super::folder;
 use super::table::{Tables, quantile};
 use crate::args::Common;
 use anyhow::{Context, Result};
@@ -27,7 +26,7 @@ const STEPS: u32 = 200;
 const REST: Duration = Duration::from_millis(5);
 
 pub fn measure(common: &Common, tables: &mut Tables) -> Result<()> {
-    let folder = folder(common)?;
+    let folder = common.scratch_directory()?;
     let log = |name: &str, bytes| Log::create(&folder.path().join(name), bytes);
     let wake_us = repeat(REST, || Ok(()))?.cpu_us;
     tables.add(TITLE, "a timer wakes a thread", &[("CPU, µs", wake_us)]);

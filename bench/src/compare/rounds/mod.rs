@@ -5,17 +5,18 @@ mod commands;
 mod limits;
 mod programs;
 mod queues;
+mod service;
 mod table;
 
 use crate::args::{Common, Compare, Part};
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use clap::ValueEnum as _;
 use table::Tables;
-use tempfile::TempDir;
 
 /// Runs the comparison, and blocks the thread meanwhile. `true`: every run passed its own checks.
 pub fn run(common: &Common, args: &Compare) -> Result<bool> {
-    let names: Vec<&str> = queues::names().chain(commands::names()).chain(calls::names()).collect();
+    let names: Vec<&str> =
+        queues::names().chain(commands::names()).chain(calls::names()).chain([service::BULLMQ]).collect();
     ensure!(
         names.iter().any(|name| args.wants(name)),
         "--only does not match any server; available servers: {}",
@@ -26,6 +27,7 @@ pub fn run(common: &Common, args: &Compare) -> Result<bool> {
     let measured = (1..=args.rounds).try_for_each(|round| {
         eprintln!("round {round}");
         parts.iter().try_for_each(|part| match part {
+            Part::Service => service::measure(common, args, &mut tables),
             Part::Single => queues::single(common, args, &mut tables),
             Part::Batches => queues::batches(common, args, &mut tables),
             Part::Quiet => queues::quiet(common, args, &mut tables),
@@ -36,12 +38,4 @@ pub fn run(common: &Common, args: &Compare) -> Result<bool> {
     });
     print!("{tables}");
     measured.map(|()| true)
-}
-
-fn folder(common: &Common) -> Result<TempDir> {
-    common
-        .data
-        .as_ref()
-        .map_or_else(tempfile::tempdir, tempfile::tempdir_in)
-        .context("cannot create a directory for the servers")
 }

@@ -1,9 +1,11 @@
 //! The load of `lifecycle` on moso and on other queues.
 
-use super::table::Tables;
-use super::{folder, limits};
+use super::limits;
+use super::table::{CLIENTS_CPU, CPU, Tables};
 use crate::args::{Common, Compare};
-use crate::compare::servers::{Servers, bare, bare_alone, nats, postgres, rabbitmq, redis};
+use crate::compare::servers::{
+    Servers, VALKEY, bare, bare_alone, is_installed, nats, postgres, rabbitmq, redis, valkey,
+};
 use crate::harness::measure::meter::Meter;
 use anyhow::{Context, Result, ensure};
 use moso_client::Client;
@@ -13,7 +15,6 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-const CPU: &str = "servers' CPU per job, µs";
 /// Time that a new cluster needs to become idle.
 const SETTLED: Duration = Duration::from_secs(3);
 const IDLE: Duration = Duration::from_secs(10);
@@ -35,15 +36,18 @@ type Row = (&'static str, Server);
 const MOSO: Row = ("moso, three nodes", Server::Moso { nodes: 3, optimised: false });
 const OPTIMISED: Row = ("moso, three nodes, optimised", Server::Moso { nodes: 3, optimised: true });
 const BARE: Row = ("a bare log, three nodes", Server::Other(bare, "--kind bare"));
+/// Each step is synced on a majority of three servers, as in moso.
+const REPLICATED: Row = ("Valkey, two replicas", Server::Other(valkey, "--kind redis --synced-replicas 1"));
 /// Rows that are no servers, but what all of them need.
 const STEPS: &str = "the messages and syncs alone, three nodes";
 const DISK: [(&str, usize); 2] = [("the disk alone, three copies", 3), ("the disk alone, one copy", 1)];
 /// Redis has its turn between those that are compared with it most closely.
-const ROWS: [Row; 11] = [
+const ROWS: [Row; 12] = [
     MOSO,
     OPTIMISED,
     ("moso, production setup", Server::Production),
     ("Redis", Server::Other(redis, "--kind redis")),
+    REPLICATED,
     ("moso, one node", Server::Moso { nodes: 1, optimised: false }),
     ("moso, one node, optimised", Server::Moso { nodes: 1, optimised: true }),
     BARE,
@@ -65,7 +69,14 @@ fn optimised_node() -> Result<PathBuf> {
 fn chosen<'a>(rows: &'a [Row], args: &Compare) -> impl Iterator<Item = &'a Row> {
     let built = optimised_node().is_ok_and(|node| node.exists());
     let runs = move |row: &&Row| built || !matches!(row.1, Server::Moso { optimised: true, .. });
-    rows.iter().filter(|row| args.wants(row.0)).filter(runs)
+    let is_available = |row: &&Row| {
+        let is_missing = row.0 == REPLICATED.0 && !is_installed(VALKEY);
+        if is_missing {
+            eprintln!("left out: install {VALKEY} to measure Valkey");
+        }
+        !is_missing
+    };
+    rows.iter().filter(|row| args.wants(row.0)).filter(runs).filter(is_available)
 }
 
 fn peak_title(load: &str, args: &Compare) -> String {
@@ -96,7 +107,7 @@ pub fn batches(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
         add(row.0, run.number("/latency_ms/submit/p50")?, run.number("/latency_ms/submit/p99")?);
     }
     if args.wants(STEPS) {
-        let steps = limits::replicate(folder(common)?.path(), 100, peak / 200.0)?;
+        let steps = limits::replicate(common.scratch_directory()?.path(), 100, peak / 200.0)?;
         add(STEPS, steps.p50_ms, steps.p99_ms);
     }
     Ok(())
@@ -121,13 +132,19 @@ fn peak(
             }
         };
         let rate = run.number(if args.backlog > 0 { "/phases/backlog_per_s" } else { "/jobs_per_s" })?;
-        tables.add(title, row.0, &[("jobs/s", rate), (CPU, run.cpu_us()?)]);
+        tables.add(
+            title,
+            row.0,
+            &[("jobs/s", rate), (CPU, run.cpu_us()?), (CLIENTS_CPU, run.number("/generator/cpu_us_per_job")?)],
+        );
+        tables.set_version(row.0, run.version());
         moso = moso.or((row.0 == MOSO.0).then_some(rate));
     }
     for (name, copies) in DISK.into_iter().filter(|row| batch > 1 && args.wants(row.0)) {
-        tables.add(title, name, &[("jobs/s", limits::disk(folder(common)?.path(), copies)?)]);
+        tables.add(title, name, &[("jobs/s", limits::disk(common.scratch_directory()?.path(), copies)?)]);
     }
     tables.relate(title, "jobs/s", "Redis");
+    tables.relate(title, "jobs/s", "Valkey");
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(moso)
 }
@@ -137,18 +154,22 @@ pub fn quiet(common: &Common, args: &Compare, tables: &mut Tables) -> Result<()>
     for row in chosen(&ROWS, args) {
         let run = run(common, row, "--batch 1 --jobs 600 --rate 100", 0)?;
         tables.add(title, row.0, &[(CPU, run.cpu_us()?)]);
+        tables.set_version(row.0, run.version());
         if let Ok(bytes) = run.number("/server/disk_bytes_per_job") {
             tables.add(title, row.0, &[("written per job, KB", bytes / 1e3)]);
         }
     }
     if args.wants(STEPS) {
-        let steps = limits::replicate(folder(common)?.path(), 1, 100.0)?;
+        let steps = limits::replicate(common.scratch_directory()?.path(), 1, 100.0)?;
         tables.add(title, STEPS, &[(CPU, steps.servers_cpu_us), ("written per job, KB", steps.written_bytes / 1e3)]);
     }
     for (name, _) in chosen(&[MOSO, OPTIMISED], args) {
         let binary = (*name == OPTIMISED.0).then(optimised_node).transpose()?;
-        let percent =
-            tokio::runtime::Handle::current().block_on(idle(folder(common)?.path(), common.size()?.1, binary))?;
+        let percent = tokio::runtime::Handle::current().block_on(idle(
+            common.scratch_directory()?.path(),
+            common.size()?.1,
+            binary,
+        ))?;
         tables.add("idle", name, &[("CPU of each node, % of a core", percent)]);
     }
     Ok(())
@@ -182,6 +203,11 @@ impl Run {
             .with_context(|| format!("the report has no field {pointer}"))
     }
 
+    fn version(&self) -> &str {
+        let version = self.report.pointer("/peer/version").or(self.report.pointer("/setup/cluster/versions/0"));
+        version.and_then(Value::as_str).unwrap_or_default()
+    }
+
     fn cpu_us(&self) -> Result<f64> {
         match self.used_us {
             Some(us) => Ok(us / (self.number("/jobs")? + f64::from(self.warmup))),
@@ -192,7 +218,7 @@ impl Run {
 
 fn run(common: &Common, (name, server): &Row, load: &str, warmup: u32) -> Result<Run> {
     eprintln!("{name}: {load}");
-    let folder = folder(common)?;
+    let folder = common.scratch_directory()?;
     let report = folder.path().join("report.json");
     let mut bench = Command::new(std::env::current_exe()?);
     let mut servers = None;

@@ -2,12 +2,18 @@
 
 use std::fmt;
 
+pub const CPU: &str = "servers' CPU per job, µs";
+pub const CLIENTS_CPU: &str = "clients' CPU per job, µs";
+
 /// Named values, in the order in which they were first added.
 type Named<T> = Vec<(String, T)>;
 
-/// Values by table, row and column.
 #[derive(Default)]
-pub struct Tables(Named<Named<Named<Vec<f64>>>>);
+pub struct Tables {
+    /// By table, row and column.
+    values: Named<Named<Named<Vec<f64>>>>,
+    versions: Named<String>,
+}
 
 fn entry<'a, T: Default>(list: &'a mut Named<T>, name: &str) -> &'a mut T {
     let at = list.iter().position(|(known, _)| known == name).unwrap_or(list.len());
@@ -19,13 +25,19 @@ fn entry<'a, T: Default>(list: &'a mut Named<T>, name: &str) -> &'a mut T {
 
 impl Tables {
     pub fn add(&mut self, table: &str, row: &str, cells: &[(&str, f64)]) {
-        let row = entry(entry(&mut self.0, table), row);
+        let row = entry(entry(&mut self.values, table), row);
         cells.iter().for_each(|(column, value)| entry(row, column).push(*value));
+    }
+
+    pub fn set_version(&mut self, row: &str, version: &str) {
+        if !version.is_empty() {
+            version.clone_into(entry(&mut self.versions, row));
+        }
     }
 
     /// Adds how the latest values of a column relate to that of the row that begins with `base`, if there is one.
     pub fn relate(&mut self, table: &str, column: &str, base: &str) {
-        let rows = entry(&mut self.0, table);
+        let rows = entry(&mut self.values, table);
         // A server that has failed has no value for this round.
         let rounds = rows.iter_mut().map(|(_, row)| entry(row, column).len()).max().unwrap_or(0);
         let latest = |row: &mut Named<Vec<f64>>| entry(row, column).get(rounds.saturating_sub(1)).copied();
@@ -55,7 +67,7 @@ fn cell(column: &str, values: &[f64]) -> String {
 
 impl fmt::Display for Tables {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (title, rows) in self.0.iter().filter(|(_, rows)| !rows.is_empty()) {
+        for (title, rows) in self.values.iter().filter(|(_, rows)| !rows.is_empty()) {
             let mut columns: Named<()> = Vec::new();
             rows.iter().flat_map(|(_, row)| row).for_each(|(column, _)| *entry(&mut columns, column));
             let columns: Vec<&str> = columns.iter().map(|(column, ())| column.as_str()).collect();
@@ -66,7 +78,10 @@ impl fmt::Display for Tables {
                 writeln!(out, "| {name} | {} |", cells.collect::<Vec<_>>().join(" | "))?;
             }
         }
-        Ok(())
+        if !self.versions.is_empty() {
+            writeln!(out, "\n| server | version |\n|---|---|")?;
+        }
+        self.versions.iter().try_for_each(|(name, version)| writeln!(out, "| {name} | {version} |"))
     }
 }
 
