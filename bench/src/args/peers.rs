@@ -40,7 +40,7 @@ pub struct Compare {
     /// Only produce these result tables
     #[arg(long, value_enum, value_delimiter = ',')]
     pub tables: Vec<Part>,
-    /// Measure the peak rates behind this many waiting jobs, and leave out the latency at half of the peak
+    /// Measure `single` and `batches` behind this many waiting jobs, and leave out the latency at half of the peak
     #[arg(long, default_value_t = 0, value_name = "JOBS")]
     pub backlog: u32,
     /// Change properties of the service workload, such as unique=0,awaited=0
@@ -67,8 +67,6 @@ impl Compare {
 
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
 pub enum Part {
-    /// The background jobs of a web service, on moso and BullMQ
-    Service,
     /// One job per call
     Single,
     /// Throughput with batches of 100, and latency at half of the peak rate
@@ -81,6 +79,8 @@ pub enum Part {
     Commands,
     /// Python functions that do nothing, in two worker processes
     Calls,
+    /// The background jobs of a web service, on moso and BullMQ
+    Service,
 }
 
 /// A node of the bare replicated log that `compare` starts.

@@ -31,9 +31,12 @@ pub struct Redis {
 struct Synced(u8);
 
 impl Synced {
-    /// The wait is part of the pipeline, so it costs no further round trip.
-    fn after(self, pipeline: &mut Pipeline) -> &mut Pipeline {
-        if self.0 == 0 { pipeline } else { pipeline.cmd("WAITAOF").arg(1).arg(self.0).arg(0).ignore() }
+    /// In one pipeline with the write, it would wait for the replicas' periodic report, which takes up to a second.
+    async fn wait(self, connection: &mut MultiplexedConnection) -> Result<()> {
+        if self.0 > 0 {
+            redis::cmd("WAITAOF").arg(1).arg(self.0).arg(0).exec_async(connection).await.context("WAITAOF")?;
+        }
+        Ok(())
     }
 }
 
@@ -174,7 +177,8 @@ impl Submitter for Submissions {
         for body in bodies {
             pipeline.cmd("XADD").arg(&key).arg("*").arg("body").arg(&body[..]).ignore();
         }
-        self.replicas.after(&mut pipeline).exec_async(&mut self.connection).await.context("XADD")
+        pipeline.exec_async(&mut self.connection).await.context("XADD")?;
+        self.replicas.wait(&mut self.connection).await
     }
 }
 
@@ -211,8 +215,13 @@ impl Worker for Jobs {
         let mut read = redis::pipe();
         read.cmd("XREADGROUP").arg("GROUP").arg(GROUP).arg(&self.name).arg("COUNT").arg(max).arg("BLOCK").arg(WAIT_MS);
         read.arg("STREAMS").arg(&self.key).arg(">");
+        if self.replicas.0 > 0 {
+            // WAITAOF does not cover a read that has blocked, unless another write follows it.
+            read.cmd("PSETEX").arg(format!("{}:read", self.key)).arg(WAIT_MS).arg("").ignore();
+        }
         let (reply,): (Option<Vec<(String, Entries)>>,) =
-            self.replicas.after(&mut read).query_async(&mut self.connection).await.context("XREADGROUP")?;
+            read.query_async(&mut self.connection).await.context("XREADGROUP")?;
+        self.replicas.wait(&mut self.connection).await?;
         jobs(reply.into_iter().flatten().flat_map(|(_, entries)| entries))
     }
 
@@ -221,7 +230,8 @@ impl Worker for Jobs {
         pipeline.cmd("XACK").arg(&self.key).arg(GROUP).arg(&jobs);
         pipeline.cmd("XDEL").arg(&self.key).arg(&jobs);
         let (acked, _deleted): (usize, usize) =
-            self.replicas.after(&mut pipeline).query_async(&mut self.connection).await.context("XACK and XDEL")?;
+            pipeline.query_async(&mut self.connection).await.context("XACK and XDEL")?;
+        self.replicas.wait(&mut self.connection).await?;
         if acked != jobs.len() {
             // The reply is only a number, so the lost jobs cannot be identified.
             bail!(

@@ -18,6 +18,21 @@ pub fn scramble(value: u64) -> u64 {
     value ^ value >> 31
 }
 
+/// A number from 0 to below 1. Steps of the golden ratio spread those of any consecutive `number`s evenly.
+pub fn evenly(seed: u64, number: u64) -> f64 {
+    (scramble(seed).wrapping_add(number.wrapping_mul(0x9e37_79b9_7f4a_7c15)) >> 11) as f64 / (1_u64 << 53) as f64
+}
+
+/// A quantile of a bounded Pareto distribution. A smaller `shape` gives more large values.
+pub fn pareto(quantile: f64, least: u32, most: u32, shape: f64) -> u32 {
+    let range = 1.0 - (f64::from(least) / f64::from(most + 1)).powf(shape);
+    ((f64::from(least) / (1.0 - quantile * range).powf(1.0 / shape)) as u32).clamp(least, most)
+}
+
+pub fn mean_attempts(mix: &Mix) -> f64 {
+    (0..=FAILED_ATTEMPTS_MAX).map(|failed| mix.failures.powi(failed.into())).sum()
+}
+
 pub struct Dice(SmallRng);
 
 impl Dice {
@@ -43,10 +58,8 @@ impl Dice {
         (f64::from(count + 1).powf(self.unit()) as u32).clamp(1, count) - 1
     }
 
-    /// Follows a bounded Pareto distribution. A smaller `shape` gives more large values.
     pub fn mostly_small(&mut self, least: u32, most: u32, shape: f64) -> u32 {
-        let range = 1.0 - (f64::from(least) / f64::from(most + 1)).powf(shape);
-        ((f64::from(least) / (1.0 - self.unit() * range).powf(1.0 / shape)) as u32).clamp(least, most)
+        pareto(self.unit(), least, most, shape)
     }
 
     pub fn exponential(&mut self, mean: Duration) -> Duration {

@@ -33,7 +33,7 @@ pub struct Operator {
 }
 
 /// Repeats a comparison until it succeeds or the time is over.
-pub async fn eventually(time: Duration, compare: impl AsyncFn() -> Result<()>) -> Result<()> {
+pub async fn eventually<T>(time: Duration, compare: impl AsyncFn() -> Result<T>) -> Result<T> {
     let started = Instant::now();
     loop {
         match compare().await {
@@ -56,6 +56,8 @@ impl Operator {
     /// Lists recent failures, asks for the status and scrapes the metrics, until the future is dropped.
     pub async fn watch(&self) -> Infallible {
         let shared = &self.shared;
+        // A round that coincided with a reading would wait for it.
+        sleep(shared.plan.operator_interval() / 2).await;
         let mut ticks = interval(shared.plan.operator_interval());
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -163,20 +165,32 @@ impl Operator {
         shared.note(Check::Answers, eventually(SETTLING, metrics).await);
     }
 
-    /// Waits until the history has all jobs that have ended. No further jobs may end meanwhile.
-    pub async fn await_history(&self, is_final: bool) -> Result<()> {
+    /// Waits until the nodes report that the history has all jobs that have ended. No further jobs may end meanwhile.
+    async fn await_history(&self) -> Result<()> {
         let started = Instant::now();
-        let compare = async || {
+        let has_caught_up = async || {
             let (lag_s, waited_s) = (self.history_lag_s().await?, started.elapsed().as_secs_f64());
             self.saw_history_lag(waited_s);
-            // The metric is much cheaper than the files, but only they are proof. Queries omit days in the future.
             ensure!(lag_s == 0.0, "the history has not caught up {waited_s:.0} s after the last job");
+            Ok(())
+        };
+        eventually(self.shared.patience.max(HISTORY_LAG_MAX), has_caught_up).await
+    }
+
+    /// Waits for the history and compares its files, which unlike the metric are proof. `before_reading` is called in
+    /// between.
+    pub async fn compare_history(&self, is_final: bool, before_reading: impl AsyncFn() -> Result<()>) -> Result<()> {
+        // The metric may not yet know of the last jobs.
+        let compare = async || {
+            self.await_history().await?;
+            before_reading().await?;
+            // Queries omit days in the future.
             if self.shared.days.is_some() {
                 return Ok(());
             }
             checks::history_rows(self.history_rows().await?, &self.shared.tally(), is_final)
         };
-        eventually(self.shared.patience.max(HISTORY_LAG_MAX), compare).await
+        eventually(HISTORY_LAG_MAX, compare).await
     }
 
     async fn history_rows(&self) -> Result<Rows> {

@@ -13,6 +13,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+use tokio::task::spawn_blocking;
 
 /// Counters, each summed over all nodes.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
@@ -82,10 +83,11 @@ impl Probe {
 
     /// Leaves the times and incidents to the caller.
     pub async fn read(&self, target: &Target, tally: Tally) -> Result<Reading> {
-        target.local().await?.check()?;
         let nodes_cpu_s = target.cpu_time().await?.as_secs_f64();
         let clients_cpu_s = Duration::from(ClockId::CLOCK_PROCESS_CPUTIME_ID.now()?).as_secs_f64();
         let nodes = self.scrape().await?;
+        let directories = self.directories.clone();
+        let disk_bytes = spawn_blocking(move || directories.iter().map(|directory| bytes_in(directory)).sum()).await?;
         let sum = |name| nodes.iter().map(|node| node.get(name)).sum::<f64>();
         let mut applied = self.applied.lock();
         for (shard, index) in nodes.iter().flat_map(|node| node.labelled("moso_shard_applied_index")) {
@@ -97,7 +99,7 @@ impl Probe {
             running: tally.running,
             history_lag_s: history_lag_s(&nodes),
             memory_bytes: sum("moso_rss_bytes") as u64,
-            disk_bytes: self.directories.iter().map(|directory| bytes_in(directory)).sum(),
+            disk_bytes,
             used: Used {
                 nodes_cpu_s,
                 clients_cpu_s,

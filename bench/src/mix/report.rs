@@ -158,6 +158,8 @@ pub struct Report {
     pub checks: BTreeMap<Check, Verdict>,
     trends: Vec<Trend>,
     pub history_lag_max_s: f64,
+    /// For how long after the load the nodes' costs were still counted.
+    catching_up_s: f64,
     pub costs: Costs,
     disk_need: Option<DiskNeed>,
     pub submit_ms: Option<Percentiles>,
@@ -202,6 +204,7 @@ impl Report {
             checks,
             trends,
             history_lag_max_s: *operator.history_lag_max_s.lock(),
+            catching_up_s: measured.caught_up.seconds - measured.at_end.seconds,
             costs,
             disk_need: DiskNeed::new(&measured, &costs, plan.rate),
             submit_ms: starts.latencies.percentiles(Step::Submit),
@@ -241,7 +244,8 @@ impl fmt::Display for Report {
         for (name, latency) in [("submit latency", self.submit_ms), ("dispatch latency", self.dispatch_ms)] {
             latency.iter().try_for_each(|latency| writeln!(f, "{name:>24}  {latency}"))?;
         }
-        writeln!(f, "{:>24}  at most {:.0} s\n", "history lag", self.history_lag_max_s)?;
+        let (lag_s, after_s) = (self.history_lag_max_s, self.catching_up_s);
+        writeln!(f, "{:>24}  at most {lag_s:.0} s; the costs include {after_s:.0} s after the load\n", "history lag")?;
         if let Some(DiskNeed { archive_days, bytes_per_node, history_bytes_per_day }) = self.disk_need {
             let [node, history] = [bytes_per_node, history_bytes_per_day].map(|bytes| bytes / MIB / 1024.0);
             writeln!(

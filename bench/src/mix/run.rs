@@ -3,7 +3,7 @@
 use super::checks::{self, Check, GROWTH_DAYS_MIN};
 use super::grid::Grid;
 use super::load::Load;
-use super::operator::Operator;
+use super::operator::{Operator, eventually};
 use super::plan::{Goal, PEAK_PERCENT, Plan};
 use super::readings::{Probe, Reading};
 use super::report::{self, Measured, Report};
@@ -21,6 +21,7 @@ use anyhow::{Context, Result, anyhow, ensure};
 use moso_local::{LocalCluster, LocalOptions};
 use moso_proto::grant::Role;
 use moso_proto::object::Queue;
+use parking_lot::Mutex;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -91,9 +92,14 @@ async fn measure<L: Load>(shared: &Arc<Shared>, target: &Target) -> Result<Repor
     let at_end = read(shared, target, operator).await?;
     load.come_to_rest().await;
     let at_rest = read(shared, target, operator).await?;
-    shared.note(Check::History, operator.await_history(false).await);
-    let mut caught_up = read(shared, target, operator).await?;
-    // Reading the history's files is not the clients' work.
+    let caught_up = Mutex::new(None);
+    let note_costs = async || read(shared, target, operator).await.map(|reading| *caught_up.lock() = Some(reading));
+    shared.note(Check::History, operator.compare_history(false, note_costs).await);
+    let mut caught_up = match caught_up.into_inner() {
+        Some(reading) => reading,
+        None => read(shared, target, operator).await?,
+    };
+    // Waiting for the history is not the clients' work.
     caught_up.used.clients_cpu_s = at_rest.used.clients_cpu_s;
     shared.note(Check::Answers, operator.compare_live().await);
 
@@ -107,7 +113,7 @@ async fn measure<L: Load>(shared: &Arc<Shared>, target: &Target) -> Result<Repor
 }
 
 async fn apply(load: &Arc<impl Load>, shared: &Shared, operator: &Operator) {
-    // It has a task of its own, because a reading blocks this one for a moment.
+    // It has a task of its own, so that parsing the metrics does not delay it.
     let submitting = JoinSet::from_iter([load.clone().submit_all()]);
     if shared.plan.goal == Goal::Soak {
         load.go_through_incidents(operator).await;
@@ -118,11 +124,16 @@ async fn apply(load: &Arc<impl Load>, shared: &Shared, operator: &Operator) {
     }
 }
 
+/// An overloaded node can miss a request for its metrics, so this fails only if one stays silent or has exited.
 async fn read(shared: &Shared, target: &Target, operator: &Operator) -> Result<Reading> {
-    let (now, ahead) = (shared.now(), shared.days.as_deref().map_or(Duration::ZERO, Days::ahead));
-    let operator_ms = operator.latest_round.lock().as_secs_f64() * 1e3;
-    let reading = operator.probe.read(target, shared.tally()).await?;
-    Ok(Reading { seconds: now.as_secs_f64(), days: (now + ahead).div_duration_f64(DAY), operator_ms, ..reading })
+    target.local().await?.check()?;
+    let read = async || {
+        let (now, ahead) = (shared.now(), shared.days.as_deref().map_or(Duration::ZERO, Days::ahead));
+        let operator_ms = operator.latest_round.lock().as_secs_f64() * 1e3;
+        let reading = operator.probe.read(target, shared.tally()).await?;
+        Ok(Reading { seconds: now.as_secs_f64(), days: (now + ahead).div_duration_f64(DAY), operator_ms, ..reading })
+    };
+    eventually(shared.patience, read).await
 }
 
 async fn take_readings(
@@ -157,7 +168,7 @@ async fn check_the_end(shared: &Shared, operator: &Operator) {
     shared.note(Check::Jobs, operator.compare_live().await);
     shared.note(Check::Recovery, checks::recovery(&tally));
     if shared.plan.goal == Goal::Soak {
-        shared.note(Check::History, operator.await_history(true).await);
+        shared.note(Check::History, operator.compare_history(true, async || Ok(())).await);
         operator.compare_ended().await;
     }
     shared.note(Check::History, checks::history_lag(*operator.history_lag_max_s.lock()));

@@ -5,6 +5,7 @@ use super::table::{CLIENTS_CPU, CPU, Tables};
 use crate::args::{Common, Compare, Mix, Workload};
 use crate::compare::redis;
 use crate::compare::servers::{VALKEY, is_installed, one_copy};
+use crate::mix::Check;
 use crate::mix::draw::Noise;
 use crate::mix::plan::{Goal, OPERATOR_INTERVAL, PEAK_CONCURRENCY, PEAK_PERCENT, Plan};
 use crate::mix::service::jobs::JobPlan;
@@ -47,13 +48,14 @@ async fn moso(common: &Common, plan: &Plan, tables: &mut Tables) -> Result<()> {
     let data = Some(directory.path().into());
     let local = Common { data, connect: Vec::new(), nodes: Vec::new(), ..common.clone() };
     let report = crate::mix::run(&local, plan.clone()).await?;
-    ensure!(report.ok, "{MOSO}: {report}");
+    ensure!(report.checks[&Check::Jobs].passed && report.overload.is_none(), "{MOSO}: {report}");
     let costs = report.costs;
     let cells = [
         ("jobs/s", report.jobs_per_s),
         (CPU, costs.nodes_cpu_us),
         (CLIENTS_CPU, costs.clients_cpu_us),
         ("Raft entries per job", costs.raft_entries),
+        ("history lag s", report.history_lag_max_s),
     ];
     tables.add(TITLE, MOSO, &cells);
     let version = common.invocation.cluster.get().and_then(|cluster| cluster["versions"][0].as_str());

@@ -23,10 +23,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use tasks::{Broker, FIRST_MISTAKE, GROUP, Order, TaskPlan, share_name};
 use tokio::sync::Semaphore;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 /// Users who run a command at the same time, and workers that start at the same time.
 const CONCURRENCY: usize = 32;
+/// Running jobs learn of a kill with their next heartbeat.
+const KILLING: Duration = SETTLING.saturating_mul(3);
+/// The share of the slots that may be idle when the load ends.
+const IDLE_PERCENT_MAX: u64 = 5;
 
 pub struct Grid {
     shared: Arc<Shared>,
@@ -96,6 +100,11 @@ impl Load for Grid {
                 drop(permit);
             });
             due += Duration::from_secs_f64(f64::from(jobs) / shared.plan.rate);
+        }
+        // The slots that became free in the last two seconds may still be waiting for a reply.
+        let (idle, all) = (self.slots.idle(), u64::from(shared.plan.mix.all_slots()));
+        if idle > all * IDLE_PERCENT_MAX / 100 + 2 * shared.plan.rate as u64 {
+            shared.overloaded(anyhow!("{idle} of {all} slots were idle at the end of the load"));
         }
         self.slots.has_load.send_replace(false);
     }
@@ -177,11 +186,13 @@ impl Grid {
             () = self.slots.spend(after) => {}
             _ = finish.wait_for(|finish| *finish) => {}
         }
-        let _permit = self.commands.acquire().await?;
+        let permit = self.commands.acquire().await?;
         let client = self.users[task.user as usize].client().await?;
         self.shared.record.lock().kill(task.number);
         let action = Some(Action::Kill(Kill::default()));
         client.act(ActRequest { selector: select(id), action, ..ActRequest::default() }).await?;
+        drop(permit);
+        timeout(KILLING, client.wait_for_task(id)).await.with_context(|| format!("it is live after {KILLING:?}"))??;
         Ok(())
     }
 
@@ -220,9 +231,14 @@ impl Grid {
         let (user, owner) = (&self.users[plan.mix.users as usize], user_name(plan.mix.users));
         let tasks = (FIRST_MISTAKE..).map(|number| TaskPlan::new(plan, number)).take_while(|task| task.jobs > 0);
         let client = user.client().await?;
-        for (nth, task) in tasks.clone().enumerate() {
-            self.submit(&client, &task, nth % self.queues.len(), None).await?;
-        }
+        // If a task is refused, the earlier ones must be killed all the same.
+        let submit_all = async {
+            for (nth, task) in tasks.clone().enumerate() {
+                self.submit(&client, &task, nth % self.queues.len(), None).await?;
+            }
+            anyhow::Ok(())
+        };
+        let submitted = submit_all.await;
         sleep(plan.incident_length()).await;
         tasks.for_each(|task| shared.record.lock().kill(task.number));
         run_command(user, &format!("kill --owner {owner}"), shared.patience).await?;
@@ -231,7 +247,6 @@ impl Grid {
             ensure!(left == 0, "{left} of {} jobs are left after `moso kill`", plan.mix.grid.mistake);
             Ok(())
         };
-        // Running jobs learn of the kill with their next heartbeat.
-        eventually(2 * SETTLING, are_gone).await
+        submitted.and(eventually(KILLING, are_gone).await)
     }
 }

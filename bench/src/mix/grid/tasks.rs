@@ -1,6 +1,6 @@
 //! The tasks and sites of the `grid` workload.
 
-use crate::mix::draw::{Dice, Fate, Noise};
+use crate::mix::draw::{Dice, Fate, Noise, evenly, mean_attempts, pareto};
 use crate::mix::plan::Plan;
 use crate::mix::record::{Destiny, Key};
 use crate::mix::shared::KILLED_GROUP;
@@ -35,9 +35,9 @@ pub struct TaskPlan {
     memory_mib: u32,
 }
 
-/// The mean duration at which the slots complete jobs at the planned rate.
+/// The mean duration of an attempt at which the slots complete jobs at the planned rate.
 fn mean_duration(plan: &Plan) -> Duration {
-    Duration::from_secs_f64(f64::from(plan.mix.all_slots()) / plan.rate)
+    Duration::from_secs_f64(f64::from(plan.mix.all_slots()) / plan.rate / mean_attempts(&plan.mix))
 }
 
 pub fn share_name(number: u32) -> String {
@@ -47,7 +47,8 @@ pub fn share_name(number: u32) -> String {
 impl TaskPlan {
     pub fn new(plan: &Plan, number: u64) -> TaskPlan {
         let (mix, mut dice) = (&plan.mix.grid, Dice::new(plan.seed, &[number]));
-        let (jobs, action) = (dice.mostly_small(1, mix.largest_task, SIZE_SHAPE), dice.unit());
+        // With independent sizes, the rare large tasks would make the quarters of a run unlike.
+        let (jobs, action) = (pareto(evenly(plan.seed, number), 1, mix.largest_task, SIZE_SHAPE), dice.unit());
         let task = TaskPlan {
             number,
             jobs,
