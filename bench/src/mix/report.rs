@@ -8,6 +8,7 @@ use super::record::Tally;
 use super::shared::{Problems, Shared};
 use crate::args::Workload;
 use crate::harness::cluster::days::DAY;
+use crate::harness::measure::budget::Budget;
 use crate::harness::measure::histogram::{Histograms, Percentiles, Step, Times};
 use crate::harness::picture::{self, Panel};
 use anyhow::Result;
@@ -161,6 +162,7 @@ pub struct Report {
     /// For how long after the load the nodes' costs were still counted.
     catching_up_s: f64,
     pub costs: Costs,
+    over_budget: Vec<String>,
     disk_need: Option<DiskNeed>,
     pub submit_ms: Option<Percentiles>,
     pub dispatch_ms: Option<Percentiles>,
@@ -206,6 +208,7 @@ impl Report {
             history_lag_max_s: *operator.history_lag_max_s.lock(),
             catching_up_s: measured.caught_up.seconds - measured.at_end.seconds,
             costs,
+            over_budget: Vec::new(),
             disk_need: DiskNeed::new(&measured, &costs, plan.rate),
             submit_ms: starts.latencies.percentiles(Step::Submit),
             dispatch_ms: starts.latencies.percentiles(Step::Dispatch),
@@ -217,6 +220,12 @@ impl Report {
                 latency_growth_ms: Times::growth_ms(&starts.halves),
             },
         }
+    }
+
+    pub fn check_budget(&mut self, budget: &Budget) {
+        let costs = serde_json::json!(self.costs);
+        self.over_budget = budget.exceeded(|name| costs[name].as_f64());
+        self.ok &= self.over_budget.is_empty();
     }
 
     pub fn draw(&self, path: &Path, title: &str) -> Result<()> {
@@ -263,6 +272,7 @@ impl fmt::Display for Report {
             }
             problems.examples.iter().try_for_each(|problem| writeln!(f, "{:10}{}", "", problem.trim_end()))?;
         }
+        self.over_budget.iter().try_for_each(|name| writeln!(f, "OVER BUDGET: {name}"))?;
         if self.generator_limited {
             writeln!(f, "The generator was short of CPU, which may have delayed jobs.")?;
         }

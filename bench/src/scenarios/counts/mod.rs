@@ -11,6 +11,7 @@ use crate::harness::cluster::Target;
 use crate::harness::cluster::metrics::Metrics;
 use crate::harness::load::{Load, finish_all, make_queues, queue_names};
 use crate::harness::mark::Bodies;
+use crate::harness::measure::budget::Budget;
 use crate::harness::report::write_json;
 use crate::harness::run::Run;
 use anyhow::{Context, Result, ensure};
@@ -75,30 +76,20 @@ pub async fn run(common: &Common, args: &Counts) -> Result<bool> {
     ensure!(!common.tls, "`counts` cannot be used with --tls");
     let mut load = format!("nodes={} shards={} batch={} body={}", options.nodes, options.shards, args.batch, args.body);
     load.extend(args.waiting.map(|jobs| format!(" waiting={jobs}")));
-    let budget = args.budget.as_deref().map(|path| budget(path, &load)).transpose()?.unwrap_or_default();
+    let budget = Budget::read(args.budget.as_deref(), &load)?;
     let target =
         Target::start(common, options).await.context("`counts` requires valgrind: install the valgrind package")?;
     let measured = measure(common, args, &target, &folder).await;
     target.close(false).await?;
     let (per_job, per_second) = measured?;
-    let is_over =
-        |(name, most): (&String, &f64)| per_job.get(name).is_none_or(|count| count > most).then(|| name.clone());
-    let report = Report { over_budget: budget.iter().filter_map(is_over).collect(), load, per_job, per_second };
+    let report = Report { over_budget: budget.exceeded(|name| per_job.get(name).copied()), load, per_job, per_second };
     println!("counts of all nodes: {}\n{:16}{:>14}{:>14}{:>14}", report.load, "", "for a job", "budget", "a second");
     for name in NAMES {
-        let most = budget.get(name).map(|most| format!("{most:.2}")).unwrap_or_default();
+        let most = budget.0.get(name).map(|most| format!("{most:.2}")).unwrap_or_default();
         println!("{name:16}{:14.2}{most:>14}{:14.0}", report.per_job[name], report.per_second[name]);
     }
     report.over_budget.iter().for_each(|name| println!("OVER BUDGET: {name}"));
     write_json(common, &report).map(|()| report.over_budget.is_empty())
-}
-
-fn budget(path: &Path, load: &str) -> Result<Figures> {
-    let text = moso_proto::text::read(path).with_context(|| path.display().to_string())?;
-    let mut all: BTreeMap<String, Figures> = serde_json::from_str(&text).with_context(|| path.display().to_string())?;
-    all.remove(load).with_context(|| {
-        format!("{} does not define a performance budget for the workload {load:?}: add one", path.display())
-    })
 }
 
 /// What the nodes did between two dumps.

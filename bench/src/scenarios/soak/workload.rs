@@ -1,6 +1,7 @@
 //! `soak --workload`.
 
 use crate::args::{Common, Mix, Soak, name_of};
+use crate::harness::measure::budget::Budget;
 use crate::harness::report::write_json;
 use crate::mix::plan::{Goal, Plan};
 use anyhow::{Context, Result};
@@ -11,10 +12,14 @@ pub async fn run(common: &Common, args: &Soak, mix: Mix) -> Result<bool> {
     let Soak { rate, minutes, .. } = *args;
     let length = Duration::try_from_secs_f64(minutes * 60.0).context("--minutes is too large")?;
     let title = format!("soak: the {} workload at {rate} jobs/s for {minutes} minutes", name_of(&mix.workload));
+    let mut load = format!("workload={} rate={rate} minutes={minutes}", name_of(&mix.workload));
+    load.extend(args.mixed.mix.iter().map(|change| format!(" {change}")));
+    let budget = Budget::read(args.budget.as_deref(), &load)?;
     println!("{title}");
     let goal = args.day.map_or(Goal::Soak, |day| Goal::Growth { day });
     let plan = Plan { mix, seed: common.seed, rate, length, goal, print_every: Some(args.every) };
-    let report = crate::mix::run(common, plan).await?;
+    let mut report = crate::mix::run(common, plan).await?;
+    report.check_budget(&budget);
     print!("{report}");
     write_json(common, &report)?;
     common.svg.iter().try_for_each(|path| report.draw(path, &title))?;

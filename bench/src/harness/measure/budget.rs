@@ -1,0 +1,38 @@
+//! Limits on what a job may cost, as in `bench/budget.json`.
+
+use anyhow::{Context, Result};
+use std::collections::BTreeMap;
+use std::path::Path;
+
+#[derive(Default, serde::Deserialize)]
+pub struct Budget(pub BTreeMap<String, f64>);
+
+impl Budget {
+    /// Without a file, nothing is limited.
+    pub fn read(path: Option<&Path>, load: &str) -> Result<Budget> {
+        let Some(path) = path else { return Ok(Budget::default()) };
+        let name = || path.display().to_string();
+        let text = moso_proto::text::read(path).with_context(name)?;
+        let mut all: BTreeMap<String, Budget> = serde_json::from_str(&text).with_context(name)?;
+        all.remove(load).with_context(|| {
+            format!("{} does not define a performance budget for the workload {load:?}: add one", name())
+        })
+    }
+
+    /// The names of the costs that exceed their limits, or were not measured.
+    pub fn exceeded(&self, cost: impl Fn(&str) -> Option<f64>) -> Vec<String> {
+        let over = self.0.iter().filter(|(name, most)| cost(name).is_none_or(|cost| cost > **most));
+        over.map(|(name, _)| name.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_higher_or_unknown_cost_exceeds_the_budget() {
+        let budget: Budget = serde_json::from_str(r#"{"equal": 2, "higher": 1.9, "unknown": 9}"#).unwrap();
+        assert_eq!(budget.exceeded(|name| (name != "unknown").then_some(2.0)), ["higher", "unknown"]);
+    }
+}
