@@ -208,8 +208,9 @@ impl Shared {
             shared.note(
                 Check::Jobs,
                 report.and_then(|WorkerReport { lost, refused, .. }| {
+                    // A kill ends a job at once if it is not yet known to run. The record notices all other losses.
                     ensure!(
-                        lost + refused == 0,
+                        lost + refused <= shared.tally().in_killed_tasks,
                         "a worker lost {lost} leases, and {refused} of its results were refused"
                     );
                     Ok(())
