@@ -47,6 +47,7 @@ use moso_queue::dispatch::past_usage::Weights;
 use moso_queue::dispatch::ready::Popped;
 use moso_queue::dispatch::share::ShareOrder;
 use moso_queue::dispatch::usage::Usage;
+use moso_queue::dispatch::view::ShardView;
 use moso_queue::meta::MetaView;
 use moso_shard::objects::Objects;
 use parking_lot::Mutex;
@@ -67,6 +68,8 @@ pub struct ShardSlot {
     pub leader: AtomicU32,
     /// Only while the shard is led here.
     pub index: ArcSwapOption<ReadyIndex>,
+    /// The hints of that index.
+    pub view: ShardView,
     /// Only if this node has a replica.
     pub inbox: ArcSwapOption<Inbox<Request>>,
     /// Jobs taken from the index for a lease request that did not fit in the inbox. The reactor puts them back. There
@@ -107,6 +110,7 @@ impl ShardSlot {
             local: Default::default(),
             leader: Default::default(),
             index: Default::default(),
+            view: Default::default(),
             inbox: Default::default(),
             returned: Default::default(),
             store: Default::default(),

@@ -69,8 +69,8 @@ pub fn receive_updates(node_state: &NodeState, from: u32, updates: &[(u16, Queue
 fn collect_updates(node_state: &NodeState, changed: BTreeSet<(u16, u32)>) -> Vec<(u16, QueueHint)> {
     let facts = node_state.facts();
     let of = |(shard, queue)| {
-        let index = node_state.shard(shard)?.index.load();
-        Some((shard, QueueHint::new(queue, index.as_ref()?, &facts)))
+        let slot = node_state.shard(shard)?;
+        Some((shard, slot.view.copy(queue, slot.index.load().as_ref()?, &facts)))
     };
     changed.into_iter().filter_map(of).collect()
 }

@@ -1,7 +1,7 @@
 //! The encoding of hints. Nodes send them many times a second, so it is compact and has no field names.
 //! A type that changes needs a new variant at the end, and its old form moves to [`compat`].
 
-use super::compat::hints as compat;
+use super::compat::{hints as compat, spanless};
 use super::hints::{NodeHints, PlacesSeen, WorkerSignal};
 use bytes::Bytes;
 use moso_proto::level;
@@ -26,16 +26,25 @@ pub enum HintFrame {
     OldPlaces(compat::PlacesSeen),
     /// The sender has given a job to the queue or machine whose exclusion has this name.
     Probed(String),
+    SpanlessHints(Box<spanless::NodeHints>),
+    SpanlessWork(Vec<(u16, spanless::QueueHint)>),
+    Places(PlacesSeen),
     Hints(Box<NodeHints>),
     /// Queues whose work has changed, in shards led by the sender.
     Work(Vec<(u16, QueueHint)>),
-    Places(PlacesSeen),
 }
 
 impl HintFrame {
     /// Encodes the frame so that all nodes of a cluster at this feature level can read it.
     pub fn encode_at(&self, level: u32) -> Bytes {
         match self {
+            _ if level >= level::FILLED_LEASES => self.encode(),
+            Self::Hints(hints) if level >= level::SCHEDULER => {
+                Self::SpanlessHints(Box::new(NodeHints::clone(hints).into())).encode()
+            }
+            Self::Work(work) if level >= level::SCHEDULER => {
+                Self::SpanlessWork(work.iter().map(|(shard, hint)| (*shard, hint.into())).collect()).encode()
+            }
             _ if level >= level::SCHEDULER => self.encode(),
             Self::Hints(hints) => Self::OldHints(Box::new(compat::NodeHints::new(hints, level))).encode(),
             Self::Work(work) => {
@@ -52,6 +61,10 @@ impl HintFrame {
             Self::OldHints(hints) => Self::Hints(Box::new((*hints).into())),
             Self::OldWork(work) => Self::Work(work.into_iter().map(|(shard, hint)| (shard, hint.into())).collect()),
             Self::OldPlaces(seen) => Self::Places(seen.into()),
+            Self::SpanlessHints(hints) => Self::Hints(Box::new((*hints).into())),
+            Self::SpanlessWork(work) => {
+                Self::Work(work.into_iter().map(|(shard, hint)| (shard, hint.into())).collect())
+            }
             current => current,
         }
     }

@@ -99,8 +99,14 @@ impl PeerHandler for Handler {
             Some(HintFrame::Rejected(rows)) => self.rejections.heard(from, rows),
             Some(HintFrame::Live(jobs)) => node_state.live.heard(from, jobs),
             Some(HintFrame::Waiting(requests)) => node_state.offers.heard(from, requests),
-            Some(HintFrame::OldHints(_) | HintFrame::OldWork(_) | HintFrame::OldTurns(_) | HintFrame::OldPlaces(_)) => {
-            }
+            Some(
+                HintFrame::OldHints(_)
+                | HintFrame::OldWork(_)
+                | HintFrame::OldTurns(_)
+                | HintFrame::OldPlaces(_)
+                | HintFrame::SpanlessHints(_)
+                | HintFrame::SpanlessWork(_),
+            ) => {}
             Some(HintFrame::Places(seen)) => node_state.places.heard(from, seen, node_state.clock.mono_ms()),
             Some(HintFrame::Probed(name)) => node_state.places.probed(name, node_state.clock.mono_ms()),
             None => metrics::counter!("moso_hints_malformed_total").increment(1),

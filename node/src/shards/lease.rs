@@ -10,7 +10,6 @@ use moso_proto::{ShardId, pilot, v1};
 use moso_queue::Fault;
 use moso_queue::dispatch::caps::{Capped, QuotaCall, ShardQuota};
 use moso_queue::dispatch::facts::Facts;
-use moso_queue::dispatch::hints::QueueHint;
 use moso_queue::dispatch::pick::{LeaseFilter, Recipient};
 use moso_queue::dispatch::query::{Findings, LeaseQuery};
 use moso_queue::dispatch::ready::Popped;
@@ -54,10 +53,11 @@ impl LocalShards {
             self.read_in_background(shard, &mut jobs).await;
         }
         if (is_remote || jobs.is_empty())
-            && let Some(index) = self.node_state.shard(shard).and_then(|slot| slot.index.load_full())
+            && let Some(slot) = self.node_state.shard(shard)
+            && let Some(index) = slot.index.load_full()
         {
             let busy = filter.sources.iter().filter(|&&source| !index.is_empty(source));
-            findings.left = Some(busy.map(|&source| QueueHint::new(source, &index, facts)).collect());
+            findings.left = Some(busy.map(|&source| slot.view.copy(source, &index, facts)).collect());
         }
         if !jobs.is_empty() && self.node_state.places.has_failures() {
             self.node_state.places.change_health(|health| health.started(&filter.place, jobs.len() as u32));

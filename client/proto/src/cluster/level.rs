@@ -96,3 +96,10 @@ pub const PRODUCTION: u32 = 9;
 /// Since this level, new tasks of PanDA's clients obey `nFilesPerJob` beside `nEventsPerJob`, process whole files
 /// completely, and end a job where the fields of `useFileAsSourceLFN` change.
 pub const PANDA_SPLITTING: u32 = 10;
+
+/// Since this level, a lease request is filled from several shards, and nodes send each other one call for all of a
+/// worker's leases or results.
+pub const FILLED_LEASES: u32 = 10;
+
+/// Since this level, all nodes offer the service `Ends`.
+pub const PUSHED_ENDS: u32 = 10;

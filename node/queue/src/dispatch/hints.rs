@@ -7,10 +7,10 @@ use moso_proto::level;
 use moso_proto::v1::Resources;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// Maximum classes that a shard lists for one queue. This bounds the size of hints and the work for each lease.
-const LISTED_MAX: usize = 32;
+pub(super) const LISTED_MAX: usize = 32;
 /// Once a shard has examined this many classes for that list, it looks at no lower priorities.
 const EXAMINED_MAX: usize = 256;
 
@@ -27,6 +27,9 @@ pub struct ClassHint {
     pub due_ms: u64,
     pub submitted_ms: u64,
     pub size: JobSize,
+    /// How much later its last task is due. Nodes send it from [`level::FILLED_LEASES`] on.
+    #[serde(default)]
+    pub span_ms: u64,
 }
 
 /// What each job of a class takes.
@@ -53,26 +56,32 @@ pub struct QueueHint {
 
 impl QueueHint {
     pub fn new(queue: u32, index: &ReadyIndex, facts: &Facts) -> Self {
-        let mut hint = QueueHint { queue, ready: index.ready(queue), ..QueueHint::default() };
-        if hint.ready == 0 {
-            return hint;
-        }
+        QueueHint::with_classes(queue, index, facts).0
+    }
+
+    /// Also returns the classes that the hint lists.
+    pub(super) fn with_classes(queue: u32, index: &ReadyIndex, facts: &Facts) -> (Self, Vec<Arc<ReadyClass>>) {
+        let (ready, mut listed, mut unlisted) = (index.ready(queue), Vec::new(), None);
+        let rank = |class: &ReadyClass| facts.rank(class.share, class.priority());
         // Older nodes list no classes, and their jobs must not be at a disadvantage.
         let max = if facts.meta.level() >= level::SCHEDULER { EXAMINED_MAX } else { 0 };
-        index.each_level(queue, &|share| facts.order.rank(share), |classes| {
-            let mut level = classes.iter().filter_map(|class| ClassHint::new(class, facts));
-            if hint.classes.len() < max {
-                hint.classes.extend(level);
-            } else {
-                hint.unlisted = level.next().map(|class| class.rank(facts));
-            }
-            hint.unlisted.is_none()
-        });
-        if hint.classes.len() > LISTED_MAX {
-            sort_by_urgency(&mut hint.classes, queue, facts);
-            hint.unlisted = hint.classes.drain(LISTED_MAX..).map(|class| class.rank(facts)).max();
+        if ready > 0 {
+            index.each_level(queue, &|share| facts.order.rank(share), |classes| {
+                let mut level = classes.iter().filter(|class| class.jobs() > 0);
+                if listed.len() < max {
+                    listed.extend(level.cloned());
+                } else {
+                    unlisted = level.next().map(|class| rank(class));
+                }
+                unlisted.is_none()
+            });
         }
-        hint
+        if listed.len() > LISTED_MAX {
+            sort_by_urgency(&mut listed, queue, facts);
+            unlisted = listed.drain(LISTED_MAX..).map(|class| rank(&class)).max();
+        }
+        let classes = listed.iter().filter_map(|class| ClassHint::new(class, facts)).collect();
+        (QueueHint { queue, ready, classes, unlisted }, listed)
     }
 
     /// The rank of the best job.
@@ -83,17 +92,20 @@ impl QueueHint {
 
 /// Puts each user's best class before any user's second one, so that nobody's classes hide another user's. Then come the
 /// highest ranks, and the users who run least.
-fn sort_by_urgency(hints: &mut [ClassHint], queue: u32, facts: &Facts) {
-    hints.sort_by_cached_key(|hint| (Reverse(hint.rank(facts)), hint.due_ms));
-    let (mut listed, mut keyed) = (BTreeMap::<Claimant, u32>::new(), Vec::with_capacity(hints.len()));
-    for hint in &*hints {
-        let number = *listed.entry(hint.claimant).and_modify(|number| *number += 1).or_default();
-        let running = facts.usage.claims.get(&(queue, hint.claimant)).copied().unwrap_or(0);
-        let load = (running as f64 * facts.weights.of(hint.claimant.owner)) as u64;
-        keyed.push(((number, Reverse(hint.rank(facts)), load), *hint));
+fn sort_by_urgency(classes: &mut Vec<Arc<ReadyClass>>, queue: u32, facts: &Facts) {
+    let keyed = classes.drain(..).map(|class| {
+        let rank = Reverse(facts.rank(class.share, class.priority()));
+        (Claimant::of(&class), (0, rank, 0, class.head().map_or(u64::MAX, |head| head.due_ms)), class)
+    });
+    let mut keyed: Vec<_> = keyed.collect();
+    keyed.sort_unstable_by_key(|(claimant, key, class)| (*claimant, *key, class.id()));
+    for own in keyed.chunk_by_mut(|a, b| a.0 == b.0) {
+        let running = facts.usage.claims.get(&(queue, own[0].0)).copied().unwrap_or(0);
+        let load = (running as f64 * facts.weights.of(own[0].0.owner)) as u64;
+        own.iter_mut().zip(0_u32..).for_each(|((_, key, _), number)| (key.0, key.2) = (number, load));
     }
-    keyed.sort_by_key(|(key, _)| *key);
-    hints.iter_mut().zip(keyed).for_each(|(hint, (_, sorted))| *hint = sorted);
+    keyed.sort_unstable_by_key(|(_, key, class)| (*key, class.id()));
+    classes.extend(keyed.into_iter().map(|(.., class)| class));
 }
 
 impl ClassHint {
@@ -101,7 +113,18 @@ impl ClassHint {
         facts.rank(self.claimant.share, self.priority)
     }
 
-    fn new(class: &ReadyClass, facts: &Facts) -> Option<Self> {
+    /// Estimates how many of the jobs are due by this time, as if they were evenly spaced.
+    pub fn due_by(&self, time_ms: u64) -> u64 {
+        match time_ms.checked_sub(self.due_ms) {
+            None => 0,
+            Some(passed_ms) if passed_ms >= self.span_ms => self.ready,
+            Some(passed_ms) => {
+                1 + (self.ready.saturating_sub(1) as f64 * passed_ms as f64 / self.span_ms as f64) as u64
+            }
+        }
+    }
+
+    pub(super) fn new(class: &ReadyClass, facts: &Facts) -> Option<Self> {
         let head = class.head()?;
         let counted = if class.has_counts() { class.counts().into_values().fold(0, u32::saturating_add) } else { 0 };
         let cost = u32::try_from(InUse::of(class, 1).cost(&facts.meta)).unwrap_or(u32::MAX);
@@ -114,6 +137,7 @@ impl ClassHint {
             due_ms: head.due_ms,
             submitted_ms: head.submitted_ms,
             size: JobSize { needs: class.needs(), run_s: class.run_s(), counted, cost },
+            span_ms: if class.jobs() > 1 { class.last_due_ms()?.saturating_sub(head.due_ms) } else { 0 },
         })
     }
 }

@@ -23,6 +23,7 @@ pub mod share;
 pub mod spread;
 mod sync;
 pub mod usage;
+pub mod view;
 
 use crate::records::class::{ClassId, ClassKey};
 use serde::{Deserialize, Serialize};

@@ -7,6 +7,7 @@ use moso_queue::dispatch::hints::QueueHint;
 use moso_queue::dispatch::pick::{LeaseFilter, Preferences};
 use moso_queue::dispatch::query::{Findings, LeaseQuery};
 use moso_queue::dispatch::quotas::ShardQuotas;
+use moso_queue::dispatch::view::ShardView;
 use moso_queue::leader::leases::{grant, used_of};
 use moso_queue::leader::ready_jobs::ReadyJobs;
 use moso_queue::records::command::EntryBuilder;
@@ -15,6 +16,7 @@ use moso_queue::{Command, Effects, Machine, Reply};
 pub struct Shard {
     pub machine: Machine,
     pub ready: ReadyJobs,
+    view: ShardView,
     quotas: ShardQuotas,
     /// The other nodes' hints are outdated.
     pub has_changed: bool,
@@ -23,8 +25,13 @@ pub struct Shard {
 impl Shard {
     pub fn new(index: usize, now_ms: u64) -> Self {
         let machine = Machine::new(ShardId(index as u16 + 1));
-        let mut shard =
-            Shard { machine, ready: ReadyJobs::default(), quotas: ShardQuotas::default(), has_changed: false };
+        let mut shard = Shard {
+            machine,
+            ready: ReadyJobs::default(),
+            view: ShardView::default(),
+            quotas: ShardQuotas::default(),
+            has_changed: false,
+        };
         shard.apply(&Command::Level(moso_proto::level::LEVEL), now_ms);
         shard.change_leader(now_ms);
         shard
@@ -46,7 +53,7 @@ impl Shard {
     }
 
     pub fn hints(&self, queues: impl Iterator<Item = u32>, facts: &Facts) -> Vec<QueueHint> {
-        queues.map(|queue| QueueHint::new(queue, self.ready.index(), facts)).collect()
+        queues.map(|queue| self.view.copy(queue, self.ready.index(), facts)).collect()
     }
 
     fn quota(&mut self, call: &QuotaCall, now_ms: u64) -> ShardQuota {

@@ -69,7 +69,7 @@ impl Dispatcher {
     ) {
         for source in self.sources(queue) {
             for slot in self.node_state().used_here() {
-                let hint = slot.index.load().as_ref().map(|index| QueueHint::new(source, index, facts));
+                let hint = slot.index.load().as_ref().and_then(|index| slot.view.hint(source, index, facts));
                 if let Some(hint) = hint.filter(|hint| hint.ready > 0) {
                     found(slot.shard, true, &hint);
                 }

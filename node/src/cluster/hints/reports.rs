@@ -4,7 +4,6 @@ use crate::model::hint_frame::HintFrame;
 use crate::model::hints::{Figures, NodeHints, ShardHint, ShardStatus, Vitals};
 use crate::net::peer::{PeerCounts, Peers};
 use crate::node_state::NodeState;
-use moso_queue::dispatch::hints::QueueHint;
 use moso_queue::dispatch::share::ShareOrder;
 use moso_queue::dispatch::spread::{CYCLE_MS_MAX, Repeats, Rotation, cycle_ms, is_targeted};
 use moso_queue::dispatch::usage::Usage;
@@ -39,7 +38,7 @@ fn collect(node_state: &NodeState) -> NodeHints {
                 .index
                 .load()
                 .as_ref()
-                .map(|index| index.queues().map(|queue| QueueHint::new(queue, index, &facts)).collect::<Vec<_>>());
+                .map(|index| index.queues().map(|queue| slot.view.copy(queue, index, &facts)).collect::<Vec<_>>());
             ShardHint { status: **slot.status.load(), queues: queues.unwrap_or_default() }
         })
         .collect();
@@ -283,7 +282,7 @@ mod tests {
         };
         let before = of(|_, _| {});
         assert_eq!(of(|hints, _| hints.shards[0].status.commit = 9), before);
-        assert_ne!(of(|hints, _| hints.shards[0].queues.push(QueueHint::default())), before);
+        assert_ne!(of(|hints, _| hints.shards[0].queues.push(Default::default())), before);
         assert_ne!(of(|hints, _| hints.usage = Some(Usage::default())), before);
         assert_ne!(of(|_, vitals| vitals.health.disconnected.push(2)), before);
     }

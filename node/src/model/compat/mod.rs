@@ -5,3 +5,4 @@ pub mod kind;
 pub mod layout;
 pub mod lease;
 pub mod remade;
+pub mod spanless;

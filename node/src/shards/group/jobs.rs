@@ -273,6 +273,7 @@ impl Group<JobShard> {
             self.kind.lead.look(machine, node_state);
         }
         self.kind.outcomes.publish(&meta);
+        slot.view.tidy(self.core().index().map(Arc::as_ref));
         slot.usage.store(Arc::new(if leads { usage(machine, &meta) } else { Usage::default() }));
         let ready = if leads { ready(machine) } else { Default::default() };
         // Jobs also become ready without a wake-up: when they are put back, or fed from arrays.

@@ -47,6 +47,10 @@ impl<K: Ord + Clone, V: Clone> SkipMap<K, V> {
         Entry { map: self, key, node, value }
     }
 
+    pub(crate) fn back(&self) -> Option<Entry<'_, K, V>> {
+        self.iter().last()
+    }
+
     /// In order. Concurrent changes may or may not be seen.
     pub(crate) fn iter(&self) -> impl Iterator<Item = Entry<'_, K, V>> {
         let mut last: Option<K> = None;

@@ -6,6 +6,32 @@ use super::line::{Head, Line};
 use std::cmp::Reverse;
 use std::sync::Arc;
 
+/// Counts the changes to a queue's jobs, each after it is complete. A summary of the queue is therefore current for as
+/// long as the counts that were read before it was made.
+#[derive(Default)]
+pub struct Activity {
+    changes: AtomicU64,
+    arrivals: AtomicU64,
+}
+
+impl Activity {
+    pub(super) fn note(&self, is_arrival: bool) {
+        if is_arrival {
+            self.arrivals.fetch_add(1, Ordering::Release);
+        }
+        self.changes.fetch_add(1, Ordering::Release);
+    }
+
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    /// How often a class without jobs has got some.
+    pub fn arrivals(&self) -> u64 {
+        self.arrivals.load(Ordering::Acquire)
+    }
+}
+
 /// The ready jobs of one class and priority.
 pub struct ReadyClass {
     pub fingerprint: u64,
@@ -16,6 +42,7 @@ pub struct ReadyClass {
     pub(super) len: AtomicI64,
     /// Number of entries in the class's queue.
     pub(super) queued: Arc<AtomicI64>,
+    pub(super) activity: Arc<Activity>,
     /// Weighted cores of the owner's jobs taken at this level, on the scale of [`Level::taken`]. All classes of the
     /// owner share this counter.
     pub(super) taken: Arc<AtomicU64>,
@@ -39,6 +66,11 @@ impl ReadyClass {
     /// The task whose turn it is.
     pub fn head(&self) -> Option<Head> {
         self.line.head()
+    }
+
+    /// The due time of the task whose turn comes last.
+    pub fn last_due_ms(&self) -> Option<u64> {
+        self.line.last_due_ms()
     }
 
     pub fn priority(&self) -> i32 {
@@ -104,7 +136,7 @@ impl Level {
         id: ClassId,
         key: &Arc<ClassKey>,
         priority: i32,
-        queued: &Arc<AtomicI64>,
+        queue: &super::Queue,
     ) -> Arc<ReadyClass> {
         let classes = self.classes.load();
         let at = classes.partition_point(|c| c.id < id);
@@ -122,7 +154,8 @@ impl Level {
             priority,
             line: Line::default(),
             len: AtomicI64::new(0),
-            queued: queued.clone(),
+            queued: queue.len.clone(),
+            activity: queue.activity.clone(),
             left_ms: AtomicU64::new(0),
         });
         let mut classes = Vec::clone(&classes);

@@ -120,6 +120,10 @@ impl Line {
         }
     }
 
+    pub fn last_due_ms(&self) -> Option<u64> {
+        self.places.back().map(|last| last.key().head.due_ms)
+    }
+
     /// Takes up to `max` jobs that are due by `until_ms`. Passes each to `taken`, with the due time that its task must
     /// get back if the job is returned.
     pub fn take(&self, mut max: usize, until_ms: u64, now_ms: u64, mut taken: impl FnMut(u64, u64)) {

@@ -24,7 +24,7 @@ mod class;
 mod line;
 mod take;
 
-pub use class::ReadyClass;
+pub use class::{Activity, ReadyClass};
 pub use line::{Head, Position};
 pub use take::{Popped, Wanted};
 
@@ -39,6 +39,7 @@ use take::{Taking, pop_by_age, pop_share, virtual_time};
 struct Queue {
     lanes: ArcSwap<Vec<Arc<Lane>>>,
     len: Arc<AtomicI64>,
+    activity: Arc<Activity>,
 }
 
 /// The ready jobs of one shard.
@@ -76,12 +77,14 @@ impl ReadyIndex {
             Some(entry) => entry.value().clone(),
             None => lane.levels.insert(Reverse(priority), Arc::new(Level::default())).value().clone(),
         };
-        let class = level.class(id, key, priority, &queue.len);
+        let class = level.class(id, key, priority, &queue);
         queue.len.fetch_add(seqs.len() as i64, Ordering::Relaxed);
-        if class.len.fetch_add(seqs.len() as i64, Ordering::Relaxed) <= 0 && !position.is_returned {
+        let was_empty = class.len.fetch_add(seqs.len() as i64, Ordering::Relaxed) <= 0;
+        if was_empty && !position.is_returned {
             class.wait_anew();
         }
         class.line.add(position, seqs);
+        queue.activity.note(was_empty);
     }
 
     /// Takes up to `wanted.max` jobs of a queue, best first, and appends them to `out`. Any thread may call this.
@@ -128,19 +131,25 @@ impl ReadyIndex {
     }
 
     pub fn is_empty(&self, queue: u32) -> bool {
-        self.queue(queue).is_none_or(|queue| queue.len.load(Ordering::Relaxed) <= 0)
+        self.ready(queue) == 0
     }
 
     /// Number of a queue's jobs.
     pub fn ready(&self, queue: u32) -> u64 {
-        self.queue(queue).map_or(0, |queue| queue.len.load(Ordering::Relaxed).max(0) as u64)
+        self.queues.get(&queue).map_or(0, |queue| queue.value().len.load(Ordering::Relaxed).max(0) as u64)
+    }
+
+    /// Tells when a queue's jobs change. `None`: it has none.
+    pub fn activity(&self, queue: u32) -> Option<Arc<Activity>> {
+        let queue = self.queues.get(&queue).filter(|queue| queue.value().len.load(Ordering::Relaxed) > 0)?;
+        Some(queue.value().activity.clone())
     }
 
     /// Visits the classes of each share and priority of a queue, best first, until `visit` returns false.
     pub fn each_level(&self, queue: u32, rank: &dyn Fn(u32) -> u32, mut visit: impl FnMut(&[Arc<ReadyClass>]) -> bool) {
         let Some(queue) = self.queues.get(&queue) else { return };
         let mut walk = |lane: &Arc<Lane>| lane.levels.iter().all(|level| visit(&level.value().classes.load()));
-        // Each lease visits every shard that its node leads, so the common case must not allocate.
+        // Most queues have one share, which needs no allocation.
         match &queue.value().lanes.load()[..] {
             [only] => walk(only),
             _ => self.lanes(&[*queue.key()], rank).iter().all(walk),
@@ -194,6 +203,7 @@ impl ReadyIndex {
                     let count = class.line.withdraw(task);
                     class.len.fetch_sub(count, Ordering::Relaxed);
                     class.queued.fetch_sub(count, Ordering::Relaxed);
+                    class.activity.note(false);
                 }
                 true
             });
