@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn a_query_and_its_reply_survive_both_encodings() {
         let offer =
-            WorkerOffer { body_types: vec!["a".into()], counts: [("gpu".into(), 2)].into(), ..Default::default() };
+            WorkerOffer { body_types: ["a".into()].into(), counts: [("gpu".into(), 2)].into(), ..Default::default() };
         let query = LeaseQuery { worker: "host:1".into(), machine: "host".into(), offer, ..LeaseQuery::default() };
         let passed = Some(Passed { needs: Default::default(), rank: 5, floor: Some(4) });
         let (leases, findings) = (vec![Lease::default()], Findings { passed, ..Findings::default() });

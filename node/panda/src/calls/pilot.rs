@@ -88,7 +88,7 @@ impl Wanted {
                 resource_type: args.loose_name("resource_type").into(),
                 label: label.unwrap_or_else(|| "managed".to_owned()).into(),
                 owner: clean_name(&args.loose_text("prod_user_id")).unwrap_or_default().into(),
-                body_types: vec![BODY_TYPE.into()],
+                body_types: [BODY_TYPE.into()].into(),
                 ..WorkerOffer::default()
             },
             task: args.loose("task_id").and_then(|id| u64::try_from(id).ok()).filter(|&id| id > 0),

@@ -22,8 +22,8 @@ pub struct WorkerOffer {
     pub label: Box<str>,
     /// Only jobs of this user.
     pub owner: Box<str>,
-    /// The types of body that it can run.
-    pub body_types: Vec<Box<str>>,
+    /// The types of body that it can run. A typed worker has many, and each query to a shard has a copy of the offer.
+    pub body_types: std::sync::Arc<[Box<str>]>,
     /// What is free of the things that are counted by name. Empty: it has none.
     pub counts: Counts,
     /// The same while the worker runs no jobs.
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn pilots_get_no_more_than_their_queue_has() {
-        let pilot = WorkerOffer { body_types: vec!["panda".into()], ..WorkerOffer::default() };
+        let pilot = WorkerOffer { body_types: ["panda".into()].into(), ..WorkerOffer::default() };
         let job = |queue| ClassKey { queue, cores: 8, disk_mib: 900, body_type: "panda".into(), ..ClassKey::default() };
         let plain = QueueEntry { id: 1, ..QueueEntry::default() };
         assert_eq!([1, 2].map(|to| pilot.mismatch_at(&plain, &job(to))), [None, Some(Mismatch::Cores)]);

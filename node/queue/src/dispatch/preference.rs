@@ -152,7 +152,7 @@ impl Places<'_, '_> {
         {
             return false;
         }
-        let offer = WorkerOffer { body_types: vec![(*class.body_type).into()], ..WorkerOffer::any_for(class) };
+        let offer = WorkerOffer { body_types: [(*class.body_type).into()].into(), ..WorkerOffer::any_for(class) };
         let offer = if queue.state_at(self.wall_ms) == QueueState::Test { offer.in_test_queue() } else { offer };
         offer.mismatch_at(queue, class).is_none()
     }

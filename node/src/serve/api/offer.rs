@@ -46,7 +46,7 @@ pub fn offer(request: &v1::LeaseRequest) -> Result<WorkerOffer, Fault> {
         remaining_s: request.remaining_s,
         resource_type: check::name("resource_type", &request.resource_type)?.into(),
         tags: sorted("a tag", &request.tags)?,
-        body_types: sorted("a body type", &request.body_types)?,
+        body_types: sorted("a body type", &request.body_types)?.into(),
         label: check::name("label", &request.label)?.into(),
         owner: check::name("owner", &request.owner)?.into(),
         counts: named(&request.counts)?.clone(),

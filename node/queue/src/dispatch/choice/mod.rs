@@ -325,7 +325,7 @@ fn miss_key(kind: u64, candidate: &Candidate) -> MissKey {
 
 fn kind_of(offer: &WorkerOffer) -> u64 {
     let names =
-        [&offer.resource_type, &offer.label, &offer.owner].into_iter().chain(&offer.tags).chain(&offer.body_types);
+        [&offer.resource_type, &offer.label, &offer.owner].into_iter().chain(&offer.tags).chain(&*offer.body_types);
     let counts = offer.capacity_counts.iter().map(|(name, count)| (name.as_str(), *count));
     let parts = names.map(|name| (&**name, 0)).chain(counts);
     let words = parts.flat_map(|(name, count)| name.bytes().map(u32::from).chain([count]));

@@ -46,7 +46,7 @@ impl Default for Requests {
 
 /// The last request that was checked. Most workers repeat the same request.
 struct Checked {
-    /// The request, without its number.
+    /// The request, without the fields that change from one to the next.
     request: v1::LeaseRequest,
     ask: WorkRequest,
     /// Version of the cluster's objects at the check.
@@ -160,6 +160,7 @@ impl Session {
         self.api.guard.still_welcome(&self.who)?;
         let number = std::mem::take(&mut request.request_id) as u32;
         let endings = std::mem::take(&mut request.endings);
+        let (max_jobs, wait_ms) = (std::mem::take(&mut request.max_jobs), std::mem::take(&mut request.wait_ms));
         let node_state = &self.api.router.node_state;
         let (version, at_ms) = (node_state.meta.load().version(), node_state.clock.mono_ms());
         last.take_if(|last| last.version != version || at_ms >= last.at_ms + CHECKED_MS || last.request != request);
@@ -174,6 +175,8 @@ impl Session {
             }),
         };
         checked.ask.request = number;
+        checked.ask.max = (max_jobs as usize).min(LEASE_JOBS_MAX);
+        checked.ask.wait = Duration::from_millis(wait_ms.into()).min(WAIT_MAX);
         if let Some(capacity) = &mut checked.ask.capacity {
             (capacity.endings, capacity.listed_ms) = (endings, at_ms);
         }
@@ -197,14 +200,14 @@ impl Session {
         self.api.dispatcher.offered(&queues, &self.worker, &offer.when_idle(machine));
         Ok(WorkRequest {
             queues,
-            max: (request.max_jobs as usize).min(LEASE_JOBS_MAX),
+            max: 0,
             offer,
             total,
             task: (request.task_id != 0).then_some(TaskId(request.task_id)),
             session: self.number,
             request: 0,
             worker: self.worker.clone(),
-            wait: Duration::from_millis(u64::from(request.wait_ms)).min(WAIT_MAX),
+            wait: Duration::ZERO,
             capacity: request.capacity.map(|machine| Capacity { machine, ..Capacity::default() }),
             wide: self.requests.wide.clone(),
         })
