@@ -3,7 +3,9 @@
 //!
 //! Queues are tried in the order in which the worker names them, and shards as [`moso_queue::dispatch::choice`] says.
 
+mod asking;
 mod probe;
+mod rounds;
 mod search;
 
 use crate::cluster::router::Router;
@@ -15,6 +17,7 @@ use crate::node_state::waiting::WaitGuard;
 use crate::node_state::{NodeState, ShardSlot};
 use crate::shards::calls::GetOffers;
 use crate::shards::local::COMMAND_TIMEOUT;
+use crossbeam_skiplist::SkipMap;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use moso_proto::exclusion::State;
 use moso_proto::v1::Resources;
@@ -26,7 +29,8 @@ use moso_queue::dispatch::choice::{Capacity, Ledger, WideJob};
 use moso_queue::dispatch::filter::WorkerOffer;
 use moso_queue::dispatch::query::LeaseQuery;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use rounds::Rounds;
+use std::collections::BTreeSet;
 use std::ops::Deref;
 use std::pin::pin;
 use std::sync::{Arc, Weak};
@@ -91,7 +95,7 @@ impl WorkRequest {
 pub struct Dispatcher {
     router: Arc<Router>,
     /// By queue.
-    ledgers: Mutex<BTreeMap<u32, Arc<Mutex<Ledger>>>>,
+    ledgers: SkipMap<u32, Arc<Rounds<Ledger>>>,
 }
 
 /// Leases on their way to a worker. If this is dropped before they are [delivered](Leases::delivered), they go back to
@@ -122,7 +126,7 @@ struct LeaseAttempt {
 
 impl Dispatcher {
     pub fn new(router: Arc<Router>) -> Self {
-        Dispatcher { router, ledgers: Mutex::default() }
+        Dispatcher { router, ledgers: SkipMap::new() }
     }
 
     pub(super) fn router(&self) -> &Router {
@@ -258,7 +262,7 @@ impl Dispatcher {
     }
 
     async fn try_once(&self, request: &WorkRequest) -> Result<LeaseAttempt, Fault> {
-        let facts = &self.node_state().facts();
+        let facts = &Arc::new(self.node_state().facts());
         let (meta, now_ms) = (&facts.meta, facts.wall_ms);
         let mut attempt = LeaseAttempt::default();
         for &number in &request.queues {
@@ -367,7 +371,7 @@ impl LeaseAttempt {
     /// Adds a shard's reply, and returns whether it contains leases. Ignores faults that may be specific to that shard.
     fn found(&mut self, leases: Result<Leases, Fault>) -> Result<bool, Fault> {
         match leases {
-            Ok(leases) => self.leased.leases = leases,
+            Ok(leases) => self.leased.leases.append(leases),
             // The shard was full, and did nothing.
             Err(fault) if fault.code == Code::Busy => {}
             Err(fault) if fault.code.is_retryable() => self.leased.unsettled = true,

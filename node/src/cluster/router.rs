@@ -54,7 +54,8 @@ impl Router {
 
     pub async fn call(&self, node: u32, shard: u16, kind: u8, body: Bytes) -> Result<Bytes, Fault> {
         // Longer for leases: jobs whose reply comes too late are lost until their leases expire.
-        let time = if matches!(kind, call::LEASE | call::OLD_LEASE) { COMMAND_TIMEOUT } else { CALL_TIMEOUT };
+        let time =
+            if matches!(kind, call::LEASES | call::LEASE | call::OLD_LEASE) { COMMAND_TIMEOUT } else { CALL_TIMEOUT };
         match Box::pin(self.peers.call(node, shard, kind, body, time)).await {
             Ok(body) => Ok(body),
             Err(CallError::Refused { status, body }) => Err(decode_fault(status, &body)),

@@ -5,12 +5,15 @@ use bytes::Bytes;
 use moso_proto::v1::Lease;
 use moso_proto::{Code, level};
 use moso_queue::Fault;
-use moso_queue::dispatch::query::{Findings, LeaseQuery};
+use moso_queue::dispatch::choice::SHARDS_MAX;
+use moso_queue::dispatch::query::{Findings, LeaseQuery, Part};
 use prost::Message as _;
 
 /// The kinds of the call in the current and in the old encoding.
 pub mod call {
     pub const LEASE: u8 = 15;
+    /// For several shards of one node, from [`FILLED_LEASES`](moso_proto::level::FILLED_LEASES) on.
+    pub const LEASES: u8 = 16;
     pub const OLD_LEASE: u8 = crate::model::compat::kind::LEASE;
 }
 
@@ -54,11 +57,74 @@ pub fn decode_reply(body: Bytes) -> Result<(Vec<Lease>, Findings), Fault> {
     Ok((leases, findings.and_then(|findings| encoding::decode(&findings).ok()).unwrap_or_else(old)))
 }
 
+/// What one shard answers.
+pub type Answer = Result<(Vec<Lease>, Findings), Fault>;
+
+pub fn encode_parts(query: &LeaseQuery, parts: &[Part]) -> Bytes {
+    encoding::encode(&(query, parts))
+}
+
+pub fn decode_parts(body: &[u8]) -> Result<(LeaseQuery, Vec<Part>), Fault> {
+    let (query, parts): (_, Vec<Part>) = encoding::decode(body)?;
+    if parts.len() > SHARDS_MAX {
+        return Err(encoding::unreadable(format!("it asks {} shards, but the limit is {SHARDS_MAX}", parts.len())));
+    }
+    Ok((query, parts))
+}
+
+#[derive(prost::Message)]
+struct Answers {
+    #[prost(message, repeated, tag = "1")]
+    shards: Vec<ShardAnswer>,
+}
+
+#[derive(prost::Message)]
+struct ShardAnswer {
+    #[prost(message, repeated, tag = "1")]
+    leases: Vec<Lease>,
+    /// The fault, or the findings without `left`.
+    #[prost(bytes = "bytes", tag = "2")]
+    outcome: Bytes,
+    /// [`Findings::left`], in the compact encoding of hints.
+    #[prost(bytes = "bytes", tag = "3")]
+    left: Bytes,
+}
+
+pub fn encode_answers(answers: Vec<Answer>) -> Bytes {
+    let encode = |answer: Answer| {
+        let mut encoded = ShardAnswer::default();
+        encoded.outcome = encoding::encode(&answer.map(|(leases, mut findings)| {
+            encoded.left = postcard::to_stdvec(&findings.left.take()).expect("numbers encode into memory").into();
+            encoded.leases = leases;
+            findings
+        }));
+        encoded
+    };
+    Answers { shards: answers.into_iter().map(encode).collect() }.encode_to_vec().into()
+}
+
+pub fn decode_answers(body: Bytes) -> Result<Vec<Answer>, Fault> {
+    let decode = |ShardAnswer { leases, outcome, left }| {
+        // The leases are valid even if the findings cannot be read.
+        let findings = encoding::decode::<Result<Findings, Fault>>(&outcome).unwrap_or(Ok(Findings::default()))?;
+        Ok((leases, Findings { left: postcard::from_bytes(&left).ok().flatten(), ..findings }))
+    };
+    Ok(Answers::decode(body).map_err(encoding::unreadable)?.shards.into_iter().map(decode).collect())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use moso_queue::dispatch::filter::WorkerOffer;
     use moso_queue::dispatch::reservation::Passed;
+
+    #[test]
+    fn each_shard_has_its_own_answer() {
+        let findings = Findings { left: Some(vec![Default::default()]), ..Findings::default() };
+        let answers = vec![Ok((vec![Lease::default()], findings)), Err(Fault::busy(2)), Ok(Default::default())];
+        assert_eq!(decode_answers(encode_answers(answers.clone())), Ok(answers));
+        assert!(decode_parts(&encode_parts(&LeaseQuery::default(), &vec![Part::default(); SHARDS_MAX + 1])).is_err());
+    }
 
     #[test]
     fn a_query_and_its_reply_survive_both_encodings() {

@@ -10,6 +10,7 @@ use crate::net::peer::{ANSWER_OK, PeerHandler};
 use crate::node_state::rejections::Rejections;
 use crate::node_state::sessions::Sessions;
 use crate::shards::calls;
+use crate::shards::gather::{STRAGGLER_WAIT, gather};
 use crate::shards::local::LocalShards;
 use crate::shards::mailbox::{Mailbox, reactor_of};
 use crate::shards::snapshot::receiver::Receiver;
@@ -82,7 +83,7 @@ impl PeerHandler for Handler {
     fn calls_percent(&self, kind: u8, body: &Bytes) -> usize {
         match kind {
             _ if calls::is_proposal(kind) && is_submission(body) => 50,
-            call::LEASE | call::OLD_LEASE => 70,
+            call::LEASES | call::LEASE | call::OLD_LEASE => 70,
             _ if calls::is_read_or_write(kind) || kind == OutputRequest::FORMAT.kind => 85,
             _ => 100,
         }
@@ -125,6 +126,17 @@ impl Calls {
                 let (query, facts) = (lease::decode_query(kind, &body)?, self.local.node_state.facts());
                 let (leases, findings) = self.local.lease(shard, query, &facts, true).await?;
                 Ok(lease::encode_reply(kind, leases, &findings))
+            }
+            call::LEASES => {
+                let ((query, parts), facts) = (lease::decode_parts(&body)?, self.local.node_state.facts());
+                let asked =
+                    parts.into_iter().map(|part| self.local.lease(part.shard, part.into_query(&query), &facts, true));
+                let has_jobs = |answer: &lease::Answer| answer.as_ref().is_ok_and(|(leases, _)| !leases.is_empty());
+                // The caller waits for the whole of this time.
+                let answers = gather(asked.collect(), has_jobs, STRAGGLER_WAIT / 2).await.into_iter();
+                Ok(lease::encode_answers(
+                    answers.map(|answer| answer.unwrap_or_else(|| Err(Fault::not_leader(0)))).collect(),
+                ))
             }
             _ => calls::decode(kind, &body, Incoming { node: self, shard })?.await,
         }

@@ -11,7 +11,7 @@ use moso_queue::Fault;
 use moso_queue::dispatch::caps::{Capped, QuotaCall, ShardQuota};
 use moso_queue::dispatch::facts::Facts;
 use moso_queue::dispatch::pick::{LeaseFilter, Recipient};
-use moso_queue::dispatch::query::{Findings, LeaseQuery};
+use moso_queue::dispatch::query::{Findings, LeaseQuery, Selection};
 use moso_queue::dispatch::ready::Popped;
 use moso_queue::dispatch::reservation::Passed;
 use moso_queue::meta::QueueEntry;
@@ -32,6 +32,23 @@ const BACKGROUND_BYTES_MIN: usize = 32 << 10;
 /// Limits the threads and open files of such reads. Further leases read their bodies on their own thread.
 static BACKGROUND_READS: Semaphore = Semaphore::const_new(8);
 
+/// A shard's part of a reply.
+#[derive(Clone, Copy)]
+struct Room {
+    bytes: usize,
+    /// The first job of a reply may have any size.
+    least_jobs: usize,
+}
+
+impl Room {
+    fn of(selection: &Selection) -> Room {
+        Room {
+            bytes: BODIES_BYTES_MAX / (1 + usize::from(selection.other_shards)),
+            least_jobs: (!selection.is_filler).into(),
+        }
+    }
+}
+
 impl LocalShards {
     /// Leases jobs. If the future is dropped, they return to the shard. The findings tell which jobs are left if none was
     /// leased, or if the query is from another node, which cannot read the index itself.
@@ -46,7 +63,8 @@ impl LocalShards {
             return Ok(Default::default());
         };
         let body_bytes = self.body_bytes.load(Ordering::Relaxed).max(1);
-        filter.max = filter.max.min((BODIES_BYTES_MAX / body_bytes).max(1));
+        let room = Room::of(&filter.selection);
+        filter.max = filter.max.min((room.bytes / body_bytes).max(room.least_jobs));
         let mut findings = Findings::default();
         let mut jobs = self.lease_jobs(shard, &mut filter, to, facts, &mut findings).await?;
         if jobs.iter().filter(|job| has_own_stored_body(job)).count() * body_bytes >= BACKGROUND_BYTES_MIN {
@@ -62,7 +80,7 @@ impl LocalShards {
         if !jobs.is_empty() && self.node_state.places.has_failures() {
             self.node_state.places.change_health(|health| health.started(&filter.place, jobs.len() as u32));
         }
-        Ok((self.hand_out(shard, jobs, &filter.queue)?, findings))
+        Ok((self.hand_out_within(shard, jobs, &filter.queue, room)?, findings))
     }
 
     /// Reads stored bodies without blocking this thread, which may run a reactor. [`Self::hand_out`] reads those that
@@ -100,11 +118,21 @@ impl LocalShards {
 
     /// Converts leased jobs to the leases that their worker gets.
     pub fn hand_out(&self, shard: u16, jobs: LeasedJobs, queue: &QueueEntry) -> Result<Vec<v1::Lease>, Fault> {
+        self.hand_out_within(shard, jobs, queue, Room::of(&Selection::default()))
+    }
+
+    fn hand_out_within(
+        &self,
+        shard: u16,
+        jobs: LeasedJobs,
+        queue: &QueueEntry,
+        room: Room,
+    ) -> Result<Vec<v1::Lease>, Fault> {
         if jobs.is_empty() {
             return Ok(Vec::new());
         }
         Counters::add(&self.node_state.counters.leased, jobs.len() as u64);
-        self.with_bodies(shard, jobs, queue)
+        self.with_bodies(shard, jobs, queue, room)
     }
 
     /// Tries again if the jobs found are no longer ready, or if more quota can be collected under a cap.
@@ -184,7 +212,13 @@ impl LocalShards {
 
     /// Adds the bodies, which only this node is sure to have. Jobs whose bodies do not fit in one reply or cannot be
     /// read return to the shard when `jobs` is dropped.
-    fn with_bodies(&self, shard: u16, jobs: LeasedJobs, queue: &QueueEntry) -> Result<Vec<v1::Lease>, Fault> {
+    fn with_bodies(
+        &self,
+        shard: u16,
+        jobs: LeasedJobs,
+        queue: &QueueEntry,
+        room: Room,
+    ) -> Result<Vec<v1::Lease>, Fault> {
         let store = self.node_state.shard(shard).and_then(|s| s.store.load_full());
         let store = store.ok_or_else(|| Fault::not_leader(shard))?;
         let mut leases = Vec::with_capacity(jobs.len());
@@ -206,7 +240,8 @@ impl LocalShards {
             };
             for (job, body) in step.iter().zip(bodies) {
                 let size = body.len() + job.trace.as_ref().map_or(0, |trace| trace.bytes());
-                if bytes + size > BODIES_BYTES_MAX && !leases.is_empty() {
+                if bytes + size > room.bytes && leases.len() >= room.least_jobs {
+                    self.body_bytes.fetch_max(size, Ordering::Relaxed);
                     break 'steps;
                 }
                 bytes += size;

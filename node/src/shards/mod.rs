@@ -11,6 +11,7 @@
 pub mod bootstrap;
 pub mod calls;
 pub mod cleaning;
+pub mod gather;
 pub mod group;
 pub mod lease;
 pub mod local;

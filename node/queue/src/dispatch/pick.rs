@@ -119,8 +119,9 @@ impl LeaseFilter {
         facts: &Facts,
         preferences: &dyn Preferences,
     ) -> (Vec<Popped>, Option<Passed>) {
-        let Selection { turns, any_turn, above, by_age, full, .. } = &self.selection;
-        if full.contains(&Capped::Queue(self.queue.id)) {
+        let Selection { turns, any_turn, above, by_age, full, is_filler, .. } = &self.selection;
+        let is_suspect = preferences.is_suspect(&self.place);
+        if full.contains(&Capped::Queue(self.queue.id)) || *is_filler && is_suspect {
             return Default::default();
         }
         let may_start = |class: &ReadyClass| {
@@ -141,7 +142,7 @@ impl LeaseFilter {
             room: &|share| facts.order.room(share, self.max as u64),
             weight: &|owner| facts.weights.of(OwnerHash::of(owner)) as u64,
             by_age: *by_age,
-            max: if preferences.is_suspect(&self.place) { 1 } else { self.max },
+            max: if is_suspect { 1 } else { self.max },
             cores: self.cores,
             until_ms: u64::MAX,
             now_ms: facts.wall_ms,
@@ -152,11 +153,21 @@ impl LeaseFilter {
             return (popped, passed);
         }
         for turn in turns {
-            let fits = &|class: &ReadyClass| (class.id().0, class.priority()) == (turn.class, turn.priority);
-            let max = (wanted.max - popped.len()).min(turn.jobs as usize);
-            let part = Wanted { fits, max, cores: cores.get(), until_ms: turn.until_ms, ..wanted };
-            let is_first = popped.is_empty();
-            let passed = self.take(index, &part, &may_start, facts, &mut popped).filter(|_| is_first);
+            let is_its = |class: &ReadyClass| (class.id().0, class.priority()) == (turn.class, turn.priority);
+            let is_plain = |class: &ReadyClass| {
+                is_its(class) && !class.has_counts() && Capped::of(self.queue.id, class, &facts.meta).is_empty()
+            };
+            let (before, max) = (popped.len(), (wanted.max - popped.len()).min(turn.jobs as usize));
+            let part = Wanted { fits: &is_its, max, cores: cores.get(), until_ms: turn.until_ms, ..wanted };
+            let mut passed = None;
+            if *is_filler || turn.horizon_ms > turn.until_ms {
+                let ahead = Wanted { fits: &is_plain, until_ms: turn.horizon_ms, ..part };
+                passed = self.take(index, &ahead, &may_start, facts, &mut popped);
+            }
+            if popped.len() == before && passed.is_none() && !is_filler {
+                passed = self.take(index, &part, &may_start, facts, &mut popped);
+            }
+            let passed = passed.filter(|_| before == 0);
             if passed.is_some() || popped.len() == wanted.max || popped.is_empty() && !any_turn {
                 return (popped, passed);
             }

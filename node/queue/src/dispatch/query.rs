@@ -52,6 +52,27 @@ pub struct Selection {
     pub reservation: Option<ReservationQuery>,
     /// Caps that are holding back jobs in other shards. Those jobs come first, so this shard must not use the caps.
     pub full: Vec<Capped>,
+    /// The shard only fills up a request whose first job comes from another one. It leaves out all jobs that need care:
+    /// those under a cap or with counted resources, and any job for a suspect place.
+    pub is_filler: bool,
+    /// The number of shards that are asked besides this one. They all share the size limit of the reply.
+    pub other_shards: u8,
+}
+
+/// The part of a worker's request that one shard is to answer.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Part {
+    pub shard: u16,
+    pub max: u32,
+    pub total: Resources,
+    pub selection: Selection,
+}
+
+impl Part {
+    pub fn into_query(self, whole: &LeaseQuery) -> LeaseQuery {
+        LeaseQuery { max: self.max, total: self.total, selection: self.selection, ..whole.clone() }
+    }
 }
 
 /// The jobs to take from one class.
@@ -62,6 +83,9 @@ pub struct Turn {
     pub jobs: u32,
     /// Tasks with a later due time must wait for their owner's other tasks.
     pub until_ms: u64,
+    /// Tasks up to this due time are about to start anyway, and so need not wait. That does not hold under a cap.
+    #[serde(default)]
+    pub horizon_ms: u64,
 }
 
 /// What a shard has found out while it answered a [`LeaseQuery`].

@@ -10,7 +10,7 @@ use moso_queue::dispatch::facts::Facts;
 use moso_queue::dispatch::hints::QueueHint;
 use moso_queue::dispatch::pick::Preferences;
 use moso_queue::dispatch::preference::{Better, Places};
-use moso_queue::dispatch::query::{LeaseQuery, Selection};
+use moso_queue::dispatch::query::{Findings, LeaseQuery, Part};
 use moso_queue::dispatch::share::ShareOrder;
 use moso_queue::dispatch::usage::{InUse, Usage};
 use moso_queue::leader::leases::usage;
@@ -57,6 +57,14 @@ pub struct Cluster {
     pub running: Vec<Run>,
     /// The percentage of first attempts that fail.
     pub failing_percent: u64,
+    /// The percentage of the shards' replies that are lost.
+    pub lost_percent: u64,
+    /// Lost replies with leases, to a step that asked several shards.
+    pub lost_of_several: usize,
+    /// The worker, shard and attempt of the leases in lost replies. They return to their shards in the next tick.
+    unsettled: Vec<(usize, usize, (u64, u32))>,
+    /// The number of replies with jobs that workers have got.
+    pub replies: usize,
     /// How many shards the requests have asked: in total, and the most for one that got jobs.
     pub asked: usize,
     pub asked_max: usize,
@@ -97,6 +105,10 @@ impl Cluster {
             runs: Vec::new(),
             running: Vec::new(),
             failing_percent: 0,
+            lost_percent: 0,
+            lost_of_several: 0,
+            unsettled: Vec::new(),
+            replies: 0,
             asked: 0,
             asked_max: 0,
             reports: None,
@@ -193,6 +205,10 @@ impl Cluster {
 
     fn end_jobs(&mut self) {
         let now_ms = self.facts.wall_ms;
+        for (worker, shard, (seq, attempt)) in self.unsettled.drain(..) {
+            let results = vec![JobResult { seq, attempt, outcome: Outcome::Released, report: None, then: None }];
+            self.shards[shard].apply(&Command::Results { session: worker as u64 + 1, results }, now_ms);
+        }
         for run in self.running.extract_if(.., |run| run.ends_ms <= now_ms) {
             let (seq, attempt) = run.lease;
             let fails = attempt == 1 && self.dice.below(100) < self.failing_percent;
@@ -220,18 +236,22 @@ impl Cluster {
         let mut open = Vec::new();
         for ((worker, (query, capacity)), known) in requests.iter().zip(&known) {
             let facts = known.as_ref().unwrap_or(&facts);
-            let mut search = Search::new(query, capacity.as_ref(), facts, Dice(self.dice.below(u64::MAX) ^ 1));
+            let mut search = Search::new(
+                query.clone().into(),
+                capacity.as_ref(),
+                facts.clone().into(),
+                Dice(self.dice.below(u64::MAX) ^ 1),
+            );
             self.begin(*worker, query, &mut search);
             open.push((*worker, query, search));
         }
         for step in 1.. {
-            let next = |(worker, query, search): &mut (usize, &LeaseQuery, Search<'_>)| {
-                search.next(self.ledger(*worker, query))
-            };
+            let next =
+                |(worker, query, search): &mut (usize, &LeaseQuery, Search)| search.next(self.ledger(*worker, query));
             let chosen: Vec<_> = open.iter_mut().map(next).collect();
             for ((worker, query, mut search), chosen) in std::mem::take(&mut open).into_iter().zip(chosen) {
                 let before = self.runs.len();
-                match chosen.map(|(shard, selection)| self.ask(worker, query, shard.into(), selection, &mut search)) {
+                match chosen.map(|parts| self.ask_all(worker, query, parts, &mut search)) {
                     Some(false) => {
                         open.push((worker, query, search));
                         continue;
@@ -261,7 +281,7 @@ impl Cluster {
         self.nodes[node].ledgers.entry(query.queue).or_default()
     }
 
-    fn begin(&mut self, worker: usize, query: &LeaseQuery, search: &mut Search<'_>) {
+    fn begin(&mut self, worker: usize, query: &LeaseQuery, search: &mut Search) {
         let idle = Worker { used: InUse::default(), used_mib: 0, ..self.workers[worker].clone() };
         let idle = idle.request(worker, query.queue).0;
         self.askers
@@ -278,19 +298,28 @@ impl Cluster {
         }
     }
 
-    /// Asks a shard and starts the jobs that it leases. Returns whether there were any.
-    fn ask(
-        &mut self,
-        worker: usize,
-        query: &LeaseQuery,
-        shard: usize,
-        selection: Selection,
-        search: &mut Search<'_>,
-    ) -> bool {
-        let (asked, known) = (LeaseQuery { selection, ..query.clone() }, Known(&self.facts, &self.askers));
-        let (leases, findings) = shard::lease(&mut self.shards, shard, asked, &self.facts, &known);
-        search.answered(leases.len(), &findings, self.ledger(worker, query));
-        let (node, left, started_ms) = (self.node_of(worker), findings.left.unwrap(), self.facts.wall_ms);
+    /// Asks the shards of one step. Returns whether the worker has got any jobs.
+    fn ask_all(&mut self, worker: usize, query: &LeaseQuery, parts: Vec<Part>, search: &mut Search) -> bool {
+        let (leased, findings): (Vec<u32>, Vec<Findings>) =
+            parts.into_iter().map(|part| self.ask(worker, query, part)).unzip();
+        search.answered(&leased, &findings[0], self.ledger(worker, query));
+        let jobs: u32 = leased.iter().sum();
+        assert!(jobs <= query.max, "worker {worker} has got more jobs than it asked for");
+        self.replies += usize::from(jobs > 0);
+        jobs > 0
+    }
+
+    /// Asks a shard, starts the jobs that it leases, and returns their number.
+    fn ask(&mut self, worker: usize, query: &LeaseQuery, part: Part) -> (u32, Findings) {
+        let (shard, is_one_of_several) = (usize::from(part.shard), part.selection.other_shards > 0);
+        let known = Known(&self.facts, &self.askers);
+        let (leases, findings) = shard::lease(&mut self.shards, shard, part.into_query(query), &self.facts, &known);
+        if self.lost_percent > 0 && self.dice.below(100) < self.lost_percent {
+            self.lost_of_several += usize::from(is_one_of_several && !leases.is_empty());
+            self.unsettled.extend(leases.into_iter().map(|lease| (worker, shard, lease)));
+            return Default::default();
+        }
+        let (node, left, started_ms) = (self.node_of(worker), findings.left.clone().unwrap(), self.facts.wall_ms);
         let hints = Arc::make_mut(&mut self.nodes[node].hints[shard]);
         hints.retain(|old| left.iter().all(|new| new.queue != old.queue));
         hints.extend(left);
@@ -306,7 +335,7 @@ impl Cluster {
             (used.cores, used.gpus) = (used.cores + taken.cores, used.gpus + taken.gpus);
             assert!(used.cores <= (*cores).into() && used.gpus <= (*gpus).into(), "worker {worker} is overloaded");
         }
-        !leases.is_empty()
+        (leases.len() as u32, findings)
     }
 
     /// Runs for some time, and returns the average cores in use by each of these users.

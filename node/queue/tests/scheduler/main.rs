@@ -7,6 +7,7 @@
 mod caps;
 mod cluster;
 mod fairness;
+mod filling;
 mod max_running;
 mod obstacles;
 mod order;

@@ -1,5 +1,5 @@
-//! Random clusters with caps, shares, preferences, failures, new leaders and workers that arrive late. No limit is ever
-//! exceeded, jobs wait for the queue near their input, and all jobs finish.
+//! Random clusters with caps, shares, preferences, failures, lost replies, new leaders and workers that arrive late.
+//! No limit is ever exceeded, jobs wait for the queue near their input, and all jobs finish.
 
 use crate::cluster::{Cluster, Run};
 use crate::workload::{TaskSpec, Worker, task, worker};
@@ -43,6 +43,13 @@ fn cluster(seed: u64) -> (Cluster, Caps) {
         // The first worker of each queue can run every job.
         let (cores, gpus) = if number < 2 { (8, 4) } else { (1 + dice.below(8) as u32, dice.below(3) as u32) };
         cluster.workers.push(Worker { queue, asks_ms, gpus, is_pilot: dice.below(4) == 0, ..worker(cores) });
+    }
+    cluster.lost_percent = dice.below(2) * 10;
+    if dice.below(2) == 0 {
+        // Its requests are large enough to be filled from several shards, and it is the first at its queue.
+        let asks_ms = cluster.facts.wall_ms + ARRIVAL_MS;
+        cluster.workers.iter_mut().filter(|it| it.queue == "NEAR").for_each(|it| it.asks_ms += ARRIVAL_MS);
+        cluster.workers.push(Worker { queue: "NEAR", asks_ms, gpus: 4, ..worker(128) });
     }
     (cluster, Caps { queue_jobs, ann_jobs, bob_cores, group_gpus, licences })
 }
@@ -98,7 +105,8 @@ fn check(cluster: &Cluster, caps: &Caps) -> Result<(), String> {
     within("jobs far from their input", 0, sum(&|run, spec| is_far(run, spec).into()))
 }
 
-fn simulate(seed: u64) -> Result<(), String> {
+/// Returns the number of replies that were lost while other shards answered the same request.
+fn simulate(seed: u64) -> Result<usize, String> {
     let (mut cluster, caps) = cluster(seed);
     let tasks = 3 + cluster.dice.below(12) as usize;
     for _ in 0..TICKS_MAX {
@@ -113,7 +121,7 @@ fn simulate(seed: u64) -> Result<(), String> {
         cluster.tick();
         check(&cluster, &caps)?;
         if cluster.tasks.len() == tasks && cluster.shards.iter().all(|shard| shard.machine.live() == 0) {
-            return Ok(());
+            return Ok(cluster.lost_of_several);
         }
     }
     let classes = cluster.shards.iter().flat_map(|shard| shard.machine.classes().iter());
@@ -126,7 +134,7 @@ fn simulate(seed: u64) -> Result<(), String> {
 fn limits_hold_and_all_jobs_finish() {
     let seeds = std::env::var("MOSO_SEEDS").unwrap_or_else(|_| "0..100".to_owned());
     let (from, to) = seeds.split_once("..").expect("MOSO_SEEDS must have the form FROM..TO");
-    for seed in from.parse().unwrap()..to.parse().unwrap() {
-        simulate(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
-    }
+    let seeds: std::ops::Range<u64> = from.parse().unwrap()..to.parse().unwrap();
+    let run = |seed| simulate(seed).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+    println!("{} replies from one of several shards were lost", seeds.map(run).sum::<usize>());
 }

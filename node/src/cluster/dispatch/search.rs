@@ -1,13 +1,10 @@
 //! Gathers the hints for a [`Search`], and asks the shards that it chooses.
 
-use super::{Dispatcher, LeaseAttempt, Leases, WorkRequest};
-use crate::model::lease::{decode_reply, encode_query};
-use crate::node_state::ShardSlot;
+use super::{Dispatcher, LeaseAttempt, WorkRequest};
 use moso_queue::Fault;
-use moso_queue::dispatch::choice::{Dice, Search};
+use moso_queue::dispatch::choice::{Dice, Ledger, Search};
 use moso_queue::dispatch::facts::Facts;
 use moso_queue::dispatch::hints::QueueHint;
-use moso_queue::dispatch::query::{Findings, LeaseQuery};
 use std::sync::Arc;
 
 impl Dispatcher {
@@ -15,41 +12,52 @@ impl Dispatcher {
         &self,
         queue: u32,
         request: &WorkRequest,
-        facts: &Facts,
+        facts: &Arc<Facts>,
         attempt: &mut LeaseAttempt,
     ) -> Result<(), Fault> {
         let wide = *request.wide.lock();
         if wide.is_none() && !self.has_work(queue) {
             return Ok(());
         }
-        let query = request.query(queue);
-        let mut search = Search::new(&query, request.capacity.as_ref(), facts, Dice(rand::random()));
+        let query = Arc::new(request.query(queue));
+        let mut search =
+            Box::new(Search::new(query.clone(), request.capacity.as_ref(), facts.clone(), Dice(rand::random())));
         self.each_hint(queue, facts, |shard, is_local, hint| {
             attempt.unfit = true;
             search.add(shard, is_local, hint);
         });
-        let ledger = self.ledgers.lock().entry(queue).or_default().clone();
-        if let Some(wide) = wide {
-            search.resume(wide, &ledger.lock());
-        }
-        while attempt.leased.leases.is_empty() {
-            let Some((shard, selection)) = search.next(&mut ledger.lock()) else { break };
-            let mut answer = self.ask_shard(shard, LeaseQuery { selection, ..query.clone() }, facts).await;
+        let ledger = self.ledgers.get_or_insert_with(queue, Default::default).value().clone();
+        let begin = move |ledger: &mut Ledger| {
+            wide.into_iter().for_each(|wide| search.resume(wide, ledger));
+            (search.next(ledger), search)
+        };
+        let (mut step, mut search) = ledger.run(begin).await?;
+        while let Some(parts) = step {
+            let (mut leased, mut first, mut fault) = (Vec::with_capacity(parts.len()), None, None);
+            for mut answer in self.ask_shards(&query, parts, facts).await {
+                first.get_or_insert(answer.as_mut().map(|(_, findings)| std::mem::take(findings)).unwrap_or_default());
+                leased.push(answer.as_ref().map_or(0, |(leases, _)| leases.len() as u32));
+                fault = fault.or(attempt.found(answer.map(|(leases, _)| leases)).err());
+            }
+            let (mut findings, has_none) = (first.unwrap_or_default(), attempt.leased.leases.is_empty());
             // Quota that cannot move to the shard whose turn it is must be used where it is.
-            if let Ok((_, findings)) = &mut answer
-                && !findings.full.is_empty()
-                && !self.reaches_all_shards()
-            {
+            if !findings.full.is_empty() && !self.reaches_all_shards() {
                 findings.full.clear();
             }
-            match &answer {
-                Ok((leases, findings)) => search.answered(leases.len(), findings, &mut ledger.lock()),
-                Err(_) => search.answered(0, &Findings::default(), &mut ledger.lock()),
-            }
-            attempt.found(answer.map(|(leases, _)| leases))?;
+            let continues = has_none && fault.is_none();
+            let go_on = move |ledger: &mut Ledger| {
+                search.answered(&leased, &findings, ledger);
+                (continues.then(|| search.next(ledger)).flatten(), search)
+            };
+            (step, search) = ledger.run(go_on).await?;
+            fault.filter(|_| has_none).map_or(Ok(()), Err)?;
         }
-        let started = attempt.leased.leases.iter().map(|lease| lease.needs.unwrap_or_default());
-        attempt.keeps_room = search.end(started, &mut request.wide.lock(), &mut ledger.lock());
+        if request.capacity.is_some() {
+            let started: Vec<_> = attempt.leased.leases.iter().map(|lease| lease.needs.unwrap_or_default()).collect();
+            let wide = request.wide.clone();
+            attempt.keeps_room =
+                ledger.run(move |ledger| search.end(started.into_iter(), &mut wide.lock(), ledger)).await?;
+        }
         Ok(())
     }
 
@@ -92,33 +100,5 @@ impl Dispatcher {
                 }
             });
         }
-    }
-
-    pub(super) async fn ask_shard(
-        &self,
-        shard: u16,
-        query: LeaseQuery,
-        facts: &Facts,
-    ) -> Result<(Leases, Findings), Fault> {
-        let (session, router) = (query.session, Arc::downgrade(&self.router));
-        let leader = self.node_state().shard(shard).map_or(0, ShardSlot::leader);
-        if leader == self.node_state().node {
-            let (leases, findings) = self.router.local.lease(shard, query, facts, false).await?;
-            return Ok((Leases { leases, session, router }, findings));
-        }
-        if leader == 0 {
-            return Err(Fault::busy(shard));
-        }
-        let (caller, (kind, body)) = (self.router.clone(), encode_query(query, facts.meta.level()));
-        let call = async move {
-            let (leases, findings) = decode_reply(caller.call(leader, shard, kind, body).await?)?;
-            if let Some(report) = caller.node_state.hints.load().get(&leader) {
-                findings.left.iter().flatten().for_each(|hint| report.refine(shard, hint));
-            }
-            Ok((Leases { leases, session, router }, findings))
-        };
-        // Run the call in a task, which outlives this future: if the future is dropped, the reply still arrives, and
-        // its leases are returned.
-        tokio::spawn(call).await.unwrap_or_else(|_| Err(Fault::not_leader(shard)))
     }
 }

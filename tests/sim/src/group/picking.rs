@@ -39,11 +39,11 @@ impl Preferences for Indifferent {
 
 pub(super) fn pick(index: &ReadyIndex, query: &LeaseQuery, by_age: bool, wall_ms: u64, seed: u64) -> Vec<Popped> {
     let facts = Facts { wall_ms, ..FACTS[usize::from(by_age)].clone() };
-    let mut search = Search::new(query, None, &facts, Dice(seed));
+    let mut search = Search::new(query.clone().into(), None, facts.clone().into(), Dice(seed));
     for queue in [query.queue, POOL] {
         search.add(0, true, &QueueHint::new(queue, index, &facts));
     }
-    let Some((_, selection)) = search.next(&mut Ledger::default()) else { return Vec::new() };
-    let filter = LeaseFilter::new(LeaseQuery { selection, ..query.clone() }, &facts.meta, wall_ms);
+    let Some(mut parts) = search.next(&mut Ledger::default()) else { return Vec::new() };
+    let filter = LeaseFilter::new(parts.remove(0).into_query(query), &facts.meta, wall_ms);
     filter.expect("the queue is open").0.pick(index, &facts, &Indifferent).0
 }

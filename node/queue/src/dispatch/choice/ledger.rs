@@ -8,7 +8,7 @@ use crate::dispatch::usage::Claimant;
 use std::collections::BTreeMap;
 
 /// A lease shows in a small cluster's usage after about this time, ms.
-const WINDOW_MS: u64 = 300;
+pub(super) const WINDOW_MS: u64 = 300;
 /// The part of the earlier grants that is kept from one window to the next. They span about 20 seconds.
 const KEPT_PER_WINDOW: f64 = 0.985;
 /// A class that had no job for a worker is doubted for this long at first, ms. The time doubles with each further miss.

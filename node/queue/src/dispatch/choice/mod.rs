@@ -4,12 +4,16 @@
 //! may be outdated, and it does not tell whether tags, caps or preferences keep a job from this worker. A [`Search`]
 //! therefore continues with the next class after a miss, for a bounded number of steps. The [`Ledger`] remembers misses,
 //! so that jobs that cannot run do not use up the steps of every request.
+//!
+//! If that shard has too few of the next jobs for a large request, further shards are asked at the same time.
 
 mod batch;
+mod fill;
 mod ledger;
 mod order;
 mod wide;
 
+pub use fill::SHARDS_MAX;
 pub use ledger::Ledger;
 pub use order::Dice;
 pub use wide::{Capacity, WideJob};
@@ -18,14 +22,16 @@ use super::caps::Capped;
 use super::facts::Facts;
 use super::filter::WorkerOffer;
 use super::hints::{ClassHint, QueueHint};
-use super::query::{Findings, LeaseQuery, Selection, Turn};
+use super::query::{Findings, LeaseQuery, Part, Selection, Turn};
 use super::reservation::free;
 use crate::base::hash::mix;
-use batch::Budget;
+use batch::{Budget, Turns};
+use fill::Filler;
 use ledger::{Doubt, MissKey};
-use moso_proto::setting;
 use moso_proto::v1::Resources;
+use moso_proto::{level, setting};
 use order::{Candidate, Draw};
+use std::sync::Arc;
 use wide::WideSearch;
 
 /// From this [demand](Ledger::demand) on, about 50 jobs per second, a node gives up some precision for throughput.
@@ -51,39 +57,44 @@ struct Steps {
     has_swept_remote: bool,
 }
 
-/// One request's search for jobs at one queue. Add the hints, then ask each shard that [`Search::next`] returns until
-/// one grants leases, and finish with [`Search::end`].
-pub struct Search<'a> {
+/// One request's search for jobs at one queue. Add the hints, then ask the shards that [`Search::next`] returns until
+/// any grants leases, and finish with [`Search::end`].
+pub struct Search {
     /// As in the [`Selection`] of the current step.
     any_turn: bool,
     above: Option<i32>,
-    query: &'a LeaseQuery,
-    facts: &'a Facts,
+    query: Arc<LeaseQuery>,
+    facts: Arc<Facts>,
     /// The largest job that the worker can run, now or later.
     largest: Resources,
     /// A hash of the parts of the offer that hints cannot be checked against.
     kind: u64,
     dice: Dice,
     by_age: bool,
-    wide: Option<WideSearch<'a>>,
+    wide: Option<WideSearch>,
     candidates: Vec<Candidate>,
     /// What the current step has asked for. The turns of unlisted jobs are not sent.
-    asked: Vec<(Candidate, Turn)>,
+    asked: Turns,
+    /// How many jobs the first shard may give.
+    max: u32,
+    fillers: Vec<Filler>,
     full: Vec<Capped>,
     steps: Steps,
 }
 
-impl<'a> Search<'a> {
+impl Search {
     /// Without a `capacity`, the worker takes whatever fits and never reserves resources.
-    pub fn new(query: &'a LeaseQuery, capacity: Option<&'a Capacity>, facts: &'a Facts, mut dice: Dice) -> Self {
+    pub fn new(query: Arc<LeaseQuery>, capacity: Option<&Capacity>, facts: Arc<Facts>, mut dice: Dice) -> Self {
         Search {
-            query,
-            facts,
             largest: capacity.map_or(free(&query.offer), |capacity| capacity.machine),
             kind: kind_of(&query.offer),
             by_age: dice.below(100) < facts.meta.setting(&setting::SLOPPY_DISPATCH_PERCENT),
             dice,
-            wide: capacity.map(|capacity| WideSearch::new(query, capacity, facts)),
+            wide: capacity.map(|capacity| WideSearch::new(query.clone(), capacity.clone(), facts.clone())),
+            query,
+            facts,
+            fillers: Vec::new(),
+            max: 0,
             candidates: Vec::new(),
             asked: Vec::new(),
             any_turn: false,
@@ -108,7 +119,7 @@ impl<'a> Search<'a> {
         };
         // The time is left to the shard, because it depends on the speed of the site.
         for class in hint.classes.iter().filter(|class| self.largest.fits(&class.size.needs)) {
-            self.candidates.push(candidate(class.rank(self.facts), true, *class));
+            self.candidates.push(candidate(class.rank(&self.facts), true, *class));
         }
         let unknown = ClassHint { ready: hint.ready, fingerprint: shard.into(), ..ClassHint::default() };
         self.candidates.extend(hint.unlisted.map(|rank| candidate(rank, false, unknown)));
@@ -128,15 +139,15 @@ impl<'a> Search<'a> {
             let claimant = candidate.hint.claimant;
             candidate.standing = match last {
                 Some((same, standing)) if same == claimant => standing,
-                _ => ledger.standing(claimant, self.query.queue, self.facts),
+                _ => ledger.standing(claimant, self.query.queue, &self.facts),
             };
             last = Some((claimant, candidate.standing));
             candidate.doubt = candidate.doubt.max(ledger.doubt(&miss_key(self.kind, candidate), self.facts.mono_ms));
         }
     }
 
-    /// The next shard to ask, and the jobs to ask it for.
-    pub fn next(&mut self, ledger: &mut Ledger) -> Option<(u16, Selection)> {
+    /// The next shards to ask, and the jobs to ask them for. The first has the job whose turn it is.
+    pub fn next(&mut self, ledger: &mut Ledger) -> Option<Vec<Part>> {
         self.assess(ledger);
         let demand = ledger.demand(self.facts.mono_ms);
         // Moving quota to the shard whose turn it is takes time, so a busy node uses it where it is.
@@ -145,6 +156,7 @@ impl<'a> Search<'a> {
         } else if self.full.contains(&Capped::Queue(self.query.queue)) {
             return None;
         }
+        (self.max, self.fillers) = (self.query.max, Vec::new());
         self.asked = loop {
             if let Some(asked) = self.choose(demand) {
                 break asked;
@@ -157,9 +169,10 @@ impl<'a> Search<'a> {
         };
         let (first, _) = self.asked.first()?;
         self.steps.remote += u32::from(!first.is_local);
-        for (candidate, cores) in self.costs(self.query.max.into()) {
-            ledger.charge(candidate.hint.claimant, cores, self.facts);
+        for (candidate, cores) in self.costs(self.maxima()) {
+            ledger.charge(candidate.hint.claimant, cores, &self.facts);
         }
+        let other_shards = self.fillers.len() as u8;
         let selection = Selection {
             turns: self.asked.iter().filter(|(candidate, _)| candidate.is_listed).map(|(_, turn)| *turn).collect(),
             by_age: self.by_age && !first.is_listed,
@@ -167,11 +180,30 @@ impl<'a> Search<'a> {
             full: self.full.clone(),
             any_turn: self.any_turn,
             above: self.above,
+            is_filler: false,
+            other_shards,
         };
-        Some((first.shard, selection))
+        let all = self.maxima().sum();
+        let part =
+            |shard, max, selection| Part { shard, max, total: fill::part_of(self.query.total, max, all), selection };
+        let fillers = self.fillers.iter().map(|Filler { shard, max, turns }| {
+            let turns = turns.iter().map(|(_, turn)| *turn).collect();
+            part(
+                *shard,
+                *max,
+                Selection { turns, any_turn: true, is_filler: true, other_shards, ..Selection::default() },
+            )
+        });
+        Some([part(first.shard, self.max, selection)].into_iter().chain(fillers).collect())
     }
 
-    fn choose(&mut self, demand: u64) -> Option<Vec<(Candidate, Turn)>> {
+    fn choose(&mut self, demand: u64) -> Option<Turns> {
+        let (meta, ahead) = (&self.facts.meta, if demand < BUSY_DEMAND { 0 } else { demand.min(LOOK_AHEAD_MAX) });
+        let has_window = meta.level() >= level::FILLED_LEASES
+            && Capped::Queue(self.query.queue).cap(meta) == 0
+            && self.wide.as_ref().is_none_or(WideSearch::is_idle);
+        // Only the shard knows whether a class is under a cap, and would then refuse a task that is out of order.
+        let window = if has_window && self.steps.outdated == 0 && !meta.caps_running_jobs() { ahead } else { 0 };
         let Search { query, steps, dice, .. } = self;
         let mut pool: Vec<&Candidate> = self.candidates.iter().filter(|candidate| !candidate.is_tried).collect();
         self.wide.iter().for_each(|wide| wide.restrict(&mut pool));
@@ -182,7 +214,7 @@ impl<'a> Search<'a> {
             _ => least.min(Doubt::Slight),
         };
         let spread = 1 + 2 * steps.outdated.saturating_sub(OUTDATED_MAX) as usize;
-        let (draw, max) = (Draw { by_age: self.by_age, demand, spread }, u64::from(query.max));
+        let (draw, max) = (Draw { by_age: self.by_age, demand, spread, window }, u64::from(query.max));
         (self.any_turn, self.above) = (least > tolerated || steps.misses >= MISSES_MAX, None);
         if self.any_turn {
             let swept = sweep(pool, steps, dice)?.into_iter();
@@ -205,29 +237,47 @@ impl<'a> Search<'a> {
         if max == 1 || !fits_now(chosen) || pool.len() == 1 {
             return Some(vec![(*chosen, batch::turn(chosen, max, pool.into_iter(), draw))]);
         }
+        // While a job waits for room, only one shard at a time can tell whether the worker should reserve that.
+        let fills = has_window && chosen.doubt == Doubt::None && pool.iter().all(|of| !of.is_listed || fits_now(of));
         pool.retain(|other| fits_now(other) && other.doubt <= chosen.doubt && Some(other.rank) >= lowest);
-        let ahead = if demand < BUSY_DEMAND { 0 } else { demand.min(LOOK_AHEAD_MAX) };
+        let sure = fill::sure_jobs(query, &pool);
+        // Positions are estimates, so a quiet queue leaves half of a large request to later, more exact steps.
+        let window = Some(u64::from(sure / 2) + ahead).filter(|window| fills && *window >= BUSY_DEMAND).unwrap_or(0);
         let cores = if query.total.cores == 0 { u64::MAX } else { u64::from(query.total.cores) + ahead };
-        Some(batch::divide(chosen, pool, Budget { jobs: max + ahead, cores }, &self.facts.order, draw))
+        let budget = Budget { jobs: max + ahead, cores, asked: max, window };
+        let (turns, elsewhere) = batch::divide(chosen, pool, budget, &self.facts.order, draw);
+        self.fillers = fill::choose(&turns, elsewhere, sure, self.facts.wall_ms);
+        if !self.fillers.is_empty() {
+            self.max = sure - self.fillers.iter().map(|filler| filler.max).sum::<u32>();
+        }
+        Some(turns)
     }
 
-    /// What the first `jobs` of the jobs that were asked for cost each claimant.
-    fn costs(&self, mut jobs: u64) -> impl Iterator<Item = (&Candidate, f64)> {
-        self.asked.iter().map_while(move |(candidate, turn)| {
-            let own = jobs.min(turn.jobs.into()).min(candidate.hint.ready);
-            jobs -= own;
-            (own > 0 && candidate.is_listed).then(|| (candidate, own as f64 * f64::from(candidate.hint.size.cost)))
+    /// How many jobs each shard of this step may give.
+    fn maxima(&self) -> impl Iterator<Item = u32> {
+        [self.max].into_iter().chain(self.fillers.iter().map(|filler| filler.max))
+    }
+
+    /// What each claimant pays if the shards of this step give these numbers of jobs.
+    fn costs(&self, jobs: impl Iterator<Item = u32>) -> impl Iterator<Item = (&Candidate, f64)> {
+        let shards = [&self.asked].into_iter().chain(self.fillers.iter().map(|filler| &filler.turns));
+        shards.zip(jobs.map(u64::from)).flat_map(|(turns, mut jobs)| {
+            turns.iter().map_while(move |(candidate, turn)| {
+                let own = jobs.min(turn.jobs.into()).min(candidate.hint.ready);
+                jobs -= own;
+                (own > 0 && candidate.is_listed).then(|| (candidate, own as f64 * f64::from(candidate.hint.size.cost)))
+            })
         })
     }
 
-    /// Records a shard's answer: the number of jobs that it has leased, and its findings.
-    pub fn answered(&mut self, jobs: usize, findings: &Findings, ledger: &mut Ledger) {
+    /// Records the answers to a step: the number of jobs that each shard has leased, and the findings of the first.
+    pub fn answered(&mut self, leased: &[u32], findings: &Findings, ledger: &mut Ledger) {
         let now_ms = self.facts.mono_ms;
-        for (candidate, cores) in self.costs(self.query.max.into()) {
-            ledger.charge(candidate.hint.claimant, -cores, self.facts);
+        for (candidate, cores) in self.costs(self.maxima()) {
+            ledger.charge(candidate.hint.claimant, -cores, &self.facts);
         }
-        for (candidate, cores) in self.costs(jobs as u64) {
-            ledger.charge(candidate.hint.claimant, cores, self.facts);
+        for (candidate, cores) in self.costs(leased.iter().copied()) {
+            ledger.charge(candidate.hint.claimant, cores, &self.facts);
             ledger.served(&candidate.hint, cores * candidate.standing.weight);
         }
         if let (Some(wide), Some(job)) = (&mut self.wide, findings.passed) {
@@ -237,10 +287,10 @@ impl<'a> Search<'a> {
         if !self.any_turn {
             self.asked.truncate(1);
         }
-        if jobs == 0 {
+        ledger.leased(leased.iter().sum::<u32>() as usize, now_ms);
+        if leased.first().is_none_or(|jobs| *jobs == 0) {
             return self.missed(&first, turn, findings, ledger);
         }
-        ledger.leased(jobs, now_ms);
         if self.asked.len() == 1 {
             ledger.found(&miss_key(self.kind, &first));
         }

@@ -74,6 +74,27 @@ pub(super) struct Draw {
     pub demand: u64,
     /// The number of tasks among which to choose at random, because concurrent requests keep taking the oldest.
     pub spread: usize,
+    /// The number of jobs that are about to start anyway, and so may start in any order.
+    pub window: u64,
+}
+
+/// The due time up to which these siblings have about this many jobs.
+pub(super) fn horizon_ms(siblings: &[&Candidate], jobs: u64) -> u64 {
+    let due_by = |time_ms| siblings.iter().map(|of| of.hint.due_by(time_ms)).fold(0, u64::saturating_add);
+    if due_by(u64::MAX) <= jobs {
+        return u64::MAX;
+    }
+    let first_ms = siblings.iter().map(|of| of.hint.due_ms).min().unwrap_or(0);
+    let mut low = first_ms.saturating_add(TOLERANCE_MS);
+    let mut high = siblings.iter().map(|of| of.hint.due_ms.saturating_add(of.hint.span_ms)).fold(low, u64::max);
+    if due_by(low) > jobs {
+        return low;
+    }
+    while high - low > (low - first_ms) / 16 + 1 {
+        let middle = low.midpoint(high);
+        *if due_by(middle) > jobs { &mut high } else { &mut low } = middle;
+    }
+    low
 }
 
 pub(super) fn choose<'a>(pool: &[&'a Candidate], draw: Draw, dice: &mut Dice) -> Option<&'a Candidate> {
@@ -104,8 +125,12 @@ pub(super) fn choose<'a>(pool: &[&'a Candidate], draw: Draw, dice: &mut Dice) ->
             return Some(best);
         }
     }
-    let until_ms = best.hint.due_ms.saturating_add(TOLERANCE_MS);
-    let equal: Vec<_> = all().filter(|other| other.is_sibling(best) && other.hint.due_ms <= until_ms).collect();
+    let mut equal: Vec<_> = all().filter(|other| other.is_sibling(best)).collect();
+    let until_ms = match draw.window * equal.len() as u64 / pool.len() as u64 {
+        0 => best.hint.due_ms.saturating_add(TOLERANCE_MS),
+        own => horizon_ms(&equal, own),
+    };
+    equal.retain(|other| other.hint.due_ms <= until_ms);
     prefer_local(&equal, draw.demand, dice)
 }
 
@@ -139,7 +164,7 @@ mod tests {
             is_tried: false,
         };
         let pool = [&candidate(true, 0, 10, 5_000), &candidate(false, rank, ready, due_ms)];
-        let (draw, mut dice) = (Draw { by_age, demand: 20, spread: 1 }, Dice(1));
+        let (draw, mut dice) = (Draw { by_age, demand: 20, spread: 1, window: 0 }, Dice(1));
         (0..1_000).filter(|_| !choose(&pool, draw, &mut dice).unwrap().is_local).count()
     }
 

@@ -8,6 +8,7 @@ use crate::dispatch::query::LeaseQuery;
 use crate::dispatch::reservation::{Balance, Passed, ReservationQuery, free, gap_s, leaves};
 use moso_proto::v1::{Ending, Resources};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 /// A user counts as fairly served within this fraction of their part plus half a wide job. Each change of a machine from
 /// narrow to wide jobs leaves cores idle, so small differences are not worth it.
@@ -40,10 +41,10 @@ enum Round {
     Rest,
 }
 
-pub(super) struct WideSearch<'a> {
-    query: &'a LeaseQuery,
-    capacity: &'a Capacity,
-    facts: &'a Facts,
+pub(super) struct WideSearch {
+    query: Arc<LeaseQuery>,
+    capacity: Capacity,
+    facts: Arc<Facts>,
     /// What the worker looks for first.
     sought: Option<Passed>,
     round: Round,
@@ -51,8 +52,8 @@ pub(super) struct WideSearch<'a> {
     passed: Option<Passed>,
 }
 
-impl<'a> WideSearch<'a> {
-    pub fn new(query: &'a LeaseQuery, capacity: &'a Capacity, facts: &'a Facts) -> Self {
+impl WideSearch {
+    pub fn new(query: Arc<LeaseQuery>, capacity: Capacity, facts: Arc<Facts>) -> Self {
         WideSearch { query, capacity, facts, sought: None, round: Round::Rest, passed: None }
     }
 
@@ -81,6 +82,11 @@ impl<'a> WideSearch<'a> {
     pub fn next_round(&mut self) -> bool {
         let next = if self.round == Round::Better { Round::Alike } else { Round::Rest };
         std::mem::replace(&mut self.round, next) != Round::Rest
+    }
+
+    /// Whether the worker neither seeks a wide job nor has passed one.
+    pub fn is_idle(&self) -> bool {
+        self.sought.is_none() && self.passed.is_none()
     }
 
     fn floor(&self) -> Option<i32> {

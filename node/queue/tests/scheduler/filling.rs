@@ -1,0 +1,84 @@
+//! Large requests for single jobs that are spread over all shards.
+
+use crate::cluster::{Cluster, STRICT_PRIORITY};
+use crate::workload::{TaskSpec, task, worker};
+use std::collections::BTreeSet;
+
+/// Submits single jobs, two seconds apart.
+fn gradual(objects: &[(&str, &str, &str)], jobs: usize, spec: impl Fn(usize) -> TaskSpec) -> Cluster {
+    let mut cluster = Cluster::new(1, 3, 64, objects);
+    for number in 0..jobs {
+        cluster.submit(TaskSpec { is_array: false, ..spec(number) });
+        cluster.skip(2_001);
+    }
+    cluster
+}
+
+fn short(owner: &str) -> TaskSpec {
+    TaskSpec { run_ms: 50, ..task(owner, 1) }
+}
+
+#[test]
+fn a_gradual_backlog_drains_in_large_replies_and_nearly_in_order() {
+    let mut cluster = gradual(&[], 3_000, |_| short("ann"));
+    cluster.workers = vec![worker(100)];
+    cluster.run(3);
+    assert_eq!(cluster.runs.len(), 3_000);
+    assert!(
+        cluster.replies < 300 && cluster.asked < 1_500,
+        "{} replies from {} shards",
+        cluster.replies,
+        cluster.asked
+    );
+    // 300 jobs start within 300 ms.
+    let shift = cluster.runs.iter().enumerate().map(|(position, run)| position.abs_diff(run.task)).max().unwrap();
+    assert!(shift < 600, "{shift}");
+}
+
+#[test]
+fn a_large_worker_at_a_quiet_queue_gets_the_oldest_jobs() {
+    let mut cluster = gradual(&[], 1_000, |_| task("ann", 1).long());
+    cluster.workers = vec![worker(100)];
+    cluster.tick();
+    assert_eq!(cluster.runs.iter().map(|run| run.task).collect::<BTreeSet<_>>(), (0..100).collect());
+}
+
+#[test]
+fn capped_jobs_keep_their_order_beside_a_busy_user() {
+    let cap = ("user", "ann", r#"{"max_running":1}"#);
+    let mut cluster = gradual(&[cap], 2_000, |number| short(if number % 100 == 0 { "ann" } else { "bob" }));
+    cluster.workers = vec![worker(100)];
+    cluster.run(30);
+    let capped: Vec<_> = cluster.runs.iter().map(|run| run.task).filter(|task| task % 100 == 0).collect();
+    assert!(cluster.runs.len() == 2_000 && capped.is_sorted(), "{capped:?}");
+}
+
+#[test]
+fn a_busy_queue_keeps_its_priorities() {
+    let mut cluster =
+        gradual(&[STRICT_PRIORITY], 1_000, |number| TaskSpec { priority: number as i32 % 5, ..short("ann") });
+    cluster.workers = vec![worker(32)];
+    cluster.run(4);
+    let mut starts: Vec<_> =
+        cluster.runs.iter().map(|run| (run.started_ms, -cluster.tasks[run.task].priority)).collect();
+    starts.sort_unstable();
+    assert!(starts.len() == 1_000 && starts.is_sorted_by_key(|(_, priority)| priority), "{starts:?}");
+}
+
+#[test]
+fn users_get_equal_parts_of_filled_replies() {
+    let mut cluster = gradual(&[], 4_000, |number| short(if number % 4 == 0 { "ann" } else { "bob" }));
+    cluster.workers = vec![worker(64); 3];
+    cluster.run(1);
+    let anns = cluster.runs[..1_500].iter().filter(|run| run.task % 4 == 0).count();
+    assert!((650..850).contains(&anns), "{anns}");
+}
+
+#[test]
+fn a_lost_reply_from_one_shard_loses_no_job() {
+    let mut cluster = gradual(&[], 1_000, |_| short("ann"));
+    (cluster.workers, cluster.lost_percent) = (vec![worker(64); 3], 10);
+    cluster.run(60);
+    let tasks: BTreeSet<_> = cluster.runs.iter().map(|run| run.task).collect();
+    assert_eq!((tasks.len(), cluster.runs.len(), cluster.lost_of_several > 0), (1_000, 1_000, true));
+}
