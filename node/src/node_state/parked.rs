@@ -2,13 +2,13 @@
 //! which takes one log entry instead of two.
 
 use crate::node_state::request::{LeaseReply, LeasedJobs};
+use crossbeam_skiplist::SkipMap;
 use moso_queue::Fault;
 use moso_queue::dispatch::pick::{LeaseFilter, Recipient};
 use moso_queue::dispatch::query::LeaseQuery;
 use moso_queue::meta::QueueEntry;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::oneshot;
@@ -30,9 +30,7 @@ pub struct ParkedRequest {
 /// Requests by the queues and pools from which they take jobs, the oldest first.
 #[derive(Default)]
 pub struct ParkedRequests {
-    waiting: Mutex<BTreeMap<(u32, u64), Arc<ParkedRequest>>>,
-    /// Length of `waiting`, so that most submissions need not take the lock.
-    len: AtomicUsize,
+    waiting: SkipMap<(u32, u64), Arc<ParkedRequest>>,
     next: AtomicU64,
 }
 
@@ -42,22 +40,20 @@ impl ParkedRequests {
         let (reply, answer) = LeaseReply::new(query.session, Weak::new());
         let request = Arc::new(ParkedRequest { queues, query, reply: Mutex::new(Some(reply)), taken: OnceLock::new() });
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        let mut waiting = self.waiting.lock();
-        waiting.extend(sources.iter().map(|&source| ((source, number), request.clone())));
-        self.len.store(waiting.len(), Ordering::Relaxed);
-        drop(waiting);
+        for &source in &sources {
+            self.waiting.insert((source, number), request.clone());
+        }
         ParkGuard { parked: self, sources, request, number, answer, given: None }
     }
 
     /// Whether no request is parked.
     pub fn is_empty(&self) -> bool {
-        self.len.load(Ordering::Relaxed) == 0
+        self.waiting.is_empty()
     }
 
     /// Maximum jobs that the oldest request takes from this queue or pool; 0: no request is parked.
     pub fn most(&self, source: u32) -> u32 {
-        let waiting = self.waiting.lock();
-        waiting.range((source, 0)..=(source, u64::MAX)).next().map_or(0, |(_, request)| request.query.max)
+        self.waiting.range((source, 0)..=(source, u64::MAX)).next().map_or(0, |request| request.value().query.max)
     }
 
     /// Takes the oldest request that wants a job from this queue or pool. The caller must answer it.
@@ -67,11 +63,11 @@ impl ParkedRequests {
         source: u32,
         wanted: impl Fn(&ParkedRequest) -> Option<(LeaseFilter, Recipient)>,
     ) -> Option<(Recipient, LeaseReply)> {
-        let waiting = self.waiting.lock();
-        let mut found = waiting.range((source, 0)..=(source, u64::MAX)).take(EXAMINED_MAX).map(|(_, request)| request);
-        found.find_map(|request| {
-            let mut reply = request.reply.lock();
-            let (filter, to) = wanted(request).filter(|_| reply.is_some())?;
+        self.waiting.range((source, 0)..=(source, u64::MAX)).take(EXAMINED_MAX).find_map(|entry| {
+            let request = entry.value();
+            // Whoever else has the reply is about to take or withdraw it.
+            let mut reply = request.reply.try_lock().filter(|reply| reply.is_some())?;
+            let (filter, to) = wanted(request)?;
             let _ = request.taken.set((shard, filter.queue));
             Some((to, reply.take()?))
         })
@@ -111,11 +107,9 @@ impl ParkGuard<'_> {
 impl Drop for ParkGuard<'_> {
     fn drop(&mut self) {
         self.request.reply.lock().take();
-        let mut waiting = self.parked.waiting.lock();
         for &source in &self.sources {
-            waiting.remove(&(source, self.number));
+            self.parked.waiting.remove(&(source, self.number));
         }
-        self.parked.len.store(waiting.len(), Ordering::Relaxed);
     }
 }
 

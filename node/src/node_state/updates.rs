@@ -4,17 +4,17 @@
 use crate::model::hints::{NodeHints, Vitals};
 use arc_swap::{ArcSwap, Guard};
 use crossbeam::queue::ArrayQueue;
-use crossbeam_skiplist::SkipSet;
+use crossbeam_skiplist::{SkipMap, SkipSet};
 use moso_queue::dispatch::hints::QueueHint;
 use parking_lot::RwLock;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// Maximum changes waiting to be reported. Beyond this, a full report is sent.
 const CHANGES_MAX: usize = 8_192;
-/// Maximum changes kept for each node until its next full report. Further ones are dropped, and learned from that
+/// Maximum changed queues kept for each node until its next full report. Further ones are dropped, and learned from that
 /// report.
 const KEPT_MAX: usize = 65_536;
 
@@ -87,13 +87,16 @@ impl Updates {
     }
 }
 
+/// Sorted by shard.
+type ByShard = Vec<(u16, Arc<QueueHint>)>;
+
 /// What another node reported.
 #[derive(Default)]
 pub struct NodeReport {
     all: ArcSwap<NodeHints>,
-    /// Updates since the last full report, by queue and shard.
-    since: RwLock<BTreeMap<(u32, u16), QueueHint>>,
-    /// The bits of the queues that may have work, so that a lease request skips the other nodes without locking.
+    /// Updates since the last full report, by queue.
+    since: ArcSwap<SkipMap<u32, ArcSwap<ByShard>>>,
+    /// The bits of the queues that may have work, so that a lease request skips the other nodes quickly.
     queues: AtomicU64,
     /// Parsed once, because periodic tasks read those of every node several times a second.
     vitals: RwLock<Option<Arc<Vitals>>>,
@@ -124,8 +127,9 @@ impl NodeReport {
         hints.shards.iter_mut().for_each(|shard| shard.queues.sort_unstable_by_key(|hint| hint.queue));
         let queues = hints.shards.iter().flat_map(|shard| &shard.queues).fold(0, |bits, hint| bits | bit(hint.queue));
         self.all.store(Arc::new(hints));
-        let mut since = self.since.write();
-        since.clear();
+        if !self.is_all() {
+            self.since.store(Arc::default());
+        }
         self.queues.store(queues, Ordering::Release);
     }
 
@@ -138,24 +142,39 @@ impl NodeReport {
 
     /// Whether there were no changes since the last full report.
     pub fn is_all(&self) -> bool {
-        self.since.read().is_empty()
+        self.since.load().is_empty()
     }
 
     pub fn updates(&self, updates: &[(u16, QueueHint)]) {
-        let mut since = self.since.write();
         for (shard, hint) in updates {
-            if since.len() < KEPT_MAX {
-                since.insert((hint.queue, *shard), hint.clone());
-                self.queues.fetch_or(bit(hint.queue), Ordering::Release);
-            }
+            self.update(*shard, hint, |_| true);
         }
+    }
+
+    /// `replaces` decides about an earlier update.
+    fn update(&self, shard: u16, hint: &QueueHint, replaces: fn(&QueueHint) -> bool) {
+        let since = self.since.load();
+        if since.len() >= KEPT_MAX {
+            return;
+        }
+        let new = Arc::new(hint.clone());
+        since.get_or_insert_with(hint.queue, Default::default).value().rcu(|shards| {
+            let mut shards = ByShard::clone(shards);
+            match shards.binary_search_by_key(&shard, |(shard, _)| *shard) {
+                Ok(at) if replaces(&shards[at].1) => shards[at].1 = new.clone(),
+                Ok(_) => {}
+                Err(at) => shards.insert(at, (shard, new.clone())),
+            }
+            shards
+        });
+        self.queues.fetch_or(bit(hint.queue), Ordering::Release);
     }
 
     /// Stores a hint from a lease reply. The reply may be older than the node's last update, so it changes only which jobs
     /// a shard has, and not whether it has any.
     pub fn refine(&self, shard: u16, hint: &QueueHint) {
         if hint.ready > 0 && self.has_work(shard, hint.queue) {
-            self.since.write().insert((hint.queue, shard), hint.clone());
+            self.update(shard, hint, |earlier| earlier.ready > 0);
         }
     }
 
@@ -181,17 +200,17 @@ impl NodeReport {
         if self.queues.load(Ordering::Acquire) & bit(queue) == 0 {
             return;
         }
-        let since = self.since.read();
+        let since = self.since.load().get(&queue).map(|shards| shards.value().load());
+        let since = since.as_deref().map_or(&[][..], |shards| shards);
         for shard in &self.all.load().shards {
             let number = shard.status.shard;
-            if !since.contains_key(&(queue, number))
-                && let Ok(at) = shard.queues.binary_search_by_key(&queue, |hint| hint.queue)
+            if let Ok(at) = shard.queues.binary_search_by_key(&queue, |hint| hint.queue)
+                && since.binary_search_by_key(&number, |(shard, _)| *shard).is_err()
             {
                 found(number, &shard.queues[at]);
             }
         }
-        let changed = since.range((queue, 0)..=(queue, u16::MAX));
-        changed.filter(|(_, hint)| hint.ready > 0).for_each(|(key, hint)| found(key.1, hint));
+        since.iter().filter(|(_, hint)| hint.ready > 0).for_each(|(shard, hint)| found(*shard, hint));
     }
 }
 
