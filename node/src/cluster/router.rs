@@ -2,6 +2,7 @@
 //! are safe to repeat are retried until they time out.
 
 mod heartbeats;
+mod results;
 
 use crate::model::lease::call;
 use crate::model::rpc::{Call, decode_fault};

@@ -439,17 +439,18 @@ impl Session {
         }
         let (router, session, mut parts) = (self.api.router.clone(), self.number, split(valid));
         Ok(async move {
-            let send = |(shard, results): (u16, Vec<JobResult>)| {
+            let encode = |(shard, results): (u16, Vec<JobResult>)| {
                 let ids: Vec<(u64, u32)> = results.iter().map(|r| (r.seq, r.attempt)).collect();
-                let (router, command) = (&router, Command::Results { session, results }.to_bytes());
-                async move { (shard, ids, router.command(shard, command.into()).await) }
+                ((shard, ids), (shard, Command::Results { session, results }.to_bytes().into()))
             };
-            let mut add = |(shard, ids, answer): (u16, Vec<(u64, u32)>, _)| {
+            let mut add = |((shard, ids), answer): ((u16, Vec<(u64, u32)>), _)| {
                 settle(&router.node_state.counters, shard, &ids, answer, &mut ack);
             };
-            match parts.len() {
-                1 => add(send(parts.remove(0)).await),
-                _ => futures::future::join_all(parts.into_iter().map(send)).await.into_iter().for_each(add),
+            if parts.len() == 1 {
+                let (label, (shard, command)) = encode(parts.remove(0));
+                add((label, router.command(shard, command).await));
+            } else {
+                router.commands(parts.into_iter().map(encode).collect()).await.into_iter().for_each(add);
             }
             v1::NodeFrame { results: Some(ack), ..v1::NodeFrame::default() }
         })

@@ -2,21 +2,23 @@
 
 use super::Calls;
 use crate::model::calls::{HeartbeatBatch, HeartbeatCall};
+use crate::model::encoding::unreadable;
 use crate::model::rpc::{Call, Format};
 use crate::node_state::registry::StopCall;
 use crate::shards::calls::{
-    GetNodes, GetOffers, KnownNodes, ListWorkers, MetaQueryCall, Propose, ProposeMeta, ProposeResult, Receive,
-    SnapshotChunk, UploadPart,
+    GetNodes, GetOffers, KnownNodes, ListWorkers, MetaQueryCall, Propose, ProposeAll, ProposeMeta, ProposeResult,
+    Receive, SnapshotChunk, UploadPart,
 };
 use crate::shards::local::HEARTBEAT_PATIENCE;
 use crate::shards::query::ShardCall;
 use crate::shards::snapshot::receiver::Receiver;
 use crate::shards::{bootstrap, query, snapshot};
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use moso_proto::Code;
 use moso_proto::v1::OutputRequest;
 use moso_queue::Fault;
+use moso_queue::base::limits::RESULTS_MAX;
 use moso_queue::dispatch::caps::QuotaCall;
 use moso_queue::records::command::Command;
 use moso_uploads::{Chunk, ChunkRequest};
@@ -52,6 +54,15 @@ impl Answer for Propose {
         Command::decode(self.0.clone())
             .map_err(|e| Fault::new(Code::Internal, format!("another node's command: {e}")))?;
         node.local.command(shard, self.0).await
+    }
+}
+
+impl Answer for ProposeAll {
+    async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
+        if self.commands.len() > RESULTS_MAX {
+            return Err(unreadable(format!("it has {} commands, but the limit is {RESULTS_MAX}", self.commands.len())));
+        }
+        Ok(join_all(self.commands.into_iter().map(|(shard, command)| Propose(command).answer(node, shard))).await)
     }
 }
 

@@ -30,3 +30,9 @@ commands! {
     /// A `MetaCommand`.
     ProposeMeta,
 }
+
+/// Commands for several shards that one node leads. The reply has an outcome for each, in the same order.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub struct ProposeAll {
+    pub commands: Vec<(u16, Bytes)>,
+}

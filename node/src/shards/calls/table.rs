@@ -96,6 +96,7 @@ calls! {
     45: ChunkRequest => UploadPart;
     46: v1::OutputRequest as protobuf => v1::OutputChunk as protobuf;
     47: HeartbeatBatch => Vec<Option<HeartbeatAnswer>>;
+    48: ProposeAll => Vec<Result<Reply, Fault>>;
 
     64 Read: MetaQueryCall => Vec<Object>;
     65 Read: GetJob => v1::JobView as protobuf;

@@ -109,3 +109,4 @@ impl OldFormat for GetSchedule {}
 impl OldFormat for ListSchedules {}
 impl OldFormat for v1::OutputRequest {}
 impl OldFormat for HeartbeatBatch {}
+impl OldFormat for ProposeAll {}
