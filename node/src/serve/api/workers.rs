@@ -336,10 +336,9 @@ impl Session {
             parts.push(self.heartbeat(heartbeat, measured(frame.measures)?, frame.drained)?, bytes);
         }
         if let Some(request) = frame.lease {
-            // A new request replaces the previous one.
-            leasing.end();
             let id = request.request_id;
             if request.max_jobs == 0 {
+                leasing.end();
                 let lease = Some(v1::LeaseReply { request_id: id, ..v1::LeaseReply::default() });
                 parts.push(std::future::ready(v1::NodeFrame { lease, ..v1::NodeFrame::default() }), 0);
                 return Ok(!frame.drained);

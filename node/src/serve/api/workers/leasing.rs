@@ -13,6 +13,7 @@ use moso_queue::Fault;
 use moso_queue::base::limits::LEASE_JOBS_MAX;
 use moso_queue::dispatch::choice::{Capacity, WideJob};
 use moso_queue::dispatch::filter::WorkerOffer;
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::{Duration, Instant};
@@ -52,25 +53,29 @@ struct Checked {
     /// Version of the cluster's objects at the check.
     version: u64,
     at_ms: u64,
-    /// It was last answered with jobs.
-    has_leased: bool,
 }
 
-/// The request whose reply the worker waits for.
+/// The requests whose replies the worker waits for.
 pub struct Leasing {
-    /// The request stops waiting for work when the sender is dropped.
-    active: Option<(BoxFuture<'static, Answer>, oneshot::Sender<()>)>,
+    /// In order. All but the last were replaced, and only finish the attempt that they had begun.
+    requests: VecDeque<BoxFuture<'static, Answer>>,
+    /// The last request stops waiting for work when this is dropped.
+    wanted: Option<oneshot::Sender<()>>,
     woken: Woken,
 }
 
 impl Leasing {
     pub fn new(woken: Woken) -> Leasing {
-        Leasing { active: None, woken }
+        Leasing { requests: VecDeque::new(), wanted: None, woken }
     }
 
     /// Replaces the previous request.
     pub fn begin(&mut self, session: Arc<Session>, request: v1::LeaseRequest, serving: Serving) -> Result<(), Fault> {
-        self.end();
+        // A worker that divides a machine asks again when it has more room. It still wants the jobs that are on their
+        // way, which would otherwise start with their second attempt. Other callers may have given up on them.
+        if !divides_machine(&request) || self.requests.len() >= LEASINGS_MAX {
+            self.end();
+        }
         if session.requests.permits.available_permits() == 0 {
             let text = format!("too many overlapping lease requests in this session: the limit is {LEASINGS_MAX}");
             return Err(Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, text) });
@@ -85,53 +90,69 @@ impl Leasing {
             let waited_ms = (!leases.is_empty()).then(|| began.elapsed().as_millis() as u32);
             (v1::LeaseReply { request_id, fault, unsettled, waited_ms, ..v1::LeaseReply::default() }, leases)
         });
-        self.active = Some((future, wanted));
+        self.requests.push_back(future);
+        self.wanted = Some(wanted);
         self.woken.set();
         Ok(())
     }
 
-    /// Ends the request. An attempt in progress completes in the background, and its leases go back.
+    /// Ends all requests. An attempt in progress completes in the background, and its leases go back.
     pub fn end(&mut self) {
-        let Some((mut future, wanted)) = self.active.take() else { return };
-        drop(wanted);
-        // Polled once more, so that it keeps its turn before the next request.
-        if self.woken.force(|context| future.as_mut().poll(context)).is_pending() {
-            tokio::spawn(future);
+        self.wanted = None;
+        for mut future in self.requests.drain(..) {
+            // Polled once more, so that it keeps its turn before the next request.
+            if self.woken.force(|context| future.as_mut().poll(context)).is_pending() {
+                tokio::spawn(future);
+            }
         }
     }
 
-    /// Lets the request go on while the session waits for something else. It may have been woken for work that others
-    /// wait for.
+    /// Lets the first request go on while the session waits for something else. It may have been woken for work that
+    /// others wait for.
     pub fn detach(&mut self) {
-        self.active = self.active.take().map(|(future, wanted)| {
-            let task = tokio::spawn(future);
-            let answer: BoxFuture<'static, Answer> = Box::pin(async move {
-                match task.await {
-                    Ok(answer) => answer,
-                    // The node is stopping.
-                    Err(_) => std::future::pending().await,
-                }
-            });
-            (answer, wanted)
-        });
+        let Some(task) = self.requests.pop_front().map(tokio::spawn) else { return };
+        self.requests.push_front(Box::pin(async move {
+            match task.await {
+                Ok(answer) => answer,
+                // The node is stopping.
+                Err(_) => std::future::pending().await,
+            }
+        }));
         self.woken.set();
     }
 
-    /// Polls the active request. Never ready without one.
+    /// Returns replies in the order of their requests, because a worker takes a reply as proof that it has all earlier
+    /// leases. Never ready without a request.
     pub fn poll(&mut self) -> Poll<Answer> {
-        let Some((future, _)) = &mut self.active else { return Poll::Pending };
-        let answer = ready!(self.woken.poll(|context| future.as_mut().poll(context)));
-        self.active = None;
-        Poll::Ready(answer)
+        while let Some(future) = self.requests.front_mut() {
+            let (reply, leases) = ready!(self.woken.poll(|context| future.as_mut().poll(context)));
+            self.requests.pop_front();
+            if self.requests.is_empty() {
+                return Poll::Ready((reply, leases));
+            }
+            self.woken.set();
+            if !leases.is_empty() {
+                // The later requests have offered room that these jobs take, so they get no jobs.
+                self.wanted = None;
+                return Poll::Ready((reply, leases));
+            } else if reply.unsettled {
+                return Poll::Ready((reply, leases));
+            }
+        }
+        Poll::Pending
     }
+}
+
+fn divides_machine(request: &v1::LeaseRequest) -> bool {
+    request.capacity.is_some() || !request.capacity_counts.is_empty()
 }
 
 impl Drop for Leasing {
     fn drop(&mut self) {
+        self.wanted = None;
         // Not polled here, because the runtime may be shutting down.
-        if let (Some((future, wanted)), Ok(runtime)) = (self.active.take(), Handle::try_current()) {
-            drop(wanted);
-            runtime.spawn(future);
+        if let Ok(runtime) = Handle::try_current() {
+            self.requests.drain(..).for_each(|future| drop(runtime.spawn(future)));
         }
     }
 }
@@ -146,15 +167,8 @@ impl Session {
     ) -> Result<Leased, Fault> {
         // A permit is free: the session has checked that, and polls each request before it begins the next.
         let _permit = self.requests.permits.try_acquire();
-        let (mut last, has_waited) = match self.requests.last.try_lock() {
-            Ok(last) => (last, false),
-            Err(_) => (self.requests.last.lock().await, true),
-        };
+        let mut last = self.requests.last.lock().await;
         if replaced.try_recv() == Err(oneshot::error::TryRecvError::Closed) {
-            return Ok(Leased::default());
-        }
-        // The worker offered its free room before it knew of those jobs, so it would have to give further ones back.
-        if has_waited && request.capacity.is_some() && last.as_ref().is_some_and(|last| last.has_leased) {
             return Ok(Leased::default());
         }
         self.api.guard.still_welcome(&self.who)?;
@@ -166,13 +180,7 @@ impl Session {
         last.take_if(|last| last.version != version || at_ms >= last.at_ms + CHECKED_MS || last.request != request);
         let checked = match &mut *last {
             Some(checked) => checked,
-            none => none.insert(Checked {
-                ask: Box::pin(self.check(&request)).await?,
-                request,
-                version,
-                at_ms,
-                has_leased: false,
-            }),
+            none => none.insert(Checked { ask: Box::pin(self.check(&request)).await?, request, version, at_ms }),
         };
         checked.ask.request = number;
         checked.ask.max = (max_jobs as usize).min(LEASE_JOBS_MAX);
@@ -185,9 +193,7 @@ impl Session {
             drop(serving);
             let _ = replaced.await;
         };
-        let leased = self.api.dispatcher.lease(&checked.ask, gone).await;
-        checked.has_leased = leased.as_ref().is_ok_and(|leased| !leased.leases.is_empty());
-        leased
+        self.api.dispatcher.lease(&checked.ask, gone).await
     }
 
     async fn check(&self, request: &v1::LeaseRequest) -> Result<WorkRequest, Fault> {
@@ -211,5 +217,25 @@ impl Session {
             capacity: request.capacity.map(|machine| Capacity { machine, ..Capacity::default() }),
             wide: self.requests.wide.clone(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::dispatch::tests::{alone, leases};
+
+    #[tokio::test]
+    async fn the_leases_of_a_replaced_request_are_delivered_before_the_next_reply() {
+        let ((router, inbox), mut leasing) = (alone().await, Leasing::new(Woken::new().await));
+        for (request_id, leases) in [(1, Leases::default()), (2, leases(&router)), (3, Leases::default())] {
+            let reply = v1::LeaseReply { request_id, ..v1::LeaseReply::default() };
+            leasing.requests.push_back(Box::pin(std::future::ready((reply, leases))));
+        }
+        leasing.wanted = Some(oneshot::channel().0);
+        leasing.woken.set();
+        let mut next = || leasing.poll().map(|(reply, leases)| (reply.request_id, leases.delivered().len()));
+        assert_eq!([next(), next(), next()], [Poll::Ready((2, 1)), Poll::Ready((3, 0)), Poll::Pending]);
+        assert!(leasing.wanted.is_none() && inbox.is_empty());
     }
 }
