@@ -108,6 +108,7 @@ pub async fn run(
         (config.disk_low_mib as u64) << 20,
     ));
     let handler = Handler {
+        api: loops.api.clone(),
         mailboxes: mailboxes.clone(),
         sessions: sessions.clone(),
         rejections: guard.rejections().clone(),

@@ -24,6 +24,7 @@ use moso_uploads::Sandboxes;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use tokio::runtime::Handle;
 
 /// Messages up to this size are copied out of larger frames.
 const COPY_BYTES_MAX: usize = 32 << 10;
@@ -41,6 +42,8 @@ pub struct Handler {
     /// Stores the rejections that other nodes report.
     pub rejections: Arc<Rejections>,
     pub calls: Arc<Calls>,
+    /// The threads that serve clients.
+    pub api: Handle,
 }
 
 impl PeerHandler for Handler {
@@ -87,6 +90,14 @@ impl PeerHandler for Handler {
             _ if calls::is_read_or_write(kind) || kind == OutputRequest::FORMAT.kind => 85,
             _ => 100,
         }
+    }
+
+    /// One thread reads all replication, so it leaves the work of clients to the threads that would have done it here.
+    /// Heartbeats stay, so that they do not queue behind a flood of clients.
+    fn runtime_for(&self, kind: u8) -> Option<&Handle> {
+        let is_lease = matches!(kind, call::LEASES | call::LEASE | call::OLD_LEASE);
+        let is_command = calls::is_proposal(kind) || kind == calls::ProposeAll::FORMAT.kind;
+        (is_lease || is_command || calls::is_read_or_write(kind)).then_some(&self.api)
     }
 
     fn hints(&self, from: u32, body: Bytes) {

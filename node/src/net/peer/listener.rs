@@ -150,7 +150,7 @@ async fn receive(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>,
             }
             Frame::Call { id, shard, kind, body } => {
                 let (answer, answers) = (shared.handler.call(from, shard, kind, body), answers.clone());
-                calls.spawn(async move {
+                let reply = async move {
                     let frame = match answer.await {
                         (_, body) if body.len() > BODY_BYTES_MAX => {
                             Frame::Answer { id, status: ANSWER_TOO_LARGE, body: Bytes::new() }
@@ -159,7 +159,11 @@ async fn receive(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>,
                     };
                     // Fails only if the connection was lost.
                     let _ = answers.send(frame).await;
-                });
+                };
+                match shared.handler.runtime_for(kind) {
+                    Some(runtime) => calls.spawn_on(reply, runtime),
+                    None => calls.spawn(reply),
+                };
             }
             Frame::Hello(_) | Frame::Ack(_) | Frame::Refused(_) | Frame::Answer { .. } | Frame::Pong => {
                 return shared.counts.malformed();

@@ -73,6 +73,11 @@ pub trait PeerHandler: Send + Sync {
     fn calls_percent(&self, _kind: u8, _body: &Bytes) -> usize {
         100
     }
+
+    /// Where calls of this kind run, unless that is on the thread that reads the connections.
+    fn runtime_for(&self, _kind: u8) -> Option<&tokio::runtime::Handle> {
+        None
+    }
     /// Hints about the sender's shards.
     fn hints(&self, from: u32, body: Bytes);
     /// The connection to `node` was lost, with everything queued for it.
