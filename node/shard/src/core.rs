@@ -163,6 +163,10 @@ impl<M: Machine, T> Core<M, T> {
         self.machine.state()
     }
 
+    pub fn machine(&self) -> &M {
+        &self.machine
+    }
+
     /// Whether this replica leads and has applied all that was committed before its term.
     pub fn serves(&self) -> bool {
         self.serves

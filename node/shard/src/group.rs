@@ -107,6 +107,11 @@ pub struct Now {
     pub wall_ms: u64,
 }
 
+struct Read<Q> {
+    query: Q,
+    needs_write: bool,
+}
+
 /// A group's replica on this node. `T` identifies a waiting client, `Q` is a read, `C` a [`Store::Snapshot`].
 pub struct Group<M: Machine, T, Q, C> {
     /// The owner may change the settings at any time.
@@ -116,15 +121,15 @@ pub struct Group<M: Machine, T, Q, C> {
     spares: Spares,
     gather_until_ms: u64,
     /// Reads for which the next turn will ask the quorum.
-    new_reads: Vec<Q>,
+    new_reads: Vec<Read<Q>>,
     /// Reads that wait for the quorum's reply, by its context.
-    asked_reads: BTreeMap<u64, Vec<Q>>,
-    /// Reads that can be served once the store has everything.
-    ready_reads: VecDeque<Q>,
+    asked_reads: BTreeMap<u64, Vec<Read<Q>>>,
+    /// Reads that can be served once the store has finished writing.
+    ready_reads: VecDeque<Read<Q>>,
     /// Since when `ready_reads` have waited for the store, and when its progress was last checked.
     reads_wait: Option<(u64, u64)>,
     /// Reads that another replica must serve.
-    refused_reads: Vec<Q>,
+    refused_reads: Vec<Read<Q>>,
     /// When the state was last written, or there was nothing to write.
     written_ms: u64,
     /// Bytes of log written to the store since its last flush.
@@ -185,13 +190,19 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
 
     /// Queues a read. It is served after a quorum has confirmed this leadership, and sees everything acknowledged
     /// before.
-    pub fn read(&mut self, read: Q) {
-        self.new_reads.push(read);
+    pub fn read(&mut self, query: Q) {
+        self.new_reads.push(Read { query, needs_write: true });
+    }
+
+    /// Like [`Group::read`], but causes no write. When it is served, no write is in progress, so each change is either in
+    /// the store or among the machine's unwritten changes.
+    pub fn peek(&mut self, query: Q) {
+        self.new_reads.push(Read { query, needs_write: false });
     }
 
     /// The next read to serve from the current state and store.
     pub fn next_read(&mut self) -> Option<Q> {
-        if self.has_reads() { self.ready_reads.pop_front() } else { None }
+        if self.has_reads() { self.ready_reads.pop_front().map(|read| read.query) } else { None }
     }
 
     pub fn has_reads(&self) -> bool {
@@ -200,7 +211,7 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
 
     /// Removes and returns the reads that this replica cannot serve.
     pub fn refused_reads(&mut self) -> impl Iterator<Item = Q> {
-        self.refused_reads.drain(..)
+        self.refused_reads.drain(..).map(|read| read.query)
     }
 
     /// Proposes, applies, and passes everything to `log` and `store`. What remains in `out` is for the group's clients,
@@ -294,7 +305,8 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
             // Memory suffices for only two writes, so the previous one must finish first.
             store.progress(true)?;
         }
-        let progress = match wait || reads || many || now_ms >= self.written_ms + write_ms {
+        let is_needed = self.ready_reads.iter().any(|read| read.needs_write);
+        let progress = match wait || is_needed || many || now_ms >= self.written_ms + write_ms {
             true => self.write(store, wait)?,
             false => store.progress(false)?,
         };

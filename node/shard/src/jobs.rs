@@ -91,6 +91,10 @@ impl Jobs {
         Jobs { unwritten: Unwritten::new(&jobs), jobs, policy, leading: None, effects: Effects::default() }
     }
 
+    pub fn unwritten(&self) -> &Unwritten {
+        &self.unwritten
+    }
+
     /// Reserves leases whose end is being proposed: heartbeats cannot extend them, and no other command ends them.
     fn reserve(&mut self, leases: &[(u64, u32)]) {
         for &(seq, _) in leases {

@@ -6,13 +6,13 @@ use crate::store::state::StateStore;
 use bytes::Bytes;
 use moso_proto::counts::Counts;
 use moso_proto::v1::Resources;
+use moso_queue::Fault;
 use moso_queue::dispatch::caps::{Capped, QuotaCall, ShardQuota};
 use moso_queue::dispatch::pick::{LeaseFilter, Recipient};
 use moso_queue::dispatch::ready::Popped;
 use moso_queue::meta::Object;
 use moso_queue::records::command::{Command, JobResult, Outcome, Reply, is_submission};
 use moso_queue::records::origin::Trace;
-use moso_queue::{Fault, Machine};
 use moso_shard::jobs::{HeartbeatReply, Jobs, Wait};
 use moso_shard::objects::Objects;
 use std::convert::Infallible;
@@ -142,15 +142,17 @@ impl LeaseReply {
 }
 
 /// A group's current state, confirmed by a quorum.
-pub struct ConfirmedState<'a, S = Machine> {
+pub struct ConfirmedState<'a, M: moso_shard::Machine = Jobs> {
     /// Live jobs and tasks, or the operator's objects.
-    pub machine: &'a S,
+    pub machine: &'a M::State,
+    /// What only this replica has in memory, such as unwritten changes.
+    pub volatile: &'a M,
     /// Everything acknowledged before: for jobs also bodies, status logs and ended jobs.
     pub store: &'a Arc<StateStore>,
 }
 
 /// Runs on the reactor; `None`: this replica does not lead.
-pub type Query<S = Machine> = Box<dyn FnOnce(Option<ConfirmedState<'_, S>>) + Send>;
+pub type Query<M = Jobs> = Box<dyn FnOnce(Option<ConfirmedState<'_, M>>) + Send>;
 
 /// A machine whose group takes requests.
 pub trait Requested: moso_shard::Machine {
@@ -178,12 +180,14 @@ pub enum Request<M: Requested = Jobs> {
         bytes: Bytes,
         reply: oneshot::Sender<Result<M::Done, Fault>>,
     },
-    Query(Query<M::State>),
+    Query(Query<M>),
     Own(M::Own),
 }
 
 /// A request to a shard of jobs.
 pub enum JobRequest {
+    /// A query for which the state is not written first, so the store lacks the unwritten changes.
+    Peek(Query),
     /// Ends an attempt for a worker without a session. The session that leased the job is used.
     Result {
         result: Box<JobResult>,
@@ -214,7 +218,7 @@ pub enum JobRequest {
     Waits(oneshot::Sender<Arc<Vec<Wait>>>),
     /// These dependencies are satisfied.
     Met(Vec<Wait>),
-    /// Asks which of these tasks are not live. The reply begins with [`Machine::rounds`].
+    /// Asks which of these tasks are not live. The reply begins with [`moso_queue::Machine::rounds`].
     Gone {
         tasks: Vec<u64>,
         reply: oneshot::Sender<(u64, Vec<u64>)>,
@@ -228,7 +232,7 @@ impl Request {
         match self {
             Request::Command { bytes, .. } if is_submission(bytes) => Some(50),
             Request::Own(JobRequest::Lease { .. } | JobRequest::LeaseTask { .. }) => Some(70),
-            Request::Query(_) | Request::Own(JobRequest::Quota { .. }) => Some(85),
+            Request::Query(_) | Request::Own(JobRequest::Peek(_) | JobRequest::Quota { .. }) => Some(85),
             Request::Own(JobRequest::Waits(_) | JobRequest::Met(_) | JobRequest::Gone { .. }) => Some(85),
             Request::Command { .. } | Request::Own(JobRequest::Result { .. } | JobRequest::Heartbeat { .. }) => None,
         }
@@ -237,7 +241,7 @@ impl Request {
     /// Cost for the reactor, in units of well below a microsecond.
     pub fn work(&self) -> usize {
         match self {
-            Request::Command { .. } | Request::Query(_) => 1,
+            Request::Command { .. } | Request::Query(_) | Request::Own(JobRequest::Peek(_)) => 1,
             Request::Own(JobRequest::Result { .. } | JobRequest::Quota { .. } | JobRequest::Waits(_)) => 1,
             Request::Own(JobRequest::Met(waits)) => 1 + waits.len(),
             Request::Own(JobRequest::Gone { tasks, .. }) => 1 + tasks.len(),

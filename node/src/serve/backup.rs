@@ -18,7 +18,7 @@ use crate::store::{self, SharedRocks};
 use moso_proto::Code;
 use moso_proto::v1::{self, backup_part::Part, backups_server::Backups};
 use moso_queue::Fault;
-use moso_queue::meta::MetaMachine;
+use moso_shard::objects::Objects;
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -161,8 +161,8 @@ impl BackupSource {
             return crate::shards::query::on_reactor(&self.local, shard, |snapshot| snapshot.store.clone()).await;
         }
         let (send, answer) = oneshot::channel();
-        let query = Box::new(move |snapshot: Option<ConfirmedState<'_, MetaMachine>>| {
-            let _ = send.send(snapshot.map(|ConfirmedState { machine, store }| (machine.version(), store.clone())));
+        let query = Box::new(move |snapshot: Option<ConfirmedState<'_, Objects>>| {
+            let _ = send.send(snapshot.map(|ConfirmedState { machine, store, .. }| (machine.version(), store.clone())));
         });
         self.local.meta_request(request::Request::Query(query))?;
         match in_time(answer, QUERY_TIMEOUT, 0).await? {

@@ -120,12 +120,8 @@ pub struct Turned {
     pub restored: bool,
 }
 
-type Raft<K> = moso_shard::group::Group<
-    <K as Kind>::Machine,
-    <K as Kind>::Waiter,
-    Query<<<K as Kind>::Machine as Machine>::State>,
-    Arc<StateStore>,
->;
+type Raft<K> =
+    moso_shard::group::Group<<K as Kind>::Machine, <K as Kind>::Waiter, Query<<K as Kind>::Machine>, Arc<StateStore>>;
 
 pub struct Group<K: Kind> {
     /// 0: the meta group.
@@ -333,7 +329,8 @@ impl<K: Kind> Group<K> {
         while start.elapsed() < READS_PER_TURN
             && let Some(query) = self.raft.next_read()
         {
-            query(Some(ConfirmedState { machine: self.raft.core_ref().state(), store: self.store.current() }));
+            let volatile = self.raft.core_ref().machine();
+            query(Some(ConfirmedState { machine: volatile.state(), volatile, store: self.store.current() }));
         }
     }
 

@@ -21,7 +21,7 @@ pub use tasks::workflows::{forget, kept_since_ms, outdated};
 use self::archive::Archive;
 use crate::model::limits::ROWS_READ_MAX;
 use crate::model::rpc::Call;
-use crate::node_state::request::{ConfirmedState, Request};
+use crate::node_state::request::{ConfirmedState, JobRequest, Query, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::store::state::StateStore;
 use futures::FutureExt;
@@ -41,17 +41,35 @@ const STEP_BYTES: usize = 2 << 20;
 /// more.
 const ARCHIVE_STEP: usize = ROWS_READ_MAX;
 
-/// Runs `f` on the shard's reactor, once a quorum has confirmed that this node still leads.
+/// Runs `f` on the shard's reactor, once a quorum has confirmed that this node still leads, and the store has everything.
 pub(crate) async fn on_reactor<T: Send + 'static>(
     local: &LocalShards,
     shard: u16,
+    f: impl FnOnce(ConfirmedState<'_>) -> T + Send + 'static,
+) -> Result<T, Fault> {
+    confirmed(local, shard, Request::Query, f).await
+}
+
+/// The same without a write, which would cost the shard much more than the read. `f` must not rely on the store alone.
+pub(crate) async fn peek<T: Send + 'static>(
+    local: &LocalShards,
+    shard: u16,
+    f: impl FnOnce(ConfirmedState<'_>) -> T + Send + 'static,
+) -> Result<T, Fault> {
+    confirmed(local, shard, |query| Request::Own(JobRequest::Peek(query)), f).await
+}
+
+async fn confirmed<T: Send + 'static>(
+    local: &LocalShards,
+    shard: u16,
+    request: fn(Query) -> Request,
     f: impl FnOnce(ConfirmedState<'_>) -> T + Send + 'static,
 ) -> Result<T, Fault> {
     let (send, answer) = oneshot::channel();
     let query = Box::new(move |snapshot: Option<ConfirmedState<'_>>| {
         let _ = send.send(snapshot.map(f));
     });
-    local.request(shard, Request::Query(query))?;
+    local.request(shard, request(query))?;
     in_time(answer, QUERY_TIMEOUT, shard).await?.ok_or_else(|| Fault::not_leader(shard))
 }
 

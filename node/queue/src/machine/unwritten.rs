@@ -10,6 +10,7 @@ use crate::records::effect::{Change, Effects};
 use crate::records::rows::Row;
 use crate::records::time::Position;
 use bytes::Bytes;
+use std::ops::Range;
 use std::sync::{Arc, Weak};
 
 /// A record to write; `None`: to delete.
@@ -125,6 +126,34 @@ impl Unwritten {
     /// A body that may not be in the store yet.
     pub fn body(&self, seq: u64) -> Option<Bytes> {
         self.bodies.get(seq).or_else(|| self.bodies_on_their_way.upgrade()?.get(seq))
+    }
+
+    /// As [`Changes::ended_jobs`]. The last record of a job counts, and an empty one says that it was started again.
+    pub fn ended_jobs(&self) -> &[(u64, u64, Bytes)] {
+        &self.rows.ended_jobs
+    }
+
+    /// The same for tasks.
+    pub fn ended_tasks(&self) -> &[(u64, u64, Bytes)] {
+        &self.rows.ended_tasks
+    }
+
+    /// As [`Changes::attempts`].
+    pub fn attempts(&self) -> &[(u64, u64, Bytes)] {
+        &self.rows.attempts
+    }
+
+    /// New rows of the status log.
+    pub fn status_log(&self) -> &[Change] {
+        &self.rows.changes
+    }
+
+    /// Whether any row with one of these keys may differ from the stored one.
+    pub fn changes_rows(&self, keys: &Range<Vec<u8>>) -> bool {
+        self.rows.keyed.iter().any(|row| match row {
+            Row::Put(key, _) | Row::Delete(key) => keys.contains(key),
+            Row::DeleteRange(deleted) => deleted.start < keys.end && keys.start < deleted.end,
+        })
     }
 
     /// Keeps the bodies of the changes that were just detached until the next write, if far more jobs have ended than
@@ -264,7 +293,7 @@ impl Changes {
 struct Encoded {
     bytes: Vec<u8>,
     /// `None`: the record is deleted.
-    records: Vec<(u64, Option<std::ops::Range<usize>>)>,
+    records: Vec<(u64, Option<Range<usize>>)>,
 }
 
 impl Encoded {

@@ -2,7 +2,7 @@
 //! leader begins anew.
 
 use crate::cluster::router::Router;
-use crate::shards::query::on_reactor;
+use crate::shards::query::peek;
 use moso_proto::{level, setting};
 use moso_queue::records::command::Update;
 use std::collections::HashMap;
@@ -30,7 +30,7 @@ impl Stalls {
         self.looked = Some(now);
         let before = std::mem::take(&mut self.idle);
         for shard in router.node_state.led_here().map(|slot| slot.shard).collect::<Vec<_>>() {
-            let idle = on_reactor(&router.local, shard, |s| s.machine.idle_tasks().collect::<Vec<_>>()).await;
+            let idle = peek(&router.local, shard, |s| s.machine.idle_tasks().collect::<Vec<_>>()).await;
             for (task, ended) in idle.unwrap_or_default() {
                 let same = before.get(&(shard, task)).filter(|(known, _)| *known == ended);
                 let since = same.map_or(now, |(_, since)| *since);

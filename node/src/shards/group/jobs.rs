@@ -304,6 +304,7 @@ impl Group<JobShard> {
                 self.command(&bytes, reply, now);
             }
             Request::Query(query) => self.raft.read(query),
+            Request::Own(JobRequest::Peek(query)) => self.raft.peek(query),
             Request::Own(JobRequest::Result { result, reply }) => {
                 self.complete(&result);
                 let bytes = self.as_its_session(*result);

@@ -10,6 +10,7 @@ use moso_proto::{ShardId, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::select::Filter;
 use moso_queue::meta::MetaView;
+use moso_queue::records::effect::Change;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::task::Task;
@@ -51,12 +52,17 @@ impl Archive {
         Ok(step.map(|(step, key)| views::unmade_job(self.shard, (ended.task.seq, step), key, seq, &self.meta)))
     }
 
-    pub fn add_log(&self, view: &mut v1::JobView, seq: u64) -> Result<(), Fault> {
+    pub fn add_log(&self, view: &mut v1::JobView, seq: u64, unwritten: &[Change]) -> Result<(), Fault> {
         let first_day = day_of(view.created_ms);
         let rows_of = |seq| {
             let rows = self.store.history(seq, first_day..=u16::MAX, LOG_ROWS_MAX).map_err(error::Error::into_fault)?;
             let rows = rows.into_iter().map(|row| views::decode_change(seq, row.bytes));
-            rows.collect::<Result<Vec<_>, _>>().map_err(damaged)
+            let mut rows = rows.collect::<Result<Vec<_>, _>>().map_err(damaged)?;
+            // The rows may have been written since the reactor was asked.
+            let new: Vec<_> = unwritten.iter().filter(|row| row.seq == seq && !rows.contains(row)).cloned().collect();
+            rows.extend(new);
+            rows.truncate(LOG_ROWS_MAX);
+            Ok::<_, Fault>(rows)
         };
         let mut rows = rows_of(seq)?;
         // Add the array's rows from before this job had a record of its own.

@@ -4,7 +4,8 @@ use crate::node_state::request::{ConfirmedState, Request};
 use crate::shards::calls::MetaQueryCall;
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use moso_queue::Fault;
-use moso_queue::meta::{AuditEntry, MetaMachine, Object};
+use moso_queue::meta::{AuditEntry, Object};
+use moso_shard::objects::Objects;
 use tokio::sync::oneshot;
 
 /// Wraps an entry of the audit log in an object.
@@ -22,7 +23,7 @@ fn audited(entry: &AuditEntry) -> Object {
 
 pub async fn run_meta(local: &LocalShards, query: MetaQueryCall) -> Result<Vec<Object>, Fault> {
     let (send, answer) = oneshot::channel();
-    let run = Box::new(move |snapshot: Option<ConfirmedState<'_, MetaMachine>>| {
+    let run = Box::new(move |snapshot: Option<ConfirmedState<'_, Objects>>| {
         let _ = send.send(snapshot.map(|ConfirmedState { machine, .. }| match &query {
             MetaQueryCall::Get { kind, name } => machine.get(kind, name).cloned().into_iter().collect(),
             MetaQueryCall::List { kind } => machine.list(kind).cloned().collect::<Vec<_>>(),

@@ -84,6 +84,10 @@ pub fn of_job(job: u64) -> Range<Vec<u8>> {
     numbered(ATTEMPT, job)..numbered(ATTEMPT, job.saturating_add(1))
 }
 
+pub fn lost_output_of(job: u64) -> Range<Vec<u8>> {
+    numbered(LOST_OUTPUT, job)..numbered(LOST_OUTPUT, job.saturating_add(1))
+}
+
 /// The keys end with the job's id.
 pub fn jobs_named(name: &str) -> Range<Vec<u8>> {
     of_name(NAMED, name)

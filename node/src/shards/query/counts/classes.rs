@@ -3,7 +3,7 @@
 use crate::shards::calls::{
     ClassCounts, Classes, CountClasses, CountClassesIn, CountLate, CountStates, EncodedClass, LateJobs, QueuesInUse,
 };
-use crate::shards::query::{ShardCall, ShardQuery, on_reactor};
+use crate::shards::query::{ShardCall, ShardQuery, peek};
 use moso_proto::JobState;
 use moso_queue::dispatch::caps::Capped;
 use moso_queue::leader::select::STEP_JOBS;
@@ -41,20 +41,19 @@ fn counts(machine: &Machine) -> ClassCounts {
 
 impl ShardCall for CountStates {
     async fn run(self, asked: ShardQuery<'_>) -> Result<ClassCounts, Fault> {
-        on_reactor(asked.local, asked.shard, |s| counts(s.machine)).await
+        peek(asked.local, asked.shard, |s| counts(s.machine)).await
     }
 }
 
 impl ShardCall for CountClasses {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Classes, Fault> {
-        on_reactor(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, None, "")).await
+        peek(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, None, "")).await
     }
 }
 
 impl ShardCall for CountClassesIn {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Classes, Fault> {
-        on_reactor(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, Some(&self.queues), &self.owner))
-            .await
+        peek(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, Some(&self.queues), &self.owner)).await
     }
 }
 
@@ -63,7 +62,7 @@ impl ShardCall for CountLate {
         let table = TimeoutTable::new(&self.table, |name| asked.meta.queue(name).map(|queue| queue.id));
         let now_ms = asked.local.node_state.clock.wall_ms();
         let (counts, next) =
-            on_reactor(asked.local, asked.shard, move |s| table.count_late(s.machine, (self.from, STEP_JOBS), now_ms))
+            peek(asked.local, asked.shard, move |s| table.count_late(s.machine, (self.from, STEP_JOBS), now_ms))
                 .await?;
         Ok(LateJobs { counts, next })
     }
@@ -73,7 +72,7 @@ impl ShardCall for QueuesInUse {
     async fn run(self, asked: ShardQuery<'_>) -> Result<BTreeSet<u32>, Fault> {
         let node_state = asked.local.node_state.clone();
         let kept_ms = node_state.clock.wall_ms().saturating_sub(self.since_ms);
-        on_reactor(asked.local, asked.shard, move |s| {
+        peek(asked.local, asked.shard, move |s| {
             s.machine.queues_in_use(self.since_ms.min(node_state.kept_since_ms(s.machine, kept_ms)))
         })
         .await

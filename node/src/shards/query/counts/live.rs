@@ -1,7 +1,7 @@
 //! Counts a shard's live jobs by queue, share and owner. The counts of its classes are enough for that.
 
 use crate::shards::calls::{By, CountLive, Counts, Group};
-use crate::shards::query::{ShardCall, ShardQuery, on_reactor};
+use crate::shards::query::{ShardCall, ShardQuery, peek};
 use moso_queue::dispatch::usage;
 use moso_queue::leader::select::Filter;
 use moso_queue::{Fault, Machine};
@@ -28,6 +28,6 @@ fn count(machine: &Machine, filter: &Filter, by: By) -> Vec<(Group, Counts)> {
 
 impl ShardCall for CountLive {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<(Group, Counts)>, Fault> {
-        on_reactor(asked.local, asked.shard, move |s| count(s.machine, &self.filter, self.by)).await
+        peek(asked.local, asked.shard, move |s| count(s.machine, &self.filter, self.by)).await
     }
 }

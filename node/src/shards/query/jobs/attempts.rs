@@ -35,7 +35,7 @@ pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView, clock: Clock) -> 
 }
 
 impl Archive {
-    pub fn add_attempts(&self, view: &mut v1::JobView, seq: u64) -> Result<(), Fault> {
+    pub fn add_attempts(&self, view: &mut v1::JobView, seq: u64, unwritten: Vec<Bytes>) -> Result<(), Fault> {
         let (mut all, mut damage) = (BTreeMap::new(), None);
         let days = day_of(view.created_ms)..=u16::MAX;
         let days = if view.attempt == 0 { Ok(Vec::new()) } else { self.store.attempt_days(days) };
@@ -50,6 +50,9 @@ impl Archive {
             read.map_err(Error::into_fault)?;
         }
         damage.map_or(Ok(()), Err)?;
+        for record in unwritten {
+            self.include(&mut all, &Attempt::decode(seq, record).map_err(damaged)?, view.attempt);
+        }
         let is_leased = view.state.parse().is_ok_and(JobState::is_leased);
         let has_ended = view.ended_ms > 0 && view.leased_ms >= view.ready_ms.max(1);
         if is_leased || has_ended || view.state == JobState::Finished.name() {

@@ -4,7 +4,7 @@ use crate::model::error::Error;
 use crate::model::job_output::JobOutput;
 use crate::model::views;
 use crate::shards::calls::Awaited;
-use crate::shards::query::{Archive, STEP_IDS, ShardCall, ShardQuery, damaged, on_disk, on_reactor};
+use crate::shards::query::{Archive, STEP_IDS, ShardCall, ShardQuery, damaged, on_disk, peek};
 use bytes::Bytes;
 use moso_proto::{Code, JobState, ShardId, v1};
 use moso_queue::Fault;
@@ -23,6 +23,8 @@ const REST_PART: u32 = 4;
 const REPLY_BYTES: usize = 256 << 10;
 /// Maximum number of records that are read at once. Each may have 4 KiB.
 const READ_JOBS: usize = 512;
+
+type Records = std::collections::BTreeMap<u64, Bytes>;
 
 impl Awaited {
     fn check(&self, job_id: u64, owner: &str) -> Result<(), Fault> {
@@ -61,13 +63,20 @@ impl ShardQuery<'_> {
 
     async fn ends_among(&self, awaited: &Awaited) -> Result<Vec<v1::JobEnd>, Fault> {
         let (all, archive) = (awaited.jobs.clone().into_iter().flatten(), self.archive()?);
-        let gone: Vec<u64> =
-            on_reactor(self.local, self.shard, |s| all.filter(|&seq| !s.machine.is_live(seq)).collect()).await?;
+        let read = peek(self.local, self.shard, |s| {
+            let mut gone: Vec<u64> = all.filter(|&seq| !s.machine.is_live(seq)).collect();
+            gone.sort_unstable();
+            let ended = if gone.is_empty() { &[] } else { s.volatile.unwritten().ended_jobs() };
+            let ended = ended.iter().filter(|(seq, ..)| gone.binary_search(seq).is_ok());
+            let unwritten: Records = ended.map(|(seq, _, record)| (*seq, record.clone())).collect();
+            (gone, unwritten)
+        });
+        let (gone, unwritten) = read.await?;
         if gone.is_empty() {
             return Ok(Vec::new());
         }
         let asked = awaited.clone();
-        let (mut ends, missing) = on_disk(move || archive.ends(&gone, &asked)).await?;
+        let (mut ends, missing) = on_disk(move || archive.ends(&gone, &unwritten, &asked)).await?;
         // Jobs of an array that were closed before they had a record, and those that were just started again.
         for seq in missing.into_iter().take(STEP_IDS) {
             let job_id = ShardId(self.shard).id(seq);
@@ -90,14 +99,18 @@ impl ShardQuery<'_> {
 
 impl Archive {
     /// The ends of as many of these jobs as fit into a reply, and the jobs that have no record.
-    fn ends(&self, jobs: &[u64], asked: &Awaited) -> Result<(Vec<v1::JobEnd>, Vec<u64>), Fault> {
+    fn ends(&self, jobs: &[u64], unwritten: &Records, asked: &Awaited) -> Result<(Vec<v1::JobEnd>, Vec<u64>), Fault> {
         let (mut ends, mut missing, mut bytes) = (Vec::new(), Vec::new(), 0);
         for run in jobs.chunk_by(|a, b| a + 1 == *b).flat_map(|run| run.chunks(READ_JOBS)) {
-            let records = self.store.ended_among(run[0]..run[0] + run.len() as u64).map_err(Error::into_fault)?;
+            let records = match run.iter().all(|seq| unwritten.contains_key(seq)) {
+                true => Vec::new(),
+                false => self.store.ended_among(run[0]..run[0] + run.len() as u64).map_err(Error::into_fault)?,
+            };
             // A job that ran again has a record on each day on which it ended, the latest last.
-            let mut records: std::collections::BTreeMap<u64, Bytes> = records.into_iter().collect();
+            let mut records: Records = records.into_iter().collect();
             for &seq in run {
-                let Some(record) = records.remove(&seq) else {
+                let record = unwritten.get(&seq).cloned().or_else(|| records.remove(&seq));
+                let Some(record) = record.filter(|record| !record.is_empty()) else {
                     missing.push(seq);
                     continue;
                 };
