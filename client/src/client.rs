@@ -3,6 +3,7 @@
 use crate::error::{Error, Result};
 use crate::login::Renewal;
 use crate::net::pool::{Connector, Node, Pool};
+use crate::net::pushed_ends::PushedEnds;
 use crate::net::stubs::admin;
 use crate::net::submissions::Submissions;
 use crate::net::waiters::Waiters;
@@ -26,6 +27,7 @@ pub struct Client {
 struct Inner {
     pool: Pool,
     submissions: Submissions,
+    pushed_ends: PushedEnds,
     waiters: Waiters,
     options: ClientOptions,
     /// Renews the token, if it is a context's.
@@ -66,6 +68,7 @@ impl Client {
             inner: Arc::new(Inner {
                 pool,
                 submissions: Submissions::default(),
+                pushed_ends: PushedEnds::default(),
                 waiters: Waiters::default(),
                 options,
                 renewal,
@@ -107,6 +110,10 @@ impl Client {
 
     pub(crate) fn submissions(&self) -> &Submissions {
         &self.inner.submissions
+    }
+
+    pub(crate) fn pushed_ends(&self) -> &PushedEnds {
+        &self.inner.pushed_ends
     }
 
     pub(crate) fn waiters(&self) -> &Waiters {

@@ -2,6 +2,7 @@
 //! cluster's objects, and hints from other nodes. Reactors and the hint task write it, and nearly all of it is read
 //! without locks.
 
+pub mod awaiting;
 mod clocks;
 pub mod ends;
 pub mod founding;

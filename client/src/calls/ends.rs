@@ -6,10 +6,11 @@ use crate::error::Result;
 use crate::jobs::query::shard_of_task;
 use crate::net::waiters::Source;
 use moso_proto::call::AWAITED_MAX;
+use moso_proto::level;
 use moso_proto::v1::JobEnd;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 
 const WAIT: Duration = Duration::from_secs(3);
@@ -20,6 +21,8 @@ const WAIT_BRIEF: Duration = Duration::from_millis(20);
 /// While so many jobs are left, each call first lets some of them end, because a reply costs much more than a job in it.
 const MANY: usize = 256;
 const GATHER: Duration = Duration::from_millis(10);
+/// How long a caller polls before it tries a stream again. This doubles each time, so that even a slow request completes.
+const POLLING: Duration = Duration::from_secs(5);
 
 type Runs = Vec<Range<u64>>;
 
@@ -71,9 +74,22 @@ impl Source for Client {
 }
 
 impl Client {
-    /// Waits for one job, sharing requests with this client's other callers.
+    /// Waits for one job, sharing streams and requests with this client's other callers.
     pub(crate) async fn wait_for_end(&self, job: u64) -> Result<JobEnd> {
-        self.waiters().wait(self, job).await
+        let (pool, mut polling) = (self.pool(), POLLING);
+        loop {
+            if pool.feature_level() >= level::PUSHED_ENDS {
+                let leader = shard_of_task(job).and_then(|shard| pool.leader(shard));
+                let node = pool.pick(leader.as_deref(), Instant::now());
+                if let Ok(end) = self.pushed_ends().register(node, job, self.options().call_deadline).await {
+                    return Ok(end);
+                }
+            }
+            if let Ok(end) = tokio::time::timeout(polling, self.waiters().wait(self, job)).await {
+                return end;
+            }
+            polling = polling.saturating_mul(2);
+        }
     }
 }
 

@@ -2,6 +2,7 @@
 
 pub mod compat;
 pub mod pool;
+pub mod pushed_ends;
 pub mod retry;
 pub mod stubs;
 pub mod submission_id;

@@ -69,7 +69,7 @@ impl<K: JobKind> JobHandle<K> {
     ///
     /// The wait continues through retries of the job and outages of the cluster. To limit it, use
     /// [`tokio::time::timeout`]; dropping the future does not affect the job. Concurrent calls on one client share a
-    /// single request for each shard.
+    /// single stream to each node.
     ///
     /// # Errors
     /// See [`OutputError`].

@@ -72,6 +72,8 @@ pub struct Events {
     pub signals: Vec<Signal>,
     /// Jobs that ended, as (queue, share, state, count).
     pub outcomes: Vec<(u32, u32, JobState, u32)>,
+    /// The numbers and records of jobs that ended, while [`Core::report_ends`] is on.
+    pub ends: Vec<(u64, Bytes)>,
     /// The last jump of the shard's time.
     pub jump: Option<Jump>,
 }
@@ -84,11 +86,19 @@ pub struct Jobs {
     /// Effects of the entry being applied. Kept to reuse its memory.
     effects: Effects,
     unwritten: Unwritten,
+    reports_ends: bool,
 }
 
 impl Jobs {
     pub fn new(jobs: Machine, policy: Policy) -> Self {
-        Jobs { unwritten: Unwritten::new(&jobs), jobs, policy, leading: None, effects: Effects::default() }
+        Jobs {
+            unwritten: Unwritten::new(&jobs),
+            jobs,
+            policy,
+            leading: None,
+            effects: Effects::default(),
+            reports_ends: false,
+        }
     }
 
     pub fn unwritten(&self) -> &Unwritten {
@@ -146,12 +156,16 @@ impl crate::Machine for Jobs {
         events: &mut Events,
         replies: &mut Vec<Reply>,
     ) -> Result<(), String> {
-        let Jobs { jobs, policy, leading, effects, unwritten } = self;
+        let Jobs { jobs, policy, leading, effects, unwritten, reports_ends } = self;
         jobs.apply(entry, effects, replies).map_err(|error| error.to_string())?;
         if let Some(leading) = leading {
             leading.take_effects(jobs, effects, now_ms, policy.expiry);
             events.signals.append(&mut effects.signals);
             events.outcomes.append(&mut effects.outcomes);
+            if *reports_ends {
+                let ends = effects.ended_jobs.iter().filter(|(.., record)| !record.is_empty());
+                events.ends.extend(ends.map(|(seq, _, record)| (*seq, record.clone())));
+            }
             events.jump = effects.jump.or(events.jump);
             leading.ready.take_effects(jobs, effects, &mut events.ready);
         }
@@ -231,6 +245,11 @@ impl<T> Core<Jobs, T> {
     /// How often the circuit breaker has paused lease expiry under this leadership.
     pub fn breaks(&self) -> u64 {
         self.machine.leading.as_ref().map_or(0, |leading| leading.leases.breaks)
+    }
+
+    /// Turns [`Events::ends`] on or off.
+    pub fn report_ends(&mut self, is_on: bool) {
+        self.machine.reports_ends = is_on;
     }
 
     pub fn set_policy(&mut self, policy: Policy) {

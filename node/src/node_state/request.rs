@@ -1,6 +1,7 @@
 //! Requests to a shard's reactor. Each has a channel for the reply. If the reactor drops it, the node is stopping.
 
 use crate::model::calls::HeartbeatCall;
+use crate::node_state::awaiting::Caller;
 use crate::node_state::inbox::Inbox;
 use crate::store::state::StateStore;
 use bytes::Bytes;
@@ -188,6 +189,8 @@ pub enum Request<M: Requested = Jobs> {
 pub enum JobRequest {
     /// A query for which the state is not written first, so the store lacks the unwritten changes.
     Peek(Query),
+    /// Callers who wait for the ends of these jobs.
+    Await(Vec<(u64, Caller)>),
     /// Ends an attempt for a worker without a session. The session that leased the job is used.
     Result {
         result: Box<JobResult>,
@@ -232,7 +235,9 @@ impl Request {
         match self {
             Request::Command { bytes, .. } if is_submission(bytes) => Some(50),
             Request::Own(JobRequest::Lease { .. } | JobRequest::LeaseTask { .. }) => Some(70),
-            Request::Query(_) | Request::Own(JobRequest::Peek(_) | JobRequest::Quota { .. }) => Some(85),
+            Request::Query(_) | Request::Own(JobRequest::Peek(_) | JobRequest::Await(_) | JobRequest::Quota { .. }) => {
+                Some(85)
+            }
             Request::Own(JobRequest::Waits(_) | JobRequest::Met(_) | JobRequest::Gone { .. }) => Some(85),
             Request::Command { .. } | Request::Own(JobRequest::Result { .. } | JobRequest::Heartbeat { .. }) => None,
         }
@@ -243,6 +248,7 @@ impl Request {
         match self {
             Request::Command { .. } | Request::Query(_) | Request::Own(JobRequest::Peek(_)) => 1,
             Request::Own(JobRequest::Result { .. } | JobRequest::Quota { .. } | JobRequest::Waits(_)) => 1,
+            Request::Own(JobRequest::Await(callers)) => 1 + callers.len(),
             Request::Own(JobRequest::Met(waits)) => 1 + waits.len(),
             Request::Own(JobRequest::Gone { tasks, .. }) => 1 + tasks.len(),
             Request::Own(JobRequest::Lease { popped, .. }) => 1 + popped.len(),

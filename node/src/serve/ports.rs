@@ -43,6 +43,7 @@ use moso_proto::v1::admin_server::AdminServer;
 use moso_proto::v1::attempts_server::AttemptsServer;
 use moso_proto::v1::backups_server::BackupsServer;
 use moso_proto::v1::datasets_server::DatasetsServer;
+use moso_proto::v1::ends_server::EndsServer;
 use moso_proto::v1::files_server::FilesServer;
 use moso_proto::v1::jobs_server::JobsServer;
 use moso_proto::v1::live_output_server::LiveOutputServer;
@@ -211,6 +212,7 @@ async fn serve_api(
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
     let output = OutputApi { jobs: jobs.clone(), router: router.clone(), sessions: sessions.clone() };
+    let ends = EndsServer::new(jobs.clone());
     let schedules = SchedulesServer::new(jobs.clone());
     let jobs = JobsServer::new(jobs)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -243,6 +245,7 @@ async fn serve_api(
         .add_service(tasks)
         .add_service(schedules)
         .add_service(attempts)
+        .add_service(ends)
         .add_service(LiveOutputServer::new(output))
         .add_service(DatasetsServer::new(datasets))
         .add_service(workers)

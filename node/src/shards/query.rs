@@ -13,6 +13,7 @@ mod tasks;
 mod window;
 
 pub use blobs::expired_blobs;
+pub use jobs::awaited::job_end;
 pub use jobs::batch_jobs::{BATCH_JOB_ATTEMPTS_MAX, decode_batch_job, sweep_batch_jobs};
 pub use lists::order::ends_from;
 pub use meta::run_meta;

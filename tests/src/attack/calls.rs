@@ -14,7 +14,7 @@ use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use std::time::Instant;
 
 const SESSION: &str = "/moso.v1.Workers/Session";
-const METHODS: [&str; 35] = [
+const METHODS: [&str; 36] = [
     "Jobs/Submit",
     "Jobs/SubmitStream",
     "Jobs/Extend",
@@ -37,6 +37,7 @@ const METHODS: [&str; 35] = [
     "Tasks/FindTasks",
     "Tasks/FindDownstream",
     "Tasks/AwaitJobs",
+    "Ends/AwaitStream",
     "Attempts/ListAttempts",
     "LiveOutput/ReadOutput",
     "Workers/Session",

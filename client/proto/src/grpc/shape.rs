@@ -177,6 +177,7 @@ without_lists! {
     NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest MaxRunningRequest TaskIds
     StepBodyRequest StepBody DatasetsRequest DatasetList DatasetFilesRequest JobFilesRequest DatasetFileList
     DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers AwaitRequest JobEnds WorkerToken
+    AwaitFrame AwaitAnswers
 }
 
 /// The first list of `M` that has too many items. Malformed messages are scanned up to the first error; decoding

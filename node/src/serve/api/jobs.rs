@@ -18,6 +18,7 @@ mod max_running;
 mod merge;
 mod newest;
 mod partial;
+mod pushed_ends;
 mod rerun;
 mod schedules;
 mod service;
@@ -73,6 +74,8 @@ pub struct JobsApi {
     /// How long a stored file stays that no task needs, ms.
     upload_life_ms: u64,
     watches: Arc<Semaphore>,
+    /// Room for jobs whose ends are pushed.
+    callers: Arc<Semaphore>,
     gate: Arc<Gate>,
     stopping: watch::Receiver<bool>,
 }
@@ -87,7 +90,8 @@ impl JobsApi {
         stopping: watch::Receiver<bool>,
     ) -> Self {
         let (clock, upload_life_ms) = (router.node_state.clock, upload_life.as_millis() as u64);
-        JobsApi { stopping, router, guard, clock, upload_life_ms, gate, watches: Arc::new(Semaphore::new(WATCHES_MAX)) }
+        let [watches, callers] = [WATCHES_MAX, pushed_ends::CALLERS_MAX].map(|max| Arc::new(Semaphore::new(max)));
+        JobsApi { router, guard, clock, upload_life_ms, watches, callers, gate, stopping }
     }
 
     pub(super) fn full(&self, what: &str) -> Fault {

@@ -29,6 +29,7 @@ impl Kind {
                 Kind { share: share::SUBMISSIONS, bytes: CALL_BYTES, submits: true, ..question }
             }
             "SubmitStream" => Kind { share: share::SUBMISSIONS, bytes: STREAM_BYTES, stream: true, ..question },
+            "AwaitStream" => Kind { share: share::SUBMISSIONS, bytes: 4 * STREAM_BYTES, stream: true, ..question },
             // The file may be a job's result. The service refuses other files together with submissions.
             "PutFile" => Kind { bytes: STREAM_BYTES, stream: true, ..question },
             "Session" => Kind { share: share::RUNNING, bytes: STREAM_BYTES, stream: true, ..question },

@@ -10,6 +10,7 @@ use crate::model::clock::day_of;
 use crate::model::error::Error;
 use crate::model::hints::ShardStatus;
 use crate::net::peer::Peers;
+use crate::node_state::awaiting::{Awaiting, Caller};
 use crate::node_state::names::Named;
 use crate::node_state::request::{CommandReply, JobRequest, LeaseReply, Request};
 use crate::node_state::{NodeState, ShardSlot};
@@ -68,6 +69,7 @@ pub struct JobShard {
     stages: Stages,
     quotas: ShardQuotas,
     outcomes: Outcomes,
+    awaiting: Awaiting,
     lead: super::jumps::Lead,
     /// [`Group::turnover`] when the last flush began.
     flushed_turnover: u64,
@@ -102,11 +104,11 @@ impl Kind for JobShard {
             if work == 0 {
                 group.kind.stages.queue.record(since.elapsed());
             }
-            let is_heartbeat = matches!(request, Request::Own(JobRequest::Heartbeat { .. }));
+            let is_volatile = matches!(request, Request::Own(JobRequest::Heartbeat { .. } | JobRequest::Await(_)));
             work += request.work();
             group.take(request, now, cx);
             // A heartbeat is answered at once, and needs a turn only if it has logged the progress of a job.
-            any = any || !is_heartbeat || group.raft.has_work();
+            any = any || !is_volatile || group.raft.has_work();
         }
         inbox.wake();
         any
@@ -161,6 +163,7 @@ impl Kind for JobShard {
         if !events.outcomes.is_empty() {
             slot.ended.notify_waiters();
         }
+        group.answer_awaiting(events);
         for (queue, share, state, jobs) in events.outcomes.drain(..) {
             group.kind.outcomes.add(queue, share, state, jobs);
         }
@@ -202,6 +205,7 @@ impl Kind for JobShard {
 
     fn role_changed(&mut self) {
         self.stages.forget();
+        self.awaiting = Awaiting::default();
         self.quotas = ShardQuotas::default();
     }
 
@@ -273,6 +277,7 @@ impl Group<JobShard> {
             self.kind.lead.look(machine, node_state);
         }
         self.kind.outcomes.publish(&meta);
+        self.kind.awaiting.tidy(now_ms, |seq| machine.is_live(seq));
         slot.view.tidy(self.core().index().map(Arc::as_ref));
         slot.usage.store(Arc::new(if leads { usage(machine, &meta) } else { Usage::default() }));
         let ready = if leads { ready(machine) } else { Default::default() };
@@ -305,6 +310,7 @@ impl Group<JobShard> {
             }
             Request::Query(query) => self.raft.read(query),
             Request::Own(JobRequest::Peek(query)) => self.raft.peek(query),
+            Request::Own(JobRequest::Await(callers)) => self.add_awaiting(callers, cx.clock.mono_ms()),
             Request::Own(JobRequest::Result { result, reply }) => {
                 self.complete(&result);
                 let bytes = self.as_its_session(*result);
@@ -349,6 +355,24 @@ impl Group<JobShard> {
                 }
             }
         }
+    }
+
+    fn add_awaiting(&mut self, callers: Vec<(u64, Caller)>, now_ms: u64) {
+        // A replaced leader could still apply an end after which the caller has retried the job.
+        if self.core().sure(now_ms) {
+            let machine = self.raft.core_ref().state();
+            for (seq, caller) in callers.into_iter().filter(|(seq, _)| machine.is_live(*seq)) {
+                self.kind.awaiting.add(seq, caller);
+            }
+            self.raft.core().report_ends(true);
+        }
+    }
+
+    fn answer_awaiting(&mut self, events: &mut Events) {
+        let (machine, count) = (self.raft.core_ref().state(), events.outcomes.iter().map(|it| u64::from(it.3)).sum());
+        self.kind.awaiting.ended(count, &events.ends, |seq| machine.is_live(seq));
+        events.ends.clear();
+        self.raft.core().report_ends(!self.kind.awaiting.is_empty());
     }
 
     fn collect(&mut self, call: &QuotaCall, now_ms: u64) -> Option<ShardQuota> {

@@ -8,7 +8,7 @@ use moso_client::Submission;
 use moso_client::proto::object::kind;
 use moso_client::v1::{
     self, admin_client::AdminClient, attempts_client::AttemptsClient, backups_client::BackupsClient,
-    datasets_client::DatasetsClient, files_client::FilesClient, jobs_client::JobsClient,
+    datasets_client::DatasetsClient, ends_client::EndsClient, files_client::FilesClient, jobs_client::JobsClient,
     live_output_client::LiveOutputClient, login_client::LoginClient, provisioning_client::ProvisioningClient,
     schedules_client::SchedulesClient, sites_client::SitesClient, tasks_client::TasksClient,
     worker_tokens_client::WorkerTokensClient,
@@ -111,6 +111,7 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
         call!(by, AdminClient.get_object(message!(ObjectKey { kind: kind.into(), name: "ann".into() })));
         call!(by, AdminClient.history(message!(ObjectKey { kind: kind.into(), name: "ann".into() })));
     }
+    call!(by, EndsClient.await_stream(once(message!(AwaitFrame { job_ids: scene.jobs.clone() }))), first);
     call!(by, AttemptsClient.list_attempts(message!(ListAttemptsRequest {})));
     call!(by, JobsClient.count_live(message!(CountRequest { by_owner: true })));
     call!(by, TasksClient.find_tasks(message!(FindRequest {})));

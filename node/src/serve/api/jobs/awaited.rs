@@ -8,6 +8,11 @@ use moso_proto::{Code, v1};
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
 
+/// The user whose return values the caller may read. `None`: those of all users.
+pub(super) fn required_owner(who: &Principal) -> Option<&str> {
+    (!who.operator && !who.is_anyone()).then_some(&who.user)
+}
+
 impl JobsApi {
     pub(in crate::serve) async fn await_for(
         &self,
@@ -32,7 +37,7 @@ impl JobsApi {
             ))),
         };
         let jobs = first.into_iter().zip(jobs).map(run).collect::<Result<_, _>>()?;
-        let owner = (!who.operator && !who.is_anyone()).then(|| who.user.to_string());
+        let owner = required_owner(who).map(str::to_owned);
         let _watch = self.watches.try_acquire().map_err(|_| self.full("requests waiting for jobs"))?;
         let (call, mut stopping) = (Awaited { jobs, wait_ms, owner }, self.stopping.clone());
         tokio::select! {

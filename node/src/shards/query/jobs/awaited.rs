@@ -8,6 +8,7 @@ use crate::shards::query::{Archive, STEP_IDS, ShardCall, ShardQuery, damaged, on
 use bytes::Bytes;
 use moso_proto::{Code, JobState, ShardId, v1};
 use moso_queue::Fault;
+use moso_queue::meta::MetaView;
 use moso_queue::records::job::EndedJob;
 use prost::Message as _;
 use std::time::Duration;
@@ -114,7 +115,9 @@ impl Archive {
                     missing.push(seq);
                     continue;
                 };
-                let end = self.end_of(seq, record, asked)?;
+                let ended = EndedJob::decode(seq, record).map_err(damaged)?;
+                asked.check(self.shard.id(seq), &ended.key.owner)?;
+                let end = job_end(self.shard, &ended, &self.meta);
                 bytes += end.encoded_len();
                 ends.push(end);
                 if bytes >= REPLY_BYTES {
@@ -124,19 +127,18 @@ impl Archive {
         }
         Ok((ends, missing))
     }
+}
 
-    fn end_of(&self, seq: u64, record: Bytes, asked: &Awaited) -> Result<v1::JobEnd, Fault> {
-        let (ended, job_id) = (EndedJob::decode(seq, record).map_err(damaged)?, self.shard.id(seq));
-        asked.check(job_id, &ended.key.owner)?;
-        let JobOutput { printed, value } = JobOutput::decode(&ended.report.output);
-        let output = if value.is_some() { Bytes::new() } else { printed };
-        let end = v1::JobEnd { job_id, state: ended.job.state.to_string(), output, value, ..v1::JobEnd::default() };
-        if ended.job.state == JobState::Finished {
-            return Ok(end);
-        }
-        let v1::JobView { reason, errors, .. } = views::ended_job(self.shard, &ended, &self.meta);
-        Ok(v1::JobEnd { reason, errors, ..end })
+/// How a job has ended, including what only its owner may see.
+pub fn job_end(shard: ShardId, ended: &EndedJob, meta: &MetaView) -> v1::JobEnd {
+    let JobOutput { printed, value } = JobOutput::decode(&ended.report.output);
+    let (job_id, output) = (shard.id(ended.job.seq), if value.is_some() { Bytes::new() } else { printed });
+    let end = v1::JobEnd { job_id, state: ended.job.state.to_string(), output, value, ..v1::JobEnd::default() };
+    if ended.job.state == JobState::Finished {
+        return end;
     }
+    let v1::JobView { reason, errors, .. } = views::ended_job(shard, ended, meta);
+    v1::JobEnd { reason, errors, ..end }
 }
 
 impl ShardCall for Awaited {

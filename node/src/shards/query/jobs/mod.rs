@@ -2,6 +2,6 @@
 
 mod actions;
 pub(super) mod attempts;
-mod awaited;
+pub(super) mod awaited;
 pub(super) mod batch_jobs;
 mod lost_output;
