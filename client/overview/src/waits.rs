@@ -134,7 +134,8 @@ pub fn can_list(cluster: &Cluster) -> bool {
 
 /// Whether something keeps a job from every worker. One queue of a pool is enough.
 pub fn is_stuck(explanation: &Explanation) -> bool {
-    explanation.gates.iter().any(|gate| !gate.passed && gate.detail == explanation.verdict)
+    // A task at its limit runs as its owner intends.
+    explanation.gates.iter().any(|gate| !gate.passed && gate.name != "task limit" && gate.detail == explanation.verdict)
         && explanation.state == JobState::Activated.name()
 }
 

@@ -21,6 +21,7 @@ use moso_proto::level::AGAIN;
 use moso_proto::{Code, JobState};
 use moso_queue::base::limits::ENTRY_COMMANDS_MAX;
 use moso_queue::dispatch::ready::Popped;
+use moso_queue::leader::ready_jobs::Startable;
 use moso_queue::machine::unwritten::Changes;
 use moso_queue::records::command::{Command, EntryBuilder, Reply, ResultStatus, is_submission};
 use moso_queue::records::effect::{Jump, Signal};
@@ -99,6 +100,11 @@ impl Jobs {
             effects: Effects::default(),
             reports_ends: false,
         }
+    }
+
+    /// Only a leader knows which ready jobs cannot start.
+    pub fn startable(&self) -> Startable {
+        self.leading.as_ref().map(|leading| leading.ready.startable(&self.jobs)).unwrap_or_default()
     }
 
     pub fn unwritten(&self) -> &Unwritten {

@@ -12,7 +12,7 @@ use moso_proto::counts::{self, Counts};
 use moso_proto::object::Queue;
 use moso_proto::v1::Resources;
 use moso_proto::{JobState, pilot};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 /// Grants those of the picked jobs that the recipient can run at the same time and that the shard's quotas allow.
 pub fn grant(
@@ -187,15 +187,6 @@ pub fn usage(machine: &Machine, meta: &MetaView) -> Usage {
             let live: u64 = class.counts.iter().map(|&jobs| u64::from(jobs)).sum();
             *sum.user_live.entry(name.to_owned()).or_default() += live;
         }
-    }
-    sum
-}
-
-/// Ready jobs by queue. The ready index knows only some jobs of an array, and still has some that were killed or held.
-pub fn ready(machine: &Machine) -> BTreeMap<u32, u64> {
-    let mut sum = BTreeMap::new();
-    for (_, class) in machine.classes().iter().filter(|(_, class)| class.ready() > 0) {
-        *sum.entry(class.key.queue).or_default() += class.ready();
     }
     sum
 }

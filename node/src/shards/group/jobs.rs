@@ -21,7 +21,7 @@ use moso_queue::dispatch::pick::Recipient;
 use moso_queue::dispatch::quotas::ShardQuotas;
 use moso_queue::dispatch::ready::Popped;
 use moso_queue::dispatch::usage::Usage;
-use moso_queue::leader::leases::{Grant, grant, pick_from_task, ready, ttl_ms, usage, used_of};
+use moso_queue::leader::leases::{Grant, grant, pick_from_task, ttl_ms, usage, used_of};
 use moso_queue::leader::schedules;
 use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
@@ -267,7 +267,8 @@ impl Group<JobShard> {
     fn publish_usage(&mut self, slot: &ShardSlot, now_ms: u64, node_state: &NodeState) {
         let ((_, led), leads) = (self.kind.usage_at, self.core().serves());
         (self.kind.usage_ms, self.kind.usage_at) = (now_ms, self.usage_at());
-        slot.status.store(Arc::new(self.status(leads)));
+        let ready = self.core().machine().startable().by_queue(self.core().state());
+        slot.status.store(Arc::new(self.status(leads, ready.values().sum())));
         // The rest stays empty for as long as this replica follows.
         if !leads && !led && self.kind.outcomes.is_empty() {
             return;
@@ -280,7 +281,7 @@ impl Group<JobShard> {
         self.kind.awaiting.tidy(now_ms, |seq| machine.is_live(seq));
         slot.view.tidy(self.core().index().map(Arc::as_ref));
         slot.usage.store(Arc::new(if leads { usage(machine, &meta) } else { Usage::default() }));
-        let ready = if leads { ready(machine) } else { Default::default() };
+        let ready = if leads { ready } else { Default::default() };
         // Jobs also become ready without a wake-up: when they are put back, or fed from arrays.
         ready.keys().for_each(|&queue| drop(node_state.busy.get_or_insert(queue)));
         slot.ready.store(Arc::new(ready));
@@ -447,11 +448,10 @@ impl Group<JobShard> {
         fail(waiter, fault);
     }
 
-    fn status(&self, leads: bool) -> ShardStatus {
+    fn status(&self, leads: bool, ready: u64) -> ShardStatus {
         let replica = self.core().replica_ref();
         let progress = replica.progress();
         let jobs = self.core().state();
-        let sum = |f: fn(&moso_queue::Class) -> u64| jobs.classes().iter().map(|(_, c)| f(c)).sum();
         ShardStatus {
             shard: self.shard,
             term: replica.term(),
@@ -461,8 +461,8 @@ impl Group<JobShard> {
             matched: if leads { self.raft.cut_to() } else { 0 },
             settled: if leads { self.raft.settled() } else { 0 },
             live: jobs.live(),
-            ready: sum(moso_queue::Class::ready),
-            leased: sum(moso_queue::Class::leased),
+            ready,
+            leased: jobs.classes().iter().map(|(_, class)| class.leased()).sum(),
             ended: jobs.ended_jobs(),
             job_bytes: self.core().memory_bytes() as u64,
         }

@@ -1,6 +1,9 @@
 //! Keeps a leader's [`ReadyIndex`] in step with its state machine. This is the index's only writer.
 
+mod startable;
 mod throttle;
+
+pub use startable::Startable;
 
 use crate::dispatch::ready::{Popped, Position, ReadyIndex};
 use crate::machine::Machine;
@@ -56,6 +59,11 @@ impl ReadyJobs {
 
     pub fn index(&self) -> &Arc<ReadyIndex> {
         &self.index
+    }
+
+    pub fn startable(&self, machine: &Machine) -> Startable {
+        let throttles = self.throttles.iter().filter_map(|(seq, throttle)| Some((throttle, machine.task(*seq)?)));
+        Startable::without(throttles.flat_map(|(throttle, task)| throttle.held(machine, task)))
     }
 
     fn rebuild(&mut self, machine: &Machine) {

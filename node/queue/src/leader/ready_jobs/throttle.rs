@@ -10,6 +10,7 @@ use crate::records::class::ClassId;
 use crate::records::task::Task;
 use moso_proto::JobState;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 /// Maximum jobs of one class in the index, and maximum ready records that are examined to find them. Both bound the work
 /// after each entry that concerns the task.
@@ -22,6 +23,8 @@ pub(super) struct Throttle {
     offered: BTreeMap<u64, Popped>,
     /// The jobs whose lease is proposed but not applied.
     claimed: BTreeSet<u64>,
+    /// Kept until the task changes, because counting visits all its ready jobs.
+    held: OnceLock<BTreeMap<ClassId, u64>>,
 }
 
 impl Throttle {
@@ -44,8 +47,22 @@ impl Throttle {
         self.offered.clear();
     }
 
+    /// The number of ready jobs in each class that exceed the limit.
+    pub fn held(&self, machine: &Machine, task: &Task) -> &BTreeMap<ClassId, u64> {
+        self.held.get_or_init(|| {
+            let mut ready = BTreeMap::<_, u64>::new();
+            super::ready_records(machine, task).for_each(|job| *ready.entry(job.class).or_default() += 1);
+            for (_, positions) in task.rest_from(0).take_while(|_| task.rest_state == JobState::Activated) {
+                *ready.entry(task.class_at(positions.start)).or_default() += positions.len() as u64;
+            }
+            ready.values_mut().for_each(|jobs| *jobs = jobs.saturating_sub(self.free(task) as u64));
+            ready
+        })
+    }
+
     /// The jobs to add to the index, after the task or some of its jobs have changed.
     pub fn offer(&mut self, machine: &Machine, task: &Task) -> Vec<Popped> {
+        self.held.take();
         let is_unmade = |seq| task.position(seq).is_some_and(|position| task.is_unmade(position));
         self.claimed.retain(|&seq| match machine.job(seq) {
             Some(job) => job.state == JobState::Activated,

@@ -1,5 +1,6 @@
 //! Counts a shard's live jobs by what decides where they can run, and by the timeouts that would end them.
 
+use crate::node_state::request::ConfirmedState;
 use crate::shards::calls::{
     ClassCounts, Classes, CountClasses, CountClassesIn, CountLate, CountStates, EncodedClass, LateJobs, QueuesInUse,
 };
@@ -12,9 +13,10 @@ use moso_queue::{ClassKey, Fault, Machine};
 use moso_shard::jobs::timeouts::TimeoutTable;
 use std::collections::{BTreeMap, BTreeSet};
 
-fn count(machine: &Machine, meta: &MetaView, queues: Option<&BTreeSet<u32>>, owner: &str) -> Classes {
+fn count(state: &ConfirmedState<'_>, meta: &MetaView, queues: Option<&BTreeSet<u32>>, owner: &str) -> Classes {
     let mut all: BTreeMap<ClassKey, BTreeMap<JobState, u32>> = BTreeMap::new();
-    for (_, class) in
+    let (machine, startable) = (state.machine, state.volatile.startable());
+    for (id, class) in
         machine.classes().iter().filter(|(_, class)| queues.is_none_or(|all| all.contains(&class.key.queue)))
     {
         let is_wanted = !owner.is_empty() && *class.key.owner == *owner;
@@ -23,9 +25,7 @@ fn count(machine: &Machine, meta: &MetaView, queues: Option<&BTreeSet<u32>>, own
             false => (*class.key).clone(),
         };
         let sums = all.entry(key).or_default();
-        for state in JobState::ALL.into_iter().filter(|&state| class.counts[state as usize] > 0) {
-            *sums.entry(state).or_default() += class.counts[state as usize];
-        }
+        startable.states(id, class).for_each(|(state, jobs)| *sums.entry(state).or_default() += jobs);
     }
     all.into_iter().map(|(key, states)| (EncodedClass(key), states.into_iter().collect())).collect()
 }
@@ -47,13 +47,13 @@ impl ShardCall for CountStates {
 
 impl ShardCall for CountClasses {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Classes, Fault> {
-        peek(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, None, "")).await
+        peek(asked.local, asked.shard, move |s| count(&s, &asked.meta, None, "")).await
     }
 }
 
 impl ShardCall for CountClassesIn {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Classes, Fault> {
-        peek(asked.local, asked.shard, move |s| count(s.machine, &asked.meta, Some(&self.queues), &self.owner)).await
+        peek(asked.local, asked.shard, move |s| count(&s, &asked.meta, Some(&self.queues), &self.owner)).await
     }
 }
 
