@@ -136,6 +136,7 @@ pub async fn run(
     Collector::start(&router);
     let dispatcher = Arc::new(Dispatcher::new(router.clone()));
     let info = Arc::new(ClusterInfo {
+        cpu_load: Default::default(),
         node_state: node_state.clone(),
         peers: peers.clone(),
         sessions: sessions.clone(),

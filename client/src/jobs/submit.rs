@@ -163,6 +163,7 @@ impl Client {
             Some(task) => shard_of_unique_key(&task.queue, &task.unique_key, shards).0,
             None => shard_of_submission(&id.current(self.pool()), shards).0,
         });
+        self.pool().note_submission(request.jobs.len() as u64 + u64::from(request.array));
         // Calls are boxed, because every small submission would otherwise carry their size.
         if plan.is_some() {
             let request = PlanRequest { request: Some(request), plan };

@@ -4,6 +4,7 @@ pub mod compat;
 pub mod pool;
 pub mod pushed_ends;
 pub mod retry;
+mod sticky;
 pub mod stubs;
 pub mod submission_id;
 pub mod submissions;

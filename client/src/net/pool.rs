@@ -2,6 +2,7 @@
 
 use crate::error::{Error, Result};
 use crate::limits::NODES_MAX;
+use crate::net::sticky::Sticky;
 use crate::net::tls::{Bearer, Tls, connect};
 use crate::options::ClientOptions;
 use futures::TryFutureExt;
@@ -30,6 +31,8 @@ const SILENT: Duration = Duration::from_secs(30);
 const LEFT: Duration = Duration::from_secs(10);
 /// Age at which the list of nodes and leaders is updated.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// It is also updated after this many jobs, because the cluster opens more shards as its load rises.
+const REFRESH_JOBS: u64 = 20_000;
 /// Time limit for connecting, which takes far less on a working network.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// It doubles this often while no node answers. They may be busy with a crowd of other clients, and giving up early
@@ -76,6 +79,9 @@ struct State {
     shards: u16,
     /// The shards that new tasks should go to, in order.
     open: Vec<u16>,
+    sticky: Sticky,
+    /// Jobs submitted since the last update.
+    submitted: u64,
     feature_level: u32,
     refreshed: Option<Instant>,
     /// The runtime that drives the connections. `None`: that of whoever creates them.
@@ -242,6 +248,23 @@ impl Pool {
         id
     }
 
+    /// The open shard that the latest submissions went to, or another one if that has had its turn.
+    pub fn current_shard(&self, now: Instant) -> Option<u16> {
+        let State { sticky, open, .. } = &mut *self.lock();
+        sticky.shard(open, now)
+    }
+
+    pub fn note_submission(&self, jobs: u64) {
+        let mut state = self.lock();
+        state.sticky.add(jobs);
+        state.submitted += jobs;
+        if state.submitted >= REFRESH_JOBS {
+            state.submitted = 0;
+            drop(state);
+            self.forget(Instant::now());
+        }
+    }
+
     /// Whether a submission ID leads to a shard that the cluster no longer offers for new tasks.
     pub fn is_closed(&self, id: &[u8; 16]) -> bool {
         let state = self.lock();
@@ -274,6 +297,7 @@ impl Pool {
     pub fn adopt(&self, status: &Status, now: Instant) {
         let (mut state, cluster) = (self.lock(), &status.cluster);
         state.refreshed = Some(now);
+        state.submitted = 0;
         state.shards = status.founding_shards;
         state.feature_level = cluster.feature_level;
         state.open = status.open_shards.iter().copied().filter(|shard| *shard > 0).collect();

@@ -7,6 +7,7 @@ use crate::net::pool::{Pool, new_id};
 use bytes::Bytes;
 use moso_proto::{Code, META_CODE, level};
 use std::sync::{Mutex, MutexGuard};
+use std::time::Instant;
 use tonic::Status;
 
 #[derive(Debug, Default)]
@@ -26,7 +27,7 @@ struct State {
 impl State {
     fn choose(&mut self, pool: &Pool) -> [u8; 16] {
         let kept = self.id.filter(|id| self.is_fixed || self.maybe_stored > 0 || !pool.is_closed(id));
-        *self.id.insert(kept.unwrap_or_else(|| pool.submission_id(None)))
+        *self.id.insert(kept.unwrap_or_else(|| pool.submission_id(pool.current_shard(Instant::now()))))
     }
 }
 

@@ -1,5 +1,6 @@
 //! The cluster as this node sees it: its own figures, and what the other nodes reported.
 
+use super::cpu_load::CpuLoad;
 use crate::cluster::founding;
 use crate::cluster::hints::waiting;
 use crate::cluster::outlook::{all_moves, moves_led_here};
@@ -20,6 +21,7 @@ use moso_proto::view::{Cluster, LimitView, NodeView, QueueView, Rejected, ShardV
 use moso_queue::dispatch::usage::Usage;
 use moso_queue::meta::MetaView;
 use moso_queue::meta::growth::{self, Led};
+use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -37,6 +39,7 @@ pub struct ClusterInfo {
     pub rejections: Arc<Rejections>,
     pub tls: Option<Arc<Tls>>,
     pub clock: Clock,
+    pub cpu_load: Mutex<CpuLoad>,
 }
 
 /// For each limit, the number of jobs that use it and the maximum.
@@ -54,14 +57,16 @@ fn limits(meta: &MetaView, usage: &Usage) -> Vec<LimitView> {
 }
 
 fn open_shards(meta: &MetaView, status: &Status, outlook: &Outlook, day: u16) -> Vec<u16> {
-    let reactors: BTreeMap<u32, usize> =
-        status.health.iter().map(|of| (of.node, of.reactors.max(1) as usize)).collect();
+    let health: BTreeMap<u32, &NodeHealth> = status.health.iter().map(|of| (of.node, of)).collect();
     let usable = status.cluster.shards.iter().filter(|view| (1..=meta.growth().usable).contains(&view.shard));
     let led = usable.filter(|view| view.leader > 0 || !outlook.is_lost(view.shard)).filter_map(|view| {
         // Clients keep the list for a while, and an election is short.
         let node = Some(view.leader).filter(|leader| *leader > 0).or(view.replicas.first().copied())?;
-        let count = *reactors.get(&node)?;
-        Some(Led { shard: view.shard, node, reactor: (reactor_of(view.shard, count), count), live: view.live })
+        let health = health.get(&node)?;
+        let count = health.reactors.max(1) as usize;
+        // With one more than there are busy cores, the reactors in use cannot all be saturated.
+        let needed = health.busy_cores.map_or(count, |cores| count.min(cores as usize + 1));
+        Some(Led { shard: view.shard, node, reactor: (reactor_of(view.shard, count), needed), live: view.live })
     });
     growth::open(meta, &led.collect::<Vec<_>>(), day)
 }
@@ -103,6 +108,7 @@ impl ClusterInfo {
         health.authority_end_ms = validity.map(|validity| validity.authority_end_ms);
         health.clock_off_ms = Some(self.clock.system_base_ms() - self.clock.base_of_ms(self.clock.wall_ms()));
         health.reactors = self.node_state.reactors as u32;
+        health.busy_cores = Some(self.cpu_load.lock().busy_cores(self.clock.mono_us(), process::cpu_us));
         health.shards = self.node_state.shards.stored.load(Ordering::Relaxed);
         health.history_fails = self.node_state.ends.fails.load(Ordering::Relaxed);
         health.failing_tasks = self.node_state.failing_tasks.names();

@@ -29,6 +29,8 @@ pub struct NodeHealth {
     pub unreached_shards: u32,
     /// Number of its threads that own shards.
     pub reactors: u32,
+    /// The number of cores that it has recently kept busy, rounded down.
+    pub busy_cores: Option<u32>,
     /// Number of shards that it knows, also after a restart.
     pub shards: u16,
     /// The names of its background tasks that have failed, and have not yet recovered.

@@ -72,12 +72,12 @@ pub fn next(view: &MetaView, reports: &BTreeMap<u32, Report>) -> Option<MetaComm
 pub struct Led {
     pub shard: u16,
     pub node: u32,
-    /// Which of the node's reactors has it, and their number.
+    /// Which of the node's reactors has it, and how many of them the node's load needs.
     pub reactor: (usize, usize),
     pub live: u64,
 }
 
-/// The shards that new tasks should go to: as many as the nodes' reactors can use, because the fewer shards share the
+/// The shards that new tasks should go to: one for each reactor that the load needs, because the fewer shards share the
 /// work, the more jobs share an entry. The others take their turn on other days, so that the archives stay even.
 /// Full shards are left out, unless all are full.
 pub fn open(view: &MetaView, led: &[Led], day: u16) -> Vec<u16> {
@@ -98,10 +98,13 @@ pub fn open(view: &MetaView, led: &[Led], day: u16) -> Vec<u16> {
         shards.sort_by_key(|led| led.reactor.0);
         let reactors: Vec<&[Led]> = shards.chunk_by(|a, b| a.reactor.0 == b.reactor.0).collect();
         let mut ranked = Vec::new();
-        for own in &reactors {
-            let turn = usize::from(day) * (count / reactors.len()).max(1) % own.len();
-            let in_turn = own[turn..].iter().chain(&own[..turn]).enumerate();
-            ranked.extend(in_turn.map(|(place, led)| (led.live / step, place, led.shard)));
+        let day = usize::from(day);
+        // Nodes prefer different reactors, because each also follows the others' shards.
+        for (own, nth) in reactors.iter().zip(day + shards[0].node as usize..) {
+            let turn = if count < reactors.len() { day / reactors.len() } else { day * (count / reactors.len()) };
+            let (done, next) = own.split_at(turn % own.len());
+            let in_turn = next.iter().chain(done).enumerate();
+            ranked.extend(in_turn.map(|(place, led)| (led.live / step, place, nth % reactors.len(), led.shard)));
         }
         ranked.sort_unstable();
         open.extend(ranked.iter().take(count).map(|(.., shard)| *shard));
@@ -134,6 +137,17 @@ mod tests {
         }
         let reactors = open(&view, &led(64, 3, 4), 0).into_iter().map(|shard| (shard % 3, shard / 16 % 4));
         assert_eq!(reactors.collect::<BTreeSet<_>>().len(), 12, "each reactor has work");
+    }
+
+    #[test]
+    fn a_light_load_opens_fewer_shards_than_there_are_reactors() {
+        let open = |needed, day| {
+            let led: Vec<_> =
+                led(64, 3, 4).iter().map(|led| Led { reactor: (led.reactor.0, needed), ..*led }).collect();
+            open(&MetaView::default(), &led, day)
+        };
+        assert_eq!([1, 2, 4].map(|needed| open(needed, 9).len()), [3, 6, 12]);
+        assert_eq!((0..24).flat_map(|day| open(1, day)).collect::<BTreeSet<_>>().len(), 64);
     }
 
     #[test]

@@ -1,8 +1,5 @@
 //! Delays acknowledgements of results until the worker's next jobs are sent, because a frame costs both sides more than
 //! its content.
-//!
-//! Larger HTTP/2 frames, and sending consecutive submissions or leases to one shard, would gain nothing that can be
-//! measured.
 
 use crate::serve::api::frames::merge;
 use moso_proto::v1;
