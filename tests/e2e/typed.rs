@@ -1,4 +1,5 @@
 //! The typed Rust API.
 
+mod ends;
 mod enqueue;
 mod handlers;

@@ -74,7 +74,7 @@ impl Log for Outgoing {
 pub struct Group {
     shard: u16,
     peer: u64,
-    raft: moso_shard::group::Group<Jobs, Owed, (Owed, u64), u64>,
+    raft: moso_shard::group::Group<Jobs, Owed, (Owed, u64, bool), u64>,
     out: CoreOutput<Jobs, Owed>,
     /// Snapshots being sent: when each follower's is given up, on the node's clock.
     sending: BTreeMap<u64, u64>,
@@ -199,7 +199,10 @@ impl Group {
             }
             Ask::Beat { session, beats, settled } => return self.beat(around, owed, session, &beats, settled),
             Ask::Read => {
-                self.raft.read((owed, around.watch.oracle(self.shard).answered));
+                match around.watch.oracle(self.shard).answered {
+                    answered if answered.is_multiple_of(2) => self.raft.read((owed, answered, true)),
+                    answered => self.raft.peek((owed, answered, false)),
+                }
                 None
             }
         };
@@ -403,13 +406,13 @@ impl Group {
             };
             answer(around.env, node, owed, reply);
         }
-        for (owed, _) in self.raft.refused_reads() {
+        for (owed, ..) in self.raft.refused_reads() {
             answer(around.env, node, owed, not_leader.clone());
         }
-        while let Some((owed, answered)) = self.raft.next_read() {
+        while let Some((owed, answered, needs_write)) = self.raft.next_read() {
             let sees = applied >= answered;
             ensure_that!("reads see what was acknowledged", sees, "a read at {applied} after an answer at {answered}");
-            let written = !self.core().has_unwritten();
+            let written = !needs_write || !self.core().has_unwritten();
             ensure_that!("reads find everything in the store", written, "a read is served before {applied} is written");
             around.env.cover.count("reads served");
             answer(around.env, node, owed, Answer::Read);

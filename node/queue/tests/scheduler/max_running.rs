@@ -48,11 +48,22 @@ fn check_task(spec: &TaskSpec, steps: &[(Step, usize)]) {
         let case = format!("{nodes} nodes, {} jobs, array: {}", spec.jobs, spec.is_array);
         let mut cluster = Cluster::new(1, nodes, shards, &[STRICT_PRIORITY]);
         cluster.submit(spec.clone().long());
+        let shard = &cluster.shards[cluster.locate(0).0];
+        let startable: u64 = shard.ready.startable(&shard.machine).by_queue(&shard.machine).values().sum();
+        assert_eq!(
+            startable,
+            u64::from(if spec.max_running > 0 { spec.max_running.min(spec.jobs) } else { spec.jobs })
+        );
         cluster.workers = vec![worker(8); SLOTS / 8];
         for (number, (step, running)) in steps.iter().enumerate() {
             apply(&mut cluster, step);
             cluster.run(5);
             assert_eq!(cluster.running_of(0), *running, "{case}: after step {number}, {step:?}");
+            let startable = cluster.shards.iter().flat_map(|of| of.ready.startable(&of.machine).by_queue(&of.machine));
+            assert!(
+                cluster.running.len() == SLOTS || startable.count() == 0,
+                "{case}: step {number} leaves ready jobs"
+            );
         }
         while !cluster.running.is_empty() {
             apply(&mut cluster, &End(SLOTS));
