@@ -64,7 +64,8 @@ impl LocalShards {
         };
         let body_bytes = self.body_bytes.load(Ordering::Relaxed).max(1);
         let room = Room::of(&filter.selection);
-        filter.max = filter.max.min((room.bytes / body_bytes).max(room.least_jobs));
+        let fitting = if self.largest_body.load(Ordering::Relaxed) > room.bytes { 0 } else { room.bytes / body_bytes };
+        filter.max = filter.max.min(fitting.max(room.least_jobs));
         let mut findings = Findings::default();
         let mut jobs = self.lease_jobs(shard, &mut filter, to, facts, &mut findings).await?;
         if jobs.iter().filter(|job| has_own_stored_body(job)).count() * body_bytes >= BACKGROUND_BYTES_MIN {
@@ -81,6 +82,11 @@ impl LocalShards {
             self.node_state.places.change_health(|health| health.started(&filter.place, jobs.len() as u32));
         }
         Ok((self.hand_out_within(shard, jobs, &filter.queue, room)?, findings))
+    }
+
+    /// How many further shards can share a reply, if each must have room for a few of the largest recent bodies.
+    pub fn fillers_max(&self) -> usize {
+        (BODIES_BYTES_MAX / (3 * self.largest_body.load(Ordering::Relaxed)).max(1)).saturating_sub(1)
     }
 
     /// Reads stored bodies without blocking this thread, which may run a reactor. [`Self::hand_out`] reads those that
@@ -222,7 +228,7 @@ impl LocalShards {
         let store = self.node_state.shard(shard).and_then(|s| s.store.load_full());
         let store = store.ok_or_else(|| Fault::not_leader(shard))?;
         let mut leases = Vec::with_capacity(jobs.len());
-        let mut bytes = 0;
+        let (mut bytes, mut largest) = (0, self.largest_body.load(Ordering::Relaxed) * 255 / 256);
         let overlap =
             self.node_state.meta.load().outages().get(&queue.name).is_some_and(|outages| outages.allow_overlap);
         'steps: for step in jobs.chunks(self.step_jobs()) {
@@ -240,14 +246,15 @@ impl LocalShards {
             };
             for (job, body) in step.iter().zip(bodies) {
                 let size = body.len() + job.trace.as_ref().map_or(0, |trace| trace.bytes());
+                largest = largest.max(size);
                 if bytes + size > room.bytes && leases.len() >= room.least_jobs {
-                    self.body_bytes.fetch_max(size, Ordering::Relaxed);
                     break 'steps;
                 }
                 bytes += size;
                 leases.push(lease(shard, job, body, queue, overlap));
             }
         }
+        self.largest_body.store(largest, Ordering::Relaxed);
         if let Some(average) = bytes.checked_div(leases.len()) {
             let before = self.body_bytes.load(Ordering::Relaxed);
             let full = leases.len() < jobs.len();

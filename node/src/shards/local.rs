@@ -46,6 +46,8 @@ pub struct LocalShards {
     whole: Histogram,
     /// Average body size in recent leases, used to avoid leasing more jobs than fit in a reply.
     pub(crate) body_bytes: AtomicUsize,
+    /// The size of the largest recent body. It shrinks a little with each lease.
+    pub(crate) largest_body: AtomicUsize,
     /// Collects quota under a cap for a shard led here, and returns whether the shard has any. Set once other nodes can
     /// be asked.
     pub collector: OnceLock<Collect>,
@@ -64,7 +66,13 @@ pub async fn in_time<T>(answer: oneshot::Receiver<T>, time: Duration, shard: u16
 impl LocalShards {
     pub fn new(node_state: Arc<NodeState>) -> Self {
         let whole = metrics::histogram!("moso_stage_seconds", "stage" => "whole");
-        LocalShards { node_state, whole, body_bytes: AtomicUsize::new(0), collector: OnceLock::new() }
+        LocalShards {
+            node_state,
+            whole,
+            largest_body: Default::default(),
+            body_bytes: AtomicUsize::new(0),
+            collector: OnceLock::new(),
+        }
     }
 
     /// Puts a request into a shard's inbox.

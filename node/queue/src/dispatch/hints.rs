@@ -1,5 +1,6 @@
 //! A summary of a shard's ready jobs, from which any node can tell whose turn it is without asking the shard.
 
+use super::caps::Capped;
 use super::facts::Facts;
 use super::ready::{ReadyClass, ReadyIndex};
 use super::usage::{Claimant, InUse};
@@ -27,9 +28,12 @@ pub struct ClassHint {
     pub due_ms: u64,
     pub submitted_ms: u64,
     pub size: JobSize,
-    /// How much later its last task is due. Nodes send it from [`level::FILLED_LEASES`] on.
+    /// The time over which its tasks are due. Nodes send this and the next field from [`level::FILLED_LEASES`] on.
     #[serde(default)]
     pub span_ms: u64,
+    /// Whether a cap or a counted resource applies. Such jobs come from one shard at a time, in their exact order.
+    #[serde(default)]
+    pub is_limited: bool,
 }
 
 /// What each job of a class takes.
@@ -137,7 +141,8 @@ impl ClassHint {
             due_ms: head.due_ms,
             submitted_ms: head.submitted_ms,
             size: JobSize { needs: class.needs(), run_s: class.run_s(), counted, cost },
-            span_ms: if class.jobs() > 1 { class.last_due_ms()?.saturating_sub(head.due_ms) } else { 0 },
+            span_ms: if class.jobs() > 1 { class.span_ms(head.due_ms) } else { 0 },
+            is_limited: class.has_counts() || !Capped::of(0, class, &facts.meta).is_empty(),
         })
     }
 }

@@ -30,9 +30,10 @@ fn a_gradual_backlog_drains_in_large_replies_and_nearly_in_order() {
         cluster.replies,
         cluster.asked
     );
-    // 300 jobs start within 300 ms.
-    let shift = cluster.runs.iter().enumerate().map(|(position, run)| position.abs_diff(run.task)).max().unwrap();
-    assert!(shift < 600, "{shift}");
+    // The window has about 350 jobs. One cannot start before it is in the window, but newer ones may pass it there.
+    let shifts = || cluster.runs.iter().zip(0..).map(|(run, position)| position - run.task as i64);
+    let (earliest, latest) = (shifts().min().unwrap(), shifts().max().unwrap());
+    assert!(earliest > -600 && latest < 1_000, "{earliest} to {latest}");
 }
 
 #[test]
@@ -44,13 +45,11 @@ fn a_large_worker_at_a_quiet_queue_gets_the_oldest_jobs() {
 }
 
 #[test]
-fn capped_jobs_keep_their_order_beside_a_busy_user() {
-    let cap = ("user", "ann", r#"{"max_running":1}"#);
-    let mut cluster = gradual(&[cap], 2_000, |number| short(if number % 100 == 0 { "ann" } else { "bob" }));
+fn capped_jobs_keep_their_order_on_a_large_worker() {
+    let mut cluster = gradual(&[("user", "ann", r#"{"max_running":1}"#)], 100, |_| short("ann"));
     cluster.workers = vec![worker(100)];
-    cluster.run(30);
-    let capped: Vec<_> = cluster.runs.iter().map(|run| run.task).filter(|task| task % 100 == 0).collect();
-    assert!(cluster.runs.len() == 2_000 && capped.is_sorted(), "{capped:?}");
+    cluster.run(60);
+    assert_eq!(cluster.runs.iter().map(|run| run.task).collect::<Vec<_>>(), Vec::from_iter(0..100));
 }
 
 #[test]
@@ -81,4 +80,13 @@ fn a_lost_reply_from_one_shard_loses_no_job() {
     cluster.run(60);
     let tasks: BTreeSet<_> = cluster.runs.iter().map(|run| run.task).collect();
     assert_eq!((tasks.len(), cluster.runs.len(), cluster.lost_of_several > 0), (1_000, 1_000, true));
+}
+
+#[test]
+fn a_wide_job_of_a_lower_priority_does_not_make_replies_small() {
+    let mut cluster = gradual(&[STRICT_PRIORITY], 1_000, |_| TaskSpec { priority: 9, ..short("ann") });
+    cluster.submit(TaskSpec { priority: 1, ..short("bob").cores(100) });
+    cluster.workers = vec![worker(100)];
+    cluster.run(3);
+    assert!(cluster.runs.len() == 1_001 && cluster.replies < 150, "{} replies", cluster.replies);
 }

@@ -22,6 +22,7 @@ impl Dispatcher {
         let query = Arc::new(request.query(queue));
         let mut search =
             Box::new(Search::new(query.clone(), request.capacity.as_ref(), facts.clone(), Dice(rand::random())));
+        search.fillers_max = self.router.local.fillers_max();
         self.each_hint(queue, facts, |shard, is_local, hint| {
             attempt.unfit = true;
             search.add(shard, is_local, hint);

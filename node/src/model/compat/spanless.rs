@@ -37,6 +37,7 @@ impl From<QueueHint> for current::QueueHint {
             submitted_ms,
             size,
             span_ms: 0,
+            is_limited: false,
         };
         current::QueueHint { queue, ready, classes: classes.into_iter().map(class).collect(), unlisted }
     }
@@ -75,7 +76,7 @@ mod tests {
     use moso_proto::level;
 
     #[test]
-    fn level_9_keeps_its_variant_and_lacks_only_the_span() {
+    fn level_9_keeps_its_variant_and_lacks_only_the_new_fields() {
         let class = ClassHint {
             class: 1,
             fingerprint: 2,
@@ -90,7 +91,7 @@ mod tests {
         };
         let [old, new] =
             [level::SCHEDULER, level::FILLED_LEASES].map(|level| HintFrame::Work(work(9)).encode_at(level));
-        assert_eq!((old[0], &old[1..old.len() - 1]), (10, &new[1..new.len() - 2]));
+        assert_eq!((old[0], &old[1..old.len() - 1]), (10, &new[1..new.len() - 3]));
         assert!(matches!(HintFrame::decode(&old).unwrap().upgraded(), HintFrame::Work(read) if read == work(0)));
     }
 }

@@ -285,8 +285,13 @@ impl Session {
             match gate.hold(2 * leases.iter().map(v1::Lease::encoded_len).sum::<usize>(), share::LEASES) {
                 Ok(room) => held = room,
                 Err(fault) => {
-                    let request_id = reply.request_id;
-                    *reply = v1::LeaseReply { request_id, fault: Some(fault_of(&fault)), ..v1::LeaseReply::default() };
+                    let v1::LeaseReply { request_id, unsettled, .. } = *reply;
+                    *reply = v1::LeaseReply {
+                        request_id,
+                        unsettled,
+                        fault: Some(fault_of(&fault)),
+                        ..v1::LeaseReply::default()
+                    };
                     leases = Leases::default();
                 }
             }

@@ -16,7 +16,7 @@ const PORTIONS: u64 = 64;
 pub(super) struct Budget {
     pub jobs: u64,
     pub cores: u64,
-    /// How many of the jobs the worker has asked for. The others are those by which a busy node looks ahead.
+    /// How many of the jobs the worker can take. A busy node looks ahead by more.
     pub asked: u64,
     /// How many of the jobs may start in any order.
     pub window: u64,

@@ -78,6 +78,8 @@ pub struct Search {
     /// How many jobs the first shard may give.
     max: u32,
     fillers: Vec<Filler>,
+    /// The shards of a step share the size limit of a reply, so large bodies allow only a few further ones.
+    pub fillers_max: usize,
     full: Vec<Capped>,
     steps: Steps,
 }
@@ -94,6 +96,7 @@ impl Search {
             query,
             facts,
             fillers: Vec::new(),
+            fillers_max: usize::MAX,
             max: 0,
             candidates: Vec::new(),
             asked: Vec::new(),
@@ -202,8 +205,7 @@ impl Search {
         let has_window = meta.level() >= level::FILLED_LEASES
             && Capped::Queue(self.query.queue).cap(meta) == 0
             && self.wide.as_ref().is_none_or(WideSearch::is_idle);
-        // Only the shard knows whether a class is under a cap, and would then refuse a task that is out of order.
-        let window = if has_window && self.steps.outdated == 0 && !meta.caps_running_jobs() { ahead } else { 0 };
+        let window = if has_window && self.steps.outdated == 0 { ahead } else { 0 };
         let Search { query, steps, dice, .. } = self;
         let mut pool: Vec<&Candidate> = self.candidates.iter().filter(|candidate| !candidate.is_tried).collect();
         self.wide.iter().for_each(|wide| wide.restrict(&mut pool));
@@ -237,16 +239,25 @@ impl Search {
         if max == 1 || !fits_now(chosen) || pool.len() == 1 {
             return Some(vec![(*chosen, batch::turn(chosen, max, pool.into_iter(), draw))]);
         }
+        let is_equal = |of: &&Candidate| of.rank == chosen.rank && fits_now(of) && of.doubt <= chosen.doubt;
+        let equals: Vec<_> = pool.iter().copied().filter(is_equal).collect();
+        let asked = u64::from(fill::sure_jobs(query, &equals));
+        // Lower priorities that get nothing must not keep the request from being filled.
+        if equals.iter().map(|of| of.hint.ready).sum::<u64>() >= asked {
+            pool.retain(|of| of.rank >= chosen.rank || of.hint.claimant.share != chosen.hint.claimant.share);
+        }
         // While a job waits for room, only one shard at a time can tell whether the worker should reserve that.
-        let fills = has_window && chosen.doubt == Doubt::None && pool.iter().all(|of| !of.is_listed || fits_now(of));
+        let is_plain = |of: &&Candidate| !of.is_listed || fits_now(of) && !of.hint.is_limited;
+        let fills = has_window && chosen.doubt == Doubt::None && pool.iter().all(is_plain);
         pool.retain(|other| fits_now(other) && other.doubt <= chosen.doubt && Some(other.rank) >= lowest);
         let sure = fill::sure_jobs(query, &pool);
         // Positions are estimates, so a quiet queue leaves half of a large request to later, more exact steps.
         let window = Some(u64::from(sure / 2) + ahead).filter(|window| fills && *window >= BUSY_DEMAND).unwrap_or(0);
         let cores = if query.total.cores == 0 { u64::MAX } else { u64::from(query.total.cores) + ahead };
-        let budget = Budget { jobs: max + ahead, cores, asked: max, window };
+        let budget = Budget { jobs: max + ahead, cores, asked, window };
         let (turns, elsewhere) = batch::divide(chosen, pool, budget, &self.facts.order, draw);
         self.fillers = fill::choose(&turns, elsewhere, sure, self.facts.wall_ms);
+        self.fillers.truncate(self.fillers_max);
         if !self.fillers.is_empty() {
             self.max = sure - self.fillers.iter().map(|filler| filler.max).sum::<u32>();
         }

@@ -14,6 +14,8 @@ const OVERTAKEN_MS: u64 = 10_000;
 const EVEN_ONE_IN: u64 = 16;
 /// A busy node does so less often, but at least once in this many choices.
 const EVEN_ONE_IN_MAX: u64 = 128;
+/// A busy node begins one in this many leases with the oldest task, although newer ones may start.
+const OLDEST_ONE_IN: u64 = 3;
 
 /// A source of random numbers that depends only on its seed.
 #[derive(Clone, Debug)]
@@ -127,8 +129,11 @@ pub(super) fn choose<'a>(pool: &[&'a Candidate], draw: Draw, dice: &mut Dice) ->
     }
     let mut equal: Vec<_> = all().filter(|other| other.is_sibling(best)).collect();
     let until_ms = match draw.window * equal.len() as u64 / pool.len() as u64 {
-        0 => best.hint.due_ms.saturating_add(TOLERANCE_MS),
-        own => horizon_ms(&equal, own),
+        // Without regular turns, the oldest task could stay in the window while newer ones pass through it.
+        own @ 1.. if !equal.iter().any(|other| other.hint.is_limited) && dice.below(OLDEST_ONE_IN) > 0 => {
+            horizon_ms(&equal, own)
+        }
+        _ => best.hint.due_ms.saturating_add(TOLERANCE_MS),
     };
     equal.retain(|other| other.hint.due_ms <= until_ms);
     prefer_local(&equal, draw.demand, dice)

@@ -68,9 +68,14 @@ impl ReadyClass {
         self.line.head()
     }
 
-    /// The due time of the task whose turn comes last.
-    pub fn last_due_ms(&self) -> Option<u64> {
-        self.line.last_due_ms()
+    /// The time after `first_ms` over which its tasks are due. It is shorter if the first ones are closer together than
+    /// the rest, so that a late job cannot hide a burst.
+    pub fn span_ms(&self, first_ms: u64) -> u64 {
+        const SAMPLE: u64 = 8;
+        let all_ms = self.line.last_due_ms().unwrap_or(0).saturating_sub(first_ms);
+        let sampled = (self.jobs() > 2 * SAMPLE).then(|| self.line.nth_due_ms(SAMPLE as usize)).flatten();
+        sampled
+            .map_or(all_ms, |due_ms| all_ms.min(due_ms.saturating_sub(first_ms).saturating_mul(self.jobs()) / SAMPLE))
     }
 
     pub fn priority(&self) -> i32 {

@@ -120,6 +120,10 @@ impl Line {
         }
     }
 
+    pub fn nth_due_ms(&self, nth: usize) -> Option<u64> {
+        self.places.iter().nth(nth).map(|place| place.key().head.due_ms)
+    }
+
     pub fn last_due_ms(&self) -> Option<u64> {
         self.places.back().map(|last| last.key().head.due_ms)
     }

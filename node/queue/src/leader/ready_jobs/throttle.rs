@@ -55,7 +55,9 @@ impl Throttle {
             for (_, positions) in task.rest_from(0).take_while(|_| task.rest_state == JobState::Activated) {
                 *ready.entry(task.class_at(positions.start)).or_default() += positions.len() as u64;
             }
-            ready.values_mut().for_each(|jobs| *jobs = jobs.saturating_sub(self.free(task) as u64));
+            // Rounding up gives each class a part, because the workers for the others may be absent.
+            let (all, free) = (ready.values().sum::<u64>(), self.free(task) as u64);
+            ready.values_mut().for_each(|jobs| *jobs -= (*jobs * free.min(all)).div_ceil(all));
             ready
         })
     }
