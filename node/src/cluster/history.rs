@@ -34,6 +34,7 @@ pub struct History {
 
 impl History {
     pub fn start(folder: PathBuf, local: Arc<LocalShards>) -> History {
+        local.node_state.ends.enable();
         let (stopping, told) = watch::channel(false);
         let (node_state, failing) = (local.node_state.clone(), local.node_state.failing_tasks.clone());
         let (merged, merger_told, may_end) = (folder.clone(), told.clone(), is_told_to_stop(&told));

@@ -68,6 +68,10 @@ pub struct Ends {
 }
 
 impl Ends {
+    pub fn enable(&self) {
+        self.waiting.lock().has_history = true;
+    }
+
     /// This node begins to serve a shard as its leader.
     pub fn begin(&self, shard: u16) {
         let mut waiting = self.waiting.lock();
@@ -75,7 +79,7 @@ impl Ends {
         waiting.next_since.get_or_insert_with(Instant::now);
     }
 
-    /// Takes the number, time and record of each job. Does nothing until the first [`take`](Self::take), and so on a
+    /// Takes the number, time and record of each job. Does nothing before [`enable`](Self::enable), and so on a
     /// node without a history.
     pub fn add(&self, shard: u16, ended: &[(u64, u64, Bytes)]) {
         self.add_to(|taken| &mut taken.jobs, shard, ended);
@@ -117,7 +121,6 @@ impl Ends {
     /// What has happened since the last call.
     pub fn take(&self) -> Taken {
         let mut waiting = self.waiting.lock();
-        waiting.has_history = true;
         waiting.taken_since = waiting.taken_since.or(waiting.next_since.take());
         std::mem::take(&mut waiting.next)
     }
@@ -144,6 +147,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_lag_is_the_age_of_the_oldest_unwritten_job() {
         let ends = Ends::default();
+        ends.enable();
         for seq in [1, 2, 3] {
             ends.take();
             ends.set_written(seq == 1);
@@ -161,7 +165,7 @@ mod tests {
     #[test]
     fn the_history_is_woken_once_before_the_buffer_is_full() {
         let (ends, third) = (Ends::default(), Bytes::from(vec![1; BYTES_MAX / 3]));
-        ends.take();
+        ends.enable();
         let wakes = [1, 2, 3, 4].map(|seq| {
             ends.add(3, &[(seq, 0, third.clone())]);
             ends.half_full.notified().now_or_never().is_some()
@@ -172,7 +176,7 @@ mod tests {
     #[test]
     fn equal_records_of_one_shard_share_a_copy() {
         let ends = Ends::default();
-        ends.take();
+        ends.enable();
         ends.add(3, &[(1, 0, "ab".into()), (2, 0, "ab".into()), (3, 0, "ac".into())]);
         ends.add(4, &[(1, 0, "ac".into())]);
         let taken = ends.take();
@@ -188,6 +192,7 @@ mod tests {
         let first = ends.take();
         assert!(first.jobs.is_empty() && first.begun == [3].into());
 
+        ends.enable();
         let ended = [(5, 0), (6, 0), (9, 0), (7, 0), (8, DAY_MS)].map(|(seq, time)| (seq, time, half.clone()));
         ends.add(3, &[(4, 0, Bytes::new())]);
         ends.add(3, &ended);
