@@ -16,7 +16,7 @@ pub const FIRST_MISTAKE: u64 = 1 << 62;
 const SIZE_SHAPE: f64 = 0.55;
 const BODY_BYTES: u32 = 1_024;
 /// More bodies do not fit into one submission, so larger tasks are always arrays.
-const LISTED_JOBS_MAX: u32 = 7_500;
+const LISTED_JOBS_MAX: u32 = 4_000;
 /// Jobs for each slot before the load begins, so that more wait than run.
 const INITIAL_JOBS_PER_SLOT: f64 = 2.0;
 
@@ -188,7 +188,7 @@ mod tests {
             dependent += order.tasks.len() - 1;
             tasks.extend(order.tasks);
         }
-        assert!((400_000..600_000).contains(&tasks.iter().map(|task| task.jobs).sum::<u32>()));
+        assert!((400_000..800_000).contains(&tasks.iter().map(|task| task.jobs).sum::<u32>()));
         let count = |is: fn(&TaskPlan) -> bool| tasks.iter().filter(|task| is(task)).count();
         for (found, expected) in [
             (dependent, 0.1),
