@@ -42,7 +42,9 @@ fn main() -> ExitCode {
     for warning in cli.common.invocation.warnings() {
         eprintln!("moso-bench: warning: {warning}");
     }
-    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(LOG));
+    // A workload kills thousands of running jobs, and checks refused results itself.
+    let more = if cli.command.has_workload() { ",moso_client::worker::run::results=error" } else { "" };
+    let filter = EnvFilter::try_from_default_env().unwrap_or_else(|_| EnvFilter::new(format!("{LOG}{more}")));
     tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(cli.common.threads.max(1)).enable_all().build();
@@ -77,6 +79,7 @@ async fn run(cli: &mut Cli) -> Result<bool> {
         "--production can only be used with `capacity`, `chaos`, `overload`, `running`, `scale-out`, `survive`, \
          `upkeep` and `soak --workload`"
     );
+    harness::report::check_paths(common)?;
     match &cli.command {
         Command::Capacity(args) => capacity::run(common, args).await,
         Command::Typed(args) => typed::run(common, args).await,

@@ -48,3 +48,15 @@ async fn capacity_searches_with_a_workload() {
     assert!(trials.len() == 2 && trials[0]["jobs_per_s"] != trials[1]["jobs_per_s"], "{report}");
     assert!(trials.iter().all(|trial| trial["verdict"] != "incorrect" && trial["costs"].is_object()), "{report}");
 }
+
+#[tokio::test]
+async fn a_wrong_path_or_budget_is_refused_before_the_run() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("b.json"), r#"{"workload=service rate=500 minutes=60": {"cpu": 1}}"#).unwrap();
+    for (option, advice) in [("--json=no/a.json", "create its directory"), ("--budget=b.json", "use nodes_cpu_us")] {
+        let mut command = Command::new(program("moso-bench"));
+        command.args(["soak", "--workload", "service", option]).current_dir(&directory);
+        let run = Program::start(&mut command).end_within(DEADLINE).await;
+        assert!(run.code == Some(2) && run.stderr.contains(advice), "{}", run.stderr);
+    }
+}

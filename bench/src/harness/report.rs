@@ -23,6 +23,16 @@ pub fn write_json(common: &Common, report: &impl Serialize) -> Result<()> {
     std::fs::write(path, json + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
+/// Refuses a mistyped path before a long run. The directory for `--data` is created later.
+pub fn check_paths(common: &Common) -> Result<()> {
+    for path in [&common.json, &common.svg].into_iter().flatten() {
+        let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty() && !parent.is_dir());
+        let missing = directory.filter(|missing| !common.data.as_ref().is_some_and(|data| data.starts_with(missing)));
+        anyhow::ensure!(missing.is_none(), "cannot write {}: create its directory first", path.display());
+    }
+    Ok(())
+}
+
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

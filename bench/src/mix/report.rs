@@ -73,6 +73,17 @@ pub struct Costs {
 }
 
 impl Costs {
+    pub const NAMES: [&str; 8] = [
+        "nodes_cpu_us",
+        "clients_cpu_us",
+        "raft_entries",
+        "peer_messages",
+        "state_writes",
+        "written_bytes",
+        "kept_bytes",
+        "history_bytes",
+    ];
+
     /// `all_jobs` includes those that ended after the load.
     fn new(measured: &Measured, all_jobs: u64, has_expired: bool) -> Costs {
         let (first, last, [empty, full]) = (measured.readings[0], measured.caught_up, measured.files);
@@ -224,7 +235,8 @@ impl Report {
 
     pub fn check_budget(&mut self, budget: &Budget) {
         let costs = serde_json::json!(self.costs);
-        self.over_budget = budget.exceeded(|name| costs[name].as_f64());
+        let describe = |name: &String| format!("{name} is {}, and the limit is {}", costs[name], budget.0[name]);
+        self.over_budget = budget.exceeded(|name| costs[name].as_f64()).iter().map(describe).collect();
         self.ok &= self.over_budget.is_empty();
     }
 

@@ -1,6 +1,6 @@
 //! Limits on what a job may cost, as in `bench/budget.json`.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use std::collections::BTreeMap;
 use std::path::Path;
 
@@ -9,14 +9,18 @@ pub struct Budget(pub BTreeMap<String, f64>);
 
 impl Budget {
     /// Without a file, nothing is limited.
-    pub fn read(path: Option<&Path>, load: &str) -> Result<Budget> {
+    pub fn read(path: Option<&Path>, load: &str, costs: &[&str]) -> Result<Budget> {
         let Some(path) = path else { return Ok(Budget::default()) };
         let name = || path.display().to_string();
         let text = moso_proto::text::read(path).with_context(name)?;
         let mut all: BTreeMap<String, Budget> = serde_json::from_str(&text).with_context(name)?;
-        all.remove(load).with_context(|| {
+        let budget = all.remove(load).with_context(|| {
             format!("{} does not define a performance budget for the workload {load:?}: add one", name())
-        })
+        })?;
+        for cost in budget.0.keys() {
+            ensure!(costs.contains(&&**cost), "{} names the unknown cost {cost:?}: use {}", name(), costs.join(", "));
+        }
+        Ok(budget)
     }
 
     /// The names of the costs that exceed their limits, or were not measured.

@@ -5,7 +5,7 @@ use super::verdict::Facts;
 use crate::args::{Capacity, Common, Mix};
 use crate::mix::plan::{Goal, Plan};
 use crate::mix::{self, Check, HISTORY_LAG_MAX};
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use std::time::Duration;
 
 /// A history that keeps up is written every few seconds at first.
@@ -19,6 +19,10 @@ pub async fn try_rate(common: &Common, args: &Capacity, mix: &Mix, rate: f64) ->
     let plan = Plan { mix: mix.clone(), seed: common.seed, rate, length, goal, print_every: None };
     let directory = common.scratch_directory()?;
     let report = mix::run(&Common { data: Some(directory.path().into()), ..common.clone() }, plan).await?;
+    ensure!(
+        report.timeliness.due > 0 || !report.ok,
+        "no job was due during the trial, and delayed jobs do not count: raise --rate or --seconds, or change --mix"
+    );
     // The limit of a soak could not be reached in a short trial.
     let lag_max_s = (length / 2).clamp(HISTORY_LAG_USUAL, HISTORY_LAG_MAX).as_secs_f64();
     let facts = Facts {

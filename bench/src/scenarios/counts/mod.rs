@@ -76,7 +76,7 @@ pub async fn run(common: &Common, args: &Counts) -> Result<bool> {
     ensure!(!common.tls, "`counts` cannot be used with --tls");
     let mut load = format!("nodes={} shards={} batch={} body={}", options.nodes, options.shards, args.batch, args.body);
     load.extend(args.waiting.map(|jobs| format!(" waiting={jobs}")));
-    let budget = Budget::read(args.budget.as_deref(), &load)?;
+    let budget = Budget::read(args.budget.as_deref(), &load, &NAMES)?;
     let target =
         Target::start(common, options).await.context("`counts` requires valgrind: install the valgrind package")?;
     let measured = measure(common, args, &target, &folder).await;

@@ -4,6 +4,7 @@ use crate::args::{Common, Mix, Soak, name_of};
 use crate::harness::measure::budget::Budget;
 use crate::harness::report::write_json;
 use crate::mix::plan::{Goal, Plan};
+use crate::mix::report::Costs;
 use anyhow::{Context, Result};
 use std::time::Duration;
 
@@ -14,7 +15,9 @@ pub async fn run(common: &Common, args: &Soak, mix: Mix) -> Result<bool> {
     let title = format!("soak: the {} workload at {rate} jobs/s for {minutes} minutes", name_of(&mix.workload));
     let mut load = format!("workload={} rate={rate} minutes={minutes}", name_of(&mix.workload));
     load.extend(args.mixed.mix.iter().map(|change| format!(" {change}")));
-    let budget = Budget::read(args.budget.as_deref(), &load)?;
+    load.extend(common.nodes.iter().map(|nodes| format!(" nodes={nodes}")));
+    load.extend(common.shards.iter().map(|shards| format!(" shards={shards}")));
+    let budget = Budget::read(args.budget.as_deref(), &load, &Costs::NAMES)?;
     println!("{title}");
     let goal = args.day.map_or(Goal::Soak, |day| Goal::Growth { day });
     let plan = Plan { mix, seed: common.seed, rate, length, goal, print_every: Some(args.every) };
