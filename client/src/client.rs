@@ -2,7 +2,8 @@
 
 use crate::error::{Error, Result};
 use crate::login::Renewal;
-use crate::net::pool::{Connector, Node, Pool};
+use crate::net::connector::Connector;
+use crate::net::pool::{Node, Pool};
 use crate::net::pushed_ends::PushedEnds;
 use crate::net::stubs::admin;
 use crate::net::submissions::Submissions;

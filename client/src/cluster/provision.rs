@@ -3,7 +3,8 @@
 use crate::client::Client;
 use crate::cluster::sites::{below_level, too_old};
 use crate::error::Result;
-use crate::net::pool::{Connection, Node};
+use crate::net::connector::Connection;
+use crate::net::pool::Node;
 use moso_proto::v1::provisioning_client::ProvisioningClient;
 use moso_proto::v1::worker_tokens_client::WorkerTokensClient;
 use moso_proto::v1::{Demand, DemandRequest, Leave, StopWorkersRequest, WorkerTokenRequest};

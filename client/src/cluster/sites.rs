@@ -2,7 +2,8 @@
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::net::pool::{Connection, Node};
+use crate::net::connector::Connection;
+use crate::net::pool::Node;
 use moso_proto::v1::sites_client::SitesClient;
 use moso_proto::v1::{BatchJobRequest, Consequence, DryRunRequest, PutObjectRequest};
 use moso_proto::{Code, MESSAGE_BYTES_MAX, META_CODE};

@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::discovery::discover::{ConnectError, Discovery};
 use crate::discovery::settings::{Defaults, Settings};
 use crate::login::Renewal;
-use crate::net::pool::Connector;
+use crate::net::connector::Connector;
 use crate::options::ClientOptions;
 
 impl Client {

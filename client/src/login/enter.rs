@@ -7,7 +7,7 @@ use super::refresh::Stored;
 use super::{Claims, Context, Contexts, Fingerprint, Granted, Result, Target, files, printable};
 use crate::client::Client;
 use crate::discovery::discover::ConnectError;
-use crate::net::pool::Connector;
+use crate::net::connector::Connector;
 use crate::net::tls::{self, Bearer, Tls, Token};
 use crate::options::ClientOptions;
 use base64::Engine as _;

@@ -3,7 +3,7 @@
 use super::{Context, Contexts, Fingerprint, Provider, Result, printable};
 use crate::discovery::discover::ConnectError;
 use crate::error::Error;
-use crate::net::pool::Connector;
+use crate::net::connector::Connector;
 use crate::net::retry::{Backoff, Failure};
 use crate::net::tls::{self, Tls};
 use moso_proto::Code;

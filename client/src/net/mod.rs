@@ -1,6 +1,7 @@
 //! Connections to nodes: which node gets a call, over which stream, and when it is tried again.
 
 pub mod compat;
+pub mod connector;
 pub mod pool;
 pub mod pushed_ends;
 pub mod retry;

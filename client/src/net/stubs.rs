@@ -1,6 +1,7 @@
 //! The gRPC stubs for a node's services, with moso's limits on message size.
 
-use crate::net::pool::{Connection, Node};
+use crate::net::connector::Connection;
+use crate::net::pool::Node;
 use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::v1::admin_client::AdminClient;
 use moso_proto::v1::attempts_client::AttemptsClient;

@@ -82,7 +82,7 @@ impl SubmissionId {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::pool::Connector;
+    use crate::net::connector::Connector;
     use moso_proto::id::shard_of_submission;
     use moso_proto::view::Cluster;
     use std::time::Instant;
