@@ -18,7 +18,6 @@ mod max_running;
 mod merge;
 mod newest;
 mod partial;
-mod pushed_ends;
 mod rerun;
 mod schedules;
 mod service;
@@ -90,7 +89,7 @@ impl JobsApi {
         stopping: watch::Receiver<bool>,
     ) -> Self {
         let (clock, upload_life_ms) = (router.node_state.clock, upload_life.as_millis() as u64);
-        let [watches, callers] = [WATCHES_MAX, pushed_ends::CALLERS_MAX].map(|max| Arc::new(Semaphore::new(max)));
+        let [watches, callers] = [WATCHES_MAX, awaited::pushed::CALLERS_MAX].map(|max| Arc::new(Semaphore::new(max)));
         JobsApi { router, guard, clock, upload_life_ms, watches, callers, gate, stopping }
     }
 

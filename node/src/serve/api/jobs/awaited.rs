@@ -1,5 +1,7 @@
 //! Waits for jobs on behalf of their owner.
 
+pub(super) mod pushed;
+
 use super::JobsApi;
 use crate::serve::status::invalid;
 use crate::shards::calls::Awaited;
@@ -9,7 +11,7 @@ use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
 
 /// The user whose return values the caller may read. `None`: those of all users.
-pub(super) fn required_owner(who: &Principal) -> Option<&str> {
+fn required_owner(who: &Principal) -> Option<&str> {
     (!who.operator && !who.is_anyone()).then_some(&who.user)
 }
 

@@ -3,8 +3,7 @@
 //! Only the usual case is handled here: the caller's live job in a shard that this node leads. All others are declined,
 //! and the client asks `AwaitJobs`.
 
-use super::JobsApi;
-use super::awaited::required_owner;
+use super::{JobsApi, required_owner};
 use crate::model::limits::SLOW_MAX;
 use crate::net::woken::when_woken;
 use crate::node_state::awaiting::{Answer, Caller};
