@@ -181,6 +181,8 @@ impl WorkersApi {
             seen: seen.clone(),
             who,
             requests: Requests::default(),
+            // Only a `Worker` serves output. A program that drives a session itself cannot set this.
+            reads_all_replies: hello.serves_output,
             reads: Mutex::new(OutputReads::new(hello.serves_output)),
         });
         let result = session.run(first, inbound, &mut pushed, send).await;
@@ -202,6 +204,8 @@ struct Session {
     seen: Arc<Seen>,
     who: Arc<Principal>,
     requests: Requests,
+    /// Whether the worker also takes the jobs of a request that it has replaced.
+    reads_all_replies: bool,
     reads: Mutex<OutputReads>,
 }
 

@@ -71,9 +71,9 @@ impl Leasing {
 
     /// Replaces the previous request.
     pub fn begin(&mut self, session: Arc<Session>, request: v1::LeaseRequest, serving: Serving) -> Result<(), Fault> {
-        // A worker that divides a machine asks again when it has more room. It still wants the jobs that are on their
-        // way, which would otherwise start with their second attempt. Other callers may have given up on them.
-        if !divides_machine(&request) || self.requests.len() >= LEASINGS_MAX {
+        // The crate's `Worker` asks again when it has more room. It still wants the jobs that are on their way, which
+        // would otherwise start with their second attempt. Other callers may have given up on them.
+        if !session.reads_all_replies || self.requests.len() >= LEASINGS_MAX {
             self.end();
         }
         if session.requests.permits.available_permits() == 0 {
@@ -141,10 +141,6 @@ impl Leasing {
         }
         Poll::Pending
     }
-}
-
-fn divides_machine(request: &v1::LeaseRequest) -> bool {
-    request.capacity.is_some() || !request.capacity_counts.is_empty()
 }
 
 impl Drop for Leasing {
