@@ -33,7 +33,7 @@ fn a_gradual_backlog_drains_in_large_replies_and_nearly_in_order() {
     // The window has about 350 jobs. One cannot start before it is in the window, but newer ones may pass it there.
     let shifts = || cluster.runs.iter().zip(0..).map(|(run, position)| position - run.task as i64);
     let (earliest, latest) = (shifts().min().unwrap(), shifts().max().unwrap());
-    assert!(earliest > -600 && latest < 1_000, "{earliest} to {latest}");
+    assert!(earliest > -600 && latest < 600, "{earliest} to {latest}");
 }
 
 #[test]

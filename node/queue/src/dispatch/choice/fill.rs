@@ -2,7 +2,7 @@
 
 use super::batch::Turns;
 use super::ledger::WINDOW_MS;
-use super::order::Candidate;
+use super::order::{Candidate, TOLERANCE_MS};
 use crate::dispatch::query::LeaseQuery;
 use moso_proto::v1::Resources;
 use std::cmp::Reverse;
@@ -44,7 +44,15 @@ pub(super) fn choose(first: &Turns, elsewhere: BTreeMap<u16, Turns>, jobs: u32, 
         |of: &Candidate| of.is_local || !is_local || of.hint.due_ms < now_ms.saturating_sub(WINDOW_MS);
     let mut shards: Vec<_> =
         elsewhere.into_iter().filter(|(_, turns)| turns.iter().any(|(of, _)| is_worth_asking(of))).collect();
-    shards.sort_by_cached_key(|(_, turns)| Reverse((turns[0].0.rank, turns[0].0.is_local, expected(turns))));
+    // A lease that begins with the oldest task continues by age, so that newer jobs cannot keep passing a small shard.
+    let Some((begun, _)) = first.first() else { return Vec::new() };
+    let is_older = |of: &Candidate| of.is_sibling(begun) && of.hint.due_ms.saturating_add(TOLERANCE_MS) < begun.hint.due_ms;
+    let by_age = !shards.iter().any(|(_, turns)| is_older(&turns[0].0));
+    shards.sort_by_cached_key(|(_, turns)| {
+        let (of, _) = &turns[0];
+        let later = if by_age { of.hint.due_ms.saturating_sub(begun.hint.due_ms) / TOLERANCE_MS } else { 0 };
+        (Reverse(of.rank), later, !of.is_local, Reverse(expected(turns)))
+    });
     let (mut left, mut fillers) = (u64::from(jobs).saturating_sub(expected(first).max(1)), Vec::new());
     for (shard, turns) in shards.into_iter().take(SHARDS_MAX - 1) {
         let max = expected(&turns).min(left);
