@@ -71,7 +71,10 @@ const VALUE_FORMAT: u8 = 1;
 
 /// Encodes a record that is not on the path of every job. Its fields and variants must keep their order.
 pub fn encode_value(value: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(value, vec![VALUE_FORMAT]).expect("records can be written to memory")
+    // Enough for a typical unique key. Growing the buffer costs more than the encoding.
+    let mut bytes = Vec::with_capacity(96);
+    bytes.push(VALUE_FORMAT);
+    postcard::to_extend(value, bytes).expect("records can be written to memory")
 }
 
 /// Decodes what [`encode_value`] wrote. `what` names the record in errors.

@@ -5,6 +5,7 @@ use super::origin::{Origin, UniqueKey};
 use super::plan::Plan;
 use crate::base::hash::mix;
 use bytes::Bytes;
+use std::sync::Arc;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SubmitJob {
@@ -54,8 +55,8 @@ pub struct Submit {
 }
 
 impl Submit {
-    pub fn unique_key(&self) -> Option<&UniqueKey> {
-        self.origin.as_ref()?.unique_key.as_deref()
+    pub fn unique_key(&self) -> Option<&Arc<UniqueKey>> {
+        self.origin.as_ref()?.unique_key.as_ref()
     }
 
     /// Number of its jobs.

@@ -1,6 +1,7 @@
 //! The table of live tasks.
 
 use super::Marks;
+use crate::base::hash::fingerprint;
 use crate::machine::tables::Loading;
 use crate::records::effect::Effects;
 use crate::records::origin::UniqueKey;
@@ -9,11 +10,18 @@ use moso_proto::JobState;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+/// The hash comes first, so that a search need not follow the pointers of the keys that it passes.
+type HashedKey = (u64, Arc<UniqueKey>);
+
+fn hashed(key: &Arc<UniqueKey>) -> HashedKey {
+    (fingerprint(0, key.key.as_bytes()), key.clone())
+}
+
 #[derive(Default)]
 pub(crate) struct Tasks {
     tasks: BTreeMap<u64, Box<Task>>,
     /// Not stored: a key is taken exactly as long as its task is in this table.
-    by_key: BTreeMap<Arc<UniqueKey>, u64>,
+    by_key: BTreeMap<HashedKey, u64>,
     marks: Marks<u64>,
 }
 
@@ -63,14 +71,14 @@ impl Tasks {
 
     fn add(&mut self, task: Task) {
         if let Some(key) = task.unique_key() {
-            self.by_key.insert(key.clone(), task.seq);
+            self.by_key.insert(hashed(key), task.seq);
         }
         self.tasks.insert(task.seq, Box::new(task));
     }
 
     /// The live task that has this key.
-    pub fn with_key(&self, key: &UniqueKey) -> Option<&Task> {
-        self.tasks.get(self.by_key.get(key)?).map(|task| &**task)
+    pub fn with_key(&self, key: &Arc<UniqueKey>) -> Option<&Task> {
+        self.tasks.get(self.by_key.get(&hashed(key))?).map(|task| &**task)
     }
 
     pub fn keys_taken(&self) -> usize {
@@ -80,7 +88,7 @@ impl Tasks {
     pub fn remove(&mut self, seq: u64) -> Option<Task> {
         let task = self.tasks.remove(&seq)?;
         if let Some(key) = task.unique_key() {
-            self.by_key.remove(key);
+            self.by_key.remove(&hashed(key));
         }
         self.marks.add(seq);
         Some(*task)
