@@ -29,10 +29,15 @@ pub enum Check {
 }
 
 pub fn jobs(tally: &Tally, lost: u64) -> Result<()> {
-    let Tally { doubled, interrupted, .. } = tally;
+    let Tally { doubled, interrupted, void_leases, killable_attempts, .. } = tally;
     ensure!(
         lost + doubled + interrupted == 0,
         "{lost} jobs were lost, {doubled} doubled and {interrupted} interrupted"
+    );
+    // A kill ends a job at once if it is not yet known to run.
+    ensure!(
+        void_leases <= killable_attempts,
+        "{void_leases} leases were lost or had their result refused, but kills explain at most {killable_attempts}"
     );
     Ok(())
 }
@@ -161,6 +166,8 @@ mod tests {
     fn jobs_fails_for_a_lost_doubled_or_interrupted_job() {
         let sound = Tally::default();
         assert!(jobs(&sound, 0).is_ok());
+        let killed = Tally { in_killed_tasks: 1_000, killable_attempts: 2, ..sound };
+        assert_eq!([2, 3].map(|void_leases| jobs(&Tally { void_leases, ..killed }, 0).is_ok()), [true, false]);
         for (tally, lost) in [(sound, 1), (Tally { doubled: 1, ..sound }, 0), (Tally { interrupted: 1, ..sound }, 0)] {
             assert!(jobs(&tally, lost).is_err());
         }

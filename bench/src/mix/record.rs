@@ -104,7 +104,7 @@ pub struct Failure {
     pub failed_ms: u64,
 }
 
-/// Counts of jobs. Only the first five and the last two include the tasks that are killed.
+/// Counts of jobs. Only the first seven and the last two include the tasks that are killed.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Tally {
     pub submitted: u64,
@@ -113,6 +113,10 @@ pub struct Tally {
     pub ended: u64,
     pub doubled: u64,
     pub interrupted: u64,
+    /// Attempts that a kill may have overtaken.
+    pub killable_attempts: u64,
+    /// Leases that workers have lost, or whose results were refused.
+    pub void_leases: u64,
     pub finished: u64,
     /// Includes the jobs that were retried afterwards.
     pub failed: u64,
@@ -181,6 +185,7 @@ impl Record {
         self.acknowledge(number);
         let tally = &mut self.tally;
         tally.attempts += 1;
+        tally.killable_attempts += u64::from(may_be_killed);
         let Some(task) = self.tasks.get_mut(&number) else {
             tally.doubled += u64::from(!may_be_killed);
             return None;

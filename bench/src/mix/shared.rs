@@ -8,7 +8,7 @@ use super::starts::Starts;
 use crate::harness::cluster::days::Days;
 use crate::harness::counter::Counter;
 use crate::harness::workers::shipped::drain_after;
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, anyhow};
 use futures::TryFutureExt as _;
 use moso_client::v1::SubmitReply;
 use moso_client::{Client, Submission, WorkerHandle, WorkerReport};
@@ -205,17 +205,8 @@ impl Shared {
         let (shared, mut stop) = (self.clone(), self.stop_workers.subscribe());
         self.workers.lock().spawn(async move {
             let report = drain_after(handle, working, stop.changed(), shared.patience).await;
-            shared.note(
-                Check::Jobs,
-                report.and_then(|WorkerReport { lost, refused, .. }| {
-                    // A kill ends a job at once if it is not yet known to run. The record notices all other losses.
-                    ensure!(
-                        lost + refused <= shared.tally().in_killed_tasks,
-                        "a worker lost {lost} leases, and {refused} of its results were refused"
-                    );
-                    Ok(())
-                }),
-            );
+            let count = |report: WorkerReport| shared.record.lock().tally.void_leases += report.lost + report.refused;
+            shared.note(Check::Jobs, report.map(count));
         });
     }
 
