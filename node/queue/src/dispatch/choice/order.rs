@@ -99,6 +99,16 @@ pub(super) fn horizon_ms(siblings: &[&Candidate], jobs: u64) -> u64 {
     low
 }
 
+/// Whether the first `jobs` jobs, which are due by `horizon_ms`, are half again as far apart as all jobs on average. Many
+/// between them have then started already.
+fn has_stragglers(siblings: &[&Candidate], jobs: u64, horizon_ms: u64) -> bool {
+    let hints = || siblings.iter().map(|of| &of.hint);
+    let first_ms = hints().map(|hint| hint.due_ms).min().unwrap_or(0);
+    let last_ms = hints().map(|hint| hint.due_ms.saturating_add(hint.span_ms)).fold(first_ms, u64::max);
+    let gap_ms = |until_ms: u64, jobs: f64| (until_ms - first_ms) as f64 / jobs;
+    gap_ms(horizon_ms.min(last_ms), jobs as f64) > 1.5 * gap_ms(last_ms, hints().map(|hint| hint.ready as f64).sum())
+}
+
 pub(super) fn choose<'a>(pool: &[&'a Candidate], draw: Draw, dice: &mut Dice) -> Option<&'a Candidate> {
     let all = || pool.iter().copied();
     let listed = || all().filter(|candidate| candidate.is_listed);
@@ -128,13 +138,12 @@ pub(super) fn choose<'a>(pool: &[&'a Candidate], draw: Draw, dice: &mut Dice) ->
         }
     }
     let mut equal: Vec<_> = all().filter(|other| other.is_sibling(best)).collect();
-    let until_ms = match draw.window * equal.len() as u64 / pool.len() as u64 {
-        // Without regular turns, the oldest task could stay in the window while newer ones pass through it.
-        own @ 1.. if !equal.iter().any(|other| other.hint.is_limited) && dice.below(OLDEST_ONE_IN) > 0 => {
-            horizon_ms(&equal, own)
-        }
-        _ => best.hint.due_ms.saturating_add(TOLERANCE_MS),
-    };
+    let own = draw.window * equal.len() as u64 / pool.len() as u64;
+    // Without regular turns, the oldest task could stay in the window while newer ones pass through it.
+    let may_pass = own > 0 && !equal.iter().any(|other| other.hint.is_limited) && dice.below(OLDEST_ONE_IN) > 0;
+    let horizon_ms =
+        may_pass.then(|| horizon_ms(&equal, own)).filter(|horizon_ms| !has_stragglers(&equal, own, *horizon_ms));
+    let until_ms = horizon_ms.unwrap_or(best.hint.due_ms.saturating_add(TOLERANCE_MS));
     equal.retain(|other| other.hint.due_ms <= until_ms);
     prefer_local(&equal, draw.demand, dice)
 }
