@@ -302,7 +302,7 @@ impl Cluster {
     fn ask_all(&mut self, worker: usize, query: &LeaseQuery, parts: Vec<Part>, search: &mut Search) -> bool {
         let (leased, findings): (Vec<u32>, Vec<Findings>) =
             parts.into_iter().map(|part| self.ask(worker, query, part)).unzip();
-        search.answered(&leased, &findings[0], self.ledger(worker, query));
+        search.answered(&leased, &findings, self.ledger(worker, query));
         let jobs: u32 = leased.iter().sum();
         assert!(jobs <= query.max, "worker {worker} has got more jobs than it asked for");
         self.replies += usize::from(jobs > 0);

@@ -90,3 +90,11 @@ fn a_wide_job_of_a_lower_priority_does_not_make_replies_small() {
     cluster.run(3);
     assert!(cluster.runs.len() == 1_001 && cluster.replies < 150, "{} replies", cluster.replies);
 }
+
+#[test]
+fn workers_that_arrive_together_do_not_keep_asking_for_the_same_jobs() {
+    let mut cluster = gradual(&[], 2_000, |_| short("ann"));
+    cluster.workers = vec![worker(64); 6];
+    cluster.run(2);
+    assert!(cluster.runs.len() == 2_000 && cluster.asked < 3_000, "{} shards asked", cluster.asked);
+}

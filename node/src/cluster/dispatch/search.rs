@@ -34,16 +34,16 @@ impl Dispatcher {
         };
         let (mut step, mut search) = ledger.run(begin).await?;
         while let Some(parts) = step {
-            let (mut leased, mut first, mut fault) = (Vec::with_capacity(parts.len()), None, None);
+            let (mut leased, mut findings, mut fault) = (Vec::new(), Vec::with_capacity(parts.len()), None);
             for mut answer in self.ask_shards(&query, parts, facts).await {
-                first.get_or_insert(answer.as_mut().map(|(_, findings)| std::mem::take(findings)).unwrap_or_default());
+                findings.push(answer.as_mut().map(|(_, findings)| std::mem::take(findings)).unwrap_or_default());
                 leased.push(answer.as_ref().map_or(0, |(leases, _)| leases.len() as u32));
                 fault = fault.or(attempt.found(answer.map(|(leases, _)| leases)).err());
             }
-            let (mut findings, has_none) = (first.unwrap_or_default(), attempt.leased.leases.is_empty());
+            let has_none = attempt.leased.leases.is_empty();
             // Quota that cannot move to the shard whose turn it is must be used where it is.
-            if !findings.full.is_empty() && !self.reaches_all_shards() {
-                findings.full.clear();
+            if !findings[0].full.is_empty() && !self.reaches_all_shards() {
+                findings[0].full.clear();
             }
             let continues = has_none && fault.is_none();
             let go_on = move |ledger: &mut Ledger| {

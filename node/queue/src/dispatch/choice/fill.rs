@@ -46,7 +46,8 @@ pub(super) fn choose(first: &Turns, elsewhere: BTreeMap<u16, Turns>, jobs: u32, 
         elsewhere.into_iter().filter(|(_, turns)| turns.iter().any(|(of, _)| is_worth_asking(of))).collect();
     // A lease that begins with the oldest task continues by age, so that newer jobs cannot keep passing a small shard.
     let Some((begun, _)) = first.first() else { return Vec::new() };
-    let is_older = |of: &Candidate| of.is_sibling(begun) && of.hint.due_ms.saturating_add(TOLERANCE_MS) < begun.hint.due_ms;
+    let is_older =
+        |of: &Candidate| of.is_sibling(begun) && of.hint.due_ms.saturating_add(TOLERANCE_MS) < begun.hint.due_ms;
     let by_age = !shards.iter().any(|(_, turns)| is_older(&turns[0].0));
     shards.sort_by_cached_key(|(_, turns)| {
         let (of, _) = &turns[0];

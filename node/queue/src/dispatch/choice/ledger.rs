@@ -114,6 +114,11 @@ impl Ledger {
         self.leased.at(now_ms, WINDOW_MS).previous as u64
     }
 
+    /// The number of jobs leased since then.
+    pub(super) fn new_demand(&self, now_ms: u64) -> u64 {
+        self.leased.at(now_ms, WINDOW_MS).current as u64
+    }
+
     pub(super) fn leased(&mut self, jobs: usize, now_ms: u64) {
         self.leased.add(jobs as f64, now_ms, WINDOW_MS);
         if now_ms >= self.tidied_ms + FORGET_MS {

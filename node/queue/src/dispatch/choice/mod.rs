@@ -36,6 +36,8 @@ use wide::WideSearch;
 
 /// From this [demand](Ledger::demand) on, about 50 jobs per second, a node gives up some precision for throughput.
 const BUSY_DEMAND: u64 = 16;
+/// A node that has leased this many jobs is busy without waiting for the end of its window.
+const SURGE_DEMAND: u64 = 100;
 /// Maximum number of jobs by which a busy node looks ahead to fill a batch.
 const LOOK_AHEAD_MAX: u64 = 2_048;
 /// After this many misses, a search skips the classes about which it has strong doubts, and then any doubts.
@@ -161,7 +163,7 @@ impl Search {
         }
         (self.max, self.fillers) = (self.query.max, Vec::new());
         self.asked = loop {
-            if let Some(asked) = self.choose(demand) {
+            if let Some(asked) = self.choose(demand, ledger.new_demand(self.facts.mono_ms)) {
                 break asked;
             }
             if !self.wide.as_mut()?.next_round() {
@@ -200,11 +202,16 @@ impl Search {
         Some([part(first.shard, self.max, selection)].into_iter().chain(fillers).collect())
     }
 
-    fn choose(&mut self, demand: u64) -> Option<Turns> {
-        let (meta, ahead) = (&self.facts.meta, if demand < BUSY_DEMAND { 0 } else { demand.min(LOOK_AHEAD_MAX) });
+    fn choose(&mut self, demand: u64, new_demand: u64) -> Option<Turns> {
+        let meta = &self.facts.meta;
         let has_window = meta.level() >= level::FILLED_LEASES
             && Capped::Queue(self.query.queue).cap(meta) == 0
             && self.wide.as_ref().is_none_or(WideSearch::is_idle);
+        // A surge may also be new workers that take long jobs, so it must not affect users' parts or capped jobs.
+        let is_alike = |of: &Candidate| of.is_sibling(&self.candidates[0]) && of.is_listed && !of.hint.is_limited;
+        let is_surge = has_window && new_demand >= SURGE_DEMAND && self.candidates.iter().all(is_alike);
+        let demand = if is_surge { demand.max(new_demand) } else { demand };
+        let ahead = if demand < BUSY_DEMAND { 0 } else { demand.min(LOOK_AHEAD_MAX) };
         let window = if has_window && self.steps.outdated == 0 { ahead } else { 0 };
         let Search { query, steps, dice, .. } = self;
         let mut pool: Vec<&Candidate> = self.candidates.iter().filter(|candidate| !candidate.is_tried).collect();
@@ -281,8 +288,9 @@ impl Search {
         })
     }
 
-    /// Records the answers to a step: the number of jobs that each shard has leased, and the findings of the first.
-    pub fn answered(&mut self, leased: &[u32], findings: &Findings, ledger: &mut Ledger) {
+    /// Records the answers to a step: the number of jobs that each shard has leased, and its findings.
+    pub fn answered(&mut self, leased: &[u32], findings: &[Findings], ledger: &mut Ledger) {
+        let Some((findings, of_fillers)) = findings.split_first() else { return };
         let now_ms = self.facts.mono_ms;
         for (candidate, cores) in self.costs(self.maxima()) {
             ledger.charge(candidate.hint.claimant, -cores, &self.facts);
@@ -299,6 +307,12 @@ impl Search {
             self.asked.truncate(1);
         }
         ledger.leased(leased.iter().sum::<u32>() as usize, now_ms);
+        if leased.iter().all(|jobs| *jobs == 0) {
+            // Another request has taken these jobs. With the same hints, the next step would ask for them again.
+            for (Filler { turns, .. }, found) in std::mem::take(&mut self.fillers).iter().zip(of_fillers) {
+                found.left.iter().for_each(|left| self.refresh(&turns[0].0, left));
+            }
+        }
         if leased.first().is_none_or(|jobs| *jobs == 0) {
             return self.missed(&first, turn, findings, ledger);
         }
