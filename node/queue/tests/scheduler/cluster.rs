@@ -57,6 +57,8 @@ pub struct Cluster {
     pub running: Vec<Run>,
     /// The percentage of first attempts that fail.
     pub failing_percent: u64,
+    /// Jobs take exactly their run time, so those that start together end together.
+    pub is_in_lockstep: bool,
     /// The percentage of the shards' replies that are lost.
     pub lost_percent: u64,
     /// Lost replies with leases, to a step that asked several shards.
@@ -105,6 +107,7 @@ impl Cluster {
             runs: Vec::new(),
             running: Vec::new(),
             failing_percent: 0,
+            is_in_lockstep: false,
             lost_percent: 0,
             lost_of_several: 0,
             unsettled: Vec::new(),
@@ -327,7 +330,7 @@ impl Cluster {
         for &lease in &leases {
             let task = self.numbers[&(shard, self.shards[shard].machine.job(lease.0).unwrap().task)];
             let (run_ms, taken) = (self.tasks[task].run_ms, InUse::of(&self.tasks[task].class, 1));
-            let ends_ms = started_ms + run_ms / 2 + self.dice.below(run_ms);
+            let ends_ms = started_ms + if self.is_in_lockstep { run_ms } else { run_ms / 2 + self.dice.below(run_ms) };
             self.runs.push(Run { task, worker, started_ms, ends_ms, shard, lease });
             self.running.extend(self.runs.last());
             self.workers[worker].used_mib += self.tasks[task].class.memory_mib;

@@ -65,6 +65,21 @@ fn wide_jobs_get_their_part_of_machines_that_narrow_jobs_have_filled() {
 }
 
 #[test]
+fn parts_do_not_oscillate_when_all_jobs_of_a_worker_end_at_once() {
+    for (nodes, run_ms) in [(3, 3_000), (1, 3_000), (9, 10_000), (3, 1_000)] {
+        let (mut cluster, users) = (Cluster::new(1, nodes, 64, &[]), ["ann", "bob", "cat"]);
+        for user in users {
+            cluster.submit(TaskSpec { run_ms, ..task(user, ENDLESS) });
+        }
+        (cluster.workers, cluster.is_in_lockstep) = (vec![worker(31)], true);
+        cluster.run(60);
+        let rounds: Vec<_> = (0..10).map(|_| cluster.measure(run_ms / 1_000, users)).collect();
+        let is_fair = |cores: &f64| (7.0..14.0).contains(cores);
+        assert!(rounds.iter().flatten().all(is_fair), "{nodes} nodes, {run_ms} ms: {rounds:?}");
+    }
+}
+
+#[test]
 fn long_jobs_against_short_ones() {
     let short = TaskSpec { run_ms: 2_000, ..task("bob", ENDLESS) };
     check(1.0, &[], &[(5, task("ann", ENDLESS)), (1, short)], (100, pilot()));

@@ -42,7 +42,7 @@ impl Contender<'_> {
     /// The load including the allotted jobs. The bits of non-negative floats have the same order as their values.
     fn load(&self) -> u64 {
         let Candidate { standing, hint, .. } = self.first();
-        (standing.load + standing.step * f64::from(hint.size.cost) * self.jobs as f64).to_bits()
+        standing.load_with(f64::from(hint.size.cost) * self.jobs as f64).to_bits()
     }
 }
 

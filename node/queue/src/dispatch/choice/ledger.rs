@@ -75,12 +75,21 @@ pub(super) struct Standing {
     /// The reported cores alone, multiplied by the weight.
     pub reported: f64,
     /// What one more core adds to the load.
-    pub step: f64,
+    step: f64,
+    /// How many more cores may only replace jobs that have ended, and what each one beyond that adds to the step.
+    replaceable: f64,
+    surcharge: f64,
     pub weight: f64,
     /// Decides between equal loads, for example when there are fewer slots than users.
     pub turn: f64,
     /// The due time up to which the claimant's tasks have had their turn.
     pub served_ms: u64,
+}
+
+impl Standing {
+    pub fn load_with(&self, cores: f64) -> f64 {
+        self.load + cores * self.step + (cores - self.replaceable).max(0.0) * self.surcharge
+    }
 }
 
 /// How likely a class is to have no job for a worker.
@@ -142,8 +151,16 @@ impl Ledger {
         let step = weight * nodes.min((running + nodes) / (earlier + 1.0));
         // Without counting the next job, the owner of wide jobs would end up ahead after every turn.
         let next = account.job.min(running);
+        // Leases beyond the running cores and the usual turnover are growth, and count in full. Otherwise the user who
+        // is slightly behind would get all slots that become free at once, and the parts would oscillate.
+        let turnover = previous.max(earlier * (1.0 - KEPT_PER_WINDOW));
+        let growth = current - running.max(2.0 * turnover);
+        // On a single node, counting them only once would leave the oscillation undamped.
+        let surcharge = (weight * nodes - step).max(2.0 * (weight - step));
         Standing {
-            load: (running + next) * weight + (current + previous) * step,
+            load: (running + next) * weight + (current + previous) * step + growth.max(0.0) * surcharge,
+            replaceable: (-growth).max(0.0),
+            surcharge,
             reported: running * weight,
             step,
             weight,
