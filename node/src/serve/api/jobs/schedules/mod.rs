@@ -48,8 +48,12 @@ impl Schedules for JobsApi {
     async fn pause_schedule(&self, request: Request<v1::PauseScheduleRequest>) -> Answer<v1::ScheduleView> {
         let (who, v1::PauseScheduleRequest { owner, name, paused }) = (caller(&request)?, request.into_inner());
         let (verb, change) = if paused { ("pause", Change::Pause) } else { ("resume", Change::Resume) };
-        let before = self.steer_schedule(&who, &owner, &name, verb, change).await;
-        self.show_schedule(&who, before.map(|before| Schedule { paused, ..before }))
+        let changed = async {
+            let before = self.steer_schedule(&who, &owner, &name, verb, change).await?;
+            // A period may have fired just before the change. The change stands even if this read fails.
+            Ok(Schedule { paused, ..self.schedule(&who, &owner, &name).await.unwrap_or(before) })
+        };
+        self.show_schedule(&who, changed.await)
     }
 
     async fn remove_schedule(&self, request: Request<v1::ScheduleKey>) -> Answer<v1::ScheduleView> {
