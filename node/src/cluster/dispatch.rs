@@ -357,6 +357,7 @@ impl Drop for Leases {
         }
         let (Some(router), Ok(runtime)) = (self.router.upgrade(), Handle::try_current()) else { return };
         let shard_of = |lease: &v1::Lease| JobId(lease.job_id).shard();
+        self.leases.sort_by_key(|lease| shard_of(lease).map(|shard| shard.0));
         for leases in self.leases.chunk_by(|a, b| shard_of(a) == shard_of(b)) {
             let Some(shard) = shard_of(&leases[0]) else { continue };
             let jobs = leases.iter().map(|lease| (JobId(lease.job_id).seq(), lease.attempt));

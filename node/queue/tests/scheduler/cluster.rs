@@ -303,8 +303,12 @@ impl Cluster {
 
     /// Asks the shards of one step. Returns whether the worker has got any jobs.
     fn ask_all(&mut self, worker: usize, query: &LeaseQuery, parts: Vec<Part>, search: &mut Search) -> bool {
+        let before = self.runs.len();
         let (leased, findings): (Vec<u32>, Vec<Findings>) =
             parts.into_iter().map(|part| self.ask(worker, query, part)).unzip();
+        let mut reply = self.runs.split_off(before);
+        search.sort_by_rank(&mut reply, &leased);
+        self.runs.append(&mut reply);
         search.answered(&leased, &findings, self.ledger(worker, query));
         let jobs: u32 = leased.iter().sum();
         assert!(jobs <= query.max, "worker {worker} has got more jobs than it asked for");

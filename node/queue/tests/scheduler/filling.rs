@@ -98,3 +98,16 @@ fn workers_that_arrive_together_do_not_keep_asking_for_the_same_jobs() {
     cluster.run(2);
     assert!(cluster.runs.len() == 2_000 && cluster.asked < 3_000, "{} shards asked", cluster.asked);
 }
+
+#[test]
+fn a_reply_from_several_shards_begins_with_the_highest_priority() {
+    let mut cluster = Cluster::new(1, 1, 3, &[STRICT_PRIORITY]);
+    for number in 0..60 {
+        cluster.submit(TaskSpec { is_array: false, priority: number % 5, ..task("ann", 1).long() });
+    }
+    cluster.workers = vec![worker(100)];
+    cluster.tick();
+    let priorities: Vec<_> = cluster.runs.iter().map(|run| cluster.tasks[run.task].priority).collect();
+    assert_eq!((cluster.replies, cluster.asked, priorities.len()), (1, 3, 60));
+    assert!(priorities.iter().rev().is_sorted(), "{priorities:?}");
+}

@@ -40,6 +40,7 @@ impl Dispatcher {
                 leased.push(answer.as_ref().map_or(0, |(leases, _)| leases.len() as u32));
                 fault = fault.or(attempt.found(answer.map(|(leases, _)| leases)).err());
             }
+            search.sort_by_rank(&mut attempt.leased.leases.leases, &leased);
             let has_none = attempt.leased.leases.is_empty();
             // Quota that cannot move to the shard whose turn it is must be used where it is.
             if !findings[0].full.is_empty() && !self.reaches_all_shards() {

@@ -31,6 +31,8 @@ use ledger::{Doubt, MissKey};
 use moso_proto::v1::Resources;
 use moso_proto::{level, setting};
 use order::{Candidate, Draw};
+use std::cmp::Reverse;
+use std::iter::{repeat, repeat_n};
 use std::sync::Arc;
 use wide::WideSearch;
 
@@ -286,6 +288,22 @@ impl Search {
                 (own > 0 && candidate.is_listed).then(|| (candidate, own as f64 * f64::from(candidate.hint.size.cost)))
             })
         })
+    }
+
+    /// Sorts the jobs of this step, which come shard by shard, by rank. A worker that prefetches starts them in this
+    /// order. Leases do not carry their rank, so it is estimated from the turns and the number that each shard has leased.
+    pub fn sort_by_rank<T>(&self, jobs: &mut Vec<T>, leased: &[u32]) {
+        let shards = || [&self.asked].into_iter().chain(self.fillers.iter().map(|filler| &filler.turns));
+        if self.fillers.is_empty() || shards().flatten().is_sorted_by_key(|(of, _)| Reverse(of.rank)) {
+            return;
+        }
+        let mut ranks = shards().zip(leased).flat_map(|(turns, leased)| {
+            let expected = turns.iter().flat_map(|(of, _)| repeat_n(Some(of.rank), of.hint.ready as usize));
+            expected.chain(repeat(turns.last().map(|(of, _)| of.rank))).take(*leased as usize)
+        });
+        let mut ranked: Vec<_> = jobs.drain(..).map(|job| (ranks.next(), job)).collect();
+        ranked.sort_by_key(|(rank, _)| Reverse(*rank));
+        jobs.extend(ranked.into_iter().map(|(_, job)| job));
     }
 
     /// Records the answers to a step: the number of jobs that each shard has leased, and its findings.
