@@ -22,6 +22,8 @@ use writer::Writer;
 
 /// Maximum pause between rounds. There is none while the history is behind.
 const INTERVAL: Duration = Duration::from_secs(5);
+/// The pause after this node has begun to lead a shard. Further shards usually follow, and share the round.
+const AFTER_ELECTION: Duration = Duration::from_millis(200);
 /// Maximum time that a stopping node waits for its last file.
 const LAST_WRITE: Duration = Duration::from_secs(5);
 
@@ -79,8 +81,16 @@ async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Re
             return;
         }
         if !writer.is_catching_up() {
+            let is_starting = !writer.has_collected();
+            let elected = async {
+                if !is_starting {
+                    local.node_state.ends.leads_more.notified().await;
+                }
+                tokio::time::sleep(AFTER_ELECTION).await;
+            };
             tokio::select! {
                 () = tokio::time::sleep(INTERVAL) => {}
+                () = elected => {}
                 () = local.node_state.ends.half_full.notified() => {}
                 told = stopping.wait_for(|stopping| *stopping) => if told.is_err() { return },
             }

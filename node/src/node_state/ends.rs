@@ -63,6 +63,9 @@ pub struct Ends {
     waiting: Mutex<Waiting>,
     /// Wakes the history before records are left out, because reading them from the archive costs more.
     pub half_full: Notify,
+    /// Wakes the history when this node begins to lead a shard. Jobs that end before the shard's archive has been read
+    /// are processed twice.
+    pub leads_more: Notify,
     /// Whether the history's last write has failed.
     pub fails: AtomicBool,
 }
@@ -77,6 +80,7 @@ impl Ends {
         let mut waiting = self.waiting.lock();
         waiting.next.begun.insert(shard);
         waiting.next_since.get_or_insert_with(Instant::now);
+        self.leads_more.notify_one();
     }
 
     /// Takes the number, time and record of each job. Does nothing before [`enable`](Self::enable), and so on a

@@ -54,6 +54,7 @@ pub struct Writer {
     folder: PathBuf,
     node_state: Arc<NodeState>,
     is_prepared: bool,
+    has_collected: bool,
     is_catching_up: bool,
     /// For each table.
     archive: [Unread; 2],
@@ -74,6 +75,7 @@ impl Writer {
             folder,
             node_state,
             is_prepared: false,
+            has_collected: false,
             is_catching_up: false,
             archive,
             waiting,
@@ -93,6 +95,11 @@ impl Writer {
         self.is_catching_up
     }
 
+    /// Whether any round has taken the ended jobs. None can before the node knows the cluster's objects.
+    pub fn has_collected(&self) -> bool {
+        self.has_collected
+    }
+
     /// Takes the jobs that have ended, and notes what must be read from the archive.
     pub fn collect(mut self, shutdown: &Shutdown) -> Writer {
         if !std::mem::replace(&mut self.is_prepared, true) {
@@ -104,6 +111,7 @@ impl Writer {
         if !self.knows_objects() || self.waiting() >= WAITING_MAX {
             return self;
         }
+        self.has_collected = true;
         let Taken { mut jobs, attempts, bytes, missed, begun, .. } = self.node_state.ends.take();
         // A file is sorted by job, and records are much cheaper to sort than rows.
         jobs.sort_by_key(|(shard, seq, _)| (*shard, *seq));
