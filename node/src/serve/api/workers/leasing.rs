@@ -71,11 +71,7 @@ impl Leasing {
 
     /// Replaces the previous request.
     pub fn begin(&mut self, session: Arc<Session>, request: v1::LeaseRequest, serving: Serving) -> Result<(), Fault> {
-        // The crate's `Worker` asks again when it has more room. It still wants the jobs that are on their way, which
-        // would otherwise start with their second attempt. Other callers may have given up on them.
-        if !session.reads_all_replies || self.requests.len() >= LEASINGS_MAX {
-            self.end();
-        }
+        self.replace(session.reads_all_replies);
         if session.requests.permits.available_permits() == 0 {
             let text = format!("too many overlapping lease requests in this session: the limit is {LEASINGS_MAX}");
             return Err(Fault { retry_after_ms: 1_000, ..Fault::new(Code::Busy, text) });
@@ -94,6 +90,14 @@ impl Leasing {
         self.wanted = Some(wanted);
         self.woken.set();
         Ok(())
+    }
+
+    /// The crate's `Worker` asks again when it has more room. It still wants the jobs that are on their way, which would
+    /// otherwise start with their second attempt. Other callers may have given up on them.
+    fn replace(&mut self, reads_all_replies: bool) {
+        if !reads_all_replies || self.requests.len() >= LEASINGS_MAX {
+            self.end();
+        }
     }
 
     /// Ends all requests. An attempt in progress completes in the background, and its leases go back.
@@ -228,10 +232,23 @@ mod tests {
             let reply = v1::LeaseReply { request_id, ..v1::LeaseReply::default() };
             leasing.requests.push_back(Box::pin(std::future::ready((reply, leases))));
         }
+        leasing.replace(true);
         leasing.wanted = Some(oneshot::channel().0);
         leasing.woken.set();
         let mut next = || leasing.poll().map(|(reply, leases)| (reply.request_id, leases.delivered().len()));
         assert_eq!([next(), next(), next()], [Poll::Ready((2, 1)), Poll::Ready((3, 0)), Poll::Pending]);
         assert!(leasing.wanted.is_none() && inbox.is_empty());
+    }
+
+    #[tokio::test]
+    async fn the_leases_of_a_cancelled_request_are_returned() {
+        let ((router, inbox), mut leasing) = (alone().await, Leasing::new(Woken::new().await));
+        leasing.requests.push_back(Box::pin(std::future::ready((v1::LeaseReply::default(), leases(&router)))));
+        leasing.replace(false);
+        leasing.woken.set();
+        assert!(leasing.poll().is_pending());
+        while inbox.is_empty() {
+            tokio::task::yield_now().await;
+        }
     }
 }
