@@ -14,8 +14,6 @@
 use moso_node::model::views::decode_change;
 use moso_node::offline::Offline;
 use moso_node::shards::machine::{figures, load_machine};
-use moso_node::store::keys::EndedKind;
-use moso_node::store::{SharedOptions, SharedRocks, StateStore, replica_dir, sandboxes_dir};
 use moso_proto::backup::{self, Backup};
 use moso_proto::object::kind;
 use moso_proto::{JobState, TaskState};
@@ -23,6 +21,8 @@ use moso_queue::meta::{MetaMachine, MetaView};
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::plan::{Stage, Then};
+use moso_store::keys::EndedKind;
+use moso_store::{SharedOptions, SharedRocks, StateStore, replica_dir, sandboxes_dir};
 use moso_tests::samples;
 use serde_json::Value;
 use std::path::Path;

@@ -9,10 +9,9 @@ use std::path::Path;
 /// The sources of each crate, and its layers from the lowest to the highest. A layer is a top-level module. The crate's
 /// root and the modules that are not listed are above all layers.
 const CRATES: &[(&str, &[&str])] = &[
-    (
-        "node/src",
-        &["model", "supervisor", "config", "store", "net", "node_state", "shards", "offline", "cluster", "serve"],
-    ),
+    ("node/src", &["model", "config", "net", "node_state", "shards", "offline", "cluster", "serve"]),
+    ("node/base/src", &[]),
+    ("node/store/src", &[]),
     ("node/panda/src", &["limits", "node", "http", "job", "rucio", "service", "compat", "task", "calls"]),
     ("node/uploads/src", &["limits", "slots", "host", "disk", "names", "stored", "receive"]),
     ("bench/src", &["args", "harness", "chaos", "mix", "scenarios", "compare"]),

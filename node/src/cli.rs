@@ -1,9 +1,9 @@
 //! The command line of `moso-node`: runs a node, or works on the folder of a stopped one.
 
 use crate::config::{Cli, Config};
-use crate::model::error::Result;
 use crate::offline::{Offline, restore};
 use clap::{Args, Parser, Subcommand};
+use moso_base::error::Result;
 use std::path::PathBuf;
 
 /// One node of a moso cluster.

@@ -8,9 +8,9 @@ mod machine;
 #[cfg(test)]
 mod tests;
 
-use crate::model::error::{Error, Result};
 use clap::Args;
 use machine::Machine;
+use moso_base::error::{Error, Result};
 use moso_proto::level;
 use moso_rucio::{Rucio, Settings};
 use serde::{Deserialize, Serialize};

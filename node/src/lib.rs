@@ -10,11 +10,11 @@
 //! shards/      replicas, the threads that own them, and requests to them
 //! node_state/  what all threads of a node share
 //! net/         TLS, and the connections between nodes
-//! store/       disk: log, states, data folder, free space
 //! config/      what the operator set
-//! supervisor/  what happens when a task or thread fails
-//! model/       data that calls and hints carry; errors, limits, clock
+//! model/       data that calls and hints carry
 //! ```
+//!
+//! Below them, `moso-store` has the data on disk, and `moso-base` has errors, limits, the clock and the supervisor.
 //!
 //! On top, `node.rs` puts a node together, `cli.rs` reads the command line, and `program.rs` runs it. `check/`
 //! finds what would keep a node from working, `open_files.rs` watches its limit, and `hangup.rs` takes care of SIGHUP.
@@ -33,5 +33,3 @@ mod open_files;
 pub mod program;
 pub mod serve;
 pub mod shards;
-pub mod store;
-pub mod supervisor;

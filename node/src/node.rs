@@ -14,8 +14,6 @@ use crate::cluster::info::ClusterInfo;
 use crate::cluster::router::Router;
 use crate::cluster::{hints, placement, rebalance};
 use crate::config::Config;
-use crate::model::clock::Clock;
-use crate::model::error::Error;
 use crate::net::notifier::Notifier;
 use crate::net::peer::{PeerConfig, Peers};
 use crate::net::runtime::{listen, within};
@@ -45,15 +43,17 @@ use crate::shards::snapshot::receiver::Receiver;
 use crate::shards::snapshot::sender::Sender;
 use crate::shards::state_writer::StateWriter;
 use crate::shards::ticks::Ticks;
-use crate::store::damaged::whole_node;
-use crate::store::disk::watch::Watch;
-use crate::store::disk::{self, Disk};
-use crate::store::{self, DataFolder, LogOptions, SegmentLog, SharedOptions, SharedRocks};
-use crate::supervisor::{FailingTasks, Supervisor, essential, essential_until};
 use metrics_exporter_prometheus::PrometheusHandle;
+use moso_base::clock::Clock;
+use moso_base::error::Error;
+use moso_base::supervisor::{FailingTasks, Supervisor, essential, essential_until};
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
 use moso_shard::BOOTSTRAP;
+use moso_store::damaged::whole_node;
+use moso_store::disk::watch::Watch;
+use moso_store::disk::{self, Disk};
+use moso_store::{DataFolder, LogOptions, SegmentLog, SharedOptions, SharedRocks};
 use moso_uploads::Sandboxes;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ pub async fn run(
     let (mailboxes, node_state) = (built.mailboxes.clone(), built.node_state.clone());
     let sessions = Arc::new(Sessions::default());
     let local = Arc::new(LocalShards::new(node_state.clone()));
-    let uploads = store::sandboxes_dir(&config.data);
+    let uploads = moso_store::sandboxes_dir(&config.data);
     let unusable = |source| Error::Io { what: format!("the upload directory {}", uploads.display()), source };
     let disk = node_state.clone();
     let sandboxes = Sandboxes::open(uploads.clone()).map_err(unusable)?;
@@ -322,7 +322,9 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
     let disk = Arc::new(open_disk(config, data)?);
     let log_options = LogOptions { segment_bytes: config.log_segment_mib * MIB };
     let log = Arc::new(
-        SegmentLog::open_retaining(&store::log_dir(data), &log_options).map_err(lost)?.with_reclaimer(disk.clone()),
+        SegmentLog::open_retaining(&moso_store::log_dir(data), &log_options)
+            .map_err(lost)?
+            .with_reclaimer(disk.clone()),
     );
     let shared = Arc::new(SharedRocks::new(&SharedOptions {
         block_cache_bytes: config.block_cache_mib * MIB,
@@ -374,9 +376,9 @@ fn open_shards(
     let table = if founds { bootstrap::shard_table(config, config.shards) } else { view.shards().clone() };
     // The objects on disk may be as old as the cluster. Then only the log tells that a founding replica has moved away.
     let has_run = log.load(0).last_index > BOOTSTRAP.index;
-    let on_disk = store::replicas_on_disk(data)?;
+    let on_disk = moso_store::replicas_on_disk(data)?;
     let shards = Shards::new(config.shards);
-    shards.know(store::identity::known_shards(data)?);
+    shards.know(moso_store::identity::known_shards(data)?);
     shards.stored.store(shards.known(), Ordering::Relaxed);
     shards.extend(on_disk.keys().map(|(shard, _)| *shard).fold(table.replicas.len() as u16, u16::max));
     let mut local = Vec::new();

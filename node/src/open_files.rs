@@ -1,7 +1,7 @@
 //! The limit of open files. Every connection, table and log file needs one.
 
 use crate::config::Config;
-use crate::store::{SharedOptions, folders};
+use moso_store::{SharedOptions, folders};
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use std::time::Duration;

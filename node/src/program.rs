@@ -3,11 +3,11 @@
 use crate::check::{self, Severity};
 use crate::cli::{Command, MosoNode};
 use crate::config::{Cli, Config};
-use crate::model::error::Error;
 use crate::node::Reloads;
 use crate::open_files::{self, Need};
 use clap::Parser;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use moso_base::error::Error;
 use std::ffi::OsString;
 use std::process::ExitCode;
 use tikv_jemalloc_ctl::{background_thread, max_background_threads};

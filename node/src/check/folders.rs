@@ -2,8 +2,8 @@
 
 use super::problem::{Problems, about, given};
 use crate::config::Config;
-use crate::store::private::NOT_OWNER;
-use crate::store::{DataFolder, folders};
+use moso_store::private::NOT_OWNER;
+use moso_store::{DataFolder, folders};
 use nix::unistd::{AccessFlags, access};
 use std::fs::{self, Metadata};
 use std::os::unix::fs::MetadataExt as _;

@@ -6,10 +6,10 @@ mod reports;
 
 use crate::model::hint_frame::HintFrame;
 use crate::model::hints::{Figures, NodeHints};
-use crate::model::process::slowdown;
 use crate::net::peer::Peers;
 use crate::node_state::NodeState;
 use crate::node_state::rejections::Rejections;
+use moso_base::process::slowdown;
 use moso_queue::dispatch::hints::QueueHint;
 use moso_queue::dispatch::spread::{Announcer, REPORT_INTERVAL_MS, Source, is_targeted};
 use reports::{Reports, round};

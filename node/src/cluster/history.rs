@@ -10,8 +10,8 @@ mod writer;
 
 use crate::node_state::request::{ConfirmedState, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
-use crate::store::state::StateStore;
-use crate::supervisor::is_told_to_stop;
+use moso_base::supervisor::is_told_to_stop;
+use moso_store::state::StateStore;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;

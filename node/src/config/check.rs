@@ -1,7 +1,7 @@
 //! Checks the configuration as a whole.
 
 use super::{Config, Member};
-use crate::model::limits::{CLUSTER_NAME_BYTES_MAX, MEMBERS_MAX};
+use moso_base::limits::{CLUSTER_NAME_BYTES_MAX, MEMBERS_MAX};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 

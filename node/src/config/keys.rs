@@ -1,6 +1,6 @@
 //! The keys of the configuration file, with the range and unit of each number.
 
-use crate::model::limits::NODE_MAX;
+use moso_base::limits::NODE_MAX;
 use toml::{Table, Value};
 
 struct Number {

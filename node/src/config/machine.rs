@@ -1,6 +1,6 @@
 //! The cores and memory that this process may use, from which defaults follow.
 
-use crate::model::process;
+use moso_base::process;
 use std::fs::read_to_string;
 use std::path::Path;
 use std::sync::LazyLock;

@@ -1,6 +1,6 @@
 use super::{Cli, Config, keys};
-use crate::model::error::Error;
 use clap::Parser;
+use moso_base::error::Error;
 use std::path::PathBuf;
 
 const GOOD: &str = r#"

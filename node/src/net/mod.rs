@@ -9,7 +9,7 @@ pub mod tls;
 pub mod web;
 pub mod woken;
 
-use crate::model::limits::PEER_CONNECT_TIMEOUT;
+use moso_base::limits::PEER_CONNECT_TIMEOUT;
 use std::io;
 use std::net::SocketAddr;
 use tokio::net::TcpStream;

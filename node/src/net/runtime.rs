@@ -5,10 +5,10 @@
 //!
 //! A busy node without peers leaves all syncs to the log writer.
 
-use crate::model::error::Error;
-use crate::supervisor::EssentialThread;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use futures::task::AtomicWaker;
+use moso_base::error::Error;
+use moso_base::supervisor::EssentialThread;
 use parking_lot::Mutex;
 use std::future::poll_fn;
 use std::net::SocketAddr;

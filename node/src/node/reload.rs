@@ -1,12 +1,12 @@
 //! Reads the configuration file and the files that it names again, on SIGHUP.
 
 use crate::config::{Cli, Config};
-use crate::model::error::{Error, Result};
 use crate::net::notifier::Notifier;
 use crate::net::tls::Watched;
 use crate::node_state::NodeState;
 use crate::serve::identity::Security;
-use crate::supervisor::{Supervisor, propagate_panic};
+use moso_base::error::{Error, Result};
+use moso_base::supervisor::{Supervisor, propagate_panic};
 use std::sync::Arc;
 use tokio::signal::unix::Signal;
 use tokio::sync::Mutex;

@@ -5,8 +5,8 @@
 //! scheduling and a minimum time between a reactor's turns would gain nothing that can be measured.
 
 use crate::config::Config;
-use crate::model::error::Error;
 use crate::net::runtime::EventLoop;
+use moso_base::error::Error;
 use tokio::runtime::Handle;
 
 pub struct Threads {

@@ -1,7 +1,7 @@
 //! What this node knows of the clocks of all nodes, and what it says about wrong ones.
 
 use super::NodeState;
-use crate::model::clock::{OFF_MS, date, day_of, off_text};
+use moso_base::clock::{OFF_MS, date, day_of, off_text};
 use moso_proto::setting;
 use moso_queue::Machine;
 use moso_queue::meta::limits::DAY_MS;
@@ -15,7 +15,7 @@ const WRONG_FOR_MS: u64 = 2_000;
 #[derive(Default)]
 pub struct Clocks {
     /// The base that each node's time implies for this node's clock, and when it was reported, monotonic ms. See
-    /// [`Clock::base_of_ms`](crate::model::clock::Clock::base_of_ms).
+    /// [`Clock::base_of_ms`](moso_base::clock::Clock::base_of_ms).
     told: BTreeMap<u32, (i64, u64)>,
     /// The wrong clocks that the log has named.
     named: BTreeMap<u32, i64>,

@@ -1,8 +1,8 @@
 //! Passes the jobs that end in the shards led here to the history. It cannot look them up later at a steady cost: the
 //! archive is not in the order of ends, and loses an end when the job runs again.
 
-use crate::model::clock::day_of;
 use bytes::Bytes;
+use moso_base::clock::day_of;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

@@ -1,11 +1,11 @@
 //! What a node knows about trouble with shards and replicas, its own and those of others.
 
 use super::NodeState;
-use crate::store::StateStore;
 use moso_proto::Code;
 use moso_queue::Fault;
 use moso_queue::meta::repair::Health;
 use moso_shard::members::Step;
+use moso_store::StateStore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -3,7 +3,6 @@
 use crate::model::calls::HeartbeatCall;
 use crate::node_state::awaiting::Caller;
 use crate::node_state::inbox::Inbox;
-use crate::store::state::StateStore;
 use bytes::Bytes;
 use moso_proto::counts::Counts;
 use moso_proto::v1::Resources;
@@ -16,6 +15,7 @@ use moso_queue::records::command::{Command, JobResult, Outcome, Reply, is_submis
 use moso_queue::records::origin::Trace;
 use moso_shard::jobs::{HeartbeatReply, Jobs, Wait};
 use moso_shard::objects::Objects;
+use moso_store::state::StateStore;
 use std::convert::Infallible;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Arc, Weak};

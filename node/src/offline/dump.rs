@@ -6,10 +6,10 @@ mod records;
 
 use self::line::Line;
 use super::folder::StoppedFolder;
-use crate::model::error::{Error, Result};
-use crate::store::folders::log_dir;
-use crate::store::{SegmentLog, SharedOptions, SharedRocks};
 use clap::Args;
+use moso_base::error::{Error, Result};
+use moso_store::folders::log_dir;
+use moso_store::{SegmentLog, SharedOptions, SharedRocks};
 use raft::eraftpb::{Entry, EntryType};
 use serde_json::json;
 use std::io::{self, Write};

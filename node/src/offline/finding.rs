@@ -1,6 +1,6 @@
 //! What a verification found: what is wrong, where, and what to do about it.
 
-use crate::model::error::Error;
+use moso_base::error::Error;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::io::{self, Write};

@@ -1,8 +1,8 @@
 //! The data folder of a stopped node.
 
-use crate::model::error::{Error, Result};
-use crate::store::folders::log_dir;
-use crate::store::{DamagedReplica, DamagedReplicas, DataFolder, Identity, SegmentLog, SharedRocks, StateStore};
+use moso_base::error::{Error, Result};
+use moso_store::folders::log_dir;
+use moso_store::{DamagedReplica, DamagedReplicas, DataFolder, Identity, SegmentLog, SharedRocks, StateStore};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -44,7 +44,7 @@ impl StoppedFolder {
                 let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
                 match replica_of(&name) {
                     Some((shard, peer)) => replicas.push(ReplicaFolder { shard, peer, path }),
-                    _ if name.starts_with(crate::store::damaged::PREFIX) => aside.push(path),
+                    _ if name.starts_with(moso_store::damaged::PREFIX) => aside.push(path),
                     _ => {}
                 }
             }

@@ -3,12 +3,11 @@
 
 use super::folder::StoppedFolder;
 use super::restore::{self, copy_files, sync_folder};
-use crate::model::error::{Error, Result};
 use crate::shards::group::{META_RECORD, Records};
 use crate::shards::machine::{figures, load_machine};
 use crate::shards::maintenance::policy;
 use crate::shards::snapshot::receiver::checksum;
-use crate::store::{self, Applied, SegmentLog, SharedOptions, SharedRocks, StateStore};
+use moso_base::error::{Error, Result};
 use moso_proto::backup::{Backup, BackupFile, BackupShard, FORMAT, LIST};
 use moso_queue::machine::MetaRecord;
 use moso_queue::meta::{MetaMachine, MetaView};
@@ -16,6 +15,7 @@ use moso_shard::core::Write;
 use moso_shard::jobs::Jobs;
 use moso_shard::objects::Objects;
 use moso_shard::{BOOTSTRAP, ConfState, Position};
+use moso_store::{Applied, SegmentLog, SharedOptions, SharedRocks, StateStore};
 use raft::eraftpb::EntryType;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -126,14 +126,15 @@ impl Recover {
 impl<'a> Recovery<'a> {
     fn open(folders: &[PathBuf], to: &'a Path) -> Result<Self> {
         let shared = SharedRocks::new(&SharedOptions::default())?;
-        if store::identity::make_folder(to).and_then(|()| fs::read_dir(to)).map_err(writing(to))?.next().is_some() {
+        if moso_store::identity::make_folder(to).and_then(|()| fs::read_dir(to)).map_err(writing(to))?.next().is_some()
+        {
             return Err(Error::Backup { path: to.to_owned(), reason: "is not empty: choose a new directory".into() });
         }
         let (mut survivors, mut report) = (Vec::new(), String::new());
         for path in folders {
             let mut folder = StoppedFolder::open(path)?;
             folder.choose_states(&shared);
-            let log = match SegmentLog::open_read_only(&store::log_dir(path)) {
+            let log = match SegmentLog::open_read_only(&moso_store::log_dir(path)) {
                 // The states are still of use. The empty directory opens as an empty log.
                 Err(Error::Folder { .. } | Error::Damaged { .. }) => SegmentLog::open_read_only(to)?,
                 log => log?,
@@ -177,7 +178,7 @@ impl<'a> Recovery<'a> {
     /// Takes a shard from the backup in `dir`.
     fn copy(&mut self, (dir, part): (&Path, &BackupShard)) -> Result<BackupShard> {
         let (shard, to) = (part.shard, self.to.join(Backup::folder(part.shard)));
-        store::remove_folder(&to).map_err(writing(&to))?;
+        moso_store::remove_folder(&to).map_err(writing(&to))?;
         copy_files(&dir.join(Backup::folder(shard)), &to, part)?;
         self.report += &format!("shard {shard}: the backup has the newest copy; everything since then is LOST\n");
         Ok(part.clone())
@@ -185,7 +186,7 @@ impl<'a> Recovery<'a> {
 
     fn work_dir(&self) -> Result<PathBuf> {
         let dir = self.to.join("work");
-        store::remove_folder(&dir).and_then(|()| fs::create_dir(&dir)).map_err(writing(&dir))?;
+        moso_store::remove_folder(&dir).and_then(|()| fs::create_dir(&dir)).map_err(writing(&dir))?;
         Ok(dir)
     }
 
@@ -197,7 +198,7 @@ impl<'a> Recovery<'a> {
         copied.map_err(|error| Error::io(format!("copying {}", state.display()), error))?;
         let store = StateStore::open(&dir, shard, &self.shared)?;
         // The bodies are in the log of the state's own node, whichever log is applied.
-        store.attach(store::log::Segments::found_in(&store::folders::log_dir_of_state(state)));
+        store.attach(moso_store::log::Segments::found_in(&moso_store::folders::log_dir_of_state(state)));
         match shard {
             0 => replay(Objects::new(MetaMachine::load(store.records()?.into_iter())?), shard, &store, log)?,
             _ => replay(Jobs::new(load_machine(shard, &store)?, policy(&MetaView::default())), shard, &store, log)?,
@@ -227,7 +228,7 @@ impl<'a> Recovery<'a> {
         let (made, work) =
             (store.checkpoint(&self.to.join(Backup::folder(shard)), &self.shared)?, store.dir().to_owned());
         drop(store);
-        store::remove_folder(&work).map_err(writing(&work))?;
+        moso_store::remove_folder(&work).map_err(writing(&work))?;
         let file = |(name, bytes): &(String, u64)| {
             let path = made.dir.join(name);
             fs::File::open(&path).and_then(|file| file.sync_all()).map_err(writing(&path))?;

@@ -1,10 +1,10 @@
 //! Applies the log to a replica's state in memory.
 
-use crate::model::error::{Error, Result, damaged_record};
 use crate::shards::machine::load_machine;
-use crate::store::{Applied, SegmentLog, StateStore};
+use moso_base::error::{Error, Result, damaged_record};
 use moso_queue::meta::MetaMachine;
 use moso_queue::{Effects, Machine};
+use moso_store::{Applied, SegmentLog, StateStore};
 use raft::eraftpb::{Entry, EntryType};
 
 /// Bytes of entries read at a time.

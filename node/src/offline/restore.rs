@@ -1,17 +1,15 @@
 //! Creates a node's data folder from a backup.
 
 use crate::config::Config;
-use crate::model::error::{Error, Result};
 use crate::shards::bootstrap;
 use crate::shards::group::META_RECORD;
 use crate::shards::machine::{figures, load_machine};
-use crate::store::{
-    self, Applied, DataFolder, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateStore,
-};
+use moso_base::error::{Error, Result};
 use moso_proto::backup::{Backup, BackupFile, BackupShard, LIST, LIST_BYTES_MAX};
 use moso_queue::machine::MetaRecord;
 use moso_queue::meta::{MetaMachine, MetaView};
 use moso_shard::{ConfState, HardState};
+use moso_store::{Applied, DataFolder, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateStore};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -46,7 +44,7 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
     let parts: Vec<&BackupShard> = backup.parts.iter().filter(holds).collect();
     let positions =
         backup.parts.iter().flat_map(|part| [part.index, part.term, part.time_ms]).flat_map(u64::to_be_bytes);
-    let id = store::identity::StoreId::restored_from(crc32c::crc32c(&positions.collect::<Vec<_>>()));
+    let id = moso_store::identity::StoreId::restored_from(crc32c::crc32c(&positions.collect::<Vec<_>>()));
     DataFolder::fill(&config.data, &config.cluster, config.node, id, |data| {
         check_room(data, &parts)?;
         let shared = SharedRocks::new(&SharedOptions::default())?;
@@ -57,7 +55,7 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
                 Some(place) => bootstrap::initial_members(&table.replicas[place]),
             };
             let from = dir.join(Backup::folder(part.shard));
-            let to = store::replica_dir(data, part.shard, bootstrap::peer_of(config.node));
+            let to = moso_store::replica_dir(data, part.shard, bootstrap::peer_of(config.node));
             copy_files(&from, &to, part)?;
             let state = RestoredState { from: &from, to: &to, shared: &shared, level };
             level = state.take_over(config, part, &backup, &members)?;
@@ -114,7 +112,7 @@ const FREE_BYTES_MIN: u64 = 512 << 20;
 
 fn check_room(data: &Path, parts: &[&BackupShard]) -> Result<()> {
     let needed = parts.iter().fold(FREE_BYTES_MIN, |sum, part| sum.saturating_add(part.bytes()));
-    let free = crate::model::process::disk_free_bytes(data);
+    let free = moso_base::process::disk_free_bytes(data);
     if free < needed {
         let reason = format!("its disk has {free} bytes free, but {needed} are needed: free some space");
         return Err(Error::Folder { path: data.to_owned(), reason });
@@ -263,14 +261,14 @@ impl RestoredState<'_> {
 /// Begins each shard's log after its state, in the state's term, without a vote.
 fn begin_log(config: &Config, data: &Path, states: &[(u16, u64, HardState)]) -> Result<()> {
     let options = LogOptions { segment_bytes: config.log_segment_mib << 20 };
-    let log = SegmentLog::open(&store::log_dir(data), &options)?;
+    let log = SegmentLog::open(&moso_store::log_dir(data), &options)?;
     let mut appends = Vec::new();
     for (shard, index, state) in states {
         let restart = Some((*index, state.term));
         appends.push(ShardAppend { shard: *shard, restart, hard_state: Some(state), ..ShardAppend::default() });
     }
     log.append(&appends)?;
-    sync_folder(&store::log_dir(data))
+    sync_folder(&moso_store::log_dir(data))
 }
 
 pub(super) fn sync_folder(dir: &Path) -> Result<()> {

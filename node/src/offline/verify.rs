@@ -7,8 +7,8 @@ mod replica;
 use self::replica::Verified;
 use super::finding::{Finding, Remedy, Report};
 use super::folder::{ReplicaFolder, StoppedFolder};
-use crate::model::error::Error;
-use crate::store::{Applied, DamagedReplica, SharedOptions, SharedRocks, StateStore};
+use moso_base::error::Error;
+use moso_store::{Applied, DamagedReplica, SharedOptions, SharedRocks, StateStore};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -131,7 +131,7 @@ fn verify_folder(
                 "shard {}: a starting node may not notice this damage; if the shard's other replicas are intact, \
                  create the empty file {} before you start the node, so that it rebuilds this one",
                 replica.shard,
-                crate::store::state::damage_mark(&replica.path).display()
+                moso_store::state::damage_mark(&replica.path).display()
             ));
         }
     }

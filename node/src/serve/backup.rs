@@ -5,20 +5,20 @@
 //! and users by numbers that are never reused, so the meta group then knows them all. If it came first, it could lack a
 //! new queue, and give the queue's number to another one after the restore.
 
-use crate::model::clock::Clock;
-use crate::model::error::Error;
 use crate::node_state::request::{self, ConfirmedState};
 use crate::serve::api::caller::caller;
 use crate::serve::identity::Guard;
 use crate::serve::status::status;
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::shards::machine::{Figures, figures};
-use crate::store::state::{Checkpoint, StateStore};
-use crate::store::{self, SharedRocks};
+use moso_base::clock::Clock;
+use moso_base::error::Error;
 use moso_proto::Code;
 use moso_proto::v1::{self, backup_part::Part, backups_server::Backups};
 use moso_queue::Fault;
 use moso_shard::objects::Objects;
+use moso_store::SharedRocks;
+use moso_store::state::{Checkpoint, StateStore};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -90,7 +90,8 @@ impl BackupsApi {
             )
         })?;
         let store = self.source.confirmed(shard).await?;
-        let dir = store::outgoing_dir(&self.source.data).join(format!("backup-{shard}-{:016x}", rand::random::<u64>()));
+        let dir =
+            moso_store::outgoing_dir(&self.source.data).join(format!("backup-{shard}-{:016x}", rand::random::<u64>()));
         let outgoing = Outgoing { dir, _permit: permit };
         let (send, receive) = mpsc::channel(PARTS_WAITING);
         let source = self.source.clone();

@@ -2,7 +2,6 @@
 
 use crate::cluster::info::ClusterInfo;
 use crate::model::hints::ShardStatus;
-use crate::model::limits::{PAGE_FRESH, QUEUE_LABELS_MAX};
 use crate::net::tls::{Caller, Tls, validity};
 use crate::node_state::NodeState;
 use crate::serve::gate::Gate;
@@ -16,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use bytes::Bytes;
 use metrics_exporter_prometheus::PrometheusHandle;
+use moso_base::limits::{PAGE_FRESH, QUEUE_LABELS_MAX};
 use moso_proto::Code;
 use moso_proto::exclusion;
 use moso_queue::Fault;
@@ -341,8 +341,9 @@ mod tests {
         let node = Path::new(env!("CARGO_MANIFEST_DIR"));
         let ops = node.join("../ops");
         let mut exist = BTreeSet::new();
-        sources(&node.join("src"), &mut exist);
-        sources(&node.join("panda/src"), &mut exist);
+        for dir in ["src", "base/src", "store/src", "panda/src"] {
+            sources(&node.join(dir), &mut exist);
+        }
         let listed = names(&read_to_string(ops.join("docs/reference/metrics.md")).unwrap());
         let missing: Vec<_> = exist.difference(&listed).collect();
         assert!(missing.is_empty(), "metrics.md does not list {missing:?}");

@@ -4,12 +4,6 @@ use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::info::ClusterInfo;
 use crate::cluster::router::Router;
 use crate::config::Config;
-use crate::model::clock::Clock;
-use crate::model::error::Error;
-use crate::model::limits::{
-    CALL_HEAD_BYTES, CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES_MAX, PAGE_CONNECTION_IDLE_MAX, PAGE_HEAD_BYTES,
-    PAGE_HEADERS_MAX, PROBE, STREAM_ERRORS_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, STREAMS_RESET_MAX,
-};
 use crate::net::runtime::listen;
 use crate::net::tls::{Port, Tls};
 use crate::node_state::sessions::Sessions;
@@ -33,9 +27,15 @@ use crate::serve::gate::{self, Gate};
 use crate::serve::host::ThisNode;
 use crate::serve::identity::Guard;
 use crate::serve::pages::{self, HttpState};
-use crate::supervisor::{Supervisor, essential_until, is_told_to_stop};
 use gate::http::Heads;
 use metrics_exporter_prometheus::PrometheusHandle;
+use moso_base::clock::Clock;
+use moso_base::error::Error;
+use moso_base::limits::{
+    CALL_HEAD_BYTES, CONNECTION_WINDOW_BYTES, HTTP2_FRAME_BYTES_MAX, PAGE_CONNECTION_IDLE_MAX, PAGE_HEAD_BYTES,
+    PAGE_HEADERS_MAX, PROBE, STREAM_ERRORS_MAX, STREAM_WINDOW_BYTES, STREAMS_MAX, STREAMS_RESET_MAX,
+};
+use moso_base::supervisor::{Supervisor, essential_until, is_told_to_stop};
 use moso_panda::PandaService;
 use moso_panda::limits as panda_limits;
 use moso_proto::MESSAGE_BYTES_MAX;

@@ -2,8 +2,8 @@
 
 use crate::node_state::NodeState;
 use crate::shards::replicas::LocalReplicas;
-use crate::store::SpaceReclaimer;
-use crate::store::cleaner::Cleaner;
+use moso_store::SpaceReclaimer;
+use moso_store::cleaner::Cleaner;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -27,7 +27,7 @@ pub async fn run(replicas: Arc<LocalReplicas>) {
                 cleaner.lock().pass(&replicas.log, stores, disk_is_low, Instant::now());
             }
         };
-        crate::supervisor::propagate_panic(tokio::task::spawn_blocking(step).await);
+        moso_base::supervisor::propagate_panic(tokio::task::spawn_blocking(step).await);
         tokio::time::sleep(TICK).await;
     }
 }

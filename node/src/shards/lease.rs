@@ -1,11 +1,10 @@
 //! Leases from shards led here: takes jobs from the ready index, commits their lease, and adds their bodies.
 
-use crate::model::error::Error;
 use crate::node_state::Counters;
 use crate::node_state::request::{Body, JobRequest, LeaseReply, LeasedJob, LeasedJobs, Request};
 use crate::shards::local::{COMMAND_TIMEOUT, LocalShards, in_time};
-use crate::store::state::StateStore;
 use bytes::Bytes;
+use moso_base::error::Error;
 use moso_proto::{ShardId, pilot, v1};
 use moso_queue::Fault;
 use moso_queue::dispatch::caps::{Capped, QuotaCall, ShardQuota};
@@ -15,6 +14,7 @@ use moso_queue::dispatch::query::{Findings, LeaseQuery, Selection};
 use moso_queue::dispatch::ready::Popped;
 use moso_queue::dispatch::reservation::Passed;
 use moso_queue::meta::QueueEntry;
+use moso_store::state::StateStore;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use tokio::sync::{Semaphore, oneshot};
@@ -333,8 +333,7 @@ mod tests {
 
     #[test]
     fn a_missing_body_is_an_error() {
-        let (dir, shared) =
-            (tempfile::tempdir().unwrap(), crate::store::SharedRocks::new(&Default::default()).unwrap());
+        let (dir, shared) = (tempfile::tempdir().unwrap(), moso_store::SharedRocks::new(&Default::default()).unwrap());
         let store = StateStore::open(dir.path(), 1, &shared).unwrap();
         let error = bodies(&store, &[LeasedJob { body: Body::Stored(5), ..job(5) }]).unwrap_err();
         assert!(error.to_string().contains("does not contain job body 5"), "{error}");
@@ -342,8 +341,7 @@ mod tests {
 
     #[test]
     fn a_lease_that_meets_damage_is_returned_and_left_to_the_next_leader() {
-        let (dir, shared) =
-            (tempfile::tempdir().unwrap(), crate::store::SharedRocks::new(&Default::default()).unwrap());
+        let (dir, shared) = (tempfile::tempdir().unwrap(), moso_store::SharedRocks::new(&Default::default()).unwrap());
         let store = StateStore::open(dir.path(), 1, &shared).unwrap();
         store.stand_in();
         let (shards, inbox) = leader();
@@ -362,8 +360,7 @@ mod tests {
 
     #[test]
     fn a_former_leader_hands_out_all_jobs_or_none() {
-        let (dir, shared) =
-            (tempfile::tempdir().unwrap(), crate::store::SharedRocks::new(&Default::default()).unwrap());
+        let (dir, shared) = (tempfile::tempdir().unwrap(), moso_store::SharedRocks::new(&Default::default()).unwrap());
         let (shards, inbox) = leader();
         let slot = shards.node_state.shard(1).unwrap();
         slot.store.store(Some(Arc::new(StateStore::open(dir.path(), 1, &shared).unwrap())));
@@ -379,12 +376,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_background_read_leaves_shared_and_missing_bodies() {
-        let (dir, shared) =
-            (tempfile::tempdir().unwrap(), crate::store::SharedRocks::new(&Default::default()).unwrap());
+        let (dir, shared) = (tempfile::tempdir().unwrap(), moso_store::SharedRocks::new(&Default::default()).unwrap());
         let store = StateStore::open(dir.path(), 1, &shared).unwrap();
         let mut batch = store.writer();
         [1_u8, 2, 4].into_iter().for_each(|seq| batch.put_body(seq.into(), &[seq]));
-        store.commit(batch, crate::store::Applied { index: 1, term: 1 }, Some(&Default::default())).unwrap();
+        store.commit(batch, moso_store::Applied { index: 1, term: 1 }, Some(&Default::default())).unwrap();
         let (shards, _inbox) = leader();
         shards.node_state.shard(1).unwrap().store.store(Some(Arc::new(store)));
         let mut jobs =

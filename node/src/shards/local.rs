@@ -4,7 +4,6 @@
 use crate::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use crate::node_state::request::{JobRequest, Request};
 use crate::node_state::{Counters, NodeState};
-use crate::store::keys::EndedKind;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use metrics::Histogram;
@@ -18,6 +17,7 @@ use moso_queue::records::command::{Command, JobResult, Outcome, Reply, ResultSta
 use moso_queue::records::job::EndedJob;
 use moso_shard::jobs::HeartbeatReply;
 use moso_shard::objects::Objects;
+use moso_store::keys::EndedKind;
 use std::sync::atomic::AtomicUsize;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -226,10 +226,10 @@ impl LocalShards {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::model::clock::Clock;
     use crate::node_state::inbox::Inbox;
     use crate::node_state::shards::Shards;
-    use crate::store::disk::{Disk, Limits};
+    use moso_base::clock::Clock;
+    use moso_store::disk::{Disk, Limits};
     use std::sync::atomic::Ordering;
 
     /// A node that leads shard 1, and the shard's inbox, where the test acts as the reactor.

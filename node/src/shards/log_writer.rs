@@ -3,17 +3,17 @@
 //! sync.
 //!
 //! A failed write or sync ends the process (law 1), because the contents of the disk are unknown then. Only writes that
-//! fail because the disk is full are retried: see [`crate::store::disk`].
+//! fail because the disk is full are retried: see [`moso_store::disk`].
 
-use crate::model::clock::Clock;
-use crate::model::process::slowdown;
 use crate::net::runtime::Blocking;
 use crate::shards::outbound::Outbound;
-use crate::store::disk::Disk;
-use crate::store::log::{SegmentLog, ShardAppend};
 use crossbeam::channel::{Receiver, Sender, bounded};
 use metrics::Histogram;
+use moso_base::clock::Clock;
+use moso_base::process::slowdown;
 use moso_shard::Append;
+use moso_store::disk::Disk;
+use moso_store::log::{SegmentLog, ShardAppend};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -96,7 +96,7 @@ impl LogWriter {
         });
         let writer = shared.clone();
         let thread = std::thread::Builder::new().name("log-writer".into()).spawn(move || {
-            let _guard = crate::supervisor::EssentialThread("log writer");
+            let _guard = moso_base::supervisor::EssentialThread("log writer");
             for () in woken {
                 while writer.write_next(&writer.tasks.lock(), &mut Waker::wake) {}
             }
@@ -187,7 +187,7 @@ impl Shared {
         self.disk.pulse.begin(start.mono_ms);
         if let Err(error) = write(&self.log, tasks) {
             tracing::error!(%error, "cannot write the log; stopping the node because its data on disk may be incomplete");
-            crate::store::presence::end_after(&error);
+            moso_store::presence::end_after(&error);
         }
         self.disk.pulse.end();
         let took_us = self.clock.mono_us() - start.mono_us;
@@ -206,14 +206,14 @@ fn size(task: &LogTask) -> usize {
 
 /// Splits the tasks at removals: later appends may belong to a new replica of the same shard, and must be written
 /// afterwards.
-fn write(log: &SegmentLog, tasks: &[LogTask]) -> Result<(), crate::model::error::Error> {
+fn write(log: &SegmentLog, tasks: &[LogTask]) -> Result<(), moso_base::error::Error> {
     for part in tasks.split_inclusive(|task| matches!(task, LogTask::Remove { .. })) {
         write_part(log, part)?;
     }
     Ok(())
 }
 
-fn write_part(log: &SegmentLog, tasks: &[LogTask]) -> Result<(), crate::model::error::Error> {
+fn write_part(log: &SegmentLog, tasks: &[LogTask]) -> Result<(), moso_base::error::Error> {
     let batch: Vec<ShardAppend<'_>> = tasks
         .iter()
         .filter_map(|task| match task {

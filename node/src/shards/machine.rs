@@ -1,13 +1,13 @@
 //! Loads a shard's state from its store, and summarises it.
 
-use crate::model::error::{Error, damaged_record};
 use crate::shards::group::META_RECORD;
-use crate::store::state::StateStore;
 use bytes::Bytes;
+use moso_base::error::{Error, damaged_record};
 use moso_proto::ShardId;
 use moso_queue::Machine;
 use moso_queue::machine::MetaRecord;
 use moso_queue::meta::MetaMachine;
+use moso_store::state::StateStore;
 /// Loads a shard's machine from its store.
 pub fn load_machine(shard: u16, store: &StateStore) -> Result<Machine, Error> {
     let record = match store.meta(META_RECORD)? {

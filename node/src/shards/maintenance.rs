@@ -4,8 +4,6 @@
 pub mod compaction;
 mod retention;
 
-use crate::model::error::Error;
-use crate::model::limits::KEPT_BYTES_MAX;
 use crate::node_state::NodeState;
 use crate::shards::group::{Group, Kind};
 use crate::shards::log_writer::{LogTask, LogWriter};
@@ -13,10 +11,9 @@ use crate::shards::mailbox::{Mailbox, reactor_of};
 use crate::shards::moves::{self, is_moving};
 use crate::shards::snapshot::sender::Sender as SnapshotSender;
 use crate::shards::state_writer::StateWrite;
-use crate::store::disk::Disk;
-use crate::store::log::SegmentLog;
-use crate::store::state::StateStore;
 use crossbeam::channel::{Sender, bounded};
+use moso_base::error::Error;
+use moso_base::limits::KEPT_BYTES_MAX;
 use moso_proto::setting;
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
@@ -26,6 +23,9 @@ use moso_shard::jobs::Policy;
 use moso_shard::jobs::downtimes::Downtimes;
 use moso_shard::jobs::leases::ExpiryPolicy;
 use moso_shard::jobs::timeouts::TimeoutTable;
+use moso_store::disk::Disk;
+use moso_store::log::SegmentLog;
+use moso_store::state::StateStore;
 use retention::{Budget, Retention};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,7 +74,7 @@ impl Flusher {
     ) -> std::io::Result<(Self, Vec<std::thread::JoinHandle<()>>)> {
         let (tasks, inbox) = bounded::<FlushTask>(4_096);
         let run = move || {
-            let _guard = crate::supervisor::EssentialThread("flusher");
+            let _guard = moso_base::supervisor::EssentialThread("flusher");
             while let Ok(task) = inbox.recv() {
                 task.write.iter().for_each(StateWrite::attempt);
                 let flush = || {

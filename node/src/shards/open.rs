@@ -1,23 +1,23 @@
 //! Opens a node's shards: loads the state from its store, and replays the log after it.
 
 use crate::config::Config;
-use crate::model::error::Error;
-use crate::model::limits::CACHE_SHARE_MIN;
 use crate::shards::bootstrap::{bootstrap, initial_meta_members, peer_of};
 use crate::shards::group::jobs::JobShard;
 use crate::shards::group::objects::MetaGroup;
 use crate::shards::group::{Group, META_RECORD};
 use crate::shards::machine::load_machine;
 use crate::shards::snapshot::{Loaded, Prepared};
-use crate::store::folders::replicas_on_disk;
-use crate::store::rocks::STATE_STORE;
-use crate::store::{self, Applied, SegmentLog, ShardAppend, SharedRocks, StateStore};
+use moso_base::error::Error;
+use moso_base::limits::CACHE_SHARE_MIN;
 use moso_queue::machine::MetaRecord;
 use moso_queue::meta::{MetaMachine, MetaView};
 use moso_shard::core::Core;
 use moso_shard::jobs::Jobs;
 use moso_shard::objects::Objects;
 use moso_shard::{BOOTSTRAP, ConfState, Durable, Entry, LogReader, Position, Replica, ReplicaConfig};
+use moso_store::folders::replicas_on_disk;
+use moso_store::rocks::STATE_STORE;
+use moso_store::{Applied, SegmentLog, ShardAppend, SharedRocks, StateStore};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ impl Opener<'_> {
     /// Creates a replica of a shard that is added to the cluster, whole or not at all: one that a crash left without
     /// members would wait for ever if that happened to most of them. The shard leaves out the first `skips` numbers.
     pub fn create(&self, shard: u16, peer: u64, members: &ConfState, skips: u64) -> Result<(), Error> {
-        let (outgoing, dir) = (store::outgoing_dir(self.data), store::replica_dir(self.data, shard, peer));
+        let (outgoing, dir) = (moso_store::outgoing_dir(self.data), moso_store::replica_dir(self.data, shard, peer));
         let making = outgoing.join(format!("new-{shard}-{peer}"));
         let io = |error| Error::io(format!("making {}", dir.display()), error);
         std::fs::create_dir_all(&outgoing).map_err(io)?;
@@ -87,7 +87,7 @@ impl Opener<'_> {
         let restart = Some((BOOTSTRAP.index, BOOTSTRAP.term));
         self.log.append(&[ShardAppend { shard, restart, ..ShardAppend::default() }])?;
         std::fs::rename(&making, &dir).map_err(io)?;
-        std::fs::File::open(store::folders::shards_dir(self.data)).and_then(|folder| folder.sync_all()).map_err(io)
+        std::fs::File::open(moso_store::folders::shards_dir(self.data)).and_then(|folder| folder.sync_all()).map_err(io)
     }
 
     pub fn meta(&self) -> Result<Group<MetaGroup>, Error> {
@@ -205,7 +205,7 @@ pub fn open_store(
     log: &SegmentLog,
     shared: &SharedRocks,
 ) -> Result<Arc<StateStore>, Error> {
-    let base = store::replica_dir(data, shard, peer);
+    let base = moso_store::replica_dir(data, shard, peer);
     let mut folders = replicas_on_disk(data)?.remove(&(shard, peer)).unwrap_or_default();
     if folders.is_empty() {
         folders.push(base);
@@ -238,7 +238,8 @@ pub fn open_store(
     store.attach(log.segments());
     let others = opened.into_iter().map(|(_, other)| other.dir().to_owned());
     for dir in others.chain(broken.into_iter().map(|(dir, _)| dir)) {
-        store::folders::discard_state(&dir).map_err(|error| Error::io(format!("removing {}", dir.display()), error))?;
+        moso_store::folders::discard_state(&dir)
+            .map_err(|error| Error::io(format!("removing {}", dir.display()), error))?;
     }
     Ok(Arc::new(store))
 }
@@ -246,17 +247,17 @@ pub fn open_store(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::store::{LogOptions, SharedOptions};
+    use moso_store::{LogOptions, SharedOptions};
 
     #[test]
     fn an_added_shard_is_whole_after_a_restart_before_its_first_entry() {
         let (folder, config, peer) = (tempfile::tempdir().unwrap(), Config::default(), 1 << 32 | 5);
         let (data, shared) = (folder.path(), SharedRocks::new(&SharedOptions::default()).unwrap());
-        [store::log_dir(data), store::folders::shards_dir(data)]
+        [moso_store::log_dir(data), moso_store::folders::shards_dir(data)]
             .iter()
             .for_each(|dir| std::fs::create_dir(dir).unwrap());
         let open_log =
-            || Arc::new(SegmentLog::open(&store::log_dir(data), &LogOptions { segment_bytes: 1 << 20 }).unwrap());
+            || Arc::new(SegmentLog::open(&moso_store::log_dir(data), &LogOptions { segment_bytes: 1 << 20 }).unwrap());
         let members = ConfState { voters: vec![peer, 2 << 32 | 5, 3 << 32 | 5], ..ConfState::default() };
         Opener { config: &config, data, shared: &shared, log: &open_log() }.create(7, peer, &members, 1_000).unwrap();
 

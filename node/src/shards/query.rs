@@ -20,15 +20,15 @@ pub use meta::run_meta;
 pub use tasks::workflows::{forget, kept_since_ms, outdated};
 
 use self::archive::Archive;
-use crate::model::limits::ROWS_READ_MAX;
 use crate::model::rpc::Call;
 use crate::node_state::request::{ConfirmedState, JobRequest, Query, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
-use crate::store::state::StateStore;
 use futures::FutureExt;
+use moso_base::limits::ROWS_READ_MAX;
 use moso_proto::{Code, ShardId};
 use moso_queue::Fault;
 use moso_queue::meta::MetaView;
+use moso_store::state::StateStore;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 

@@ -1,9 +1,6 @@
 //! A task that owns replicas. It handles messages, finished appends and requests, ticks, runs a turn of each group
 //! that has work, and sleeps until woken.
 
-use crate::model::clock::Clock;
-use crate::model::error::Error;
-use crate::model::process::slowdown;
 use crate::net::runtime::Blocking;
 use crate::node_state::NodeState;
 use crate::node_state::inbox::Bell;
@@ -15,6 +12,9 @@ use crate::shards::moves::Moves;
 use crate::shards::outbound::Outbound;
 use crate::shards::state_writer::StateWriter;
 use crate::shards::ticks::{Alarm, Ticks};
+use moso_base::clock::Clock;
+use moso_base::error::Error;
+use moso_base::process::slowdown;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -4,21 +4,21 @@
 //! again; its log is removed; then the folder is deleted. A start completes an interrupted removal.
 
 use crate::config::Config;
-use crate::model::error::Error;
 use crate::node_state::NodeState;
 use crate::node_state::inbox::Inbox;
 use crate::shards::group::AnyGroup;
 use crate::shards::log_writer::{LogTask, LogWriter};
 use crate::shards::mailbox::{Mailbox, Task, reactor_of};
 use crate::shards::open::Opener;
-use crate::store::log::{LogState, SegmentLog};
-use crate::store::state::StateStore;
-use crate::store::{self, Incarnations, SharedRocks};
+use moso_base::error::Error;
 use moso_proto::shards::{FOUNDING_INCARNATION, node_of};
 use moso_queue::meta::MetaView;
 use moso_queue::meta::growth::Growth;
 use moso_shard::ConfState;
 use moso_shard::lifecycle::{Decision, Placement, decide, lost_while_leaving, may_open};
+use moso_store::log::{LogState, SegmentLog};
+use moso_store::state::StateStore;
+use moso_store::{Incarnations, SharedRocks};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -112,7 +112,7 @@ impl LocalReplicas {
 
     /// Blocks on the disk. If that is full, a later call tries again.
     pub fn store_shards(&self, count: u16) {
-        match store::identity::store_known_shards(&self.config.data, count) {
+        match moso_store::identity::store_known_shards(&self.config.data, count) {
             Ok(()) => {
                 self.node_state.shards.know(count);
                 self.node_state.shards.stored.store(count, Ordering::Relaxed);
@@ -191,14 +191,14 @@ fn persist<E: std::fmt::Display>(shard: u16, step: impl Fn() -> Result<(), E>) {
 /// Removes the replica's other folders, such as unused snapshots, before the one that marks it as destroyed.
 fn remove_rest(data: &Path, shard: u16, peer: u64, gone: &Path) -> Result<(), Error> {
     let io = |error| Error::io(format!("removing {}", gone.display()), error);
-    for dir in store::replicas_on_disk(data)?.remove(&(shard, peer)).unwrap_or_default() {
-        store::remove_folder(&dir).map_err(io)?;
+    for dir in moso_store::replicas_on_disk(data)?.remove(&(shard, peer)).unwrap_or_default() {
+        moso_store::remove_folder(&dir).map_err(io)?;
     }
-    store::remove_parts(data, Some(shard)).map_err(io)?;
-    match store::is_marked_damaged(gone) {
+    moso_store::remove_parts(data, Some(shard)).map_err(io)?;
+    match moso_store::is_marked_damaged(gone) {
         // Most of its records are still readable, which matters if the other replicas are lost during the rebuild.
-        true => store::DamagedReplicas::load(data)?.move_one(gone, shard, peer),
-        false => store::folders::discard_state(gone).map_err(io),
+        true => moso_store::DamagedReplicas::load(data)?.move_one(gone, shard, peer),
+        false => moso_store::folders::discard_state(gone).map_err(io),
     }
 }
 
@@ -210,7 +210,7 @@ fn gone_path(dir: &Path) -> PathBuf {
 fn rename_gone(dir: &Path) -> std::io::Result<()> {
     match std::fs::rename(dir, gone_path(dir)) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
-        _ => dir.parent().map_or(Ok(()), store::folders::sync_folder),
+        _ => dir.parent().map_or(Ok(()), moso_store::folders::sync_folder),
     }
 }
 
@@ -219,7 +219,7 @@ fn rename_gone(dir: &Path) -> std::io::Result<()> {
 /// # Errors
 /// `Io`; the log cannot be written.
 pub fn finish_destroying(data: &Path, log: &SegmentLog) -> Result<(), Error> {
-    let outgoing = store::outgoing_dir(data);
+    let outgoing = moso_store::outgoing_dir(data);
     match std::fs::remove_dir_all(&outgoing) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
             return Err(Error::io(format!("emptying {}", outgoing.display()), error));
@@ -240,5 +240,5 @@ pub fn finish_destroying(data: &Path, log: &SegmentLog) -> Result<(), Error> {
         log.remove(shard)?;
         remove_rest(data, shard, peer, &entry.path())?;
     }
-    store::remove_parts(data, None).map_err(io)
+    moso_store::remove_parts(data, None).map_err(io)
 }

@@ -3,15 +3,15 @@
 //! This works only if the damage is limited to the state of data shards. All replicas share the log, and the node
 //! cannot run without the meta group, so damage to either prevents the start.
 
-use crate::model::error::{Error, Result};
 use crate::shards::group::Group;
 use crate::shards::group::jobs::JobShard;
 use crate::shards::open::Opener;
-use crate::store::damaged::whole_node;
-use crate::store::folders::replica_dir;
-use crate::store::folders::{discard_state, snapshot_dir};
-use crate::store::{DamagedReplicas, StateStore};
+use moso_base::error::{Error, Result};
 use moso_shard::ConfState;
+use moso_store::damaged::whole_node;
+use moso_store::folders::replica_dir;
+use moso_store::folders::{discard_state, snapshot_dir};
+use moso_store::{DamagedReplicas, StateStore};
 use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -72,7 +72,7 @@ impl<'a> Salvage<'a> {
 
     /// Whether a witness has received a new state. Its log then restarts at the index in that directory's name.
     fn has_restored_snapshot(&self, shard: u16, peer: u64) -> Result<bool> {
-        let dirs = crate::store::replicas_on_disk(self.opener.data)?.remove(&(shard, peer)).unwrap_or_default();
+        let dirs = moso_store::replicas_on_disk(self.opener.data)?.remove(&(shard, peer)).unwrap_or_default();
         let mut indexes = dirs.iter().filter_map(|dir| dir.extension()?.to_str()?.parse::<u64>().ok());
         Ok(indexes.any(|index| index <= self.opener.log.load(shard).truncated.0))
     }

@@ -1,9 +1,9 @@
 //! Reads all states and the log in the background, so that damage is found while the other replicas are still sound.
 
-use crate::model::error::{Error, Result};
 use crate::shards::replicas::LocalReplicas;
-use crate::store::{self, StateStore};
-use crate::supervisor::propagate_panic;
+use moso_base::error::{Error, Result};
+use moso_base::supervisor::propagate_panic;
+use moso_store::StateStore;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -61,11 +61,11 @@ fn age(mark: &Path) -> Duration {
 
 /// Reads a checkpoint, which has the same files. The replica itself may be closed meanwhile.
 fn read_state(replicas: &LocalReplicas, store: Arc<StateStore>, pace: &mut Pace) -> Result<()> {
-    let (dir, source) = (store::outgoing_dir(&replicas.config.data).join("scrub"), Arc::downgrade(&store));
+    let (dir, source) = (moso_store::outgoing_dir(&replicas.config.data).join("scrub"), Arc::downgrade(&store));
     let made = store.linked_copy(&dir, &replicas.shared);
     drop(store);
     let read = made.and_then(|copy| copy.verify_paced(|bytes| pace.read(bytes)));
-    let _ = store::remove_folder(&dir);
+    let _ = moso_store::remove_folder(&dir);
     read.map_err(|error| source.upgrade().iter().fold(error, |error, source| source.noted(error)))
 }
 

@@ -4,8 +4,8 @@
 //! have ended and hardly any are live. The reactor only encodes the live records. Reads wait for the write. The reactor
 //! blocks only if the writer falls a whole write behind, reads have waited 200 ms, or a worker repeats a result.
 
-use crate::model::error::Error;
 use crossbeam::channel::{Sender, bounded};
+use moso_base::error::Error;
 use parking_lot::Mutex;
 use std::sync::Arc;
 
@@ -67,7 +67,7 @@ impl StateWriter {
     pub fn start() -> std::io::Result<(Self, std::thread::JoinHandle<()>)> {
         let (writes, queued) = bounded::<StateWrite>(QUEUE);
         let thread = std::thread::Builder::new().name("state-writer".into()).spawn(move || {
-            let _guard = crate::supervisor::EssentialThread("state writer");
+            let _guard = moso_base::supervisor::EssentialThread("state writer");
             queued.into_iter().for_each(|write| write.attempt());
         })?;
         Ok((StateWriter(writes), thread))

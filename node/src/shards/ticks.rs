@@ -5,8 +5,8 @@
 //! entries the node wakes only every 300 ms. Requests are served at once, but a start time or an expiry may be noticed
 //! that late.
 
-use crate::model::clock::{Clock, IDLE_BEAT_MS};
 use crate::node_state::inbox::Bell;
+use moso_base::clock::{Clock, IDLE_BEAT_MS};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::Poll;

@@ -4,10 +4,10 @@ use super::client::Script;
 use super::victim::Target;
 use super::{Group, How::Play};
 use crate::samples::peers::encoded;
-use moso_node::model::limits::PEER_FRAME_BYTES_MAX;
+use moso_base::limits::PEER_FRAME_BYTES_MAX;
 use moso_node::net::peer::frame::{Frame, Handshake, PROTOCOL};
-use moso_node::store::StoreId;
 use moso_proto::level::LEVEL;
+use moso_store::StoreId;
 
 pub(super) const GROUP: Group = Group {
     port: "peer",

@@ -5,7 +5,7 @@ use anyhow::{Context, Result, ensure};
 use moso_client::proto::object::{Queue, kind};
 use moso_client::{Client, ClientOptions};
 use moso_local::{Credentials, LocalCluster, LocalOptions};
-use moso_node::store::StoreId;
+use moso_store::StoreId;
 use std::path::Path;
 use std::time::{Duration, Instant};
 

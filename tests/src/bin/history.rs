@@ -1,7 +1,7 @@
 //! Makes a history of ended jobs, as nodes write it, to find out how large it is and how fast queries are.
 
 use anyhow::Result;
-use moso_node::model::clock::day_of;
+use moso_base::clock::day_of;
 use moso_parquet::{Day, Layout, Row};
 use moso_proto::history::day_folder;
 use moso_proto::v1::{ErrorPair, JobView, Needs};

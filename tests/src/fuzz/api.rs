@@ -4,7 +4,7 @@ use super::reached::{self, reached, result};
 use super::{numbered_seeds, seeds_of};
 use crate::samples::MESSAGES;
 use bytes::Bytes;
-use moso_node::model::limits::RESULTS_BYTES_MAX;
+use moso_base::limits::RESULTS_BYTES_MAX;
 use moso_node::serve::api::selector::{Of, read_cursor, scope, write_cursor};
 use moso_node::serve::api::{check, fingerprint, frames};
 use moso_proto::shape::{Shape, too_long};

@@ -6,8 +6,8 @@ use super::seeds_of;
 use super::store::shared_memory;
 use crate::samples::bytes_of;
 use crate::samples::files::{open, read_config, sealed};
+use moso_base::error::Error;
 use moso_bench::swf;
-use moso_node::model::error::Error;
 
 /// The `IDENTITY` and `SEEN` of a data folder: any bytes, or any JSON with a correct checksum. If they are accepted,
 /// the folder is the expected one.

@@ -5,16 +5,16 @@ use super::seeds_of;
 use crate::samples;
 use crate::samples::peers::{encoded, frames_of};
 use bytes::Bytes;
+use moso_base::clock::Clock;
 use moso_node::cluster::hints;
-use moso_node::model::clock::Clock;
 use moso_node::model::hint_frame::HintFrame;
 use moso_node::net::peer::frame::{Frame, ReadError};
 use moso_node::node_state::NodeState;
 use moso_node::node_state::sessions::Sessions;
 use moso_node::node_state::shards::Shards;
-use moso_node::store::disk::{Disk, Limits};
 use moso_queue::Command;
 use moso_queue::meta::MetaCommand;
+use moso_store::disk::{Disk, Limits};
 use std::sync::{Arc, LazyLock};
 
 /// Kinds of bodies; the first byte of an input chooses one.

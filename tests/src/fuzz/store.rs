@@ -4,11 +4,11 @@ use super::input::{Input, put_piece};
 use super::reached::{self, reached, result};
 use super::{records, seeds_of};
 use crate::samples::write_folder;
-use moso_node::model::error::Error;
-use moso_node::store::keys::{self, EndedKind};
-use moso_node::store::log::format::{BATCH_HEAD_BYTES, HEAD_BYTES, Head, Item};
-use moso_node::store::{LogOptions, SegmentLog, ShardAppend, value};
+use moso_base::error::Error;
 use moso_shard::{Entry, HardState};
+use moso_store::keys::{self, EndedKind};
+use moso_store::log::format::{BATCH_HEAD_BYTES, HEAD_BYTES, Head, Item};
+use moso_store::{LogOptions, SegmentLog, ShardAppend, value};
 use std::path::Path;
 
 const SHARDS_READ: u16 = 16;

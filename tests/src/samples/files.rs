@@ -1,11 +1,11 @@
 //! Files of a node: those of a data folder, the configuration, and a backup's manifest.
 
 use super::{Value, bytes_of, unknown};
+use moso_base::error::{Error, Result};
 use moso_node::config::{Cli, Config};
-use moso_node::model::error::{Error, Result};
-use moso_node::store::{DamagedReplicas, DataFolder};
 use moso_proto::backup::Backup;
 use moso_proto::level::LEVEL;
+use moso_store::{DamagedReplicas, DataFolder};
 use serde_json::json;
 use std::path::Path;
 

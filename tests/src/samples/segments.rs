@@ -2,8 +2,8 @@
 
 use super::{Value, unknown};
 use bytes::Bytes;
-use moso_node::store::log::format::{BATCH_HEAD_BYTES, HEAD_BYTES, Head, Item};
-use moso_node::store::{LogOptions, SegmentLog, keys, value};
+use moso_store::log::format::{BATCH_HEAD_BYTES, HEAD_BYTES, Head, Item};
+use moso_store::{LogOptions, SegmentLog, keys, value};
 use std::path::Path;
 
 /// The shard of the entries in the samples.
@@ -37,7 +37,7 @@ pub(super) fn read_value(what: &str, bytes: &[u8]) -> Result<Value, String> {
 pub(super) fn read_segment(bytes: &[u8]) -> Result<Value, String> {
     let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     write_folder(dir.path(), &[bytes.to_vec()]).map_err(|error| error.to_string())?;
-    let read = || -> moso_node::model::error::Result<Value> {
+    let read = || -> moso_base::error::Result<Value> {
         let log = SegmentLog::open(dir.path(), &LogOptions { segment_bytes: 64 << 10 })?;
         let mut text = String::new();
         for shard in 0..=16 {

@@ -1,7 +1,7 @@
 //! Series of jobs in a replica's state, and the body files of its snapshots.
 
 use super::{Value, unknown};
-use moso_node::store::state::{Series, split_body_file};
+use moso_store::state::{Series, split_body_file};
 
 pub(super) fn read(what: &str, mut bytes: &[u8]) -> Result<Value, String> {
     match what {

@@ -4,9 +4,9 @@ use crate::node_state::inbox::Inbox;
 use crate::node_state::request::Request;
 use crate::node_state::request::tests::released;
 use crate::shards::local::tests::leader;
-use crate::store::{DataFolder, StoreId};
 use bytes::Bytes;
 use moso_proto::ShardId;
+use moso_store::{DataFolder, StoreId};
 use tokio::net::TcpListener;
 
 struct Nobody;

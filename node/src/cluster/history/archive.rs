@@ -1,10 +1,10 @@
 //! Reads those parts of the shards' archives that may have jobs which the history lacks.
 
-use crate::model::error::Result;
 use crate::node_state::ends::{Places, include};
-use crate::store::keys::EndedKind;
-use crate::store::state::StateStore;
 use bytes::Bytes;
+use moso_base::error::Result;
+use moso_store::keys::EndedKind;
+use moso_store::state::StateStore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;

@@ -39,7 +39,7 @@ pub async fn run<T: Send + 'static>(
         let thread = thread::Builder::new().name("history".into()).spawn(lowered);
         thread.expect("the history's thread can be started").join().unwrap_or_else(|panic| panic::resume_unwind(panic))
     };
-    crate::supervisor::propagate_panic(tokio::task::spawn_blocking(wait).await)
+    moso_base::supervisor::propagate_panic(tokio::task::spawn_blocking(wait).await)
 }
 
 #[cfg(test)]

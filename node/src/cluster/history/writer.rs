@@ -2,12 +2,12 @@
 
 use super::archive::{Stores, Table, Unread};
 use super::background::Shutdown;
-use crate::model::clock::day_of;
-use crate::model::error::damaged_record;
 use crate::model::views;
 use crate::node_state::NodeState;
 use crate::node_state::ends::{Taken, include};
 use bytes::Bytes;
+use moso_base::clock::day_of;
+use moso_base::error::damaged_record;
 use moso_parquet::{Day, Layout, Row};
 use moso_proto::history::{ATTEMPTS, day_folder};
 use moso_proto::v1::JobView;
@@ -321,10 +321,10 @@ fn push_rows(waiting: &mut BTreeMap<(u16, Table), Vec<Row>>, view: &JobView) {
 mod tests {
     use super::*;
     use crate::shards::local::tests::leader;
-    use crate::store::state::{Applied, StateStore};
-    use crate::store::{SharedOptions, SharedRocks};
     use moso_queue::records::command::{Command, EntryBuilder, JobResult, Outcome, Submit};
     use moso_queue::{ClassKey, Effects, Machine};
+    use moso_store::state::{Applied, StateStore};
+    use moso_store::{SharedOptions, SharedRocks};
     use std::path::Path;
 
     /// A store whose archive has so many jobs.

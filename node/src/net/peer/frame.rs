@@ -16,13 +16,13 @@
 //! The layouts of hello, ack and refused never change, so that any two versions can find out that they differ. New
 //! fields are added at the end, and ignored by versions that do not know them.
 
-use crate::model::limits::{
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+use moso_base::limits::{
     CLUSTER_NAME_BYTES_MAX, PEER_BATCH_MESSAGES_MAX, PEER_FRAME_BYTES_MAX, PEER_GROW_BYTES, PEER_HANDSHAKE_BYTES_MAX,
     PEER_READ_BYTES,
 };
-use crate::store::{StoreId, crc};
-use bytes::{Buf, BufMut, Bytes, BytesMut};
 use moso_proto::level;
+use moso_store::{StoreId, crc};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
 

@@ -2,8 +2,8 @@
 
 use super::frame::{Frame, FrameReader, ReadError};
 use super::shared::Shared;
-use crate::model::limits::PEER_SILENCE_MAX;
 use crate::net::tls::ReadSide;
+use moso_base::limits::PEER_SILENCE_MAX;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering::Relaxed;

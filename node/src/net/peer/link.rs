@@ -5,10 +5,10 @@ use super::frame::{BODY_BYTES_MAX, Frame, FrameReader, ReadError};
 use super::incoming::Incoming;
 use super::outgoing::{Outgoing, length};
 use super::shared::Shared;
-use crate::model::limits::*;
 use crate::net::connect_any;
 use crate::net::tls::{ReadSide, WriteSide};
 use bytes::{Bytes, BytesMut};
+use moso_base::limits::*;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -260,7 +260,7 @@ impl Link {
             ))),
             Ok(Frame::Refused(text)) => {
                 let reason = format!("{at} {}: {text:?}", super::shared::REFUSES);
-                if text.contains(crate::store::identity::LOST_ITS_DATA) {
+                if text.contains(moso_store::identity::LOST_ITS_DATA) {
                     self.shared.lost_data.get_or_init(|| reason.clone());
                 }
                 Err(Some(reason))

@@ -20,11 +20,11 @@ mod tests;
 pub use counts::PeerCounts;
 
 use crate::net::tls::Tls;
-use crate::store::{Seen, StoreId};
-use crate::supervisor::essential;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
 use link::Link;
+use moso_base::supervisor::essential;
+use moso_store::{Seen, StoreId};
 use parking_lot::Mutex;
 use shared::Shared;
 use std::collections::BTreeMap;
@@ -207,7 +207,7 @@ impl Peers {
         }
     }
 
-    /// Whether the node is connected, or was heard from within [`crate::model::limits::PEER_HEARD_WITHIN`].
+    /// Whether the node is connected, or was heard from within [`moso_base::limits::PEER_HEARD_WITHIN`].
     pub fn is_up(&self, node: u32) -> bool {
         self.links.load().get(&node).is_some_and(|link| link.is_connected()) || self.shared.heard_recently(node)
     }

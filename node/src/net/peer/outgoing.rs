@@ -1,8 +1,8 @@
 //! Encoded frames on their way to a socket. Small ones share a buffer, and large Raft messages are not copied.
 
 use super::frame::{Frame, MESSAGE_HEAD_BYTES, encode_raft, encode_raft_head};
-use crate::model::limits::{PEER_BATCH_MESSAGES_MAX, PEER_GROW_BYTES, PEER_WRITE_BYTES_TARGET};
 use bytes::{Buf, Bytes, BytesMut};
+use moso_base::limits::{PEER_BATCH_MESSAGES_MAX, PEER_GROW_BYTES, PEER_WRITE_BYTES_TARGET};
 use std::collections::VecDeque;
 use std::io::IoSlice;
 

@@ -3,9 +3,9 @@
 use super::counts::Counters;
 use super::frame::{Handshake, PROTOCOL};
 use super::{PeerConfig, PeerHandler};
-use crate::model::limits::{PEER_HEARD_WITHIN, PEER_REFUSALS_LOGGED_MAX};
 use crate::net::tls::MaybeTlsStream;
 use arc_swap::ArcSwap;
+use moso_base::limits::{PEER_HEARD_WITHIN, PEER_REFUSALS_LOGGED_MAX};
 use moso_proto::level;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};

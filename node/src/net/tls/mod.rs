@@ -23,9 +23,9 @@ pub(crate) use load::{read as read_file, read_pem};
 pub use stream::{Caller, MaybeTlsStream, ReadSide, WriteSide};
 pub use watch::{LOOK_EVERY, Watched};
 
-use crate::model::error::{Error, Result};
 use arc_swap::ArcSwap;
 use load::Loaded;
+use moso_base::error::{Error, Result};
 use moso_proto::grant::{Named, Subject};
 use rustls::pki_types::{CertificateDer, IpAddr, Ipv4Addr, ServerName};
 use std::path::PathBuf;

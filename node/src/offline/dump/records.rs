@@ -2,13 +2,11 @@
 
 use super::line::Line;
 use super::{Printer, hex};
-use crate::model::error::{Error, damaged_record};
 use crate::model::views::decode_change;
 use crate::offline::folder::ReplicaFolder;
 use crate::offline::replay::AnyMachine;
-use crate::store::keys::EndedKind;
-use crate::store::{SharedRocks, StateStore};
 use bytes::Bytes;
+use moso_base::error::{Error, damaged_record};
 use moso_proto::object::kind;
 use moso_queue::Machine;
 use moso_queue::meta::MetaMachine;
@@ -16,6 +14,8 @@ use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{EndedJob, Job};
 use moso_queue::records::schedule::Schedule;
 use moso_queue::records::task::Task;
+use moso_store::keys::EndedKind;
+use moso_store::{SharedRocks, StateStore};
 use std::collections::BTreeSet;
 use std::io;
 

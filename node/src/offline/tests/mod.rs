@@ -6,12 +6,12 @@ mod planted;
 use crate::offline::{Finding, verify};
 use crate::shards::bootstrap::peer_of;
 use crate::shards::group::{META_RECORD, put};
-use crate::store::folders::{log_dir, replica_dir};
-use crate::store::{Applied, DataFolder, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateStore};
 use moso_proto::ShardId;
 use moso_queue::records::command::{Command, EntryBuilder, JobResult, Outcome, Submit, SubmitJob};
 use moso_queue::{ClassKey, Effects, Machine, Unwritten};
 use moso_shard::{ConfState, Position};
+use moso_store::folders::{log_dir, replica_dir};
+use moso_store::{Applied, DataFolder, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateStore};
 use raft::eraftpb::{Entry, HardState};
 use std::path::{Path, PathBuf};
 
@@ -105,7 +105,7 @@ pub fn store(path: &Path, node: u32) -> StateStore {
 }
 
 /// Changes the state without the log.
-pub fn plant(path: &Path, node: u32, change: impl FnOnce(&mut crate::store::StateBatch<'_>)) {
+pub fn plant(path: &Path, node: u32, change: impl FnOnce(&mut moso_store::StateBatch<'_>)) {
     let store = store(path, node);
     let mut batch = store.writer();
     change(&mut batch);

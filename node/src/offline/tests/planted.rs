@@ -1,9 +1,9 @@
 use super::{ENTRIES, folder, plant, store, verified};
 use crate::offline::{Finding, Remedy};
 use crate::shards::bootstrap::peer_of;
-use crate::store::DataFolder;
-use crate::store::folders::{log_dir, replica_dir, snapshot_dir};
-use crate::store::log::written;
+use moso_store::DataFolder;
+use moso_store::folders::{log_dir, replica_dir, snapshot_dir};
+use moso_store::log::written;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -170,7 +170,7 @@ fn a_state_or_log_of_a_newer_version_is_not_called_damaged() {
     let (_dir, path) = node();
     let folder = store(&path, 1).dir().to_owned();
     let db = rocksdb::DB::open_cf(&rocksdb::Options::default(), folder, ["hot", "body", "hist", "arch"]).unwrap();
-    db.put_cf(db.cf_handle("hot").unwrap(), crate::store::keys::FORMAT, 99_u32.to_be_bytes()).unwrap();
+    db.put_cf(db.cf_handle("hot").unwrap(), moso_store::keys::FORMAT, 99_u32.to_be_bytes()).unwrap();
     drop(db);
     for segment in files(&path, "seg") {
         // The version, in both copies of the head.
@@ -250,7 +250,7 @@ fn missing_parts_are_found() {
         "its state directory is missing",
         Remedy::ReplaceReplica(1),
     );
-    crate::store::SegmentLog::open(&log_dir(&path), &Default::default()).unwrap().remove(1).unwrap();
+    moso_store::SegmentLog::open(&log_dir(&path), &Default::default()).unwrap().remove(1).unwrap();
     assert!(verified(std::slice::from_ref(&path)).0.is_empty(), "a replica that has moved away is not missing");
     fs::remove_dir_all(log_dir(&path)).unwrap();
     one(&verified(&[path]).0, "log", "missing", Remedy::ReplaceNode);

@@ -1,17 +1,17 @@
 //! Verifies the archive and the status log of a replica: every record can be decoded and is filed under the right day,
 //! and each ended job has one.
 
-use crate::model::error::{Result, damaged_record};
 use crate::model::views::decode_change;
 use crate::offline::finding::{Remedy, Report, name_some};
-use crate::store::StateStore;
-use crate::store::keys::EndedKind;
 use bytes::Bytes;
+use moso_base::error::{Result, damaged_record};
 use moso_queue::Machine;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{Attempt, EndedJob};
 use moso_queue::records::task::Task;
+use moso_store::StateStore;
+use moso_store::keys::EndedKind;
 use std::collections::BTreeSet;
 
 #[derive(Default)]

@@ -1,11 +1,11 @@
 //! Verifies the log of a stopped node: checksums, gaps, terms and hard states.
 
 use crate::offline::finding::{Remedy, Report};
-use crate::store::SegmentLog;
-use crate::store::folders::log_dir;
-use crate::store::log::{Surveyed, Use, survey};
 use moso_queue::meta::MetaCommand;
 use moso_queue::records::command::{Command, read_entry};
+use moso_store::SegmentLog;
+use moso_store::folders::log_dir;
+use moso_store::log::{Surveyed, Use, survey};
 use raft::eraftpb::{Entry, EntryType};
 use std::path::Path;
 

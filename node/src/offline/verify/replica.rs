@@ -1,15 +1,15 @@
 //! Verifies the state of one replica: its blocks and records, its position in the log, and its invariants.
 
 use super::archive;
-use crate::model::error::{Error, damaged_record};
 use crate::offline::finding::{Remedy, Report, name_some};
 use crate::offline::folder::ReplicaFolder;
 use crate::offline::replay::{AnyMachine, reaches};
-use crate::store::{Applied, SegmentLog, SharedRocks, StateStore};
+use moso_base::error::{Error, damaged_record};
 use moso_queue::Machine;
 use moso_queue::meta::MetaView;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::rows;
+use moso_store::{Applied, SegmentLog, SharedRocks, StateStore};
 use std::collections::BTreeSet;
 
 /// A replica's digest at one position.

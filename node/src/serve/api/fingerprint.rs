@@ -13,7 +13,7 @@ pub fn encode(submit: &Submit) -> Vec<u8> {
 }
 
 pub fn content(bytes: &[u8]) -> u64 {
-    u64::from(crate::store::crc::of(bytes)) << 32 | bytes.len() as u64 & 0xffff_ffff
+    u64::from(moso_store::crc::of(bytes)) << 32 | bytes.len() as u64 & 0xffff_ffff
 }
 
 #[cfg(test)]

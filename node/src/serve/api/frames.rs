@@ -2,11 +2,11 @@
 
 use crate::model::hints::WorkerSignal;
 use crate::model::job_output::JobOutput;
-use crate::model::limits::RESULTS_BYTES_MAX;
 use crate::node_state::Counters;
 use crate::node_state::sessions::Push;
 use crate::node_state::sessions::reads::OutputReads;
 use crate::serve::status::invalid;
+use moso_base::limits::RESULTS_BYTES_MAX;
 use moso_proto::{Code, JobId, level, v1};
 use moso_queue::Fault;
 use moso_queue::base::limits::TEXT_BYTES_MAX;

@@ -1,6 +1,6 @@
 //! gRPC server reflection, which lets tools such as grpcurl call a node without the `.proto` files.
 
-use crate::model::limits::CALL_HEAD_BYTES;
+use moso_base::limits::CALL_HEAD_BYTES;
 use prost::Message;
 use prost_types::FileDescriptorSet;
 use tonic_reflection::server::{Builder, v1, v1alpha};

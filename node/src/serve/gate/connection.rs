@@ -2,12 +2,12 @@
 
 use super::limiter::ConnectionPermit;
 use super::{Gate, Reason};
-use crate::model::clock::coalesce;
-use crate::model::limits::{
+use crate::net::tls::Caller;
+use moso_base::clock::coalesce;
+use moso_base::limits::{
     CALL_BEGIN_MAX, CONNECTION_CHECK, CONNECTION_IDLE_MAX, PAGE_CONNECTION_IDLE_MAX, SLOW_BYTES_PER_S, SLOW_MAX,
     TURN_BYTES,
 };
-use crate::net::tls::Caller;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;

@@ -1,8 +1,8 @@
 //! Decides by the name of a gRPC method how much memory a call needs, and at which load it is refused.
 
 use super::{Gate, Held, Reason, share};
-use crate::model::limits::{CALL_BYTES, LIST_BYTES, QUESTION_BYTES, STREAM_BYTES};
 use crate::serve::status::status_of;
+use moso_base::limits::{CALL_BYTES, LIST_BYTES, QUESTION_BYTES, STREAM_BYTES};
 use tonic::Status;
 
 /// How a call is admitted.

@@ -1,7 +1,7 @@
 //! Limits the connections of a port, in total and per address.
 
 use super::{Gate, Reason};
-use crate::model::limits::ACCEPT_PAUSE;
+use moso_base::limits::ACCEPT_PAUSE;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::io;

@@ -30,8 +30,8 @@ pub use memory::{Held, Memory};
 pub use refusals::Reason;
 
 use crate::config::Config;
-use crate::model::limits::{BASE_BYTES, CONNECTION_BYTES, LIST_RESERVE_BYTES, SUBMISSIONS_MAX, UNWRITTEN_BYTES};
 use crate::serve::status::busy;
+use moso_base::limits::{BASE_BYTES, CONNECTION_BYTES, LIST_RESERVE_BYTES, SUBMISSIONS_MAX, UNWRITTEN_BYTES};
 use moso_queue::Fault;
 use pace::Pace;
 use refusals::Refusals;

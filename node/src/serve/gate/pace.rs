@@ -4,8 +4,8 @@
 //! retry.
 
 use super::Gate;
-use crate::model::clock::Clock;
-use crate::model::process::{slowdown, thread_cpu_us};
+use moso_base::clock::Clock;
+use moso_base::process::{slowdown, thread_cpu_us};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread::ThreadId;

@@ -1,6 +1,6 @@
 //! The file of trusted token issuers.
 
-use crate::model::limits::TOKEN_ISSUERS_MAX;
+use moso_base::limits::TOKEN_ISSUERS_MAX;
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 use super::issuer::{Issuer, read_issuers};
 use super::offer;
 use super::remote::{Found, Pace, RemoteKeys};
-use crate::model::limits::TOKENS_CACHED_MAX;
+use moso_base::limits::TOKENS_CACHED_MAX;
 use moso_proto::grant::{Grants, Role, audience, claim, is_name};
 use moso_proto::token::{
     ALGORITHMS, Algorithm, Claims, Expected, KeySet, TokenError, claimed_issuer, claimed_key, seconds, verify_at,

@@ -1,15 +1,15 @@
 //! Calls that list or count the jobs and tasks of a shard.
 
-use crate::model::clock::day_of;
 use crate::model::rpc::messages;
-use crate::store::keys::EndedKind;
 use bytes::Bytes;
+use moso_base::clock::day_of;
 use moso_proto::object::Timeouts;
 use moso_proto::{JobState, v1};
 use moso_queue::ClassKey;
 use moso_queue::base::codec::Get;
 use moso_queue::leader::select::Filter;
 use moso_shard::jobs::timeouts::Late;
+use moso_store::keys::EndedKind;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::marker::PhantomData;

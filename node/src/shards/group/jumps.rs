@@ -1,7 +1,7 @@
 //! What a leader logs about its shard's time.
 
-use crate::model::clock::{date, off_text};
 use crate::node_state::NodeState;
+use moso_base::clock::{date, off_text};
 use moso_proto::level::CLOCKS;
 use moso_queue::Machine;
 use moso_queue::base::limits::JUMP_MS;

@@ -1,12 +1,12 @@
 //! The meta group: the operator's objects, replicated to every node.
 
 use super::{Context, Group, Kind, Turned};
-use crate::model::error::Error;
 use crate::net::peer::Peers;
 use crate::node_state::NodeState;
 use crate::node_state::request::Request;
 use crate::shards::bootstrap::{Bootstrap, peer_of};
 use crate::shards::snapshot::Loaded;
+use moso_base::error::Error;
 use moso_proto::shards::node_of;
 use moso_queue::Fault;
 use moso_queue::meta::voters::Membership;

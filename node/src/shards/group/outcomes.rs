@@ -1,7 +1,7 @@
 //! Counts the jobs that end in shards led here, for the metrics.
 
-use crate::model::limits::QUEUE_LABELS_MAX;
 use metrics::Counter;
+use moso_base::limits::QUEUE_LABELS_MAX;
 use moso_proto::JobState;
 use moso_queue::meta::MetaView;
 use std::collections::BTreeMap;

@@ -1,12 +1,10 @@
 //! A replica's state in RocksDB.
 
-use crate::model::clock::day_of;
-use crate::model::error::Error;
 use crate::node_state::ends::Ends;
 use crate::shards::state_writer::{Outcome, StateWrite, StateWriter};
-use crate::store::keys::EndedKind;
-use crate::store::state::{Applied, StateBatch, StateStore};
 use bytes::Bytes;
+use moso_base::clock::day_of;
+use moso_base::error::Error;
 use moso_proto::{ShardId, level};
 use moso_queue::machine::unwritten::Record;
 use moso_shard::core::Write;
@@ -14,6 +12,8 @@ use moso_shard::group::{Progress, Store};
 use moso_shard::jobs::Jobs;
 use moso_shard::objects::Objects;
 use moso_shard::{Machine, Position};
+use moso_store::keys::EndedKind;
+use moso_store::state::{Applied, StateBatch, StateStore};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -237,7 +237,7 @@ pub fn remove(store: Arc<StateStore>) {
             }
             std::thread::sleep(Duration::from_millis(50));
         }
-        if let Err(error) = crate::store::folders::discard_state(&dir) {
+        if let Err(error) = moso_store::folders::discard_state(&dir) {
             tracing::warn!(dir = %dir.display(), %error, "cannot remove an old state directory");
         }
     };

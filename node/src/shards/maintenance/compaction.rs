@@ -1,8 +1,8 @@
 //! Background tasks that watch the compactions of all replicas, and free the space of expired jobs.
 
 use crate::node_state::NodeState;
-use crate::store::disk::Debt;
-use crate::supervisor::propagate_panic;
+use moso_base::supervisor::propagate_panic;
+use moso_store::disk::Debt;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;

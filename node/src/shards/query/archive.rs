@@ -1,11 +1,10 @@
 //! Reads ended jobs and tasks from a shard's store.
 
 use super::damaged;
-use crate::model::clock::day_of;
-use crate::model::{error, views};
-use crate::store::keys::EndedKind;
-use crate::store::state::StateStore;
+use crate::model::views;
 use bytes::Bytes;
+use moso_base::clock::day_of;
+use moso_base::error;
 use moso_proto::{ShardId, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::select::Filter;
@@ -14,6 +13,8 @@ use moso_queue::records::effect::Change;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::task::Task;
+use moso_store::keys::EndedKind;
+use moso_store::state::StateStore;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 

@@ -2,17 +2,17 @@
 //! with `VersionMismatch` if another one came in between. Every call may be repeated.
 
 use super::{ShardCall, ShardQuery, damaged, on_disk, on_reactor, store_of};
-use crate::model::error::Error;
 use crate::shards::calls::{BlobsOfTask, ChangeBlob, GetBlob, IsBlobKept, Keep, ReadChunk};
 use crate::shards::local::LocalShards;
-use crate::store::state::StateStore;
 use bytes::Bytes;
+use moso_base::error::Error;
 use moso_proto::{Code, setting};
 use moso_queue::Fault;
 use moso_queue::base::codec::decode_value;
 use moso_queue::records::blob::{Blob, BlobChange};
 use moso_queue::records::command::Command;
 use moso_queue::records::rows;
+use moso_store::state::StateStore;
 use std::ops::Range;
 
 /// Maximum number of blobs in one list.

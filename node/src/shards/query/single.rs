@@ -3,12 +3,12 @@
 use super::archive::{self, Archive, array_of};
 use super::jobs::{attempts, batch_jobs};
 use super::{ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, peek};
-use crate::model::clock::Clock;
-use crate::model::{error, views};
+use crate::model::views;
 use crate::node_state::request::ConfirmedState;
 use crate::shards::calls::{GetJob, GetTask};
-use crate::store::keys::EndedKind;
 use bytes::Bytes;
+use moso_base::clock::Clock;
+use moso_base::error;
 use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::meta::MetaView;
@@ -16,6 +16,7 @@ use moso_queue::records::effect::Change;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::rows::{self, batch};
+use moso_store::keys::EndedKind;
 
 /// What a reactor knows of a job.
 struct JobInMemory {

@@ -1,16 +1,16 @@
 //! Reads a task with some of its ended jobs, whether it is live or not. The cost follows the number of these jobs.
 
 use super::{damaged, on_reactor, store_of};
-use crate::model::clock::day_of;
-use crate::model::error::Error;
 use crate::shards::local::LocalShards;
-use crate::store::state::StateStore;
 use bytes::Bytes;
+use moso_base::clock::day_of;
+use moso_base::error::Error;
 use moso_queue::Fault;
 use moso_queue::base::limits::COMMAND_JOBS_MAX;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::ClassKeyRef;
 use moso_queue::records::task::Task;
+use moso_store::state::StateStore;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;

@@ -1,11 +1,11 @@
 use super::{Opener, Salvage};
 use crate::config::Config;
-use crate::model::error::Error;
 use crate::offline::tests::{ENTRIES, folder, plant};
 use crate::shards::bootstrap::peer_of;
-use crate::store::folders::{log_dir, replica_dir};
-use crate::store::log::written;
-use crate::store::{LogOptions, SegmentLog, SharedOptions, SharedRocks};
+use moso_base::error::Error;
+use moso_store::folders::{log_dir, replica_dir};
+use moso_store::log::written;
+use moso_store::{LogOptions, SegmentLog, SharedOptions, SharedRocks};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -131,7 +131,7 @@ fn a_log_behind_its_state_keeps_the_node_from_starting() {
 #[test]
 fn a_replica_that_is_recorded_as_damaged_is_not_opened() {
     let (_dir, data) = node();
-    crate::store::DamagedReplicas::load(&data)
+    moso_store::DamagedReplicas::load(&data)
         .unwrap()
         .write_down(1, crate::shards::bootstrap::peer_of(1), "a block")
         .unwrap();
@@ -151,10 +151,10 @@ fn a_snapshot_that_a_witness_has_restored_survives_a_restart() {
     let ((_dir, data), (_other, leader)) = (node(), node());
     plant(&data, 1, |batch| batch.put_job(3, b"nonsense"));
     assert_eq!(start(&data).unwrap().0, None);
-    copy(&replica_dir(&leader, 1, peer_of(1)), &crate::store::snapshot_dir(&data, 1, peer_of(1), ENTRIES));
+    copy(&replica_dir(&leader, 1, peer_of(1)), &moso_store::snapshot_dir(&data, 1, peer_of(1), ENTRIES));
     let log = SegmentLog::open(&log_dir(&data), &LogOptions::default()).unwrap();
     let restart = Some((ENTRIES, log.term(1, ENTRIES).unwrap()));
-    log.append(&[crate::store::ShardAppend { shard: 1, restart, ..Default::default() }]).unwrap();
+    log.append(&[moso_store::ShardAppend { shard: 1, restart, ..Default::default() }]).unwrap();
     drop(log);
     assert_eq!(start(&data).unwrap().0, Some(ENTRIES));
 }

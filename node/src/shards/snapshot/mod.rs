@@ -22,10 +22,10 @@ pub mod sender;
 #[cfg(test)]
 mod tests;
 
-use crate::store::state::StateStore;
 use moso_queue::Machine;
 use moso_queue::meta::MetaMachine;
 use moso_shard::{ConfState, Position};
+use moso_store::state::StateStore;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

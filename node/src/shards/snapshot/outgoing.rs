@@ -1,8 +1,8 @@
 //! The files of a snapshot that is being sent. Everything here blocks on the disk.
 
-use crate::model::error::{Error, Result};
-use crate::store::SharedRocks;
-use crate::store::state::{BodyFiles, Checkpoint, StateStore};
+use moso_base::error::{Error, Result};
+use moso_store::SharedRocks;
+use moso_store::state::{BodyFiles, Checkpoint, StateStore};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;

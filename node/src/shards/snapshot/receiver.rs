@@ -5,14 +5,14 @@
 //! exceed their offered size, checksums are compared, every record is read, and the machine must load.
 
 use super::{ChunkHead, Done, Offer, Prepared, TRANSFERS_MAX};
-use crate::model::error::Error;
 use crate::shards::mailbox::{Mailbox, Task, reactor_of};
 use crate::shards::open;
-use crate::store::state::{BodyFiles, StateStore};
-use crate::store::{self, SharedRocks};
+use moso_base::error::Error;
 use moso_proto::Code;
 use moso_queue::Fault;
 use moso_shard::Position;
+use moso_store::SharedRocks;
+use moso_store::state::{BodyFiles, StateStore};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -108,7 +108,7 @@ impl Receiver {
     }
 
     fn check_room(&self, offer: &Offer) -> Result<(), Fault> {
-        let free = crate::model::process::disk_free_bytes(&self.data);
+        let free = moso_base::process::disk_free_bytes(&self.data);
         let needed = offer.bytes().saturating_add(self.free_bytes_min);
         if free < needed {
             let reason = format!("the disk has {free} bytes free, but the snapshot needs {needed}: free some space");
@@ -119,11 +119,11 @@ impl Receiver {
     }
 
     fn begin(&self, shard: u16, offer: Offer) -> Result<Incoming, Error> {
-        let whole = store::snapshot_dir(&self.data, shard, offer.to, offer.index);
+        let whole = moso_store::snapshot_dir(&self.data, shard, offer.to, offer.index);
         let part = whole.with_extension(format!("{}.part", offer.index));
         let io = |error| Error::io(format!("making {}", part.display()), error);
         // Also what an earlier leader left of a snapshot with another index.
-        let _ = store::remove_parts(&self.data, Some(shard));
+        let _ = moso_store::remove_parts(&self.data, Some(shard));
         std::fs::create_dir_all(&part).map_err(io)?;
         let make = |(name, _): &(String, u64)| {
             let file = OpenOptions::new().create_new(true).read(true).write(true).open(part.join(name));
@@ -205,7 +205,7 @@ impl Receiver {
             }
             part.file.sync_all().map_err(|error| Error::io(format!("syncing snapshot file {name}"), error))?;
         }
-        let whole = store::snapshot_dir(&self.data, shard, snapshot.offer.to, snapshot.offer.index);
+        let whole = moso_store::snapshot_dir(&self.data, shard, snapshot.offer.to, snapshot.offer.index);
         // An earlier leader has sent the same state, which may be in use. If it is just being removed, the leader's
         // message is refused, and it sends the snapshot again.
         if whole.exists() {
@@ -216,7 +216,7 @@ impl Receiver {
         BodyFiles::import(&snapshot.part, &snapshot.offer.files, shard, &self.shared)?;
         let opened = put_in_place(&snapshot.part, &whole).and_then(|()| self.open(shard, snapshot, &whole));
         if opened.is_err() {
-            let _ = store::folders::discard_state(&whole);
+            let _ = moso_store::folders::discard_state(&whole);
         }
         self.give(shard, opened?)
     }

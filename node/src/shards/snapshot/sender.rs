@@ -2,19 +2,19 @@
 
 use super::outgoing::Outgoing;
 use super::{CHUNK_BYTES, ChunkHead, Done, Offer, TRANSFERS_MAX};
-use crate::model::error::Error;
 use crate::model::rpc::{Call, decode_fault};
 use crate::net::peer::{CallError, Peers};
 use crate::node_state::NodeState;
 use crate::shards::calls::SnapshotChunk;
 use crate::shards::mailbox::{Mailbox, Task, reactor_of};
 use crate::shards::state_writer::StateWrite;
-use crate::store::state::StateStore;
-use crate::store::{self, SharedRocks};
 use bytes::Bytes;
+use moso_base::error::Error;
 use moso_proto::Code;
 use moso_proto::shards::node_of;
 use moso_shard::{ConfState, Position, TransferProgress};
+use moso_store::SharedRocks;
+use moso_store::state::StateStore;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,7 +82,7 @@ impl Sender {
             let Ok(permit) = sender.permits.clone().acquire_owned().await else { return };
             let start = Instant::now();
             let _ = tokio::task::spawn_blocking(move || write.as_ref().map(StateWrite::attempt)).await;
-            let dir = store::outgoing_dir(&sender.data).join(format!("{shard}-{peer}"));
+            let dir = moso_store::outgoing_dir(&sender.data).join(format!("{shard}-{peer}"));
             let result = sender.run(shard, peer, store, &dir).await;
             let _ = tokio::task::spawn_blocking(move || std::fs::remove_dir_all(dir)).await;
             drop(permit);

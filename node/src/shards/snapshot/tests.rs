@@ -3,11 +3,11 @@
 use super::receiver::Receiver;
 use super::{ChunkHead, Done, Offer};
 use crate::shards::open;
-use crate::store::log::{LogOptions, SegmentLog, ShardAppend};
-use crate::store::state::{Applied, StateStore};
-use crate::store::{self, SharedOptions, SharedRocks};
 use moso_proto::Code;
 use moso_shard::{ConfState, HardState};
+use moso_store::log::{LogOptions, SegmentLog, ShardAppend};
+use moso_store::state::{Applied, StateStore};
+use moso_store::{SharedOptions, SharedRocks};
 use std::path::Path;
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ fn a_snapshot_is_resumed_where_its_files_end() {
     assert_eq!(receiver.offer(SHARD, PEER, snapshot).unwrap(), [3, 0]);
     assert_eq!(receiver.chunk(SHARD, head(1, 0, 0), b"abc").unwrap_err().code, Code::Busy, "it is here already");
     receiver.chunk(SHARD, head(1, 0, 3), b"d").unwrap();
-    let part = store::snapshot_dir(data.path(), SHARD, PEER, 9).with_extension("9.part");
+    let part = moso_store::snapshot_dir(data.path(), SHARD, PEER, 9).with_extension("9.part");
     assert_eq!(std::fs::read(part.join("a")).unwrap(), b"abcd");
 }
 
@@ -101,7 +101,7 @@ fn state_at(dir: &Path, index: u64, shared: &SharedRocks) {
 fn a_second_snapshot_of_the_same_entry_leaves_the_first_alone() {
     let data = tempfile::tempdir().unwrap();
     let (receiver, shared) = (receiver(data.path()), shared());
-    let first = store::snapshot_dir(data.path(), SHARD, PEER, 9);
+    let first = moso_store::snapshot_dir(data.path(), SHARD, PEER, 9);
     state_at(&first, 9, &shared);
     let in_use = StateStore::open(&first, SHARD, &shared).unwrap();
     receiver.offer(SHARD, PEER, offer(1, &[("a", 4)])).unwrap();
@@ -115,12 +115,12 @@ fn a_second_snapshot_of_the_same_entry_leaves_the_first_alone() {
 #[test]
 fn an_arriving_snapshot_outlasts_the_opening_of_another_replica_but_not_a_restart() {
     let data = tempfile::tempdir().unwrap();
-    let log = SegmentLog::open(&store::log_dir(data.path()), &LogOptions::default()).unwrap();
+    let log = SegmentLog::open(&moso_store::log_dir(data.path()), &LogOptions::default()).unwrap();
     receiver(data.path()).offer(SHARD, PEER, offer(1, &[("a", 4)])).unwrap();
-    let part = store::snapshot_dir(data.path(), SHARD, PEER, 9).with_extension("9.part");
+    let part = moso_store::snapshot_dir(data.path(), SHARD, PEER, 9).with_extension("9.part");
     open::open_store(data.path(), SHARD + 1, PEER, &log, &shared()).unwrap();
     assert!(part.exists());
-    assert!(!store::replicas_on_disk(data.path()).unwrap().contains_key(&(SHARD, PEER)));
+    assert!(!moso_store::replicas_on_disk(data.path()).unwrap().contains_key(&(SHARD, PEER)));
     crate::shards::replicas::finish_destroying(data.path(), &log).unwrap();
     assert!(!part.exists());
 }
@@ -128,8 +128,9 @@ fn an_arriving_snapshot_outlasts_the_opening_of_another_replica_but_not_a_restar
 #[test]
 fn a_new_snapshot_removes_what_was_left_of_its_shard_s_earlier_one() {
     let data = tempfile::tempdir().unwrap();
-    let part =
-        |shard, index| store::snapshot_dir(data.path(), shard, PEER, index).with_extension(format!("{index}.part"));
+    let part = |shard, index| {
+        moso_store::snapshot_dir(data.path(), shard, PEER, index).with_extension(format!("{index}.part"))
+    };
     let left = [part(SHARD, 5), part(SHARD * 10, 5)];
     left.iter().for_each(|dir| std::fs::create_dir_all(dir).unwrap());
     receiver(data.path()).offer(SHARD, PEER, offer(1, &[("a", 4)])).unwrap();
@@ -142,20 +143,20 @@ fn the_log_says_which_folder_counts() {
     for (restarted, expected) in [(false, 5), (true, 20)] {
         let data = tempfile::tempdir().unwrap();
         let shared = shared();
-        let log = SegmentLog::open(&store::log_dir(data.path()), &LogOptions::default()).unwrap();
-        state_at(&store::replica_dir(data.path(), SHARD, PEER), 5, &shared);
-        state_at(&store::snapshot_dir(data.path(), SHARD, PEER, 20), 20, &shared);
+        let log = SegmentLog::open(&moso_store::log_dir(data.path()), &LogOptions::default()).unwrap();
+        state_at(&moso_store::replica_dir(data.path(), SHARD, PEER), 5, &shared);
+        state_at(&moso_store::snapshot_dir(data.path(), SHARD, PEER, 20), 20, &shared);
         log.truncate_prefix(SHARD, 3, 1).unwrap();
         let hard_state = HardState { term: 1, commit: 5, ..HardState::default() };
         let restart = restarted.then_some((20, 1));
         let append = ShardAppend { shard: SHARD, hard_state: Some(&hard_state), restart, ..ShardAppend::default() };
         log.append(&[append]).unwrap();
         drop(log);
-        let log = SegmentLog::open(&store::log_dir(data.path()), &LogOptions::default()).unwrap();
+        let log = SegmentLog::open(&moso_store::log_dir(data.path()), &LogOptions::default()).unwrap();
         let opened = open::open_store(data.path(), SHARD, PEER, &log, &shared).unwrap();
         assert_eq!(opened.applied().unwrap().0.index, expected);
         drop(opened);
-        let left = store::replicas_on_disk(data.path()).unwrap();
+        let left = moso_store::replicas_on_disk(data.path()).unwrap();
         assert_eq!(left[&(SHARD, PEER)].len(), 1, "the other one is removed");
     }
 }
@@ -164,8 +165,8 @@ fn the_log_says_which_folder_counts() {
 fn a_state_that_ends_before_the_log_begins_is_refused() {
     let data = tempfile::tempdir().unwrap();
     let shared = shared();
-    let log = SegmentLog::open(&store::log_dir(data.path()), &LogOptions::default()).unwrap();
-    state_at(&store::replica_dir(data.path(), SHARD, PEER), 5, &shared);
+    let log = SegmentLog::open(&moso_store::log_dir(data.path()), &LogOptions::default()).unwrap();
+    state_at(&moso_store::replica_dir(data.path(), SHARD, PEER), 5, &shared);
     log.truncate_prefix(SHARD, 8, 1).unwrap();
     let hard_state = HardState { term: 1, ..HardState::default() };
     log.append(&[ShardAppend { shard: SHARD, hard_state: Some(&hard_state), ..ShardAppend::default() }]).unwrap();
@@ -177,16 +178,16 @@ fn a_state_that_ends_before_the_log_begins_is_refused() {
 fn a_destroyed_replica_is_never_opened_again() {
     let data = tempfile::tempdir().unwrap();
     let shared = shared();
-    let log = SegmentLog::open(&store::log_dir(data.path()), &LogOptions::default()).unwrap();
-    let dir = store::replica_dir(data.path(), SHARD, PEER);
+    let log = SegmentLog::open(&moso_store::log_dir(data.path()), &LogOptions::default()).unwrap();
+    let dir = moso_store::replica_dir(data.path(), SHARD, PEER);
     state_at(&dir, 5, &shared);
-    state_at(&store::snapshot_dir(data.path(), SHARD, PEER, 20), 20, &shared);
+    state_at(&moso_store::snapshot_dir(data.path(), SHARD, PEER, 20), 20, &shared);
     let hard_state = HardState { term: 4, ..HardState::default() };
     log.append(&[ShardAppend { shard: SHARD, hard_state: Some(&hard_state), ..ShardAppend::default() }]).unwrap();
     // The node ended right after the folder was renamed.
     std::fs::rename(&dir, dir.with_file_name(format!("{SHARD}-{PEER}.{}", crate::shards::replicas::GONE))).unwrap();
     crate::shards::replicas::finish_destroying(data.path(), &log).unwrap();
-    assert!(store::replicas_on_disk(data.path()).unwrap().is_empty());
+    assert!(moso_store::replicas_on_disk(data.path()).unwrap().is_empty());
     assert_eq!(log.load(SHARD).hard_state, HardState::default());
     assert_eq!(std::fs::read_dir(data.path().join("shards")).unwrap().count(), 0);
 }

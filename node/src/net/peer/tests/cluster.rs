@@ -1,8 +1,8 @@
 //! Test nodes on real sockets.
 
 use crate::net::peer::{Answer, PeerConfig, PeerHandler, Peers};
-use crate::store::{DataFolder, Seen, StoreId};
 use bytes::Bytes;
+use moso_store::{DataFolder, Seen, StoreId};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};

@@ -1,7 +1,7 @@
-use crate::model::limits::PEER_BATCH_MESSAGES_MAX;
 use crate::net::peer::frame::{Frame, FrameReader, Handshake, PROTOCOL, ReadError};
-use crate::store::StoreId;
 use bytes::{Bytes, BytesMut};
+use moso_base::limits::PEER_BATCH_MESSAGES_MAX;
+use moso_store::StoreId;
 use tokio::io::AsyncWriteExt;
 
 fn handshake() -> Handshake {

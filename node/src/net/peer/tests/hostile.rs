@@ -1,8 +1,8 @@
 use super::cluster::*;
-use crate::model::limits::{PEER_FRAME_BYTES_MAX, PEER_UNIDENTIFIED_MAX};
 use crate::net::peer::frame::{Frame, FrameReader, Handshake, PROTOCOL};
-use crate::store::StoreId;
 use bytes::{Bytes, BytesMut};
+use moso_base::limits::{PEER_FRAME_BYTES_MAX, PEER_UNIDENTIFIED_MAX};
+use moso_store::StoreId;
 use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

@@ -1,9 +1,9 @@
 use super::cluster::*;
-use crate::model::limits::*;
 use crate::net::peer::CallError;
 use crate::net::peer::frame::{Frame, FrameReader, Handshake};
-use crate::store::StoreId;
 use bytes::{Bytes, BytesMut};
+use moso_base::limits::*;
+use moso_store::StoreId;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener;

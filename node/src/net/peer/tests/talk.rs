@@ -1,8 +1,8 @@
 use super::cluster::*;
-use crate::model::limits::{PEER_CALLS_MAX, PEER_FRAME_BYTES_MAX};
 use crate::net::peer::CallError;
-use crate::store::StoreId;
 use bytes::Bytes;
+use moso_base::limits::{PEER_CALLS_MAX, PEER_FRAME_BYTES_MAX};
+use moso_store::StoreId;
 use std::time::Duration;
 use tokio::net::TcpListener;
 

@@ -1,13 +1,13 @@
 //! Submissions on a stream. Each gets its own reply; replies that are ready at the same time share a frame.
 
 use super::JobsApi;
-use crate::model::limits::{SLOW_MAX, SUBMISSIONS_MAX};
 use crate::net::woken::{Woken, when_woken};
 use crate::serve::api::caller::over_now;
 use crate::serve::api::frames::fault_of;
 use crate::serve::status::{invalid, status};
 use futures::FutureExt;
 use futures::stream::{FuturesUnordered, StreamExt};
+use moso_base::limits::{SLOW_MAX, SUBMISSIONS_MAX};
 use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;

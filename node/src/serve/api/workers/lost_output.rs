@@ -1,10 +1,10 @@
 //! Stores the output of attempts that ended without a result. A forced kill ends a job before its worker hears of it.
 
 use super::Session;
-use crate::model::limits::QUESTION_BYTES;
 use crate::serve::gate::share;
 use crate::shards::calls::{GetJob, PutBatchRows};
 use bytes::Bytes;
+use moso_base::limits::QUESTION_BYTES;
 use moso_proto::result::OUTPUT_BYTES_MAX;
 use moso_proto::v1::{JobView, LostOutput};
 use moso_proto::{Code, JobId, level};

@@ -1,10 +1,10 @@
 //! The frames of a session that the node is processing.
 
-use crate::model::limits::STREAM_WINDOW_BYTES;
 use crate::serve::gate::{Gate, Held, Reason, share};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use moso_base::limits::STREAM_WINDOW_BYTES;
 use moso_proto::{MESSAGE_BYTES_MAX, v1};
 use moso_queue::Fault;
 

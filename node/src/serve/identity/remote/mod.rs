@@ -181,7 +181,7 @@ pub(super) async fn run(current: impl Fn() -> Vec<Arc<RemoteKeys>>, changed: imp
             }
         }
         while let Some(ended) = fetchers.try_join_next() {
-            crate::supervisor::propagate_panic(ended);
+            moso_base::supervisor::propagate_panic(ended);
         }
         tokio::time::sleep(crate::net::tls::LOOK_EVERY).await;
     }

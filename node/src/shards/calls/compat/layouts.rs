@@ -8,7 +8,6 @@ use crate::node_state::offers::{Note, Workers};
 use crate::node_state::registry::{LastRequest, Member, StopCall, Stopped, WorkerPage};
 use crate::shards::calls::{blobs::*, jobs::*, lists::*, nodes::*, tasks::*};
 use crate::shards::snapshot::{ChunkHead, Done, Offer as SnapshotOffer};
-use crate::store::keys::EndedKind;
 use bytes::Bytes;
 use moso_proto::object::{Timeout, TimeoutAction, TimeoutSince, Timeouts};
 use moso_proto::step::Role;
@@ -27,6 +26,7 @@ use moso_queue::records::notice::{Notices, Target};
 use moso_queue::records::plan::InputSizes;
 use moso_queue::records::rows::batch::Key;
 use moso_queue::records::workflow::Outputs;
+use moso_store::keys::EndedKind;
 use moso_uploads::{Chunk, ChunkRequest};
 use std::marker::PhantomData;
 

@@ -1,12 +1,12 @@
 //! Reads attempts from a shard's store: those of a job, and those of all jobs.
 
-use crate::model::clock::{Clock, day_of};
-use crate::model::error::Error;
 use crate::model::views::{self, attempts};
 use crate::shards::calls::{From, Page};
 use crate::shards::query::archive::Archive;
 use crate::shards::query::{STEP_BYTES, damaged};
 use bytes::Bytes;
+use moso_base::clock::{Clock, day_of};
+use moso_base::error::Error;
 use moso_proto::{JobState, v1};
 use moso_queue::leader::select::Filter;
 use moso_queue::meta::MetaView;

@@ -1,11 +1,11 @@
 //! Waits until some of the given jobs have ended, and reads what they have returned.
 
-use crate::model::error::Error;
 use crate::model::job_output::JobOutput;
 use crate::model::views;
 use crate::shards::calls::Awaited;
 use crate::shards::query::{Archive, STEP_IDS, ShardCall, ShardQuery, damaged, on_disk, peek};
 use bytes::Bytes;
+use moso_base::error::Error;
 use moso_proto::{Code, JobState, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::meta::MetaView;

@@ -1,13 +1,11 @@
 //! Reads and writes what a shard led here knows of [batch jobs](moso_queue::records::rows::batch). Every call may be repeated.
 
-use crate::model::error::Error;
 use crate::shards::calls::{FindByBatchJob, GetBatchWorkers, PutBatchRows, StoredWorker};
 use crate::shards::local::LocalShards;
 use crate::shards::query::archive::ALL_DAYS;
 use crate::shards::query::{ShardCall, ShardQuery, damaged, kept_since_ms, on_disk, on_reactor, store_of};
-use crate::store::keys::EndedKind;
-use crate::store::state::StateStore;
 use bytes::Bytes;
+use moso_base::error::Error;
 use moso_proto::{Code, JobId, v1};
 use moso_queue::Fault;
 use moso_queue::base::codec::decode_value;
@@ -16,6 +14,8 @@ use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::command::{Command, Update};
 use moso_queue::records::rows;
 use moso_queue::records::rows::batch::{self, Change, Checked, Key};
+use moso_store::keys::EndedKind;
+use moso_store::state::StateStore;
 use prost::Message as _;
 
 /// Maximum number of attempts of one worker that are followed, and of the jobs that one shard finds by a name.

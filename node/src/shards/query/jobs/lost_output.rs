@@ -1,8 +1,8 @@
 //! Reads the output that workers have sent for attempts that had already ended without a result.
 
-use crate::model::error::Error;
 use crate::shards::query::Archive;
 use bytes::Bytes;
+use moso_base::error::Error;
 use moso_proto::{JobState, v1};
 use moso_queue::Fault;
 use moso_queue::records::rows::batch::Key;

@@ -1,10 +1,10 @@
 //! Lists live jobs or tasks, followed by ended ones.
 
 use super::pages::{ended_page, live_page, live_tasks};
-use crate::model::error;
 use crate::shards::calls::{From, List, Page, View};
 use crate::shards::query::archive::{Archive, MatchingView, for_list};
 use crate::shards::query::{ARCHIVE_STEP, STEP_IDS, ShardCall, ShardQuery, on_disk, on_reactor, written};
+use moso_base::error;
 use moso_proto::{Code, v1};
 use moso_queue::leader::select::Filter;
 use moso_queue::meta::MetaView;

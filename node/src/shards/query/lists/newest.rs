@@ -3,10 +3,11 @@
 
 use super::newest_part::NewestPart;
 use super::pages::live_jobs;
-use crate::model::{error, views};
+use crate::model::views;
 use crate::shards::calls::{ListNewest, Page, View};
 use crate::shards::query::archive::MatchingView;
 use crate::shards::query::{ARCHIVE_STEP, Archive, STEP_BYTES, STEP_VIEWS, ShardCall, ShardQuery, on_disk, on_reactor};
+use moso_base::error;
 use moso_proto::v1;
 use moso_queue::leader::select::{Filter, STEP_JOBS};
 use moso_queue::meta::MetaView;

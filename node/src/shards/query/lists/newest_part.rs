@@ -50,7 +50,7 @@ impl<V: View> NewestPart<V> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::clock::day_of;
+    use moso_base::clock::day_of;
     use moso_proto::v1::JobView;
     use rand::rngs::SmallRng;
     use rand::{Rng, SeedableRng};

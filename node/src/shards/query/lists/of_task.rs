@@ -1,13 +1,14 @@
 //! Lists the ended jobs of given tasks, and given tasks that have ended, without reading the rest of the archive.
 
-use crate::model::{error, views};
+use crate::model::views;
 use crate::shards::calls::{From, Page};
 use crate::shards::query::window::{self, Window};
 use crate::shards::query::{Archive, STEP_BYTES, STEP_IDS, ShardQuery, on_disk};
-use crate::store::keys::EndedKind;
+use moso_base::error;
 use moso_proto::{JobState, v1};
 use moso_queue::leader::select::Filter;
 use moso_queue::{Fault, Task};
+use moso_store::keys::EndedKind;
 use prost::Message as _;
 
 /// In a list of jobs: which of the filter's tasks; then 32 bits each for the distance of the step's number from the

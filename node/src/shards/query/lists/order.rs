@@ -1,17 +1,18 @@
 //! Jobs and tasks in the order in which they ended.
 
-use crate::model::clock::day_of;
-use crate::model::{error, views};
+use crate::model::views;
 use crate::shards::calls::{Ends, ListEnded, View};
 use crate::shards::query::{Archive, STEP_BYTES, ShardCall, ShardQuery, damaged, on_disk, on_reactor};
-use crate::store::keys::EndedKind;
-use crate::store::state::StateStore;
 use bytes::Bytes;
+use moso_base::clock::day_of;
+use moso_base::error;
 use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::time::Position;
+use moso_store::keys::EndedKind;
+use moso_store::state::StateStore;
 
 /// Returns the view of the job or task that ended at a time, by time and number. `None`: it has been rerun since.
 type EndedView<V> = fn(&Archive, u64, u64) -> Result<Option<V>, Fault>;

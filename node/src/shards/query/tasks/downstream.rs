@@ -1,15 +1,15 @@
 //! Finds a shard's downstream tasks in its two indexes: of tasks that read outputs, and of tasks that wait.
 
-use crate::model::error::Error;
-use crate::model::limits::ROWS_READ_MAX;
 use crate::node_state::request::{JobRequest, Request};
 use crate::shards::calls::FindDownstream;
 use crate::shards::local::{QUERY_TIMEOUT, in_time};
 use crate::shards::query::{ShardCall, ShardQuery, on_reactor};
-use crate::store::state::StateStore;
+use moso_base::error::Error;
+use moso_base::limits::ROWS_READ_MAX;
 use moso_proto::ShardId;
 use moso_queue::Fault;
 use moso_queue::records::rows;
+use moso_store::state::StateStore;
 use std::collections::BTreeSet;
 use tokio::sync::oneshot;
 

@@ -1,15 +1,15 @@
 //! Reports which tasks have ended, for the tasks that wait for them.
 
-use crate::model::error::Error;
 use crate::node_state::request::{JobRequest, Request};
 use crate::shards::calls::{Ended, WhichEnded};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::shards::query::archive::ALL_DAYS;
 use crate::shards::query::{ShardCall, ShardQuery, damaged, on_disk, store_of, written};
-use crate::store::keys::EndedKind;
+use moso_base::error::Error;
 use moso_proto::TaskState;
 use moso_queue::Fault;
 use moso_queue::records::ended::EndedTask;
+use moso_store::keys::EndedKind;
 use tokio::sync::oneshot;
 
 /// Live tasks are looked up in memory, without a quorum read or a write of the state, because this query is polled.

@@ -1,15 +1,15 @@
 //! Adds jobs to a task. If the task has ended, the leader reads it from the archive, as for a rerun.
 
 use super::notices;
-use crate::model::error::Error;
 use crate::shards::calls::ExtendTask;
 use crate::shards::local::LocalShards;
 use crate::shards::query::{ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, store_of, wrong_command};
-use crate::store::keys::EndedKind;
+use moso_base::error::Error;
 use moso_proto::{Code, ShardId};
 use moso_queue::Fault;
 use moso_queue::records::command::{Command, Extend, Reply};
 use moso_queue::records::ended::EndedTask;
+use moso_store::keys::EndedKind;
 
 async fn run(local: &LocalShards, shard: u16, mut extend: Extend) -> Result<Reply, Fault> {
     let (store, seq) = (store_of(local, shard)?, extend.task);

@@ -1,9 +1,9 @@
 //! Reads and changes whom to tell about a task.
 
-use crate::model::error::Error;
 use crate::shards::calls::ChangeNotices;
 use crate::shards::local::LocalShards;
 use crate::shards::query::{ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, store_of, window};
+use moso_base::error::Error;
 use moso_proto::ShardId;
 use moso_queue::Fault;
 use moso_queue::base::codec::decode_value;

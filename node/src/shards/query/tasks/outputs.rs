@@ -1,11 +1,10 @@
 //! The finished jobs of a workflow, for the jobs that read their outputs.
 
 use crate::model::compat::remade;
-use crate::model::error::Error;
 use crate::model::views;
 use crate::shards::calls::{Batch, GetFinished, GetInputBatch, GetOutputs};
 use crate::shards::query::{STEP_BYTES, ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, window};
-use crate::store::state::StateStore;
+use moso_base::error::Error;
 use moso_proto::step::Role;
 use moso_proto::{Code, JobState, ShardId, TaskId, v1};
 use moso_queue::Fault;
@@ -16,6 +15,7 @@ use moso_queue::records::job::EndedJob;
 use moso_queue::records::rows;
 use moso_queue::records::workflow::Outputs;
 use moso_queue::records::workflow::slices::Slice;
+use moso_store::state::StateStore;
 
 /// Maximum number of finished jobs in one reply. Each is a read of the store.
 const JOBS_MAX: usize = 2_000;

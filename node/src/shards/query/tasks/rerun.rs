@@ -2,11 +2,11 @@
 //! between, the command changes nothing, and the caller repeats the call.
 
 use super::notices;
-use crate::model::error::Error;
 use crate::shards::calls::{AmendTask, Amendment, Force, RerunCall, RerunReply};
 use crate::shards::local::LocalShards;
 use crate::shards::query::window::{self, Live};
 use crate::shards::query::{ShardCall, ShardQuery, damaged, on_disk};
+use moso_base::error::Error;
 use moso_proto::Code;
 use moso_queue::records::command::{Amend, Command, Reply, Rerun};
 use moso_queue::records::job::EndedJob;

@@ -1,14 +1,13 @@
 //! Queries about workflows: those that read an index, and those that lead to a command.
 
 use super::notices;
-use crate::model::error::Error;
 use crate::model::views;
 use crate::shards::calls::{
     FindCall, FindFollowers, Found, GetRemade, GetWorkflows, ResumeTask, SubmitUnique, TaskViews,
 };
 use crate::shards::local::LocalShards;
 use crate::shards::query::{ShardCall, ShardQuery, damaged, on_disk, on_reactor, store_of, wrong_command};
-use crate::store::state::StateStore;
+use moso_base::error::Error;
 use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::leader::duties;
@@ -17,6 +16,7 @@ use moso_queue::records::ended::EndedTask;
 use moso_queue::records::redo::Remade;
 use moso_queue::records::rows;
 use moso_queue::records::workflow::Outputs;
+use moso_store::state::StateStore;
 
 /// Maximum number of workflows that one command deletes.
 const FORGOTTEN_MAX: usize = 256;

@@ -1,0 +1,7 @@
+//! What every layer of a node needs: errors, limits, the clock, facts about the process, and supervision of its tasks.
+
+pub mod clock;
+pub mod error;
+pub mod limits;
+pub mod process;
+pub mod supervisor;
