@@ -24,6 +24,7 @@ pub mod cli;
 pub mod cluster;
 pub mod config;
 pub mod hangup;
+mod log_filter;
 pub mod model;
 pub mod net;
 pub mod node;

@@ -21,7 +21,7 @@ const EXIT_CONFIG: u8 = 2;
 
 /// Runs a command line, whose first word is the name of the program.
 pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    let filter = tracing_subscriber::EnvFilter::try_from_env("MOSO_LOG").unwrap_or_else(|_| "info".into());
+    let filter = crate::log_filter::from_env();
     let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false).with_writer(std::io::stderr);
     // Otherwise a closed terminal would make every line of the log panic.
     log.log_internal_errors(false).init();
