@@ -105,6 +105,7 @@ mod target;
 mod task;
 mod text;
 mod watch;
+mod writer;
 
 pub use amend::Amendment;
 pub use copy::Fetched;

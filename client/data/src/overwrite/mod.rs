@@ -8,11 +8,10 @@ mod mark;
 mod previous;
 mod stream_file;
 mod stream_names;
-mod writer;
 
+pub use crate::writer::Writer;
 pub use stream_file::{ClosedStream, StreamFile};
 pub(crate) use stream_names::{check_stream_names, existing_stream};
-pub use writer::Writer;
 
 use crate::error::{Error, IoContext as _, Result, blocking, refuse};
 use crate::find::in_parallel;

@@ -15,7 +15,7 @@ pub use patience::Patience;
 use crate::error::{Error, IoContext as _, Result, refuse};
 use crate::location::{Input, Location};
 use crate::outputs::Output;
-use crate::overwrite::Writer;
+use crate::writer::Writer;
 use s3::Bucket;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

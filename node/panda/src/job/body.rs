@@ -5,7 +5,7 @@
 
 use crate::job::params::TaskParams;
 use crate::job::spec::{Role, Spec, text};
-use crate::job::split::SplitRule;
+use crate::job::split_rule::SplitRule;
 use moso_proto::level;
 use moso_queue::records::workflow::slices::Slice;
 use serde::{Deserialize, Serialize};

@@ -6,9 +6,9 @@
 use crate::job::attempt;
 use crate::job::body::Rules;
 use crate::job::build;
-use crate::job::chain::{FileSize, Limits, bytes};
 use crate::job::params::{Params, StepParams, TaskParams, outputs};
 use crate::job::report;
+use crate::job::slicer::{FileSize, Limits, bytes};
 use crate::job::spec::{self, Spec};
 use crate::job::split::bytes_of;
 use serde_json::{Map, Value, json};

@@ -3,7 +3,8 @@
 use crate::http::reply::Refusal;
 use crate::job::body::{Rules, TaskBody};
 use crate::job::params::{Item, Params, Reasons, TaskParams, input_items};
-use crate::job::split::{JobInput, SplitRule, chosen_groups};
+use crate::job::select::chosen_groups;
+use crate::job::split_rule::{JobInput, SplitRule};
 use moso_queue::records::workflow::slices::Slice;
 use serde_json::Value;
 

@@ -2,18 +2,16 @@
 
 mod jobs;
 pub mod ranges;
-mod rule;
-mod select;
 
+pub use crate::job::select::{bytes_of, chosen, chosen_of, listed_events, shuffle};
+pub use crate::job::split_rule::{JobInput, SplitRule};
 pub use jobs::{JobIndex, RESPLITS_MAX};
-pub use rule::{JobInput, SplitRule};
-pub use select::{bytes_of, chosen, chosen_groups, chosen_of, listed_events, shuffle};
 
 use crate::http::reply::Refusal;
 use crate::job::body::{Rules, TaskBody};
 use crate::job::params::{Item, Params, TaskParams, inputs, name_of, primary};
-use crate::job::secondary;
 use crate::job::template::middle_name::MiddleName;
+use crate::job::{secondary, select};
 use moso_proto::split::Rule;
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
 use serde_json::Value;

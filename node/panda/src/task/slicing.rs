@@ -4,9 +4,10 @@
 
 use crate::http::reply::Refusal;
 use crate::job::body::{Body, Rules};
-use crate::job::chain::{FileSize, Follower};
+use crate::job::chain::Follower;
 use crate::job::merge::{self, Finished};
 use crate::job::needs::Defaults;
+use crate::job::slicer::FileSize;
 use crate::service::PandaService;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;

@@ -4,16 +4,15 @@
 //! [`Slice`]. Its seeds and output names depend only on its position, like those of any other job.
 
 mod parent;
-mod slicer;
 
 pub use parent::{check_ancestor, is_split_by_outputs, reads_outputs};
-pub use slicer::{FileSize, Limits, bytes};
 
 use crate::http::reply::Refusal;
 use crate::job::body::{Rules, TaskBody};
 use crate::job::merge::{self, Finished};
 use crate::job::params::{Item, Params, TaskParams, input_items, name_of, primary};
 use crate::job::secondary;
+use crate::job::slicer::{self, FileSize, Limits, bytes};
 use crate::job::spec::{self, Spec};
 use crate::job::split::{self, FILES_MAX, JobInput, SplitRule, bytes_of, chosen_of, ranges};
 use moso_proto::step::Role;

@@ -1,8 +1,8 @@
 //! Computes the input of each job from a task's rule. The cost grows with the number of files, not with that of jobs.
 
 use super::ranges::Position;
-use super::rule::Resplit;
 use super::{JobInput, SplitRule, bytes_of, select};
+use crate::job::split_rule::Resplit;
 use moso_proto::split::{Rule, Size};
 use serde_json::Value;
 use std::ops::Range;

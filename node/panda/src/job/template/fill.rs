@@ -2,7 +2,7 @@
 
 use super::Template;
 use super::text::{Counter, ListForm, NumberForm, Part, Source};
-use crate::job::split::JobInput;
+use crate::job::split_rule::JobInput;
 
 /// The files that a job has of one input.
 pub struct Input {

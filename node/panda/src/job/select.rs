@@ -1,11 +1,11 @@
 //! Selects the input files that a task uses.
 
-use super::SplitRule;
 use crate::http::reply::Refusal;
 use crate::job::attempt::without_attempt;
 use crate::job::body::{Rules, TaskBody};
 use crate::job::params::{Item, Params, TaskParams, inputs, name_of, primary};
 use crate::job::spec;
+use crate::job::split_rule::SplitRule;
 use rand::seq::SliceRandom as _;
 use regex::RegexSet;
 use serde_json::Value;
