@@ -162,20 +162,27 @@ fn paths(module: &Name, modules: &BTreeMap<Name, String>) -> Paths {
     found
 }
 
-/// The module that defines what a path names. Re-exports are followed.
-fn defining_module(path: &[String], modules: &BTreeMap<Name, Paths>) -> Name {
+/// The modules on which `importer` depends when it names a path: the one that defines the item, and those that re-export
+/// it on the way. A module's own ancestors do not count as re-exporters, because they only forward its neighbours.
+fn providers(importer: &Name, path: &[String], modules: &BTreeMap<Name, Paths>) -> Vec<Name> {
     let length = (0..=path.len()).rfind(|&length| modules.contains_key(&path[..length])).unwrap_or(0);
     let (module, item) = path.split_at(length);
     match item.first().filter(|name| *name != "*").and_then(|name| modules.get(module)?.declared.get(name)) {
-        Some(origin) if !path.starts_with(origin) => defining_module(&[origin, &item[1..]].concat(), modules),
-        _ => module.to_vec(),
+        Some(origin) if !path.starts_with(origin) => {
+            let mut found = providers(importer, &[origin, &item[1..]].concat(), modules);
+            found.extend((!importer.starts_with(module)).then(|| module.to_vec()));
+            found
+        }
+        _ => vec![module.to_vec()],
     }
 }
 
 fn imports(sources: &BTreeMap<Name, String>) -> Imports {
     let modules: BTreeMap<Name, Paths> = sources.keys().map(|name| (name.clone(), paths(name, sources))).collect();
     let named = modules.iter().flat_map(|(module, paths)| paths.all.iter().map(move |path| (module, path)));
-    named.map(|(module, path)| (module.clone(), defining_module(path, &modules))).collect()
+    named
+        .flat_map(|(module, path)| providers(module, path, &modules).into_iter().map(|to| (module.clone(), to)))
+        .collect()
 }
 
 fn arrow((from, to): &(Name, Name)) -> String {
@@ -279,4 +286,10 @@ fn a_circle_is_noticed() {
         circles(&example(&[parent, a, b, user, ("low::c", "use super::{A, DefinedInLow};")])),
         ["low::a → low::b", "low::b → low::c", "low::c → low::a"]
     );
+}
+
+#[test]
+fn a_circle_through_a_re_export_is_noticed() {
+    let sources = [("low", "pub use a::A; use crate::high::H;"), ("high", "use crate::low::A;")];
+    assert_eq!(circles(&example(&sources)), ["high → low", "low → high"]);
 }
