@@ -19,30 +19,30 @@ const FORMAT: u8 = 1;
 /// a task that is half done. A task therefore keeps the rules under which it was accepted, also when it is retried or
 /// extended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
 pub enum Rules {
     /// The task was accepted below [`level::PRODUCTION`], where an older node may hand out its jobs.
     #[default]
-    Released,
+    #[serde(rename = "released")]
+    V0_3,
     /// The task was accepted below [`level::PANDA_SPLITTING`].
     #[serde(rename = "current")]
-    Level9,
+    V0_4,
     #[serde(rename = "level10")]
-    Current,
+    V0_5,
 }
 
 impl Rules {
     /// The rules for a task that is accepted at this feature level.
     pub fn at_level(level: u32) -> Rules {
         match level {
-            level::PANDA_SPLITTING.. => Rules::Current,
-            level::PRODUCTION => Rules::Level9,
-            _ => Rules::Released,
+            level::PANDA_SPLITTING.. => Rules::V0_5,
+            level::PRODUCTION => Rules::V0_4,
+            _ => Rules::V0_3,
         }
     }
 
-    pub fn is_released(&self) -> bool {
-        *self == Rules::Released
+    pub fn is_v0_3(&self) -> bool {
+        *self == Rules::V0_3
     }
 }
 
@@ -52,7 +52,7 @@ pub struct TaskBody {
     pub params: Map<String, Value>,
     pub user: String,
     pub site: String,
-    #[serde(default, skip_serializing_if = "Rules::is_released")]
+    #[serde(default, skip_serializing_if = "Rules::is_v0_3")]
     pub rules: Rules,
     /// The URL of one of PanDA's own wrappers, if the built-in one cannot run the jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -108,10 +108,10 @@ pub fn parse<'a>(params: &'a Params, rules: Rules, reasons: &mut Reasons) -> Tas
     }
     check_log_and_steps(&task, reasons);
     warn_of_fractions(params, reasons);
-    params::command::check(params, &task, !rules.is_released(), reasons);
+    params::command::check(params, &task, !rules.is_v0_3(), reasons);
     match rules {
-        Rules::Released => released::check(params, &task, reasons),
-        Rules::Level9 | Rules::Current => current(params, &task, reasons),
+        Rules::V0_3 => released::check(params, &task, reasons),
+        Rules::V0_4 | Rules::V0_5 => current(params, &task, reasons),
     }
     task
 }
@@ -166,7 +166,7 @@ fn current(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
 /// Warns the owner if an output will not be attached to its `container`.
 pub fn container_note(task: &TaskParams<'_>, rules: Rules) -> Option<String> {
     task.items().chain(task.log.map(Item::of)).find_map(|item| {
-        let container = item.other_container().filter(|_| rules.is_released())?;
+        let container = item.other_container().filter(|_| rules.is_v0_3())?;
         let (dataset, container) = (quote(&item.dataset), quote(container));
         Some(format!(
             "moso will not attach {dataset} to the container {container}, because the cluster is not fully upgraded: \
@@ -212,7 +212,7 @@ pub fn check_change(old: &TaskParams<'_>, new: &TaskParams<'_>) -> Result<(), Re
         ("useExhausted", old.use_exhausted != new.use_exhausted),
         ("failWhenGoalUnreached", old.fail_when_goal_unreached != new.fail_when_goal_unreached),
         ("disableAutoFinish", old.disable_auto_finish != new.disable_auto_finish),
-        ("useRealNumEvents", events_per_range(old, Rules::Current) != events_per_range(new, Rules::Current)),
+        ("useRealNumEvents", events_per_range(old, Rules::V0_5) != events_per_range(new, Rules::V0_5)),
         // The outputs of finished jobs are found by computing their names again.
         ("addNthFieldToLFN", old.add_nth_field_to_lfn != new.add_nth_field_to_lfn),
         ("useFileAsSourceLFN", old.use_file_as_source_lfn != new.use_file_as_source_lfn),

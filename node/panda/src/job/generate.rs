@@ -50,7 +50,7 @@ impl Names<'_> {
             file["destinationSE"] = storage.into();
         }
         for (key, name) in [("destinationDBlockToken", "token"), ("allowNoOutput", "allowNoOutput")] {
-            if let Some(value) = item.get(name).filter(|value| self.rules.is_released() || is_set(value)) {
+            if let Some(value) = item.get(name).filter(|value| self.rules.is_v0_3() || is_set(value)) {
                 file[key] = value.clone();
             }
         }
@@ -156,8 +156,8 @@ fn attempt_of(
         }
     }
     match body.rules {
-        Rules::Released => released::complete(&mut made, &names, body, attempt),
-        Rules::Level9 | Rules::Current => {
+        Rules::V0_3 => released::complete(&mut made, &names, body, attempt),
+        Rules::V0_4 | Rules::V0_5 => {
             current::complete(&mut made, &names, body, attempt, stamp);
             wrapper::complete(&mut made, body, names.library.as_deref());
         }

@@ -91,7 +91,7 @@ pub fn params(params: &Params, rules: Rules) -> Params {
     let arguments = json!({"type": "constant", "value": arguments});
     let mut own = build::common(params, "merge");
     own.insert("jobParameters".into(), outputs(params).map(hidden).chain([arguments]).collect());
-    if !rules.is_released() {
+    if !rules.is_v0_3() {
         own.extend(INHERITED.iter().filter_map(|&name| Some((name.to_owned(), params.get(name)?.clone()))));
         own.insert("coreCount".into(), task.merge_core_count.max(1).into());
         if !step.trans_path.is_empty() {

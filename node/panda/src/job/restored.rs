@@ -27,7 +27,7 @@ impl Body {
 
     /// Whether an attempt that begins now gets a stamp.
     pub fn needs_stamp(&self, backup_ms: Option<u64>) -> bool {
-        self.is_restored(backup_ms) && matches!(self, Body::Task(task) if !task.rules.is_released())
+        self.is_restored(backup_ms) && matches!(self, Body::Task(task) if !task.rules.is_v0_3())
     }
 }
 
@@ -76,8 +76,8 @@ mod tests {
         for (then, now, needs) in
             [(None, None, false), (None, Some(5), true), (Some(5), Some(5), false), (Some(5), Some(9), true)]
         {
-            assert_eq!(body("a", Rules::Current, then).needs_stamp(now), needs);
-            assert!(!body("a", Rules::Released, then).needs_stamp(now));
+            assert_eq!(body("a", Rules::V0_5, then).needs_stamp(now), needs);
+            assert!(!body("a", Rules::V0_3, then).needs_stamp(now));
         }
     }
 
@@ -91,7 +91,7 @@ mod tests {
             ("${SN}.root.1", 1_800_000_000_000, 2, "000001.root.1800000002"),
             ("a.${SN}", 1_800_000_060_000, 1, "a.000001.1800000061"),
         ] {
-            let body = body(template, Rules::Current, None);
+            let body = body(template, Rules::V0_5, None);
             let job = JobView { leased_ms, attempt, ..JobView::default() };
             let running = body.generator().shown(7, 0, &job, "", Some(5));
             assert_eq!(running["jobParameters"], format!("{name} try={attempt}"));

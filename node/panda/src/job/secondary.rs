@@ -40,11 +40,9 @@ impl Share {
         let ratio = item.ratio.unwrap_or(1.0);
         let pairs_files = rule.is_some_and(|rule| rule.files_per_job() > 0 || rule.shares_secondary);
         match item.n_files_per_job {
-            _ if item.attributes.nosplit && !rules.is_released() => Share::All,
+            _ if item.attributes.nosplit && !rules.is_v0_3() => Share::All,
             Some(count) => Share::PerJob(usize::try_from(count).unwrap_or(usize::MAX)),
-            None if rules.is_released() || pairs_files && ratio.fract() == 0.0 => {
-                Share::PerFile((ratio as usize).max(1))
-            }
+            None if rules.is_v0_3() || pairs_files && ratio.fract() == 0.0 => Share::PerFile((ratio as usize).max(1)),
             None => {
                 let (mut starts, mut position, mut file) = (Vec::new(), 0_u64, 0_usize);
                 for (jobs, own) in rule.map(|rule| rule.file_counts(files)).unwrap_or_default() {
@@ -86,7 +84,7 @@ fn streams<'a>(
     let mut streams = Vec::new();
     for item in input_items(params).1 {
         let input = Item::of(item);
-        let groups = chosen_groups(item, rules, input.expand && !rules.is_released())?;
+        let groups = chosen_groups(item, rules, input.expand && !rules.is_v0_3())?;
         let listed = input.files;
         let groups: Vec<Vec<_>> = groups.iter().map(|group| group.iter().map(|&at| &listed[at]).collect()).collect();
         streams.push(Stream { item, all: groups.concat(), groups, share: Share::of(&input, rules, rule, files) });
@@ -112,7 +110,7 @@ pub fn check(params: &Params, rules: Rules, rule: &SplitRule, files: &[&Value], 
 
 /// Like [`check`], for one job of a task that reads its parent's outputs as they appear.
 pub fn check_follower(params: &Params, position: u32, slice: Slice, own: &JobInput<'_>) -> Result<(), Refusal> {
-    check_job(params, &continued(streams(params, Rules::Current, None, &[])?, Some(slice)), position, own)
+    check_job(params, &continued(streams(params, Rules::V0_5, None, &[])?, Some(slice)), position, own)
 }
 
 fn check_job(params: &Params, streams: &[Stream<'_>], position: u32, own: &JobInput<'_>) -> Result<(), Refusal> {
@@ -212,7 +210,7 @@ mod tests {
             (json!({"nFilesPerJob": 4}), json!({}), Err("has 3 files")),
             (json!({"files": []}), json!({}), Err("cannot look up the files of the secondary dataset db")),
         ] {
-            let found = jobs(&task(&item, &more), Rules::Current);
+            let found = jobs(&task(&item, &more), Rules::V0_5);
             match (found, expected) {
                 (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{item}"),
                 (Err(found), Err(expected)) => assert!(found.contains(expected), "{found}"),
@@ -221,7 +219,7 @@ mod tests {
         }
         let mut apart = task(&json!({"nFilesPerJob": 1}), &json!({"noInput": true, "nJobs": 2}));
         apart["jobParameters"].as_array_mut().unwrap().remove(0);
-        assert_eq!(jobs(&apart, Rules::Current), Ok(vec!["1".to_owned(), "2".to_owned()]));
+        assert_eq!(jobs(&apart, Rules::V0_5), Ok(vec!["1".to_owned(), "2".to_owned()]));
     }
 
     #[test]
@@ -245,10 +243,10 @@ mod tests {
             (json!({"files": nine}), &spanning, "12 34 56 7", Some("1 2 3 4 5")),
         ] {
             let found = |rules| jobs(&task(&item, more), rules).unwrap().join(" ");
-            assert_eq!(found(Rules::Current), current, "{item}");
-            assert_eq!(released.map(|_| found(Rules::Released)).as_deref(), released, "{item}");
+            assert_eq!(found(Rules::V0_5), current, "{item}");
+            assert_eq!(released.map(|_| found(Rules::V0_3)).as_deref(), released, "{item}");
         }
-        let refused = jobs(&task(&json!({"ratio": 1.5}), &once), Rules::Current).unwrap_err();
+        let refused = jobs(&task(&json!({"ratio": 1.5}), &once), Rules::V0_5).unwrap_err();
         assert!(refused.contains("has 3 files, but the jobs need 8"), "{refused}");
     }
 }

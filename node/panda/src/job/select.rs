@@ -46,7 +46,7 @@ fn filter(item: &Params, rules: Rules) -> Result<impl Fn(&Value) -> bool + use<>
     let (include, exclude) = (patterns(item, "include")?, patterns(item, "exclude")?);
     let matches = move |set: &Option<RegexSet>, file: &Value| {
         let (set, name) = (set.as_ref()?, name_of(file));
-        let original = without_attempt(&name).filter(|_| !rules.is_released());
+        let original = without_attempt(&name).filter(|_| !rules.is_v0_3());
         Some(set.is_match(&name) || original.is_some_and(|name| set.is_match(name)))
     };
     Ok(move |file: &Value| matches(&include, file) != Some(false) && matches(&exclude, file) != Some(true))
@@ -87,7 +87,7 @@ pub(super) fn select<'a>(
     if files.is_empty() {
         return Ok(files);
     }
-    let (task, is_current) = (TaskParams::of(params), !rules.is_released());
+    let (task, is_current) = (TaskParams::of(params), !rules.is_v0_3());
     if let Some(max) = task.n_files {
         files.truncate(usize::try_from(max).unwrap_or(usize::MAX));
     }
@@ -109,7 +109,7 @@ pub(super) fn select<'a>(
 pub fn shuffle(params: &mut Params, rng: &mut impl rand::Rng) -> Result<(), Refusal> {
     let items = params.get_mut("jobParameters").and_then(Value::as_array_mut).into_iter().flatten();
     for item in items.filter_map(Value::as_object_mut).filter(|item| Item::of(item).random) {
-        let groups = chosen_groups(item, Rules::Current, Item::of(item).expand)?;
+        let groups = chosen_groups(item, Rules::V0_5, Item::of(item).expand)?;
         let Some(files) = item.get_mut("files").and_then(Value::as_array_mut) else { continue };
         for group in groups {
             let mut taken: Vec<Value> = group.iter().map(|&at| files[at].take()).collect();
@@ -128,9 +128,9 @@ mod tests {
     fn patterns_match_the_outputs_of_later_attempts() {
         let files = ["a.root", "b.root.2", "c.root.002", "d.txt.2"].map(Value::from);
         for (option, rules, expected) in [
-            ("include", Rules::Current, "a.root b.root.2"),
-            ("exclude", Rules::Current, "c.root.002 d.txt.2"),
-            ("include", Rules::Released, "a.root"),
+            ("include", Rules::V0_5, "a.root b.root.2"),
+            ("exclude", Rules::V0_5, "c.root.002 d.txt.2"),
+            ("include", Rules::V0_3, "a.root"),
         ] {
             let item = Params::from_iter([(option.to_owned(), r"\.root$".into())]);
             let chosen = chosen_of(&item, rules, files.iter().collect()).unwrap();

@@ -33,7 +33,7 @@ fn to_usize(count: u64) -> usize {
 /// `keeps_apart`: no node is so old that it would not know where samples begin. `input_bytes`: the limit for a job whose
 /// size the task leaves open; 0: none.
 pub fn plan(params: &Params, rules: Rules, keeps_apart: bool, input_bytes: u64) -> Result<(SplitRule, u32), Refusal> {
-    plan_with(params, rules, keeps_apart, input_bytes, !rules.is_released())
+    plan_with(params, rules, keeps_apart, input_bytes, !rules.is_v0_3())
 }
 
 /// Like [`plan`], for a task that reads the outputs of a parent that has ended. As for one that follows its parent,
@@ -132,7 +132,7 @@ pub fn notes(body: &TaskBody) -> Vec<String> {
     let shared =
         "jobs that read the same input file get the same secondary files, because there are too few for each job";
     let mut notes: Vec<String> = fewer.into_iter().chain(rule.shares_secondary.then(|| shared.to_owned())).collect();
-    if body.rules == Rules::Current && rule.events == 0 && task.n_events_per_job.is_some() {
+    if body.rules == Rules::V0_5 && rule.events == 0 && task.n_events_per_job.is_some() {
         let text = "nEventsPerJob has no effect, because nFilesPerJob gives whole files to the jobs: remove \
                     nFilesPerJob to split by events";
         notes.push(text.to_owned());
@@ -178,7 +178,7 @@ impl SplitRule {
                  (--nEventsPerFile), or write NAME^EVENTS in the list of files"
             )));
         }
-        let (is_current, max) = (!rules.is_released(), task.n_max_files_per_job);
+        let (is_current, max) = (!rules.is_v0_3(), task.n_max_files_per_job);
         let overrides_events = is_current && in_file.is_some();
         let rule = SplitRule { events_in: in_file.unwrap_or(0), overrides_events, ..SplitRule::default() };
         if let Some(events) = per_range.filter(|_| is_current) {
@@ -188,8 +188,8 @@ impl SplitRule {
             return Ok(SplitRule { events, spans, ranges, joins_whole_files, total_events: task.n_events, ..rule });
         }
         let gib = match rules {
-            Rules::Level9 | Rules::Current => task.n_gb_per_job.0.filter(|_| task.n_files_per_job.is_none()),
-            Rules::Released => task.n_gb_per_job.0.map(f64::floor).filter(|&gib| gib > 0.0),
+            Rules::V0_4 | Rules::V0_5 => task.n_gb_per_job.0.filter(|_| task.n_files_per_job.is_none()),
+            Rules::V0_3 => task.n_gb_per_job.0.map(f64::floor).filter(|&gib| gib > 0.0),
         };
         let bytes = size_limit(gib, files)?.unwrap_or(0);
         let whole = match per_range.map(|events| Rule::of_events(events, in_file)) {
@@ -235,7 +235,7 @@ impl SplitRule {
     /// already.
     pub fn keep_apart(&mut self, params: &Params, rules: Rules, files: &[&Value], from: usize) {
         let middle = MiddleName::parse(&TaskParams::of(params), params).unwrap_or_default();
-        let by_name = middle.of_file && rules == Rules::Current;
+        let by_name = middle.of_file && rules == Rules::V0_5;
         let expands = primary(params).is_some_and(|item| Item::of(item).expand);
         let is_apart = |&at: &usize| {
             let (one, next) = (files[at - 1], files[at]);

@@ -19,7 +19,7 @@ pub struct SplitRule {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub added: Vec<usize>,
     /// Maximum number of files that a job's range of events may span. 0 means 1. This field and the following ones are
-    /// never set under `Rules::Released`.
+    /// never set under `Rules::V0_3`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) spans: usize,
     /// If not 0, a job gets this many [ranges](super::ranges) instead of `events` events.

@@ -26,7 +26,7 @@ impl TaskBody {
             Role::Merge => merge::params(&self.params, self.rules),
         };
         middle_name::hand_down(&self, || split::chosen(&self).ok()?.first().copied(), &mut params);
-        if !self.rules.is_released() {
+        if !self.rules.is_v0_3() {
             template::hand_down_counters(&self.params, &mut params);
         }
         TaskBody { params, role, split_rule: Some(SplitRule::default()), follows: false, wrapper: None, ..self }

@@ -58,12 +58,12 @@ pub fn guard_image(job: &mut Spec, body: &Body, queue: Queue<'_>, cluster: Rules
     match body {
         _ if !container::has_image(job) => {}
         // Queues did not have to declare containers for such a task, so only the wrapper can tell whether there is one.
-        Body::Task(task) if task.rules.is_released() => {
-            if !cluster.is_released() && !container::encloses_pilot(queue.data) {
+        Body::Task(task) if task.rules.is_v0_3() => {
+            if !cluster.is_v0_3() && !container::encloses_pilot(queue.data) {
                 require_image(job, task);
             }
         }
-        Body::Job(_) if cluster.is_released() => {}
+        Body::Job(_) if cluster.is_v0_3() => {}
         _ if container::is_supported(queue.data) => {}
         _ => {
             return Err(format!(
@@ -86,7 +86,7 @@ mod tests {
 
     fn body(params: &Value) -> TaskBody {
         let (params, split_rule) = (params.as_object().unwrap().clone(), Some(Default::default()));
-        TaskBody { params, split_rule, rules: Rules::Current, ..TaskBody::default() }
+        TaskBody { params, split_rule, rules: Rules::V0_5, ..TaskBody::default() }
     }
 
     fn for_pilot(body: &TaskBody) -> Value {
@@ -106,7 +106,7 @@ mod tests {
         assert_eq!(job["cmtConfig"], "@el9");
         assert_eq!(for_pilot(&body.clone().of_step(Role::Merge))["containerOptions"], options);
 
-        let released = for_pilot(&TaskBody { rules: Rules::Released, ..body });
+        let released = for_pilot(&TaskBody { rules: Rules::V0_3, ..body });
         assert_eq!((&released["jobPars"], released.get("preprocess")), (&json!("-p true"), None));
     }
 
@@ -123,24 +123,24 @@ mod tests {
 
     #[test]
     fn a_leased_job_is_kept_from_running_outside_its_image() {
-        use Rules::{Current, Released};
+        use Rules::{V0_3, V0_5};
         let image = json!({"container_name": "alpine"});
         let task = |params: &Value, rules| Body::Task(TaskBody { rules, ..body(params) });
         let single = Body::Job(image.as_object().unwrap().clone());
         // `None` is a refusal. A number says how often the wrapper is told to check.
         for (body, types, cluster, expected) in [
-            (task(&json!({}), Current), "", Current, Some(0)),
-            (task(&image, Current), "", Current, None),
-            (task(&image, Current), "docker:wrapper", Current, None),
-            (task(&image, Current), "apptainer:pilot", Current, Some(1)),
-            (task(&image, Released), "", Released, Some(0)),
-            (task(&image, Released), "", Current, Some(1)),
-            (task(&image, Released), "docker:wrapper", Current, Some(0)),
-            (task(&image, Released), "docker:wrapper;apptainer:pilot", Current, Some(1)),
-            (task(&json!({"container_name": "alpine", "transPath": "own"}), Released), "", Current, Some(0)),
-            (single.clone(), "", Released, Some(0)),
-            (single.clone(), "", Current, None),
-            (single, "apptainer:pilot", Current, Some(0)),
+            (task(&json!({}), V0_5), "", V0_5, Some(0)),
+            (task(&image, V0_5), "", V0_5, None),
+            (task(&image, V0_5), "docker:wrapper", V0_5, None),
+            (task(&image, V0_5), "apptainer:pilot", V0_5, Some(1)),
+            (task(&image, V0_3), "", V0_3, Some(0)),
+            (task(&image, V0_3), "", V0_5, Some(1)),
+            (task(&image, V0_3), "docker:wrapper", V0_5, Some(0)),
+            (task(&image, V0_3), "docker:wrapper;apptainer:pilot", V0_5, Some(1)),
+            (task(&json!({"container_name": "alpine", "transPath": "own"}), V0_3), "", V0_5, Some(0)),
+            (single.clone(), "", V0_3, Some(0)),
+            (single.clone(), "", V0_5, None),
+            (single, "apptainer:pilot", V0_5, Some(0)),
         ] {
             let (data, mut job) = (json!({"container_type": types}), body.spec(7, 0, 1, ""));
             let guarded = guard_image(&mut job, &body, Queue { name: "Q", data: data.as_object() }, cluster);

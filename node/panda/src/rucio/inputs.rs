@@ -98,7 +98,7 @@ fn with_details(named: &[Value], found: &[Value]) -> Vec<Value> {
 /// Some programs register 0 events for each file because they do not count them. A 0 therefore means an empty file only
 /// if another file of the dataset has events.
 fn forget_uncounted(files: &mut [File], rules: Rules) {
-    if rules.is_released() || files.iter().all(|file| file.events.unwrap_or(0) == 0) {
+    if rules.is_v0_3() || files.iter().all(|file| file.events.unwrap_or(0) == 0) {
         files.iter_mut().for_each(|file| file.events = file.events.filter(|&events| events > 0));
     }
 }
@@ -204,7 +204,7 @@ impl Catalogue {
             let Item { dataset, files: named, .. } = Item::of(item);
             let files = if !item.contains_key("files") {
                 self.files_in(&dataset, rules, &mut listed, Some(&mut earlier)).await?
-            } else if !rules.is_released() && !named.is_empty() && named.iter().all(Value::is_string) {
+            } else if !rules.is_v0_3() && !named.is_empty() && named.iter().all(Value::is_string) {
                 match self.files_in(&dataset, rules, &mut listed, None).await {
                     Err(refusal) if refusal.is_retryable => return Err(refusal),
                     // A task that lists its files does not need a dataset that Rucio knows.
@@ -254,9 +254,7 @@ mod tests {
 
     #[test]
     fn a_file_is_known_to_be_empty_if_others_have_events() {
-        for (rules, other, expected) in
-            [(Rules::Current, 5, Some(0)), (Rules::Current, 0, None), (Rules::Released, 5, None)]
-        {
+        for (rules, other, expected) in [(Rules::V0_5, 5, Some(0)), (Rules::V0_5, 0, None), (Rules::V0_3, 5, None)] {
             let files = [0, other].map(|events| json!({"scope": "s", "name": "f", "events": events}));
             let mut files: Vec<File> = serde_json::from_value(files.into()).unwrap();
             forget_uncounted(&mut files, rules);

@@ -299,7 +299,7 @@ impl Catalogue {
             let item = Item::of(item);
             let own = Some(&*item.dataset).filter(|dataset| dataset.ends_with('/'));
             // A name with placeholders is known only when the first file is registered.
-            let other = item.other_container().filter(|name| !rules.is_released() && !name.contains('$'));
+            let other = item.other_container().filter(|name| !rules.is_v0_3() && !name.contains('$'));
             for container in [own, other] {
                 let Some((scope, name)) = container.map(scope_and_name) else { continue };
                 self.rucio.create(&scope, name, true).await?;

@@ -40,7 +40,7 @@ impl PandaService {
         reasons: &mut Reasons,
     ) -> Environment {
         let mut found = Environment { site, wrapper: None, processor: None, notes: Vec::new() };
-        if rules.is_released() {
+        if rules.is_v0_3() {
             found.notes.extend(container::has_image(params).then(|| container::UNCHECKED.to_owned()));
             return found;
         }
@@ -63,7 +63,7 @@ impl PandaService {
     ) -> Result<Option<String>, Refusal> {
         let (view, was, asked) = (self.view(), TaskParams::of(&old.params), TaskParams::of(&new.params));
         let mut site = params::changed_queue(&view, &was, &asked).map_err(Refusal::new)?;
-        if new.rules.is_released() {
+        if new.rules.is_v0_3() {
             return Ok(site);
         }
         let mut reasons = Reasons::default();
@@ -85,7 +85,7 @@ impl PandaService {
 
     /// The part of `site` to which a task can be reassigned.
     pub(crate) fn reassignable(&self, body: Option<TaskBody>, site: String) -> Result<String, Refusal> {
-        let Some(mut body) = body.filter(|body| !body.rules.is_released()) else { return Ok(site) };
+        let Some(mut body) = body.filter(|body| !body.rules.is_v0_3()) else { return Ok(site) };
         body.params.insert("site".into(), site.as_str().into());
         self.able_queues(&body.params, &site, &mut body.processor, &mut Vec::new()).map_err(Refusal::new)
     }
@@ -122,7 +122,7 @@ mod tests {
     async fn a_retry_can_change_the_processor_type_only_if_nothing_was_built() {
         let api = crate::fake::Api::of(Default::default());
         let params = Params::from_iter([("buildSpec".to_owned(), json!({"jobParameters": "--bexec make"}))]);
-        let old = TaskBody { params, rules: Rules::Current, processor: Some("aarch64".into()), ..TaskBody::default() };
+        let old = TaskBody { params, rules: Rules::V0_5, processor: Some("aarch64".into()), ..TaskBody::default() };
         for (architecture, is_unbuilt, is_kept) in
             [("#x86_64", true, false), ("#x86_64", false, true), ("", true, true)]
         {

@@ -61,7 +61,7 @@ impl PandaService {
     pub async fn parents_input(&self, job_id: u64, body: &TaskBody) -> Result<ParentsInput, Fault> {
         let Read { jobs, slice } = self.fetch_read(job_id).await?;
         // A node that has not yet heard of the current feature level asks in a format without slices.
-        if slice.is_none() && !body.rules.is_released() {
+        if slice.is_none() && !body.rules.is_v0_3() {
             return Err(Fault::new(
                 Code::Unavailable,
                 format!("the input of job {job_id} is not known yet: try again"),

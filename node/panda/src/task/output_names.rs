@@ -90,7 +90,7 @@ mod tests {
         let output = |name| json!({"type": "template", "param_type": "output", "value": name, "dataset": "mc.out/"});
         let outputs = ["a.${SN}", "b.$JEDITASKID.${SN}", "regex|c.*"].map(output);
         let params = json!({"noInput": true, "nEvents": 101, "nEventsPerJob": 1, "jobParameters": outputs});
-        let (params, rules) = (params.as_object().unwrap().clone(), Rules::Current);
+        let (params, rules) = (params.as_object().unwrap().clone(), Rules::V0_5);
         let split_rule = Some(split::plan(&params, rules, true, 0).unwrap().0);
         let work = TaskBody { params, rules, split_rule, ..TaskBody::default() };
         for (jobs, serials) in [(0, &[1][..]), (1, &[1]), (2, &[1, 2]), (101, &[1, 51, 101])] {

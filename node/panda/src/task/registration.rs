@@ -74,7 +74,7 @@ async fn register(catalogue: &Catalogue, files: &[Written], done: &mut Registrat
 /// The datasets to which the first `jobs` jobs of a step write their files of these types.
 async fn datasets_of(body: &Body, task: TaskId, jobs: u32, kinds: &[&str]) -> BTreeSet<Dataset> {
     let differ = matches!(body, Body::Task(body)
-        if !body.rules.is_released() && Template::parse(&body.params, body.role).has_varying_datasets());
+        if !body.rules.is_v0_3() && Template::parse(&body.params, body.role).has_varying_datasets());
     let jobs = if differ { jobs.max(1) } else { 1 };
     let (mut sets, generator) = (BTreeSet::new(), body.generator());
     for index in 0..jobs {
@@ -257,7 +257,7 @@ mod tests {
                 {"type": "template", "param_type": "input", "value": "${IN}", "dataset": "mc.in", "files": ["a.x", "b.x"]},
                 {"type": "template", "param_type": "output", "value": "${SN}.root", "dataset": dataset},
             ]});
-            let (params, rules) = (params.as_object().unwrap().clone(), Rules::Current);
+            let (params, rules) = (params.as_object().unwrap().clone(), Rules::V0_5);
             let (rule, jobs) = split::plan(&params, rules, true, 0).unwrap();
             let body = Body::Task(TaskBody { params, rules, split_rule: Some(rule), ..TaskBody::default() });
             let sets = datasets_of(&body, TaskId(7), jobs, &["output"]).await;

@@ -107,7 +107,7 @@ impl PandaService {
 
 fn sizes(follower: Option<&Follower<'_>>, job: &Finished) -> Result<Vec<FileSize>, Refusal> {
     match follower {
-        Some(follower) => Ok(follower.files(job, Rules::Current)?.iter().map(|file| follower.size(file)).collect()),
+        Some(follower) => Ok(follower.files(job, Rules::V0_5)?.iter().map(|file| follower.size(file)).collect()),
         None => Ok(vec![merge::size(job)]),
     }
 }

@@ -73,7 +73,7 @@ impl PandaService {
             return Ok(None);
         }
         let body = self.body(&job.body).await?;
-        let body = body.filter(|body| matches!(body, Body::Task(task) if !task.rules.is_released()));
+        let body = body.filter(|body| matches!(body, Body::Task(task) if !task.rules.is_v0_3()));
         let spec = body.map(|body| reported(&body, job, &report::files(update, job.job_id)));
         let registers = self.catalogue.is_some() && !self.endpoint(&job.queue).is_empty();
         Ok(spec.and_then(|spec| missing_output(&spec, update, registers)))

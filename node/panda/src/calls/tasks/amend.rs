@@ -154,7 +154,7 @@ fn renames_logs(old: &TaskBody, new: &Params) -> bool {
     let naming = |params: &Params| {
         TaskParams::of(params).log.map(Item::of).map(|log| (log.value.to_string(), log.dataset.to_string(), log.offset))
     };
-    !old.rules.is_released() && naming(&old.params) != naming(new)
+    !old.rules.is_v0_3() && naming(&old.params) != naming(new)
 }
 
 #[cfg(test)]
@@ -167,7 +167,7 @@ mod tests {
     fn a_retry_cannot_rename_logs() {
         let task = |log: Value| Params::from_iter([("log".to_owned(), log)]);
         let params = task(json!({"value": "a", "dataset": "d"}));
-        let old = TaskBody { params, rules: Rules::Current, ..TaskBody::default() };
+        let old = TaskBody { params, rules: Rules::V0_5, ..TaskBody::default() };
         assert!(!renames_logs(&old, &task(json!({"value": "a", "dataset": "d", "destination": "BNL"}))));
         for new in [
             task(json!({"value": "b", "dataset": "d"})),
@@ -176,7 +176,7 @@ mod tests {
             Params::new(),
         ] {
             assert!(renames_logs(&old, &new), "{new:?}");
-            assert!(!renames_logs(&TaskBody { rules: Rules::Released, ..old.clone() }, &new));
+            assert!(!renames_logs(&TaskBody { rules: Rules::V0_3, ..old.clone() }, &new));
         }
     }
 }

@@ -221,7 +221,7 @@ async fn full_row(service: &PandaService, task: &ClientTask) -> Result<Value, Fa
     let progress = task.progress(service).await?;
     let files = task.file_counts(service, &progress).await?;
     let (params, mut complaint) = (task.params(service).await?, task.complaint(service, &progress).await?);
-    if container::has_image(&params) && task.body(service).await?.is_none_or(|body| body.rules.is_released()) {
+    if container::has_image(&params) && task.body(service).await?.is_none_or(|body| body.rules.is_v0_3()) {
         complaint.get_or_insert_with(|| container::UNCHECKED.to_owned());
     }
     let mut row = task.row(&progress, files, Some(params));

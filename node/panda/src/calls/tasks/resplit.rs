@@ -31,7 +31,7 @@ pub async fn retry(
     limits: &Params,
 ) -> Result<Option<u64>, Refusal> {
     let Some(name) = limits.keys().next() else { return Ok(None) };
-    let old = task.body(service).await?.filter(|body| !body.rules.is_released() && !body.follows);
+    let old = task.body(service).await?.filter(|body| !body.rules.is_v0_3() && !body.follows);
     let old = old.ok_or_else(|| fixed(name))?;
     let rule = old.split_rule.as_ref().filter(|rule| rule.files_per_job() > 0).ok_or_else(|| fixed(name))?;
     if task.progress(service).await?.ended_ms == 0 {

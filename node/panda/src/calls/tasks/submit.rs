@@ -32,7 +32,7 @@ use moso_queue::leader::rights::start::{Start, Way};
 pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let params = call.args.json_object("task_parameters")?;
     let has_steps = service.node.has_steps().await;
-    let rules = if has_steps { Rules::at_level(service.view().level()) } else { Rules::Released };
+    let rules = if has_steps { Rules::at_level(service.view().level()) } else { Rules::V0_3 };
     let warnings = validate(service, &params, rules)?;
     let mut done = submit_valid(service, call, params, rules, has_steps).await?;
     done.message.push_str(&warnings);
@@ -91,10 +91,10 @@ fn validate(service: &PandaService, params: &Params, rules: Rules) -> Result<Str
 
 /// Continues an existing task, under the rules with which that was accepted.
 async fn repeat(service: &PandaService, call: &Call, task: &ClientTask, params: &Params) -> Reply {
-    if task.body(service).await?.is_some_and(|body| !body.rules.is_released()) {
+    if task.body(service).await?.is_some_and(|body| !body.rules.is_v0_3()) {
         return known(service, call, task, &params::normalized(params.clone())).await;
     }
-    check::check(params, Rules::Released)?;
+    check::check(params, Rules::V0_3)?;
     known(service, call, task, params).await
 }
 
@@ -130,7 +130,7 @@ async fn prepare(
     user: &str,
     rules: Rules,
 ) -> Result<Prepared, Refusal> {
-    if !rules.is_released() {
+    if !rules.is_v0_3() {
         params = params::normalized(params);
     }
     let Ancestry { parent, live_parent, reads_parent, incomplete_parent, note } =
@@ -143,11 +143,11 @@ async fn prepare(
         catalogue.check_storages(&params, rules).await?;
     }
     let defaults = Defaults::of(&service.view());
-    if !rules.is_released() {
+    if !rules.is_v0_3() {
         split::shuffle(&mut params, &mut rand::rng())?;
     }
     let (split_rule, jobs) = match follows {
-        true if rules.is_released() => (SplitRule::by_files(&params), 0),
+        true if rules.is_v0_3() => (SplitRule::by_files(&params), 0),
         true => (chain::split_rule(&params, rules)?, 0),
         false if reads_parent => split::plan_child(&params, rules, has_steps, defaults.input_bytes)?,
         false => split::plan(&params, rules, has_steps, defaults.input_bytes)?,
@@ -269,7 +269,7 @@ async fn submit_new(
 
 /// For how many jobs a task that slices its parent's outputs reserves IDs. 0 for other tasks.
 async fn reserved_jobs(service: &PandaService, Prepared { body, parent, .. }: &Prepared) -> Result<u32, Refusal> {
-    let Some(id) = parent.filter(|_| body.follows && !body.rules.is_released()) else { return Ok(0) };
+    let Some(id) = parent.filter(|_| body.follows && !body.rules.is_v0_3()) else { return Ok(0) };
     let parent = service.node.task(TaskId(id)).await?;
     Ok(Follower::of(&body.params, body.rules).reserved_jobs((parent.parent == 0).then_some(parent.jobs)))
 }

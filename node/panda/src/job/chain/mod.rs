@@ -12,7 +12,7 @@ use crate::job::body::{Rules, TaskBody};
 use crate::job::merge::{self, Finished};
 use crate::job::params::{Item, Params, TaskParams, input_items, name_of, primary};
 use crate::job::secondary;
-use crate::job::slicer::{self, FileSize, Limits, bytes};
+use crate::job::slicer::{FileSize, Limits, bytes};
 use crate::job::spec::{self, Spec};
 use crate::job::split::{self, FILES_MAX, JobInput, SplitRule, bytes_of, chosen_of, ranges};
 use moso_proto::step::Role;
@@ -26,7 +26,7 @@ const RESERVED_JOBS: u32 = 1_000_000;
 
 /// Tells the submitter of a task that follows its parent what may be unexpected about its input.
 pub fn notes(body: &TaskBody) -> Vec<String> {
-    if !body.follows || body.rules.is_released() {
+    if !body.follows || body.rules.is_v0_3() {
         return Vec::new();
     }
     let text = "the task will read only its parent's outputs: if the input datasets have other files that it must \
@@ -54,7 +54,7 @@ pub fn notes(body: &TaskBody) -> Vec<String> {
 /// The steps of a new task whose jobs read slices.
 pub fn sliced_steps(work: &TaskBody) -> Vec<Role> {
     let steps = [work.follows.then_some(Role::Work), merge::is_sliced(&work.params).then_some(Role::Merge)];
-    steps.into_iter().flatten().filter(|_| !work.rules.is_released()).collect()
+    steps.into_iter().flatten().filter(|_| !work.rules.is_v0_3()).collect()
 }
 
 /// The primary input of a task that follows its parent.
@@ -140,7 +140,7 @@ impl<'a> Follower<'a> {
 
     /// The files of a job. `read` has the parent's jobs in the order in which they finished, each with its position.
     pub fn job_files(&self, read: &[(u32, Finished)], slice: Option<Slice>) -> Result<Vec<Value>, Refusal> {
-        let rules = if slice.is_some() { Rules::Current } else { Rules::Released };
+        let rules = if slice.is_some() { Rules::V0_5 } else { Rules::V0_3 };
         let mut files = Vec::new();
         for (position, job) in read {
             files.extend(self.files(job, rules)?.into_iter().map(|file| (*position, file)));
@@ -180,7 +180,7 @@ pub fn split_rule(params: &Params, rules: Rules) -> Result<SplitRule, Refusal> {
         )));
     }
     split::check_splittable(&Item::of(&follower.item))?;
-    chosen_of(&follower.item, Rules::Current, Vec::new())?;
+    chosen_of(&follower.item, Rules::V0_5, Vec::new())?;
     secondary::check_follower(params, 0, Slice::default(), &job_input(Slice::default(), &[&Value::Null]))?;
     let mut rule = SplitRule::by_files(params);
     rule.events = follower.task.n_events_per_job.unwrap_or(0);

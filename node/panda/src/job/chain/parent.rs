@@ -44,7 +44,7 @@ struct Written<'a> {
 
 impl<'a> Written<'a> {
     fn by(task: &'a Params, id: u64, rules: Rules) -> Self {
-        let (id, is_current) = (id.to_string(), !rules.is_released());
+        let (id, is_current) = (id.to_string(), !rules.is_v0_3());
         let with_id = |name: &str| match is_current {
             true => name.replace("$JEDITASKID", &id).replace("${TASKID}", &id),
             false => name.to_owned(),
@@ -120,10 +120,10 @@ pub fn reads_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Ru
 /// The parameter, if any, that cannot be applied to files as they arrive.
 fn needs_all_files(params: &Params, rules: Rules) -> Option<&'static str> {
     let given = match rules {
-        Rules::Level9 | Rules::Current => {
+        Rules::V0_4 | Rules::V0_5 => {
             TaskParams::of(params).goal.is_some_and(|percent| percent < 100.0).then_some("a goal below 100")
         }
-        Rules::Released => NEED_ALL_FILES.into_iter().find(|name| params.get(*name).is_some_and(is_set)),
+        Rules::V0_3 => NEED_ALL_FILES.into_iter().find(|name| params.get(*name).is_some_and(is_set)),
     };
     let has_offset = primary(params).is_some_and(|item| Item::of(item).offset > 0);
     given.or(has_offset.then_some("an offset"))
@@ -152,10 +152,7 @@ mod tests {
             (json!({"jobParameters": [input("user.a.other/"), input("user.a.p_out/")]}), Err("secondary")),
             (json!({"jobParameters": [input("user.a.p_out/")], "nGBPerJob": 1}), Err("nGBPerJob")),
         ] {
-            match (
-                reads_outputs(params.as_object().unwrap(), parent.as_object().unwrap(), 17, Rules::Released),
-                expected,
-            ) {
+            match (reads_outputs(params.as_object().unwrap(), parent.as_object().unwrap(), 17, Rules::V0_3), expected) {
                 (Err(refusal), Err(word)) => assert!(refusal.message.contains(word), "{}", refusal.message),
                 (found, expected) => assert_eq!(found.ok(), expected.ok(), "{params}"),
             }
@@ -174,7 +171,7 @@ mod tests {
             ("mc.run${MIDDLENAME}.hits", "mc.run.5.hits", None),
             ("mc.run${MIDDLENAME}.hits", "mc.run.5.raw", Some(false)),
         ] {
-            let found = reads_outputs(&task("input", read), &task("output", written), 17, Rules::Current);
+            let found = reads_outputs(&task("input", read), &task("output", written), 17, Rules::V0_5);
             assert_eq!(found.ok(), follows, "{written} {read}");
         }
     }
@@ -188,7 +185,7 @@ mod tests {
                 [("mc:mc.all.v17/", None), ("mc.all.*", None), ("mc.all.v16/", Some(false)), ("mc.hits", Some(true))]
             {
                 let child = task(json!({"param_type": "input", "dataset": read}));
-                assert_eq!(reads_outputs(&child, &parent, 17, Rules::Current).ok(), follows, "{container} {read}");
+                assert_eq!(reads_outputs(&child, &parent, 17, Rules::V0_5).ok(), follows, "{container} {read}");
             }
         }
     }
@@ -207,7 +204,7 @@ mod tests {
             (json!([{"param_type": "input", "dataset": "mc.gen_tid17", "files": ["a"]}]), false),
         ] {
             let check =
-                |follows| check_ancestor(&task(items.clone()), follows, &task(json!([output])), 17, Rules::Current);
+                |follows| check_ancestor(&task(items.clone()), follows, &task(json!([output])), 17, Rules::V0_5);
             assert_eq!(check(false).is_err(), is_refused, "{items}");
             assert_eq!(check(true).is_err(), is_refused && items.get(1).is_some(), "{items}");
         }
@@ -217,7 +214,7 @@ mod tests {
     fn under_the_current_rules_a_partial_goal_needs_all_files() {
         for (goal, expected) in [("100.0", None), ("90", Some("a goal below 100"))] {
             let params = json!({"nEvents": 9, "nEventsPerJob": 3, "nFiles": 2, "nGBPerJob": 1, "goal": goal});
-            assert_eq!(needs_all_files(params.as_object().unwrap(), Rules::Current), expected);
+            assert_eq!(needs_all_files(params.as_object().unwrap(), Rules::V0_5), expected);
         }
     }
 }

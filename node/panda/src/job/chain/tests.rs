@@ -24,16 +24,16 @@ fn written(name: char, events: Option<u64>) -> (u32, Finished) {
 
 /// The arguments of each job, or why it cannot run. The parent's jobs finish in the order of `files`.
 pub(super) fn jobs(params: &Params, files: &[(char, Option<u64>)]) -> Vec<String> {
-    let follower = Follower::of(params, Rules::Current);
+    let follower = Follower::of(params, Rules::V0_5);
     let read: Vec<_> = files.iter().map(|&(name, events)| written(name, events)).collect();
-    let sizes = |job| follower.files(job, Rules::Current).unwrap().iter().map(|file| follower.size(file)).collect();
+    let sizes = |job| follower.files(job, Rules::V0_5).unwrap().iter().map(|file| follower.size(file)).collect();
     let outputs: Vec<Vec<FileSize>> = read.iter().map(|(_, job)| sizes(job)).collect();
     let job = |(position, slice): (u32, Slice)| {
         let own = &read[slice.start.output as usize..slice.end as usize];
         let body = TaskBody {
             params: params.clone(),
-            rules: Rules::Current,
-            split_rule: Some(split_rule(params, Rules::Current).unwrap()),
+            rules: Rules::V0_5,
+            split_rule: Some(split_rule(params, Rules::V0_5).unwrap()),
             follows: true,
             inputs: Some(follower.job_files(own, Some(slice)).unwrap()),
             slice: Some(slice),
@@ -179,18 +179,18 @@ fn a_large_file_is_sliced_by_several_commands() {
 fn a_child_reserves_ids_for_the_jobs_that_it_may_get() {
     let params = child(RANGE, json!({"nEventsPerJob": 100, "nEventsPerInputFile": 5_000}));
     let reserved =
-        [Some(10_000), Some(u32::MAX), None].map(|jobs| Follower::of(&params, Rules::Current).reserved_jobs(jobs));
+        [Some(10_000), Some(u32::MAX), None].map(|jobs| Follower::of(&params, Rules::V0_5).reserved_jobs(jobs));
     assert_eq!(reserved, [1_000_000, ARRAY_JOBS_MAX, RESERVED_JOBS]);
 }
 
 #[test]
 fn a_follower_is_told_that_it_skips_other_files() {
     let told = |follows: bool, rules: Rules| notes(&TaskBody { follows, rules, ..TaskBody::default() });
-    assert!(told(true, Rules::Current)[0].contains("only its parent's outputs"));
-    assert!(told(false, Rules::Current).is_empty() && told(true, Rules::Released).is_empty());
+    assert!(told(true, Rules::V0_5)[0].contains("only its parent's outputs"));
+    assert!(told(false, Rules::V0_5).is_empty() && told(true, Rules::V0_3).is_empty());
     let params = child("${IN/L}", json!({"nEventsPerJob": 5}));
     assert_eq!(
-        notes(&TaskBody { params, follows: true, rules: Rules::Current, ..TaskBody::default() })[1],
+        notes(&TaskBody { params, follows: true, rules: Rules::V0_5, ..TaskBody::default() })[1],
         split::CANNOT_SKIP
     );
 }

@@ -42,7 +42,7 @@ fn example() -> Value {
 
 /// Everything that the cluster, pilots and clients get from these parameters, except the stored map itself.
 fn outcome(params: &Value) -> String {
-    let (params, rules) = (params.as_object().unwrap(), Rules::Current);
+    let (params, rules) = (params.as_object().unwrap(), Rules::V0_5);
     assert_eq!(check(params, rules), Ok(String::new()));
     let mut params = params::normalized(params.clone());
     split::shuffle(&mut params, &mut SmallRng::seed_from_u64(1)).unwrap();

@@ -31,14 +31,14 @@ fn what_does_not_parse_is_refused_by_name() {
         (item(json!({"value": "x", "attributes": "repeat,manytimes"})), "nosplit, repeat or both"),
         (item(json!({"param_type": "input", "dataset": "x", "ratio": 2})), "ratio of the first input"),
     ] {
-        let refused = refusal(&params, Rules::Current);
+        let refused = refusal(&params, Rules::V0_5);
         assert!(refused.contains(words), "{params}: {refused}");
     }
 }
 
 #[test]
 fn a_count_with_a_fraction_causes_a_warning() {
-    let said = |params: Value| check(params.as_object().unwrap(), Rules::Current).unwrap();
+    let said = |params: Value| check(params.as_object().unwrap(), Rules::V0_5).unwrap();
     assert!(said(json!({"nEventsPerJob": 2.5})).contains("nEventsPerJob is rounded down from 2.5 to 2"));
     assert!(said(json!({"nFiles": " 0.5"})).contains("nFiles has no effect"));
     assert_eq!(said(json!({"nEventsPerJob": 2.0, "nEvents": "1e3", "nGBPerJob": 2.5})), "");
@@ -49,7 +49,7 @@ fn values_are_accepted_as_clients_send_them() {
     let params = json!({"buildSpec": null, "mergeOutput": "False", "nGBPerJob": "MAX", "nJobs": "3", "nFiles": -1,
         "noEmail": true, "excludedSite": [], "site": "Q", "campaign": 2027, "nucleus": "", "disableAutoRetry": 1,
         "jobParameters": [{"value": "--givenPFN --writeInputToTxt IN:x"}]});
-    assert_eq!([Rules::Released, Rules::Current].map(|rules| refusal(&params, rules)), ["", ""]);
+    assert_eq!([Rules::V0_3, Rules::V0_5].map(|rules| refusal(&params, rules)), ["", ""]);
     let task = TaskParams::of(params.as_object().unwrap());
     assert_eq!((task.n_jobs, task.n_files, &*task.campaign), (Some(3), None, "2027"));
     assert!(task.disable_auto_retry && !task.merge_output);
@@ -57,7 +57,7 @@ fn values_are_accepted_as_clients_send_them() {
 
 #[test]
 fn what_earlier_versions_ran_is_accepted_with_a_warning() {
-    for rules in [Rules::Released, Rules::Current] {
+    for rules in [Rules::V0_3, Rules::V0_5] {
         for (params, name) in [
             (json!({"log": {"value": "log", "transient": true}}), "transient in log"),
             (json!({"log": {"value": "log", "param_type": "logs"}}), "param_type in log"),
@@ -88,7 +88,7 @@ async fn the_reply_to_a_submission_has_the_warnings() {
 fn one_answer_has_all_reasons() {
     let params = json!({"nucleus": "X", "nJobs": "many", "newIdea": 1,
         "jobParameters": [{"value": "${IN_NOTHING}", "es_only": true}]});
-    let refused = refusal(&params, Rules::Current);
+    let refused = refusal(&params, Rules::V0_5);
     for name in ["nucleus", "nJobs", "newIdea", "es_only", "IN_NOTHING"] {
         assert_eq!(refused.lines().filter(|line| line.contains(name)).count(), 1, "{name}: {refused}");
     }
@@ -107,7 +107,7 @@ fn what_older_nodes_would_ignore_is_refused_under_the_released_rules() {
         (item(json!({"value": "--fileToSave=a:b"})), "--fileToSave"),
         (item(json!({"value": "x", "random": true})), "upgraded"),
     ] {
-        let refused = refusal(&params, Rules::Released);
+        let refused = refusal(&params, Rules::V0_3);
         assert!(refused.contains(words), "{params}: {refused}");
     }
 }
@@ -141,10 +141,10 @@ fn a_retry_keeps_the_planned_parameters_and_names_those_that_differ() {
 #[test]
 fn only_a_container_that_will_not_be_filled_causes_a_warning() {
     for (container, rules, warns) in [
-        ("mc:mc.out/", Rules::Released, false),
-        ("mc.all/", Rules::Released, true),
-        ("mc.all/", Rules::Current, false),
-        ("data.all/", Rules::Current, false),
+        ("mc:mc.out/", Rules::V0_3, false),
+        ("mc.all/", Rules::V0_3, true),
+        ("mc.all/", Rules::V0_5, false),
+        ("data.all/", Rules::V0_5, false),
     ] {
         let params = item(json!({"param_type": "output", "dataset": "mc.out", "container": container}));
         let note = container_note(&TaskParams::of(params.as_object().unwrap()), rules);
@@ -185,12 +185,12 @@ fn maps_in_the_style_of_atlas_and_epic_are_accepted() {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/e2e/panda/production/maps");
     for name in ["generation", "simulation", "pileup", "merge", "derivation", "epic"] {
         let map = serde_json::from_slice(&std::fs::read(format!("{directory}/{name}.json")).unwrap()).unwrap();
-        assert_eq!(refusal(&map, Rules::Current), "", "{name}");
+        assert_eq!(refusal(&map, Rules::V0_5), "", "{name}");
     }
 }
 
 #[test]
 fn a_refused_feature_gets_no_advice_about_its_placeholders() {
-    let said = refusal(&json!({"segmentedWork": true, "jobParameters": [{"value": "${SEGMENT_ID}"}]}), Rules::Current);
+    let said = refusal(&json!({"segmentedWork": true, "jobParameters": [{"value": "${SEGMENT_ID}"}]}), Rules::V0_5);
     assert!(said.contains("iDDS") && !said.contains("SEGMENT_ID"), "{said}");
 }

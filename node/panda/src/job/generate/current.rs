@@ -24,8 +24,7 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
         library: names.library.as_deref().unwrap_or_default(),
         middle_name: template.middle_name.of(first_file),
         job_input: &names.job_input,
-        reads_whole_files: body.rules == Rules::Current
-            && body.split_rule.as_ref().is_some_and(|rule| rule.events == 0),
+        reads_whole_files: body.rules == Rules::V0_5 && body.split_rule.as_ref().is_some_and(|rule| rule.events == 0),
         inputs: inputs(names, body),
         outputs: Vec::new(),
     };

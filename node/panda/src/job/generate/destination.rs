@@ -10,7 +10,7 @@ const LOCAL: &str = "local";
 pub fn of(item: &Params, task: &Params, rules: Rules) -> Option<String> {
     // This runs for each file of a lease, so it does not parse all of the task's parameters.
     let default = || task.get("destination")?.as_str();
-    if rules.is_released() {
+    if rules.is_v0_3() {
         let own = ["destination", "destinationSE"].iter().find_map(|key| item.get(*key)?.as_str());
         return own.or_else(default).filter(|storage| !storage.is_empty()).map(str::to_owned);
     }
@@ -48,8 +48,8 @@ mod tests {
             (json!({"destination": "local"}), None, "local"),
         ] {
             let under = |rules| of(item.as_object().unwrap(), task.as_object().unwrap(), rules);
-            assert_eq!(under(Rules::Current).as_deref(), current, "{item}");
-            assert_eq!(under(Rules::Released).as_deref(), Some(released), "{item}");
+            assert_eq!(under(Rules::V0_5).as_deref(), current, "{item}");
+            assert_eq!(under(Rules::V0_3).as_deref(), Some(released), "{item}");
         }
     }
 }

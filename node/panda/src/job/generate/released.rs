@@ -1,4 +1,4 @@
-//! The template language of tasks under [`Rules::Released`](crate::job::body::Rules::Released).
+//! The template language of tasks under [`Rules::V0_3`](crate::job::body::Rules::V0_3).
 //!
 //! This code must not change, even where it differs from PanDA: the jobs that such a task has finished, and those that
 //! older nodes hand out, were made with it.

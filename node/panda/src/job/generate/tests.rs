@@ -2,7 +2,7 @@ use super::*;
 use crate::http::reply::Refusal;
 
 fn split_task(params: &Params) -> Result<(split::SplitRule, u32), Refusal> {
-    split::plan(params, Rules::Released, true, 0)
+    split::plan(params, Rules::V0_3, true, 0)
 }
 
 fn params(value: Value) -> Params {
@@ -156,7 +156,7 @@ fn tasks_that_cannot_be_cut_are_refused_with_a_reason() {
 #[test]
 fn only_final_outputs_of_new_tasks_go_to_another_container() {
     for (rules, merges, expected) in
-        [(Rules::Current, false, "user.me.all.45/"), (Rules::Current, true, ""), (Rules::Released, false, "")]
+        [(Rules::V0_5, false, "user.me.all.45/"), (Rules::V0_5, true, ""), (Rules::V0_3, false, "")]
     {
         let mut task = prun();
         task["jobParameters"][3]["container"] = "user.me.all.$JEDITASKID/".into();
@@ -174,8 +174,8 @@ fn the_cost_of_a_further_job_does_not_grow_with_the_input() {
         let input = |value| json!({"param_type": "input", "dataset": "in", "value": value, "files": names});
         let items = [input("${IN/L} ${SKIPEVENTS}"), input("${IN2/L}")];
         let params = params(json!({"nEventsPerFile": 2, "nEventsPerJob": 2, "jobParameters": items}));
-        let split_rule = Some(split::plan(&params, Rules::Current, true, 0).unwrap().0);
-        let body = Body::Task(TaskBody { params, split_rule, rules: Rules::Current, ..TaskBody::default() });
+        let split_rule = Some(split::plan(&params, Rules::V0_5, true, 0).unwrap().0);
+        let body = Body::Task(TaskBody { params, split_rule, rules: Rules::V0_5, ..TaskBody::default() });
         let generator = body.generator();
         let time = |at| {
             let start = std::time::Instant::now();

@@ -9,12 +9,12 @@ use crate::job::params::TaskParams;
 /// The number of events after which the input is cut. `None`: jobs get whole files.
 pub fn events_per_range(task: &TaskParams<'_>, rules: Rules) -> Option<u64> {
     let has_counts = task.n_events_per_file.or(task.n_events_per_input_file).is_some() || task.use_real_num_events.0;
-    task.n_events_per_job.filter(|_| has_counts || task.n_files_per_job.is_none() || rules != Rules::Current)
+    task.n_events_per_job.filter(|_| has_counts || task.n_files_per_job.is_none() || rules != Rules::V0_5)
 }
 
 /// The number of ranges in a job, if that determines its size.
 pub fn per_job(task: &TaskParams<'_>, rules: Rules) -> Option<u64> {
-    events_per_range(task, rules).and(task.n_files_per_job).filter(|_| rules == Rules::Current)
+    events_per_range(task, rules).and(task.n_files_per_job).filter(|_| rules == Rules::V0_5)
 }
 
 /// A position in an input that is cut after every `length` events.

@@ -37,8 +37,8 @@ fn released_tasks_keep_their_splitting() {
         ),
     ] {
         let Value::Object(map) = &params else { panic!("an object") };
-        let files = select::select(map, Rules::Released, None).unwrap();
-        let (split_rule, _) = plan(map, Rules::Released, true, 0).unwrap();
+        let files = select::select(map, Rules::V0_3, None).unwrap();
+        let (split_rule, _) = plan(map, Rules::V0_3, true, 0).unwrap();
         let found: Vec<_> =
             (0..split_rule.jobs(&files) as u32).map(|position| split_rule.job_input(&files, position)).collect();
         let names = |job_input: &JobInput| job_input.files.iter().map(|file| name_of(file)).collect::<String>();
@@ -58,7 +58,7 @@ fn samples_and_lost_files_get_jobs_of_their_own() {
         let params =
             json!({"nFilesPerJob": 9, "jobParameters": [{"param_type": "input", "expand": expand, "files": files}]});
         let (params, files) = (params.as_object().unwrap(), files.iter().collect::<Vec<_>>());
-        let (rule, _) = plan(params, Rules::Current, true, 0).unwrap();
+        let (rule, _) = plan(params, Rules::V0_5, true, 0).unwrap();
         assert_eq!(rule.files_of_jobs(&files, 9), jobs);
     }
 }
@@ -112,7 +112,7 @@ fn in_stored_tasks_events_beat_files_and_files_beat_size() {
         (json!({"nFilesPerJob": 3, "nGBPerJob": 1}), "abc:0+30", "ab:0+20 c:0+10"),
         (json!({"nGBPerJob": 1.5}), "abc:0+30", "ab:0+20 c:0+10"),
     ] {
-        for (rules, expected) in [(Rules::Level9, current), (Rules::Released, released)] {
+        for (rules, expected) in [(Rules::V0_4, current), (Rules::V0_3, released)] {
             let body = body(params.clone(), &files, rules);
             let (files, rule) = (chosen(&body).unwrap(), body.split_rule.as_ref().unwrap());
             let jobs = rule.job_inputs(&files).map(|job| {
@@ -165,7 +165,7 @@ fn new_tasks_are_split_as_in_panda_and_stored_ones_keep_their_jobs() {
 fn a_program_that_cannot_skip_events_gets_whole_files() {
     let files = [10, 10, 4, 10].map(|events| json!({"lfn": "f", "events": events}));
     for (each, expected) in [(15, &[0..1, 1..3, 3..4][..]), (20, &[0..2, 2..4]), (25, &[0..3, 3..4])] {
-        let body = body_with("${MAXEVENTS}", json!({"nEventsPerJob": each}), &files, Rules::Current);
+        let body = body_with("${MAXEVENTS}", json!({"nEventsPerJob": each}), &files, Rules::V0_5);
         let (files, rule) = (chosen(&body).unwrap(), body.split_rule.as_ref().unwrap());
         assert_eq!(rule.files_of_jobs(&files, 9), expected, "{each}");
         assert_eq!(rule.job_inputs(&files).map(|job| job.events).sum::<u64>(), 34, "{each}");
@@ -182,7 +182,7 @@ fn the_owner_is_told_if_events_may_be_repeated() {
         ("", json!({"nEventsPerJob": 5, "nFilesPerJob": 1, "useRealNumEvents": true}), "lack ${SKIPEVENTS}"),
         ("", json!({"nEventsPerJob": 5, "nFilesPerJob": 1}), "nEventsPerJob has no effect"),
     ] {
-        let notes = notes(&body_with(arguments, params, &files, Rules::Current));
+        let notes = notes(&body_with(arguments, params, &files, Rules::V0_5));
         assert!(notes.len() == 1 && notes[0].contains(expected), "{notes:?}");
     }
 }
@@ -214,7 +214,7 @@ fn each_event_is_in_exactly_one_job() {
         let limit = rng.random_range(1..200_usize);
         let (key, most) = if seed < 1_000 { ("nMaxFilesPerJob", each) } else { ("nFilesPerJob", each * span) };
         let params = json!({"nEventsPerJob": each, key: span, "nEvents": limit, "useRealNumEvents": true});
-        let body = body(params, &listed, Rules::Current);
+        let body = body(params, &listed, Rules::V0_5);
         let (files, rule) = (chosen(&body).unwrap(), body.split_rule.as_ref().unwrap());
         let mut read = Vec::new();
         for (position, job) in (0..).zip(rule.job_inputs(&files)) {

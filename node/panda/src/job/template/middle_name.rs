@@ -54,7 +54,7 @@ impl MiddleName {
 /// its own to take one from.
 pub fn hand_down<'a>(work: &TaskBody, first_file: impl FnOnce() -> Option<&'a Value>, step: &mut Params) {
     let rule = MiddleName::parse(&TaskParams::of(&work.params), &work.params).unwrap_or_default();
-    if rule.fields.is_empty() || work.rules.is_released() {
+    if rule.fields.is_empty() || work.rules.is_v0_3() {
         return;
     }
     let name = rule.of(first_file());

@@ -1,6 +1,6 @@
 //! The templates of a task's arguments and output names. `docs/templates.md` describes the language.
 //!
-//! A task under [`Rules::Released`](crate::job::body::Rules::Released) keeps the smaller language that it was accepted
+//! A task under [`Rules::V0_3`](crate::job::body::Rules::V0_3) keeps the smaller language that it was accepted
 //! with, which is in `generate/released.rs`.
 
 mod fill;

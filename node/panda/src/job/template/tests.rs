@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 /// The body of a new task, or the problems of its templates.
 pub fn accept(params: &Value) -> Result<TaskBody, String> {
     let params = params.as_object().unwrap().clone();
-    let (rule, jobs) = split::plan(&params, Rules::Current, true, 0).unwrap();
-    let body = TaskBody { params, rules: Rules::Current, split_rule: Some(rule), ..TaskBody::default() };
+    let (rule, jobs) = split::plan(&params, Rules::V0_5, true, 0).unwrap();
+    let body = TaskBody { params, rules: Rules::V0_5, split_rule: Some(rule), ..TaskBody::default() };
     let problems = check(&body, jobs);
     if problems.is_empty() { Ok(body) } else { Err(problems.join("\n")) }
 }
@@ -200,7 +200,7 @@ fn a_released_task_keeps_its_arguments_names_and_seeds() {
     assert_eq!([&job["outFiles"], &job["homepackage"]], ["--out=E._000002.root.2", "Ath-23.6"]);
     assert_eq!(serde_json::from_slice::<Value>(&body.write()).unwrap(), stored, "older nodes read what they wrote");
 
-    let shell = TaskBody { rules: Rules::Released, ..accept(&task(&[constant("${HOME}")], json!({}))).unwrap() };
+    let shell = TaskBody { rules: Rules::V0_3, ..accept(&task(&[constant("${HOME}")], json!({}))).unwrap() };
     assert_eq!(check(&shell, 2), ["the placeholder ${HOME} has no value in this task: remove it"]);
 }
 

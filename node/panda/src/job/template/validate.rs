@@ -33,7 +33,7 @@ pub fn problems(params: &Params) -> Vec<String> {
 /// All problems of all steps of a task whose work has this many jobs.
 pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
     let roles = || steps::roles(&work.params);
-    if work.rules.is_released() {
+    if work.rules.is_v0_3() {
         return roles().find_map(|role| generate::released::problem(work.clone().of_step(role))).into_iter().collect();
     }
     let mut found = problems(&work.params);

@@ -16,7 +16,7 @@ fn reply(task: &Value, rules: Rules) -> String {
 }
 
 fn second_job(task: &Value) -> String {
-    let (params, rules) = (params::normalized(task.as_object().unwrap().clone()), Rules::Current);
+    let (params, rules) = (params::normalized(task.as_object().unwrap().clone()), Rules::V0_5);
     assert_eq!(params::normalized(params.clone()), params, "stored parameters can be submitted again");
     check::check(&params, rules).unwrap();
     let split_rule = Some(split::plan(&params, rules, true, 0).unwrap().0);
@@ -39,13 +39,13 @@ fn each_number_counts_from_its_own_base() {
     ] {
         let task = task("run", line, &items);
         assert_eq!(second_job(&task), expected, "{line}");
-        assert!(reply(&task, Rules::Current).trim().lines().all(|said| said.contains("starts at")), "{line}");
+        assert!(reply(&task, Rules::V0_5).trim().lines().all(|said| said.contains("starts at")), "{line}");
     }
 }
 
 #[test]
 fn the_reply_names_the_first_number_if_the_user_has_typed_a_base() {
-    let said = |line, item| reply(&task("run", line, &[item]), Rules::Current);
+    let said = |line, item| reply(&task("run", line, &[item]), Rules::V0_5);
     assert_eq!(
         said("%RNDM:100", seed(100)),
         "\nthe placeholder %RNDM:100 starts at 101: as in PanDA, the first job gets the base plus 1"
@@ -60,9 +60,9 @@ fn the_reply_names_the_first_number_if_the_user_has_typed_a_base() {
 #[test]
 fn bases_that_cannot_be_restored_are_reported() {
     let said = |line, rules| reply(&task("run", line, &[seed(1), seed(1)]), rules);
-    assert!(said("%RNDM:1 %RNDM:5 %RNDM:9", Rules::Current).contains("cannot accept the placeholder %RNDM"));
-    assert!(said("%RNDM:1 %RNDM:5", Rules::Released).contains("has no effect"));
-    assert_eq!(said("%RNDM:1 %RNDM:1", Rules::Released), "");
+    assert!(said("%RNDM:1 %RNDM:5 %RNDM:9", Rules::V0_5).contains("cannot accept the placeholder %RNDM"));
+    assert!(said("%RNDM:1 %RNDM:5", Rules::V0_3).contains("has no effect"));
+    assert_eq!(said("%RNDM:1 %RNDM:1", Rules::V0_3), "");
 }
 
 #[test]
@@ -74,7 +74,7 @@ fn a_number_without_a_base_is_filled_in_or_causes_a_warning() {
     ] {
         let task = task(kind, "", &[json!({"type": "constant", "value": value})]);
         assert_eq!(second_job(&task), expected);
-        assert_eq!(reply(&task, Rules::Current).contains("write %RNDM:0"), value == expected, "{value}");
+        assert_eq!(reply(&task, Rules::V0_5).contains("write %RNDM:0"), value == expected, "{value}");
     }
 }
 
@@ -85,5 +85,5 @@ fn every_job_gets_the_named_database_release() {
     for line in ["--trf \"x db=%DB:ddo.1:a\"", "--dbRelease ddo.1:a --noBuild"] {
         assert_eq!(second_job(&task("run", line, &input("ddo.1"))), "--dbrFile=a");
     }
-    assert!(reply(&task("run", "", &input("DBR_LATEST")), Rules::Current).contains("replace LATEST"));
+    assert!(reply(&task("run", "", &input("DBR_LATEST")), Rules::V0_5).contains("replace LATEST"));
 }
