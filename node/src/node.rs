@@ -18,8 +18,11 @@ use crate::net::notifier::Notifier;
 use crate::net::peer::{PeerConfig, Peers};
 use crate::net::runtime::{listen, within};
 use crate::node_state::NodeState;
+use crate::node_state::Setup;
 use crate::node_state::founding::Founding;
+use crate::node_state::health::HealthState;
 use crate::node_state::inbox::{INBOX, Inbox};
+use crate::node_state::metadata::Metadata;
 use crate::node_state::sessions::Sessions;
 use crate::node_state::shards::Shards;
 use crate::serve::backup::{BackupSource, BackupsApi};
@@ -97,7 +100,7 @@ pub async fn run(
     let unusable = |source| Error::Io { what: format!("the upload directory {}", uploads.display()), source };
     let disk = node_state.clone();
     let sandboxes = Sandboxes::open(uploads.clone()).map_err(unusable)?;
-    let sandboxes = Arc::new(sandboxes.unless(move || disk.disk.refusal()));
+    let sandboxes = Arc::new(sandboxes.unless(move || disk.health.disk().refusal()));
     let (trail, audited) = AuditTrail::new();
     let guard = Arc::new(Guard::new(security.clone(), node_state.clone(), clock, trail));
     let shared = built.shared.clone();
@@ -164,7 +167,7 @@ pub async fn run(
         incarnations: folder.incarnations()?,
     };
 
-    let (disk, log) = (node_state.disk.clone(), built.log.clone());
+    let (disk, log) = (node_state.health.disk().clone(), built.log.clone());
     let _watch = Watch::start(disk.clone(), folder.lasting_parts()?, clock).map_err(threads)?;
     let (failed, mut failure) = unbounded_channel();
     let threads = start_threads(&config, built, &loops, &outbound, &peers, clock, &failed)?;
@@ -221,15 +224,15 @@ pub async fn run(
         history.finish().await;
     }
     loops.stop().await;
-    close(&node_state, &log)?;
+    close(&node_state.shards, &log)?;
     tracing::info!("stopped");
     Ok(())
 }
 
 /// Puts everything on disk. The log comes first, because it has what the states lack.
-fn close(node_state: &NodeState, log: &SegmentLog) -> Result<(), Error> {
+fn close(shards: &Shards, log: &SegmentLog) -> Result<(), Error> {
     log.close()?;
-    let slots: Vec<_> = node_state.shards.with_new().collect();
+    let slots: Vec<_> = shards.with_new().collect();
     SharedRocks::set_flush_threads(concurrent::THREADS_MAX);
     concurrent::try_map(&slots, |slot| -> Result<(), Error> {
         // Taking the store closes it on this thread. Otherwise, the stores would be closed one by one at the exit.
@@ -265,9 +268,11 @@ fn start_threads(
     let replicas = mailboxes.clone();
     let persisted = move |shard, number| replicas[reactor_of(shard, replicas.len())].persisted(shard, number);
     let (writer, writer_thread) =
-        LogWriter::start(log.clone(), outbound.clone(), persisted, node_state.disk.clone(), clock).map_err(threads)?;
+        LogWriter::start(log.clone(), outbound.clone(), persisted, node_state.health.disk().clone(), clock)
+            .map_err(threads)?;
     let (flusher, mut started) =
-        Flusher::start(mailboxes.clone(), node_state.disk.clone(), config.flush_threads().into()).map_err(threads)?;
+        Flusher::start(mailboxes.clone(), node_state.health.disk().clone(), config.flush_threads().into())
+            .map_err(threads)?;
     started.push(writer_thread);
     let mut per_reactor: Vec<BTreeMap<u16, AnyGroup>> = mailboxes.iter().map(|_| BTreeMap::new()).collect();
     for group in groups {
@@ -344,23 +349,24 @@ fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: Fail
     // A crash may have come between the creation of a replica and the note of its incarnation.
     let newest = shards.with_new().map(|slot| slot.local.load(Ordering::Relaxed) as u32).max();
     folder.incarnations()?.is_new(newest.unwrap_or(0))?;
-    let node_state = Arc::new(NodeState {
-        meta_inbox: Some(Inbox::new(META_INBOX, 0, mailboxes[0].bell())),
-        lost: arc_swap::ArcSwap::from_pointee(damaged),
-        notifier: Notifier::new(config).map_err(|why| Error::Config(vec![why]))?,
+    let setup = Setup {
+        cluster: config.cluster.clone(),
         reactors: mailboxes.len(),
         founding: Founding::new(config),
-        failing_tasks,
-        ..NodeState::new(config.node, config.cluster.clone(), shards, clock, disk)
-    });
+        notifier: Notifier::new(config).map_err(|why| Error::Config(vec![why]))?,
+    };
+    let metadata = Metadata::with_inbox(Inbox::new(META_INBOX, 0, mailboxes[0].bell()));
+    let health = HealthState::new(disk, failing_tasks);
+    health.set_lost(damaged);
+    let node_state = Arc::new(NodeState::new(config.node, setup, clock, shards, metadata, health));
     // Every open state has now pinned its segments. The log may also have the last copy of another state's bodies.
     if crate::shards::cleaning::lacks_a_state(&node_state) {
         log.segments().preserve();
     }
     log.reclaim();
     node_state.set_others(config.members.iter().map(|member| member.node));
-    meta.publish_voters(&node_state);
-    meta.publish_objects(&node_state)?;
+    meta.publish_voters(&node_state.meta);
+    meta.publish_objects(&node_state.meta, &node_state.shards)?;
     groups.push(AnyGroup::Objects(meta));
     Ok(Built { mailboxes, node_state, groups, log, shared })
 }
@@ -436,15 +442,15 @@ async fn run_reactor(reactor: Reactor, failed: UnboundedSender<Error>) {
 
 /// Asks the reactors to hand over their leaderships, and waits until they have, or for the time limit.
 async fn give_leaderships_away(node_state: &NodeState, mailboxes: &[Arc<Mailbox>]) {
-    if node_state.hints.load().is_empty() {
+    if node_state.hints().is_empty() {
         return;
     }
-    node_state.draining.store(true, Ordering::Relaxed);
-    node_state.updates.all();
+    node_state.health.begin_stopping();
+    node_state.dispatch.updates().all();
     mailboxes.iter().for_each(|m| m.drain());
     let deadline = tokio::time::Instant::now() + DRAIN;
     // If all nodes are stopping, none is left to lead.
-    let anybody = || node_state.hints.load().keys().any(|&node| !node_state.is_draining(node));
+    let anybody = || node_state.hints().keys().any(|&node| !node_state.is_draining(node));
     while node_state.led_here().next().is_some() && anybody() && tokio::time::Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }

@@ -4,10 +4,13 @@
 
 pub mod awaiting;
 mod clocks;
+pub mod dispatch;
 pub mod ends;
 pub mod founding;
+pub mod health;
 pub mod inbox;
 pub mod live;
+pub mod metadata;
 pub mod names;
 pub mod offers;
 pub mod outlook;
@@ -25,38 +28,33 @@ pub mod waiting;
 
 use crate::model::hints::ShardStatus;
 use crate::net::notifier::Notifier;
+use crate::node_state::dispatch::{Accounting, DispatchState};
 use crate::node_state::ends::Ends;
+use crate::node_state::founding::Founding;
+use crate::node_state::health::HealthState;
 use crate::node_state::inbox::Inbox;
-use crate::node_state::live::LiveJobs;
-use crate::node_state::offers::{Offers, Workers};
-use crate::node_state::parked::ParkedRequests;
-use crate::node_state::registry::{WorkerPage, WorkerRegistry};
+use crate::node_state::metadata::Metadata;
+use crate::node_state::offers::Workers;
+use crate::node_state::registry::WorkerPage;
 use crate::node_state::request::Request;
 use crate::node_state::shards::Shards;
-use crate::node_state::updates::{NodeReport, Updates};
-use crate::node_state::waiting::WaitQueues;
+use crate::node_state::updates::NodeReport;
+use arc_swap::Guard;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use crossbeam::queue::SegQueue;
-use crossbeam_skiplist::SkipSet;
 use moso_base::clock::Clock;
 use moso_base::supervisor::FailingTasks;
 use moso_queue::ReadyIndex;
 use moso_queue::dispatch::facts::Facts;
-use moso_queue::dispatch::past_usage::Weights;
 use moso_queue::dispatch::ready::Popped;
-use moso_queue::dispatch::share::ShareOrder;
 use moso_queue::dispatch::usage::Usage;
 use moso_queue::dispatch::view::ShardView;
-use moso_queue::meta::MetaView;
-use moso_shard::objects::Objects;
 use moso_store::disk::Disk;
 use moso_store::state::StateStore;
 use parking_lot::Mutex;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::Instant;
-use tokio::sync::Notify;
 
 /// A data shard, as the node's threads see it.
 pub struct ShardSlot {
@@ -166,113 +164,64 @@ impl Counters {
     }
 }
 
+/// A function that needs only one of the parts should receive only that part.
 pub struct NodeState {
     pub node: u32,
-    pub cluster: String,
-    pub shards: Shards,
-    /// Number of threads that own shards.
-    pub reactors: usize,
-    pub founding: founding::Founding,
-    /// Number of the node that leads the meta group; 0: unknown.
-    pub meta_leader: AtomicU32,
-    /// Nodes that vote in the meta group.
-    pub meta_voters: ArcSwap<Vec<u32>>,
-    /// Those, and the nodes whose votes count until a change of the voters is complete.
-    pub meta_quorum_nodes: ArcSwap<BTreeSet<u32>>,
-    /// Only if this node has a replica of the meta group.
-    pub meta_inbox: Option<Inbox<Request<Objects>>>,
-    pub meta: ArcSwap<MetaView>,
-    /// When `meta` first had the objects of a cluster.
-    pub knows_cluster_since: OnceLock<Instant>,
-    /// Notified when `meta` changes.
-    pub meta_changed: Notify,
-    pub order: ArcSwap<ShareOrder>,
-    /// Usage of the whole cluster.
-    pub usage: ArcSwap<Usage>,
-    pub live: LiveJobs,
-    /// Ended jobs on their way to the history.
-    pub ends: Arc<Ends>,
-    /// Latest reports from all other nodes.
-    pub hints: ArcSwap<BTreeMap<u32, Arc<NodeReport>>>,
     pub clock: Clock,
-    pub clocks: Mutex<clocks::Clocks>,
-    pub waiting: WaitQueues,
-    pub parked: ParkedRequests,
-    /// Queues and pools that have work, and possibly some that no longer do.
-    pub busy: SkipSet<u32>,
-    pub offers: Offers,
-    pub places: places::KnownPlaces,
-    pub weights: ArcSwap<Weights>,
-    pub registry: WorkerRegistry,
-    /// Sends notifications to the allowed destinations.
-    pub notifier: Notifier,
-    /// The disk of the data folder.
-    pub disk: Arc<Disk>,
-    /// Shards whose replica on this node is lost. It must be replaced by one with another id.
-    pub lost: ArcSwap<Vec<u16>>,
-    /// Shards whose replica on this node is relearning entries that it has lost.
-    pub stale: Mutex<BTreeSet<u16>>,
-    pub log_damage: Mutex<Option<String>>,
-    pub outlook: ArcSwap<outlook::Outlook>,
-    pub meta_store: ArcSwapOption<StateStore>,
-    /// This node is stopping, and should lead nothing.
-    pub draining: AtomicBool,
-    pub updates: Updates,
+    pub shards: Shards,
+    pub meta: Metadata,
+    pub accounting: Accounting,
+    pub dispatch: DispatchState,
+    pub health: HealthState,
     pub counters: Counters,
-    pub failing_tasks: FailingTasks,
+    setup: Setup,
+    ends: Arc<Ends>,
+    hints: ArcSwap<BTreeMap<u32, Arc<NodeReport>>>,
+    clocks: Mutex<clocks::Clocks>,
+}
+
+/// What follows from the node's configuration.
+pub struct Setup {
+    pub cluster: String,
+    pub reactors: usize,
+    pub founding: Founding,
+    pub notifier: Notifier,
 }
 
 impl NodeState {
-    /// The state of a node that knows no other nodes and has no replica of the meta group.
-    pub fn new(node: u32, cluster: String, shards: Shards, clock: Clock, disk: Arc<Disk>) -> Self {
-        NodeState {
-            node,
-            cluster,
-            shards,
-            reactors: 1,
-            founding: Default::default(),
-            meta_leader: Default::default(),
-            meta_voters: Default::default(),
-            meta_quorum_nodes: Default::default(),
-            meta_inbox: None,
-            meta: Default::default(),
-            knows_cluster_since: Default::default(),
-            meta_changed: Default::default(),
-            order: Default::default(),
-            usage: Default::default(),
-            live: Default::default(),
-            ends: Default::default(),
-            hints: Default::default(),
-            clock,
-            clocks: Default::default(),
-            waiting: Default::default(),
-            parked: Default::default(),
-            busy: Default::default(),
-            offers: Default::default(),
-            places: Default::default(),
-            weights: Default::default(),
-            registry: Default::default(),
-            notifier: Default::default(),
-            disk,
-            lost: Default::default(),
-            stale: Default::default(),
-            log_damage: Default::default(),
-            outlook: Default::default(),
-            meta_store: Default::default(),
-            draining: Default::default(),
-            failing_tasks: Default::default(),
-            updates: Default::default(),
-            counters: Default::default(),
-        }
+    /// The state of a node that knows no other nodes yet.
+    pub fn new(node: u32, setup: Setup, clock: Clock, shards: Shards, meta: Metadata, health: HealthState) -> Self {
+        let (accounting, dispatch, counters, ends, hints, clocks) = Default::default();
+        NodeState { node, clock, shards, meta, accounting, dispatch, health, counters, setup, ends, hints, clocks }
+    }
+
+    /// The state of a node without a configuration file or a replica of the meta group.
+    pub fn standalone(node: u32, cluster: String, shards: Shards, clock: Clock, disk: Arc<Disk>) -> Self {
+        let setup = Setup { cluster, reactors: 1, founding: Founding::default(), notifier: Notifier::default() };
+        NodeState::new(node, setup, clock, shards, Metadata::default(), HealthState::new(disk, FailingTasks::default()))
+    }
+
+    pub fn setup(&self) -> &Setup {
+        &self.setup
+    }
+
+    /// Ended jobs on their way to the history.
+    pub fn ends(&self) -> &Arc<Ends> {
+        &self.ends
+    }
+
+    /// The latest reports from all other nodes.
+    pub fn hints(&self) -> Guard<Arc<BTreeMap<u32, Arc<NodeReport>>>> {
+        self.hints.load()
     }
 
     /// What this node knows now, for the rules of dispatch.
     pub fn facts(&self) -> Facts {
         Facts {
             meta: self.meta.load_full(),
-            order: self.order.load_full(),
-            usage: self.usage.load_full(),
-            weights: self.weights.load_full(),
+            order: self.accounting.order().clone(),
+            usage: self.accounting.usage().clone(),
+            weights: self.accounting.weights().clone(),
             wall_ms: self.clock.wall_ms(),
             mono_ms: self.clock.mono_ms(),
         }
@@ -285,15 +234,18 @@ impl NodeState {
     /// The node that leads a group; 0: none known. `None` if there is no such group.
     pub fn leader(&self, shard: u16) -> Option<u32> {
         match shard {
-            0 => Some(self.meta_leader.load(Ordering::Relaxed)),
+            0 => Some(self.meta.leader()),
             _ => self.shard(shard).map(ShardSlot::leader),
         }
     }
 
     /// Records which node leads a group from now on; 0: unknown.
     pub fn set_leader(&self, shard: u16, node: u32) {
-        let leader = if shard == 0 { Some(&self.meta_leader) } else { self.shard(shard).map(|slot| &slot.leader) };
-        leader.into_iter().for_each(|leader| leader.store(node, Ordering::Relaxed));
+        if shard == 0 {
+            self.meta.set_leader(node);
+        } else if let Some(slot) = self.shard(shard) {
+            slot.leader.store(node, Ordering::Relaxed);
+        }
     }
 
     /// Clears a shard's slot after its local replica has ended.
@@ -319,12 +271,6 @@ impl NodeState {
         self.led_here().filter(|slot| slot.has_effects.load(Ordering::Relaxed)).map(|slot| slot.shard)
     }
 
-    /// Wakes one lease request that waits for a queue or pool that has work. Returns whether there was such a request.
-    pub fn wake(&self, queue: u32) -> bool {
-        self.busy.get_or_insert(queue);
-        self.waiting.wake(queue)
-    }
-
     /// Ready jobs by queue in the shards led here.
     pub fn queues_ready(&self) -> BTreeMap<u32, u64> {
         let mut sum = BTreeMap::new();
@@ -336,19 +282,24 @@ impl NodeState {
 
     /// The workers of a queue that ask this node.
     pub fn workers(&self, queue: u32) -> Workers {
-        let waiting = self.waiting.waiting().into_iter().find(|(id, _)| *id == queue).map_or(0, |(_, count)| count);
+        let waiting =
+            self.dispatch.waiting().waiting().into_iter().find(|(id, _)| *id == queue).map_or(0, |(_, count)| count);
         let now_ms = self.clock.mono_ms();
-        Workers { waiting, offers: self.offers.of(queue, now_ms), notes: self.offers.notes(queue, now_ms) }
+        Workers {
+            waiting,
+            offers: self.dispatch.offers().of(queue, now_ms),
+            notes: self.dispatch.offers().notes(queue, now_ms),
+        }
     }
 
     /// The workers connected here, of a queue or all.
     pub fn worker_page(&self, queue: Option<u32>, limit: usize) -> WorkerPage {
-        self.registry.worker_page(self.node, queue, limit, self.clock.wall_ms())
+        self.dispatch.registry().worker_page(self.node, queue, limit, self.clock.wall_ms())
     }
 
     /// Sets the other nodes of the cluster, and keeps the reports of those that remain.
     pub fn set_others(&self, nodes: impl Iterator<Item = u32>) {
-        let before = self.hints.load();
+        let before = self.hints();
         let told = |node: u32| (node, before.get(&node).cloned().unwrap_or_default());
         let others: BTreeMap<_, _> = nodes.filter(|&node| node != self.node).map(told).collect();
         if !others.keys().eq(before.keys()) {
@@ -358,8 +309,8 @@ impl NodeState {
 
     /// Whether a node should lead nothing, according to its last report: it is stopping, or its disk is full or hangs.
     pub fn is_draining(&self, node: u32) -> bool {
-        let told = || self.hints.load().get(&node).is_some_and(|hints| hints.load().draining);
-        let own = || self.draining.load(Ordering::Relaxed) || self.disk.is_unwilling();
+        let told = || self.hints().get(&node).is_some_and(|hints| hints.load().draining);
+        let own = || self.health.is_stopping() || self.health.disk().is_unwilling();
         if node == self.node { own() } else { told() }
     }
 }

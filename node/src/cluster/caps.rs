@@ -83,7 +83,7 @@ async fn attempt(router: &Router, shard: u16, capped: &Capped) -> Option<u64> {
     let cap = capped.cap(&node_state.meta.load());
     let ticket = (node_state.clock.wall_ms(), node_state.node);
     let call = QuotaCall { capped: capped.clone(), cap, ticket, size: None };
-    let outlook = node_state.outlook.load_full();
+    let outlook = node_state.health.outlook().clone();
     // Only the side of a partition with the meta group's leader may do this, and a named limit is never exceeded.
     let is_strict = matches!(capped, Capped::User(name) | Capped::Starts(name) if Subject::of_key(name).is_limit());
     let may_skip = !is_strict && outlook.unreached.age(0).is_none();

@@ -54,7 +54,7 @@ impl Router {
         offer: &WorkerOffer,
         meta: &MetaView,
     ) -> Result<Vec<(ClassKey, u64)>, Fault> {
-        let (now_ms, usage) = (self.node_state.clock.wall_ms(), self.node_state.usage.load_full());
+        let (now_ms, usage) = (self.node_state.clock.wall_ms(), self.node_state.accounting.usage().clone());
         let queues: Vec<_> =
             queues.iter().filter_map(|&id| Some((meta.queue_by_id(id)?, meta.sources(id, now_ms)))).collect();
         let sources = queues.iter().flat_map(|(_, sources)| sources).copied().collect();

@@ -208,7 +208,7 @@ impl Dispatcher {
             return None;
         }
         let sources = guards.iter().map(|(source, _)| *source).collect();
-        Some(self.node_state().parked.enter(sources, request.queues.clone(), request.query(0)))
+        Some(self.node_state().dispatch.parked().enter(sources, request.queues.clone(), request.query(0)))
     }
 
     async fn leave(&self, park_guard: Option<ParkGuard<'_>>, session: u64) -> Result<Leased, Fault> {
@@ -229,7 +229,7 @@ impl Dispatcher {
 
     /// Whether a pool has work. Most have none, so this must be cheap.
     fn is_busy(&self, pool: u32) -> bool {
-        let busy = &self.node_state().busy;
+        let busy = self.node_state().dispatch.busy();
         if busy.contains(&pool) && !self.has_work_in(pool) {
             busy.remove(&pool);
             // Work may have come in between.
@@ -244,7 +244,7 @@ impl Dispatcher {
     fn enter(&self, queues: &[u32]) -> Vec<(u32, WaitGuard)> {
         let (meta, now_ms) = (self.node_state().meta.load(), self.node_state().clock.wall_ms());
         let sources: BTreeSet<u32> = queues.iter().flat_map(|&queue| meta.sources(queue, now_ms)).collect();
-        sources.into_iter().map(|source| (source, self.node_state().waiting.of(source).enter())).collect()
+        sources.into_iter().map(|source| (source, self.node_state().dispatch.waiting().of(source).enter())).collect()
     }
 
     /// Wakes the next request if there is work left. Hints from other nodes count only if this request found work:
@@ -254,9 +254,9 @@ impl Dispatcher {
         let node_state = self.node_state();
         for &source in sources {
             let here = self.has_work_here(source);
-            let woken = (here || hinted && self.has_hints(source)) && node_state.wake(source);
-            if here && !(woken && ended) && node_state.updates.take_kept(source) {
-                node_state.used_here().for_each(|slot| node_state.updates.queue(slot.shard, source));
+            let woken = (here || hinted && self.has_hints(source)) && node_state.dispatch.wake(source);
+            if here && !(woken && ended) && node_state.dispatch.updates().take_kept(source) {
+                node_state.used_here().for_each(|slot| node_state.dispatch.updates().queue(slot.shard, source));
             }
         }
     }
@@ -292,8 +292,8 @@ impl Dispatcher {
         let (node_state, machine) = (self.node_state(), machine(worker));
         let now_ms = node_state.clock.mono_ms();
         for &queue in queues {
-            node_state.offers.note(queue, offer, now_ms);
-            node_state.places.asked(&Place { queue, machine: machine.clone() }, offer, now_ms);
+            node_state.dispatch.offers().note(queue, offer, now_ms);
+            node_state.dispatch.places().asked(&Place { queue, machine: machine.clone() }, offer, now_ms);
         }
     }
 

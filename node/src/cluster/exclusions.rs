@@ -5,7 +5,7 @@
 
 use super::router::Router;
 use crate::model::hint_frame::HintFrame;
-use crate::node_state::NodeState;
+use crate::node_state::metadata::Metadata;
 use crate::node_state::offers::KEEP_MS;
 use crate::shards::calls::{GetJob, MetaQueryCall};
 use moso_proto::exclusion::{self, Exclusion, State};
@@ -42,11 +42,13 @@ pub async fn run(router: Arc<Router>) {
         let renews = now_ms >= renewed_ms + RENEW_MS;
         if renews {
             renewed_ms = now_ms;
-            node_state.places.change_health(|health| health.tidy(node_state.clock.wall_ms()));
+            node_state.dispatch.places().change_health(|health| health.tidy(node_state.clock.wall_ms()));
         }
-        let now_suspect: Vec<Place> = node_state.places.suspects().into_iter().map(|(place, _)| place).collect();
-        if now_ms >= tell_from_ms && (node_state.places.take_news() || renews || now_suspect != suspects) {
-            let seen = node_state.places.seen(now_ms, KEEP_MS.max(meta.setting(&setting::NEAR_DATA_S) * 1_000));
+        let now_suspect: Vec<Place> =
+            node_state.dispatch.places().suspects().into_iter().map(|(place, _)| place).collect();
+        if now_ms >= tell_from_ms && (node_state.dispatch.places().take_news() || renews || now_suspect != suspects) {
+            let seen =
+                node_state.dispatch.places().seen(now_ms, KEEP_MS.max(meta.setting(&setting::NEAR_DATA_S) * 1_000));
             (tell_from_ms, suspects) = (now_ms + seen.askers.len() as u64 * PAUSE_EACH_MS, now_suspect);
             tell(&router, &HintFrame::Places(seen));
         }
@@ -58,12 +60,12 @@ pub async fn run(router: Arc<Router>) {
 
 fn tell(router: &Router, frame: &HintFrame) {
     let frame = frame.encode_at(router.node_state.meta.load().level());
-    router.node_state.hints.load().keys().for_each(|&to| router.peers.send_hints(to, frame.clone()));
+    router.node_state.hints().keys().for_each(|&to| router.peers.send_hints(to, frame.clone()));
 }
 
 async fn decide(router: &Router, meta: &MetaView, tidies: bool) -> Result<(), Fault> {
     let node_state = &*router.node_state;
-    let (places, now_ms) = (&node_state.places, node_state.clock.wall_ms());
+    let (places, now_ms) = (node_state.dispatch.places(), node_state.clock.wall_ms());
     let is_on = meta.setting(&setting::EXCLUDE_FAILING) > 0;
     for (name, since_ms) in places.take_mended() {
         let is_same = |known: &Exclusion| known.state == State::Failing && known.since_ms == since_ms;
@@ -100,8 +102,9 @@ async fn exclude(router: &Router, blame: Blame) -> Result<(), Fault> {
     if meta.exclusion(&queue.name, &place.machine, now_ms).is_some() {
         return Ok(());
     }
-    let is_only =
-        is_alone && !node_state.places.has_neighbours(&place, 0) && !has_excluded_machines(&meta, &queue.name);
+    let is_only = is_alone
+        && !node_state.dispatch.places().has_neighbours(&place, 0)
+        && !has_excluded_machines(&meta, &queue.name);
     let name = exclusion::name(&queue.name, if is_only { "" } else { &place.machine });
     let reason = format!("{failed} attempts in a row failed, of jobs that finish elsewhere; the last with {error}");
     tracing::warn!(place = name, reason, "excluding a queue or machine");
@@ -141,21 +144,22 @@ async fn change(
 }
 
 /// The time between two probes of a place, ms. One that fails slowly gets the next only when the last may have failed.
-pub fn probe_every_ms(exclusion: &Exclusion, node_state: &NodeState) -> u64 {
-    (node_state.meta.load().setting(&setting::PROBE_EVERY_S) * 1_000).max(exclusion.failed_within_ms)
+pub fn probe_every_ms(exclusion: &Exclusion, metadata: &Metadata) -> u64 {
+    (metadata.load().setting(&setting::PROBE_EVERY_S) * 1_000).max(exclusion.failed_within_ms)
 }
 
 /// Follows a job that an excluded place has got. It may run for hours, so it need not end to show that the place works.
 pub fn follow_probe(router: &Arc<Router>, name: &str, exclusion: &Exclusion, job: JobId, attempt: u32) {
     tell(router, &HintFrame::Probed(name.to_owned()));
     metrics::counter!("moso_probes_total").increment(1);
-    let long_ms = (exclusion.failed_within_ms * OUTLIVES_FACTOR).max(probe_every_ms(exclusion, &router.node_state) / 2);
+    let long_ms =
+        (exclusion.failed_within_ms * OUTLIVES_FACTOR).max(probe_every_ms(exclusion, &router.node_state.meta) / 2);
     let (router, name, since_ms) = (Arc::downgrade(router), name.to_owned(), exclusion.since_ms);
     tokio::spawn(async move {
         tokio::time::sleep(Duration::from_millis(long_ms)).await;
         let router = router.upgrade()?;
         let view = router.query(job.shard()?.0, &GetJob { seq: job.seq(), body: false }).await.ok()?;
         let runs = view.attempt == attempt && view.state == JobState::Running.name();
-        runs.then(|| router.node_state.places.mend(&name, since_ms))
+        runs.then(|| router.node_state.dispatch.places().mend(&name, since_ms))
     });
 }

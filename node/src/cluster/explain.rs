@@ -68,7 +68,7 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
 
 /// The number of jobs that run at the job's queue, or at the queues of its pool.
 fn running_beside(job: &JobView, meta: &MetaView, dispatcher: &Dispatcher) -> u64 {
-    let usage = dispatcher.node_state().usage.load();
+    let usage = dispatcher.node_state().accounting.usage();
     let running = |queue: u32| usage.queue_leased.get(&queue).copied().unwrap_or(0);
     match meta.queue(&job.queue) {
         Some(pool) if pool.is_pool() => meta.queues_of(pool.id).map(|queue| running(queue.id)).sum(),
@@ -136,10 +136,10 @@ async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher)
             let limit = Subject::of_key(&name).name();
             gate("starts", taken, format!("at most {cap} jobs that use {limit} may start per minute"))
         }
-        cap => caps::cap_gate(cap, &class, is_leased(job), node_state, queue),
+        cap => caps::cap_gate(cap, &class, is_leased(job), &node_state.accounting, queue),
     }));
     let has_workers = is_leased(job) || fitting.best.is_ok() || fitting.coming.is_some();
-    gates.push(gate("workers", has_workers, fitting.text(queue, &class, node_state)));
+    gates.push(gate("workers", has_workers, fitting.text(queue, &class, &node_state.accounting)));
     let note = fitting.coming.clone().filter(|note| !note.is_empty() && !is_leased(job));
     gates.extend(note.map(|note| gate(PROVISIONER, true, note)));
     if job.state == "activated" {
@@ -242,7 +242,7 @@ fn turn(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher) -> String {
     let mut text =
         format!("jobs ready at {}: {ready}. The next job has priority {first}; this job has {priority}", queue.name);
     if let Some(share) = meta.share(&job.share).filter(|_| meta.shares().len() > 1) {
-        let rank = node_state.order.load().rank(share.id).saturating_add(1);
+        let rank = node_state.accounting.order().rank(share.id).saturating_add(1);
         text += &format!(". Its share {} is number {rank} of {} in line", share.name, meta.shares().len());
     }
     text

@@ -8,6 +8,8 @@ use crate::model::hint_frame::HintFrame;
 use crate::model::hints::{Figures, NodeHints};
 use crate::net::peer::Peers;
 use crate::node_state::NodeState;
+use crate::node_state::dispatch::DispatchState;
+use crate::node_state::metadata::Metadata;
 use crate::node_state::rejections::Rejections;
 use moso_base::process::slowdown;
 use moso_queue::dispatch::hints::QueueHint;
@@ -30,7 +32,7 @@ const REJECTED_EVERY: Duration = Duration::from_secs(3);
 
 /// Stores another node's report, and wakes lease requests that wait for the work in it.
 pub fn receive(node_state: &NodeState, from: u32, mut hints: NodeHints) {
-    let others = node_state.hints.load();
+    let others = node_state.hints();
     let Some(slot) = others.get(&from) else { return };
     if let Some(figures) = &hints.node {
         slot.set_vitals(figures);
@@ -51,16 +53,16 @@ pub fn receive(node_state: &NodeState, from: u32, mut hints: NodeHints) {
     // Stored first: a request on another thread that looked too early would wait for the next report.
     slot.all(hints);
     for hint in slot.load().shards.iter().flat_map(|shard| &shard.queues) {
-        node_state.wake(hint.queue);
+        node_state.dispatch.wake(hint.queue);
     }
 }
 
 /// Stores changes to the work of another node's queues.
 pub fn receive_updates(node_state: &NodeState, from: u32, updates: &[(u16, QueueHint)]) {
-    if let Some(told) = node_state.hints.load().get(&from) {
+    if let Some(told) = node_state.hints().get(&from) {
         told.updates(updates);
         for (_, hint) in updates.iter().filter(|(_, hint)| hint.ready > 0) {
-            node_state.wake(hint.queue);
+            node_state.dispatch.wake(hint.queue);
         }
     }
 }
@@ -86,7 +88,7 @@ pub async fn tell_rejected(node_state: Arc<NodeState>, peers: Arc<Peers>, reject
             continue;
         }
         let frame = HintFrame::Rejected(rows.clone()).encode();
-        for &to in node_state.hints.load().keys() {
+        for &to in node_state.hints().keys() {
             peers.send_hints(to, frame.clone());
         }
         told = rows;
@@ -94,10 +96,10 @@ pub async fn tell_rejected(node_state: Arc<NodeState>, peers: Arc<Peers>, reject
 }
 
 /// Number of lease requests that wait in the cluster, by queue. Pools have none of their own.
-pub fn waiting(node_state: &NodeState, peers: &Peers) -> BTreeMap<u32, u64> {
-    let mut sum = node_state.waiting.waiting().into_iter().collect();
-    node_state.offers.add_waiting(&mut sum, |node| peers.is_up(node));
-    let meta = node_state.meta.load();
+pub fn waiting(metadata: &Metadata, dispatch: &DispatchState, peers: &Peers) -> BTreeMap<u32, u64> {
+    let mut sum = dispatch.waiting().waiting().into_iter().collect();
+    dispatch.offers().add_waiting(&mut sum, |node| peers.is_up(node));
+    let meta = metadata.load();
     sum.retain(|&queue, waiting| *waiting > 0 && meta.queue_by_id(queue).is_none_or(|queue| !queue.is_pool()));
     sum
 }
@@ -118,9 +120,10 @@ fn announce(node_state: &NodeState, peers: &Peers, others: &[u32], announcer: &m
         return;
     }
     let connected: Vec<u32> = others.iter().copied().filter(|&node| peers.is_connected(node)).collect();
-    let waiting = |node, queue| node_state.offers.waiting_at(node, queue);
+    let waiting = |node, queue| node_state.dispatch.offers().waiting_at(node, queue);
     for (to, sources) in announcer.step(&connected, waiting, node_state.clock.mono_ms()) {
-        let work = sources.into_iter().map(|(shard, queue)| (shard, node_state.updates.known.hint(shard, queue)));
+        let work =
+            sources.into_iter().map(|(shard, queue)| (shard, node_state.dispatch.updates().known.hint(shard, queue)));
         peers.send_hints(to, HintFrame::Work(work.collect()).encode_at(node_state.meta.load().level()));
     }
 }
@@ -130,8 +133,8 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
     let (mut all_at, mut reports) = (Instant::now(), Reports::new(node_state.node));
     let mut announcer: Option<Announcer> = None;
     loop {
-        let (now, now_ms, changed) = (Instant::now(), node_state.clock.mono_ms(), node_state.updates.take());
-        let others: Vec<u32> = node_state.hints.load().keys().copied().collect();
+        let (now, now_ms, changed) = (Instant::now(), node_state.clock.mono_ms(), node_state.dispatch.updates().take());
+        let others: Vec<u32> = node_state.hints().keys().copied().collect();
         let level = node_state.meta.load().level();
         let mut to_all = changed.is_none();
         if is_targeted(others.len(), level) != announcer.is_some() {
@@ -144,7 +147,7 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
         let needs_updates = !others.is_empty() && (announcer.is_some() || !is_report_due);
         if let Some(changed) = changed.filter(|changed| needs_updates && !changed.is_empty()) {
             let updates = collect_updates(&node_state, changed);
-            node_state.updates.known.updates(&updates);
+            node_state.dispatch.updates().known.updates(&updates);
             if let Some(announcer) = &mut announcer {
                 updates.iter().for_each(|(shard, hint)| announcer.changed((*shard, hint.queue), hint.ready, now_ms));
             } else {
@@ -155,7 +158,7 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
         if is_report_due {
             let to = reports.send(&node_state, &peers, &others, &node, to_all);
             if let Some(announcer) = &mut announcer {
-                announcer.reported(&work_in(&node_state.updates.known.load()), &to, now_ms);
+                announcer.reported(&work_in(&node_state.dispatch.updates().known.load()), &to, now_ms);
             }
             all_at = node_state.clock.beat_after(INTERVAL.max(now.elapsed() * SHARE_OF_TIME / slowdown() as u32));
             all_at = round(&node_state).map_or(all_at, |(_, left)| all_at.min(Instant::now() + left));
@@ -165,7 +168,7 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
         }
         let due_ms = announcer.as_ref().and_then(Announcer::due_ms);
         let wake_at = due_ms.map_or(all_at, |ms| all_at.min(now + Duration::from_millis(ms.saturating_sub(now_ms))));
-        let _ = tokio::time::timeout_at(wake_at, node_state.updates.come()).await;
+        let _ = tokio::time::timeout_at(wake_at, node_state.dispatch.updates().come()).await;
         if now.elapsed() < SPACING {
             tokio::time::sleep_until(now + SPACING).await;
         } else if wake_at <= now {
@@ -201,9 +204,10 @@ mod tests {
 
     #[test]
     fn a_request_finds_the_work_of_the_report_that_woke_it() {
-        let (node_state, request) = (leader().0.node_state.clone(), Arc::new(Request::default()));
-        node_state.hints.store(Arc::new(BTreeMap::from([(2, request.report.clone())])));
-        let (guard, waker) = (node_state.waiting.of(QUEUE).enter(), Waker::from(request.clone()));
+        let node_state = leader().0.node_state.clone();
+        node_state.set_others([2].into_iter());
+        let request = Arc::new(Request { report: node_state.hints()[&2].clone(), ..Request::default() });
+        let (guard, waker) = (node_state.dispatch.waiting().of(QUEUE).enter(), Waker::from(request.clone()));
         let mut woken = std::pin::pin!(guard.woken());
         assert!(woken.as_mut().poll(&mut Context::from_waker(&waker)).is_pending());
 

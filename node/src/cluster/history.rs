@@ -36,9 +36,9 @@ pub struct History {
 
 impl History {
     pub fn start(folder: PathBuf, local: Arc<LocalShards>) -> History {
-        local.node_state.ends.enable();
+        local.node_state.ends().enable();
         let (stopping, told) = watch::channel(false);
-        let (node_state, failing) = (local.node_state.clone(), local.node_state.failing_tasks.clone());
+        let (node_state, failing) = (local.node_state.clone(), local.node_state.health.failing_tasks().clone());
         let (merged, merger_told, may_end) = (folder.clone(), told.clone(), is_told_to_stop(&told));
         let merge = move || merger::run(merged.clone(), node_state.clone(), merger_told.clone());
         tokio::spawn(failing.clone().restart_until("history merger", merge, may_end.clone()));
@@ -59,7 +59,7 @@ impl History {
 
 async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Receiver<bool>) {
     // A writer that has failed took rows with it, which the archives still have.
-    local.node_state.led_here().for_each(|slot| local.node_state.ends.begin(slot.shard));
+    local.node_state.led_here().for_each(|slot| local.node_state.ends().begin(slot.shard));
     let mut writer = Writer::new(folder, local.node_state.clone());
     loop {
         let is_last = *stopping.borrow();
@@ -84,14 +84,14 @@ async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Re
             let is_starting = !writer.has_collected();
             let elected = async {
                 if !is_starting {
-                    local.node_state.ends.leads_more.notified().await;
+                    local.node_state.ends().leads_more.notified().await;
                 }
                 tokio::time::sleep(AFTER_ELECTION).await;
             };
             tokio::select! {
                 () = tokio::time::sleep(INTERVAL) => {}
                 () = elected => {}
-                () = local.node_state.ends.half_full.notified() => {}
+                () = local.node_state.ends().half_full.notified() => {}
                 told = stopping.wait_for(|stopping| *stopping) => if told.is_err() { return },
             }
         }

@@ -26,7 +26,6 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 pub struct ClusterInfo {
     pub node_state: Arc<NodeState>,
@@ -93,9 +92,9 @@ impl ClusterInfo {
             heartbeats: counters.heartbeats.load(Ordering::Relaxed),
             refused: counters.refused.load(Ordering::Relaxed),
             job_bytes: node_state.shards.iter().map(|s| s.status.load().job_bytes).sum(),
-            disk_low: node_state.disk.refusal().is_some(),
-            disk_stuck: node_state.disk.is_stuck(),
-            damaged_replicas: [node_state.lost.load().to_vec(), node_state.unreadable()].concat(),
+            disk_low: node_state.health.disk().refusal().is_some(),
+            disk_stuck: node_state.health.disk().is_stuck(),
+            damaged_replicas: [node_state.health.lost().to_vec(), node_state.unreadable()].concat(),
             uptime_s: self.clock.mono_us() / 1_000_000,
             ready: Some(node_state.queues_ready()),
         }
@@ -107,19 +106,19 @@ impl ClusterInfo {
         health.certificate_end_ms = validity.map(|validity| validity.end_ms);
         health.authority_end_ms = validity.map(|validity| validity.authority_end_ms);
         health.clock_off_ms = Some(self.clock.system_base_ms() - self.clock.base_of_ms(self.clock.wall_ms()));
-        health.reactors = self.node_state.reactors as u32;
+        health.reactors = self.node_state.setup().reactors as u32;
         health.busy_cores = Some(self.cpu_load.lock().busy_cores(self.clock.mono_us(), process::cpu_us));
         health.shards = self.node_state.shards.stored.load(Ordering::Relaxed);
-        health.history_fails = self.node_state.ends.fails.load(Ordering::Relaxed);
-        health.failing_tasks = self.node_state.failing_tasks.names();
+        health.history_fails = self.node_state.ends().fails.load(Ordering::Relaxed);
+        health.failing_tasks = self.node_state.health.failing_tasks().names();
         let is_unreached = |node: &u32| self.peers.is_up(*node) && !self.peers.is_connected(*node);
         let meta = self.node_state.meta.load();
         let others = meta.nodes().keys().copied().filter(|node| *node != self.node_state.node);
         health.disconnected = others.clone().filter(|node| !self.peers.is_connected(*node)).collect();
         (health.not_ready, health.knows_cluster) = (self.ready().err(), Some(meta.version() > 0));
         health.unreadable_replicas = self.node_state.unreadable();
-        health.stale_replicas = self.node_state.stale.lock().iter().copied().collect();
-        health.log_damage = self.node_state.log_damage.lock().clone();
+        health.stale_replicas = self.node_state.health.stale();
+        health.log_damage = self.node_state.health.log_damage();
         health.moves = moves_led_here(&self.node_state, &self.peers);
         health.unreached = others.filter(is_unreached).collect();
         health.unreached_shards = self.unreached_shards();
@@ -137,7 +136,7 @@ impl ClusterInfo {
     }
 
     pub fn status(&self) -> Status {
-        let (meta, hints) = (self.node_state.meta.load(), self.node_state.hints.load());
+        let (meta, hints) = (self.node_state.meta.load(), self.node_state.hints());
         // Of two nodes, each takes its own clock for the right one.
         let offsets: BTreeMap<_, _> = self.node_state.clock_offsets().into_iter().collect();
         let health = meta.nodes().iter().map(|(&id, node)| {
@@ -152,7 +151,8 @@ impl ClusterInfo {
         let mut status = Status::new(self.view(), self.clock.wall_ms(), health.collect());
         status.founding_shards = self.node_state.shards.founding();
         (status.moves, status.last_backup_ms) = (all_moves(&self.node_state, &status.health), meta.last_backup_ms());
-        status.open_shards = open_shards(&meta, &status, &self.node_state.outlook.load(), day_of(self.clock.wall_ms()));
+        status.open_shards =
+            open_shards(&meta, &status, &self.node_state.health.outlook(), day_of(self.clock.wall_ms()));
         status
     }
 
@@ -161,7 +161,7 @@ impl ClusterInfo {
         let meta = node_state.meta.load();
         let mut statuses: BTreeMap<u16, ShardStatus> = BTreeMap::new();
         let mut queues: BTreeMap<u32, QueueView> = BTreeMap::new();
-        for (&id, &leased) in &node_state.usage.load().queue_leased {
+        for (&id, &leased) in &node_state.accounting.usage().queue_leased {
             queues.entry(id).or_default().leased = leased;
         }
         for slot in node_state.led_here() {
@@ -169,7 +169,7 @@ impl ClusterInfo {
         }
         let mut add = |queue, ready| queues.entry(queue).or_default().ready += ready;
         node_state.queues_ready().into_iter().for_each(|(queue, ready)| add(queue, ready));
-        for (&node, hints) in node_state.hints.load().iter() {
+        for (&node, hints) in node_state.hints().iter() {
             let hints = hints.load();
             // The last report of a node that is down would be counted beside those of its successors.
             if hints.shards.iter().all(|hint| node_state.leader(hint.status.shard) != Some(node)) {
@@ -188,7 +188,7 @@ impl ClusterInfo {
                 shard.queues.iter().filter(|_| !told).for_each(|hint| add(hint.queue, hint.ready));
             }
         }
-        for (queue, waiting) in waiting(node_state, &self.peers) {
+        for (queue, waiting) in waiting(&node_state.meta, &node_state.dispatch, &self.peers) {
             queues.entry(queue).or_default().waiting_workers = waiting;
         }
         let queues = queues.into_iter().filter_map(|(id, view)| {
@@ -196,13 +196,13 @@ impl ClusterInfo {
             Some(QueueView { queue: name, ..view })
         });
         Cluster {
-            cluster: node_state.cluster.clone(),
+            cluster: node_state.setup().cluster.clone(),
             feature_level: meta.level(),
             node: node_state.node,
             nodes: self.nodes(),
             shards: self.shards(&statuses),
             queues: queues.collect(),
-            limits: limits(&meta, &node_state.usage.load()),
+            limits: limits(&meta, &node_state.accounting.usage()),
             rejected: self.rejected(),
             history: self.history.display().to_string(),
         }
@@ -220,7 +220,7 @@ impl ClusterInfo {
             if id == self.node_state.node {
                 return self.own();
             }
-            let told = self.node_state.hints.load().get(&id).and_then(|h| h.load().node_view()).unwrap_or_default();
+            let told = self.node_state.hints().get(&id).and_then(|h| h.load().node_view()).unwrap_or_default();
             NodeView { id, api: node.api.clone(), http: node.http.clone(), up: self.peers.is_up(id), ..told }
         };
         meta.nodes().iter().map(view).collect()
@@ -233,10 +233,9 @@ impl ClusterInfo {
             let reports = |report: &Arc<NodeReport>| {
                 shard == 0 || report.load().shards.iter().any(|hint| hint.status.shard == shard)
             };
-            leader == state.node
-                || self.peers.is_connected(leader) && state.hints.load().get(&leader).is_some_and(reports)
+            leader == state.node || self.peers.is_connected(leader) && state.hints().get(&leader).is_some_and(reports)
         };
-        let is_doubtful = state.outlook.load().health.leaderless.contains(&shard);
+        let is_doubtful = state.health.outlook().health.leaderless.contains(&shard);
         state.leader(shard).filter(|&leader| !is_doubtful || confirms(leader)).unwrap_or(0)
     }
 
@@ -245,7 +244,7 @@ impl ClusterInfo {
         let meta_group = ShardView {
             shard: 0,
             leader: self.leader(0),
-            replicas: node_state.meta_voters.load().to_vec(),
+            replicas: node_state.meta.voters().to_vec(),
             ..ShardView::default()
         };
         let shards = node_state.shards.iter().map(|slot| {
@@ -280,9 +279,9 @@ impl ClusterInfo {
             return Err(format!("the meta group has not been formed yet{refusal}"));
         }
         let nodes: Vec<_> = meta.nodes().keys().map(|&node| (node, self.peers.level_if_connected(node))).collect();
-        let waited = self.node_state.knows_cluster_since.get().map(Instant::elapsed).unwrap_or_default();
+        let waited = self.node_state.meta.known_for();
         founding::check(meta.level(), &nodes, waited)?;
-        if self.leader(0) == 0 && self.node_state.outlook.load().health.leaderless.contains(&0) {
+        if self.leader(0) == 0 && self.node_state.health.outlook().health.leaderless.contains(&0) {
             return Err(
                 "this node cannot reach the leader of the meta group, so its queues and users may be outdated".into()
             );

@@ -19,7 +19,7 @@ const LEADERLESS: Duration = Duration::from_secs(3);
 pub async fn run(router: Arc<Router>) {
     let state = &router.node_state;
     loop {
-        state.outlook.store(Arc::new(look(state, &router.peers)));
+        state.health.set_outlook(look(state, &router.peers));
         tokio::time::sleep_until(state.clock.beat_after(INTERVAL)).await;
     }
 }
@@ -33,12 +33,12 @@ pub fn look(state: &NodeState, peers: &Peers) -> Outlook {
         health.lost.extend(lost.map(|&shard| (shard, node)));
         joining.extend(moves.iter().flat_map(|one| one.to.iter().map(|&to| (one.shard, to))));
     };
-    let stale: Vec<u16> = state.stale.lock().iter().copied().collect();
-    add(state.node, &state.lost.load(), &state.unreadable(), &stale, &moves_led_here(state, peers));
+    let stale: Vec<u16> = state.health.stale();
+    add(state.node, &state.health.lost(), &state.unreadable(), &stale, &moves_led_here(state, peers));
     let mut down: Vec<u32> = peers.others().into_iter().filter(|&node| !peers.is_up(node)).collect();
     // A node without a voting replica holds no elections, and would go on naming a leader that has stepped down.
     let mut led: BTreeSet<u16> = state.led_here().map(|slot| slot.shard).collect();
-    for (&node, report) in state.hints.load().iter().filter(|(node, _)| peers.is_connected(**node)) {
+    for (&node, report) in state.hints().iter().filter(|(node, _)| peers.is_connected(**node)) {
         let (vitals, report) = (report.vitals().unwrap_or_default(), report.load());
         let told = &vitals.health;
         add(node, &vitals.damaged_replicas, &told.unreadable_replicas, &told.stale_replicas, &told.moves);
@@ -51,7 +51,7 @@ pub fn look(state: &NodeState, peers: &Peers) -> Outlook {
     let unled = || state.shards.with_new().filter(|slot| !led.contains(&slot.shard));
     let lacks_majority =
         |nodes: &[u32]| 2 * nodes.iter().filter(|node| down.contains(node)).count() >= nodes.len().max(1);
-    let before = state.outlook.load();
+    let before = state.health.outlook();
     let unreached = before.unreached.update(unled().map(|slot| slot.shard).chain((!led.contains(&0)).then_some(0)));
     health.leaderless = unreached.at_least(LEADERLESS).collect();
     let without_majority = unled().filter(|slot| lacks_majority(&slot.replicas.load())).map(|slot| slot.shard);
@@ -68,7 +68,7 @@ pub fn look(state: &NodeState, peers: &Peers) -> Outlook {
 fn describe(state: &NodeState, shard: u16) -> Move {
     let mut one = Move::default();
     one.from = state.meta.load().shards().leaving(shard).iter().copied().map(node_of).collect();
-    (one.shard, one.age_s) = (shard, state.outlook.load().changing.age(shard).unwrap_or_default().as_secs());
+    (one.shard, one.age_s) = (shard, state.health.outlook().changing.age(shard).unwrap_or_default().as_secs());
     one
 }
 
@@ -105,7 +105,7 @@ pub fn moves_led_here(state: &NodeState, peers: &Peers) -> Vec<Move> {
 pub fn all_moves(state: &NodeState, health: &[NodeHealth]) -> Vec<Move> {
     let told = |shard: u16| {
         let (mut own, is_leaderless) =
-            (describe(state, shard), state.outlook.load().health.leaderless.contains(&shard));
+            (describe(state, shard), state.health.outlook().health.leaderless.contains(&shard));
         let leader = health.iter().find(|of| state.leader(shard) == Some(of.node) && !is_leaderless);
         let Some(mut told) = leader.and_then(|of| of.moves.iter().find(|one| one.shard == shard)).cloned() else {
             let reason = if is_leaderless { "the shard has no leader" } else { "its leader has not reported yet" };

@@ -24,7 +24,6 @@ use moso_proto::object::{Node, kind};
 use moso_queue::meta::{MetaView, SHARDS_NAME};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// How often the table is checked when nothing changes.
@@ -68,7 +67,7 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
         };
         match propagate_panic(followed) {
             Some(Ok(lost)) => {
-                node_state.lost.store(Arc::new(lost));
+                node_state.health.set_lost(lost);
                 repair.round(&router, &view).await;
             }
             Some(Err(error)) => {
@@ -82,14 +81,14 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
         }
         tables.round(&local_replicas, &router, &view).await;
         announce(&local_replicas.config, &router, &view).await;
-        let leads = node_state.meta_leader.load(Ordering::Relaxed) == node_state.node;
+        let leads = node_state.meta.leader() == node_state.node;
         if leads {
             controller.round(&node_state, &view).await;
         } else {
             controller = Controller::new(router.clone());
         }
         let interval = if leads && is_moving { INTERVAL_MOVING } else { INTERVAL };
-        let changed = node_state.meta_changed.notified();
+        let changed = node_state.meta.changed();
         // Otherwise the objects have changed during the round, perhaps by the round itself.
         if node_state.meta.load().version() == view.version() {
             let move_waits =

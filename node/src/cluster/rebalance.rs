@@ -16,7 +16,7 @@ pub async fn run(info: Arc<ClusterInfo>) {
         if unreached == 0 {
             reached_at = Instant::now();
         }
-        if info.sessions.is_empty() && episode.is_new() || state.hints.load().is_empty() {
+        if info.sessions.is_empty() && episode.is_new() || state.hints().is_empty() {
             continue;
         }
         let own =
@@ -40,7 +40,7 @@ fn is_leaving(info: &ClusterInfo, node: u32) -> bool {
 }
 
 fn others(info: &ClusterInfo) -> Vec<Standing> {
-    let reports = info.node_state.hints.load();
+    let reports = info.node_state.hints();
     let connected = reports.iter().filter(|(node, _)| info.peers.is_connected(**node));
     let standings = connected.filter_map(|(&node, report)| {
         let vitals = report.vitals()?;

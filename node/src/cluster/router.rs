@@ -81,7 +81,7 @@ impl Router {
                 Err(fault) if fault.code == Code::NotLeader && Instant::now() + PAUSE < deadline => fault,
                 result => return result,
             };
-            if let Some(age) = self.node_state.outlook.load().unreached.age(shard).filter(|age| *age >= time) {
+            if let Some(age) = self.node_state.health.outlook().unreached.age(shard).filter(|age| *age >= time) {
                 let (node, seconds) = (self.node_state.node, age.as_secs());
                 let message = format!(
                     "node {node} has been unable to reach the leader of shard {shard} for {seconds} s: see \
@@ -153,7 +153,7 @@ impl Router {
             Ok(quota) => quota,
             // The leader runs an older version, which enforces caps from the cluster-wide usage.
             Err(fault) if fault.code == Code::Internal => {
-                let hints = self.node_state.hints.load().get(&leader)?.load().usage.clone()?;
+                let hints = self.node_state.hints().get(&leader)?.load().usage.clone()?;
                 let leased = match &call.capped {
                     Capped::Queue(id) => hints.queue_leased.get(id),
                     Capped::User(name) | Capped::Starts(name) => hints.subjects.get(name).map(|used| &used.jobs),
@@ -206,7 +206,7 @@ impl Router {
     }
 
     fn meta_leader(&self) -> Result<u32, Fault> {
-        match self.node_state.meta_leader.load(Ordering::Relaxed) {
+        match self.node_state.meta.leader() {
             0 => Err(Fault::not_leader(0)),
             leader => Ok(leader),
         }
@@ -257,7 +257,7 @@ impl Router {
                 return Err(unknown(kind, name));
             }
             loop {
-                let changed = self.node_state.meta_changed.notified();
+                let changed = self.node_state.meta.changed();
                 if knows(&self.node_state.meta.load(), kind, name) {
                     break;
                 }

@@ -13,7 +13,6 @@ use moso_queue::dispatch::past_usage::{DecayedUsage, EVERY, Weights};
 use moso_queue::meta::MetaCommand;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -33,14 +32,14 @@ async fn look(router: &Router) -> Result<(), Fault> {
     let meta = node_state.meta.load_full();
     let hours = meta.setting(&setting::PAST_USE_HOURS);
     if hours == 0 || meta.level() < level::GROWTH {
-        node_state.weights.store(Arc::new(Weights::new(BTreeMap::new(), &meta)));
+        node_state.accounting.set_weights(Weights::new(BTreeMap::new(), &meta));
         return Ok(());
     }
     let found = router.meta_query(&MetaQueryCall::Get { kind: PAST_USE.into(), name: NAME.into() }).await?;
     let read = |json: &str| serde_json::from_str(json).map_err(|error| Fault::new(Code::Internal, error.to_string()));
     let mut decayed: DecayedUsage = found.first().map_or(Ok(DecayedUsage::default()), |object| read(&object.json))?;
-    if node_state.meta_leader.load(Ordering::Relaxed) == node_state.node {
-        let running = &*node_state.usage.load_full();
+    if node_state.meta.leader() == node_state.node {
+        let running = &*node_state.accounting.usage().clone();
         let is_idle = decayed.users.is_empty() && running.subjects.is_empty();
         decayed = decayed.advanced(node_state.clock.wall_ms(), running, &meta, Duration::from_secs(hours * 3_600));
         if !is_idle {
@@ -50,6 +49,6 @@ async fn look(router: &Router) -> Result<(), Fault> {
             router.meta_command(command.encode().into()).await?;
         }
     }
-    node_state.weights.store(Arc::new(Weights::new(decayed.users, &meta)));
+    node_state.accounting.set_weights(Weights::new(decayed.users, &meta));
     Ok(())
 }

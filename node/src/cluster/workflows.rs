@@ -13,7 +13,6 @@ use moso_queue::records::command::{Command, Update};
 use moso_queue::records::workflow::{Outputs, Reopened};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -35,7 +34,7 @@ const LEVEL_WAIT: Duration = Duration::from_secs(3);
 
 /// Empty if this node no longer leads the shard.
 async fn due(router: &Router, shard: u16) -> Due {
-    let (meta, usage) = (router.node_state.meta.load_full(), router.node_state.usage.load_full());
+    let (meta, usage) = (router.node_state.meta.load_full(), router.node_state.accounting.usage().clone());
     let due = on_reactor(&router.local, shard, move |s| duties::due(s.machine, Facts { meta: &meta, usage: &usage }));
     due.await.unwrap_or_default()
 }
@@ -98,7 +97,7 @@ pub async fn clean_up(router: Arc<Router>, upload_life: Duration) {
         let meta = router.node_state.meta.load_full();
         // The archive must not know a task whose results are gone.
         let days = meta.setting(&setting::TASK_DAYS).max(meta.setting(&setting::ARCHIVE_DAYS) + 1);
-        let leads_meta = router.node_state.meta_leader.load(Ordering::Relaxed) == router.node_state.node;
+        let leads_meta = router.node_state.meta.leader() == router.node_state.node;
         if leads_meta
             && meta.level() >= level::STEPS
             && let Err(fault) = router.sweep_pools((days + 1) * DAY_MS).await
@@ -177,7 +176,7 @@ impl Router {
     pub async fn has_steps(&self) -> bool {
         let deadline = Instant::now() + LEVEL_WAIT;
         loop {
-            let changed = self.node_state.meta_changed.notified();
+            let changed = self.node_state.meta.changed();
             let meta = self.node_state.meta.load_full();
             let knows = |&node: &u32| self.peers.level_if_connected(node) >= Some(level::STEPS);
             if meta.level() >= level::STEPS {

@@ -67,7 +67,7 @@ impl Reloader {
         let (changed, mut waiting): (Vec<_>, Vec<_>) =
             self.config.differences(&new).into_iter().partition(|key| LIVE.contains(key));
         if !changed.is_empty() {
-            self.node_state.notifier.replace(notifier);
+            self.node_state.setup().notifier.replace(notifier);
             (self.config.notify, self.config.mail_server) = (new.notify, new.mail_server);
             self.config.mail_from = new.mail_from;
         }

@@ -59,7 +59,7 @@ impl NodeState {
 
     /// The base of this node's clock implied by each other node's time.
     fn times_told(&self) -> Vec<(u32, i64)> {
-        let (others, since_ms) = (self.hints.load(), self.clock.mono_ms() - REPORT_LIFE_MS);
+        let (others, since_ms) = (self.hints(), self.clock.mono_ms() - REPORT_LIFE_MS);
         let clocks = self.clocks.lock();
         let told = clocks.told.iter().filter(|(node, (_, at_ms))| others.contains_key(node) && *at_ms >= since_ms);
         told.map(|(node, (base, _))| (*node, *base)).collect()

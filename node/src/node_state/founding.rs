@@ -44,10 +44,12 @@ impl Founding {
 impl NodeState {
     /// Checks that this node may create a cluster now.
     pub fn check_founding(&self, peers: &Peers) -> Result<(), String> {
-        if let Some(refusal) = self.founding.refusal().cloned().or_else(|| peers.lost_data()) {
+        if let Some(refusal) = self.setup().founding.refusal().cloned().or_else(|| peers.lost_data()) {
             return Err(refusal);
         }
-        for (&node, report) in self.hints.load().iter().filter(|_| self.founding.needs_all && !self.founding.joins) {
+        for (&node, report) in
+            self.hints().iter().filter(|_| self.setup().founding.needs_all && !self.setup().founding.joins)
+        {
             let knows = report.load().node_health().and_then(|health| health.knows_cluster);
             if !peers.is_connected(node) || knows != Some(false) {
                 return Err(format!("a new cluster cannot be created until node {node} confirms that it has no data"));
@@ -58,7 +60,7 @@ impl NodeState {
 
     /// Refuses callers while this node would overlook shards, or deny tasks that exist.
     pub fn check_joined(&self) -> Result<(), Fault> {
-        let Founding { joins, needs_all, refusal } = &self.founding;
+        let Founding { joins, needs_all, refusal } = &self.setup().founding;
         if refusal.get().is_some() || (*joins || *needs_all) && self.meta.load().version() == 0 {
             let reason = match refusal.get() {
                 Some(refusal) => refusal,

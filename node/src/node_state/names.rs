@@ -7,7 +7,6 @@ use moso_queue::Fault;
 use moso_queue::meta::MetaView;
 use moso_queue::records::class::Numbers;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
@@ -29,15 +28,14 @@ impl NodeState {
     /// Whether a shard has jobs of a queue or share that is newer than these objects.
     pub fn is_ahead_of(&self, slot: &ShardSlot, meta: &MetaView) -> bool {
         let Named { numbers, since_ms } = *slot.named.lock();
-        !meta.has_numbered(numbers)
-            && (self.clock.mono_ms() < since_ms + UNKNOWN_AFTER_MS || self.meta_leader.load(Ordering::Relaxed) == 0)
+        !meta.has_numbered(numbers) && (self.clock.mono_ms() < since_ms + UNKNOWN_AFTER_MS || self.meta.leader() == 0)
     }
 
     /// The cluster's objects, once they include those that a shard's jobs refer to.
     pub async fn meta_for(&self, shard: u16) -> Result<Arc<MetaView>, Fault> {
         let deadline = Instant::now() + BEHIND_MAX;
         loop {
-            let changed = self.meta_changed.notified();
+            let changed = self.meta.changed();
             let meta = self.meta.load_full();
             if self.shard(shard).is_none_or(|slot| !self.is_ahead_of(slot, &meta)) {
                 return Ok(meta);
@@ -67,10 +65,10 @@ mod tests {
             node_state.is_ahead_of(slot, &node_state.meta.load())
         };
         let (queue, share) = (Numbers { queue: 900, share: 0 }, Numbers { queue: 0, share: 900 });
-        node_state.meta_leader.store(2, Ordering::Relaxed);
+        node_state.meta.set_leader(2);
         assert!(!is_ahead(Numbers::default(), now_ms) && is_ahead(share, u64::MAX / 2));
         assert!(!is_ahead(queue, now_ms - UNKNOWN_AFTER_MS), "the meta group would have told of it");
-        node_state.meta_leader.store(0, Ordering::Relaxed);
+        node_state.meta.set_leader(0);
         assert!(is_ahead(queue, now_ms - UNKNOWN_AFTER_MS));
         let answer = query::run(&local, 1, GetTask { seq: 1 }).await;
         assert_eq!((answer.unwrap_err().code, inbox.is_empty()), (Code::Unavailable, true));

@@ -64,8 +64,8 @@ pub struct ChangeProgress {
 impl NodeState {
     /// The states on this node by shard, beginning with that of the meta group.
     pub fn stores(&self) -> impl Iterator<Item = (u16, Arc<StateStore>)> {
-        let shards = self.shards.with_new().map(|slot| (slot.shard, &slot.store));
-        [(0, &self.meta_store)].into_iter().chain(shards).filter_map(|(shard, store)| Some((shard, store.load_full()?)))
+        let shards = self.shards.with_new().map(|slot| (slot.shard, slot.store.load_full()));
+        [(0, self.meta.store())].into_iter().chain(shards).filter_map(|(shard, store)| Some((shard, store?)))
     }
 
     /// The shards whose replica on this node is damaged, but still votes.
@@ -73,18 +73,13 @@ impl NodeState {
         self.stores().filter(|(_, store)| store.is_damaged()).map(|(shard, _)| shard).collect()
     }
 
-    pub fn set_stale(&self, shard: u16, is_stale: bool) {
-        let mut stale = self.stale.lock();
-        let _ = if is_stale { stale.insert(shard) } else { stale.remove(&shard) };
-    }
-
     pub fn may_lead(&self, node: u32, shard: u16) -> bool {
-        !self.is_draining(node) && !self.outlook.load().health.damaged.contains(&(shard, node))
+        !self.is_draining(node) && !self.health.outlook().health.damaged.contains(&(shard, node))
     }
 
     /// Lets the caller repeat a read that has met damage, because another replica is about to lead.
     pub fn retry_if_damaged(&self, shard: u16, fault: Fault) -> Fault {
-        let nodes = self.shard(shard).map_or(&self.meta_voters, |slot| &slot.replicas).load();
+        let nodes = self.shard(shard).map_or_else(|| self.meta.voters(), |slot| slot.replicas.load());
         let has_heir = || nodes.iter().any(|&node| node != self.node && self.may_lead(node, shard));
         match fault.code == Code::Internal && self.unreadable().contains(&shard) && has_heir() {
             true => Fault { code: Code::NotLeader, ..fault },

@@ -126,20 +126,20 @@ impl KnownPlaces {
 impl NodeState {
     /// Notes an attempt that has succeeded.
     pub fn finished(&self, attempt: &Attempt) {
-        self.places.change_health(|health| health.finished(attempt));
+        self.dispatch.places().change_health(|health| health.finished(attempt));
         let meta = self.meta.load();
         let Some(queue) = meta.queue_by_id(attempt.place.queue) else { return };
         if let Some((name, exclusion)) = meta.exclusion(&queue.name, &attempt.place.machine, attempt.ended_ms)
             && exclusion.state == State::Failing
             && attempt.leased_ms > exclusion.since_ms
         {
-            self.places.mend(name, exclusion.since_ms);
+            self.dispatch.places().mend(name, exclusion.since_ms);
         }
     }
 
     /// Like [`better_place`](Self::better_place), for a job in a shard that any node may lead.
     pub fn better_place_anywhere(&self, class: &ClassKey, here: &Place) -> Option<Better> {
-        let (health, told) = (self.places.health.read(), self.places.told.read());
+        let (health, told) = (self.dispatch.places().health.read(), self.dispatch.places().told.read());
         self.judge(class, here, &health, &|place| {
             told.values().find_map(|marks| marks.get(place)).or_else(|| health.mark(place))
         })
@@ -147,7 +147,7 @@ impl NodeState {
 
     /// The most memory that a job of this class can get at a queue or pool. `None`: no limit is known.
     pub fn most_memory_mib(&self, home: u32, class: &ClassKey) -> Option<u32> {
-        let (meta, askers) = (self.meta.load(), self.places.askers.read());
+        let (meta, askers) = (self.meta.load(), self.dispatch.places().askers.read());
         let class = &ClassKey { queue: home, ..class.clone() };
         let offers = meta.queues_of(home).chain(meta.queue_by_id(home)).flat_map(|queue| {
             let takers = askers.of(queue.id, 0).filter(move |asker| asker.offer.mismatch_at(queue, class).is_none());
@@ -159,7 +159,13 @@ impl NodeState {
 
     /// The machines that have asked a queue for work lately.
     pub fn machines_at(&self, queue: u32) -> Vec<Place> {
-        self.places.askers.read().of(queue, 0).map(|asker| Place { queue, machine: asker.machine.clone() }).collect()
+        self.dispatch
+            .places()
+            .askers
+            .read()
+            .of(queue, 0)
+            .map(|asker| Place { queue, machine: asker.machine.clone() })
+            .collect()
     }
 
     fn judge<'a>(
@@ -169,7 +175,7 @@ impl NodeState {
         health: &Health,
         mark: &dyn Fn(&Place) -> Option<&'a Mark>,
     ) -> Option<Better> {
-        let (meta, askers) = (self.meta.load(), self.places.askers.read());
+        let (meta, askers) = (self.meta.load(), self.dispatch.places().askers.read());
         let (wall_ms, mono_ms) = (self.clock.wall_ms(), self.clock.mono_ms());
         let grade = &|place: &Place, owner: &str| health.grade(place, owner);
         Places { meta: &meta, askers: &askers, mark, grade, wall_ms, mono_ms }.better(class, here)
@@ -178,15 +184,15 @@ impl NodeState {
 
 impl Preferences for NodeState {
     fn better_place(&self, class: &ClassKey, here: &Place) -> Option<Better> {
-        if class.avoid == 0 && class.near.is_empty() && !self.places.has_failures() {
+        if class.avoid == 0 && class.near.is_empty() && !self.dispatch.places().has_failures() {
             return None;
         }
-        let health = self.places.health.read();
+        let health = self.dispatch.places().health.read();
         self.judge(class, here, &health, &|place| health.mark(place))
     }
 
     fn is_suspect(&self, place: &Place) -> bool {
-        let is_suspect = |place| self.places.health.read().mark(&place).is_some_and(|mark| mark.is_suspect);
-        self.places.has_failures() && place.and_queue().any(is_suspect)
+        let is_suspect = |place| self.dispatch.places().health.read().mark(&place).is_some_and(|mark| mark.is_suspect);
+        self.dispatch.places().has_failures() && place.and_queue().any(is_suspect)
     }
 }

@@ -7,10 +7,10 @@ use moso_queue::leader::admission::space::{self, Space};
 impl NodeState {
     /// Returns why a shard led here must refuse new work for lack of disk space.
     pub fn space_refusal(&self, shard: u16) -> Option<String> {
-        if let Some(why) = self.disk.refusal() {
+        if let Some(why) = self.health.disk().refusal() {
             return Some(why);
         }
-        let (slot, reports, outlook) = (self.shard(shard)?, self.hints.load(), self.outlook.load());
+        let (slot, reports, outlook) = (self.shard(shard)?, self.hints(), self.health.outlook());
         let space = |node| match reports.get(&node).and_then(|report| report.vitals()) {
             _ if node == self.node => Space::Enough,
             Some(vitals) if vitals.disk_low => Space::Low,

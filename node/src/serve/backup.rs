@@ -213,7 +213,7 @@ impl BackupSource {
         let Figures { digest, live_jobs, tasks, ended_jobs, objects } = figures;
         let file = |(name, bytes): &(String, u64)| v1::BackupFile { name: name.clone(), bytes: *bytes };
         v1::BackupHead {
-            cluster: self.local.node_state.cluster.clone(),
+            cluster: self.local.node_state.setup().cluster.clone(),
             shards: self.local.node_state.shards.known().into(),
             index: checkpoint.applied.index,
             term: checkpoint.applied.term,

@@ -74,7 +74,7 @@ impl Host for ThisNode {
     }
 
     fn voters(&self) -> Vec<u32> {
-        self.node_state().meta_voters.load().to_vec()
+        self.node_state().meta.voters().to_vec()
     }
 
     fn others(&self) -> Vec<u32> {

@@ -109,8 +109,8 @@ impl PeerHandler for Handler {
                 self.sessions.tell(signal);
             }),
             Some(HintFrame::Rejected(rows)) => self.rejections.heard(from, rows),
-            Some(HintFrame::Live(jobs)) => node_state.live.heard(from, jobs),
-            Some(HintFrame::Waiting(requests)) => node_state.offers.heard(from, requests),
+            Some(HintFrame::Live(jobs)) => node_state.accounting.live().heard(from, jobs),
+            Some(HintFrame::Waiting(requests)) => node_state.dispatch.offers().heard(from, requests),
             Some(
                 HintFrame::OldHints(_)
                 | HintFrame::OldWork(_)
@@ -119,8 +119,8 @@ impl PeerHandler for Handler {
                 | HintFrame::SpanlessHints(_)
                 | HintFrame::SpanlessWork(_),
             ) => {}
-            Some(HintFrame::Places(seen)) => node_state.places.heard(from, seen, node_state.clock.mono_ms()),
-            Some(HintFrame::Probed(name)) => node_state.places.probed(name, node_state.clock.mono_ms()),
+            Some(HintFrame::Places(seen)) => node_state.dispatch.places().heard(from, seen, node_state.clock.mono_ms()),
+            Some(HintFrame::Probed(name)) => node_state.dispatch.places().probed(name, node_state.clock.mono_ms()),
             None => metrics::counter!("moso_hints_malformed_total").increment(1),
         }
     }

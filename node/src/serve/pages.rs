@@ -169,7 +169,7 @@ fn render(state: &HttpState) -> String {
         metrics::gauge!(name).set(value as f64);
     }
     if !state.info.history.as_os_str().is_empty() {
-        metrics::gauge!("moso_history_lag_seconds").set(node_state.ends.lag());
+        metrics::gauge!("moso_history_lag_seconds").set(node_state.ends().lag());
     }
     state.gate.refusals.publish();
     crate::shards::group::outcomes::register(&node_state.meta.load());

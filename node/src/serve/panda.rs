@@ -239,7 +239,7 @@ impl Node for ThisNode {
     }
 
     async fn counts(&self) -> Result<Vec<QueueJobs>, Fault> {
-        let (classes, usage) = (self.router.live_classes().await?, self.router.node_state.usage.load_full());
+        let (classes, usage) = (self.router.live_classes().await?, self.router.node_state.accounting.usage().clone());
         Ok(demand::by_queue(&classes, &self.view(), &usage, self.now_ms()))
     }
 
@@ -307,6 +307,6 @@ impl Node for ThisNode {
     }
 
     fn leads_objects(&self) -> bool {
-        self.node_state().meta_leader.load(Ordering::Relaxed) == self.node_state().node
+        self.node_state().meta.leader() == self.node_state().node
     }
 }

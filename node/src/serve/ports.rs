@@ -156,7 +156,7 @@ impl Ports {
             served.push(tokio::spawn(essential_until("PanDA port", panda, may_end.clone())));
         }
         // This also runs without a port for PanDA, because other nodes may have one.
-        let (told, failing) = (stop.clone(), services.info.node_state.failing_tasks.clone());
+        let (told, failing) = (stop.clone(), services.info.node_state.health.failing_tasks().clone());
         let maintain = move || moso_panda::maintain(service.clone(), told.clone());
         served.push(tokio::spawn(failing.restart_until("uploads and Rucio", maintain, may_end.clone())));
         let api = async move {

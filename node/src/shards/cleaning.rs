@@ -17,7 +17,7 @@ pub async fn run(replicas: Arc<LocalReplicas>) {
     for tick in (0..PASS_TICKS).cycle() {
         let (replicas, cleaner) = (replicas.clone(), cleaner.clone());
         let step = move || {
-            let disk_is_low = replicas.node_state.disk.disk_is_low();
+            let disk_is_low = replicas.node_state.health.disk().disk_is_low();
             if disk_is_low || !lacks_a_state(&replicas.node_state) {
                 replicas.log.segments().stop_preserving();
             }

@@ -213,7 +213,7 @@ impl<K: Kind> Group<K> {
         let now = Now { mono_ms: start.mono_ms, wall_ms: start.wall_ms };
         let proposed = self.raft.turn(now, &mut GroupLog { shard: self.shard, cx }, &mut self.store, &mut out)?;
         if self.store.hand_over(cx.states) {
-            cx.node_state.disk.store_found_full();
+            cx.node_state.health.disk().store_found_full();
         }
         let restored = out.restored.take();
         if let Some(at) = restored {
@@ -276,9 +276,9 @@ impl<K: Kind> Group<K> {
     pub fn maintain(&mut self, node_state: &NodeState, peers: &Peers, now_ms: u64) {
         self.raft.tidy_snapshots(&mut self.store, now_ms);
         if self.replica().is_stale() {
-            node_state.set_stale(self.shard, true);
+            node_state.health.set_stale(self.shard, true);
         } else if std::mem::take(&mut self.is_marked) {
-            node_state.set_stale(self.shard, false);
+            node_state.health.set_stale(self.shard, false);
             // A mark that stays is harmless, because the log has passed its term.
             let _ = self.stale_mark.remove();
         }
@@ -286,7 +286,7 @@ impl<K: Kind> Group<K> {
         if view.version() == 0 || !self.replica().leads() {
             return;
         }
-        let (mut wanted, outlook) = (K::members(self, &view, peers), node_state.outlook.load());
+        let (mut wanted, outlook) = (K::members(self, &view, peers), node_state.health.outlook());
         let is_damaged = |peer: &u64| outlook.health.damaged.contains(&(self.shard, node_of(*peer)));
         wanted.damaged = wanted.voters.iter().copied().filter(is_damaged).collect();
         let step = self.raft.reconcile(&wanted, view.version());
@@ -316,7 +316,7 @@ impl<K: Kind> Group<K> {
         self.raft.refused_reads().for_each(|query| query(None));
         self.role_changed(Role::Follower { term: 0, leader: None }, node_state);
         node_state.forget(self.shard);
-        node_state.set_stale(self.shard, false);
+        node_state.health.set_stale(self.shard, false);
         (self.replica().peer(), self.store.current().clone())
     }
 
@@ -336,7 +336,7 @@ impl<K: Kind> Group<K> {
 
     fn role_changed(&mut self, role: Role, node_state: &NodeState) {
         self.kind.role_changed();
-        self.store.set_leads(matches!(role, Role::Leader { .. }), self.shard, &node_state.ends);
+        self.store.set_leads(matches!(role, Role::Leader { .. }), self.shard, node_state.ends());
         let leader = match role {
             Role::Leader { .. } => 0,
             Role::Follower { leader, .. } => leader.map_or(0, node_of),

@@ -78,8 +78,8 @@ impl LocalShards {
             let busy = filter.sources.iter().filter(|&&source| !index.is_empty(source));
             findings.left = Some(busy.map(|&source| slot.view.copy(source, &index, facts)).collect());
         }
-        if !jobs.is_empty() && self.node_state.places.has_failures() {
-            self.node_state.places.change_health(|health| health.started(&filter.place, jobs.len() as u32));
+        if !jobs.is_empty() && self.node_state.dispatch.places().has_failures() {
+            self.node_state.dispatch.places().change_health(|health| health.started(&filter.place, jobs.len() as u32));
         }
         Ok((self.hand_out_within(shard, jobs, &filter.queue, room)?, findings))
     }
@@ -211,7 +211,7 @@ impl LocalShards {
         let busy: Vec<u32> = filter.sources.iter().copied().filter(|&source| !index.is_empty(source)).collect();
         let picked = filter.pick(&index, facts, node_state);
         for source in busy.into_iter().filter(|&source| index.is_empty(source)) {
-            node_state.updates.emptied(shard, source);
+            node_state.dispatch.updates().emptied(shard, source);
         }
         picked
     }

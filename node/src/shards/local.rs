@@ -134,7 +134,7 @@ impl LocalShards {
     /// Refuses new work while disks are nearly full or compaction is behind. Results and leases are still accepted then,
     /// so that running jobs can end.
     pub fn admit_work(&self, shard: u16) -> Result<(), Fault> {
-        let disk = &self.node_state.disk;
+        let disk = self.node_state.health.disk();
         if let Some(why) = self.node_state.space_refusal(shard).or_else(|| disk.compaction.refusal(disk.node())) {
             Counters::add(&self.node_state.counters.shed, 1);
             return Err(Fault { retry_after_ms: DISK_RETRY_MS, ..Fault::new(Code::Busy, why) });
@@ -211,7 +211,7 @@ impl LocalShards {
 
     /// Puts a request into the meta group's inbox.
     pub fn meta_request(&self, request: Request<Objects>) -> Result<(), Fault> {
-        let inbox = self.node_state.meta_inbox.as_ref().ok_or_else(|| Fault::not_leader(0))?;
+        let inbox = self.node_state.meta.inbox().ok_or_else(|| Fault::not_leader(0))?;
         inbox.send(request).map_err(|_| Fault::busy(0))
     }
 
@@ -241,7 +241,7 @@ pub(crate) mod tests {
         slot.leader.store(1, Ordering::Relaxed);
         slot.inbox.store(Some(inbox.clone()));
         let disk = Disk::open(1, &std::env::temp_dir(), Limits { low: 0, reserve: 0 }, 3_000, 0).unwrap();
-        let node_state = NodeState::new(1, "test".to_owned(), shards, Clock::default(), Arc::new(disk));
+        let node_state = NodeState::standalone(1, "test".to_owned(), shards, Clock::default(), Arc::new(disk));
         (Arc::new(LocalShards::new(Arc::new(node_state))), inbox)
     }
 

@@ -159,7 +159,7 @@ impl Maintenance {
             balance_at_ms: now_ms + BALANCE_MS,
             ..GroupMaintenance::default()
         });
-        let budget = Budget::new(self.keep_bytes, node_state.reactors);
+        let budget = Budget::new(self.keep_bytes, node_state.setup().reactors);
         let position = entry.retention.count(group.raft.unflushed_bytes(), &self.flusher.applied_bytes);
         let is_overdue = entry.retention.is_flush_overdue(position, budget);
         if !entry.flushing && (is_overdue || K::needs_flush(group, now_ms - entry.flushed_ms, self.keep_bytes)) {
@@ -180,7 +180,7 @@ impl Maintenance {
                 K::flush_begun(group);
             }
         }
-        if now_ms >= entry.maintain_at_ms || is_moving(group.replica(), node_state) {
+        if now_ms >= entry.maintain_at_ms || is_moving(group.replica(), &node_state.meta) {
             entry.maintain_at_ms = now_ms + MAINTAIN_MS;
             moves::step(group, &self.sender, &self.peers, node_state, now_ms)?;
         }
@@ -222,7 +222,7 @@ impl Maintenance {
         let shard = group.shard;
         let Some(entry) = self.groups.get(&shard) else { return };
         let (durable, position) = (entry.durable, self.flusher.applied_bytes.load(Ordering::Relaxed));
-        let floors = entry.retention.floors(position, Budget::new(self.keep_bytes, node_state.reactors));
+        let floors = entry.retention.floors(position, Budget::new(self.keep_bytes, node_state.setup().reactors));
         let told = node_state.shard(shard).map_or(0, |slot| slot.matched.load(Ordering::Relaxed));
         if let Some(at) = group.cut(durable, told, floors) {
             self.writer.write(LogTask::Cut { shard, index: at.index, term: at.term });
@@ -264,7 +264,7 @@ fn balance<K: Kind>(peers: &crate::net::peer::Peers, group: &mut Group<K>, node_
 /// the node stops, the replica is damaged, or its disk is full or hangs. If the disk has hung for long and no replica took over, the
 /// leader steps down.
 pub fn give_away(replica: &mut Replica, node_state: &NodeState, now_ms: u64) {
-    if node_state.disk.must_not_lead(now_ms) && replica.step_down() {
+    if node_state.health.disk().must_not_lead(now_ms) && replica.step_down() {
         tracing::error!(
             shard = replica.shard(),
             "the disk is not responding: this node is stepping down as the shard's leader"

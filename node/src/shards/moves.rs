@@ -8,6 +8,7 @@
 use crate::model::hints::ShardStatus;
 use crate::net::peer::Peers;
 use crate::node_state::NodeState;
+use crate::node_state::metadata::Metadata;
 use crate::shards::group::{AnyGroup, Group, Kind};
 use crate::shards::snapshot::sender::Sender;
 use moso_base::error::Error;
@@ -57,7 +58,7 @@ impl Moves {
             let Some(AnyGroup::Jobs(group)) = groups.get_mut(&shard) else { continue };
             // A follower counts too, because a leader that leaves may hand over to it.
             moving += 1;
-            if is_moving(group.replica(), node_state) && !node_state.is_draining(node_state.node) {
+            if is_moving(group.replica(), &node_state.meta) && !node_state.is_draining(node_state.node) {
                 step(group, &self.sender, &self.peers, node_state, now_ms)?;
                 group.replica().probe_joining();
                 dirty.push(shard);
@@ -83,17 +84,17 @@ pub fn step<K: Kind>(
         sender.begin(group.shard, peer, group.store().clone(), group.write_in_progress());
     }
     group.maintain(node_state, peers, now_ms);
-    if is_moving(group.replica(), node_state) {
+    if is_moving(group.replica(), &node_state.meta) {
         publish(group, node_state);
     }
     Ok(())
 }
 
 /// Whether this leader can take the next step of a move. A handover gets its time: repeating it could pick another heir.
-pub fn is_moving(replica: &Replica, node_state: &NodeState) -> bool {
+pub fn is_moving(replica: &Replica, metadata: &Metadata) -> bool {
     replica.serving_term().is_some()
         && !replica.is_transferring()
-        && node_state.meta.load().shards().leaving.contains_key(&replica.shard())
+        && metadata.load().shards().leaving.contains_key(&replica.shard())
 }
 
 /// Reports what placement waits for: a new term, in which the shard table must be read, and the end of the move.
@@ -103,6 +104,6 @@ fn publish<K: Kind>(group: &Group<K>, node_state: &NodeState) {
     let status = ShardStatus { term: group.core().replica_ref().term(), settled: group.raft.settled(), ..before };
     if status != before {
         slot.status.store(Arc::new(status));
-        node_state.updates.all();
+        node_state.dispatch.updates().all();
     }
 }

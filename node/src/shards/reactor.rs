@@ -129,7 +129,7 @@ impl Reactor {
     /// `worked_us`: duration of the turns since the last tick.
     fn load(&self, worked_us: u64) -> Load {
         let busy = worked_us / slowdown() >= self.ticks.tick_ms * BUSY_PERMILLE;
-        match (busy, self.node_state.hints.load().is_empty()) {
+        match (busy, self.node_state.hints().is_empty()) {
             (false, _) => Load::Light,
             (true, false) => Load::Busy,
             (true, true) => Load::BusyAlone,
@@ -181,7 +181,7 @@ impl Reactor {
         self.refresh_policy();
         self.end_retired();
         let draining = self.mailbox.is_draining();
-        let yields = draining || self.node_state.disk.is_unwilling();
+        let yields = draining || self.node_state.health.disk().is_unwilling();
         let is_active = |group: &&AnyGroup| each_kind!(group, group => group.core().has_unwritten());
         let sharing = self.groups.values().filter(is_active).count().max(self.groups.len().clamp(1, SHARING_MIN));
         // Leaders that were elected at different ticks would otherwise each wake their followers separately.

@@ -39,7 +39,7 @@ fn pass(replicas: &LocalReplicas, due: Duration, mut pace: Pace) {
         let mark = store.dir().join(SCRUBBED);
         let mut age = age(&mark);
         // A checkpoint needs some space.
-        if age >= due && pace.running.strong_count() > 0 && state.disk.refusal().is_none() {
+        if age >= due && pace.running.strong_count() > 0 && state.health.disk().refusal().is_none() {
             match read_state(replicas, store, &mut pace).and_then(|()| read_log(replicas, shard, &mut pace)) {
                 Ok(()) => age = std::fs::write(&mark, "\n").map_or(age, |()| Duration::ZERO),
                 Err(error) => tracing::warn!(shard, %error, "the background integrity check (scrub) cannot read a \
@@ -88,7 +88,7 @@ fn read_log(replicas: &LocalReplicas, shard: u16, pace: &mut Pace) -> Result<()>
             Err(_) if log.load(shard).truncated.0 != truncated => {}
             Err(error) => {
                 if error.is_damage() {
-                    *replicas.node_state.log_damage.lock() = Some(error.to_string());
+                    replicas.node_state.health.set_log_damage(error.to_string());
                 }
                 return Err(error);
             }

@@ -117,7 +117,7 @@ pub(super) fn call(data: &[u8]) {
 fn node_state() -> NodeState {
     let shards = Shards::new(SHARDS);
     shards.iter().for_each(|slot| slot.replicas.store(vec![1, 2, 3].into()));
-    let node_state = NodeState::new(1, "sample".to_owned(), shards, Clock::default(), DISK.clone());
+    let node_state = NodeState::standalone(1, "sample".to_owned(), shards, Clock::default(), DISK.clone());
     node_state.set_others([2, 3].into_iter());
     node_state
 }
@@ -155,13 +155,13 @@ pub(super) fn hints(data: &[u8]) {
             live.add_told(&mut std::collections::BTreeMap::new(), |_| true);
         }
         Some(HintFrame::Waiting(requests)) => {
-            node_state.offers.heard(2, requests);
-            node_state.offers.add_waiting(&mut std::collections::BTreeMap::new(), |_| true);
+            node_state.dispatch.offers().heard(2, requests);
+            node_state.dispatch.offers().add_waiting(&mut std::collections::BTreeMap::new(), |_| true);
         }
         Some(HintFrame::Work(news)) => {
             reached("work");
             [2, 9].into_iter().for_each(|from| hints::receive_updates(&node_state, from, &news));
-            let told = node_state.hints.load();
+            let told = node_state.hints();
             for (shard, hint) in &news {
                 told[&2].work(hint.queue, |_, found| assert!(found.queue == hint.queue && found.ready > 0, "{shard}"));
             }
@@ -172,11 +172,11 @@ pub(super) fn hints(data: &[u8]) {
             words.iter().for_each(|word| assert!(!sessions.tell(word), "there are no sessions"));
         }
         Some(HintFrame::Places(seen)) => {
-            node_state.places.heard(2, seen, 0);
+            node_state.dispatch.places().heard(2, seen, 0);
             let class = moso_queue::ClassKey { queue: 1, avoid: 1, ..Default::default() };
             node_state.better_place_anywhere(&class, &moso_queue::dispatch::Place::new(1, ""));
         }
-        Some(HintFrame::Probed(name)) => node_state.places.probed(name, 0),
+        Some(HintFrame::Probed(name)) => node_state.dispatch.places().probed(name, 0),
         _ => reached("neither"),
     }
 }

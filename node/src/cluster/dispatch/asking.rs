@@ -61,7 +61,7 @@ impl Dispatcher {
             let decode = |body| if kind == call::LEASES { decode_answers(body) } else { Ok(vec![decode_reply(body)]) };
             let answers = router.call(node, first, kind, body).await.and_then(decode);
             let answers = answers.unwrap_or_else(|fault| vec![Err(fault); shards.len()]);
-            if let Some(report) = router.node_state.hints.load().get(&node) {
+            if let Some(report) = router.node_state.hints().get(&node) {
                 for (shard, answer) in shards.into_iter().zip(&answers) {
                     let left = answer.iter().flat_map(|(_, findings)| findings.left.iter().flatten());
                     left.for_each(|hint| report.refine(shard, hint));

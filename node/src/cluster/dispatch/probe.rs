@@ -29,9 +29,11 @@ impl Dispatcher {
         self.each_hint(query.queue, facts, |shard, _, _| candidates.push(shard));
         // The work is for others, who must be woken instead.
         attempt.unfit |= !candidates.is_empty();
-        let (now_ms, every_ms) = (node_state.clock.mono_ms(), probe_every_ms(exclusion, node_state));
+        let (now_ms, every_ms) = (node_state.clock.mono_ms(), probe_every_ms(exclusion, &node_state.meta));
         let is_probed = exclusion.state == State::Failing && query.task.is_none() && !candidates.is_empty();
-        let Some(last_ms) = is_probed.then(|| node_state.places.claim_probe(name, now_ms, every_ms)).flatten() else {
+        let Some(last_ms) =
+            is_probed.then(|| node_state.dispatch.places().claim_probe(name, now_ms, every_ms)).flatten()
+        else {
             return Ok(());
         };
         let probe = if now_ms - last_ms < SPARE_INTERVALS * every_ms { Probe::Spare } else { Probe::Any };
@@ -44,7 +46,7 @@ impl Dispatcher {
                 return Ok(());
             }
         }
-        node_state.places.probed(name.to_owned(), last_ms);
+        node_state.dispatch.places().probed(name.to_owned(), last_ms);
         Ok(())
     }
 }

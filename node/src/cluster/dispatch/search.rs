@@ -66,7 +66,7 @@ impl Dispatcher {
     fn reaches_all_shards(&self) -> bool {
         let node_state = self.node_state();
         let is_reached = |leader| leader == node_state.node || self.router.peers.is_connected(leader);
-        node_state.outlook.load().health.leaderless.is_empty()
+        node_state.health.outlook().health.leaderless.is_empty()
             && node_state.shards.iter().all(|slot| is_reached(slot.leader()))
     }
 
@@ -91,7 +91,7 @@ impl Dispatcher {
     /// Calls `found` for each shard of another node that has work for a queue according to hints.
     pub(super) fn hinted(&self, queue: u32, mut found: impl FnMut(u16, &QueueHint)) {
         let node_state = self.node_state();
-        for (&node, hints) in node_state.hints.load().iter() {
+        for (&node, hints) in node_state.hints().iter() {
             let mut is_up = None;
             hints.work(queue, |shard, hint| {
                 // The node may have lost the leadership since.

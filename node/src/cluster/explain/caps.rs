@@ -1,7 +1,7 @@
 //! Says which cap holds a job back.
 
 use super::gate;
-use crate::node_state::NodeState;
+use crate::node_state::dispatch::Accounting;
 use moso_proto::object::Subject;
 use moso_proto::v1::Gate;
 use moso_queue::ClassKey;
@@ -12,10 +12,10 @@ pub(super) fn cap_gate(
     (capped, cap): (Capped, u64),
     class: &ClassKey,
     is_leased: bool,
-    node_state: &NodeState,
+    accounting: &Accounting,
     queue: &QueueEntry,
 ) -> Gate {
-    let (usage, needs) = (node_state.usage.load(), capped.cost(class));
+    let (usage, needs) = (accounting.usage(), capped.cost(class));
     let whose = |name: &str| Subject::of_key(name).to_string();
     let of_jobs = |whose: String, running: u64| {
         format!("{whose} may run {cap} jobs at once and is running {running}; an operator can change max_running")

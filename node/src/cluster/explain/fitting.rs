@@ -1,6 +1,6 @@
 //! Says whether a worker fits a job, or what all of them lack.
 
-use crate::node_state::NodeState;
+use crate::node_state::dispatch::Accounting;
 use crate::node_state::offers::Workers;
 use moso_proto::call::python_of;
 use moso_proto::{Requirement, counts, pilot};
@@ -60,7 +60,7 @@ impl Fitting {
         }
     }
 
-    pub fn text(&self, queue: &QueueEntry, class: &ClassKey, node_state: &NodeState) -> String {
+    pub fn text(&self, queue: &QueueEntry, class: &ClassKey, accounting: &Accounting) -> String {
         let name = &queue.name;
         let failed = match self.best {
             Err(_) if self.coming.is_some() => {
@@ -69,7 +69,7 @@ impl Fitting {
             Ok(_) if self.waiting > 0 => return format!("{} requests for work are waiting at {name}", self.waiting),
             Ok(age_ms) => return format!("a suitable worker asked {name} for work {} s ago", age_ms / 1_000),
             Err(None) => {
-                let running = node_state.usage.load().queue_leased.get(&queue.id).copied().unwrap_or(0);
+                let running = accounting.usage().queue_leased.get(&queue.id).copied().unwrap_or(0);
                 return format!(
                     "no workers have asked {name} for work in the last hour (jobs running there: {running}); start \
                      one with `moso worker --queue {name}`"

@@ -85,7 +85,7 @@ fn told(name: &str, exclusion: &Exclusion, node_state: &NodeState) -> String {
     let reason = super::because(&exclusion.reason);
     match exclusion.state {
         State::Failing => {
-            let every_s = probe_every_ms(exclusion, node_state).div_ceil(1_000);
+            let every_s = probe_every_ms(exclusion, &node_state.meta).div_ceil(1_000);
             format!(
                 "{what} is excluded{reason}. It gets one job every {every_s} s until one succeeds; run `{command}` \
                  to lift the exclusion now"

@@ -26,7 +26,7 @@ type State = (Vec<(ShardStatus, u64)>, u64, bool, Arc<ShareOrder>);
 fn state(node_state: &NodeState) -> State {
     let shards = node_state.led_here().map(|slot| (**slot.status.load(), slot.applied.load(Ordering::Relaxed)));
     let draining = node_state.is_draining(node_state.node);
-    (shards.collect(), node_state.meta.load().version(), draining, node_state.order.load_full())
+    (shards.collect(), node_state.meta.load().version(), draining, node_state.accounting.order().clone())
 }
 
 fn collect(node_state: &NodeState) -> NodeHints {
@@ -55,7 +55,7 @@ fn own_usage(node_state: &NodeState) -> Usage {
 /// Updates the cluster's usage and the order of the shares from all nodes' reports.
 fn total(node_state: &NodeState, peers: &Peers) {
     let mut sum = own_usage(node_state);
-    for (&node, hints) in node_state.hints.load().iter() {
+    for (&node, hints) in node_state.hints().iter() {
         // The shards of a silent node have new leaders by now, which report their usage.
         if let Some(usage) = &hints.load().usage
             && peers.is_up(node)
@@ -63,13 +63,13 @@ fn total(node_state: &NodeState, peers: &Peers) {
             sum.add(usage);
         }
     }
-    node_state.live.add_told(&mut sum.user_live, |node| peers.is_up(node));
+    node_state.accounting.live().add_told(&mut sum.user_live, |node| peers.is_up(node));
     let meta = node_state.meta.load();
     let order = ShareOrder::at(&meta, &sum);
-    if **node_state.order.load() != order {
-        node_state.order.store(Arc::new(order));
+    if **node_state.accounting.order() != order {
+        node_state.accounting.set_order(order);
     }
-    node_state.usage.store(Arc::new(sum));
+    node_state.accounting.set_usage(sum);
 }
 
 /// Whether `every` has passed since this last returned `true`.
@@ -100,7 +100,7 @@ fn digest(hints: &NodeHints, vitals: &Vitals, awaited: &[u32]) -> u64 {
 /// In a large cluster at rest, all nodes report their figures at the same moments, so that each wakes once for many
 /// reports. Returns the number of the present round, and the time until the next.
 pub(super) fn round(node_state: &NodeState) -> Option<(u64, Duration)> {
-    let round_ms = resting_interval_ms(node_state.hints.load().len())?;
+    let round_ms = resting_interval_ms(node_state.hints().len())?;
     let now = node_state.clock.read();
     now.is_idle.then(|| (now.wall_ms / round_ms, Duration::from_millis(round_ms - now.wall_ms % round_ms)))
 }
@@ -114,15 +114,15 @@ fn tell_live(node_state: &NodeState, peers: &Peers, told: &mut bool) {
     }
     *told = !jobs.is_empty();
     let frame = HintFrame::Live(jobs).encode();
-    node_state.hints.load().keys().for_each(|&to| peers.send_hints(to, frame.clone()));
+    node_state.hints().keys().for_each(|&to| peers.send_hints(to, frame.clone()));
 }
 
 /// Reports the lease requests that wait here, and the queues that recently had some. `told` records whether there have
 /// ever been any.
 fn tell_waiting(node_state: &NodeState, peers: &Peers, to: &[u32], told: &mut bool) {
-    let asked = node_state.offers.queues(node_state.clock.mono_ms());
+    let asked = node_state.dispatch.offers().queues(node_state.clock.mono_ms());
     let mut served: BTreeMap<u32, u64> = asked.into_iter().map(|queue| (queue, 0)).collect();
-    served.extend(node_state.waiting.waiting());
+    served.extend(node_state.dispatch.waiting().waiting());
     *told |= !served.is_empty();
     if *told {
         let frame = HintFrame::Waiting(served.into_iter().collect()).encode();
@@ -176,7 +176,7 @@ impl Reports {
 
     /// The current report, and whether it differs from the last one.
     fn current(&mut self, node_state: &NodeState) -> (NodeHints, bool) {
-        let (state, known) = (Some(state(node_state)), &node_state.updates.known);
+        let (state, known) = (Some(state(node_state)), &node_state.dispatch.updates().known);
         if self.state == state && known.is_all() {
             return (NodeHints { node: None, ..NodeHints::clone(&known.load()) }, false);
         }
@@ -205,12 +205,12 @@ impl Reports {
             None => due(&mut self.figures_at, FIGURES_EVERY),
         };
         // The nodes that take over from a nearly full one must learn the reason at once.
-        let is_due = is_due || hints.draining != node_state.updates.known.load().draining;
+        let is_due = is_due || hints.draining != node_state.dispatch.updates().known.load().draining;
         if is_due {
             let figures = node();
             self.figures = serde_json::to_string(&figures).expect("numbers, texts and lists are JSON");
             self.vitals = figures.into();
-            self.awaited = node_state.waiting.waiting().into_iter().map(|(queue, _)| queue).collect();
+            self.awaited = node_state.dispatch.waiting().waiting().into_iter().map(|(queue, _)| queue).collect();
             self.lack_figures = others.iter().copied().collect();
         }
         let before = std::mem::replace(&mut self.reached, peers.counts());
@@ -218,7 +218,7 @@ impl Reports {
         // A node that has just connected knows nothing.
         to_all |= (before.connected, before.accepted) != (self.reached.connected, self.reached.accepted);
         to_all |= is_due && node_state.clock.is_idle();
-        to_all |= changes_roles(&node_state.updates.known.load(), &hints);
+        to_all |= changes_roles(&node_state.dispatch.updates().known.load(), &hints);
 
         let (level, now_ms) = (node_state.meta.load().level(), node_state.clock.mono_ms());
         let mut to = if to_all {
@@ -250,7 +250,7 @@ impl Reports {
             to.iter().for_each(|&to| peers.send_hints(to, bytes.clone()));
         }
         if let HintFrame::Hints(hints) = frame {
-            node_state.updates.known.all(*hints);
+            node_state.dispatch.updates().known.all(*hints);
         }
         to
     }

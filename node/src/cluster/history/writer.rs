@@ -112,7 +112,7 @@ impl Writer {
             return self;
         }
         self.has_collected = true;
-        let Taken { mut jobs, attempts, bytes, missed, begun, .. } = self.node_state.ends.take();
+        let Taken { mut jobs, attempts, bytes, missed, begun, .. } = self.node_state.ends().take();
         // A file is sorted by job, and records are much cheaper to sort than rows.
         jobs.sort_by_key(|(shard, seq, _)| (*shard, *seq));
         for unread in &mut self.archive {
@@ -181,10 +181,10 @@ impl Writer {
                     }
                 }
             }
-            self.node_state.ends.fails.store(!self.waiting.is_empty(), Ordering::Relaxed);
+            self.node_state.ends().fails.store(!self.waiting.is_empty(), Ordering::Relaxed);
             metrics::gauge!("moso_history_failing").set(u8::from(!self.waiting.is_empty()));
         }
-        self.node_state.ends.set_written(self.waiting.is_empty() && self.unread_shards().is_empty());
+        self.node_state.ends().set_written(self.waiting.is_empty() && self.unread_shards().is_empty());
         self
     }
 
@@ -351,12 +351,12 @@ mod tests {
     fn the_writer_pauses_only_when_it_has_caught_up_or_cannot_write() {
         let (directory, node_state) = (tempfile::tempdir().unwrap(), leader().0.node_state.clone());
         let stores = archive(&directory.path().join("state"), 2 * FILE_JOBS + 1);
-        node_state.meta.store(moso_queue::meta::example::view(1, &[("queue", "Q", "{}")]).into());
-        node_state.ends.begin(1);
+        node_state.meta.publish(moso_queue::meta::example::view(1, &[("queue", "Q", "{}")]));
+        node_state.ends().begin(1);
         let (_running, stopping) = tokio::sync::watch::channel(false);
         let (history, shutdown) = (directory.path().join("history"), Shutdown(stopping));
         let round = |writer: Writer| writer.collect(&shutdown).write(stores.clone(), false, &shutdown);
-        let has_lag = || !node_state.ends.lag().is_zero();
+        let has_lag = || !node_state.ends().lag().is_zero();
 
         std::fs::write(&history, "not a directory").unwrap();
         let writer = round(Writer::new(history.clone(), node_state.clone()));

@@ -142,7 +142,7 @@ pub(super) async fn poll(router: &Router) -> Result<Vec<Due>, Fault> {
             })
             .await?;
         } else {
-            let cluster = &router.node_state.cluster;
+            let cluster = &router.node_state.setup().cluster;
             due.extend(late.into_iter().map(|(target, notified)| {
                 let notification = notification(cluster, &view, notified.count);
                 let notified =

@@ -62,7 +62,7 @@ enum Record {
 
 /// Adds targets for notifications about a task, or removes all. Returns the task's targets.
 pub async fn notify(router: &Router, who: &Principal, request: v1::NotifyRequest) -> Result<v1::NotifyReply, Fault> {
-    let (v1::NotifyRequest { task_id, targets, stop }, notifier) = (request, &router.node_state.notifier);
+    let (v1::NotifyRequest { task_id, targets, stop }, notifier) = (request, &router.node_state.setup().notifier);
     targets.iter().try_for_each(|target| notifier.check(target)).map_err(|why| Fault::new(Code::Forbidden, why))?;
     if router.node_state.meta.load().level() < level::PLANS {
         return Err(Fault::new(Code::Unavailable, "notifications are not available until all nodes are upgraded"));
@@ -151,7 +151,7 @@ async fn poll(dispatcher: &Dispatcher, can_send: impl Fn(&str) -> bool) -> Vec<D
     let router = dispatcher.router();
     let node_state = &router.node_state;
     let mut due = Vec::new();
-    if node_state.meta_leader.load(Ordering::Relaxed) == node_state.node && node_state.meta.load().may_have(NOTIFY) {
+    if node_state.meta.leader() == node_state.node && node_state.meta.load().may_have(NOTIFY) {
         match compat::poll(router).await {
             Ok(found) => due.extend(found.into_iter().filter(|due| can_send(&due.target))),
             Err(fault) => tracing::warn!(reason = fault.message, "cannot check for pending notifications; will retry"),
@@ -183,7 +183,7 @@ async fn due_of(dispatcher: &Dispatcher, shard: u16, notices: Notices) -> Vec<Du
         task: ShardId(shard).id(notices.task),
         target: target.address.to_string(),
         record: Record::Event(notices.events, state),
-        notification: notification(&router.node_state.cluster, &view, notices.events - 1),
+        notification: notification(&router.node_state.setup().cluster, &view, notices.events - 1),
     };
     notices.due().filter(|_| view.state == state.name()).map(due).collect()
 }
@@ -206,7 +206,8 @@ fn notification(cluster: &str, task: &v1::TaskView, number: u32) -> Notification
 
 /// Sends a notification and records that. Returns its target, and whether it must be tried again.
 async fn send_one(router: &Router, due: Due) -> (String, bool) {
-    let (result, is_final, error) = match router.node_state.notifier.send(&due.target, &due.notification).await {
+    let (result, is_final, error) = match router.node_state.setup().notifier.send(&due.target, &due.notification).await
+    {
         Ok(()) => ("delivered", true, String::new()),
         Err(Undelivered::Temporary(error)) => ("late", false, error),
         Err(Undelivered::Permanent(error)) => ("refused", true, error),

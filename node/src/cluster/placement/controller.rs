@@ -55,11 +55,12 @@ impl Controller {
 
     /// Takes a step towards as many shards as the nodes can use. Returns whether that has changed the objects.
     async fn grow(&self, node_state: &NodeState, view: &MetaView) -> bool {
-        let hints = node_state.hints.load_full();
+        let hints = node_state.hints().clone();
         let report = |node: u32| match node == node_state.node {
-            true => {
-                Some(Report { known: node_state.shards.stored.load(Ordering::Relaxed), reactors: node_state.reactors })
-            }
+            true => Some(Report {
+                known: node_state.shards.stored.load(Ordering::Relaxed),
+                reactors: node_state.setup().reactors,
+            }),
             false => {
                 let health = hints.get(&node)?.load().node_health()?;
                 Some(Report { known: health.shards, reactors: health.reactors as usize })
@@ -95,7 +96,7 @@ impl Controller {
         let steady_at = |node: &u32| self.steady_at.get(node).copied().filter(|_| !up.contains(node));
         self.steady_at =
             view.nodes().keys().map(|node| (*node, steady_at(node).unwrap_or_else(Instant::now))).collect();
-        let outlook = node_state.outlook.load();
+        let outlook = node_state.health.outlook();
         let is_small = |status: &ShardStatus| placement::is_small(view, status.live.saturating_add(status.ended));
         Facts {
             health: Health { up, ..outlook.health.clone() },
@@ -127,7 +128,7 @@ fn newest_statuses(node_state: &NodeState) -> BTreeMap<u16, ShardStatus> {
 /// What leaders have reported, including former leaders on nodes that are down.
 fn statuses(node_state: &NodeState) -> Vec<ShardStatus> {
     let mut statuses: Vec<_> = node_state.led_here().map(|slot| **slot.status.load()).collect();
-    for report in node_state.hints.load().values() {
+    for report in node_state.hints().values() {
         statuses.extend(report.load().shards.iter().map(|hint| hint.status));
     }
     statuses

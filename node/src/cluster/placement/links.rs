@@ -24,10 +24,10 @@ impl Links {
     pub async fn round(&mut self, config: &Config, router: &Router, view: &MetaView) {
         let state = &router.node_state;
         if let Some(reason) = router.peers.lost_data().filter(|_| view.version() == 0) {
-            state.founding.refuse(&config.data, &reason);
+            state.setup().founding.refuse(&config.data, &reason);
         }
         // The leader may have joined while this node was away, and this node would refuse it as a stranger.
-        let seeks_leader = view.version() == 0 || state.outlook.load().health.leaderless.contains(&0);
+        let seeks_leader = view.version() == 0 || state.health.outlook().health.leaderless.contains(&0);
         if seeks_leader && let Some(told) = ask_any(router).await.filter(|told| told.0 > self.heard.0) {
             self.heard = told;
         }
@@ -37,7 +37,7 @@ impl Links {
         }
         // A removed node stays connected while it votes in the meta group. Other voters may have failed unnoticed just
         // before the removal, and then the group needs this vote in order to take it away.
-        let voters = state.meta_quorum_nodes.load();
+        let voters = state.meta.quorum_nodes();
         let is_needed = |node: u32| voters.contains(&node) || state.leader(0) == Some(node) && !view.is_removed(node);
         for (&node, address) in self.current.iter().filter(|(node, _)| is_needed(**node)) {
             peers.entry(node).or_insert_with(|| address.clone());
@@ -51,7 +51,7 @@ impl Links {
             }
         }
         // A node that has lost its data must not help other such nodes to a majority.
-        peers.retain(|node, _| *node != config.node && state.founding.refusal().is_none());
+        peers.retain(|node, _| *node != config.node && state.setup().founding.refusal().is_none());
         state.set_others(peers.keys().copied());
         router.peers.set(&peers);
         self.current = peers;

@@ -24,7 +24,7 @@ pub struct Repair {
 impl Repair {
     pub async fn round(&mut self, router: &Router, view: &MetaView) {
         let state = &router.node_state;
-        let lost = state.lost.load_full();
+        let lost = state.health.lost().clone();
         metrics::gauge!("moso_replicas_missing").set(lost.len() as f64);
         // The others are being replaced already.
         let is_wanted = |&shard: &u16| {
@@ -37,7 +37,7 @@ impl Repair {
         let due: Vec<u16> = self.damaged.at_least(DAMAGED_MIN).collect();
         self.reasons.retain(|shard, _| due.contains(shard));
         let Some(version) = view.shards_version().filter(|_| !due.is_empty()) else { return };
-        let (mut table, health) = (view.shards().clone(), state.outlook.load().health.clone());
+        let (mut table, health) = (view.shards().clone(), state.health.outlook().health.clone());
         // A handover proves that another replica has the whole log.
         for shard in due.into_iter().filter(|shard| lost.contains(shard) || state.leader(*shard) != Some(state.node)) {
             let reason = repair::rebuild(&mut table, shard, state.node, &health).err();

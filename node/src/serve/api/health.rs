@@ -7,7 +7,6 @@ use super::reflection;
 use crate::cluster::info::ClusterInfo;
 use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tonic::{Request, Response, Status};
@@ -40,7 +39,7 @@ impl HealthApi {
 
     fn is_stopping(&self) -> bool {
         // A node without peers closes its ports without draining first.
-        self.info.node_state.draining.load(Relaxed) || *self.is_closing.borrow()
+        self.info.node_state.health.is_stopping() || *self.is_closing.borrow()
     }
 
     /// All services share the status of the node, which has the empty name.

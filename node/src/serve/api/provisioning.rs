@@ -49,7 +49,7 @@ impl ProvisioningApi {
         let (meta, node_state) = (placement_meta(&self.router).await?, &self.router.node_state);
         let note = Note { from, offer: offer.clone(), text: request.note };
         for &queue in queues.iter().filter(|_| !note.from.1.is_empty()) {
-            node_state.offers.keep_note(queue, note.clone(), node_state.clock.mono_ms());
+            node_state.dispatch.offers().keep_note(queue, note.clone(), node_state.clock.mono_ms());
         }
         let ready = self.router.ready_for(&queues, &offer, &meta).await?;
         let demands = ready.into_iter().map(|(class, jobs)| v1::Demand { needs: Some(views::needs(&class)), jobs });
@@ -81,7 +81,7 @@ impl ProvisioningApi {
         let ask = async |node| tokio::time::timeout(REPLY_TIMEOUT, self.router.send(node, 0, &stop)).await.ok()?.ok();
         let others = futures::future::join_all(self.router.peers.others().into_iter().map(ask)).await;
         let unsure = if others.contains(&None) { " to the nodes that responded" } else { "" };
-        let own = self.router.node_state.registry.stop(&stop, &self.sessions);
+        let own = self.router.node_state.dispatch.registry().stop(&stop, &self.sessions);
         let (mut names, mut refusal) = (Vec::new(), None);
         for found in others.into_iter().flatten().flatten().chain(own) {
             match found {

@@ -172,7 +172,7 @@ impl WorkersApi {
                 format!("this node has reached its limit of {STREAMS_MAX} sessions: connect to another node"),
             )
         })?;
-        let seen = self.router.node_state.registry.comes(own, worker.clone(), self.now_ms());
+        let seen = self.router.node_state.dispatch.registry().comes(own, worker.clone(), self.now_ms());
         let session = Arc::new(Session {
             api: self.clone(),
             number: own,
@@ -187,7 +187,7 @@ impl WorkersApi {
         });
         let result = session.run(first, inbound, &mut pushed, send).await;
         self.sessions.close(own, ticket);
-        self.router.node_state.registry.goes(&seen);
+        self.router.node_state.dispatch.registry().goes(&seen);
         result
     }
 
@@ -357,7 +357,7 @@ impl Session {
         if frame.drained {
             leasing.end();
             self.seen.says_goodbye();
-            self.api.router.node_state.places.left(&crate::node_state::places::machine(&self.worker));
+            self.api.router.node_state.dispatch.places().left(&crate::node_state::places::machine(&self.worker));
         }
         Ok(!frame.drained)
     }

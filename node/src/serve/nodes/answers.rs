@@ -120,7 +120,7 @@ impl Answer for ListWorkers {
 
 impl Answer for StopCall {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
-        Ok(node.local.node_state.registry.stop(&self, &node.sessions))
+        Ok(node.local.node_state.dispatch.registry().stop(&self, &node.sessions))
     }
 }
 

@@ -2,6 +2,8 @@
 //! proposed, and adds what follows from it: a failure that was the place's fault does not count.
 
 use crate::node_state::NodeState;
+use crate::node_state::dispatch::Accounting;
+use crate::node_state::metadata::Metadata;
 use crate::node_state::places::machine;
 use moso_queue::dispatch::Place;
 use moso_queue::dispatch::health::{Attempt, Circumstances};
@@ -20,7 +22,7 @@ pub fn observe(session: u64, results: &mut [JobResult], jobs: &Machine, node_sta
     for result in results {
         let has_failed = matches!(result.outcome, Outcome::Failed | Outcome::FailedForGood);
         let has_finished = result.outcome == Outcome::Finished;
-        let matters = || node_state.places.has_failures() || !node_state.meta.load().exclusions().is_empty();
+        let matters = || node_state.dispatch.places().has_failures() || !node_state.meta.load().exclusions().is_empty();
         if !(has_failed || has_finished && matters()) {
             continue;
         }
@@ -63,8 +65,9 @@ fn failed(result: &JobResult, job: &Job, attempt: &Attempt, jobs: &Machine, node
         Some((source, code, _)) => format!("{source} {code} (job {id})"),
         None => format!("exit code {} (job {id})", report.exit_code),
     };
-    let circumstances = Circumstances { error, ..running(job, attempt, jobs, node_state) };
-    node_state.places.change_health(|health| health.failed(attempt, &circumstances));
+    let circumstances =
+        Circumstances { error, ..running(job, attempt, jobs, &node_state.meta, &node_state.accounting) };
+    node_state.dispatch.places().change_health(|health| health.failed(attempt, &circumstances));
 
     let is_last = job.attempt >= job.last_attempt;
     let next = || ClassKey {
@@ -77,7 +80,7 @@ fn failed(result: &JobResult, job: &Job, attempt: &Attempt, jobs: &Machine, node
     let is_excluded = |place: &Place| {
         meta.queue_by_id(place.queue).is_some_and(|queue| meta.is_excluded(&queue.name, &place.machine, now_ms))
     };
-    node_state.places.change_health(|health| {
+    node_state.dispatch.places().change_health(|health| {
         let is_free = ruled == Some(Then::Free) || health.excuse(attempt, &is_excluded, has_another);
         if !is_free && (is_last || ruled == Some(Then::Stop)) || result.outcome == Outcome::FailedForGood {
             health.ended(attempt.job);
@@ -87,13 +90,19 @@ fn failed(result: &JobResult, job: &Job, attempt: &Attempt, jobs: &Machine, node
 }
 
 /// Where jobs like one that has failed keep running: those of its task, or other single jobs of its owner.
-fn running(job: &Job, attempt: &Attempt, jobs: &Machine, node_state: &NodeState) -> Circumstances {
+fn running(
+    job: &Job,
+    attempt: &Attempt,
+    jobs: &Machine,
+    metadata: &Metadata,
+    accounting: &Accounting,
+) -> Circumstances {
     let is_single = |job: &Job| jobs.task(job.task).is_some_and(|task| task.jobs == 1);
     let is_alone = is_single(job);
     let took_ms = attempt.ended_ms.saturating_sub(attempt.leased_ms);
     let before_ms = attempt.ended_ms.saturating_sub(took_ms.saturating_mul(LONGER_FACTOR).saturating_add(LONGER_MS));
     let others = jobs.jobs().from(if is_alone { 0 } else { job.task }).take(EXAMINED_MAX);
-    let (mut found, meta) = (Circumstances::default(), node_state.meta.load());
+    let (mut found, meta) = (Circumstances::default(), metadata.load());
     for other in others.filter(|other| other.state.is_leased() && other.leased_ms < before_ms) {
         let class = &jobs.classes().get(other.class).key;
         if other.task == job.task || is_alone && class.owner == attempt.owner && is_single(other) {
@@ -102,6 +111,6 @@ fn running(job: &Job, attempt: &Attempt, jobs: &Machine, node_state: &NodeState)
             found.runs_at_other_machine |= is_here && machine(jobs.worker(other.session)) != attempt.place.machine;
         }
     }
-    let at_queue = node_state.usage.load().queue_leased.get(&attempt.place.queue).copied().unwrap_or(0);
+    let at_queue = accounting.usage().queue_leased.get(&attempt.place.queue).copied().unwrap_or(0);
     Circumstances { running: at_queue.max(jobs.classes().get(job.class).leased()), ..found }
 }

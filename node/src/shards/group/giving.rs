@@ -31,7 +31,7 @@ impl Group<JobShard> {
     /// Finds a parked request that takes all jobs of a submission. The jobs must be able to run at once, in a shard
     /// where nothing else waits: otherwise their numbers would be unknown, or other jobs would come first.
     pub(super) fn taker(&mut self, submission: &Bytes, cx: &Context<'_>) -> Option<Taker> {
-        let parked = &cx.node_state.parked;
+        let parked = cx.node_state.dispatch.parked();
         if parked.is_empty() || submission.len() > EXAMINED_BYTES_MAX {
             return None;
         }

@@ -11,6 +11,7 @@ use crate::net::peer::Peers;
 use crate::node_state::awaiting::{Awaiting, Caller};
 use crate::node_state::names::Named;
 use crate::node_state::request::{CommandReply, JobRequest, LeaseReply, Request};
+use crate::node_state::shards::Shards;
 use crate::node_state::{NodeState, ShardSlot};
 use crate::shards::snapshot::Loaded;
 use moso_base::clock::day_of;
@@ -116,7 +117,7 @@ impl Kind for JobShard {
 
     fn before_answers(group: &mut Group<Self>, cx: &Context<'_>) {
         group.kind.stages.applied_us = cx.clock.mono_us();
-        group.publish_use(cx.node_state);
+        group.publish_use(&cx.node_state.shards);
         let numbers = group.core().state().classes().named();
         if std::mem::replace(&mut group.kind.named, numbers) != numbers
             && let Some(slot) = cx.node_state.shard(group.shard)
@@ -152,13 +153,13 @@ impl Kind for JobShard {
     fn publish(group: &mut Group<Self>, turned: &Turned, events: &mut Events, cx: &Context<'_>) -> Result<(), Error> {
         group.kind.stages.turned(turned, group.core().replica_ref().applied_index());
         let Some(slot) = cx.node_state.shard(group.shard) else { return Ok(()) };
-        group.publish_use(cx.node_state);
+        group.publish_use(&cx.node_state.shards);
         if turned.restored {
             slot.store.store(Some(group.store.current().clone()));
         }
         for class in events.ready.drain(..) {
             let core = group.raft.core_ref();
-            wake_waiting(core.state(), group.shard, class, core.index(), cx.node_state);
+            wake_waiting(core.state(), group.shard, class, core.index(), &cx.node_state.dispatch);
         }
         if !events.outcomes.is_empty() {
             slot.ended.notify_waiters();
@@ -184,10 +185,10 @@ impl Kind for JobShard {
             if current.is_some() {
                 // Not before: the history drops what it was told of a shard that this node does not serve.
                 if slot.leader.swap(cx.node_state.node, Ordering::Relaxed) != cx.node_state.node {
-                    cx.node_state.ends.begin(group.shard);
+                    cx.node_state.ends().begin(group.shard);
                 }
-                cx.node_state.updates.all();
-                wake_all_queues(current, cx.node_state);
+                cx.node_state.dispatch.updates().all();
+                wake_all_queues(current, &cx.node_state.dispatch);
             }
         }
         slot.applied.store(group.core().replica_ref().applied_index(), Ordering::Relaxed);
@@ -249,10 +250,10 @@ impl Group<JobShard> {
         self.core().state().next_seq() + self.core().state().ended_jobs()
     }
 
-    fn publish_use(&mut self, node_state: &NodeState) {
+    fn publish_use(&mut self, shards: &Shards) {
         if !self.kind.is_used && self.core().state().next_seq() > 1 {
             self.kind.is_used = true;
-            node_state.shards.note_used(self.shard);
+            shards.note_used(self.shard);
         }
     }
 
@@ -283,7 +284,7 @@ impl Group<JobShard> {
         slot.usage.store(Arc::new(if leads { usage(machine, &meta) } else { Usage::default() }));
         let ready = if leads { ready } else { Default::default() };
         // Jobs also become ready without a wake-up: when they are put back, or fed from arrays.
-        ready.keys().for_each(|&queue| drop(node_state.busy.get_or_insert(queue)));
+        ready.keys().for_each(|&queue| drop(node_state.dispatch.busy().get_or_insert(queue)));
         slot.ready.store(Arc::new(ready));
         slot.has_effects.store(leads && machine.has_effects_due(), Ordering::Relaxed);
         slot.schedules_wake_ms.store(schedules::wake_ms(machine), Ordering::Relaxed);

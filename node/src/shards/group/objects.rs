@@ -3,7 +3,9 @@
 use super::{Context, Group, Kind, Turned};
 use crate::net::peer::Peers;
 use crate::node_state::NodeState;
+use crate::node_state::metadata::Metadata;
 use crate::node_state::request::Request;
+use crate::node_state::shards::Shards;
 use crate::shards::bootstrap::{Bootstrap, peer_of};
 use crate::shards::snapshot::Loaded;
 use moso_base::error::Error;
@@ -15,7 +17,6 @@ use moso_shard::Floors;
 use moso_shard::core::{Answer, Rejected};
 use moso_shard::members::Members;
 use moso_shard::objects::{Changed, Objects};
-use std::sync::Arc;
 use tokio::sync::oneshot;
 
 /// The state is flushed after this many entries, but at most once per [`FLUSH_MS`].
@@ -46,7 +47,7 @@ impl Kind for MetaGroup {
     const RETURNS: bool = false;
 
     fn take_requests(group: &mut Group<Self>, cx: &Context<'_>) -> bool {
-        let Some(inbox) = &cx.node_state.meta_inbox else { return false };
+        let Some(inbox) = cx.node_state.meta.inbox() else { return false };
         let mut any = false;
         while let Some((request, _)) = inbox.take() {
             any = true;
@@ -79,9 +80,9 @@ impl Kind for MetaGroup {
 
     /// Also bootstraps the cluster if this node is its first leader.
     fn publish(group: &mut Group<Self>, turned: &Turned, changed: &mut Changed, cx: &Context<'_>) -> Result<(), Error> {
-        group.publish_voters(cx.node_state);
+        group.publish_voters(&cx.node_state.meta);
         if std::mem::take(&mut changed.0) || turned.restored {
-            group.publish_objects(cx.node_state)?;
+            group.publish_objects(&cx.node_state.meta, &cx.node_state.shards)?;
         }
         if !group.kind.serves && group.core().serves() {
             group.kind.serves = true;
@@ -143,13 +144,9 @@ impl Group<MetaGroup> {
         self.core().replica_ref().conf_state().voters.into_iter().map(node_of).collect()
     }
 
-    pub fn publish_voters(&self, node_state: &NodeState) {
+    pub fn publish_voters(&self, metadata: &Metadata) {
         let (voters, outgoing) = (self.voters(), self.core().replica_ref().conf_state().voters_outgoing);
-        let quorum_nodes = voters.iter().copied().chain(outgoing.into_iter().map(node_of)).collect();
-        if **node_state.meta_voters.load() != voters || **node_state.meta_quorum_nodes.load() != quorum_nodes {
-            node_state.meta_voters.store(Arc::new(voters));
-            node_state.meta_quorum_nodes.store(Arc::new(quorum_nodes));
-        }
+        metadata.set_voters(voters, outgoing.into_iter().map(node_of));
     }
 
     fn membership<'a>(&self, view: &'a MetaView, peers: &Peers) -> Membership<'a> {
@@ -183,16 +180,12 @@ impl Group<MetaGroup> {
     ///
     /// # Errors
     /// The objects are inconsistent.
-    pub fn publish_objects(&self, node_state: &NodeState) -> Result<(), Error> {
-        let view = node_state.meta.load().follow(self.core().state())?;
-        node_state.shards.extend(view.shards().replicas.len() as u16);
-        node_state.shards.know(view.growth().usable);
-        if view.version() > 0 {
-            node_state.knows_cluster_since.get_or_init(std::time::Instant::now);
-        }
-        node_state.meta.store(Arc::new(view));
-        node_state.meta_store.store(Some(self.store().clone()));
-        node_state.meta_changed.notify_waiters();
+    pub fn publish_objects(&self, metadata: &Metadata, shards: &Shards) -> Result<(), Error> {
+        let view = metadata.load().follow(self.core().state())?;
+        shards.extend(view.shards().replicas.len() as u16);
+        shards.know(view.growth().usable);
+        metadata.set_store(self.store().clone());
+        metadata.publish(view);
         Ok(())
     }
 }

@@ -1,6 +1,6 @@
 //! Announces ready jobs of shards led here, to a lease request waiting on this node and to the other nodes.
 
-use crate::node_state::NodeState;
+use crate::node_state::dispatch::DispatchState;
 use moso_queue::{ClassId, Machine, ReadyIndex};
 use std::sync::Arc;
 
@@ -11,21 +11,21 @@ pub(super) fn wake_waiting(
     shard: u16,
     class: ClassId,
     index: Option<&Arc<ReadyIndex>>,
-    node_state: &NodeState,
+    dispatch: &DispatchState,
 ) {
     let Some(queue) = machine.classes().find(class).map(|class| class.key.queue) else { return };
     let ready = index.map_or(u64::MAX, |index| index.ready(queue));
-    let little = ready <= 1 || ready <= node_state.parked.most(queue).into();
+    let little = ready <= 1 || ready <= dispatch.parked().most(queue).into();
     if little {
-        node_state.updates.keep(queue);
+        dispatch.updates().keep(queue);
     }
-    if !node_state.wake(queue) || !little {
-        node_state.updates.queue(shard, queue);
+    if !dispatch.wake(queue) || !little {
+        dispatch.updates().queue(shard, queue);
     }
 }
 
-pub(super) fn wake_all_queues(index: Option<&Arc<ReadyIndex>>, node_state: &NodeState) {
+pub(super) fn wake_all_queues(index: Option<&Arc<ReadyIndex>>, dispatch: &DispatchState) {
     for queue in index.into_iter().flat_map(|index| index.queues()) {
-        node_state.wake(queue);
+        dispatch.wake(queue);
     }
 }

@@ -25,7 +25,7 @@ fn measure(node_state: &NodeState) {
     // A damaged store is no longer compacted, so its debt would never fall.
     let sound = node_state.stores().filter(|(_, store)| !store.is_damaged());
     let debt = sound.map(|(_, store)| store.compaction_debt()).fold(Debt::default(), Debt::merge);
-    let limit = &node_state.disk.compaction;
+    let limit = &node_state.health.disk().compaction;
     limit.update(debt);
     metrics::gauge!("moso_compaction_pending_bytes").set(debt.bytes as f64);
     metrics::gauge!("moso_compaction_pending_files").set(debt.files as f64);
@@ -41,7 +41,7 @@ pub async fn reclaim(node_state: Arc<NodeState>) {
         let stores: Vec<_> = node_state.stores().map(|(shard, store)| (shard, Arc::downgrade(&store))).collect();
         for (shard, store) in stores {
             // A compaction needs some space before it frees any.
-            if node_state.disk.is_unwilling() || node_state.disk.compaction.is_behind() {
+            if node_state.health.disk().is_unwilling() || node_state.health.disk().compaction.is_behind() {
                 break;
             }
             let before = reclaimed.get(&shard).copied().unwrap_or(0);

@@ -64,13 +64,13 @@ impl JobsApi {
         self.guard.may_submit_now(who, jobs)?;
         self.check_live(meta, owner, jobs.into())?;
         let Some(group) = meta.group_name(group) else { return Ok(()) };
-        let withdraw = |_: &Fault| self.router.node_state.live.withdraw(owner, jobs.into());
+        let withdraw = |_: &Fault| self.router.node_state.accounting.live().withdraw(owner, jobs.into());
         self.check_live(meta, &group, jobs.into()).inspect_err(withdraw)
     }
 
     /// Stops counting jobs as live that were [charged](Self::charge), but not created. They still count towards the rate.
     pub(super) fn refund(&self, meta: &MetaView, (owner, group): (&str, &str), jobs: u32) {
-        let live = &self.router.node_state.live;
+        let live = self.router.node_state.accounting.live();
         live.withdraw(owner, jobs.into());
         if let Some(group) = meta.group_name(group) {
             live.withdraw(&group, jobs.into());
@@ -129,8 +129,8 @@ impl JobsApi {
             return Ok(());
         }
         let node_state = &self.router.node_state;
-        let live = node_state.usage.load().user_live.get(name).copied().unwrap_or(0);
-        let over = node_state.live.admit(name, cap, live, jobs, self.clock.mono_ms());
+        let live = node_state.accounting.usage().user_live.get(name).copied().unwrap_or(0);
+        let over = node_state.accounting.live().admit(name, cap, live, jobs, self.clock.mono_ms());
         let whose = Subject::of_key(name);
         over.map_err(|over| match over {
             Over::Ever => {
@@ -158,7 +158,7 @@ impl JobsApi {
     /// Redirects the ID of a submission that has never been sent away from a shard that is full or has no majority.
     pub(crate) fn choose_shard(&self, request: &mut v1::SubmitRequest) -> Result<(), Fault> {
         let (id, node_state) = (check::sent_id(&request.submission_id)?, &self.router.node_state);
-        let outlook = node_state.outlook.load();
+        let outlook = node_state.health.outlook();
         let live = |shard: ShardId| (!outlook.is_lost(shard.0)).then(|| self.live_in(shard));
         let first = shard_of_submission(&id, node_state.shards.founding());
         if let Some(shard) = capacity::alternative(first, &self.meta(), live, rand::random::<u32>() as usize) {
@@ -174,7 +174,7 @@ impl JobsApi {
         if slot.inbox.load().is_some() {
             return slot.status.load().live;
         }
-        let reported = node_state.hints.load().get(&slot.leader()).and_then(|report| {
+        let reported = node_state.hints().get(&slot.leader()).and_then(|report| {
             report.load().shards.iter().find(|hint| hint.status.shard == shard.0).map(|hint| hint.status.live)
         });
         reported.unwrap_or(0)

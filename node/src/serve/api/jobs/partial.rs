@@ -1,6 +1,6 @@
 //! Lists without the shards that have no leader, for callers who ask for that.
 
-use crate::node_state::NodeState;
+use crate::node_state::health::HealthState;
 use moso_proto::{META_MISSING_SHARDS, META_PARTIAL};
 use std::collections::{BTreeMap, BTreeSet};
 use tonic::{Request, Response};
@@ -10,9 +10,9 @@ use tonic::{Request, Response};
 pub struct Missing(BTreeSet<u16>);
 
 impl Missing {
-    pub fn allowed_by<T>(request: &Request<T>, state: &NodeState) -> Missing {
+    pub fn allowed_by<T>(request: &Request<T>, health_state: &HealthState) -> Missing {
         match request.metadata().contains_key(META_PARTIAL) {
-            true => Missing(state.outlook.load().health.leaderless.clone()),
+            true => Missing(health_state.outlook().health.leaderless.clone()),
             false => Missing::default(),
         }
     }

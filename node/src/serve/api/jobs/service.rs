@@ -59,7 +59,7 @@ impl Jobs for JobsApi {
 
     async fn list_jobs(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::JobList>, Status> {
         let (who, call) = (caller(&request)?, request.extensions().get::<Arc<Call>>().cloned());
-        let mut missing = Missing::allowed_by(&request, &self.router.node_state);
+        let mut missing = Missing::allowed_by(&request, &self.router.node_state.health);
         self.answer(self.jobs_for(&who, request.into_inner(), call, &mut missing).await)
             .map(|reply| missing.add_to(reply))
     }
@@ -71,7 +71,7 @@ impl Jobs for JobsApi {
 
     async fn list_tasks(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::TaskList>, Status> {
         let (who, call) = (caller(&request)?, request.extensions().get::<Arc<Call>>().cloned());
-        let mut missing = Missing::allowed_by(&request, &self.router.node_state);
+        let mut missing = Missing::allowed_by(&request, &self.router.node_state.health);
         let result = self.list_without::<v1::TaskView>(request.into_inner(), &mut missing).await;
         made(call, &result);
         let list = result.map(|(tasks, cursor)| v1::TaskList { tasks, cursor });

@@ -43,7 +43,7 @@ impl JobsApi {
         let AdmittedTask { command: mut submit, initial_jobs } = admitted.map_err(|why| self.rejected(who, why))?;
         submit.work.content = content;
         for target in &submit.options.notify {
-            self.router.node_state.notifier.check(target).map_err(|why| Fault::new(Code::Forbidden, why))?;
+            self.router.node_state.setup().notifier.check(target).map_err(|why| Fault::new(Code::Forbidden, why))?;
         }
         self.check_dependencies(submit.build.as_ref().unwrap_or(&submit.work)).await?;
         let (shard, class) = (self.shard_for(&id, &submit).await?, &submit.work.class);

@@ -106,7 +106,7 @@ impl JobsApi {
         let command =
             schedules::admit_scheduled(task, self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
         for target in &targets {
-            self.router.node_state.notifier.check(target).map_err(|why| Fault::new(Code::Forbidden, why))?;
+            self.router.node_state.setup().notifier.check(target).map_err(|why| Fault::new(Code::Forbidden, why))?;
         }
         self.keep_files(files, self.shard_of_schedule(key), (!who.operator).then_some(&*key.owner)).await?;
         Ok(command)

@@ -1,0 +1,84 @@
+//! What is wrong with this node, and what it knows of the health of the others.
+
+use super::outlook::Outlook;
+use arc_swap::{ArcSwap, Guard};
+use moso_base::supervisor::FailingTasks;
+use moso_store::disk::Disk;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+pub struct HealthState {
+    disk: Arc<Disk>,
+    failing_tasks: FailingTasks,
+    lost: ArcSwap<Vec<u16>>,
+    stale: Mutex<BTreeSet<u16>>,
+    log_damage: Mutex<Option<String>>,
+    outlook: ArcSwap<Outlook>,
+    is_stopping: AtomicBool,
+}
+
+impl HealthState {
+    pub fn new(disk: Arc<Disk>, failing_tasks: FailingTasks) -> Self {
+        let (lost, stale, log_damage, outlook, is_stopping) = Default::default();
+        HealthState { disk, failing_tasks, lost, stale, log_damage, outlook, is_stopping }
+    }
+
+    /// The disk of the data directory.
+    pub fn disk(&self) -> &Arc<Disk> {
+        &self.disk
+    }
+
+    pub fn failing_tasks(&self) -> &FailingTasks {
+        &self.failing_tasks
+    }
+
+    /// Shards whose replica on this node is lost. It must be replaced by one with another ID.
+    pub fn lost(&self) -> Guard<Arc<Vec<u16>>> {
+        self.lost.load()
+    }
+
+    pub fn set_lost(&self, lost: Vec<u16>) {
+        self.lost.store(Arc::new(lost));
+    }
+
+    pub fn outlook(&self) -> Guard<Arc<Outlook>> {
+        self.outlook.load()
+    }
+
+    pub fn set_outlook(&self, outlook: Outlook) {
+        self.outlook.store(Arc::new(outlook));
+    }
+
+    /// Shards whose replica on this node is relearning entries that it has lost.
+    pub fn stale(&self) -> Vec<u16> {
+        self.stale.lock().iter().copied().collect()
+    }
+
+    pub fn set_stale(&self, shard: u16, is_stale: bool) {
+        let mut stale = self.stale.lock();
+        if is_stale {
+            stale.insert(shard);
+        } else {
+            stale.remove(&shard);
+        }
+    }
+
+    pub fn log_damage(&self) -> Option<String> {
+        self.log_damage.lock().clone()
+    }
+
+    pub fn set_log_damage(&self, error: String) {
+        *self.log_damage.lock() = Some(error);
+    }
+
+    /// A node that is stopping should lead nothing.
+    pub fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    pub fn begin_stopping(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+}
