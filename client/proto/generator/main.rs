@@ -1,6 +1,9 @@
 //! Compiles the API's `.proto` files without an installed protoc. Run it with `client/proto/generate`.
 
+mod declarations;
+
 use protox::prost::Message;
+use protox::prost_reflect::DescriptorPool;
 use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
@@ -73,13 +76,16 @@ fn run() -> Result<()> {
 }
 
 /// Returns the name and content of each generated file.
-fn generate() -> Result<[(&'static str, Vec<u8>); 2]> {
+fn generate() -> Result<[(&'static str, Vec<u8>); 4]> {
     let mut sources = fs::read_dir("proto")?.map(|entry| Ok(entry?.path())).collect::<Result<Vec<_>>>()?;
     sources.retain(|path| path.extension().is_some_and(|extension| extension == "proto"));
     sources.sort();
     // Only the debug format of this error has the file and line.
     let files = protox::compile(sources, ["proto"]).map_err(|error| format!("{error:?}"))?;
     let descriptors = files.encode_to_vec();
+    let pool = DescriptorPool::decode(&descriptors[..])?;
+    let [shapes, admissions] =
+        [declarations::shapes(&pool)?, declarations::admissions(&pool)?].map(|code| format!("{HEADER}{code}").into());
     let directory = tempfile::tempdir()?;
     let mut config = tonic_prost_build::configure()
         .out_dir(directory.path())
@@ -97,5 +103,5 @@ fn generate() -> Result<[(&'static str, Vec<u8>); 2]> {
     }
     config.compile_fds(files)?;
     let code = [HEADER.as_bytes(), &fs::read(directory.path().join(CODE))?].concat();
-    Ok([(CODE, code), ("descriptors.bin", descriptors)])
+    Ok([(CODE, code), ("descriptors.bin", descriptors), ("shapes.rs", shapes), ("admissions.rs", admissions)])
 }

@@ -21,6 +21,8 @@ pub mod text;
 pub use auth::{certificate, token};
 pub use auth::{grant, secret};
 pub use cluster::{backup, health, level, setting, shards, view};
+#[cfg(feature = "server")]
+pub use grpc::admission;
 #[cfg(feature = "messages")]
 pub use grpc::shape;
 #[cfg(any(feature = "client", feature = "server"))]

@@ -1,5 +1,7 @@
 //! How messages are decoded and written to connections.
 
+#[cfg(feature = "server")]
+pub mod admission;
 #[cfg(any(feature = "client", feature = "server"))]
 pub mod codec;
 #[cfg(any(feature = "client", feature = "server"))]

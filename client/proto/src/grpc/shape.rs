@@ -1,5 +1,5 @@
 //! Counts the items of a message's lists before it is decoded, because an empty item takes two bytes in a message but a
-//! few hundred in memory.
+//! few hundred in memory. The `.proto` files declare the limits with `@limit`.
 
 use crate::v1;
 
@@ -20,165 +20,7 @@ pub trait Shape {
     const LISTS: &'static [List] = &[];
 }
 
-const fn list(path: &'static [u32], max: usize, name: &'static str) -> List {
-    List { path, max, name }
-}
-
-/// Maximum number of tags of all jobs in a call.
-const TAGS_MAX: usize = 320_000;
-
-impl Shape for v1::SubmitRequest {
-    const LISTS: &'static [List] =
-        &[list(&[3], 10_000, "jobs"), list(&[2, 8, 6], 1_000, "tags"), list(&[3, 3, 6], TAGS_MAX, "tags of jobs")];
-}
-
-impl Shape for v1::PlanRequest {
-    const LISTS: &'static [List] = &[
-        list(&[1, 3], 10_000, "jobs"),
-        list(&[1, 2, 8, 6], 1_000, "tags"),
-        list(&[1, 3, 3, 6], TAGS_MAX, "tags of jobs"),
-        list(&[2, 4], 1_000, "rules"),
-    ];
-}
-
-impl Shape for v1::SubmitFrame {
-    const LISTS: &'static [List] = &[
-        list(&[1], 4_096, "submissions"),
-        list(&[1, 2, 3], 100_000, "jobs"),
-        list(&[1, 2, 2, 8, 6], TAGS_MAX, "tags"),
-        list(&[1, 2, 3, 3, 6], TAGS_MAX, "tags of jobs"),
-    ];
-}
-
-impl Shape for v1::WorkerFrame {
-    const LISTS: &'static [List] = &[
-        list(&[2], 10_000, "results"),
-        list(&[2, 5], 100_000, "errors of results"),
-        list(&[4, 2], 10_000, "queues"),
-        list(&[4, 10], 1_000, "tags"),
-        list(&[4, 16], 1_000, "body types"),
-        list(&[4, 17], 1_000, "endings"),
-        list(&[4, 18], 1_000, "counts"),
-        list(&[4, 19], 1_000, "counts"),
-        list(&[6, 6], crate::progress::REPORTS_MAX, "progress reports"),
-        list(&[7, 2], 1_000, "counts"),
-        list(&[7, 3], 1_000, "counts"),
-        list(&[8], crate::output::READS_MAX, "chunks of output"),
-        list(&[9], crate::output::LOST_OUTPUTS_MAX, "outputs of lost attempts"),
-    ];
-}
-
-impl Shape for v1::DemandRequest {
-    const LISTS: &'static [List] = &[
-        list(&[1, 2], 10_000, "queues"),
-        list(&[1, 10], 1_000, "tags"),
-        list(&[1, 16], 1_000, "body types"),
-        list(&[1, 17], 1_000, "endings"),
-        list(&[1, 18], 1_000, "counts"),
-        list(&[1, 19], 1_000, "counts"),
-    ];
-}
-
-impl Shape for v1::WorkerTokenRequest {
-    const LISTS: &'static [List] = &[list(&[1], 10_000, "queues")];
-}
-
-impl Shape for v1::ListRequest {
-    const LISTS: &'static [List] = &[list(&[1, 4], 1_000, "states")];
-}
-
-impl Shape for v1::ListAttemptsRequest {
-    const LISTS: &'static [List] = &[list(&[1, 4], 1_000, "states")];
-}
-
-impl Shape for v1::ActRequest {
-    const LISTS: &'static [List] = &[list(&[1, 4], 1_000, "states")];
-}
-
-impl Shape for v1::AgainRequest {
-    const LISTS: &'static [List] = &[list(&[1, 4], 1_000, "states")];
-}
-
-impl Shape for v1::CountRequest {
-    const LISTS: &'static [List] = &[list(&[1, 4], 1_000, "states")];
-}
-
-impl Shape for v1::NotifyRequest {
-    const LISTS: &'static [List] = &[list(&[2], 1_000, "targets")];
-}
-
-impl Shape for v1::ExtendRequest {
-    const LISTS: &'static [List] = &[list(&[6], 1_000, "files")];
-}
-
-impl Shape for v1::TaskSubmission {
-    const LISTS: &'static [List] = &[
-        list(&[1, 3], 1_000, "jobs"),
-        list(&[1, 2, 8, 6], 1_000, "tags"),
-        list(&[1, 3, 3, 6], 1_000, "tags of jobs"),
-        list(&[2, 4], 1_000, "rules"),
-        list(&[3, 3, 6], 1_000, "tags of the build"),
-        list(&[3, 6], 1_000, "rules of the build"),
-        list(&[4, 1, 3, 6], 1_000, "tags of the merge"),
-        list(&[4, 1, 6], 1_000, "rules of the merge"),
-        list(&[7], 1_000, "files"),
-        list(&[8], 1_000, "targets"),
-        list(&[9, 1, 3, 6], 1_000, "tags of the watch"),
-        list(&[9, 1, 6], 1_000, "rules of the watch"),
-        list(&[10, 3, 6], 1_000, "tags of the closing job"),
-        list(&[10, 6], 1_000, "rules of the closing job"),
-    ];
-}
-
-impl Shape for v1::ScheduleSpec {
-    const LISTS: &'static [List] = &[
-        list(&[6, 1, 3], 1_000, "jobs"),
-        list(&[6, 1, 2, 8, 6], 1_000, "tags"),
-        list(&[6, 1, 3, 3, 6], 1_000, "tags of jobs"),
-        list(&[6, 2, 4], 1_000, "rules"),
-        list(&[6, 3, 3, 6], 1_000, "tags of the build"),
-        list(&[6, 3, 6], 1_000, "rules of the build"),
-        list(&[6, 4, 1, 3, 6], 1_000, "tags of the merge"),
-        list(&[6, 4, 1, 6], 1_000, "rules of the merge"),
-        list(&[6, 7], 1_000, "files"),
-        list(&[6, 8], 1_000, "targets"),
-        list(&[6, 9, 1, 3, 6], 1_000, "tags of the watch"),
-        list(&[6, 9, 1, 6], 1_000, "rules of the watch"),
-        list(&[6, 10, 3, 6], 1_000, "tags of the closing job"),
-        list(&[6, 10, 6], 1_000, "rules of the closing job"),
-    ];
-}
-
-impl Shape for v1::AmendRequest {
-    const LISTS: &'static [List] =
-        &[list(&[2], 100, "steps"), list(&[2, 6, 6], 1_000, "tags"), list(&[3], 1_000, "files")];
-}
-
-impl Shape for v1::DryRunRequest {
-    const LISTS: &'static [List] = &[list(&[1], 10_000, "changes")];
-}
-
-// Clients read it before they trust the node.
-impl Shape for v1::LoginOffer {
-    const LISTS: &'static [List] =
-        &[list(&[2], 10_000, "authorities"), list(&[3], 1_000, "providers"), list(&[3, 9], 10_000, "authorities")];
-}
-
-macro_rules! without_lists {
-    ($($message:ident)*) => { $(impl Shape for v1::$message {})* };
-}
-
-// Requests without lists, and replies: clients trust their cluster.
-without_lists! {
-    JobRequest TaskRequest PutObjectRequest ObjectKey ClusterRequest BackupRequest AuditRequest AuditList WorkersRequest
-    SubmitReply SubmitAnswers JobView JobList TaskView TaskList Explanation ActReply AgainReply NodeFrame Object
-    ObjectList ClusterReply BackupPart KeepRequest FilePart FileBytes FileView FileList CountReply WorkerList
-    ScheduleKey PauseScheduleRequest ListSchedulesRequest ScheduleList ScheduleView OutputRequest OutputChunk
-    NotifyReply EndedRequest EndedList InputsRequest Inputs FindRequest LoginOfferRequest MaxRunningRequest TaskIds
-    StepBodyRequest StepBody DatasetsRequest DatasetList DatasetFilesRequest JobFilesRequest DatasetFileList
-    DryRunReply BatchJobRequest JobIds DemandReply StopWorkersRequest StoppedWorkers AwaitRequest JobEnds WorkerToken
-    AwaitFrame AwaitAnswers
-}
+include!("../../generated/shapes.rs");
 
 /// The first list of `M` that has too many items. Malformed messages are scanned up to the first error; decoding
 /// reports it.
@@ -256,7 +98,7 @@ mod tests {
         let lease = |lease| refused(v1::WorkerFrame { lease: Some(lease), ..Default::default() }).name;
         assert_eq!(lease(v1::LeaseRequest { tags: texts(1_001), ..Default::default() }), "tags");
         assert_eq!(lease(v1::LeaseRequest { queues: texts(10_001), ..Default::default() }), "queues");
-        let needs = Some(v1::Needs { tags: texts(TAGS_MAX + 1), ..Default::default() });
+        let needs = Some(v1::Needs { tags: texts(320_001), ..Default::default() });
         let task = Some(v1::TaskSpec { needs: needs.clone(), ..Default::default() });
         let jobs = vec![v1::JobSpec { needs, ..Default::default() }];
         let empty = v1::SubmitRequest::default;
@@ -276,6 +118,14 @@ mod tests {
         assert_eq!(refused(v1::AgainRequest { selector: selector(), ..Default::default() }).name, "states");
         assert_eq!(refused(v1::CountRequest { selector: selector(), ..Default::default() }).name, "states");
         assert_eq!(refused(v1::NotifyRequest { targets: texts(1_001), ..Default::default() }).name, "targets");
+    }
+
+    #[test]
+    fn workers_may_send_as_many_items_as_their_constants_say() {
+        let max = |name| v1::WorkerFrame::LISTS.iter().find(|list| list.name == name).unwrap().max;
+        assert_eq!(max("progress reports"), crate::progress::REPORTS_MAX);
+        assert_eq!(max("chunks of output"), crate::output::READS_MAX);
+        assert_eq!(max("outputs of lost attempts"), crate::output::LOST_OUTPUTS_MAX);
     }
 
     #[test]

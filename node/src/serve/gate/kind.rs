@@ -1,8 +1,9 @@
-//! Decides by the name of a gRPC method how much memory a call needs, and at which load it is refused.
+//! Decides by the admission class of a gRPC method how much memory a call needs, and at which load it is refused.
 
 use super::{Gate, Held, Reason, share};
 use crate::serve::status::status_of;
 use moso_base::limits::{CALL_BYTES, LIST_BYTES, QUESTION_BYTES, STREAM_BYTES};
+use moso_proto::admission::Admission;
 use tonic::Status;
 
 /// How a call is admitted.
@@ -21,30 +22,29 @@ pub struct Kind {
 
 impl Kind {
     pub fn of(path: &str) -> Kind {
-        let question =
+        let small =
             Kind { share: share::READS, reserve_share: 0, bytes: QUESTION_BYTES, stream: false, submits: false };
-        let list = Kind { share: share::LISTS, reserve_share: 50, bytes: LIST_BYTES, ..question };
-        match path.rsplit('/').next().unwrap_or_default() {
-            "Submit" | "SubmitPlan" | "Extend" | "SubmitTask" | "PutSchedule" => {
-                Kind { share: share::SUBMISSIONS, bytes: CALL_BYTES, submits: true, ..question }
-            }
-            "SubmitStream" => Kind { share: share::SUBMISSIONS, bytes: STREAM_BYTES, stream: true, ..question },
-            "AwaitStream" => Kind { share: share::SUBMISSIONS, bytes: 4 * STREAM_BYTES, stream: true, ..question },
-            // The file may be a job's result. The service refuses other files together with submissions.
-            "PutFile" => Kind { bytes: STREAM_BYTES, stream: true, ..question },
-            "Session" => Kind { share: share::RUNNING, bytes: STREAM_BYTES, stream: true, ..question },
-            // Every client calls this to connect. Unlike the other lists, it never waits for a shard.
-            "Cluster" => Kind { reserve_share: 100, ..list },
-            // Running jobs need these.
-            "GetInputs" | "GetStepBody" | "ListObjects" => Kind { reserve_share: 80, ..list },
-            "ListJobs" | "ListTasks" | "ListEnded" | "ListWorkers" | "CountLive" | "History" | "FindTasks"
-            | "DryRun" | "FindDownstream" | "ListAttempts" | "ListSchedules" | "ListDatasets" | "ListDatasetFiles"
-            | "ListJobFiles" => list,
-            // These mostly wait, and their replies are small for a list.
-            "AwaitJobs" | "ReadOutput" => Kind { bytes: 4 * STREAM_BYTES, ..question },
+        let list = Kind { share: share::LISTS, reserve_share: 50, bytes: LIST_BYTES, ..small };
+        let stream = Kind { bytes: STREAM_BYTES, stream: true, ..small };
+        let Some(class) = Admission::of(path) else {
             // A reply holds the descriptor of a whole `.proto` file.
-            "ServerReflectionInfo" => Kind { share: share::LISTS, bytes: 4 * STREAM_BYTES, stream: true, ..question },
-            _ => question,
+            let reflection = Kind { share: share::LISTS, bytes: 4 * STREAM_BYTES, ..stream };
+            return if path.ends_with("/ServerReflectionInfo") { reflection } else { small };
+        };
+        #[deny(clippy::wildcard_enum_match_arm, reason = "a new class must not get a default")]
+        match class {
+            Admission::Submission => Kind { share: share::SUBMISSIONS, bytes: CALL_BYTES, submits: true, ..small },
+            Admission::SubmissionStream => Kind { share: share::SUBMISSIONS, ..stream },
+            Admission::AwaitStream => Kind { share: share::SUBMISSIONS, bytes: 4 * STREAM_BYTES, ..stream },
+            // The service refuses files other than results together with submissions.
+            Admission::Upload => stream,
+            Admission::Session => Kind { share: share::RUNNING, ..stream },
+            // Unlike the other lists, it never waits for a shard.
+            Admission::Discovery => Kind { reserve_share: 100, ..list },
+            Admission::WorkerList => Kind { reserve_share: 80, ..list },
+            Admission::List => list,
+            Admission::LongPoll => Kind { bytes: 4 * STREAM_BYTES, ..small },
+            Admission::Small | _ => small,
         }
     }
 
@@ -89,13 +89,19 @@ mod tests {
     const NEEDED_BY_WORKERS: [&str; 8] =
         ["Cluster", "Session", "GetObject", "ListObjects", "GetInputs", "GetStepBody", "GetFile", "PutFile"];
 
+    fn kind(method: &str) -> Kind {
+        let paths =
+            ["Admin", "Files", "Jobs", "Tasks", "Workers"].map(|service| format!("/moso.v1.{service}/{method}"));
+        Kind::of(paths.iter().find(|path| Admission::of(path).is_some()).unwrap())
+    }
+
     fn flood(gate: &Gate, method: &str) -> Vec<Admitted> {
-        std::iter::from_fn(|| Kind::of(method).admit(gate).ok()).collect()
+        std::iter::from_fn(|| kind(method).admit(gate).ok()).collect()
     }
 
     /// Whether a call is admitted, and has room for its request.
     fn serves(gate: &Gate, method: &str) -> bool {
-        Kind::of(method).admit(gate).is_ok_and(|mut call| call.resize(gate, call.bytes() + 4_096))
+        kind(method).admit(gate).is_ok_and(|mut call| call.resize(gate, call.bytes() + 4_096))
     }
 
     #[test]
