@@ -11,6 +11,7 @@ use futures::TryStreamExt as _;
 use moso_client::Client;
 use moso_client::v1::{CountRequest, ListRequest, Selector};
 use moso_history::{History, Query};
+use moso_proto::ListOrder;
 use moso_proto::history::column;
 use parking_lot::Mutex;
 use std::convert::Infallible;
@@ -91,7 +92,7 @@ impl Operator {
         let mut known: Vec<Failure> = self.shared.record.lock().recent_failures.clone().into();
         known.retain(|failure| failure.failed_ms <= until_ms);
         let jobs = async {
-            let request = ListRequest { selector: Some(failed()), limit: PAGE, cursor: "newest".into() };
+            let request = ListRequest::first_page(failed(), ListOrder::Newest, PAGE);
             let jobs = self.client.list_jobs(request).await?.jobs;
             ensure!(jobs.iter().all(|job| job.state == "failed"), "it has jobs in other states");
             let page: Vec<_> = jobs.iter().map(|job| Listed { id: job.job_id, ended_ms: job.ended_ms }).collect();

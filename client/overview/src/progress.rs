@@ -3,9 +3,9 @@
 use super::waits;
 use crate::text;
 use moso_client::{Client, Error};
-use moso_proto::JobState;
 use moso_proto::step::Role;
 use moso_proto::v1::{JobView, ListRequest, Selector, StateCount, TaskView};
+use moso_proto::{JobState, ListOrder};
 use serde::Serialize;
 
 /// Maximum number of ended jobs, and of running ones, by which the rate is judged.
@@ -70,16 +70,18 @@ impl Progress {
         if task.ended_ms > 0 {
             return Ok(progress);
         }
-        let list = async |wanted: fn(JobState) -> bool, cursor: &str, limit| {
+        let list = async |wanted: fn(JobState) -> bool, order: ListOrder, limit| {
             let states = JobState::ALL.into_iter().filter(|&state| wanted(state)).map(|state| state.to_string());
             let selector =
                 Some(Selector { tasks: vec![task.task_id], states: states.collect(), ..Selector::default() });
-            client.list_jobs(ListRequest { selector, limit, cursor: cursor.into() }).await.map(|page| page.jobs)
+            client.list_jobs(ListRequest::first_page(selector, order, limit)).await.map(|page| page.jobs)
         };
         let has_run = |state| matches!(state, JobState::Finished | JobState::Failed);
         if count(&task.counts, has_run) > 0 {
-            let (ended, running) =
-                tokio::try_join!(list(has_run, "newest", SAMPLE), list(JobState::is_leased, "", SAMPLE))?;
+            let (ended, running) = tokio::try_join!(
+                list(has_run, ListOrder::Newest, SAMPLE),
+                list(JobState::is_leased, ListOrder::ByShard, SAMPLE)
+            )?;
             progress.estimate(&task.counts, &ended, &running, text::now_ms());
         }
         let (held, ready) = (count(counts(task), |state| state == JobState::Throttled), count(counts(task), is_ready));
@@ -88,7 +90,8 @@ impl Progress {
             let (jobs, id) = (text::counted(held, "job"), task.task_id);
             progress.waits = format!("{jobs} on hold; `moso release {id}` lifts the hold");
         } else if (ready > 0 || stands_still)
-            && let Some(job) = list(if ready > 0 { is_ready } else { |state| !state.is_final() }, "", 1).await?.first()
+            && let Some(job) =
+                list(if ready > 0 { is_ready } else { |state| !state.is_final() }, ListOrder::ByShard, 1).await?.first()
         {
             let explanation = client.explain(job.job_id).await?;
             if stands_still || waits::has_no_place(&explanation) {

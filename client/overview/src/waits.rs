@@ -3,11 +3,11 @@
 use crate::text;
 use futures::future::try_join_all;
 use moso_client::{Client, Code, Error};
-use moso_proto::JobState;
 use moso_proto::object::{Queue, QueueState, kind};
 use moso_proto::pool::is_pool;
 use moso_proto::v1::{Explanation, ListRequest, Selector, WorkersRequest};
 use moso_proto::view::{Cluster, QueueView};
+use moso_proto::{JobState, ListOrder};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -112,8 +112,8 @@ pub async fn find(client: &Client, cluster: &Cluster) -> Result<Vec<Wait>, Error
     }
     // Jobs that wait beside workers that wait too are the most likely to be stuck.
     others.sort_by_key(|queue| Reverse((queue.waiting_workers > 0, queue.leased == 0, queue.ready)));
-    let either = async |queue| match examine(client, queue, "").await? {
-        None => examine(client, queue, "newest").await,
+    let either = async |queue| match examine(client, queue, ListOrder::ByShard).await? {
+        None => examine(client, queue, ListOrder::Newest).await,
         first => Ok(first),
     };
     let examined = try_join_all(others.into_iter().take(NAMED).map(either)).await?;
@@ -154,12 +154,12 @@ pub fn fits_no_worker(explanation: &Explanation) -> Option<&str> {
     Some(of_queue.map_or(&*explanation.verdict, |gate| &gate.detail)).filter(|why| why.starts_with("no worker at "))
 }
 
-/// `cursor`: chooses the job. One that fits no worker is left over when the others have run, or was just submitted.
-async fn examine(client: &Client, queue: &QueueView, cursor: &str) -> Result<Option<Wait>, Error> {
+/// `order` chooses the job. One that fits no worker is left over when the others have run, or was just submitted.
+async fn examine(client: &Client, queue: &QueueView, order: ListOrder) -> Result<Option<Wait>, Error> {
     let states = vec![JobState::Activated.to_string()];
     let selector = Some(Selector { queue: queue.queue.clone(), states, ..Selector::default() });
     let explained = async {
-        let page = client.list_jobs(ListRequest { selector, limit: 1, cursor: cursor.into() }).await?;
+        let page = client.list_jobs(ListRequest::first_page(selector, order, 1)).await?;
         let Some(job) = page.jobs.first() else { return Ok(None) };
         client.explain(job.job_id).await.map(Some)
     };

@@ -33,6 +33,7 @@ pub use site::{exclusion, pilot, pool, queue_data, worker};
 pub use auth::secret::Secret;
 pub use code::Code;
 pub use id::{JobId, ShardId, TaskId};
+pub use job::order::ListOrder;
 pub use job::requirements::{Requirement, Requirements};
 pub use job::state::{JobState, TaskState};
 pub use tag::BadTag;

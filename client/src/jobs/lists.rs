@@ -5,6 +5,7 @@ use crate::error::{Error, Result};
 use crate::net::compat;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use moso_proto::Code;
+use moso_proto::ListOrder;
 use moso_proto::v1::{JobList, JobView, ListAttemptsRequest, ListRequest, Selector, TaskView};
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -13,10 +14,6 @@ use std::collections::HashMap;
 const PAGE_FIRST: u32 = 128;
 /// Maximum number of entries in a page; nodes return no more.
 const PAGE_MAX: u32 = 10_000;
-/// The cursor that asks for a single page with the newest entries.
-const NEWEST: &str = "newest";
-/// The first cursor of a list that misses no job of a task.
-const COMPLETE: &str = "complete";
 
 impl Client {
     /// All jobs that match a selector, each at most once. The stream ends after its first error.
@@ -52,7 +49,10 @@ impl Client {
     /// See [`Error`].
     pub async fn list_jobs_with_repeats(&self, request: ListRequest) -> Result<JobList> {
         if request.cursor.is_empty() && request.selector.as_ref().is_some_and(|selector| !selector.tasks.is_empty()) {
-            match self.list_jobs(ListRequest { cursor: COMPLETE.into(), ..request.clone() }).await {
+            match self
+                .list_jobs(ListRequest::first_page(request.selector.clone(), ListOrder::Complete, request.limit))
+                .await
+            {
                 // Older nodes do not know this cursor.
                 Err(Error::Refused { code: Code::Invalid, .. }) => {}
                 page => return page,
@@ -105,8 +105,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn newest_tasks(&self, selector: Selector, limit: u32) -> Result<(Vec<TaskView>, bool)> {
-        let request =
-            ListRequest { selector: Some(selector.clone()), limit: limit.saturating_add(1), cursor: NEWEST.into() };
+        let request = ListRequest::first_page(selector.clone(), ListOrder::Newest, limit.saturating_add(1));
         let mut has_older = false;
         let mut found = match self.list_tasks(request).await {
             // Nodes of version 0.1 cannot look for the newest tasks.

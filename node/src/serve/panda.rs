@@ -6,7 +6,7 @@ use crate::cluster::successors::locate;
 use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
 use crate::net::tls::Caller;
 use crate::node_state::Counters;
-use crate::serve::api::jobs::{NEWEST, PAGE_MAX};
+use crate::serve::api::jobs::PAGE_MAX;
 use crate::serve::host::ThisNode;
 use crate::shards::calls::{Batch, MetaQueryCall};
 use crate::shards::query::on_reactor;
@@ -14,6 +14,7 @@ use axum::extract::ConnectInfo;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
 use moso_panda::{Heartbeat, KnownWorker, LeaseRequest, Node, QueueJobs, TaskExtras, Undelivered, Unregistered};
+use moso_proto::ListOrder;
 use moso_proto::object::kind;
 use moso_proto::step::Role;
 use moso_proto::v1::Resources;
@@ -31,7 +32,6 @@ use moso_uploads::Host as _;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 /// Leases jobs from as many shards as needed: one lease request returns jobs of a single shard.
@@ -229,7 +229,7 @@ impl Node for ThisNode {
     async fn live_tasks(&self, user: &str) -> Result<Vec<v1::TaskView>, Fault> {
         let states = TaskState::LIVE.map(|state| state.name().to_owned()).to_vec();
         let selector = v1::Selector { owner: user.to_owned(), states, ..v1::Selector::default() };
-        let request = v1::ListRequest { selector: Some(selector), limit: PAGE_MAX, cursor: NEWEST.to_owned() };
+        let request = v1::ListRequest::first_page(selector, ListOrder::Newest, PAGE_MAX);
         Ok(self.jobs.list::<v1::TaskView>(request).await?.0)
     }
 

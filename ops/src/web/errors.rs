@@ -9,6 +9,7 @@ use crate::format::{job, parse};
 use askama::Template;
 use moso_history::{Query, Sum};
 use moso_proto::JobState;
+use moso_proto::ListOrder;
 use moso_proto::pool::is_pool;
 use moso_proto::v1::{ListRequest, Selector};
 use serde::Serialize;
@@ -76,7 +77,7 @@ impl Visit<'_> {
             }
         }
         let selector = Selector { states: vec![JobState::Failed.to_string()], ..selector.clone() };
-        let request = ListRequest { selector: Some(selector), limit: NEWEST, cursor: "newest".into() };
+        let request = ListRequest::first_page(selector, ListOrder::Newest, NEWEST);
         let failed = self.list_jobs(request).await?.jobs.into_iter().map(|job| {
             let error = job.errors.into_iter().next().unwrap_or_default();
             let (first_ms, last_ms, last_job) = (job.ended_ms, job.ended_ms, job.job_id);

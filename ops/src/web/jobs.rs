@@ -13,6 +13,7 @@ use axum::response::{IntoResponse as _, Response};
 use bytes::BytesMut;
 use moso_data::{JobFiles, LogStore};
 use moso_proto::JobState;
+use moso_proto::ListOrder;
 use moso_proto::v1::{Explanation, JobView, ListRequest, OutputChunk, Selector, StatusChange};
 use serde::{Serialize, Serializer};
 use std::cmp::Reverse;
@@ -22,7 +23,7 @@ use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 
 /// The cursor that asks for the newest jobs.
-pub const NEWEST: &str = "newest";
+pub const NEWEST: &str = ListOrder::Newest.first_cursor();
 /// Rows on a page.
 const ROWS: usize = 100;
 /// Maximum number of jobs that are read to find those with a certain error, worker or age.

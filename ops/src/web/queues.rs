@@ -11,6 +11,7 @@ use axum::http::header::LOCATION;
 use axum::response::{IntoResponse as _, Response};
 use moso_history::{DAY, Query, Sum};
 use moso_overview::waits::is_stuck;
+use moso_proto::ListOrder;
 use moso_proto::object::outages::Outages;
 use moso_proto::object::{Queue, QueueState, kind};
 use moso_proto::pool::{Patterns, is_pool};
@@ -167,7 +168,7 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         visit.cluster(),
         visit.count_live(count),
         visit.workers(WorkersRequest { queue: name.to_owned(), limit: WORKERS }),
-        visit.list_jobs(ListRequest { selector: Some(ready), limit: 1, cursor: "newest".to_owned() }),
+        visit.list_jobs(ListRequest::first_page(ready, ListOrder::Newest, 1)),
     )?;
     users.truncate(USERS);
     let has_it = |view: &&QueueView| !is_pool(name) && is_pool(&view.queue) && Patterns::new(&view.queue).have(name);

@@ -12,6 +12,7 @@ use moso_client::StagedCommand;
 use moso_data::JobFiles;
 use moso_history::DAY;
 use moso_overview::progress::Progress;
+use moso_proto::ListOrder;
 use moso_proto::step::Role;
 use moso_proto::v1::{JobView, ListRequest, Selector, TaskView};
 use moso_proto::{JobState, pilot};
@@ -193,7 +194,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
     };
     let states = [JobState::Sent, JobState::Starting, JobState::Running, JobState::Finished];
     let well = Selector { states: states.map(|state| state.to_string()).to_vec(), ..selector.clone() };
-    let request = ListRequest { selector: Some(well), limit: SAMPLE, cursor: "newest".to_owned() };
+    let request = ListRequest::first_page(well, ListOrder::Newest, SAMPLE);
     let sample = visit.sample(&task, request).await?;
     // A follower begins without jobs.
     let first = if task.jobs > 0 { visit.submitted_job(task.first_job_id).await? } else { JobView::default() };

@@ -3,6 +3,7 @@
 use super::{PageError, PageRequest, Visit, show};
 use askama::Template;
 use axum::http::StatusCode;
+use moso_proto::ListOrder;
 use moso_proto::v1::{JobView, ListRequest, Selector, WorkerList, WorkerView, WorkersRequest};
 use serde::Serialize;
 
@@ -56,7 +57,7 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<WorkerPage, PageError>
     for queue in worker.queues.iter().filter(|_| worker.jobs > 0) {
         let states = show::RUNNING.split(',').map(str::to_owned).collect();
         let selector = Some(Selector { queue: queue.clone(), states, ..Selector::default() });
-        let page = visit.list_jobs(ListRequest { selector, limit: SEARCHED, cursor: "newest".into() }).await?;
+        let page = visit.list_jobs(ListRequest::first_page(selector, ListOrder::Newest, SEARCHED)).await?;
         jobs.extend(page.jobs.into_iter().filter(|job| job.worker == name));
     }
     let machine = format!("machine:\"{}\"", worker.machine.replace('\\', "\\\\").replace('"', "\\\""));

@@ -4,6 +4,7 @@ pub mod body_type;
 pub mod call;
 pub mod counts;
 pub mod history;
+pub mod order;
 pub mod output;
 pub mod progress;
 pub mod reason;

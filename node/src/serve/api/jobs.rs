@@ -27,7 +27,6 @@ mod tally;
 pub(super) mod task_files;
 mod workflow;
 
-use self::complete::COMPLETE;
 use self::partial::Missing;
 use super::selector::{Of, Scope, read_cursor, scope, write_cursor};
 use crate::cluster::router::Router;
@@ -40,6 +39,7 @@ use crate::serve::status::{busy, invalid, status};
 use crate::shards::calls::{From, GetJob, List, ListNewest, Page, Read, View};
 use crate::shards::query::ShardCall;
 use moso_base::clock::Clock;
+use moso_proto::ListOrder;
 use moso_proto::id::shard_of_name;
 use moso_proto::object::kind;
 use moso_proto::v1;
@@ -58,8 +58,6 @@ use tonic::{Response, Status};
 pub(crate) const PAGE_MAX: u32 = 10_000;
 /// Default number of jobs on a page.
 const PAGE: u32 = 100;
-/// The cursor that asks for the newest jobs or tasks.
-pub(crate) const NEWEST: &str = "newest";
 /// A page ends once it exceeds this size, bytes. Ended jobs include their output.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Maximum tasks watched at the same time through this node. Each costs ten reads per second.
@@ -191,15 +189,17 @@ impl JobsApi {
         let mut scope = self.scope(&request.selector.unwrap_or_default(), of).await?;
         missing.take_from(&mut scope.filters);
         let limit = if request.limit == 0 { PAGE } else { request.limit.min(PAGE_MAX) } as usize;
+        let (order, cursor) = match ListOrder::split(&request.cursor) {
+            // Tasks have no such order, so the cursor is refused below.
+            (ListOrder::Complete, _) if of == Of::Tasks => (ListOrder::ByShard, request.cursor.as_str()),
+            split => split,
+        };
         // Jobs that are named by their numbers are looked up, however old they are.
-        if request.cursor == NEWEST && scope.filters.values().all(|filter| filter.jobs.is_empty()) {
+        if order == ListOrder::Newest && scope.filters.values().all(|filter| filter.jobs.is_empty()) {
             return newest::list::<V>(&self.router, scope, limit).await;
         }
-        let (is_complete, cursor) = match request.cursor.strip_prefix(COMPLETE).filter(|_| of == Of::Jobs) {
-            Some(cursor) => (self.meta().level() >= level::ORDERED_LISTS, cursor),
-            None => (false, if request.cursor == NEWEST { "" } else { request.cursor.as_str() }),
-        };
-        let prefix = if is_complete { COMPLETE } else { "" };
+        let is_complete = order == ListOrder::Complete && self.meta().level() >= level::ORDERED_LISTS;
+        let prefix = if is_complete { order.first_cursor() } else { "" };
         let cursor_at = |shard: u16, from: From| format!("{prefix}{}", write_cursor(shard, from));
         let (mut shard, mut from) = read_cursor(cursor)?;
         if matches!(from, From::Attempts { .. }) && self.meta().level() < level::PLACEMENT {

@@ -18,6 +18,7 @@ use moso_data::JobFiles;
 use moso_data::outputs::Outputs;
 use moso_overview::names;
 use moso_proto::JobState;
+use moso_proto::ListOrder;
 use moso_proto::v1::{Attempt, Explanation, JobView, ListRequest, Selector, TaskView};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -335,7 +336,7 @@ async fn waiting_job(client: &Client, task: &TaskView) -> Result<u64> {
 pub async fn failure(client: &Client, task: u64) -> String {
     let selector =
         Some(Selector { tasks: vec![task], states: vec![JobState::Failed.to_string()], ..Selector::default() });
-    let request = ListRequest { selector, limit: 1, cursor: "newest".to_owned() };
+    let request = ListRequest::first_page(selector, ListOrder::Newest, 1);
     let Some(job) = client.list_jobs(request).await.ok().and_then(|mut page| page.jobs.pop()) else {
         return String::new();
     };

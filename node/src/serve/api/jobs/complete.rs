@@ -7,9 +7,6 @@ use crate::shards::calls::From;
 use moso_proto::JobState;
 use moso_queue::leader::select::Filter;
 
-/// The first cursor of a complete list, and the prefix of its later ones.
-pub(super) const COMPLETE: &str = "complete";
-
 /// If `from` is in the first of a shard's two parts, returns the filter for that part.
 pub(super) fn live_part(filter: &Filter, from: From) -> Option<Filter> {
     let names_tasks = filter.by_id && filter.jobs.is_empty();
