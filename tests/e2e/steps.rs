@@ -272,7 +272,7 @@ async fn older_nodes_take_tasks_with_files_and_refuse_steps() {
     assert_eq!(site.run(&format!("data get {task} @/got --output json"), &[]).await.json()["files"], 2);
     assert_eq!(site.read("got/01.txt"), "1\n");
     for line in ["--task-key run7", "--output @/more --merge true --merged @/all", &format!("--input task:{task}")] {
-        site.run(&format!("submit --queue Q {line} -- true"), &[]).await.refused(&["upgraded"]);
+        site.run(&format!("submit --queue Q {line} -- true"), &[]).await.refused(&["upgrade all nodes"]);
     }
 }
 

@@ -7,6 +7,7 @@ use moso_proto::pool::{Patterns, is_pool, name_of};
 use moso_proto::{Code, level, setting};
 use moso_queue::Fault;
 use moso_queue::base::limits::NAME_BYTES_MAX;
+use moso_queue::leader::admission::check;
 use moso_queue::meta::{MetaCommand, Object};
 use std::collections::BTreeSet;
 
@@ -26,12 +27,7 @@ impl Router {
         if !is_pool(name) || name.len() > NAME_BYTES_MAX || known(name) {
             return Ok(());
         }
-        if meta.level() < level::PLANS {
-            return Err(Fault::new(
-                Code::Unavailable,
-                "submitting to several queues is not available until all nodes are upgraded",
-            ));
-        }
+        check::level("submitting to several queues", level::PLANS, meta.level())?;
         // This node may not have heard of new queues yet.
         let objects = self.meta_query(&MetaQueryCall::List { kind: kind::QUEUE.into() }).await?;
         let names = objects.iter().filter(|object| !object.json.is_empty()).map(|object| object.name.as_str());

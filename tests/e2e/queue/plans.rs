@@ -336,7 +336,7 @@ async fn tasks_get_more_jobs_once_all_nodes_are_upgraded() {
     let one_more = |task_id| ExtendRequest { task_id, jobs: 1, ..ExtendRequest::default() };
     for node in 1..=3 {
         until("the cluster says what is missing", async || {
-            client.extend(one_more(old)).await.unwrap_err().to_string().contains("once all nodes are upgraded")
+            client.extend(one_more(old)).await.unwrap_err().to_string().contains("upgrade all nodes")
         })
         .await;
         cluster.upgrade(node).await;

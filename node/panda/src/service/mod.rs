@@ -162,15 +162,8 @@ impl PandaService {
     /// During an upgrade, refuses everything until all nodes can read what this one writes.
     #[expect(clippy::result_large_err, reason = "the error is the response itself")]
     fn check_level(&self) -> Result<(), Response> {
-        let now = self.view().level();
-        if now >= level::PANDA {
-            return Ok(());
-        }
-        let text = format!(
-            "PanDA's API needs feature level {}, but the cluster is only at level {now}: upgrade all nodes",
-            level::PANDA
-        );
-        Err(reply::refuse(&Fault { retry_after_ms: 1_000, ..Fault::new(Code::Unavailable, text) }))
+        moso_queue::leader::admission::check::level("PanDA's API", level::PANDA, self.view().level())
+            .map_err(|fault| reply::refuse(&Fault { retry_after_ms: 1_000, ..fault }))
     }
 
     /// Identifies the caller. Anybody may ask whether the node is alive.

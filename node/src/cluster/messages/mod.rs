@@ -21,12 +21,12 @@ use moso_proto::{Code, ShardId, TaskState, level, v1};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
+use moso_queue::leader::admission::check;
 use moso_queue::leader::rights::Principal;
 use moso_queue::records::command::Update;
 use moso_queue::records::notice::{Notices, Target};
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -64,9 +64,7 @@ enum Record {
 pub async fn notify(router: &Router, who: &Principal, request: v1::NotifyRequest) -> Result<v1::NotifyReply, Fault> {
     let (v1::NotifyRequest { task_id, targets, stop }, notifier) = (request, &router.node_state.setup().notifier);
     targets.iter().try_for_each(|target| notifier.check(target)).map_err(|why| Fault::new(Code::Forbidden, why))?;
-    if router.node_state.meta.load().level() < level::PLANS {
-        return Err(Fault::new(Code::Unavailable, "notifications are not available until all nodes are upgraded"));
-    }
+    check::level("a notification", level::PLANS, router.node_state.meta.load().level())?;
     if task_id == 0 {
         return Ok(v1::NotifyReply::default());
     }

@@ -202,8 +202,10 @@ impl JobsApi {
         let prefix = if is_complete { order.first_cursor() } else { "" };
         let cursor_at = |shard: u16, from: From| format!("{prefix}{}", write_cursor(shard, from));
         let (mut shard, mut from) = read_cursor(cursor)?;
-        if matches!(from, From::Attempts { .. }) && self.meta().level() < level::PLACEMENT {
-            return Err(invalid("attempt history is available only once all nodes are upgraded"));
+        if matches!(from, From::Attempts { .. }) {
+            // Released clients recognise a cluster without attempts by this code.
+            super::check::level("the history of attempts", level::PLACEMENT, self.meta().level())
+                .map_err(|fault| invalid(fault.message))?;
         }
         let mut items = Vec::new();
         let mut bytes = 0;

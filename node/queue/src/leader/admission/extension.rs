@@ -1,7 +1,7 @@
 //! Admission of more jobs for an existing task.
 
 use super::authorship;
-use super::check::invalid;
+use super::check::{self, invalid};
 use super::submission::{Facts, Rejection};
 use crate::Fault;
 use crate::leader::rights::Principal;
@@ -30,10 +30,7 @@ impl Extension<'_> {
     /// # Errors
     /// The first check that fails.
     pub fn admit(&self, facts: Facts<'_>) -> Result<Principal, Rejection> {
-        if facts.meta.level() < level::GROWTH {
-            let text = "jobs can be added to a task only once all nodes are upgraded";
-            return Err(Fault::new(Code::Unavailable, text).into());
-        }
+        check::level("adding jobs to a task", level::GROWTH, facts.meta.level())?;
         let who = self.extender(facts.who)?;
         // PanDA's API checks the new parameters itself, and derives the body and the files from them.
         if !self.by_panda {

@@ -133,7 +133,7 @@ pub(super) fn authorize(
     }
     let plan = check::plan(plan)?;
     let spec = request.task.as_mut().ok_or_else(check::no_task)?;
-    check_level(spec, plan.as_deref(), meta.level())?;
+    check::option_levels(spec, plan.as_deref(), meta.level())?;
     let start = start_of(spec, &request.jobs, facts)?;
     check_limits(needs_of(spec, &request.jobs), meta)?;
     let queue = meta.queue(&spec.queue).ok_or_else(|| unknown(kind::QUEUE, &spec.queue))?;
@@ -143,31 +143,6 @@ pub(super) fn authorize(
     Start { share: Some(share_name), queue: (!waits).then_some(queue), ..start }.check(who, meta, now_ms)?;
     fill_in(spec, &mut request.jobs, facts);
     Ok(Authorized { queue: queue.id, share: share.id, plan })
-}
-
-/// Refuses options that the cluster's older nodes could not apply.
-fn check_level(spec: &v1::TaskSpec, plan: Option<&Plan>, now: u32) -> Result<(), Fault> {
-    if plan.is_some_and(|plan| plan.scout_quorum.is_some()) && now < level::PRODUCTION {
-        return Err(Fault::new(Code::WrongState, "scout_quorum is available only once all nodes are upgraded"));
-    }
-    if plan.is_some() && now < level::PLANS {
-        let text = "task dependencies, scouts, retry rules and other task policies are available only once all nodes \
-                    are upgraded";
-        return Err(Fault::new(Code::Unavailable, text));
-    }
-    if spec.allow_overlap {
-        check::level("allow_overlap", level::OUTAGES, now)?;
-    }
-    if !spec.unique_key.is_empty() {
-        check::level("a unique key", level::TYPED_JOBS, now)?;
-    }
-    if spec.trace_context.is_some() {
-        check::level("a trace context", level::TYPED_JOBS, now)?;
-    }
-    if spec.max_running > 0 {
-        check::level("a limit on running jobs", level::SCHEDULER, now)?;
-    }
-    Ok(())
 }
 
 /// Describes the jobs as they will be once the defaults are filled in. The names are checked first, because they appear

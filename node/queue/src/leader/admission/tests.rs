@@ -221,7 +221,7 @@ fn only_the_owner_extends_a_task_and_only_through_its_own_api() {
     let extension = Extension { request: &Default::default(), task, watch_job: None, by_panda: false };
     assert_eq!(&*extension.admit(facts).unwrap().user, "anna");
     refused(extension.admit(Facts { who: &user("bob"), ..facts }), "check: Role");
-    refused(extension.admit(Facts { meta: &view(level::GROWTH - 1, &[]), ..facts }), "upgraded");
+    refused(extension.admit(Facts { meta: &view(level::GROWTH - 1, &[]), ..facts }), "upgrade all nodes");
     let request = &v1::ExtendRequest { body: vec![0; facts.body_bytes_max() + 1].into(), ..Default::default() };
     refused(Extension { request, ..extension }.admit(facts), "job body");
     let task = &v1::TaskView { body_type: moso_proto::pilot::BODY_TYPE.into(), ..task.clone() };

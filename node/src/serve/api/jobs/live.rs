@@ -5,8 +5,9 @@ use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
 use crate::shards::calls::{By, CountLive, Counts, Group};
 use futures::{StreamExt as _, stream};
-use moso_proto::{Code, level, setting, v1};
+use moso_proto::{level, setting, v1};
 use moso_queue::Fault;
+use moso_queue::leader::admission::check;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -26,9 +27,7 @@ impl JobsApi {
         }
         let scope = self.scope(&selector, Of::Jobs).await?;
         let meta = self.meta();
-        if meta.level() < level::PLANS {
-            return Err(Fault::new(Code::Unavailable, "live jobs can be counted only once all nodes are upgraded"));
-        }
+        check::level("counting live jobs", level::PLANS, meta.level())?;
         let ask = async |(shard, filter)| self.router.query(shard, &CountLive { filter, by }).await;
         let mut answers = stream::iter(scope.filters).map(ask).buffer_unordered(SHARDS);
         let mut groups: BTreeMap<Group, Counts> = BTreeMap::new();

@@ -1,10 +1,11 @@
 //! Gathers the facts for the admission of a task with steps, and takes it to its shard.
 
 use super::JobsApi;
+use crate::serve::api::sites::meta_at_level;
 use crate::serve::api::{check, fingerprint};
 use crate::shards::calls::{Keep, SubmitUnique};
 use moso_proto::step::Role;
-use moso_proto::{Code, ShardId, v1};
+use moso_proto::{Code, ShardId, level, v1};
 use moso_queue::Fault;
 use moso_queue::leader::admission::{AdmittedTask, TaskExtras, Upstream, admit_task, capacity, step_needs};
 use moso_queue::leader::rights::Principal;
@@ -17,10 +18,7 @@ const CHAIN_TASKS_MAX: usize = 16;
 
 impl JobsApi {
     pub(super) async fn needs_steps(&self) -> Result<(), Fault> {
-        match self.router.has_steps().await {
-            true => Ok(()),
-            false => Err(Fault::new(Code::WrongState, "tasks can have steps only once all nodes are upgraded")),
-        }
+        meta_at_level(&self.router, level::STEPS, "a task with steps").await.map(drop)
     }
 
     pub(crate) async fn submit_workflow(
