@@ -19,14 +19,6 @@ pub trait Put {
     fn put_bytes(&mut self, value: &[u8]);
     /// A length (two bytes), then UTF-8. Longer texts are cut between characters.
     fn put_str(&mut self, value: &str);
-    /// A byte with two flags, and a number unless it is 0. With only the first flag, this is the encoding of a `bool`,
-    /// which versions before feature level 9 expect.
-    fn put_flags(&mut self, [first, second]: [bool; 2], number: u32) {
-        self.put_u8(u8::from(first) | u8::from(second) << 1 | u8::from(number > 0) << 2);
-        if number > 0 {
-            self.put_u32(number);
-        }
-    }
 }
 
 impl Put for Vec<u8> {
@@ -64,6 +56,27 @@ impl Put for Vec<u8> {
             self.extend_from_slice(value.as_bytes());
         }
     }
+}
+
+pub(crate) fn put_list<T>(out: &mut Vec<u8>, items: &[T], put: impl Fn(&mut Vec<u8>, &T)) {
+    out.put_u32(items.len() as u32);
+    for item in items {
+        put(out, item);
+    }
+}
+
+/// Decodes a list whose items take at least `item_bytes` each.
+pub(crate) fn get_list<T>(
+    get: &mut Get,
+    item_bytes: usize,
+    item: impl Fn(&mut Get) -> Result<T, Error>,
+) -> Result<Vec<T>, Error> {
+    let count = get.count(item_bytes)?;
+    let mut items = Vec::with_capacity(count);
+    for _ in 0..count {
+        items.push(item(get)?);
+    }
+    Ok(items)
 }
 
 /// Version of the records that serde encodes.
@@ -116,16 +129,6 @@ impl Get {
     /// The error for an invalid value.
     pub fn damaged(&self) -> Error {
         Error::Damaged { what: self.what, at: self.at }
-    }
-
-    /// Reads what [`Put::put_flags`] wrote.
-    pub fn flags(&mut self) -> Result<([bool; 2], u32), Error> {
-        let bits = self.u8()?;
-        let number = if bits & 4 != 0 { self.u32()? } else { 0 };
-        if bits >> 2 != u8::from(number > 0) {
-            return Err(self.damaged());
-        }
-        Ok(([bits & 1 != 0, bits & 2 != 0], number))
     }
 
     /// Remaining bytes.

@@ -3,6 +3,7 @@
 pub mod blob;
 pub mod class;
 pub mod command;
+mod compat;
 pub mod dependencies;
 pub mod effect;
 pub mod ended;

@@ -69,7 +69,7 @@ pub struct Task {
     /// Set if this is a step of a workflow: an array with a plan, which may be empty, and stays until all steps end.
     pub role: Option<Role>,
     /// Private, because the key is indexed and must not change.
-    origin: Option<Box<Origin>>,
+    pub(super) origin: Option<Box<Origin>>,
 }
 
 // Most tasks have one job, so a task costs about as much as two jobs. It must not grow by accident.

@@ -231,34 +231,3 @@ impl Learned {
         if changes.is_empty() { String::new() } else { format!("; the others ask for {}", changes.join(", ")) }
     }
 }
-
-impl Plan {
-    /// Whether it has fields of feature level 8. Without them, its encoding is that of earlier levels.
-    pub(super) fn has_sizes(&self) -> bool {
-        self.default_memory || self.inputs.is_some() || self.samples.iter().any(|sample| sample.disk_kib > 0)
-    }
-
-    pub(super) fn encode_sizes(&self, out: &mut Vec<u8>) {
-        self.samples.iter().for_each(|sample| out.put_u64(sample.disk_kib));
-        out.put_u8(u8::from(self.default_memory));
-        out.put_u8(u8::from(self.inputs.is_some()));
-        if let Some(InputSizes { usual_mib, larger }) = &self.inputs {
-            out.put_u32(*usual_mib);
-            out.put_u32(larger.len() as u32);
-            larger.iter().flat_map(|&(position, mib)| [position, mib]).for_each(|number| out.put_u32(number));
-        }
-    }
-
-    pub(super) fn decode_sizes(&mut self, get: &mut Get) -> Result<(), Error> {
-        for sample in &mut self.samples {
-            sample.disk_kib = get.u64()?;
-        }
-        self.default_memory = get.bool()?;
-        if get.bool()? {
-            let usual_mib = get.u32()?;
-            let larger = (0..get.count(8)?).map(|_| Ok((get.u32()?, get.u32()?))).collect::<Result<_, Error>>()?;
-            self.inputs = Some(InputSizes { usual_mib, larger });
-        }
-        if self.has_sizes() { Ok(()) } else { Err(get.damaged()) }
-    }
-}
