@@ -69,8 +69,11 @@ fn a_released_data_folder_has_its_live_jobs() {
     ];
     assert_eq!(tasks, expected);
     let plan = machine.task(229_381).unwrap().plan.as_ref().unwrap();
-    assert_eq!((plan.stage, plan.scouts, plan.goal, plan.pause.permille), (Stage::Scouts, 2, 900, 500));
-    assert_eq!((plan.rules[0].code, plan.rules[0].then), (Some(137), Then::Stop));
+    assert_eq!(
+        (plan.progress.stage, plan.policy.scouts, plan.policy.goal, plan.policy.pause.permille),
+        (Stage::Scouts, 2, 900, 500)
+    );
+    assert_eq!((plan.policy.rules[0].code, plan.policy.rules[0].then), (Some(137), Then::Stop));
     let leased = machine.job(360_456).unwrap();
     assert_eq!((leased.state, leased.attempt, machine.worker(leased.session)), (JobState::Sent, 1, "wn2"));
     assert_eq!(store.body(131_075).unwrap().unwrap(), pinned("files/body-list.json"));

@@ -59,11 +59,43 @@ const CHANGED: &[(&str, &str)] = &[
 
 /// Returns whether a sample's text is [part](is_part) of what is read now, apart from the differences in [`CHANGED`].
 fn is_read_as(name: &str, old: &str, new: &str) -> bool {
+    let (old, new) = (&*flatten_plans(old), &*flatten_plans(new));
     if !name.starts_with("meta/records") && !name.starts_with("command/submit_workflow") {
         return is_part(old, new);
     }
     let [old, new] = [old, new].map(|text| text.lines().map(str::trim_start).collect::<Vec<_>>().join("\n"));
     is_part(&CHANGED.iter().fold(old, |text, (from, to)| text.replace(from, to)), &new)
+}
+
+/// Sorts the fields of each plan into one list, because they have been regrouped since the releases.
+fn flatten_plans(text: &str) -> String {
+    /// Reads up to the brace that closes the current struct. Each field becomes one item.
+    fn fields<'a>(lines: &mut impl Iterator<Item = &'a str>, found: &mut Vec<String>) {
+        let mut depth = 0;
+        while let Some(line) = lines.next().map(str::trim_start) {
+            match line {
+                "}," | "}" if depth == 0 => return,
+                "policy: TaskPolicy {" | "progress: TaskProgress {" | "pause: Pause {" => {
+                    fields(lines, found);
+                    continue;
+                }
+                "before: (" => found.push("uncounted: (".to_owned()),
+                _ if depth == 0 => found.push(line.to_owned()),
+                _ => *found.last_mut().unwrap() += &format!("\n{line}"),
+            }
+            depth += i32::from(line.ends_with(['(', '[', '{'])) - i32::from(line.starts_with([')', ']', '}']));
+        }
+    }
+    let (mut lines, mut flat) = (text.lines(), Vec::new());
+    while let Some(line) = lines.next() {
+        flat.push(line.to_owned());
+        if line.trim_start() == "Plan {" {
+            let start = flat.len();
+            fields(&mut lines, &mut flat);
+            flat[start..].sort();
+        }
+    }
+    flat.join("\n")
 }
 
 /// Returns whether `new` has the lines of `old`, in the same order. Fields may be added, but not removed or changed.

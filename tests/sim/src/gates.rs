@@ -105,10 +105,10 @@ impl Gate {
     fn new(jobs: u32, plan: &Plan) -> Gate {
         Gate {
             jobs,
-            after: plan.after.iter().copied().collect(),
-            scouts: if plan.scouts > 0 { plan.scouts } else { jobs },
-            goal: plan.goal,
-            pause: (plan.pause.permille, plan.pause.after),
+            after: plan.policy.after.iter().copied().collect(),
+            scouts: if plan.policy.scouts > 0 { plan.policy.scouts } else { jobs },
+            goal: plan.policy.goal,
+            pause: (plan.policy.pause.permille, plan.policy.pause.after),
             finished: 0,
             counted: (0, 0),
             closed: None,

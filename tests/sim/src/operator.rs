@@ -89,9 +89,9 @@ impl Client for Operator {
 fn held(watch: &Watch, shard: u16) -> Vec<Target> {
     let machine = watch.oracle(shard).machine();
     let stuck = |task: &Task| {
-        let plan = task.plan.as_ref().filter(|plan| task.is_pending() && !plan.after_any);
+        let plan = task.plan.as_ref().filter(|plan| task.is_pending() && !plan.policy.after_any);
         let failed = |id: &u64| watch.end_of(*id).is_some_and(|end| end != TaskState::Done);
-        plan.is_some_and(|plan| plan.after.iter().any(failed))
+        plan.is_some_and(|plan| plan.policy.after.iter().any(failed))
     };
     let waits = |job: &&Job| job.state == JobState::Waiting && machine.task(job.task).is_some_and(stuck);
     let jobs = machine.jobs().from(0);

@@ -191,7 +191,7 @@ impl Machine {
                 let task = self.tasks.edit(task_seq).expect("just looked at");
                 let plan = task.plan.as_mut().expect("only a plan lets them wait");
                 // A release of these jobs also skips the scouts.
-                (plan.stage, plan.verdict) = (Stage::Scouts, "released by hand".into());
+                (plan.progress.stage, plan.progress.verdict) = (Stage::Scouts, "released by hand".into());
                 self.open(task_seq, effects);
                 self.note_arrival(
                     task_seq,

@@ -6,7 +6,7 @@ use crate::base::limits::LIVE_JOBS_MAX;
 use crate::machine::tables::Known;
 use crate::records::command::{Extend, Reply};
 use crate::records::effect::Effects;
-use crate::records::plan::{ENDED_MAX, Plan, Stage};
+use crate::records::plan::{ENDED_MAX, Plan};
 use crate::records::workflow::Workflow;
 use moso_proto::{Code, JobState};
 
@@ -103,7 +103,7 @@ impl Machine {
             );
             return refuse(Code::TooLarge, text);
         }
-        if task.plan.as_ref().is_some_and(|plan| plan.ended.len() >= ENDED_MAX)
+        if task.plan.as_ref().is_some_and(|plan| plan.progress.ended.len() >= ENDED_MAX)
             || workflow.is_some_and(Workflow::is_full)
         {
             return refuse(Code::TooLarge, format!("task {id} has been extended too many times: submit a new task"));
@@ -134,8 +134,8 @@ impl Machine {
             task.expires_at_ms = 0;
         }
         if let Some(end) = task.rest_ended() {
-            let open = || Box::new(Plan { stage: Stage::Open, ..Plan::default() });
-            task.plan.get_or_insert_with(open).ended.push((start, end));
+            let open = || Box::new(Plan::open());
+            task.plan.get_or_insert_with(open).progress.ended.push((start, end));
             task.rest_end = None;
         }
         let begins = task.rest.is_empty();

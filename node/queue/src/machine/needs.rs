@@ -17,14 +17,14 @@ impl Machine {
     /// Adds the input of an array's new jobs to the disk that they need, unless the owner has said how much they need
     /// in all. The larger ones get records, and classes of their own.
     pub(super) fn add_inputs(&mut self, seq: u64, inputs: &InputSizes, effects: &mut Effects) {
-        let counted = |task: &Task| Some(task.plan.as_ref()?.inputs.as_ref()?.usual_mib).filter(|_| task.array);
+        let counted = |task: &Task| Some(task.plan.as_ref()?.policy.inputs.as_ref()?.usual_mib).filter(|_| task.array);
         let Some(mut usual_mib) = self.task(seq).and_then(counted) else { return };
         let add = |more_mib: u32| move |key: &mut ClassKey| key.disk_mib = key.disk_mib.saturating_add(more_mib);
         let raised_mib = rounded(inputs.usual_mib.into());
         if raised_mib > usual_mib && self.reclass_task(seq, add(raised_mib - usual_mib), effects) {
             usual_mib = raised_mib;
             let plan = self.tasks.edit(seq).and_then(|task| task.plan.as_mut()).expect("just looked at");
-            plan.inputs = Some(InputSizes { usual_mib, larger: Vec::new() });
+            plan.policy.inputs = Some(InputSizes { usual_mib, larger: Vec::new() });
         }
         for &(position, mib) in inputs.larger.iter().filter(|(_, mib)| *mib > usual_mib) {
             let job = seq + 1 + u64::from(position);
@@ -43,7 +43,7 @@ impl Machine {
         let task = &self.tasks[&seq];
         let Some(plan) = &task.plan else { return };
         let before = self.classes.get(task.class).key.clone();
-        let (learned, first) = (Learned::of(plan, &before, memory_mib), task.first() + u64::from(plan.scouts));
+        let (learned, first) = (Learned::of(plan, &before, memory_mib), task.first() + u64::from(plan.policy.scouts));
         let has_own_limits = !task.array && self.jobs_of(seq).any(|job| self.classes.get(job.class).key.memory_mib > 0);
         let jobs = self.jobs_of(seq).filter(|job| job.seq >= first && job.attempt == 0);
         for job in jobs.map(|job| job.seq).collect::<Vec<_>>() {
@@ -52,9 +52,9 @@ impl Machine {
         self.reclass_task(seq, |key| learned.apply(key), effects);
         let told = Learned::told(&before, &self.classes.get(self.tasks[&seq].class).key);
         let plan = self.tasks.edit(seq).and_then(|task| task.plan.as_mut()).expect("just looked at");
-        plan.verdict = format!("{}{told}", plan.verdict).into();
+        plan.progress.verdict = format!("{}{told}", plan.progress.verdict).into();
         if self.level >= level::SCHEDULER {
-            plan.estimate = learned.estimate(&before, has_own_limits).or(plan.estimate);
+            plan.progress.estimate = learned.estimate(&before, has_own_limits).or(plan.progress.estimate);
         }
     }
 
@@ -62,9 +62,9 @@ impl Machine {
     pub(super) fn keep_needs(&mut self, seq: u64, change: &StepChange) {
         let task = self.tasks.edit_if(seq, |_| change.memory_mib > 0 || change.disk_mib > 0);
         if let Some(plan) = task.and_then(|task| task.plan.as_mut()) {
-            plan.default_memory &= change.memory_mib == 0;
-            plan.estimate.take_if(|_| change.memory_mib > 0);
-            plan.inputs.take_if(|_| change.disk_mib > 0);
+            plan.policy.default_memory &= change.memory_mib == 0;
+            plan.progress.estimate.take_if(|_| change.memory_mib > 0);
+            plan.policy.inputs.take_if(|_| change.disk_mib > 0);
         }
     }
 
@@ -101,7 +101,7 @@ impl Machine {
         let of_ended = || ended?.parts().map(|(step, _)| step).find(|step| step.seq == seq);
         let task = self.task(seq).or_else(of_ended);
         let plan = task.and_then(|task| task.plan.as_ref());
-        let rules = plan.map_or(&[][..], |plan| &plan.rules);
+        let rules = plan.map_or(&[][..], |plan| &plan.policy.rules);
         let is_new = self.level >= level::PLACEMENT;
         for (ended, _) in jobs.iter_mut().filter(|(ended, _)| is_new && ended.job.state == JobState::Failed) {
             let then = Rule::find(rules, &ended.report).or_else(|| More::by_default(&ended.report));

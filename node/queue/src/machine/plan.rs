@@ -16,13 +16,13 @@ impl Machine {
         let Some(plan) = task.and_then(|task| task.plan.as_mut()) else { return Reply::Done };
         match step {
             Step::Met(tasks) => {
-                plan.after.retain(|task| !tasks.contains(task));
-                if plan.after.is_empty() {
+                plan.policy.after.retain(|task| !tasks.contains(task));
+                if plan.policy.after.is_empty() {
                     self.open(task_seq, effects);
                 }
             }
             Step::Go { memory_mib, verdict } => {
-                plan.verdict = verdict;
+                plan.progress.verdict = verdict;
                 match self.level >= level::PLACEMENT {
                     true => self.learn(task_seq, memory_mib, effects),
                     false => self.ask_for(task_seq, memory_mib, effects),
@@ -30,8 +30,8 @@ impl Machine {
                 self.open(task_seq, effects);
             }
             Step::Stop { verdict } => {
-                (plan.verdict, plan.stage) = (verdict, Stage::Stopped);
-                let first = task_seq + 1 + u64::from(plan.scouts);
+                (plan.progress.verdict, plan.progress.stage) = (verdict, Stage::Stopped);
+                let first = task_seq + 1 + u64::from(plan.policy.scouts);
                 // Jobs that were released by hand are not closed.
                 let waits =
                     |job: &&Job| matches!(job.state, JobState::Waiting | JobState::Throttled) && job.attempt == 0;
@@ -61,8 +61,8 @@ impl Machine {
         let task = self.tasks.edit(task_seq).expect("the caller holds a live task");
         let (first, array) = (task.first(), task.array);
         let Some(plan) = task.plan.as_mut() else { return };
-        let scouts = if plan.stage == Stage::After { plan.scouts } else { 0 };
-        plan.stage = if scouts > 0 { Stage::Scouts } else { Stage::Open };
+        let scouts = if plan.progress.stage == Stage::After { plan.policy.scouts } else { 0 };
+        plan.progress.stage = if scouts > 0 { Stage::Scouts } else { Stage::Open };
         // Failures of scouts have been judged, and do not count towards a pause.
         task.count_anew();
         if scouts > 0 {
@@ -86,14 +86,15 @@ impl Machine {
     /// After a failed attempt of a job in a pool: pauses its task if too many attempts in a row have failed.
     pub(super) fn weigh_retry(&mut self, task_seq: u64, effects: &mut Effects) {
         let can_pause = |task: &crate::Task| {
-            task.plan.as_ref().is_some_and(|plan| plan.stage == Stage::Open && plan.pause.permille > 0)
+            task.plan.as_ref().is_some_and(|plan| plan.progress.stage == Stage::Open && plan.policy.pause.permille > 0)
         };
         let Some(task) = self.tasks.edit_if(task_seq, can_pause) else { return };
         let (max_attempts, running) = (task.retry.max_attempts, task.running());
         let plan = task.plan.as_mut().expect("a task that can pause has a plan");
         if plan.count_retry(max_attempts, running) {
-            let verdict = format!("the last {} attempts have failed, so the jobs are held", plan.retried_in_a_row);
-            (plan.stage, plan.verdict) = (Stage::Paused, verdict.as_str().into());
+            let verdict =
+                format!("the last {} attempts have failed, so the jobs are held", plan.progress.retried_in_a_row);
+            (plan.progress.stage, plan.progress.verdict) = (Stage::Paused, verdict.as_str().into());
             self.hold_waiting(task_seq, &Action::Hold(verdict.into()), effects);
         }
     }
@@ -102,7 +103,7 @@ impl Machine {
     pub(super) fn weigh(&mut self, task_seq: u64, pending: &mut Vec<End>, effects: &mut Effects) {
         let Some((stage, verdict)) = self.tasks.get(&task_seq).and_then(|task| task.next_stage()) else { return };
         let plan = self.tasks.edit(task_seq).and_then(|task| task.plan.as_mut()).expect("it has a next stage");
-        (plan.stage, plan.verdict) = (stage, verdict.as_str().into());
+        (plan.progress.stage, plan.progress.verdict) = (stage, verdict.as_str().into());
         if stage == Stage::Paused {
             return self.hold_waiting(task_seq, &Action::Hold(verdict.into()), effects);
         }
@@ -153,7 +154,7 @@ impl Machine {
             let task = self.tasks.edit(task_seq).expect("just looked at");
             task.count_anew();
             let plan = task.plan.as_mut().expect("its jobs waited for it");
-            (plan.stage, plan.verdict) = (Stage::Open, "released by hand".into());
+            (plan.progress.stage, plan.progress.verdict) = (Stage::Open, "released by hand".into());
         }
     }
 

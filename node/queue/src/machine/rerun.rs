@@ -50,7 +50,7 @@ impl Machine {
             self.revive_step(task);
             let step = self.tasks.edit_if(task, |step| scouts_again && step.stage() == Some(Stage::Open));
             if let Some(plan) = step.and_then(|step| step.plan.as_mut()) {
-                (plan.stage, plan.verdict) = (Stage::Scouts, Box::default());
+                (plan.progress.stage, plan.progress.verdict) = (Stage::Scouts, Box::default());
             }
         }
         let mut tally = Tally::default();
@@ -89,13 +89,13 @@ impl Machine {
     /// Whether these jobs include all scouts of a step of which nothing has finished. The others then wait for them again.
     fn has_failed_scouts(&self, task: u64, jobs: &[(EndedJob, Bytes)]) -> bool {
         let step = &self.tasks[&task];
-        let Some(plan) = step.plan.as_ref().filter(|plan| plan.stage == Stage::Stopped) else { return false };
+        let Some(plan) = step.plan.as_ref().filter(|plan| plan.progress.stage == Stage::Stopped) else { return false };
         let is_back =
             |scout: u64| jobs.iter().any(|(ended, _)| ended.job.seq == scout && ended.job.attempt < self.leases_max());
         step.role.is_some()
             && !step.is_live()
             && step.outputs() == 0
-            && (step.first()..).take(plan.scouts as usize).all(is_back)
+            && (step.first()..).take(plan.policy.scouts as usize).all(is_back)
     }
 
     fn check_rerun(

@@ -54,7 +54,7 @@ impl Machine {
                 self.end_job(seq, JobState::Finished, Reason::None, report, effects);
             }
             Outcome::Failed | Outcome::FailedForGood | Outcome::Cancelled if leased => {
-                let rules = self.tasks[&task].plan.as_ref().map_or(&[][..], |plan| &plan.rules);
+                let rules = self.tasks[&task].plan.as_ref().map_or(&[][..], |plan| &plan.policy.rules);
                 let then = match (Rule::find(rules, &report), result.then) {
                     // The leader has fitted the task's rule to the workers that it knows.
                     (Some(Then::Memory { .. }), Some(fitted @ Then::Memory { .. }))

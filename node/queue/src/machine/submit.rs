@@ -150,8 +150,12 @@ impl Machine {
         let jobs = submit.count();
         let room = if submit.array > 0 && self.level >= level::GROWTH { room(self.next_seq, jobs) } else { 0 };
         let seq = self.add_submitted(&submit, deps, room, effects);
-        submit.plan.iter().flat_map(|plan| &plan.inputs).for_each(|inputs| self.add_inputs(seq, inputs, effects));
-        if submit.plan.as_ref().is_some_and(|plan| plan.after.is_empty()) {
+        submit
+            .plan
+            .iter()
+            .flat_map(|plan| &plan.policy.inputs)
+            .for_each(|inputs| self.add_inputs(seq, inputs, effects));
+        if submit.plan.as_ref().is_some_and(|plan| plan.policy.after.is_empty()) {
             self.open(seq, effects);
         }
         self.remember(submit.submission, Known { task: seq, jobs, content: submit.content });
@@ -313,7 +317,7 @@ fn dependencies(submit: &Submit) -> Result<Dependencies, Refusal> {
     if !deps.is_empty() && deps.has_cycle(count) {
         return Err(Refusal::new(Code::Invalid, "the dependencies between the jobs form a cycle"));
     }
-    let scouts = submit.plan.as_ref().map_or(0, |plan| plan.scouts);
+    let scouts = submit.plan.as_ref().map_or(0, |plan| plan.policy.scouts);
     if let Some((parent, child)) = deps.edges().iter().find(|(parent, child)| *child < scouts && *parent >= scouts) {
         return Err(Refusal::new(
             Code::Invalid,

@@ -94,13 +94,15 @@ impl Machine {
             plan.count_end(state);
         }
         // A scout that somebody released may end before the others begin.
-        if let Some(plan) = task.plan.as_mut().filter(|plan| matches!(plan.stage, Stage::After | Stage::Scouts)) {
+        if let Some(plan) =
+            task.plan.as_mut().filter(|plan| matches!(plan.progress.stage, Stage::After | Stage::Scouts))
+        {
             effects.scouted.push(task.seq);
-            if state == JobState::Finished && job.seq - task.seq <= u64::from(plan.scouts) {
+            if state == JobState::Finished && job.seq - task.seq <= u64::from(plan.policy.scouts) {
                 let (sample, usual) = (Sample::of(&job, &report, self.now_ms), &self.classes.get(task.class).key);
                 let is_scaled = self.level >= moso_proto::level::PLACEMENT;
                 let sample = if is_scaled { sample.scaled(plan, usual, &key) } else { sample };
-                plan.samples.push(sample);
+                plan.progress.samples.push(sample);
             }
         }
         match state {

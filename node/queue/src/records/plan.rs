@@ -8,20 +8,20 @@
 //! after too many failures, and closed once as many have finished as the owner wants.
 
 pub(crate) mod needs;
+mod policy;
+mod progress;
 
-use crate::base::codec::{Get, Put, decode_value, encode_value};
+use crate::base::codec::{Get, Put};
 use crate::base::error::Error;
 use crate::records::job::{Job, Reason, Report};
-use crate::records::near::Near;
-use crate::records::redo::Redo;
 use crate::records::rest_end::RestEnd;
-use crate::records::workflow::slices::Slicing;
 use moso_proto::rules::FaultThen;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
-use std::num::NonZeroU8;
 
-pub use needs::{InputSizes, MemoryEstimate};
+pub use needs::InputSizes;
+pub use policy::{Pause, TaskPolicy};
+pub use progress::{MemoryEstimate, Sample, Stage, TaskProgress};
 
 /// Maximum number of tasks for which one task can wait. The leader polls the state of each.
 pub const AFTER_MAX: usize = 100;
@@ -30,7 +30,7 @@ pub const SCOUTS_MAX: u32 = 100;
 /// Default for the minimum number of ended jobs before failures can pause a task. A few may fail by chance.
 pub const PAUSE_AFTER: u32 = 20;
 /// Maximum number of times that a task can be extended after array jobs were closed without a record. Each time adds an
-/// item to [`Plan::ended`].
+/// item to [`TaskProgress::ended`].
 pub const ENDED_MAX: usize = 100;
 /// Maximum number of rules of a task. Each failure is compared with every rule.
 pub const RULES_MAX: usize = 20;
@@ -41,84 +41,10 @@ const MEMORY_MARGIN_PERCENT: u64 = 10;
 /// Learned memory is a multiple of this, MiB. Otherwise each task would have classes of its own.
 const MEMORY_STEP_MIB: u64 = 64;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[repr(u8)]
-pub enum Stage {
-    /// Waits for other tasks.
-    #[default]
-    After = 1,
-    /// Only the scouts may run.
-    Scouts = 2,
-    /// All jobs may run.
-    Open = 3,
-    /// The scouts have failed, and the others were closed.
-    Stopped = 4,
-    /// Too many jobs have failed, and the others are held.
-    Paused = 5,
-    /// As many jobs as wanted have finished, and the others were closed.
-    Reached = 6,
-    /// A step of a workflow waits for an earlier one, or was closed because that has not succeeded.
-    Blocked = 7,
-}
-
-/// What a finished scout needed.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Sample {
-    /// 0: unknown.
-    pub memory_kib: u64,
-    pub run_ms: u64,
-    /// Without its input; 0: unknown.
-    pub disk_kib: u64,
-}
-
-/// When a task is paused.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Pause {
-    /// Fraction of the ended jobs that must have failed, in thousandths; 0: the task is never paused.
-    pub permille: u32,
-    /// Minimum number of ended jobs.
-    pub after: u32,
-    /// Numbers of finished and failed jobs that do not count, because they ended before the task was last released.
-    pub before: (u32, u32),
-}
-
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
-    pub stage: Stage,
-    /// Ids of the tasks that must end first, without those that have.
-    pub after: Vec<u64>,
-    /// Whether those tasks may end in any state. Otherwise all their jobs must finish.
-    pub after_any: bool,
-    /// Number of scouts; 0: all jobs may run at once.
-    pub scouts: u32,
-    /// Number of scouts that must finish; `None`: half of them. From feature level 9 on.
-    pub scout_quorum: Option<NonZeroU8>,
-    pub samples: Vec<Sample>,
-    pub rules: Vec<Rule>,
-    /// The remaining jobs are closed once this fraction of all jobs has finished, in thousandths; 0: never.
-    pub goal: u32,
-    pub pause: Pause,
-    /// Jobs that have failed since one finished. Counted only if the task can be paused, from feature level 9 on.
-    pub failed_in_a_row: u32,
-    /// Likewise, failed attempts whose job went back to a pool.
-    pub retried_in_a_row: u32,
-    /// Set if scouts have given jobs less memory than they could use before. From feature level 9 on.
-    pub estimate: Option<MemoryEstimate>,
-    /// What led to this stage, for people.
-    pub verdict: Box<str>,
-    /// How array jobs without a record had ended when the task was extended. Each item holds for the jobs below its
-    /// position.
-    pub ended: Vec<(u32, RestEnd)>,
-    /// `None`: input is not added to the disk that the jobs need.
-    pub inputs: Option<InputSizes>,
-    /// The owner has not chosen the memory of the task's class, so scouts may change it.
-    pub default_memory: bool,
-    /// Where the jobs of an array prefer to run. Like `ended`, it is only in the task's record.
-    pub near: Option<Box<Near>>,
-    /// Set once finished jobs of a step, or those whose outputs it reads, have run again.
-    pub redo: Option<Box<Redo>>,
-    /// Set if the jobs of a step read slices instead of batches. From feature level 9 on.
-    pub slicing: Option<Box<Slicing>>,
+    pub policy: TaskPolicy,
+    pub progress: TaskProgress,
 }
 
 /// What follows when an attempt fails in a certain way.
@@ -154,6 +80,12 @@ pub enum Step {
     Stop { verdict: Box<str> },
 }
 
+impl From<TaskPolicy> for Plan {
+    fn from(policy: TaskPolicy) -> Self {
+        Plan { policy, progress: TaskProgress::default() }
+    }
+}
+
 impl Sample {
     pub(crate) fn of(job: &Job, report: &Report, now_ms: u64) -> Self {
         Sample { memory_kib: report.memory_peak_kib, run_ms: job.ran_ms(now_ms), disk_kib: report.disk_peak_kib }
@@ -161,19 +93,24 @@ impl Sample {
 }
 
 impl Plan {
+    /// The plan of a task whose jobs may all run.
+    pub fn open() -> Plan {
+        Plan { policy: TaskPolicy::default(), progress: TaskProgress { stage: Stage::Open, ..TaskProgress::default() } }
+    }
+
     /// Why the job at this position may not run yet.
     pub fn closed(&self, position: u32) -> Option<Reason> {
-        match self.stage {
+        match self.progress.stage {
             Stage::After => Some(Reason::AfterTasks),
             Stage::Blocked => Some(Reason::EarlierStep),
-            Stage::Scouts if position >= self.scouts => Some(Reason::Scouts),
+            Stage::Scouts if position >= self.policy.scouts => Some(Reason::Scouts),
             _ => None,
         }
     }
 
     /// The state of a task whose jobs have not all ended.
     pub fn state(&self) -> Option<TaskState> {
-        match self.stage {
+        match self.progress.stage {
             Stage::After | Stage::Blocked => Some(TaskState::Pending),
             Stage::Scouts => Some(TaskState::Scouting),
             Stage::Paused => Some(TaskState::Paused),
@@ -184,26 +121,29 @@ impl Plan {
     /// Whether this number of finished jobs reaches the goal.
     pub fn is_reached(&self, jobs: u32, finished: u32) -> bool {
         // Other jobs count on an output that is being remade, so its job must neither be closed nor be left failed.
-        reaches(finished, jobs, self.goal) && self.redo.as_ref().is_none_or(|redo| redo.unfinished.is_empty())
+        reaches(finished, jobs, self.policy.goal)
+            && self.progress.redo.as_ref().is_none_or(|redo| redo.unfinished.is_empty())
     }
 
     /// The stage that follows from the numbers of jobs by state, and why.
     pub fn next(&self, jobs: u32, counts: &[u32; STATES]) -> Option<(Stage, String)> {
         let (finished, failed) = (counts[JobState::Finished as usize], counts[JobState::Failed as usize]);
-        if !matches!(self.stage, Stage::Reached | Stage::Blocked) && finished < jobs && self.is_reached(jobs, finished)
+        if !matches!(self.progress.stage, Stage::Reached | Stage::Blocked)
+            && finished < jobs
+            && self.is_reached(jobs, finished)
         {
             return Some((Stage::Reached, format!("{finished} of its {jobs} jobs have finished, which was its goal")));
         }
-        let Pause { permille, after, before } = self.pause;
+        let (Pause { permille, after }, before) = (self.policy.pause, self.progress.uncounted);
         let (finished, failed) = (finished.saturating_sub(before.0), failed.saturating_sub(before.1));
         let live = counts[..JobState::Finished as usize].iter().any(|&jobs| jobs > 0);
-        let pauses = self.stage == Stage::Open && live && failed > 0 && finished + failed >= after;
+        let pauses = self.progress.stage == Stage::Open && live && failed > 0 && finished + failed >= after;
         // After many successes, the fraction reacts late. But short runs of failures happen by chance in large tasks.
-        let is_long_run = self.failed_in_a_row >= after.max(PAUSE_AFTER);
+        let is_long_run = self.progress.failed_in_a_row >= after.max(PAUSE_AFTER);
         let which = if pauses && reaches(failed, finished + failed, permille) {
             format!("{failed} of {}", finished + failed)
-        } else if pauses && is_long_run && is_unlikely(self.failed_in_a_row, permille) {
-            format!("the last {}", self.failed_in_a_row)
+        } else if pauses && is_long_run && is_unlikely(self.progress.failed_in_a_row, permille) {
+            format!("the last {}", self.progress.failed_in_a_row)
         } else {
             return None;
         };
@@ -213,18 +153,18 @@ impl Plan {
     /// Counts a failed attempt of a job in a pool, and returns whether the task must pause. Such retries may wait long for
     /// another queue, so every job could fail once before any has ended.
     pub(crate) fn count_retry(&mut self, max_attempts: u32, running: u32) -> bool {
-        self.retried_in_a_row = self.retried_in_a_row.saturating_add(1);
-        let jobs = self.retried_in_a_row / max_attempts.max(1);
+        self.progress.retried_in_a_row = self.progress.retried_in_a_row.saturating_add(1);
+        let jobs = self.progress.retried_in_a_row / max_attempts.max(1);
         // Of many jobs that start together, some fail long before any can finish.
-        jobs >= self.pause.after.max(PAUSE_AFTER).max(running) && is_unlikely(jobs, self.pause.permille)
+        jobs >= self.policy.pause.after.max(PAUSE_AFTER).max(running) && is_unlikely(jobs, self.policy.pause.permille)
     }
 
-    /// Updates [`Plan::failed_in_a_row`] for a job that has ended in this state.
+    /// Updates [`TaskProgress::failed_in_a_row`] for a job that has ended in this state.
     pub(crate) fn count_end(&mut self, state: JobState) {
         match state {
-            JobState::Finished => (self.failed_in_a_row, self.retried_in_a_row) = (0, 0),
-            JobState::Failed if self.pause.permille > 0 => {
-                self.failed_in_a_row = self.failed_in_a_row.saturating_add(1)
+            JobState::Finished => (self.progress.failed_in_a_row, self.progress.retried_in_a_row) = (0, 0),
+            JobState::Failed if self.policy.pause.permille > 0 => {
+                self.progress.failed_in_a_row = self.progress.failed_in_a_row.saturating_add(1)
             }
             _ => {}
         }
@@ -232,11 +172,11 @@ impl Plan {
 
     /// Decides on the other jobs, while `live` scouts have not ended. `None`: it is too early to tell.
     pub fn judge(&self, live: u32) -> Option<Step> {
-        let (scouts, finished) = (self.scouts, self.samples.len() as u32);
+        let (scouts, finished) = (self.policy.scouts, self.progress.samples.len() as u32);
         let failed = scouts.saturating_sub(live + finished);
-        if finished >= self.scout_quorum.map_or(scouts.div_ceil(2), |quorum| scouts.min(quorum.get().into())) {
-            let memory_mib = memory_mib(&self.samples);
-            let longest_s = self.samples.iter().map(|sample| sample.run_ms).max().unwrap_or(0).div_ceil(1_000);
+        if finished >= self.policy.scout_quorum.map_or(scouts.div_ceil(2), |quorum| scouts.min(quorum.get().into())) {
+            let memory_mib = memory_mib(&self.progress.samples);
+            let longest_s = self.progress.samples.iter().map(|sample| sample.run_ms).max().unwrap_or(0).div_ceil(1_000);
             let mut verdict = format!("{finished} of its {scouts} first jobs finished, within {longest_s} s");
             if memory_mib > 0 {
                 verdict += &format!(" and {memory_mib} MiB");
@@ -249,11 +189,11 @@ impl Plan {
 
     /// Estimated memory, bytes. Does not change.
     pub fn memory_bytes(&self) -> usize {
-        let texts: usize = self.rules.iter().map(|rule| rule.text.len() + size_of::<Rule>()).sum();
+        let texts: usize = self.policy.rules.iter().map(|rule| rule.text.len() + size_of::<Rule>()).sum();
         size_of::<Plan>()
-            + self.scouts as usize * size_of::<Sample>()
-            + self.ended.len() * size_of::<(u32, RestEnd)>()
-            + self.near.as_ref().map_or(0, |near| near.memory_bytes())
+            + self.policy.scouts as usize * size_of::<Sample>()
+            + self.progress.ended.len() * size_of::<(u32, RestEnd)>()
+            + self.progress.near.as_ref().map_or(0, |near| near.memory_bytes())
             + texts
     }
 }

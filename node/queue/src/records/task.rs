@@ -109,13 +109,17 @@ impl Task {
             rest_end: None,
             counts: [0; STATES],
             deps: (!deps.is_empty()).then(|| Box::new(deps)),
-            plan: submit.plan.clone().map(|plan| {
+            plan: submit.plan.clone().map(|mut plan| {
+                let Plan { policy, progress } = &mut *plan;
                 // Scouts for all jobs would decide nothing.
-                let scouts = if plan.scouts < jobs { plan.scouts } else { 0 };
-                let (samples, verdict, ended) = Default::default();
+                if policy.scouts >= jobs {
+                    policy.scouts = 0;
+                }
                 // The machine adds the sizes of inputs to classes.
-                let inputs = plan.inputs.as_ref().map(|_| Default::default());
-                Box::new(Plan { stage: Stage::After, scouts, samples, verdict, ended, inputs, redo: None, ..*plan })
+                policy.inputs = policy.inputs.as_ref().map(|_| Default::default());
+                (progress.stage, progress.samples, progress.verdict, progress.ended, progress.redo) =
+                    Default::default();
+                plan
             }),
         }
     }
@@ -150,7 +154,7 @@ impl Task {
     }
 
     pub(crate) fn stage(&self) -> Option<Stage> {
-        self.plan.as_ref().map(|plan| plan.stage)
+        self.plan.as_ref().map(|plan| plan.progress.stage)
     }
 
     /// Whether too many of its jobs have failed, so that the others are held.
@@ -176,10 +180,10 @@ impl Task {
         let (jobs, finished) = (self.jobs, self.counts[JobState::Finished as usize]);
         let Some(plan) = &mut self.plan else { return };
         if plan.is_reached(jobs, finished) {
-            plan.goal = 0;
+            plan.policy.goal = 0;
         }
-        if !matches!(plan.stage, Stage::After | Stage::Open | Stage::Blocked) {
-            (plan.stage, plan.verdict) = (Stage::Open, verdict.into());
+        if !matches!(plan.progress.stage, Stage::After | Stage::Open | Stage::Blocked) {
+            (plan.progress.stage, plan.progress.verdict) = (Stage::Open, verdict.into());
         }
     }
 
@@ -195,13 +199,13 @@ impl Task {
     pub fn count_anew(&mut self) {
         let before = (self.counts[JobState::Finished as usize], self.counts[JobState::Failed as usize]);
         if let Some(plan) = &mut self.plan {
-            (plan.pause.before, plan.failed_in_a_row, plan.retried_in_a_row) = (before, 0, 0);
+            (plan.progress.uncounted, plan.progress.failed_in_a_row, plan.progress.retried_in_a_row) = (before, 0, 0);
         }
     }
 
     /// If the memory of this class is only the scouts' estimate: how much its jobs may really use, MiB; 0: any amount.
     pub fn memory_limit_mib(&self, class: &ClassKey) -> Option<u32> {
-        let estimate = self.plan.as_ref()?.estimate?;
+        let estimate = self.plan.as_ref()?.progress.estimate?;
         let is_raised = estimate.covers_raised && class.memory_mib > estimate.mib;
         (estimate.mib == class.memory_mib || is_raised).then_some(estimate.limit_mib)
     }
@@ -213,7 +217,7 @@ impl Task {
 
     /// Whether the task waits for other tasks.
     pub fn is_pending(&self) -> bool {
-        self.plan.as_ref().is_some_and(|plan| plan.stage == Stage::After && !plan.after.is_empty())
+        self.plan.as_ref().is_some_and(|plan| plan.progress.stage == Stage::After && !plan.policy.after.is_empty())
     }
 
     /// Whether users know this record's number as that of a task: it is a plain task, or a workflow's work step.

@@ -8,7 +8,7 @@ use moso_proto::JobState;
 use moso_queue::records::command::{self, Action, JobResult, Outcome, Submit, SubmitJob, Target};
 use moso_queue::records::job::Report;
 use moso_queue::records::origin::{Origin, UniqueKey};
-use moso_queue::records::plan::{InputSizes, Pause, Plan, Rule, Step, Then};
+use moso_queue::records::plan::{InputSizes, Pause, Plan, Rule, Step, TaskPolicy, Then};
 use moso_queue::records::task::RetryPolicy;
 use moso_queue::{ClassKey, Machine};
 use std::collections::BTreeMap;
@@ -423,7 +423,7 @@ fn plan(fields: &mut Fields) -> Result<Option<Box<Plan>>, Box<dyn Error>> {
     }
     let after =
         fields.take("after", List::default())?.0.iter().map(|id| id.parse()).collect::<Result<Vec<u64>, _>>()?;
-    let pause = Pause { permille: fields.take("pause", 0)?, after: fields.take("pause_after", 0)?, ..Pause::default() };
+    let pause = Pause { permille: fields.take("pause", 0)?, after: fields.take("pause_after", 0)? };
     let (scouts, goal) = (fields.take("scouts", 0)?, fields.take("goal", 0)?);
     let mut inputs = fields.maybe("input")?.map(|usual_mib| InputSizes { usual_mib, larger: Vec::new() });
     for job in fields.take("larger", List::default())?.0 {
@@ -431,7 +431,8 @@ fn plan(fields: &mut Fields) -> Result<Option<Box<Plan>>, Box<dyn Error>> {
         inputs.get_or_insert_default().larger.push((position.parse()?, mib.parse()?));
     }
     let default_memory = fields.take("default_memory", false)?;
-    let plan = Plan { after, scouts, rules, goal, pause, inputs, default_memory, ..Plan::default() };
+    let plan =
+        Plan::from(TaskPolicy { after, scouts, rules, goal, pause, inputs, default_memory, ..TaskPolicy::default() });
     Ok((plan != Plan::default()).then(|| Box::new(plan)))
 }
 

@@ -182,7 +182,7 @@ impl Context<'_> {
         let (watch, close) = (watch.map(|_| step.clone()), has_close.then_some(step));
         if let Some(role) = sliced {
             let step = merge.as_mut().filter(|_| role == Role::Merge).unwrap_or(&mut work);
-            step.plan.get_or_insert_default().slicing = Some(Box::default());
+            step.plan.get_or_insert_default().progress.slicing = Some(Box::default());
         }
         Ok(Command::SubmitWorkflow(Box::new(SubmitWorkflow { work, build, merge, watch, close, options })))
     }

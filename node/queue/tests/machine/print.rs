@@ -101,12 +101,12 @@ fn task_line(task: &Task) -> String {
         write!(out, "; at most {} running", task.max_running()).unwrap();
     }
     if let Some(plan) = &task.plan {
-        write!(out, "; plan {:?}", plan.stage).unwrap();
-        if !plan.after.is_empty() {
-            write!(out, " {}", list(&plan.after)).unwrap();
+        write!(out, "; plan {:?}", plan.progress.stage).unwrap();
+        if !plan.policy.after.is_empty() {
+            write!(out, " {}", list(&plan.policy.after)).unwrap();
         }
-        if !plan.verdict.is_empty() {
-            write!(out, " {:?}", plan.verdict).unwrap();
+        if !plan.progress.verdict.is_empty() {
+            write!(out, " {:?}", plan.progress.verdict).unwrap();
         }
     }
     if let Some(end) = task.rest_ended() {

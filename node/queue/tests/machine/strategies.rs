@@ -15,7 +15,7 @@ use moso_queue::records::command::{
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{EndedJob, Job, Report};
 use moso_queue::records::origin::{Origin, Trace, UniqueKey};
-use moso_queue::records::plan::{InputSizes, Pause, Plan, Rule, Step, Then};
+use moso_queue::records::plan::{InputSizes, Pause, Plan, Rule, Step, TaskPolicy, Then};
 use moso_queue::records::task::RetryPolicy;
 use proptest::collection::vec;
 use proptest::option;
@@ -233,8 +233,18 @@ fn plan() -> impl Strategy<Value = Plan> {
     let parts = || prop::sample::select(vec![0, 0, 300, 700]);
     (vec(1..3u64, 0..2), any::<bool>(), 0..4u32, vec(rule, 0..2), (parts(), parts(), 0..4u32), sizes).prop_map(
         |(after, after_any, scouts, rules, (goal, permille, count), (inputs, default_memory))| {
-            let pause = Pause { permille, after: count, before: (0, 0) };
-            Plan { after, after_any, scouts, rules, goal, pause, inputs, default_memory, ..Plan::default() }
+            let pause = Pause { permille, after: count };
+            Plan::from(TaskPolicy {
+                after,
+                after_any,
+                scouts,
+                rules,
+                goal,
+                pause,
+                inputs,
+                default_memory,
+                ..TaskPolicy::default()
+            })
         },
     )
 }

@@ -76,7 +76,7 @@ impl Leading {
             met: BTreeMap::new(),
         };
         for task in machine.tasks_from(0) {
-            if task.plan.as_ref().is_some_and(|plan| plan.stage == Stage::Scouts) {
+            if task.plan.as_ref().is_some_and(|plan| plan.progress.stage == Stage::Scouts) {
                 leading.scouted.insert(task.seq);
             }
         }
@@ -162,7 +162,8 @@ impl Leading {
         let mut waits = Vec::with_capacity(self.pending.len());
         self.pending.retain(|&seq| {
             let Some(task) = machine.task(seq).filter(|task| task.is_pending()) else { return false };
-            let plan = task.plan.iter().flat_map(|plan| plan.after.iter().map(|&after| (after, plan.after_any)));
+            let plan =
+                task.plan.iter().flat_map(|plan| plan.policy.after.iter().map(|&after| (after, plan.policy.after_any)));
             waits.extend(plan.map(|(after, any)| Wait { after, task: seq, any }));
             true
         });
@@ -179,9 +180,9 @@ impl Leading {
     pub fn judge(&mut self, machine: &Machine) -> Vec<(u64, Step)> {
         let judged = std::mem::take(&mut self.scouted).into_iter().filter_map(|seq| {
             let task = machine.task(seq)?;
-            let plan = task.plan.as_ref().filter(|plan| plan.stage == Stage::Scouts)?;
+            let plan = task.plan.as_ref().filter(|plan| plan.progress.stage == Stage::Scouts)?;
             let lives = |position: &u32| machine.job(task.first() + u64::from(*position)).is_some();
-            Some((seq, plan.judge((0..plan.scouts).filter(lives).count() as u32)?))
+            Some((seq, plan.judge((0..plan.policy.scouts).filter(lives).count() as u32)?))
         });
         let met = std::iter::from_fn(|| self.met.pop_first()).take(COMMAND_JOBS_MAX);
         judged.chain(met.map(|(task, ended)| (task, Step::Met(ended)))).collect()

@@ -26,8 +26,8 @@ fn counts(task: &Task) -> Vec<v1::StateCount> {
 
 /// The tasks that must end first, and whether any end will do.
 fn after(task: &Task) -> (Vec<u64>, bool) {
-    let waits = task.plan.as_ref().filter(|_| task.is_pending()).map(|plan| plan.after.clone());
-    (waits.unwrap_or_default(), task.plan.as_ref().is_some_and(|plan| plan.after_any))
+    let waits = task.plan.as_ref().filter(|_| task.is_pending()).map(|plan| plan.policy.after.clone());
+    (waits.unwrap_or_default(), task.plan.as_ref().is_some_and(|plan| plan.policy.after_any))
 }
 
 fn plain(shard: ShardId, task: &Task, class: &ClassKey, meta: &MetaView) -> v1::TaskView {
@@ -96,14 +96,14 @@ fn with_steps(view: v1::TaskView, shard: ShardId, steps: Option<Steps<'_>>) -> v
 /// The reason for the stage of a task's or step's plan, and what the user can do about it.
 fn verdict(task: &Task, id: u64) -> String {
     let Some(plan) = &task.plan else { return String::new() };
-    match plan.stage {
-        Stage::Paused => format!("{}: run `moso release --task {id}` to continue", plan.verdict),
+    match plan.progress.stage {
+        Stage::Paused => format!("{}: run `moso release --task {id}` to continue", plan.progress.verdict),
         Stage::Scouts => format!(
             "its first {} jobs run as a trial before the rest start; {} have finished",
-            plan.scouts,
-            plan.samples.len()
+            plan.policy.scouts,
+            plan.progress.samples.len()
         ),
-        _ => plan.verdict.to_string(),
+        _ => plan.progress.verdict.to_string(),
     }
 }
 
@@ -127,7 +127,7 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         }
         _ if workflow.watch.is_some() && !steps.has_seen_all() && !steps.work.is_paused() => watch_verdict(steps, id),
         _ if steps.has_ended() && steps.watch.is_some() && steps.work.jobs == 0 => "it has found no files".to_owned(),
-        _ if steps.has_ended() && steps.unmerged() > 0 && steps.work.plan.as_ref()?.verdict.is_empty() => {
+        _ if steps.has_ended() && steps.unmerged() > 0 && steps.work.plan.as_ref()?.progress.verdict.is_empty() => {
             format!(
                 "the outputs of {} jobs are not merged: run `moso retry {id}` to complete the task",
                 steps.unmerged()
@@ -153,7 +153,7 @@ fn stale_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
 
 /// How far the input that is brought has come, or why the jobs went on without it.
 fn transfer_verdict(work: &Task, id: u64) -> Option<String> {
-    let may_run = work.is_live() && matches!(work.plan.as_ref()?.stage, Stage::Scouts | Stage::Open);
+    let may_run = work.is_live() && matches!(work.plan.as_ref()?.progress.stage, Stage::Scouts | Stage::Open);
     let Transfer { to, waits_from, note, .. } = work.transfer().filter(|_| may_run)?;
     if waits_from.is_none() {
         return (!note.is_empty()).then(|| note.to_string());

@@ -87,7 +87,7 @@ fn read(store: &StateStore, machine: &Machine, shard: u16) -> Result<Archive> {
 /// `None`: it had array jobs without a record.
 fn expected(task: &Task, created_ms: u64) -> Option<(u64, u64, u64, u64)> {
     let behind = task.first() + u64::from(task.jobs);
-    let unmade = task.rest_ended().is_some() || task.plan.as_ref().is_some_and(|plan| !plan.ended.is_empty());
+    let unmade = task.rest_ended().is_some() || task.plan.as_ref().is_some_and(|plan| !plan.progress.ended.is_empty());
     (!unmade).then(|| (task.seq, behind, u64::from(task.ended()), created_ms))
 }
 

@@ -47,7 +47,7 @@ pub fn observe(session: u64, results: &mut [JobResult], jobs: &Machine, node_sta
 /// Notes a failure, and returns what follows.
 fn failed(result: &JobResult, job: &Job, attempt: &Attempt, jobs: &Machine, node_state: &NodeState) -> Option<Then> {
     let task = jobs.task(job.task)?;
-    let rules = task.plan.as_ref().map_or(&[][..], |plan| &plan.rules);
+    let rules = task.plan.as_ref().map_or(&[][..], |plan| &plan.policy.rules);
     let report = result.report.as_deref().cloned().unwrap_or_default();
     let ruled = Rule::find(rules, &report).or(result.then);
     let class = &jobs.classes().get(job.class).key;

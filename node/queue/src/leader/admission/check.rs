@@ -7,7 +7,9 @@ use crate::base::limits::{
 use crate::records::command::{Submit, SubmitJob};
 use crate::records::near::Run;
 use crate::records::origin::{Origin, Trace, UniqueKey};
-use crate::records::plan::{AFTER_MAX, InputSizes, PAUSE_AFTER, Pause, Plan, RULES_MAX, Rule, SCOUTS_MAX, Then};
+use crate::records::plan::{
+    AFTER_MAX, InputSizes, PAUSE_AFTER, Pause, Plan, RULES_MAX, Rule, SCOUTS_MAX, TaskPolicy, Then,
+};
 use crate::records::task::RetryPolicy;
 use crate::{ClassKey, Fault};
 use moso_proto::pool::{NEAR_GROUPS_MAX, NEAR_RANGES_MAX, NEAR_STORAGES_MAX};
@@ -166,7 +168,7 @@ pub fn level(what: &str, needed: u32, now: u32) -> Result<(), Fault> {
 /// Refuses options that the cluster's older nodes could not apply.
 pub(super) fn option_levels(spec: &v1::TaskSpec, plan: Option<&Plan>, now: u32) -> Result<(), Fault> {
     let options = [
-        (plan.is_some_and(|plan| plan.scout_quorum.is_some()), "scout_quorum", level::PRODUCTION),
+        (plan.is_some_and(|plan| plan.policy.scout_quorum.is_some()), "scout_quorum", level::PRODUCTION),
         (plan.is_some(), "a task with dependencies, scouts, retry rules or other policies", level::PLANS),
         (spec.allow_overlap, "allow_overlap", level::OUTAGES),
         (!spec.unique_key.is_empty(), "a unique key", level::TYPED_JOBS),
@@ -286,15 +288,15 @@ pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
     let after_jobs = if pause_after == 0 { PAUSE_AFTER } else { pause_after };
     let pause = match pause_permille {
         0 => Pause::default(),
-        permille => Pause { permille, after: after_jobs, ..Pause::default() },
+        permille => Pause { permille, after: after_jobs },
     };
     let scout_quorum = match u8::try_from(plan.scout_quorum) {
         Ok(quorum) if plan.scout_quorum <= scouts => std::num::NonZeroU8::new(quorum),
         _ => return Err(invalid(format!("scout_quorum {} exceeds the number of scouts, {scouts}", plan.scout_quorum))),
     };
     let plan =
-        Plan { after, after_any, scouts, scout_quorum, rules, goal, pause, inputs, default_memory, ..Plan::default() };
-    let idle = Plan { after_any, ..Plan::default() };
+        Plan::from(TaskPolicy { after, after_any, scouts, scout_quorum, rules, goal, pause, inputs, default_memory });
+    let idle = Plan::from(TaskPolicy { after_any, ..TaskPolicy::default() });
     Ok((plan != idle).then(|| Box::new(plan)))
 }
 

@@ -96,11 +96,11 @@ pub fn admit_task(
     // The build runs first, so it is the step that waits for other tasks.
     if let (Some(build), Some(plan)) = (&mut build, &mut work.plan) {
         let own = build.plan.get_or_insert_default();
-        (own.after, own.after_any) = (std::mem::take(&mut plan.after), plan.after_any);
+        (own.policy.after, own.policy.after_any) = (std::mem::take(&mut plan.policy.after), plan.policy.after_any);
     }
     for (role, step) in [(Role::Work, Some(&mut work)), (Role::Merge, merge.as_mut())] {
         if let Some(step) = step.filter(|_| sliced.contains(&role)) {
-            step.plan.get_or_insert_default().slicing = Some(Box::default());
+            step.plan.get_or_insert_default().progress.slicing = Some(Box::default());
         }
     }
     let command = SubmitWorkflow { work, build, merge, watch, close, options };

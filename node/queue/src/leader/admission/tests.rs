@@ -164,7 +164,7 @@ fn steps_inherit_from_the_work_and_the_build_waits_for_other_tasks() {
     assert_eq!((&*build.class.owner, &*build.class.label, &*build.body_type), ("anna", "user", "text"));
     assert_eq!((build.priority, build.max_failed, build.max_running), (500, 0, 0));
     let waits = build.plan.unwrap();
-    assert_eq!((waits.after, waits.after_any, work.plan.unwrap().after), (vec![9], true, vec![]));
+    assert_eq!((waits.policy.after, waits.policy.after_any, work.plan.unwrap().policy.after), (vec![9], true, vec![]));
     assert_eq!((command.merge.unwrap().class, command.watch, command.close), (work.class, None, None));
     assert_eq!([&*options.key, &*options.note, &*options.files[0], &*options.notify[0]], ["k", "note", "f", "n"]);
     assert_eq!((options.merge, options.grows_to), (MergeOptions { batch: 5, partial: true }, 8));

@@ -204,7 +204,8 @@ impl Machine {
     /// Lets the jobs of a blocked step run, or closes them. It then stays blocked, for a retry.
     fn unblock(&mut self, seq: u64, may_run: bool, effects: &mut Effects) {
         if may_run {
-            self.tasks.edit(seq).and_then(|step| step.plan.as_mut()).expect("a step has a plan").stage = Stage::After;
+            self.tasks.edit(seq).and_then(|step| step.plan.as_mut()).expect("a step has a plan").progress.stage =
+                Stage::After;
             return self.open(seq, effects);
         }
         if self.tasks[&seq].is_live() {
@@ -237,8 +238,8 @@ impl Machine {
     fn block(&mut self, seq: u64) {
         let Some(step) = self.tasks.edit_if(seq, |step| !step.is_live()) else { return };
         self.task_bytes -= step.memory_bytes();
-        if let Some(plan) = step.plan.as_mut().filter(|plan| plan.stage != Stage::Blocked) {
-            (plan.stage, plan.scouts, plan.samples) = (Stage::Blocked, 0, Vec::new());
+        if let Some(plan) = step.plan.as_mut().filter(|plan| plan.progress.stage != Stage::Blocked) {
+            (plan.progress.stage, plan.policy.scouts, plan.progress.samples) = (Stage::Blocked, 0, Vec::new());
         }
         self.task_bytes += step.memory_bytes();
     }

@@ -35,7 +35,7 @@ impl Machine {
         let task = self.task(seq).or_else(|| ended?.parts().map(|(part, _)| part).find(|part| part.seq == seq))?;
         let workflow = self.workflow_of(seq).or_else(|| Some(ended?.steps()?.workflow));
         jobs.iter().all(|(ended, _)| ended.job.state == JobState::Finished).then(|| AcceptedPart {
-            goal: task.plan.as_ref().map_or(0, |plan| plan.goal),
+            goal: task.plan.as_ref().map_or(0, |plan| plan.policy.goal),
             finished_early: workflow.is_some_and(|workflow| workflow.stop == Some(Stop::Finish)),
         })
     }
@@ -43,11 +43,11 @@ impl Machine {
     pub(crate) fn accept_again(&mut self, seq: u64, accepted: AcceptedPart) {
         let task = self.tasks.edit(seq).expect("the caller holds a live task");
         let (jobs, outputs) = (task.jobs, task.finished() + (task.jobs - task.ended()));
-        if let Some(plan) = task.plan.as_mut().filter(|plan| plan.goal == 0) {
-            plan.goal = accepted.goal;
+        if let Some(plan) = task.plan.as_mut().filter(|plan| plan.policy.goal == 0) {
+            plan.policy.goal = accepted.goal;
             // A plain task does not record which jobs have come back, so reaching the goal could close them.
             if plan.is_reached(jobs, outputs - 1) {
-                plan.goal = 0;
+                plan.policy.goal = 0;
             }
         }
         if let Some(task) = self.workflow_of(seq).map(|workflow| workflow.seq).filter(|_| accepted.finished_early) {

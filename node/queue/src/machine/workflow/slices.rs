@@ -21,7 +21,8 @@ impl Machine {
             to = Slicing { next, examined: next.output, has_enough: false };
             slices.truncate(spare);
         }
-        self.tasks.edit(seq).and_then(|step| step.plan.as_mut()).expect("a step has a plan").slicing = Some(to.into());
+        self.tasks.edit(seq).and_then(|step| step.plan.as_mut()).expect("a step has a plan").progress.slicing =
+            Some(to.into());
         let workflow = self.workflows.edit(&task).expect("just looked at");
         let batches = match role {
             Role::Work => workflow.parent.as_mut().map(|parent| &mut parent.batches),

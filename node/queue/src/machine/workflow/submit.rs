@@ -136,7 +136,7 @@ impl Machine {
         let work_room =
             room(seq, work.array.max(grows_to.div_ceil(2)).max(if watch.is_some() { WATCHED_JOBS } else { 0 }));
         work.array = if parent.is_some() { 0 } else { work.array };
-        work.plan.iter_mut().filter(|_| watch.is_some()).for_each(|plan| plan.goal = 0);
+        work.plan.iter_mut().filter(|_| watch.is_some()).for_each(|plan| plan.policy.goal = 0);
         self.add_step(work, (Role::Work, work_room), build.is_some(), &input, effects);
         let mut add = |step, array, role, room| {
             self.add_step(Submit { array, ..step }, (role, room), false, &Input::default(), effects)
@@ -173,22 +173,22 @@ impl Machine {
     ) -> u64 {
         let plan = step.plan.get_or_insert_default();
         if blocked {
-            plan.after.clear();
+            plan.policy.after.clear();
         }
         // A goal is a part of all jobs, and a step that gets them one by one would reach it too early.
         if role != Role::Work || step.array == 0 {
-            plan.goal = 0;
+            plan.policy.goal = 0;
         }
-        let opens = plan.after.is_empty() && !blocked;
+        let opens = plan.policy.after.is_empty() && !blocked;
         let seq = self.add_submitted(&step, Default::default(), room, effects);
         let task = self.tasks.edit(seq).expect("just added");
         task.role = Some(role);
         if let Some(plan) = task.plan.as_mut().filter(|_| blocked) {
-            plan.stage = Stage::Blocked;
+            plan.progress.stage = Stage::Blocked;
         }
         self.prefer(seq, 0, &input.near, effects);
         self.await_input(seq, input);
-        step.plan.iter().flat_map(|plan| &plan.inputs).for_each(|inputs| self.add_inputs(seq, inputs, effects));
+        step.plan.iter().flat_map(|plan| &plan.policy.inputs).for_each(|inputs| self.add_inputs(seq, inputs, effects));
         if opens {
             self.open(seq, effects);
         }

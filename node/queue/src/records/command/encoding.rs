@@ -9,18 +9,13 @@ mod results;
 
 use self::actions::{get_target, put_target};
 use self::results::{get_result, put_result};
-use super::{Action, Amend, Command, Extend, JobResult, Outcome, Rerun, Submit, SubmitJob, SubmitWorkflow, Target};
+use super::{Action, Command, Extend, Rerun, Submit, SubmitWorkflow};
 use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_list};
 use crate::base::error::Error;
 use crate::records::blob::BlobChange;
-use crate::records::class::ClassKey;
 use crate::records::compat;
 use crate::records::compat::submit::{SUBMIT, SUBMIT_ORIGIN, SUBMIT_PLAN};
-use crate::records::ended::EndedTask;
-use crate::records::job::{EndedJob, Report};
-use crate::records::plan::{Plan, Step, Then};
-use crate::records::ranges::Ranges;
-use crate::records::task::RetryPolicy;
+use crate::records::plan::Step;
 use bytes::Bytes;
 use moso_proto::JobState;
 

@@ -1,9 +1,8 @@
 //! The fixed part of an [`Amend`]: the fields of version 0.3, followed by those of 0.4 if any of them is set.
 
-use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_list};
+use crate::base::codec::{Get, Put, decode_value, encode_value};
 use crate::base::error::Error;
 use crate::records::command::Amend;
-use bytes::Bytes;
 
 pub fn encode(amend: &Amend, out: &mut Vec<u8>) {
     let Amend { steps, files, note, replaces, by_watch, ends_watch, follows_on, inputs, near, .. } = amend;

@@ -6,7 +6,6 @@ use crate::base::error::Error;
 use crate::records::class::ClassKey;
 use crate::records::plan::Plan;
 use crate::records::submit::{RetryPolicy, Submit, SubmitJob};
-use bytes::Bytes;
 
 pub const SUBMIT: u8 = 1;
 /// A submission whose other fields are followed by a plan.

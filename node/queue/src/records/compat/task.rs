@@ -7,10 +7,9 @@ use crate::records::class::ClassId;
 use crate::records::dependencies::{Dependencies, get_pairs, put_pairs};
 use crate::records::near::Near;
 use crate::records::origin::Origin;
-use crate::records::plan::{Plan, Stage};
+use crate::records::plan::Plan;
 use crate::records::task::rest::ROOM_MAX;
 use crate::records::task::{RestEnd, RetryPolicy, Task};
-use bytes::Bytes;
 use moso_proto::JobState;
 use moso_proto::state::STATES;
 use moso_proto::step::Role;
@@ -173,7 +172,7 @@ fn decode_plan(format: u8, near: Option<Box<Near>>, get: &mut Get) -> Result<Tai
         plan.decode_ended(get)?;
     }
     if near.is_some() {
-        plan.as_mut().ok_or_else(|| get.damaged())?.near = near;
+        plan.as_mut().ok_or_else(|| get.damaged())?.progress.near = near;
     }
     Ok((room, plan, if format == FORMAT_STEP { Some(get.role()?) } else { None }))
 }

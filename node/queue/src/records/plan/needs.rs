@@ -1,8 +1,7 @@
 //! How the needs of jobs follow from their input, from their task's scouts, and from their failures.
 
-use super::{Plan, Sample, Then, stepped};
-use crate::base::codec::{Get, Put};
-use crate::base::error::Error;
+use super::{MemoryEstimate, Plan, Sample, Then, stepped};
+use crate::base::codec::Put;
 use crate::base::limits::WALL_TIME_S_MAX;
 use crate::records::class::ClassKey;
 use crate::records::job::Report;
@@ -23,16 +22,6 @@ pub struct InputSizes {
     pub usual_mib: u32,
     /// Position and input of jobs that have more. Empty in a task's record.
     pub larger: Vec<(u32, u32)>,
-}
-
-/// Memory that jobs request because of their scouts. It decides where they run, but must not get them killed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemoryEstimate {
-    pub mib: u32,
-    /// What the jobs could have used without scouts; 0: any amount.
-    pub limit_mib: u32,
-    /// No job has a limit of its own, so a larger request is an estimate too, raised after a failure.
-    pub covers_raised: bool,
 }
 
 pub(crate) fn lacked_memory(report: &Report) -> bool {
@@ -141,7 +130,7 @@ struct Scale {
 
 impl Scale {
     fn of(plan: &Plan, task: &ClassKey) -> Scale {
-        let usual_mib = plan.inputs.as_ref().map(|inputs| inputs.usual_mib);
+        let usual_mib = plan.policy.inputs.as_ref().map(|inputs| inputs.usual_mib);
         Scale { usual_mib: usual_mib.unwrap_or(0), work_mib: usual_mib.map(|mib| task.disk_mib.saturating_sub(mib)) }
     }
 
@@ -186,12 +175,12 @@ pub(crate) struct Learned {
 impl Learned {
     pub fn of(plan: &Plan, task: &ClassKey, memory_mib: u32) -> Learned {
         // No margin is added: it could rule out every place, also those where the scouts have run.
-        let most = |value: fn(&Sample) -> u64| plan.samples.iter().map(value).max().unwrap_or(0);
+        let most = |value: fn(&Sample) -> u64| plan.progress.samples.iter().map(value).max().unwrap_or(0);
         Learned {
             memory_mib,
             run_ms: most(|sample| sample.run_ms),
             disk_kib: most(|sample| sample.disk_kib),
-            default_mib: if plan.default_memory { task.memory_mib } else { 0 },
+            default_mib: if plan.policy.default_memory { task.memory_mib } else { 0 },
             scale: Scale::of(plan, task),
         }
     }

@@ -2,7 +2,8 @@ use super::*;
 
 fn plan(scouts: u32, memory_mib: &[u64]) -> Plan {
     let samples = memory_mib.iter().map(|mib| Sample { memory_kib: mib * 1024, run_ms: 35_000, disk_kib: 0 }).collect();
-    Plan { stage: Stage::Scouts, scouts, samples, ..Plan::default() }
+    let progress = TaskProgress { stage: Stage::Scouts, samples, ..TaskProgress::default() };
+    Plan { policy: TaskPolicy { scouts, ..TaskPolicy::default() }, progress }
 }
 
 #[test]
@@ -24,7 +25,11 @@ fn the_others_are_closed_if_most_scouts_failed() {
 
 #[test]
 fn a_quorum_says_how_many_scouts_must_finish() {
-    let with = |quorum, finished| Plan { scout_quorum: NonZeroU8::new(quorum), ..plan(10, &vec![0; finished]) };
+    let with = |quorum, finished| {
+        let mut plan = plan(10, &vec![0; finished]);
+        plan.policy.scout_quorum = std::num::NonZeroU8::new(quorum);
+        plan
+    };
     assert_eq!(with(9, 8).judge(2), None);
     assert!(matches!(with(9, 8).judge(0), Some(Step::Stop { .. })));
     assert!(matches!(with(9, 9).judge(1), Some(Step::Go { .. })));
@@ -39,9 +44,10 @@ fn goals_and_failures_are_counted() {
         counts[JobState::Failed as usize] = failed;
         counts
     };
-    let pause = Pause { permille: 300, after: 10, before: (0, 0) };
-    let plan = Plan { stage: Stage::Open, goal: 950, pause, ..Plan::default() };
-    let again = Plan { pause: Pause { before: (14, 6), ..pause }, ..plan.clone() };
+    let pause = Pause { permille: 300, after: 10 };
+    let plan = Plan { policy: TaskPolicy { goal: 950, pause, ..TaskPolicy::default() }, ..Plan::open() };
+    let mut again = plan.clone();
+    again.progress.uncounted = (14, 6);
     // Expected: 30 % of 10 are 3, and 95 % of 40 are 38.
     for (plan, live, finished, failed, next) in [
         (&plan, 31, 6, 3, None),
@@ -54,7 +60,7 @@ fn goals_and_failures_are_counted() {
         (&plan, 2, 38, 0, Some((Stage::Reached, "38 of its 40 jobs have finished, which was its goal"))),
         (&plan, 0, 38, 2, Some((Stage::Reached, "38 of its 40 jobs have finished, which was its goal"))),
         (&plan, 0, 40, 0, None),
-        (&Plan { stage: Stage::Open, ..Plan::default() }, 2, 1, 37, None),
+        (&Plan::open(), 2, 1, 37, None),
     ] {
         let next = next.map(|(stage, verdict)| (stage, verdict.to_owned()));
         assert_eq!(plan.next(40, &counts(live, finished, failed)), next, "{live} {finished} {failed}");
@@ -94,9 +100,10 @@ fn a_higher_threshold_needs_a_longer_run_of_failures() {
     counts[JobState::Finished as usize] = 90_000;
     counts[JobState::Failed as usize] = 2_000;
     let shortest_run = |permille| {
-        let pause = Pause { permille, after: PAUSE_AFTER, before: (0, 0) };
+        let pause = Pause { permille, after: PAUSE_AFTER };
         (0..2_000).find(|&failed_in_a_row| {
-            let plan = Plan { stage: Stage::Open, pause, failed_in_a_row, ..Plan::default() };
+            let mut plan = Plan::open();
+            (plan.policy.pause, plan.progress.failed_in_a_row) = (pause, failed_in_a_row);
             plan.next(92_001, &counts).is_some()
         })
     };

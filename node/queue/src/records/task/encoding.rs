@@ -1,19 +1,13 @@
 //! The stored format of a task's record.
 
-use super::rest::ROOM_MAX;
-use super::{RestEnd, RetryPolicy, Task};
-use crate::base::codec::{Get, Put, decode_value, encode_value};
+use super::Task;
+use crate::base::codec::Get;
 use crate::base::error::Error;
-use crate::records::class::ClassId;
 use crate::records::compat;
-use crate::records::dependencies::{Dependencies, get_pairs, put_pairs};
-use crate::records::near::Near;
-use crate::records::origin::Origin;
-use crate::records::plan::{Plan, Stage};
+use crate::records::dependencies::Dependencies;
+use crate::records::plan::Stage;
 use bytes::Bytes;
 use moso_proto::JobState;
-use moso_proto::state::STATES;
-use moso_proto::step::Role;
 
 impl Task {
     /// Encodes the record, without dependencies. Only final states are counted; the others follow from the jobs.

@@ -4,7 +4,7 @@ use super::Task;
 use crate::records::class::{ClassId, ClassKey};
 use crate::records::job::ClassKeyRef;
 use crate::records::near::{Near, Run, Transfer};
-use crate::records::plan::{Plan, Stage};
+use crate::records::plan::Plan;
 use std::ops::Range;
 
 /// Maximum number of jobs that start before all of a task's input has arrived. Each needs a record for that.
@@ -13,16 +13,16 @@ pub(crate) const EARLY_JOBS_MAX: u32 = 100_000;
 impl Task {
     /// `None`: no job prefers a storage.
     pub fn near(&self) -> Option<&Near> {
-        self.plan.as_ref()?.near.as_deref()
+        self.plan.as_ref()?.progress.near.as_deref()
     }
 
     pub(crate) fn near_mut(&mut self) -> Option<&mut Near> {
-        self.plan.as_mut()?.near.as_deref_mut()
+        self.plan.as_mut()?.progress.near.as_deref_mut()
     }
 
     pub(crate) fn set_near(&mut self, near: Near) {
-        let open = || Box::new(Plan { stage: Stage::Open, ..Plan::default() });
-        self.plan.get_or_insert_with(open).near = Some(Box::new(near));
+        let open = || Box::new(Plan::open());
+        self.plan.get_or_insert_with(open).progress.near = Some(Box::new(near));
     }
 
     /// The classes of the groups, from group 0 on. The task holds a reference to each.

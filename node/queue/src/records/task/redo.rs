@@ -5,12 +5,12 @@ use crate::records::redo::Redo;
 
 impl Task {
     pub(crate) fn redo(&self) -> Option<&Redo> {
-        self.plan.as_ref()?.redo.as_deref()
+        self.plan.as_ref()?.progress.redo.as_deref()
     }
 
     /// Only for steps.
     pub(crate) fn redo_mut(&mut self) -> &mut Redo {
-        self.plan.as_mut().expect("a step has a plan").redo.get_or_insert_default()
+        self.plan.as_mut().expect("a step has a plan").progress.redo.get_or_insert_default()
     }
 
     /// Number of a step's jobs that have ever finished. Unlike [`finished`](Self::finished), it never falls.

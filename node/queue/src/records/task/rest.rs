@@ -27,14 +27,14 @@ impl Task {
         self.rest.iter().map(|(a, b)| b - a).sum()
     }
 
-    /// How the array jobs without a record have ended, except those in [`Plan::ended`](crate::records::plan::Plan::ended).
+    /// How the array jobs without a record have ended, except those in [`TaskProgress::ended`](crate::records::plan::TaskProgress::ended).
     pub fn rest_ended(&self) -> Option<RestEnd> {
         self.rest_end.filter(|end| end.state.is_final())
     }
 
     /// How the array job at this position has ended, if it never had a record.
     pub fn rest_end_of(&self, position: u32) -> Option<RestEnd> {
-        let earlier = self.plan.iter().flat_map(|plan| &plan.ended).find(|(end, _)| position < *end);
+        let earlier = self.plan.iter().flat_map(|plan| &plan.progress.ended).find(|(end, _)| position < *end);
         let end = earlier.map(|(_, end)| *end).or_else(|| self.rest_ended());
         end.filter(|_| !self.is_unmade(position))
     }

@@ -199,7 +199,7 @@ impl<'a> Steps<'a> {
 impl Task {
     /// `None`: its jobs do not read slices.
     pub fn slicing(&self) -> Option<&Slicing> {
-        self.plan.as_ref()?.slicing.as_deref()
+        self.plan.as_ref()?.progress.slicing.as_deref()
     }
 
     /// See [`Slicing::has_enough`].

@@ -100,7 +100,7 @@ impl JobsApi {
     /// Refuses to wait for a task that does not exist.
     pub(super) async fn check_dependencies(&self, submit: &Submit) -> Result<(), Fault> {
         let Some(plan) = &submit.plan else { return Ok(()) };
-        for &task in &plan.after {
+        for &task in &plan.policy.after {
             Box::pin(successors::read(&self.router, self.job_shard(task)?)).await?;
         }
         Ok(())

@@ -1,9 +1,8 @@
 //! Encodes actions and their targets.
 
-use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_list};
+use crate::base::codec::{Get, Put};
 use crate::base::error::Error;
 use crate::records::command::{Action, Target};
-use bytes::Bytes;
 
 impl Action {
     pub(super) fn encode(&self, out: &mut Vec<u8>) {

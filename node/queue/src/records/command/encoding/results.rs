@@ -1,11 +1,10 @@
 //! Encodes the results of attempts.
 
-use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_list};
+use crate::base::codec::{Get, Put};
 use crate::base::error::Error;
 use crate::records::command::{JobResult, Outcome};
 use crate::records::job::Report;
 use crate::records::plan::Then;
-use bytes::Bytes;
 
 /// Bits of the outcome that say that more follows.
 const REPORT: u8 = 0x80;

@@ -1,0 +1,34 @@
+//! What the owner of a task has asked for.
+
+use super::{InputSizes, Rule};
+use std::num::NonZeroU8;
+
+/// The machine removes a condition once it is met or no longer applies.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TaskPolicy {
+    /// Ids of the tasks that must end first, without those that have.
+    pub after: Vec<u64>,
+    /// Whether those tasks may end in any state. Otherwise all their jobs must finish.
+    pub after_any: bool,
+    /// Number of scouts; 0: all jobs may run at once.
+    pub scouts: u32,
+    /// Number of scouts that must finish; `None`: half of them. From feature level 9 on.
+    pub scout_quorum: Option<NonZeroU8>,
+    pub rules: Vec<Rule>,
+    /// The remaining jobs are closed once this fraction of all jobs has finished, in thousandths; 0: never.
+    pub goal: u32,
+    pub pause: Pause,
+    /// `None`: input is not added to the disk that the jobs need.
+    pub inputs: Option<InputSizes>,
+    /// The owner has not chosen the memory of the task's class, so scouts may change it.
+    pub default_memory: bool,
+}
+
+/// When a task is paused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Pause {
+    /// Fraction of the ended jobs that must have failed, in thousandths; 0: the task is never paused.
+    pub permille: u32,
+    /// Minimum number of ended jobs.
+    pub after: u32,
+}

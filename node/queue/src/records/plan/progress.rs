@@ -1,0 +1,71 @@
+//! How far a task has come.
+
+use crate::records::near::Near;
+use crate::records::redo::Redo;
+use crate::records::rest_end::RestEnd;
+use crate::records::workflow::slices::Slicing;
+
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TaskProgress {
+    pub stage: Stage,
+    pub samples: Vec<Sample>,
+    /// Jobs that have failed since one finished. Counted only if the task can be paused, from feature level 9 on.
+    pub failed_in_a_row: u32,
+    /// Likewise, failed attempts whose job went back to a pool.
+    pub retried_in_a_row: u32,
+    /// Set if scouts have given jobs less memory than they could use before. From feature level 9 on.
+    pub estimate: Option<MemoryEstimate>,
+    /// What led to this stage, for people.
+    pub verdict: Box<str>,
+    /// How array jobs without a record had ended when the task was extended. Each item holds for the jobs below its
+    /// position.
+    pub ended: Vec<(u32, RestEnd)>,
+    /// Where the jobs of an array prefer to run. Like `ended`, it is only in the task's record.
+    pub near: Option<Box<Near>>,
+    /// Set once finished jobs of a step, or those whose outputs it reads, have run again.
+    pub redo: Option<Box<Redo>>,
+    /// Set if the jobs of a step read slices instead of batches. From feature level 9 on.
+    pub slicing: Option<Box<Slicing>>,
+    /// Finished and failed jobs that cannot cause a pause, because they ended before the task was last released.
+    pub uncounted: (u32, u32),
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Stage {
+    /// Waits for other tasks.
+    #[default]
+    After = 1,
+    /// Only the scouts may run.
+    Scouts = 2,
+    /// All jobs may run.
+    Open = 3,
+    /// The scouts have failed, and the others were closed.
+    Stopped = 4,
+    /// Too many jobs have failed, and the others are held.
+    Paused = 5,
+    /// As many jobs as wanted have finished, and the others were closed.
+    Reached = 6,
+    /// A step of a workflow waits for an earlier one, or was closed because that has not succeeded.
+    Blocked = 7,
+}
+
+/// What a finished scout needed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sample {
+    /// 0: unknown.
+    pub memory_kib: u64,
+    pub run_ms: u64,
+    /// Without its input; 0: unknown.
+    pub disk_kib: u64,
+}
+
+/// Memory that jobs request because of their scouts. It decides where they run, but must not get them killed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryEstimate {
+    pub mib: u32,
+    /// What the jobs could have used without scouts; 0: any amount.
+    pub limit_mib: u32,
+    /// No job has a limit of its own, so a larger request is an estimate too, raised after a failure.
+    pub covers_raised: bool,
+}
