@@ -103,3 +103,6 @@ pub const FILLED_LEASES: u32 = 10;
 
 /// Since this level, all nodes offer the service `Ends`.
 pub const PUSHED_ENDS: u32 = 10;
+
+/// Since this level, tasks and their commands can have tagged fields, and one command changes any setting of a task.
+pub const TAGGED_FIELDS: u32 = 10;

@@ -131,6 +131,13 @@ impl Get {
         Error::Damaged { what: self.what, at: self.at }
     }
 
+    /// Reads the next byte only if it has this value.
+    pub fn skip_if(&mut self, byte: u8) -> bool {
+        let is_next = self.bytes.get(self.at) == Some(&byte);
+        self.at += usize::from(is_next);
+        is_next
+    }
+
     /// Remaining bytes.
     pub fn left(&self) -> usize {
         self.bytes.len() - self.at

@@ -6,3 +6,4 @@ pub mod fault;
 pub mod hash;
 pub mod limits;
 pub(crate) mod restore;
+pub mod tagged;

@@ -13,6 +13,7 @@ mod progress;
 
 use crate::base::codec::{Get, Put};
 use crate::base::error::Error;
+use crate::base::tagged::{Section, Tagged, distinct};
 use crate::records::job::{Job, Reason, Report};
 use crate::records::rest_end::RestEnd;
 use moso_proto::rules::FaultThen;
@@ -78,6 +79,20 @@ pub enum Step {
     Go { memory_mib: u32, verdict: Box<str> },
     /// The jobs after the scouts are closed.
     Stop { verdict: Box<str> },
+}
+
+impl Tagged for Plan {
+    const TAGS: u128 = distinct(&[TaskPolicy::TAGS, TaskProgress::TAGS]);
+
+    fn put_fields(&self, section: &mut Section) {
+        self.policy.put_fields(section);
+        self.progress.put_fields(section);
+    }
+
+    fn take_fields(&mut self, section: &mut Section) -> Result<(), Error> {
+        self.policy.take_fields(section)?;
+        self.progress.take_fields(section)
+    }
 }
 
 impl From<TaskPolicy> for Plan {

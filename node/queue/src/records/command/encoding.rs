@@ -12,6 +12,7 @@ use self::results::{get_result, put_result};
 use super::{Action, Command, Extend, Rerun, Submit, SubmitWorkflow};
 use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_list};
 use crate::base::error::Error;
+use crate::base::tagged;
 use crate::records::blob::BlobChange;
 use crate::records::compat;
 use crate::records::compat::submit::{SUBMIT, SUBMIT_ORIGIN, SUBMIT_PLAN};
@@ -212,10 +213,17 @@ pub fn is_action(encoded: &[u8]) -> bool {
 
 pub fn encode_submit(submit: &Submit, out: &mut Vec<u8>) {
     compat::submit::encode(submit, out);
+    if let Some(plan) = submit.plan.as_deref() {
+        tagged::encode(plan, out);
+    }
 }
 
 fn get_submit(kind: u8, get: &mut Get) -> Result<Submit, Error> {
-    compat::submit::decode(kind, get)
+    let mut submit = compat::submit::decode(kind, get)?;
+    if let Some(plan) = submit.plan.as_deref_mut() {
+        tagged::decode(plan, get)?;
+    }
+    Ok(submit)
 }
 
 fn put_value(out: &mut Vec<u8>, kind: u8, value: &impl serde::Serialize) {

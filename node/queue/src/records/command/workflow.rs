@@ -1,6 +1,7 @@
 //! The commands for workflows and notifications.
 
 use super::Submit;
+use crate::base::tagged::tagged_fields;
 use crate::records::class::ClassKey;
 use crate::records::near::Run;
 use crate::records::notice::Notices;
@@ -106,6 +107,24 @@ pub struct Amend {
     #[serde(default)]
     pub if_ended_with: Option<u32>,
 }
+
+tagged_fields!(Amend {
+    fixed: [
+        steps,
+        files,
+        note,
+        replaces,
+        by_watch,
+        ends_watch,
+        follows_on,
+        inputs,
+        near,
+        body_types,
+        outdated,
+        if_ended_with
+    ],
+    tagged: [],
+});
 
 /// Empty texts and zeros change nothing.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

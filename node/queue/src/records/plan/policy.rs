@@ -1,6 +1,7 @@
 //! What the owner of a task has asked for.
 
 use super::{InputSizes, Rule};
+use crate::base::tagged::tagged_fields;
 use std::num::NonZeroU8;
 
 /// The machine removes a condition once it is met or no longer applies.
@@ -23,6 +24,12 @@ pub struct TaskPolicy {
     /// The owner has not chosen the memory of the task's class, so scouts may change it.
     pub default_memory: bool,
 }
+
+// The tags are shared with `TaskProgress`.
+tagged_fields!(TaskPolicy {
+    fixed: [after, after_any, scouts, scout_quorum, rules, goal, pause, inputs, default_memory],
+    tagged: [],
+});
 
 /// When a task is paused.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

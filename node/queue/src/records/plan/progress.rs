@@ -1,5 +1,6 @@
 //! How far a task has come.
 
+use crate::base::tagged::tagged_fields;
 use crate::records::near::Near;
 use crate::records::redo::Redo;
 use crate::records::rest_end::RestEnd;
@@ -29,6 +30,24 @@ pub struct TaskProgress {
     /// Finished and failed jobs that cannot cause a pause, because they ended before the task was last released.
     pub uncounted: (u32, u32),
 }
+
+// The tags are shared with `TaskPolicy`.
+tagged_fields!(TaskProgress {
+    fixed: [
+        stage,
+        samples,
+        failed_in_a_row,
+        retried_in_a_row,
+        estimate,
+        verdict,
+        ended,
+        near,
+        redo,
+        slicing,
+        uncounted
+    ],
+    tagged: [],
+});
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]

@@ -3,6 +3,7 @@
 use super::Task;
 use crate::base::codec::Get;
 use crate::base::error::Error;
+use crate::base::tagged;
 use crate::records::compat;
 use crate::records::dependencies::Dependencies;
 use crate::records::plan::Stage;
@@ -13,6 +14,9 @@ impl Task {
     /// Encodes the record, without dependencies. Only final states are counted; the others follow from the jobs.
     pub fn encode(&self, out: &mut Vec<u8>) {
         compat::task::encode(self, out);
+        if let Some(plan) = self.plan.as_deref() {
+            tagged::encode(plan, out);
+        }
     }
 
     /// Decodes a live task's record. `body` reads its dependencies, and is only called if it has any.
@@ -32,7 +36,10 @@ impl Task {
     /// Decodes a record. Its dependencies, if it has any, are left empty.
     pub fn decode(seq: u64, bytes: Bytes) -> Result<Self, Error> {
         let mut get = Get::new(bytes, "task record");
-        let task = compat::task::decode(seq, &mut get)?;
+        let mut task = compat::task::decode(seq, &mut get)?;
+        if let Some(plan) = task.plan.as_deref_mut() {
+            tagged::decode(plan, &mut get)?;
+        }
         get.end()?;
         if task.is_sound() { Ok(task) } else { Err(get.damaged()) }
     }

@@ -2,6 +2,7 @@
 
 use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_list};
 use crate::base::error::Error;
+use crate::base::tagged;
 use crate::records::command::{Amend, Extend, Rerun};
 use crate::records::compat;
 use crate::records::ended::EndedTask;
@@ -93,6 +94,7 @@ fn put_record(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
 fn put_amend(out: &mut Vec<u8>, amend: Option<&Amend>) {
     if let Some(amend) = amend {
         compat::amend::encode(amend, out);
+        tagged::encode(amend, out);
     }
 }
 
@@ -100,5 +102,7 @@ fn get_amend(get: &mut Get) -> Result<Option<Box<Amend>>, Error> {
     if get.left() == 0 {
         return Ok(None);
     }
-    Ok(Some(Box::new(compat::amend::decode(get)?)))
+    let mut amend = compat::amend::decode(get)?;
+    tagged::decode(&mut amend, get)?;
+    Ok(Some(Box::new(amend)))
 }
