@@ -1,14 +1,14 @@
 //! Converts jobs and tasks, live or archived, to the API's messages.
 
 pub mod attempts;
-mod tasks;
 
-pub use tasks::{ended_task, live_task};
+pub use moso_queue::leader::task_views::{ended_task, live_task};
 
 use crate::model::job_output::JobOutput;
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId, v1};
 use moso_queue::base::codec::{Get, Put};
+use moso_queue::leader::task_views::{queue_name, share_name};
 use moso_queue::meta::MetaView;
 use moso_queue::records::class::ClassKey;
 use moso_queue::records::effect::Change;
@@ -37,17 +37,6 @@ pub fn decode_change(seq: u64, bytes: Bytes) -> Result<Change, Error> {
     let (who, text) = (get.str()?, get.str()?);
     get.end()?;
     Ok(Change { seq, time_ms, state, attempt, who, reason, text })
-}
-
-/// Begins the name by which a queue is shown that no longer exists.
-pub const DELETED_QUEUE: &str = "deleted queue ";
-
-fn queue_name(meta: &MetaView, id: u32) -> String {
-    meta.queue_by_id(id).map_or_else(|| format!("{DELETED_QUEUE}{id}"), |q| q.name.clone())
-}
-
-fn share_name(meta: &MetaView, id: u32) -> String {
-    meta.share_by_id(id).map_or_else(|| format!("deleted share {id}"), |s| s.name.clone())
 }
 
 pub fn needs(class: &ClassKey) -> v1::Needs {

@@ -1,5 +1,7 @@
 //! Calls that read or change tasks.
 
+pub use moso_queue::leader::rerun::{Amendment, Force, Priorities, RerunCall, RerunReply, StepPriorities};
+
 use bytes::Bytes;
 use moso_proto::step::Role;
 use moso_proto::{JobState, TaskState};
@@ -108,28 +110,6 @@ pub struct GetPriorities {
     pub step: u64,
 }
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct StepPriorities {
-    pub own: i32,
-    /// The step's own priority together with those of its live jobs.
-    pub jobs: Priorities,
-}
-
-/// The highest priority of some jobs in each of their shares.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Priorities(pub BTreeMap<u32, i32>);
-
-impl Priorities {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub fn add(&mut self, share: u32, priority: i32) {
-        let highest = self.0.entry(share).or_insert(priority);
-        *highest = priority.max(*highest);
-    }
-}
-
 /// Submits a workflow unless its key is taken.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct SubmitUnique {
@@ -157,70 +137,6 @@ pub struct ChangeNotices {
 pub struct AmendTask {
     pub rerun: RerunCall,
     pub amendment: Amendment,
-}
-
-/// A change of the task that goes with a rerun.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct Amendment {
-    pub amend: Amend,
-    pub force: Force,
-}
-
-/// When a command is proposed although no job runs again.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Force {
-    #[default]
-    Never,
-    /// A task that has ended is refused.
-    IfLive,
-    /// A workflow that has ended goes on: it builds, merges or follows its parent again.
-    Always,
-}
-
-/// Selects the ended jobs of a task to rerun.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct RerunCall {
-    /// A plain task, or a step.
-    pub task: u64,
-    /// Only these jobs; empty: all.
-    pub jobs: BTreeSet<u64>,
-    /// Only those in these states, apart from what `stale` and `finished` add.
-    pub states: Vec<JobState>,
-    /// Also the stale jobs.
-    #[serde(default)]
-    pub stale: bool,
-    /// Also these jobs if they have finished. From feature level 9 on, as is that state in `states`.
-    #[serde(default)]
-    pub finished: BTreeSet<u64>,
-    /// Only those with this exit code or error code.
-    pub error: Option<i32>,
-    /// Only those that ended at these times, Unix ms.
-    pub ended_ms: Range<u64>,
-    pub attempts: u32,
-    pub actor: String,
-    pub dry_run: bool,
-    /// Position at which an array is continued.
-    pub from: u32,
-}
-
-/// What one step has done.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub struct RerunReply {
-    /// Jobs that are rerun, or would be in a dry run.
-    pub jobs: Vec<u64>,
-    /// Jobs that are not rerun, because jobs on which they depend have failed.
-    pub blocked: Vec<u64>,
-    /// Jobs whose bodies are no longer kept.
-    pub gone: BTreeSet<u64>,
-    /// Time of the step, Unix ms. This call does not cover jobs that end later.
-    pub now_ms: u64,
-    /// Position at which to continue; `None`: the task is done.
-    pub next: Option<u32>,
-    /// In a dry run, what `jobs` had when they ended. Older nodes leave it empty.
-    pub priorities: Priorities,
-    /// Finished jobs that cannot run again.
-    #[serde(default)]
-    pub refused: Option<(NoRedo, Vec<u64>)>,
 }
 
 /// Lets a downstream task read on if its parent has run again since the task saw it end.

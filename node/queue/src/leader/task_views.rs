@@ -1,14 +1,24 @@
 //! Converts tasks, live or ended, to the API's messages.
 
-use super::{queue_name, share_name};
+use crate::meta::MetaView;
+use crate::records::ended::EndedTask;
+use crate::records::near::Transfer;
+use crate::records::plan::Stage;
+use crate::records::task::Task;
+use crate::records::workflow::{Steps, Stop, WatchEnd};
+use crate::{ClassKey, Machine};
 use moso_proto::{JobState, ShardId, v1};
-use moso_queue::meta::MetaView;
-use moso_queue::records::ended::EndedTask;
-use moso_queue::records::near::Transfer;
-use moso_queue::records::plan::Stage;
-use moso_queue::records::task::Task;
-use moso_queue::records::workflow::{Steps, Stop, WatchEnd};
-use moso_queue::{ClassKey, Machine};
+
+/// Begins the name by which a queue is shown that no longer exists.
+pub const DELETED_QUEUE: &str = "deleted queue ";
+
+pub fn queue_name(meta: &MetaView, id: u32) -> String {
+    meta.queue_by_id(id).map_or_else(|| format!("{DELETED_QUEUE}{id}"), |q| q.name.clone())
+}
+
+pub fn share_name(meta: &MetaView, id: u32) -> String {
+    meta.share_by_id(id).map_or_else(|| format!("deleted share {id}"), |s| s.name.clone())
+}
 
 pub fn live_task(machine: &Machine, task: &Task, meta: &MetaView) -> v1::TaskView {
     let view = plain(machine.shard(), task, &machine.classes().get(task.class).key, meta);
@@ -215,8 +225,8 @@ fn parent_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use moso_queue::Effects;
-    use moso_queue::records::command::{Command, EntryBuilder, ParentOptions, Submit, SubmitWorkflow, WorkflowOptions};
+    use crate::Effects;
+    use crate::records::command::{Command, EntryBuilder, ParentOptions, Submit, SubmitWorkflow, WorkflowOptions};
 
     #[test]
     fn a_task_that_found_nothing_in_its_parents_outputs_says_so() {
