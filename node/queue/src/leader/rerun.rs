@@ -1,9 +1,11 @@
 //! Chooses the ended jobs of a task that run again, and makes the command for them.
 
 mod call;
+mod plan;
 mod redo;
 
 pub use call::{Amendment, Force, Priorities, RerunCall, RerunReply, StepPriorities};
+pub use plan::{Storage, Window};
 pub use redo::NoRedo;
 
 use crate::base::limits::{COMMAND_JOBS_MAX, leases_max};

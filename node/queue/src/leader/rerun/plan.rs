@@ -1,0 +1,115 @@
+//! Answers a [`RerunCall`] from the records of a task and its ended jobs.
+
+use super::{Amendment, ArchivedTask, Force, RerunCall, RerunReply};
+use crate::records::command::{Amend, Rerun};
+use crate::records::job::EndedJob;
+use crate::{Fault, Task};
+use bytes::Bytes;
+use moso_proto::Code;
+use std::ops::Range;
+
+/// The parts of a shard's store that are read only once the jobs have been chosen.
+pub trait Storage {
+    fn body(&self, seq: u64) -> Result<Option<Bytes>, Fault>;
+    /// The values of the rows with these keys.
+    fn values(&self, keys: Range<Vec<u8>>) -> Result<Vec<Bytes>, Fault>;
+}
+
+/// Which of a step's jobs were read, and when.
+#[derive(Clone, Copy, Debug)]
+pub struct Window {
+    /// The position after the last of them.
+    pub end: u32,
+    pub now_ms: u64,
+    /// When the shard's time was last set back.
+    pub era_ms: u64,
+}
+
+impl RerunCall {
+    fn selects(&self, ended: &EndedJob, step: &Task, window: Window) -> bool {
+        let (seq, state) = (ended.job.seq, ended.job.state);
+        // A clock that was ahead must not keep a job from being retried until its date has come.
+        let ended_ms = if ended.ended_ms > window.now_ms { window.era_ms } else { ended.ended_ms };
+        let has_code = |code: i32| ended.report.exit_code == code || ended.report.errors.iter().any(|e| e.1 == code);
+        (self.jobs.is_empty() || self.jobs.contains(&seq))
+            && (self.states.contains(&state) || self.finished.contains(&seq) || self.stale && step.is_stale(seq))
+            && self.error.is_none_or(has_code)
+            && self.ended_ms.contains(&ended_ms)
+    }
+}
+
+impl ArchivedTask {
+    /// Returns the reply to a call, and the command that must be committed before it is sent.
+    ///
+    /// # Errors
+    /// The amendment does not fit the task, or the storage has failed.
+    pub fn plan(
+        mut self,
+        call: &RerunCall,
+        amendment: Option<Amendment>,
+        window: Window,
+        storage: &impl Storage,
+    ) -> Result<(RerunReply, Option<Rerun>), Fault> {
+        let step = self.step().clone();
+        let refused = self.redo(|job| call.selects(job, &step, window)).err();
+        let (mut reply, rerun) = self.next_batch(call, window, storage)?;
+        // The next call reports the jobs from its own position on.
+        reply.refused = refused.map(|(reason, mut jobs)| {
+            jobs.retain(|&job| reply.next.is_none_or(|next| job < step.first() + u64::from(next)));
+            (reason, jobs)
+        });
+        let force = amendment.as_ref().map_or(Force::Never, |amendment| amendment.force);
+        let amend = amendment.map(|amendment| amendment.amend);
+        if force == Force::IfLive && !self.lives {
+            return Err(Fault::new(Code::WrongState, "the task has ended: it can only be changed as part of a retry"));
+        }
+        if !step.array && amend.iter().flat_map(|amend| &amend.steps).any(|change| !change.body.is_empty()) {
+            let text = "cannot change the task's command, because its jobs have different commands";
+            return Err(Fault::new(Code::Invalid, text));
+        }
+        let is_forced = force != Force::Never && (self.lives || self.task.workflow.is_some());
+        // Without a change, the command is a retry, which also lets a live downstream task read on.
+        let amend = amend.filter(|amend| force != Force::Always || *amend != Amend::default()).map(Box::new);
+        let is_proposed = !call.dry_run && (is_forced || !rerun.jobs.is_empty());
+        Ok((reply, is_proposed.then_some(Rerun { amend, ..rerun })))
+    }
+
+    /// Chooses as many jobs as fit into one command.
+    fn next_batch(
+        &self,
+        call: &RerunCall,
+        window: Window,
+        storage: &impl Storage,
+    ) -> Result<(RerunReply, Rerun), Fault> {
+        let step = self.step();
+        let seqs = |positions: &[u32]| positions.iter().map(|&at| step.first() + u64::from(at)).collect();
+        let next = (window.end < step.jobs).then_some(window.end);
+        let mut reply = RerunReply { now_ms: window.now_ms, next, ..RerunReply::default() };
+        let (chosen, mut rerun, count) = loop {
+            let chosen = self.choose(&reply.gone, |job| call.selects(job, step, window));
+            let (rerun, count, gone) =
+                self.command(&chosen.jobs, call.attempts, &call.actor, |seq| storage.body(seq))?;
+            if gone.is_empty() {
+                break (chosen, rerun, count);
+            }
+            reply.gone.extend(gone);
+        };
+        (reply.jobs, reply.blocked) = (seqs(&chosen.jobs), seqs(&chosen.blocked));
+        if call.dry_run || count == 0 {
+            for ended in chosen.jobs.iter().filter_map(|at| self.jobs.get(at)) {
+                reply.priorities.add(ended.key.share, ended.job.priority);
+            }
+            return Ok((reply, rerun));
+        }
+        self.find_outputs(&mut rerun, |keys| storage.values(keys))?;
+        reply.jobs.truncate(count);
+        if let Some(&next) = chosen.jobs.get(count) {
+            // In a task whose jobs may depend on each other, the next call selects from the start again.
+            reply.next = Some(if step.array { next } else { 0 });
+            if !step.array {
+                (reply.blocked, reply.gone) = Default::default();
+            }
+        }
+        Ok((reply, rerun))
+    }
+}
