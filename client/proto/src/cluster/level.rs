@@ -106,3 +106,6 @@ pub const PUSHED_ENDS: u32 = 10;
 
 /// Since this level, tasks and their commands can have tagged fields, and one command changes any setting of a task.
 pub const TAGGED_FIELDS: u32 = 10;
+
+/// Since this level, a shard can find the jobs that wait for their next attempt.
+pub const BACKOFF_QUERY: u32 = 10;

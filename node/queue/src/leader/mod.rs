@@ -1,6 +1,7 @@
 //! Decisions that a leader makes outside the log, from the state machine and from facts that its caller supplies.
 
 pub mod admission;
+pub mod control;
 pub mod duties;
 #[cfg(test)]
 mod fixtures;

@@ -12,6 +12,7 @@ mod ended;
 mod extend;
 mod find;
 mod followers;
+mod host;
 mod inputs;
 mod live;
 mod max_running;
@@ -23,7 +24,6 @@ mod schedules;
 mod service;
 mod submissions;
 mod submit;
-mod tally;
 pub(super) mod task_files;
 mod workflow;
 

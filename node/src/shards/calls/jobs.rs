@@ -75,3 +75,11 @@ pub struct PutBatchRows {
 pub struct FindByBatchJob {
     pub name: String,
 }
+
+/// Finds the jobs that wait for the time of their next attempt.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FindBackingOff {
+    pub filter: Filter,
+    pub from: u64,
+    pub limit: usize,
+}

@@ -133,6 +133,7 @@ calls! {
     96 Read: CountClassesIn => Classes;
     97 Read: Awaited => v1::JobEnds as protobuf;
     98 Read: FindDownstream => Vec<u64>;
+    99 Read: FindBackingOff => Targets;
     110 Read: GetSchedule => Option<Schedule>;
     111 Read: ListSchedules => Vec<Schedule>;
     120 Read: GetRemade => Option<Remade>;

@@ -3,10 +3,8 @@
 pub use moso_queue::leader::rerun::{Amendment, Force, Priorities, RerunCall, RerunReply, StepPriorities};
 
 use bytes::Bytes;
+use moso_proto::TaskState;
 use moso_proto::step::Role;
-use moso_proto::{JobState, TaskState};
-use moso_queue::NoRedo;
-use moso_queue::records::command::Amend;
 use moso_queue::records::redo::Remade;
 use moso_queue::records::workflow::Outputs;
 use moso_queue::records::workflow::slices::Slice;

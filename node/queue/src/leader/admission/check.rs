@@ -23,7 +23,7 @@ const NEAR_BYTES_MAX: usize = 2 << 20;
 /// The label of jobs that name none.
 pub const LABEL_DEFAULT: &str = "managed";
 
-pub(super) fn invalid(message: impl Into<String>) -> Fault {
+pub(crate) fn invalid(message: impl Into<String>) -> Fault {
     Fault::new(Code::Invalid, message)
 }
 

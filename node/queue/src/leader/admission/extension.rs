@@ -34,7 +34,12 @@ impl Extension<'_> {
         let who = self.extender(facts.who)?;
         // PanDA's API checks the new parameters itself, and derives the body and the files from them.
         if !self.by_panda {
-            authorship::check(&who, self.task, [&self.request.body[..]], &self.request.files)?;
+            authorship::check(
+                &who,
+                (self.task.task_id, &self.task.owner),
+                [&self.request.body[..]],
+                &self.request.files,
+            )?;
         }
         if self.watch_job.is_some() && !self.changes_only_the_list() {
             let text = format!("a watch job may change only the task's `{LIST}`, and must specify the previous value");

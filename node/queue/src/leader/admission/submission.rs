@@ -37,7 +37,7 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    pub(super) fn forbidden(text: String) -> Self {
+    pub(crate) fn forbidden(text: String) -> Self {
         Rejection::Denied(Denied { check: Check::Role, fault: Fault::new(Code::Forbidden, text) })
     }
 }

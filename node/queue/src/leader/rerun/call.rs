@@ -1,6 +1,7 @@
 //! What a node asks a shard's leader to rerun, and the reply.
 
 use super::NoRedo;
+use crate::Machine;
 use crate::records::command::Amend;
 use moso_proto::JobState;
 use serde::{Deserialize, Serialize};
@@ -83,6 +84,15 @@ pub struct StepPriorities {
 pub struct Priorities(pub BTreeMap<u32, i32>);
 
 impl Priorities {
+    pub fn of_live_jobs(machine: &Machine, step: u64) -> Priorities {
+        let last = step + machine.task(step).map_or(0, |task| u64::from(task.jobs));
+        let mut all = Priorities::default();
+        for job in machine.jobs().from(step + 1).take_while(|job| job.seq <= last) {
+            all.add(machine.classes().get(job.class).key.share, job.priority);
+        }
+        all
+    }
+
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

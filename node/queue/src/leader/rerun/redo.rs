@@ -16,7 +16,7 @@ use std::ops::Range;
 const PAGE_ROWS: u32 = 10_000;
 
 /// Why the finished jobs of a task or step cannot run again.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NoRedo {
     Level,
     NotArray,

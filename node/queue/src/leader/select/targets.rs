@@ -2,12 +2,15 @@
 
 use super::filter::Filter;
 use crate::records::command::Target;
-use crate::{ClassKey, Machine};
+use crate::{ClassKey, Job, Machine, Reason};
+use moso_proto::JobState;
 use moso_proto::step::Role;
 use serde::{Deserialize, Serialize};
 
 /// Maximum live jobs examined in one step on the reactor, which takes about a millisecond.
 pub const STEP_JOBS: usize = 20_000;
+/// Why a job may wait for the time of its next attempt.
+pub const BACKOFF_REASONS: [Reason; 2] = [Reason::BackOff, Reason::Postponed];
 
 /// Jobs to act on.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -96,6 +99,12 @@ pub fn find(
         }
     }
     found
+}
+
+/// Like [`find`], but only finds jobs that wait for the time of their next attempt.
+pub fn backing_off(machine: &Machine, filter: &Filter, from: u64, limit: usize) -> Targets {
+    let waits = |job: &Job| job.state == JobState::Defined && BACKOFF_REASONS.contains(&job.reason);
+    find(machine, filter, from, limit, &mut |target| machine.job(target.id).is_some_and(waits))
 }
 
 /// Selects jobs by id, and notes ids that are not live.

@@ -1,7 +1,6 @@
 //! How the needs of jobs follow from their input, from their task's scouts, and from their failures.
 
 use super::{MemoryEstimate, Plan, Sample, Then, stepped};
-use crate::base::codec::Put;
 use crate::base::limits::WALL_TIME_S_MAX;
 use crate::records::class::ClassKey;
 use crate::records::job::Report;

@@ -3,39 +3,18 @@
 
 use super::JobsApi;
 use crate::node_state::live::Over;
-use crate::shards::calls::Priorities;
 use moso_proto::id::{name_shard, shard_of_submission};
 use moso_proto::object::Subject;
-use moso_proto::{Code, JobState, ShardId, v1};
+use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::admission::{Facts, Rejection, capacity, check};
+use moso_queue::leader::control::Control;
 use moso_queue::leader::rights::Principal;
-use moso_queue::leader::rights::start::{Check, Denied, Start, Way};
+use moso_queue::leader::rights::start::{Denied, Start};
 use moso_queue::meta::MetaView;
 
 /// When a user with too many live jobs should retry, ms.
 const LIVE_RETRY_MS: u32 = 5_000;
-
-/// Which of their own values jobs keep when they run again or are changed.
-#[derive(Clone, Copy)]
-pub(super) struct Kept {
-    pub priority: bool,
-    pub share: bool,
-}
-
-/// More jobs of a task, as it is.
-pub(super) fn start_of(task: &v1::TaskView, way: Way) -> Start<'_> {
-    let v1::TaskView { owner, group, label, priority, share, .. } = task;
-    Start { way, owner, group, label, priority: Some(*priority), share: Some(share), queue: None }
-}
-
-/// The jobs of all steps that have not ended.
-pub(super) fn live_jobs(task: &v1::TaskView) -> u64 {
-    let plain = task.counts.iter().filter(|_| task.steps.is_empty());
-    let counts = task.steps.iter().flat_map(|step| &step.counts).chain(plain);
-    let is_live = |state: &str| state.parse().is_ok_and(|state: JobState| !state.is_final());
-    counts.filter(|count| is_live(&count.state)).map(|count| u64::from(count.jobs)).sum()
-}
 
 impl JobsApi {
     /// Refuses what the caller may not start. `jobs`: how many more jobs are live afterwards.
@@ -77,53 +56,24 @@ impl JobsApi {
         }
     }
 
-    /// Refuses a start of jobs that keep a share or a priority to which the caller has no right.
-    pub(super) fn may_keep(
-        &self,
-        who: &Principal,
-        meta: &MetaView,
-        start: &Start<'_>,
-        jobs: &Priorities,
-        kept: Kept,
-    ) -> Result<(), Fault> {
-        jobs.0.iter().try_for_each(|(&share, &priority)| {
-            let share = meta.share_by_id(share).filter(|_| kept.share).map(|share| share.name.as_str());
-            self.may_start(who, meta, &Start { priority: kept.priority.then_some(priority), share, ..*start }, 0)
-        })
-    }
-
-    /// Refuses a task's new group if that would then have too many live jobs.
-    pub(super) fn may_join_group(&self, task: &v1::TaskView) -> Result<(), Fault> {
-        let (meta, jobs) = (self.meta(), live_jobs(task));
-        meta.group_name(&task.group).filter(|_| jobs > 0).map_or(Ok(()), |group| self.check_live(&meta, &group, jobs))
-    }
-
     pub(super) fn facts<'a>(&self, who: &'a Principal, meta: &'a MetaView) -> Facts<'a> {
         Facts { who, meta, now_ms: self.clock.wall_ms() }
     }
 
+    pub(super) fn control<'a>(&'a self, who: &'a Principal) -> Control<'a, Self> {
+        Control { host: self, who }
+    }
+
     pub(super) fn rejected(&self, who: &Principal, rejection: Rejection) -> Fault {
-        match rejection {
-            Rejection::Unfit(fault) => fault,
-            Rejection::Denied(denied) => self.count_denied(who, denied),
-        }
+        self.control(who).rejected(rejection)
     }
 
-    pub(super) fn count_denied(&self, who: &Principal, Denied { check, fault }: Denied) -> Fault {
-        if check != Check::Queue {
-            self.guard.rejections().count(check.name(), &who.user);
-        }
-        fault
-    }
-
-    /// Whether [`may_start`](Self::may_start) depends on the number of a task's jobs.
-    pub(super) fn counts_jobs(who: &Principal, meta: &MetaView, start: &Start<'_>) -> bool {
-        let of_group = meta.group_name(start.group).map_or(0, |group| meta.user(&group).max_live);
-        of_group > 0 || meta.user(start.owner).max_live > 0 || meta.user(&who.user).jobs_per_s > 0
+    pub(super) fn count_denied(&self, who: &Principal, denied: Denied) -> Fault {
+        self.rejected(who, denied.into())
     }
 
     /// Refuses `jobs` more jobs if a user or `group:NAME` would then have too many live ones.
-    fn check_live(&self, meta: &MetaView, name: &str, jobs: u64) -> Result<(), Fault> {
+    pub(super) fn check_live(&self, meta: &MetaView, name: &str, jobs: u64) -> Result<(), Fault> {
         let cap = meta.user(name).max_live;
         if cap == 0 {
             return Ok(());

@@ -1,13 +1,29 @@
-//! Resumes downstream tasks below feature level 9, where shards do not record that this is due.
+//! What the API does while the cluster has older nodes.
 
-use super::JobsApi;
-use super::rerun::Done;
-use crate::shards::calls::{Amendment, Force, RerunCall};
+use super::{JobsApi, PAGE_MAX};
+use crate::shards::calls::{AmendTask, Amendment, Force, RerunCall};
 use moso_proto::step::Role;
+use moso_proto::v1;
 use moso_queue::Fault;
+use moso_queue::leader::select::targets::BACKOFF_REASONS;
 use moso_queue::records::command::Amend;
 
 impl JobsApi {
+    /// Nodes below feature level 10 report why a job waits only as text.
+    pub(super) async fn list_backing_off(&self, selector: v1::Selector) -> Result<Vec<u64>, Fault> {
+        let (mut jobs, mut next) = (Vec::new(), Some(String::new()));
+        while let Some(cursor) = next {
+            let request = v1::ListRequest { selector: Some(selector.clone()), limit: PAGE_MAX, cursor };
+            let (page, cursor) = self.list::<v1::JobView>(request).await?;
+            let waits = |job: &v1::JobView| BACKOFF_REASONS.iter().any(|reason| reason.text() == job.reason);
+            jobs.extend(page.into_iter().filter(waits).map(|job| job.job_id));
+            next = Some(cursor).filter(|cursor| !cursor.is_empty());
+        }
+        Ok(jobs)
+    }
+
+    /// Resumes downstream tasks below feature level 9, where shards do not record that this is due.
+    ///
     /// Harmless if the task had not ended. A failure is only logged, because the task's new jobs are accepted.
     pub(super) async fn resume_unrecorded(&self, task: u64) {
         if let Err(fault) = self.resume_chains(task).await {
@@ -45,6 +61,6 @@ impl JobsApi {
         }
         let call = RerunCall { task, actor: "moso".into(), ..RerunCall::default() };
         let amendment = Amendment { amend: Amend { follows_on: true, ..Amend::default() }, force: Force::Always };
-        self.rerun_step(shard, call, Some(amendment), &mut Done::default()).await.map(|()| true)
+        self.router.write(shard, &AmendTask { rerun: call, amendment }).await.map(|_| true)
     }
 }

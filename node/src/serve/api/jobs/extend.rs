@@ -1,8 +1,6 @@
 //! Adds jobs to a task.
 
 use super::JobsApi;
-use super::admission::start_of;
-use super::amend::replaced;
 use crate::cluster::router::unknown;
 use crate::serve::api::{check, fingerprint};
 use crate::shards::calls::ExtendTask;
@@ -10,6 +8,8 @@ use moso_proto::object::kind;
 use moso_proto::{Code, JobId, ShardId, level, v1};
 use moso_queue::Fault;
 use moso_queue::leader::admission::extension::Extension;
+use moso_queue::leader::control::TaskSummary;
+use moso_queue::leader::control::amend::replaced;
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::rights::start::{Start, Way};
 use moso_queue::records::command::{Amend, Command, Extend, Reply};
@@ -45,9 +45,10 @@ impl JobsApi {
             self.needs_steps().await?;
         }
         let queue = meta.queue(&view.queue).ok_or_else(|| unknown(kind::QUEUE, &view.queue))?;
-        let (steps, view) = self.step_changes(who, view, of_panda.clone().unwrap_or_default(), Way::Extend).await?;
+        let (control, mut summary) = (self.control(who), TaskSummary::from(&view));
+        let steps = control.step_changes(&mut summary, of_panda.clone().unwrap_or_default(), Way::Extend).await?;
         let waits = of_panda.is_some() && meta.is_offline(queue, self.clock.wall_ms());
-        let mut start = Start { queue: (!waits).then_some(queue), ..start_of(&view, Way::Extend) };
+        let mut start = Start { queue: (!waits).then_some(queue), ..summary.ownership.start(Way::Extend) };
         if by_watch.is_some() {
             // The files to come belong to the task that was accepted, also if an operator has preferred it since.
             (start.priority, start.share) = (None, None);
@@ -59,11 +60,11 @@ impl JobsApi {
         };
         self.may_start(who, &meta, &start, jobs).map_err(fewer)?;
         self.check_shard_capacity(ShardId(shard), &meta)?;
-        let files = self.new_files(who, &view, ShardId(shard), files, of_panda.is_some()).await?;
+        let files = control.new_files(&summary, files, of_panda.is_some()).await?;
         let mut amend = Amend {
             steps,
             files,
-            replaces: replaced(&view, &replaces),
+            replaces: replaced(&summary, &replaces),
             by_watch,
             near,
             if_ended_with,
@@ -78,8 +79,8 @@ impl JobsApi {
             Reply::Submitted { task: before, jobs, repeated } => {
                 self.count_submission(jobs, repeated);
                 // The node that took the first call may have failed before it came here.
-                if view.ended_ms > 0 || repeated {
-                    self.resume_followers(&view).await;
+                if summary.is_workflow && (summary.has_ended || repeated) {
+                    self.resume_followers(task_id).await;
                 }
                 Ok(v1::SubmitReply {
                     task_id,

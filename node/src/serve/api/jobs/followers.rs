@@ -1,20 +1,17 @@
 //! Lets the downstream tasks of a task read on when it runs again after its end.
 
 use super::JobsApi;
-use moso_proto::{level, v1};
+use moso_proto::level;
 use moso_queue::Fault;
 
 impl JobsApi {
     /// Resumes the whole chain before the call returns, so that a caller who then waits for its last task does not see
     /// that task's earlier end. The leaders of the shards make up for whatever fails here.
-    pub(super) async fn resume_followers(&self, task: &v1::TaskView) {
-        if task.steps.is_empty() {
-            return;
-        }
+    pub(super) async fn resume_followers(&self, task: u64) {
         if self.meta().level() < level::SCHEDULER {
-            return self.resume_unrecorded(task.task_id).await;
+            return self.resume_unrecorded(task).await;
         }
-        let mut parents = vec![task.task_id];
+        let mut parents = vec![task];
         while let Some(parent) = parents.pop() {
             parents.extend(next_parents(parent, self.router.resume_downstream(parent).await));
         }

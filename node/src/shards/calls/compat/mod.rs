@@ -103,6 +103,7 @@ old_formats! {
 }
 
 impl OldFormat for FindDownstream {}
+impl OldFormat for FindBackingOff {}
 impl OldFormat for ResumeTask {}
 impl OldFormat for GetRemade {}
 impl OldFormat for GetSchedule {}

@@ -1,6 +1,6 @@
 //! Finds the jobs for an action, and tries an action without carrying it out.
 
-use crate::shards::calls::{FindPermitted, FindStartable, FindTargets, WouldAct};
+use crate::shards::calls::{FindBackingOff, FindPermitted, FindStartable, FindTargets, WouldAct};
 use crate::shards::query::{ShardCall, ShardQuery, on_reactor, wrong_command};
 use moso_queue::Fault;
 use moso_queue::leader::select::{RightfulTargets, Startable, Targets, targets};
@@ -11,6 +11,13 @@ impl ShardCall for FindTargets {
         let FindTargets { filter, from, limit } = self;
         on_reactor(asked.local, asked.shard, move |s| targets::find(s.machine, &filter, from, limit, &mut |_| true))
             .await
+    }
+}
+
+impl ShardCall for FindBackingOff {
+    async fn run(self, asked: ShardQuery<'_>) -> Result<Targets, Fault> {
+        let FindBackingOff { filter, from, limit } = self;
+        on_reactor(asked.local, asked.shard, move |s| targets::backing_off(s.machine, &filter, from, limit)).await
     }
 }
 

@@ -5,25 +5,16 @@ use crate::shards::calls::{GetPriorities, Priorities, StepPriorities};
 use crate::shards::local::LocalShards;
 use crate::shards::query::{ShardCall, ShardQuery, on_disk, on_reactor, window};
 use moso_proto::Code;
-use moso_queue::{Fault, Machine};
+use moso_queue::Fault;
 
 /// The priority of a step or plain task, and that together with those of its live jobs.
 async fn of_step(local: &LocalShards, shard: u16, step: u64) -> Result<StepPriorities, Fault> {
     let live = window::live(local, shard, step, u32::MAX).await?;
     let window = on_disk(move || live.read(|_| false)).await?;
     let (record, key) = window.ok_or_else(|| Fault::new(Code::NotFound, "the task has expired from the archive"))?.step;
-    let mut all = on_reactor(local, shard, move |s| of_live_jobs(s.machine, step)).await?;
+    let mut all = on_reactor(local, shard, move |s| Priorities::of_live_jobs(s.machine, step)).await?;
     all.add(key.share, record.priority);
     Ok(StepPriorities { own: record.priority, jobs: all })
-}
-
-fn of_live_jobs(machine: &Machine, step: u64) -> Priorities {
-    let last = step + machine.task(step).map_or(0, |task| u64::from(task.jobs));
-    let mut all = Priorities::default();
-    for job in machine.jobs().from(step + 1).take_while(|job| job.seq <= last) {
-        all.add(machine.classes().get(job.class).key.share, job.priority);
-    }
-    all
 }
 
 impl ShardCall for GetPriorities {

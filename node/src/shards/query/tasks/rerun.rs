@@ -2,7 +2,7 @@
 //! between, the command changes nothing, and the caller repeats the call.
 
 use super::notices;
-use crate::shards::calls::{AmendTask, Amendment, Force, RerunCall, RerunReply};
+use crate::shards::calls::{AmendTask, Amendment, RerunCall, RerunReply};
 use crate::shards::local::LocalShards;
 use crate::shards::query::window::{self, Live};
 use crate::shards::query::{ShardCall, ShardQuery, damaged, on_disk};
@@ -10,9 +10,9 @@ use bytes::Bytes;
 use moso_base::error::Error;
 use moso_proto::Code;
 use moso_queue::leader::rerun::{Storage, Window};
-use moso_queue::records::command::{Amend, Command, Reply, Rerun};
+use moso_queue::records::command::{Command, Reply};
 use moso_queue::records::job::EndedJob;
-use moso_queue::{ArchivedTask, Fault, Task};
+use moso_queue::{ArchivedTask, Fault};
 use std::ops::Range;
 
 impl Storage for Live {

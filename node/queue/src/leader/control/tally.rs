@@ -1,0 +1,138 @@
+//! Counts what a request has changed, and why it left other jobs alone.
+
+use crate::Fault;
+use crate::leader::rerun::{NoRedo, RerunReply};
+use crate::leader::rights::{NOT_OWNER, Principal};
+use crate::records::command::{ActRefusal, ActRefusals};
+use moso_proto::{ShardId, v1};
+use std::collections::BTreeMap;
+
+/// Maximum number of job IDs that a request or its reply lists.
+pub(super) const LISTED_MAX: usize = 10_000;
+
+/// Why a selected job was not changed.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Skipped {
+    NotLive,
+    NotFound,
+    NotOwner,
+    Finished,
+    DependencyFailed,
+    BodyDeleted,
+    CannotRedo(NoRedo),
+    Refused(ActRefusal),
+    /// The caller may change the job, but it may not start. This has the message of that check.
+    Denied(String),
+}
+
+impl Skipped {
+    pub fn text(&self) -> &str {
+        match self {
+            Skipped::NotLive => "it does not exist or has ended",
+            Skipped::NotFound => "it does not exist, or is no longer in the archive",
+            Skipped::NotOwner => NOT_OWNER,
+            Skipped::Finished => "it has finished: use --finished to run it again",
+            Skipped::DependencyFailed => {
+                "a job that it depends on has failed: retry that job, and this one will be retried too"
+            }
+            Skipped::BodyDeleted => "its command is no longer stored",
+            Skipped::CannotRedo(reason) => reason.text(),
+            Skipped::Refused(ActRefusal::Ended) => "it has ended",
+            Skipped::Refused(ActRefusal::Leased) => "it is leased to a worker",
+            Skipped::Refused(ActRefusal::NotHeld) => {
+                "it is neither held nor waiting for a start time, other tasks or scout jobs"
+            }
+            Skipped::Refused(ActRefusal::Same) => "nothing would change",
+            Skipped::Refused(ActRefusal::Full) => {
+                "its shard has reached the limit on job classes (combinations of queue, share, owner and requirements)"
+            }
+            Skipped::Denied(message) => message,
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct Tally {
+    pub matched: u64,
+    pub changed: u64,
+    /// A change was repeated, and what its first attempt did is unknown.
+    pub interrupted: bool,
+    /// Selected jobs of other users.
+    pub foreign: u64,
+    /// The number of jobs for each reason, and the ID of one of them.
+    pub skipped: BTreeMap<Skipped, (u64, u64)>,
+    /// The IDs of the first jobs that a retry has selected.
+    pub retried: Vec<u64>,
+    first_denial: Option<Fault>,
+}
+
+impl Tally {
+    pub fn skip(&mut self, reason: Skipped, count: u64, example: u64) {
+        self.skipped.entry(reason).or_insert((0, example)).0 += count;
+    }
+
+    pub fn forbid(&mut self, count: u64, example: u64) {
+        self.matched += count;
+        self.skip(Skipped::NotOwner, count, example);
+    }
+
+    pub fn deny(&mut self, fault: Fault, count: u64, example: u64) {
+        self.matched += count;
+        self.skip(Skipped::Denied(fault.message.clone()), count, example);
+        self.first_denial.get_or_insert(fault);
+    }
+
+    pub fn add_action(&mut self, shard: ShardId, changed: u64, refused: ActRefusals) {
+        self.changed += changed;
+        for (reason, count, example) in refused {
+            self.skip(Skipped::Refused(reason), count, shard.id(example));
+        }
+    }
+
+    pub(super) fn add_rerun(&mut self, shard: ShardId, reply: RerunReply) {
+        let capacity = LISTED_MAX.saturating_sub(self.retried.len());
+        self.retried.extend(reply.jobs.iter().take(capacity).map(|&seq| shard.id(seq)));
+        self.changed += reply.jobs.len() as u64;
+        self.matched += reply.jobs.len() as u64;
+        let skipped = [(Skipped::DependencyFailed, reply.blocked), (Skipped::BodyDeleted, Vec::from_iter(reply.gone))];
+        let finished = reply.refused.map(|(reason, jobs)| (Skipped::CannotRedo(reason), jobs));
+        for (reason, jobs) in skipped.into_iter().chain(finished) {
+            if let Some(&example) = jobs.first() {
+                self.matched += jobs.len() as u64;
+                self.skip(reason, jobs.len() as u64, shard.id(example));
+            }
+        }
+    }
+
+    /// Makes a call fail that has changed nothing because a start was denied.
+    pub fn check(&self) -> Result<(), Fault> {
+        self.first_denial.clone().filter(|_| self.changed == 0).map_or(Ok(()), Err)
+    }
+
+    /// The result for the audit log, which records actions on jobs of other users, and all actions without
+    /// authentication.
+    pub fn outcome(&self, who: &Principal) -> Option<String> {
+        let Tally { matched, changed, foreign, .. } = self;
+        if who.is_anyone() {
+            (*matched > 0).then(|| format!("{changed} of {matched} changed"))
+        } else {
+            (*foreign > 0).then(|| format!("{changed} of {matched} changed, {foreign} of others"))
+        }
+    }
+
+    pub fn action_reply(&self) -> v1::ActReply {
+        let mut refused = Vec::new();
+        for (reason, &(jobs, example)) in &self.skipped {
+            refused.push(v1::ActRefusal { reason: reason.text().to_owned(), jobs, example });
+        }
+        refused.sort_by(|a, b| a.reason.cmp(&b.reason));
+        // A workflow without live jobs counts as one.
+        let matched = self.matched.max(self.changed);
+        v1::ActReply { matched, changed: self.changed, interrupted: self.interrupted, refused }
+    }
+
+    pub fn retry_reply(self) -> v1::AgainReply {
+        let v1::ActReply { matched, changed, interrupted, refused } = self.action_reply();
+        v1::AgainReply { matched, changed, interrupted, refused, jobs: self.retried }
+    }
+}
