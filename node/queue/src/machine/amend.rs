@@ -6,6 +6,7 @@ use crate::records::command::{Action, Amend, Reply, StepChange};
 use crate::records::effect::Effects;
 use crate::records::job::EndedJob;
 use crate::records::rows::{self, Row};
+use crate::records::setting::TaskSetting;
 use crate::records::workflow::{Workflow, fingerprint};
 use bytes::Bytes;
 use moso_proto::step::Role;
@@ -98,12 +99,14 @@ impl Machine {
     }
 
     /// `seq`: the number of a plain task, or of a workflow's work step.
-    pub(super) fn set_max_running(&mut self, seq: u64, max_running: u32) -> Reply {
+    pub(super) fn set(&mut self, seq: u64, setting: TaskSetting) -> Reply {
         let Some(task) = self.tasks.edit_if(seq, |task| task.is_task()) else {
-            let text = "cannot change the limit on running jobs, because the task has ended";
+            let text = format!("cannot change {}, because the task has ended", setting.feature().0);
             return Reply::Refused(Refusal::new(Code::WrongState, text));
         };
-        task.max_running = max_running;
+        self.task_bytes -= task.memory_bytes();
+        setting.apply(task);
+        self.task_bytes += task.memory_bytes();
         Reply::Done
     }
 

@@ -17,6 +17,7 @@ pub mod redo;
 mod rest_end;
 pub mod rows;
 pub mod schedule;
+pub mod setting;
 mod submit;
 pub mod task;
 pub mod time;

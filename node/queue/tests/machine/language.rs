@@ -8,7 +8,7 @@ use moso_proto::JobState;
 use moso_queue::records::command::{self, Action, JobResult, Outcome, Submit, SubmitJob, Target};
 use moso_queue::records::job::Report;
 use moso_queue::records::origin::{Origin, UniqueKey};
-use moso_queue::records::plan::{InputSizes, Pause, Plan, Rule, Step, TaskPolicy, Then};
+use moso_queue::records::plan::{Step, Then};
 use moso_queue::records::task::RetryPolicy;
 use moso_queue::{ClassKey, Machine};
 use std::collections::BTreeMap;
@@ -406,34 +406,13 @@ fn attempt_of(machine: &Machine, seq: u64, said: Option<u32>) -> u32 {
     said.or(machine.job(seq).map(|job| job.attempt)).unwrap_or(1)
 }
 
-fn read_then(text: &str) -> Result<Then, Box<dyn Error>> {
+pub fn read_then(text: &str) -> Result<Then, Box<dyn Error>> {
     Ok(match text {
         "stop" => Then::Stop,
         "free" => Then::Free,
         "elsewhere" => Then::Elsewhere,
         percent => Then::Memory { percent: percent.parse()?, most_mib: 0 },
     })
-}
-
-fn plan(fields: &mut Fields) -> Result<Option<Box<Plan>>, Box<dyn Error>> {
-    let mut rules = Vec::new();
-    for rule in fields.take("on", List::default())?.0 {
-        let (code, then) = rule.split_once(':').ok_or("on=code:then,...")?;
-        rules.push(Rule { code: Some(code.parse()?), text: "".into(), then: read_then(then)? });
-    }
-    let after =
-        fields.take("after", List::default())?.0.iter().map(|id| id.parse()).collect::<Result<Vec<u64>, _>>()?;
-    let pause = Pause { permille: fields.take("pause", 0)?, after: fields.take("pause_after", 0)? };
-    let (scouts, goal) = (fields.take("scouts", 0)?, fields.take("goal", 0)?);
-    let mut inputs = fields.maybe("input")?.map(|usual_mib| InputSizes { usual_mib, larger: Vec::new() });
-    for job in fields.take("larger", List::default())?.0 {
-        let (position, mib) = job.split_once(':').ok_or("larger=position:MiB,...")?;
-        inputs.get_or_insert_default().larger.push((position.parse()?, mib.parse()?));
-    }
-    let default_memory = fields.take("default_memory", false)?;
-    let plan =
-        Plan::from(TaskPolicy { after, scouts, rules, goal, pause, inputs, default_memory, ..TaskPolicy::default() });
-    Ok((plan != Plan::default()).then(|| Box::new(plan)))
 }
 
 pub fn submit(mut fields: Fields, now_ms: u64, number: u64) -> Result<Submit, Box<dyn Error>> {
@@ -466,7 +445,7 @@ pub fn submit(mut fields: Fields, now_ms: u64, number: u64) -> Result<Submit, Bo
         max_running: fields.take("max_running", 0)?,
         max_failed: fields.take("max_failed", 0)?,
         body_type: fields.take("body_type", String::new())?.into(),
-        plan: plan(&mut fields)?,
+        plan: crate::policy::parse(&mut fields)?,
         array: fields.take("array", 0)?,
         jobs: vec![SubmitJob::default(); fields.take("jobs", 0)?],
         ..Submit::default()

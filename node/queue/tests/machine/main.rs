@@ -7,6 +7,7 @@ mod decode;
 mod language;
 mod leader;
 mod phrases;
+mod policy;
 mod print;
 mod print_rows;
 mod random;

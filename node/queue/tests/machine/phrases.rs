@@ -112,7 +112,9 @@ impl Context<'_> {
             "arrived_ahead" => {
                 update(Update::ArrivedAhead { task, jobs: vec![(fields.take("from", 0)?, fields.take("to", 0)?)] })
             }
-            "limit" => update(Update::MaxRunning { task, max_running: fields.take("to", 0)? }),
+            _ if let Some(setting) = crate::policy::parse_setting(verb, &mut fields)? => {
+                update(Update::set(task, setting, machine.level()))
+            }
             "parent_ended" => {
                 let seen = Outputs { jobs: fields.take("jobs", 0)?, last_ms: 0, succeeded: Some(true) };
                 update(Update::ParentEnded { round: machine.rounds(), task, seen })

@@ -97,18 +97,7 @@ fn task_line(task: &Task) -> String {
             .map(|(a, b)| format!("{}..{}", task.first() + u64::from(*a), task.first() + u64::from(*b)));
         write!(out, "; {} of them not made: {}", task.rest_state, list(ranges)).unwrap();
     }
-    if task.max_running() > 0 {
-        write!(out, "; at most {} running", task.max_running()).unwrap();
-    }
-    if let Some(plan) = &task.plan {
-        write!(out, "; plan {:?}", plan.progress.stage).unwrap();
-        if !plan.policy.after.is_empty() {
-            write!(out, " {}", list(&plan.policy.after)).unwrap();
-        }
-        if !plan.progress.verdict.is_empty() {
-            write!(out, " {:?}", plan.progress.verdict).unwrap();
-        }
-    }
+    crate::policy::print(task, &mut out);
     if let Some(end) = task.rest_ended() {
         let why = why(task.unmade(task.first()).reason);
         write!(out, "; those never made {}{why} by code {} at {}", end.state, end.code, time(end.time_ms)).unwrap();

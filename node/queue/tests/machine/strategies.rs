@@ -15,7 +15,7 @@ use moso_queue::records::command::{
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{EndedJob, Job, Report};
 use moso_queue::records::origin::{Origin, Trace, UniqueKey};
-use moso_queue::records::plan::{InputSizes, Pause, Plan, Rule, Step, TaskPolicy, Then};
+use moso_queue::records::plan::{Step, Then};
 use moso_queue::records::task::RetryPolicy;
 use proptest::collection::vec;
 use proptest::option;
@@ -192,7 +192,7 @@ pub fn submit() -> impl Strategy<Value = Submit> {
         1 => (1..9u32).prop_map(|array| (array, Vec::new())),
     ];
     let time = || prop_oneof![3 => Just(0), 1 => 0..30_000u64];
-    let policy = (retry(), time(), time(), any::<bool>(), 0..3u32, option::weighted(0.3, plan()));
+    let policy = (retry(), time(), time(), any::<bool>(), 0..3u32, option::weighted(0.3, crate::policy::any_plan()));
     ((0..40u64, 0..2u64), (text(), text()), class(), -3..3i32, policy, jobs).prop_map(
         |((id, content), (name, body_type), class, priority, policy, (array, jobs))| {
             let (retry, not_before_ms, expires_at_ms, run_dependents, max_failed, plan) = policy;
@@ -220,33 +220,9 @@ pub fn submit() -> impl Strategy<Value = Submit> {
     )
 }
 
-fn then() -> impl Strategy<Value = Then> {
+pub fn then() -> impl Strategy<Value = Then> {
     let memory = (0..300u32, 0..900u32).prop_map(|(percent, most_mib)| Then::Memory { percent, most_mib });
     prop_oneof![Just(Then::Stop), Just(Then::Free), Just(Then::Elsewhere), memory]
-}
-
-fn plan() -> impl Strategy<Value = Plan> {
-    let rule = (option::of(-2..2i32), text(), then()).prop_map(|(code, text, then)| Rule { code, text, then });
-    let inputs =
-        (0..3u32, vec((0..6u32, 0..9u32), 0..3)).prop_map(|(usual_mib, larger)| InputSizes { usual_mib, larger });
-    let sizes = (option::of(inputs), any::<bool>());
-    let parts = || prop::sample::select(vec![0, 0, 300, 700]);
-    (vec(1..3u64, 0..2), any::<bool>(), 0..4u32, vec(rule, 0..2), (parts(), parts(), 0..4u32), sizes).prop_map(
-        |(after, after_any, scouts, rules, (goal, permille, count), (inputs, default_memory))| {
-            let pause = Pause { permille, after: count };
-            Plan::from(TaskPolicy {
-                after,
-                after_any,
-                scouts,
-                rules,
-                goal,
-                pause,
-                inputs,
-                default_memory,
-                ..TaskPolicy::default()
-            })
-        },
-    )
 }
 
 fn step() -> impl Strategy<Value = Step> {

@@ -15,7 +15,6 @@ mod followers;
 mod host;
 mod inputs;
 mod live;
-mod max_running;
 mod merge;
 mod newest;
 mod partial;

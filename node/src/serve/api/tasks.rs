@@ -4,6 +4,7 @@ use super::caller::caller;
 use super::jobs::{JobsApi, task_files};
 use moso_proto::v1::{self, tasks_server::Tasks};
 use moso_queue::leader::admission::TaskExtras;
+use moso_queue::records::setting::TaskSetting;
 use tonic::{Request, Response, Status};
 
 #[moso_async_impl::async_impl]
@@ -20,7 +21,9 @@ impl Tasks for JobsApi {
 
     async fn set_max_running(&self, request: Request<v1::MaxRunningRequest>) -> Result<Response<v1::TaskView>, Status> {
         let who = caller(&request)?;
-        self.answer(self.change_max_running(&who, request.into_inner()).await)
+        let v1::MaxRunningRequest { task_id, max_running, actor } = request.into_inner();
+        let task = self.change_setting(&who, task_id, TaskSetting::MaxRunning(max_running), &actor).await;
+        self.answer(task.map(|task| v1::TaskView { max_running, ..task }))
     }
 
     async fn get_step_body(&self, request: Request<v1::StepBodyRequest>) -> Result<Response<v1::StepBody>, Status> {

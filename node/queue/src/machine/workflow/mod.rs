@@ -9,15 +9,17 @@ mod submit;
 mod watch;
 
 use super::Machine;
+use crate::base::error::Refusal;
 use crate::base::limits::LIVE_JOBS_MAX;
 use crate::records::command::{Reply, Update};
 use crate::records::effect::Effects;
 use crate::records::job::{Reason, Report};
 use crate::records::plan::Stage;
+use crate::records::setting::TaskSetting;
 use crate::records::task::Task;
 use crate::records::workflow::{Registration, Reopened, Steps, Stop, Workflow};
 use moso_proto::step::Role;
-use moso_proto::{JobState, level};
+use moso_proto::{Code, JobState, level};
 use std::sync::Arc;
 
 impl Machine {
@@ -311,7 +313,12 @@ impl Machine {
                 self.note_arrival(task, (waits_from, files), note, effects)
             }
             Update::ArrivedAhead { task, jobs } => self.note_arrival_ahead(task, &jobs, effects),
-            Update::MaxRunning { task, max_running } => return self.set_max_running(task, max_running),
+            Update::MaxRunning { task, max_running } => return self.set(task, TaskSetting::MaxRunning(max_running)),
+            Update::Set { task, setting } if self.level >= setting.feature().1 => return self.set(task, setting),
+            Update::Set { .. } => {
+                let text = "this shard has not recorded the cluster's feature level yet: try again";
+                return Reply::Refused(Refusal::new(Code::Unavailable, text));
+            }
             Update::Stale { round, task, ended, remade } => {
                 return self.parent_remade(round, task, ended, &remade, effects);
             }

@@ -8,10 +8,12 @@ use crate::records::notice::Notices;
 use crate::records::plan::InputSizes;
 use crate::records::ranges::Ranges;
 use crate::records::redo::Remade;
+use crate::records::setting::TaskSetting;
 use crate::records::workflow::slices::Sliced;
 use crate::records::workflow::{Outputs, Reopened, Workflow};
 use bytes::Bytes;
 use moso_proto::TaskState;
+use moso_proto::level;
 use moso_proto::step::Role;
 use serde::{Deserialize, Serialize};
 
@@ -212,6 +214,20 @@ pub enum Update {
     /// The input of the jobs at these positions has arrived, although earlier jobs still wait for theirs. The ranges
     /// are half-open and ascending. From feature level 9 on.
     ArrivedAhead { task: u64, jobs: Vec<(u32, u32)> },
+    /// Changes a setting of a live task. From feature level 10 on.
+    Set { task: u64, setting: TaskSetting },
+}
+
+impl Update {
+    /// The change of a setting, in the form that all nodes know at this feature level.
+    pub fn set(task: u64, setting: TaskSetting, level: u32) -> Update {
+        match setting {
+            TaskSetting::MaxRunning(max_running) if level < level::TAGGED_FIELDS => {
+                Update::MaxRunning { task, max_running }
+            }
+            setting => Update::Set { task, setting },
+        }
+    }
 }
 
 /// How a task has ended.

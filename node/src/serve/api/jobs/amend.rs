@@ -1,9 +1,13 @@
 //! Changes a task.
 
 use super::JobsApi;
+use crate::serve::api::check;
+use crate::serve::api::sites::meta_at_level;
 use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
+use moso_queue::records::command::{Command, Reply, Update};
+use moso_queue::records::setting::TaskSetting;
 
 impl JobsApi {
     /// See [`Control::amend`](moso_queue::leader::control::Control::amend).
@@ -21,5 +25,28 @@ impl JobsApi {
             self.guard.did(&actor, verb, format!("task {}", task.task_id), format!("{} changed", tally.changed));
         }
         Ok(tally.retry_reply())
+    }
+
+    /// Returns the task as it was before the change.
+    pub(crate) async fn change_setting(
+        &self,
+        who: &Principal,
+        id: u64,
+        setting: TaskSetting,
+        actor: &str,
+    ) -> Result<v1::TaskView, Fault> {
+        let (name, needed) = setting.feature();
+        let level = meta_at_level(&self.router, needed, name).await?.level();
+        let (task, (shard, seq)) = (self.task_for(who, id).await?, self.job_shard(id)?);
+        self.control(who).check_owner(&(&task).into())?;
+        let (actor, outcome) = (check::name("actor", who.name_or(actor))?, setting.to_string());
+        let command = Command::Update(Box::new(Update::set(seq, setting, level)));
+        if let Reply::Refused(refusal) = self.router.command(shard, command.to_bytes().into()).await? {
+            return Err(refusal.into());
+        }
+        if who.is_anyone() || *who.user != *task.owner {
+            self.guard.did(actor, "change", format!("task {id}"), outcome);
+        }
+        Ok(task)
     }
 }
