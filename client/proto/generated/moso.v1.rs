@@ -7986,6 +7986,8 @@ pub mod tasks_client {
             self.inner.unary(req, path, codec).await
         }
         /// Changes the command or the needs of a task's jobs. Works for plain tasks too.
+        /// If you may repeat a call that asks for another build, send the same random text as the metadata `moso-request-id`
+        /// each time. From feature level 10 on, the task then builds only once.
         /// @admission small
         pub async fn amend(
             &mut self,
@@ -8159,6 +8161,8 @@ pub mod tasks_server {
             request: tonic::Request<super::TaskSubmission>,
         ) -> std::result::Result<tonic::Response<super::SubmitReply>, tonic::Status>;
         /// Changes the command or the needs of a task's jobs. Works for plain tasks too.
+        /// If you may repeat a call that asks for another build, send the same random text as the metadata `moso-request-id`
+        /// each time. From feature level 10 on, the task then builds only once.
         /// @admission small
         async fn amend(
             &self,

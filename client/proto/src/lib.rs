@@ -61,3 +61,5 @@ pub const META_LEADER: &str = "moso-leader";
 pub const META_PARTIAL: &str = "moso-partial";
 /// Metadata key of the shards that such a list leaves out, separated by commas.
 pub const META_MISSING_SHARDS: &str = "moso-missing-shards";
+/// Metadata key of a random text that is the same in all repeats of a call to `Amend`.
+pub const META_REQUEST_ID: &str = "moso-request-id";

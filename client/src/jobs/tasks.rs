@@ -71,7 +71,9 @@ impl Client {
         }
         let shard = shard_of_task(request.task_id);
         let (first, earlier_ms) = (Instant::now(), request.asked_ago_ms);
+        let request_id: u64 = rand::random();
         let attempt = |node, mut call: Request<AmendRequest>| {
+            call.metadata_mut().insert(moso_proto::META_REQUEST_ID, request_id.into());
             call.get_mut().asked_ago_ms = earlier_ms.saturating_add(first.elapsed().as_millis() as u64);
             async move { tasks(&node).amend(call).await.map_err(upgraded) }
         };

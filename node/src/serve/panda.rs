@@ -141,7 +141,7 @@ impl Node for ThisNode {
     }
 
     async fn amend(&self, caller: &Principal, request: v1::AmendRequest) -> Result<v1::AgainReply, Fault> {
-        self.jobs.amend_request(caller, request, true).await
+        self.jobs.amend_request(caller, request, None, true).await
     }
 
     async fn extend(

@@ -49,9 +49,19 @@ impl Machine {
     /// Adds a build job if the change asks for one. That comes first, so that the work of the command waits for it.
     pub(super) fn build_again(&mut self, seq: u64, amend: &Amend, effects: &mut Effects) {
         let is_wanted = amend.steps.iter().any(|change| change.again && change.role() == Role::Build);
-        let build = self.steps(seq).and_then(|steps| steps.build);
-        if let Some(build) = build.filter(|build| is_wanted && build.has_succeeded() && build.spare() > 0) {
-            self.grow(build.seq, 1, true, effects);
+        let Some(build) = self.steps(seq).and_then(|steps| steps.build).filter(|_| is_wanted) else { return };
+        let (seq, can_grow) = (build.seq, build.has_succeeded() && build.spare() > 0);
+        let last_request = build.plan.as_ref().and_then(|plan| plan.progress.build_request);
+        let request = amend.build_request.filter(|_| self.level >= level::TAGGED_FIELDS);
+        if request != last_request {
+            // This is recorded even if a live or retried job serves the request, because that may finish before a repeat.
+            let plan = self.tasks.edit(seq).and_then(|build| build.plan.as_mut());
+            plan.expect("a step has a plan").progress.build_request = request;
+        } else if request.is_some() {
+            return;
+        }
+        if can_grow {
+            self.grow(seq, 1, true, effects);
         }
     }
 

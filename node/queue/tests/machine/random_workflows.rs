@@ -226,6 +226,7 @@ pub fn amend() -> impl Strategy<Value = Amend> {
                 near,
                 body_types,
                 outdated: (0..outdated).into(),
+                build_request: outdated.checked_sub(1).map(u64::from),
                 ..Amend::default()
             }
         },

@@ -2,9 +2,11 @@
 
 use super::caller::caller;
 use super::jobs::{JobsApi, task_files};
+use moso_proto::META_REQUEST_ID;
 use moso_proto::v1::{self, tasks_server::Tasks};
 use moso_queue::leader::admission::TaskExtras;
 use moso_queue::records::setting::TaskSetting;
+use moso_queue::records::workflow::fingerprint;
 use tonic::{Request, Response, Status};
 
 #[moso_async_impl::async_impl]
@@ -16,7 +18,8 @@ impl Tasks for JobsApi {
 
     async fn amend(&self, request: Request<v1::AmendRequest>) -> Result<Response<v1::AgainReply>, Status> {
         let who = caller(&request)?;
-        self.answer(self.amend_request(&who, request.into_inner(), false).await)
+        let id = request.metadata().get(META_REQUEST_ID).map(|id| fingerprint(id.as_bytes()));
+        self.answer(self.amend_request(&who, request.into_inner(), id, false).await)
     }
 
     async fn set_max_running(&self, request: Request<v1::MaxRunningRequest>) -> Result<Response<v1::TaskView>, Status> {

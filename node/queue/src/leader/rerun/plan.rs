@@ -5,7 +5,7 @@ use crate::records::command::{Amend, Rerun};
 use crate::records::job::EndedJob;
 use crate::{Fault, Task};
 use bytes::Bytes;
-use moso_proto::Code;
+use moso_proto::{Code, level};
 use std::ops::Range;
 
 /// The parts of a shard's store that are read only once the jobs have been chosen.
@@ -59,7 +59,10 @@ impl ArchivedTask {
             (reason, jobs)
         });
         let force = amendment.as_ref().map_or(Force::Never, |amendment| amendment.force);
-        let amend = amendment.map(|amendment| amendment.amend);
+        let amend = amendment.map(|Amendment { amend, .. }| Amend {
+            build_request: amend.build_request.filter(|_| self.level >= level::TAGGED_FIELDS),
+            ..amend
+        });
         if force == Force::IfLive && !self.lives {
             return Err(Fault::new(Code::WrongState, "the task has ended: it can only be changed as part of a retry"));
         }

@@ -108,6 +108,9 @@ pub struct Amend {
     /// hands the input of unfinished jobs to new ones from a concurrent retry. From feature level 9 on.
     #[serde(default)]
     pub if_ended_with: Option<u32>,
+    /// Identifies a request for another build, so that a repeat adds none. From feature level 10 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub build_request: Option<u64>,
 }
 
 tagged_fields!(Amend {
@@ -125,7 +128,7 @@ tagged_fields!(Amend {
         outdated,
         if_ended_with
     ],
-    tagged: [],
+    tagged: [1 => build_request],
 });
 
 /// Empty texts and zeros change nothing.

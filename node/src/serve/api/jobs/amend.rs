@@ -15,12 +15,15 @@ impl JobsApi {
         &self,
         who: &Principal,
         request: v1::AmendRequest,
+        request_id: Option<u64>,
         by_panda: bool,
     ) -> Result<v1::AgainReply, Fault> {
         self.needs_steps().await?;
         let task = self.task(request.task_id).await?;
         let (actor, verb) = (who.name_or(&request.actor).to_owned(), if request.retry { "retry" } else { "change" });
-        let tally = self.control(who).amend((&task).into(), request, by_panda).await?;
+        // Even if the client has no ID, this node may have to repeat its own call to the shard.
+        let request_id = request_id.unwrap_or_else(rand::random);
+        let tally = self.control(who).amend((&task).into(), request, request_id, by_panda).await?;
         if who.is_anyone() || *who.user != *task.owner {
             self.guard.did(&actor, verb, format!("task {}", task.task_id), format!("{} changed", tally.changed));
         }

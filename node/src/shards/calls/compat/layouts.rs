@@ -103,7 +103,7 @@ frozen! {
     Startable { rightful, denied };
     Denied { check, fault };
     Amend { steps, files, note, replaces, by_watch, ends_watch, follows_on, inputs, near }
-        absent { body_types, outdated, if_ended_with };
+        absent { body_types, outdated, if_ended_with, build_request };
     StepChange {
         role, body, queue, share, group, label, priority, cores, memory_mib, disk_mib, wall_time_s, expected_s,
         resource_type, again, batch,

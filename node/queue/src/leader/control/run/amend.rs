@@ -14,11 +14,14 @@ use crate::records::workflow::FILES_MAX;
 use moso_proto::{Code, v1};
 
 impl<H: Host> Control<'_, H> {
+    /// `request_id` is random, and the same for all repeats of a request.
+    ///
     /// `by_panda`: PanDA's API has checked the new parameters, and has derived the bodies and files from them.
     pub async fn amend(
         &self,
         mut task: TaskSummary,
         request: v1::AmendRequest,
+        request_id: u64,
         by_panda: bool,
     ) -> Result<Tally, Fault> {
         self.check_owner(&task)?;
@@ -31,6 +34,7 @@ impl<H: Host> Control<'_, H> {
         let way = if request.retry { Way::Retry } else { Way::Change };
         amend.steps = self.step_changes(&mut task, request.steps, way).await?;
         amend.files = self.new_files(&task, request.files, by_panda).await?;
+        amend.build_request = amend.steps.iter().any(|change| change.again).then_some(request_id);
         let mut tally = Tally::default();
         if request.retry {
             if !amend.outdated.is_empty() {
