@@ -109,3 +109,6 @@ pub const TAGGED_FIELDS: u32 = 10;
 
 /// Since this level, a shard can find the jobs that wait for their next attempt.
 pub const BACKOFF_QUERY: u32 = 10;
+
+/// Since this level, a shard accepts the end of a task's parent only together with the round in which it was read.
+pub const FENCED_PARENT_ENDS: u32 = 10;

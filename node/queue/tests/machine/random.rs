@@ -221,7 +221,7 @@ fn helpful(machine: &Machine) -> Vec<Command> {
         let task = steps.work.seq;
         commands.extend(registered(machine, task, 0, false));
         let seen = steps.workflow.parent.as_ref().map(|parent| Outputs { succeeded: Some(true), ..parent.seen });
-        commands.extend(seen.map(|seen| update(Update::Parent { task, seen: Some(seen) })));
+        commands.extend(seen.map(|seen| update(Update::ParentEnded { round: machine.rounds(), task, seen })));
         commands.push(act_on_whole(machine, task, Action::Release));
         for step in steps.iter() {
             commands.push(Command::Plan { task: step.seq, step: plan::Step::Go { memory_mib: 0, verdict: "".into() } });

@@ -90,7 +90,11 @@ impl On {
             }
             On::Parent(more, succeeded) => {
                 let jobs = machine.workflow_of(task)?.parent.as_ref()?.seen.jobs + more;
-                update(Update::Parent { task, seen: Some(Outputs { jobs, last_ms: 0, succeeded }) })
+                let (round, seen) = (machine.rounds(), Outputs { jobs, last_ms: 0, succeeded });
+                update(match seen.succeeded {
+                    Some(_) => Update::ParentEnded { round, task, seen },
+                    None => Update::Parent { task, seen: Some(seen) },
+                })
             }
             On::Registered(less, fails) => registered(machine, task, less, fails)?,
             On::Notify(stop, add) => store.notify(machine, task, stop, add),

@@ -35,8 +35,15 @@ fn shard(level: u32, outputs: Outputs, closes: bool) -> Machine {
     let submit = SubmitWorkflow { close: closes.then(|| work.clone()), work, options, ..Default::default() };
     apply(&mut machine, Command::Level(level));
     apply(&mut machine, Command::SubmitWorkflow(Box::new(submit)));
-    apply(&mut machine, Command::Update(Box::new(Update::Parent { task: TASK, seen: Some(outputs) })));
+    report(&mut machine, outputs);
     machine
+}
+
+/// Records how far the parent has come, as the leader does.
+fn report(machine: &mut Machine, outputs: Outputs) {
+    if let Some(update) = due_in(machine).following[0].update(Some(outputs)) {
+        apply(machine, Command::Update(Box::new(update)));
+    }
 }
 
 fn due_in(machine: &Machine) -> Due {
@@ -124,7 +131,7 @@ fn a_task_that_failed_only_for_lack_of_outputs_is_resumed() {
 
     let rerun = resume(failed, seen(0, None), machine.rounds(), meta).unwrap();
     apply(&mut machine, Command::Rerun(Box::new(rerun)));
-    apply(&mut machine, Command::Update(Box::new(Update::Parent { task: TASK, seen: Some(seen(2, None)) })));
+    report(&mut machine, seen(2, None));
     assert_eq!(machine.task(TASK).unwrap().jobs, 2);
     assert_eq!(due_in(&machine).reopened.len(), 1, "its own downstream tasks are next");
 }
@@ -133,7 +140,7 @@ fn a_task_that_failed_only_for_lack_of_outputs_is_resumed() {
 fn resuming_undoes_an_earlier_end_that_was_still_being_committed() {
     let mut machine = shard(level::LEVEL, seen(1, None), false);
     let rerun = resume(record(&machine), seen(1, None), machine.rounds(), &MetaView::default()).unwrap();
-    apply(&mut machine, Command::Update(Box::new(Update::Parent { task: TASK, seen: Some(seen(1, Some(true))) })));
+    report(&mut machine, seen(1, Some(true)));
     assert!(due_in(&machine).following.is_empty());
     apply(&mut machine, Command::Rerun(Box::new(rerun)));
     assert_eq!(due_in(&machine).following[0].seen, seen(1, None));
@@ -212,4 +219,18 @@ fn old_tasks_are_deleted_unless_others_read_them() {
     assert_eq!(forget(vec![task.clone()], |seq| seq == TASK, NOW_MS + 1, 3), None);
     let ended = vec![(task.workflow.clone().unwrap().workflow, NOW_MS)];
     assert_eq!(forget(vec![task], |_| false, NOW_MS + 1, 3), Some(Update::Forget { round: 3, ended }));
+}
+
+#[test]
+fn an_end_that_was_read_before_an_upgrade_cannot_close_a_resumed_task() {
+    // Entries of version 0.4 must replay as they did.
+    for (level, stays_open) in [(level::FENCED_PARENT_ENDS, true), (level::PARENT_ROUNDS, false)] {
+        let mut machine = shard(level::STEPS, seen(1, None), false);
+        let late = due_in(&machine).following[0].update(Some(seen(1, Some(true)))).unwrap();
+        apply(&mut machine, Command::Level(level));
+        let rerun = resume(record(&machine), seen(1, None), machine.rounds(), &MetaView::default()).unwrap();
+        apply(&mut machine, Command::Rerun(Box::new(rerun)));
+        apply(&mut machine, Command::Update(Box::new(late)));
+        assert_eq!(machine.workflow_of(TASK).unwrap().follows(), stays_open);
+    }
 }

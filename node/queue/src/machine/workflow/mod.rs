@@ -17,7 +17,7 @@ use crate::records::job::{Reason, Report};
 use crate::records::plan::Stage;
 use crate::records::setting::TaskSetting;
 use crate::records::task::Task;
-use crate::records::workflow::{Registration, Reopened, Steps, Stop, Workflow};
+use crate::records::workflow::{Outputs, Registration, Reopened, Steps, Stop, Workflow};
 use moso_proto::step::Role;
 use moso_proto::{Code, JobState, level};
 use std::sync::Arc;
@@ -268,23 +268,26 @@ impl Machine {
         self.workflows.edit(&seq).and_then(|workflow| workflow.registration.as_mut()).map(edit);
     }
 
+    fn see_parent(&mut self, task: u64, seen: Option<Outputs>) {
+        let parent = self.workflows.edit(&task).and_then(|workflow| workflow.parent.as_mut());
+        match (parent.filter(|parent| parent.open), seen) {
+            (Some(parent), None) => parent.is_set_back = true,
+            // A former leader's news may come late.
+            (Some(parent), Some(seen)) if seen.jobs >= parent.seen.jobs => parent.seen = seen,
+            _ => {}
+        }
+        self.touch(task);
+    }
+
     pub(super) fn update(&mut self, update: Update, effects: &mut Effects) -> Reply {
         // As for a submission. A shard without a level would not store its rounds.
         self.level = self.level.max(level::STEPS);
         match update {
-            Update::Parent { task, seen } => {
-                let parent = self.workflows.edit(&task).and_then(|workflow| workflow.parent.as_mut());
-                match (parent.filter(|parent| parent.open), seen) {
-                    (Some(parent), None) => parent.is_set_back = true,
-                    // A former leader's news may come late.
-                    (Some(parent), Some(seen)) if seen.jobs >= parent.seen.jobs => parent.seen = seen,
-                    _ => {}
-                }
-                self.touch(task);
-            }
-            Update::ParentEnded { round, task, seen } if round == self.rounds => {
-                return self.update(Update::Parent { task, seen: Some(seen) }, effects);
-            }
+            // A node prepared this before an upgrade, so the parent may have been reopened since.
+            Update::Parent { seen: Some(Outputs { succeeded: Some(_), .. }), .. }
+                if self.level >= level::FENCED_PARENT_ENDS => {}
+            Update::Parent { task, seen } => self.see_parent(task, seen),
+            Update::ParentEnded { round, task, seen } if round == self.rounds => self.see_parent(task, Some(seen)),
             // The leader reads the parent again.
             Update::ParentEnded { .. } => {}
             Update::Registered { task, jobs, closed, error, refused } if self.workflows.contains_key(&task) => {
