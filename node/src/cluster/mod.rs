@@ -20,5 +20,6 @@ pub mod pools;
 pub mod rebalance;
 pub mod router;
 pub mod successors;
+pub mod upstream;
 pub mod usage;
 pub mod workflows;

@@ -1,7 +1,7 @@
 //! The background tasks that a node restarts if they fail.
 
 use crate::cluster::router::Router;
-use crate::cluster::{exclusions, hints, messages, successors, usage, workflows};
+use crate::cluster::{exclusions, hints, messages, upstream, usage, workflows};
 use crate::config::Config;
 use crate::net::tls;
 use crate::node_state::NodeState;
@@ -21,9 +21,9 @@ const METRICS_UPKEEP: Duration = Duration::from_secs(2);
 /// Starts what the leaders on this node do besides answering calls.
 pub fn start_duties(tasks: &mut Supervisor, config: &Config, router: &Arc<Router>) {
     let upload_life = Duration::from_secs(config.panda_upload_s);
-    tasks.restarting("task dependencies", router, successors::run);
-    tasks.restarting("downstream tasks", router, workflows::follow_parents);
-    tasks.restarting("reopened tasks", router, workflows::resume_reopened);
+    tasks.restarting("task dependencies", router, |router| upstream::follow(router, upstream::Kind::Ends));
+    tasks.restarting("downstream tasks", router, |router| upstream::follow(router, upstream::Kind::Outputs));
+    tasks.restarting("reopened tasks", router, upstream::resume_reopened);
     tasks.restarting("notifications", router, messages::run);
     tasks.restarting("cleanup", router, move |router| workflows::clean_up(router, upload_life));
     tasks.restarting("shard health", router, crate::cluster::outlook::run);

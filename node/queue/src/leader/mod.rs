@@ -12,3 +12,4 @@ pub mod rights;
 pub mod schedules;
 pub mod select;
 pub mod task_views;
+pub mod upstream;

@@ -8,21 +8,11 @@ use crate::limits::PHASES_MAX;
 use moso_proto::JobState;
 use moso_queue::base::limits::{COMMAND_JOBS_MAX, EXPIRY_DOUBT_MS, START_DOUBT_MS};
 use moso_queue::leader::ready_jobs::ReadyJobs;
+use moso_queue::leader::upstream::Wait;
 use moso_queue::records::plan::{Stage, Step};
 use moso_queue::{Effects, Machine};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-
-/// A dependency of one task on another.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Wait {
-    /// Id of the awaited task, which may be in any shard.
-    pub after: u64,
-    /// Number of the waiting task.
-    pub task: u64,
-    /// Whether any final state of the awaited task satisfies the dependency.
-    pub any: bool,
-}
 
 /// The leader's volatile state.
 pub struct Leading {

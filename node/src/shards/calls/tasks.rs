@@ -1,15 +1,15 @@
 //! Calls that read or change tasks.
 
 pub use moso_queue::leader::rerun::{Amendment, Force, Priorities, RerunCall, RerunReply, StepPriorities};
+pub use moso_queue::leader::upstream::Ended;
 
 use bytes::Bytes;
-use moso_proto::TaskState;
 use moso_proto::step::Role;
 use moso_queue::records::redo::Remade;
 use moso_queue::records::workflow::Outputs;
 use moso_queue::records::workflow::slices::Slice;
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -21,14 +21,6 @@ pub struct GetTask {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct WhichEnded {
     pub tasks: Vec<u64>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Ended {
-    /// [`moso_queue::Machine::rounds`]. While it is unchanged, none of these tasks has been rerun.
-    pub rounds: u64,
-    /// Final states; `None`: the task has left the archive. A task that has reached its goal counts as done.
-    pub tasks: BTreeMap<u64, Option<TaskState>>,
 }
 
 /// Finds workflows by owner or key.

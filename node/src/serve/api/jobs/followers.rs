@@ -3,6 +3,7 @@
 use super::JobsApi;
 use moso_proto::level;
 use moso_queue::Fault;
+use moso_queue::leader::upstream::resume;
 
 impl JobsApi {
     /// Resumes the whole chain before the call returns, so that a caller who then waits for its last task does not see
@@ -13,7 +14,7 @@ impl JobsApi {
         }
         let mut parents = vec![task];
         while let Some(parent) = parents.pop() {
-            parents.extend(next_parents(parent, self.router.resume_downstream(parent).await));
+            parents.extend(next_parents(parent, resume::readers_of(&*self.router, parent).await));
         }
     }
 }
