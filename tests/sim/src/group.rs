@@ -21,6 +21,7 @@ use moso_proto::TaskState;
 use moso_queue::dispatch::filter::WorkerOffer;
 use moso_queue::dispatch::query::LeaseQuery;
 use moso_queue::dispatch::ready::Popped;
+use moso_queue::leader::upstream::{Dependencies, Follower, News};
 use moso_queue::records::command::Reply;
 use moso_shard::core::{Answer as CoreAnswer, Core, CoreOutput, Rejected};
 use moso_shard::group::{Log, Now, Progress};
@@ -84,6 +85,7 @@ pub struct Group {
     observed: u64,
     /// Term for which the election jitter was drawn.
     jitter_term: Option<u64>,
+    follower: Follower,
     /// When each peer was last heard from in the current term, true time.
     heard: BTreeMap<u64, u64>,
     /// Since when commands may have been batched without being proposed, true time.
@@ -257,13 +259,7 @@ impl Group {
         }
         if around.env.once_in(5) {
             // A real node does this outside the reactor, so it may be late.
-            let mut waits = self.raft.core().waits().to_vec();
-            waits.retain(|wait| {
-                let end = around.watch.end_of(wait.after);
-                end.is_some_and(|end| wait.any || end == TaskState::Done)
-            });
-            around.env.cover.count_n("tasks that waited for others", waits.len() as u64);
-            self.raft.core().met(waits);
+            self.follow_upstream(around)?;
         }
         self.raft.core().tick(around.mono_ms, around.wall_ms);
         self.reconcile(around);
@@ -271,6 +267,21 @@ impl Group {
         self.send_snapshots(around, folders)?;
         if around.mono_ms >= self.flush_ms && !self.flushing && self.applied() > 0 {
             self.flush_state(around, folders);
+        }
+        Ok(())
+    }
+
+    fn follow_upstream(&mut self, around: &mut Around<'_>) -> Check {
+        let dependencies = Dependencies { shard: self.shard, waits: self.raft.core().waits(), readers: Vec::new() };
+        for news in crate::workflows::follow(&mut self.follower, dependencies, around.watch) {
+            let News::Met(waits) = news else { continue };
+            for wait in &waits {
+                let end = around.watch.end_of(wait.after);
+                let is_met = end == Some(TaskState::Done) || wait.any && end.is_some();
+                ensure_that!("a task starts after those that it waits for", is_met, "{wait:?} after {end:?}");
+            }
+            around.env.cover.count_n("tasks that waited for others", waits.len() as u64);
+            self.raft.core().met(waits);
         }
         Ok(())
     }

@@ -49,12 +49,12 @@ pub fn committed(watch: &Watch, acked: &Acked) -> Check {
     Ok(())
 }
 
-/// An acknowledged success must be how the job ended.
+/// An acknowledged success must be how the job ended, unless a user has run it again since.
 pub fn finished(watch: &Watch, shard: u16, seq: u64, attempt: u32) -> Check {
     let end = watch.oracle(shard).ended.get(&seq).map(|(state, last, _)| (*state, *last));
     ensure_that!(
         "I3 acknowledged success",
-        end == Some((JobState::Finished, attempt)),
+        end == Some((JobState::Finished, attempt)) || watch.oracle(shard).remade.contains(&(seq, attempt)),
         "shard {shard} job {seq}: attempt {attempt} was acknowledged as finished, the end is {end:?}"
     );
     Ok(())

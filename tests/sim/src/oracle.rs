@@ -16,12 +16,13 @@ use super::{Env, rules};
 use crate::ensure_that;
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId, TaskState};
+use moso_queue::leader::rerun::Storage;
 use moso_queue::records::command::{
     Command, EntryBuilder, Extend, JobResult, Outcome, Reply, Rerun, ResultStatus, Update, read_entry,
 };
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
-use moso_queue::{ArchivedTask, Effects, Machine};
+use moso_queue::{ArchivedTask, Effects, Fault, Machine};
 use moso_shard::{BOOTSTRAP, Entry, EntryType, Position};
 use periods::Periods;
 pub use recount::{is_upload, recount};
@@ -63,6 +64,8 @@ pub struct Oracle {
     unheld: BTreeSet<(u64, u32)>,
     /// How jobs ended: state, attempt, archive record.
     pub ended: BTreeMap<u64, (JobState, u32, Vec<u8>)>,
+    /// The successful attempts of jobs that were then run again.
+    pub remade: BTreeSet<(u64, u32)>,
     /// Archive records of ended tasks.
     ended_tasks: BTreeMap<u64, Vec<u8>>,
     gates: Gates,
@@ -91,6 +94,7 @@ impl Oracle {
             alive: BTreeMap::new(),
             unheld: BTreeSet::new(),
             ended: BTreeMap::new(),
+            remade: BTreeSet::new(),
             ended_tasks: BTreeMap::new(),
             gates: Gates::default(),
             ledger: Ledger::default(),
@@ -159,16 +163,26 @@ impl Oracle {
 
     /// The command that runs all jobs of a task again that have ended without success.
     pub fn rerun(&self, task: u64) -> Option<Command> {
-        let ended = match self.machine.task(task) {
-            Some(task) => self.machine.record_of(task),
-            None => EndedTask::decode(task, self.ended_tasks.get(&task)?.clone().into()).ok()?,
-        };
-        let (rerun, count) = self.rerun_of(ended, task)?;
+        let (rerun, count) = self.rerun_of(self.record(task)?, task)?;
         (count > 0).then(|| Command::Rerun(Box::new(rerun)))
     }
 
-    /// The same for a step of a task, or the plain task itself, even if it has no such jobs. Also returns their number.
+    /// The live or ended task that is or has this step.
+    pub fn record(&self, step: u64) -> Option<EndedTask> {
+        let ended = || EndedTask::decode(step, self.ended_tasks.get(&step)?.clone().into()).ok();
+        let live = self.machine.task(step).map(|task| self.machine.record_of(task));
+        live.or_else(|| self.workflow(step)).or_else(|| ended().filter(|ended| ended.workflow.is_none()))
+    }
+
+    /// Like [`rerun`](Self::rerun) for a step, even if it has no such jobs. Also returns their number.
     pub fn rerun_of(&self, ended: EndedTask, step: u64) -> Option<(Rerun, usize)> {
+        let archived = self.archived(ended, step)?;
+        let chosen = archived.choose(&BTreeSet::new(), |_| true);
+        let (rerun, count, _) = archived.command(&chosen.jobs, 2, "operator", |seq| self.body(seq)).ok()?;
+        Some((rerun, count))
+    }
+
+    pub fn archived(&self, ended: EndedTask, step: u64) -> Option<ArchivedTask> {
         let (first, count) =
             ended.parts().find(|(part, _)| part.seq == step).map(|(part, _)| (part.first(), part.jobs))?;
         let records = self.ended.range(first..first + u64::from(count));
@@ -178,17 +192,13 @@ impl Oracle {
         let known = |seq| self.ended.contains_key(&seq) || self.machine.job(seq).is_some();
         let unmade = (0..count).filter(|at| !known(first + u64::from(*at)));
         let lives = self.machine.task(step).is_some();
-        let archived = ArchivedTask::new(
+        Some(ArchivedTask::new(
             (self.machine.rounds(), self.machine.level()),
             (ended, step),
             lives,
             jobs.collect(),
             unmade,
-        );
-        let chosen = archived.choose(&BTreeSet::new(), |_| true);
-        let body = |seq| Ok::<_, ()>(self.bodies.get(&seq).cloned());
-        let (rerun, count, _) = archived.command(&chosen.jobs, 2, "operator", body).ok()?;
-        Some((rerun, count))
+        ))
     }
 
     /// Task and number of jobs of a committed submission.
@@ -415,9 +425,16 @@ impl Oracle {
         for (seq, _, record) in &effects.ended_jobs {
             if record.is_empty() {
                 let end = self.ended.remove(seq);
-                let failed = end.is_none_or(|(state, ..)| state != JobState::Finished);
-                ensure_that!("I3 ended once", failed, "job {seq} had finished, and runs again");
-                env.cover.count("jobs that run again");
+                let success =
+                    end.filter(|(state, ..)| *state == JobState::Finished).map(|(_, attempt, _)| (*seq, attempt));
+                self.remade.extend(success);
+                let failed = success.is_none();
+                ensure_that!(
+                    "I3 ended once",
+                    failed || rules::remakes(command),
+                    "job {seq} had finished, and runs again"
+                );
+                env.cover.count(if failed { "jobs that run again" } else { "finished jobs that run again" });
                 continue;
             }
             let job = EndedJob::decode(*seq, record.clone()).map(|ended| ended.job);
@@ -446,7 +463,11 @@ impl Oracle {
                 continue;
             };
             let before = self.jobs.get(&seq);
-            let same = before.is_none_or(|known| (known.attempt, known.session) == (job.attempt, job.session));
+            // A job that must produce a new output forgets its session, so that a late result is refused.
+            let forgets =
+                job.session == 0 && self.ledger.has(seq) && matches!(command, Command::Rerun(_) | Command::Update(_));
+            let same =
+                before.is_none_or(|known| known.attempt == job.attempt && (known.session == job.session || forgets));
             ensure_that!("I5 attempts rise by one", same, "job {seq} was {before:?} and is {job:?}");
             let from = before.map(|known| known.state);
             let once = matches!(command, Command::Rerun(_)) || !from.is_some_and(JobState::is_final);
@@ -466,6 +487,16 @@ impl Oracle {
             rules::allowed(command, from, to) || self.ledger.has(seq) && rules::allowed_in_step(command, from, to);
         ensure_that!("transition allowed", allowed, "job {seq}: {from:?} to {to}");
         Ok(())
+    }
+}
+
+impl Storage for Oracle {
+    fn body(&self, seq: u64) -> Result<Option<Bytes>, Fault> {
+        Ok(self.bodies.get(&seq).cloned())
+    }
+
+    fn values(&self, keys: std::ops::Range<Vec<u8>>) -> Result<Vec<Bytes>, Fault> {
+        Ok(self.rows().range(keys).map(|(_, value)| value.clone()).collect())
     }
 }
 

@@ -6,7 +6,7 @@ use moso_queue::records::command::{Action, Command};
 /// Whether the command may change a job's state like this. `from` is `None` for a new job.
 pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool {
     if from.is_some_and(JobState::is_final) {
-        let rerun = matches!(command, Command::Rerun(_)) && from != Some(Finished);
+        let rerun = matches!(command, Command::Rerun(_)) && (from != Some(Finished) || remakes(command));
         return rerun && matches!(to, Waiting | Defined | Activated);
     }
     let leased = from.is_some_and(JobState::is_leased);
@@ -39,6 +39,11 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
     }
 }
 
+/// Whether the command asks for finished jobs of a step to run again.
+pub fn remakes(command: &Command) -> bool {
+    matches!(command, Command::Rerun(rerun) if !rerun.outputs.is_empty())
+}
+
 /// The end of a job may release, hold or close others of its task.
 fn is_consequence(from: Option<JobState>, to: JobState) -> bool {
     matches!(
@@ -55,6 +60,7 @@ pub fn allowed_in_step(command: &Command, from: Option<JobState>, to: JobState) 
     match from {
         None => matches!(to, Waiting | Defined | Throttled | Activated | Closed),
         Some(Failed | Cancelled | Closed) => matches!(command, Command::Rerun(_)) && to == Closed,
+        Some(Finished) => remakes(command) && to == Closed,
         // A watch that is told to stop looks at once.
         Some(Defined) if matches!(command, Command::Rerun(rerun) if rerun.amend.as_ref().is_some_and(|amend| amend.ends_watch)) => {
             to == Activated || is_consequence(from, to)

@@ -163,6 +163,9 @@ impl World {
         }
         for (&shard, oracle) in &self.watch.oracles {
             let machine = oracle.machine();
+            if let Some(reopened) = machine.reopened().next() {
+                return Err(format!("shard {shard}: the readers of {reopened:?} are not resumed"));
+            }
             if machine.live() > 0 {
                 let (first, task) = (machine.jobs().from(0).next(), machine.tasks_from(0).next());
                 return Err(format!("shard {shard}: {} jobs live, such as {first:?} of {task:?}", machine.live()));
@@ -216,6 +219,7 @@ impl World {
     fn check_end(&mut self) -> Check {
         let ledgers = self.watch.oracles.iter().map(|(shard, oracle)| (*shard, &oracle.ledger)).collect();
         workflows::check_followers(&ledgers)?;
+        workflows::check_caught_up(&self.watch)?;
         for shard in 1..=self.env.plan.shards {
             self.watch.oracle(shard).ledger.check_told()?;
             recount(self.watch.oracle(shard))?;

@@ -57,6 +57,7 @@ impl Group {
             restoring: None,
             observed: applied,
             jitter_term: None,
+            follower: Default::default(),
             heard: BTreeMap::new(),
             gathering_ms: None,
             popped: BTreeMap::new(),

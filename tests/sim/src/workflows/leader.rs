@@ -1,42 +1,37 @@
-//! What the leader of a shard does outside the log, and then records: it follows parents, resumes downstream tasks,
+//! What the leader of a shard does outside the log, and then records: it follows parents, slices outputs,
 //! registers outputs, sends notifications, and forgets old tasks.
 
+use super::upstream::{downstream, follow};
 use crate::Env;
 use crate::objects::{USUAL, WITH_BAN};
 use crate::oracle::Oracle;
 use crate::watch::Watch;
+use moso_proto::ShardId;
 use moso_proto::step::Role;
-use moso_proto::{ShardId, TaskId};
 use moso_queue::dispatch::usage::Usage;
-use moso_queue::leader::duties::{self, Facts, LastStep};
+use moso_queue::leader::duties::{self, Facts};
+use moso_queue::leader::upstream::{Dependencies, Follower, News};
 use moso_queue::meta::MetaView;
-use moso_queue::records::command::{Command, Rerun, Update};
+use moso_queue::records::command::{Command, Update};
 use moso_queue::records::notice::Notices;
 use moso_queue::records::rows;
-use moso_queue::records::workflow::{Outputs, Steps};
+use moso_queue::records::workflow::Steps;
+use moso_queue::records::workflow::slices::{Slice, Sliced, Slicing, Unsliced};
 use rand::Rng;
-use std::convert::Infallible;
 
 /// Stands for the weeks for which an ended task is kept, ms.
-const KEPT_MS: u64 = 8_000;
+const KEPT_MS: u64 = 5_000;
 
 pub fn decide(env: &mut Env, watch: &mut Watch, shard: u16) -> Vec<Command> {
     let machine = watch.oracle(shard).machine();
     let meta: &MetaView = if !env.calm && env.once_in(8) { &WITH_BAN } else { &USUAL };
     let work = duties::due(machine, Facts { meta, usage: &usage(watch) });
-    let news = work.following.iter().filter_map(|task| task.update(outputs(watch, task.parent, task.seen)));
-    let resumed = work.reopened.iter().filter(|parent| {
-        let id = ShardId(shard).id(parent.task);
-        watch.oracles.values().all(|oracle| resume(watch, oracle, id, meta).is_none())
-    });
-    let mut updates: Vec<Update> = news.chain(resumed.copied().map(Update::Resumed)).collect();
-    // The parents' leaders ask this shard. One rerun at a time, because each outdates the others.
-    let rerun = watch.oracles.iter().find_map(|(&other, oracle)| {
-        let mut parents = oracle.machine().reopened().map(|parent| ShardId(other).id(parent.task));
-        parents.find_map(|id| resume(watch, watch.oracle(shard), id, meta))
-    });
-    if rerun.is_some() {
-        env.cover.count("workflows: downstream tasks resumed");
+    let dependencies = Dependencies { shard, readers: work.following, ..Dependencies::default() };
+    let mut updates: Vec<Update> = machine.due_workflows().filter_map(|steps| slice(env, steps)).collect();
+    for news in follow(&mut Follower::default(), dependencies, watch) {
+        if let News::Update(update) = news {
+            updates.push(*update);
+        }
     }
     let unregistered = machine.due_workflows().filter(Steps::needs_registration).map(|steps| steps.work.seq);
     let (unregistered, due): (Vec<u64>, Vec<Notices>) =
@@ -47,8 +42,21 @@ pub fn decide(env: &mut Env, watch: &mut Watch, shard: u16) -> Vec<Command> {
     if !env.calm && env.once_in(4) {
         updates.extend(forget(watch, shard));
     }
-    let updates = updates.into_iter().map(|update| Command::Update(Box::new(update)));
-    updates.chain(rerun.map(|rerun| Command::Rerun(Box::new(rerun)))).collect()
+    updates.into_iter().map(|update| Command::Update(Box::new(update))).collect()
+}
+
+/// Stands for PanDA's splitter: each of the next slices has a few whole outputs.
+fn slice(env: &mut Env, steps: Steps<'_>) -> Option<Update> {
+    let Unsliced { role, from, outputs, is_last, .. } = steps.unsliced()?;
+    let (size, mut next, mut slices) = (env.rng.random_range(1..=3), from, Vec::new());
+    while next.output + size <= outputs || is_last && next.output < outputs {
+        let end = outputs.min(next.output + size);
+        slices.push(Slice { start: next, end, files: end - next.output, events: None });
+        next.output = end;
+    }
+    env.cover.count_n("workflows: slices proposed", slices.len() as u64);
+    let to = Slicing { next, examined: outputs, has_enough: false };
+    Some(Update::Sliced { task: steps.work.seq, role, sliced: Sliced { from, slices, to } })
 }
 
 fn usage(watch: &Watch) -> Usage {
@@ -60,29 +68,6 @@ fn usage(watch: &Watch) -> Usage {
         }
     }
     usage
-}
-
-fn outputs(watch: &Watch, parent: u64, seen: Outputs) -> Option<Outputs> {
-    let oracle = watch.oracle(TaskId(parent).shard().expect("a parent's ID is valid").0);
-    let last = oracle.workflow(TaskId(parent).seq()).and_then(|task| task.steps().map(LastStep::from));
-    let Ok(now) = duties::outputs(last, seen, |key| Ok::<_, Infallible>(oracle.rows().get(key).cloned()));
-    now
-}
-
-/// The tasks of a shard that read this parent's outputs.
-fn downstream(oracle: &Oracle, parent: u64) -> impl Iterator<Item = u64> {
-    let keys = rows::by_parent(parent, 0)..rows::by_parent(parent, u64::MAX);
-    oracle.rows().range(keys).map(|(key, _)| rows::last_number(key))
-}
-
-fn resume(watch: &Watch, oracle: &Oracle, parent: u64, meta: &MetaView) -> Option<Rerun> {
-    let (now, round) = (outputs(watch, parent, Outputs::default())?, oracle.machine().rounds());
-    downstream(oracle, parent).find_map(|task| {
-        let record = oracle.workflow(task)?;
-        // This leader does not remember what it has proposed, so it would resume a task that is still reading forever.
-        let saw_end = record.steps()?.workflow.parent.as_ref()?.seen.succeeded.is_some();
-        duties::resume(record, now, round, meta).filter(|_| saw_end)
-    })
 }
 
 /// Registers the next outputs, as far as the catalogue takes them.

@@ -7,13 +7,16 @@ use crate::state::Keyed;
 use crate::violation::Check;
 use moso_proto::step::Role;
 use moso_proto::{JobState, TaskId};
-use moso_queue::records::command::{Action, Command, Reply, SubmitWorkflow, Target, Update, WorkflowOptions};
+use moso_queue::base::codec::decode_value;
+use moso_queue::records::command::{Action, Amend, Command, Reply, SubmitWorkflow, Target, Update, WorkflowOptions};
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::rows;
 use moso_queue::records::workflow::Workflow;
+use moso_queue::records::workflow::slices::Slice;
 use moso_queue::{Effects, Machine};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 #[derive(Debug, Default)]
@@ -30,6 +33,13 @@ struct Account {
     registered: BTreeSet<u64>,
     closed: bool,
     was_killed: bool,
+    /// When each job was last leased, true time, and the numbers of the outputs that it got.
+    leases: BTreeMap<u64, (u64, Range<u32>)>,
+    /// When the job of each output last came back to remake it, by [`Role`].
+    remade: [BTreeMap<u32, u64>; Role::ALL.len()],
+    has_succeeded: bool,
+    /// The last request for another build, and the number of build jobs after it.
+    rebuilt: Option<(u64, u32)>,
     /// Whether its watch was told to stop, and the jobs of the watch that got their first lease since.
     ends_watch: bool,
     late_looks: BTreeSet<u64>,
@@ -92,7 +102,7 @@ impl Ledger {
             }
             (Command::Lease { .. }, Reply::Leased(leased)) => {
                 for &(job, attempt) in leased {
-                    self.of(job).map_or(Ok(()), |account| account.leased(job, attempt, state))?;
+                    self.of(job).map_or(Ok(()), |account| account.leased(job, attempt, env.now_ms, state))?;
                 }
             }
             (Command::Act { action: Action::Kill(_), targets, .. }, _) => {
@@ -100,10 +110,13 @@ impl Ledger {
                     self.of(*task).into_iter().for_each(|account| account.was_killed = true);
                 }
             }
-            (Command::Rerun(rerun), Reply::Acted { .. })
-                if rerun.amend.as_ref().is_some_and(|amend| amend.ends_watch) =>
-            {
-                self.of(rerun.task).into_iter().for_each(|account| account.ends_watch = true);
+            (Command::Rerun(rerun), Reply::Acted { .. }) => {
+                let Some(account) = self.of(rerun.task) else { return Ok(()) };
+                let outputs = rerun.outputs.iter().flatten().map(|output| (output, env.now_ms));
+                account.remade[account.role_of(rerun.task + 1) as usize].extend(outputs);
+                if let Some(amend) = &rerun.amend {
+                    account.amended(env, amend, state.0)?;
+                }
             }
             (Command::Extend(extend), Reply::Submitted { repeated: false, .. }) => {
                 if let Some((job, attempt)) = extend.amend.as_ref().and_then(|amend| amend.by_watch) {
@@ -190,7 +203,23 @@ impl Account {
         Role::ALL.iter().copied().max_by_key(before).unwrap_or(Role::Work)
     }
 
-    fn leased(&mut self, job: u64, attempt: u32, (machine, rows): (&Machine, &Keyed)) -> Check {
+    fn amended(&mut self, env: &mut Env, amend: &Amend, machine: &Machine) -> Check {
+        self.ends_watch |= amend.ends_watch;
+        if !amend.steps.iter().any(|change| change.again && change.role() == Role::Build) {
+            return Ok(());
+        }
+        let builds = self.numbers.build.and_then(|step| machine.task(step)).map(|step| step.jobs);
+        match self.rebuilt {
+            Some((request, before)) if amend.build_request == Some(request) => {
+                env.cover.count("workflows: builds requested twice");
+                ensure_that!("a request builds once", builds.is_none_or(|now| now == before), "{builds:?}, {self:?}");
+            }
+            _ => self.rebuilt = amend.build_request.zip(builds),
+        }
+        Ok(())
+    }
+
+    fn leased(&mut self, job: u64, attempt: u32, now_ms: u64, (machine, rows): (&Machine, &Keyed)) -> Check {
         let (role, task) = (self.role_of(job), self.numbers.seq);
         let is_built = self.numbers.build.is_none() || !self.finished[Role::Build as usize].is_empty();
         let may_run = matches!(role, Role::Build | Role::Watch) || is_built;
@@ -199,7 +228,11 @@ impl Account {
             self.late_looks.insert(job);
         }
         let Some(batches) = machine.workflow_of(job).and_then(|workflow| workflow.batches(role)) else { return Ok(()) };
-        let batch = batches.of((job - self.numbers.step(role).unwrap_or(task) - 1) as u32);
+        let batch = match rows.get(&rows::slice(job)) {
+            Some(row) => decode_value::<Slice>(row, "slice").expect("it was written by a machine").outputs(),
+            None => batches.of((job - self.numbers.step(role).unwrap_or(task) - 1) as u32),
+        };
+        self.leases.insert(job, (now_ms, batch.clone()));
         let output = |n| match role {
             Role::Merge => rows.get(&rows::finished(task, n)).map_or(0, |row| rows::last_number(row)),
             _ => u64::from(n),
@@ -232,7 +265,8 @@ impl Account {
         ensure_that!("a task ends after its registration", may_end, "{self:?}");
         let last = if self.numbers.merge.is_some() { Role::Merge } else { Role::Work };
         self.ends.push(self.finished[last as usize].len() as u64);
-        if !ended.has_succeeded() {
+        self.has_succeeded = ended.has_succeeded();
+        if !self.has_succeeded {
             return Ok(());
         }
         if self.numbers.watch.is_some() {
@@ -244,6 +278,7 @@ impl Account {
         ensure_that!("a task succeeds after its closing job", is_closed, "{self:?}");
         if last == Role::Merge {
             env.cover.count("workflows: merges checked");
+            self.check_fresh(Role::Merge, &self.remade[Role::Work as usize])?;
             let merged = self.read_by(Role::Merge, self.options.merge.batch);
             ensure_that!(
                 "each output is merged once",
@@ -257,6 +292,16 @@ impl Account {
             let count = read.len() as u64;
             ensure_that!("each output of a parent is read once", read.into_iter().eq(0..count), "{self:?}");
             self.successes.push((env.now_ms, count));
+        }
+        Ok(())
+    }
+
+    /// Checks that a step which has read one of these outputs has also read it after it was remade.
+    fn check_fresh(&self, role: Role, remade: &BTreeMap<u32, u64>) -> Check {
+        for (output, remade_ms) in remade {
+            let leases = self.finished[role as usize].iter().filter_map(|job| self.leases.get(job));
+            let read_ms = leases.filter(|(_, batch)| batch.contains(output)).map(|(time_ms, _)| time_ms).max();
+            ensure_that!("no success on stale input", read_ms.is_none_or(|ms| ms >= remade_ms), "{output}, {self:?}");
         }
         Ok(())
     }
@@ -276,6 +321,10 @@ pub fn check_followers(ledgers: &BTreeMap<u16, &Ledger>) -> Check {
             continue;
         };
         let parent = &ledgers[&shard.0].tasks[&id.seq()];
+        if follower.has_succeeded && follower.numbers.can_redo() && follower.forgotten_ms.is_none() {
+            let last = if parent.numbers.merge.is_some() { Role::Merge } else { Role::Work };
+            follower.check_fresh(Role::Work, &parent.remade[last as usize])?;
+        }
         for &(time_ms, read) in &follower.successes {
             // Outputs that were never registered, or are forgotten, cannot be read.
             let are_lost =

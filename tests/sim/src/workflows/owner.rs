@@ -7,12 +7,16 @@ use crate::submitter::{draw_id, draw_submit, pick};
 use crate::watch::Watch;
 use moso_proto::step::Role;
 use moso_proto::{JobState, ShardId};
+use moso_queue::leader::control::Tally;
+use moso_queue::leader::control::act::Act;
+use moso_queue::leader::select::{Filter, RightfulTargets, targets};
 use moso_queue::records::command::{
     Action, Amend, Command, EndedAs, Extend, MergeOptions, ParentOptions, Rerun, StepChange, Submit, SubmitWorkflow,
-    Target, Update, WorkflowOptions,
+    Update, WorkflowOptions,
 };
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::rows;
+use moso_queue::records::setting::TaskSetting;
 use moso_queue::records::workflow::{FINISH_CODE, Steps, Watch as Watched, WatchEnd};
 use moso_queue::{Machine, Task};
 use rand::Rng;
@@ -27,7 +31,11 @@ pub fn decide(env: &mut Env, watch: &mut Watch, shard: u16) -> Vec<Command> {
     let Some(task) = task.filter(|_| !env.once_in(3)) else { return submit(env, watch, shard) };
     let seq = task.task.seq;
     match env.within((0, 9)) {
-        0..=3 => retry(env, oracle, &task),
+        0 => {
+            let setting = TaskSetting::MaxRunning(env.rng.random_range(0..4));
+            vec![Command::Update(Box::new(Update::set(seq, setting, oracle.machine().level())))]
+        }
+        1..=3 => retry(env, oracle, &task),
         4..=5 => Vec::from_iter(extend(env, oracle, task)),
         6 => {
             let ended = task.steps().filter(Steps::has_ended);
@@ -43,7 +51,7 @@ pub fn decide(env: &mut Env, watch: &mut Watch, shard: u16) -> Vec<Command> {
             } else {
                 pick(env, &others).clone()
             };
-            vec![act(oracle.machine(), seq, action)]
+            act(oracle.machine(), seq, action)
         }
     }
 }
@@ -80,7 +88,7 @@ fn submit(env: &mut Env, watch: &Watch, shard: u16) -> Vec<Command> {
             batch: env.rng.random_range(0..=2),
             any_end: env.once_in(2),
         }),
-        registers: env.once_in(2),
+        registers: env.once_in(3),
         quota: WORKFLOWS_MAX,
         input: moso_queue::records::command::Input {
             near: vec![(1, "A".into()), (1, "".into()), (2, "B".into())],
@@ -90,10 +98,23 @@ fn submit(env: &mut Env, watch: &Watch, shard: u16) -> Vec<Command> {
     let mut step = || env.once_in(2).then(|| Submit { plan: None, max_failed: 0, ..work.clone() });
     let (build, merge, close) = (step(), step(), step().filter(|_| !options.registers));
     let watch = step().filter(|_| !options.registers && options.parent.is_none());
-    let first = SubmitWorkflow { build, merge, watch, close, work, options };
+    let mut first = SubmitWorkflow { build, merge, watch, close, work, options };
+    if first.watch.is_none() && env.once_in(3) {
+        read_slices(&mut first);
+    }
     let second = SubmitWorkflow { work: Submit { submission: draw_id(env), ..first.work.clone() }, ..first.clone() };
     let both = std::iter::once(first).chain((!key.is_empty() && env.once_in(2)).then_some(second));
     both.map(|submit| Command::SubmitWorkflow(Box::new(submit))).collect()
+}
+
+/// Makes it a task of PanDA's, whose steps read slices instead of batches.
+fn read_slices(SubmitWorkflow { work, merge, options, .. }: &mut SubmitWorkflow) {
+    let work = options.parent.as_mut().map(|parent| (work, &mut parent.batch));
+    for (step, batch) in work.into_iter().chain(merge.as_mut().map(|merge| (merge, &mut options.merge.batch))) {
+        step.plan.get_or_insert_default().progress.slicing = Some(Box::default());
+        *batch = 1;
+    }
+    options.note = "PanDA".into();
 }
 
 /// Runs the unsuccessful jobs of a step again, mostly of the first that has any, and perhaps changes the task.
@@ -126,12 +147,11 @@ fn extend(env: &mut Env, oracle: &Oracle, task: EndedTask) -> Option<Command> {
 }
 
 /// An action on a task and all its live jobs.
-fn act(machine: &Machine, task: u64, action: Action) -> Command {
-    let end = machine.workflow_of(task).map_or(task, |workflow| workflow.end);
-    let jobs = machine.jobs().from(task).take_while(|job| job.seq < end).map(|job| Target::Job(job.seq));
-    let rests = machine.records_of(task).filter(|step| step.rest_len() > 0).map(|step| Target::Rest(step.seq));
-    let targets = std::iter::once(Target::Whole(task)).chain(jobs).chain(rests).collect();
-    Command::Act { action, targets, actor: "owner".into() }
+fn act(machine: &Machine, task: u64, action: Action) -> Vec<Command> {
+    let filter = Filter { tasks: vec![task], by_id: true, ..Filter::default() };
+    let targets = targets::find(machine, &filter, 0, usize::MAX, &mut |_| true);
+    let act = Act { action, selector: Default::default(), actor: "owner".into(), dry_run: false };
+    act.commands(machine.shard(), &filter, RightfulTargets { targets, ..Default::default() }, &mut Tally::default()).0
 }
 
 /// Tells a watch to stop. One at a time, because each such command outdates the others.
@@ -153,5 +173,5 @@ fn release_all(machine: &Machine) -> Vec<Command> {
         steps.workflow.held || steps.iter().any(is_held) || is_stalled
     };
     let live = machine.workflows_below("", u64::MAX).filter_map(|task| machine.steps(task));
-    live.filter(waits).map(|steps| act(machine, steps.work.seq, Action::Release)).collect()
+    live.filter(waits).flat_map(|steps| act(machine, steps.work.seq, Action::Release)).collect()
 }
