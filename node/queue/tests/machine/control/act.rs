@@ -1,0 +1,62 @@
+use super::cluster::{Cluster, TASK, user, whole};
+use crate::store::SHARD;
+use moso_proto::step::Role::Work;
+use moso_proto::v1::act_request::Action as Requested;
+use moso_proto::v1::{self};
+use moso_proto::{JobState, level};
+use moso_queue::leader::control::Tally;
+use moso_queue::leader::control::act::{Act, Permission};
+use moso_queue::leader::select::{Filter, RightfulTargets, targets};
+use moso_queue::records::command::{Action, Command, Outcome, Target};
+
+fn act(cluster: &Cluster, action: Requested) -> Act {
+    let request = v1::ActRequest { action: Some(action), selector: whole().selector, ..Default::default() };
+    Act::new(request, cluster.facts(&user("ann"))).unwrap()
+}
+
+#[test]
+fn only_actions_that_may_start_jobs_need_the_right_to_submit() {
+    let cluster = Cluster::new("array=1");
+    for (requested, action, starts, can_repeat) in [
+        (Requested::Kill(Default::default()), Action::Kill(9), false, true),
+        (Requested::Hold(Default::default()), Action::Hold("".into()), false, true),
+        (Requested::Release(Default::default()), Action::Release, true, false),
+        (Requested::Retry(Default::default()), Action::Retry(3), true, false),
+        (Requested::Move(v1::Move { queue: "Q".into() }), Action::Move(1), true, true),
+    ] {
+        let act = act(&cluster, requested);
+        assert_eq!((&act.action, act.can_repeat(&Filter::default())), (&action, can_repeat));
+        assert_eq!(matches!(act.permission(&user("ann"), level::LEVEL), Permission::Start(_)), starts, "{action:?}");
+        assert!(matches!(act.permission(&user("ann"), level::PLACEMENT - 1), Permission::Steer(_)));
+    }
+}
+
+#[test]
+fn holding_jobs_by_their_state_does_not_hold_the_later_ones() {
+    let cluster = Cluster::new("array=2");
+    let is_held_after = |requested, states: &[JobState]| {
+        let filter = Filter { states: states.to_vec(), ..Filter::default() };
+        let targets = targets::find(&cluster.machine(), &filter, 0, 100, &mut |_| true);
+        let page = RightfulTargets { targets, ..Default::default() };
+        let (commands, jobs) = act(&cluster, requested).commands(SHARD, &filter, page, &mut Tally::default());
+        assert_eq!((commands.len(), jobs), (1, 2));
+        cluster.apply(&commands[0]);
+        cluster.machine().workflow_of(TASK).unwrap().held
+    };
+    assert!(!is_held_after(Requested::Hold(Default::default()), &[JobState::Activated]));
+    assert!(is_held_after(Requested::Hold(Default::default()), &[]));
+    assert!(!is_held_after(Requested::Release(Default::default()), &[JobState::Throttled]));
+}
+
+#[test]
+fn a_retry_ends_a_backoff_but_not_the_wait_for_a_start_time() {
+    let found = |cluster: &Cluster| targets::backing_off(&cluster.machine(), &Filter::default(), 0, 100).targets();
+    for outcome in [Outcome::Failed, Outcome::Postponed { delay_ms: 60_000 }] {
+        let cluster = Cluster::new("array=2 backoff=60s");
+        cluster.attempt(Work, outcome, 1);
+        assert_eq!(found(&cluster), [Target::Job(2)]);
+    }
+    let cluster = Cluster::new("array=2 not_before=60s");
+    cluster.apply(&Command::Act { action: Action::Priority(1), targets: vec![Target::Job(2)], actor: "ann".into() });
+    assert_eq!((cluster.machine().job(2).unwrap().state, found(&cluster)), (JobState::Defined, vec![]));
+}

@@ -1,0 +1,6 @@
+//! Tests the rules for retries, amendments and actions on a real machine, without a node.
+
+mod act;
+mod amend;
+mod cluster;
+mod retry;
