@@ -33,8 +33,18 @@ pub struct Sample {
 
 /// Names and bytes of the samples that this version adds. Remove them once `MOSO_WRITE_FORMATS` has written them to the
 /// folder of this version.
-fn added() -> Vec<(&'static str, Vec<u8>)> {
-    Vec::new()
+fn added(released: &[Sample]) -> Vec<(&'static str, Vec<u8>)> {
+    // The bytes are spelled out, so that a change of the encoder fails the test.
+    let extended = |name: &str, section: &[u8]| {
+        let sample = released.iter().find(|sample| sample.name == name).expect("the sample was released");
+        [&sample.bytes, section].concat()
+    };
+    let build_request = [0xff, 1, 1, 3, 0, 0, 0, 1, 1, 7];
+    vec![
+        ("command/again-build_request", extended("command/again-outdated", &build_request)),
+        ("record/task-build_request", extended("record/task-redo", &build_request)),
+        ("command/update-set", vec![18, 5, 0, 0, 0, 1, 14, 1, 0, 3]),
+    ]
 }
 
 /// All samples of this version.
@@ -42,7 +52,7 @@ pub fn all() -> &'static [Sample] {
     static ALL: LazyLock<Vec<Sample>> = LazyLock::new(|| {
         let (_, newest) = versions().pop().expect("a version was released");
         let mut samples = read_folder(&newest);
-        for (name, bytes) in added() {
+        for (name, bytes) in added(&samples) {
             if samples.iter().all(|written| written.name != name) {
                 let text = read(name, &bytes).expect("what was just written can be read").text;
                 samples.push(Sample { name: name.to_owned(), bytes, text });
