@@ -11,7 +11,7 @@ use super::members_log::MembersLog;
 use super::state::Keyed;
 use super::stored::Stored;
 use super::violation::{Check, Violation};
-use super::workflows::Ledger;
+use super::workflows::ledger::Ledger;
 use super::{Env, rules};
 use crate::ensure_that;
 use bytes::Bytes;

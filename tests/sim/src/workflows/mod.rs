@@ -12,7 +12,7 @@
 
 mod host;
 mod leader;
-mod ledger;
+pub mod ledger;
 mod owner;
 mod proposer;
 mod reads;
@@ -22,7 +22,7 @@ mod uploader;
 mod upstream;
 
 use super::calls::Client;
-pub use ledger::{Ledger, check_followers};
+pub use ledger::check_followers;
 use proposer::Proposer;
 pub use upstream::{check_caught_up, follow};
 
