@@ -7987,7 +7987,7 @@ pub mod tasks_client {
         }
         /// Changes the command or the needs of a task's jobs. Works for plain tasks too.
         /// If you may repeat a call that asks for another build, send the same random text as the metadata `moso-request-id`
-        /// each time. From feature level 10 on, the task then builds only once.
+        /// each time. From feature level 10 on, a task recognises repeats of its last 16 such calls.
         /// @admission small
         pub async fn amend(
             &mut self,
@@ -8162,7 +8162,7 @@ pub mod tasks_server {
         ) -> std::result::Result<tonic::Response<super::SubmitReply>, tonic::Status>;
         /// Changes the command or the needs of a task's jobs. Works for plain tasks too.
         /// If you may repeat a call that asks for another build, send the same random text as the metadata `moso-request-id`
-        /// each time. From feature level 10 on, the task then builds only once.
+        /// each time. From feature level 10 on, a task recognises repeats of its last 16 such calls.
         /// @admission small
         async fn amend(
             &self,

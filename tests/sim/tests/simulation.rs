@@ -71,7 +71,7 @@ fn fixed(seeds: impl IntoIterator<Item = u64>) {
         ("workflows: forgotten", 10),
         ("workflows: refused, version_mismatch", 20),
         ("workflows: slices proposed", 4),
-        ("workflows: builds requested twice", 4),
+        ("requests: amendments repeated", 40),
         ("finished jobs that run again", 4),
         ("requests: retries", 40),
         ("requests: amendments", 40),

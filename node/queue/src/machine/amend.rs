@@ -13,6 +13,9 @@ use moso_proto::step::Role;
 use moso_proto::{Code, level};
 use std::sync::Arc;
 
+/// How many requests a build step remembers. A client repeats one only for a short time.
+const BUILD_REQUESTS_MAX: usize = 16;
+
 impl Amend {
     /// Refuses a new body that would undo another change. A retry of many jobs brings the same body several times.
     pub(super) fn check_replaced(&self, workflow: Option<&Workflow>) -> Result<(), Refusal> {
@@ -51,14 +54,15 @@ impl Machine {
         let is_wanted = amend.steps.iter().any(|change| change.again && change.role() == Role::Build);
         let Some(build) = self.steps(seq).and_then(|steps| steps.build).filter(|_| is_wanted) else { return };
         let (seq, can_grow) = (build.seq, build.has_succeeded() && build.spare() > 0);
-        let last_request = build.plan.as_ref().and_then(|plan| plan.progress.build_request);
-        let request = amend.build_request.filter(|_| self.level >= level::TAGGED_FIELDS);
-        if request != last_request {
-            // This is recorded even if a live or retried job serves the request, because that may finish before a repeat.
+        if let Some(request) = amend.build_request.filter(|_| self.level >= level::TAGGED_FIELDS) {
+            if build.has_build_request(request) {
+                return;
+            }
+            // This is recorded even if no job is added, because the present one may finish before a repeat arrives.
             let plan = self.tasks.edit(seq).and_then(|build| build.plan.as_mut());
-            plan.expect("a step has a plan").progress.build_request = request;
-        } else if request.is_some() {
-            return;
+            let requests = &mut plan.expect("a step has a plan").progress.build_requests;
+            requests.push(request);
+            requests.drain(..requests.len().saturating_sub(BUILD_REQUESTS_MAX));
         }
         if can_grow {
             self.grow(seq, 1, true, effects);

@@ -142,6 +142,11 @@ impl Task {
         self.origin.as_ref()?.trace.as_ref()
     }
 
+    /// Whether this build step has already received the request with this ID.
+    pub(crate) fn has_build_request(&self, request: u64) -> bool {
+        self.plan.as_ref().is_some_and(|plan| plan.progress.build_requests.contains(&request))
+    }
+
     /// Number of its first job.
     pub fn first(&self) -> u64 {
         self.seq + 1

@@ -38,8 +38,8 @@ struct Account {
     /// When the job of each output last came back to remake it, by [`Role`].
     remade: [BTreeMap<u32, u64>; Role::ALL.len()],
     has_succeeded: bool,
-    /// The last request for another build, and the number of build jobs after it.
-    rebuilt: Option<(u64, u32)>,
+    /// The requests for another build that were applied.
+    build_requests: Vec<u64>,
     /// Whether its watch was told to stop, and the jobs of the watch that got their first lease since.
     ends_watch: bool,
     late_looks: BTreeSet<u64>,
@@ -115,7 +115,7 @@ impl Ledger {
                 let outputs = rerun.outputs.iter().flatten().map(|output| (output, env.now_ms));
                 account.remade[account.role_of(rerun.task + 1) as usize].extend(outputs);
                 if let Some(amend) = &rerun.amend {
-                    account.amended(env, amend, state.0)?;
+                    account.amended(amend, !rerun.jobs.is_empty())?;
                 }
             }
             (Command::Extend(extend), Reply::Submitted { repeated: false, .. }) => {
@@ -203,18 +203,13 @@ impl Account {
         Role::ALL.iter().copied().max_by_key(before).unwrap_or(Role::Work)
     }
 
-    fn amended(&mut self, env: &mut Env, amend: &Amend, machine: &Machine) -> Check {
+    /// `has_jobs`: the command also retries jobs, which a repeat may do.
+    fn amended(&mut self, amend: &Amend, has_jobs: bool) -> Check {
         self.ends_watch |= amend.ends_watch;
-        if !amend.steps.iter().any(|change| change.again && change.role() == Role::Build) {
-            return Ok(());
-        }
-        let builds = self.numbers.build.and_then(|step| machine.task(step)).map(|step| step.jobs);
-        match self.rebuilt {
-            Some((request, before)) if amend.build_request == Some(request) => {
-                env.cover.count("workflows: builds requested twice");
-                ensure_that!("a request builds once", builds.is_none_or(|now| now == before), "{builds:?}, {self:?}");
-            }
-            _ => self.rebuilt = amend.build_request.zip(builds),
+        if let Some(request) = amend.build_request.filter(|_| amend.steps.iter().any(|change| change.again)) {
+            let is_new = !self.build_requests.iter().rev().take(16).any(|known| *known == request);
+            ensure_that!("a request builds once", is_new || has_jobs, "request {request}, {self:?}");
+            self.build_requests.extend(is_new.then_some(request));
         }
         Ok(())
     }

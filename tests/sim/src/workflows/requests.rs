@@ -89,6 +89,7 @@ impl Requests {
             Control { host, who: &who }.amend(host.summary(id).await?, request, request_id, false).await.map(drop)
         };
         if env.once_in(2) {
+            env.cover.count("requests: amendments repeated");
             self.start(Kind::Amend, now_ms, amend.clone()).not_before_ms = env.now_ms + env.within(DELAY_MS);
         }
         self.start(Kind::Amend, now_ms, amend);

@@ -58,7 +58,11 @@ impl ArchivedTask {
             jobs.retain(|&job| reply.next.is_none_or(|next| job < step.first() + u64::from(next)));
             (reason, jobs)
         });
-        let force = amendment.as_ref().map_or(Force::Never, |amendment| amendment.force);
+        // A repeat must neither reopen a task that has ended since, nor undo a later change.
+        let force = amendment
+            .as_ref()
+            .filter(|amendment| !self.has_applied(&amendment.amend))
+            .map_or(Force::Never, |amendment| amendment.force);
         let amend = amendment.map(|Amendment { amend, .. }| Amend {
             build_request: amend.build_request.filter(|_| self.level >= level::TAGGED_FIELDS),
             ..amend
@@ -75,6 +79,11 @@ impl ArchivedTask {
         let amend = amend.filter(|amend| force != Force::Always || *amend != Amend::default()).map(Box::new);
         let is_proposed = !call.dry_run && (is_forced || !rerun.jobs.is_empty());
         Ok((reply, is_proposed.then_some(Rerun { amend, ..rerun })))
+    }
+
+    fn has_applied(&self, amend: &Amend) -> bool {
+        let build = self.task.steps().and_then(|steps| steps.build);
+        build.zip(amend.build_request).is_some_and(|(build, request)| build.has_build_request(request))
     }
 
     /// Chooses as many jobs as fit into one command.

@@ -29,8 +29,8 @@ pub struct TaskProgress {
     pub slicing: Option<Box<Slicing>>,
     /// Finished and failed jobs that cannot cause a pause, because they ended before the task was last released.
     pub uncounted: (u32, u32),
-    /// For a build step, the last request for another build. From feature level 10 on.
-    pub build_request: Option<u64>,
+    /// For a build step, the last few requests for another build, oldest first. From feature level 10 on.
+    pub build_requests: Vec<u64>,
 }
 
 // The tags are shared with `TaskPolicy`.
@@ -48,7 +48,7 @@ tagged_fields!(TaskProgress {
         slicing,
         uncounted
     ],
-    tagged: [1 => build_request],
+    tagged: [1 => build_requests],
 });
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

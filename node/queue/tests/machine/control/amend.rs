@@ -129,17 +129,34 @@ fn a_manager_may_steer_a_task_but_not_supply_its_code() {
 fn a_repeated_request_builds_once() {
     let rebuild = request(StepChange { step: "build".into(), again: true, ..Default::default() });
     // A shard that has not recorded the level must behave as version 0.4 did.
-    for (level, retry, exit_code, builds) in
-        [(10, true, 0, [1, 0, 1]), (10, false, 0, [1, 0, 1]), (10, true, 1, [1, 0, 1]), (9, true, 0, [1, 1, 1])]
-    {
+    for (level, retry, exit_code, builds) in [
+        (10, true, 0, [1, 0, 1, 0]),
+        (10, false, 0, [1, 0, 1, 0]),
+        (10, true, 1, [1, 0, 1, 0]),
+        (9, true, 0, [1, 1, 1, 1]),
+    ] {
         let cluster = Cluster::at_level(level, "array=1 build=true");
         cluster.run(Build, &[exit_code]);
-        let built = [7, 7, 8].map(|request_id| {
+        let built = [7, 7, 8, 7].map(|request_id| {
             cluster.amend_as(&user("ann"), AmendRequest { retry, ..rebuild.clone() }, request_id).unwrap();
             let count = cluster.live(Build).len();
             cluster.run(Build, &vec![0; count]);
             count
         });
         assert_eq!(built, builds, "level {level}, retry: {retry}, exit code {exit_code}");
+    }
+}
+
+#[test]
+fn a_repeated_request_for_a_build_does_not_undo_a_kill() {
+    for retry in [false, true] {
+        let cluster = Cluster::new("array=1 build=true");
+        let rebuild =
+            AmendRequest { retry, ..request(StepChange { step: "build".into(), again: true, ..Default::default() }) };
+        cluster.amend_as(&user("ann"), rebuild.clone(), 7).unwrap();
+        cluster.script("kill", "");
+        let killed = cluster.machine().digest();
+        cluster.amend_as(&user("ann"), AmendRequest { asked_ago_ms: 2_000, ..rebuild }, 7).unwrap();
+        assert_eq!(cluster.machine().digest(), killed);
     }
 }
