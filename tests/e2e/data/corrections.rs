@@ -1,7 +1,7 @@
 //! Retries that correct a task's table, environment or files.
 
 use super::Site;
-use crate::common::take_one;
+use crate::common::{take_one, until};
 use serde_json::json;
 
 /// Retries a task and waits for its end. Returns its state, and how often each job of the work has run.
@@ -124,4 +124,13 @@ async fn a_submission_warns_of_an_unfinished_task_that_differs_only_in_inherited
         let run = site.moso(&Vec::from_iter(line.split(' '))).await;
         assert_eq!(run.stderr.contains("replace each other's results"), warns, "{run:?}");
     }
+}
+
+#[tokio::test]
+async fn a_retry_with_a_new_command_ends_a_backoff() {
+    let site = Site::with(0).await;
+    let _worker = site.worker();
+    let id = site.submit("--queue Q --retry-wait 20m --output @/out/{index}", &["sh", "-c", "false", "{output}"]).await;
+    until("the job waits for its next attempt", async || site.cluster.job(id + 1).await.state == "defined").await;
+    assert_eq!(retry(&site, id, "-- touch {output}").await, ("done".to_owned(), vec![2]));
 }

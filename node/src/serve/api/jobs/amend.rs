@@ -5,8 +5,9 @@ use crate::serve::api::check;
 use crate::serve::api::sites::meta_at_level;
 use moso_proto::v1;
 use moso_queue::Fault;
+use moso_queue::leader::control::act::Act;
 use moso_queue::leader::rights::Principal;
-use moso_queue::records::command::{Command, Reply, Update};
+use moso_queue::records::command::{Action, Command, Reply, Update};
 use moso_queue::records::setting::TaskSetting;
 
 impl JobsApi {
@@ -23,7 +24,14 @@ impl JobsApi {
         let (actor, verb) = (who.name_or(&request.actor).to_owned(), if request.retry { "retry" } else { "change" });
         // Even if the client has no ID, this node may have to repeat its own call to the shard.
         let request_id = request_id.unwrap_or_else(rand::random);
-        let tally = self.control(who).amend((&task).into(), request, request_id, by_panda).await?;
+        // PanDA's retries concern only the jobs that have ended.
+        let ends_backoffs = request.retry && !by_panda;
+        let mut tally = self.control(who).amend((&task).into(), request, request_id, by_panda).await?;
+        if ends_backoffs && task.ended_ms == 0 {
+            let selector = v1::Selector { tasks: vec![task.task_id], ..v1::Selector::default() };
+            let act = Act { action: Action::Retry(0), selector, actor: actor.as_str().into(), dry_run: false };
+            self.end_backoffs(who, &act, &mut tally).await?;
+        }
         if who.is_anyone() || *who.user != *task.owner {
             self.guard.did(&actor, verb, format!("task {}", task.task_id), format!("{} changed", tally.changed));
         }

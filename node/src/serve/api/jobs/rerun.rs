@@ -31,7 +31,7 @@ impl JobsApi {
         tally.check().map(|()| tally.retry_reply())
     }
 
-    async fn end_backoffs(&self, who: &Principal, act: &Act, tally: &mut Tally) -> Result<(), Fault> {
+    pub(super) async fn end_backoffs(&self, who: &Principal, act: &Act, tally: &mut Tally) -> Result<(), Fault> {
         let selector = v1::Selector { states: vec![JobState::Defined.to_string()], ..act.selector.clone() };
         let jobs = if self.meta().level() < level::BACKOFF_QUERY {
             self.list_backing_off(selector).await?
