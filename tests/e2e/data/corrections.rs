@@ -134,3 +134,13 @@ async fn a_retry_with_a_new_command_ends_a_backoff() {
     until("the job waits for its next attempt", async || site.cluster.job(id + 1).await.state == "defined").await;
     assert_eq!(retry(&site, id, "-- touch {output}").await, ("done".to_owned(), vec![2]));
 }
+
+#[tokio::test]
+async fn a_change_during_the_build_says_how_to_build_again() {
+    let site = Site::with(0).await;
+    let id = site.submit("--queue Q --build true", &["true"]).await.to_string();
+    let mut session = site.cluster.session("w").await;
+    take_one(&mut session, "Q").await;
+    let changed = site.moso(&["retry", &id, "--build", "make"]).await;
+    assert!(changed.stderr.contains("the running build keeps the old settings"), "{changed:?}");
+}

@@ -195,7 +195,7 @@ impl Amendment {
                 None => client.amend(request).await.map_err(Error::from),
             };
             if reply.is_ok() && running > 0 {
-                results::warn_of_running(task.task_id, running);
+                results::warn_of_running(&task, running);
             }
             match reply {
                 Err(Error::Cluster(error)) if error.code() == Some(Code::Conflict) && tries < TRIES_MAX => tries += 1,

@@ -34,7 +34,16 @@ pub(super) fn running_with_old_body(task: &TaskView, request: &AmendRequest) -> 
 }
 
 /// Says how to apply a change to the jobs that were running when it was made.
-pub(super) fn warn_of_running(task: u64, jobs: u32) {
+pub(super) fn warn_of_running(view: &TaskView, jobs: u32) {
+    let task = view.task_id;
+    // A build cannot be redone by its job's ID.
+    if view.steps.iter().any(|step| step.step == Role::Build.name() && running(&step.counts) > 0) {
+        return tracing::warn!(
+            "the change is stored, but the running build keeps the old settings, and the other jobs will use its \
+             result. To build again, run `moso kill --task {task}`, wait until the task has ended, and repeat this \
+             change with `moso retry --finished`"
+        );
+    }
     let subject = if jobs == 1 { "1 running job keeps".to_owned() } else { format!("{jobs} running jobs keep") };
     tracing::warn!(
         "the change is stored, but {subject} the old settings. To redo such a job, find its ID with \
