@@ -99,7 +99,11 @@ fn submit(env: &mut Env, watch: &Watch, shard: u16) -> Vec<Command> {
     let (build, merge, close) = (step(), step(), step().filter(|_| !options.registers));
     let watch = step().filter(|_| !options.registers && options.parent.is_none());
     let mut first = SubmitWorkflow { build, merge, watch, close, work, options };
-    if first.watch.is_none() && env.once_in(3) {
+    if env.once_in(3) {
+        // Such tasks end while there are still faults, and their finished jobs can run again.
+        (first.build, first.merge, first.watch, first.close, first.options.registers) = Default::default();
+        (first.work.plan, first.work.priority) = (None, 400);
+    } else if first.watch.is_none() && env.once_in(3) {
         read_slices(&mut first);
     }
     let second = SubmitWorkflow { work: Submit { submission: draw_id(env), ..first.work.clone() }, ..first.clone() };

@@ -2,6 +2,7 @@
 //! faults, requests stall, are repeated, and are abandoned halfway, as when their node dies.
 
 use super::host::{Operation, Receipt, SimHost};
+use super::upstream::downstream;
 use crate::Env;
 use crate::calls::{Answer, Ask, Calls, Client};
 use crate::submitter::pick;
@@ -72,7 +73,16 @@ impl Requests {
     fn start_for_user(&mut self, env: &mut Env, watch: &Watch) -> Option<()> {
         let shard = ShardId(env.shard());
         let oracle = watch.oracle(shard.0);
-        let task = oracle.workflow(oracle.ledger.kept().choose(&mut env.rng)?)?;
+        // Most races need a task whose outputs another one has read.
+        let is_read = |task: &u64| {
+            let mut readers = watch
+                .oracles
+                .values()
+                .flat_map(|other| downstream(other, shard.id(*task)).filter_map(|reader| other.workflow(reader)));
+            readers.any(|reader| reader.task.jobs > 0)
+        };
+        let read = oracle.ledger.kept().filter(is_read).choose(&mut env.rng).filter(|_| !env.once_in(3));
+        let task = oracle.workflow(read.or_else(|| oracle.ledger.kept().choose(&mut env.rng))?)?;
         let (id, now_ms, who) = (shard.id(task.task.seq), oracle.machine().now_ms(), Principal::anyone());
         if env.once_in(2) {
             let selector = Some(v1::Selector { tasks: vec![id], ..Default::default() });
