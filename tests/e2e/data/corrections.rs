@@ -138,7 +138,8 @@ async fn a_retry_with_a_new_command_ends_a_backoff() {
 #[tokio::test]
 async fn a_change_during_the_build_says_how_to_build_again() {
     let site = Site::with(0).await;
-    let id = site.submit("--queue Q --build true", &["true"]).await.to_string();
+    site.write("work/Makefile", "all:");
+    let id = site.submit("--queue Q --send Makefile --build true", &["true"]).await.to_string();
     let mut session = site.cluster.session("w").await;
     take_one(&mut session, "Q").await;
     let changed = site.moso(&["retry", &id, "--build", "make"]).await;
