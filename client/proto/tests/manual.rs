@@ -94,8 +94,7 @@ fn every_field_of_a_user_is_listed() {
 fn every_metric_is_listed() {
     let manual = page("reference/metrics.md");
     let mut count = 0;
-    // The log filter names crates, which look like metrics.
-    for file in files(&Path::new(ROOT).join("node")).into_iter().filter(|file| !file.ends_with("log_filter.rs")) {
+    for file in files(&Path::new(ROOT).join("node")) {
         let Ok(text) = read_to_string(&file) else { continue };
         for name in text.split("\"moso_").skip(1).filter_map(|rest| rest.split('"').next()) {
             if !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'_') {

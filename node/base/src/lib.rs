@@ -5,3 +5,6 @@ pub mod error;
 pub mod limits;
 pub mod process;
 pub mod supervisor;
+
+/// The prefix of the targets of this crate's log lines.
+pub const LOG_TARGET: &str = module_path!();

@@ -328,8 +328,7 @@ mod tests {
             let path = entry.unwrap().path();
             if path.is_dir() {
                 sources(&path, found);
-            } else if !path.ends_with("log_filter.rs") {
-                // That file names crates, which look like metrics.
+            } else {
                 let text = read_to_string(&path).unwrap();
                 found
                     .extend(text.split('"').filter(|word| word.len() > 5 && word.starts_with("moso_")).flat_map(names));

@@ -47,3 +47,6 @@ pub use identity::{DataFolder, Identity, Incarnations, Seen, StoreId};
 pub use log::{LogOptions, LogState, SegmentLog, ShardAppend, SpaceReclaimer};
 pub use rocks::{SharedOptions, SharedRocks};
 pub use state::{Applied, Checkpoint, StateBatch, StateStore, is_marked_damaged};
+
+/// The prefix of the targets of this crate's log lines.
+pub const LOG_TARGET: &str = module_path!();
