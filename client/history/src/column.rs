@@ -36,12 +36,12 @@ impl Column {
         let Some(at) = at else {
             let same =
                 |value, texts| Ok(Column { rows: vec![value; group.metadata().num_rows() as usize], texts, span });
-            // The files of jobs lack the columns of attempts.
+            // The files of jobs lack the columns of attempts, and older files lack the kind.
             return match name {
                 column::MACHINE => {
                     Ok(Column::read(group, schema, column::WORKER)?.by_kind(|worker| machine_of(worker).to_owned()))
                 }
-                column::LOG_URL => same(0, vec![String::new()]),
+                column::LOG_URL | column::KIND => same(0, vec![String::new()]),
                 column::COUNTED => same(1, Vec::new()),
                 column::LATE => same(0, Vec::new()),
                 _ => {

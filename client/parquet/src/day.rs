@@ -142,9 +142,12 @@ impl Day {
         let whole = (layout == Layout::Shards).then(|| Entry::of_shard(first.shard()));
         let stamp_of_whole = |day: &Day| day.files.get(whole.as_ref()?)?.stamp;
         let before = (rows.len(), stamp_of_whole(self));
-        let (mut draft, mut writer) = Draft::create(&self.path, self.node)?;
-        if let (Some(whole), Some(_)) = (&whole, before.1) {
-            writer.copy(&self.path.join(&whole.name), pace)?;
+        let earlier = whole.as_ref().filter(|_| before.1.is_some()).map(|whole| self.path.join(&whole.name));
+        let has_kinds = rows.iter().any(Row::has_kind)
+            || earlier.as_deref().map(Reader::open).transpose()?.is_some_and(|file| file.has_kinds());
+        let (mut draft, mut writer) = Draft::create(&self.path, self.node, has_kinds)?;
+        if let Some(earlier) = &earlier {
+            writer.copy(earlier, pace)?;
         }
         writer.end_with(rows, pace).map_err(at(&self.path))?;
         let written = writer.finish(pace).map_err(at(&self.path))?;

@@ -29,13 +29,15 @@ const TEXTS_AT_ONCE: usize = 1_024;
 /// Called after each small piece of work. It may sleep, or end the work with an error.
 pub type Pace<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 
-fn schema(table: Table) -> Arc<parquet::schema::types::Type> {
+/// Older programs cannot copy a file that has the column for kinds, so only files that need it get it.
+fn schema(table: Table, has_kinds: bool) -> Arc<parquet::schema::types::Type> {
     let field = |(name, column): &(&str, Column)| match column {
         Number(_) | Measure(_) => format!("REQUIRED INT64 {name};"),
         Time(_) => format!("OPTIONAL INT64 {name} (TIMESTAMP(MILLIS,true));"),
         Text(_) => format!("REQUIRED BYTE_ARRAY {name} (STRING);"),
     };
-    let fields: String = table.columns().iter().map(field).collect();
+    let fields: String =
+        table.columns().iter().filter(|(name, _)| has_kinds || *name != column::KIND).map(field).collect();
     Arc::new(parse_message_type(&format!("message job {{ {fields} }}")).expect("the schema is valid"))
 }
 
@@ -70,9 +72,9 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub fn new(file: File, table: Table) -> io::Result<Writer> {
-        let file =
-            SerializedFileWriter::new(Summed::new(file), schema(table), properties(table)).map_err(of_parquet)?;
+    pub fn new(file: File, table: Table, has_kinds: bool) -> io::Result<Writer> {
+        let file = SerializedFileWriter::new(Summed::new(file), schema(table, has_kinds), properties(table))
+            .map_err(of_parquet)?;
         Ok(Writer { file, table, group: Vec::new() })
     }
 
@@ -125,10 +127,11 @@ impl Writer {
         let mut group = self.file.next_row_group().map_err(of_parquet)?;
         let alike: Vec<&[Row]> = rows.chunk_by(Row::differs_only_in_job).collect();
         let (mut numbers, mut texts) = (0_usize, 0_usize);
-        for ((name, column), descriptor) in self.table.columns().iter().zip(descriptors) {
+        for (name, column) in self.table.columns() {
             let seen = if let Text(_) = column { &mut texts } else { &mut numbers };
             let position = *seen;
             *seen += 1;
+            let Some(descriptor) = descriptors.iter().find(|found| found.name() == *name).cloned() else { continue };
             let values = alike.iter().map(|same| (value(&same[0], column, position), same.len()));
             let runs = if *name == column::JOB { None } else { Runs::of(rows.len(), values) };
             let written = match runs {
@@ -206,13 +209,18 @@ impl Reader {
     /// # Errors
     /// If the file cannot be read, is damaged, or has other columns, which a copy would lose.
     pub fn rows(&self, group: usize, pace: Pace) -> io::Result<Vec<Row>> {
-        if self.file.metadata().file_metadata().schema().get_fields() != schema(self.table()).get_fields() {
+        if self.file.metadata().file_metadata().schema().get_fields()
+            != schema(self.table(), self.has_kinds()).get_fields()
+        {
             let why = "its columns do not match those written by this version of moso";
             return Err(at(&self.path)(io::Error::new(io::ErrorKind::InvalidData, why)));
         }
-        let (mut numbers, mut texts) = (Vec::new(), Vec::new());
+        let (mut numbers, mut texts) = (Vec::<Vec<i64>>::new(), Vec::new());
         for (name, column) in self.table().columns() {
             match column {
+                Text(_) if *name == column::KIND && !self.has_kinds() => {
+                    texts.push(vec![ByteArray::from(""); numbers[0].len()])
+                }
                 Text(_) => texts.push(self.values::<ByteArrayType>(group, name)?),
                 _ => numbers.push(self.values::<Int64Type>(group, name)?),
             }
@@ -234,6 +242,10 @@ impl Reader {
             });
         }
         Ok(rows)
+    }
+
+    pub(crate) fn has_kinds(&self) -> bool {
+        self.file.metadata().file_metadata().schema().get_fields().iter().any(|field| field.name() == column::KIND)
     }
 
     pub(crate) fn keys(&self, group: usize) -> io::Result<Vec<Key>> {

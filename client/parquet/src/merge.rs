@@ -4,6 +4,7 @@ use crate::access;
 use crate::draft::{self, Draft};
 use crate::error::at;
 use crate::file::Pace;
+use crate::file::Reader;
 use crate::listing::{Listing, marker_name, merged_name};
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -22,7 +23,11 @@ pub fn merge(day: &Path, node: u32, pace: Pace) -> io::Result<usize> {
     let before = Listing::of(day)?;
     let parts: Vec<_> = before.parts().collect();
     let [(first, _), .., (last, _)] = parts[..] else { return Ok(0) };
-    let (mut draft, mut writer) = Draft::create(day, node)?;
+    let mut has_kinds = false;
+    for (_, name) in &parts {
+        has_kinds = has_kinds || Reader::open(&day.join(name))?.has_kinds();
+    }
+    let (mut draft, mut writer) = Draft::create(day, node, has_kinds)?;
     for (_, name) in &parts {
         writer.copy(&day.join(name), pace)?;
     }

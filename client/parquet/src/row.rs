@@ -37,9 +37,9 @@ impl Table {
 }
 
 /// The other columns are only in the files of attempts.
-const JOB_COLUMNS: usize = 27;
+const JOB_COLUMNS: usize = 28;
 
-const COLUMNS: [(&str, Column); 31] = [
+const COLUMNS: [(&str, Column); 32] = [
     (column::JOB, Measure(|job| job.job_id as i64)),
     (column::TASK, Number(|job| job.task_id as i64)),
     (column::STATE, Text(|job| &job.state)),
@@ -67,6 +67,7 @@ const COLUMNS: [(&str, Column); 31] = [
     (column::ERROR_SOURCE, Text(|job| job.errors.first().map_or("", |error| &error.source))),
     (column::ERROR_CODE, Number(|job| job.errors.first().map_or(0, |error| error.code.into()))),
     (column::ERROR, Text(|job| job.errors.first().map_or("", |error| &error.text))),
+    (column::KIND, Text(|job| &job.body_type)),
     (column::MACHINE, Text(|job| job.attempts.last().map_or("", |attempt| &attempt.machine))),
     (column::LOG_URL, Text(|job| job.attempts.last().map_or("", |attempt| &attempt.log_url))),
     (column::COUNTED, Number(|job| job.attempts.last().is_some_and(|attempt| attempt.counted).into())),
@@ -78,7 +79,9 @@ fn between(from_ms: u64, to_ms: u64) -> i64 {
 }
 
 /// Number of columns of texts.
-pub(crate) const TEXTS: usize = 12;
+pub(crate) const TEXTS: usize = 13;
+/// The position of the kind among them.
+const KIND: usize = 10;
 /// Positions among the other columns.
 const JOB: usize = 0;
 const ATTEMPT: usize = 3;
@@ -153,6 +156,10 @@ impl Row {
     /// A quick test, which misses equal texts that are stored twice.
     pub(crate) fn differs_only_in_job(&self, other: &Row) -> bool {
         Arc::ptr_eq(&self.texts, &other.texts) && self.numbers[JOB + 1..] == other.numbers[JOB + 1..]
+    }
+
+    pub(crate) fn has_kind(&self) -> bool {
+        !self.texts[KIND].data().is_empty()
     }
 
     pub(crate) fn shard(&self) -> u16 {

@@ -334,3 +334,14 @@ fn runs_of_equal_values_are_read_back_with_their_statistics() {
     check("exit_code", &(-292_i64).to_le_bytes(), &7_i64.to_le_bytes(), 0);
     check("leased", &1_i64.to_le_bytes(), &2_i64.to_le_bytes(), 7_000);
 }
+
+#[test]
+fn files_with_and_without_kinds_are_merged() {
+    let (_folder, path) = folder();
+    let (mut day, mut typed) = (Day::new(path.clone(), 1), Vec::new());
+    add(&mut day, 0..10);
+    Row::push(&mut typed, &JobView { job_id: ShardId(1).id(99), body_type: "invoice".into(), ..JobView::default() });
+    day.add(&mut typed.clone(), Layout::Parts, &mut || Ok(())).unwrap();
+    assert_eq!(merge(&path, 1, &mut || Ok(())).unwrap(), 2);
+    assert_eq!(by_listing(&path), sorted([rows(0..10), typed].concat()));
+}

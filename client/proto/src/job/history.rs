@@ -84,6 +84,8 @@ pub mod column {
     pub const ERROR_CODE: &str = "error_code";
     /// Text of the first error.
     pub const ERROR: &str = "error";
+    /// The body type, or `none`. Files that were written below feature level 10 lack this column.
+    pub const KIND: &str = "kind";
     /// Of attempts: the host's part of the worker's name.
     pub const MACHINE: &str = "machine";
     /// Of attempts: the address of the log.
