@@ -129,6 +129,16 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} cannot write the job history: see the node's log for details."
+      - alert: MosoHistoryBehind
+        expr: moso_history_lag_seconds{job="moso"} > 3600
+        labels: {severity: warning}
+        annotations:
+          summary: "The history of {{ $labels.instance }} is over an hour behind, which delays the deletion of ended jobs."
+      - alert: MosoPayloadsEvicted
+        expr: increase(moso_evicted_payloads_total{job="moso",state!="finished"}[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has evicted payloads of {{ $labels.state }} jobs, which can no longer be retried."
       - alert: MosoBackgroundTaskFails
         expr: moso_background_task_failing{job="moso"} == 1
         labels: {severity: warning}

@@ -108,6 +108,9 @@ tests:
       - {series: 'moso_open_files_limit{job="moso",instance="b"}', values: 1000x20}
       - {series: 'moso_history_failing{job="moso",instance="a"}', values: 1x20}
       - {series: 'moso_history_failing{job="moso",instance="b"}', values: 1x10 0x9}
+      - {series: 'moso_history_lag_seconds{job="moso",instance="a"}', values: 3000+60x20}
+      - {series: 'moso_evicted_payloads_total{job="moso",instance="a",state="failed"}', values: 0x10 5x9}
+      - {series: 'moso_evicted_payloads_total{job="moso",instance="a",state="finished"}', values: 0+9x20}
     alert_rule_test:
       - {alertname: MosoReplicasMissing, eval_time: 10m, exp_alerts: []}
       - {alertname: MosoReplicaBehind, eval_time: 5m, exp_alerts: []}
@@ -128,6 +131,18 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: moso, instance: a}
             exp_annotations: {summary: "The clock of a is off by 5000 ms."}
+      - {alertname: MosoHistoryBehind, eval_time: 5m, exp_alerts: []}
+      - alertname: MosoHistoryBehind
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a}
+            exp_annotations: {summary: "The history of a is over an hour behind, which delays the deletion of ended jobs."}
+      - {alertname: MosoPayloadsEvicted, eval_time: 5m, exp_alerts: []}
+      - alertname: MosoPayloadsEvicted
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a, state: failed}
+            exp_annotations: {summary: "a has evicted payloads of failed jobs, which can no longer be retried."}
       - {alertname: MosoHistoryFails, eval_time: 10m, exp_alerts: []}
       - alertname: MosoHistoryFails
         eval_time: 20m

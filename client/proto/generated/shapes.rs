@@ -26,6 +26,14 @@ impl Shape for v1::AwaitRequest {}
 impl Shape for v1::BackupPart {}
 impl Shape for v1::BackupRequest {}
 impl Shape for v1::BatchJobRequest {}
+impl Shape for v1::BulkProgress {}
+impl Shape for v1::BulkRequest {
+    const LISTS: &'static [List] = &[
+        List { path: &[1, 1, 4], max: 1000, name: "states" },
+        List { path: &[2, 1, 4], max: 1000, name: "states" },
+        List { path: &[3, 1, 4], max: 1000, name: "states" },
+    ];
+}
 impl Shape for v1::ClusterReply {}
 impl Shape for v1::ClusterRequest {}
 impl Shape for v1::CountReply {}
@@ -65,6 +73,7 @@ impl Shape for v1::ExtendRequest {
         List { path: &[11, 2], max: 320000, name: "storages" },
     ];
 }
+impl Shape for v1::FailureGroups {}
 impl Shape for v1::FileBytes {}
 impl Shape for v1::FileList {}
 impl Shape for v1::FilePart {}
@@ -79,6 +88,9 @@ impl Shape for v1::JobList {}
 impl Shape for v1::JobRequest {}
 impl Shape for v1::JobView {}
 impl Shape for v1::KeepRequest {}
+impl Shape for v1::KeyRequest {}
+impl Shape for v1::KindCounts {}
+impl Shape for v1::KindsRequest {}
 impl Shape for v1::ListAttemptsRequest {
     const LISTS: &'static [List] = &[
         List { path: &[1, 4], max: 1000, name: "states" },
@@ -121,6 +133,7 @@ impl Shape for v1::PlanRequest {
     ];
 }
 impl Shape for v1::PutObjectRequest {}
+impl Shape for v1::RescheduleRequest {}
 impl Shape for v1::ScheduleKey {}
 impl Shape for v1::ScheduleList {}
 impl Shape for v1::ScheduleSpec {
@@ -144,6 +157,16 @@ impl Shape for v1::ScheduleSpec {
     ];
 }
 impl Shape for v1::ScheduleView {}
+impl Shape for v1::Selection {
+    const LISTS: &'static [List] = &[
+        List { path: &[1, 4], max: 1000, name: "states" },
+    ];
+}
+impl Shape for v1::SelectionPage {
+    const LISTS: &'static [List] = &[
+        List { path: &[1, 1, 4], max: 1000, name: "states" },
+    ];
+}
 impl Shape for v1::StepBody {}
 impl Shape for v1::StepBodyRequest {}
 impl Shape for v1::StopWorkersRequest {}

@@ -48,6 +48,10 @@ const VIEWS: &[&str] = &[
     "Allocation",
     "BatchJob",
     "Consequence",
+    "KindCount",
+    "KindCounts",
+    "FailureGroup",
+    "FailureGroups",
 ];
 
 fn main() -> ExitCode {

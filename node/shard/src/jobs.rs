@@ -25,6 +25,7 @@ pub use moso_queue::leader::upstream::Wait;
 use moso_queue::machine::unwritten::Changes;
 use moso_queue::records::command::{Command, EntryBuilder, Reply, ResultStatus, is_submission};
 use moso_queue::records::effect::{Jump, Signal};
+use moso_queue::records::job::ClassKeyRef;
 use moso_queue::records::job::WorkDone;
 use moso_queue::{ClassId, Effects, Machine, ReadyIndex, Unwritten};
 use std::ops::Range;
@@ -72,7 +73,7 @@ pub struct Events {
     /// Messages to workers about their jobs.
     pub signals: Vec<Signal>,
     /// Jobs that ended, as (queue, share, state, count).
-    pub outcomes: Vec<(u32, u32, JobState, u32)>,
+    pub outcomes: Vec<(ClassKeyRef, JobState, u32)>,
     /// The numbers and records of jobs that ended, while [`Core::report_ends`] is on.
     pub ends: Vec<(u64, Bytes)>,
     /// The last jump of the shard's time.

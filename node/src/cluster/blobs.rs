@@ -3,19 +3,27 @@
 use super::router::Router;
 use super::successors::{locate, read};
 use crate::shards::calls::{BlobsOfTask, ChangeBlob, GetBlob, IsBlobKept, Keep, ReadChunk};
+use crate::shards::calls::{DeleteValues, StoredValue};
 use crate::shards::query::{expired_blobs, kept_since_ms};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use moso_proto::Code;
 use moso_proto::id::shard_of_name;
+use moso_proto::setting;
 use moso_queue::Fault;
+use moso_queue::base::limits::DAY_MS;
 use moso_queue::base::limits::{CLOCK_AHEAD_MAX_MS, DEDUP_WINDOW_MS};
 use moso_queue::records::blob::Blob;
 use moso_queue::records::rows;
+use moso_uploads::names::is_value;
 use std::time::Duration;
 
 /// An unfinished upload is deleted after this long, ms. The shard has refused its chunks for an hour by then.
 const UPLOAD_LIFE_MS: u64 = 2 * DEDUP_WINDOW_MS + CLOCK_AHEAD_MAX_MS;
+/// Replicas drop a day of the archive within this time, ms.
+const DROP_DELAY_MS: u64 = 600_000;
+/// Maximum number of values that one command deletes. More would keep conflicting with uploads.
+const VALUES_AT_ONCE: usize = 16;
 /// Chunks of one upload that are on their way at a time.
 const CHUNKS_AT_ONCE: usize = 4;
 /// How often a chunk is offered to a shard that is busy, and the pause in between.
@@ -39,10 +47,13 @@ impl Router {
     /// owner's blob with another note is refused, unless `replaces_foreign`.
     pub async fn put_blob(
         &self,
-        blob: Blob,
+        mut blob: Blob,
         mut chunks: impl Stream<Item = Result<Bytes, Fault>> + Unpin,
         replaces_foreign: bool,
     ) -> Result<(), Fault> {
+        if is_value(&blob.name) {
+            blob.expires_ms = blob.expires_ms.min(self.archive_end_ms(self.node_state.clock.wall_ms()));
+        }
         let shard = self.blob_shard(&blob.name);
         let put =
             |blob, chunk, upload| self.blob_call(shard, ChangeBlob::Put { blob, chunk, upload, replaces_foreign });
@@ -125,21 +136,52 @@ impl Router {
                 shards.extend(keeps.then_some(other));
             }
             // It gets one more life after its last workflow, whose running jobs may still name it.
-            let is_needed = !old.shards.is_empty() || self.needs_blobs(old.task).await?;
-            let new = is_needed.then(|| Blob { expires_ms: now_ms + life_ms, shards, ..old.clone() });
+            let needed_ms =
+                if old.shards.is_empty() { self.needed_until_ms(old, now_ms).await? } else { Some(u64::MAX) };
+            let new =
+                needed_ms.map(|until_ms| Blob { expires_ms: until_ms.min(now_ms + life_ms), shards, ..old.clone() });
             self.blob_call(shard, ChangeBlob::Swap { old: old.clone(), new }).await?;
         }
         Ok(!expired.is_empty())
     }
 
-    /// Whether a task is live, or is a workflow that can be retried.
-    async fn needs_blobs(&self, task: u64) -> Result<bool, Fault> {
-        if task == 0 {
-            return Ok(false);
+    /// Deletes what deleted jobs have returned. After a failure, the values go when they expire.
+    pub async fn delete_values(&self, mut values: Vec<StoredValue>) {
+        values.sort_by_cached_key(|(_, name)| self.blob_shard(name));
+        let of_shards = values
+            .chunk_by(|a, b| self.blob_shard(&a.1) == self.blob_shard(&b.1))
+            .map(|all| self.delete_values_of_shard(all));
+        for result in futures::future::join_all(of_shards.collect::<Vec<_>>()).await {
+            if let Err(fault) = result {
+                tracing::warn!(
+                    reason = fault.message,
+                    "cannot delete the outputs of deleted jobs; they will expire later"
+                );
+            }
         }
-        match read(self, locate(task)).await {
-            Ok(task) => Ok(task.ended_ms == 0 || !task.steps.is_empty()),
-            Err(fault) if fault.code == Code::NotFound => Ok(false),
+    }
+
+    async fn delete_values_of_shard(&self, values: &[StoredValue]) -> Result<(), Fault> {
+        for values in values.chunks(VALUES_AT_ONCE) {
+            self.write(self.blob_shard(&values[0].1), &DeleteValues { values: values.to_vec() }).await?;
+        }
+        Ok(())
+    }
+
+    /// When a job that ended at this time leaves the archive.
+    fn archive_end_ms(&self, ended_ms: u64) -> u64 {
+        (ended_ms / DAY_MS + self.node_state.meta.load().setting(&setting::ARCHIVE_DAYS) + 1) * DAY_MS + DROP_DELAY_MS
+    }
+
+    /// A task needs its blobs while it is live or is a workflow, and its jobs' values for as long as it is kept.
+    async fn needed_until_ms(&self, blob: &Blob, now_ms: u64) -> Result<Option<u64>, Fault> {
+        if blob.task == 0 {
+            return Ok(None);
+        }
+        match read(self, locate(blob.task)).await {
+            Ok(task) if task.ended_ms == 0 || !task.steps.is_empty() => Ok(Some(u64::MAX)),
+            Ok(task) => Ok(is_value(&blob.name).then(|| self.archive_end_ms(task.ended_ms).max(now_ms + DAY_MS))),
+            Err(fault) if fault.code == Code::NotFound => Ok(None),
             Err(fault) => Err(fault),
         }
     }

@@ -11,6 +11,8 @@ mod writer;
 use crate::node_state::request::{ConfirmedState, Request};
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use moso_base::supervisor::is_told_to_stop;
+use moso_queue::Command;
+use moso_queue::records::retention::{HistoryMark, RetentionCommand};
 use moso_store::state::StateStore;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,6 +26,8 @@ use writer::Writer;
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after this node has begun to lead a shard. Further shards usually follow, and share the round.
 const AFTER_ELECTION: Duration = Duration::from_millis(200);
+/// Maximum time that a round waits for the shards to record its progress. The next one tries again.
+const RECORD_TIME: Duration = Duration::from_millis(500);
 /// Maximum time that a stopping node waits for its last file.
 const LAST_WRITE: Duration = Duration::from_secs(5);
 
@@ -61,6 +65,7 @@ async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Re
     // A writer that has failed took rows with it, which the archives still have.
     local.node_state.led_here().for_each(|slot| local.node_state.ends().begin(slot.shard));
     let mut writer = Writer::new(folder, local.node_state.clone());
+    let mut recorded = BTreeMap::new();
     loop {
         let is_last = *stopping.borrow();
         let collect = background::run(stopping.clone(), move |shutdown| writer.collect(shutdown));
@@ -80,6 +85,7 @@ async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Re
         if is_last || stopping.has_changed().is_err() {
             return;
         }
+        record_marks(&local, writer.written_marks(), &mut recorded).await;
         if !writer.is_catching_up() {
             let is_starting = !writer.has_collected();
             let elected = async {
@@ -91,11 +97,22 @@ async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Re
             tokio::select! {
                 () = tokio::time::sleep(INTERVAL) => {}
                 () = elected => {}
-                () = local.node_state.ends().half_full.notified() => {}
+                () = local.node_state.ends().write_due.notified() => {}
                 told = stopping.wait_for(|stopping| *stopping) => if told.is_err() { return },
             }
         }
     }
+}
+
+/// Tells all replicas which jobs they need not keep for the history. `recorded` has the jobs of each shard's last mark.
+async fn record_marks(local: &LocalShards, mut marks: Vec<(u16, HistoryMark)>, recorded: &mut BTreeMap<u16, u64>) {
+    marks.retain(|(shard, mark)| mark.ended_jobs > recorded.get(shard).copied().unwrap_or(0));
+    let record = async |(shard, mark): (u16, HistoryMark)| {
+        let command = Command::Retention(Box::new(RetentionCommand::HistoryWritten(mark)));
+        tokio::time::timeout(RECORD_TIME, local.command(shard, command.to_bytes().into())).await.ok()?.ok()?;
+        Some((shard, mark.ended_jobs))
+    };
+    recorded.extend(futures::future::join_all(marks.into_iter().map(record)).await.into_iter().flatten());
 }
 
 /// A shard's store, once it has all jobs that have ended. `None`: the shard is not led here.

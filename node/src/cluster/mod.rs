@@ -4,6 +4,7 @@ mod batch_jobs;
 mod blobs;
 pub mod caps;
 mod cpu_load;
+pub mod deletion;
 pub mod demand;
 pub mod dispatch;
 mod dry_run;

@@ -127,6 +127,11 @@ impl NodeState {
         })
     }
 
+    /// Jobs that ended from this time on must be kept for the history, if this node writes one.
+    pub fn history_before_ms(&self, machine: &Machine) -> u64 {
+        if self.ends().is_enabled() { machine.history_before_ms() } else { u64::MAX }
+    }
+
     /// What a shard keeps for `span_ms` may be deleted if it is from before this time.
     pub fn kept_since_ms(&self, machine: &Machine, span_ms: u64) -> u64 {
         let wall_ms = self.clock.wall_ms();

@@ -3,10 +3,12 @@
 
 use bytes::Bytes;
 use moso_base::clock::day_of;
+use moso_queue::records::retention::HistoryMark;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -40,6 +42,10 @@ pub struct Taken {
     pub missed: Places,
     /// Shards that this node has begun to lead, so that their earlier ends were not passed on.
     pub begun: BTreeSet<u16>,
+    /// For each shard, up to where all ends have been passed on.
+    pub marks: BTreeMap<u16, HistoryMark>,
+    /// Somebody waits for these jobs to be written.
+    pub is_urgent: bool,
 }
 
 impl Taken {
@@ -51,6 +57,10 @@ impl Taken {
 #[derive(Default)]
 struct Waiting {
     has_history: bool,
+    /// The shards that have been led here without a break since they were noted as begun.
+    followed: BTreeSet<u16>,
+    /// The marks of the others, which count once they are noted too.
+    early_marks: BTreeMap<u16, HistoryMark>,
     /// What the history has not taken yet, and when the first of that arrived.
     next: Taken,
     next_since: Option<Instant>,
@@ -61,8 +71,8 @@ struct Waiting {
 #[derive(Default)]
 pub struct Ends {
     waiting: Mutex<Waiting>,
-    /// Wakes the history before records are left out, because reading them from the archive costs more.
-    pub half_full: Notify,
+    /// Wakes the history if somebody waits for it, and before records are left out, which would cost more to read later.
+    pub write_due: Notify,
     /// Wakes the history when this node begins to lead a shard. Jobs that end before the shard's archive has been read
     /// are processed twice.
     pub leads_more: Notify,
@@ -79,8 +89,33 @@ impl Ends {
     pub fn begin(&self, shard: u16) {
         let mut waiting = self.waiting.lock();
         waiting.next.begun.insert(shard);
+        waiting.followed.insert(shard);
+        let early = waiting.early_marks.remove_entry(&shard);
+        waiting.next.marks.extend(early);
         waiting.next_since.get_or_insert_with(Instant::now);
         self.leads_more.notify_one();
+    }
+
+    pub fn is_enabled(&self) -> bool {
+        self.waiting.lock().has_history
+    }
+
+    /// The role of this node's replica changes, so some of the shard's ends may not be passed on.
+    pub fn interrupt(&self, shard: u16) {
+        self.waiting.lock().followed.remove(&shard);
+    }
+
+    /// Call this after the ends up to the mark have been added.
+    pub fn add_mark(&self, shard: u16, mark: HistoryMark) {
+        let Waiting { followed, next, early_marks, .. } = &mut *self.waiting.lock();
+        if followed.contains(&shard) { &mut next.marks } else { early_marks }.insert(shard, mark);
+    }
+
+    /// Asks for a write without the usual delay. Returns `false` if it is not worth waiting for one.
+    pub fn hurry(&self) -> bool {
+        self.waiting.lock().next.is_urgent = true;
+        self.write_due.notify_one();
+        !self.fails.load(Ordering::Relaxed)
     }
 
     /// Takes the number, time and record of each job. Does nothing before [`enable`](Self::enable), and so on a
@@ -118,7 +153,7 @@ impl Ends {
             }
         }
         if (size_before..taken.size()).contains(&(BYTES_MAX / 2)) {
-            self.half_full.notify_one();
+            self.write_due.notify_one();
         }
     }
 
@@ -172,7 +207,7 @@ mod tests {
         ends.enable();
         let wakes = [1, 2, 3, 4].map(|seq| {
             ends.add(3, &[(seq, 0, third.clone())]);
-            ends.half_full.notified().now_or_never().is_some()
+            ends.write_due.notified().now_or_never().is_some()
         });
         assert_eq!(wakes, [false, true, false, false]);
     }

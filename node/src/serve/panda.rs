@@ -230,7 +230,11 @@ impl Node for ThisNode {
         let states = TaskState::LIVE.map(|state| state.name().to_owned()).to_vec();
         let selector = v1::Selector { owner: user.to_owned(), states, ..v1::Selector::default() };
         let request = v1::ListRequest::first_page(selector, ListOrder::Newest, PAGE_MAX);
-        Ok(self.jobs.list::<v1::TaskView>(request).await?.0)
+        let (tasks, cursor) = self.jobs.list::<v1::TaskView>(request.clone()).await?;
+        if cursor.is_empty() {
+            return Ok(tasks);
+        }
+        Ok(self.jobs.list::<v1::TaskView>(v1::ListRequest { cursor, ..request }).await?.0)
     }
 
     async fn list_jobs(&self, request: v1::ListRequest) -> Result<v1::JobList, Fault> {

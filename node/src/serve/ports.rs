@@ -50,8 +50,10 @@ use moso_proto::v1::live_output_server::LiveOutputServer;
 use moso_proto::v1::login_server::LoginServer;
 use moso_proto::v1::provisioning_server::ProvisioningServer;
 use moso_proto::v1::schedules_server::SchedulesServer;
+use moso_proto::v1::selections_server::SelectionsServer;
 use moso_proto::v1::sites_server::SitesServer;
 use moso_proto::v1::tasks_server::TasksServer;
+use moso_proto::v1::waiting_jobs_server::WaitingJobsServer;
 use moso_proto::v1::worker_tokens_server::WorkerTokensServer;
 use moso_proto::v1::workers_server::WorkersServer;
 use moso_rucio::Rucio;
@@ -212,6 +214,8 @@ async fn serve_api(
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
     let output = OutputApi { jobs: jobs.clone(), router: router.clone(), sessions: sessions.clone() };
+    let selections = SelectionsServer::new(jobs.clone());
+    let waiting = WaitingJobsServer::new(jobs.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let ends = EndsServer::new(jobs.clone());
     let schedules = SchedulesServer::new(jobs.clone());
     let jobs = JobsServer::new(jobs)
@@ -246,6 +250,8 @@ async fn serve_api(
         .add_service(schedules)
         .add_service(attempts)
         .add_service(ends)
+        .add_service(selections)
+        .add_service(waiting)
         .add_service(LiveOutputServer::new(output))
         .add_service(DatasetsServer::new(datasets))
         .add_service(workers)

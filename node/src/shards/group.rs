@@ -18,6 +18,7 @@ use crate::net::peer::Peers;
 use crate::node_state::request::{ConfirmedState, Query, Requested};
 use crate::node_state::{Counters, NodeState};
 use crate::shards::log_writer::{LogTask, LogWriter};
+use crate::shards::maintenance::archive::Expiry;
 use crate::shards::outbound::Outbound;
 use crate::shards::snapshot::{Loaded, Prepared};
 use crate::shards::state_writer::{StateWrite, StateWriter};
@@ -91,9 +92,9 @@ pub trait Kind: Send + Sized + 'static {
         by_bytes
     }
 
-    /// Jobs that ended before this day are removed.
-    fn keep_from_day(_group: &Group<Self>, _node_state: &NodeState) -> u16 {
-        0
+    /// What the next flush removes from the archive.
+    fn expiry(_group: &Group<Self>, _node_state: &NodeState) -> Option<Expiry> {
+        None
     }
 
     /// The state in a snapshot. `None`: it belongs to the other kind of group.

@@ -1,6 +1,7 @@
 //! Periodic work of a reactor besides Raft's own: flushing states, truncating the log, sending snapshots to followers,
 //! and returning leaderships to their preferred nodes.
 
+pub mod archive;
 pub mod compaction;
 mod retention;
 
@@ -13,7 +14,6 @@ use crate::shards::snapshot::sender::Sender as SnapshotSender;
 use crate::shards::state_writer::StateWrite;
 use crossbeam::channel::{Sender, bounded};
 use moso_base::error::Error;
-use moso_base::limits::KEPT_BYTES_MAX;
 use moso_proto::setting;
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
@@ -51,10 +51,7 @@ struct FlushTask {
     store: Arc<StateStore>,
     /// The flush includes this write.
     write: Option<StateWrite>,
-    /// Jobs that ended before this day are removed.
-    keep_from_day: u16,
-    /// Maximum bodies kept for jobs that ended on that day or later.
-    keep_bodies: usize,
+    expiry: Option<archive::Expiry>,
 }
 
 /// Flushes states in the background, for the whole node.
@@ -78,8 +75,7 @@ impl Flusher {
             while let Ok(task) = inbox.recv() {
                 task.write.iter().for_each(StateWrite::attempt);
                 let flush = || {
-                    task.store.drop_ended_before(task.keep_from_day)?;
-                    task.store.drop_bodies(task.keep_from_day, task.keep_bodies)?;
+                    archive::trim(task.shard, &task.store, task.expiry.as_ref())?;
                     task.store.flush()?;
                     task.store.durable_applied()
                 };
@@ -171,8 +167,7 @@ impl Maintenance {
                 shard,
                 store: group.store().clone(),
                 write: group.write_in_progress(),
-                keep_from_day: K::keep_from_day(group, node_state),
-                keep_bodies: (KEPT_BYTES_MAX / node_state.meta.load().setting(&setting::BODY_BYTES_MAX)) as usize,
+                expiry: K::expiry(group, node_state),
             };
             if self.flusher.tasks.try_send(task).is_ok() {
                 (entry.flushing, entry.flushed_ms) = (true, now_ms);

@@ -3,6 +3,7 @@
 
 mod archive;
 mod blobs;
+mod bulk;
 mod counts;
 mod jobs;
 mod lists;
@@ -80,7 +81,9 @@ async fn written(local: &LocalShards, shard: u16) -> Result<(), Fault> {
 }
 
 /// Runs a blocking read of the archive.
-async fn on_disk<T: Send + 'static>(f: impl FnOnce() -> Result<T, Fault> + Send + 'static) -> Result<T, Fault> {
+pub(crate) async fn on_disk<T: Send + 'static>(
+    f: impl FnOnce() -> Result<T, Fault> + Send + 'static,
+) -> Result<T, Fault> {
     tokio::task::spawn_blocking(f)
         .await
         .unwrap_or_else(|_| Err(Fault::new(Code::Internal, "the archive could not be read: see the node's log")))
@@ -142,7 +145,7 @@ impl ShardQuery<'_> {
 }
 
 fn not_found(what: &str, id: u64) -> Fault {
-    Fault::new(Code::NotFound, format!("there is no {what} {id}, or it has expired from the archive"))
+    Fault::new(Code::NotFound, format!("there is no {what} {id}, or it has expired from the archive or was deleted"))
 }
 
 fn damaged(error: moso_queue::Error) -> Fault {

@@ -11,7 +11,8 @@
 //!        08 | segment u64       how much of a log segment the bodies use (`state/bodies/held.rs`)
 //!        09 | seq u64           live jobs from this number on that have equal records (`state/series.rs`)
 //! body   seq u64                body of a job or of an array's task
-//!        01 … FE                the machine's rows (`moso_queue::records::rows`)
+//!        01 … EF                the machine's rows (`moso_queue::records::rows`)
+//!        F0 … F4                the indexes of the archive (`state/index/mod.rs`)
 //!        FF | seq / 32 u64      where bodies are in the log (`state/bodies/pointers.rs`)
 //! hist   day u16 | seq u64 | index u64 | n u32     n-th row of the status log made by the entry at index
 //!        day u16 | FF … FF or FF … FE | time u64 | n u32   numbers of jobs or tasks that ended then, in order

@@ -156,6 +156,8 @@ fn filed_options(shared: &SharedOptions, cache: &Cache) -> Options {
     options.set_target_file_size_base(8 * MIB as u64);
     options.set_target_file_size_multiplier(2);
     options.set_max_bytes_for_level_base(64 * MIB as u64);
+    // Otherwise deleted jobs would keep their space, and slow down searches, until their day expires.
+    options.add_compact_on_deletion_collector_factory(4_096, 2_048, 0.0);
     options
 }
 

@@ -24,6 +24,9 @@ mod bodies;
 mod checkpoint;
 mod compaction;
 mod damage;
+mod days;
+mod expiry;
+mod index;
 mod offline;
 mod packs;
 mod rows;
@@ -35,6 +38,8 @@ pub use batch::StateBatch;
 pub use bodies::{BodyFiles, split_body_file};
 pub use checkpoint::Checkpoint;
 pub use damage::{damage_mark, is_marked_damaged};
+pub use index::{Evicted, Found, IndexKey, LAST_KEY, Total};
+pub use packs::Direction;
 pub use series::Series;
 
 const HOT: &str = "hot";
@@ -91,6 +96,7 @@ pub struct StateStore {
     damage: damage::Damage,
     logged: bodies::Logged,
     series: Mutex<series::SeriesMap>,
+    days: Mutex<Option<days::Days>>,
 }
 
 /// Remembered between commits.
@@ -102,6 +108,8 @@ struct Known {
     dedup_below: [u8; 16],
     /// All days before this one were empty when last checked.
     dropped_before: u16,
+    /// The store is known to have indexes, which may be incomplete.
+    has_indexes: bool,
 }
 
 impl StateStore {
@@ -153,6 +161,7 @@ impl StateStore {
             damage: damage::Damage::default(),
             logged: bodies::Logged::default(),
             series: Mutex::default(),
+            days: Mutex::default(),
         };
         if let Some(applied) = store.read_applied(&ReadOptions::default())? {
             store.check_format(true)?;
@@ -228,6 +237,9 @@ impl StateStore {
             edits: bodies::Edits::new(self),
             series: series::SeriesEdits::new(&self.series),
             deleted: Default::default(),
+            days: Default::default(),
+            indexed: None,
+            erased: Vec::new(),
             hot: self.family(HOT),
             body: self.family(BODY),
             hist: self.family(HIST),
@@ -247,8 +259,9 @@ impl StateStore {
             self.check_format(false)?;
         }
         let (writes, dedup_below, hot) = (&mut batch.writes, batch.dedup_below, batch.hot);
-        self.unpack(&batch.deleted, writes)?;
+        self.erase_logs(&batch.erased, writes)?;
         let mut known = self.known.lock();
+        let deleted = self.unpack(&batch.deleted, writes)?;
         match (&known.applied, conf_state) {
             (None, None) => {
                 return Err(Error::contract(self.shard, "the first commit has no configuration"));
@@ -265,8 +278,14 @@ impl StateStore {
             writes.put_cf(hot, keys::CONF_STATE, bytes);
         }
         writes.put_cf(hot, keys::APPLIED, value::encode_position(&keys::APPLIED, applied.index, applied.term));
+        let is_indexed = batch.indexed.is_some();
+        if let Some(changes) = batch.indexed.take() {
+            self.update_indexes(changes, deleted, known.has_indexes, writes)?;
+        }
+        self.add_days(&batch.days)?;
         let series = batch.finish_series();
         self.write_batch(batch, at_once())?;
+        known.has_indexes |= is_indexed;
         self.series_written(series);
         known.dedup_below = dedup_below;
         match (&mut known.applied, conf_state) {

@@ -6,14 +6,17 @@ use moso_queue::records::command::{Action, Command};
 /// Whether the command may change a job's state like this. `from` is `None` for a new job.
 pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool {
     if from.is_some_and(JobState::is_final) {
-        let rerun = matches!(command, Command::Rerun(_)) && (from != Some(Finished) || remakes(command));
+        let rerun = matches!(command, Command::Rerun(_) | Command::RerunAll { .. })
+            && (from != Some(Finished) || remakes(command));
         return rerun && matches!(to, Waiting | Defined | Activated);
     }
     let leased = from.is_some_and(JobState::is_leased);
     let parked = matches!(from, Some(Waiting | Defined | Throttled | Activated));
     let consequence = is_consequence(from, to);
     match command {
-        Command::Submit(_) => from.is_none() && matches!(to, Waiting | Defined | Activated),
+        Command::Submit(_) | Command::SubmitUnlessWaiting(_) => {
+            from.is_none() && matches!(to, Waiting | Defined | Activated)
+        }
         Command::Lease { .. } => matches!(from, None | Some(Activated)) && to == Sent,
         Command::Phase { .. } => matches!((from, to), (Some(Sent), Starting) | (Some(Sent | Starting), Running)),
         Command::Results { .. } => {
@@ -30,10 +33,11 @@ pub fn allowed(command: &Command, from: Option<JobState>, to: JobState) -> bool 
         }
         Command::Act { action, .. } => consequence || acted(action, from, to) || (from.is_none() && !to.is_final()),
         // Array jobs that ended without a record get one.
-        Command::Rerun(_) => from.is_none() && matches!(to, Waiting | Defined | Activated),
+        Command::Rerun(_) | Command::RerunAll { .. } => from.is_none() && matches!(to, Waiting | Defined | Activated),
         Command::Plan { .. } => {
             consequence || (from.is_none() && matches!(to, Waiting | Defined | Throttled | Activated))
         }
+        Command::Retention(_) => false,
         Command::Prune { .. } | Command::Progress(_) | Command::Level(_) | Command::Extend(_) => false,
         Command::SubmitWorkflow(_) | Command::Update(_) | Command::Blobs(_) | Command::Schedule(_) => false,
     }
@@ -59,7 +63,9 @@ fn is_consequence(from: Option<JobState>, to: JobState) -> bool {
 pub fn allowed_in_step(command: &Command, from: Option<JobState>, to: JobState) -> bool {
     match from {
         None => matches!(to, Waiting | Defined | Throttled | Activated | Closed),
-        Some(Failed | Cancelled | Closed) => matches!(command, Command::Rerun(_)) && to == Closed,
+        Some(Failed | Cancelled | Closed) => {
+            matches!(command, Command::Rerun(_) | Command::RerunAll { .. }) && to == Closed
+        }
         Some(Finished) => remakes(command) && to == Closed,
         // A watch that is told to stop looks at once.
         Some(Defined) if matches!(command, Command::Rerun(rerun) if rerun.amend.as_ref().is_some_and(|amend| amend.ends_watch)) => {
@@ -83,6 +89,8 @@ fn acted(action: &Action, from: Option<JobState>, to: JobState) -> bool {
         Action::Release => {
             matches!(from, None | Some(Waiting | Throttled | Defined)) && matches!(to, Waiting | Defined | Activated)
         }
+        Action::ReleaseHeld => matches!(from, None | Some(Throttled)) && matches!(to, Waiting | Defined | Activated),
+        Action::Reschedule(_) => matches!(from, None | Some(Defined | Activated)) && matches!(to, Defined | Activated),
         Action::Retry(_) => matches!((from, to), (Some(Defined), Activated)),
         Action::Priority(_) | Action::Move(_) => false,
     }

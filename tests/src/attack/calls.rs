@@ -14,7 +14,7 @@ use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use std::time::Instant;
 
 const SESSION: &str = "/moso.v1.Workers/Session";
-const METHODS: [&str; 36] = [
+const METHODS: [&str; 44] = [
     "Jobs/Submit",
     "Jobs/SubmitStream",
     "Jobs/Extend",
@@ -38,6 +38,14 @@ const METHODS: [&str; 36] = [
     "Tasks/FindDownstream",
     "Tasks/AwaitJobs",
     "Ends/AwaitStream",
+    "Selections/ListSelectedJobs",
+    "Selections/ListSelectedTasks",
+    "Selections/CountKinds",
+    "Selections/GroupFailures",
+    "Selections/RunBulk",
+    "WaitingJobs/SubmitUnlessWaiting",
+    "WaitingJobs/FindByKey",
+    "WaitingJobs/Reschedule",
     "Attempts/ListAttempts",
     "LiveOutput/ReadOutput",
     "Workers/Session",

@@ -39,10 +39,17 @@ fn added(released: &[Sample]) -> Vec<(&'static str, Vec<u8>)> {
         let sample = released.iter().find(|sample| sample.name == name).expect("the sample was released");
         [&sample.bytes, section].concat()
     };
+    let rerun = &extended("command/again-outdated", &[])[1..];
+    let rerun_all =
+        [&[32, 9, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0][..], &(rerun.len() as u32).to_le_bytes(), rerun].concat();
     let build_request = [0xff, 1, 1, 3, 0, 0, 0, 1, 1, 7];
     vec![
         ("command/again-build_request", extended("command/again-outdated", &build_request)),
         ("record/task-build_request", extended("record/task-redo", &build_request)),
+        ("command/again-all", rerun_all),
+        ("command/retention-delete", vec![33, 14, 0, 0, 0, 1, 0, 3, 1, 7, 20, 1, 8, 30, 1, 0, 1, 40, 0]),
+        ("command/retention-history", vec![33, 4, 0, 0, 0, 1, 1, 5, 9]),
+        ("command/retention-expired", vec![33, 3, 0, 0, 0, 1, 2, 9]),
         ("command/update-set", vec![18, 5, 0, 0, 0, 1, 14, 1, 0, 3]),
     ]
 }

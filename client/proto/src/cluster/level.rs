@@ -112,3 +112,7 @@ pub const BACKOFF_QUERY: u32 = 10;
 
 /// Since this level, a shard accepts the end of a task's parent only together with the round in which it was read.
 pub const FENCED_PARENT_ENDS: u32 = 10;
+
+/// Since this level, shards index their unsuccessful jobs, retry and delete ended jobs in batches, and record how far the
+/// history has been written. Nodes offer the services `Selections` and `WaitingJobs`.
+pub const BULK: u32 = 10;

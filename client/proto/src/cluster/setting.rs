@@ -101,6 +101,17 @@ pub const ARCHIVE_DAYS: Schema = Schema {
     doc: "how long ended jobs are kept; they are deleted one day at a time",
     since: level::FIRST,
 };
+/// How long successful jobs are kept, if that is shorter than [`ARCHIVE_DAYS`].
+pub const KEEP_FINISHED_S: Schema = Schema {
+    name: "keep_finished_s",
+    unit: "s",
+    min: 0,
+    max: 3650 * 86_400,
+    default: 0,
+    doc: "delete successful jobs this long after their task has ended; 0: keep them for archive_days",
+    since: level::BULK,
+};
+
 /// Part of a shard's leases that may expire at the same time.
 pub const EXPIRY_BREAKER_PERCENT: Schema = Schema {
     name: "expiry_breaker_percent",
@@ -337,7 +348,11 @@ pub fn all() -> impl Iterator<Item = &'static Schema> {
     let of_panda = [&PANDA_SCOUTS, &PANDA_MEMORY_MIB, &PANDA_ATTEMPTS, &PANDA_INPUT_MIB, &PANDA_CORE_POWER];
     let of_tasks = [&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S, &DELETE_BY_DATE];
     let of_placement = [&RETRY_ELSEWHERE_S, &NEAR_DATA_S, &TRANSFER_WAIT_S, &EXCLUDE_FAILING, &PROBE_EVERY_S];
-    ALL.iter().chain(of_panda).chain(of_tasks).chain(of_placement).chain([&WORKER_ARRIVAL_S]).chain([&CORES_PER_GPU])
+    ALL.iter().chain(of_panda).chain(of_tasks).chain(of_placement).chain([
+        &WORKER_ARRIVAL_S,
+        &CORES_PER_GPU,
+        &KEEP_FINISHED_S,
+    ])
 }
 
 /// The settings of version 0.2. See [`all`].

@@ -14,6 +14,8 @@ mod resources;
 pub mod result;
 pub mod rules;
 #[cfg(feature = "messages")]
+mod selection;
+#[cfg(feature = "messages")]
 mod sizes;
 pub mod split;
 pub mod state;

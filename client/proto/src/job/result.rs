@@ -65,3 +65,22 @@ pub fn fit_to_level(result: &mut crate::v1::JobResult, level: u32) {
     result.errors.insert(0, v1::ErrorPair { source: "moso".into(), code: 1, text });
     result.errors.truncate(ERRORS_MAX);
 }
+
+/// What errors of the same kind have in common: words with digits are replaced, because they name one file, host or
+/// job.
+#[doc(hidden)]
+pub fn error_pattern(source: &str, code: impl std::fmt::Display, text: &str) -> String {
+    let is_word = |c: char| c.is_alphanumeric();
+    let mut pattern = format!("{source} {code}: ");
+    let mut rest = text;
+    while let Some(start) = rest.find(is_word) {
+        let end = rest[start..].find(|c| !is_word(c)).map_or(rest.len(), |length| start + length);
+        let word = &rest[start..end];
+        pattern += &rest[..start];
+        pattern += if word.contains(|c: char| c.is_ascii_digit()) { "#" } else { word };
+        rest = &rest[end..];
+    }
+    pattern += rest;
+    let words: Vec<_> = pattern.split_whitespace().collect();
+    words.join(" ").trim_end_matches(':').to_owned()
+}

@@ -41,6 +41,8 @@ pub struct Attempt {
     pub job: Number,
     pub task: Number,
     pub owner: Arc<str>,
+    /// See [`ClassKey::handler`](crate::ClassKey::handler).
+    pub handler: Arc<str>,
     pub place: Place,
     pub leased_ms: u64,
     pub ended_ms: u64,
@@ -66,6 +68,9 @@ pub struct Mark {
     pub is_suspect: bool,
     /// Whose jobs failed, at most [`OWNERS_MAX`].
     owners: Vec<Arc<str>>,
+    /// Their handlers, at most [`FAILURES_MAX`]. Other nodes are not told.
+    #[serde(skip)]
+    handlers: BTreeSet<Arc<str>>,
     /// Jobs like the last one that failed run well elsewhere.
     pub others_run: bool,
     /// They do so at other machines of the same queue.
@@ -73,8 +78,15 @@ pub struct Mark {
 }
 
 impl Mark {
-    pub fn is_suspect_for(&self, owner: &str) -> bool {
-        self.is_suspect && (self.owners.len() >= OWNERS_MAX || self.owners.iter().any(|known| **known == *owner))
+    /// A handler's failures say nothing about other handlers.
+    pub fn concerns(&self, handler: &str) -> bool {
+        self.handlers.contains(handler) || matches!(self.handlers.len(), 0 | FAILURES_MAX)
+    }
+
+    pub fn is_suspect_for(&self, owner: &str, handler: &str) -> bool {
+        self.is_suspect
+            && self.concerns(handler)
+            && (self.owners.len() >= OWNERS_MAX || self.owners.iter().any(|known| **known == *owner))
     }
 }
 
@@ -189,7 +201,8 @@ impl Health {
 
     pub fn failed(&mut self, attempt: &Attempt, circumstances: &Circumstances) {
         self.owners.entry(attempt.owner.clone()).or_default().last_ms = attempt.ended_ms;
-        if !attempt.place.is_queue() && self.recent.len() < STREAKS_MAX {
+        // Only a success of the same task clears a grade, and most typed jobs are alone in their task.
+        if attempt.handler.is_empty() && !attempt.place.is_queue() && self.recent.len() < STREAKS_MAX {
             let (owners, last_ms) = (self.recent.entry(attempt.place.clone()).or_default(), attempt.ended_ms);
             let failed = owners.get(&attempt.owner).map_or(0, |recent| recent.failed).saturating_add(1);
             owners.insert(attempt.owner.clone(), Recent { failed, last_task: attempt.task, last_ms });
@@ -213,7 +226,8 @@ impl Health {
         let streaks = &self.streaks;
         let is_at_fault = |place: &Place| {
             let marks = || place.and_queue().filter_map(|place| Some(&streaks.get(&place)?.mark));
-            is_excluded(place) || marks().any(|mark| mark.is_suspect_for(&attempt.owner) && mark.others_run)
+            is_excluded(place)
+                || marks().any(|mark| mark.is_suspect_for(&attempt.owner, &attempt.handler) && mark.others_run)
         };
         if is_at_fault(&attempt.place) {
             return true;
@@ -252,6 +266,7 @@ impl Health {
         for place in attempt.place.and_queue() {
             // What began before the place broke may still finish.
             if self.streaks.get(&place).is_some_and(|streak| attempt.leased_ms >= streak.began_ms) {
+                self.acquit_others(&place);
                 self.clear(&place);
             }
         }
@@ -272,6 +287,14 @@ impl Health {
         });
         if witness.places.is_empty() {
             self.tasks.remove(&attempt.task);
+        }
+    }
+
+    /// If a suspect machine works after all, its handlers were at fault. Places where only these have failed begin anew.
+    fn acquit_others(&mut self, place: &Place) {
+        let mark = self.mark(place).filter(|mark| mark.is_suspect && !place.is_queue() && !mark.handlers.contains(""));
+        if let Some(handlers) = mark.map(|mark| mark.handlers.clone()) {
+            self.streaks.retain(|other, streak| other == place || !streak.mark.handlers.is_subset(&handlers));
         }
     }
 
@@ -356,6 +379,9 @@ impl Streak {
         self.failures.push(Failure { attempt: attempt.clone(), chance: None });
 
         let mark = &mut self.mark;
+        if mark.handlers.len() < FAILURES_MAX {
+            mark.handlers.insert(attempt.handler.clone());
+        }
         if mark.owners.len() < OWNERS_MAX && !mark.owners.contains(&attempt.owner) {
             mark.owners.push(attempt.owner.clone());
         }

@@ -175,15 +175,17 @@ impl Places<'_, '_> {
     }
 
     fn flaws(&self, class: &ClassKey, queue: &QueueEntry, place: &Place) -> Flaws {
-        let of_queue = (self.mark)(&Place::new(place.queue, ""));
-        let of_machine = if place.is_queue() { None } else { (self.mark)(place) };
+        let mark = |place: &Place| (self.mark)(place).filter(|mark| mark.concerns(&class.handler()));
+        let of_queue = mark(&Place::new(place.queue, ""));
+        let of_machine = if place.is_queue() { None } else { mark(place) };
         let is_included = || {
             let decided = self.meta.exclusion(&queue.name, &place.machine, self.wall_ms);
             self.meta.setting(&setting::EXCLUDE_FAILING) == 0
                 || decided.is_some_and(|(_, e)| e.state == State::Included)
         };
         let is_retry = class.avoid != 0 && self.wait_ms(Why::Failed) > 0;
-        let is_suspect = of_queue.into_iter().chain(of_machine).any(|mark| mark.is_suspect_for(&class.owner));
+        let is_suspect =
+            of_queue.into_iter().chain(of_machine).any(|mark| mark.is_suspect_for(&class.owner, &class.handler()));
         Flaws {
             is_suspect: is_suspect && !is_included(),
             queue_fails: is_retry && of_queue.is_some_and(|mark| mark.jobs > 1),

@@ -35,7 +35,9 @@ pub struct ArchivedTask {
     pub lives: bool,
     /// Jobs that may be chosen, by position: the unsuccessful ones, and those that [`redo`](Self::redo) has added.
     pub jobs: BTreeMap<u32, EndedJob>,
-    finished: BTreeMap<u32, EndedJob>,
+    pub(crate) finished: BTreeMap<u32, EndedJob>,
+    /// Positions of the array jobs that have ended without a record.
+    pub(crate) unmade: BTreeSet<u32>,
 }
 
 /// Positions of jobs.
@@ -59,14 +61,15 @@ impl ArchivedTask {
     ) -> ArchivedTask {
         let (record, key) = task.parts().find(|(part, _)| part.seq == step).unwrap_or((&task.task, &task.key));
         let (step, of) = (record.seq, record.role.map(|role| StepOf { workflow: task.task.seq, role }));
-        jobs.extend(unmade.filter_map(|at| {
+        let unmade: BTreeSet<u32> = unmade.collect();
+        jobs.extend(unmade.iter().filter_map(|&at| {
             let ended_ms = record.rest_end_of(at)?.time_ms;
             let job = record.unmade(record.first() + u64::from(at));
             let ((worker, report), created_ms) = (Default::default(), record.created_ms);
             Some((at, EndedJob { job, key: record.key_at(at, key), created_ms, ended_ms, worker, report, step: of }))
         }));
         let (finished, jobs) = jobs.into_iter().partition(|(_, job)| job.job.state == JobState::Finished);
-        ArchivedTask { round, level, task, step, lives, jobs, finished }
+        ArchivedTask { round, level, task, step, lives, jobs, finished, unmade }
     }
 
     /// The record of the step or plain task.

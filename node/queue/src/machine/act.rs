@@ -14,6 +14,9 @@ use std::collections::BTreeSet;
 
 impl Machine {
     pub(super) fn act(&mut self, action: &Action, targets: &[Target], actor: &str, effects: &mut Effects) -> Reply {
+        if *action == Action::ReleaseHeld {
+            return self.act(&Action::Release, &self.held_among(targets), actor, effects);
+        }
         let mut tally = Tally::default();
         let action = &with_code(action);
         let released = if *action == Action::Release { self.plans_of(targets) } else { BTreeSet::new() };
@@ -76,7 +79,8 @@ impl Machine {
                 self.set_state(seq, JobState::Throttled, Reason::Held, effects);
                 self.log_change(seq, JobState::Throttled, Reason::Held, actor, text, effects);
             }
-            Action::Release => {
+            Action::Reschedule(start_ms) => self.reschedule(&job, *start_ms, actor, effects),
+            Action::Release | Action::ReleaseHeld => {
                 self.setbacks.edit(&seq).into_iter().for_each(Setbacks::forget_returns);
                 match job.state {
                     state if state.is_leased() => {
@@ -119,6 +123,21 @@ impl Machine {
             }
         }
         Ok(())
+    }
+
+    fn reschedule(&mut self, job: &Job, start_ms: u64, actor: &str, effects: &mut Effects) {
+        if matches!(job.state, JobState::Defined | JobState::Activated) {
+            let reason = if job.state == JobState::Defined { job.reason } else { Reason::NotBefore };
+            self.make_ready(job.seq, start_ms, reason, effects);
+        } else {
+            self.jobs.edit(job.seq).expect("the caller holds a live job").ready_ms = start_ms.max(self.now_ms);
+        }
+        // If the job is killed and retried, it gets its start time from the task.
+        if let Some(task) = self.tasks.edit_if(job.task, |task| task.jobs == 1 && !task.array) {
+            task.not_before_ms = start_ms;
+        }
+        let state = self.jobs.get(job.seq).expect("just set").state;
+        self.log_change(job.seq, state, Reason::None, actor, "rescheduled", effects);
     }
 
     /// Decides what follows if a running job's attempt fails: it is held, or not started again.
@@ -200,7 +219,8 @@ impl Machine {
                     effects,
                 );
             }
-            Action::Release => {
+            Action::Reschedule(_) => return Ok(0),
+            Action::Release | Action::ReleaseHeld => {
                 let task = self.tasks.edit(task_seq).expect("just looked at");
                 task.not_before_ms = task.not_before_ms.min(self.now_ms);
                 self.set_rest_state(task_seq, JobState::Activated, effects);
@@ -256,14 +276,14 @@ impl Machine {
                 self.log_change(task, state, reason, actor, &format!("kill code {code}"), effects);
             }
             Action::Hold(text) => self.log_change(task, JobState::Throttled, Reason::Held, actor, text, effects),
-            Action::Release => {
+            Action::Release | Action::ReleaseHeld => {
                 self.log_change(task, self.tasks[&task].rest_state, Reason::None, actor, "released", effects);
             }
             Action::Move(_) => {
                 let state = self.tasks[&task].rest_state;
                 self.log_change(task, state, Reason::None, actor, "moved to another queue", effects);
             }
-            Action::Retry(_) | Action::Priority(_) => {}
+            Action::Retry(_) | Action::Priority(_) | Action::Reschedule(_) => {}
         }
     }
 

@@ -69,6 +69,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
             reopened: _,
             remade: _,
             schedules: _,
+            retention: _,
             schedule_wakes,
             by_owner,
             due_workflows,
@@ -95,6 +96,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("failed start", memory.failed_starts.values(), loaded.failed_starts.values())?;
     same("reopened task", memory.reopened.values(), loaded.reopened.values())?;
     same("remade output", memory.remade.values(), loaded.remade.values())?;
+    same("retention", memory.retention.values(), loaded.retention.values())?;
     same("schedule", memory.schedules(), loaded.schedules())?;
     same("session", memory.holders.iter(), loaded.holders.iter())
 }

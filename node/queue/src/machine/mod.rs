@@ -25,6 +25,7 @@ mod reclass;
 mod refusal;
 mod rerun;
 mod results;
+mod retention;
 mod schedules;
 mod setbacks;
 mod submit;
@@ -44,7 +45,9 @@ use crate::records::command::{Command, Reply, read_entry};
 use crate::records::effect::Effects;
 use crate::records::job::{Job, Progress, Reason, Report, WorkDone};
 use crate::records::notice::Notices;
+use crate::records::origin::UniqueKey;
 use crate::records::redo::Remade;
+use crate::records::retention::Retention;
 use crate::records::schedule::{Schedule, ScheduleKey};
 use crate::records::task::Task;
 use crate::records::time::Jumps;
@@ -91,6 +94,7 @@ pub struct Machine {
     pub(crate) reopened: Records<Reopened>,
     pub(crate) remade: Records<Remade>,
     pub(crate) schedules: Records<Schedule>,
+    pub(crate) retention: Records<Retention>,
     /// Indexes of live workflows, notifications and schedules. Loading rebuilds them.
     pub(crate) by_owner: BTreeSet<(Arc<str>, u64)>,
     pub(crate) due_workflows: BTreeSet<u64>,
@@ -129,6 +133,7 @@ impl Machine {
             reopened: Records::default(),
             remade: Records::default(),
             schedules: Records::default(),
+            retention: Records::default(),
             by_owner: BTreeSet::new(),
             due_workflows: BTreeSet::new(),
             due_notices: BTreeSet::new(),
@@ -164,6 +169,7 @@ impl Machine {
         self.reopened.take_marks(effects);
         self.remade.take_marks(effects);
         self.schedules.take_marks(effects);
+        self.retention.take_marks(effects);
         Ok(())
     }
 
@@ -171,6 +177,9 @@ impl Machine {
     fn apply_command(&mut self, command: Command, effects: &mut Effects) -> Reply {
         match command {
             Command::Submit(submit) => self.submit(*submit, effects),
+            Command::SubmitUnlessWaiting(submit) => self.submit_unless_waiting(*submit, effects),
+            Command::RerunAll { not_before_ms, tasks } => self.rerun_all(not_before_ms, tasks, effects),
+            Command::Retention(command) => self.change_retention(*command, effects),
             Command::Lease { session, worker, ttl_ms, request, queue, jobs } => {
                 self.lease((session, &worker), ttl_ms, request, queue, &jobs, effects)
             }
@@ -257,6 +266,11 @@ impl Machine {
     pub fn newest_tasks(&self) -> impl Iterator<Item = &Task> {
         self.tasks.values().rev().map(|t| &**t)
     }
+    /// The live task that has this unique key.
+    pub fn task_with_key(&self, key: UniqueKey) -> Option<&Task> {
+        self.tasks.with_key(&key.into())
+    }
+
     /// The live task with this job.
     pub fn task_of(&self, job: u64) -> Option<&Task> {
         let (_, task) = self.tasks.range(..job).next_back()?;
@@ -345,6 +359,7 @@ impl Machine {
                 self.reopened.digest(),
                 self.remade.digest(),
                 self.schedules.digest(),
+                self.retention.digest(),
             ])
             .fold(sum.wrapping_add(self.ended_jobs), u64::wrapping_add)
     }

@@ -54,6 +54,9 @@ impl Tally {
 impl Machine {
     /// What [`Command::Act`](crate::Command::Act) would reply.
     pub fn would_act(&self, action: &Action, targets: &[Target]) -> Reply {
+        if *action == Action::ReleaseHeld {
+            return self.would_act(&Action::Release, &self.held_among(targets));
+        }
         let (action, mut tally) = (&with_code(action), Tally::default());
         for target in targets {
             let (refusal, count, example) = match *target {
@@ -77,6 +80,16 @@ impl Machine {
         tally.reply()
     }
 
+    pub(super) fn held_among(&self, targets: &[Target]) -> Vec<Target> {
+        let is_rest_held = |task: Option<&Task>| task.is_some_and(|task| task.rest_state == JobState::Throttled);
+        let is_held = |target: &Target| match *target {
+            Target::Job(seq) => self.jobs.get(seq).map_or_else(|| is_rest_held(self.task_of(seq)), Job::is_held),
+            Target::Rest(seq) => is_rest_held(self.task(seq)),
+            Target::Whole(seq) => self.workflows.get(&seq).is_some_and(|workflow| workflow.held),
+        };
+        targets.iter().copied().filter(is_held).collect()
+    }
+
     /// Why an action leaves a live job as it is, if it does.
     pub(super) fn refusal(&self, job: &Job, action: &Action) -> Option<ActRefusal> {
         let same = |same: bool| same.then_some(ActRefusal::Same);
@@ -95,7 +108,8 @@ impl Machine {
                 same(told && !is_forced(*code, &self.classes.get(job.class).key.label))
             }
             Action::Hold(_) => same(job.state == JobState::Throttled),
-            Action::Release => {
+            Action::Reschedule(_) => job.state.is_leased().then_some(ActRefusal::Leased),
+            Action::Release | Action::ReleaseHeld => {
                 let held = if job.state.is_leased() { job.reason == Reason::Held } else { waits(job) };
                 (!held).then_some(ActRefusal::NotHeld)
             }
@@ -123,6 +137,7 @@ pub(super) fn rest_refusal(task: &Task, action: &Action) -> Option<ActRefusal> {
     match action {
         _ if is_spared(task, action) => Some(ActRefusal::Same),
         Action::Priority(priority) if task.priority == *priority => Some(ActRefusal::Same),
+        Action::Reschedule(_) => Some(ActRefusal::Same),
         Action::Hold(_) if task.rest_state == JobState::Throttled => Some(ActRefusal::Same),
         Action::Release if task.rest_state == JobState::Activated || is_blocked => Some(ActRefusal::NotHeld),
         _ => None,

@@ -4,6 +4,7 @@ use super::Machine;
 use super::refusal::Tally;
 use crate::base::error::Refusal;
 use crate::base::limits::LIVE_JOBS_MAX;
+use crate::records::command::ResultStatus;
 use crate::records::command::{ActRefusal, Amend, Reply, Rerun};
 use crate::records::effect::Effects;
 use crate::records::ended::EndedTask;
@@ -86,6 +87,27 @@ impl Machine {
         tally.reply()
     }
 
+    pub(super) fn rerun_all(&mut self, not_before_ms: u64, tasks: Vec<Rerun>, effects: &mut Effects) -> Reply {
+        if let Err(refusal) = tasks.iter().try_for_each(|rerun| self.check_round(rerun.round)) {
+            return Reply::Refused(refusal);
+        }
+        self.now_ms = not_before_ms.clamp(self.now_ms, self.now_ms.saturating_add(1));
+        let verdicts =
+            tasks.into_iter().map(|rerun| match self.rerun(Rerun { round: self.rounds, ..rerun }, effects) {
+                Reply::Refused(refusal) => ResultStatus::Refused(refusal.code),
+                _ => ResultStatus::Accepted,
+            });
+        Reply::Results(verdicts.collect())
+    }
+
+    fn check_round(&self, round: u64) -> Result<(), Refusal> {
+        if self.level >= level::AGAIN && round == self.rounds {
+            return Ok(());
+        }
+        let message = "the request conflicted with a concurrent retry of other jobs: try again";
+        Err(Refusal::new(Code::VersionMismatch, message))
+    }
+
     /// Whether these jobs include all scouts of a step of which nothing has finished. The others then wait for them again.
     fn has_failed_scouts(&self, task: u64, jobs: &[(EndedJob, Bytes)]) -> bool {
         let step = &self.tasks[&task];
@@ -106,10 +128,7 @@ impl Machine {
         jobs: &[(EndedJob, Bytes)],
         amend: Option<&Amend>,
     ) -> Result<(), Refusal> {
-        if self.level < level::AGAIN || round != self.rounds {
-            let message = "the request conflicted with a concurrent retry of other jobs: try again";
-            return Err(Refusal::new(Code::VersionMismatch, message));
-        }
+        self.check_round(round)?;
         self.check_key_is_free(ended)?;
         let steps = ended.iter().flat_map(|ended| ended.parts()).map(|(_, key)| &**key);
         let keys = jobs.iter().map(|(job, _)| &*job.key).chain(steps);
@@ -232,7 +251,9 @@ impl Machine {
         let lives = |parent: &u32| self.jobs.get(task.first() + u64::from(*parent)).is_some();
         let position = task.position(seq).expect("the job is the task's");
         let unmet = task.deps().map_or(0, |deps| deps.parents(position).filter(lives).count());
-        let ready_ms = task.not_before_ms.max(self.now_ms);
+        // A job that was started early must not wait for its original start time now.
+        let has_run = self.level >= level::BULK && self.jobs.get(seq).is_some_and(|job| job.attempt > 0);
+        let ready_ms = if has_run && task.role.is_none() { self.now_ms } else { task.not_before_ms.max(self.now_ms) };
         let job = self.jobs.edit(seq).expect("the caller holds a live job");
         (job.unmet, job.ready_ms) = (unmet as u32, ready_ms);
         if unmet == 0 {

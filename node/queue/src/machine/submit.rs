@@ -50,6 +50,23 @@ impl Machine {
         }
     }
 
+    pub(super) fn submit_unless_waiting(&mut self, mut submit: Submit, effects: &mut Effects) -> Reply {
+        self.note_body_type(&mut submit);
+        let has_started = |task: &&Task| task.ended() > 0 || self.jobs_of(task.seq).any(|job| job.attempt > 0);
+        let holder = submit.unique_key().and_then(|key| self.tasks.with_key(key)).filter(has_started);
+        if let Some(seq) = holder.map(|task| task.seq)
+            && self.known.get(&submit.submission).is_none()
+        {
+            if let Err(refusal) = self.check_submission(&submit) {
+                return Reply::Refused(refusal);
+            }
+            self.task_bytes -= self.tasks[&seq].memory_bytes();
+            self.tasks.free_key(seq);
+            self.task_bytes += self.tasks[&seq].memory_bytes();
+        }
+        self.submit(submit, effects)
+    }
+
     /// Makes the body type a part of the classes, so that only workers that understand it get the jobs.
     pub fn note_body_type(&self, submit: &mut Submit) {
         if self.level < level::PLACEMENT {

@@ -234,10 +234,13 @@ impl Machine {
         let key = self.classes.get(task.class).key.clone();
         task.classes().for_each(|class| self.classes.release(class));
         // This is an array's body, or the dependencies, which are also in the archive.
-        if task.array && (task.counts[JobState::Finished as usize] < task.jobs || task.spare() > 0) {
+        if task.keeps_body() {
             effects.bodies_kept.push((seq, self.now_ms));
         } else if task.array || task.deps().is_some() {
             effects.bodies_dropped.push(seq);
+        }
+        if task.array || task.finished() < task.jobs {
+            effects.indexed_tasks.push(seq);
         }
         self.note_use(key.queue);
         self.note_end(seq, task.state(), effects);

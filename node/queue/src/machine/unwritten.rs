@@ -7,9 +7,11 @@ use crate::machine::bodies::Bodies;
 use crate::machine::{Machine, MetaRecord};
 use crate::records::class::ClassId;
 use crate::records::effect::{Change, Effects};
+use crate::records::retention::HistoryMark;
 use crate::records::rows::Row;
 use crate::records::time::Position;
 use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 
@@ -68,6 +70,8 @@ struct Rows {
     attempts: Vec<(u64, u64, Bytes)>,
     ended_jobs: Vec<(u64, u64, Bytes)>,
     ended_tasks: Vec<(u64, u64, Bytes)>,
+    indexed_tasks: BTreeSet<u64>,
+    erased: BTreeMap<u64, u64>,
     submissions: Vec<([u8; 16], [u8; 16])>,
     submissions_below: Option<[u8; 16]>,
     submissions_from: Option<[u8; 16]>,
@@ -110,6 +114,13 @@ impl Unwritten {
         }
         rows.ended_jobs.append(&mut effects.ended_jobs);
         rows.ended_tasks.append(&mut effects.ended_tasks);
+        rows.indexed_tasks.extend(effects.indexed_tasks.drain(..));
+        if !effects.erased.is_empty() {
+            rows.erased.extend(effects.erased.drain(..));
+            rows.changes.retain(|change| !rows.erased.contains_key(&change.seq));
+            rows.attempts.retain(|(seq, ..)| !rows.erased.contains_key(seq));
+            rows.bodies_kept.retain(|(seq, _)| !rows.erased.contains_key(seq));
+        }
         rows.keyed.append(&mut effects.rows);
         rows.submissions.append(&mut effects.submissions);
         // After a jump of the time, a later entry may add ids to a range that is forgotten here.
@@ -191,6 +202,7 @@ impl Unwritten {
         let classes = unique(classes.into_iter().map(|class| u64::from(class.0)).collect());
         Changes {
             meta: machine.meta_record(),
+            history_mark: machine.history_mark(),
             level: machine.level(),
             new_from: stored_below,
             era: machine.jumps().era(),
@@ -206,6 +218,7 @@ impl Unwritten {
 /// One write. It does not refer to the machine, so another thread can make it.
 pub struct Changes {
     pub meta: MetaRecord,
+    pub history_mark: HistoryMark,
     /// The shard's feature level.
     pub level: u32,
     /// The store has never had a job with this number or a higher one.
@@ -233,6 +246,21 @@ impl Changes {
     /// The same for the attempts that have a record of their own.
     pub fn attempts(&self) -> &[(u64, u64, Bytes)] {
         &self.rows.attempts
+    }
+
+    /// See [`Effects::indexed_tasks`].
+    pub fn indexed_tasks(&self) -> &BTreeSet<u64> {
+        &self.rows.indexed_tasks
+    }
+
+    /// See [`Effects::erased`].
+    pub fn erased(&self) -> &BTreeMap<u64, u64> {
+        &self.rows.erased
+    }
+
+    /// The size of a body that this write adds.
+    pub fn body_bytes(&self, seq: u64) -> Option<usize> {
+        self.bodies.get(seq).map(|body| body.len())
     }
 
     /// Positions and numbers of the tasks or jobs that ended, in that order.

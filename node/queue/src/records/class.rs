@@ -6,6 +6,7 @@ use crate::base::error::Error;
 use moso_proto::Requirements;
 use moso_proto::counts::{self, Counts};
 use moso_proto::v1::Resources;
+use moso_proto::{body_type, pilot};
 use std::sync::Arc;
 
 /// Number of a class within its shard.
@@ -60,6 +61,13 @@ const _: () = assert!(crate::base::limits::TAGS_MAX < MORE as usize);
 impl ClassKey {
     /// The `body_type` of jobs that name none. An empty one means that the type is unknown.
     pub const UNTYPED: &str = "none";
+
+    /// The body type if it names the code that runs, as that of a typed job does. Empty for commands.
+    pub fn handler(&self) -> Arc<str> {
+        let kind = &*self.body_type;
+        let is_generic = body_type::PROCESSES.contains(&kind) || [pilot::BODY_TYPE, Self::UNTYPED].contains(&kind);
+        if is_generic { Arc::default() } else { self.body_type.clone() }
+    }
 
     /// The storages in `near`.
     pub fn storages(&self) -> impl Iterator<Item = &str> {

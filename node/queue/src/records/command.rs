@@ -4,6 +4,7 @@ mod encoding;
 mod entry;
 mod workflow;
 
+use super::retention::RetentionCommand;
 use crate::base::error::Refusal;
 use crate::records::blob::BlobChange;
 use crate::records::ended::EndedTask;
@@ -16,7 +17,7 @@ use moso_proto::{Code, JobState};
 use serde::{Deserialize, Serialize};
 
 pub use super::submit::{Submit, SubmitJob};
-pub use encoding::{encode_submit, has_results, is_action, is_submission, set_content};
+pub use encoding::{encode_submit, has_results, is_action, is_submission, set_content, unless_waiting};
 pub use entry::{EntryBuilder, read_entry};
 pub use workflow::{
     Amend, EndedAs, Input, MergeOptions, ParentOptions, StepChange, SubmitWorkflow, Update, WorkflowOptions,
@@ -79,6 +80,10 @@ pub enum Action {
     Priority(i32),
     /// Moves jobs to another queue; running ones follow once their attempt has failed.
     Move(u32),
+    /// Ends a hold, and no other wait. From feature level 10 on, as is the next one.
+    ReleaseHeld,
+    /// Sets the earliest start of single jobs, Unix ms.
+    Reschedule(u64),
 }
 
 /// What an action applies to.
@@ -207,6 +212,16 @@ pub enum Command {
     Blobs(Box<BlobChange>),
     /// From feature level 9 on.
     Schedule(Box<ScheduleCommand>),
+    /// Reruns jobs of several tasks, which were all read in the same round. The reply has a verdict for each task. From
+    /// feature level 10 on, as are the next two.
+    RerunAll {
+        /// The jobs end again at this time or later, even if the shard's time stands still.
+        not_before_ms: u64,
+        tasks: Vec<Rerun>,
+    },
+    Retention(Box<RetentionCommand>),
+    /// Like `Submit`, but takes the unique key from a task that has started.
+    SubmitUnlessWaiting(Box<Submit>),
 }
 
 /// The verdict on a result.

@@ -2,7 +2,7 @@
 //! All replicas write records; only the leader does the rest. The effects of several commands are collected and written
 //! as one batch.
 
-use crate::records::class::{ClassId, ClassKey};
+use crate::records::class::ClassId;
 use crate::records::ended::EndedTask;
 use crate::records::job::{ClassKeyRef, EndedJob, Reason};
 use crate::records::rows::Row;
@@ -56,10 +56,14 @@ pub struct Effects {
     pub changes: Vec<Change>,
     /// [Attempts](crate::records::job::Attempt) that have ended: number of the job, end time, record.
     pub attempts: Vec<(u64, u64, Bytes)>,
-    /// Ended jobs: number, end time, record. If the record is empty, the job runs again, and its record is deleted.
+    /// Ended jobs: number, end time, record. If the record is empty, the stored one is deleted.
     pub ended_jobs: Vec<(u64, u64, Bytes)>,
     /// The same for tasks.
     pub ended_tasks: Vec<(u64, u64, Bytes)>,
+    /// Those of them that may have [rows in the indexes](crate::records::failure). The store decodes no others.
+    pub indexed_tasks: Vec<u64>,
+    /// Deleted jobs and tasks whose attempts and status log are deleted too: number, and time of creation.
+    pub erased: Vec<(u64, u64)>,
     /// Submissions to remember: id, record.
     pub submissions: Vec<([u8; 16], [u8; 16])>,
     /// Submissions with smaller ids are forgotten.
@@ -79,8 +83,8 @@ pub struct Effects {
     /// Jobs that wait for a time: Unix ms and number.
     pub timers: Vec<(u64, u64)>,
     pub leased: Vec<u64>,
-    /// Jobs that ended: queue, share, state and their number.
-    pub outcomes: Vec<(u32, u32, JobState, u32)>,
+    /// Jobs that ended: class, state and their number.
+    pub outcomes: Vec<(ClassKeyRef, JobState, u32)>,
     /// Tasks whose scouts have started, or one of whose jobs ended before the verdict. May contain duplicates.
     pub scouted: Vec<u64>,
     /// Tasks that wait for other tasks from now on.
@@ -134,12 +138,10 @@ impl Effects {
     }
 
     /// Counts jobs that have ended. Those of a command mostly end alike.
-    pub(crate) fn count_outcome(&mut self, key: &ClassKey, state: JobState, jobs: u32) {
+    pub(crate) fn count_outcome(&mut self, key: &ClassKeyRef, state: JobState, jobs: u32) {
         match self.outcomes.last_mut() {
-            Some(last) if (last.0, last.1, last.2) == (key.queue, key.share, state) && last.3 <= u32::MAX - jobs => {
-                last.3 += jobs
-            }
-            _ => self.outcomes.push((key.queue, key.share, state, jobs)),
+            Some(last) if Arc::ptr_eq(&last.0, key) && last.1 == state && last.2 <= u32::MAX - jobs => last.2 += jobs,
+            _ => self.outcomes.push((key.clone(), state, jobs)),
         }
     }
 
@@ -166,6 +168,8 @@ impl Effects {
         self.attempts.clear();
         self.ended_jobs.clear();
         self.ended_tasks.clear();
+        self.indexed_tasks.clear();
+        self.erased.clear();
         self.submissions.clear();
         (self.submissions_below, self.submissions_from, self.jump) = (None, None, None);
         self.rows.clear();

@@ -224,6 +224,11 @@ impl Job {
         std::mem::replace(&mut self.state, state)
     }
 
+    /// Whether it is held, or will be if its running attempt fails.
+    pub fn is_held(&self) -> bool {
+        self.state == JobState::Throttled || self.state.is_leased() && self.reason == Reason::Held
+    }
+
     /// How long its last attempt has run until this time.
     pub fn ran_ms(&self, until_ms: u64) -> u64 {
         until_ms.saturating_sub(if self.started_ms > 0 { self.started_ms } else { self.leased_ms })
@@ -420,6 +425,11 @@ impl Report {
 }
 
 impl EndedJob {
+    /// Whether an encoded record is that of a successful job. This is much cheaper than decoding it.
+    pub fn is_success(record: &[u8]) -> bool {
+        record.get(1) == Some(&(JobState::Finished as u8))
+    }
+
     /// Returns the job to its original queue, and forgets the queue that it avoided, which may have been repaired
     /// before the rerun.
     pub(crate) fn go_home(&mut self) {

@@ -14,6 +14,7 @@
 //!                 0a | seq                      reopened workflow whose downstream tasks must be resumed
 //!                 0b | owner 0 | name 0         schedule
 //!                 0c | seq                      remade outputs of which downstream tasks must be told
+//!                 0d                            how far the history is written, and jobs are deleted
 //! workflows       10 | seq                      ended job
 //!                 11 | step | n u32             end time and number of the n-th job of a step that finished
 //!                 12 | seq                      ended workflow
@@ -74,10 +75,11 @@ pub(crate) const FAILED_STARTS: u8 = 9;
 pub(crate) const REOPENED: u8 = 10;
 pub(crate) const SCHEDULE: u8 = 11;
 pub(crate) const REMADE: u8 = 12;
+pub(crate) const RETENTION: u8 = 13;
 
 /// The rows that [`Machine::load_row`](crate::Machine::load_row) needs.
 pub fn loaded() -> Range<Vec<u8>> {
-    vec![WORKFLOW]..vec![REMADE + 1]
+    vec![WORKFLOW]..vec![RETENTION + 1]
 }
 
 pub(crate) fn numbered(kind: u8, number: u64) -> Vec<u8> {

@@ -138,6 +138,11 @@ impl Task {
         self.origin.as_ref()?.unique_key.as_ref()
     }
 
+    /// Call this only while the task is outside the table, which indexes its key.
+    pub(crate) fn drop_unique_key(&mut self) {
+        self.origin = Origin::new(None, self.trace().map(|trace| Trace::clone(trace)));
+    }
+
     pub fn trace(&self) -> Option<&Arc<Trace>> {
         self.origin.as_ref()?.trace.as_ref()
     }
@@ -232,6 +237,16 @@ impl Task {
 
     pub fn finished(&self) -> u32 {
         self.counts[JobState::Finished as usize]
+    }
+
+    /// Whether any of its jobs has ended without success, or is stale.
+    pub fn has_jobs_to_retry(&self) -> bool {
+        self.ended() > self.finished() || self.stale() > 0
+    }
+
+    /// Whether this is a plain array that needs its body after its end, for a retry or an extension.
+    pub fn keeps_body(&self) -> bool {
+        self.array && self.role.is_none() && (self.finished() < self.jobs || self.spare() > 0)
     }
 
     /// Whether some of its jobs have not ended.

@@ -282,6 +282,11 @@ proptest! {
 proptest! {
     #![proptest_config(crate::cases(100))]
 
+    #[test]
+    fn plain_tasks_at_the_newest_level_go_on_the_same(steps in steps(80)) {
+        run(&[vec![(0, false, vec![Op::Plain(Command::Level(moso_proto::level::LEVEL))])], steps].concat());
+    }
+
     /// Random commands seldom reach the level at which finished jobs can run again.
     #[test]
     fn workflows_at_the_newest_level_go_on_the_same_and_end(steps in workflow_steps(80)) {

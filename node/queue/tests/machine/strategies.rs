@@ -1,12 +1,14 @@
 //! Generates random commands. They use few different numbers, so that they often concern the same jobs, sessions and
 //! submissions.
 
+use crate::control::bulk;
 use crate::language::submission;
 use crate::random_workflows::{self, On};
 use crate::store::{SHARD, Store};
 use bytes::Bytes;
 use moso_proto::{JobState, level};
 use moso_queue::Effects;
+use moso_queue::leader::rights::Principal;
 use moso_queue::machine::Machine;
 use moso_queue::records::class::{ClassId, ClassKey};
 use moso_queue::records::command::{
@@ -52,6 +54,11 @@ pub enum Op {
     Rerun {
         task: u64,
         jobs: Vec<u64>,
+    },
+    /// Retries or deletes the jobs in this state in all ended tasks.
+    Bulk {
+        deletes: bool,
+        state: Option<JobState>,
     },
     /// Adds jobs to the last array before this number.
     Extend {
@@ -109,6 +116,15 @@ impl Op {
                 let (rerun, _, gone) = archived.command(&chosen.jobs, 2, "ann", body).unwrap();
                 assert!(gone.is_empty(), "bodies of {gone:?} are gone");
                 Command::Rerun(Box::new(rerun))
+            }
+            Op::Bulk { deletes, state } => {
+                let (who, call) = (Principal { operator: true, ..Principal::default() }, bulk::call(machine, *state));
+                let command = if *deletes {
+                    store.delete_all(machine, who, call, |_| ()).take_command()
+                } else {
+                    store.retry_all(machine, who, call).take_command()
+                };
+                command.unwrap_or(NOTHING)
             }
             Op::Extend { before, jobs, id } => {
                 let tasks = store.ended_tasks.keys().copied().chain(machine.tasks_from(0).map(|task| task.seq));
@@ -316,6 +332,8 @@ pub fn action() -> impl Strategy<Value = Action> {
         Just(Action::Finish(55)),
         text().prop_map(Action::Hold),
         Just(Action::Release),
+        Just(Action::ReleaseHeld),
+        (0..30_000u64).prop_map(Action::Reschedule),
         Just(Action::Release),
         (0..3u32).prop_map(Action::Retry),
         (-3..3i32).prop_map(Action::Priority),
@@ -341,6 +359,7 @@ pub fn command() -> impl Strategy<Value = Command> {
     });
     prop_oneof![
         4 => plain_submit().prop_map(|submit| Command::Submit(Box::new(submit))),
+        1 => plain_submit().prop_map(|submit| Command::SubmitUnlessWaiting(Box::new(submit))),
         6 => (SESSIONS, text(), 0..9_000u32, any::<u32>(), seqs()).prop_map(
             |(session, worker, ttl_ms, request, jobs)| {
                 Command::Lease { session, worker, ttl_ms, request, queue: request % 4, jobs }
@@ -377,6 +396,7 @@ pub fn op() -> impl Strategy<Value = Op> {
         }),
         1 => seqs().prop_map(Op::Expire),
         1 => SEQS.prop_map(Op::Unheld),
+        1 => (any::<bool>(), option::of(state())).prop_map(|(deletes, state)| Op::Bulk { deletes, state }),
         2 => (SEQS, prop_oneof![Just(Vec::new()), seqs()]).prop_map(|(task, jobs)| Op::Rerun { task, jobs }),
         1 => (prop_oneof![SEQS, Just(u64::MAX)], 0..4u32, 0..40u64)
             .prop_map(|(before, jobs, id)| Op::Extend { before, jobs, id }),

@@ -15,6 +15,7 @@ use moso_proto::{ShardId, level};
 use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::job::{Attempt, EndedJob};
+use moso_queue::records::retention::HistoryMark;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -63,6 +64,9 @@ pub struct Writer {
     /// Days with the files of each table. The one written last comes last.
     watched: Vec<(u16, [Day; 2])>,
     allowance: Allowance,
+    /// What the history has once all that it has taken is written.
+    marks: BTreeMap<u16, HistoryMark>,
+    is_urgent: bool,
     /// The shard, record and view of the previous job. Jobs that are reported or cancelled together often have
     /// identical records, which are then decoded only once.
     previous: Option<(u16, Bytes, JobView)>,
@@ -82,12 +86,24 @@ impl Writer {
             watched,
             allowance,
             previous: None,
+            marks: BTreeMap::new(),
+            is_urgent: false,
         }
     }
 
     /// The shards whose archives are still to be read.
     pub fn unread_shards(&self) -> BTreeSet<u16> {
         self.archive.iter().flat_map(Unread::shards).collect()
+    }
+
+    /// How far the files are known to be complete, for each shard that has nothing left to write.
+    pub fn written_marks(&self) -> Vec<(u16, HistoryMark)> {
+        let unread = self.unread_shards();
+        self.marks
+            .iter()
+            .filter(|(shard, _)| self.waiting.is_empty() && !unread.contains(shard))
+            .map(|(shard, mark)| (*shard, *mark))
+            .collect()
     }
 
     /// Whether the last round has left jobs in the archive only because it could not hold more.
@@ -112,7 +128,9 @@ impl Writer {
             return self;
         }
         self.has_collected = true;
-        let Taken { mut jobs, attempts, bytes, missed, begun, .. } = self.node_state.ends().take();
+        let Taken { mut jobs, attempts, bytes, missed, begun, marks, is_urgent, .. } = self.node_state.ends().take();
+        self.marks.extend(marks);
+        self.is_urgent |= is_urgent;
         // A file is sorted by job, and records are much cheaper to sort than rows.
         jobs.sort_by_key(|(shard, seq, _)| (*shard, *seq));
         for unread in &mut self.archive {
@@ -141,10 +159,9 @@ impl Writer {
         // Its record would keep all of `bytes` in memory.
         self.previous = None;
         self.look_for_losses();
-        let node_state = &self.node_state;
-        self.archive
-            .iter_mut()
-            .for_each(|unread| unread.retain(|shard| node_state.leader(shard) == Some(node_state.node)));
+        let led: BTreeSet<u16> = self.node_state.led_here().map(|slot| slot.shard).collect();
+        self.archive.iter_mut().for_each(|unread| unread.retain(|shard| led.contains(&shard)));
+        self.marks.retain(|shard, _| led.contains(shard) && !shutdown.has_begun());
         self
     }
 
@@ -163,7 +180,11 @@ impl Writer {
         // Older nodes may share the folder until the cluster has this level.
         let layout = if meta.level() >= level::STEPS { Layout::Parts } else { Layout::Shards };
         let now_ms = self.node_state.clock.mono_ms();
-        if is_last || self.waiting() >= FILE_JOBS || self.allowance.allows(now_ms) {
+        if std::mem::take(&mut self.is_urgent)
+            || is_last
+            || self.waiting() >= FILE_JOBS
+            || self.allowance.allows(now_ms)
+        {
             let mut days = BTreeSet::new();
             for ((day, table), mut rows) in std::mem::take(&mut self.waiting) {
                 match self.day(day)[table as usize].add(&mut rows, layout, &mut || shutdown.check()) {
@@ -251,6 +272,7 @@ impl Writer {
 
     fn push_job(&mut self, shard: u16, record: Bytes, ended: &EndedJob, meta: &MetaView) {
         let mut view = views::ended_job(ShardId(shard), ended, meta);
+        set_kind(&mut view, meta);
         if ended.has_attempt() && meta.level() >= level::PLACEMENT {
             view.attempts = vec![views::attempts::last(&view, meta)];
         }
@@ -261,6 +283,7 @@ impl Writer {
 
     fn push_attempt(&mut self, shard: u16, attempt: &Attempt, meta: &MetaView) {
         let mut view = views::attempts::job_after(ShardId(shard), attempt, meta);
+        set_kind(&mut view, meta);
         if let Some(cpu_ms) = attempt.late_after_cpu_ms {
             // Rows never change, so this one has only what the row of the loss lacks.
             (view.ready_ms, view.leased_ms, view.started_ms) = (0, 0, 0);
@@ -303,6 +326,15 @@ impl Writer {
                 }
             }
         }
+    }
+}
+
+/// Files get a column for kinds only once no older node has to merge them. From then on, all files have it.
+fn set_kind(view: &mut JobView, meta: &MetaView) {
+    if meta.level() < level::BULK {
+        view.body_type.clear();
+    } else if view.body_type.is_empty() {
+        view.body_type = moso_queue::ClassKey::UNTYPED.into();
     }
 }
 

@@ -51,6 +51,12 @@ fn shown(command: &Command) -> Value {
             let jobs: Vec<_> = rerun.jobs.iter().map(|(job, _)| job.job.seq).collect();
             json!({ "again": jobs, "task": rerun.task, "actor": rerun.actor })
         }
+        Command::RerunAll { not_before_ms, tasks } => {
+            let jobs: Vec<_> = tasks.iter().flat_map(|rerun| &rerun.jobs).map(|(job, _)| job.job.seq).collect();
+            json!({ "again": jobs, "tasks": tasks.len(), "not_before_ms": not_before_ms })
+        }
+        Command::Retention(change) => json!({ "retention": format!("{change:?}") }),
+        Command::SubmitUnlessWaiting(submit) => json!({ "unless_waiting": submission(submit) }),
         Command::Extend(extend) => json!({ "extend": extend.task, "jobs": extend.jobs, "from": extend.from }),
         Command::Plan { task, step } => json!({ "plan_of": task, "step": format!("{step:?}") }),
         Command::Level(level) => json!({ "level": level }),

@@ -21,10 +21,12 @@ struct Archive {
     /// For each ended task whose jobs must all have records: the number after its last job, the number of ended jobs,
     /// and the day of submission.
     tasks: Vec<(u64, u64, u64, u64)>,
-    /// The oldest day with records. Earlier days were deleted.
+    /// The oldest day with tasks. Of earlier days, only the jobs of live tasks were kept.
     oldest: Option<u16>,
     /// Numbers of records under a wrong key.
     misplaced: BTreeSet<u64>,
+    /// Tasks up to this number may have lost some jobs by a deletion.
+    partly_deleted: u64,
 }
 
 /// Verifies the archive. Sets `archived` to the number of ended jobs.
@@ -59,17 +61,18 @@ pub fn verify(store: &StateStore, machine: &Machine, report: &mut Report<'_>, ar
 }
 
 fn read(store: &StateStore, machine: &Machine, shard: u16) -> Result<Archive> {
-    let mut archive = Archive::default();
+    let mut archive = Archive { partly_deleted: machine.retention().partly_deleted, ..Archive::default() };
     store.for_each_ended(|day, kind, seq, bytes| {
         let bytes = Bytes::copy_from_slice(bytes);
         let damaged = |error: moso_queue::Error| damaged_record(shard, seq, &error);
-        archive.oldest.get_or_insert(day);
+
         let ended_ms = match kind {
             EndedKind::Job => {
                 archive.jobs.push(seq);
                 EndedJob::decode(seq, bytes).map_err(damaged)?.ended_ms
             }
             EndedKind::Task => {
+                archive.oldest.get_or_insert(day);
                 let task = EndedTask::decode(seq, bytes).map_err(damaged)?.task;
                 archive.tasks.extend(expected(&task, task.created_ms));
                 task.ended_ms
@@ -97,6 +100,7 @@ fn incomplete(archive: &Archive, tasks: impl Iterator<Item = (u64, u64, u64, u64
     let oldest = archive.oldest.map_or(u64::MAX, |day| u64::from(day) * DAY_MS);
     let before = |seq: u64| archive.jobs.partition_point(|&job| job < seq) as u64;
     tasks
+        .filter(|&(seq, ..)| seq > archive.partly_deleted)
         .filter(|&(seq, behind, ended, created_ms)| created_ms >= oldest && before(behind) - before(seq) != ended)
         .map(|(seq, ..)| seq)
         .collect()

@@ -6,6 +6,9 @@ use crate::serve::status::invalid;
 use crate::shards::calls::From;
 use moso_proto::{Code, JobId, JobState, TaskId, v1};
 use moso_queue::Fault;
+use moso_queue::base::limits::TEXT_BYTES_MAX;
+use moso_queue::leader::rights::Principal;
+use moso_queue::leader::select::Caller;
 use moso_queue::leader::select::Filter;
 use moso_queue::meta::MetaView;
 use std::collections::BTreeMap;
@@ -65,6 +68,33 @@ pub fn scope(selector: &v1::Selector, of: Of, meta: &MetaView, shards: u16) -> R
     Ok(Scope { filters, by_id })
 }
 
+impl Scope {
+    /// Adds the conditions that a selection has besides its selector.
+    pub fn narrow(
+        &mut self,
+        v1::Selection { kind, failure, .. }: &v1::Selection,
+        of: Of,
+        who: &Principal,
+    ) -> Result<(), Fault> {
+        check::name("kind", kind)?;
+        if failure.len() > TEXT_BYTES_MAX {
+            return Err(Fault::new(Code::TooLarge, format!("the failure is longer than {TEXT_BYTES_MAX} bytes")));
+        }
+        for filter in self.filters.values_mut() {
+            filter.kind.clone_from(kind);
+            if failure.is_empty() {
+                continue;
+            }
+            if of == Of::Tasks || !filter.state(JobState::Failed) {
+                return Err(invalid("a failure selects only failed jobs, not tasks or jobs in other states"));
+            }
+            (filter.states, filter.failure) =
+                (vec![JobState::Failed], Some(Box::new((failure.clone(), Caller(who.clone())))));
+        }
+        Ok(())
+    }
+}
+
 fn base(selector: &v1::Selector, of: Of, meta: &MetaView) -> Result<Filter, Fault> {
     let unknown = |what: &str, name: &str| Fault::new(Code::NotFound, format!("there is no {what} {name:?}"));
     let queue = match selector.queue.as_str() {
@@ -100,6 +130,7 @@ pub fn write_cursor(shard: u16, from: From) -> String {
         From::Start => format!("{shard}.s"),
         From::Live(seq) => format!("{shard}.l.{seq}"),
         From::InTask(nth, at) => format!("{shard}.t.{nth}.{at}"),
+        From::Indexed(ended_ms, seq) => format!("{shard}.u.{ended_ms}.{seq}"),
         From::Ended(None) => format!("{shard}.f"),
         From::Ended(Some((day, seq))) => format!("{shard}.e.{day}.{seq}"),
         From::Attempts { first_day, day, seq } => format!("{shard}.a.{first_day}.{day}.{seq}"),
@@ -122,6 +153,7 @@ pub fn read_cursor(text: &str) -> Result<(u16, From), Fault> {
         "s" => From::Start,
         "l" => From::Live(number()?.parse().map_err(|_| bad())?),
         "t" => From::InTask(number()?.parse().map_err(|_| bad())?, number()?.parse().map_err(|_| bad())?),
+        "u" => From::Indexed(number()?.parse().map_err(|_| bad())?, number()?.parse().map_err(|_| bad())?),
         "f" => From::Ended(None),
         "e" => {
             let day = number()?.parse().map_err(|_| bad())?;

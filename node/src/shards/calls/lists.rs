@@ -60,6 +60,8 @@ pub enum From {
     Attempts { first_day: u16, day: u16, seq: u64 },
     /// Among all jobs of the filter's tasks: which task, and the position in it. From feature level 9 on.
     InTask(u16, u64),
+    /// In the index of unsuccessful jobs or tasks, from this end time and number. From feature level 10 on.
+    Indexed(u64, u64),
 }
 
 impl From {
@@ -87,7 +89,7 @@ pub struct List<V> {
     pub of: PhantomData<V>,
 }
 
-/// Lists the newest jobs or tasks first, in a single page.
+/// Lists the newest jobs or tasks first, in a single page. It has a `next` if the search has stopped early.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ListNewest<V> {
     pub filter: Filter,

@@ -2,6 +2,7 @@
 //! call.
 
 mod blobs;
+mod bulk;
 mod commands;
 mod compat;
 mod jobs;
@@ -14,6 +15,7 @@ mod tasks;
 mod tests;
 
 pub use blobs::*;
+pub use bulk::*;
 pub use commands::*;
 pub use jobs::*;
 pub use lists::*;

@@ -1,7 +1,7 @@
 //! The kind and the reply type of every call.
 
 use super::compat::OldFormat;
-use super::{blobs::*, commands::*, jobs::*, lists::*, nodes::*, schedules::*, tasks::*};
+use super::{blobs::*, bulk::*, commands::*, jobs::*, lists::*, nodes::*, schedules::*, tasks::*};
 use crate::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use crate::model::compat::kind;
 use crate::model::rpc::{Call, Format, named, protobuf, raw};
@@ -134,6 +134,12 @@ calls! {
     97 Read: Awaited => v1::JobEnds as protobuf;
     98 Read: FindDownstream => Vec<u64>;
     99 Read: FindBackingOff => Targets;
+    100 Read: GetTime => u64;
+    101 Read: FindByKey => Option<(u64, u32)>;
+    102 Read: CountKinds => CountedKinds;
+    103 Read: GroupFailures => CountedFailures;
+    104 Read: FindCandidates => Candidates;
+    105 Read: FindNeeded => BTreeSet<u64>;
     110 Read: GetSchedule => Option<Schedule>;
     111 Read: ListSchedules => Vec<Schedule>;
     120 Read: GetRemade => Option<Remade>;
@@ -146,6 +152,9 @@ calls! {
     197 Write: ChangeBlob => Option<Blob>;
     198 Write: PutBatchRows => ();
     199 Write: ResumeTask => ();
+    200 Write: RetryTasks => Retried;
+    201 Write: DeleteTasks => Deleted;
+    202 Write: DeleteValues => ();
 }
 
 /// An error does not end the search, because some old calls differ only in a later field.

@@ -33,6 +33,7 @@ pub fn observe(session: u64, results: &mut [JobResult], jobs: &Machine, node_sta
             job: (jobs.shard().0, job.seq),
             task: (jobs.shard().0, job.task),
             owner: class.owner.clone(),
+            handler: class.handler(),
             place: Place { queue: class.queue, machine: machine(jobs.worker(session)) },
             leased_ms: job.leased_ms,
             ended_ms: node_state.clock.wall_ms().max(jobs.now_ms()),
@@ -105,7 +106,9 @@ fn running(
     let (mut found, meta) = (Circumstances::default(), metadata.load());
     for other in others.filter(|other| other.state.is_leased() && other.leased_ms < before_ms) {
         let class = &jobs.classes().get(other.class).key;
-        if other.task == job.task || is_alone && class.owner == attempt.owner && is_single(other) {
+        if other.task == job.task
+            || is_alone && class.owner == attempt.owner && class.handler() == attempt.handler && is_single(other)
+        {
             let is_here = class.queue == attempt.place.queue;
             found.runs_at_other_queue |= !is_here && meta.is_in(class.queue, job.home);
             found.runs_at_other_machine |= is_here && machine(jobs.worker(other.session)) != attempt.place.machine;

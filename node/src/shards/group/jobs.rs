@@ -13,10 +13,10 @@ use crate::node_state::names::Named;
 use crate::node_state::request::{CommandReply, JobRequest, LeaseReply, Request};
 use crate::node_state::shards::Shards;
 use crate::node_state::{NodeState, ShardSlot};
+use crate::shards::maintenance::archive::Expiry;
 use crate::shards::snapshot::Loaded;
-use moso_base::clock::day_of;
 use moso_base::error::Error;
-use moso_proto::{level, setting};
+use moso_proto::level;
 use moso_queue::dispatch::caps::{Capped, QuotaCall, ShardQuota};
 use moso_queue::dispatch::pick::Recipient;
 use moso_queue::dispatch::quotas::ShardQuotas;
@@ -25,7 +25,6 @@ use moso_queue::dispatch::usage::Usage;
 use moso_queue::leader::leases::{Grant, grant, pick_from_task, ttl_ms, usage, used_of};
 use moso_queue::leader::schedules;
 use moso_queue::meta::MetaView;
-use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::class::Numbers;
 use moso_queue::records::command::{Command, JobResult, Reply, is_submission};
 use moso_queue::records::job::{Progress, Used};
@@ -165,8 +164,8 @@ impl Kind for JobShard {
             slot.ended.notify_waiters();
         }
         group.answer_awaiting(events);
-        for (queue, share, state, jobs) in events.outcomes.drain(..) {
-            group.kind.outcomes.add(queue, share, state, jobs);
+        for (class, state, jobs) in events.outcomes.drain(..) {
+            group.kind.outcomes.add(&class, state, jobs);
         }
         if let Some(jump) = events.jump.take() {
             super::jumps::log_jump(group.shard, jump, cx.node_state.node);
@@ -229,11 +228,8 @@ impl Kind for JobShard {
         group.kind.flushed_turnover = group.turnover();
     }
 
-    fn keep_from_day(group: &Group<Self>, node_state: &NodeState) -> u16 {
-        let days = node_state.meta.load().setting(&setting::ARCHIVE_DAYS);
-        let machine = group.core().state();
-        // Readers rely on the days before the shard's own time.
-        day_of(node_state.kept_since_ms(machine, days * DAY_MS)).min(node_state.oldest_day(machine))
+    fn expiry(group: &Group<Self>, node_state: &NodeState) -> Option<Expiry> {
+        Expiry::due(group.core().state(), group.store().dropped_before(), node_state)
     }
 
     fn loaded(machine: Loaded) -> Option<Machine> {
@@ -371,7 +367,7 @@ impl Group<JobShard> {
     }
 
     fn answer_awaiting(&mut self, events: &mut Events) {
-        let (machine, count) = (self.raft.core_ref().state(), events.outcomes.iter().map(|it| u64::from(it.3)).sum());
+        let (machine, count) = (self.raft.core_ref().state(), events.outcomes.iter().map(|it| u64::from(it.2)).sum());
         self.kind.awaiting.ended(count, &events.ends, |seq| machine.is_live(seq));
         events.ends.clear();
         self.raft.core().report_ends(!self.kind.awaiting.is_empty());

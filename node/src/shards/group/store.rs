@@ -7,6 +7,7 @@ use moso_base::clock::day_of;
 use moso_base::error::Error;
 use moso_proto::{ShardId, level};
 use moso_queue::machine::unwritten::Record;
+use moso_queue::records::retention::HistoryMark;
 use moso_shard::core::Write;
 use moso_shard::group::{Progress, Store};
 use moso_shard::jobs::Jobs;
@@ -39,7 +40,12 @@ pub trait Records: Machine<Changes: Send> + 'static {
         &[]
     }
 
-    /// The same for attempts.
+    /// The moment in the log at which the changes end.
+    fn history_mark(_changes: &Self::Changes) -> Option<HistoryMark> {
+        None
+    }
+
+    /// Number, time and record of the attempts that have ended.
     fn attempts(_changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
         &[]
     }
@@ -60,6 +66,10 @@ impl Records for Jobs {
 
     fn attempts(changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
         changes.attempts()
+    }
+
+    fn history_mark(changes: &Self::Changes) -> Option<HistoryMark> {
+        (changes.level >= level::BULK).then_some(changes.history_mark)
     }
 
     fn put(write: &Write<Self>, batch: &mut StateBatch<'_>) {
@@ -83,6 +93,9 @@ impl Records for Jobs {
         if write.changes.level >= level::PLANS {
             put_order(batch, EndedKind::Job, &write.changes.order(false), write.at.index);
             put_order(batch, EndedKind::Task, &write.changes.order(true), write.at.index);
+        }
+        if write.changes.level >= level::BULK {
+            batch.index(&write.changes);
         }
         if write.changes.level >= level::STEPS {
             batch.allow_rows();
@@ -134,6 +147,7 @@ impl GroupStore {
     /// A leader passes ended jobs on to the history.
     pub fn set_leads(&mut self, leads: bool, shard: u16, ends: &Arc<Ends>) {
         self.leads = leads;
+        ends.interrupt(shard);
         if leads && ShardId(shard) != ShardId::META {
             self.ends = Some((shard, ends.clone()));
         }
@@ -186,6 +200,9 @@ impl<M: Records> Store<M> for GroupStore {
         if let Some((shard, ends)) = &self.ends {
             ends.add(*shard, M::ended_jobs(&write.changes));
             ends.add_attempts(*shard, M::attempts(&write.changes));
+            if let Some(mark) = M::history_mark(&write.changes) {
+                ends.add_mark(*shard, mark);
+            }
         }
         self.ends.take_if(|_| !self.leads);
         let quick = M::count(&write.changes) <= QUICK_RECORDS && write.log_bytes <= QUICK_BYTES;

@@ -84,7 +84,7 @@ impl Archive {
         let ended = EndedJob::decode(seq, bytes).map_err(damaged)?;
         let task = ended.step.map_or(ended.job.task, |step| step.workflow);
         let of_task = !filter.by_id || filter.tasks.contains(&task);
-        let wanted = of_task && filter.state(ended.job.state) && filter.class(&ended.key, ended.job.home);
+        let wanted = of_task && filter.state(ended.job.state) && filter.ended_job(&ended);
         Ok(wanted.then(|| for_list(views::ended_job(self.shard, &ended, &self.meta))))
     }
 }

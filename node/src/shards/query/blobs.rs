@@ -2,6 +2,7 @@
 //! with `VersionMismatch` if another one came in between. Every call may be repeated.
 
 use super::{ShardCall, ShardQuery, damaged, on_disk, on_reactor, store_of};
+use crate::shards::calls::DeleteValues;
 use crate::shards::calls::{BlobsOfTask, ChangeBlob, GetBlob, IsBlobKept, Keep, ReadChunk};
 use crate::shards::local::LocalShards;
 use bytes::Bytes;
@@ -168,5 +169,23 @@ impl ShardCall for IsBlobKept {
             return Ok(true);
         }
         asked.read_store(move |store| Ok(!store.first_keyed(keys, 1).map_err(Error::into_fault)?.is_empty())).await
+    }
+}
+
+impl ShardCall for DeleteValues {
+    async fn run(self, ShardQuery { local, shard, .. }: ShardQuery<'_>) -> Result<(), Fault> {
+        let (store, rounds) = (store_of(local, shard)?, on_reactor(local, shard, |s| s.machine.blob_rounds()).await?);
+        let read = move || {
+            let mut blobs = Vec::new();
+            // A worker can name any file as its job's value, and can do so twice.
+            for (task, name) in std::collections::BTreeSet::from_iter(self.values) {
+                blobs.extend(
+                    get(&store, &name)?.filter(|blob| blob.task == task && moso_uploads::names::is_value(&name)),
+                );
+            }
+            Ok(blobs)
+        };
+        let change = BlobChange { rounds, remove: on_disk(read).await?, ..BlobChange::default() };
+        local.command(shard, Command::Blobs(Box::new(change)).to_bytes().into()).await.map(drop)
     }
 }

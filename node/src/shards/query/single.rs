@@ -5,6 +5,7 @@ use super::jobs::{attempts, batch_jobs};
 use super::{ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, peek};
 use crate::model::views;
 use crate::node_state::request::ConfirmedState;
+use crate::shards::calls::FindByKey;
 use crate::shards::calls::{GetJob, GetTask};
 use bytes::Bytes;
 use moso_base::clock::Clock;
@@ -162,5 +163,12 @@ impl ShardCall for GetTask {
 
     async fn run(self, asked: ShardQuery<'_>) -> Result<v1::TaskView, Fault> {
         asked.task(self.seq).await
+    }
+}
+
+impl ShardCall for FindByKey {
+    async fn run(self, asked: ShardQuery<'_>) -> Result<Option<(u64, u32)>, Fault> {
+        peek(asked.local, asked.shard, move |s| s.machine.task_with_key(self.key).map(|task| (task.seq, task.jobs)))
+            .await
     }
 }

@@ -1,14 +1,18 @@
 //! Reads a task with some of its ended jobs, whether it is live or not. The cost follows the number of these jobs.
 
+use super::archive::ALL_DAYS;
 use super::{damaged, on_reactor, store_of};
 use crate::shards::local::LocalShards;
 use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error::Error;
+use moso_queue::ArchivedTask;
 use moso_queue::Fault;
 use moso_queue::base::limits::COMMAND_JOBS_MAX;
+use moso_queue::leader::rerun;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::ClassKeyRef;
+use moso_queue::records::job::EndedJob;
 use moso_queue::records::task::Task;
 use moso_store::state::StateStore;
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,6 +83,12 @@ pub(super) async fn live(local: &LocalShards, shard: u16, step: u64, from: u32) 
     on_reactor(local, shard, read).await
 }
 
+/// Begins to read any number of tasks.
+pub(super) async fn round(local: &LocalShards, shard: u16) -> Result<Live, Fault> {
+    // No task has the number 0.
+    live(local, shard, 0, 0).await
+}
+
 /// The ended task that is or has this step.
 pub(super) fn ended_task(store: &StateStore, step: u64) -> Result<Option<EndedTask>, Fault> {
     let found = store.ended_task_before(step + 1, 0..=u16::MAX).map_err(Error::into_fault)?;
@@ -93,10 +103,25 @@ impl Live {
         let Some(task) = (if lives { self.task.clone() } else { ended_task(&self.store, self.step)? }) else {
             return Ok(None);
         };
-        let (step, key) = task.parts().find(|(part, _)| part.seq == self.step).expect("it was found by its step");
-        let positions = if wanted(step) { positions(step, self.from) } else { step.jobs..step.jobs };
+        self.window(task, lives, (self.step, self.from), wanted).map(Some)
+    }
+
+    /// Reads a window of any task, as of the same round. For a live one, only the jobs that have records are right.
+    pub(super) fn window(
+        &self,
+        task: EndedTask,
+        lives: bool,
+        (step, from): (u64, u32),
+        wanted: impl Fn(&Task) -> bool,
+    ) -> Result<Window, Fault> {
+        let unknown = || Fault::new(moso_proto::Code::Internal, format!("task {} has no step {step}", task.task.seq));
+        let (step, key) = task.parts().find(|(part, _)| part.seq == step).ok_or_else(unknown)?;
+        let last_day = day_of(step.ended_ms);
+        let days = if !lives && task.is_single() { last_day..=last_day } else { ALL_DAYS };
+        let positions = if wanted(step) { positions(step, from) } else { step.jobs..step.jobs };
         let seq = |position: u32| step.first() + u64::from(position);
-        let records = self.store.ended_among(seq(positions.start)..seq(positions.end)).map_err(Error::into_fault)?;
+        let records =
+            self.store.ended_within(seq(positions.start)..seq(positions.end), days).map_err(Error::into_fault)?;
         let records: BTreeMap<u32, Bytes> =
             records.into_iter().map(|(job, record)| ((job - step.first()) as u32, record)).collect();
         // If the archive has dropped a day of a plain task, it is unknown which of its jobs had a record.
@@ -104,6 +129,16 @@ impl Live {
         let has_none = |at: &u32| !records.contains_key(at) && !self.jobs.contains(&seq(*at));
         let unmade =
             positions.clone().filter(|&at| is_whole && has_none(&at) && step.rest_end_of(at).is_some()).collect();
-        Ok(Some(Window { step: (step.clone(), key.clone()), task, lives, positions, records, unmade }))
+        Ok(Window { step: (step.clone(), key.clone()), task, lives, positions, records, unmade })
+    }
+
+    /// Decodes a window for the rules.
+    pub(super) fn decode(&self, window: Window) -> Result<(ArchivedTask, rerun::Window), Fault> {
+        let Window { task, lives, step: (step, _), positions, records, unmade } = window;
+        let decode =
+            |(at, record): (u32, _)| Ok((at, EndedJob::decode(step.first() + u64::from(at), record).map_err(damaged)?));
+        let jobs = records.into_iter().map(decode).collect::<Result<_, Fault>>()?;
+        let task = ArchivedTask::new((self.round, self.level), (task, step.seq), lives, jobs, unmade.into_iter());
+        Ok((task, rerun::Window { end: positions.end, now_ms: self.now_ms, era_ms: self.era_ms }))
     }
 }

@@ -1,20 +1,15 @@
 //! The status log and the archive, whose records are stored by day, and deleted by whole days.
 
 use super::packs::Direction;
-use super::{ARCH, HIST, HOT, StateStore};
+use super::{HIST, StateStore};
 use crate::keys::{self, EndedKind};
-use crate::rocks::{rows, write_error};
+use crate::rocks::rows;
 use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error::{Error, Result};
 use moso_queue::records::rows as keyed;
-use rocksdb::{ReadOptions, WriteBatch, WriteOptions};
+use rocksdb::{ReadOptions, WriteBatch};
 use std::ops::{Range, RangeInclusive};
-
-/// Maximum bodies deleted at once. Commits wait meanwhile.
-const DROPPED_AT_ONCE: usize = 1_000;
-/// Among more days than these, it is cheaper to search for those that have records than to try each.
-const DAYS_TRIED: usize = 64;
 
 /// Day, number and record of an ended job or task.
 pub type EndedRow = (u16, u64, Bytes);
@@ -35,7 +30,7 @@ impl StateStore {
     /// [`moso_base::limits::ROWS_READ_MAX`] rows.
     pub fn history(&self, seq: u64, days: RangeInclusive<u16>, rows_max: usize) -> Result<Vec<HistoryRow>> {
         let mut found = Vec::new();
-        for day in self.stored_days(HIST, days)? {
+        for day in self.stored_days(days)? {
             let first = keys::history_key(day, seq, 0, 0);
             let end = keys::history_key(day, seq, u64::MAX, u32::MAX);
             let mut iter = self.iter(HIST, &first, &end, ReadOptions::default());
@@ -57,7 +52,7 @@ impl StateStore {
     /// Finds a job or task that ended within `days`. Returns the day and the record. Searches the newest days first.
     /// Workflows and their jobs are found on any day for as long as their rows are kept, and then have day 0.
     pub fn ended(&self, kind: EndedKind, seq: u64, days: RangeInclusive<u16>) -> Result<Option<(u16, Bytes)>> {
-        for day in self.stored_days(ARCH, days)?.into_iter().rev() {
+        for day in self.stored_days(days)?.into_iter().rev() {
             if let Some((_, bytes)) = self.of_day((day, kind), seq..seq.saturating_add(1), Direction::Up, 1)?.pop() {
                 return Ok(Some((day, bytes)));
             }
@@ -68,47 +63,20 @@ impl StateStore {
 
     /// Numbers and records of the ended jobs among these, which belong to one task.
     pub fn ended_among(&self, jobs: Range<u64>) -> Result<Vec<(u64, Bytes)>> {
+        self.ended_within(jobs, 0..=u16::MAX)
+    }
+
+    /// The same for jobs that are known to have ended on these days.
+    pub fn ended_within(&self, jobs: Range<u64>, days: RangeInclusive<u16>) -> Result<Vec<(u64, Bytes)>> {
         let rows = self.first_keyed(keyed::ended_job(jobs.start)..keyed::ended_job(jobs.end), usize::MAX)?;
         if !rows.is_empty() {
             return Ok(rows.into_iter().map(|(key, record)| (keyed::last_number(&key), record)).collect());
         }
         let mut found = Vec::new();
-        for day in self.stored_days(ARCH, 0..=u16::MAX)? {
+        for day in self.stored_days(days)? {
             found.extend(self.of_day((day, EndedKind::Job), jobs.clone(), Direction::Up, usize::MAX)?);
         }
         Ok(found)
-    }
-
-    /// Deletes kept bodies of jobs and arrays that ended before `day`, and the oldest of the rest if there are more
-    /// than `most`.
-    ///
-    /// # Errors
-    /// `NoSpace`: try again; `Fatal`.
-    pub fn drop_bodies(&self, day: u16, most: usize) -> Result<()> {
-        let mut iter = self.iter(HOT, &[keys::PREFIX_KEPT], &[keys::PREFIX_KEPT + 1], ReadOptions::default());
-        let (mut kept, mut late) = (0, Vec::new());
-        iter.seek_to_last();
-        while let Some((key, _)) = iter.item() {
-            kept += 1;
-            if kept > most || key[1..3] < day.to_be_bytes()[..] {
-                late.push(key.to_vec());
-            }
-            iter.prev();
-        }
-        iter.status().map_err(|error| self.read_error("kept body", 0, error))?;
-        for keys in late.chunks(DROPPED_AT_ONCE) {
-            let mut batch = self.writer();
-            // No commit may let one of these jobs run again meanwhile.
-            let _known = self.known.lock();
-            for key in keys {
-                if self.get(HOT, key, "kept body", 0, &ReadOptions::default())?.is_some() {
-                    batch.writes.delete_cf(self.family(HOT), key);
-                    batch.delete_body(keys::be_u64(&key[3..]));
-                }
-            }
-            self.write_batch(batch, WriteOptions::default())?;
-        }
-        Ok(())
     }
 
     /// Day, number and record of ended jobs or tasks, in this order, after the position `after`. At most `limit` and
@@ -161,7 +129,7 @@ impl StateStore {
         limit: usize,
     ) -> Result<Vec<(u64, u64)>> {
         let mut found = Vec::new();
-        for day in self.stored_days(HIST, first_day..=u16::MAX)? {
+        for day in self.stored_days(first_day..=u16::MAX)? {
             let first = keys::order_key(day, kind, times.start, 0);
             let end = keys::order_key(day, kind, times.end, 0);
             let mut iter = self.iter(HIST, &first, &end, ReadOptions::default());
@@ -179,64 +147,23 @@ impl StateStore {
         Ok(found)
     }
 
-    /// Deletes ended jobs, ended tasks and rows of the status log from before `day`. Each node does this by itself, and
-    /// repeats it after a crash if needed. Does nothing if there are none, because a deletion makes its table extend to
-    /// the first key, which causes large compactions.
-    ///
-    /// # Errors
-    /// `NoSpace`: try again; `Fatal`.
-    pub fn drop_ended_before(&self, day: u16) -> Result<()> {
-        if day == self.known.lock().dropped_before {
-            return Ok(());
-        }
-        let (first, end) = ([0; 2], day.to_be_bytes());
-        let mut writes = WriteBatch::default();
-        for name in [HIST, ARCH] {
-            if self.end_days(name)?.is_none_or(|(first, _)| first >= day) {
-                continue;
+    /// Deletes the status log and the attempts of these numbers, from the given day on.
+    pub(super) fn erase_logs(&self, erased: &[(u64, u16)], writes: &mut WriteBatch) -> Result<()> {
+        for &(seq, first_day) in erased {
+            for day in self.stored_days(first_day..=u16::MAX)? {
+                let log = [seq, seq + 1].map(|seq| keys::history_key(day, seq, 0, 0));
+                let attempts = [seq, seq + 1].map(|seq| keys::history_key(day, keys::ATTEMPTS, seq, 0));
+                for [first, end] in [log, attempts] {
+                    let mut iter = self.iter(HIST, &first, &end, ReadOptions::default());
+                    iter.seek_to_first();
+                    while let Some(key) = iter.key() {
+                        writes.delete_cf(self.family(HIST), key);
+                        iter.next();
+                    }
+                    iter.status().map_err(|error| self.read_error("status row", seq, error))?;
+                }
             }
-            let family = self.family(name);
-            self.db
-                .delete_file_in_range_cf(family, first, end)
-                .map_err(|error| self.noted(write_error(self.shard, "dropping archived days", error)))?;
-            writes.delete_range_cf(family, first, end);
         }
-        if !writes.is_empty() {
-            self.write(writes)?;
-        }
-        self.known.lock().dropped_before = day;
         Ok(())
-    }
-
-    /// Those of `days` for which `family` may have records, ascending. A wrong clock leaves some that are years apart.
-    pub(super) fn stored_days(&self, family: &str, days: RangeInclusive<u16>) -> Result<Vec<u16>> {
-        let Some((first, last)) = self.end_days(family)? else { return Ok(Vec::new()) };
-        let days = first.max(*days.start())..=last.min(*days.end());
-        if days.len() <= DAYS_TRIED {
-            return Ok(days.collect());
-        }
-        let (mut iter, mut found) = (self.db.raw_iterator_cf(self.family(family)), Vec::new());
-        let mut next = Some(*days.start());
-        while let Some(from) = next {
-            iter.seek(from.to_be_bytes());
-            let day = iter.key().and_then(|key| Some(u16::from_be_bytes(*key.first_chunk()?)));
-            let Some(day) = day.filter(|day| days.contains(day)) else { break };
-            found.push(day);
-            next = day.checked_add(1);
-        }
-        iter.status().map_err(|error| self.read_error("archive", 0, error))?;
-        Ok(found)
-    }
-
-    /// The first and the last day in `family`; `None`: it is empty.
-    fn end_days(&self, family: &str) -> Result<Option<(u16, u16)>> {
-        let mut iter = self.db.raw_iterator_cf(self.family(family));
-        let day = |key: Option<&[u8]>| key.and_then(|key| Some(u16::from_be_bytes(*key.first_chunk()?)));
-        iter.seek_to_first();
-        let first = day(iter.key());
-        iter.seek_to_last();
-        let last = day(iter.key());
-        iter.status().map_err(|error| self.read_error("archive", 0, error))?;
-        Ok(first.zip(last))
     }
 }

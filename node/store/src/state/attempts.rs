@@ -11,7 +11,7 @@ use std::ops::{Range, RangeInclusive};
 impl StateStore {
     /// Those of these days on which attempts may have ended, ascending.
     pub fn attempt_days(&self, days: RangeInclusive<u16>) -> Result<Vec<u16>> {
-        self.stored_days(HIST, days)
+        self.stored_days(days)
     }
 
     /// Calls `f` with the job's number and the record of the attempts of these jobs that ended on a day, in order, until

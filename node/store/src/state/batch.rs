@@ -1,6 +1,8 @@
 //! A batch of writes for one commit.
 
 use super::bodies::{Edit, Edits};
+use super::days::Days;
+use super::index::RecordChange;
 use super::series::{SeriesEdits, SeriesMap};
 use crate::keys::{self, EndedKind};
 use rocksdb::{AsColumnFamilyRef, ColumnFamily, WriteBatch};
@@ -27,6 +29,11 @@ pub struct StateBatch<'a> {
     pub(super) dedup_below: [u8; 16],
     /// Records of the archive that this batch deletes.
     pub(super) deleted: BTreeSet<ArchiveKey>,
+    pub(super) days: Days,
+    /// `None`: the shard's feature level does not allow indexes yet.
+    pub(super) indexed: Option<Vec<RecordChange>>,
+    /// The numbers whose status log and attempts are deleted, each with its first day.
+    pub(super) erased: Vec<(u64, u16)>,
     /// Deletions that are not in `writes` yet, because the next one may continue them.
     pub(super) run: Option<(Table, Range<u64>)>,
     pub(super) edits: Edits<'a>,
@@ -120,11 +127,13 @@ impl StateBatch<'_> {
 
     /// Stores a row of the status log under `day`: the `n`-th one of the log entry at `index`.
     pub fn put_history(&mut self, day: u16, seq: u64, index: u64, n: u32, bytes: &[u8]) {
+        self.days.insert(day);
         self.put(self.hist, &keys::history_key(day, seq, index, n), bytes);
     }
 
     /// Stores which jobs or tasks ended at this time, by their numbers. Those of a later log entry follow.
     pub fn put_order(&mut self, day: u16, kind: EndedKind, time_ms: u64, index: u64, seqs: &[u8]) {
+        self.days.insert(day);
         self.put(self.hist, &keys::order_key(day, kind, time_ms, index as u32), seqs);
     }
 
@@ -144,11 +153,12 @@ impl StateBatch<'_> {
             self.writes.delete_cf(self.arch, key);
             self.writes.delete_cf(self.hot, keys::kept_key(day, seq));
         } else {
+            self.days.insert(day);
             self.put(self.arch, &key, bytes);
         }
     }
 
-    /// Keeps the body of a job or array that ended on this day until [`super::StateStore::drop_bodies`] removes it.
+    /// Keeps the body of a job or array that ended on this day until it expires or is evicted.
     pub fn keep_body(&mut self, day: u16, seq: u64) {
         self.put(self.hot, &keys::kept_key(day, seq), &[]);
     }

@@ -73,7 +73,7 @@ mod tests {
         }
         assert_eq!(store.compaction_debt().files, 3);
         let stored = || store.db.live_files().unwrap().iter().map(|table| table.size).sum::<usize>() / record.len();
-        store.drop_ended_before(102).unwrap();
+        store.drop_ended_before(102, &[]).unwrap();
         store.flush().unwrap();
         assert_eq!(stored(), 3);
 

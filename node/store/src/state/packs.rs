@@ -17,6 +17,7 @@ use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error::{Error, Result};
 use rocksdb::{ReadOptions, WriteBatch};
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::ops::{Range, RangeInclusive};
 
@@ -88,6 +89,7 @@ impl StateBatch<'_> {
             pack.extend((record.len() as u32).to_be_bytes());
             pack.extend_from_slice(record);
             if last {
+                self.days.insert(day);
                 self.writes.put_cf(self.arch, keys::pack_key(day, kind, seq), &pack);
                 pack.clear();
             }
@@ -96,7 +98,7 @@ impl StateBatch<'_> {
 }
 
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum Direction {
+pub enum Direction {
     Up,
     Down,
 }
@@ -108,7 +110,7 @@ impl StateStore {
 
     /// The days of the archive among these, in this direction.
     pub(super) fn archived_days(&self, days: RangeInclusive<u16>, direction: Direction) -> Result<Vec<u16>> {
-        let days = self.stored_days(ARCH, days)?;
+        let days = self.stored_days(days)?;
         Ok(if direction == Direction::Up { days } else { days.into_iter().rev().collect() })
     }
 
@@ -145,10 +147,15 @@ impl StateStore {
         Ok(found)
     }
 
-    /// Replaces the packs that contain deleted records by a row for each of their other records.
-    pub(super) fn unpack(&self, deleted: &BTreeSet<ArchiveKey>, writes: &mut WriteBatch) -> Result<()> {
+    /// Replaces the packs that contain deleted records by a row for each of their other records. Returns the deleted ones.
+    pub(super) fn unpack(
+        &self,
+        deleted: &BTreeSet<ArchiveKey>,
+        writes: &mut WriteBatch,
+    ) -> Result<BTreeMap<ArchiveKey, Bytes>> {
+        let mut old = BTreeMap::new();
         if deleted.is_empty() {
-            return Ok(());
+            return Ok(old);
         }
         let archive = self.family(ARCH);
         let mut iter = self.db.raw_iterator_cf(archive);
@@ -159,15 +166,16 @@ impl StateStore {
             }
             iter.seek(wanted);
             iter.status().map_err(|error| self.read_error("archive", seq, error))?;
-            let Some((key, value)) = iter.item().filter(|(key, _)| key.len() > ENDED_KEY_BYTES) else { continue };
+            let Some((key, value)) = iter.item() else { break };
             let Row { day, kind, records } = self.row(key, value)?;
             let (gone, kept): (Vec<_>, _) = records.into_iter().partition(|row| deleted.contains(&(day, kind, row.0)));
-            if !gone.is_empty() {
+            old.extend(gone.iter().map(|(seq, record)| ((day, kind, *seq), Bytes::copy_from_slice(record))));
+            if !gone.is_empty() && key.len() > ENDED_KEY_BYTES {
                 writes.delete_cf(archive, key);
                 kept.iter().for_each(|(seq, record)| writes.put_cf(archive, keys::ended_key(day, kind, *seq), record));
             }
         }
-        Ok(())
+        Ok(old)
     }
 }
 

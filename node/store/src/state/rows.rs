@@ -30,7 +30,7 @@ impl StateStore {
         self.read_keyed(keys, limit, true)
     }
 
-    fn read_keyed(&self, keys: Range<Vec<u8>>, limit: usize, backwards: bool) -> Result<Vec<KeyedRow>> {
+    pub(super) fn read_keyed(&self, keys: Range<Vec<u8>>, limit: usize, backwards: bool) -> Result<Vec<KeyedRow>> {
         if keys.is_empty() || limit == 0 {
             return Ok(Vec::new());
         }

@@ -1,7 +1,7 @@
 //! Reads the task of an ended job, and the records for which the machine defines the keys (the meta group's).
 
 use super::packs::Direction;
-use super::{ARCH, HOT, StateBatch, StateStore};
+use super::{HOT, StateBatch, StateStore};
 use crate::keys::{self, EndedKind};
 use bytes::Bytes;
 use moso_base::error::Result;
@@ -14,7 +14,7 @@ impl StateStore {
     pub fn ended_task_before(&self, seq: u64, days: RangeInclusive<u16>) -> Result<Option<(u64, Bytes)>> {
         let workflow = self.last_keyed(rows::ended_workflow(0)..rows::ended_workflow(seq), 1)?.pop();
         let mut best = workflow.map(|(key, record)| (rows::last_number(&key), record));
-        for day in self.stored_days(ARCH, days)? {
+        for day in self.stored_days(days)? {
             best = best.max(self.of_day((day, EndedKind::Task), 0..seq, Direction::Down, 1)?.pop());
         }
         Ok(best)

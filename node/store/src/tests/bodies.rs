@@ -182,7 +182,7 @@ fn a_segment_is_reused_only_after_the_deletion_of_its_bodies_is_flushed() {
 
     let spares = node.log.files().1;
     node.commit(|batch, bodies| bodies.keys().for_each(|seq| batch.keep_body(1, *seq)));
-    node.store.drop_bodies(2, 0).unwrap();
+    node.store.drop_ended_before(2, &[]).unwrap();
     node.store.flush().unwrap();
     node.log.reclaim();
     assert_eq!(node.log.files().1, spares + 4);

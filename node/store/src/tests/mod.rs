@@ -1,6 +1,7 @@
 mod bodies;
 mod full_disk;
 mod identity;
+mod index;
 mod last_block;
 mod log;
 mod log_damage;

@@ -19,13 +19,13 @@ fn kind(seq: u64) -> EndedKind {
     if seq % 50 == 1 || seq < 100 && seq % 2 == 1 { Task } else { Job }
 }
 
-fn open() -> (tempfile::TempDir, StateStore) {
+pub fn open() -> (tempfile::TempDir, StateStore) {
     let folder = tempfile::tempdir().unwrap();
     let store = StateStore::open(folder.path(), 1, &SharedRocks::new(&SharedOptions::default()).unwrap()).unwrap();
     (folder, store)
 }
 
-fn commit(store: &StateStore, batch: StateBatch<'_>, index: u64) {
+pub fn commit(store: &StateStore, batch: StateBatch<'_>, index: u64) {
     let members = ConfState { voters: vec![1], ..ConfState::default() };
     store.commit(batch, Applied { index, term: 1 }, Some(&members)).unwrap();
     if index.is_multiple_of(7) {

@@ -294,7 +294,7 @@ fn the_archive_is_read_by_day_and_dropped_by_day() {
     assert!(newest(None).eq(expected.iter().rev().take(3).copied()));
     assert!(newest(Some(expected[3])).eq(expected[..3].iter().rev().copied()));
 
-    store.drop_ended_before(103).unwrap();
+    store.drop_ended_before(103, &[]).unwrap();
     assert_eq!(store.scan_ended(EndedKind::Job, None, 100).unwrap().first().map(|job| job.0), Some(103));
     assert_eq!(store.ended(EndedKind::Job, 1011, 0..=u16::MAX).unwrap(), None);
     assert_eq!(store.ended(EndedKind::Task, 1038, 0..=u16::MAX).unwrap().map(|(day, _)| day), Some(103));
@@ -329,7 +329,7 @@ fn what_ended_is_read_in_order_however_it_was_written() {
 }
 
 #[test]
-fn kept_bodies_go_with_their_day_or_when_there_are_too_many_unless_the_job_runs_again() {
+fn kept_bodies_go_with_their_day_unless_the_job_runs_again_or_is_spared() {
     let (dir, shared) = (tempfile::tempdir().unwrap(), shared());
     let store = open(dir.path(), &shared);
     let mut batch = store.writer();
@@ -343,9 +343,9 @@ fn kept_bodies_go_with_their_day_or_when_there_are_too_many_unless_the_job_runs_
     batch.put_ended_job(102, 2, b"");
     store.commit(batch, at(1), Some(&conf(&[1]))).unwrap();
     let left = || (1..=5).filter(|&seq| store.body(seq).unwrap().is_some()).collect::<Vec<u64>>();
-    for (day, most, expected) in [(101, 9, &[1, 2, 3, 4, 5][..]), (103, 9, &[2, 3, 4, 5]), (103, 2, &[2, 4, 5])] {
-        store.drop_bodies(day, most).unwrap();
-        assert_eq!(left(), expected, "from day {day}, at most {most}");
+    for (day, expected) in [(101, &[1, 2, 3, 4, 5][..]), (103, &[2, 3, 4, 5]), (106, &[2, 3, 4])] {
+        store.drop_ended_before(day, &[3..4, 4..5]).unwrap();
+        assert_eq!(left(), expected, "from day {day}");
     }
     let ended: Vec<u64> = store.ended_among(2..5).unwrap().into_iter().map(|(seq, _)| seq).collect();
     assert_eq!(ended, [3, 4]);
@@ -360,7 +360,7 @@ fn where_no_day_is_to_be_dropped_nothing_is_written() {
         batch.put_ended_job(day, index, b"job");
         batch.put_history(day, index, index, 0, b"row");
         store.commit(batch, at(index), (index == 1).then(|| conf(&[1])).as_ref()).unwrap();
-        store.drop_ended_before(103).unwrap();
+        store.drop_ended_before(103, &[]).unwrap();
         store.flush().unwrap();
     }
     drop(store);
@@ -375,9 +375,9 @@ fn where_no_day_is_to_be_dropped_nothing_is_written() {
     let days = first_days();
     assert!(!days.is_empty() && days.iter().all(|day| *day >= Some(103u16.to_be_bytes())), "{days:?}");
     let store = open(dir.path(), &shared);
-    store.drop_ended_before(105).unwrap();
+    store.drop_ended_before(105, &[]).unwrap();
     assert_eq!(store.scan_ended(EndedKind::Job, None, 10).unwrap().iter().map(|job| job.0).collect::<Vec<_>>(), [105]);
-    store.drop_ended_before(106).unwrap();
+    store.drop_ended_before(106, &[]).unwrap();
     assert!(store.scan_ended(EndedKind::Job, None, 10).unwrap().is_empty());
 }
 

@@ -10,8 +10,8 @@ use moso_client::v1::{
     self, admin_client::AdminClient, attempts_client::AttemptsClient, backups_client::BackupsClient,
     datasets_client::DatasetsClient, ends_client::EndsClient, files_client::FilesClient, jobs_client::JobsClient,
     live_output_client::LiveOutputClient, login_client::LoginClient, provisioning_client::ProvisioningClient,
-    schedules_client::SchedulesClient, sites_client::SitesClient, tasks_client::TasksClient,
-    worker_tokens_client::WorkerTokensClient,
+    schedules_client::SchedulesClient, selections_client::SelectionsClient, sites_client::SitesClient,
+    tasks_client::TasksClient, waiting_jobs_client::WaitingJobsClient, worker_tokens_client::WorkerTokensClient,
 };
 use std::fmt::Debug;
 use tokio_stream::once;
@@ -71,6 +71,10 @@ async fn first<T>(stream: Result<Response<Streaming<T>>, Status>) -> Result<Opti
     stream?.into_inner().message().await
 }
 
+async fn last<T>(stream: Result<Response<Streaming<T>>, Status>) -> Result<Option<T>, Status> {
+    futures::TryStreamExt::try_fold(stream?.into_inner(), None, async |_, message| Ok(Some(message))).await
+}
+
 /// The calls that change nothing.
 pub async fn read(scene: &Scene, token: &str) -> Replies {
     let mut by = Caller::new(scene, token).await;
@@ -112,6 +116,11 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
         call!(by, AdminClient.history(message!(ObjectKey { kind: kind.into(), name: "ann".into() })));
     }
     call!(by, EndsClient.await_stream(once(message!(AwaitFrame { job_ids: scene.jobs.clone() }))), first);
+    call!(by, SelectionsClient.list_selected_jobs(message!(SelectionPage {})));
+    call!(by, SelectionsClient.list_selected_tasks(message!(SelectionPage {})));
+    call!(by, SelectionsClient.count_kinds(message!(KindsRequest {})));
+    call!(by, SelectionsClient.group_failures(message!(Selection {})));
+    call!(by, WaitingJobsClient.find_by_key(message!(KeyRequest { owner: "ann".into() })));
     call!(by, AttemptsClient.list_attempts(message!(ListAttemptsRequest {})));
     call!(by, JobsClient.count_live(message!(CountRequest { by_owner: true })));
     call!(by, TasksClient.find_tasks(message!(FindRequest {})));
@@ -159,6 +168,13 @@ pub async fn change(scene: &Scene, token: &str) -> Replies {
         }
     }
     call!(by, JobsClient.submit(work("ann", 1)));
+    call!(by, WaitingJobsClient.submit_unless_waiting(work("ann", 1)));
+    call!(by, WaitingJobsClient.reschedule(message!(RescheduleRequest { job_id: scene.jobs[0] })));
+    let selection = v1::Selection::from(message!(Selector { owner: "ann".into() }));
+    let mut delete = selection.bulk(v1::bulk_request::Action::Delete(Default::default()));
+    let begun = last(SelectionsClient::new(by.channel.clone()).run_bulk(by.request(delete.clone())).await).await;
+    delete.token = begun.ok().flatten().unwrap_or_default().token;
+    call!(by, SelectionsClient.run_bulk(delete), last);
     let submissions = vec![message!(NumberedSubmission { request: Some(work("ann", 1)) })];
     call!(by, JobsClient.submit_stream(once(message!(SubmitFrame { submissions }))), first);
     call!(by, FilesClient.put_file(once(message!(FileBytes { job_id: scene.jobs[0], attempt: 1, value: true }))));

@@ -5,6 +5,7 @@ use crate::base::hash::mix;
 #[derive(Default)]
 struct Grid {
     health: Health,
+    handler: Arc<str>,
     now_ms: u64,
 }
 
@@ -13,7 +14,15 @@ impl Grid {
         self.health.started(place, 1);
         self.now_ms += 2;
         let (leased_ms, ended_ms) = (self.now_ms - 1, self.now_ms);
-        Attempt { job: (1, job), task: (1, task), owner: "ann".into(), place: place.clone(), leased_ms, ended_ms }
+        Attempt {
+            job: (1, job),
+            task: (1, task),
+            handler: self.handler.clone(),
+            owner: "ann".into(),
+            place: place.clone(),
+            leased_ms,
+            ended_ms,
+        }
     }
 
     fn fail(&mut self, job: (u64, u64), place: &Place) -> Attempt {
@@ -41,7 +50,7 @@ fn a_queue_is_to_blame_once_another_finishes_what_it_failed() {
     let mut grid = Grid::default();
     (0..5).for_each(|job| drop(grid.fail((job, job), &queue(1))));
     let mark = grid.health.mark(&queue(1)).unwrap();
-    assert!(mark.is_suspect_for("ann") && !mark.is_suspect_for("bob"));
+    assert!(mark.is_suspect_for("ann", "") && !mark.is_suspect_for("bob", ""));
     (0..4).for_each(|job| grid.finish((job, job), &queue(2)));
     grid.finish((9, 9), &queue(2));
     assert_eq!(grid.blamed(), [], "another task says nothing about these");
@@ -168,4 +177,18 @@ fn a_suspect_machine_is_cleared_by_one_job_that_keeps_running() {
     assert!(grid.health.mark(&place).unwrap().is_suspect, "it may have only just begun");
     grid.health.tidy(40_000);
     assert_eq!(grid.health.mark(&place), None);
+}
+
+#[test]
+fn a_kind_that_fails_everywhere_does_not_keep_other_kinds_from_any_machine() {
+    let mut grid = Grid { handler: "broken".into(), ..Grid::default() };
+    let machines = [Place::new(1, "a"), Place::new(1, "b")];
+    (0..40).for_each(|job| drop(grid.fail((job, job), &machines[job as usize % 2])));
+    for machine in &machines {
+        assert!(!grid.health.mark(machine).unwrap().is_suspect_for("ann", "sound"));
+    }
+    grid.handler = "sound".into();
+    grid.finish((99, 99), &machines[0]);
+    assert!(machines.iter().all(|machine| grid.health.mark(machine).is_none()));
+    assert_eq!(grid.blamed(), []);
 }

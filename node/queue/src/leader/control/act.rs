@@ -17,7 +17,7 @@ use moso_proto::{Code, JobState, ShardId, level, v1};
 #[derive(Clone, Debug)]
 pub struct Act {
     pub action: Action,
-    pub selector: v1::Selector,
+    pub selection: v1::Selection,
     pub actor: Box<str>,
     pub dry_run: bool,
 }
@@ -34,9 +34,14 @@ pub enum Permission {
 
 impl Act {
     pub fn new(request: v1::ActRequest, facts: Facts<'_>) -> Result<Act, Rejection> {
+        Act::within(request, v1::Selection::default(), facts)
+    }
+
+    /// `conditions` narrows the request's selector.
+    pub fn within(request: v1::ActRequest, conditions: v1::Selection, facts: Facts<'_>) -> Result<Act, Rejection> {
         let Facts { who, meta, .. } = facts;
         let mut action = action(request.action.ok_or_else(|| invalid("no action was specified"))?, facts)?;
-        let mut selector = check_selector(request.selector)?;
+        let mut selector = check_selector(request.selector, &conditions)?;
         match action {
             // Older nodes cannot check each job.
             Action::Priority(priority) if meta.level() < level::PLACEMENT => {
@@ -53,7 +58,12 @@ impl Act {
             _ => {}
         }
         let actor = check::name("actor", who.name_or(&request.actor))?.into();
-        Ok(Act { action, selector, actor, dry_run: request.dry_run })
+        Ok(Act {
+            action,
+            selection: v1::Selection { selector: Some(selector), ..conditions },
+            actor,
+            dry_run: request.dry_run,
+        })
     }
 
     pub fn permission(&self, who: &Principal, level: u32) -> Permission {
@@ -62,7 +72,7 @@ impl Act {
         let (way, priority) = match self.action {
             Action::Kill(code) | Action::Finish(code) => return steer(Some(code)),
             Action::Hold(_) => return steer(None),
-            Action::Release => (Way::Release, None),
+            Action::Release | Action::ReleaseHeld | Action::Reschedule(_) => (Way::Release, None),
             Action::Retry(_) => (Way::Retry, None),
             Action::Move(_) => (Way::Move, None),
             Action::Priority(priority) => (Way::Change, Some(priority)),
@@ -81,7 +91,8 @@ impl Act {
         let mut found = page.targets;
         // An action on jobs in certain states leaves those alone that the task gets later, but a release of held jobs
         // also ends the task's hold.
-        let releases = self.action == Action::Release && filter.states.contains(&JobState::Throttled);
+        let releases = matches!(self.action, Action::Release | Action::ReleaseHeld)
+            && filter.states.contains(&JobState::Throttled);
         found.rests.retain(|&(_, jobs)| jobs > 0 || filter.states.is_empty() || releases);
         if page.forbidden > 0 {
             tally.forbid(page.forbidden, shard.id(page.example));
@@ -92,6 +103,9 @@ impl Act {
         let jobs = found.jobs.len() as u64 + found.rests.iter().map(|&(_, jobs)| u64::from(jobs)).sum::<u64>();
         tally.matched += jobs;
         tally.foreign += page.foreign;
+        if self.action == Action::Release {
+            tally.started_early += found.delayed;
+        }
         let command = |targets: &[_]| Command::Act {
             action: self.action.clone(),
             targets: targets.to_vec(),
@@ -107,8 +121,12 @@ impl Act {
 }
 
 /// Refuses a selector that would match every job.
-pub(super) fn check_selector(selector: Option<v1::Selector>) -> Result<v1::Selector, Fault> {
-    let selector = selector.filter(|selector| *selector != v1::Selector::default());
+pub(super) fn check_selector(
+    selector: Option<v1::Selector>,
+    conditions: &v1::Selection,
+) -> Result<v1::Selector, Fault> {
+    let selector = Some(selector.unwrap_or_default())
+        .filter(|selector| *selector != v1::Selector::default() || !conditions.is_plain());
     selector.ok_or_else(|| invalid("the selector is empty: specify jobs, tasks, a queue, an owner, or states"))
 }
 

@@ -6,6 +6,8 @@
 
 pub mod act;
 pub mod amend;
+pub mod batch;
+pub mod delete;
 mod host;
 pub mod retry;
 mod run;

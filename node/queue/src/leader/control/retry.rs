@@ -7,6 +7,7 @@ use crate::leader::admission::Facts;
 use crate::leader::admission::check::{self, invalid};
 use crate::leader::rerun::{Amendment, Force, RerunCall};
 use crate::leader::rights::Principal;
+use crate::meta::MetaView;
 use crate::records::command::{Action, Amend};
 use moso_proto::step::Role;
 use moso_proto::{Code, JobId, JobState, TaskId, level, v1};
@@ -33,10 +34,19 @@ pub enum LiveJobs {
 }
 
 impl Retry {
-    pub fn new(request: v1::AgainRequest, Facts { who, meta, now_ms }: Facts<'_>) -> Result<Retry, Fault> {
+    pub fn new(request: v1::AgainRequest, facts: Facts<'_>) -> Result<Retry, Fault> {
+        Retry::within(request, v1::Selection::default(), facts)
+    }
+
+    /// `conditions` narrows the request's selector.
+    pub fn within(request: v1::AgainRequest, conditions: v1::Selection, facts: Facts<'_>) -> Result<Retry, Fault> {
+        let Facts { who, meta, now_ms } = facts;
         let v1::AgainRequest { selector, error, from_ms, to_ms, attempts, dry_run, actor, asked_ago_ms, finished } =
             request;
-        let (selector, attempts) = (check_selector(selector)?, check_attempts(attempts)?);
+        let (mut selector, attempts) = (check_selector(selector, &conditions)?, check_attempts(attempts)?);
+        if selector.states.is_empty() && !conditions.failure.is_empty() {
+            selector.states.push(JobState::Failed.to_string());
+        }
         check::level("retrying ended jobs", level::AGAIN, meta.level())?;
         if finished {
             if selector.jobs.is_empty() && selector.tasks.is_empty() {
@@ -64,14 +74,18 @@ impl Retry {
             dry_run,
             ..RerunCall::default()
         };
-        Ok(Retry { act: Act { action: Action::Retry(attempts), selector, actor: actor.into(), dry_run }, live, call })
+        let selection = v1::Selection { selector: Some(selector), ..conditions };
+        Ok(Retry { act: Act { action: Action::Retry(attempts), selection, actor: actor.into(), dry_run }, live, call })
     }
 
     /// A workflow that is named without conditions continues even if none of its jobs has failed. This returns the
     /// empty amendment that has that effect.
     pub(super) fn continuation(&self, selection: &Selection) -> Option<Amend> {
-        let (call, selector) = (&self.call, &self.act.selector);
-        let is_unconditional = call.error.is_none() && call.ended_ms.start == 0 && selector.states.is_empty();
+        let (call, selector) = (&self.call, self.act.selection.selector.as_ref()?);
+        let is_unconditional = call.error.is_none()
+            && call.ended_ms.start == 0
+            && selector.states.is_empty()
+            && !call.only.has_conditions();
         let is_workflow = matches!(selection, Selection::Task(task) if task.is_workflow);
         (is_workflow && !selector.tasks.is_empty() && is_unconditional).then(Amend::default)
     }
@@ -266,4 +280,10 @@ pub(super) fn plan_merge(task: &TaskSummary, call: &RerunCall, amend: Option<&Am
     let (attempts, actor) = (call.attempts, call.actor.clone());
     let call = RerunCall { stale: true, ended_ms: 0..u64::MAX, attempts, actor, ..RerunCall::default() };
     Some(plan_step(task.step(Role::Merge)?, &call, amend, false))
+}
+
+/// Whether a retry must be counted towards a limit on live jobs or on the rate of submissions.
+pub(super) fn has_job_limits(who: &Principal, (owner, group): (&str, &str), meta: &MetaView) -> bool {
+    let of_group = meta.group_name(group).map_or(0, |group| meta.user(&group).max_live);
+    of_group > 0 || meta.user(owner).max_live > 0 || meta.user(&who.user).jobs_per_s > 0
 }

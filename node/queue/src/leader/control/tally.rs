@@ -5,13 +5,16 @@ use crate::leader::rerun::{NoRedo, RerunReply};
 use crate::leader::rights::{NOT_OWNER, Principal};
 use crate::records::command::{ActRefusal, ActRefusals};
 use moso_proto::{ShardId, v1};
+use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Maximum number of job IDs that a request or its reply lists.
 pub(super) const LISTED_MAX: usize = 10_000;
 
 /// Why a selected job was not changed.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Skipped {
     NotLive,
     NotFound,
@@ -23,6 +26,12 @@ pub enum Skipped {
     Refused(ActRefusal),
     /// The caller may change the job, but it may not start. This has the message of that check.
     Denied(String),
+    KeyTaken,
+    ShardFull,
+    TaskLive,
+    Needed,
+    PartOfTask,
+    NotInHistory,
 }
 
 impl Skipped {
@@ -35,7 +44,9 @@ impl Skipped {
             Skipped::DependencyFailed => {
                 "a job that it depends on has failed: retry that job, and this one will be retried too"
             }
-            Skipped::BodyDeleted => "its command is no longer stored",
+            Skipped::BodyDeleted => {
+                "its command is no longer stored: it has expired, or was evicted to stay within the limit on kept payloads"
+            }
             Skipped::CannotRedo(reason) => reason.text(),
             Skipped::Refused(ActRefusal::Ended) => "it has ended",
             Skipped::Refused(ActRefusal::Leased) => "it is leased to a worker",
@@ -47,11 +58,21 @@ impl Skipped {
                 "its shard has reached the limit on job classes (combinations of queue, share, owner and requirements)"
             }
             Skipped::Denied(message) => message,
+            Skipped::KeyTaken => "another job that has not ended has the same unique key",
+            Skipped::ShardFull => "its shard has no room for more jobs: try again later",
+            Skipped::TaskLive => "its task has not ended: wait for the task, or kill it",
+            Skipped::Needed => {
+                "another task waits for its task, or reads its outputs, or its notifications are still being sent"
+            }
+            Skipped::PartOfTask => {
+                "arrays and tasks with steps or dependencies can only be deleted as a whole: select all jobs of its task"
+            }
+            Skipped::NotInHistory => "the history does not have it yet: see `moso doctor`, and try again later",
         }
     }
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Tally {
     pub matched: u64,
     pub changed: u64,
@@ -63,6 +84,11 @@ pub struct Tally {
     pub skipped: BTreeMap<Skipped, (u64, u64)>,
     /// The IDs of the first jobs that a retry has selected.
     pub retried: Vec<u64>,
+    /// Released jobs whose start time had not come.
+    pub started_early: u64,
+    /// A copy of `changed` that can be read while the request runs.
+    #[serde(skip)]
+    pub progress: Arc<AtomicU64>,
     first_denial: Option<Fault>,
 }
 
@@ -71,9 +97,35 @@ impl Tally {
         self.skipped.entry(reason).or_insert((0, example)).0 += count;
     }
 
-    pub fn forbid(&mut self, count: u64, example: u64) {
+    /// Like [`skip`](Self::skip), for jobs that have not been counted as matching yet.
+    pub fn refuse(&mut self, reason: Skipped, count: u64, example: u64) {
         self.matched += count;
-        self.skip(Skipped::NotOwner, count, example);
+        self.skip(reason, count, example);
+    }
+
+    pub fn forbid(&mut self, count: u64, example: u64) {
+        self.refuse(Skipped::NotOwner, count, example);
+    }
+
+    pub(crate) fn count_changed(&mut self, jobs: u64) {
+        self.changed += jobs;
+        self.progress.store(self.changed, Ordering::Relaxed);
+    }
+
+    pub fn list_retried(&mut self, ids: impl IntoIterator<Item = u64>) {
+        self.retried.extend(ids.into_iter().take(LISTED_MAX.saturating_sub(self.retried.len())));
+    }
+
+    /// Adds what a shard has counted.
+    pub fn add(&mut self, part: Tally) {
+        self.count_changed(part.changed);
+        self.matched += part.matched;
+        self.foreign += part.foreign;
+        self.list_retried(part.retried);
+        self.first_denial = self.first_denial.take().or(part.first_denial);
+        for (reason, (count, example)) in part.skipped {
+            self.skip(reason, count, example);
+        }
     }
 
     pub fn deny(&mut self, fault: Fault, count: u64, example: u64) {
@@ -83,16 +135,15 @@ impl Tally {
     }
 
     pub fn add_action(&mut self, shard: ShardId, changed: u64, refused: ActRefusals) {
-        self.changed += changed;
+        self.count_changed(changed);
         for (reason, count, example) in refused {
             self.skip(Skipped::Refused(reason), count, shard.id(example));
         }
     }
 
-    pub(super) fn add_rerun(&mut self, shard: ShardId, reply: RerunReply) {
-        let capacity = LISTED_MAX.saturating_sub(self.retried.len());
-        self.retried.extend(reply.jobs.iter().take(capacity).map(|&seq| shard.id(seq)));
-        self.changed += reply.jobs.len() as u64;
+    pub(crate) fn add_rerun(&mut self, shard: ShardId, reply: RerunReply) {
+        self.list_retried(reply.jobs.iter().map(|&seq| shard.id(seq)));
+        self.count_changed(reply.jobs.len() as u64);
         self.matched += reply.jobs.len() as u64;
         let skipped = [(Skipped::DependencyFailed, reply.blocked), (Skipped::BodyDeleted, Vec::from_iter(reply.gone))];
         let finished = reply.refused.map(|(reason, jobs)| (Skipped::CannotRedo(reason), jobs));
@@ -132,7 +183,7 @@ impl Tally {
     }
 
     pub fn retry_reply(self) -> v1::AgainReply {
-        let v1::ActReply { matched, changed, interrupted, refused } = self.action_reply();
-        v1::AgainReply { matched, changed, interrupted, refused, jobs: self.retried }
+        let reply = self.action_reply().into();
+        v1::AgainReply { jobs: self.retried, ..reply }
     }
 }

@@ -2,6 +2,7 @@
 
 use super::NoRedo;
 use crate::Machine;
+use crate::leader::select::Filter;
 use crate::records::command::Amend;
 use moso_proto::JobState;
 use serde::{Deserialize, Serialize};
@@ -50,6 +51,9 @@ pub struct RerunCall {
     pub dry_run: bool,
     /// Position at which an array is continued.
     pub from: u32,
+    /// Only those that meet its [conditions](Filter::ended_job). From feature level 10 on.
+    #[serde(default)]
+    pub only: Filter,
 }
 
 /// What one step has done.

@@ -1,12 +1,16 @@
 //! Answers a [`RerunCall`] from the records of a task and its ended jobs.
 
 use super::{Amendment, ArchivedTask, Force, RerunCall, RerunReply};
+use crate::ClassKey;
 use crate::records::command::{Amend, Rerun};
 use crate::records::job::EndedJob;
 use crate::{Fault, Task};
 use bytes::Bytes;
 use moso_proto::{Code, level};
 use std::ops::Range;
+
+/// No read of the archive takes longer, ms.
+const READ_MS_MAX: u64 = 60_000;
 
 /// The parts of a shard's store that are read only once the jobs have been chosen.
 pub trait Storage {
@@ -25,16 +29,30 @@ pub struct Window {
     pub era_ms: u64,
 }
 
+impl Window {
+    /// A clock that was ahead must not keep a job from being selected until its date has come.
+    pub(crate) fn past_ms(self, ended_ms: u64) -> u64 {
+        // A job may also have ended just after the time was read.
+        if self.era_ms > 0 && ended_ms > self.now_ms + READ_MS_MAX { self.era_ms } else { ended_ms }
+    }
+}
+
 impl RerunCall {
-    fn selects(&self, ended: &EndedJob, step: &Task, window: Window) -> bool {
+    /// Whether a task or step may have selected jobs. These can be in other queues and shares than their task.
+    pub fn may_select(&self, step: &Task, class: &ClassKey) -> bool {
+        let has_jobs =
+            self.states.iter().any(|&state| step.counts[state as usize] > 0) || self.stale && step.stale() > 0;
+        has_jobs && self.only.owner_and_kind(class)
+    }
+
+    pub(crate) fn selects(&self, ended: &EndedJob, step: &Task, window: Window) -> bool {
         let (seq, state) = (ended.job.seq, ended.job.state);
-        // A clock that was ahead must not keep a job from being retried until its date has come.
-        let ended_ms = if ended.ended_ms > window.now_ms { window.era_ms } else { ended.ended_ms };
         let has_code = |code: i32| ended.report.exit_code == code || ended.report.errors.iter().any(|e| e.1 == code);
         (self.jobs.is_empty() || self.jobs.contains(&seq))
             && (self.states.contains(&state) || self.finished.contains(&seq) || self.stale && step.is_stale(seq))
             && self.error.is_none_or(has_code)
-            && self.ended_ms.contains(&ended_ms)
+            && self.ended_ms.contains(&window.past_ms(ended.ended_ms))
+            && self.only.ended_job(ended)
     }
 }
 

@@ -1,7 +1,10 @@
 //! Which jobs and tasks a query is about.
 
+use super::Caller;
 use crate::Machine;
 use crate::meta::MetaView;
+use crate::records::failure::{Cause, Entry, Group, Subject};
+use crate::records::job::EndedJob;
 use crate::records::job::Job;
 use crate::records::task::Task;
 use moso_proto::{JobState, TaskId, TaskState, v1};
@@ -23,16 +26,94 @@ pub struct Filter {
     pub group: String,
     pub share: Option<u32>,
     pub label: String,
+    /// The body type. From feature level 10 on, as are the further fields.
+    #[serde(default)]
+    pub kind: String,
+    /// Only ended jobs whose cause looks like this to the caller.
+    #[serde(default)]
+    pub failure: Option<Box<(String, Caller)>>,
+    #[serde(default)]
+    pub only_held: bool,
+    /// Leaves out jobs that have begun to wait at this time or later, which an earlier attempt of the action may have caused.
+    #[serde(default)]
+    pub waiting_before_ms: Option<u64>,
 }
 
 impl Filter {
     /// `home`: the pool from which the job came to its queue, or 0.
     pub fn class(&self, class: &crate::ClassKey, home: u32) -> bool {
-        self.queue.is_none_or(|q| q == class.queue || q == home)
-            && self.share.is_none_or(|s| s == class.share)
-            && (self.owner.is_empty() || *self.owner == *class.owner)
-            && (self.group.is_empty() || *self.group == *class.group)
-            && (self.label.is_empty() || *self.label == *class.label)
+        self.place(class.queue, home, &class.body_type)
+            && self.account(class.share, &class.owner, &class.group, &class.label)
+    }
+
+    pub fn owner_and_kind(&self, class: &crate::ClassKey) -> bool {
+        is(&self.owner, &class.owner) && is(&self.kind, &class.body_type)
+    }
+
+    fn place(&self, queue: u32, home: u32, kind: &str) -> bool {
+        self.queue.is_none_or(|q| q == queue || q == home) && is(&self.kind, kind)
+    }
+
+    fn account(&self, share: u32, owner: &str, group: &str, label: &str) -> bool {
+        self.share.is_none_or(|s| s == share)
+            && is(&self.owner, owner)
+            && is(&self.group, group)
+            && is(&self.label, label)
+    }
+
+    fn cause(&self, owner: &str, group: &str, cause: impl FnOnce() -> Cause) -> bool {
+        self.failure.as_deref().is_none_or(|(failure, caller)| caller.sees(&cause(), owner, group) == failure)
+    }
+
+    /// Whether a job meets the conditions other than IDs and states.
+    pub fn ended_job(&self, ended: &EndedJob) -> bool {
+        self.class(&ended.key, ended.job.home) && self.cause(&ended.key.owner, &ended.key.group, || ended.cause())
+    }
+
+    /// Whether there are such conditions.
+    pub fn has_conditions(&self) -> bool {
+        !self.class(&crate::ClassKey::default(), 0) || self.share.is_some() || self.failure.is_some()
+    }
+
+    /// Whether records in this group of the index may match.
+    pub fn index_group(&self, group: &Group) -> bool {
+        self.place(group.queue, group.home, &group.kind)
+            && match group.of {
+                Subject::Job(state) => self.state(state),
+                Subject::Task { state, .. } => self.task_state(state),
+            }
+    }
+
+    pub fn index_entry(&self, entry: &Entry) -> bool {
+        self.account(entry.share, &entry.owner, &entry.group, &entry.label)
+            && self.cause(&entry.owner, &entry.group, || entry.cause.clone())
+    }
+
+    /// Whether the index has all ended jobs or tasks that match.
+    pub fn is_indexed(&self) -> bool {
+        !(self.by_id || self.state(JobState::Finished) && self.task_state(TaskState::Done))
+    }
+
+    fn task_state(&self, state: TaskState) -> bool {
+        self.task_states.is_empty() || self.task_states.iter().any(|name| name == state.name())
+    }
+
+    /// `false` if the counts of the classes show that no live job or task matches.
+    pub fn may_match_live(&self, machine: &Machine) -> bool {
+        let has_state = |class: &crate::Class| {
+            self.states.is_empty() || self.states.iter().any(|&state| class.counts[state as usize] > 0)
+        };
+        // A running job may have come from the wanted queue.
+        let home = |class: &crate::Class| self.queue.filter(|_| class.leased() > 0).unwrap_or(0);
+        let matches = |class| has_state(class) && self.class(&class.key, home(class));
+        TaskState::LIVE.into_iter().any(|state| self.task_state(state))
+            && (self.by_id || machine.classes().iter().any(|(_, class)| matches(class)))
+    }
+
+    fn wait(&self, state: JobState, is_held: bool, since_ms: u64) -> bool {
+        let is_new = matches!(state, JobState::Defined | JobState::Waiting)
+            && self.waiting_before_ms.is_some_and(|ms| since_ms >= ms);
+        self.state(state) && (is_held || !self.only_held) && !is_new
     }
 
     pub fn state(&self, state: JobState) -> bool {
@@ -40,13 +121,14 @@ impl Filter {
     }
 
     pub fn job(&self, machine: &Machine, job: &Job) -> bool {
-        self.state(job.state) && self.class(&machine.classes().get(job.class).key, job.home)
+        self.wait(job.state, job.is_held(), job.changed_ms)
+            && self.class(&machine.classes().get(job.class).key, job.home)
     }
 
     pub fn task(&self, seq: u64, class: &crate::ClassKey, state: impl FnOnce() -> TaskState) -> bool {
         (!self.by_id || self.tasks.binary_search(&seq).is_ok())
             && self.class(class, 0)
-            && (self.task_states.is_empty() || self.task_states.contains(&state().name().to_owned()))
+            && (self.task_states.is_empty() || self.task_state(state()))
     }
 
     /// Steps count only as parts of their task.
@@ -65,11 +147,12 @@ impl Filter {
 
     /// Whether the array jobs without a record match.
     pub fn rest(&self, machine: &Machine, task: &Task) -> bool {
-        self.state(task.rest_state) && self.class(&machine.classes().get(task.class).key, 0)
+        self.wait(task.rest_state, task.rest_state == JobState::Throttled, task.rest_since_ms())
+            && self.class(&machine.classes().get(task.class).key, 0)
     }
 
     pub fn view(&self, job: &v1::JobView, meta: &MetaView) -> bool {
-        let is = |wanted: &str, name: &str| wanted.is_empty() || wanted == name;
+        let error = job.errors.first().map(|error| (&*error.source, error.code, &*error.text));
         (self.states.is_empty() || self.states.iter().any(|s| s.name() == job.state))
             && (self.tasks.is_empty() || self.tasks.contains(&TaskId(job.task_id).seq()))
             && self.queue.is_none_or(|id| meta.queue_by_id(id).is_some_and(|q| *q.name == *job.queue))
@@ -77,6 +160,8 @@ impl Filter {
             && is(&self.owner, &job.owner)
             && is(&self.group, &job.group)
             && is(&self.label, &job.label)
+            && is(&self.kind, if job.body_type.is_empty() { crate::ClassKey::UNTYPED } else { &job.body_type })
+            && self.cause(&job.owner, &job.group, || Cause::new(error, job.exit_code))
     }
 
     pub fn wants_ended(&self) -> bool {
@@ -84,4 +169,8 @@ impl Filter {
         (self.states.is_empty() || self.states.iter().any(|s| s.is_final()))
             && (self.task_states.is_empty() || !self.task_states.iter().all(is_live))
     }
+}
+
+fn is(wanted: &str, name: &str) -> bool {
+    wanted.is_empty() || wanted == name
 }

@@ -1,10 +1,13 @@
 //! Selects the jobs and tasks that a query or an action applies to, within the caller's permissions.
 
+mod caller;
 mod filter;
+pub mod kinds;
 mod right;
 mod start;
 pub mod targets;
 
+pub use caller::Caller;
 pub use filter::Filter;
 pub use right::{Right, RightfulTargets};
 pub use start::{Startable, Starter};

@@ -23,6 +23,9 @@ pub struct Targets {
     pub missing: Vec<u64>,
     /// Start of the next page. `None`: this is the last one.
     pub next: Option<u64>,
+    /// How many of the jobs wait for their start time. Older nodes do not count them.
+    #[serde(default)]
+    pub delayed: u64,
 }
 
 impl Targets {
@@ -46,6 +49,22 @@ pub struct Asked<'a> {
 /// Finds live jobs that match the filter, and arrays whose jobs without a record match, starting at job or task number
 /// `from`. Skips those that `may` refuses; it is called once for each job or array.
 pub fn find(
+    machine: &Machine,
+    filter: &Filter,
+    from: u64,
+    limit: usize,
+    may: &mut dyn FnMut(Asked<'_>) -> bool,
+) -> Targets {
+    let found = search(machine, filter, from, limit, may);
+    let is_delayed = |seq: u64| match machine.job(seq) {
+        Some(job) => job.state == JobState::Defined && job.reason != Reason::BackOff,
+        None => machine.task(seq).or(machine.task_of(seq)).is_some_and(|task| task.rest_state == JobState::Defined),
+    };
+    let all = found.jobs.iter().map(|&seq| (seq, 1)).chain(found.rests.iter().copied());
+    Targets { delayed: all.filter(|&(seq, _)| is_delayed(seq)).map(|(_, jobs)| u64::from(jobs)).sum(), ..found }
+}
+
+fn search(
     machine: &Machine,
     filter: &Filter,
     from: u64,
@@ -120,6 +139,7 @@ fn named(machine: &Machine, filter: &Filter, found: &mut Targets, may: &mut dyn 
             Some(_) => {}
             // The action creates a record for an array job without one.
             None => match machine.task_of(seq).filter(|t| t.position(seq).is_some_and(|p| t.is_unmade(p))) {
+                Some(task) if !filter.rest(machine, task) => {}
                 Some(task) if may(Asked { class: class(task.class), priority: task.priority, id: seq, jobs: 1 }) => {
                     found.jobs.push(seq)
                 }

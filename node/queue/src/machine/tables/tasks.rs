@@ -81,6 +81,13 @@ impl Tasks {
         self.tasks.get(self.by_key.get(&hashed(key))?).map(|task| &**task)
     }
 
+    pub fn free_key(&mut self, seq: u64) {
+        if let Some(mut task) = self.remove(seq) {
+            task.drop_unique_key();
+            self.add(task);
+        }
+    }
+
     pub fn keys_taken(&self) -> usize {
         self.by_key.len()
     }

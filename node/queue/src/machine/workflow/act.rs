@@ -23,7 +23,8 @@ impl Machine {
                 let stalled = new.parent.iter_mut().filter(|parent| parent.seen.succeeded == Some(false));
                 stalled.for_each(|parent| parent.any_end = true);
             }
-            Action::Retry(_) | Action::Priority(_) | Action::Move(_) => {}
+            Action::ReleaseHeld => new.held = false,
+            Action::Retry(_) | Action::Priority(_) | Action::Move(_) | Action::Reschedule(_) => {}
         }
         (new != *old).then_some(new)
     }

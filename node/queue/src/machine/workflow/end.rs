@@ -45,6 +45,7 @@ impl Machine {
         effects.rows.push(Row::Put(rows::ended_workflow(seq), record.clone()));
         index_end(&workflow, self.now_ms, true, effects);
         effects.ended_tasks.push((seq, self.now_ms, record));
+        effects.indexed_tasks.push(seq);
         self.note_end(seq, ended.state(), effects);
     }
 
@@ -84,7 +85,7 @@ impl Machine {
         true
     }
 
-    pub(super) fn forget(&mut self, round: u64, ended: Vec<(Workflow, u64)>, effects: &mut Effects) -> Reply {
+    pub(crate) fn forget(&mut self, round: u64, ended: Vec<(Workflow, u64)>, effects: &mut Effects) -> Reply {
         if round != self.rounds {
             return Reply::Refused(Refusal::new(
                 Code::VersionMismatch,

@@ -45,6 +45,10 @@ const PROGRESS: u8 = 23;
 const SCHEDULE: u8 = 30;
 /// A rerun that remakes outputs. Their numbers are the first field.
 const REDO: u8 = 31;
+const RERUN_ALL: u8 = 32;
+const RETENTION: u8 = 33;
+/// A whole submission follows.
+const UNLESS_WAITING: u8 = 34;
 
 impl Command {
     pub fn encode(&self, out: &mut Vec<u8>) {
@@ -125,6 +129,16 @@ impl Command {
                 out.put_u32(*level);
             }
             Command::SubmitWorkflow(submit) => submit.encode(out),
+            Command::RerunAll { not_before_ms, tasks } => {
+                out.put_u8(RERUN_ALL);
+                out.put_u64(*not_before_ms);
+                put_list(out, tasks, |out, rerun| changes::put_record(out, |record| rerun.encode(record)));
+            }
+            Command::Retention(command) => put_value(out, RETENTION, command),
+            Command::SubmitUnlessWaiting(submit) => {
+                out.put_u8(UNLESS_WAITING);
+                encode_submit(submit, out);
+            }
             Command::Progress(all) => put_value(out, PROGRESS, all),
             Command::Schedule(command) => put_value(out, SCHEDULE, command),
             Command::Update(update) => put_value(out, UPDATE, update),
@@ -170,6 +184,11 @@ impl Command {
             PLAN => Command::Plan { task: get.u64()?, step: Step::decode(&mut get)? },
             LEVEL => Command::Level(get.u32()?),
             SUBMIT_WORKFLOW => Command::SubmitWorkflow(Box::new(SubmitWorkflow::decode(&mut get)?)),
+            RERUN_ALL => {
+                Command::RerunAll { not_before_ms: get.u64()?, tasks: get_list(&mut get, 4, Rerun::decode_nested)? }
+            }
+            RETENTION => Command::Retention(decode_value(&get.bytes()?, "command")?),
+            UNLESS_WAITING => Command::SubmitUnlessWaiting(Box::new(get_submit(get.u8()?, &mut get)?)),
             PROGRESS => Command::Progress(decode_value(&get.bytes()?, "command")?),
             SCHEDULE => Command::Schedule(decode_value(&get.bytes()?, "command")?),
             UPDATE => Command::Update(decode_value(&get.bytes()?, "command")?),
@@ -193,7 +212,7 @@ impl Command {
 /// Whether the command adds work or data, so that it is the first to be turned away.
 pub fn is_submission(encoded: &[u8]) -> bool {
     match encoded {
-        [SUBMIT | SUBMIT_PLAN | SUBMIT_ORIGIN | EXTEND | SUBMIT_WORKFLOW | CHUNK, ..] => true,
+        [SUBMIT | SUBMIT_PLAN | SUBMIT_ORIGIN | EXTEND | SUBMIT_WORKFLOW | CHUNK | UNLESS_WAITING, ..] => true,
         // The value follows its length and format. It starts with the owner, the name and the variant of the change, of
         // which `Put` is the first. Decoding the rest would copy the template.
         [SCHEDULE, _, _, _, _, _, value @ ..] => {
@@ -257,6 +276,11 @@ impl SubmitWorkflow {
 /// Writes the fingerprint into an encoded submission, after kind and id.
 pub fn set_content(encoded: &mut [u8], content: u64) {
     encoded[17..25].copy_from_slice(&content.to_le_bytes());
+}
+
+/// Turns an encoded submission into [`Command::SubmitUnlessWaiting`].
+pub fn unless_waiting(encoded: &mut Vec<u8>) {
+    encoded.insert(0, UNLESS_WAITING);
 }
 
 fn put_numbers(out: &mut Vec<u8>, numbers: &[u64]) {

@@ -20,7 +20,7 @@ fn to_group(group: &str) -> AmendRequest {
 }
 
 fn has_new_body(cluster: &Cluster) -> bool {
-    cluster.body(TASK).unwrap().is_some_and(|body| body == "new")
+    cluster.store.borrow().body(TASK).unwrap().is_some_and(|body| body == "new")
 }
 
 #[track_caller]

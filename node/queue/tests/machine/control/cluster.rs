@@ -28,7 +28,7 @@ pub const TASK: u64 = 1;
 
 pub struct Cluster {
     /// The machine is loaded from here for each use, so every field must survive being stored.
-    store: RefCell<Store>,
+    pub store: RefCell<Store>,
     meta: Arc<MetaView>,
     pub charged: Cell<u64>,
     pub resumed: Cell<u32>,
@@ -60,11 +60,16 @@ impl Cluster {
     }
 
     pub fn at_level(level: u32, fields: &str) -> Cluster {
+        let cluster = Cluster::empty(level);
+        cluster.script("submit", fields);
+        cluster
+    }
+
+    pub fn empty(level: u32) -> Cluster {
         let (mut store, charged, resumed) = <(Store, _, _)>::default();
         store.write(&Machine::new(SHARD), &Effects::default());
         let cluster = Cluster { store: store.into(), meta: Arc::default(), charged, resumed }.with_user("ann", "{}");
         cluster.apply(&Command::Level(level));
-        cluster.script("submit", fields);
         cluster
     }
 
@@ -161,13 +166,13 @@ impl Cluster {
     }
 }
 
-impl Storage for Cluster {
+impl Storage for Store {
     fn body(&self, seq: u64) -> Result<Option<Bytes>, Fault> {
-        Ok(self.store.borrow().bodies.get(&seq).cloned())
+        Ok(self.bodies.get(&seq).cloned())
     }
 
     fn values(&self, keys: Range<Vec<u8>>) -> Result<Vec<Bytes>, Fault> {
-        Ok(self.store.borrow().rows.range(keys).map(|(_, value)| value.clone()).collect())
+        Ok(self.rows.range(keys).map(|(_, value)| value.clone()).collect())
     }
 }
 
@@ -221,7 +226,7 @@ impl Host for Cluster {
         let machine = self.machine();
         let archived = self.store.borrow().archived(&machine, call.task).unwrap();
         let window = Window { end: u32::MAX, now_ms: machine.now_ms(), era_ms: 0 };
-        let (reply, rerun) = archived.plan(&call, amendment, window, self)?;
+        let (reply, rerun) = archived.plan(&call, amendment, window, &*self.store.borrow())?;
         match rerun.map(|rerun| self.apply(&Command::Rerun(rerun.into()))) {
             Some(Reply::Refused(refusal)) => Err(refusal.into()),
             _ => Ok((reply, false)),

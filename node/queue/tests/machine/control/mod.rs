@@ -2,5 +2,6 @@
 
 mod act;
 mod amend;
+pub mod bulk;
 mod cluster;
 mod retry;

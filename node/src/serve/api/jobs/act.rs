@@ -1,6 +1,7 @@
 //! Sends an action, such as kill or hold, to the shards that may have the selected jobs.
 
 use super::JobsApi;
+use super::bulk::Token;
 use crate::serve::api::selector::Of;
 use crate::shards::calls::{FindPermitted, FindStartable, FindTargets, WouldAct};
 use bytes::Bytes;
@@ -16,30 +17,60 @@ use moso_queue::records::command::{Action, Reply};
 
 impl JobsApi {
     pub(crate) async fn act_request(&self, who: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
+        self.act_at_once(who, &self.check_act(who, request, v1::Selection::default()).await?).await
+    }
+
+    pub(super) async fn check_act(
+        &self,
+        who: &Principal,
+        request: v1::ActRequest,
+        conditions: v1::Selection,
+    ) -> Result<Act, Fault> {
         let mut meta = self.meta();
         if let Some(v1::act_request::Action::Move(v1::Move { queue })) = &request.action {
             self.router.make_pool(queue).await?;
             meta = self.router.meta_with(&[(kind::QUEUE, queue)]).await?;
         }
-        let act = Act::new(request, self.facts(who, &meta)).map_err(|rejection| self.rejected(who, rejection))?;
+        Act::within(request, conditions, self.facts(who, &meta)).map_err(|rejection| self.rejected(who, rejection))
+    }
+
+    pub(super) async fn act_at_once(&self, who: &Principal, act: &Act) -> Result<v1::ActReply, Fault> {
         let mut tally = Tally::default();
-        self.act_on_all(who, &act, &mut tally).await?;
-        if tally.skipped.contains_key(&Skipped::NotOwner) {
-            self.guard.rejections().count("jobs of others", &who.user);
-        }
-        self.audit(who, &act, &tally);
-        tally.check().map(|()| tally.action_reply())
+        let result = self.act_on_all(who, act, &Token::default(), &mut tally).await;
+        self.audit(who, act, &tally);
+        result.and(tally.check()).map(|()| tally.action_reply())
     }
 
     pub(super) fn audit(&self, who: &Principal, act: &Act, tally: &Tally) {
-        if let Some(outcome) = tally.outcome(who).filter(|_| !act.dry_run) {
-            self.guard.did(&act.actor, verb(&act.action), describe_selector(&act.selector), outcome);
+        self.audit_as(who, (&act.actor, verb(&act.action), act.dry_run), &act.selection, tally);
+    }
+
+    pub(super) fn audit_as(
+        &self,
+        who: &Principal,
+        (actor, verb, dry_run): (&str, &'static str, bool),
+        selection: &v1::Selection,
+        tally: &Tally,
+    ) {
+        if tally.skipped.contains_key(&Skipped::NotOwner) {
+            self.guard.rejections().count("jobs of others", &who.user);
+        }
+        if let Some(outcome) = tally.outcome(who).filter(|_| !dry_run) {
+            self.guard.did(actor, verb, describe(selection), outcome);
         }
     }
 
-    pub(super) async fn act_on_all(&self, who: &Principal, act: &Act, tally: &mut Tally) -> Result<(), Fault> {
-        for (shard, filter) in self.scope(&act.selector, Of::Jobs).await?.filters {
-            let mut next = Some(0);
+    pub(super) async fn act_on_all(
+        &self,
+        who: &Principal,
+        act: &Act,
+        token: &Token,
+        tally: &mut Tally,
+    ) -> Result<(), Fault> {
+        for (shard, mut filter) in self.scope_of(&act.selection, Of::Jobs, who).await?.filters {
+            filter.only_held = act.action == Action::ReleaseHeld;
+            filter.waiting_before_ms = token.began_ms(shard).filter(|_| act.action == Action::Release);
+            let mut next = token.live_from(shard);
             while let Some(from) = next {
                 let permission = act.permission(who, self.meta().level());
                 let Startable { rightful, denied } = self.targets(shard, filter.clone(), from, permission).await?;
@@ -48,6 +79,9 @@ impl JobsApi {
                 }
                 next = rightful.targets.next;
                 self.act_on_page(shard, &filter, rightful, act, tally).await?;
+                if !act.dry_run {
+                    token.set_live_from(shard, next);
+                }
             }
         }
         Ok(())
@@ -114,7 +148,8 @@ fn verb(action: &Action) -> &'static str {
         Action::Kill(_) => "kill",
         Action::Finish(_) => "finish",
         Action::Hold(_) => "hold",
-        Action::Release => "release",
+        Action::Release | Action::ReleaseHeld => "release",
+        Action::Reschedule(_) => "reschedule",
         Action::Retry(_) => "retry",
         Action::Priority(_) => "priority",
         Action::Move(_) => "move",
@@ -122,7 +157,8 @@ fn verb(action: &Action) -> &'static str {
 }
 
 /// Describes the selected jobs for the audit log.
-fn describe_selector(selector: &v1::Selector) -> String {
+fn describe(selection: &v1::Selection) -> String {
+    let selector = selection.selector.clone().unwrap_or_default();
     let first = |ids: &[u64]| match ids {
         [] => String::new(),
         [one] => one.to_string(),
@@ -137,6 +173,9 @@ fn describe_selector(selector: &v1::Selector) -> String {
         ("group", selector.group.clone()),
         ("share", selector.share.clone()),
         ("label", selector.label.clone()),
+        ("kind", selection.kind.clone()),
+        // The rest is the private text of an error.
+        ("failure", selection.failure.split(':').next().unwrap_or_default().to_owned()),
     ];
     let given = fields.iter().filter(|(_, value)| !value.is_empty());
     given.map(|(field, value)| format!("{field} {value}")).collect::<Vec<_>>().join(", ")

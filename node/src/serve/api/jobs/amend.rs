@@ -1,6 +1,7 @@
 //! Changes a task.
 
 use super::JobsApi;
+use super::bulk::Token;
 use crate::serve::api::check;
 use crate::serve::api::sites::meta_at_level;
 use moso_proto::v1;
@@ -29,8 +30,13 @@ impl JobsApi {
         let mut tally = self.control(who).amend((&task).into(), request, request_id, by_panda).await?;
         if ends_backoffs && task.ended_ms == 0 {
             let selector = v1::Selector { tasks: vec![task.task_id], ..v1::Selector::default() };
-            let act = Act { action: Action::Retry(0), selector, actor: actor.as_str().into(), dry_run: false };
-            self.end_backoffs(who, &act, &mut tally).await?;
+            let act = Act {
+                action: Action::Retry(0),
+                selection: selector.into(),
+                actor: actor.as_str().into(),
+                dry_run: false,
+            };
+            self.end_backoffs(who, &act, &Token::default(), &mut tally).await?;
         }
         if who.is_anyone() || *who.user != *task.owner {
             self.guard.did(&actor, verb, format!("task {}", task.task_id), format!("{} changed", tally.changed));

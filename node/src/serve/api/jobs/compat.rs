@@ -5,10 +5,28 @@ use crate::shards::calls::{AmendTask, Amendment, Force, RerunCall};
 use moso_proto::step::Role;
 use moso_proto::v1;
 use moso_queue::Fault;
+use moso_queue::leader::control::Tally;
+use moso_queue::leader::control::retry::{Retry, Selection};
+use moso_queue::leader::rights::Principal;
 use moso_queue::leader::select::targets::BACKOFF_REASONS;
 use moso_queue::records::command::Amend;
 
 impl JobsApi {
+    /// Nodes below feature level 10 have no index of unsuccessful jobs, and retry one task at a time.
+    pub(super) async fn retry_listed(&self, who: &Principal, retry: &Retry, tally: &mut Tally) -> Result<(), Fault> {
+        let selector = v1::Selector { states: Vec::new(), ..retry.act.selection.selector.clone().unwrap_or_default() };
+        let mut next = Some(String::new());
+        while let Some(cursor) = next {
+            let request = v1::ListRequest { selector: Some(selector.clone()), limit: PAGE_MAX, cursor };
+            let (tasks, cursor) = self.list::<v1::TaskView>(request).await?;
+            for task in &tasks {
+                self.control(who).retry(retry, &Selection::Task(task.into()), tally).await?;
+            }
+            next = Some(cursor).filter(|cursor| !cursor.is_empty());
+        }
+        Ok(())
+    }
+
     /// Nodes below feature level 10 report why a job waits only as text.
     pub(super) async fn list_backing_off(&self, selector: v1::Selector) -> Result<Vec<u64>, Fault> {
         let (mut jobs, mut next) = (Vec::new(), Some(String::new()));

@@ -1,6 +1,6 @@
 //! Lists workflows by the shards' indexes: first the numbers of those on the page, and then their views.
 
-use super::merge::Merge;
+use super::lists::merge::Merge;
 use super::{JobsApi, PAGE, PAGE_MAX};
 use crate::serve::api::check;
 use crate::serve::status::invalid;

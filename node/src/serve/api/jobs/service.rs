@@ -1,17 +1,14 @@
 //! The gRPC service for jobs. It identifies the caller, and converts faults to statuses.
 
-use super::partial::Missing;
-use super::{JobsApi, made, submissions, task_files};
+use super::{JobsApi, submissions};
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::explain::explain;
 use crate::cluster::messages;
 use crate::serve::api::caller::caller;
-use crate::serve::gate::call::Call;
 use crate::serve::status::status;
 use moso_base::limits::SLOW_MAX;
 use moso_proto::v1::{self, jobs_server::Jobs};
 use std::pin::Pin;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
@@ -58,10 +55,7 @@ impl Jobs for JobsApi {
     }
 
     async fn list_jobs(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::JobList>, Status> {
-        let (who, call) = (caller(&request)?, request.extensions().get::<Arc<Call>>().cloned());
-        let mut missing = Missing::allowed_by(&request, &self.router.node_state.health);
-        self.answer(self.jobs_for(&who, request.into_inner(), call, &mut missing).await)
-            .map(|reply| missing.add_to(reply))
+        self.job_page(request.map(Into::into)).await
     }
 
     async fn get_task(&self, request: Request<v1::TaskRequest>) -> Result<Response<v1::TaskView>, Status> {
@@ -70,12 +64,7 @@ impl Jobs for JobsApi {
     }
 
     async fn list_tasks(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::TaskList>, Status> {
-        let (who, call) = (caller(&request)?, request.extensions().get::<Arc<Call>>().cloned());
-        let mut missing = Missing::allowed_by(&request, &self.router.node_state.health);
-        let result = self.list_without::<v1::TaskView>(request.into_inner(), &mut missing).await;
-        made(call, &result);
-        let list = result.map(|(tasks, cursor)| v1::TaskList { tasks, cursor });
-        self.answer(list.map(|list| task_files::list_for(&who, list))).map(|reply| missing.add_to(reply))
+        self.task_page(request.map(Into::into)).await
     }
 
     type WatchTaskStream = Pin<Box<dyn Stream<Item = Result<v1::TaskView, Status>> + Send>>;

@@ -33,11 +33,22 @@ impl JobsApi {
         admitted
     }
 
-    pub(crate) async fn submit_request(
+    pub(crate) fn submit_request(
         &self,
         who: &Principal,
         request: v1::SubmitRequest,
         plan: v1::Plan,
+    ) -> impl Future<Output = Result<v1::SubmitReply, Fault>> {
+        self.submit_as(who, request, plan, |_| ())
+    }
+
+    /// `convert` may turn the encoded submission into another command.
+    pub(super) async fn submit_as(
+        &self,
+        who: &Principal,
+        request: v1::SubmitRequest,
+        plan: v1::Plan,
+        convert: fn(&mut Vec<u8>),
     ) -> Result<v1::SubmitReply, Fault> {
         // In the first moments of a new cluster, an array would get no spare numbers, and newer options would fail.
         if self.meta().level() < level::STEPS {
@@ -53,7 +64,9 @@ impl JobsApi {
         self.check_dependencies(&submit).await?;
         self.check_shard_capacity(shard, &meta)?;
         self.charge(who, &meta, (&submit.class.owner, &submit.class.group), submit.count())?;
-        let reply = self.router.submit(shard.0, fingerprint::encode(&submit).into()).await?;
+        let mut command = fingerprint::encode(&submit);
+        convert(&mut command);
+        let reply = self.router.submit(shard.0, command.into()).await?;
         if matches!(reply, Reply::Duplicate { .. }) {
             self.refund(&meta, (&submit.class.owner, &submit.class.group), submit.count());
         }

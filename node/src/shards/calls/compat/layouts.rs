@@ -80,7 +80,7 @@ frozen! {
     ChangeNotices { task, stop, add };
     AmendTask { rerun, amendment };
     Amendment { amend, force };
-    RerunCall { task, jobs, states, error, ended_ms, attempts, actor, dry_run, from } absent { stale, finished };
+    RerunCall { task, jobs, states, error, ended_ms, attempts, actor, dry_run, from } absent { stale, finished, only };
     RerunReply { jobs, blocked, gone, now_ms, next } appended { priorities } absent { refused };
 
     GetBlob { name };
@@ -95,8 +95,9 @@ frozen! {
     KnownNodes { version, addresses };
     UploadPart { size, bytes };
 
-    Filter { jobs, tasks, by_id, queue, states, task_states, owner, group, share, label };
-    Targets { jobs, rests, missing, next };
+    Filter { jobs, tasks, by_id, queue, states, task_states, owner, group, share, label }
+        absent { kind, failure, only_held, waiting_before_ms };
+    Targets { jobs, rests, missing, next } absent { delayed };
     Right { user, production, operator, kill };
     RightfulTargets { targets, foreign, forbidden, example };
     Starter { user, groups, production, submitter, operator, way, priority };

@@ -2,7 +2,7 @@
 
 mod layouts;
 
-use super::{blobs::*, commands::*, jobs::*, lists::*, nodes::*, schedules::*, tasks::*};
+use super::{blobs::*, bulk::*, commands::*, jobs::*, lists::*, nodes::*, schedules::*, tasks::*};
 use crate::model::calls::{HeartbeatBatch, HeartbeatCall};
 use crate::model::compat::kind;
 use crate::model::compat::layout::{self, Frozen};
@@ -111,3 +111,12 @@ impl OldFormat for ListSchedules {}
 impl OldFormat for v1::OutputRequest {}
 impl OldFormat for HeartbeatBatch {}
 impl OldFormat for ProposeAll {}
+impl OldFormat for GetTime {}
+impl OldFormat for FindByKey {}
+impl OldFormat for CountKinds {}
+impl OldFormat for GroupFailures {}
+impl OldFormat for FindCandidates {}
+impl OldFormat for FindNeeded {}
+impl OldFormat for RetryTasks {}
+impl OldFormat for DeleteTasks {}
+impl OldFormat for DeleteValues {}

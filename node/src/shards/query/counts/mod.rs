@@ -1,4 +1,5 @@
-//! Counts of live jobs.
+//! Counts of jobs.
 
 mod classes;
+mod kinds;
 mod live;

@@ -4,6 +4,7 @@ use crate::model::views::{self, attempts};
 use crate::shards::calls::{From, Page};
 use crate::shards::query::archive::Archive;
 use crate::shards::query::{STEP_BYTES, damaged};
+use crate::shards::query::{ShardQuery, on_disk};
 use bytes::Bytes;
 use moso_base::clock::{Clock, day_of};
 use moso_base::error::Error;
@@ -32,6 +33,45 @@ pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView, clock: Clock) -> 
         view.heartbeat_ms = clock.wall_ms().saturating_sub(clock.mono_ms().saturating_sub(job.beat_ms));
     }
     view
+}
+
+fn may_await_retry(job: &v1::JobView) -> bool {
+    job.attempt > 0 && job.waits.is_empty() && matches!(job.state.parse(), Ok(JobState::Defined | JobState::Activated))
+}
+
+fn note_last_error(job: &mut v1::JobView) {
+    if let Some(last) = job.attempts.last().filter(|last| may_await_retry(job) && last.state == JobState::Failed.name())
+    {
+        let error =
+            last.errors.first().map(|error| &error.text).filter(|text| !text.is_empty()).unwrap_or(&last.reason);
+        job.waits = format!("will be retried; attempt {} failed: {error}", last.number);
+    }
+}
+
+impl ShardQuery<'_> {
+    /// Adds their last errors to the jobs that await a retry. The store must have their attempts.
+    pub(in crate::shards::query) async fn with_last_errors(
+        &self,
+        mut page: Page<v1::JobView>,
+    ) -> Result<Page<v1::JobView>, Fault> {
+        if !page.items.iter().any(may_await_retry) {
+            return Ok(page);
+        }
+        let archive = self.archive()?;
+        on_disk(move || {
+            for job in page.items.iter_mut().filter(|job| may_await_retry(job)) {
+                archive.add_attempts(job, moso_proto::JobId(job.job_id).seq(), Vec::new())?;
+                let last = job.attempts.pop().filter(|_| !job.waits.is_empty());
+                let short = |mut last: v1::Attempt| {
+                    last.errors.truncate(1);
+                    v1::Attempt { output: Bytes::new(), ..last }
+                };
+                job.attempts = Vec::from_iter(last.map(short));
+            }
+            Ok(page)
+        })
+        .await
+    }
 }
 
 impl Archive {
@@ -65,6 +105,7 @@ impl Archive {
             }
         }
         view.attempts = all.into_values().collect();
+        note_last_error(view);
         Ok(())
     }
 

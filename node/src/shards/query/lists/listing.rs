@@ -9,6 +9,7 @@ use moso_proto::{Code, v1};
 use moso_queue::leader::select::Filter;
 use moso_queue::meta::MetaView;
 use moso_queue::{Fault, Machine};
+use moso_store::state::{Direction, LAST_KEY};
 
 /// A page of up to this many items is first tried with as many archive records, which is enough if all of them match.
 /// Otherwise the attempt adds at most a tenth to the records that are read.
@@ -46,7 +47,7 @@ impl ShardQuery<'_> {
         let start = match list.from {
             From::Start => 0,
             From::Live(seq) => seq,
-            From::Ended(_) => return Ok(None),
+            From::Ended(_) | From::Indexed(..) => return Ok(None),
             From::InTask(..) => return Err(Fault::new(Code::Invalid, "the cursor belongs to a list of jobs")),
             From::Attempts { .. } => {
                 return Err(Fault::new(Code::Invalid, "only jobs have attempts: list jobs instead of tasks"));
@@ -68,6 +69,13 @@ impl<V: View> List<V> {
     }
 
     fn scan(&self, archive: &Archive, view: MatchingView<V>) -> Result<Page<V>, Fault> {
+        if self.ended_after().is_none() && archive.has_index_for(&self.filter)? {
+            let from = if let From::Indexed(ended_ms, seq) = self.from { (ended_ms, seq) } else { (0, 0) };
+            let (items, left) =
+                archive.search_index((&self.filter, view), from..LAST_KEY, Direction::Up, self.limit)?;
+            return Ok(Page { items, next: left.map(|keys| From::Indexed(keys.start.0, keys.start.1)) });
+        }
+        // If a new leader has not finished its index, the shard's ended items are listed again from the start.
         let read = |count: usize| -> Result<(bool, Page<V>), Fault> {
             let rows =
                 archive.store.scan_ended(V::KIND, self.ended_after(), count).map_err(error::Error::into_fault)?;
@@ -100,7 +108,7 @@ impl ShardCall for List<v1::JobView> {
             return asked.jobs_in_order(self.filter, (nth, at), self.limit).await;
         }
         if let Some(page) = asked.live_part(&self, live_page).await? {
-            return Ok(page);
+            return asked.with_last_errors(page).await;
         }
         let after = self.ended_after();
         // Older leaders page through the whole archive, with a day in the cursor, and the next page may be theirs.

@@ -1,6 +1,7 @@
 //! Pages of jobs and tasks.
 
 mod in_order;
+mod indexed;
 mod listing;
 mod newest;
 mod newest_part;

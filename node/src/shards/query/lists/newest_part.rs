@@ -8,6 +8,8 @@ use std::collections::{BTreeSet, BinaryHeap};
 pub(super) struct NewestPart<V> {
     /// How many items are wanted.
     pub size: usize,
+    /// A limit on the work has ended the search.
+    pub stopped_early: bool,
     /// How often the shard's time was set back. If it ever was, numbers and days say nothing about creation times.
     era: u16,
     items: Vec<V>,
@@ -19,7 +21,7 @@ pub(super) struct NewestPart<V> {
 impl<V: View> NewestPart<V> {
     pub fn new(size: usize, era: u16, live: Vec<V>) -> Self {
         let times = live.iter().map(|item| Reverse(item.created_ms())).collect();
-        NewestPart { size, era, live_ids: live.iter().map(V::id).collect(), items: live, times }
+        NewestPart { size, stopped_early: false, era, live_ids: live.iter().map(V::id).collect(), items: live, times }
     }
 
     /// Whether an archived item is in the part already, because it ended after the live ones were read.
@@ -37,6 +39,12 @@ impl<V: View> NewestPart<V> {
             self.times.pop();
         }
         self.era == 0 && self.times.len() == self.size && self.times.peek().is_none_or(|oldest| oldest.0 >= rest_ms)
+    }
+
+    /// Adds archived items in any order. No more may follow.
+    pub fn add_all(&mut self, mut items: Vec<V>) {
+        items.retain(|item| !self.was_live(item));
+        self.items.extend(items);
     }
 
     /// The items, newest first. Those of the same age keep the order in which they were added.

@@ -19,6 +19,9 @@ pub(super) fn live_tasks(
     meta: &MetaView,
 ) -> Page<v1::TaskView> {
     let mut page = Page::default();
+    if !filter.may_match_live(machine) {
+        return page;
+    }
     for (seen, task) in machine.tasks_from(start).enumerate() {
         if seen == STEP_JOBS || page.items.len() == limit.min(STEP_VIEWS) {
             page.next = Some(From::Live(task.seq));
@@ -40,6 +43,9 @@ pub(super) fn live_page(
 ) -> Page<v1::JobView> {
     let tasks = filter.records(machine, start);
     let mut page = Page::default();
+    if !filter.may_match_live(machine) {
+        return page;
+    }
     for (seen, (seq, task, job)) in tasks.flat_map(|task| live_jobs(machine, filter, task, start)).enumerate() {
         if seen == STEP_JOBS || page.items.len() == limit.min(STEP_VIEWS) {
             page.next = Some(From::Live(seq));

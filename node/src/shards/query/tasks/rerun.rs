@@ -5,13 +5,12 @@ use super::notices;
 use crate::shards::calls::{AmendTask, Amendment, RerunCall, RerunReply};
 use crate::shards::local::LocalShards;
 use crate::shards::query::window::{self, Live};
-use crate::shards::query::{ShardCall, ShardQuery, damaged, on_disk};
+use crate::shards::query::{ShardCall, ShardQuery, on_disk};
 use bytes::Bytes;
 use moso_base::error::Error;
 use moso_proto::Code;
 use moso_queue::leader::rerun::{Storage, Window};
 use moso_queue::records::command::{Command, Reply};
-use moso_queue::records::job::EndedJob;
 use moso_queue::{ArchivedTask, Fault};
 use std::ops::Range;
 
@@ -34,8 +33,8 @@ async fn run(
 ) -> Result<RerunReply, Fault> {
     let live = window::live(local, shard, call.task, call.from).await?;
     let plan = move || {
-        let (archived, end) = archived(&live, &call)?;
-        archived.plan(&call, amendment, Window { end, now_ms: live.now_ms, era_ms: live.era_ms }, &live)
+        let (archived, window) = archived(&live, &call)?;
+        archived.plan(&call, amendment, window, &live)
     };
     let (reply, rerun) = on_disk(plan).await?;
     let Some(mut rerun) = rerun else { return Ok(reply) };
@@ -46,28 +45,22 @@ async fn run(
     if let Some(ended) = &mut rerun.ended {
         notices::add_to(&mut ended.0, local, shard).await?;
     }
+    metrics::counter!("moso_retry_commands_total").increment(1);
     match local.command(shard, Command::Rerun(Box::new(rerun)).to_bytes().into()).await? {
         Reply::Acted { .. } => Ok(reply),
         other => Err(Fault::new(Code::Internal, format!("unexpected answer: {other:?}"))),
     }
 }
 
-/// Reads the archive's part of a task. Also returns the position after those that were read.
-fn archived(live: &Live, call: &RerunCall) -> Result<(ArchivedTask, u32), Fault> {
+/// Reads the archive's part of a task.
+fn archived(live: &Live, call: &RerunCall) -> Result<(ArchivedTask, Window), Fault> {
     let gone = || Fault::new(Code::NotFound, "the task has expired from the archive");
     let window = live.read(|_| !call.ended_ms.is_empty())?.ok_or_else(gone)?;
     // The archive may keep a workflow longer than its rows.
     if window.task.workflow.is_some() && live.store.body(call.task).map_err(Error::into_fault)?.is_none() {
         return Err(gone());
     }
-    let first = window.step.0.first();
-    let decode = |(at, record): (u32, _)| Ok((at, EndedJob::decode(first + u64::from(at), record).map_err(damaged)?));
-    let jobs = window.records.into_iter().map(decode).collect::<Result<_, Fault>>()?;
-    let task = (window.task, call.task);
-    Ok((
-        ArchivedTask::new((live.round, live.level), task, window.lives, jobs, window.unmade.into_iter()),
-        window.positions.end,
-    ))
+    live.decode(window)
 }
 
 impl ShardCall for RerunCall {

@@ -31,6 +31,14 @@ impl StateStore {
         Ok(found.iter().map(|at| if at.is_some() { logged.next() } else { inline.next().flatten() }).collect())
     }
 
+    /// The size of a body. One that is in the log is not read.
+    pub(in crate::state) fn body_bytes(&self, seq: u64) -> Result<Option<usize>> {
+        match self.pointer_row(seq)?[place(seq)] {
+            Some(pointer) => Ok(Some(pointer.bytes as usize)),
+            None => Ok(self.inline_bodies(&[seq])?.pop().flatten().map(|body| body.len())),
+        }
+    }
+
     /// Calls `f` with the number and content of each body in the log, by number.
     pub(in crate::state) fn for_each_logged(&self, mut f: impl FnMut(u64, &[u8]) -> Result<()>) -> Result<()> {
         if self.logged.is_empty() {

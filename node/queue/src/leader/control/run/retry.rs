@@ -2,13 +2,12 @@
 
 use super::{Control, Retained};
 use crate::Fault;
+use crate::leader::control::retry::has_job_limits;
 use crate::leader::control::retry::{Decision, Retry, Selection, StepRetry, plan_merge, plan_retry};
 use crate::leader::control::summary::shard_of;
 use crate::leader::control::{Host, Ownership, Tally, TaskSummary};
 use crate::leader::rerun::{Amendment, Priorities, RerunCall};
-use crate::leader::rights::Principal;
 use crate::leader::rights::start::Way;
-use crate::meta::MetaView;
 use crate::records::command::Amend;
 use moso_proto::{Code, ShardId};
 
@@ -29,6 +28,9 @@ impl<H: Host> Control<'_, H> {
         tally: &mut Tally,
     ) -> Result<(), Fault> {
         let (id, ownership) = (selection.task_id(), selection.ownership());
+        if call.only.has_conditions() && !self.selects_any(selection, call).await? {
+            return Ok(());
+        }
         let plan = match plan_retry(selection, call, amend, self.who)? {
             Decision::Nothing => return Ok(()),
             Decision::Forbidden { jobs } => {
@@ -77,6 +79,21 @@ impl<H: Host> Control<'_, H> {
         Ok(())
     }
 
+    /// A task without matching jobs must not be reported as forbidden or denied.
+    async fn selects_any(&self, selection: &Selection, call: &RerunCall) -> Result<bool, Fault> {
+        let (Selection::Task(task), mut trial) = (selection, Tally::default()) else { return Ok(true) };
+        for step in task.steps.iter().filter(|step| step.jobs_in(&call.states) > 0 || step.has_stale_jobs) {
+            self.rerun(
+                shard_of(task.id),
+                RerunCall { task: step.seq, dry_run: true, ..call.clone() },
+                None,
+                &mut trial,
+            )
+            .await?;
+        }
+        Ok(trial.matched > 0)
+    }
+
     /// Stale merge jobs wait for the work. If this fails, they stay marked, so the task cannot succeed before another
     /// retry has picked them up.
     async fn retry_merge(
@@ -104,7 +121,7 @@ impl<H: Host> Control<'_, H> {
     ) -> Result<(), Fault> {
         let start = ownership.start(Way::Retry);
         self.check_start(start)?;
-        let is_charged = !dry_run && has_job_limits(self.who, ownership, &self.host.meta());
+        let is_charged = !dry_run && has_job_limits(self.who, (&ownership.owner, &ownership.group), &self.host.meta());
         if self.who.operator && !is_charged {
             return Ok(());
         }
@@ -160,9 +177,4 @@ fn retained(step: &StepRetry) -> Retained {
         priority: changes.clone().all(|change| change.priority.is_none()),
         share: changes.all(|change| change.share.is_none()),
     }
-}
-
-fn has_job_limits(who: &Principal, ownership: &Ownership, meta: &MetaView) -> bool {
-    let of_group = meta.group_name(&ownership.group).map_or(0, |group| meta.user(&group).max_live);
-    of_group > 0 || meta.user(&ownership.owner).max_live > 0 || meta.user(&who.user).jobs_per_s > 0
 }

@@ -32,6 +32,11 @@ impl Action {
                 out.put_u8(7);
                 out.put_u32(*queue);
             }
+            Action::ReleaseHeld => out.put_u8(8),
+            Action::Reschedule(start_ms) => {
+                out.put_u8(9);
+                out.put_u64(*start_ms);
+            }
         }
     }
 
@@ -44,6 +49,8 @@ impl Action {
             5 => Action::Priority(get.i32()?),
             6 => Action::Finish(get.u8()?),
             7 => Action::Move(get.u32()?),
+            8 => Action::ReleaseHeld,
+            9 => Action::Reschedule(get.u64()?),
             _ => return Err(get.damaged()),
         })
     }

@@ -35,6 +35,18 @@ impl Rerun {
         Ok(Rerun { round, task, ended, jobs, attempts, actor, amend: get_amend(get)?, outputs: Ranges::default() })
     }
 
+    pub(crate) fn encoded_len(&self) -> usize {
+        let mut out = Vec::new();
+        self.encode(&mut out);
+        out.len()
+    }
+
+    pub(super) fn decode_nested(outer: &mut Get) -> Result<Self, Error> {
+        let mut get = Get::new(outer.bytes()?, "command");
+        let rerun = Rerun::decode(&mut get)?;
+        get.end().map(|()| rerun)
+    }
+
     pub(super) fn decode_with_outputs(get: &mut Get) -> Result<Self, Error> {
         let outputs: Ranges = decode_value(&get.bytes()?, "command")?;
         if outputs.is_empty() { Err(get.damaged()) } else { Ok(Rerun { outputs, ..Rerun::decode(get)? }) }
@@ -84,7 +96,7 @@ fn get_ended(get: &mut Get, task: u64) -> Result<Option<Box<(EndedTask, Bytes)>>
     Ok(if get.bool()? { Some(Box::new((EndedTask::decode(task, get.bytes()?)?, get.bytes()?))) } else { None })
 }
 
-fn put_record(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
+pub(super) fn put_record(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
     let mut record = Vec::with_capacity(256);
     encode(&mut record);
     out.put_bytes(&record);

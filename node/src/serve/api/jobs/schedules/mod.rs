@@ -2,7 +2,7 @@
 
 mod firing;
 
-use super::merge::Merge;
+use super::lists::merge::Merge;
 use super::{JobsApi, PAGE};
 use crate::serve::api::caller::caller;
 use crate::serve::api::check;

@@ -1,0 +1,111 @@
+//! Retries the jobs of many small tasks with one command.
+
+use super::retry::has_job_limits;
+use super::{Skipped, Tally};
+use crate::base::limits::COMMAND_JOBS_MAX;
+use crate::leader::rerun::{RerunCall, RerunReply, Storage, Window};
+use crate::leader::rights::Principal;
+use crate::leader::rights::start::{Start, Way};
+use crate::meta::MetaView;
+use crate::records::command::{Rerun, ResultStatus};
+use crate::records::ended::EndedTask;
+use crate::records::job::EndedJob;
+use crate::{ArchivedTask, Command, Fault};
+use moso_proto::{Code, ShardId};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+/// Size at which a command takes no more tasks, so that it delays other commands only briefly.
+const BYTES_MAX: usize = 1 << 20;
+
+/// Jobs by owner and group.
+pub type Charges = BTreeMap<(Arc<str>, Arc<str>), u32>;
+
+pub struct RetryBatch {
+    shard: ShardId,
+    who: Principal,
+    meta: Arc<MetaView>,
+    call: RerunCall,
+    tasks: Vec<Rerun>,
+    /// For each of them: its reply, and whether it is another user's.
+    replies: Vec<(RerunReply, bool)>,
+    bytes: usize,
+    tally: Tally,
+    /// What must be counted towards users' limits before the command is proposed.
+    pub charges: Charges,
+}
+
+impl RetryBatch {
+    pub fn new(shard: ShardId, who: Principal, meta: Arc<MetaView>, call: RerunCall) -> Self {
+        let (tasks, replies, bytes, tally, charges) = Default::default();
+        RetryBatch { shard, who, meta, call, tasks, replies, bytes, tally, charges }
+    }
+
+    /// Whether a task is worth reading for [`add`](Self::add).
+    pub fn may_take(task: &EndedTask) -> bool {
+        task.workflow.is_none() && task.task.jobs as usize <= COMMAND_JOBS_MAX
+    }
+
+    pub fn is_full(&self) -> bool {
+        self.bytes >= BYTES_MAX
+    }
+
+    /// Returns `false` if the task needs commands of its own.
+    pub fn add(&mut self, task: ArchivedTask, window: Window, storage: &impl Storage) -> Result<bool, Fault> {
+        let selected: Vec<_> = task.jobs.values().filter(|job| self.call.selects(job, task.step(), window)).collect();
+        let Some(first) = selected.first() else { return Ok(true) };
+        let (count, example, class) = (selected.len() as u64, self.shard.id(first.job.seq), task.task.key.clone());
+        if !self.who.may_steer(&class.owner, &class.group) {
+            self.tally.forbid(count, example);
+            return Ok(true);
+        }
+        // These include the jobs that were closed because of the selected ones.
+        let chosen = task.choose(&Default::default(), |job| self.call.selects(job, task.step(), window)).jobs;
+        if let Err(fault) = chosen.iter().try_for_each(|at| self.check_start(&task.jobs[at], window)) {
+            self.tally.deny(fault, count, example);
+            return Ok(true);
+        }
+        let (reply, rerun) = task.plan(&self.call, None, window, storage)?;
+        if reply.next.is_some() {
+            return Ok(false);
+        }
+        let Some(rerun) = rerun else {
+            self.tally.add_rerun(self.shard, reply);
+            return Ok(true);
+        };
+        if has_job_limits(&self.who, (&class.owner, &class.group), &self.meta) {
+            *self.charges.entry((class.owner.clone(), class.group.clone())).or_default() += rerun.jobs.len() as u32;
+        }
+        self.bytes += rerun.encoded_len();
+        self.tasks.push(rerun);
+        self.replies.push((reply, class.owner != self.who.user));
+        Ok(true)
+    }
+
+    fn check_start(&self, ended: &EndedJob, window: Window) -> Result<(), Fault> {
+        let (class, priority) = (&ended.key, Some(ended.job.priority));
+        let share = self.meta.share_by_id(class.share).map(|share| share.name.as_str());
+        let (owner, group, label) = (&*class.owner, &*class.group, &*class.label);
+        let start = Start { way: Way::Retry, owner, group, label, priority, share, queue: None };
+        start.check(&self.who, &self.meta, window.now_ms).map_err(|denied| denied.fault)
+    }
+
+    pub fn take_command(&mut self) -> Option<Command> {
+        let tasks = std::mem::take(&mut self.tasks);
+        (!tasks.is_empty()).then_some(Command::RerunAll { not_before_ms: self.call.ended_ms.end, tasks })
+    }
+
+    /// Takes the reply to the command.
+    pub fn finish(mut self, verdicts: &[ResultStatus]) -> Tally {
+        for ((mut reply, is_foreign), verdict) in self.replies.into_iter().zip(verdicts) {
+            if let ResultStatus::Refused(code) = verdict {
+                let reason = if *code == Code::Conflict { Skipped::KeyTaken } else { Skipped::ShardFull };
+                let jobs = std::mem::take(&mut reply.jobs);
+                self.tally.refuse(reason, jobs.len() as u64, self.shard.id(jobs[0]));
+            }
+            self.tally.foreign += if is_foreign { reply.jobs.len() as u64 } else { 0 };
+            self.tally.add_rerun(self.shard, reply);
+        }
+        self.tally
+    }
+}

@@ -1,0 +1,158 @@
+//! The indexes of the archive, filled by a real machine.
+
+use super::packs::{commit, open};
+use crate::keys::EndedKind;
+use crate::state::{Direction, Evicted, LAST_KEY, StateStore};
+use moso_proto::{JobState, ShardId, level};
+use moso_queue::machine::unwritten::{Record, Unwritten};
+use moso_queue::meta::limits::DAY_MS;
+use moso_queue::records::command::{Action, EntryBuilder, JobResult, Outcome, Submit, SubmitJob, Target};
+use moso_queue::records::failure::{Rank, Subject};
+use moso_queue::records::retention::{DeletedJob, Deletion, RetentionCommand};
+use moso_queue::{ClassKey, Command, Effects, Machine};
+
+const BODY_BYTES: u64 = 100;
+const DAY: u16 = 20_000;
+const NOW_MS: u64 = DAY as u64 * DAY_MS;
+
+struct Shard {
+    store: StateStore,
+    machine: Machine,
+    unwritten: Unwritten,
+    index: u64,
+    _folder: tempfile::TempDir,
+}
+
+impl Shard {
+    fn new(level: u32) -> Shard {
+        let ((_folder, store), machine) = (open(), Machine::new(ShardId(1)));
+        let mut shard = Shard { store, unwritten: Unwritten::new(&machine), machine, index: 0, _folder };
+        shard.apply(Command::Level(level));
+        shard
+    }
+
+    fn apply(&mut self, command: Command) {
+        let (mut entry, mut effects) = (EntryBuilder::default(), Effects::default());
+        entry.push_command(&command);
+        self.machine.apply(entry.finish(NOW_MS), &mut effects, &mut Vec::new()).unwrap();
+        self.unwritten.take(&mut effects);
+        self.index += 1;
+    }
+
+    fn write(&mut self) {
+        let (changes, mut batch) = (self.unwritten.detach(&self.machine), self.store.writer());
+        batch.put_packed(changes.ended_jobs(), changes.ended_tasks());
+        changes.records(|record| match record {
+            Record::Body(seq, Some(body)) => batch.put_body(seq, body),
+            Record::Body(seq, None) => batch.delete_body(seq),
+            Record::Kept(seq, _) => batch.keep_body(DAY, seq),
+            _ => {}
+        });
+        if changes.level >= level::BULK {
+            batch.index(&changes);
+        }
+        commit(&self.store, batch, self.index);
+    }
+
+    /// Adds a task whose jobs all end in this state, and returns their numbers.
+    fn add(&mut self, owner: &str, jobs: usize, state: JobState) -> Vec<u64> {
+        let job = SubmitJob { body: vec![7; BODY_BYTES as usize].into(), ..SubmitJob::default() };
+        let submission = (u128::from(NOW_MS) << 80 | u128::from(self.index)).to_be_bytes();
+        let class = ClassKey { queue: 1, owner: owner.into(), ..ClassKey::default() };
+        self.apply(Command::Submit(
+            Submit { submission, class, body_type: owner.into(), jobs: vec![job; jobs], ..Submit::default() }.into(),
+        ));
+        let jobs: Vec<u64> = self.machine.jobs().from(0).map(|job| job.seq).collect();
+        if state == JobState::Cancelled {
+            self.apply(Command::Act {
+                action: Action::Kill(9),
+                targets: jobs.iter().copied().map(Target::Job).collect(),
+                actor: owner.into(),
+            });
+        } else {
+            self.apply(Command::Lease {
+                session: 1,
+                worker: "w".into(),
+                ttl_ms: 1,
+                request: 1,
+                queue: 0,
+                jobs: jobs.clone(),
+            });
+            let outcome = if state == JobState::Failed { Outcome::FailedForGood } else { Outcome::Finished };
+            let results =
+                jobs.iter().map(|&seq| JobResult { seq, attempt: 1, outcome, report: None, then: None }).collect();
+            self.apply(Command::Results { session: 1, results });
+        }
+        self.write();
+        jobs
+    }
+
+    fn delete(&mut self, seq: u64) {
+        let tasks =
+            vec![Deletion { jobs: vec![DeletedJob { seq, ended_ms: NOW_MS, is_clean: false }], ..Deletion::default() }];
+        self.apply(Command::Retention(RetentionCommand::Delete { round: self.machine.rounds(), tasks }.into()));
+        self.write();
+    }
+
+    fn assert_failed(&self, jobs: &[u64]) {
+        let groups = self.store.unsuccessful_groups(|group| group.of == Subject::Job(JobState::Failed)).unwrap();
+        assert_eq!(groups.iter().map(|(_, total)| total.entries).sum::<u64>(), jobs.len() as u64);
+        let found = |direction, limit| self.store.unsuccessful(&groups, (0, 0)..LAST_KEY, direction, limit).unwrap();
+        assert!(found(Direction::Up, usize::MAX).iter().map(|((_, seq), _)| seq).eq(jobs));
+        assert!(found(Direction::Down, 3).iter().map(|((_, seq), _)| seq).eq(jobs.iter().rev().take(3)));
+        assert_eq!(self.store.kept_bytes().unwrap(), BODY_BYTES * jobs.len() as u64);
+    }
+
+    fn with_body(&self, jobs: &[u64]) -> Vec<u64> {
+        jobs.iter().copied().filter(|&seq| self.store.body(seq).unwrap().is_some()).collect()
+    }
+}
+
+#[test]
+fn successful_jobs_have_no_entries() {
+    let mut shard = Shard::new(level::LEVEL);
+    shard.add("ann", 5, JobState::Finished);
+    assert!(shard.store.is_indexed().unwrap());
+    assert_eq!(shard.store.first_keyed(vec![0xf0]..vec![0xf4], 1).unwrap(), []);
+}
+
+#[test]
+fn older_records_are_indexed_while_jobs_end_and_are_deleted_on_both_sides_of_the_position() {
+    let mut shard = Shard::new(level::BULK - 1);
+    let mut failed = shard.add("ann", 2_500, JobState::Failed);
+    shard.apply(Command::Level(level::BULK));
+    shard.write();
+    assert!(!shard.store.is_indexed().unwrap());
+    while shard.store.index_more().unwrap() {
+        failed.extend(shard.add("bob", 1, JobState::Failed));
+        shard.delete(failed.remove(0));
+        shard.delete(failed.remove(2_200));
+    }
+    assert!(shard.store.is_indexed().unwrap());
+    shard.assert_failed(&failed);
+}
+
+#[test]
+fn failed_jobs_are_evicted_last_and_the_largest_owner_loses_the_oldest_first() {
+    let mut shard = Shard::new(level::LEVEL);
+    let (small, large) = (shard.add("ann", 3, JobState::Failed), shard.add("bob", 10, JobState::Failed));
+    let (cancelled, mut evicted) = (shard.add("ann", 2, JobState::Cancelled), Evicted::new());
+    shard.store.evict_bodies(7 * BODY_BYTES, &mut evicted).unwrap();
+    assert_eq!(evicted, [((Rank::Cancelled, "ann".into()), 2), ((Rank::Failed, "bob".into()), 6)].into());
+    assert_eq!(shard.with_body(&[&small[..], &large, &cancelled].concat()), [&small, &large[6..]].concat());
+    shard.delete(large[0]);
+    assert_eq!(shard.store.kept_bytes().unwrap(), 7 * BODY_BYTES);
+}
+
+#[test]
+fn an_expired_day_keeps_only_the_spared_jobs_of_a_pack() {
+    let mut shard = Shard::new(level::LEVEL);
+    let jobs = shard.add("ann", 20, JobState::Failed);
+    for spared in [&[jobs[3]..jobs[5], jobs[9]..jobs[10]][..], &[]] {
+        shard.store.drop_ended_before(DAY + 1, spared).unwrap();
+        let kept: Vec<u64> = spared.iter().cloned().flatten().collect();
+        assert!(shard.store.scan_ended(EndedKind::Job, None, 99).unwrap().iter().map(|(_, seq, _)| seq).eq(&kept));
+        assert_eq!(shard.with_body(&jobs), kept);
+        shard.assert_failed(&kept);
+    }
+}
