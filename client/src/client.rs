@@ -9,6 +9,7 @@ use crate::net::stubs::admin;
 use crate::net::submissions::Submissions;
 use crate::net::waiters::Waiters;
 use crate::options::ClientOptions;
+use crate::typed::Recorder;
 use moso_proto::health::Status;
 use moso_proto::v1::{ClusterReply, ClusterRequest};
 use moso_proto::view::Cluster;
@@ -33,6 +34,8 @@ struct Inner {
     options: ClientOptions,
     /// Renews the token, if it is a context's.
     renewal: Option<Arc<Renewal>>,
+    /// Takes the place of a cluster in unit tests.
+    recorder: Option<Recorder>,
 }
 
 impl Client {
@@ -65,21 +68,37 @@ impl Client {
         renewal: Option<Arc<Renewal>>,
     ) -> Result<(Self, Cluster)> {
         let pool = Pool::new(addresses, options.discover, connector)?;
-        let client = Client {
-            inner: Arc::new(Inner {
-                pool,
-                submissions: Submissions::default(),
-                pushed_ends: PushedEnds::default(),
-                waiters: Waiters::default(),
-                options,
-                renewal,
-            }),
-            missing: None,
-        };
+        let client = Client::new(pool, options, renewal, None);
         // Claimed here, so that the first call below does not fetch the list a second time.
         client.pool().claim_refresh(Instant::now());
         let cluster = client.cluster().await?;
         Ok((client, cluster))
+    }
+
+    fn new(pool: Pool, options: ClientOptions, renewal: Option<Arc<Renewal>>, recorder: Option<Recorder>) -> Self {
+        let (submissions, pushed_ends, waiters) = Default::default();
+        Client {
+            inner: Arc::new(Inner { pool, submissions, pushed_ends, waiters, options, renewal, recorder }),
+            missing: None,
+        }
+    }
+
+    /// A client that knows no node, and passes its submissions to `recorder`.
+    pub(crate) fn recording(recorder: Recorder) -> Self {
+        let options = ClientOptions::default();
+        let connector = Connector::new(&options).expect("the default options name no files");
+        Client::new(Pool::empty(connector), options, None, Some(recorder))
+    }
+
+    pub(crate) fn recorder(&self) -> Option<&Recorder> {
+        self.inner.recorder.as_ref()
+    }
+
+    pub(crate) fn check_has_cluster(&self) -> Result<()> {
+        match self.recorder() {
+            Some(_) => Err(Error::invalid("a test queue only records enqueued jobs: this call needs a cluster")),
+            None => Ok(()),
+        }
     }
 
     /// The cluster as one node sees it: nodes, shards with their leaders, queues. Also updates the client's own list of

@@ -3,6 +3,9 @@
 use moso_proto::Code;
 use std::time::Duration;
 
+/// Begins the reason of an attempt that has reached its deadline. [`Error`] is released, so that cannot be a variant.
+pub(crate) const NO_ANSWER: &str = "no answer within";
+
 /// Result of a call.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -29,7 +32,7 @@ pub enum Error {
         retry_after: Option<Duration>,
     },
     /// The operator: no node could be reached within the retry budget. The call is safe to repeat.
-    #[error("cannot reach a node at {addresses}: {reason}")]
+    #[error("{} {addresses}: {reason}", if reason.contains(NO_ANSWER) { "timed out waiting for" } else { "cannot reach a node at" })]
     Unreachable {
         /// Addresses that were tried.
         addresses: String,
@@ -76,6 +79,16 @@ impl Error {
     /// Whether the same call may succeed later.
     pub fn is_retryable(&self) -> bool {
         !matches!(self, Error::Refused { .. } | Error::Defect { .. })
+    }
+
+    pub(crate) fn with_note(mut self, note: &str) -> Self {
+        let (Error::Refused { message: text, .. }
+        | Error::Unavailable { message: text, .. }
+        | Error::Defect { message: text, .. }
+        | Error::Unreachable { reason: text, .. }
+        | Error::Disconnected { reason: text, .. }) = &mut self;
+        *text = format!("{text}; {note}");
+        self
     }
 
     /// An argument is malformed or out of range.

@@ -1,5 +1,6 @@
 //! The moso client, for programs that submit or run jobs.
 //!
+//! Connect with [`Client::from_env`], and get a queue with [`Client::queue`].
 //! Define a [`JobKind`], enqueue its values on a [`Queue`], and run them with a [`TypedWorker`]:
 //!
 //! ```no_run
@@ -32,7 +33,8 @@
 //! }
 //! ```
 //!
-//! The guide in `client/docs/rust.md` builds a complete service.
+//! The [guide] builds a complete service, and its further pages cover [jobs](guide::jobs), [workers](guide::workers),
+//! [failures](guide::failures) and [tests](guide::testing).
 //!
 //! # Connecting
 //!
@@ -59,30 +61,42 @@
 
 #![warn(missing_docs)]
 
+// Rustdoc lists the methods of `Client` in the order of these modules.
+mod discovery;
+
+pub mod typed;
+
+mod client;
+
 mod bodies;
 pub mod calls;
-mod client;
 mod cluster;
-mod discovery;
 mod error;
 mod jobs;
 pub mod limits;
 #[cfg(unix)]
+#[doc(hidden)]
 pub mod local;
+#[doc(hidden)]
 pub mod login;
 mod net;
 mod options;
 pub mod output;
 pub mod schedules;
 mod session;
-pub mod typed;
 mod worker;
 
-pub use bodies::command::{BadCommand, Command};
+#[doc(hidden)]
+pub use bodies::command::BadCommand;
+pub use bodies::command::Command;
+#[doc(hidden)]
 pub use bodies::staged::{BadBody, StagedCommand, StagedKind};
 pub use client::Client;
+#[doc(hidden)]
 pub use cluster::backup::ShardCopy;
-pub use discovery::discover::{ConnectError, Discovery, is_loopback};
+#[doc(hidden)]
+pub use discovery::discover::is_loopback;
+pub use discovery::discover::{ConnectError, Discovery};
 pub use discovery::settings::{Settings, Source};
 pub use error::{Error, Result};
 pub use jobs::submit::Submission;
@@ -95,27 +109,37 @@ pub use options::ClientOptions;
 pub use session::{Session, SessionOptions, Turn};
 #[doc(inline)]
 pub use typed::{
-    Context, JobError, JobHandle, JobKind, JobOptions, JobState, JobStatus, OutputError, Queue, TestJob, TraceContext,
-    TypedWorker,
+    Context, JobError, JobHandle, JobKind, JobOptions, JobQuery, JobState, JobStatus, Next, OutputError, Queue,
+    TestJob, TestQueue, TraceContext, TypedWorker,
 };
 pub use worker::job::{Job, LiveOutput, Phase};
 pub use worker::lifetime::Leaving;
+#[doc(hidden)]
 pub use worker::machine::{control_group_limits, this_machine};
 pub use worker::outcome::JobOutcome;
 pub use worker::signal::Stop;
 pub use worker::{Worker, WorkerHandle, WorkerReport};
 
-/// Compiles the Rust examples in the manual.
-#[cfg(doctest)]
-mod manual {
-    #[doc = include_str!("../../README.md")]
-    mod readme {}
-    #[doc = include_str!("../docs/rust.md")]
-    mod guide {}
+#[cfg(any(doc, doctest))]
+#[doc = include_str!("../docs/rust.md")]
+pub mod guide {
     #[doc = include_str!("../docs/rust-jobs.md")]
-    mod jobs {}
+    pub mod jobs {}
+
     #[doc = include_str!("../docs/rust-workers.md")]
-    mod workers {}
+    pub mod workers {}
+
+    #[doc = include_str!("../docs/rust-failures.md")]
+    pub mod failures {}
+
+    #[doc = include_str!("../docs/rust-testing.md")]
+    pub mod testing {}
+
     #[doc = include_str!("../docs/rust-low-level.md")]
-    mod low_level {}
+    pub mod low_level {}
 }
+
+/// Compiles the examples in the README.
+#[cfg(doctest)]
+#[doc = include_str!("../../README.md")]
+mod readme {}

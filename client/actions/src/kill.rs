@@ -1,6 +1,7 @@
 //! Kills jobs, and optionally the tasks that depend on them.
 
 use crate::compat;
+use moso_client::v1::{BulkRequest, Selection, bulk_request};
 use moso_client::{Client, Code};
 use moso_data::{Error, Result};
 use moso_proto::v1::act_request::Action;
@@ -26,19 +27,27 @@ impl Kill {
     ///
     /// # Errors
     /// [`Error::Invalid`] if [`downstream`](Self::downstream) is set and the selector does not select whole tasks.
-    pub async fn run(self, client: &Client, mut selector: Selector) -> Result<ActReply> {
+    pub async fn run(self, client: &Client, selector: Selector) -> Result<ActReply> {
+        Ok(client.bulk(self.request(client, selector.into()).await?, drop).await?.result.unwrap_or_default().into())
+    }
+
+    /// The request for [`Client::bulk`] that kills the selected jobs.
+    ///
+    /// # Errors
+    /// The same as [`run`](Self::run).
+    pub async fn request(self, client: &Client, mut selection: Selection) -> Result<BulkRequest> {
         let Kill { code, soft, downstream, dry_run } = self;
         if downstream {
-            let tasks = std::mem::take(&mut selector.tasks);
-            if tasks.is_empty() || selector != Selector::default() {
+            let tasks = std::mem::take(&mut selection.selector.get_or_insert_default().tasks);
+            if tasks.is_empty() || !selection.is_empty() {
                 let text = "downstream tasks can be killed only with whole tasks: use --task, and no other filter";
                 return Err(Error::Invalid(text.into()));
             }
-            selector.tasks = with_downstream(client, tasks).await?;
+            selection.selector.get_or_insert_default().tasks = with_downstream(client, tasks).await?;
         }
         let action = if soft { Action::Finish(v1::Finish { code }) } else { Action::Kill(v1::Kill { code }) };
-        let request = ActRequest { selector: Some(selector), action: Some(action), dry_run, ..ActRequest::default() };
-        Ok(client.act(request).await?)
+        let request = ActRequest { action: Some(action), dry_run, ..ActRequest::default() };
+        Ok(selection.bulk(bulk_request::Action::Act(request)))
     }
 }
 

@@ -1,6 +1,7 @@
 //! Runs unsuccessful jobs again.
 
 use moso_client::Client;
+use moso_client::v1::{Selection, bulk_request::Action};
 use moso_data::{Amendment, Error, Result};
 use moso_overview::text;
 use moso_proto::v1::{AgainReply, AgainRequest, Selector};
@@ -12,7 +13,23 @@ use std::path::PathBuf;
 /// # Errors
 /// [`Error::Invalid`] if there is an amendment, but the request does not select whole tasks or is a dry run.
 pub async fn retry(client: &Client, request: AgainRequest, amendment: Option<Amendment>) -> Result<AgainReply> {
-    match whole_tasks(&request) {
+    let selection = Selection { selector: request.selector.clone(), ..Selection::default() };
+    retry_selection(client, selection, request, amendment, drop).await
+}
+
+/// Like [`retry`], but `selection` replaces the request's selector, and `progress` is as in [`Client::bulk`].
+///
+/// # Errors
+/// The same as [`retry`].
+pub async fn retry_selection(
+    client: &Client,
+    selection: Selection,
+    request: AgainRequest,
+    amendment: Option<Amendment>,
+    progress: impl FnMut(u64),
+) -> Result<AgainReply> {
+    let request = AgainRequest { selector: selection.selector.clone(), ..request };
+    match whole_tasks(&request).filter(|_| selection.is_plain()) {
         Some(tasks) if amendment.is_some() || has_changed_inputs(client, &tasks, &Amendment::default()).await => {
             amend_and_retry(client, &tasks, &amendment.unwrap_or_default().finished(request.finished), request.attempts)
                 .await
@@ -22,7 +39,7 @@ pub async fn retry(client: &Client, request: AgainRequest, amendment: Option<Ame
              --dry-run (to change the queue, use --to)"
                 .into(),
         )),
-        _ => Ok(client.again(request).await?),
+        _ => Ok(client.bulk(selection.bulk(Action::Again(request)), progress).await?.result.unwrap_or_default()),
     }
 }
 

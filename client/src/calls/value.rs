@@ -1,5 +1,6 @@
 //! Return values, which travel with their result if they are small, and otherwise as files.
 
+use super::PAUSE;
 use super::patiently;
 use crate::client::Client;
 use crate::error::{Error, Result};
@@ -10,16 +11,21 @@ use crate::worker::job::Job;
 use bytes::Bytes;
 use moso_proto::Code;
 use moso_proto::call::{VALUE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, too_large};
+use moso_proto::setting::USER_FILES_MIB;
 use moso_proto::v1::{AwaitRequest, Data, FileBytes, JobEnd};
 use std::ops::Range;
 use std::time::Duration;
+
+/// The longest pause before an upload is repeated that a quota has refused.
+const QUOTA_PAUSE_MAX: Duration = Duration::from_secs(15);
 
 impl Client {
     /// Prepares what a job returns for [`JobOutcome::value`](crate::JobOutcome::value). Up to 3 KiB travel with the
     /// result, and more is stored as a file that only the job's owner can read.
     ///
     /// # Errors
-    /// [`Code::TooLarge`] above 100 MiB. An outage is waited out.
+    /// [`Code::TooLarge`] above 100 MiB. An outage is waited out, and so is a full quota of the job's owner, unless the
+    /// job must stop.
     pub async fn store_value(&self, job: &Job, value: Bytes) -> Result<Data> {
         if value.len() <= VALUE_INLINE_BYTES_MAX {
             return Ok(Data { bytes: value, ..Data::default() });
@@ -27,7 +33,24 @@ impl Client {
             return Err(Error::Refused { code: Code::TooLarge, message: too_large(value.len() as u64) });
         }
         let whole = FileBytes { data: value, job_id: job.id, attempt: job.attempt, value: true };
-        Ok(Data { file: Box::pin(patiently(|| self.put(whole.clone()))).await?.name, ..Data::default() })
+        let mut pause = PAUSE;
+        loop {
+            match Box::pin(patiently(|| self.put(whole.clone()))).await {
+                // Failing the attempt would repeat work that has succeeded.
+                Err(Error::Refused { code: Code::TooLarge, message })
+                    if message.contains(USER_FILES_MIB.name) && !job.must_stop() =>
+                {
+                    tracing::warn!(job = job.id, "cannot store the job's output yet: {message}");
+                    job.set_waits(Some(&format!("its output cannot be stored yet: {message}")));
+                }
+                stored => {
+                    job.set_waits(None);
+                    return Ok(Data { file: stored?.name, ..Data::default() });
+                }
+            }
+            let _ = tokio::time::timeout(pause, job.stopped()).await;
+            pause = QUOTA_PAUSE_MAX.min(pause * 2);
+        }
     }
 
     /// The bytes of a value, a function or its arguments, wherever they are.

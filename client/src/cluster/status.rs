@@ -1,6 +1,7 @@
 //! Asks how the cluster is, and not only a node that is cut off from it.
 
 use crate::client::Client;
+use crate::error::NO_ANSWER;
 use crate::error::{Error, Result};
 use crate::net::retry::Failure;
 use crate::net::stubs::admin;
@@ -51,7 +52,7 @@ impl Client {
         let unreachable = |reason| Error::Unreachable { addresses: address.to_owned(), reason };
         let mut node = admin(&self.pool().named(address)?);
         let reply = tokio::time::timeout(timeout, node.cluster(ClusterRequest { local: false })).await;
-        let reply = reply.map_err(|_| unreachable(format!("no answer within {timeout:?}")))?;
+        let reply = reply.map_err(|_| unreachable(format!("{NO_ANSWER} {timeout:?}")))?;
         let reply = reply.map_err(|status| match Failure::of(&status, address) {
             Failure::Transport(reason) => unreachable(reason),
             Failure::Final(error) | Failure::Later(error) | Failure::Moved { error, .. } => error,
@@ -81,11 +82,17 @@ impl Client {
         for address in addresses.iter().take(OTHERS_MAX) {
             answers.push(self.status_at(address, patience));
         }
+        let mut is_up = false;
         while let Some(answer) = answers.next().await {
+            is_up |= answer.is_ok();
             if let Some(outage) = answer.ok().as_ref().and_then(outage) {
                 let reason = format!("{reason}; {outage}: see `moso status`");
                 return Error::Unreachable { addresses: tried.clone(), reason };
             }
+        }
+        if is_up && reason.contains(NO_ANSWER) {
+            let message = format!("the cluster is running, but the request timed out ({reason}): see `moso status`");
+            return Error::Unavailable { code: crate::Code::Timeout, message, retry_after: None };
         }
         error
     }

@@ -7,6 +7,7 @@ use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use moso_proto::Code;
 use moso_proto::ListOrder;
 use moso_proto::v1::{JobList, JobView, ListAttemptsRequest, ListRequest, Selector, TaskView};
+use moso_proto::v1::{Selection, SelectionPage};
 use std::cmp::Reverse;
 use std::collections::HashMap;
 
@@ -34,10 +35,16 @@ impl Client {
     /// # }
     /// ```
     pub fn stream_jobs(&self, selector: Selector) -> BoxStream<'static, Result<JobView>> {
+        self.stream_selected_jobs(selector.into())
+    }
+
+    /// Like [`stream_jobs`](Self::stream_jobs), with a kind or a failure.
+    pub fn stream_selected_jobs(&self, selection: Selection) -> BoxStream<'static, Result<JobView>> {
         let client = self.clone();
-        let jobs = paged(selector, move |request| {
-            let client = client.clone();
-            async move { client.list_jobs_with_repeats(request).await.map(|page| (page.jobs, page.cursor)) }
+        let jobs = paged(Selector::default(), move |request| {
+            let (client, request) =
+                (client.clone(), SelectionPage { selection: Some(selection.clone()), ..request.into() });
+            async move { client.page_with_repeats(request).await.map(|page| (page.jobs, page.cursor)) }
         });
         distinct(jobs, |job: &JobView| job.job_id)
     }
@@ -48,9 +55,17 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn list_jobs_with_repeats(&self, request: ListRequest) -> Result<JobList> {
-        if request.cursor.is_empty() && request.selector.as_ref().is_some_and(|selector| !selector.tasks.is_empty()) {
+        self.page_with_repeats(request.into()).await
+    }
+
+    async fn page_with_repeats(&self, request: SelectionPage) -> Result<JobList> {
+        let selector = request.selection.as_ref().and_then(|selection| selection.selector.as_ref());
+        if request.cursor.is_empty() && selector.is_some_and(|selector| !selector.tasks.is_empty()) {
             match self
-                .list_jobs(ListRequest::first_page(request.selector.clone(), ListOrder::Complete, request.limit))
+                .list_selected_jobs(SelectionPage {
+                    cursor: ListOrder::Complete.first_cursor().into(),
+                    ..request.clone()
+                })
                 .await
             {
                 // Older nodes do not know this cursor.
@@ -58,7 +73,7 @@ impl Client {
                 page => return page,
             }
         }
-        self.list_jobs(request).await
+        self.list_selected_jobs(request).await
     }
 
     /// The attempts that match a selector and ended on the day of this Unix time in ms or later, except for last ones
@@ -91,28 +106,43 @@ impl Client {
 
     /// All tasks that match a selector. The stream ends after its first error.
     pub fn stream_tasks(&self, selector: Selector) -> BoxStream<'static, Result<TaskView>> {
+        self.stream_selected_tasks(selector.into())
+    }
+
+    /// Like [`stream_tasks`](Self::stream_tasks), with a kind.
+    pub fn stream_selected_tasks(&self, selection: Selection) -> BoxStream<'static, Result<TaskView>> {
         let client = self.clone();
-        let tasks = paged(selector, move |request| {
-            let client = client.clone();
-            async move { client.list_tasks(request).await.map(|page| (page.tasks, page.cursor)) }
+        let tasks = paged(Selector::default(), move |request| {
+            let (client, request) =
+                (client.clone(), SelectionPage { selection: Some(selection.clone()), ..request.into() });
+            async move { client.list_selected_tasks(request).await.map(|page| (page.tasks, page.cursor)) }
         });
         distinct(tasks, |task: &TaskView| task.task_id)
     }
 
     /// The `limit` newest tasks that match a selector, newest first, and whether there may be older ones. The maximum
-    /// is 10,000 tasks.
+    /// is 10,000 tasks. The search is limited too, so there may be older ones although it has found fewer than `limit`.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn newest_tasks(&self, selector: Selector, limit: u32) -> Result<(Vec<TaskView>, bool)> {
-        let request = ListRequest::first_page(selector.clone(), ListOrder::Newest, limit.saturating_add(1));
+        self.newest_selected_tasks(selector.into(), limit).await
+    }
+
+    /// Like [`newest_tasks`](Self::newest_tasks), with a kind.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn newest_selected_tasks(&self, selection: Selection, limit: u32) -> Result<(Vec<TaskView>, bool)> {
+        let cursor = ListOrder::Newest.first_cursor().into();
+        let request = SelectionPage { selection: Some(selection.clone()), limit: limit.saturating_add(1), cursor };
         let mut has_older = false;
-        let mut found = match self.list_tasks(request).await {
+        let mut found = match self.list_selected_tasks(request).await {
             // Nodes of version 0.1 cannot look for the newest tasks.
-            Err(Error::Refused { code: Code::Invalid, .. }) => self.stream_tasks(selector),
+            Err(Error::Refused { code: Code::Invalid, .. }) => self.stream_selected_tasks(selection),
             page => {
-                let tasks = page?.tasks;
-                has_older = tasks.len() >= PAGE_MAX as usize;
+                let moso_proto::v1::TaskList { tasks, cursor } = page?;
+                has_older = tasks.len() >= PAGE_MAX as usize || !cursor.is_empty();
                 stream::iter(tasks).map(Ok).boxed()
             }
         };

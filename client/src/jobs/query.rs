@@ -4,6 +4,8 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::net::pool::Node;
 use crate::net::stubs::jobs;
+use moso_proto::v1::BulkRequest;
+use moso_proto::v1::bulk_request::Action;
 use moso_proto::v1::{
     ActReply, ActRequest, AgainReply, AgainRequest, CountRequest, EndedList, EndedRequest, Explanation, JobList,
     JobRequest, JobView, ListRequest, LiveCount, NotifyReply, NotifyRequest, TaskList, TaskRequest, TaskView,
@@ -57,10 +59,7 @@ impl Client {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn list_jobs(&self, request: ListRequest) -> Result<JobList> {
-        self.call(None, request, |node, call| async move {
-            jobs(&node).list_jobs(self.allow_partial(call)).await.inspect(|page| self.note_missing(page))
-        })
-        .await
+        self.list_selected_jobs(request.into()).await
     }
 
     /// A page of the tasks that match a selector. Pages work as in [`list_jobs`](Self::list_jobs).
@@ -68,10 +67,7 @@ impl Client {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn list_tasks(&self, request: ListRequest) -> Result<TaskList> {
-        self.call(None, request, |node, call| async move {
-            jobs(&node).list_tasks(self.allow_partial(call)).await.inspect(|page| self.note_missing(page))
-        })
-        .await
+        self.list_selected_tasks(request.into()).await
     }
 
     /// Kills, holds, releases, retries or re-prioritises the jobs that match a selector. If `actor` is empty, the
@@ -79,7 +75,21 @@ impl Client {
     ///
     /// # Errors
     /// See [`Error`](crate::Error). Jobs that could not be changed are not an error; the reply counts them.
-    pub async fn act(&self, mut request: ActRequest) -> Result<ActReply> {
+    pub async fn act(&self, request: ActRequest) -> Result<ActReply> {
+        match &request.selector {
+            Some(selector) if selector.jobs.is_empty() && selector.tasks.is_empty() => {
+                Ok(self.in_bulk(Action::Act(request)).await?.into())
+            }
+            _ => self.act_in_one_call(request).await,
+        }
+    }
+
+    async fn in_bulk(&self, action: Action) -> Result<AgainReply> {
+        let request = BulkRequest { action: Some(action), ..BulkRequest::default() };
+        Ok(Box::pin(self.bulk(request, drop)).await?.result.unwrap_or_default())
+    }
+
+    pub(super) async fn act_in_one_call(&self, mut request: ActRequest) -> Result<ActReply> {
         if request.actor.is_empty() {
             request.actor.clone_from(&self.options().author);
         }
@@ -96,7 +106,16 @@ impl Client {
     ///
     /// # Errors
     /// The same as [`act`](Self::act).
-    pub async fn again(&self, mut request: AgainRequest) -> Result<AgainReply> {
+    pub async fn again(&self, request: AgainRequest) -> Result<AgainReply> {
+        match &request.selector {
+            Some(selector) if selector.jobs.len() != 1 => {
+                self.in_bulk(Action::Again(AgainRequest { asked_ago_ms: 0, ..request })).await
+            }
+            _ => self.again_in_one_call(request).await,
+        }
+    }
+
+    pub(super) async fn again_in_one_call(&self, mut request: AgainRequest) -> Result<AgainReply> {
         if request.actor.is_empty() {
             request.actor.clone_from(&self.options().author);
         }

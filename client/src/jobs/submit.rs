@@ -6,6 +6,7 @@ use crate::jobs::query::shard_of_task;
 use crate::limits::SUBMISSION_SHARED_BYTES_MAX;
 use crate::net::pool::new_id;
 use crate::net::stubs::jobs;
+use crate::net::stubs::waiting_jobs;
 use crate::net::submission_id::SubmissionId;
 use bytes::Bytes;
 use moso_proto::id::{shard_of_submission, shard_of_unique_key};
@@ -26,6 +27,8 @@ pub struct Submission {
     jobs: Vec<JobSpec>,
     array: u32,
     plan: Option<Plan>,
+    /// A task that has started does not make this one a duplicate.
+    pub(crate) unless_waiting: bool,
 }
 
 impl Submission {
@@ -36,7 +39,7 @@ impl Submission {
 
     /// Like [`new`](Self::new), for a caller that builds the same submission again instead of keeping a clone.
     pub(crate) fn sharing_id(task: TaskSpec, id: Arc<SubmissionId>) -> Self {
-        Submission { id, task, jobs: Vec::new(), array: 0, plan: None }
+        Submission { id, task, jobs: Vec::new(), array: 0, plan: None, unless_waiting: false }
     }
 
     /// Adds jobs, each with its own body. They get consecutive ids in this order.
@@ -152,10 +155,13 @@ impl Client {
     /// See [`Error`]. After [`Error::Unavailable`] or [`Error::Unreachable`] the task may or may not exist. It is safe
     /// to submit a clone of the same submission, which returns the first task's id.
     pub async fn submit(&self, mut submission: Submission) -> Result<SubmitReply> {
+        if let Some(recorder) = self.recorder() {
+            return submission.into_request().map(|request| recorder.record(request));
+        }
         self.refresh_if_idle().await;
         self.require_level(&submission.task, submission.plan.as_ref()).await?;
         let id = &submission.id.clone();
-        let bytes = submission.bytes();
+        let (bytes, unless_waiting) = (submission.bytes(), submission.unless_waiting);
         let plan = submission.plan.take();
         let request = submission.into_request()?;
         let shards = self.pool().shards();
@@ -170,6 +176,17 @@ impl Client {
             let submit = |node, mut call: Request<PlanRequest>| async move {
                 call.get_mut().request.get_or_insert_default().submission_id = id.begin(self.pool());
                 jobs(&node).submit_plan(call).await.inspect_err(|status| self.submission_failed(id, status))
+            };
+            return Box::pin(self.call(shard, request, submit)).await;
+        }
+        if unless_waiting {
+            Box::pin(self.require_feature("a key that is unique until its job starts", level::BULK)).await?;
+            let submit = |node, mut call: Request<SubmitRequest>| async move {
+                call.get_mut().submission_id = id.begin(self.pool());
+                waiting_jobs(&node)
+                    .submit_unless_waiting(call)
+                    .await
+                    .inspect_err(|status| self.submission_failed(id, status))
             };
             return Box::pin(self.call(shard, request, submit)).await;
         }

@@ -1,6 +1,7 @@
 //! Watches a task until it has ended.
 
 use crate::client::Client;
+use crate::error::NO_ANSWER;
 use crate::error::Result;
 use crate::jobs::query::shard_of_task;
 use crate::net::retry::{Failure, Tries};
@@ -92,7 +93,7 @@ impl Watch {
                 let failure = Failure::of(&status, &address);
                 Err((address, failure))
             }
-            Err(_) => Err((address, Failure::Transport(format!("no answer within {deadline:?}")))),
+            Err(_) => Err((address, Failure::Transport(format!("{NO_ANSWER} {deadline:?}")))),
         }
     }
 }

@@ -82,6 +82,10 @@ impl Pool {
         Ok(Pool { state: Mutex::new(state), discover, lines })
     }
 
+    pub fn empty(lines: Connector) -> Self {
+        Pool { state: Mutex::default(), discover: false, lines }
+    }
+
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().expect("no code panics while it holds this lock")
     }

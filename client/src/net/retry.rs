@@ -1,6 +1,7 @@
 //! Decides which failed calls to retry, when, and on which node.
 
 use crate::client::Client;
+use crate::error::NO_ANSWER;
 use crate::error::{Error, Result};
 use crate::net::pool::Node;
 use moso_proto::{Code, META_CODE, META_LEADER, META_RETRY_AFTER};
@@ -89,6 +90,12 @@ impl Failure {
                 node: node.to_owned(),
                 message: format!("not a compatible moso node: {message}"),
             }),
+            // tonic reports an expired deadline as a cancellation.
+            Grpc::DeadlineExceeded | Grpc::Cancelled
+                if status.code() != Grpc::Cancelled || message == tonic::TimeoutExpired(()).to_string() =>
+            {
+                Failure::Transport(format!("{NO_ANSWER} the call's deadline"))
+            }
             _ => Failure::Transport(message),
         }
     }
@@ -142,6 +149,12 @@ impl<'a> Tries<'a> {
         let leader = || Some(pool.leader(self.shard?)?.to_string());
         let preferred = self.preferred.take().or_else(leader);
         self.forced.take().unwrap_or_else(|| pool.pick(preferred.as_deref(), self.attempt_began))
+    }
+
+    /// Starts the retry budget again, for a long call that makes progress.
+    pub fn renew_budget(&mut self) {
+        (self.started, self.redirects) = (Instant::now(), 0);
+        self.backoff.reset();
     }
 
     /// Tries this node first.
@@ -247,6 +260,7 @@ impl Client {
         F: Fn(Node, Request<Q>) -> Fut,
         Fut: Future<Output = std::result::Result<Response<T>, Status>>,
     {
+        self.check_has_cluster()?;
         self.refresh_when_due(None);
         let mut tries = Tries::new(self, shard);
         loop {
@@ -260,7 +274,7 @@ impl Client {
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => Failure::of(&status, &address),
-                Err(_) => Failure::Transport(format!("no answer within {deadline:?}")),
+                Err(_) => Failure::Transport(format!("{NO_ANSWER} {deadline:?}")),
             };
             tracing::debug!(node = %address, ?failure, "a request attempt failed");
             tries.after(failure, &address).await?;

@@ -1,6 +1,7 @@
 //! A session's stream to one node.
 
 use crate::client::Client;
+use crate::error::NO_ANSWER;
 use crate::error::{Error, Result};
 use crate::limits::FRAMES_QUEUED_MAX;
 use crate::net::pool::Node;
@@ -74,7 +75,7 @@ impl Wire {
                     return Ok(wire);
                 }
                 Ok(Err(status)) => Failure::of(&status, &address),
-                Err(_) => Failure::Transport(format!("no answer within {deadline:?}")),
+                Err(_) => Failure::Transport(format!("{NO_ANSWER} {deadline:?}")),
             };
             tracing::debug!(node = %address, ?failure, "cannot open a session");
             tries.after(failure, &address).await?;

@@ -2,14 +2,21 @@
 
 use super::kind::JobKind;
 use super::queue::Queue;
+use super::request::start_ms;
 use super::status::{JobStatus, OutputError, returned_value};
+use crate::JobOptions;
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::net::stubs::waiting_jobs;
 use moso_proto::Code;
+use moso_proto::level;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{ActRefusal, ActRequest, AgainRequest, Kill, Selector, SubmitReply};
+use moso_proto::v1::{KeyRequest, RescheduleRequest};
+use moso_proto::v1::{Selection, bulk_request};
 use std::fmt;
 use std::marker::PhantomData;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A job in the cluster. Dropping the handle does not affect the job.
 pub struct JobHandle<K> {
@@ -40,6 +47,29 @@ impl Queue {
             return Err(Error::invalid(format!("job {id} is of kind {:?}, not {kind:?}", job.body_type)));
         }
         Ok(JobHandle { client: self.client.clone(), id, task_id: job.task_id, is_duplicate: false, kind: PhantomData })
+    }
+
+    /// Returns the caller's job that has this [unique key](super::Enqueue::unique_key). A job loses its key when it ends.
+    ///
+    /// # Errors
+    /// [`Code::WrongState`] if the cluster is below feature level 10.
+    pub async fn find<K: JobKind>(&self, key: impl ToString) -> Result<Option<JobHandle<K>>> {
+        self.find_as(K::NAME, key).await
+    }
+
+    /// Like [`find`](Self::find), for a kind whose name is known only at run time.
+    ///
+    /// # Errors
+    /// The same as for [`find`](Self::find).
+    pub async fn find_as<K: JobKind>(&self, kind: &str, key: impl ToString) -> Result<Option<JobHandle<K>>> {
+        let task = self.spec(kind, &JobOptions::new())?;
+        let request = KeyRequest { queue: task.queue, owner: task.owner, kind: task.body_type, key: key.to_string() };
+        self.client.require_feature("finding a job by its key", level::BULK).await?;
+        let reply = self
+            .client
+            .call(None, request, |node, call| async move { waiting_jobs(&node).find_by_key(call).await })
+            .await?;
+        Ok((reply.task_id > 0).then(|| JobHandle::submitted(self.client.clone(), &reply, 0)))
     }
 }
 
@@ -74,6 +104,7 @@ impl<K: JobKind> JobHandle<K> {
     /// # Errors
     /// See [`OutputError`].
     pub async fn output(&self) -> std::result::Result<K::Output, OutputError> {
+        self.client.check_has_cluster()?;
         let value = returned_value(self.client.wait_for_end(self.id).await?)?;
         let bytes = self.client.read_data(value).await?;
         let json: &[u8] = if bytes.is_empty() { b"null" } else { &bytes };
@@ -113,6 +144,42 @@ impl<K: JobKind> JobHandle<K> {
             return Ok(true);
         }
         self.check_refusals("retry", &reply.refused).map(|()| false)
+    }
+
+    /// Sets the earliest start of a job that is waiting, or that of its next attempt. A time in the past makes it ready. A
+    /// held job stays held.
+    ///
+    /// # Errors
+    /// [`Code::WrongState`] if a worker has the job, if it has ended, or if the cluster is below feature level 10.
+    pub async fn reschedule(&self, time: impl Into<SystemTime>) -> Result<()> {
+        let start_ms = start_ms(time.into().duration_since(UNIX_EPOCH).unwrap_or_default())?;
+        let request = RescheduleRequest { job_id: self.id, start_ms, actor: self.client.options().author.clone() };
+        self.client.require_feature("rescheduling a job", level::BULK).await?;
+        let reply = self
+            .client
+            .call(None, request, |node, call| async move { waiting_jobs(&node).reschedule(call).await })
+            .await?;
+        self.check_refusals("reschedule", &reply.refused)
+    }
+
+    /// Reads the job's payload. Returns `None` if the cluster no longer keeps it, as after the job has succeeded.
+    ///
+    /// # Errors
+    /// [`Code::Forbidden`] if the caller may not read it, and [`Code::Invalid`] if it is not a `K`.
+    pub async fn payload(&self) -> Result<Option<K>> {
+        let body = self.client.job_with_body(self.id).await?.body;
+        let decoded = (!body.is_empty()).then(|| serde_json::from_slice(&body)).transpose();
+        decoded.map_err(|error| Error::invalid(format!("cannot decode the payload of job {}: {error}", self.id)))
+    }
+
+    /// Deletes a job that has ended, with its payload and output.
+    ///
+    /// # Errors
+    /// [`Code::WrongState`] with the reason if the job cannot be deleted.
+    pub async fn delete(&self) -> Result<()> {
+        let selection = Selection { selector: self.selector(), ..Selection::default() };
+        let done = self.client.bulk(selection.bulk(bulk_request::Action::Delete(Default::default())), drop).await?;
+        self.check_refusals("delete", &done.result.unwrap_or_default().refused)
     }
 
     fn selector(&self) -> Option<Selector> {

@@ -27,6 +27,7 @@ pub(super) struct Request {
     /// The earliest start, as the time since the Unix epoch.
     pub not_before: Duration,
     pub unique_key: Option<String>,
+    pub is_unique_until_started: bool,
     pub trace: Option<TraceContext>,
 }
 
@@ -60,7 +61,14 @@ impl Request {
     pub fn new(queue: &Queue) -> Self {
         // The caller has not asked for this context, so it must not make an older cluster refuse the job.
         let trace = TraceContext::current().filter(|_| queue.client.pool().feature_level() >= level::TYPED_JOBS);
-        Request { queue: queue.clone(), kind: None, not_before: Duration::ZERO, unique_key: None, trace }
+        Request {
+            queue: queue.clone(),
+            kind: None,
+            not_before: Duration::ZERO,
+            unique_key: None,
+            is_unique_until_started: false,
+            trace,
+        }
     }
 
     pub fn start_after(&mut self, time: SystemTime, delay: Duration) {
@@ -76,7 +84,8 @@ impl Request {
     ) -> Result<SubmitReply> {
         let mut may_create = true;
         loop {
-            let task = Submission::sharing_id(self.spec::<K>(options)?, id.clone());
+            let mut task = Submission::sharing_id(self.spec::<K>(options)?, id.clone());
+            task.unless_waiting = self.is_unique_until_started;
             let submission = payloads.iter().cloned().fold(task, Submission::job);
             match self.queue.client.submit(submission).await {
                 Err(Error::Refused { code: Code::NotFound, .. }) if may_create => may_create = false,
@@ -105,7 +114,7 @@ impl Request {
 }
 
 /// Converts the earliest start to Unix milliseconds, unless it is too far ahead.
-fn start_ms(not_before: Duration) -> Result<u64> {
+pub(super) fn start_ms(not_before: Duration) -> Result<u64> {
     if not_before.is_zero() {
         return Ok(0);
     }

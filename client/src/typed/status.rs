@@ -6,7 +6,7 @@ use moso_proto::{Code, JobState as Detailed};
 use serde::Serialize;
 
 /// The stage of its life that a job has reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum JobState {
@@ -30,7 +30,7 @@ impl JobState {
         matches!(self, JobState::Finished | JobState::Failed | JobState::Cancelled)
     }
 
-    fn parse(name: &str) -> Result<Self, Error> {
+    pub(super) fn parse(name: &str) -> Result<Self, Error> {
         let unknown = |_| Error::Defect { node: "any".into(), message: format!("unknown job state {name:?}") };
         Ok(match name.parse::<Detailed>().map_err(unknown)? {
             Detailed::Activated => JobState::Ready,

@@ -20,8 +20,7 @@ pub struct Context<S = ()> {
 
 /// The part of a context that is the same for all jobs.
 pub(super) struct Shared<S> {
-    /// Only a test has no client.
-    pub client: Option<Client>,
+    pub client: Client,
     pub state: Arc<S>,
     /// Keeps the lease of a test job, which would count as cancelled without it.
     pub _test_lease: Option<Arc<Mutex<Held>>>,
@@ -70,19 +69,13 @@ impl<S> Context<S> {
     }
 
     /// The queue that the job came from, for enqueuing follow-up jobs.
-    ///
-    /// # Panics
-    /// In a test whose job has no [client](crate::TestJob::client).
     pub fn queue(&self) -> Queue {
         self.client().queue(self.queue_name())
     }
 
     /// The worker's client.
-    ///
-    /// # Panics
-    /// In a test whose job has no [client](crate::TestJob::client).
     pub fn client(&self) -> &Client {
-        self.shared.client.as_ref().expect("this test context has no client: set one with `TestJob::client`")
+        &self.shared.client
     }
 
     /// The trace context with which the job was enqueued.

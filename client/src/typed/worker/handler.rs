@@ -1,7 +1,8 @@
 //! Runs a typed handler for a leased job: decodes the payload, and turns the handler's result into an outcome.
 
 use super::context::{Context, Shared, cancelled};
-use super::error::{INVALID_OUTPUT, INVALID_PAYLOAD, JobError};
+use super::error::{INVALID_OUTPUT, JobError};
+use super::middleware::{Middleware, around};
 use crate::typed::json::{self, NULL};
 use crate::typed::kind::JobKind;
 use crate::typed::trace::JobTrace;
@@ -21,8 +22,17 @@ use std::time::{Duration, Instant};
 /// The start time of a shorter job adds nothing to its end time, given that they come from different clocks.
 const START_WORTH_RECORDING: Duration = Duration::from_millis(10);
 
-/// A handler with its types erased. The duration is the time that it gets to return after a cancellation.
-pub(super) type Handler = Box<dyn Fn(Job, Duration) -> BoxFuture<'static, JobOutcome> + Send + Sync>;
+/// A handler with its types erased.
+pub(super) type Handler = Box<dyn Fn(Job, Arc<Options>) -> BoxFuture<'static, JobOutcome> + Send + Sync>;
+
+/// What applies to all handlers of a worker.
+#[derive(Default)]
+pub(super) struct Options {
+    /// The time that a handler gets to return after a cancellation.
+    pub cancel_grace: Duration,
+    pub middleware: Vec<Middleware>,
+    pub retries_undecodable: bool,
+}
 
 /// A handler's output as JSON. `None` stands for `null`, which is not stored.
 type Encoded = Result<Option<Bytes>, JobError>;
@@ -35,14 +45,17 @@ where
     Fut: Future<Output = Result<K::Output, JobError>> + Send + 'static,
 {
     let handler = Arc::new(handler);
-    Box::new(move |job, grace| {
+    Box::new(move |job, options| {
+        let (grace, retries) = (options.cancel_grace, options.retries_undecodable);
         let (handler, trace) = (handler.clone(), JobTrace::new(&job.body_type, &job));
         let ctx = Context { job: Arc::new(job), shared: shared.clone() };
         Box::pin(trace.scope(async move {
             let started = Instant::now();
-            let output = {
-                let run = pin!(async { encode::<K>(handler(payload(&ctx)?, ctx.clone()).await?) });
-                unless_stopped(&ctx.job, grace, run).await
+            let own = ctx.clone();
+            let run = move || async move { encode::<K>(handler(payload(&own, retries)?, own).await?) };
+            let output = match &options.middleware[..] {
+                [] => unless_stopped(&ctx.job, grace, pin!(run())).await,
+                all => unless_stopped(&ctx.job, grace, pin!(around(all, &ctx.job, Box::pin(run())))).await,
             };
             conclude(&ctx, output.unwrap_or_else(|| Err(cancelled())), started, grace).await
         }))
@@ -56,35 +69,45 @@ where
     F: Fn(K, Context<S>) -> Result<K::Output, JobError> + Send + Sync + 'static,
 {
     let handler = Arc::new(handler);
-    Box::new(move |job, grace| {
+    Box::new(move |job, options| {
+        let (grace, retries) = (options.cancel_grace, options.retries_undecodable);
         let (handler, trace) = (handler.clone(), JobTrace::new(&job.body_type, &job));
         let ctx = Context { job: Arc::new(job), shared: shared.clone() };
         let run = {
             let (ctx, trace) = (ctx.clone(), trace.clone());
-            move || trace.sync_scope(|| encode::<K>(handler(payload(&ctx)?, ctx)?))
+            move || trace.sync_scope(|| encode::<K>(handler(payload(&ctx, retries)?, ctx)?))
         };
         Box::pin(trace.scope(async move {
             let started = Instant::now();
+            let (is_running, ended) = tokio::sync::oneshot::channel::<()>();
+            let run = async move {
+                match tokio::task::spawn_blocking(move || {
+                    let _is_running = is_running;
+                    run()
+                })
+                .await
+                {
+                    Ok(output) => output,
+                    Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+                    // The runtime is shutting down.
+                    Err(_) => Err(JobError::retry_after(Duration::ZERO)),
+                }
+            };
+            let output = match &options.middleware[..] {
+                [] => Some(run.await),
+                all => unless_stopped(&ctx.job, grace, pin!(around(all, &ctx.job, Box::pin(run)))).await,
+            };
             // A thread cannot be interrupted. Waiting for it keeps the slot and the lease, so that no other attempt overlaps.
-            match tokio::task::spawn_blocking(run).await {
-                Ok(output) => conclude(&ctx, output, started, grace).await,
-                Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-                // The runtime is shutting down.
-                Err(_) => JobOutcome::released(),
-            }
+            let _ = ended.await;
+            conclude(&ctx, output.unwrap_or_else(|| Err(cancelled())), started, grace).await
         }))
     })
 }
 
 /// Decodes the payload, unless the job was cancelled while it waited for a thread.
-fn payload<K: JobKind, S>(ctx: &Context<S>) -> Result<K, JobError> {
+fn payload<K: JobKind, S>(ctx: &Context<S>, retries: bool) -> Result<K, JobError> {
     ctx.check_cancelled()?;
-    serde_json::from_slice(&ctx.job.body).map_err(|error| {
-        JobError::permanent_with_code(
-            INVALID_PAYLOAD,
-            format!("cannot decode the payload of `{}`: {error}", ctx.kind()),
-        )
-    })
+    serde_json::from_slice(&ctx.job.body).map_err(|error| JobError::undecodable(ctx.kind(), &error, !retries))
 }
 
 fn encode<K: JobKind>(output: K::Output) -> Encoded {

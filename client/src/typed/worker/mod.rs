@@ -3,6 +3,7 @@
 mod context;
 mod error;
 mod handler;
+mod middleware;
 mod signals;
 mod test_job;
 #[cfg(test)]
@@ -10,6 +11,7 @@ mod tests;
 
 pub use context::Context;
 pub use error::JobError;
+pub use middleware::Next;
 pub use test_job::TestJob;
 
 use crate::client::Client;
@@ -50,7 +52,7 @@ impl Queue {
             client: self.client.clone(),
             worker,
             handlers: BTreeMap::new(),
-            cancel_grace: CANCEL_GRACE,
+            options: handler::Options { cancel_grace: CANCEL_GRACE, ..Default::default() },
             shutdown_triggers: Vec::new(),
             handles_signals: false,
             error: None,
@@ -97,7 +99,7 @@ struct Setup {
     client: Client,
     worker: Worker,
     handlers: BTreeMap<String, Handler>,
-    cancel_grace: Duration,
+    options: handler::Options,
     shutdown_triggers: Vec<BoxFuture<'static, ()>>,
     handles_signals: bool,
     /// The first mistake in building the worker, which `run` returns.
@@ -148,6 +150,39 @@ impl<S: Send + Sync + 'static> TypedWorker<S> {
         self.register(K::NAME, handler)
     }
 
+    /// Runs this function around every handler, including those that were added earlier. The middleware that is added
+    /// first is the outermost. Its result is that of the attempt, so it can replace an error, or skip the handler.
+    ///
+    /// ```no_run
+    /// # fn example(queue: moso_client::Queue) {
+    /// let worker = queue.worker().middleware(|ctx, next| async move {
+    ///     let started = std::time::Instant::now();
+    ///     let result = next.run().await;
+    ///     println!("{} took {:?}", ctx.kind(), started.elapsed());
+    ///     result
+    /// });
+    /// # }
+    /// ```
+    pub fn middleware<F, Fut>(mut self, middleware: F) -> Self
+    where
+        F: Fn(Context<S>, Next) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = std::result::Result<(), JobError>> + Send + 'static,
+    {
+        let shared = self.shared.clone();
+        self.setup
+            .options
+            .middleware
+            .push(Arc::new(move |job, next| Box::pin(middleware(Context { job, shared: shared.clone() }, next))));
+        self
+    }
+
+    /// Treats a payload that cannot be decoded as an ordinary failure, so that its job is retried while it has attempts
+    /// left. Rolling deployments need this, because old workers get new payloads. By default, such a job fails at once.
+    pub fn retry_undecodable(mut self) -> Self {
+        self.setup.options.retries_undecodable = true;
+        self
+    }
+
     fn register(mut self, kind: &str, handler: Handler) -> Self {
         let earlier = self.setup.handlers.insert(kind.to_owned(), handler);
         let duplicate = earlier.map(|_| Error::invalid(format!("the worker has two handlers for the kind `{kind}`")));
@@ -190,7 +225,7 @@ impl<S: Send + Sync + 'static> TypedWorker<S> {
 
     /// Sets how long an async handler may clean up after a cancellation before it is dropped. The default is 1 s.
     pub fn cancel_grace(mut self, time: Duration) -> Self {
-        self.setup.cancel_grace = time;
+        self.setup.options.cancel_grace = time;
         self
     }
 
@@ -242,12 +277,12 @@ impl<S: Send + Sync + 'static> TypedWorker<S> {
 
 impl Setup {
     fn with_state<S>(self, state: S) -> TypedWorker<S> {
-        let shared = Shared { client: Some(self.client.clone()), state: Arc::new(state), _test_lease: None };
+        let shared = Shared { client: self.client.clone(), state: Arc::new(state), _test_lease: None };
         TypedWorker { shared: Arc::new(shared), setup: self }
     }
 
     async fn run(self) -> Result<WorkerReport> {
-        let Setup { client, mut worker, handlers, cancel_grace, shutdown_triggers, handles_signals, error } = self;
+        let Setup { client, mut worker, handlers, options, shutdown_triggers, handles_signals, error } = self;
         if let Some(error) = error {
             return Err(error);
         } else if handlers.is_empty() {
@@ -264,8 +299,9 @@ impl Setup {
             prepared = prepare(&client, &request.queues) => prepared?,
             () = handle.stopping() => return Ok(WorkerReport::default()),
         }
+        let options = Arc::new(options);
         let dispatch = move |job: Job| match handlers.get(job.body_type.as_str()) {
-            Some(handler) => handler(job, cancel_grace),
+            Some(handler) => handler(job, options.clone()),
             // The cluster cannot filter jobs that were submitted before it reached feature level 8.
             None => Box::pin(async { JobOutcome::released() }),
         };

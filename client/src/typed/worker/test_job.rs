@@ -1,6 +1,7 @@
 //! A stand-in for a leased job, for unit tests of handlers.
 
 use super::context::{Context, Shared};
+use crate::TestQueue;
 use crate::client::Client;
 use crate::worker::held::{Held, Taken};
 use crate::worker::job::Job;
@@ -28,7 +29,8 @@ use std::time::{Duration, Instant};
 pub struct TestJob<S = ()> {
     pub(super) job: Job,
     state: Arc<S>,
-    client: Option<Client>,
+    client: Client,
+    queue: TestQueue,
     held: Arc<Mutex<Held>>,
 }
 
@@ -66,7 +68,14 @@ impl<S> TestJob<S> {
         };
         let mut held = Held::default();
         let Taken::New(job) = held.insert(lease, Instant::now(), 1) else { unreachable!("no other lease is held") };
-        TestJob { job, state: Arc::new(state), client: None, held: Arc::new(Mutex::new(held)) }
+        let queue = TestQueue::new("test");
+        TestJob {
+            job,
+            state: Arc::new(state),
+            client: queue.queue().client().clone(),
+            queue,
+            held: Arc::new(Mutex::new(held)),
+        }
     }
 
     /// Sets [`Context::job_id`].
@@ -95,7 +104,7 @@ impl<S> TestJob<S> {
 
     /// Sets [`Context::client`], for a handler that enqueues jobs in a test cluster.
     pub fn client(mut self, client: &Client) -> Self {
-        self.client = Some(client.clone());
+        self.client = client.clone();
         self
     }
 
@@ -104,6 +113,11 @@ impl<S> TestJob<S> {
         let shared =
             Shared { client: self.client.clone(), state: self.state.clone(), _test_lease: Some(self.held.clone()) };
         Context { job: Arc::new(self.job.clone()), shared: Arc::new(shared) }
+    }
+
+    /// Has the jobs that the handler has enqueued, unless the job was given a [client](Self::client).
+    pub fn queue(&self) -> &TestQueue {
+        &self.queue
     }
 
     /// The shared state, for checking what the handler has done.

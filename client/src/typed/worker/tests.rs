@@ -1,4 +1,4 @@
-use super::handler::{Handler, from_async, from_blocking};
+use super::handler::{Handler, Options, from_async, from_blocking};
 use super::{Context, JobError, TestJob};
 use crate::typed::kind::JobKind;
 use crate::worker::outcome::JobOutcome;
@@ -30,9 +30,18 @@ fn load() -> Result<u32, Outer> {
 }
 
 fn start<S>(handler: &Handler, test: &TestJob<S>, body: &'static str) -> BoxFuture<'static, JobOutcome> {
+    start_with(handler, test, body, Options { cancel_grace: GRACE, ..Options::default() })
+}
+
+fn start_with<S>(
+    handler: &Handler,
+    test: &TestJob<S>,
+    body: &'static str,
+    options: Options,
+) -> BoxFuture<'static, JobOutcome> {
     let mut job = test.job.clone();
     (job.body_type, job.body) = (Case::NAME.into(), body.into());
-    handler(job, GRACE)
+    handler(job, options.into())
 }
 
 #[tokio::test]
@@ -120,4 +129,38 @@ async fn a_test_context_outlives_its_job() {
 fn a_job_must_stop_when_its_worker_is_dropped() {
     let job = TestJob::new().job;
     assert!(job.must_stop());
+}
+
+#[tokio::test]
+async fn middleware_nests_in_order_keeps_the_output_and_sees_undecodable_payloads() {
+    let test = TestJob::new();
+    for (body, last) in [("7", "ok"), ("true", "failed")] {
+        let log = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
+        let mut worker = test.queue().queue().worker().retry_undecodable().state(log.clone());
+        for name in ["outer", "inner"] {
+            worker = worker.middleware(move |ctx, next| async move {
+                ctx.state().lock().unwrap().push(name);
+                let result = next.run().await;
+                ctx.state().lock().unwrap().push(if result.is_ok() { "ok" } else { "failed" });
+                result
+            });
+        }
+        let setup = worker.handle_blocking(|job: Case, _| Ok(Some(job.0))).setup;
+        let result = start_with(&setup.handlers[Case::NAME], &test, body, setup.options).await.result().clone();
+        assert_eq!(*log.lock().unwrap(), ["outer", "inner", last, last]);
+        assert_eq!((result.value.is_some(), result.no_retry), (last == "ok", false));
+    }
+}
+
+#[tokio::test]
+async fn a_test_job_records_what_its_handler_enqueues_and_refuses_other_calls() {
+    let test = TestJob::new();
+    let queue = test.context().queue();
+    let job = queue.enqueue(Case(1)).delay(GRACE).await.unwrap();
+    queue.enqueue_all([Case(2), Case(3)]).await.unwrap();
+    let recorded: Vec<_> =
+        test.queue().enqueued::<Case>().iter().map(|job| (job.payload.0, job.run_at.is_some())).collect();
+    assert_eq!(recorded, [(1, true), (2, false), (3, false)]);
+    assert!(job.output().await.is_err() && job.status().await.is_err() && queue.counts().await.is_err());
+    assert!(queue.jobs().retry().await.is_err());
 }

@@ -1,0 +1,100 @@
+//! Counts a queue's jobs by their kind, and its failed jobs by their error.
+
+use super::{JobQuery, Queue};
+use crate::{Code, Error, Result};
+use moso_proto::v1;
+use serde::Serialize;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+/// The jobs of one kind in a queue, returned by [`Queue::counts`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct KindCount {
+    /// The name of the kind.
+    pub kind: String,
+    /// Jobs that wait for a worker, or are held.
+    pub waiting: u64,
+    /// Jobs that wait for their start time.
+    pub scheduled: u64,
+    /// Jobs that a worker has.
+    pub running: u64,
+    /// Jobs that wait for their next attempt after a failure.
+    pub retrying: u64,
+    /// Jobs that will not be retried automatically.
+    pub failed: u64,
+    /// Since when the oldest of the `waiting` jobs has waited.
+    pub oldest: Option<SystemTime>,
+}
+
+/// Jobs that have failed with the same error, returned by [`JobQuery::failures`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct FailureGroup {
+    /// The error, with `#` for each word that has a digit. Pass it to [`JobQuery::failure`].
+    pub failure: String,
+    /// The number of jobs.
+    pub jobs: u64,
+    /// The ID of the job that failed last.
+    pub last_job: u64,
+}
+
+pub(super) fn time(unix_ms: u64) -> Option<SystemTime> {
+    UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms)).filter(|_| unix_ms > 0)
+}
+
+fn check_complete(reason: &str) -> Result<()> {
+    let message = format!("cannot count all jobs: {reason}");
+    if reason.is_empty() { Ok(()) } else { Err(Error::Refused { code: Code::TooLarge, message }) }
+}
+
+/// A queue is created by its first job or worker. Until then, it is empty.
+pub(super) fn or_empty<T: Default>(result: Result<T>) -> Result<T> {
+    result.or_else(|error| if error.code() == Some(Code::NotFound) { Ok(T::default()) } else { Err(error) })
+}
+
+impl Queue {
+    /// Counts the live and failed jobs of all owners, in the order of their kinds' names.
+    ///
+    /// # Errors
+    /// [`Code::WrongState`] if the cluster is below feature level 10, and [`Code::TooLarge`] if there are more than
+    /// 1,000 kinds or too many jobs. [`Client::count_kinds`](crate::Client::count_kinds) returns partial counts then.
+    pub async fn counts(&self) -> Result<Vec<KindCount>> {
+        let reply = or_empty(self.client.count_kinds(self.checked_name()?).await)?;
+        check_complete(&reply.incomplete)?;
+        let count = |v1::KindCount { kind, waiting, scheduled, running, retrying, failed, oldest_ms }| KindCount {
+            kind,
+            waiting,
+            scheduled,
+            running,
+            retrying,
+            failed,
+            oldest: time(oldest_ms),
+        };
+        Ok(reply.kinds.into_iter().map(count).collect())
+    }
+
+    /// To the cluster, an empty name would stand for all queues.
+    pub(super) fn checked_name(&self) -> Result<&str> {
+        Some(self.name())
+            .filter(|name| !name.is_empty())
+            .ok_or_else(|| Error::invalid("the name of the queue is empty"))
+    }
+}
+
+impl JobQuery {
+    /// Groups the failed jobs by their error, and returns the 1,000 largest groups, the largest first.
+    ///
+    /// # Errors
+    /// [`Code::TooLarge`] if there are too many jobs to count in one call.
+    pub async fn failures(&self) -> Result<Vec<FailureGroup>> {
+        let reply = or_empty(self.queue.client.group_failures(self.selection()?).await)?;
+        if reply.groups.len() < 1_000 {
+            check_complete(&reply.incomplete)?;
+        }
+        Ok(reply
+            .groups
+            .into_iter()
+            .map(|it| FailureGroup { failure: it.failure, jobs: it.jobs, last_job: it.last_job_id })
+            .collect())
+    }
+}

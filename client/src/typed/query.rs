@@ -1,0 +1,166 @@
+//! Lists, retries, cancels and deletes the jobs of a queue.
+
+use super::counts::time;
+use super::{JobKind, JobState, JobStatus, Queue};
+use crate::{Code, Error, Result};
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt, future};
+use moso_proto::v1::bulk_request::Action;
+use moso_proto::v1::{self, ActRequest, JobView, Selection, Selector};
+use serde::Serialize;
+use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+impl Queue {
+    /// Selects all jobs of the queue, of any owner. The methods of [`JobQuery`] narrow the selection and act on it.
+    pub fn jobs(&self) -> JobQuery {
+        JobQuery { queue: self.clone(), kind: None, state: None, failure: None }
+    }
+}
+
+/// Some jobs of a queue. Each call finds them anew, and most need feature level 10.
+///
+/// ```no_run
+/// # async fn example(queue: moso_client::Queue) -> moso_client::Result<()> {
+/// let failed = queue.jobs().kind("invoice").state(moso_client::JobState::Failed);
+/// println!("retried {} of {} jobs", failed.retry().await?.jobs, queue.jobs().count().await?);
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug)]
+#[must_use]
+pub struct JobQuery {
+    pub(super) queue: Queue,
+    kind: Option<String>,
+    state: Option<JobState>,
+    failure: Option<String>,
+}
+
+/// A job in a [list](JobQuery::list). [`Queue::job`] returns a handle for it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct JobInfo {
+    /// The job's ID.
+    pub id: u64,
+    /// The name of its kind.
+    pub kind: String,
+    /// The user who has enqueued it.
+    pub owner: String,
+    /// Its state and last error.
+    #[serde(flatten)]
+    pub status: JobStatus,
+    /// When it was enqueued.
+    pub created: SystemTime,
+    /// When it ended.
+    pub ended: Option<SystemTime>,
+}
+
+/// What an action has done.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct Changed {
+    /// The number of jobs that were changed.
+    pub jobs: u64,
+    /// The numbers of the selected jobs that were not changed, by reason.
+    pub skipped: BTreeMap<String, u64>,
+    /// A node failed during the action. It was completed, but may have changed more jobs than are counted.
+    pub interrupted: bool,
+}
+
+impl JobQuery {
+    /// Keeps only the jobs of the kind with this [name](JobKind::NAME).
+    pub fn kind(self, name: impl Into<String>) -> Self {
+        JobQuery { kind: Some(name.into()), ..self }
+    }
+
+    /// Keeps only the jobs of the kind `K`.
+    pub fn of<K: JobKind>(self) -> Self {
+        self.kind(K::NAME)
+    }
+
+    /// Keeps only the jobs in this state.
+    pub fn state(self, state: JobState) -> Self {
+        JobQuery { state: Some(state), ..self }
+    }
+
+    /// Keeps only the jobs of one of the groups that [`failures`](Self::failures) returns.
+    pub fn failure(self, failure: impl Into<String>) -> Self {
+        JobQuery { failure: Some(failure.into()), ..self }
+    }
+
+    /// Counts the jobs. Unless they are the failed or the running ones, this reads them all: prefer [`Queue::counts`].
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn count(&self) -> Result<u64> {
+        if let (Some(state @ (JobState::Failed | JobState::Running)), None) = (self.state, &self.failure)
+            && self.selection().is_ok()
+            && let Ok(mut kinds) = self.queue.counts().await
+        {
+            kinds.retain(|count| self.kind.as_ref().is_none_or(|kind| *kind == count.kind));
+            return Ok(kinds
+                .iter()
+                .map(|count| if state == JobState::Failed { count.failed } else { count.running })
+                .sum());
+        }
+        self.list().try_fold(0, |jobs, _| future::ok(jobs + 1)).await
+    }
+
+    /// Lists the jobs in no particular order, fetching pages as they are read. The stream ends after its first error.
+    pub fn list(&self) -> BoxStream<'static, Result<JobInfo>> {
+        let jobs = self.selection().map(|selection| self.queue.client.stream_selected_jobs(selection));
+        let exists = |job: &Result<_>| future::ready(!matches!(job, Err(Error::Refused { code: Code::NotFound, .. })));
+        futures::stream::iter([jobs]).try_flatten().filter(exists).map(|job| info(job?)).boxed()
+    }
+
+    /// Runs the failed and cancelled jobs again, each once, and ends the delay of those that await a retry.
+    ///
+    /// # Errors
+    /// See [`Client::bulk`](crate::Client::bulk).
+    pub async fn retry(&self) -> Result<Changed> {
+        self.act(Action::Again(Default::default())).await
+    }
+
+    /// Cancels the jobs that have not ended.
+    ///
+    /// # Errors
+    /// See [`Client::bulk`](crate::Client::bulk).
+    pub async fn cancel(&self) -> Result<Changed> {
+        let action = Some(v1::act_request::Action::Kill(v1::Kill::default()));
+        self.act(Action::Act(ActRequest { action, ..ActRequest::default() })).await
+    }
+
+    /// Deletes the jobs that have ended, with their payloads and outputs.
+    ///
+    /// # Errors
+    /// See [`Client::bulk`](crate::Client::bulk).
+    pub async fn delete(&self) -> Result<Changed> {
+        self.act(Action::Delete(Default::default())).await
+    }
+
+    async fn act(&self, action: Action) -> Result<Changed> {
+        let reply = self.queue.client.bulk(self.selection()?.bulk(action), drop).await?.result.unwrap_or_default();
+        let skipped = reply.refused.into_iter().map(|refusal| (refusal.reason, refusal.jobs)).collect();
+        Ok(Changed { jobs: reply.changed, skipped, interrupted: reply.interrupted })
+    }
+
+    pub(super) fn selection(&self) -> Result<Selection> {
+        if [&self.kind, &self.failure].into_iter().flatten().any(String::is_empty) {
+            return Err(Error::invalid("an empty kind or failure cannot be selected"));
+        }
+        let states = moso_proto::JobState::ALL.into_iter().map(|state| state.to_string());
+        let states = states.filter(|name| JobState::parse(name).ok() == self.state).collect();
+        let selector = Some(Selector { queue: self.queue.checked_name()?.into(), states, ..Selector::default() });
+        Ok(Selection {
+            selector,
+            kind: self.kind.clone().unwrap_or_default(),
+            failure: self.failure.clone().unwrap_or_default(),
+        })
+    }
+}
+
+fn info(job: JobView) -> Result<JobInfo> {
+    let (id, kind, owner) = (job.job_id, job.body_type.clone(), job.owner.clone());
+    let (created, ended) = (time(job.created_ms).unwrap_or(UNIX_EPOCH), time(job.ended_ms));
+    Ok(JobInfo { id, kind, owner, created, ended, status: JobStatus::of(job)? })
+}
