@@ -21,14 +21,16 @@ from .errors import Error, Incomplete, JobFailed, NotFound, RemoteError, Unavail
 if TYPE_CHECKING:
     from .executor import Executor
     from .periodic import Schedule, get_schedule, schedule, schedules
+    from .queries import JobQuery
     from .queues import Context, JobHandle, PermanentError, Queue, QueueWorker, RetryAfter
     from .tasks import Task, history, submit, submit_jobs, task
+    from .testing import Enqueued, TestQueue
     from .workers import Job, Worker, worker
 else:
 
     def __getattr__(name: str) -> object:
         """Loads these at their first use, because cloudpickle and logging take most of the time of an import."""
-        for module in ("periodic", "queues", "executor", "tasks", "workers") if name in __all__ else ():
+        for module in ("periodic", "queues", "testing", "executor", "tasks", "workers") if name in __all__ else ():
             if name in vars(found := importlib.import_module(f".{module}", __name__)):
                 return globals().setdefault(name, getattr(found, name))
         raise AttributeError(f"module 'moso' has no attribute {name!r}")
@@ -40,12 +42,14 @@ else:
 __all__ = [
     "Client",
     "Context",
+    "Enqueued",
     "Error",
     "Executor",
     "Incomplete",
     "Job",
     "JobFailed",
     "JobHandle",
+    "JobQuery",
     "NotFound",
     "PermanentError",
     "Queue",
@@ -54,6 +58,7 @@ __all__ = [
     "RetryAfter",
     "Schedule",
     "Task",
+    "TestQueue",
     "Unavailable",
     "Worker",
     "__version__",

@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import functools
 import json
 import math
 from collections.abc import Callable, Sequence
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Any, TypeVar, Union
 
 from . import _native
 from .client import Client, native
 from .periodic import Missed, Overlap, Schedule, encode_timing
+from .queries import JobQuery, Rows, State, decode_rows
 from .threads import RunningJob, ThreadedWorker, check_regular, summary
 from .waiting import log
 
 Duration = Union[str, float, timedelta]
 Handler = Callable[[Any, "Context"], object]
 H = TypeVar("H", bound=Handler)
+Middleware = Callable[[Any, "Context", Handler], object]
+M = TypeVar("M", bound=Middleware)
 
 
 def _duration(time: Duration) -> str:
@@ -86,12 +90,33 @@ class JobHandle:
         """Cancels the job, unless it has already ended."""
         self._queue.cancel(self.kind, self.id)
 
+    def retry(self) -> bool:
+        """Runs a failed or cancelled job again, or ends the delay before its retry. Returns whether there was anything to do."""
+        return self._queue.retry(self.kind, self.id)
+
+    def reschedule(self, when: Duration | datetime) -> None:
+        """Sets the earliest start of a job that no worker has: to a time, or to a delay from now."""
+        delay = when.timestamp() - datetime.now().timestamp() if isinstance(when, datetime) else when
+        self._queue.reschedule(self.kind, self.id, _duration(delay))
+
+    def payload(self) -> Any:
+        """Returns the job's payload. Raises `LookupError` if the cluster no longer keeps it, as after a success."""
+        payload = self._queue.payload(self.kind, self.id)
+        if payload is None:
+            raise LookupError(f"the payload of job {self.id} is no longer stored")
+        return json.loads(payload)
+
+    def delete(self) -> None:
+        """Deletes a job that has ended, with its payload and output."""
+        self._queue.delete(self.kind, self.id)
+
 
 class QueueWorker(ThreadedWorker[_native.TypedJob]):
     """Runs the jobs of the kinds for which it has a handler. `Queue.worker` creates it."""
 
     def __init__(self, connect: Callable[[list[str]], _native.Worker[_native.TypedJob]], slots: int) -> None:
         self._handlers: dict[str, Handler] = {}
+        self._middleware: list[Middleware] = []
         super().__init__(lambda: connect(list(self._handlers)), slots)
 
     def handle(self, kind: str) -> Callable[[H], H]:
@@ -110,6 +135,22 @@ class QueueWorker(ThreadedWorker[_native.TypedJob]):
 
         return register
 
+    def middleware(self, function: M) -> M:
+        """A decorator for a function that runs around every handler. The one that is added first is the outermost.
+
+        It gets the payload, the `Context` and `call_next`, and usually returns `call_next(payload, context)`.
+        """
+        check_regular(function)
+        if self._running:
+            raise RuntimeError("middleware must be added before the worker runs")
+        self._middleware.append(function)
+        return function
+
+    def _run_from(self, depth: int, payload: Any, context: Context) -> object:
+        if depth == len(self._middleware):
+            return self._handlers[context.kind](payload, context)
+        return self._middleware[depth](payload, context, functools.partial(self._run_from, depth + 1))
+
     def _pull(self, running: _native.Worker[_native.TypedJob]) -> None:
         while leased := running.next():
             context = Context(leased)
@@ -121,7 +162,7 @@ class QueueWorker(ThreadedWorker[_native.TypedJob]):
 
     def _call(self, leased: _native.TypedJob, context: Context) -> None:
         try:
-            output = self._handlers[context.kind](json.loads(leased.payload()), context)
+            output = self._run_from(0, json.loads(leased.payload()), context)
         except RetryAfter as retry:
             leased.retry_after(_duration(retry.delay))
             return
@@ -141,6 +182,9 @@ class Queue:
     def __repr__(self) -> str:
         return f"moso.Queue({self.name!r})"
 
+    def _cluster(self) -> _native.Client:
+        return self._client
+
     def enqueue(
         self,
         kind: str,
@@ -149,6 +193,7 @@ class Queue:
         delay: Duration | None = None,
         timeout: Duration | None = None,
         unique_key: str | None = None,
+        unique_until_started: str | None = None,
         priority: int | None = None,
         max_attempts: int | None = None,
         backoff: tuple[Duration, Duration] | None = None,
@@ -162,12 +207,16 @@ class Queue:
             delay: The job does not start before this time has passed.
             timeout: The longest run time of each attempt. By default there is no limit.
             unique_key: While one of your jobs with this key, kind and queue has not ended, that job is returned instead.
+            unique_until_started: Like `unique_key`, but that job is returned only if it has not started.
             priority: Higher values start first. The default is 1000.
             max_attempts: The number of attempts including the first. The default is 10.
             backoff: The first and the longest delay before a retry. The defaults are one second and one hour.
             tags: Tags that the worker must offer.
         """
+        if unique_key is not None and unique_until_started is not None:
+            raise ValueError("specify unique_key or unique_until_started, not both")
         options = {
+            "unique_until_started": None if unique_until_started is None else str(unique_until_started),
             "delay": _optional(delay),
             "timeout": _optional(timeout),
             "unique_key": None if unique_key is None else str(unique_key),
@@ -207,11 +256,27 @@ class Queue:
             "backoff": None if backoff is None else [_duration(time) for time in backoff],
             "tags": _words(tags),
         }
-        return Schedule(self._client, json.loads(self._native.schedule(timing, kind, _json(payload), _json(options))))
+        return Schedule(self._cluster(), json.loads(self._native.schedule(timing, kind, _json(payload), _json(options))))
 
     def job(self, kind: str, id: int) -> JobHandle:
         """Returns a handle for a job that was enqueued earlier, without contacting the cluster."""
         return JobHandle(self._native, kind, id)
+
+    def find(self, kind: str, key: str) -> JobHandle | None:
+        """Returns your job that has this unique key. A job loses its key when it ends."""
+        found = self._native.find(kind, str(key))
+        return None if found is None else self.job(kind, found)
+
+    def jobs(self, kind: str | None = None, *, state: State | None = None, failure: str | None = None) -> JobQuery:
+        """Selects jobs of any owner. `failure` is a value that `JobQuery.failures` has returned."""
+        return JobQuery(self._native, kind, state, failure)
+
+    def counts(self) -> Rows:
+        """Returns a row for each `kind`, with its `waiting`, `scheduled`, `running`, `retrying` and `failed` jobs.
+
+        `oldest` is the time since which the oldest of the waiting jobs has waited.
+        """
+        return decode_rows(self._native.counts())
 
     def worker(
         self,
@@ -236,6 +301,6 @@ class Queue:
         def connect(kinds: list[str]) -> _native.Worker[_native.TypedJob]:
             if not kinds:
                 raise ValueError("the worker has no handler: add one with @worker.handle(kind)")
-            return _native.Worker.typed(self._client, self.name, slots, (kinds, _words(tags)), *times)
+            return _native.Worker.typed(self._cluster(), self.name, slots, (kinds, _words(tags)), *times)
 
         return QueueWorker(connect, slots)

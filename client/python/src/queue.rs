@@ -5,12 +5,15 @@ use crate::error::Result;
 use crate::runtime::within;
 use crate::schedule::read_timing;
 use crate::spec::parsed;
+use futures::{StreamExt, TryStreamExt};
 use moso_client::JobKind;
+use moso_client::{JobQuery, JobState};
 use moso_overview::parse;
 use pyo3::prelude::*;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use std::time::Duration;
+use std::time::UNIX_EPOCH;
 
 /// A payload of any kind. It stays text, so that large integers and the order of keys are preserved.
 #[derive(Serialize, Deserialize)]
@@ -28,10 +31,18 @@ struct Options {
     delay: Option<String>,
     timeout: Option<String>,
     unique_key: Option<String>,
+    unique_until_started: Option<String>,
     priority: Option<i32>,
     max_attempts: Option<u32>,
     backoff: Option<(String, String)>,
     tags: Vec<String>,
+}
+
+/// The kind, state and failure of the wanted jobs, as a JSON list.
+fn select(queue: &moso_client::Queue, conditions: &str) -> Result<JobQuery> {
+    let (kind, state, failure): (Option<String>, Option<JobState>, Option<String>) = serde_json::from_str(conditions)?;
+    let query = kind.into_iter().fold(queue.jobs(), JobQuery::kind);
+    Ok(failure.into_iter().fold(state.into_iter().fold(query, JobQuery::state), JobQuery::failure))
 }
 
 pub fn duration(name: &str, text: &str) -> Result<Duration> {
@@ -58,10 +69,29 @@ macro_rules! with_options {
     }};
 }
 
+/// The fields of `moso.Enqueued`.
+type Enqueued = (u64, String, String, Option<f64>, Option<String>, i32, u32);
+
+/// How long a healthy cluster may take to answer.
+const ANSWER_SECONDS: f64 = 2.0;
+
+async fn output_if_ended(
+    queue: &moso_client::Queue,
+    kind: &str,
+    id: u64,
+) -> Option<std::result::Result<Box<RawValue>, moso_client::OutputError>> {
+    let job = queue.job_as::<Json>(kind, id).await.ok()?;
+    if job.status().await.ok()?.state.has_ended() { Some(job.output().await) } else { None }
+}
+
 #[pyclass(frozen, module = "moso._native")]
 pub struct Queue {
-    client: Py<Client>,
-    name: String,
+    backend: Backend,
+}
+
+enum Backend {
+    Cluster(Py<Client>, String),
+    Test(moso_client::TestQueue),
 }
 
 impl Queue {
@@ -70,7 +100,10 @@ impl Queue {
         py: Python<'_>,
         work: impl FnOnce(moso_client::Queue) -> F,
     ) -> PyResult<T> {
-        self.client.get().ask(py, |client| work(client.queue(&self.name)))
+        match &self.backend {
+            Backend::Cluster(client, name) => client.get().ask(py, |client| work(client.queue(name))),
+            Backend::Test(test) => crate::runtime::wait(py, work(test.queue())),
+        }
     }
 }
 
@@ -78,7 +111,33 @@ impl Queue {
 impl Queue {
     #[new]
     fn new(client: Py<Client>, name: String) -> Self {
-        Queue { client, name }
+        Queue { backend: Backend::Cluster(client, name) }
+    }
+
+    #[staticmethod]
+    fn test(name: String) -> Self {
+        Queue { backend: Backend::Test(moso_client::TestQueue::new(name)) }
+    }
+
+    fn enqueued(&self) -> Vec<Enqueued> {
+        let Backend::Test(test) = &self.backend else { return Vec::new() };
+        let mut all = Vec::new();
+        for kind in std::collections::BTreeSet::from_iter(test.kinds()) {
+            for job in test.enqueued_as::<Json>(&kind) {
+                let run_at =
+                    job.run_at.and_then(|time| time.duration_since(UNIX_EPOCH).ok()).map(|time| time.as_secs_f64());
+                all.push((
+                    job.id,
+                    kind.clone(),
+                    job.payload.0.get().to_owned(),
+                    run_at,
+                    job.unique_key,
+                    job.priority,
+                    job.max_attempts,
+                ));
+            }
+        }
+        all
     }
 
     fn enqueue(&self, py: Python<'_>, kind: String, payload: String, options: String) -> PyResult<(u64, bool)> {
@@ -90,6 +149,9 @@ impl Queue {
             }
             if let Some(key) = options.unique_key {
                 job = job.unique_key(key);
+            }
+            if let Some(key) = options.unique_until_started {
+                job = job.unique_until_started(key);
             }
             let job = with_options!(job, options).await?;
             Ok((job.id(), job.is_duplicate()))
@@ -114,8 +176,14 @@ impl Queue {
 
     fn output(&self, py: Python<'_>, kind: String, id: u64, seconds: Option<f64>) -> PyResult<Option<String>> {
         self.ask(py, |queue| async move {
-            let output = async { queue.job_as::<Json>(&kind, id).await?.output().await };
-            Ok(within(seconds, output).await.transpose()?.map(|json| json.get().to_owned()))
+            let output = match within(seconds, async { queue.job_as::<Json>(&kind, id).await?.output().await }).await {
+                // A short timeout passes before the cluster can say that the job has ended.
+                None if seconds < Some(ANSWER_SECONDS) => {
+                    within(Some(ANSWER_SECONDS), output_if_ended(&queue, &kind, id)).await.flatten()
+                }
+                output => output,
+            };
+            Ok(output.transpose()?.map(|json| json.get().to_owned()))
         })
     }
 
@@ -124,6 +192,65 @@ impl Queue {
             let status = queue.job_as::<Json>(&kind, id).await?.status().await?;
             Ok(serde_json::to_string(&status)?)
         })
+    }
+
+    fn retry(&self, py: Python<'_>, kind: String, id: u64) -> PyResult<bool> {
+        self.ask(py, |queue| async move { Ok(queue.job_as::<Json>(&kind, id).await?.retry().await?) })
+    }
+
+    fn delete(&self, py: Python<'_>, kind: String, id: u64) -> PyResult<()> {
+        self.ask(py, |queue| async move { Ok(queue.job_as::<Json>(&kind, id).await?.delete().await?) })
+    }
+
+    fn payload(&self, py: Python<'_>, kind: String, id: u64) -> PyResult<Option<String>> {
+        self.ask(py, |queue| async move {
+            Ok(queue.job_as::<Json>(&kind, id).await?.payload().await?.map(|json| json.0.get().to_owned()))
+        })
+    }
+
+    fn reschedule(&self, py: Python<'_>, kind: String, id: u64, delay: String) -> PyResult<()> {
+        self.ask(py, |queue| async move {
+            let start = std::time::SystemTime::now().checked_add(duration("delay", &delay)?);
+            let start =
+                start.ok_or_else(|| crate::error::Failure::Invalid(format!("the delay {delay} is too long")))?;
+            Ok(queue.job_as::<Json>(&kind, id).await?.reschedule(start).await?)
+        })
+    }
+
+    fn find(&self, py: Python<'_>, kind: String, key: String) -> PyResult<Option<u64>> {
+        self.ask(py, |queue| async move { Ok(queue.find_as::<Json>(&kind, key).await?.map(|job| job.id())) })
+    }
+
+    fn counts(&self, py: Python<'_>) -> PyResult<String> {
+        self.ask(py, |queue| async move { Ok(serde_json::to_string(&queue.counts().await?)?) })
+    }
+
+    fn count_jobs(&self, py: Python<'_>, conditions: String) -> PyResult<u64> {
+        self.ask(py, |queue| async move { Ok(select(&queue, &conditions)?.count().await?) })
+    }
+
+    fn list_jobs(&self, py: Python<'_>, conditions: String, limit: Option<usize>) -> PyResult<String> {
+        self.ask(py, |queue| async move {
+            let jobs: Vec<_> =
+                select(&queue, &conditions)?.list().take(limit.unwrap_or(usize::MAX)).try_collect().await?;
+            Ok(serde_json::to_string(&jobs)?)
+        })
+    }
+
+    fn failures(&self, py: Python<'_>, conditions: String) -> PyResult<String> {
+        self.ask(py, |queue| async move { Ok(serde_json::to_string(&select(&queue, &conditions)?.failures().await?)?) })
+    }
+
+    fn retry_jobs(&self, py: Python<'_>, conditions: String) -> PyResult<String> {
+        self.ask(py, |queue| async move { Ok(serde_json::to_string(&select(&queue, &conditions)?.retry().await?)?) })
+    }
+
+    fn cancel_jobs(&self, py: Python<'_>, conditions: String) -> PyResult<String> {
+        self.ask(py, |queue| async move { Ok(serde_json::to_string(&select(&queue, &conditions)?.cancel().await?)?) })
+    }
+
+    fn delete_jobs(&self, py: Python<'_>, conditions: String) -> PyResult<String> {
+        self.ask(py, |queue| async move { Ok(serde_json::to_string(&select(&queue, &conditions)?.delete().await?)?) })
     }
 
     fn cancel(&self, py: Python<'_>, kind: String, id: u64) -> PyResult<()> {

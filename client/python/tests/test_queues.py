@@ -113,3 +113,45 @@ def test_the_example_prints_what_it_says(queue: Queue) -> None:
     (example,) = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[1] / "docs/queues.md").read_text(), re.DOTALL)
     output = printed(example, env={**os.environ, "MOSO_TOKEN_FILE": str(queue.cluster.operator)})
     assert output.splitlines() == re.findall(r"print\(.*\) +# (.*)", example)
+
+
+def test_failures_are_grouped_retried_and_deleted(queue: Queue) -> None:
+    def charge(payload: str, context: moso.Context) -> None:
+        raise moso.PermanentError(payload)
+
+    with serving(queue, charge=charge) as jobs:
+        failed = [jobs.enqueue("charge", error) for error in ("no order 1", "no order 2", "declined")]
+        for job in failed:
+            with pytest.raises(moso.JobFailed):
+                job.output()
+    largest = jobs.jobs("charge").failures()[0]
+    assert jobs.jobs(failure=largest["failure"]).retry()["jobs"] == largest["jobs"] == 2
+    assert [job["id"] for job in jobs.jobs(state="failed").list()] == [failed[2].id]
+    assert failed[2].payload() == "declined"
+    failed[2].delete()
+    assert [(row["kind"], row["waiting"], row["failed"]) for row in jobs.counts()] == [("charge", 2, 0)]
+
+
+def test_a_rescheduled_job_runs_inside_the_middleware(queue: Queue) -> None:
+    jobs = moso.Queue(queue.name)
+    jobs.enqueue("echo", 1, delay="1h", unique_until_started="key")
+    job = jobs.find("echo", "key")
+    assert job is not None
+    job.reschedule(0)
+    worker = moso.Queue(queue.name, client=moso.Client(token_file=queue.cluster.worker)).worker()
+    worker.handle("echo")(lambda payload, context: payload)
+    worker.middleware(lambda payload, context, call_next: ["outer", call_next(payload, context)])
+    worker.middleware(lambda payload, context, call_next: call_next(payload + 1, context))
+    with ThreadPoolExecutor() as thread:
+        thread.submit(worker.run)
+        try:
+            assert job.output() == ["outer", 2]
+        finally:
+            worker.stop()
+
+
+def test_a_test_queue_records_jobs() -> None:
+    jobs = moso.TestQueue()
+    for kind in ("mail", "mail", "audit"):
+        jobs.enqueue(kind, {"user": 7}, unique_key="7")
+    assert [(job.kind, job.payload) for job in jobs.enqueued()] == [("mail", {"user": 7}), ("audit", {"user": 7})]
