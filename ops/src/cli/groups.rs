@@ -4,7 +4,10 @@ use clap::Command;
 
 const GROUPS: &[(&str, &[&str])] = &[
     ("Getting started", &["up", "login", "logout", "context", "doctor", "completion"]),
-    ("Users: submit and control jobs", &["submit", "schedule", "retry", "kill", "hold", "release", "move", "priority"]),
+    (
+        "Users: submit and control jobs",
+        &["submit", "schedule", "retry", "kill", "hold", "release", "move", "priority", "delete"],
+    ),
     (
         "Users: monitor jobs and get results",
         &[

@@ -6,7 +6,7 @@ use anyhow::Result;
 use moso_client::Client;
 use moso_client::local::{private_file, read_private, write_private};
 use moso_client::v1::{SubmitReply, TaskView};
-use moso_overview::names::{self, SEARCHED, not_found};
+use moso_overview::names::{self, not_found};
 use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
@@ -51,7 +51,12 @@ impl Named {
             Named::Ids(ids) => return ids.clone().map(|id| task(client, id)).collect(),
             Named::Name(name) => name,
         };
-        let (why, found) = match own(client, name).await? {
+        let found = own(client, name).await?;
+        // Each typed job is a task that is named after its kind.
+        if found.len() > 1 && found[0].body_type == *name {
+            say(format!("to select all jobs of this kind, use --kind {name:?}"));
+        }
+        let (why, found) = match found {
             found if found.len() == 1 => return Ok(vec![found[0].task_id]),
             // Submitting a task again after it failed must not make its name useless.
             found if found.len() > 1 && found[1..].iter().all(|older| older.ended_ms > 0 && !older.succeeded) => {
@@ -83,7 +88,9 @@ async fn own(client: &Client, name: &str) -> Result<Vec<TaskView>> {
 }
 
 fn unknown(name: &str) -> moso_client::Error {
-    not_found(format!("none of the {SEARCHED} newest tasks is named {name:?}: `moso tasks` lists them"))
+    not_found(format!(
+        "none of the newest tasks is named {name:?}: `moso tasks --all --name TEXT` searches all of them"
+    ))
 }
 
 #[derive(Serialize, Deserialize)]

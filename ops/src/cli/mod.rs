@@ -7,9 +7,11 @@ mod examples;
 pub mod exit;
 mod groups;
 mod input;
+mod kinds;
 mod last;
 mod manual;
 mod output;
+mod progress;
 mod survey;
 mod user;
 

@@ -5,6 +5,7 @@ pub mod conditions;
 pub mod exclusions;
 pub mod health;
 pub mod job;
+pub mod kinds;
 pub mod limits;
 pub mod outages;
 pub mod panda;

@@ -29,7 +29,11 @@ impl Payload {
     pub async fn of(client: &Client, job: &JobView) -> Option<Payload> {
         // The audit log would record an attempt to read another user's job.
         let is_foreign = client.options().tls.is_some() && client.user().is_some_and(|user| user != job.owner);
-        if is_foreign || !Payload::is_kind(&job.body_type) {
+        // The cluster shows the texts of errors only to those who may read the job, such as operators.
+        let mut errors = job.errors.iter().chain(job.attempts.iter().flat_map(|attempt| &attempt.errors));
+        if is_foreign && (job.state == JobState::Finished.name() || errors.all(|error| error.text.is_empty()))
+            || !Payload::is_kind(&job.body_type)
+        {
             return None;
         }
         let JobView { body_type: kind, body, .. } = client.job_with_body(job.job_id).await.ok()?;

@@ -3,9 +3,11 @@
 use moso_proto::JobState::{self, Cancelled, Closed, Defined, Failed, Finished, Throttled, Waiting};
 use moso_proto::v1::{JobView, TaskView};
 
+pub const OF_FAILED: [&str; 2] = ["retry", "delete"];
+
 /// A list can contain jobs in any state.
 pub fn of_list() -> Vec<&'static str> {
-    offered(true, |_| true)
+    [offered(true, |_| true), vec!["delete"]].concat()
 }
 
 pub fn of_job(job: &JobView) -> Vec<&'static str> {

@@ -217,7 +217,12 @@ struct Machine {
 }
 
 pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Errors, PageError> {
-    let Filter { selector, error, worker, since, .. } = visit.filter(ask).await?;
+    let Filter { selector, error, worker, since, kind, failure, .. } = visit.filter(ask).await?;
+    if !kind.is_empty() || !failure.is_empty() {
+        return Err(PageError::bad_request(
+            "the kind and failure filters apply only on the Jobs page and at /failures",
+        ));
+    }
     if !worker.is_empty() || !since.is_empty() {
         return Err(PageError::bad_request(
             "this page cannot filter by `since` or `worker`: use the Since menu, or filter by worker on the \

@@ -1,16 +1,22 @@
 //! The filter line of lists: `state:failed,closed queue:CERN owner:"Ann Smith"`. It is also part of their addresses.
 
 use crate::format::{job::last_change, parse, states, text};
+use moso_proto::v1::Selection;
 use moso_proto::v1::{JobView, Selector};
 use moso_proto::worker::machine_of;
 use std::fmt;
 
-const KEYS: &str = "job, task, name, state, queue, owner, group, share, label, worker, since or error";
+pub use moso_proto::result::error_pattern as pattern;
+
+const KEYS: &str = "job, task, name, state, queue, owner, group, share, label, kind, failure, worker, since or error";
 
 /// Which jobs or tasks are wanted.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Filter {
     pub selector: Selector,
+    /// These two are as in [`Selection`].
+    pub kind: String,
+    pub failure: String,
     /// An error's code, a part of its text, or its [`pattern`]. The cluster does not know this condition.
     pub error: String,
     /// A part of a task's name, or for jobs the whole. Nor does the cluster know this one.
@@ -32,7 +38,7 @@ pub fn conditions(line: &str) -> Result<Vec<(String, String)>, String> {
 
 /// Reads a filter line.
 pub fn parse(line: &str) -> Result<Filter, String> {
-    let Filter { mut selector, mut error, mut name, mut worker, mut since } = Filter::default();
+    let Filter { mut selector, mut kind, mut failure, mut error, mut name, mut worker, mut since } = Filter::default();
     for (key, value) in conditions(line)? {
         let text = match key.as_str() {
             "job" => {
@@ -55,6 +61,8 @@ pub fn parse(line: &str) -> Result<Filter, String> {
             "share" => &mut selector.share,
             "label" => &mut selector.label,
             "error" => &mut error,
+            "kind" => &mut kind,
+            "failure" => &mut failure,
             "worker" => &mut worker,
             "since" => parse::offset(&value).map(|_| &mut since)?,
             _ => return Err(format!("unknown filter key {key:?}: use {KEYS}")),
@@ -64,7 +72,7 @@ pub fn parse(line: &str) -> Result<Filter, String> {
         }
         *text = value;
     }
-    Ok(Filter { selector, error, name, worker, since })
+    Ok(Filter { selector, kind, failure, error, name, worker, since })
 }
 
 impl Filter {
@@ -73,6 +81,11 @@ impl Filter {
         let states = self.selector.states.iter().map(|word| states::of_jobs(word)).collect::<Result<Vec<_>, _>>()?;
         self.selector.states = states::to_select(&states.concat())?;
         Ok(self)
+    }
+
+    /// The conditions that the cluster knows.
+    pub fn selection(&self) -> Selection {
+        Selection { selector: Some(self.selector.clone()), kind: self.kind.clone(), failure: self.failure.clone() }
     }
 
     /// Whether it has conditions that the cluster does not know, so that the newest jobs must be searched.
@@ -99,8 +112,12 @@ impl Filter {
 pub fn of_tasks(line: &str) -> Result<Filter, String> {
     let filter =
         if line.contains(':') { parse(line)? } else { Filter { name: line.trim().into(), ..Filter::default() } };
-    if !filter.error.is_empty() || !filter.worker.is_empty() || !filter.selector.jobs.is_empty() {
-        return Err("the job, worker and error filters apply only to jobs: use them on the Jobs page".into());
+    if !filter.error.is_empty()
+        || !filter.failure.is_empty()
+        || !filter.worker.is_empty()
+        || !filter.selector.jobs.is_empty()
+    {
+        return Err("the job, worker, error and failure filters apply only to jobs: use them on the Jobs page".into());
     }
     filter.selector.states.iter().try_for_each(|word| states::of_tasks(word).map(drop)).map(|()| filter)
 }
@@ -144,6 +161,8 @@ impl fmt::Display for Filter {
             ("group", group),
             ("share", share),
             ("label", label),
+            ("kind", &self.kind),
+            ("failure", &self.failure),
             ("worker", &self.worker),
             ("since", &self.since),
             ("error", &self.error),
@@ -168,24 +187,6 @@ impl From<Selector> for Filter {
 /// An address with these fields.
 pub fn address<'a>(path: &str, fields: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
     form_urlencoded::Serializer::for_suffix(format!("{path}?"), path.len() + 1).extend_pairs(fields).finish()
-}
-
-/// What errors of the same kind have in common: words with digits are replaced, because they name one file, host or
-/// job.
-pub fn pattern(source: &str, code: impl fmt::Display, text: &str) -> String {
-    let is_word = |c: char| c.is_alphanumeric();
-    let mut pattern = format!("{source} {code}: ");
-    let mut rest = text;
-    while let Some(start) = rest.find(is_word) {
-        let end = rest[start..].find(|c| !is_word(c)).map_or(rest.len(), |length| start + length);
-        let word = &rest[start..end];
-        pattern += &rest[..start];
-        pattern += if word.contains(|c: char| c.is_ascii_digit()) { "#" } else { word };
-        rest = &rest[end..];
-    }
-    pattern += rest;
-    let words: Vec<_> = pattern.split_whitespace().collect();
-    words.join(" ").trim_end_matches(':').to_owned()
 }
 
 /// Whether the job's first error is the wanted one.

@@ -33,13 +33,14 @@ pub const FIGURES: [Figure; 7] = [
 ];
 
 /// Columns to choose from. The address may name others.
-const COLUMNS: [&str; 16] = [
+const COLUMNS: [&str; 17] = [
     "state",
     "queue",
     "owner",
     "share",
     "working_group",
     "label",
+    "kind",
     "error",
     "error_source",
     "error_code",

@@ -15,6 +15,7 @@ use moso_data::{JobFiles, LogStore};
 use moso_proto::JobState;
 use moso_proto::ListOrder;
 use moso_proto::v1::{Explanation, JobView, ListRequest, OutputChunk, Selector, StatusChange};
+use moso_proto::v1::{Selection, SelectionPage};
 use serde::{Serialize, Serializer};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -45,6 +46,8 @@ pub struct Jobs {
     next: String,
     /// Only the newest jobs were searched.
     searched: bool,
+    /// The cluster has stopped its search for the newest jobs before the page was full.
+    stopped_early: bool,
     /// The number of jobs that the facets count.
     #[serde(skip)]
     found: usize,
@@ -59,17 +62,18 @@ pub struct Jobs {
 pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageError> {
     let filter = visit.filter(ask).await?;
     let (mut jobs, mut next, searched) = (Vec::new(), String::new(), filter.needs_search());
+    let mut stopped_early = false;
     if searched {
         (jobs, _) = visit.search(&filter).await?;
-        if filter.worker.is_empty() && filter.since.is_empty() {
+        if filter.worker.is_empty() && filter.since.is_empty() && filter.selection().is_plain() {
             let listed: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
             jobs.extend(visit.retried_after(&filter).await?.into_iter().filter(|job| !listed.contains(&job.job_id)));
         }
     } else {
         let cursor = Some(cursor(ask)).filter(|cursor| *cursor != NEWEST).unwrap_or(first_cursor(&filter.selector));
-        let request =
-            ListRequest { selector: Some(filter.selector.clone()), limit: ROWS as u32, cursor: cursor.into() };
+        let request = SelectionPage { selection: Some(filter.selection()), limit: ROWS as u32, cursor: cursor.into() };
         let list = visit.list_jobs(request).await?;
+        stopped_early = cursor == NEWEST && !list.cursor.is_empty();
         next = if cursor == NEWEST && list.jobs.len() == ROWS { "first".to_owned() } else { list.cursor };
         jobs.extend(list.jobs);
     }
@@ -77,7 +81,7 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageErro
     jobs.truncate(ROWS);
     let (tasks, left_out) =
         (visit.task_names(jobs.iter().map(|job| job.task_id)).await, states::left_out(&filter.selector));
-    Ok(Jobs { line: filter.to_string(), jobs, next, searched, found, facets, tasks, left_out })
+    Ok(Jobs { line: filter.to_string(), jobs, next, searched, stopped_early, found, facets, tasks, left_out })
 }
 
 /// The cursor for the field `from`. The newest come first, then all by their numbers.
@@ -145,11 +149,13 @@ impl Visit<'_> {
         if selector.states.is_empty() && !filter.error.is_empty() {
             selector.states.push(JobState::Failed.to_string());
         }
-        let request =
-            ListRequest { cursor: first_cursor(&selector).into(), selector: Some(selector), limit: READ as u32 };
-        let mut jobs = self.list_jobs(request).await?.jobs;
+        let cursor = first_cursor(&selector).into();
+        let selection = Some(Selection { selector: Some(selector), ..filter.selection() });
+        let moso_proto::v1::JobList { mut jobs, cursor } =
+            self.list_jobs(SelectionPage { selection, cursor, limit: READ as u32 }).await?;
         // A shard lists only half as many of its live jobs.
-        let has_older = jobs.len() == READ || jobs.iter().filter(|job| job.ended_ms == 0).count() >= READ / 2;
+        let has_older =
+            !cursor.is_empty() || jobs.len() == READ || jobs.iter().filter(|job| job.ended_ms == 0).count() >= READ / 2;
         jobs.retain(|job| filter.finds(job));
         Ok((jobs, has_older))
     }

@@ -240,7 +240,10 @@ impl Visit<'_> {
             let (mut found, _) = self.tasks_named(owner, &name).await?;
             found.retain(|task| task.name.to_lowercase() == name.to_lowercase());
             let [task] = &found[..] else {
-                let text = format!("{} tasks are named {name:?}: specify an ID from the Tasks page", found.len());
+                let text = format!(
+                    "{} tasks are named {name:?}: specify an ID from the Tasks page, or use kind:",
+                    found.len()
+                );
                 return Err(PageError::bad_request(text));
             };
             filter.selector.tasks.push(task.task_id);
@@ -262,6 +265,7 @@ impl Visit<'_> {
             (&Method::GET, ["job", id, "log"]) => jobs::log(self, ask, number(id)?).await,
             (&Method::GET, ["schedules"]) => ask.show(&schedules::list(self, ask).await?),
             (&Method::GET, ["errors"]) => ask.show(&errors::page(self, ask).await?),
+            (&Method::GET, ["failures"]) => ask.show(&queues::failures::page(self, ask).await?),
             (&Method::GET, ["queues"]) => ask.show(&queues::list(self, ask).await?),
             (&Method::GET, ["queue"]) => ask.show(&queues::one(self, ask.field("name")).await?),
             (&Method::GET, ["workers"]) => ask.show(&workers::page(self, ask).await?),

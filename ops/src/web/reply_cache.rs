@@ -14,6 +14,7 @@ use moso_proto::v1::{
     CountRequest, DatasetFile, DatasetList, ErrorPair, Explanation, JobList, JobView, ListRequest, LiveCount,
     OutputChunk, OutputRequest, Selector, TaskList, TaskView, WorkerList, WorkersRequest,
 };
+use moso_proto::v1::{FailureGroups, KindCounts, Selection, SelectionPage};
 use moso_proto::view::Cluster;
 use serde::de::DeserializeOwned;
 use std::any::Any;
@@ -120,9 +121,15 @@ impl Visit<'_> {
         self.replies.get("cluster", self.replies.client.status()).await
     }
 
-    pub async fn newest_tasks(&self, selector: Selector, limit: u32) -> Result<(Vec<TaskView>, bool), Error> {
-        let question = ("tasks", selector.clone(), limit);
-        let (tasks, more) = self.replies.get(question, self.replies.client.newest_tasks(selector, limit)).await?;
+    pub async fn newest_tasks(
+        &self,
+        selection: impl Into<Selection>,
+        limit: u32,
+    ) -> Result<(Vec<TaskView>, bool), Error> {
+        let selection = selection.into();
+        let question = ("tasks", selection.clone(), limit);
+        let (tasks, more) =
+            self.replies.get(question, self.replies.client.newest_selected_tasks(selection, limit)).await?;
         Ok((self.redacted(tasks), more))
     }
 
@@ -157,8 +164,9 @@ impl Visit<'_> {
         TaskNames(named.map(|task| (task.task_id, task.name)).collect())
     }
 
-    pub async fn list_tasks(&self, request: ListRequest) -> Result<TaskList, Error> {
-        let list = self.replies.get(("all tasks", request.clone()), self.replies.client.list_tasks(request)).await?;
+    pub async fn list_tasks(&self, request: SelectionPage) -> Result<TaskList, Error> {
+        let list =
+            self.replies.get(("all tasks", request.clone()), self.replies.client.list_selected_tasks(request)).await?;
         Ok(TaskList { tasks: self.redacted(list.tasks), cursor: list.cursor })
     }
 
@@ -232,8 +240,19 @@ impl Visit<'_> {
 
 /// Data that depend on the visitor's rights.
 impl Visit<'_> {
-    pub async fn list_jobs(&self, request: ListRequest) -> Result<JobList, Error> {
-        self.replies.get((&self.secret, request.clone()), self.client.list_jobs(request)).await
+    pub async fn list_jobs(&self, request: impl Into<SelectionPage>) -> Result<JobList, Error> {
+        let request = request.into();
+        self.replies.get((&self.secret, request.clone()), self.client.list_selected_jobs(request)).await
+    }
+
+    pub async fn failure_groups(&self, selection: Selection) -> Result<FailureGroups, Error> {
+        self.replies.get((&self.secret, selection.clone()), self.client.group_failures(selection)).await
+    }
+
+    pub async fn kinds(&self, queue: &str) -> Result<KindCounts, Error> {
+        self.replies
+            .get(("kinds", queue), async { Ok(crate::format::kinds::count(&self.replies.client, queue).await) })
+            .await
     }
 
     /// Jobs of a task. Those of an ended task are slow to find and do not change, so they are cached longer.

@@ -14,6 +14,7 @@ use moso_history::DAY;
 use moso_overview::progress::Progress;
 use moso_proto::ListOrder;
 use moso_proto::step::Role;
+use moso_proto::v1::SelectionPage;
 use moso_proto::v1::{JobView, ListRequest, Selector, TaskView};
 use moso_proto::{JobState, pilot};
 use serde::Serialize;
@@ -48,8 +49,9 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Tasks, PageErr
     filter.selector.queue = visit.queue_name(&filter.selector.queue).await?;
     let (line, since_ms, from) = (filter.to_string(), filter.since_ms(), cursor(ask));
     if filter.name.is_empty() && since_ms == 0 && from != NEWEST {
-        let page =
-            visit.list_tasks(ListRequest { selector: Some(filter.selector), limit: ROWS, cursor: from.into() }).await?;
+        let page = visit
+            .list_tasks(SelectionPage { selection: Some(filter.selection()), limit: ROWS, cursor: from.into() })
+            .await?;
         return Ok(Tasks {
             line,
             tasks: page.tasks,
@@ -59,7 +61,7 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Tasks, PageErr
         });
     }
     if filter.name.is_empty() && since_ms == 0 {
-        let (tasks, more) = visit.newest_tasks(filter.selector, ROWS).await?;
+        let (tasks, more) = visit.newest_tasks(filter.selection(), ROWS).await?;
         return Ok(Tasks {
             line,
             tasks,
@@ -69,7 +71,7 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Tasks, PageErr
         });
     }
     let (mut tasks, searched) = visit.tasks_named(filter.selector, &filter.name).await?;
-    tasks.retain(|task| task.created_ms >= since_ms);
+    tasks.retain(|task| task.created_ms >= since_ms && (filter.kind.is_empty() || filter.kind == task.body_type));
     let skipped = from.parse::<usize>().unwrap_or(0).min(tasks.len());
     let more = tasks.len() > skipped + ROWS as usize;
     let tasks = tasks.into_iter().skip(skipped).take(ROWS as usize).collect();

@@ -8,6 +8,7 @@ mod outages;
 use super::dry_run::Consequences;
 use crate::cli::exit::Usage;
 use crate::cli::input;
+use crate::cli::kinds;
 use crate::cli::output::{Output, Table};
 use crate::format::exclusions::{Decision, summary};
 use crate::format::text;
@@ -21,6 +22,7 @@ use moso_proto::JobState;
 use moso_proto::object::kind::{OUTAGES, PANDA_QUEUE, QUEUE};
 use moso_proto::object::{Queue as Object, QueueState};
 use moso_proto::pool::{is_pool, name_of};
+use moso_proto::v1::KindCounts;
 use moso_proto::v1::{ListRequest, Selector};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -41,7 +43,7 @@ pub enum Queue {
     },
     /// List queues with the number of jobs in them.
     List,
-    /// Show a queue's fields, including those set for PanDA pilots.
+    /// Show a queue's fields, including those set for PanDA pilots, and its jobs by kind.
     Show {
         name: String,
         /// Show all fields that pilots read, including defaults.
@@ -138,7 +140,11 @@ impl Queue {
             Queue::Exclusions { name } => exclusions::list(client, name.as_deref(), out).await,
             Queue::Exclude(place) => place.exclude(client, out).await,
             Queue::Include(place) => place.include(client, out).await,
-            Queue::Show { name, all } => print(client, existing(&Site::read(client, &name).await?)?, all, out).await,
+            Queue::Show { name, all } => {
+                let site = Site::read(client, &name).await?;
+                let counts = crate::format::kinds::count(client, &existing(&site)?.name).await;
+                print(client, &site, all, Some(counts), out).await
+            }
             Queue::Create { target, fields, new_field } => {
                 let create = |site: &Site| match &site.name {
                     name if site.exists() => {
@@ -174,7 +180,7 @@ impl Target {
     async fn change(&self, client: &Client, out: &Output, change: impl Fn(&Site) -> Result<Site>) -> Result<()> {
         let before = Site::read(client, &self.name).await?;
         if !self.dry_run {
-            return print(client, &before.change(client, change).await?, false, out).await;
+            return print(client, &before.change(client, change).await?, false, None, out).await;
         }
         let after = change(&before)?;
         let (changes, consequences) = (after.changes(&before), Consequences::of(client, after.puts()?.into()).await?);
@@ -270,7 +276,7 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
 }
 
 /// Prints a queue with the data that are set for its pilots. `all`: with the defaults too.
-async fn print(client: &Client, site: &Site, all: bool, out: &Output) -> Result<()> {
+async fn print(client: &Client, site: &Site, all: bool, counts: Option<KindCounts>, out: &Output) -> Result<()> {
     let data = if is_pool(&site.name) { Default::default() } else { site.pilot_data() };
     let mut table = Table::new(["PILOTS READ", "FROM", "VALUE"]);
     for (field, value) in data.iter().filter(|(field, _)| all || site.data.contains_key(*field)) {
@@ -281,7 +287,7 @@ async fn print(client: &Client, site: &Site, all: bool, out: &Output) -> Result<
         };
         table.row([&text::plain(field), &from, &shown(value)]);
     }
-    let table = if all || !site.data.is_empty() { format!("\n{}", table.render()) } else { String::new() };
+    let mut table = if all || !site.data.is_empty() { format!("\n{}", table.render()) } else { String::new() };
     let mut fields = json!(site.queue);
     fields["pilot_data"] = data.into();
     let decided: Vec<Decision> =
@@ -289,6 +295,10 @@ async fn print(client: &Client, site: &Site, all: bool, out: &Output) -> Result<
     fields["exclusions"] = json!(decided);
     let outages = outages::read(client, &site.name).await?.unwrap_or_default();
     fields["outages"] = json!(outages);
+    if let Some(counts) = counts {
+        fields["kinds"] = json!(counts.kinds);
+        table += &kinds::table(&site.name, &counts);
+    }
     out.show(&fields, |_| {
         show(&site.name, &site.queue)
             + &crate::format::outages::describe(&outages)

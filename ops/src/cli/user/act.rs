@@ -6,6 +6,7 @@ use crate::cli::exit::Usage;
 use crate::cli::input;
 use crate::cli::last::Named;
 use crate::cli::output::{Output, Table, say};
+use crate::cli::progress::follow;
 use crate::format::task::count;
 use crate::format::text;
 use anyhow::{Result, bail};
@@ -17,6 +18,7 @@ use moso_data::Amendment;
 use moso_proto::JobState;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{self, ActRefusal, ActReply, ActRequest, AgainRequest, Selector};
+use moso_proto::v1::{BulkProgress, BulkRequest, DeleteRequest, Selection, bulk_request};
 use std::time::Duration;
 
 #[derive(Debug, Args)]
@@ -60,10 +62,14 @@ pub enum Act {
     },
     /// Release held or waiting jobs.
     ///
-    /// This includes jobs that are waiting for a start time, for other tasks or for their task's scout jobs.
+    /// This includes jobs that are waiting for a start time, for other tasks or for their task's scout jobs, unless you
+    /// pass --held.
     Release {
         #[command(flatten)]
         target: Target,
+        /// Release only held jobs, so that none starts before its time.
+        #[arg(long)]
+        held: bool,
     },
     /// Move jobs to another queue.
     ///
@@ -80,6 +86,15 @@ pub enum Act {
     /// Jobs that were closed because of them are retried too. When you retry a whole task, you can also change its
     /// resource requirements, queue, command, files, environment or table.
     Retry(Box<Retry>),
+    /// Delete ended jobs with their payloads and returned values.
+    ///
+    /// This cannot be undone. The history keeps its rows, and files that the jobs have written are not touched.
+    Delete {
+        #[command(flatten)]
+        target: Target,
+        #[command(flatten)]
+        ended: Ended,
+    },
     /// Change the priority of jobs.
     Priority {
         /// New priority, from -10000 to 10000; higher runs first.
@@ -97,15 +112,8 @@ pub struct Retry {
     /// Also run finished jobs again, for example to remake a lost output. Merges that read their outputs are redone.
     #[arg(long)]
     finished: bool,
-    /// Only jobs that ended with this exit code or error code.
-    #[arg(long, value_name = "CODE", allow_negative_numbers = true)]
-    error: Option<i32>,
-    /// Only jobs that ended within this time, such as 2h.
-    #[arg(long, value_parser = input::offset, value_name = "TIME")]
-    since: Option<Duration>,
-    /// Only jobs that ended longer ago than this.
-    #[arg(long, value_parser = input::offset, value_name = "TIME")]
-    before: Option<Duration>,
+    #[command(flatten)]
+    ended: Ended,
     /// Number of additional attempts; also applies to jobs that have not ended. Default: ended jobs get their original
     /// number of attempts again.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
@@ -117,39 +125,91 @@ pub struct Retry {
     changes: Changes,
 }
 
+/// The conditions that only ended jobs can meet.
+#[derive(Debug, Args)]
+pub struct Ended {
+    /// Only jobs that ended with this exit code or error code.
+    #[arg(long, value_name = "CODE", allow_negative_numbers = true)]
+    error: Option<i32>,
+    /// Only jobs that ended within this time, such as 2h.
+    #[arg(long, value_parser = input::offset, value_name = "TIME")]
+    since: Option<Duration>,
+    /// Only jobs that ended longer ago than this.
+    #[arg(long, value_parser = input::offset, value_name = "TIME")]
+    before: Option<Duration>,
+}
+
+impl Ended {
+    /// The bounds of the end time as Unix times, of which 0 stands for none.
+    fn times_ms(&self) -> [u64; 2] {
+        [self.since, self.before]
+            .map(|ago| ago.map_or(0, |ago| text::now_ms().saturating_sub(ago.as_millis() as u64).max(1)))
+    }
+}
+
 impl Act {
     pub fn move_task(task: Named, to: String) -> Act {
         Act::Move { target: Target { named: vec![task], filter: Filter::default(), dry_run: false }, to }
     }
 
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let (target, action) = match self {
+        let (target, action, only_held) = match self {
             Act::Retry(retry) => return retry.run(client, out).await,
             Act::Kill { target, code, soft, followers } => {
                 let mut kill = Kill::default();
                 (kill.code, kill.soft, kill.downstream, kill.dry_run) = (code, soft, followers, target.dry_run);
-                let selector = target.selector(client).await?;
-                let reply = kill.run(client, selector.clone()).await?;
-                return target.report(&reply, &selector, client, out).await;
+                let selection = target.selection(client).await?;
+                return target
+                    .run(kill.request(client, selection.clone()).await?, selection, client, out)
+                    .await
+                    .map(drop);
             }
-            Act::Hold { target, reason } => (target, Action::Hold(v1::Hold { reason })),
-            Act::Release { target } => (target, Action::Release(v1::Release {})),
-            Act::Move { target, to } => (target, Action::Move(v1::Move { queue: to })),
-            Act::Priority { target, priority } => (target, Action::Priority(v1::SetPriority { priority })),
+            Act::Delete { target, ended } => {
+                let (selection, [from_ms, to_ms]) = (target.selection(client).await?, ended.times_ms());
+                let request =
+                    DeleteRequest { error: ended.error, from_ms, to_ms, dry_run: target.dry_run, ..Default::default() };
+                return target
+                    .run(selection.clone().bulk(bulk_request::Action::Delete(request)), selection, client, out)
+                    .await
+                    .map(drop);
+            }
+            Act::Hold { target, reason } => (target, Action::Hold(v1::Hold { reason }), false),
+            Act::Release { target, held } => (target, Action::Release(v1::Release {}), held),
+            Act::Move { target, to } => (target, Action::Move(v1::Move { queue: to }), false),
+            Act::Priority { target, priority } => (target, Action::Priority(v1::SetPriority { priority }), false),
         };
-        target.act(action, client, out).await
+        let (selection, holds) =
+            (target.selection(client).await?, matches!(action, Action::Hold(_)) && !target.dry_run);
+        let action = bulk_request::Action::Act(ActRequest {
+            action: Some(action),
+            dry_run: target.dry_run,
+            ..Default::default()
+        });
+        let done =
+            target.run(BulkRequest { only_held, ..selection.clone().bulk(action) }, selection, client, out).await?;
+        if holds && done.changed > 0 && !out.is_json() {
+            let later = if target.filter.queue.is_empty() {
+                ""
+            } else {
+                "; `moso queue pause` also stops jobs that arrive later"
+            };
+            say(format!("to undo this without starting delayed jobs early, use `moso release --held`{later}"));
+        } else if let jobs @ 1.. = done.started_early {
+            let start = if target.dry_run { "would start" } else { "now start" };
+            say(format!("delayed jobs ({jobs}) {start} before their time: --held releases only held jobs"));
+        }
+        Ok(())
     }
 }
 
 impl Retry {
     async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let selector = self.target.selector(client).await?;
-        let ago = |time: Option<Duration>| time.map_or(0, |t| text::now_ms().saturating_sub(t.as_millis() as u64));
+        let selection = self.target.selection(client).await?;
+        let (selector, [from_ms, to_ms]) = (selection.selector.clone().unwrap_or_default(), self.ended.times_ms());
         let request = AgainRequest {
-            selector: Some(selector.clone()),
-            error: self.error,
-            from_ms: ago(self.since),
-            to_ms: ago(self.before),
+            error: self.ended.error,
+            from_ms,
+            to_ms,
             attempts: self.attempts.unwrap_or(0),
             dry_run: self.target.dry_run,
             finished: self.finished,
@@ -160,7 +220,11 @@ impl Retry {
         for &task in selector.tasks.iter().filter(|_| self.finished) {
             running += client.task(task).await.map_or(0, |task| count(&task, JobState::is_leased));
         }
-        let reply = moso_actions::retry(client, request, self.changes.amendment(self.to_share)?).await?;
+        let amendment = self.changes.amendment(self.to_share)?;
+        let retry = async |progress: &dyn Fn(u64)| {
+            Ok(moso_actions::retry_selection(client, selection, request, amendment, progress).await?)
+        };
+        let reply = follow(self.target.dry_run, retry).await?;
         if running > 0 {
             say(format!(
                 "running jobs ({running}) are not restarted: to include them, wait for them or kill them first"
@@ -203,33 +267,39 @@ impl Target {
         }
     }
 
-    async fn selector(&self, client: &Client) -> Result<Selector> {
+    async fn selection(&self, client: &Client) -> Result<Selection> {
         let tasks = [&self.named[..], &self.filter.tasks].concat();
-        let selector = Filter { tasks, ..self.filter.clone() }.selector(client, true).await?;
-        if selector == Selector::default() {
-            let help = "specify a task, or select jobs with --job, --task, --queue, --state, --owner, --group, \
-             --share or --label";
+        let selection = Filter { tasks, ..self.filter.clone() }.selection(client, true).await?;
+        if selection.is_empty() {
+            let help = "specify a task, or select jobs with --job, --task, --queue, --kind, --state, --owner, --group, \
+                        --share or --label";
             return Err(Usage(help.into()).into());
         }
-        Ok(selector)
+        Ok(selection)
     }
 
-    async fn act(self, action: Action, client: &Client, out: &Output) -> Result<()> {
-        let (selector, action, dry_run) = (self.selector(client).await?, Some(action), self.dry_run);
-        let reply =
-            client.act(ActRequest { selector: Some(selector.clone()), action, dry_run, actor: String::new() }).await?;
-        self.report(&reply, &selector, client, out).await
-    }
-
-    async fn report(&self, reply: &ActReply, selector: &Selector, client: &Client, out: &Output) -> Result<()> {
+    async fn run(
+        &self,
+        request: BulkRequest,
+        selection: Selection,
+        client: &Client,
+        out: &Output,
+    ) -> Result<BulkProgress> {
+        let changed = match (&request.action, self.dry_run) {
+            (Some(bulk_request::Action::Delete(_)), true) => "would be deleted",
+            (Some(bulk_request::Action::Delete(_)), false) => "deleted",
+            (_, true) => "would change",
+            (_, false) => "changed",
+        };
+        let mut done = follow(self.dry_run, async |progress| Ok(client.bulk(request, progress).await?)).await?;
+        let reply = ActReply::from(done.result.take().unwrap_or_default());
         if reply.changed == 0 {
-            Target::check_kinds(client, selector).await?;
+            Target::check_kinds(client, &selection.selector.unwrap_or_default()).await?;
         }
-        let changed = if self.dry_run { "would change" } else { "changed" };
-        out.show(reply, |reply| {
+        out.show(&reply, |reply| {
             format!("{} jobs match, {} {changed}\n{}", reply.matched, reply.changed, refused(&reply.refused))
         })?;
-        check(reply.changed, &reply.refused, reply.interrupted)
+        check(reply.changed, &reply.refused, reply.interrupted).map(|()| done)
     }
 }
 

@@ -30,6 +30,9 @@ pub struct History {
     /// Only jobs with this value in a column; may be repeated for other columns.
     #[arg(long = "where", value_parser = condition, value_name = "COLUMN=VALUE")]
     only: Vec<(String, String)>,
+    /// Only jobs of this kind. The same as --where kind=KIND.
+    #[arg(long, conflicts_with_all = ["sql", "copy"])]
+    kind: Option<String>,
     /// How far to look back, such as 24h or 30d. Default: 7d, or back to the day specified in --where.
     #[arg(long, value_parser = input::offset, value_name = "TIME")]
     since: Option<Duration>,
@@ -55,6 +58,7 @@ pub struct History {
 
 impl History {
     pub async fn run(mut self, cluster: &Discovery, out: &Output) -> Result<()> {
+        self.only.extend(self.kind.take().map(|kind| ("kind".to_owned(), kind)));
         for (_, task) in self.only.iter_mut().filter(|(column, task)| column == "task" && task.parse::<u64>().is_err())
         {
             *task = input::task(task).map_err(Usage)?.to_read(&connect::client(cluster).await?).await?.to_string();
@@ -145,7 +149,8 @@ fn condition(text: &str) -> Result<conditions::Condition, String> {
 
 /// Refuses a name that has found nothing, but would in another letter case.
 async fn check_spelling(history: &moso_history::History, query: &Query) -> Result<()> {
-    let names = ["queue", "owner", "group", "working_group", "share", "label", "machine", "error", "error_source"];
+    let names =
+        ["queue", "owner", "group", "working_group", "share", "label", "kind", "machine", "error", "error_source"];
     for (column, value) in query.only.iter().filter(|(column, _)| names.contains(&column.as_str())) {
         let known: Vec<String> = history
             .sum(&Query::by([column]).since(query.since))

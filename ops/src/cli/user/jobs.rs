@@ -11,6 +11,7 @@ use crate::format::task::awaited_outputs;
 use crate::format::{states, terminal, text};
 use anyhow::Result;
 use bytes::Bytes;
+use clap::builder::NonEmptyStringValueParser;
 use clap::{ArgAction, Args};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_client::{Client, Code};
@@ -19,6 +20,7 @@ use moso_data::outputs::Outputs;
 use moso_overview::names;
 use moso_proto::JobState;
 use moso_proto::ListOrder;
+use moso_proto::v1::Selection;
 use moso_proto::v1::{Attempt, Explanation, JobView, ListRequest, Selector, TaskView};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -148,11 +150,17 @@ pub struct Filter {
     /// Only jobs with this label.
     #[arg(long, default_value = "", hide_default_value = true)]
     pub label: String,
+    /// Only jobs of this kind (body type).
+    #[arg(long, value_parser = NonEmptyStringValueParser::new())]
+    pub kind: Option<String>,
+    /// Only failed jobs of this group, as `moso jobs --by-failure` names it.
+    #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "TEXT")]
+    pub failure: Option<String>,
 }
 
 impl Filter {
     /// `changes`: the jobs are to be acted on, so a name must leave no doubt.
-    pub async fn selector(&self, client: &Client, changes: bool) -> Result<Selector> {
+    pub async fn selection(&self, client: &Client, changes: bool) -> Result<Selection> {
         let mut tasks = Vec::new();
         for named in &self.tasks {
             match named {
@@ -160,7 +168,7 @@ impl Filter {
                 _ => tasks.extend(named.to_change(client).await?),
             }
         }
-        Ok(Selector {
+        let selector = Some(Selector {
             jobs: self.jobs.iter().cloned().flatten().map(|id| last::job(client, id)).collect::<Result<_>>()?,
             tasks,
             queue: names::queue(client, &self.queue).await,
@@ -169,7 +177,9 @@ impl Filter {
             group: self.group.clone(),
             share: self.share.clone(),
             label: self.label.clone(),
-        })
+        });
+        let [kind, failure] = [&self.kind, &self.failure].map(|text| text.clone().unwrap_or_default());
+        Ok(Selection { selector, kind, failure })
     }
 }
 
@@ -187,6 +197,9 @@ pub struct Jobs {
     /// Count the matching jobs by state instead of listing them.
     #[arg(long, action = ArgAction::SetTrue)]
     count: bool,
+    /// Count the matching failed jobs by their error instead of listing them.
+    #[arg(long, conflicts_with_all = ["count", "jobs", "tasks", "batch_job", "partial"])]
+    by_failure: bool,
     #[command(flatten)]
     partial: Partial,
 }
@@ -204,13 +217,17 @@ impl Jobs {
                 return Err(moso_client::Error::Refused { code: Code::NotFound, message }.into());
             }
         }
-        let selector = self.filter.selector(client, false).await?;
+        let selection = self.filter.selection(client, false).await?;
+        if self.by_failure {
+            return crate::cli::kinds::failures(client, selection, self.limit.unwrap_or(100), out).await;
+        }
+        let selector = selection.selector.clone().unwrap_or_default();
         states::left_out(&selector).into_iter().for_each(say);
         if self.count {
-            return self.count(client, selector, out).await;
+            return self.count(client, selection, out).await;
         }
         let limit = self.limit.unwrap_or(100);
-        let found = client.stream_jobs(selector.clone());
+        let found = client.stream_selected_jobs(selection.clone());
         let mut jobs: Vec<JobView> = found.take(limit as usize + 1).try_collect().await?;
         if jobs.is_empty() {
             check_numbers(client, &selector).await?;
@@ -218,13 +235,13 @@ impl Jobs {
         let more = jobs.len() > limit as usize;
         if !more {
             let listed = jobs.iter().filter(|job| states::may_be_unstarted(&job.state)).count();
-            note_unstarted(client, selector, listed as u64).await;
+            note_unstarted(client, selection, listed as u64).await;
         }
         jobs.truncate(limit as usize);
         let rows: Vec<_> = jobs.iter().map(to_json).collect();
         out.show(&rows, |_| {
             let mut table = Table::new([
-                "JOB", "TASK", "STATE", "QUEUE", "OWNER", "PRIO", "TRY", "SINCE", "WORKER", "STEP", "REASON",
+                "JOB", "TASK", "STATE", "QUEUE", "OWNER", "PRIO", "TRY", "SINCE", "WORKER", "STEP", "KIND", "REASON",
             ]);
             for job in &jobs {
                 table.row([
@@ -238,10 +255,11 @@ impl Jobs {
                     &text::time(last_change(job)),
                     &job.worker,
                     &job.step,
+                    &if Payload::is_kind(&job.body_type) { &job.body_type[..] } else { "" },
                     &reason(job),
                 ]);
             }
-            table.without_empty("STEP").render()
+            table.without_empty("STEP").without_empty("KIND").render()
         })?;
         match more {
             true => out.cut(format!("… and more: raise --limit (currently {limit})")),
@@ -249,9 +267,10 @@ impl Jobs {
         }
     }
 
-    async fn count(&self, client: &Client, selector: Selector, out: &Output) -> Result<()> {
+    async fn count(&self, client: &Client, selection: Selection, out: &Output) -> Result<()> {
+        let selector = selection.selector.clone().unwrap_or_default();
         let mut counts: BTreeMap<JobState, u64> = BTreeMap::new();
-        let mut jobs = client.stream_jobs(selector.clone());
+        let mut jobs = client.stream_selected_jobs(selection.clone());
         let mut counted = jobs.by_ref().take(self.limit.map_or(usize::MAX, |limit| limit as usize));
         while let Some(job) = counted.try_next().await? {
             job.state.parse().into_iter().for_each(|state| *counts.entry(state).or_default() += 1);
@@ -263,7 +282,7 @@ impl Jobs {
         if !more {
             let listed: u64 =
                 counts.iter().filter(|(state, _)| states::may_be_unstarted(state.name())).map(|(_, jobs)| jobs).sum();
-            note_unstarted(client, selector, listed).await;
+            note_unstarted(client, selection, listed).await;
         }
         let rows: Vec<_> = counts.iter().map(|(state, jobs)| json!({ "state": state, "jobs": jobs })).collect();
         out.show(&rows, |_| {
@@ -279,11 +298,18 @@ impl Jobs {
 }
 
 /// Prints a note unless the `listed` cancelled and closed jobs are all that the matching tasks have.
-async fn note_unstarted(client: &Client, selector: Selector, listed: u64) {
-    if !selector.tasks.is_empty() || !selector.jobs.is_empty() || !selector.states.is_empty() {
+async fn note_unstarted(client: &Client, selection: Selection, listed: u64) {
+    let selector = selection.selector.clone().unwrap_or_default();
+    if !selection.failure.is_empty()
+        || !selector.tasks.is_empty()
+        || !selector.jobs.is_empty()
+        || !selector.states.is_empty()
+    {
         return;
     }
-    let Ok((tasks, false)) = client.newest_tasks(selector, TASKS_CHECKED).await else { return say(states::UNSTARTED) };
+    let Ok((tasks, false)) = client.newest_selected_tasks(selection, TASKS_CHECKED).await else {
+        return say(states::UNSTARTED);
+    };
     let plain = tasks.iter().filter(|task| task.steps.is_empty()).flat_map(|task| &task.counts);
     let counts = plain.chain(tasks.iter().flat_map(|task| &task.steps).flat_map(|step| &step.counts));
     let expected: u64 =
@@ -336,7 +362,7 @@ async fn waiting_job(client: &Client, task: &TaskView) -> Result<u64> {
 pub async fn failure(client: &Client, task: u64) -> String {
     let selector =
         Some(Selector { tasks: vec![task], states: vec![JobState::Failed.to_string()], ..Selector::default() });
-    let request = ListRequest::first_page(selector, ListOrder::Newest, 1);
+    let request = ListRequest::first_page(selector, ListOrder::ByShard, 1);
     let Some(job) = client.list_jobs(request).await.ok().and_then(|mut page| page.jobs.pop()) else {
         return String::new();
     };

@@ -12,11 +12,14 @@ use crate::format::text::fields;
 use crate::format::{states, text};
 use anyhow::Result;
 use clap::{Args, Subcommand};
+use futures::TryStreamExt;
 use moso_client::{Client, Command};
 use moso_overview::names;
 use moso_overview::progress::Progress;
+use moso_proto::v1::Selection;
 use moso_proto::v1::{Selector, TaskView};
 use moso_proto::{JobState, TaskState};
+use std::collections::BTreeMap;
 
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -112,6 +115,12 @@ pub struct Tasks {
     /// Only tasks of this owner.
     #[arg(long, default_value = "", hide_default_value = true)]
     owner: String,
+    /// Only tasks of this kind (body type).
+    #[arg(long, default_value = "", hide_default_value = true)]
+    kind: String,
+    /// Search all tasks instead of the newest ones. Among millions of tasks, this takes minutes.
+    #[arg(long)]
+    all: bool,
     /// List at most this many tasks, the newest first.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     limit: u32,
@@ -124,20 +133,40 @@ impl Tasks {
         self.partial.run(client, async |client| self.list(client, out).await).await
     }
 
+    fn has_name(&self, task: &TaskView) -> bool {
+        self.name.as_ref().is_none_or(|part| task.name.to_lowercase().contains(&part.to_lowercase()))
+    }
+
+    /// The newest of all matching tasks, with one more than the limit if there are so many.
+    async fn search_all(&self, client: &Client, selection: Selection) -> Result<Vec<TaskView>> {
+        let (mut all, mut newest) = (client.stream_selected_tasks(selection), BTreeMap::new());
+        while let Some(task) = all.try_next().await? {
+            newest.extend(self.has_name(&task).then_some(((task.created_ms, task.task_id), task)));
+            if newest.len() > self.limit as usize + 1 {
+                newest.pop_first();
+            }
+        }
+        Ok(newest.into_values().rev().collect())
+    }
+
     async fn list(self, client: &Client, out: &Output) -> Result<()> {
         let states = self.states.iter().map(|state| state.name().to_owned()).collect();
         let selector = Selector {
             states,
             queue: names::queue(client, &self.queue).await,
-            owner: self.owner,
+            owner: self.owner.clone(),
             ..Selector::default()
         };
-        let (mut tasks, mut more) = match &self.name {
-            Some(part) => names::containing(client, selector.clone(), part).await?,
-            None => client.newest_tasks(selector.clone(), self.limit).await?,
+        let selection = Selection { kind: self.kind.clone(), ..selector.clone().into() };
+        let searched = if self.name.is_some() { names::SEARCHED } else { self.limit };
+        let (mut tasks, has_older) = match self.all {
+            true => (self.search_all(client, selection).await?, false),
+            false => client.newest_selected_tasks(selection, searched).await?,
         };
-        if self.name.is_some() && std::mem::replace(&mut more, tasks.len() > self.limit as usize) {
-            say(format!("only the {} newest tasks were searched: add --owner, --queue or --state", names::SEARCHED));
+        tasks.retain(|task| self.has_name(task));
+        let more = tasks.len() + usize::from(has_older) > self.limit as usize;
+        if has_older && !more {
+            say("only the newest tasks were searched: add --all to search the older ones too");
         }
         if tasks.is_empty() {
             jobs::warn_of_case(client, &selector).await;

@@ -1,7 +1,10 @@
 //! Queues: do they have workers, do their jobs succeed, and what do their jobs wait for?
 
+pub mod failures;
+
 use super::chart::Chart;
 use super::errors::{Failure, by_error};
+use super::filter::{Filter, address};
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::exclusions::{self, Decision};
 use crate::format::{outages, text};
@@ -15,6 +18,7 @@ use moso_proto::ListOrder;
 use moso_proto::object::outages::Outages;
 use moso_proto::object::{Queue, QueueState, kind};
 use moso_proto::pool::{Patterns, is_pool};
+use moso_proto::v1::KindCounts;
 use moso_proto::v1::{CountRequest, Explanation, ListRequest, LiveCount, Selector, WorkerList, WorkersRequest};
 use moso_proto::view::QueueView;
 use moso_proto::{Code, JobState, exclusion};
@@ -149,9 +153,17 @@ pub struct QueuePage {
     /// Why one of the ready jobs waits.
     example: Option<Explanation>,
     failures: Vec<Failure>,
+    kinds: KindCounts,
 }
 
 impl QueuePage {
+    /// The address of a page about the jobs of one kind in these states.
+    fn of_kind(&self, path: &str, kind: &str, states: &str) -> String {
+        let states = states.split_terminator(',').map(str::to_owned).collect();
+        let selector = Selector { queue: self.name.clone(), states, ..Selector::default() };
+        address(path, [("q", &*Filter { kind: kind.to_owned(), ..selector.into() }.to_string())])
+    }
+
     fn outage_lines(&self) -> Vec<String> {
         outages::describe(&self.outages).lines().map(str::to_owned).collect()
     }
@@ -205,6 +217,7 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         users,
         workers,
         example,
+        kinds: visit.kinds(name).await?,
         failures: visit.verbatim(by_error(&*failed, &selector, ERRORS)).await,
         name: name.to_owned(),
         counts,
