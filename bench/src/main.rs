@@ -82,6 +82,7 @@ async fn run(cli: &mut Cli) -> Result<bool> {
     harness::report::check_paths(common)?;
     match &cli.command {
         Command::Capacity(args) => capacity::run(common, args).await,
+        Command::Failures(args) => typed::failures::run(common, args).await,
         Command::Typed(args) => typed::run(common, args).await,
         Command::Lifecycle(args) => lifecycle::run(common, args).await,
         Command::Running(args) => running::run(common, args).await,

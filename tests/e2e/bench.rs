@@ -201,6 +201,12 @@ async fn two_versions_are_compared_in_turns() {
 }
 
 #[tokio::test]
+async fn failed_jobs_are_found_and_retried_once_while_a_node_fails() {
+    let printed = passes("moso-bench", "failures --failed 600 --jobs 700 --slowdown 1e9").await;
+    assert!(printed.contains("; 0 jobs did not run exactly once more"), "{printed}");
+}
+
+#[tokio::test]
 async fn the_typed_api_is_compared_with_lifecycle() {
     let printed = passes("moso-bench", "typed --nodes 1 --batch 1,5 --rounds 2 --run 10ms --target 0").await;
     assert_eq!(printed.matches("PASS: the median ratio").count(), 2, "{printed}");

@@ -8,6 +8,7 @@ fn ignored_by(command: &str) -> &'static str {
         "panda" | "plans" | "tasks" => "svg hdr seed",
         "shares" | "wide-jobs" | "broken-sites" | "typed" => "svg hdr settle",
         "capacity" => "svg hdr",
+        "failures" => "svg hdr seed settle",
         "survive" => "seed settle",
         "chaos" => "keep svg hdr patience settle",
         "growth" => "data keep hdr",

@@ -34,7 +34,7 @@ pub use scale::Scale;
 pub use scale_out::ScaleOut;
 pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Rest, Shares, Soak, Tasks, name_of};
 pub use survive::{Disruption, Survive};
-pub use typed::Typed;
+pub use typed::{Failures, Typed};
 
 use clap::{Parser, Subcommand};
 use std::time::Duration;
@@ -77,6 +77,8 @@ pub enum Command {
     Against(Against),
     /// Compare the rate of the typed Rust API with that of `lifecycle`
     Typed(Typed),
+    /// Measure how fast failed jobs are found behind millions of successful ones, and retry them while a node fails
+    Failures(Failures),
     /// Count the nodes' instructions, system calls, allocations, messages and bytes per job (needs valgrind)
     Counts(Counts),
     /// Measure the CPU usage of idle nodes in clusters of several sizes

@@ -1,4 +1,4 @@
-//! Options of `typed`.
+//! Options of `typed` and `failures`.
 
 use super::{Lifecycle, body_bytes, duration, not_negative};
 use clap::{Args, value_parser};
@@ -41,4 +41,17 @@ impl Typed {
             rate: None,
         }
     }
+}
+
+#[derive(Clone, Debug, Args)]
+pub struct Failures {
+    /// Number of jobs that fail. The first measurement follows as many successful ones
+    #[arg(long, default_value_t = 100_000, value_parser = value_parser!(u64).range(1..))]
+    pub failed: u64,
+    /// Number of successful jobs before the second measurement
+    #[arg(long, default_value_t = 3_000_000)]
+    pub jobs: u64,
+    /// How many times as long a read may take in the second measurement
+    #[arg(long, default_value_t = 2.0, value_parser = not_negative)]
+    pub slowdown: f64,
 }

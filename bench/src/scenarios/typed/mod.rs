@@ -1,5 +1,6 @@
 //! `typed`: compares the rate of the typed API with that of `lifecycle`, in alternating runs on one cluster.
 
+pub mod failures;
 mod load;
 
 use super::lifecycle;
