@@ -2,6 +2,7 @@
 
 use crate::common::browser::Browser;
 use crate::common::{self, Cluster, retry, take, until};
+use crate::typed::failures::fail;
 use crate::web::Site;
 use moso_client::proto::object::{Queue, QueueState, Share, User, kind};
 use moso_client::v1::{Plan, TaskSpec};
@@ -105,6 +106,7 @@ impl World {
             ("job", &format!("/job/{}", self.failed_job)),
             ("job-waiting", &format!("/job/{}", self.waiting + 9)),
             ("errors", "/errors"),
+            ("failures", "/failures?q=queue:EXAMPLE"),
             ("queues", "/queues"),
             ("queue", "/queue?name=EXAMPLE"),
             ("queue-long", &long),
@@ -284,4 +286,31 @@ async fn people_log_in_with_their_provider() {
     // The nodes know her by the provider's token, which makes her no operator.
     browser.open(&format!("http://{}/audit", site.address)).await;
     assert!(browser.run("return document.body.innerText").await.as_str().unwrap().contains("anna"));
+}
+
+#[needs(browser)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_of_failures_is_retried_from_the_page_of_its_queue() {
+    let cluster = Cluster::single().await;
+    let queue = cluster.client.queue("app");
+    let jobs = fail(&queue, &["no \"order\" <b> 1", "no \"order\" <b> 2", "declined"]).await;
+    let (site, browser) = (Site::start(&cluster).await, Browser::start().await);
+    browser.open(&format!("http://{}/?key={}", site.address, site.key)).await;
+    browser.open(&format!("http://{}/queue?name=app", site.address)).await;
+    browser.click("css selector", "#kinds a[href^='/failures']").await;
+    browser.shows("Failed jobs").await;
+
+    browser.click("css selector", "tbody a[href^='/job/']").await;
+    browser.shows("Job ").await;
+    let page = browser.run("const text = document.body.innerText; history.back(); return text").await;
+    assert!(page.as_str().unwrap().contains("\"fails_with\""), "{page}");
+    browser.shows("Failed jobs").await;
+
+    browser.click("css selector", "tbody button[value=retry]").await;
+    browser.shows("retry 2 jobs?").await;
+    browser.click("xpath", "//button[.='retry 2 jobs']").await;
+    browser.shows("Done").await;
+    for (job, state) in jobs.iter().zip(["activated", "activated", "failed"]) {
+        assert_eq!(cluster.job(job.id()).await.state, state);
+    }
 }

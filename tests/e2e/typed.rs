@@ -2,4 +2,5 @@
 
 mod ends;
 mod enqueue;
+pub mod failures;
 mod handlers;

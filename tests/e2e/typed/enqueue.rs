@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
 
 #[derive(Serialize, Deserialize)]
-struct Echo(String);
+pub struct Echo(pub String);
 
 impl JobKind for Echo {
     const NAME: &str = "echo";
@@ -37,15 +37,15 @@ fn start<S: Send + Sync + 'static>(worker: TypedWorker<S>) -> JoinSet<()> {
     }])
 }
 
-fn echo(queue: &Queue) -> JoinSet<()> {
+pub fn echo(queue: &Queue) -> JoinSet<()> {
     start(queue.worker().handle(|job: Echo, _| async move { Ok(job.0) }))
 }
 
-async fn output<K: JobKind>(job: &JobHandle<K>) -> Result<K::Output, OutputError> {
+pub async fn output<K: JobKind>(job: &JobHandle<K>) -> Result<K::Output, OutputError> {
     tokio::time::timeout(DEADLINE, job.output()).await.expect("the job ends")
 }
 
-async fn single_node() -> (Cluster, Queue) {
+pub async fn single_node() -> (Cluster, Queue) {
     let cluster = Cluster::single().await;
     cluster.has_level(level::TYPED_JOBS).await;
     let queue = cluster.client.queue("jobs");

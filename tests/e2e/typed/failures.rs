@@ -1,0 +1,150 @@
+//! Finding, retrying and deleting typed jobs.
+
+use super::enqueue::{Echo, echo, output, single_node};
+use crate::common::{Cluster, eventually, program, refusal, run, take_one, until};
+use crate::security::{secure, user};
+use futures::TryStreamExt;
+use moso_client::{Code, JobError, JobHandle, JobKind, JobState, Queue};
+use moso_proto::level;
+use serde::{Deserialize, Serialize};
+use std::time::{Duration, SystemTime};
+
+const HOUR: Duration = Duration::from_hours(1);
+
+#[derive(Serialize, Deserialize)]
+pub struct Invoice {
+    fails_with: String,
+}
+
+impl JobKind for Invoice {
+    const NAME: &str = "invoice";
+    type Output = ();
+}
+
+/// Enqueues a job for each error, and waits until all have failed.
+pub async fn fail(queue: &Queue, errors: &[&str]) -> Vec<JobHandle<Invoice>> {
+    let mut jobs = Vec::new();
+    for &error in errors {
+        jobs.push(queue.enqueue(Invoice { fails_with: error.into() }).await.unwrap());
+    }
+    let worker = queue.worker().handle(|job: Invoice, _| async { Err(JobError::permanent(job.fails_with)) });
+    let awaited = jobs.clone();
+    let ended = async move {
+        for job in &awaited {
+            output(job).await.unwrap_err();
+        }
+    };
+    worker.shutdown_on(ended).run().await.unwrap();
+    jobs
+}
+
+async fn groups(queue: &Queue) -> Vec<(String, u64)> {
+    queue.jobs().failures().await.unwrap().into_iter().map(|group| (group.failure, group.jobs)).collect()
+}
+
+async fn moso(cluster: &Cluster, line: &str) -> String {
+    let mut command = tokio::process::Command::new(program("moso"));
+    let done = run(command.args(["--connect", &cluster.nodes.addrs()[0]]).args(line.split(' '))).await;
+    assert_eq!(done.code, Some(0), "{line}: {}", done.stderr);
+    done.stdout + &done.stderr
+}
+
+#[tokio::test]
+async fn owners_group_retry_and_delete_their_failures_and_others_cannot() {
+    let cluster = secure().await;
+    cluster.queue("app").await;
+    let queue = user(&cluster, "ann", &[], &["submitter", "worker:app"]).await.queue("app");
+    let jobs = fail(&queue, &["secret order 1", "secret order 2", "declined"]).await;
+    let [(largest, 2), (_, 1)] = &groups(&queue).await[..] else { panic!("expected two groups") };
+    assert!(largest.ends_with("secret order #"), "{largest}");
+
+    let other = user(&cluster, "bob", &[], &["submitter"]).await.queue("app");
+    assert!(matches!(&groups(&other).await[..], [(text, 3)] if !text.contains("secret")));
+    assert_eq!(other.jobs().failure(largest).count().await.unwrap(), 0);
+    assert_eq!(refusal(other.jobs().retry().await).0, Code::Forbidden);
+    assert_eq!(refusal(other.jobs().delete().await).0, Code::Forbidden);
+
+    assert_eq!(queue.jobs().kind("other").retry().await.unwrap().jobs, 0);
+    assert_eq!(queue.jobs().failure(largest).retry().await.unwrap().jobs, 2);
+    let failed: Vec<_> = queue.jobs().state(JobState::Failed).list().try_collect().await.unwrap();
+    assert!(matches!(&failed[..], [job] if job.id == jobs[2].id() && job.kind == "invoice"), "{failed:?}");
+    assert_eq!(jobs[2].payload().await.unwrap().unwrap().fails_with, "declined");
+
+    assert_eq!(queue.jobs().of::<Invoice>().delete().await.unwrap().jobs, 1);
+    assert_eq!(refusal(jobs[2].status().await).0, Code::NotFound);
+    let counts = queue.counts().await.unwrap();
+    assert_eq!((counts[0].waiting, counts[0].failed), (2, 0));
+}
+
+#[tokio::test]
+async fn failures_from_before_an_upgrade_are_indexed() {
+    let mut cluster = Cluster::start_older(level::BULK - 1).await;
+    let queue = cluster.client.queue("app");
+    fail(&queue, &["declined"; 9]).await;
+    assert_eq!(refusal(queue.jobs().of::<Invoice>().retry().await).0, Code::WrongState);
+    for node in 1..=cluster.nodes.nodes() {
+        cluster.upgrade(node).await;
+    }
+    let counts = eventually("the counts are complete", async || queue.counts().await.ok()).await;
+    assert_eq!(counts[0].failed, 9);
+    assert_eq!(queue.jobs().of::<Invoice>().retry().await.unwrap().jobs, 9);
+}
+
+#[tokio::test]
+async fn commands_select_by_kind_and_release_only_held_jobs() {
+    let (cluster, queue) = single_node().await;
+    fail(&queue, &["declined"; 2]).await;
+    let later = queue.enqueue(Echo("later".into())).delay(HOUR).await.unwrap();
+    for (line, expected) in [
+        ("queue show jobs", "--kind invoice --by-failure"),
+        ("jobs --kind invoice --by-failure", "declined"),
+        ("delete --kind invoice --dry-run", "2 would be deleted"),
+        ("delete --queue jobs --state failed", "2 deleted"),
+        ("hold --kind echo", "release --held"),
+        ("release --queue jobs --held", "1 changed"),
+        ("release --queue jobs --held", "0 changed"),
+        ("release --queue jobs --dry-run", "would start before their time"),
+    ] {
+        let printed = moso(&cluster, line).await;
+        assert!(printed.contains(expected), "{line}: {printed}");
+    }
+    assert_eq!(later.status().await.unwrap().state, JobState::Waiting);
+}
+
+#[tokio::test]
+async fn a_waiting_job_is_found_and_rescheduled_and_passes_its_key_on_once_it_runs() {
+    let (cluster, queue) = single_node().await;
+    let enqueue = async || queue.enqueue(Echo("x".into())).delay(HOUR).unique_until_started(7).await.unwrap();
+    let first = enqueue().await;
+    assert!(enqueue().await.is_duplicate() && queue.find::<Echo>(8).await.unwrap().is_none());
+    queue.find::<Echo>(7).await.unwrap().unwrap().reschedule(SystemTime::now()).await.unwrap();
+    let mut session = cluster.session("worker").await;
+    assert_eq!(take_one(&mut session, "jobs").await.job_id, first.id());
+    assert_eq!(refusal(first.reschedule(SystemTime::now()).await).0, Code::WrongState);
+    let second = enqueue().await;
+    assert!(!second.is_duplicate());
+    assert_eq!(enqueue().await.id(), second.id());
+}
+
+#[tokio::test]
+async fn a_full_quota_delays_outputs_until_earlier_jobs_are_deleted_and_only_successes_expire() {
+    let cluster = Cluster::start_with(moso_local::LocalOptions { nodes: 1, shards: 1, ..Default::default() }).await;
+    let queue = cluster.client.queue("app");
+    let failed = fail(&queue, &["declined"]).await;
+    cluster.set("body_bytes_max", 1 << 20).await;
+    cluster.set("user_files_mib", 1).await;
+    let _worker = echo(&queue);
+    let first = queue.enqueue(Echo("a".repeat(700_000))).await.unwrap();
+    output(&first).await.unwrap();
+    let second = queue.enqueue(Echo("b".repeat(700_000))).await.unwrap();
+    until("the upload waits", async || cluster.job(second.id()).await.waits.contains("user_files_mib")).await;
+
+    first.delete().await.unwrap();
+    assert_eq!(output(&second).await.unwrap().len(), 700_000);
+    assert_eq!(second.status().await.unwrap().attempt, 1);
+
+    cluster.set("keep_finished_s", 1).await;
+    until("the job expires", async || second.status().await.is_err_and(|error| error.code() == Some(Code::NotFound)))
+        .await;
+    assert_eq!(failed[0].status().await.unwrap().state, JobState::Failed);
+}
