@@ -33,7 +33,8 @@ impl Client {
             Some(Action::Again(request)) if is_for_older_nodes => self.again_in_one_call(request).await?,
             _ => {
                 self.require_feature("this action", level::BULK).await?;
-                return Run { client: self, request, progress, dry_run, earlier: 0, changed: 0 }.finish().await;
+                return Box::pin(Run { client: self, request, progress, dry_run, earlier: 0, changed: 0 }.finish())
+                    .await;
             }
         };
         Ok(BulkProgress { changed: result.changed, result: Some(result), ..BulkProgress::default() })

@@ -51,10 +51,10 @@ impl Client {
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
         if !is_plain(&request) {
-            self.require_feature("selecting by kind or failure", level::BULK).await?;
+            Box::pin(self.require_feature("selecting by kind or failure", level::BULK)).await?;
         }
         let attempt = |node, call| {
-            let page = ask(node, self.allow_partial(call));
+            let page = Box::pin(ask(node, self.allow_partial(call)));
             async move { page.await.inspect(|page| self.note_missing(page)) }
         };
         loop {

@@ -4,6 +4,7 @@ pub mod compat;
 pub mod connector;
 pub mod pool;
 pub mod pushed_ends;
+pub mod recorder;
 pub mod retry;
 mod sticky;
 pub mod stubs;

@@ -1,6 +1,6 @@
 //! Counts a queue's jobs by their kind, and its failed jobs by their error.
 
-use super::{JobQuery, Queue};
+use super::Queue;
 use crate::{Code, Error, Result};
 use moso_proto::v1;
 use serde::Serialize;
@@ -26,11 +26,11 @@ pub struct KindCount {
     pub oldest: Option<SystemTime>,
 }
 
-/// Jobs that have failed with the same error, returned by [`JobQuery::failures`].
+/// Jobs that have failed with the same error, returned by [`JobQuery::failures`](crate::JobQuery::failures).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct FailureGroup {
-    /// The error, with `#` for each word that has a digit. Pass it to [`JobQuery::failure`].
+    /// The error, with `#` for each word that has a digit. Pass it to [`JobQuery::failure`](crate::JobQuery::failure).
     pub failure: String,
     /// The number of jobs.
     pub jobs: u64,
@@ -42,7 +42,7 @@ pub(super) fn time(unix_ms: u64) -> Option<SystemTime> {
     UNIX_EPOCH.checked_add(Duration::from_millis(unix_ms)).filter(|_| unix_ms > 0)
 }
 
-fn check_complete(reason: &str) -> Result<()> {
+pub(super) fn check_complete(reason: &str) -> Result<()> {
     let message = format!("cannot count all jobs: {reason}");
     if reason.is_empty() { Ok(()) } else { Err(Error::Refused { code: Code::TooLarge, message }) }
 }
@@ -78,23 +78,5 @@ impl Queue {
         Some(self.name())
             .filter(|name| !name.is_empty())
             .ok_or_else(|| Error::invalid("the name of the queue is empty"))
-    }
-}
-
-impl JobQuery {
-    /// Groups the failed jobs by their error, and returns the 1,000 largest groups, the largest first.
-    ///
-    /// # Errors
-    /// [`Code::TooLarge`] if there are too many jobs to count in one call.
-    pub async fn failures(&self) -> Result<Vec<FailureGroup>> {
-        let reply = or_empty(self.queue.client.group_failures(self.selection()?).await)?;
-        if reply.groups.len() < 1_000 {
-            check_complete(&reply.incomplete)?;
-        }
-        Ok(reply
-            .groups
-            .into_iter()
-            .map(|it| FailureGroup { failure: it.failure, jobs: it.jobs, last_job: it.last_job_id })
-            .collect())
     }
 }

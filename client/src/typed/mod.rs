@@ -29,7 +29,7 @@ pub use query::{Changed, JobInfo, JobQuery};
 pub use queue::Queue;
 pub use schedule::Schedule;
 pub use status::{JobState, JobStatus, OutputError, Progress};
-pub(crate) use test_queue::Recorder;
+
 pub use test_queue::{Enqueued, TestQueue};
 pub use trace::TraceContext;
 pub use worker::{Context, JobError, Next, TestJob, TypedWorker};

@@ -1,6 +1,6 @@
 //! Lists, retries, cancels and deletes the jobs of a queue.
 
-use super::counts::time;
+use super::counts::{FailureGroup, check_complete, or_empty, time};
 use super::{JobKind, JobState, JobStatus, Queue};
 use crate::{Code, Error, Result};
 use futures::stream::BoxStream;
@@ -111,6 +111,22 @@ impl JobQuery {
         let jobs = self.selection().map(|selection| self.queue.client.stream_selected_jobs(selection));
         let exists = |job: &Result<_>| future::ready(!matches!(job, Err(Error::Refused { code: Code::NotFound, .. })));
         futures::stream::iter([jobs]).try_flatten().filter(exists).map(|job| info(job?)).boxed()
+    }
+
+    /// Groups the failed jobs by their error, and returns the 1,000 largest groups, the largest first.
+    ///
+    /// # Errors
+    /// [`Code::TooLarge`] if there are too many jobs to count in one call.
+    pub async fn failures(&self) -> Result<Vec<FailureGroup>> {
+        let reply = or_empty(self.queue.client.group_failures(self.selection()?).await)?;
+        if reply.groups.len() < 1_000 {
+            check_complete(&reply.incomplete)?;
+        }
+        Ok(reply
+            .groups
+            .into_iter()
+            .map(|it| FailureGroup { failure: it.failure, jobs: it.jobs, last_job: it.last_job_id })
+            .collect())
     }
 
     /// Runs the failed and cancelled jobs again, each once, and ends the delay of those that await a retry.

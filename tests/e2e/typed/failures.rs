@@ -61,8 +61,8 @@ async fn owners_group_retry_and_delete_their_failures_and_others_cannot() {
     let other = user(&cluster, "bob", &[], &["submitter"]).await.queue("app");
     assert!(matches!(&groups(&other).await[..], [(text, 3)] if !text.contains("secret")));
     assert_eq!(other.jobs().failure(largest).count().await.unwrap(), 0);
-    assert_eq!(refusal(other.jobs().retry().await).0, Code::Forbidden);
-    assert_eq!(refusal(other.jobs().delete().await).0, Code::Forbidden);
+    assert_eq!(other.jobs().retry().await.unwrap().skipped["it belongs to another user"], 3);
+    assert_eq!(other.jobs().delete().await.unwrap().skipped["it belongs to another user"], 3);
 
     assert_eq!(queue.jobs().kind("other").retry().await.unwrap().jobs, 0);
     assert_eq!(queue.jobs().failure(largest).retry().await.unwrap().jobs, 2);

@@ -234,6 +234,11 @@ impl Get {
     }
 }
 
+/// For `skip_serializing_if`, so that a call that does not use a new field keeps its released bytes.
+pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

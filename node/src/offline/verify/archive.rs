@@ -62,7 +62,9 @@ pub fn verify(store: &StateStore, machine: &Machine, report: &mut Report<'_>, ar
 
 fn read(store: &StateStore, machine: &Machine, shard: u16) -> Result<Archive> {
     let mut archive = Archive { partly_deleted: machine.retention().partly_deleted, ..Archive::default() };
+    let mut first_day = None;
     store.for_each_ended(|day, kind, seq, bytes| {
+        first_day.get_or_insert(day);
         let bytes = Bytes::copy_from_slice(bytes);
         let damaged = |error: moso_queue::Error| damaged_record(shard, seq, &error);
 
@@ -83,6 +85,7 @@ fn read(store: &StateStore, machine: &Machine, shard: u16) -> Result<Archive> {
         }
         Ok(())
     })?;
+    archive.oldest = archive.oldest.or(first_day);
     Ok(archive)
 }
 
@@ -100,7 +103,7 @@ fn incomplete(archive: &Archive, tasks: impl Iterator<Item = (u64, u64, u64, u64
     let oldest = archive.oldest.map_or(u64::MAX, |day| u64::from(day) * DAY_MS);
     let before = |seq: u64| archive.jobs.partition_point(|&job| job < seq) as u64;
     tasks
-        .filter(|&(seq, ..)| seq > archive.partly_deleted)
+        .filter(|&(seq, behind, ..)| seq > archive.partly_deleted || behind == seq + 2)
         .filter(|&(seq, behind, ended, created_ms)| created_ms >= oldest && before(behind) - before(seq) != ended)
         .map(|(seq, ..)| seq)
         .collect()

@@ -2,7 +2,7 @@
 
 use super::bodies::{Edit, Edits};
 use super::days::Days;
-use super::index::RecordChange;
+
 use super::series::{SeriesEdits, SeriesMap};
 use crate::keys::{self, EndedKind};
 use rocksdb::{AsColumnFamilyRef, ColumnFamily, WriteBatch};
@@ -196,4 +196,12 @@ impl StateBatch<'_> {
     fn put(&mut self, family: &impl AsColumnFamilyRef, key: &[u8], bytes: &[u8]) {
         self.writes.put_cf(family, key, bytes);
     }
+}
+
+/// A record that a batch adds to the archive, or deletes if it is empty.
+pub(super) struct RecordChange {
+    pub key: ArchiveKey,
+    pub record: bytes::Bytes,
+    /// The size of its body, if the same batch stores that.
+    pub body_bytes: Option<usize>,
 }

@@ -2,6 +2,7 @@
 
 use super::NoRedo;
 use crate::Machine;
+use crate::base::codec::is_default;
 use crate::leader::select::Filter;
 use crate::records::command::Amend;
 use moso_proto::JobState;
@@ -52,7 +53,7 @@ pub struct RerunCall {
     /// Position at which an array is continued.
     pub from: u32,
     /// Only those that meet its [conditions](Filter::ended_job). From feature level 10 on.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub only: Filter,
 }
 

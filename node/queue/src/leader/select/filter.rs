@@ -2,6 +2,7 @@
 
 use super::Caller;
 use crate::Machine;
+use crate::base::codec::is_default;
 use crate::meta::MetaView;
 use crate::records::failure::{Cause, Entry, Group, Subject};
 use crate::records::job::EndedJob;
@@ -11,7 +12,7 @@ use moso_proto::{JobState, TaskId, TaskState, v1};
 use serde::{Deserialize, Serialize};
 
 /// Selects jobs or tasks. Empty fields match everything.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Filter {
     /// Numbers within the shard, in ascending order, as in `tasks`.
     pub jobs: Vec<u64>,
@@ -27,15 +28,15 @@ pub struct Filter {
     pub share: Option<u32>,
     pub label: String,
     /// The body type. From feature level 10 on, as are the further fields.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub kind: String,
     /// Only ended jobs whose cause looks like this to the caller.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub failure: Option<Box<(String, Caller)>>,
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub only_held: bool,
     /// Leaves out jobs that have begun to wait at this time or later, which an earlier attempt of the action may have caused.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub waiting_before_ms: Option<u64>,
 }
 

@@ -1,6 +1,7 @@
 //! Finds the jobs that an action applies to, in steps short enough not to delay the shard.
 
 use super::filter::Filter;
+use crate::base::codec::is_default;
 use crate::records::command::Target;
 use crate::{ClassKey, Job, Machine, Reason};
 use moso_proto::JobState;
@@ -24,7 +25,7 @@ pub struct Targets {
     /// Start of the next page. `None`: this is the last one.
     pub next: Option<u64>,
     /// How many of the jobs wait for their start time. Older nodes do not count them.
-    #[serde(default)]
+    #[serde(default, skip_serializing_if = "is_default")]
     pub delayed: u64,
 }
 

@@ -21,6 +21,7 @@ pub use eviction::Evicted;
 pub use search::Found;
 
 use super::batch::ArchiveKey;
+use super::batch::RecordChange;
 use super::expiry::DROPPED_AT_ONCE;
 use super::{StateBatch, StateStore};
 use crate::keys::EndedKind;
@@ -64,14 +65,6 @@ fn total_key(index: u8, group: &impl Serialize) -> Vec<u8> {
 
 fn entry_key(total_key: &[u8], (time_ms, seq): IndexKey) -> Vec<u8> {
     [&[total_key[0] + 1][..], &total_key[1..], &time_ms.to_be_bytes(), &seq.to_be_bytes()].concat()
-}
-
-/// A record that a batch adds to the archive, or deletes if it is empty.
-pub(super) struct RecordChange {
-    key: ArchiveKey,
-    record: Bytes,
-    /// The size of its body, if the same batch stores that.
-    body_bytes: Option<usize>,
 }
 
 impl StateBatch<'_> {
