@@ -98,6 +98,8 @@ pub struct ShardSlot {
     pub named: Mutex<names::Named>,
     /// Only while the shard is led here.
     pub change: Mutex<outlook::ChangeProgress>,
+    /// Orders the retries and deletions that this leader prepares.
+    pub archive_turn: tokio::sync::Mutex<()>,
 }
 
 impl ShardSlot {
@@ -123,6 +125,7 @@ impl ShardSlot {
             matched: Default::default(),
             ended: Default::default(),
             named: Default::default(),
+            archive_turn: Default::default(),
             change: Default::default(),
         }
     }

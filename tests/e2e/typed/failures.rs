@@ -148,3 +148,35 @@ async fn a_full_quota_delays_outputs_until_earlier_jobs_are_deleted_and_only_suc
         .await;
     assert_eq!(failed[0].status().await.unwrap().state, JobState::Failed);
 }
+
+#[tokio::test]
+async fn deletion_spares_a_large_array_with_a_job_in_another_queue_and_does_not_end_the_event_stream() {
+    let cluster = Cluster::start_with(moso_local::LocalOptions { nodes: 1, shards: 1, ..Default::default() }).await;
+    let queue = cluster.client.queue("app");
+    queue.enqueue_all((0..2_100).map(|_| Echo(String::new()))).await.unwrap();
+    cluster.queue("other").await;
+    let array = cluster.submit_array(crate::common::task("app"), 5_000).await;
+    cluster.submit_array(crate::common::task("app"), 5_000).await;
+    let moved = array.first_job_id + 4_999;
+    for line in [&format!("move --job {moved} --to other"), "kill --queue app", "kill --queue other"] {
+        moso(&cluster, line).await;
+    }
+    let deleted = queue.jobs().delete().await.unwrap();
+    assert_eq!((deleted.jobs, deleted.skipped.values().sum()), (7_100, 4_999));
+    assert_eq!(cluster.client.list_ended(Default::default()).await.unwrap().jobs[0].job_id, moved);
+}
+
+#[tokio::test]
+async fn an_owner_at_the_limit_of_live_jobs_does_not_hold_up_the_retries_of_others() {
+    let cluster = secure().await;
+    cluster.queue("app").await;
+    for name in ["bob", "ann"] {
+        fail(&user(&cluster, name, &[], &["submitter", "worker:app"]).await.queue("app"), &["declined"; 12]).await;
+    }
+    let limit = moso_proto::object::User { max_live: 1, ..Default::default() };
+    cluster.client.put_object(moso_proto::object::kind::USER, "ann", &limit, None).await.unwrap();
+    let queue = cluster.client.queue("app");
+    let jobs = queue.jobs();
+    let _retry = tokio::task::JoinSet::from_iter([async move { jobs.retry().await }]);
+    until("Bob's jobs are retried", async || queue.counts().await.unwrap()[0].waiting >= 13).await;
+}

@@ -33,7 +33,7 @@ pub async fn run(router: Arc<Router>) {
         for shard in led {
             match expire_some(&mut deleter, shard, kept_ms, lag_ms.entry(shard).or_default()).await {
                 Ok(more) => has_more |= more,
-                Err(fault) => tracing::debug!(shard, reason = fault.message, "cannot delete finished jobs; will retry"),
+                Err(fault) => tracing::warn!(shard, reason = fault.message, "cannot delete finished jobs; will retry"),
             }
         }
         metrics::gauge!("moso_finished_expiry_lag_seconds")

@@ -1,5 +1,6 @@
 //! Calls that count, retry or delete the jobs of many tasks. Each does a bounded amount of work. All need feature level 10.
 
+use moso_queue::leader::control::Account;
 use moso_queue::leader::control::Tally;
 use moso_queue::leader::control::batch::Charges;
 use moso_queue::leader::rerun::RerunCall;
@@ -63,6 +64,8 @@ pub enum Search {
     Others(IndexKey),
     /// In all ended tasks, after this day and number. This replaces the index if finished jobs are selected.
     Archive(Option<(u16, u64)>),
+    /// A separate search, in the workflows that have outlived their day in the archive.
+    OldWorkflows(u64),
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -86,6 +89,8 @@ pub struct RetryTasks {
     pub caller: Caller,
     /// Whether the jobs have been counted towards their owners' limits.
     pub is_charged: bool,
+    /// The owners and groups whose jobs are left for later.
+    pub postponed: BTreeSet<Account>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -98,12 +103,19 @@ pub struct Retried {
     pub tally: Tally,
 }
 
+/// A task with several windows may have to be read twice.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub enum Pass {
+    Check,
+    Delete { has_jobs_elsewhere: bool },
+}
+
 /// Deletes as many jobs of these tasks as fit into one command.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DeleteTasks {
     pub tasks: Vec<Candidate>,
     /// The step and position at which the first task is continued.
-    pub from: Option<(u64, u32)>,
+    pub from: Option<(Pass, (u64, u32))>,
     pub call: RerunCall,
     pub caller: Caller,
     /// Those of the tasks on which others depend.
@@ -118,7 +130,7 @@ pub struct DeleteTasks {
 pub struct Deleted {
     /// The number of tasks that were examined completely, and where to continue the next one.
     pub done: usize,
-    pub from: Option<(u64, u32)>,
+    pub from: Option<(Pass, (u64, u32))>,
     pub workflows: Vec<Candidate>,
     pub tally: Tally,
     pub values: Vec<StoredValue>,

@@ -43,7 +43,11 @@ fn with_grace(first_day: u16, history_before_ms: u64) -> u16 {
 
 pub fn trim(shard: u16, store: &StateStore, expiry: Option<&Expiry>) -> Result<(), Error> {
     if let Some(Expiry { day, spared }) = expiry {
-        store.drop_ended_before(*day, spared)?;
+        // A retry of a task must find all its failed jobs, however early they failed.
+        let mut spared = [spared.clone(), store.jobs_of_tasks_across(u64::from(*day) * DAY_MS)?].concat();
+        spared.sort_by_key(|jobs| jobs.start);
+        spared.dedup_by_key(|jobs| jobs.start);
+        store.drop_ended_before(*day, &spared)?;
     }
     let mut evicted = Evicted::new();
     let result = store.evict_bodies(KEPT_BYTES_MAX, &mut evicted);

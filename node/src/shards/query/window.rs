@@ -83,6 +83,11 @@ pub(super) async fn live(local: &LocalShards, shard: u16, step: u64, from: u32) 
     on_reactor(local, shard, read).await
 }
 
+/// Hold this from reading the round until the command is applied. Otherwise small changes would keep overtaking a large one.
+pub(super) async fn turn(local: &LocalShards, shard: u16) -> Option<tokio::sync::MutexGuard<'_, ()>> {
+    Some(local.node_state.shard(shard)?.archive_turn.lock().await)
+}
+
 /// Begins to read any number of tasks.
 pub(super) async fn round(local: &LocalShards, shard: u16) -> Result<Live, Fault> {
     // No task has the number 0.

@@ -34,7 +34,7 @@ impl Shard {
     fn apply(&mut self, command: Command) {
         let (mut entry, mut effects) = (EntryBuilder::default(), Effects::default());
         entry.push_command(&command);
-        self.machine.apply(entry.finish(NOW_MS), &mut effects, &mut Vec::new()).unwrap();
+        self.machine.apply(entry.finish(NOW_MS + self.index), &mut effects, &mut Vec::new()).unwrap();
         self.unwritten.take(&mut effects);
         self.index += 1;
     }
@@ -148,6 +148,8 @@ fn failed_jobs_are_evicted_last_and_the_largest_owner_loses_the_oldest_first() {
 fn an_expired_day_keeps_only_the_spared_jobs_of_a_pack() {
     let mut shard = Shard::new(level::LEVEL);
     let jobs = shard.add("ann", 20, JobState::Failed);
+    let across = [1, 2, 9].map(|ms| shard.store.jobs_of_tasks_across(NOW_MS + ms).unwrap().pop());
+    assert_eq!(across, [None, Some(jobs[0]..jobs[19] + 1), None]);
     for spared in [&[jobs[3]..jobs[5], jobs[9]..jobs[10]][..], &[]] {
         shard.store.drop_ended_before(DAY + 1, spared).unwrap();
         let kept: Vec<u64> = spared.iter().cloned().flatten().collect();

@@ -53,8 +53,8 @@ impl Watch {
             if let Some(file) = self.cursor.as_deref().filter(|_| cursor != request.cursor) {
                 write(file, &format!("{of}{cursor}\n")).with_context(|| file.display().to_string())?;
             }
-            request.cursor = cursor;
-            if lines.is_empty() {
+            // A page of deleted jobs is empty too, but moves the cursor.
+            if std::mem::replace(&mut request.cursor, cursor) == request.cursor {
                 if self.once {
                     return Ok(());
                 }

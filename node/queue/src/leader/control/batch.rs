@@ -1,7 +1,7 @@
 //! Retries the jobs of many small tasks with one command.
 
 use super::retry::has_job_limits;
-use super::{Skipped, Tally};
+use super::{Account, Skipped, Tally};
 use crate::base::limits::COMMAND_JOBS_MAX;
 use crate::leader::rerun::{RerunCall, RerunReply, Storage, Window};
 use crate::leader::rights::Principal;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 const BYTES_MAX: usize = 1 << 20;
 
 /// Jobs by owner and group.
-pub type Charges = BTreeMap<(Arc<str>, Arc<str>), u32>;
+pub type Charges = BTreeMap<Account, u32>;
 
 pub struct RetryBatch {
     shard: ShardId,

@@ -43,6 +43,16 @@ pub fn check_request(
     Ok((v1::Selection { selector: Some(selector), ..conditions }, call))
 }
 
+/// What a window does not show about its task.
+#[derive(Clone, Copy, Default)]
+pub struct Whole {
+    pub has_later_windows: bool,
+    /// See [`DeleteBatch::has_jobs_elsewhere`].
+    pub has_jobs_elsewhere: bool,
+    /// The task is a workflow whose rows have expired before its record in the archive.
+    pub is_forgotten: bool,
+}
+
 /// Collects the deletions for one command.
 pub struct DeleteBatch {
     shard: ShardId,
@@ -65,13 +75,29 @@ impl DeleteBatch {
         DeleteBatch { shard, who, call, round, tasks, needed, history_before_ms: u64::MAX, tally, outputs }
     }
 
+    /// Whether all windows of a task must be [checked](Self::has_jobs_elsewhere) before the first is added.
+    pub fn needs_check(&self, task: &EndedTask) -> bool {
+        (task.workflow.is_some() || task.task.array && task.task.jobs > 1)
+            && self.call.only.queue.or(self.call.only.share).is_some()
+    }
+
+    /// Whether some jobs are outside the selected queue or share, which their task's record does not show.
+    pub fn has_jobs_elsewhere(&self, archived: &ArchivedTask) -> bool {
+        archived
+            .jobs
+            .values()
+            .chain(archived.finished.values())
+            .any(|ended| !self.call.only.class(&ended.key, ended.job.home))
+    }
+
     /// Adds the selected jobs in one window of a task. The windows must come in the order of their numbers.
-    pub fn add(&mut self, archived: &ArchivedTask, window: Window, is_last: bool) {
+    pub fn add(&mut self, archived: &ArchivedTask, window: Window, whole: Whole) {
         let (ended, step) = (&archived.task, archived.step());
         let all = || archived.jobs.iter().chain(&archived.finished);
         let has_all = ended.workflow.is_none() && (!step.array || all().count() == step.jobs as usize);
         // The jobs of a list may be in other queues than their task.
-        let is_whole = (!has_all || all().next().is_none()) && self.selects_whole(ended, window);
+        let is_whole =
+            (!has_all || all().next().is_none()) && !whole.has_jobs_elsewhere && self.selects_whole(ended, window);
         let selected: Vec<_> = all().filter(|(_, job)| is_whole || self.call.selects(job, step, window)).collect();
         if selected.is_empty() && !is_whole {
             return;
@@ -88,7 +114,7 @@ impl DeleteBatch {
         self.tally.foreign += if ended.key.owner == self.who.user { 0 } else { count };
         if !self.call.dry_run {
             let recorded = selected.into_iter().filter(|(at, _)| !archived.unmade.contains(at));
-            self.push(ended, recorded.map(|(_, job)| job), is_whole && is_last);
+            self.push(ended, recorded.map(|(_, job)| job), is_whole && !whole.has_later_windows, whole);
         }
     }
 
@@ -118,7 +144,7 @@ impl DeleteBatch {
         reasons.into_iter().find_map(|(applies, reason)| applies.then_some(reason))
     }
 
-    fn push<'a>(&mut self, ended: &EndedTask, jobs: impl Iterator<Item = &'a EndedJob>, with_task: bool) {
+    fn push<'a>(&mut self, ended: &EndedTask, jobs: impl Iterator<Item = &'a EndedJob>, with_task: bool, whole: Whole) {
         let task = &ended.task;
         let deleted = |EndedJob { job, ended_ms, report, .. }: &EndedJob| {
             let has_finished = job.state == JobState::Finished;
@@ -135,7 +161,11 @@ impl DeleteBatch {
             jobs: jobs.map(deleted).collect(),
             has_body: task.keeps_body(),
             ended_ms: with_task.then_some(task.ended_ms),
-            workflow: ended.workflow.as_ref().filter(|_| with_task).map(|ended| Box::new(ended.workflow.clone())),
+            workflow: ended
+                .workflow
+                .as_ref()
+                .filter(|_| with_task && !whole.is_forgotten)
+                .map(|ended| Box::new(ended.workflow.clone())),
         });
     }
 

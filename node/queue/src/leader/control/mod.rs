@@ -17,4 +17,4 @@ mod tally;
 pub use host::Host;
 pub use run::Control;
 pub use summary::{Ownership, StepSummary, TaskSummary};
-pub use tally::{Skipped, Tally};
+pub use tally::{Account, Skipped, Tally};

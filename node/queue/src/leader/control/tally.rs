@@ -13,6 +13,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Maximum number of job IDs that a request or its reply lists.
 pub(super) const LISTED_MAX: usize = 10_000;
 
+/// An owner and a group.
+pub type Account = (Arc<str>, Arc<str>);
+
 /// Why a selected job was not changed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Skipped {
@@ -89,6 +92,9 @@ pub struct Tally {
     /// A copy of `changed` that can be read while the request runs.
     #[serde(skip)]
     pub progress: Arc<AtomicU64>,
+    /// The limits that have stopped some jobs. The request fails after all others, so that its caller repeats it.
+    #[serde(skip)]
+    pub postponed: BTreeMap<Account, Fault>,
     first_denial: Option<Fault>,
 }
 
@@ -157,6 +163,9 @@ impl Tally {
 
     /// Makes a call fail that has changed nothing because a start was denied.
     pub fn check(&self) -> Result<(), Fault> {
+        if let Some(fault) = self.postponed.values().next() {
+            return Err(fault.clone());
+        }
         self.first_denial.clone().filter(|_| self.changed == 0).map_or(Ok(()), Err)
     }
 

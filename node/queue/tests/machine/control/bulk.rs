@@ -45,7 +45,7 @@ impl Store {
     ) -> DeleteBatch {
         let mut batch = DeleteBatch::new(SHARD, who, call, machine.rounds());
         set(&mut batch);
-        self.plain_tasks(machine).iter().for_each(|(task, window)| batch.add(task, *window, true));
+        self.plain_tasks(machine).iter().for_each(|(task, window)| batch.add(task, *window, Default::default()));
         batch
     }
 }

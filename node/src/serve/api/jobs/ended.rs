@@ -11,10 +11,13 @@ use moso_queue::leader::admission::check;
 use moso_queue::leader::rights::{Principal, redact, redact_task};
 use moso_queue::records::time::Position;
 use std::marker::PhantomData;
+use std::time::{Duration, Instant};
 
 /// Default page size, which is also the minimum requested from a shard.
 const PAGE: u32 = 1_000;
 const SHARD_PAGE_MIN: usize = 10;
+/// Half of a client's default deadline.
+const SKIP_TIME: Duration = Duration::from_secs(5);
 
 /// Parses the position in each shard: a time, and how many records with that end time were read.
 fn read_cursor(cursor: &str) -> Option<Vec<(u64, u32)>> {
@@ -55,16 +58,31 @@ impl JobsApi {
         let limit = limit.div_ceil(shards).max(SHARD_PAGE_MIN);
         let mut list = v1::EndedList::default();
         if tasks {
-            list.tasks = self.next_ends::<v1::TaskView>(&mut positions, limit).await?;
+            list.tasks = self.next_page::<v1::TaskView>(&mut positions, limit).await?;
             list.tasks.sort_by_key(|task: &v1::TaskView| task.ended_ms);
             list.tasks.iter_mut().for_each(|task| redact_task(task, who));
         } else {
-            list.jobs = self.next_ends::<v1::JobView>(&mut positions, limit).await?;
+            list.jobs = self.next_page::<v1::JobView>(&mut positions, limit).await?;
             list.jobs.sort_by_key(|job: &v1::JobView| job.ended_ms);
             list.jobs.iter_mut().filter(|job| !who.may_read(&job.owner, &job.group)).for_each(redact);
         }
         list.cursor = positions.iter().map(|(ms, read)| format!("{ms}.{read}")).collect::<Vec<_>>().join(",");
         Ok(list)
+    }
+
+    /// Skips deleted records, because clients take an empty page for the end.
+    async fn next_page<V: View>(&self, positions: &mut [(u64, u32)], limit: usize) -> Result<Vec<V>, Fault>
+    where
+        ListEnded<V>: ShardCall<Reply = Ends<V>> + Read,
+    {
+        let began = Instant::now();
+        loop {
+            let before = positions.to_vec();
+            let items = self.next_ends(positions, limit).await?;
+            if !items.is_empty() || before == positions || began.elapsed() >= SKIP_TIME {
+                return Ok(items);
+            }
+        }
     }
 
     /// Reads up to `limit` items from each shard, and advances the positions.

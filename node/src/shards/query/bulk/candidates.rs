@@ -9,6 +9,7 @@ use moso_proto::JobState;
 use moso_queue::leader::select::STEP_JOBS;
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::failure::{Group, Subject};
+use moso_queue::records::rows;
 use moso_queue::{Fault, Machine};
 use moso_store::keys::EndedKind;
 use moso_store::state::{Direction, IndexKey, LAST_KEY, StateStore};
@@ -23,6 +24,7 @@ impl ShardCall for FindCandidates {
         match at {
             Search::Live(from) => peek(asked.local, asked.shard, move |s| live(s.machine, &call, from)).await,
             Search::Archive(after) => asked.read_store(move |store| archived(store, &call, after)).await,
+            Search::OldWorkflows(from) => asked.read_store(move |store| old_workflows(store, &call, from)).await,
             Search::Singles(below) | Search::Others(below) => {
                 let read = move |store: &StateStore| {
                     if !finish_index(store).map_err(Error::into_fault)? {
@@ -89,6 +91,22 @@ fn archived(store: &StateStore, call: &RerunCall, after: Option<(u16, u64)>) -> 
     for (day, task, record) in records {
         if may_select(call, &EndedTask::decode(task, record).map_err(damaged)?) {
             tasks.push(Candidate { task, day: Some(day) });
+        }
+    }
+    Ok(Candidates { tasks, next })
+}
+
+fn old_workflows(store: &StateStore, call: &RerunCall, from: u64) -> Result<Candidates, Fault> {
+    let keys = rows::ended_workflow(from)..rows::ended_workflow(u64::MAX);
+    let records = store.first_keyed(keys, STEP_RECORDS).map_err(Error::into_fault)?;
+    let next = records.get(STEP_RECORDS - 1).map(|(key, _)| Search::OldWorkflows(rows::last_number(key) + 1));
+    let mut tasks = Vec::new();
+    for (key, record) in records {
+        let task = rows::last_number(&key);
+        if may_select(call, &EndedTask::decode(task, record).map_err(damaged)?)
+            && matches!(store.ended(EndedKind::Task, task, 0..=u16::MAX).map_err(Error::into_fault)?, Some((0, _)))
+        {
+            tasks.push(Candidate { task, day: None });
         }
     }
     Ok(Candidates { tasks, next })

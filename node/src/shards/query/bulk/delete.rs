@@ -3,22 +3,26 @@
 use super::STEP_TIME;
 use crate::model::job_output::JobOutput;
 use crate::node_state::request::{JobRequest, Request};
+use crate::shards::calls::Pass;
 use crate::shards::calls::{DeleteTasks, Deleted, FindNeeded};
 use crate::shards::local::{QUERY_TIMEOUT, in_time};
 use crate::shards::query::window::{self, Live};
 use crate::shards::query::{ShardCall, ShardQuery, on_disk, peek};
+use moso_base::error::Error;
 use moso_proto::ShardId;
 use moso_queue::Fault;
 use moso_queue::base::limits::COMMAND_JOBS_MAX;
 use moso_queue::leader::control::Skipped;
-use moso_queue::leader::control::delete::DeleteBatch;
+use moso_queue::leader::control::delete::{DeleteBatch, Whole};
 use moso_queue::records::ended::EndedTask;
+use moso_queue::records::rows;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 use tokio::sync::oneshot;
 
 impl ShardCall for DeleteTasks {
     async fn run(self, ShardQuery { local, shard, .. }: ShardQuery<'_>) -> Result<Deleted, Fault> {
+        let _turn = window::turn(local, shard).await;
         let (live, node_state) = (window::round(local, shard).await?, local.node_state.clone());
         let mut batch = DeleteBatch::new(ShardId(shard), self.caller.0.clone(), self.call.clone(), live.round);
         let awaits_history = self.awaits_history;
@@ -60,16 +64,35 @@ impl DeleteTasks {
             reply
                 .workflows
                 .extend(task.take_if(|task| task.workflow.is_some() && !self.with_workflows).map(|_| candidate));
-            let mut next = reply.from.take().or(Some((candidate.task, 0)));
-            while let Some((task, at)) = task.as_ref().zip(next) {
+            let start = |has_jobs_elsewhere| Some((Pass::Delete { has_jobs_elsewhere }, (candidate.task, 0)));
+            let check =
+                task.as_ref().filter(|task| batch.needs_check(task)).map(|_| (Pass::Check, (candidate.task, 0)));
+            let mut next = reply.from.take().or(check).or(start(false));
+            while let Some((task, (pass, at))) = task.as_ref().zip(next) {
                 if records >= COMMAND_JOBS_MAX || records > 0 && began.elapsed() >= STEP_TIME {
                     return Ok(Deleted { from: next, ..reply });
                 }
                 let (archived, window) = live.decode(live.window(task.clone(), lives, at, |_| true)?)?;
                 let later = task.parts().map(|(step, _)| (step.seq, 0)).filter(|(step, _)| *step > at.0).min();
-                next = (window.end < archived.step().jobs).then_some((at.0, window.end)).or(later);
+                next = (window.end < archived.step().jobs).then_some((at.0, window.end)).or(later).map(|at| (pass, at));
                 records += 1 + window.end.saturating_sub(at.1) as usize;
-                batch.add(&archived, window, next.is_none());
+                match pass {
+                    Pass::Check if batch.has_jobs_elsewhere(&archived) => next = start(true),
+                    Pass::Check => next = next.or(start(false)),
+                    Pass::Delete { has_jobs_elsewhere } => {
+                        let is_forgotten = task.workflow.is_some()
+                            && live
+                                .store
+                                .keyed(&rows::ended_workflow(candidate.task))
+                                .map_err(Error::into_fault)?
+                                .is_none();
+                        batch.add(
+                            &archived,
+                            window,
+                            Whole { has_later_windows: next.is_some(), has_jobs_elsewhere, is_forgotten },
+                        );
+                    }
+                }
             }
             reply.done += 1;
         }

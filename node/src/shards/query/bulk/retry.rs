@@ -10,6 +10,7 @@ use std::time::Instant;
 
 impl ShardCall for RetryTasks {
     async fn run(self, ShardQuery { local, shard, meta }: ShardQuery<'_>) -> Result<Retried, Fault> {
+        let _turn = window::turn(local, shard).await;
         let live = window::round(local, shard).await?;
         let plan = move || {
             let mut batch = RetryBatch::new(ShardId(shard), self.caller.0, meta, self.call);
@@ -17,8 +18,9 @@ impl ShardCall for RetryTasks {
             for candidate in self.tasks {
                 let mut is_taken = false;
                 if let Some(task) = candidate.read(&live.store)?.filter(RetryBatch::may_take) {
+                    let is_postponed = self.postponed.contains(&(task.key.owner.clone(), task.key.group.clone()));
                     let (task, window) = live.decode(live.window(task, false, (candidate.task, 0), |_| true)?)?;
-                    is_taken = batch.add(task, window, &live)?;
+                    is_taken = is_postponed || batch.add(task, window, &live)?;
                 }
                 reply.others.extend((!is_taken).then_some(candidate.task));
                 reply.done += 1;

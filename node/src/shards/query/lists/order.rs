@@ -14,6 +14,9 @@ use moso_queue::records::time::Position;
 use moso_store::keys::EndedKind;
 use moso_store::state::StateStore;
 
+/// Even a small page examines this many ends, because most of them may have been deleted.
+const EXAMINED_MIN: usize = 1_000;
+
 /// Returns the view of the job or task that ended at a time, by time and number. `None`: it has been rerun since.
 type EndedView<V> = fn(&Archive, u64, u64) -> Result<Option<V>, Fault>;
 
@@ -25,7 +28,8 @@ impl ShardQuery<'_> {
         let from = (start.0, from.1);
         let archive = self.archive()?;
         on_disk(move || {
-            let order = ends_from(&archive.store, V::KIND, era, start, limit.saturating_add(from.1 as usize));
+            let order =
+                ends_from(&archive.store, V::KIND, era, start, limit.max(EXAMINED_MIN).saturating_add(from.1 as usize));
             let (mut ends, mut bytes) = (Ends { items: Vec::new(), next: (from.0, 0) }, 0);
             for (position, seq) in order.map_err(error::Error::into_fault)? {
                 if ends.items.len() >= limit || bytes >= STEP_BYTES {

@@ -31,6 +31,7 @@ async fn run(
     call: RerunCall,
     amendment: Option<Amendment>,
 ) -> Result<RerunReply, Fault> {
+    let _turn = window::turn(local, shard).await;
     let live = window::live(local, shard, call.task, call.from).await?;
     let plan = move || {
         let (archived, window) = archived(&live, &call)?;

@@ -9,7 +9,7 @@ use moso_proto::{Code, ShardId, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::control::batch::Charges;
 use moso_queue::leader::control::retry::{Retry, Selection};
-use moso_queue::leader::control::{Host, Skipped, Tally};
+use moso_queue::leader::control::{Account, Host, Skipped, Tally};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::select::{Caller, Filter};
 use std::collections::BTreeSet;
@@ -26,8 +26,8 @@ struct Pages {
 }
 
 impl Pages {
-    fn new(shard: u16) -> Pages {
-        Pages { shard, next: Some(Search::Live(0)), live: BTreeSet::new() }
+    fn new(shard: u16, start: Search) -> Pages {
+        Pages { shard, next: Some(start), live: BTreeSet::new() }
     }
 
     async fn next(&mut self, api: &JobsApi, call: &RerunCall) -> Result<Option<Vec<Candidate>>, Fault> {
@@ -58,13 +58,14 @@ impl JobsApi {
         retry: &Retry,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
-        let mut pages = Pages::new(shard);
+        let mut pages = Pages::new(shard, Search::Live(0));
         while let Some(tasks) = pages.next(self, &retry.call).await? {
             let (mut rest, mut limit) = (&tasks[..], tasks.len());
             while !rest.is_empty() {
                 let (done, others) =
                     self.retry_batch(who, shard, &rest[..limit.min(rest.len())], &retry.call, tally).await?;
-                (rest, limit) = (&rest[done..], if done == 0 { limit.min(rest.len()) / 2 } else { limit });
+                (rest, limit) =
+                    (&rest[done..], if done == 0 { limit.min(rest.len()) / 2 } else { limit.max(2 * done) });
                 for task in others {
                     self.retry_alone(who, ShardId(shard).id(task), retry, tally).await?;
                 }
@@ -86,30 +87,46 @@ impl JobsApi {
         if !call.dry_run {
             self.check_capacity(ShardId(shard))?;
         }
-        let mut request =
-            RetryTasks { tasks: tasks.to_vec(), call: call.clone(), caller: Caller(who.clone()), is_charged: false };
+        let mut request = RetryTasks {
+            tasks: tasks.to_vec(),
+            call: call.clone(),
+            caller: Caller(who.clone()),
+            is_charged: false,
+            postponed: tally.postponed.keys().cloned().collect(),
+        };
         loop {
             let (reply, interrupted) = self.router.write_tracked(shard, &request).await?;
             tally.interrupted |= interrupted && !call.dry_run;
             if reply.charges.is_empty() {
                 tally.add(reply.tally);
                 return Ok((reply.done, reply.others));
-            } else if !self.charge_all(who, &reply.charges) {
-                return Ok(if let [only] = tasks { (1, vec![only.task]) } else { (0, Vec::new()) });
+            }
+            match (self.charge_all(who, &reply.charges), tasks) {
+                (Ok(()), _) => {}
+                (Err((account, fault)), [_]) if fault.code == Code::Busy => {
+                    tally.postponed.insert(account, fault);
+                    return Ok((1, Vec::new()));
+                }
+                (Err(_), [only]) => return Ok((1, vec![only.task])),
+                (Err(_), _) => return Ok((0, Vec::new())),
             }
             request.tasks.truncate(reply.done);
             request.is_charged = true;
         }
     }
 
-    fn charge_all(&self, who: &Principal, charges: &Charges) -> bool {
+    fn charge_all(&self, who: &Principal, charges: &Charges) -> Result<(), (Account, Fault)> {
         let meta = self.meta();
-        let refused =
-            charges.iter().position(|((owner, group), jobs)| self.charge(who, &meta, (owner, group), *jobs).is_err());
-        for ((owner, group), jobs) in charges.iter().take(refused.unwrap_or(0)) {
-            self.refund(&meta, (owner, group), *jobs);
+        for (charged, (account, jobs)) in charges.iter().enumerate() {
+            if let Err(fault) = self.charge(who, &meta, (&account.0, &account.1), *jobs) {
+                charges
+                    .iter()
+                    .take(charged)
+                    .for_each(|((owner, group), jobs)| self.refund(&meta, (owner, group), *jobs));
+                return Err((account.clone(), fault));
+            }
         }
-        refused.is_none()
+        Ok(())
     }
 
     async fn retry_alone(&self, who: &Principal, id: u64, retry: &Retry, tally: &mut Tally) -> Result<(), Fault> {
@@ -140,9 +157,11 @@ impl JobsApi {
                     .await?;
                 continue;
             }
-            let mut pages = Pages::new(shard);
-            while let Some(tasks) = pages.next(self, &call).await? {
-                deleter.delete(shard, tasks, &call, tally).await?;
+            for start in [Search::Live(0), Search::OldWorkflows(0)] {
+                let mut pages = Pages::new(shard, start);
+                while let Some(tasks) = pages.next(self, &call).await? {
+                    deleter.delete(shard, tasks, &call, tally).await?;
+                }
             }
         }
         Ok(())
