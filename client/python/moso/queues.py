@@ -96,6 +96,8 @@ class JobHandle:
 
     def reschedule(self, when: Duration | datetime) -> None:
         """Sets the earliest start of a job that no worker has: to a time, or to a delay from now."""
+        if isinstance(when, (int, float)) and when > 1e9:
+            raise ValueError(f"{when} looks like a Unix time, but a number is a delay in seconds: pass a datetime")
         delay = when.timestamp() - datetime.now().timestamp() if isinstance(when, datetime) else when
         self._queue.reschedule(self.kind, self.id, _duration(delay))
 
@@ -213,6 +215,8 @@ class Queue:
             backoff: The first and the longest delay before a retry. The defaults are one second and one hour.
             tags: Tags that the worker must offer.
         """
+        if isinstance(unique_until_started, bool):
+            raise TypeError("unique_until_started takes the key itself, not True or False")
         if unique_key is not None and unique_until_started is not None:
             raise ValueError("specify unique_key or unique_until_started, not both")
         options = {

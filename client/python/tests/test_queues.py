@@ -110,7 +110,7 @@ def test_mistakes_are_refused(queue: Queue) -> None:
 
 
 def test_the_example_prints_what_it_says(queue: Queue) -> None:
-    (example,) = re.findall(r"```python\n(.*?)```", (Path(__file__).parents[1] / "docs/queues.md").read_text(), re.DOTALL)
+    example = "".join(re.findall(r"```python\n(.*?)```", (Path(__file__).parents[1] / "docs/queues.md").read_text(), re.DOTALL))
     output = printed(example, env={**os.environ, "MOSO_TOKEN_FILE": str(queue.cluster.operator)})
     assert output.splitlines() == re.findall(r"print\(.*\) +# (.*)", example)
 
@@ -137,6 +137,8 @@ def test_a_rescheduled_job_runs_inside_the_middleware(queue: Queue) -> None:
     jobs.enqueue("echo", 1, delay="1h", unique_until_started="key")
     job = jobs.find("echo", "key")
     assert job is not None
+    with pytest.raises(ValueError, match="Unix time"):
+        job.reschedule(time.time())
     job.reschedule(0)
     worker = moso.Queue(queue.name, client=moso.Client(token_file=queue.cluster.worker)).worker()
     worker.handle("echo")(lambda payload, context: payload)

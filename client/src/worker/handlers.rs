@@ -81,7 +81,7 @@ where
             Ok(run) => AssertUnwindSafe(run).catch_unwind().await,
             Err(panic) => Err(panic),
         };
-        (id, attempt, outcome.unwrap_or_else(|panic| panicked(&*panic)))
+        (id, attempt, outcome.unwrap_or_else(|panic| JobOutcome::failed("worker", PANICKED, panic_message(&*panic))))
     });
 }
 
@@ -94,8 +94,8 @@ where
     Box::pin(async move { unless_stopped(&job, grace, pin!(run)).await.unwrap_or_else(JobOutcome::cancelled) })
 }
 
-fn panicked(panic: &(dyn Any + Send)) -> JobOutcome {
+pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {
     let message = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
     let message = message.map(|message| format!(": {message}")).unwrap_or_default();
-    JobOutcome::failed("worker", PANICKED, format!("the job's closure panicked{message}"))
+    format!("the job's closure panicked{message}")
 }

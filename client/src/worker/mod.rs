@@ -4,7 +4,7 @@ pub(crate) mod cancel;
 mod confirmation;
 mod control;
 mod doubt;
-mod handlers;
+pub(crate) mod handlers;
 pub(crate) mod held;
 pub(crate) mod job;
 pub(crate) mod lifetime;

@@ -30,5 +30,8 @@ pub async fn follow<T>(dry_run: bool, action: impl AsyncFnOnce(&dyn Fn(u64)) -> 
             say(format!("{} jobs {done} so far", jobs.get()));
         }
     }
-    Err(anyhow!("interrupted after at least {} jobs were {done}: run the command again to complete it", jobs.get()))
+    Err(anyhow!(
+        "interrupted after {} jobs were {done}, and possibly one more batch: run the command again to complete it",
+        jobs.get()
+    ))
 }

@@ -95,6 +95,8 @@ async fn commands_select_by_kind_and_release_only_held_jobs() {
     let (cluster, queue) = single_node().await;
     fail(&queue, &["declined"; 2]).await;
     let later = queue.enqueue(Echo("later".into())).delay(HOUR).await.unwrap();
+    let empty = ["--connect", &cluster.nodes.addrs()[0], "delete", "--queue", "", "--state", "failed"];
+    assert!(run(tokio::process::Command::new(program("moso")).args(empty)).await.stderr.contains("--queue is empty"));
     for (line, expected) in [
         ("queue show jobs", "--kind invoice --by-failure"),
         ("jobs --kind invoice --by-failure", "declined"),

@@ -70,7 +70,8 @@ pub fn fit_to_level(result: &mut crate::v1::JobResult, level: u32) {
 /// job.
 #[doc(hidden)]
 pub fn error_pattern(source: &str, code: impl std::fmt::Display, text: &str) -> String {
-    let is_word = |c: char| c.is_alphanumeric();
+    // Scripts without letter case, such as Chinese, may have no spaces between words.
+    let is_word = |c: char| c.is_numeric() || c.is_lowercase() || c.is_uppercase();
     let mut pattern = format!("{source} {code}: ");
     let mut rest = text;
     while let Some(start) = rest.find(is_word) {

@@ -55,7 +55,7 @@ where
             let run = move || async move { encode::<K>(handler(payload(&own, retries)?, own).await?) };
             let output = match &options.middleware[..] {
                 [] => unless_stopped(&ctx.job, grace, pin!(run())).await,
-                all => unless_stopped(&ctx.job, grace, pin!(around(all, &ctx.job, Box::pin(run())))).await,
+                all => within(all, &ctx.job, grace, Box::pin(run())).await,
             };
             conclude(&ctx, output.unwrap_or_else(|| Err(cancelled())), started, grace).await
         }))
@@ -95,13 +95,25 @@ where
             };
             let output = match &options.middleware[..] {
                 [] => Some(run.await),
-                all => unless_stopped(&ctx.job, grace, pin!(around(all, &ctx.job, Box::pin(run)))).await,
+                all => within(all, &ctx.job, grace, Box::pin(run)).await,
             };
             // A thread cannot be interrupted. Waiting for it keeps the slot and the lease, so that no other attempt overlaps.
             let _ = ended.await;
             conclude(&ctx, output.unwrap_or_else(|| Err(cancelled())), started, grace).await
         }))
     })
+}
+
+/// Runs a handler within middleware, which gets another grace period to see that the handler was cancelled.
+async fn within(
+    all: &[Middleware],
+    job: &Arc<Job>,
+    grace: Duration,
+    run: BoxFuture<'static, Encoded>,
+) -> Option<Encoded> {
+    let own = job.clone();
+    let run = async move { unless_stopped(&own, grace, pin!(run)).await.ok_or_else(cancelled)? };
+    unless_stopped(job, grace.saturating_mul(2), pin!(around(all, job, Box::pin(run)))).await
 }
 
 /// Decodes the payload, unless the job was cancelled while it waited for a thread.

@@ -2,7 +2,10 @@
 
 use super::JobError;
 use crate::Job;
+use crate::worker::handlers::panic_message;
+use futures::FutureExt;
 use futures::future::BoxFuture;
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use tokio::sync::oneshot;
 
@@ -19,7 +22,7 @@ impl Next {
     /// Runs the handler. The worker keeps its output.
     ///
     /// # Errors
-    /// Those of the handler, or of the middleware around it.
+    /// Those of the handler, or of the middleware around it. A panic or a cancellation is an error too.
     pub async fn run(self) -> Result<(), JobError> {
         self.0.await
     }
@@ -32,6 +35,9 @@ pub(super) async fn around<T: Default + Send + 'static>(
     handler: BoxFuture<'static, Result<T, JobError>>,
 ) -> Result<T, JobError> {
     let (keep, mut output) = oneshot::channel();
+    let handler = AssertUnwindSafe(handler)
+        .catch_unwind()
+        .map(|result| result.unwrap_or_else(|panic| Err(JobError::new(panic_message(&*panic)))));
     let mut next = Next(Box::pin(async move { handler.await.map(|output| drop(keep.send(output))) }));
     for middleware in all.iter().rev() {
         let (middleware, job) = (middleware.clone(), job.clone());

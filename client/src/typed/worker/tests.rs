@@ -164,3 +164,22 @@ async fn a_test_job_records_what_its_handler_enqueues_and_refuses_other_calls() 
     assert!(job.output().await.is_err() && job.status().await.is_err() && queue.counts().await.is_err());
     assert!(queue.jobs().retry().await.is_err());
 }
+
+#[tokio::test(start_paused = true)]
+async fn middleware_sees_panics_and_cancellations() {
+    for (body, expected) in [("0", "panicked: zero"), ("1", "cancelled")] {
+        let (test, (send, seen)) = (std::sync::Arc::new(TestJob::new()), std::sync::mpsc::channel());
+        let worker = test.queue().queue().worker().state((test.clone(), send));
+        let worker = worker.middleware(|ctx, next| async move {
+            next.run().await.inspect_err(|error| ctx.state().1.send(error.to_string()).unwrap())
+        });
+        let handler = |job: Case, ctx: Context<(std::sync::Arc<TestJob>, _)>| async move {
+            assert!(job.0 > 0, "zero");
+            ctx.state().0.cancel();
+            std::future::pending().await
+        };
+        let setup = worker.handle(handler).setup;
+        let _ = start_with(&setup.handlers[Case::NAME], &test, body, setup.options).await;
+        assert!(seen.try_recv().unwrap().contains(expected));
+    }
+}

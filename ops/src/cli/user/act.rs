@@ -165,6 +165,7 @@ impl Act {
                     .map(drop);
             }
             Act::Delete { target, ended } => {
+                target.filter.refuse_empty_names()?;
                 let (selection, [from_ms, to_ms]) = (target.selection(client).await?, ended.times_ms());
                 let request =
                     DeleteRequest { error: ended.error, from_ms, to_ms, dry_run: target.dry_run, ..Default::default() };
@@ -188,7 +189,7 @@ impl Act {
         let done =
             target.run(BulkRequest { only_held, ..selection.clone().bulk(action) }, selection, client, out).await?;
         if holds && done.changed > 0 && !out.is_json() {
-            let later = if target.filter.queue.is_empty() {
+            let later = if target.filter.queue.is_none() {
                 ""
             } else {
                 "; `moso queue pause` also stops jobs that arrive later"

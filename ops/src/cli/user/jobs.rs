@@ -136,20 +136,20 @@ pub struct Filter {
     #[arg(long = "state", value_delimiter = ',', value_parser = states::of_jobs, value_name = "STATE")]
     pub states: Vec<std::vec::Vec<JobState>>,
     /// Only jobs in this queue, or submitted to this list of queues.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub queue: String,
+    #[arg(long)]
+    pub queue: Option<String>,
     /// Only jobs of this owner.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub owner: String,
+    #[arg(long)]
+    pub owner: Option<String>,
     /// Only jobs of this group.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub group: String,
+    #[arg(long)]
+    pub group: Option<String>,
     /// Only jobs of this share.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub share: String,
+    #[arg(long)]
+    pub share: Option<String>,
     /// Only jobs with this label.
-    #[arg(long, default_value = "", hide_default_value = true)]
-    pub label: String,
+    #[arg(long)]
+    pub label: Option<String>,
     /// Only jobs of this kind (body type).
     #[arg(long, value_parser = NonEmptyStringValueParser::new())]
     pub kind: Option<String>,
@@ -159,6 +159,21 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// An empty name, such as that from an unset shell variable, matches all jobs.
+    pub fn refuse_empty_names(&self) -> Result<(), Usage> {
+        let names = [
+            ("queue", &self.queue),
+            ("owner", &self.owner),
+            ("group", &self.group),
+            ("share", &self.share),
+            ("label", &self.label),
+        ];
+        match names.into_iter().find(|(_, name)| name.as_ref().is_some_and(|name| name.trim().is_empty())) {
+            Some((option, _)) => Err(Usage(format!("--{option} is empty: specify a name, or leave the option out"))),
+            None => Ok(()),
+        }
+    }
+
     /// `changes`: the jobs are to be acted on, so a name must leave no doubt.
     pub async fn selection(&self, client: &Client, changes: bool) -> Result<Selection> {
         let mut tasks = Vec::new();
@@ -171,12 +186,12 @@ impl Filter {
         let selector = Some(Selector {
             jobs: self.jobs.iter().cloned().flatten().map(|id| last::job(client, id)).collect::<Result<_>>()?,
             tasks,
-            queue: names::queue(client, &self.queue).await,
+            queue: names::queue(client, self.queue.as_deref().unwrap_or_default()).await,
             states: states::to_select(&self.states.concat()).map_err(Usage)?,
-            owner: self.owner.clone(),
-            group: self.group.clone(),
-            share: self.share.clone(),
-            label: self.label.clone(),
+            owner: self.owner.clone().unwrap_or_default(),
+            group: self.group.clone().unwrap_or_default(),
+            share: self.share.clone().unwrap_or_default(),
+            label: self.label.clone().unwrap_or_default(),
         });
         let [kind, failure] = [&self.kind, &self.failure].map(|text| text.clone().unwrap_or_default());
         Ok(Selection { selector, kind, failure })
