@@ -192,7 +192,7 @@ impl Preferences for NodeState {
     }
 
     fn is_suspect(&self, place: &Place) -> bool {
-        let is_suspect = |place| self.dispatch.places().health.read().mark(&place).is_some_and(|mark| mark.is_suspect);
+        let is_suspect = |place| self.dispatch.places().health.read().mark(&place).is_some_and(Mark::limits_leases);
         self.dispatch.places().has_failures() && place.and_queue().any(is_suspect)
     }
 }

@@ -83,6 +83,12 @@ impl Mark {
         self.handlers.contains(handler) || matches!(self.handlers.len(), 0 | FAILURES_MAX)
     }
 
+    /// Whether the place gets only one job at a time. A handler that fails everywhere must not cause that, because the
+    /// other kinds would wait behind its jobs.
+    pub fn limits_leases(&self) -> bool {
+        self.is_suspect && (self.others_run || self.concerns(""))
+    }
+
     pub fn is_suspect_for(&self, owner: &str, handler: &str) -> bool {
         self.is_suspect
             && self.concerns(handler)

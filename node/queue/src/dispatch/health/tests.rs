@@ -50,7 +50,7 @@ fn a_queue_is_to_blame_once_another_finishes_what_it_failed() {
     let mut grid = Grid::default();
     (0..5).for_each(|job| drop(grid.fail((job, job), &queue(1))));
     let mark = grid.health.mark(&queue(1)).unwrap();
-    assert!(mark.is_suspect_for("ann", "") && !mark.is_suspect_for("bob", ""));
+    assert!(mark.limits_leases() && mark.is_suspect_for("ann", "") && !mark.is_suspect_for("bob", ""));
     (0..4).for_each(|job| grid.finish((job, job), &queue(2)));
     grid.finish((9, 9), &queue(2));
     assert_eq!(grid.blamed(), [], "another task says nothing about these");
@@ -185,7 +185,8 @@ fn a_kind_that_fails_everywhere_does_not_keep_other_kinds_from_any_machine() {
     let machines = [Place::new(1, "a"), Place::new(1, "b")];
     (0..40).for_each(|job| drop(grid.fail((job, job), &machines[job as usize % 2])));
     for machine in &machines {
-        assert!(!grid.health.mark(machine).unwrap().is_suspect_for("ann", "sound"));
+        let mark = grid.health.mark(machine).unwrap();
+        assert!(!mark.is_suspect_for("ann", "sound") && !mark.limits_leases());
     }
     grid.handler = "sound".into();
     grid.finish((99, 99), &machines[0]);
