@@ -1,6 +1,6 @@
 //! Deletes ended jobs, and says which of them must be kept.
 
-use super::Machine;
+use crate::machine::Machine;
 use crate::records::retention::{Deletion, HistoryMark, Retention, RetentionCommand};
 use crate::records::time::Position;
 use crate::{Effects, Refusal, Reply};
@@ -40,7 +40,7 @@ impl Machine {
         self.workflows.values().filter_map(|workflow| Some(workflow.parent.as_ref()?.task))
     }
 
-    pub(super) fn change_retention(&mut self, command: RetentionCommand, effects: &mut Effects) -> Reply {
+    pub(in crate::machine) fn change_retention(&mut self, command: RetentionCommand, effects: &mut Effects) -> Reply {
         let mut retention = self.retention();
         match command {
             RetentionCommand::HistoryWritten(mark) => retention.history = retention.history.max(mark),

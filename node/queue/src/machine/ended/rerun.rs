@@ -1,9 +1,9 @@
 //! Runs ended jobs again. The leader reads their records in the archive, which the machine itself never does.
 
-use super::Machine;
-use super::refusal::Tally;
 use crate::base::error::Refusal;
 use crate::base::limits::LIVE_JOBS_MAX;
+use crate::machine::Machine;
+use crate::machine::refusal::Tally;
 use crate::records::command::ResultStatus;
 use crate::records::command::{ActRefusal, Amend, Reply, Rerun};
 use crate::records::effect::Effects;
@@ -15,7 +15,7 @@ use bytes::Bytes;
 use moso_proto::{Code, JobState, level};
 
 impl Machine {
-    pub(super) fn rerun(&mut self, rerun: Rerun, effects: &mut Effects) -> Reply {
+    pub(in crate::machine) fn rerun(&mut self, rerun: Rerun, effects: &mut Effects) -> Reply {
         let Rerun { round, task, ended, mut jobs, attempts, actor, amend, outputs } = rerun;
         let lasts: Vec<_> = jobs.iter().map(|(job, _)| job.has_attempt().then(|| Attempt::of(job.clone()))).collect();
         self.more_for_rerun(task, ended.as_ref().map(|ended| &ended.0), &mut jobs);
@@ -87,7 +87,12 @@ impl Machine {
         tally.reply()
     }
 
-    pub(super) fn rerun_all(&mut self, not_before_ms: u64, tasks: Vec<Rerun>, effects: &mut Effects) -> Reply {
+    pub(in crate::machine) fn rerun_all(
+        &mut self,
+        not_before_ms: u64,
+        tasks: Vec<Rerun>,
+        effects: &mut Effects,
+    ) -> Reply {
         if let Err(refusal) = tasks.iter().try_for_each(|rerun| self.check_round(rerun.round)) {
             return Reply::Refused(refusal);
         }
@@ -144,7 +149,7 @@ impl Machine {
     }
 
     /// Refuses to reopen a task whose unique key another task has taken since.
-    pub(super) fn check_key_is_free(&self, ended: Option<&EndedTask>) -> Result<(), Refusal> {
+    pub(in crate::machine) fn check_key_is_free(&self, ended: Option<&EndedTask>) -> Result<(), Refusal> {
         let Some(EndedTask { task, .. }) = ended else { return Ok(()) };
         let holder = task.unique_key().and_then(|key| self.tasks.with_key(key));
         let Some(other) = holder.filter(|holder| holder.seq != task.seq) else { return Ok(()) };
@@ -156,7 +161,7 @@ impl Machine {
     }
 
     /// Makes an ended task live again. `false`: no such task can have ended here.
-    pub(super) fn reopen(&mut self, (ended, body): (EndedTask, Bytes), effects: &mut Effects) -> bool {
+    pub(in crate::machine) fn reopen(&mut self, (ended, body): (EndedTask, Bytes), effects: &mut Effects) -> bool {
         if ended.workflow.is_some() {
             return self.reopen_workflow(ended, effects);
         }
