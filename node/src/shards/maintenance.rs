@@ -52,6 +52,7 @@ struct FlushTask {
     /// The flush includes this write.
     write: Option<StateWrite>,
     expiry: Option<archive::Expiry>,
+    meta: Arc<MetaView>,
 }
 
 /// Flushes states in the background, for the whole node.
@@ -75,7 +76,7 @@ impl Flusher {
             while let Ok(task) = inbox.recv() {
                 task.write.iter().for_each(StateWrite::attempt);
                 let flush = || {
-                    archive::trim(task.shard, &task.store, task.expiry.as_ref())?;
+                    archive::trim(task.shard, &task.store, task.expiry.as_ref(), &task.meta)?;
                     task.store.flush()?;
                     task.store.durable_applied()
                 };
@@ -168,6 +169,7 @@ impl Maintenance {
                 store: group.store().clone(),
                 write: group.write_in_progress(),
                 expiry: K::expiry(group, node_state),
+                meta: node_state.meta.load_full(),
             };
             if self.flusher.tasks.try_send(task).is_ok() {
                 (entry.flushing, entry.flushed_ms) = (true, now_ms);

@@ -23,7 +23,7 @@ impl StateStore {
             spared.get(spared.partition_point(|jobs| jobs.end <= seq)).is_some_and(|jobs| jobs.contains(&seq))
         };
 
-        self.drop_bodies(day, is_spared)?;
+        self.drop_bodies(&keys::kept_key(day, 0), is_spared)?;
         // Only days that have records are deleted. A deletion makes its table extend to its first key, which causes large
         // compactions.
         for old in self.stored_days(0..=day)?.into_iter().filter(|old| *old < day) {
@@ -35,8 +35,22 @@ impl StateStore {
         Ok(())
     }
 
-    fn drop_bodies(&self, day: u16, is_spared: impl Fn(u64) -> bool) -> Result<()> {
-        let mut iter = self.iter(HOT, &[keys::PREFIX_KEPT], &keys::kept_key(day, 0), ReadOptions::default());
+    /// Deletes all but the newest `most` kept bodies. This is the only limit for a store that has no index of their sizes.
+    pub fn keep_newest_bodies(&self, most: u64) -> Result<()> {
+        let mut iter = self.iter(HOT, &[keys::PREFIX_KEPT], &[keys::PREFIX_KEPT + 1], ReadOptions::default());
+        iter.seek_to_last();
+        for _ in 1..most {
+            if !iter.valid() {
+                break;
+            }
+            iter.prev();
+        }
+        iter.status().map_err(|error| self.read_error("kept body", 0, error))?;
+        iter.key().map_or(Ok(()), |oldest| self.drop_bodies(oldest, |_| false))
+    }
+
+    fn drop_bodies(&self, end: &[u8], is_spared: impl Fn(u64) -> bool) -> Result<()> {
+        let mut iter = self.iter(HOT, &[keys::PREFIX_KEPT], end, ReadOptions::default());
         iter.seek_to_first();
         while iter.valid() {
             let mut batch = self.writer();

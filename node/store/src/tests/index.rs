@@ -158,3 +158,13 @@ fn an_expired_day_keeps_only_the_spared_jobs_of_a_pack() {
         shard.assert_failed(&kept);
     }
 }
+
+#[test]
+fn a_store_without_indexes_limits_the_number_of_bodies() {
+    let mut shard = Shard::new(level::BULK - 1);
+    let jobs = shard.add("ann", 5, JobState::Failed);
+    for (most, first) in [(9, 0), (5, 0), (2, 3)] {
+        shard.store.keep_newest_bodies(most).unwrap();
+        assert_eq!(shard.with_body(&jobs), jobs[first..]);
+    }
+}
