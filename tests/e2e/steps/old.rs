@@ -37,6 +37,7 @@ async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1"),
         ("FAKETIME_FORCE_MONOTONIC_FIX", "0"),
         ("MOSO_NODE_PANDA_UPLOAD_S", "20"),
+        ("MOSO_NODE_LOG_KEEP_MIB", "1"),
     ];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
     let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, env, ..LocalOptions::default() }).await;
@@ -65,6 +66,21 @@ async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
     );
     assert_eq!(cluster.client.inputs(follower + 1).await.unwrap().jobs[0].job_id, lease.job_id);
     assert_eq!(cluster.client.get_file(&kept, 0, 0).await.unwrap(), "list");
+
+    // A flush drops the parent's day from the archive. A selector must still find the parent, and spare it.
+    cluster.set("body_bytes_max", 1 << 20).await;
+    cluster.queue("OTHER").await;
+    until("the day is dropped", async || {
+        cluster
+            .client
+            .submit(moso_client::Submission::new(crate::common::task("OTHER")).job(vec![7; 600_000]))
+            .await
+            .unwrap();
+        cluster.list(Selector { states: vec!["finished".into()], ..Selector::default() }, 10).await.is_empty()
+    })
+    .await;
+    let deleted = cluster.client.queue("Q").jobs().delete().await.unwrap();
+    assert!(deleted.jobs == 0 && deleted.skipped.keys().any(|why| why.contains("reads its outputs")), "{deleted:?}");
     cluster.nodes.stop().await.unwrap();
 }
 
