@@ -3,6 +3,7 @@
 use crate::args::{BrokenSites, Common};
 use crate::harness::cluster::metrics::Metrics;
 use crate::harness::cluster::{Target, on_cluster};
+use crate::harness::http::Connector;
 use crate::harness::load::task;
 use crate::harness::report::write_json;
 use crate::harness::workers::worker::labelled_worker;
@@ -135,8 +136,9 @@ async fn mend(client: &Client, grid: &Grid, broken: &[&String], until: Instant, 
     let before = excluded().await?;
     report.excluded = before.iter().filter(is_broken).count();
     report.wrongly_excluded = before.len() - report.excluded;
+    let connector = Connector::new(client.options())?;
     for node in client.cluster().await?.nodes {
-        report.failed_probes += Metrics::read(&node.http).await?.get("moso_probes_total") as u64;
+        report.failed_probes += Metrics::read_with(&connector, &node.http).await?.get("moso_probes_total") as u64;
     }
     grid.is_mended.store(true, Relaxed);
     let mended = Instant::now();

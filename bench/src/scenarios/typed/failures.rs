@@ -4,6 +4,7 @@ use super::median;
 use crate::args::{Common, Failures};
 use crate::harness::cluster::metrics::Metrics;
 use crate::harness::cluster::{Target, on_cluster};
+use crate::harness::http::Connector;
 use crate::harness::report::write_json;
 use anyhow::{Result, bail, ensure};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -177,8 +178,10 @@ impl Trial<'_> {
 
     async fn retry(&self) -> Result<Retried> {
         let (nodes, began) = (self.target.processes().await?, Instant::now());
-        let commands_of =
-            async |address: &str| anyhow::Ok(Metrics::read(address).await?.get("moso_retry_commands_total"));
+        let connector = Connector::new(self.queue.client().options())?;
+        let commands_of = async |address: &str| {
+            anyhow::Ok(Metrics::read_with(&connector, address).await?.get("moso_retry_commands_total"))
+        };
         let (is_due, changed) = (Notify::new(), std::cell::Cell::new(0));
         let progress = |jobs| {
             changed.set(jobs);
