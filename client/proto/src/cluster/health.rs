@@ -49,6 +49,69 @@ pub struct NodeHealth {
     pub log_damage: Option<String>,
     /// The moves of the shards that it leads.
     pub moves: Vec<Move>,
+    /// What it refuses for lack of disk space.
+    pub disk: DiskShortage,
+    /// What uses its disk.
+    pub disk_usage: Option<DiskUsage>,
+    /// The shards that it leads, and whose replicas are all current. `None` from an older node.
+    pub replicated_shards: Option<Vec<u16>>,
+    /// The other shards that it leads.
+    pub degraded_shards: Vec<DegradedShard>,
+    /// The number of job bodies that it cannot read, and is fetching from other replicas.
+    pub damaged_bodies: u32,
+    /// Whether `moso-node --check-config` would find a mistake in its present files.
+    pub config_fails: bool,
+    /// Whether it is too short of CPU to serve its workers.
+    pub is_starved: bool,
+}
+
+/// What a node refuses for lack of disk space.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DiskShortage {
+    /// The disk is too small for more of the cluster's data, so the node's shards refuse submissions.
+    pub is_outgrown: bool,
+    /// There is no room for the outputs of further jobs.
+    pub refuses_leases: bool,
+    /// For how long the node has taken no log entries.
+    pub exhausted_s: Option<u64>,
+    /// The shards whose snapshot it has no room for.
+    pub crowded_shards: Vec<u16>,
+}
+
+/// The sizes of the parts of a node's data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DiskUsage {
+    /// The size of the file system.
+    pub size_bytes: u64,
+    /// Jobs that have not ended, and uploaded files.
+    pub live_bytes: u64,
+    /// Ended jobs, including their kept payloads.
+    pub ended_bytes: u64,
+    /// The Raft log without the bodies of jobs.
+    pub log_bytes: u64,
+    /// Snapshots that are being received, damaged replicas, and the reserve.
+    pub other_bytes: u64,
+    /// Submissions stop when less than this is free.
+    pub headroom_bytes: u64,
+    /// The time until then at the present rate; `None` if the disk is not filling up.
+    pub full_in_s: Option<u64>,
+}
+
+/// A shard with a replica that is unreachable, damaged or behind, or whose replicas are changing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct DegradedShard {
+    /// The shard's number.
+    pub shard: u16,
+    /// The node of each voter, and whether that replica is current. During a change, there are two such sets.
+    pub voters: Vec<Vec<(u32, bool)>>,
+    /// The reachable nodes whose replicas lack entries, and for how many seconds.
+    pub behind: Vec<(u32, u64)>,
 }
 
 /// A shard whose replicas are changing.

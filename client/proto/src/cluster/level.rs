@@ -116,3 +116,6 @@ pub const FENCED_PARENT_ENDS: u32 = 10;
 /// Since this level, shards index their unsuccessful jobs, retry and delete ended jobs in batches, and record how far the
 /// history has been written. Nodes offer the services `Selections` and `WaitingJobs`.
 pub const BULK: u32 = 10;
+
+/// Replicas fetch damaged job bodies from each other, and backups contain body files.
+pub const BODY_TRANSFERS: u32 = 10;

@@ -13,11 +13,13 @@ pub mod example;
 pub mod growth;
 mod growth_record;
 pub mod limits;
+pub mod lost_body;
 pub mod machine;
 pub mod placement;
 pub mod repair;
 mod site;
 pub mod state;
+pub mod stopping;
 #[cfg(test)]
 mod tests;
 pub mod view;

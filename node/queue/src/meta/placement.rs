@@ -62,6 +62,8 @@ pub struct Facts {
     pub settled: BTreeSet<u16>,
     /// See [`is_small`].
     pub small: BTreeSet<u16>,
+    /// Nodes whose disks are nearly full. They get only replicas that must move.
+    pub nearly_full: BTreeSet<u32>,
 }
 
 /// A change of the shard table.
@@ -100,7 +102,7 @@ pub fn next(layout: &Layout<'_>, facts: &Facts) -> Option<Change> {
     if !settled.is_empty() {
         return Some(Change::Settle(settled));
     }
-    let mut plan = Plan::new(layout, up);
+    let mut plan = Plan { nearly_full: facts.nearly_full.clone(), ..Plan::new(layout, up) };
     if let Some(change) =
         table.changing().find_map(|shard| plan.redirected(shard, facts).or_else(|| plan.rescued(shard, facts)))
     {
@@ -127,6 +129,7 @@ pub fn next(layout: &Layout<'_>, facts: &Facts) -> Option<Change> {
     let counted = plan.counted(&facts.health);
     // Any other change would delay the repair, or remove the only sound replica.
     plan.changing.extend(damaged.iter().map(|(shard, _)| shard));
+    plan.able.retain(|node| !facts.nearly_full.contains(node));
     let spread = || plan.spread_zones().or_else(|| plan.spread_leaders()).or_else(|| plan.spread());
     emptied.or(counted).or_else(|| if layout.rebalance { spread() } else { None })
 }
@@ -135,6 +138,7 @@ pub(super) struct Plan<'a> {
     layout: &'a Layout<'a>,
     /// Nodes that may get replicas.
     able: BTreeSet<u32>,
+    nearly_full: BTreeSet<u32>,
     /// Number of replicas on each node.
     counts: BTreeMap<u32, usize>,
     leaders: BTreeMap<u32, usize>,
@@ -151,7 +155,7 @@ impl<'a> Plan<'a> {
             nodes.iter().for_each(|node| *counts.entry(*node).or_default() += 1);
             nodes.iter().take(1).for_each(|node| *leaders.entry(*node).or_default() += 1);
         }
-        Plan { layout, able, counts, leaders, changing: table.changing().collect() }
+        Plan { layout, able, nearly_full: BTreeSet::new(), counts, leaders, changing: table.changing().collect() }
     }
 
     /// Shards whose replicas are not changing, with their nodes.
@@ -184,10 +188,12 @@ impl<'a> Plan<'a> {
         replicas.iter().filter(|&&other| other != node && own.is_some() && zone(other) == own).count()
     }
 
-    /// The best node for a replica besides these: preferably alone in its zone, then with the fewest replicas.
+    /// The best node for a replica besides these: with free space, then alone in its zone, then with the fewest replicas.
     fn best(&self, beside: &[u32]) -> Option<u32> {
         let able = self.able.iter().copied().filter(|node| !beside.contains(node));
-        able.min_by_key(|&node| (self.neighbours(node, beside), self.count(node), node))
+        able.min_by_key(|&node| {
+            (self.nearly_full.contains(&node), self.neighbours(node, beside), self.count(node), node)
+        })
     }
 
     /// The nodes of a new shard, which is then counted. It is led by the node that leads fewest.

@@ -222,6 +222,10 @@ pub fn is_submission(encoded: &[u8]) -> bool {
     }
 }
 
+pub fn is_chunk(encoded: &[u8]) -> bool {
+    encoded.first() == Some(&CHUNK)
+}
+
 pub fn has_results(encoded: &[u8]) -> bool {
     encoded.first() == Some(&RESULTS)
 }

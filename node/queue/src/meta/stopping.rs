@@ -1,0 +1,137 @@
+//! Decides whether a node can be stopped without making a shard unavailable.
+
+use moso_proto::health::Status;
+use moso_proto::view::ShardView;
+
+/// The node of each voter, and whether that replica is current.
+type Voters = Vec<(u32, bool)>;
+
+/// The time that should pass between the two views.
+pub const INTERVAL: std::time::Duration = std::time::Duration::from_millis(1_500);
+
+/// Two views of the cluster. Leaders of older versions report only the largest lag, which is never zero under load, so
+/// their replicas count as current if they now have what was committed earlier.
+pub struct Views<'a> {
+    pub earlier: &'a Status,
+    pub now: &'a Status,
+}
+
+impl Views<'_> {
+    /// # Errors
+    /// A message that names the shards that need the node.
+    pub fn check_stop(&self, node: u32) -> Result<(), String> {
+        self.check(node, |voters| {
+            let (left, needed) =
+                (voters.iter().filter(|voter| voter.1 && voter.0 != node).count(), voters.len() / 2 + 1);
+            let missing = voters.iter().filter(|voter| !voter.1 && voter.0 != node);
+            let missing: String =
+                missing.map(|(other, _)| format!("; the one on node {other} is down, damaged or behind")).collect();
+            (left < needed)
+                .then(|| format!("needs {needed} of its {} replicas, but would have {left}{missing}", voters.len()))
+        })
+    }
+
+    /// # Errors
+    /// A message that names the shards in which the node cannot be counted on.
+    pub fn check_current(&self, node: u32) -> Result<(), String> {
+        self.check(node, |voters| {
+            voters.contains(&(node, false)).then(|| format!("has no current replica on node {node}"))
+        })
+    }
+
+    fn check(&self, node: u32, fault: impl Fn(&Voters) -> Option<String>) -> Result<(), String> {
+        if !self.now.cluster.nodes.iter().any(|known| known.id == node) {
+            return Err(format!("node {node} is not a member of the cluster"));
+        }
+        let is_leaving = |shard| self.now.moves.iter().any(|one| one.shard == shard && one.from.contains(&node));
+        let own = self.now.cluster.shards.iter().filter(|view| view.replicas.contains(&node) || is_leaving(view.shard));
+        let mut faults = own.filter_map(|view| {
+            Some((
+                view.shard,
+                self.voters(view).map_or_else(|why| Some(why.into()), |sets| sets.iter().find_map(&fault))?,
+            ))
+        });
+        // The meta group comes first, and operators know it least.
+        let Some((shard, why)) = faults.next_back() else { return Ok(()) };
+        let name = if shard == 0 { "the meta group (shard 0)".to_owned() } else { format!("shard {shard}") };
+        Err(match faults.count() {
+            0 => format!("{name} {why}"),
+            more => format!("{name} {why} ({} shards are affected)", more + 1),
+        })
+    }
+
+    fn voters(&self, view: &ShardView) -> Result<Vec<Voters>, &'static str> {
+        let Status { cluster, moves, .. } = self.now;
+        let disconnected = self.now.of(cluster.node).disconnected;
+        let find = |id| cluster.nodes.iter().find(|node| node.id == id && node.up && !disconnected.contains(&id));
+        let leader = self.now.of(find(view.leader).ok_or("has no leader")?.id);
+        let all = vec![view.replicas.iter().map(|node| (*node, true)).collect()];
+        let mut sets =
+            match (leader.degraded_shards.into_iter().find(|one| one.shard == view.shard), leader.replicated_shards) {
+                (Some(degraded), _) => degraded.voters,
+                _ if moves.iter().any(|one| one.shard == view.shard) => return Err("is changing its replicas"),
+                (_, Some(shards)) if shards.contains(&view.shard) => all,
+                (_, Some(_)) => return Err("has a new leader, which has not reported yet"),
+                (_, None) if self.has_kept_up(view) => all,
+                (_, None) => return Err("has a replica that is behind"),
+            };
+        for (node, is_current) in sets.iter_mut().flatten() {
+            *is_current &=
+                find(*node).is_some_and(|node| !node.disk_stuck && !node.damaged_replicas.contains(&view.shard));
+        }
+        Ok(sets)
+    }
+
+    fn has_kept_up(&self, view: &ShardView) -> bool {
+        let earlier = self.earlier.cluster.shards.iter().find(|old| old.shard == view.shard && old.commit > 0);
+        view.shard == 0 || earlier.is_some_and(|old| view.commit >= old.commit + view.lag)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use moso_proto::health::{DegradedShard, NodeHealth};
+    use moso_proto::view::{Cluster, NodeView};
+
+    /// Node 1 leads shard 7, of which node 4 has no replica.
+    fn status(commit: u64, lag: u64, voters: Option<Vec<Voters>>) -> Status {
+        let nodes = (1..=4).map(|id| NodeView { id, up: true, ..NodeView::default() }).collect();
+        let shards =
+            vec![ShardView { shard: 7, leader: 1, replicas: vec![1, 2, 3], commit, lag, ..ShardView::default() }];
+        let (mut leader, mut degraded) = (NodeHealth::default(), DegradedShard::default());
+        (leader.node, degraded.shard) = (1, 7);
+        if let Some(voters) = voters {
+            degraded.voters = voters;
+            (leader.replicated_shards, leader.degraded_shards) = (Some(Vec::new()), vec![degraded]);
+        }
+        Status::new(Cluster { node: 1, nodes, shards, ..Cluster::default() }, 0, vec![leader])
+    }
+
+    fn stoppable(now: &Status) -> Vec<u32> {
+        (1..=5).filter(|node| Views { earlier: &status(100, 0, None), now }.check_stop(*node).is_ok()).collect()
+    }
+
+    #[test]
+    fn every_set_of_voters_must_keep_a_current_majority() {
+        let (whole, behind) = (vec![(1, true), (2, true), (3, true)], vec![(1, true), (2, true), (3, false)]);
+        let mut now = status(100, 0, Some(vec![whole.clone()]));
+        assert_eq!(stoppable(&now), [1, 2, 3, 4]);
+        now.health[0].disconnected.push(2);
+        assert_eq!(stoppable(&now), [2, 4]);
+        now.health[0].degraded_shards.clear();
+        assert_eq!(stoppable(&now), [4], "no report is not a good report");
+
+        let now = &status(100, 15, Some(vec![whole, behind]));
+        let views = Views { earlier: now, now };
+        assert_eq!(stoppable(now), [3, 4]);
+        assert!(views.check_stop(2).unwrap_err().starts_with("shard 7 needs 2 of its 3 replicas, but would have 1"));
+        assert_eq!([2, 3].map(|node| views.check_current(node).is_ok()), [true, false]);
+    }
+
+    #[test]
+    fn the_followers_of_an_older_leader_may_lag_under_load_but_not_stand_still() {
+        assert_eq!(stoppable(&status(500, 15, None)), [1, 2, 3, 4]);
+        assert_eq!(stoppable(&status(100, 15, None)), [4]);
+    }
+}
