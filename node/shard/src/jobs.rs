@@ -89,6 +89,7 @@ pub struct Jobs {
     effects: Effects,
     unwritten: Unwritten,
     reports_ends: bool,
+    is_starved: bool,
 }
 
 impl Jobs {
@@ -100,6 +101,7 @@ impl Jobs {
             leading: None,
             effects: Effects::default(),
             reports_ends: false,
+            is_starved: false,
         }
     }
 
@@ -163,7 +165,7 @@ impl crate::Machine for Jobs {
         events: &mut Events,
         replies: &mut Vec<Reply>,
     ) -> Result<(), String> {
-        let Jobs { jobs, policy, leading, effects, unwritten, reports_ends } = self;
+        let Jobs { jobs, policy, leading, effects, unwritten, reports_ends, .. } = self;
         jobs.apply(entry, effects, replies).map_err(|error| error.to_string())?;
         if let Some(leading) = leading {
             leading.take_effects(jobs, effects, now_ms, policy.expiry);
@@ -257,6 +259,11 @@ impl<T> Core<Jobs, T> {
     /// Turns [`Events::ends`] on or off.
     pub fn report_ends(&mut self, is_on: bool) {
         self.machine.reports_ends = is_on;
+    }
+
+    /// Stops the clock of all leases while nodes are too busy to receive heartbeats.
+    pub fn set_starved(&mut self, is_starved: bool) {
+        self.machine.is_starved = is_starved;
     }
 
     pub fn set_policy(&mut self, policy: Policy) {

@@ -21,6 +21,7 @@ mod cache;
 mod config;
 pub mod core;
 mod error;
+pub mod followers;
 pub mod group;
 mod inbound;
 pub mod jobs;

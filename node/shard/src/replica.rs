@@ -58,6 +58,8 @@ pub struct Replica {
     stale: Option<Stale>,
     /// The replica has no state, and applies nothing.
     is_witness: bool,
+    /// See [`Replica::set_out_of_space`].
+    is_out_of_space: bool,
 }
 
 impl Replica {
@@ -99,6 +101,7 @@ impl Replica {
             answer_ticks: BTreeMap::new(),
             stale: None,
             is_witness: false,
+            is_out_of_space: false,
             config,
             raw,
         })
@@ -148,6 +151,7 @@ impl Replica {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote if !self.may_vote_on(&message) => {
                 return Ok(());
             }
+            MessageType::MsgAppend if self.is_out_of_space && !message.entries.is_empty() => return Ok(()),
             MessageType::MsgSnapshot => self.check_expected(&message)?,
             _ => {}
         }
@@ -460,6 +464,10 @@ impl Replica {
         }
         if promised || self.in_flight.front().is_some_and(|first| *first <= self.promising_number) {
             after_write.splice(0..0, output.messages.drain(..));
+        }
+        if !writes && self.is_out_of_space && self.in_flight.len() >= crate::limits::UNPERSISTED_MAX {
+            // The log may wait for space for days. Raft repeats these messages.
+            after_write.clear();
         }
         let waits = !self.in_flight.is_empty() && !after_write.is_empty();
         if !writes && !waits {

@@ -31,6 +31,8 @@ pub struct Leading {
     pub clock: ShardClock,
     /// When the last tick was, monotonic ms.
     pub tick_ms: u64,
+    /// The time without heartbeats by which the leases have yet to be extended.
+    pub deaf_ms: u64,
     /// When the once-a-second work was last done, monotonic ms.
     pub second_ms: u64,
     /// When submissions were last pruned.
@@ -58,6 +60,7 @@ impl Leading {
             sweep_arrays_from: 0,
             clock: ShardClock::new(machine),
             tick_ms: now_ms,
+            deaf_ms: 0,
             second_ms: now_ms,
             pruned_ms: now_ms,
             scouted: BTreeSet::new(),

@@ -89,12 +89,12 @@ impl LeaseTable {
         }
     }
 
-    /// Extends all leases after the process was stalled for `gap_ms`, because it could not receive heartbeats.
-    pub fn stalled(&mut self, machine: &mut Machine, gap_ms: u64) {
+    /// Extends all leases after `gap_ms` in which heartbeats could not be received.
+    pub fn stalled(&mut self, machine: &mut Machine, gap_ms: u64, now_ms: u64) {
         let leased: Vec<u64> = machine.jobs().leased().map(|job| job.seq).collect();
         for seq in leased {
             if let Some(mut job) = machine.job_volatile(seq) {
-                job.set_beat_ms(job.beat_ms + gap_ms);
+                job.set_beat_ms(job.beat_ms.max(now_ms.min(job.beat_ms + gap_ms)));
             }
         }
     }

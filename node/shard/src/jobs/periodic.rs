@@ -12,11 +12,15 @@ use moso_queue::records::command::Command;
 /// Called with every tick, on followers too. `now_ms` is monotonic, `wall_ms` Unix time.
 pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     let stalled = core.quorum.turn(now_ms);
+    let is_starved = core.machine.is_starved;
     let Jobs { jobs, leading, .. } = &mut core.machine;
     let Some(leading) = leading else { return };
     let passed_ms = now_ms.saturating_sub(leading.tick_ms);
-    if stalled {
-        leading.leases.stalled(jobs, passed_ms);
+    if stalled || is_starved {
+        leading.deaf_ms += passed_ms;
+    }
+    if !is_starved && leading.deaf_ms > 0 {
+        leading.leases.stalled(jobs, std::mem::take(&mut leading.deaf_ms), now_ms);
     }
     let time_ms = leading.clock.tick(jobs, passed_ms, wall_ms);
     // Nothing may be decided by the new time before the shard has noted that it jumped.
@@ -24,7 +28,9 @@ pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     leading.tick_ms = now_ms;
     let second = now_ms >= leading.second_ms + 1_000;
     core.probe(now_ms);
-    core.expire(now_ms, time_ms);
+    if !is_starved {
+        core.expire(now_ms, time_ms);
+    }
     if jumps {
         if !core.has_batches() {
             core.propose(&Command::Prune { below_ms: 0 }, None);
@@ -36,7 +42,9 @@ pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     if second {
         core.each_second(now_ms, wall_ms);
         core.take_back_unheld();
-        core.sweep(time_ms);
+        if !is_starved {
+            core.sweep(time_ms);
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Replicas that have lost their state, or the end of their log.
+//! Replicas that have lost their state or the end of their log, or have no space for more.
 
 use super::Replica;
 use crate::error::Result;
@@ -40,6 +40,11 @@ impl Replica {
     pub(super) fn may_vote_on(&self, request: &Message) -> bool {
         let has_all = |stale: Stale| request.log_term > stale.term || request.from == stale.leader;
         !self.is_stale() || self.stale.is_some_and(has_all)
+    }
+
+    /// While this is set, the replica ignores new entries as if they had been lost. It still votes and answers heartbeats.
+    pub fn set_out_of_space(&mut self, is_out_of_space: bool) {
+        self.is_out_of_space = is_out_of_space;
     }
 
     /// Whether this replica is still relearning lost entries.

@@ -55,3 +55,34 @@ fn one_alone_does_not_step_down() {
     assert!(!cluster.replica(1).step_down());
     assert_eq!(cluster.leaders(), [1]);
 }
+
+#[test]
+fn a_replica_without_space_takes_no_entries_and_catches_up_later() {
+    let (mut cluster, mut followers) = (Cluster::led_by_1(), crate::followers::Followers::default());
+    let mut behind =
+        |cluster: &mut Cluster, now_ms| Vec::from_iter(followers.behind(cluster.replica(1), |_| true, now_ms).clone());
+    assert_eq!(behind(&mut cluster, 0), []);
+    cluster.replica(3).set_out_of_space(true);
+    let position = cluster.propose(1, "a");
+    cluster.tick(60);
+    assert!(cluster.leaders() == [1] && cluster.replica(3).last_index() < position.index);
+    assert_eq!(
+        [2_000, 4_000, 9_000].map(|now_ms| behind(&mut cluster, now_ms)),
+        [vec![], vec![(3, 4_000)], vec![(3, 4_000)]]
+    );
+    cluster.replica(3).set_out_of_space(false);
+    cluster.tick(10);
+    assert_eq!(cluster.node(3).commands(), ["a"]);
+    assert_eq!(behind(&mut cluster, 9_500), []);
+}
+
+#[test]
+fn replies_do_not_pile_up_behind_a_write_that_waits_for_space() {
+    let mut cluster = Cluster::led_by_1();
+    cluster.node(3).writes_at_once = false;
+    cluster.propose(1, "a");
+    cluster.settle();
+    cluster.replica(3).set_out_of_space(true);
+    cluster.tick(600);
+    assert!(cluster.replica(3).appends_in_flight() <= crate::limits::UNPERSISTED_MAX);
+}

@@ -108,3 +108,16 @@ fn silent_jobs_keep_their_leases_until_one_lease_after_a_downtime() {
         assert_eq!(one.state(seq), Some(JobState::Activated));
     }
 }
+
+#[test]
+fn the_time_in_which_nodes_are_starved_does_not_count_towards_a_lease() {
+    let (mut one, seq) = with_job(OUTAGES);
+    one.lease(5, 1);
+    one.core.set_starved(true);
+    one.ticks(5 * u64::from(TTL_MS));
+    one.core.set_starved(false);
+    one.ticks(u64::from(TTL_MS) - 500);
+    assert_eq!(one.state(seq), Some(JobState::Sent));
+    one.ticks(3_000);
+    assert_eq!(one.state(seq), Some(JobState::Activated));
+}
