@@ -21,7 +21,7 @@ use toml::{Table, Value};
 pub const ENV_PREFIX: &str = "MOSO_NODE_";
 
 /// The flags of a node.
-#[derive(Debug, Default, Args)]
+#[derive(Clone, Debug, Default, Args)]
 pub struct Cli {
     /// The configuration file.
     #[arg(long, env = "MOSO_NODE_CONFIG", value_name = "FILE", required = true)]

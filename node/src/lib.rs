@@ -34,3 +34,5 @@ mod open_files;
 pub mod program;
 pub mod serve;
 pub mod shards;
+
+pub use moso_queue::meta::stopping;

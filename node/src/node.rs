@@ -98,9 +98,11 @@ pub async fn run(
     let local = Arc::new(LocalShards::new(node_state.clone()));
     let uploads = moso_store::sandboxes_dir(&config.data);
     let unusable = |source| Error::Io { what: format!("the upload directory {}", uploads.display()), source };
-    let disk = node_state.clone();
+    let disk = node_state.health.disk().clone();
     let sandboxes = Sandboxes::open(uploads.clone()).map_err(unusable)?;
-    let sandboxes = Arc::new(sandboxes.unless(move || disk.health.disk().refusal()));
+    // An upload only passes through this directory. Its shard decides whether there is room to keep it.
+    let sandboxes =
+        Arc::new(sandboxes.unless(move || disk.refusal().filter(|_| disk.ledger.room(disk::Draw::Copy) == 0)));
     let (trail, audited) = AuditTrail::new();
     let guard = Arc::new(Guard::new(security.clone(), node_state.clone(), clock, trail));
     let shared = built.shared.clone();
@@ -108,7 +110,7 @@ pub async fn run(
         config.data.clone(),
         mailboxes.clone(),
         shared.clone(),
-        (config.disk_low_mib as u64) << 20,
+        node_state.health.disk().clone(),
     ));
     let handler = Handler {
         api: loops.api.clone(),
@@ -117,7 +119,7 @@ pub async fn run(
         rejections: guard.rejections().clone(),
         calls: Arc::new(Calls {
             local: local.clone(),
-            receiver,
+            receiver: receiver.clone(),
             sandboxes: sandboxes.clone(),
             sessions: sessions.clone(),
         }),
@@ -177,7 +179,9 @@ pub async fn run(
     let hints = loops.peers().spawn(essential("hints", hints));
     let local_replicas = Arc::new(local_replicas);
     tasks.restarting("scrub", &local_replicas, scrub::run);
-    tasks.restarting("log cleaning", &local_replicas, crate::shards::cleaning::run);
+    tasks.restarting("log cleaning", &local_replicas, move |replicas| {
+        crate::shards::cleaning::run(replicas, receiver.clone())
+    });
     let placement = placement::run(local_replicas, router.clone());
     tasks.essential("placement", async move {
         let _ = failed.send(placement.await);
@@ -193,7 +197,9 @@ pub async fn run(
     let history = (!config.history.as_os_str().is_empty())
         .then(|| crate::cluster::history::History::start(config.history.clone(), history));
     let sessions_here = sessions.clone();
-    let services = Services { router, dispatcher, sessions, info, backups, guard, sandboxes, rucio, metrics, clock };
+    let peer_runtime = loops.peers().clone();
+    let services =
+        Services { peer_runtime, router, dispatcher, sessions, info, backups, guard, sandboxes, rucio, metrics, clock };
     let ports = Ports::open(&config, listeners, tls, services, &mut tasks);
     drop(on_api);
     tracing::info!(node = config.node, api = %config.api, peer = %config.peer, http = %config.http, "started");
@@ -237,7 +243,7 @@ fn close(shards: &Shards, log: &SegmentLog) -> Result<(), Error> {
     concurrent::try_map(&slots, |slot| -> Result<(), Error> {
         // Taking the store closes it on this thread. Otherwise, the stores would be closed one by one at the exit.
         let Some(store) = slot.store.swap(None) else { return Ok(()) };
-        store.flush().or_else(|error| if store.is_damaged() { Ok(()) } else { Err(error) })
+        store.flush().or_else(|error| if store.is_damaged() || error.is_no_space() { Ok(()) } else { Err(error) })
     })?;
     Ok(())
 }
@@ -425,11 +431,11 @@ fn open_shards(
     Ok((shards, groups, damaged))
 }
 
-/// Checks the disk. Starting needs space for one more log file and one memtable.
+/// Checks the disk. To start, RocksDB needs space for a new manifest and options file of each replica.
 fn open_disk(config: &Config, data: &std::path::Path) -> Result<Disk, Error> {
     let bytes = |mib: usize| (mib as u64) << 20;
     let limits = disk::Limits { low: bytes(config.disk_low_mib), reserve: bytes(config.reserve_mib) };
-    let need = bytes(config.log_segment_mib + config.state_write_buffer_mib);
+    let need = bytes(2) + (moso_store::replicas_on_disk(data)?.len().max(config.shards.into()) as u64) * (160 << 10);
     Disk::open(config.node, data, limits, config.disk_stuck_ms, need)
 }
 

@@ -22,6 +22,7 @@ pub mod request;
 pub mod sessions;
 pub mod shards;
 mod space;
+pub mod starvation;
 mod sync;
 pub mod updates;
 pub mod waiting;

@@ -8,6 +8,9 @@ use std::path::PathBuf;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
+/// The subject of the error for [a damaged body](Error::is_damaged_body).
+pub const JOB_BODY: &str = "job body";
+
 /// Each variant says who must act.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -57,7 +60,14 @@ impl Error {
     }
 
     pub fn is_no_space(&self) -> bool {
-        matches!(self, Error::NoSpace { .. })
+        let is_full =
+            |error: &io::Error| matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded);
+        matches!(self, Error::NoSpace { .. }) || matches!(self, Error::Io { source, .. } if is_full(source))
+    }
+
+    /// Whether only a job's body is damaged, which can be replaced without rebuilding the replica.
+    pub fn is_damaged_body(&self) -> bool {
+        matches!(self, Error::Damaged { what: JOB_BODY, .. })
     }
 
     pub fn fatal(what: &'static str, reason: impl ToString) -> Self {
@@ -93,6 +103,12 @@ impl From<Error> for io::Error {
 impl Error {
     /// The fault for the caller. The details go to the node's log.
     pub fn into_fault(self) -> Fault {
+        if self.is_damaged_body() {
+            return Fault {
+                retry_after_ms: 1_000,
+                ..Fault::new(Code::Unavailable, format!("{self}; the node is looking for a sound copy"))
+            };
+        }
         tracing::error!(error = %self, "a request failed because of an error in this node");
         Fault::new(Code::Internal, format!("{self}; see the node's log"))
     }

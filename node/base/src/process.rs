@@ -38,7 +38,14 @@ pub fn written_bytes() -> u64 {
 
 /// Free space for this process on the file system of `path`, bytes.
 pub fn disk_free_bytes(path: &Path) -> u64 {
-    statvfs(path).map_or(0, |disk| disk.blocks_available().saturating_mul(disk.fragment_size()))
+    disk_bytes(path).1
+}
+
+/// The size of the file system of `path` without the part that only root may use, and its free space, bytes.
+pub fn disk_bytes(path: &Path) -> (u64, u64) {
+    let Ok(disk) = statvfs(path) else { return (0, 0) };
+    let size = disk.blocks().saturating_sub(disk.blocks_free()) + disk.blocks_available();
+    (size.saturating_mul(disk.fragment_size()), disk.blocks_available().saturating_mul(disk.fragment_size()))
 }
 
 /// The first number after `key` in a file with lines of `key number unit`.

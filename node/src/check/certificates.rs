@@ -2,16 +2,15 @@
 
 use super::problem::{Problems, about, given};
 use crate::config::Config;
+use crate::net::tls::trust::{check_authority, date, valid_until};
 use crate::net::tls::{Files, Tls, certificate};
 use moso_proto::grant::{Named, Subject};
-use rustls::RootCertStore;
 use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
 use std::path::Path;
-use std::time::{Duration, UNIX_EPOCH};
-use webpki::{EndEntityCert, Error, KeyUsage};
+use webpki::EndEntityCert;
 
 const DAY_S: u64 = 86_400;
 /// A certificate that ends within this time gets a warning, days.
@@ -36,7 +35,7 @@ pub(super) fn check(config: &Config, found: &mut Problems) {
     }
     check_host(config, &chain[0]).err().into_iter().for_each(|text| found.warning(of_cert(text)));
     let Some(authorities) = authorities else { return };
-    found.take(check_authority(config, &chain, authorities).map_err(of_cert));
+    found.take(check_authority(&chain, authorities, &config.tls_ca, config.members.len() > 1).map_err(of_cert));
     if is_own && is_pair {
         let files = Files { ca: config.tls_ca.clone(), cert: config.tls_cert.clone(), key: config.tls_key.clone() };
         found.take(Tls::open(files, &config.cluster, config.node));
@@ -90,27 +89,6 @@ fn check_host(config: &Config, own: &CertificateDer<'_>) -> Result<(), String> {
     }
 }
 
-fn check_authority(config: &Config, chain: &Chain, authorities: Chain) -> Result<(), String> {
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities);
-    let own = EndEntityCert::try_from(&chain[0]).map_err(|error| format!("cannot parse the certificate: {error}"))?;
-    // Its end is reported separately.
-    let time = chain.iter().filter_map(valid_until).fold(UnixTime::now(), UnixTime::min);
-    let algorithms = default_provider().signature_verification_algorithms.all;
-    let verify = |usage| own.verify_for_usage(algorithms, &roots.roots, &chain[1..], time, usage, None, None).map(drop);
-    let has_peers = config.members.len() > 1;
-    match verify(KeyUsage::server_auth()).and_then(|()| has_peers.then(KeyUsage::client_auth).map_or(Ok(()), verify)) {
-        Ok(()) => Ok(()),
-        Err(Error::CertNotValidYet { not_before, .. }) => {
-            Err(format!("it is not valid until {}: check this machine's clock", date(not_before)))
-        }
-        Err(Error::UnknownIssuer | Error::InvalidSignatureForPublicKey) => {
-            Err(format!("it is not signed by any CA in tls_ca = {}", config.tls_ca.display()))
-        }
-        Err(error) => Err(format!("other nodes and clients will reject it: {error}")),
-    }
-}
-
 fn check_end(key: &str, path: &Path, end: UnixTime, found: &mut Problems) {
     match end.as_secs().checked_sub(UnixTime::now().as_secs()).map(|left| left / DAY_S) {
         None => found.mistake(about(key, path, format!("the certificate expired at {}: renew it", date(end)))),
@@ -119,18 +97,4 @@ fn check_end(key: &str, path: &Path, end: UnixTime, found: &mut Problems) {
         }
         Some(_) => {}
     }
-}
-
-/// The end of a certificate's validity. webpki tells it only in the error for a later time.
-fn valid_until(certificate: &CertificateDer<'_>) -> Option<UnixTime> {
-    let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
-    let parsed = EndEntityCert::try_from(certificate).ok()?;
-    match parsed.verify_for_usage(&[], &[], &[], never, KeyUsage::server_auth(), None, None) {
-        Err(Error::CertExpired { not_after, .. }) => Some(not_after),
-        _ => None,
-    }
-}
-
-fn date(time: UnixTime) -> String {
-    humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_secs(time.as_secs())).to_string()
 }

@@ -53,6 +53,7 @@ fn check_data(config: &Config, found: &mut Problems) {
     if !config.cluster.is_empty() && config.node != 0 {
         found.take(DataFolder::examine(data, &config.cluster, config.node));
     }
+    found.take(DataFolder::examine_records(data).and_then(|()| moso_store::DamagedReplicas::load(data)));
     let parts = [folders::log_dir(data), folders::shards_dir(data), folders::sandboxes_dir(data)];
     for part in parts.iter().filter(|part| part.exists()) {
         found.take(check_writable("data", part));

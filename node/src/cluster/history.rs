@@ -86,6 +86,7 @@ async fn write(folder: PathBuf, local: Arc<LocalShards>, mut stopping: watch::Re
             return;
         }
         record_marks(&local, writer.written_marks(), &mut recorded).await;
+        local.node_state.ends().end_round(writer.is_catching_up());
         if !writer.is_catching_up() {
             let is_starting = !writer.has_collected();
             let elected = async {

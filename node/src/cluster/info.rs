@@ -122,6 +122,15 @@ impl ClusterInfo {
         health.moves = moves_led_here(&self.node_state, &self.peers);
         health.unreached = others.filter(is_unreached).collect();
         health.unreached_shards = self.unreached_shards();
+        let own = &self.node_state.health;
+        (health.disk, health.disk_usage) = (own.disk_shortage(), own.disk_usage.lock().clone());
+        let replication = own.replication.lock().clone();
+        health.replicated_shards =
+            Some(replication.iter().filter(|(_, of)| of.is_none()).map(|(shard, _)| *shard).collect());
+        health.degraded_shards = replication.into_values().flatten().collect();
+        health.damaged_bodies = own.damaged_bodies.load(Ordering::Relaxed);
+        health.config_fails = own.config_fails.load(Ordering::Relaxed);
+        health.is_starved = own.starvation.is_starved(self.clock.mono_ms());
         health
     }
 

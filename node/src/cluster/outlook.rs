@@ -4,7 +4,7 @@ use crate::cluster::router::Router;
 use crate::net::peer::Peers;
 use crate::node_state::NodeState;
 use crate::node_state::outlook::{ChangeProgress, Outlook};
-use moso_proto::health::{Move, NodeHealth};
+use moso_proto::health::{DiskShortage, Move, NodeHealth};
 use moso_proto::shards::node_of;
 use moso_queue::meta::repair::Health;
 use moso_shard::members::Step;
@@ -15,6 +15,8 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// A shard counts as leaderless after this time, which is enough for an election and the new leader's report.
 const LEADERLESS: Duration = Duration::from_secs(3);
+/// A node that has taken no entries for this long may be full of jobs that have ended, which only a snapshot tells it.
+const EXHAUSTED_S: u64 = 60;
 
 pub async fn run(router: Arc<Router>) {
     let state = &router.node_state;
@@ -35,6 +37,8 @@ pub fn look(state: &NodeState, peers: &Peers) -> Outlook {
     };
     let stale: Vec<u16> = state.health.stale();
     add(state.node, &state.health.lost(), &state.unreadable(), &stale, &moves_led_here(state, peers));
+    let mut disks = vec![(state.node, state.health.disk_shortage())];
+    let mut starved = 0;
     let mut down: Vec<u32> = peers.others().into_iter().filter(|&node| !peers.is_up(node)).collect();
     // A node without a voting replica holds no elections, and would go on naming a leader that has stepped down.
     let mut led: BTreeSet<u16> = state.led_here().map(|slot| slot.shard).collect();
@@ -42,6 +46,8 @@ pub fn look(state: &NodeState, peers: &Peers) -> Outlook {
         let (vitals, report) = (report.vitals().unwrap_or_default(), report.load());
         let told = &vitals.health;
         add(node, &vitals.damaged_replicas, &told.unreadable_replicas, &told.stale_replicas, &told.moves);
+        disks.push((node, told.disk.clone()));
+        starved += usize::from(told.is_starved);
         down.retain(|other| told.disconnected.contains(other));
         led.extend(
             report.shards.iter().map(|hint| hint.status.shard).filter(|&shard| state.leader(shard) == Some(node)),
@@ -55,7 +61,16 @@ pub fn look(state: &NodeState, peers: &Peers) -> Outlook {
     let unreached = before.unreached.update(unled().map(|slot| slot.shard).chain((!led.contains(&0)).then_some(0)));
     health.leaderless = unreached.at_least(LEADERLESS).collect();
     let without_majority = unled().filter(|slot| lacks_majority(&slot.replicas.load())).map(|slot| slot.shard);
+    for (node, disk) in &disks {
+        let all = state.shards.with_new().take_while(|_| disk.exhausted_s.is_some()).map(|slot| slot.shard);
+        health.crowded.extend(all.chain(disk.crowded_shards.iter().copied()).map(|shard| (shard, *node)));
+    }
+    let nodes =
+        |is: fn(&DiskShortage) -> bool| disks.iter().filter(|(_, disk)| is(disk)).map(|(node, _)| *node).collect();
     Outlook {
+        refusing_leases: nodes(|disk| disk.refuses_leases),
+        exhausted: nodes(|disk| disk.exhausted_s >= Some(EXHAUSTED_S)),
+        are_many_starved: 2 * starved >= health.up.len(),
         health,
         unreached,
         without_majority: before.without_majority.update(without_majority),

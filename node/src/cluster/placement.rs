@@ -3,6 +3,7 @@
 //!
 //! The shard table is changed by compare-and-swap on its version, so two nodes that both believe they lead do no harm.
 
+pub mod bodies;
 mod controller;
 mod links;
 mod repair;

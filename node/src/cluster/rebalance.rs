@@ -16,7 +16,9 @@ pub async fn run(info: Arc<ClusterInfo>) {
         if unreached == 0 {
             reached_at = Instant::now();
         }
-        if info.sessions.is_empty() && episode.is_new() || state.hints().is_empty() {
+        // Moving workers costs handshakes, for which nobody has time then.
+        let are_starved = state.health.outlook().are_many_starved;
+        if are_starved || info.sessions.is_empty() && episode.is_new() || state.hints().is_empty() {
             continue;
         }
         let own =

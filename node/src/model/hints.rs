@@ -71,6 +71,7 @@ impl From<Figures> for Vitals {
     fn from(Figures { view, mut health }: Figures) -> Self {
         // This varies from one reading to the next, and nodes compare their clocks by `NodeHints::system_ms`.
         health.clock_off_ms = None;
+        health.disk_usage = None;
         Vitals { sessions: view.sessions, disk_low: view.disk_low, damaged_replicas: view.damaged_replicas, health }
     }
 }

@@ -28,6 +28,7 @@ pub fn start_duties(tasks: &mut Supervisor, config: &Config, router: &Arc<Router
     tasks.restarting("cleanup", router, move |router| workflows::clean_up(router, upload_life));
     tasks.restarting("expiry of finished jobs", router, crate::cluster::deletion::expiry::run);
     tasks.restarting("shard health", router, crate::cluster::outlook::run);
+    tasks.restarting("damaged bodies", router, crate::cluster::placement::bodies::run);
     tasks.restarting("exclusions", router, exclusions::run);
     tasks.restarting("past usage", router, usage::run);
 }
@@ -35,6 +36,7 @@ pub fn start_duties(tasks: &mut Supervisor, config: &Config, router: &Arc<Router
 /// Starts the tasks that keep the replicas' files from piling up.
 pub fn start_compaction(tasks: &mut Supervisor, node_state: &Arc<NodeState>) {
     tasks.restarting("compaction monitor", node_state, compaction::watch);
+    tasks.restarting("disk usage", node_state, crate::shards::maintenance::usage::watch);
     tasks.restarting("space reclamation", node_state, compaction::reclaim);
     tasks.restarting("archive index", node_state, crate::shards::maintenance::archive::watch);
 }

@@ -15,6 +15,8 @@ use tokio::time::Instant;
 
 /// Maximum bytes of records that wait here: some 100,000 jobs. Of further ones only their place in the archive is kept.
 const BYTES_MAX: usize = 32 << 20;
+/// A round of the history that takes longer than this counts as hanging.
+const ROUND_MAX: Duration = Duration::from_secs(60);
 
 /// Ranges of job numbers in the archive, by day and shard.
 pub type Places = BTreeMap<(u16, u16), Range<u64>>;
@@ -78,6 +80,8 @@ pub struct Ends {
     pub leads_more: Notify,
     /// Whether the history's last write has failed.
     pub fails: AtomicBool,
+    /// Since when each round of the history has succeeded but left jobs for the next, and when the last one ended.
+    overworked: Mutex<Option<(Instant, Instant)>>,
 }
 
 impl Ends {
@@ -168,6 +172,17 @@ impl Ends {
     pub fn set_written(&self, is_written: bool) {
         let since = &mut self.waiting.lock().taken_since;
         *since = (!is_written).then(|| since.unwrap_or_else(Instant::now));
+    }
+
+    /// Records the end of a round of the history.
+    pub fn end_round(&self, has_more: bool) {
+        let (now, so_far) = (Instant::now(), self.overworked_for().unwrap_or_default());
+        *self.overworked.lock() = (has_more && !self.fails.load(Ordering::Relaxed)).then(|| (now - so_far, now));
+    }
+
+    /// For how long the history has been working without catching up. One that fails or hangs is not working.
+    pub fn overworked_for(&self) -> Option<Duration> {
+        self.overworked.lock().filter(|(_, last)| last.elapsed() < ROUND_MAX).map(|(since, _)| since.elapsed())
     }
 
     /// For how long the history may have lacked a job. This keeps growing while a write hangs.

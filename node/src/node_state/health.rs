@@ -3,11 +3,12 @@
 use super::outlook::Outlook;
 use arc_swap::{ArcSwap, Guard};
 use moso_base::supervisor::FailingTasks;
+use moso_proto::health::{DegradedShard, DiskShortage, DiskUsage};
 use moso_store::disk::Disk;
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 pub struct HealthState {
     disk: Arc<Disk>,
@@ -17,17 +18,45 @@ pub struct HealthState {
     log_damage: Mutex<Option<String>>,
     outlook: ArcSwap<Outlook>,
     is_stopping: AtomicBool,
+    pub disk_usage: Mutex<Option<DiskUsage>>,
+    /// The shards led here whose replicas have been examined. `None`: all of them are current.
+    pub replication: Mutex<BTreeMap<u16, Option<DegradedShard>>>,
+    pub damaged_bodies: AtomicU32,
+    pub config_fails: AtomicBool,
+    pub starvation: super::starvation::Starvation,
 }
 
 impl HealthState {
     pub fn new(disk: Arc<Disk>, failing_tasks: FailingTasks) -> Self {
         let (lost, stale, log_damage, outlook, is_stopping) = Default::default();
-        HealthState { disk, failing_tasks, lost, stale, log_damage, outlook, is_stopping }
+        let (disk_usage, replication, damaged_bodies, config_fails, starvation) = Default::default();
+        HealthState {
+            disk,
+            failing_tasks,
+            lost,
+            stale,
+            log_damage,
+            outlook,
+            is_stopping,
+            disk_usage,
+            replication,
+            damaged_bodies,
+            config_fails,
+            starvation,
+        }
     }
 
     /// The disk of the data directory.
     pub fn disk(&self) -> &Arc<Disk> {
         &self.disk
+    }
+
+    pub fn disk_shortage(&self) -> DiskShortage {
+        let (mut shortage, disk) = (DiskShortage::default(), &self.disk);
+        (shortage.is_outgrown, shortage.refuses_leases) = (disk.is_outgrown(), !disk.has_room_for_outputs());
+        shortage.exhausted_s = disk.exhausted_for().map(|time| time.as_secs());
+        shortage.crowded_shards = disk.ledger.shortages().into_iter().map(|(shard, _)| shard).collect();
+        shortage
     }
 
     pub fn failing_tasks(&self) -> &FailingTasks {
@@ -69,8 +98,8 @@ impl HealthState {
         self.log_damage.lock().clone()
     }
 
-    pub fn set_log_damage(&self, error: String) {
-        *self.log_damage.lock() = Some(error);
+    pub fn set_log_damage(&self, error: Option<String>) {
+        *self.log_damage.lock() = error;
     }
 
     /// A node that is stopping should lead nothing.

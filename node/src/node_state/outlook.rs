@@ -43,6 +43,12 @@ pub struct Outlook {
     pub changing: Since,
     /// Shard and node of the new replicas that do not vote yet.
     pub joining: BTreeSet<(u16, u32)>,
+    /// Nodes whose disks have no room for the outputs of further jobs.
+    pub refusing_leases: BTreeSet<u32>,
+    /// Nodes that have taken no entries for so long that no log is kept for them.
+    pub exhausted: BTreeSet<u32>,
+    /// At least half of the reachable nodes are short of CPU, so that workers cannot simply move to another one.
+    pub are_many_starved: bool,
 }
 
 impl Outlook {
@@ -77,11 +83,15 @@ impl NodeState {
         !self.is_draining(node) && !self.health.outlook().health.damaged.contains(&(shard, node))
     }
 
+    /// Whether another replica is fit to lead.
+    pub fn has_heir(&self, shard: u16) -> bool {
+        let nodes = self.shard(shard).map_or_else(|| self.meta.voters(), |slot| slot.replicas.load());
+        nodes.iter().any(|&node| node != self.node && self.may_lead(node, shard))
+    }
+
     /// Lets the caller repeat a read that has met damage, because another replica is about to lead.
     pub fn retry_if_damaged(&self, shard: u16, fault: Fault) -> Fault {
-        let nodes = self.shard(shard).map_or_else(|| self.meta.voters(), |slot| slot.replicas.load());
-        let has_heir = || nodes.iter().any(|&node| node != self.node && self.may_lead(node, shard));
-        match fault.code == Code::Internal && self.unreadable().contains(&shard) && has_heir() {
+        match fault.code == Code::Internal && self.unreadable().contains(&shard) && self.has_heir(shard) {
             true => Fault { code: Code::NotLeader, ..fault },
             false => fault,
         }

@@ -73,6 +73,14 @@ pub struct LeasedJobs {
 }
 
 impl LeasedJobs {
+    /// Ends the attempt of one of the jobs on behalf of its worker.
+    pub fn end(&self, result: JobResult) {
+        let bytes = Command::Results { session: self.session, results: vec![result] }.to_bytes().into();
+        if let Some(inbox) = self.inbox.upgrade() {
+            let _ = inbox.send_urgent(Request::Command { bytes, reply: oneshot::channel().0 });
+        }
+    }
+
     /// The first `count` jobs are on their way to the worker: they stay leased.
     pub fn delivered(mut self, count: usize) {
         self.jobs.drain(..count);

@@ -4,7 +4,7 @@
 use super::folder::StoppedFolder;
 use super::restore::{self, copy_files, sync_folder};
 use crate::shards::group::{META_RECORD, Records};
-use crate::shards::machine::{figures, load_machine};
+use crate::shards::machine::{figures, load_machine, needed_bodies};
 use crate::shards::maintenance::policy;
 use crate::shards::snapshot::receiver::checksum;
 use moso_base::error::{Error, Result};
@@ -156,19 +156,33 @@ impl<'a> Recovery<'a> {
             |log: &SegmentLog| (log.term(shard, log.load(shard).last_index).unwrap_or(0), log.load(shard).last_index);
         self.survivors.sort_by_cached_key(|(_, log)| std::cmp::Reverse(end(log)));
         let (count, best) = (self.survivors.len(), end(&self.survivors[0].1));
-        for (log_at, state_at) in (0..count).flat_map(|log_at| (log_at..count).map(move |state_at| (log_at, state_at)))
-        {
+        // A whole state is preferred to a salvaged one, but a newer log matters more than that.
+        let tries = |log_at| {
+            [false, true]
+                .into_iter()
+                .flat_map(move |salvages| (log_at..count).map(move |state_at| (log_at, state_at, salvages)))
+        };
+        for (log_at, state_at, salvages) in (0..count).flat_map(tries).filter(|(.., salvages)| shard > 0 || !salvages) {
             let (folder, log) = (&self.survivors[state_at].0, &self.survivors[log_at].1);
             let Some(replica) = folder.replicas.iter().rfind(|replica| replica.shard == shard) else { continue };
             let node = folder.identity.node;
             let loss = if end(log) < best { "; the later entries of a damaged replica are LOST" } else { "" };
-            match self.replayed(shard, &replica.path, log).and_then(|store| self.seal(shard, store)) {
-                Ok(part) => {
+            let copied = if salvages {
+                self.salvage(shard, &replica.path)
+            } else {
+                self.copy_state(&replica.path).map(|()| String::new())
+            };
+            let replayed = copied.and_then(|lost| Ok((self.replayed(shard, &replica.path, log)?, lost)));
+            match replayed.and_then(|(store, lost)| Ok((self.seal(shard, store)?, lost))) {
+                Ok((part, lost)) => {
                     self.report +=
-                        &format!("shard {shard}: from node {node}, with {} live jobs{loss}\n", part.live_jobs);
+                        &format!("shard {shard}: from node {node}, with {} live jobs{loss}{lost}\n", part.live_jobs);
                     return Ok(Some(part));
                 }
-                Err(error) if error.is_damage() => eprintln!("moso-node: skipping a replica of node {node}: {error}"),
+                Err(error) if error.is_damage() => {
+                    let what = if salvages || shard == 0 { "skipping" } else { "found damage in" };
+                    eprintln!("moso-node: {what} a replica of node {node}: {error}");
+                }
                 Err(error) => return Err(error),
             }
         }
@@ -190,13 +204,49 @@ impl<'a> Recovery<'a> {
         Ok(dir)
     }
 
-    /// A copy of a state with the whole log applied. A follower learns late which entries were acknowledged.
-    fn replayed(&self, shard: u16, state: &Path, log: &SegmentLog) -> Result<StateStore> {
+    fn copy_state(&self, state: &Path) -> Result<()> {
         let dir = self.work_dir()?;
         let copy = |file: fs::DirEntry| fs::copy(file.path(), dir.join(file.file_name())).map(drop);
         let copied = fs::read_dir(state).and_then(|mut files| files.try_for_each(|file| copy(file?)));
-        copied.map_err(|error| Error::io(format!("copying {}", state.display()), error))?;
-        let store = StateStore::open(&dir, shard, &self.shared)?;
+        copied.map_err(|error| Error::io(format!("copying {}", state.display()), error))
+    }
+
+    /// Copies a state, and takes its damaged bodies from the other survivors. Returns a remark about those that none has.
+    fn salvage(&self, shard: u16, state: &Path) -> Result<String> {
+        let open = |path: &Path| StateStore::open_read_only(path, shard, &self.shared);
+        let (store, replicas) = (open(state)?, self.survivors.iter().flat_map(|(folder, _)| &folder.replicas));
+        let others: Vec<_> =
+            replicas.filter(|one| one.shard == shard && one.path != state).flat_map(|one| open(&one.path)).collect();
+        let machine = load_machine(shard, &store)?;
+        let bodies = &needed_bodies(&store, &machine)? | &store.kept_bodies()?;
+        let substitute = |seq| {
+            others.iter().find_map(|other| {
+                // Only the body of a task can change, so an outdated state may have another one.
+                let is_same = machine.job(seq).is_some()
+                    || other.applied().map(|at| at.0.index) >= store.applied().map(|at| at.0.index);
+                other
+                    .body(seq)
+                    .ok()?
+                    .filter(|body| store.matches_pointer(seq, body).is_ok_and(|matches| matches.unwrap_or(is_same)))
+            })
+        };
+        let lost = store.salvage(&self.work_dir()?, &self.shared, bodies.iter().copied(), substitute)?;
+        let ids: Vec<u64> = lost.iter().take(10).map(|seq| moso_proto::ShardId(shard).id(*seq)).collect();
+        match lost.len() {
+            0 => Ok(String::new()),
+            // A backup, even an old one, is of more use then.
+            count if count > bodies.len().div_ceil(2) => {
+                Err(Error::damaged(shard, "body", lost[0], "most job bodies are unreadable"))
+            }
+            count => {
+                Ok(format!("; the bodies of {count} jobs or tasks are LOST, and these will fail (first IDs: {ids:?})"))
+            }
+        }
+    }
+
+    /// The copied state with the whole log applied. A follower learns late which entries were acknowledged.
+    fn replayed(&self, shard: u16, state: &Path, log: &SegmentLog) -> Result<StateStore> {
+        let store = StateStore::open(&self.to.join("work"), shard, &self.shared)?;
         // The bodies are in the log of the state's own node, whichever log is applied.
         store.attach(moso_store::log::Segments::found_in(&moso_store::folders::log_dir_of_state(state)));
         match shard {

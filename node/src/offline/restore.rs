@@ -9,6 +9,7 @@ use moso_proto::backup::{Backup, BackupFile, BackupShard, LIST, LIST_BYTES_MAX};
 use moso_queue::machine::MetaRecord;
 use moso_queue::meta::{MetaMachine, MetaView};
 use moso_shard::{ConfState, HardState};
+use moso_store::state::BodyFiles;
 use moso_store::{Applied, DataFolder, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateStore};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
@@ -120,6 +121,10 @@ fn check_room(data: &Path, parts: &[&BackupShard]) -> Result<()> {
     Ok(())
 }
 
+fn files(part: &BackupShard) -> Vec<(String, u64)> {
+    part.files.iter().map(|file| (file.name.clone(), file.bytes)).collect()
+}
+
 fn hard_state(part: &BackupShard) -> HardState {
     HardState { term: part.term, commit: part.index, ..HardState::default() }
 }
@@ -182,7 +187,7 @@ pub fn verify_states(dir: &Path, backup: &Backup) -> Result<Vec<Error>> {
 /// Reads a whole state and compares it with the manifest. Errors name `from`, its directory in the backup.
 fn check_state(store: &StateStore, part: &BackupShard, from: &Path) -> Result<Applied> {
     let refuse = |reason| Err(Error::Backup { path: from.to_owned(), reason });
-    store.verify()?;
+    BodyFiles::check(store, &files(part))?;
     let applied = Applied { index: part.index, term: part.term };
     let found = store.applied().map(|(applied, _)| applied);
     if found != Some(applied) {
@@ -218,8 +223,9 @@ impl RestoredState<'_> {
     /// Opens a state, compares it with the manifest, and replaces its members. Returns the backup's feature level.
     fn take_over(&self, config: &Config, part: &BackupShard, backup: &Backup, members: &ConfState) -> Result<u64> {
         let (shard, mut level) = (part.shard, self.level);
+        let applied = check_state(&StateStore::open(self.to, shard, self.shared)?, part, self.from)?;
+        BodyFiles::import(self.to, &files(part), shard, self.shared)?;
         let store = StateStore::open(self.to, shard, self.shared)?;
-        let applied = check_state(&store, part, self.from)?;
         let mut batch = store.writer();
         if shard == 0 {
             let mut machine = MetaMachine::load(store.records()?.into_iter())?;

@@ -11,6 +11,7 @@ use crate::serve::identity::Guard;
 use crate::serve::status::status;
 use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
 use crate::shards::machine::{Figures, figures};
+use crate::shards::snapshot::outgoing::{Content, Outgoing};
 use moso_base::clock::Clock;
 use moso_base::error::Error;
 use moso_proto::Code;
@@ -19,8 +20,6 @@ use moso_queue::Fault;
 use moso_shard::objects::Objects;
 use moso_store::SharedRocks;
 use moso_store::state::{Checkpoint, StateStore};
-use std::fs::File;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -59,12 +58,12 @@ pub struct BackupsApi {
 }
 
 /// Folder of a snapshot, deleted when dropped. After a crash, the next start deletes it.
-struct Outgoing {
+struct Directory {
     dir: PathBuf,
     _permit: OwnedSemaphorePermit,
 }
 
-impl Drop for Outgoing {
+impl Drop for Directory {
     fn drop(&mut self) {
         if let Err(error) = std::fs::remove_dir_all(&self.dir)
             && error.kind() != std::io::ErrorKind::NotFound
@@ -92,12 +91,12 @@ impl BackupsApi {
         let store = self.source.confirmed(shard).await?;
         let dir =
             moso_store::outgoing_dir(&self.source.data).join(format!("backup-{shard}-{:016x}", rand::random::<u64>()));
-        let outgoing = Outgoing { dir, _permit: permit };
+        let directory = Directory { dir, _permit: permit };
         let (send, receive) = mpsc::channel(PARTS_WAITING);
         let source = self.source.clone();
         tokio::spawn(async move {
             let start = Instant::now();
-            let run = source.run(shard, store, outgoing, &send);
+            let run = source.run(shard, store, directory, &send);
             let result = tokio::select! {
                 result = run => result,
                 // Work in progress on another thread deletes the folder when it ends.
@@ -174,29 +173,33 @@ impl BackupSource {
     }
 
     /// Makes the snapshot and sends it; returns the bytes of its files.
-    async fn run(&self, shard: u16, store: Arc<StateStore>, outgoing: Outgoing, send: &Parts) -> Result<u64, Fault> {
+    async fn run(&self, shard: u16, store: Arc<StateStore>, directory: Directory, send: &Parts) -> Result<u64, Fault> {
         let (shared, time_ms) = (self.shared.clone(), self.clock.wall_ms());
         let source = Arc::downgrade(&store);
+        let streams = self.local.node_state.meta.load().level() >= moso_proto::level::BODY_TRANSFERS;
         let made = on_disk(move || {
-            let checkpoint = store.checkpoint(&outgoing.dir, &shared)?;
+            let dir = &directory.dir;
+            let mut outgoing = if streams {
+                Outgoing::create(&store, dir, &shared)?
+            } else {
+                Outgoing::self_contained(&store, shard, dir, &shared)?
+            };
             // Otherwise the replica could not be closed meanwhile.
             drop(store);
             // A checkpoint links files without reading them, so the backup's checksums would be those of damaged bytes.
-            let figures = StateStore::open_snapshot(&outgoing.dir, shard, &shared)
-                .and_then(|snapshot| snapshot.verify().and_then(|()| figures(shard, &snapshot)));
-            Ok((outgoing, checkpoint, figures))
+            let figures = outgoing.prepare_backup().and_then(|state| figures(shard, state));
+            Ok((directory, Arc::new(outgoing), figures))
         });
-        let (_outgoing, checkpoint, figures) = made.await.map_err(|fault| Fault {
+        let (_directory, outgoing, figures) = made.await.map_err(|fault| Fault {
             message: format!("on node {}, {}", self.local.node_state.node, fault.message),
             ..fault
         })?;
         let figures = figures.map_err(|error| self.unreadable(source.upgrade(), error))?;
-        give(send, Part::Head(self.head(&checkpoint, figures, time_ms))).await?;
+        give(send, Part::Head(self.head(&outgoing.checkpoint, figures, time_ms))).await?;
         let mut pace = Pace { start: Instant::now(), bytes: 0, bytes_per_s: self.mib_per_s.max(1) << 20 };
-        for (number, (name, bytes)) in checkpoint.files.iter().enumerate() {
-            let path = checkpoint.dir.join(name);
-            let what = format!("reading {}", path.display());
-            let file = on_disk(move || File::open(path).map_err(|error| Error::io(what, error))).await?;
+        for (number, (name, bytes)) in outgoing.checkpoint.files.iter().enumerate() {
+            let (outgoing, name) = (outgoing.clone(), name.clone());
+            let file = on_disk(move || outgoing.open(&name)).await?;
             send_file(number as u32, Arc::new(file), *bytes, send, &mut pace).await?;
         }
         Ok(pace.bytes)
@@ -204,6 +207,9 @@ impl BackupSource {
 
     /// The fault for a snapshot that cannot be read. It shares its files with `source`.
     fn unreadable(&self, source: Option<Arc<StateStore>>, error: Error) -> Fault {
+        if error.is_damaged_body() {
+            return error.into_fault();
+        }
         let (node, error) =
             (self.local.node_state.node, source.iter().fold(error, |error, source| source.noted(error)));
         Fault::new(Code::Internal, format!("on node {node}, {error}: see `moso doctor`"))
@@ -245,17 +251,13 @@ impl Pace {
     }
 }
 
-async fn send_file(number: u32, file: Arc<File>, bytes: u64, send: &Parts, pace: &mut Pace) -> Result<(), Fault> {
+async fn send_file(number: u32, file: Arc<Content>, bytes: u64, send: &Parts, pace: &mut Pace) -> Result<(), Fault> {
     let mut at = 0;
     while at < bytes {
         let length = (bytes - at).min(PART_BYTES as u64);
         let source = file.clone();
-        let data = on_disk(move || {
-            let mut data = vec![0; length as usize];
-            source.read_exact_at(&mut data, at).map_err(|error| Error::io("reading a snapshot for a backup", error))?;
-            Ok(data)
-        });
-        let data = data.await?;
+        let unreadable = || Error::Read { what: "a snapshot for a backup", reason: "check the disk".into() };
+        let data = on_disk(move || source.read(at, length as usize).ok_or_else(unreadable)).await?;
         let crc32c = crc32c::crc32c(&data);
         give(send, Part::Chunk(v1::BackupChunk { file: number, at, data: data.into(), crc32c })).await?;
         at += length;

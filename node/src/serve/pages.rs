@@ -20,6 +20,7 @@ use moso_proto::Code;
 use moso_proto::exclusion;
 use moso_queue::Fault;
 use moso_queue::dispatch::usage::Usage;
+use moso_queue::meta::stopping::{self, Views};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -70,6 +71,7 @@ pub fn routes(state: HttpState) -> Router {
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
+        .route("/safe-to-stop", get(safe_to_stop))
         .merge(known)
         .with_state(state)
 }
@@ -112,11 +114,28 @@ pub fn refusal(fault: &Fault) -> Response {
     response
 }
 
-async fn ready(State(state): State<HttpState>) -> Response {
-    match state.info.ready() {
-        Ok(()) => "ready\n".into_response(),
-        Err(why) => (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n")).into_response(),
+async fn ready(State(state): State<HttpState>, uri: axum::http::Uri) -> Response {
+    let mut ready = state.info.ready();
+    // This is a query and not a path, so that a probe also works with older versions.
+    if ready.is_ok() && uri.query() == Some("replicas=current") {
+        ready = judge(&state.info, |views, node| views.check_current(node)).await;
     }
+    verdict(ready, "ready\n")
+}
+
+async fn safe_to_stop(State(state): State<HttpState>) -> Response {
+    verdict(judge(&state.info, |views, node| views.check_stop(node)).await, "safe to stop\n")
+}
+
+async fn judge(info: &ClusterInfo, check: fn(Views<'_>, u32) -> Result<(), String>) -> Result<(), String> {
+    let (earlier, node) = (&info.status(), info.node_state.node);
+    // Leaders report every half second, so one view could still show a replica that has just failed.
+    tokio::time::sleep(stopping::INTERVAL).await;
+    check(Views { earlier, now: &info.status() }, node)
+}
+
+fn verdict(checked: Result<(), String>, success: &'static str) -> Response {
+    checked.map(|()| success).map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why + "\n")).into_response()
 }
 
 async fn cluster(State(state): State<HttpState>) -> Response {
@@ -221,6 +240,17 @@ fn of_health(page: &mut String, info: &ClusterInfo) {
         "1 if the scrub has found damage in the Raft log",
         one(health.log_damage.is_some().into()),
     );
+    add(page, "moso_starved", "1 if the node is too short of CPU to serve its workers", one(health.is_starved.into()));
+    add(page, "moso_config_failing", "1 if --check-config would fail", one(health.config_fails.into()));
+    let behind = health.degraded_shards.iter().flat_map(|shard| &shard.behind).map(|(_, seconds)| *seconds).max();
+    add(
+        page,
+        "moso_replica_behind_seconds",
+        "time for which a reachable replica has been behind",
+        one(behind.unwrap_or(0) as f64),
+    );
+    let full_in = health.disk_usage.as_ref().and_then(|usage| Some((String::new(), usage.full_in_s? as f64)));
+    add(page, "moso_disk_full_in_seconds", "time until submissions stop at the present rate", full_in);
     let link = |node: u32| (format!("{{peer=\"{node}\"}}"), info.peers.is_connected(node).into());
     add(
         page,

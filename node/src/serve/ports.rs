@@ -93,6 +93,7 @@ impl Listeners {
 }
 
 pub struct Services {
+    pub peer_runtime: Handle,
     pub router: Arc<Router>,
     pub dispatcher: Arc<Dispatcher>,
     pub sessions: Arc<Sessions>,
@@ -124,6 +125,10 @@ impl Ports {
         let node_state = services.info.node_state.clone();
         let submissions = move || node_state.counters.submissions.load(Relaxed);
         background.essential("admission control", gate::pace::run(gate.clone(), services.clock, submissions));
+        let (state, paced, peers) = (services.info.node_state.clone(), gate.clone(), services.peer_runtime.clone());
+        background.essential("starvation probe", async move {
+            state.health.starvation.watch(state.clock, peers, || paced.pace.turn()).await
+        });
         let counts = Arc::new(Counts::default());
         let incoming = |listener, connections, port| {
             let limiter = Arc::new(ConnectionLimiter::new(gate.clone(), connections, config.address_connections));

@@ -7,6 +7,7 @@ mod jumps;
 mod leased;
 pub mod objects;
 pub mod outcomes;
+mod replication;
 mod rules;
 mod stages;
 mod store;
@@ -29,9 +30,10 @@ use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
 use moso_shard::Stale;
 use moso_shard::core::{Answer, Core, CoreOutput};
+use moso_shard::followers::Followers;
 use moso_shard::group::{GroupConfig, Log, Now, Progress};
 use moso_shard::members::Members;
-use moso_shard::{Append, Floors, Machine, Message, Position, Replica, Role};
+use moso_shard::{Append, Floors, Machine, Message, Replica, Role};
 use moso_store::stale::StaleMark;
 use moso_store::state::StateStore;
 use std::sync::Arc;
@@ -132,6 +134,7 @@ pub struct Group<K: Kind> {
     /// Kept to reuse its memory. `None` during a turn.
     out: Option<Box<CoreOutput<K::Machine, K::Waiter>>>,
     kind: K,
+    followers: Followers,
     stale_mark: StaleMark,
     /// Whether that mark must be removed once the replica has caught up.
     is_marked: bool,
@@ -149,7 +152,16 @@ impl<K: Kind> Group<K> {
         let replica = raft.core().replica();
         let (shard, stale_mark) = (replica.shard(), StaleMark::new(data, replica.shard(), replica.peer()));
         let is_marked = stale_mark.load()?.inspect(|stale| replica.relearn(*stale)).is_some();
-        Ok(Group { shard, raft, store: GroupStore::new(store), out: None, kind, stale_mark, is_marked })
+        Ok(Group {
+            shard,
+            raft,
+            store: GroupStore::new(store),
+            out: None,
+            kind,
+            followers: Followers::default(),
+            stale_mark,
+            is_marked,
+        })
     }
 
     pub fn core(&self) -> &Core<K::Machine, K::Waiter> {
@@ -256,11 +268,6 @@ impl<K: Kind> Group<K> {
         self.store.in_progress()
     }
 
-    /// Called after a flush. Returns the position up to which the log on disk can be truncated, if any.
-    pub fn cut(&mut self, durable: u64, told: u64, floors: Floors) -> Option<Position> {
-        self.raft.cut(durable, told, K::floors(floors, durable))
-    }
-
     /// Accepts a snapshot of the leader's state. Returns `false` if it is not needed.
     pub fn prepare(&mut self, prepared: Prepared, now_ms: u64) -> bool {
         let Prepared { store, machine, at } = prepared;
@@ -290,6 +297,9 @@ impl<K: Kind> Group<K> {
         let (mut wanted, outlook) = (K::members(self, &view, peers), node_state.health.outlook());
         let is_damaged = |peer: &u64| outlook.health.damaged.contains(&(self.shard, node_of(*peer)));
         wanted.damaged = wanted.voters.iter().copied().filter(is_damaged).collect();
+        if self.core().serves() {
+            self.publish_replication(&wanted, node_state, peers, now_ms);
+        }
         let step = self.raft.reconcile(&wanted, view.version());
         if let Some(slot) = node_state.shard(self.shard) {
             let (voters, mut change) = (self.replica().conf_state().voters, slot.change.lock());
@@ -337,6 +347,8 @@ impl<K: Kind> Group<K> {
 
     fn role_changed(&mut self, role: Role, node_state: &NodeState) {
         self.kind.role_changed();
+        self.followers = Followers::default();
+        node_state.health.replication.lock().remove(&self.shard);
         self.store.set_leads(matches!(role, Role::Leader { .. }), self.shard, node_state.ends());
         let leader = match role {
             Role::Leader { .. } => 0,

@@ -1,5 +1,7 @@
 //! Leases from shards led here: takes jobs from the ready index, commits their lease, and adds their bodies.
 
+mod unreadable;
+
 use crate::node_state::Counters;
 use crate::node_state::request::{Body, JobRequest, LeaseReply, LeasedJob, LeasedJobs, Request};
 use crate::shards::local::{COMMAND_TIMEOUT, LocalShards, in_time};
@@ -62,6 +64,7 @@ impl LocalShards {
         let Some((mut filter, to)) = LeaseFilter::new(query, &facts.meta, facts.wall_ms) else {
             return Ok(Default::default());
         };
+        self.admit_output(shard)?;
         let body_bytes = self.body_bytes.load(Ordering::Relaxed).max(1);
         let room = Room::of(&filter.selection);
         let fitting = if self.largest_body.load(Ordering::Relaxed) > room.bytes { 0 } else { room.bytes / body_bytes };
@@ -231,8 +234,9 @@ impl LocalShards {
         let (mut bytes, mut largest) = (0, self.largest_body.load(Ordering::Relaxed) * 255 / 256);
         let overlap =
             self.node_state.meta.load().outages().get(&queue.name).is_some_and(|outages| outages.allow_overlap);
+        let mut set_aside = 0;
         'steps: for step in jobs.chunks(self.step_jobs()) {
-            let bodies = match bodies(&store, step) {
+            let bodies = match bodies(&store, step).or_else(|error| self.readable_bodies(shard, &store, step, error)) {
                 Ok(bodies) => bodies,
                 Err(error) => {
                     // A damaged replica may stop leading before it has taken the jobs back. After `NotLeader`, the
@@ -245,6 +249,11 @@ impl LocalShards {
                 }
             };
             for (job, body) in step.iter().zip(bodies) {
+                let Some(body) = body else {
+                    jobs.end(unreadable::result(&store, job));
+                    set_aside += 1;
+                    continue;
+                };
                 let size = body.len() + job.trace.as_ref().map_or(0, |trace| trace.bytes());
                 largest = largest.max(size);
                 if bytes + size > room.bytes && leases.len() >= room.least_jobs {
@@ -265,7 +274,7 @@ impl LocalShards {
         if leases.len() < jobs.len() && self.node_state.shard(shard).is_none_or(|slot| slot.index.load().is_none()) {
             return Err(Fault::not_leader(shard));
         }
-        jobs.delivered(leases.len());
+        jobs.delivered(leases.len() + set_aside);
         Ok(leases)
     }
 }
@@ -275,15 +284,15 @@ fn has_own_stored_body(job: &LeasedJob) -> bool {
     matches!(job.body, Body::Stored(at) if at == job.seq)
 }
 
-/// The bodies of `jobs`, in the same order.
-fn bodies(store: &StateStore, jobs: &[LeasedJob]) -> Result<Vec<Bytes>, Error> {
+/// The bodies of `jobs`, in the same order. Fails unless it has all of them.
+fn bodies(store: &StateStore, jobs: &[LeasedJob]) -> Result<Vec<Option<Bytes>>, Error> {
     let stored = jobs.iter().filter_map(|job| match job.body {
         Body::Stored(at) => Some(at),
         Body::Here(_) => None,
     });
     let stored: Vec<u64> = stored.collect();
     let mut found = if stored.is_empty() { Vec::new() } else { store.bodies(&stored)? }.into_iter();
-    let body = |job: &LeasedJob| match &job.body {
+    let mut body = |job: &LeasedJob| match &job.body {
         Body::Here(body) => Ok(body.clone()),
         // This does not prove damage, because the job may have ended since it was leased.
         Body::Stored(at) => found.next().flatten().ok_or_else(|| Error::Read {
@@ -291,7 +300,7 @@ fn bodies(store: &StateStore, jobs: &[LeasedJob]) -> Result<Vec<Bytes>, Error> {
             reason: format!("the state store in {} does not contain job body {at}", store.dir().display()),
         }),
     };
-    jobs.iter().map(body).collect()
+    jobs.iter().map(|job| body(job).map(Some)).collect()
 }
 
 fn lease(shard: u16, job: &LeasedJob, body: Bytes, queue: &QueueEntry, queue_allows_overlap: bool) -> v1::Lease {

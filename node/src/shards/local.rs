@@ -11,9 +11,10 @@ use moso_proto::{Code, JobState};
 use moso_queue::Fault;
 use moso_queue::base::limits::ENTRY_BYTES_MAX;
 use moso_queue::dispatch::caps::Capped;
+use moso_queue::leader::admission::space::history_pause_ms;
 use moso_queue::machine::CHECK_CLOCKS;
 use moso_queue::meta::Object;
-use moso_queue::records::command::{Command, JobResult, Outcome, Reply, ResultStatus, is_submission};
+use moso_queue::records::command::{Command, JobResult, Outcome, Reply, ResultStatus, is_chunk, is_submission};
 use moso_queue::records::job::EndedJob;
 use moso_shard::jobs::HeartbeatReply;
 use moso_shard::objects::Objects;
@@ -128,18 +129,43 @@ impl LocalShards {
                 ),
             ));
         }
-        if is_submission(command) { self.admit_work(shard) } else { Ok(()) }
+        match is_submission(command) {
+            // Its upload has been admitted.
+            true if is_chunk(command) => self.admit_output(shard),
+            true => self.admit_work(shard),
+            false => Ok(()),
+        }
     }
 
-    /// Refuses new work while disks are nearly full or compaction is behind. Results and leases are still accepted then,
-    /// so that running jobs can end.
+    /// Refuses leases and stored outputs while disks have room only for ending and deleting jobs.
+    pub fn admit_output(&self, shard: u16) -> Result<(), Fault> {
+        self.node_state.output_refusal(shard).map_or(Ok(()), |why| Err(self.shed(why, DISK_RETRY_MS)))
+    }
+
+    fn shed(&self, why: String, retry_after_ms: u32) -> Fault {
+        Counters::add(&self.node_state.counters.shed, 1);
+        Fault { retry_after_ms, ..Fault::new(Code::Busy, why) }
+    }
+
+    /// Refuses new work while disks are nearly full, or compaction or the history is behind. Results and leases are still
+    /// accepted then, so that jobs can end.
     pub fn admit_work(&self, shard: u16) -> Result<(), Fault> {
         let disk = self.node_state.health.disk();
         if let Some(why) = self.node_state.space_refusal(shard).or_else(|| disk.compaction.refusal(disk.node())) {
-            Counters::add(&self.node_state.counters.shed, 1);
-            return Err(Fault { retry_after_ms: DISK_RETRY_MS, ..Fault::new(Code::Busy, why) });
+            return Err(self.shed(why, DISK_RETRY_MS));
         }
-        Ok(())
+        let Some(behind) = self.node_state.ends().overworked_for() else { return Ok(()) };
+        let why = || {
+            format!(
+                "node {} cannot write the job history as fast as jobs end; try again shortly. An operator should move \
+                 the history to faster storage",
+                disk.node()
+            )
+        };
+        match history_pause_ms(behind.as_millis() as u64, self.node_state.clock.mono_ms()) {
+            0 => Ok(()),
+            pause_ms => Err(self.shed(why(), pause_ms as u32)),
+        }
     }
 
     /// Accepts results that a worker repeats because it never received the acknowledgement: the job has ended by the

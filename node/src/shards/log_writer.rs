@@ -137,7 +137,7 @@ impl LogWriter {
         usual_us.load(Ordering::Relaxed) <= QUICK_US
             && bytes.load(Ordering::Relaxed) <= QUICK_BYTES_MAX
             && !tasks.is_locked()
-            && disk.refusal().is_none()
+            && disk.level() == moso_store::disk::Level::Enough
     }
 
     fn write_here(&self) -> Vec<Waker> {
@@ -179,6 +179,7 @@ impl Shared {
             (self.persisted)(shard, append.number).into_iter().for_each(&mut *wake);
         }
         self.outbound.flush();
+        self.disk.wrote(bytes as u64);
         true
     }
 

@@ -7,7 +7,10 @@ use moso_proto::ShardId;
 use moso_queue::Machine;
 use moso_queue::machine::MetaRecord;
 use moso_queue::meta::MetaMachine;
+use moso_queue::records::ended::EndedTask;
+use moso_queue::records::rows;
 use moso_store::state::StateStore;
+use std::collections::BTreeSet;
 /// Loads a shard's machine from its store.
 pub fn load_machine(shard: u16, store: &StateStore) -> Result<Machine, Error> {
     let record = match store.meta(META_RECORD)? {
@@ -35,7 +38,7 @@ pub fn load_machine(shard: u16, store: &StateStore) -> Result<Machine, Error> {
         machine.load_submission(submission, record);
         Ok(())
     })?;
-    for (key, value) in store.first_keyed(moso_queue::records::rows::loaded(), usize::MAX)? {
+    for (key, value) in store.first_keyed(rows::loaded(), usize::MAX)? {
         machine.load_row(&key, &value).map_err(|e| damaged_record(shard, 0, &e))?;
     }
     Ok(machine)
@@ -76,4 +79,19 @@ pub fn figures(shard: u16, store: &StateStore) -> Result<Figures, Error> {
         ended_jobs: machine.ended_jobs(),
         objects: 0,
     })
+}
+
+/// The numbers of the bodies that a state must have, apart from those that it keeps for retries.
+pub fn needed_bodies(store: &StateStore, machine: &Machine) -> Result<BTreeSet<u64>, Error> {
+    let shard = machine.shard().0;
+    let of_array = |task: u64| machine.task(task).is_some_and(|task| task.array);
+    let mut needed: BTreeSet<u64> =
+        machine.jobs().from(0).filter(|job| !of_array(job.task)).map(|job| job.seq).collect();
+    needed.extend(machine.tasks_from(0).filter(|task| task.array || task.deps().is_some()).map(|task| task.seq));
+    for (key, record) in store.first_keyed(rows::ended_workflow(0)..rows::ended_workflow(u64::MAX), usize::MAX)? {
+        let seq = rows::last_number(&key);
+        let ended = EndedTask::decode(seq, record).map_err(|error| damaged_record(shard, seq, &error))?;
+        needed.extend(ended.parts().map(|(step, _)| step.seq));
+    }
+    Ok(needed)
 }

@@ -4,6 +4,7 @@
 pub mod archive;
 pub mod compaction;
 mod retention;
+pub mod usage;
 
 use crate::node_state::NodeState;
 use crate::shards::group::{Group, Kind};
@@ -23,8 +24,9 @@ use moso_shard::jobs::Policy;
 use moso_shard::jobs::downtimes::Downtimes;
 use moso_shard::jobs::leases::ExpiryPolicy;
 use moso_shard::jobs::timeouts::TimeoutTable;
-use moso_store::disk::Disk;
-use moso_store::log::SegmentLog;
+use moso_store::SpaceReclaimer;
+use moso_store::disk::{Disk, Level};
+use moso_store::log::{OldEntries, SegmentLog};
 use moso_store::state::StateStore;
 use retention::{Budget, Retention};
 use std::collections::BTreeMap;
@@ -111,6 +113,9 @@ struct GroupMaintenance {
     /// The applied index that the last flush put on disk; 0: unknown.
     durable: u64,
     retention: Retention,
+    /// As of the last truncation, and whether they call for a flush.
+    old: OldEntries,
+    wants_flush: bool,
     truncate_at_ms: u64,
     maintain_at_ms: u64,
     balance_at_ms: u64,
@@ -158,7 +163,15 @@ impl Maintenance {
         });
         let budget = Budget::new(self.keep_bytes, node_state.setup().reactors);
         let position = entry.retention.count(group.raft.unflushed_bytes(), &self.flusher.applied_bytes);
-        let is_overdue = entry.retention.is_flush_overdue(position, budget);
+        let is_truncation_due = now_ms >= entry.truncate_at_ms;
+        if is_truncation_due {
+            (entry.truncate_at_ms, entry.old) = (now_ms + TRUNCATE_MS, self.log.old_entries(shard));
+            let (is_urgent, age_ms) = (node_state.health.disk().disk_is_low(), now_ms - entry.flushed_ms);
+            entry.wants_flush = group.replica().applied_index() > entry.durable
+                && (entry.old.unreadable > entry.durable
+                    || entry.retention.is_flush_worthwhile(entry.old.bytes, age_ms, is_urgent));
+        }
+        let is_overdue = entry.wants_flush || entry.retention.is_flush_overdue(position, budget);
         if !entry.flushing && (is_overdue || K::needs_flush(group, now_ms - entry.flushed_ms, self.keep_bytes)) {
             // A write soon after the last one would store jobs that are about to end.
             if group.raft.flushable_bytes() < FLUSH_WORTH_BYTES && group.write_state(false)? == Progress::Stalled {
@@ -172,7 +185,7 @@ impl Maintenance {
                 meta: node_state.meta.load_full(),
             };
             if self.flusher.tasks.try_send(task).is_ok() {
-                (entry.flushing, entry.flushed_ms) = (true, now_ms);
+                (entry.flushing, entry.flushed_ms, entry.wants_flush) = (true, now_ms, false);
                 entry.retention.flush_begun(group.raft.begin_flush(), position);
                 K::flush_begun(group);
             }
@@ -197,8 +210,7 @@ impl Maintenance {
             // The state that was flushed is lost, or has been replaced.
             entry.durable = 0;
         }
-        if entry.durable > 0 && now_ms >= entry.truncate_at_ms {
-            entry.truncate_at_ms = now_ms + TRUNCATE_MS;
+        if entry.durable > 0 && is_truncation_due {
             self.truncate(group, node_state);
         }
         Ok(())
@@ -214,14 +226,31 @@ impl Maintenance {
     }
 
     /// Truncates the flushed part of the log, up to where every replica has it on disk. Replicas that lag too far behind
-    /// are not waited for: they get a snapshot.
+    /// are not waited for: they get a snapshot. Nor are those without space, or absent ones if this disk is full.
     fn truncate<K: Kind>(&mut self, group: &mut Group<K>, node_state: &NodeState) {
         let shard = group.shard;
         let Some(entry) = self.groups.get(&shard) else { return };
         let (durable, position) = (entry.durable, self.flusher.applied_bytes.load(Ordering::Relaxed));
         let floors = entry.retention.floors(position, Budget::new(self.keep_bytes, node_state.setup().reactors));
         let told = node_state.shard(shard).map_or(0, |slot| slot.matched.load(Ordering::Relaxed));
-        if let Some(at) = group.cut(durable, told, floors) {
+        let mut floors = K::floors(floors, durable);
+        if entry.old.bytes > retention::SMALL_BYTES {
+            floors.laggards = floors.laggards.max(group.replica().matched_by_all().unwrap_or(told));
+        }
+        let exhausted = &node_state.health.outlook().exhausted;
+        let is_hopeless =
+            |peer: &moso_shard::PeerProgress| peer.matched < durable && exhausted.contains(&node_of(peer.peer));
+        if node_state.health.disk().level() >= Level::Full || group.replica().progress().iter().any(is_hopeless) {
+            let sound = group
+                .replica()
+                .progress()
+                .into_iter()
+                .filter(|peer| self.peers.is_connected(node_of(peer.peer)) && !is_hopeless(peer));
+            floors.laggards = floors.laggards.max(sound.map(|peer| peer.matched).fold(durable, u64::min));
+        }
+        [floors.laggards, floors.transfers] =
+            [floors.laggards, floors.transfers].map(|floor| floor.max(entry.old.unreadable));
+        if let Some(at) = group.raft.cut(durable, told, floors) {
             self.writer.write(LogTask::Cut { shard, index: at.index, term: at.term });
         }
     }

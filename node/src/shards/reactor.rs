@@ -15,6 +15,7 @@ use crate::shards::ticks::{Alarm, Ticks};
 use moso_base::clock::Clock;
 use moso_base::error::Error;
 use moso_base::process::slowdown;
+use moso_store::disk::Level;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -188,7 +189,14 @@ impl Reactor {
         if self.groups.values_mut().any(|group| each_kind!(group, group => group.replica().is_heartbeat_due())) {
             self.groups.values_mut().for_each(|group| each_kind!(group, group => group.replica().advance_heartbeat()));
         }
+        let health = &self.node_state.health;
+        let is_starved = health.starvation.is_starved(now) || health.outlook().are_many_starved;
         for group in self.groups.values_mut() {
+            // The meta group always takes entries, because they may order the rebuild that frees space.
+            if let AnyGroup::Jobs(group) = group {
+                group.replica().set_out_of_space(health.disk().level() == Level::Exhausted);
+                group.raft.core().set_starved(is_starved);
+            }
             each_kind!(group, group => {
                 group.tick(self.clock, sharing);
                 if yields || group.replica().leader().is_none() {

@@ -16,6 +16,7 @@ use moso_queue::meta::MetaView;
 use moso_queue::meta::growth::Growth;
 use moso_shard::ConfState;
 use moso_shard::lifecycle::{Decision, Placement, decide, lost_while_leaving, may_open};
+use moso_store::disk::Draw;
 use moso_store::log::{LogState, SegmentLog};
 use moso_store::state::StateStore;
 use moso_store::{Incarnations, SharedRocks};
@@ -94,7 +95,12 @@ impl LocalReplicas {
         missing.sort_unstable();
         for (peer, shard) in missing {
             match self.incarnations.is_unused(peer as u32) {
-                true => self.open(shard, peer, growth)?,
+                true if self.node_state.health.disk().ledger.room(Draw::Cleanup) == 0 => break,
+                true => match self.open(shard, peer, growth) {
+                    // A later call continues with this one.
+                    Err(error) if error.is_no_space() => break,
+                    opened => opened?,
+                },
                 false => lost.push(shard),
             }
         }

@@ -1,9 +1,12 @@
 //! Reads all states and the log in the background, so that damage is found while the other replicas are still sound.
 
+use crate::shards::machine::{figures, load_machine, needed_bodies};
 use crate::shards::replicas::LocalReplicas;
 use moso_base::error::{Error, Result};
 use moso_base::supervisor::propagate_panic;
 use moso_store::StateStore;
+use moso_store::disk::{Disk, Level};
+use moso_store::state::Defect;
 use std::path::Path;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
@@ -25,7 +28,12 @@ pub async fn run(replicas: Arc<LocalReplicas>) {
     let running = Arc::new(());
     loop {
         tokio::time::sleep(LOOK_MAX.min(period / 4)).await;
-        let pace = Pace { running: Arc::downgrade(&running), bytes: 0, since: Instant::now() };
+        let pace = Pace {
+            running: Arc::downgrade(&running),
+            bytes: 0,
+            since: Instant::now(),
+            disk: replicas.node_state.health.disk().clone(),
+        };
         let replicas = replicas.clone();
         // The other half of the period is for the reading.
         propagate_panic(tokio::task::spawn_blocking(move || pass(&replicas, period / 2, pace)).await);
@@ -39,8 +47,14 @@ fn pass(replicas: &LocalReplicas, due: Duration, mut pace: Pace) {
         let mark = store.dir().join(SCRUBBED);
         let mut age = age(&mark);
         // A checkpoint needs some space.
-        if age >= due && pace.running.strong_count() > 0 && state.health.disk().refusal().is_none() {
-            match read_state(replicas, store, &mut pace).and_then(|()| read_log(replicas, shard, &mut pace)) {
+        if age >= due
+            && pace.running.strong_count() > 0
+            && pace.disk.level() < Level::Full
+            && !pace.disk.ledger.is_cleaning()
+        {
+            // All replicas share the log, and every node has one of the meta group.
+            let log = if shard == 0 { replicas.log.scrub(|bytes| pace.read(bytes)) } else { Ok(()) };
+            match log.and_then(|()| read_state(replicas, shard, store, &mut pace)) {
                 Ok(()) => age = std::fs::write(&mark, "\n").map_or(age, |()| Duration::ZERO),
                 Err(error) => tracing::warn!(shard, %error, "the background integrity check (scrub) cannot read a \
                      replica"),
@@ -60,44 +74,29 @@ fn age(mark: &Path) -> Duration {
 }
 
 /// Reads a checkpoint, which has the same files. The replica itself may be closed meanwhile.
-fn read_state(replicas: &LocalReplicas, store: Arc<StateStore>, pace: &mut Pace) -> Result<()> {
+fn read_state(replicas: &LocalReplicas, shard: u16, store: Arc<StateStore>, pace: &mut Pace) -> Result<()> {
     let (dir, source) = (moso_store::outgoing_dir(&replicas.config.data).join("scrub"), Arc::downgrade(&store));
-    let made = store.linked_copy(&dir, &replicas.shared);
+    let made = store.check_current_file().and_then(|()| store.linked_copy(&dir, &replicas.shared));
     drop(store);
-    let read = made.and_then(|copy| copy.verify_paced(|bytes| pace.read(bytes)));
+    let read = made.and_then(|copy| copy.verify_paced(|bytes| pace.read(bytes)).and_then(|()| load(shard, &copy)));
     let _ = moso_store::remove_folder(&dir);
     read.map_err(|error| source.upgrade().iter().fold(error, |error, source| source.noted(error)))
 }
 
-fn read_log(replicas: &LocalReplicas, shard: u16, pace: &mut Pace) -> Result<()> {
-    let log = &replicas.log;
-    // Later entries may still be replaced.
-    let (mut next, end) = (0, log.load(shard).hard_state.commit + 1);
-    loop {
-        let truncated = log.load(shard).truncated.0;
-        next = next.max(truncated + 1);
-        if next >= end {
-            return Ok(());
-        }
-        match log.entries(shard, next, end, STEP_BYTES as u64) {
-            Ok(entries) => {
-                next += entries.len().max(1) as u64;
-                pace.read(entries.iter().map(|entry| entry.data.len()).sum())?;
-            }
-            // The entries' file may have been reused during the read.
-            Err(_) if log.load(shard).truncated.0 != truncated => {}
-            Err(error) => {
-                if error.is_damage() {
-                    replicas.node_state.health.set_log_damage(error.to_string());
-                }
-                return Err(error);
-            }
-        }
+/// Decodes the records as a start does, and looks for missing bodies.
+fn load(shard: u16, copy: &StateStore) -> Result<()> {
+    if shard == 0 {
+        return figures(shard, copy).map(drop);
     }
+    for seq in copy.absent_bodies(needed_bodies(copy, &load_machine(shard, copy)?)?)? {
+        copy.note_defect(seq, Defect::Certain);
+    }
+    Ok(())
 }
 
 struct Pace {
     running: Weak<()>,
+    disk: Arc<Disk>,
     bytes: usize,
     since: Instant,
 }
@@ -109,6 +108,12 @@ impl Pace {
             metrics::counter!("moso_scrub_bytes_total").increment(self.bytes as u64);
             std::thread::sleep(PAUSE_MAX.min(self.since.elapsed() * PAUSE_FACTOR));
             (self.bytes, self.since) = (0, Instant::now());
+            if self.disk.ledger.is_cleaning() {
+                return Err(Error::NoSpace {
+                    what: "scrubbing",
+                    reason: "its checkpoint keeps space from being freed; will retry".into(),
+                });
+            }
             self.running
                 .upgrade()
                 .ok_or_else(|| Error::Read { what: "a state", reason: "the node is stopping".into() })?;

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 /// A segment is sparse if bodies fill less than one part in this many. This bounds the space that a backlog takes.
 const SPARSE_PARTS: u64 = 4;
-/// The same on a disk that is nearly full.
-const LOW_DISK_PARTS: u64 = 2;
+/// While space is short, a segment is cleaned if that frees one part in this many. A body is never moved twice.
+const URGENT_GAIN_PARTS: u64 = 8;
 /// Bodies that fill less than one part in this many are so cheap to move that waiting is not worth the space.
 const NEARLY_EMPTY_PARTS: u64 = 64;
 /// How long a segment may stay sparse, and then empty. Under load, jobs end and states are flushed without any help.
@@ -19,6 +19,14 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 const DRAINING_PARTS: u64 = 32;
 /// Bytes of bodies after which a pass takes on no further segment, so that it does not flood the memtables.
 const PASS_BYTES: u64 = 64 << 20;
+
+/// The state of the disk during a pass.
+#[derive(Clone, Copy)]
+pub struct Pressure {
+    pub is_urgent: bool,
+    /// The free space that the cleaner may use, bytes.
+    pub room: u64,
+}
 
 pub struct Cleaner {
     segment_bytes: u64,
@@ -33,8 +41,9 @@ impl Cleaner {
         Cleaner { segment_bytes, since: BTreeMap::new(), sizes: BTreeMap::new() }
     }
 
-    /// Moves bodies out of sparse segments, and flushes the states that still pin empty ones.
-    pub fn pass(&mut self, log: &SegmentLog, stores: Vec<Arc<StateStore>>, disk_is_low: bool, now: Instant) {
+    /// Moves bodies out of sparse segments, and flushes the states that still pin empty ones. Returns whether
+    /// there were any such segments, including those that a copy of a state keeps from being freed.
+    pub fn pass(&mut self, log: &SegmentLog, stores: Vec<Arc<StateStore>>, pressure: Pressure, now: Instant) -> bool {
         let pinned: Vec<_> = stores.iter().map(|store| store.pinned_segments()).collect();
         let mut live: BTreeMap<u64, u64> = log.segments().retained().into_iter().map(|number| (number, 0)).collect();
         let mut total = 0_u64;
@@ -44,16 +53,33 @@ impl Cleaner {
         }
         metrics::gauge!("moso_log_body_bytes").set(total as f64);
         metrics::gauge!("moso_log_retained_bytes").set(self.retained_bytes(log) as f64);
-        let damaged = stores.iter().zip(&pinned).filter(|(store, _)| store.is_damaged());
-        let stuck: BTreeSet<u64> = damaged.flat_map(|(_, pinned)| pinned).map(|(number, _)| *number).collect();
-        let due = self.due(live, &stuck, disk_is_low, now);
+        let (mut holders, segments) = (BTreeMap::<u64, usize>::new(), log.segments());
+        for (store, pinned) in stores.iter().zip(&pinned) {
+            for (number, _) in pinned {
+                *holders.entry(*number).or_default() += 1;
+                if store.is_damaged() {
+                    live.remove(number);
+                }
+            }
+        }
+        let is_held = |number: &u64| segments.holders(*number) > holders.get(number).copied().unwrap_or(0);
+        let sparse = live.iter().filter(|(number, bytes)| self.is_sparse(**number, **bytes, pressure));
+        let stuck: BTreeSet<u64> = sparse.map(|(number, _)| *number).filter(is_held).collect();
+        let due = self.due(live, &stuck, pressure, now);
         for (store, pinned) in stores.into_iter().zip(pinned).filter(|(store, _)| !store.is_damaged()) {
-            if let Err(error) = clean(&store, &pinned, &due)
+            if let Err(error) = clean(&store, &pinned, &due, pressure)
                 && !error.is_no_space()
+                && !error.is_damaged_body()
             {
                 tracing::warn!(%error, state = %store.dir().display(), "cannot free log segments; will retry");
             }
         }
+        !due.is_empty() || !stuck.is_empty()
+    }
+
+    fn is_sparse(&self, number: u64, bytes: u64, pressure: Pressure) -> bool {
+        let size = self.sizes.get(&number).copied().unwrap_or(self.segment_bytes);
+        bytes < if pressure.is_urgent { size - size / URGENT_GAIN_PARTS } else { self.segment_bytes / SPARSE_PARTS }
     }
 
     /// The total size of the retained files. A file is shorter than `segment_bytes` if the next batch did not fit.
@@ -68,20 +94,21 @@ impl Cleaner {
         self.sizes.values().sum()
     }
 
-    /// Selects the segments to free now, given the bytes of bodies in each. Those that are `stuck` are pinned by a
-    /// damaged state until it is rebuilt, and would use up the budget of every pass.
+    /// Selects the segments to free now, given the bytes of bodies in each. Those that are `stuck` are also pinned by a
+    /// scrub, a snapshot or a backup, so moving their bodies would only take more space.
     fn due(
         &mut self,
-        mut live: BTreeMap<u64, u64>,
+        live: BTreeMap<u64, u64>,
         stuck: &BTreeSet<u64>,
-        disk_is_low: bool,
+        pressure: Pressure,
         now: Instant,
     ) -> BTreeMap<u64, u64> {
-        let sparse_below = self.segment_bytes / if disk_is_low { LOW_DISK_PARTS } else { SPARSE_PARTS };
         let (before, mut moved) = (std::mem::take(&mut self.since), 0_u64);
         let backlog: u64 = live.values().sum();
-        live.retain(|&number, &mut bytes| {
-            if bytes >= sparse_below || stuck.contains(&number) {
+        let mut live = Vec::from_iter(live);
+        live.sort_by_key(|(_, bytes)| *bytes);
+        live.retain(|&(number, bytes)| {
+            if !self.is_sparse(number, bytes, pressure) || stuck.contains(&number) {
                 return false;
             }
             let key = (number, bytes == 0);
@@ -91,7 +118,8 @@ impl Cleaner {
             }
             self.since.insert(key, (since, earlier));
             let is_cheap = (1..self.segment_bytes / NEARLY_EMPTY_PARTS).contains(&bytes);
-            let is_due = (disk_is_low || is_cheap || now >= since + PATIENCE) && (bytes == 0 || moved < PASS_BYTES);
+            let fits = moved < PASS_BYTES.min(pressure.room / 4) && moved + bytes <= pressure.room;
+            let is_due = (pressure.is_urgent || is_cheap || now >= since + PATIENCE) && (bytes == 0 || fits);
             if is_due {
                 moved += bytes;
             }
@@ -99,20 +127,23 @@ impl Cleaner {
         });
         // What the cleaner itself moves is no sign of draining.
         self.since.values_mut().for_each(|(_, earlier)| *earlier = earlier.saturating_sub(moved));
-        live
+        live.into_iter().collect()
     }
 }
 
-fn clean(store: &StateStore, pinned: &[(u64, u64)], due: &BTreeMap<u64, u64>) -> Result<()> {
-    if pinned.iter().any(|(number, _)| due.get(number) == Some(&0)) {
-        store.flush()?;
-    }
-    for (number, _) in pinned.iter().filter(|(number, _)| due.contains_key(number)) {
+fn clean(store: &StateStore, pinned: &[(u64, u64)], due: &BTreeMap<u64, u64>, pressure: Pressure) -> Result<()> {
+    let own = || pinned.iter().filter_map(|(number, _)| due.get_key_value(number));
+    let moved = own().try_for_each(|(number, _)| {
         while let bytes @ 1.. = store.move_bodies_from(*number)? {
             metrics::counter!("moso_log_body_moved_bytes_total").increment(bytes);
         }
+        Ok(())
+    });
+    // Until a flush, the next pass would count the space of the moved bodies as free.
+    if own().any(|(_, bytes)| pressure.is_urgent || *bytes == 0) {
+        store.flush()?;
     }
-    Ok(())
+    moved
 }
 
 #[cfg(test)]
@@ -124,16 +155,24 @@ mod tests {
         let (mut cleaner, start) = (Cleaner::new(1_000), Instant::now());
         for (pass, (dense, is_due)) in (0_u32..).zip([(900_u64, false), (700, false), (500, false), (495, true)]) {
             let live = BTreeMap::from([(1, 100), (2, dense)]);
-            let due = cleaner.due(live, &BTreeSet::new(), false, start + PATIENCE * pass);
+            let due = cleaner.due(
+                live,
+                &BTreeSet::new(),
+                Pressure { is_urgent: false, room: u64::MAX },
+                start + PATIENCE * pass,
+            );
             assert_eq!(due.contains_key(&1), is_due, "pass {pass}");
         }
     }
 
     #[test]
-    fn segments_of_a_damaged_state_do_not_use_up_a_pass() {
+    fn segments_that_cannot_be_freed_do_not_use_up_a_pass() {
         let due = |stuck: BTreeSet<u64>| -> Vec<u64> {
             let live = (1..=5).map(|number| (number, PASS_BYTES / 2)).collect();
-            Cleaner::new(4 * PASS_BYTES).due(live, &stuck, true, Instant::now()).into_keys().collect()
+            Cleaner::new(4 * PASS_BYTES)
+                .due(live, &stuck, Pressure { is_urgent: true, room: u64::MAX }, Instant::now())
+                .into_keys()
+                .collect()
         };
         assert_eq!(due(BTreeSet::new()), [1, 2]);
         assert_eq!(due(BTreeSet::from([1, 2])), [3, 4]);

@@ -113,3 +113,14 @@ pub fn whole_node(data: &Path, error: &Error) -> Error {
     );
     Error::Folder { path: data.to_owned(), reason }
 }
+
+/// Deletes the directories that were moved aside for a shard.
+pub fn delete_files(data: &Path, shard: u16) {
+    for entry in fs::read_dir(crate::folders::shards_dir(data)).into_iter().flatten().flatten() {
+        if entry.file_name().to_string_lossy().starts_with(&format!("{PREFIX}{shard}-"))
+            && fs::remove_dir_all(entry.path()).is_ok()
+        {
+            tracing::warn!(shard, "deleted the files of a damaged replica to make room for its replacement");
+        }
+    }
+}

@@ -130,6 +130,13 @@ impl DataFolder {
         }
     }
 
+    /// Reads the other small files without which a node cannot start.
+    pub fn examine_records(path: &Path) -> Result<()> {
+        read_sealed::<IncarnationsFile>(path, REPLICAS)?;
+        read_sealed::<SeenFile>(path, SEEN)?;
+        known_shards(path).map(drop)
+    }
+
     /// The parts that stay as long as the node runs.
     pub fn lasting_parts(&self) -> Result<Vec<Present>> {
         let parts = [self.path.join(IDENTITY), folders::log_dir(&self.path), folders::shards_dir(&self.path)];

@@ -9,6 +9,7 @@
 //!   KNOWN_SHARDS their number, once the cluster has added some     identity.rs
 //!   DAMAGED      damaged replicas, which must not run again        damaged.rs
 //!   RESERVE      space reserved for when the disk is full          ../disk/reserve.rs
+//!   RESERVE-START  space reserved for starting on a full disk
 //!   log/         the Raft log of all shards: segments              log/
 //!   shards/S-P/  state of shard S in its replica P: a RocksDB      state.rs
 //!   shards/S-P.I/  the same, if it is a snapshot from another node up to entry I

@@ -12,6 +12,8 @@ use rocksdb::{
 use std::path::Path;
 
 const MIB: usize = 1 << 20;
+/// RocksDB splits larger compactions where it can, because each needs free space for all of its output.
+pub(super) const COMPACTION_BYTES: u64 = 128 << 20;
 /// The memtable of bodies is doubled only up to this size: after a full disk, RocksDB needs as much space to go on.
 const DOUBLED_BYTES_MAX: usize = 32 * MIB;
 /// LZ4 skips faster over bytes that do not compress. With 4, bodies of JSON get a tenth larger; with 16, by half.
@@ -143,6 +145,8 @@ fn body_options(shared: &SharedOptions, cache: &Cache) -> Options {
     let doubled = (shared.write_buffer_bytes * 2).min(DOUBLED_BYTES_MAX).min(shared.memtable_bytes / 2);
     options.set_write_buffer_size(doubled.max(shared.write_buffer_bytes));
     options.set_level_zero_file_num_compaction_trigger(8);
+    // A flush spans all keys, so its compaction needs space for a copy of the first level.
+    options.set_max_bytes_for_level_base(COMPACTION_BYTES / 2);
     options.set_compression_options(WINDOW_BITS, -BODY_ACCELERATION, 0, 0);
     options
 }
@@ -227,6 +231,7 @@ fn table_options(shared: &SharedOptions, cache: &Cache, point_reads: bool) -> Op
     options.set_block_based_table_factory(&table);
     options.set_write_buffer_size(shared.write_buffer_bytes);
     options.set_max_write_buffer_number(4);
+    options.set_max_compaction_bytes(COMPACTION_BYTES);
     // Each memtable takes a block with its first record, and most stay small.
     options.set_arena_block_size(128 << 10);
     options.set_compression_type(DBCompressionType::Lz4);
@@ -240,6 +245,9 @@ pub(super) fn open_error(path: &Path, shard: u16, error: rocksdb::Error) -> Erro
     let missing = error.to_string().contains("No such file or directory");
     if missing || matches!(error.kind(), ErrorKind::Corruption) {
         return Error::damaged(shard, crate::rocks::STATE_STORE, 0, format!("{}: {error}", path.display()));
+    }
+    if error.as_ref().contains("No space left on device") {
+        return failed_write("opening a shard's state", error.to_string());
     }
     Error::Folder { path: path.to_owned(), reason: format!("RocksDB cannot open it: {error}") }
 }

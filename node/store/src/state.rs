@@ -26,16 +26,18 @@ mod compaction;
 mod damage;
 mod days;
 mod expiry;
+mod garbage;
 mod index;
 mod offline;
 mod packs;
 mod rows;
+mod salvage;
 mod scan;
 mod series;
 
 pub use archive::HistoryRow;
 pub use batch::StateBatch;
-pub use bodies::{BodyFiles, split_body_file};
+pub use bodies::{BodyFiles, Defect, split_body_file};
 pub use checkpoint::Checkpoint;
 pub use damage::{damage_mark, is_marked_damaged};
 pub use index::{Evicted, Found, IndexKey, LAST_KEY, Total};
@@ -97,6 +99,8 @@ pub struct StateStore {
     logged: bodies::Logged,
     series: Mutex<series::SeriesMap>,
     days: Mutex<Option<days::Days>>,
+    deletions: Mutex<garbage::Deletions>,
+    garbage: Mutex<[garbage::Seen; 4]>,
 }
 
 /// Remembered between commits.
@@ -162,6 +166,8 @@ impl StateStore {
             logged: bodies::Logged::default(),
             series: Mutex::default(),
             days: Mutex::default(),
+            deletions: Mutex::default(),
+            garbage: Mutex::default(),
         };
         if let Some(applied) = store.read_applied(&ReadOptions::default())? {
             store.check_format(true)?;
@@ -239,6 +245,7 @@ impl StateStore {
             deleted: Default::default(),
             days: Default::default(),
             indexed: None,
+            deletions: Default::default(),
             erased: Vec::new(),
             hot: self.family(HOT),
             body: self.family(BODY),

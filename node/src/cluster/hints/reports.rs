@@ -204,8 +204,11 @@ impl Reports {
             Some((number, _)) => std::mem::replace(&mut self.round, number) != number,
             None => due(&mut self.figures_at, FIGURES_EVERY),
         };
-        // The nodes that take over from a nearly full one must learn the reason at once.
-        let is_due = is_due || hints.draining != node_state.dispatch.updates().known.load().draining;
+        // Leaders must learn at once that a disk is nearly full.
+        let disk = (node_state.is_nearly_full(node_state.node), node_state.health.disk().is_outgrown());
+        let is_due = is_due
+            || disk != (self.vitals.disk_low, self.vitals.health.disk.is_outgrown)
+            || hints.draining != node_state.dispatch.updates().known.load().draining;
         if is_due {
             let figures = node();
             self.figures = serde_json::to_string(&figures).expect("numbers, texts and lists are JSON");

@@ -102,6 +102,7 @@ impl Controller {
             health: Health { up, ..outlook.health.clone() },
             absent: self.steady_at.iter().filter(|(_, at)| at.elapsed() >= ABSENT_MAX).map(|(node, _)| *node).collect(),
             joining: outlook.joining.clone(),
+            nearly_full: view.nodes().keys().copied().filter(|node| node_state.is_nearly_full(*node)).collect(),
             settled: settled(node_state, table_version),
             small: newest_statuses(node_state).into_values().filter(is_small).map(|status| status.shard).collect(),
         }

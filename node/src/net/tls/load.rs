@@ -27,6 +27,7 @@ pub(super) struct Loaded {
     pub dial: Arc<ClientConfig>,
     /// This node's certificate, followed by those that lead to the CA.
     pub chain: Vec<CertificateDer<'static>>,
+    pub trusted: Vec<CertificateDer<'static>>,
     pub validity: Validity,
 }
 
@@ -64,6 +65,7 @@ pub(super) fn load(files: &Files) -> Result<Loaded, String> {
         peer: Arc::new(peer),
         dial: Arc::new(dial),
         chain,
+        trusted,
         validity,
     })
 }

@@ -6,6 +6,7 @@
 pub mod certificate;
 mod load;
 mod stream;
+pub(crate) mod trust;
 pub mod validity;
 mod watch;
 
@@ -90,7 +91,17 @@ impl Tls {
             }
             _ => Ok(loaded),
         };
-        match load::load(&self.files).and_then(|loaded| own(loaded, &self.cluster, self.node)).and_then(no_worse) {
+        let check = |loaded: &Loaded, has_peers| {
+            trust::check_authority(&loaded.chain, loaded.trusted.clone(), &self.files.ca, has_peers)
+        };
+        // A certificate that other nodes accept must not be replaced by one that is good only for clients.
+        let has_peers = check(&self.loaded.load(), true).is_ok();
+        let trusted = |loaded| check(&loaded, has_peers).map(|()| loaded).map_err(|why| format!("tls_cert: {why}"));
+        match load::load(&self.files)
+            .and_then(|loaded| own(loaded, &self.cluster, self.node))
+            .and_then(no_worse)
+            .and_then(trusted)
+        {
             Ok(loaded) => {
                 self.loaded.store(Arc::new(loaded));
                 tracing::info!(cert = %self.files.cert.display(), "loaded new certificates");

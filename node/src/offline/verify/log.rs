@@ -30,8 +30,9 @@ pub fn verify(data: &Path, report: &mut Report<'_>) -> Option<SegmentLog> {
     for number in missing {
         report.finding(format_args!("log, segment {number}"), "is missing", Remedy::ReplaceNode);
     }
+    let opened = SegmentLog::open_read_only(&dir);
     for file in &files {
-        told |= verify_file(file, report);
+        told |= verify_file(file, opened.is_ok(), report);
     }
     let used = files.iter().filter(|file| matches!(file.part, Use::Newest(_) | Use::Needed(_)));
     let (used, batches) = used.fold((0, 0), |(used, batches), file| (used + 1, batches + file.batches));
@@ -39,7 +40,7 @@ pub fn verify(data: &Path, report: &mut Report<'_>) -> Option<SegmentLog> {
         "log: {used} segments in use, {batches} complete writes, {} unused files or files kept for job bodies",
         files.len() - used
     ));
-    match SegmentLog::open_read_only(&dir) {
+    match opened {
         Ok(log) => {
             log.shards().into_iter().for_each(|shard| verify_shard(&log, shard, report));
             Some(log)
@@ -54,12 +55,12 @@ pub fn verify(data: &Path, report: &mut Report<'_>) -> Option<SegmentLog> {
 }
 
 /// Reports damage in a file. Returns whether it makes the log unreadable.
-fn verify_file(file: &Surveyed, report: &mut Report<'_>) -> bool {
+fn verify_file(file: &Surveyed, log_opens: bool, report: &mut Report<'_>) -> bool {
     let name = format!("log/{}", super::name(&file.path));
     let mut grave = false;
     for (at, what) in &file.damage {
-        // There are two copies of the head.
-        let copy = *at == 0 && file.part != Use::Unknown;
+        // There are two copies of the head, and the log may not need the file at all.
+        let copy = *at == 0 && (file.part != Use::Unknown || log_opens);
         grave |= !copy;
         let remedy = if copy { Remedy::CheckDisk } else { Remedy::ReplaceNode };
         report.finding(format_args!("{name} at byte {at}"), what, remedy);

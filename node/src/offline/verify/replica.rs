@@ -4,11 +4,9 @@ use super::archive;
 use crate::offline::finding::{Remedy, Report, name_some};
 use crate::offline::folder::ReplicaFolder;
 use crate::offline::replay::{AnyMachine, reaches};
-use moso_base::error::{Error, damaged_record};
+use moso_base::error::Error;
 use moso_queue::Machine;
 use moso_queue::meta::MetaView;
-use moso_queue::records::ended::EndedTask;
-use moso_queue::records::rows;
 use moso_store::{Applied, SegmentLog, SharedRocks, StateStore};
 use std::collections::BTreeSet;
 
@@ -131,15 +129,7 @@ fn verify_machine(store: &StateStore, machine: &Machine, whole: bool, report: &m
 /// dependencies, under the task's number, and those kept of ended jobs and workflows.
 fn verify_bodies(store: &StateStore, machine: &Machine, report: &mut Report<'_>) -> Result<(), Error> {
     let shard = machine.shard().0;
-    let of_array = |task: u64| machine.task(task).is_some_and(|task| task.array);
-    let mut missing: BTreeSet<u64> =
-        machine.jobs().from(0).filter(|job| !of_array(job.task)).map(|job| job.seq).collect();
-    missing.extend(machine.tasks_from(0).filter(|task| task.array || task.deps().is_some()).map(|task| task.seq));
-    for (key, record) in store.first_keyed(rows::ended_workflow(0)..rows::ended_workflow(u64::MAX), usize::MAX)? {
-        let seq = rows::last_number(&key);
-        let ended = EndedTask::decode(seq, record).map_err(|error| damaged_record(shard, seq, &error))?;
-        missing.extend(ended.parts().map(|(step, _)| step.seq));
-    }
+    let mut missing = crate::shards::machine::needed_bodies(store, machine)?;
     let (mut orphans, kept) = (BTreeSet::new(), store.kept_bodies()?);
     store.for_each_body(|seq, _| {
         if !missing.remove(&seq) && !kept.contains(&seq) {

@@ -36,11 +36,13 @@ pub struct AdminApi {
     router: Arc<Router>,
     guard: Arc<Guard>,
     info: Arc<ClusterInfo>,
+    /// The last status, and when it was made.
+    status: Arc<parking_lot::Mutex<(u64, String)>>,
 }
 
 impl AdminApi {
     pub fn new(router: Arc<Router>, guard: Arc<Guard>, info: Arc<ClusterInfo>) -> Self {
-        AdminApi { router, guard, info }
+        AdminApi { router, guard, info, status: Arc::default() }
     }
 
     fn answer<T>(&self, result: Result<T, Fault>) -> Result<Response<T>, Status> {
@@ -293,8 +295,18 @@ impl Admin for AdminApi {
     }
 
     async fn cluster(&self, _: Request<v1::ClusterRequest>) -> Result<Response<v1::ClusterReply>, Status> {
+        // Every worker that connects asks for this.
+        let now_ms = self.info.clock.mono_ms();
+        if self.router.node_state.health.starvation.is_starved(now_ms)
+            && let (made_ms, json) = &*self.status.lock()
+            && now_ms < made_ms + 1_000
+            && !json.is_empty()
+        {
+            return Ok(Response::new(v1::ClusterReply { json: json.clone() }));
+        }
         let view = self.info.status();
         let json = serde_json::to_string(&view).map_err(|e| Status::internal(e.to_string()))?;
+        *self.status.lock() = (now_ms, json.clone());
         Ok(Response::new(v1::ClusterReply { json }))
     }
 }

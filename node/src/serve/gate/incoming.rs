@@ -99,7 +99,14 @@ impl Incoming {
 }
 
 async fn accept_tls(tls: &Tls, port: Port, stream: TcpStream, counts: &Counts) -> Option<MaybeTlsStream> {
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.acceptor(port).accept(stream)).await {
+    let handshake = async {
+        // In a long queue most clients have given up, and signing for them would keep the queue long.
+        if stream.ready(tokio::io::Interest::READABLE).await?.is_read_closed() {
+            return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
+        }
+        tls.acceptor(port).accept(stream).await
+    };
+    match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
         Ok(Ok(stream)) => Some(MaybeTlsStream::tls(TlsStream::Server(stream))),
         Ok(Err(error)) => {
             counts.failed.fetch_add(1, Ordering::Relaxed);

@@ -5,6 +5,7 @@ use crate::model::calls::{HeartbeatBatch, HeartbeatCall};
 use crate::model::encoding::unreadable;
 use crate::model::rpc::{Call, Format};
 use crate::node_state::registry::StopCall;
+use crate::shards::calls::GetBody;
 use crate::shards::calls::{
     GetNodes, GetOffers, KnownNodes, ListWorkers, MetaQueryCall, Propose, ProposeAll, ProposeMeta, ProposeResult,
     Receive, SnapshotChunk, UploadPart,
@@ -135,6 +136,12 @@ impl Answer for GetNodes {
         let meta = node.local.node_state.meta.load();
         let addresses = meta.nodes().iter().map(|(id, known)| (*id, known.peer.clone())).collect();
         Ok(KnownNodes { version: meta.version(), addresses })
+    }
+}
+
+impl Answer for GetBody {
+    async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
+        crate::cluster::placement::bodies::own_copy(&node.local.node_state, shard, self.seq).await
     }
 }
 

@@ -70,3 +70,16 @@ pub struct UploadPart {
     pub size: u64,
     pub bytes: Bytes,
 }
+
+/// Asks any replica for its copy of a job's body.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct GetBody {
+    pub seq: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct BodyCopy {
+    pub body: Option<Bytes>,
+    /// The index up to which its state was written, or `u64::MAX` if waiting would not help.
+    pub written: u64,
+}

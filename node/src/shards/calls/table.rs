@@ -97,6 +97,7 @@ calls! {
     46: v1::OutputRequest as protobuf => v1::OutputChunk as protobuf;
     47: HeartbeatBatch => Vec<Option<HeartbeatAnswer>>;
     48: ProposeAll => Vec<Result<Reply, Fault>>;
+    49: GetBody => BodyCopy;
 
     64 Read: MetaQueryCall => Vec<Object>;
     65 Read: GetJob => v1::JobView as protobuf;

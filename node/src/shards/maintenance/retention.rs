@@ -15,7 +15,7 @@ const FLUSH_PART_BYTES: u64 = 20 << 20;
 /// Maximum flushes remembered. Older ones are merged into the oldest.
 const FLUSHES_MAX: usize = 256;
 /// This much of a group's log may be of any age, bytes. It is not worth a flush or a snapshot.
-const SMALL_BYTES: u64 = 1 << 20;
+pub const SMALL_BYTES: u64 = 1 << 20;
 /// The node's budget is that of this many groups for each reactor, which covers the shards that take new tasks.
 const GROUPS_PER_REACTOR: u64 = 4;
 /// The minimum for a node, because even the smallest cluster submits to six shards.
@@ -74,6 +74,16 @@ impl Retention {
     /// Whether old entries remain only because the state has not been flushed.
     pub fn is_flush_overdue(&self, position: u64, budget: Budget) -> bool {
         self.unflushed_bytes > SMALL_BYTES && position > self.unflushed_since + budget.node
+    }
+
+    /// Whether to flush early for the sake of disk space. `old_bytes` is the size of the first entries, which unlike the
+    /// counts here includes those from before a restart.
+    pub fn is_flush_worthwhile(&self, old_bytes: u64, age_ms: u64, is_urgent: bool) -> bool {
+        if is_urgent {
+            old_bytes.max(self.unflushed_bytes) > SMALL_BYTES && age_ms >= 10_000
+        } else {
+            old_bytes > 4 * SMALL_BYTES && age_ms >= 30_000
+        }
     }
 
     pub fn flush_begun(&mut self, bytes: u64, position: u64) {

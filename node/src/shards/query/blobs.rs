@@ -14,6 +14,7 @@ use moso_queue::records::blob::{Blob, BlobChange};
 use moso_queue::records::command::Command;
 use moso_queue::records::rows;
 use moso_store::state::StateStore;
+use moso_uploads::names::is_value;
 use std::ops::Range;
 
 /// Maximum number of blobs in one list.
@@ -37,6 +38,12 @@ pub async fn expired_blobs(local: &LocalShards, shard: u16, now_ms: u64) -> Resu
 
 async fn change(local: &LocalShards, shard: u16, mut call: ChangeBlob) -> Result<Option<Blob>, Fault> {
     let store = store_of(local, shard)?;
+    // What jobs return is still stored on a nearly full disk, or the backlog could not drain.
+    match &call {
+        ChangeBlob::Begin { name, .. } if !is_value(name) => local.admit_work(shard)?,
+        ChangeBlob::Put { blob, chunk: Some(_), .. } if !is_value(&blob.name) => local.admit_work(shard)?,
+        _ => {}
+    }
     let (rounds, shard_ms) = on_reactor(local, shard, |s| (s.machine.blob_rounds(), s.machine.now_ms())).await?;
     let wall_ms = local.node_state.clock.wall_ms();
     // With a date from a clock that is far behind, a blob would be deleted as soon as the clock is corrected.

@@ -15,7 +15,7 @@
 //! effect with the log record that restarts the log after it, in a single write (`open.rs` describes how a start
 //! chooses the folder). After an earlier crash the old state remains in use, and the snapshot is removed.
 
-mod outgoing;
+pub mod outgoing;
 pub mod receiver;
 pub mod sender;
 

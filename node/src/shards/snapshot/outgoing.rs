@@ -7,29 +7,31 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-pub(super) struct Outgoing {
+pub struct Outgoing {
     pub checkpoint: Checkpoint,
-    /// Present if the disk had no space for a copy of the bodies.
-    bodies: Option<BodyFiles>,
+    bodies: BodyFiles,
 }
 
 impl Outgoing {
-    /// Prefers a copy of the bodies, because it is compressed and does not keep log segments from being reused.
+    /// Reads no bodies, so that an offer is cheap even if it is refused.
     pub fn create(store: &StateStore, dir: &Path, shared: &SharedRocks) -> Result<Outgoing> {
         let _ = std::fs::remove_dir_all(dir);
-        match store.checkpoint(dir, shared) {
-            Err(error) if error.is_no_space() => {
-                let (checkpoint, bodies) = store.checkpoint_with_body_files(dir, shared)?;
-                Ok(Outgoing { checkpoint, bodies: Some(bodies) })
-            }
-            made => Ok(Outgoing { checkpoint: made?, bodies: None }),
-        }
+        store.checkpoint_with_body_files(dir, shared).map(|(checkpoint, bodies)| Outgoing { checkpoint, bodies })
+    }
+
+    /// Copies the bodies into tables, because older versions cannot restore a backup with body files.
+    pub fn self_contained(store: &StateStore, shard: u16, dir: &Path, shared: &SharedRocks) -> Result<Outgoing> {
+        let checkpoint = store.checkpoint(dir, shared)?;
+        Ok(Outgoing { checkpoint, bodies: BodyFiles::of(StateStore::open_snapshot(dir, shard, shared)?)? })
+    }
+
+    /// Verifies every record, and compresses the body files. Returns the state.
+    pub fn prepare_backup(&mut self) -> Result<&StateStore> {
+        self.bodies.compress(&mut self.checkpoint.files).map(|()| self.bodies.state())
     }
 
     pub fn open(&self, name: &str) -> Result<Content> {
-        if let Some(bodies) = &self.bodies
-            && let Some(content) = bodies.generate(name)?
-        {
+        if let Some(content) = self.bodies.generate(name)? {
             return Ok(Content::Memory(content));
         }
         let path = self.checkpoint.dir.join(name);
@@ -37,15 +39,12 @@ impl Outgoing {
     }
 
     /// Reads every record.
-    pub fn verify(&self, shard: u16, shared: &SharedRocks) -> Result<()> {
-        match &self.bodies {
-            Some(bodies) => bodies.verify(),
-            None => StateStore::open_snapshot(&self.checkpoint.dir, shard, shared)?.verify(),
-        }
+    pub fn verify(&self) -> Result<()> {
+        self.bodies.verify()
     }
 }
 
-pub(super) enum Content {
+pub enum Content {
     File(File),
     Memory(Vec<u8>),
 }

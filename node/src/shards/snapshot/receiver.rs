@@ -12,6 +12,7 @@ use moso_proto::Code;
 use moso_queue::Fault;
 use moso_shard::Position;
 use moso_store::SharedRocks;
+use moso_store::disk::{Claim, Disk, Draw};
 use moso_store::state::{BodyFiles, StateStore};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
@@ -25,6 +26,8 @@ use tokio::sync::oneshot;
 
 /// A snapshot that received nothing for this long may be replaced by another.
 const IDLE: Duration = Duration::from_secs(10);
+/// A sender gives up after this long without progress.
+const ABANDONED: Duration = Duration::from_secs(60);
 
 /// A snapshot being received.
 struct Incoming {
@@ -33,6 +36,7 @@ struct Incoming {
     part: PathBuf,
     files: Vec<Part>,
     touched: Instant,
+    claim: Claim,
     /// The snapshot was passed to the reactor.
     prepared: bool,
 }
@@ -58,15 +62,14 @@ pub struct Receiver {
     data: PathBuf,
     mailboxes: Vec<Arc<Mailbox>>,
     shared: Arc<SharedRocks>,
-    /// Free bytes that a snapshot must leave on the disk.
-    free_bytes_min: u64,
+    disk: Arc<Disk>,
     incoming: Mutex<BTreeMap<u16, Arc<Mutex<Incoming>>>>,
 }
 
 impl Receiver {
     /// Receives snapshots into `data`.
-    pub fn new(data: PathBuf, mailboxes: Vec<Arc<Mailbox>>, shared: Arc<SharedRocks>, free_bytes_min: u64) -> Self {
-        Receiver { data, mailboxes, shared, free_bytes_min, incoming: Mutex::default() }
+    pub fn new(data: PathBuf, mailboxes: Vec<Arc<Mailbox>>, shared: Arc<SharedRocks>, disk: Arc<Disk>) -> Self {
+        Receiver { data, mailboxes, shared, disk, incoming: Mutex::default() }
     }
 
     /// Accepts an offer for the replica `local` of a shard. Returns how many bytes of each file have been received.
@@ -82,9 +85,7 @@ impl Receiver {
             return Err(Fault::new(Code::Invalid, "the snapshot has invalid file names or sizes"));
         }
         let mut all = self.incoming.lock();
-        all.retain(|_, snapshot| {
-            snapshot.try_lock().is_none_or(|snapshot| snapshot.touched.elapsed() < IDLE || snapshot.prepared)
-        });
+        drop_idle(&mut all, IDLE);
         if let Some(snapshot) = all.get(&shard) {
             let mut snapshot = snapshot.lock();
             if snapshot.offer.id == offer.id {
@@ -100,25 +101,33 @@ impl Receiver {
         if arriving.count() >= TRANSFERS_MAX {
             return Err(busy("too many snapshots are being received".into()));
         }
-        self.check_room(&offer)?;
-        let snapshot = self.begin(shard, offer).map_err(Error::into_fault)?;
+        let claim = self.claim(shard, offer.bytes())?;
+        let snapshot = self.begin(shard, offer, claim).map_err(Error::into_fault)?;
         let held = snapshot.held();
         all.insert(shard, Arc::new(Mutex::new(snapshot)));
         Ok(held)
     }
 
-    fn check_room(&self, offer: &Offer) -> Result<(), Fault> {
-        let free = moso_base::process::disk_free_bytes(&self.data);
-        let needed = offer.bytes().saturating_add(self.free_bytes_min);
-        if free < needed {
-            let reason = format!("the disk has {free} bytes free, but the snapshot needs {needed}: free some space");
-            // Not `Busy`, on which the sender would keep trying, and hold up its snapshots for other nodes.
-            return Err(Fault::new(Code::Unavailable, reason));
-        }
-        Ok(())
+    /// Frees the space of the snapshots whose senders have gone.
+    pub fn drop_abandoned(&self) {
+        self.incoming.try_lock().iter_mut().for_each(|all| drop_idle(all, ABANDONED));
     }
 
-    fn begin(&self, shard: u16, offer: Offer) -> Result<Incoming, Error> {
+    fn claim(&self, shard: u16, bytes: u64) -> Result<Claim, Fault> {
+        // Only the meta group can order the rebuilds that make room for the others.
+        let claim = self.disk.ledger.claim(if shard == 0 { Draw::Cleanup } else { Draw::Copy }, bytes);
+        self.disk.ledger.set_shortage(shard, claim.as_ref().err().copied());
+        claim.map_err(|missing| {
+            let [size, missing] = [bytes, missing].map(|bytes| bytes.div_ceil(1 << 20));
+            // Not `Busy`, on which the sender would keep trying, and hold up its snapshots for other nodes.
+            Fault::new(
+                Code::Unavailable,
+                format!("its disk lacks {missing} MiB for a snapshot of {size} MiB: free some space"),
+            )
+        })
+    }
+
+    fn begin(&self, shard: u16, offer: Offer, claim: Claim) -> Result<Incoming, Error> {
         let whole = moso_store::snapshot_dir(&self.data, shard, offer.to, offer.index);
         let part = whole.with_extension(format!("{}.part", offer.index));
         let io = |error| Error::io(format!("making {}", part.display()), error);
@@ -130,7 +139,7 @@ impl Receiver {
             file.map(|file| Part { file, held: 0 })
         };
         let files = offer.files.iter().map(make).collect::<std::io::Result<Vec<Part>>>().map_err(io)?;
-        Ok(Incoming { offer, part, files, touched: Instant::now(), prepared: false })
+        Ok(Incoming { offer, part, files, claim, touched: Instant::now(), prepared: false })
     }
 
     fn snapshot(&self, shard: u16, id: u128) -> Result<Arc<Mutex<Incoming>>, Fault> {
@@ -160,6 +169,7 @@ impl Receiver {
         }
         part.file.write_all_at(bytes, head.at).map_err(|error| Error::io("writing a snapshot", error).into_fault())?;
         part.held += bytes.len() as u64;
+        snapshot.claim.spend(bytes.len() as u64);
         Ok(())
     }
 
@@ -244,6 +254,13 @@ impl Receiver {
             _ => Err(Error::Contract { shard, reason: "the replica does not need the snapshot".into() }),
         }
     }
+}
+
+fn drop_idle(all: &mut BTreeMap<u16, Arc<Mutex<Incoming>>>, time: Duration) {
+    all.retain(|_, snapshot| {
+        let idle = snapshot.try_lock().filter(|snapshot| snapshot.touched.elapsed() >= time && !snapshot.prepared);
+        idle.map(|snapshot| moso_store::remove_folder(&snapshot.part)).is_none()
+    });
 }
 
 fn busy(reason: String) -> Fault {

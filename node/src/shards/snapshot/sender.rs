@@ -35,12 +35,6 @@ const STUCK: Duration = Duration::from_secs(60);
 /// The same for a node without a connection, which must not keep the snapshots for other nodes waiting.
 const DISCONNECTED: Duration = Duration::from_secs(10);
 
-/// After a copy that did not fit on the disk, the next one waits this many times as long as it took, so that futile
-/// copies do not keep the disk busy.
-const NO_SPACE_PAUSE_FACTOR: u32 = 10;
-const NO_SPACE_PAUSE_MIN: Duration = Duration::from_secs(5);
-const NO_SPACE_PAUSE_MAX: Duration = Duration::from_secs(300);
-
 /// Sends snapshots to followers, a few at a time.
 pub struct Sender {
     runtime: tokio::runtime::Handle,
@@ -98,9 +92,6 @@ impl Sender {
                 Err(error) => {
                     metrics::counter!("moso_snapshots_failed_total").increment(1);
                     tracing::warn!(shard, peer, %error, "cannot send a snapshot");
-                    if let Some(pause) = pause_after(&error, start.elapsed()) {
-                        tokio::time::sleep(pause).await;
-                    }
                     TransferProgress::Failed
                 }
             };
@@ -123,7 +114,7 @@ impl Sender {
         if !self.peers.is_connected(node_of(peer)) {
             return Err(Error::Read { what: "a snapshot's receiver", reason: CallError::Unreachable.to_string() });
         }
-        // Copying the bodies takes a while, and the log that follows the snapshot must be kept meanwhile.
+        // The flush takes a while, and the log that follows the snapshot must be kept meanwhile.
         let applied = store.applied().map_or(0, |(applied, _)| applied.index);
         self.tell(shard, peer, TransferProgress::Created(applied));
         let (target, shared, source) = (dir.to_owned(), self.shared.clone(), Arc::downgrade(&store));
@@ -158,8 +149,8 @@ impl Sender {
             }
             if !is_passing(&error) && transfer.sent == offer.bytes() || error == CallError::TooLarge {
                 // The files could not be read, or the receiver has refused their content, which may be damaged here too.
-                let (outgoing, shared, source) = (outgoing.clone(), self.shared.clone(), source.clone());
-                let verify = move || outgoing.verify(shard, &shared);
+                let outgoing = outgoing.clone();
+                let verify = move || outgoing.verify();
                 if let (Ok(Err(damage)), Some(source)) = (tokio::task::spawn_blocking(verify).await, source.upgrade()) {
                     return Err(source.noted(damage));
                 }
@@ -174,11 +165,6 @@ impl Sender {
         let at = Position { index: offer.index, term: offer.term };
         Ok((at, checkpoint.members.clone(), offer.bytes()))
     }
-}
-
-/// How long to wait before reporting a failure to the group, which then soon asks for another snapshot.
-fn pause_after(error: &Error, took: Duration) -> Option<Duration> {
-    error.is_no_space().then(|| (took * NO_SPACE_PAUSE_FACTOR).clamp(NO_SPACE_PAUSE_MIN, NO_SPACE_PAUSE_MAX))
 }
 
 /// RocksDB writes its options and an empty WAL again when it opens a state, and each file costs the receiver a sync.
@@ -290,14 +276,6 @@ mod tests {
         let (status, body) = crate::model::rpc::encode_fault(Offer::FORMAT.kind, &fault);
         assert_eq!(reason(&CallError::Refused { status, body }), "the disk has 7 bytes free");
         assert_eq!(reason(&CallError::TooLarge), "the message is too large");
-    }
-
-    #[test]
-    fn a_copy_that_did_not_fit_is_not_repeated_at_once() {
-        let full = Error::NoSpace { what: "copying", reason: String::new() };
-        let pauses = [0, 3, 100].map(|took| pause_after(&full, Duration::from_secs(took)).unwrap().as_secs());
-        assert_eq!(pauses, [5, 30, 300]);
-        assert_eq!(pause_after(&gone("a thread"), Duration::from_secs(3)), None);
     }
 
     #[test]

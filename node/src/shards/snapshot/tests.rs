@@ -5,6 +5,7 @@ use super::{ChunkHead, Done, Offer};
 use crate::shards::open;
 use moso_proto::Code;
 use moso_shard::{ConfState, HardState};
+use moso_store::disk::{Disk, Limits};
 use moso_store::log::{LogOptions, SegmentLog, ShardAppend};
 use moso_store::state::{Applied, StateStore};
 use moso_store::{SharedOptions, SharedRocks};
@@ -19,7 +20,11 @@ fn shared() -> Arc<SharedRocks> {
 }
 
 fn receiver(data: &Path) -> Receiver {
-    Receiver::new(data.to_owned(), Vec::new(), shared(), 0)
+    Receiver::new(data.to_owned(), Vec::new(), shared(), disk(data))
+}
+
+fn disk(data: &Path) -> Arc<Disk> {
+    Arc::new(Disk::open(7, data, Limits { low: 4_096, reserve: 4_096 }, 3_000, 0).unwrap())
 }
 
 fn offer(id: u128, files: &[(&str, u64)]) -> Offer {
@@ -63,8 +68,13 @@ fn what_was_not_offered_is_not_written() {
 #[test]
 fn a_full_disk_refuses_a_snapshot_without_keeping_its_sender_waiting() {
     let data = tempfile::tempdir().unwrap();
-    let receiver = Receiver::new(data.path().to_owned(), Vec::new(), shared(), u64::MAX);
-    assert_eq!(receiver.offer(SHARD, PEER, offer(1, &[("a", 4)])).unwrap_err().code, Code::Unavailable);
+    let disk = disk(data.path());
+    let receiver = Receiver::new(data.path().to_owned(), Vec::new(), shared(), disk.clone());
+    assert_eq!(receiver.offer(SHARD, PEER, offer(1, &[("a", 1 << 60)])).unwrap_err().code, Code::Unavailable);
+    assert_eq!(disk.ledger.shortages()[0].0, SHARD);
+    receiver.offer(SHARD, PEER, offer(2, &[("a", 4)])).unwrap();
+    receiver.chunk(SHARD, head(2, 0, 0), b"a").unwrap();
+    assert_eq!((disk.ledger.shortages().len(), disk.ledger.budget().promised), (0, 3));
 }
 
 #[test]

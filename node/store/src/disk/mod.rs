@@ -1,48 +1,54 @@
 //! Watches the disk under the data folder: whether it has space, and whether it responds.
 //!
 //! ```text
-//! space.rs    levels of free space       reserve.rs  a file that is deleted when the disk is full
+//! ledger.rs   the budget of free space   reserve.rs  a file that is deleted when the disk is full
 //! pulse.rs    duration of log writes     watch.rs    the threads that check both
 //! debt.rs     whether compactions keep up
 //! ```
 //!
-//! While free space is low, the node refuses submissions and hands its leaderships to other nodes; everything else
-//! continues. When the disk is full, it also deletes its reserve file, so that work in progress can be written. Once
-//! there is space again, everything returns to normal. A node whose disk hangs must not lead either, because other
-//! nodes' disks work.
+//! [`Level`] describes what a node does as its disk fills up. Once there is space again, everything returns to normal.
+//! A node whose disk hangs must not lead either, because other nodes' disks work.
 
 mod debt;
+mod ledger;
 mod pulse;
 mod reserve;
-mod space;
 pub mod watch;
 
 pub use debt::{Debt, DebtLimit};
+pub use ledger::{Claim, Ledger};
+pub use moso_queue::base::disk_budget::{Draw, Level, Limits};
 pub use pulse::{Pulse, Verdict};
 pub use reserve::Reserve;
-pub use space::{Level, Limits};
 
 use crate::SpaceReclaimer;
+use crossbeam::atomic::AtomicCell;
 use moso_base::error::{Error, Result};
 use moso_base::process;
 use parking_lot::Mutex;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
-/// Maximum retries of a write once the reserve is gone. They take a minute, in which leaderships move away and the
-/// operator may free space.
-const TRIES_MAX: u32 = 120;
+/// Free space is checked each time the log has grown by this part of the reserve.
+const CHECKS_PER_RESERVE: u64 = 16;
 const TRY_EVERY: Duration = Duration::from_millis(500);
 /// If a leadership could not be handed over within this time after the disk hung, the leader steps down, ms.
 const STEP_DOWN_AFTER_MS: u64 = 3_000;
 
-/// Invariant: `level` is [`Level::Full`] while the reserve is deleted.
+/// Invariant: `level` is at least [`Level::Full`] while the reserve is deleted.
 pub struct Disk {
     node: u32,
     folder: PathBuf,
     limits: Limits,
-    level: AtomicU8,
+    level: AtomicCell<Level>,
+    is_outgrown: AtomicBool,
+    has_room_for_outputs: AtomicBool,
+    has_shortages: AtomicBool,
+    exhausted_at: Mutex<Option<Instant>>,
+    unchecked_bytes: AtomicU64,
+    start_reserve: Reserve,
+    pub ledger: Ledger,
     stuck: AtomicBool,
     stopping: AtomicBool,
     reserve: Mutex<Reserve>,
@@ -60,10 +66,19 @@ impl Disk {
     /// reason.
     pub fn open(node: u32, folder: &Path, limits: Limits, stuck_ms: u64, need: u64) -> Result<Disk> {
         let reserve = Reserve::new(folder, limits.reserve);
-        let held = reserve.is_made()?;
-        if held && process::disk_free_bytes(folder) < need {
+        let start_reserve = Reserve::for_starts(folder, need.max(limits.reserve / 2));
+        let missing = || need.saturating_sub(process::disk_free_bytes(folder));
+        if missing() > 0 {
             reserve.give_up()?;
         }
+        if missing() > 0 {
+            start_reserve.shrink(missing().next_multiple_of(1 << 16));
+        }
+        let level = if reserve.is_made()? || process::disk_free_bytes(folder) >= limits.low.max(2 * limits.reserve) {
+            Level::Enough
+        } else {
+            Level::Full
+        };
         let free = process::disk_free_bytes(folder);
         if free < need {
             let (free, need) = (free >> 20, need >> 20);
@@ -77,14 +92,21 @@ impl Disk {
             node,
             folder: folder.to_owned(),
             limits,
-            level: AtomicU8::new(Level::Full as u8),
+            level: AtomicCell::new(level),
+            is_outgrown: AtomicBool::new(false),
+            has_room_for_outputs: AtomicBool::new(true),
+            has_shortages: AtomicBool::new(false),
+            exhausted_at: Mutex::default(),
+            unchecked_bytes: AtomicU64::new(0),
+            start_reserve,
+            ledger: Ledger::new(folder, limits),
             stuck: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             reserve: Mutex::new(reserve),
             pulse: Pulse::new(stuck_ms),
             compaction: DebtLimit::default(),
         };
-        disk.set(disk.limits.level(Level::Enough, free));
+        disk.check_space();
         disk.take_back_reserve();
         Ok(disk)
     }
@@ -98,7 +120,28 @@ impl Disk {
     }
 
     pub fn level(&self) -> Level {
-        Level::from_number(self.level.load(Ordering::Relaxed))
+        self.level.load()
+    }
+
+    /// Whether the node's own data has made the disk nearly full.
+    pub fn is_outgrown(&self) -> bool {
+        self.is_outgrown.load(Ordering::Relaxed)
+    }
+
+    pub fn has_room_for_outputs(&self) -> bool {
+        self.has_room_for_outputs.load(Ordering::Relaxed)
+    }
+
+    /// For how long the node has taken no entries.
+    pub fn exhausted_for(&self) -> Option<Duration> {
+        self.exhausted_at.lock().map(|at| at.elapsed())
+    }
+
+    /// Counts a write to the log, which could otherwise use up the reserve between two periodic checks.
+    pub fn wrote(&self, bytes: u64) {
+        if self.unchecked_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes > self.limits.reserve / CHECKS_PER_RESERVE {
+            self.check_space();
+        }
     }
 
     pub fn is_stuck(&self) -> bool {
@@ -107,7 +150,7 @@ impl Disk {
 
     /// Whether other nodes should lead instead of this one.
     pub fn is_unwilling(&self) -> bool {
-        self.level() != Level::Enough || self.is_stuck()
+        self.level() >= Level::Full || self.is_stuck()
     }
 
     /// Whether this node must not lead, even if no other node is ready to.
@@ -118,47 +161,42 @@ impl Disk {
     /// The reason for refusing submissions, with advice; `None`: they are accepted.
     pub fn refusal(&self) -> Option<String> {
         let (node, folder) = (self.node, self.folder.display());
-        let low = self.limits.low >> 20;
-        match self.level() {
-            Level::Enough => None,
-            Level::Low => Some(format!(
-                "the disk of node {node} is nearly full; try again later. An operator must free space for {folder} \
-                 (at least {low} MiB)"
-            )),
-            Level::Full => Some(format!(
-                "the disk of node {node} is full; try again later. An operator must free space for {folder} (at \
-                 least {} MiB)",
-                (self.limits.low + self.limits.reserve) >> 20
-            )),
-        }
+        let state = match self.level() {
+            Level::Enough => return None,
+            Level::Low => "nearly full",
+            Level::Full | Level::Exhausted => "full",
+        };
+        Some(format!(
+            "the disk of node {node} is {state}; try again later. An operator must free space for {folder}, for \
+             example by killing and deleting jobs: see `moso doctor`"
+        ))
     }
 
     /// Checks the free space, and reacts if its level has changed.
     pub fn check_space(&self) {
-        let free = process::disk_free_bytes(&self.folder);
-        let (before, after) = (self.level(), self.limits.level(self.level(), free));
-        let changed = self.level.compare_exchange(before as u8, after as u8, Ordering::Relaxed, Ordering::Relaxed);
+        self.unchecked_bytes.store(0, Ordering::Relaxed);
+        let (before, budget) = (self.level(), self.ledger.budget());
+        let after = budget.level(before);
+        self.is_outgrown.store(after != Level::Enough && budget.is_outgrown(), Ordering::Relaxed);
+        self.has_room_for_outputs.store(budget.room(Draw::Output) > 0, Ordering::Relaxed);
+        self.has_shortages.store(!self.ledger.shortages().is_empty(), Ordering::Relaxed);
         // If a write found the disk full in the meantime, that takes precedence.
-        if before == after || changed.is_err() {
+        if before == after || self.level.compare_exchange(before, after).is_err() {
             return;
         }
-        let free_mib = free >> 20;
-        match after {
-            Level::Full => {
-                self.found_full();
+        *self.exhausted_at.lock() = (after == Level::Exhausted).then(Instant::now);
+        let (free_mib, needed_mib, folder) =
+            (budget.free >> 20, budget.floor(Draw::Submission) >> 20, self.folder.display());
+        self.take_back_reserve();
+        match self.level() {
+            Level::Exhausted => {
+                tracing::error!(free_mib, %folder, "the disk is full: taking no more log entries until there is space")
             }
-            Level::Low => tracing::warn!(
-                free_mib,
-                folder = %self.folder.display(),
-                "the disk is nearly full: refusing submissions and transferring shard leadership to other nodes; \
-                 free some space"
-            ),
-            Level::Enough => {
-                self.take_back_reserve();
-                if self.level() == Level::Enough {
-                    tracing::info!(free_mib, "the disk has space again: accepting submissions");
-                }
+            Level::Full => drop(self.found_full()),
+            Level::Low => {
+                tracing::warn!(free_mib, needed_mib, %folder, "the disk is nearly full, and has no room for submissions: see `moso doctor`")
             }
+            Level::Enough => tracing::info!(free_mib, "the disk has space again: accepting submissions"),
         }
     }
 
@@ -166,7 +204,7 @@ impl Disk {
     pub fn found_full(&self) -> bool {
         let reserve = self.reserve.lock();
         // Under the lock, so that no concurrent check creates the reserve again.
-        self.set(Level::Full);
+        self.level.store(self.level().max(Level::Full));
         match reserve.give_up() {
             Ok(false) => false,
             Ok(true) => {
@@ -194,11 +232,11 @@ impl Disk {
 
     fn take_back_reserve(&self) {
         let reserve = self.reserve.lock();
-        if self.level() == Level::Full {
+        if self.level() >= Level::Full {
             return;
         }
-        if let Err(error) = reserve.make() {
-            self.set(Level::Full);
+        if let Err(error) = self.start_reserve.make().and_then(|()| reserve.make()) {
+            self.level.store(Level::Full);
             tracing::warn!(%error, "cannot create the file that reserves emergency disk space: refusing submissions");
         }
     }
@@ -245,25 +283,21 @@ impl Disk {
         }
         verdict != Verdict::Hopeless
     }
-
-    fn set(&self, level: Level) {
-        self.level.store(level as u8, Ordering::Relaxed);
-    }
 }
 
 impl SpaceReclaimer for Disk {
-    fn disk_is_full(&self, tries: u32) -> bool {
+    fn disk_is_full(&self, _tries: u32) -> bool {
         // The disk did respond, though with an error.
         self.pulse.end();
         if self.found_full() {
             return true;
         }
         std::thread::sleep(TRY_EVERY);
-        tries <= TRIES_MAX && !self.stopping.load(Ordering::Relaxed)
+        !self.stopping.load(Ordering::Relaxed)
     }
 
     fn disk_is_low(&self) -> bool {
-        self.level() != Level::Enough
+        self.level() != Level::Enough || self.has_shortages.load(Ordering::Relaxed)
     }
 }
 

@@ -25,6 +25,19 @@ impl Reserve {
         Reserve { path: folder.join(RESERVE), bytes }
     }
 
+    /// A second file, which only a starting node uses.
+    pub fn for_starts(folder: &Path, bytes: u64) -> Self {
+        Reserve { path: folder.join("RESERVE-START"), bytes }
+    }
+
+    /// Frees up to this many bytes, and keeps the rest.
+    pub fn shrink(&self, bytes: u64) {
+        let file = OpenOptions::new().write(true).open(&self.path);
+        // The caller measures the free space afterwards.
+        let _ = file
+            .and_then(|file| file.set_len(file.metadata()?.len().saturating_sub(bytes)).and_then(|()| file.sync_all()));
+    }
+
     /// Whether the file exists with all its blocks.
     pub fn is_made(&self) -> Result<bool> {
         match fs::metadata(&self.path) {

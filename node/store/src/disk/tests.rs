@@ -24,7 +24,7 @@ fn a_full_disk_gives_up_its_reserve_and_takes_it_back() {
     assert!(disk.disk_is_full(1), "the reserve makes room");
     assert!(disk.level() == Level::Full && disk.is_unwilling() && !has_reserve(dir.path()));
     let refusal = disk.refusal().unwrap();
-    assert!(refusal.contains("node 7 is full") && refusal.contains("at least 2 MiB"), "{refusal}");
+    assert!(refusal.contains("node 7 is full"), "{refusal}");
     disk.check_space();
     assert!(disk.level() == Level::Enough && has_reserve(dir.path()) && !disk.is_unwilling());
 }
@@ -34,14 +34,12 @@ fn a_low_disk_keeps_its_reserve() {
     let dir = tempfile::tempdir().unwrap();
     // No disk has this much space.
     let disk = open(dir.path(), 1 << 60);
-    assert!(disk.level() == Level::Low && has_reserve(dir.path()) && disk.is_unwilling());
+    assert!(disk.level() == Level::Low && has_reserve(dir.path()) && !disk.is_unwilling());
     assert!(disk.refusal().unwrap().contains("node 7 is nearly full") && disk.disk_is_low());
     disk.check_space();
     assert_eq!(disk.level(), Level::Low);
-    // Without space for the reserve as well, it stays full.
     disk.found_full();
-    disk.check_space();
-    assert!(disk.level() == Level::Full && !has_reserve(dir.path()));
+    assert!(disk.disk_is_full(u32::MAX), "a write waits for space without a time limit");
     drop(disk);
     assert_eq!(open(dir.path(), 1 << 60).level(), Level::Low);
 }
@@ -94,4 +92,16 @@ fn a_disk_that_hangs_is_told_and_forgiven() {
     disk.stop();
     disk.disk_is_full(1);
     assert!(disk.check_pulse(200_000) && !disk.is_stuck());
+}
+
+#[test]
+fn claimed_space_is_not_granted_twice() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = open(dir.path(), MIB);
+    let most = disk.ledger.room(super::Draw::Copy) / 3 * 2;
+    let claim = || disk.ledger.claim(super::Draw::Copy, most);
+    let first = claim().unwrap();
+    assert!(claim().is_err());
+    drop(first);
+    assert!(claim().is_ok());
 }

@@ -74,6 +74,10 @@ pub struct Index {
     pub has_all_pins: bool,
     /// Pins on behalf of states that could not be opened.
     pub preserved: Vec<Pin>,
+    /// Damaged segments that a start may still read, and what is wrong with each.
+    pub condemned: BTreeMap<u64, String>,
+    /// Shard and index of the entries that could not be copied out of them.
+    pub unreadable: BTreeSet<(u16, u64)>,
 }
 
 impl Index {

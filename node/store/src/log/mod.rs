@@ -28,7 +28,7 @@ mod tail;
 pub use direct::written;
 pub use pin::Pin;
 pub use retained::Segments;
-pub use segments::SegmentLog;
+pub use segments::{OldEntries, SegmentLog};
 pub use space::{SpaceReclaimer, is_full};
 pub use survey::{Surveyed, Use, survey};
 

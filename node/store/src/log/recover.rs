@@ -25,6 +25,8 @@ pub struct Recovered {
     pub spare: Vec<(u32, Arc<File>)>,
     /// First slot without a file.
     pub next_slot: u32,
+    /// Files whose heads are destroyed. They are neither used nor deleted.
+    headless: Vec<u32>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,8 +96,14 @@ pub fn recover(dir: &Path, access: Access) -> Result<Recovered> {
     let mut recovered = Recovered::default();
     let mut found = heads(dir, access, &mut recovered)?;
     let (recorded, newest) = (super::newest::recorded(dir), newest(dir, access, &mut found, &mut recovered)?);
-    if newest.as_ref().map_or(0, |(number, ..)| *number) < recorded {
-        return Err(missing(dir, recorded));
+    let (highest, headless) = (newest.as_ref().map_or(0, |(number, ..)| *number), recovered.headless.first().copied());
+    let missing = |number| headless.map_or_else(|| missing(dir, number), |slot| damaged(dir, slot, 0));
+    // A file without a head counts as missing, unless it could be the newest segment.
+    if highest < recorded || headless.is_some() && (recorded == 0 || recorded != highest) {
+        return Err(missing(recorded));
+    }
+    for slot in recovered.headless.iter().filter(|_| access == Access::Append) {
+        tracing::warn!(file = %slot_path(dir, *slot).display(), "ignoring a log file with a damaged header; delete it once `moso doctor` passes");
     }
     let Some((number, end, bytes)) = newest else { return Ok(recovered) };
     let (slot, head) = found[&number];
@@ -104,7 +112,7 @@ pub fn recover(dir: &Path, access: Access) -> Result<Recovered> {
     drop(bytes);
     let mut shards = BTreeMap::new();
     for (&number, &end) in &ends {
-        let mut segment = Found::open(dir, access, found.remove(&number).ok_or_else(|| missing(dir, number))?)?;
+        let mut segment = Found::open(dir, access, found.remove(&number).ok_or_else(|| missing(number))?)?;
         let bytes = segment.bytes(dir, access)?;
         replay(dir, &segment, &bytes, end, &mut shards)?;
         let Found { slot, file, .. } = segment;
@@ -138,7 +146,8 @@ fn heads(dir: &Path, access: Access, recovered: &mut Recovered) -> Result<Heads>
                 found.insert(head.number, (slot, head));
             }
             None if Head::is_blank(&bytes) => recovered.spare.push((slot, file)),
-            None => return Err(no_head(dir, slot, &bytes)),
+            None if Head::newer_format(&bytes).is_some() => return Err(no_head(dir, slot, &bytes)),
+            None => recovered.headless.push(slot),
         }
     }
     Ok(found)

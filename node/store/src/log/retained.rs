@@ -46,6 +46,17 @@ impl Segments {
         index.preserved = pins;
     }
 
+    /// Reports damage in a segment, so that the log stops depending on it.
+    pub(crate) fn condemn(&self, pin: &Pin) {
+        let reason = format!("{} is damaged", pin.path.display());
+        self.0.lock().condemned.insert(pin.number, reason);
+    }
+
+    /// How many states, copies of states and readers pin a retained segment.
+    pub fn holders(&self, number: u64) -> usize {
+        self.0.lock().retained.get(&number).map_or(0, |kept| Arc::strong_count(&kept.pin) - 1)
+    }
+
     pub fn stop_preserving(&self) {
         self.0.lock().preserved.clear();
     }

@@ -5,6 +5,10 @@
 //! file system. The first batch of a segment repeats what matters of the older ones: hard states, truncations, and
 //! which segments still contain entries.
 
+mod upkeep;
+
+pub use upkeep::OldEntries;
+
 use super::direct::{DIRECT_BYTES_MAX, Direct};
 use super::format::{BATCH_HEAD_BYTES, HEAD_BYTES, Head, Item, slot_path};
 use super::index::{Index, Location, Segment};
@@ -21,7 +25,6 @@ use crate::presence::Present;
 use crate::value;
 use moso_base::error::{Error, Result};
 use moso_base::limits::LOG_WRITE_BYTES_MAX;
-use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use parking_lot::Mutex;
 use raft::eraftpb::Entry;
 use std::collections::BTreeSet;
@@ -30,17 +33,6 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
-
-/// With more files than this in use, of which less than half is needed, the oldest entries are copied to the newest
-/// segment. Otherwise idle shards would keep the files of all others.
-const SPARSE_SEGMENTS: u64 = 8;
-/// One batch moves at most a segment's size divided by this.
-const MOVED_PART: u64 = 4;
-/// Maximum files that one call of [`SegmentLog::reclaim`] deletes, because each deletion can delay a sync.
-const DELETED_MAX: usize = 8;
-/// A write that takes longer than this may be waiting for space, so a released file is deleted instead of reused.
-const WRITER_WAIT: Duration = Duration::from_millis(200);
 
 /// The Raft log of all shards of a node.
 ///
@@ -158,29 +150,6 @@ impl SegmentLog {
         Segments(self.index.clone())
     }
 
-    /// Reuses or deletes retained segments that are no longer pinned. All states must have been opened before.
-    pub fn reclaim(&self) {
-        self.index.lock().has_all_pins = true;
-        let mut deleted = 0;
-        while deleted < DELETED_MAX {
-            let Some(released) = self.index.lock().take_released() else { return };
-            if let Ok(file) = OpenOptions::new().read(true).write(true).open(&released.path) {
-                // Otherwise each direct write would have to evict the pages that were cached when bodies were read.
-                let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
-                if let Some(mut writer) = self.writer.try_lock_for(WRITER_WAIT)
-                    && writer.spares.has_room(self.space.is_low())
-                {
-                    writer.spares.add(&mut vec![(released.slot, Arc::new(file))]);
-                    continue;
-                }
-            }
-            deleted += 1;
-            if let Err(error) = std::fs::remove_file(&released.path) {
-                tracing::warn!(%error, slot = released.slot, "cannot delete an unused Raft log file");
-            }
-        }
-    }
-
     /// Sets the hook that frees space when the disk is full.
     pub fn with_reclaimer(self, reclaimer: Arc<dyn SpaceReclaimer>) -> SegmentLog {
         SegmentLog { space: Space::new(reclaimer), ..self }
@@ -272,7 +241,7 @@ impl SegmentLog {
     }
 
     /// Begins a segment with its head, and the items that repeat the older ones. Returns the changes to the index.
-    fn begin(&self, writer: &mut Writer) -> Result<Vec<Done<'static>>> {
+    fn begin(&self, writer: &mut Writer, sparse_max: u64) -> Result<Vec<Done<'static>>> {
         let (slot, file) = match writer.spares.take() {
             Some(spare) => spare,
             None => {
@@ -305,37 +274,7 @@ impl SegmentLog {
             Item::HardState(state.term, state.vote, state.commit).encode(shard, &mut writer.batch);
         }
         writer.cuts.clear();
-        Ok(self.move_forward(&index, writer))
-    }
-
-    /// Copies entries from the oldest segments with few of them, if most of what the files contain is not needed. This
-    /// keeps the files below about four times the size of what is needed.
-    fn move_forward(&self, index: &Index, writer: &mut Writer) -> Vec<Done<'static>> {
-        let live: u64 = index.segments.values().map(|segment| segment.live).sum();
-        let used = index.segments.len() as u64;
-        if used <= SPARSE_SEGMENTS || 2 * live > used * self.segment_bytes {
-            return Vec::new();
-        }
-        let mut room = self.segment_bytes / MOVED_PART;
-        let mut sparse = BTreeSet::new();
-        for (&number, segment) in index.segments.iter().filter(|(_, segment)| segment.live > 0) {
-            if segment.live <= room {
-                room -= segment.live;
-                sparse.insert(number);
-            }
-        }
-        let mut done = Vec::new();
-        for (shard, at, location) in index.entries_in(&sparse) {
-            // A damaged entry stays where it is. Whoever reads it will report it.
-            let Ok(value) = read_value(index, shard, at, &location) else {
-                tracing::error!(shard, index = at, segment = location.segment, "cannot copy a Raft log entry");
-                continue;
-            };
-            Item::Moved(at, &value).encode(shard, &mut writer.batch);
-            let to = Location { segment: writer.head.number, at: writer.end() - u64::from(location.bytes), ..location };
-            done.push(Done::Move(shard, at, to));
-        }
-        done
+        Ok(self.move_forward(&mut index, writer, sparse_max))
     }
 
     /// Writes and syncs the batch, then updates the index.
@@ -361,11 +300,7 @@ impl SegmentLog {
         // These are no longer needed, because the newest segment repeats their hard states and truncations.
         retired.extend(index.retire(head.number));
         drop(index);
-        for (slot, _) in spares.give_up(self.space.is_low()) {
-            if let Err(error) = std::fs::remove_file(slot_path(&self.dir, slot)) {
-                tracing::warn!(%error, slot, "cannot delete an unused Raft log file");
-            }
-        }
+        self.delete_files(spares.give_up(self.space.is_low()));
         Ok(())
     }
 
@@ -378,7 +313,7 @@ impl SegmentLog {
         // A segment's first batch repeats the older ones.
         let begun = writer.file.is_some() && writer.at > HEAD_BYTES;
         if !begun || (bytes + BATCH_HEAD_BYTES) as u64 > room {
-            return self.begin(writer);
+            return self.begin(writer, upkeep::SPARSE_SEGMENTS);
         }
         writer.begin_batch(bytes);
         let index = self.index.lock();

@@ -52,7 +52,9 @@ impl Space {
                 Ok(done) => return Ok(done),
                 Err(error) if !is_full(&error) => return Err(Error::fatal(what, error)),
                 Err(error) => {
-                    tracing::warn!(%error, what, tries, "the disk is full");
+                    if u32::is_power_of_two(tries) {
+                        tracing::warn!(%error, what, tries, "the disk is full");
+                    }
                     if !self.reclaimer.as_ref().is_some_and(|reclaimer| reclaimer.disk_is_full(tries)) {
                         let reason =
                             format!("{error}; free some disk space, then start the node again: nothing is lost");

@@ -30,6 +30,7 @@ pub struct StateBatch<'a> {
     /// Records of the archive that this batch deletes.
     pub(super) deleted: BTreeSet<ArchiveKey>,
     pub(super) days: Days,
+    pub(super) deletions: super::garbage::Deletions,
     /// `None`: the shard's feature level does not allow indexes yet.
     pub(super) indexed: Option<Vec<RecordChange>>,
     /// The numbers whose status log and attempts are deleted, each with its first day.
@@ -150,6 +151,7 @@ impl StateBatch<'_> {
         let key = keys::ended_key(day, kind, seq);
         if bytes.is_empty() {
             self.deleted.insert((day, kind, seq));
+            self.deletions.ended += 1;
             self.writes.delete_cf(self.arch, key);
             self.writes.delete_cf(self.hot, keys::kept_key(day, seq));
         } else {
@@ -169,6 +171,10 @@ impl StateBatch<'_> {
     }
 
     pub(super) fn delete(&mut self, table: Table, seq: u64) {
+        match table {
+            Table::Jobs => self.deletions.jobs += 1,
+            Table::Bodies => self.deletions.bodies += 1,
+        }
         match &mut self.run {
             Some((of, seqs)) if *of == table && seqs.end == seq => seqs.end += 1,
             _ => {

@@ -78,6 +78,21 @@ impl StateStore {
         self.verify_paced(|_| Ok(()))
     }
 
+    /// Checks the file that names the manifest. A start needs it, but a checkpoint gets a new one.
+    pub fn check_current_file(&self) -> Result<()> {
+        let is_sound = || match std::fs::read(self.dir.join("CURRENT")) {
+            Ok(line) => {
+                String::from_utf8_lossy(&line).strip_suffix('\n').is_some_and(|name| self.dir.join(name).is_file())
+            }
+            Err(error) => error.kind() != std::io::ErrorKind::NotFound,
+        };
+        // RocksDB may have switched to a new manifest during the first check.
+        if is_sound() || is_sound() {
+            return Ok(());
+        }
+        Err(Error::damaged(self.shard, crate::rocks::STATE_STORE, 0, "its file CURRENT names no manifest"))
+    }
+
     pub fn dir(&self) -> &Path {
         &self.dir
     }

@@ -46,7 +46,7 @@ impl StateStore {
         for name in [HOT, BODY] {
             let own = tables.iter().filter(|table| table.column_family_name == name);
             if has_dropped && own.map(|table| table.size).sum::<usize>() <= REWRITTEN_BYTES_MAX {
-                self.db.compact_range_cf(self.family(name), None::<&[u8]>, None::<&[u8]>);
+                self.compact(name);
             }
         }
         Ok(())

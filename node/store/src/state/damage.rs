@@ -44,6 +44,7 @@ impl StateStore {
     pub fn noted(&self, error: Error) -> Error {
         if let Some(mark) = &self.damage.mark
             && error.is_damage()
+            && !error.is_damaged_body()
             && !self.damage.is_found.swap(true, Relaxed)
         {
             tracing::error!(%error, "a replica is damaged, and will be rebuilt once the other replicas form a \

@@ -32,9 +32,14 @@ impl StateStore {
 
     /// Reads every record, and calls `pace` with the size of each. An error of `pace` ends that.
     pub fn verify_paced(&self, mut pace: impl FnMut(usize) -> Result<()>) -> Result<()> {
-        let mut read = |name| self.walk(name, "record", |key, value| pace(key.len() + value.len()));
-        [HOT, BODY, HIST, ARCH].into_iter().try_for_each(&mut read)?;
+        self.verify_tables(&mut pace)?;
         self.for_each_logged(|_, body| pace(body.len()))
+    }
+
+    pub(super) fn verify_tables(&self, mut pace: impl FnMut(usize) -> Result<()>) -> Result<()> {
+        [HOT, BODY, HIST, ARCH]
+            .into_iter()
+            .try_for_each(|name| self.walk(name, "record", |key, value| pace(key.len() + value.len())))
     }
 
     /// Reads a column family between two keys, inclusive.
@@ -102,7 +107,12 @@ impl StateStore {
         })
     }
 
-    fn walk(&self, family: &str, what: &'static str, mut f: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
+    pub(super) fn walk(
+        &self,
+        family: &str,
+        what: &'static str,
+        mut f: impl FnMut(&[u8], &[u8]) -> Result<()>,
+    ) -> Result<()> {
         let mut iter = self.db.raw_iterator_cf_opt(self.family(family), reading());
         iter.seek_to_first();
         while let Some((key, value)) = iter.item() {

@@ -55,6 +55,7 @@ impl StateStore {
 
 impl StateBatch<'_> {
     pub fn change_row(&mut self, row: &Row) {
+        self.deletions.bodies += u64::from(!matches!(row, Row::Put(..)));
         match row {
             Row::Put(key, value) => self.writes.put_cf(self.body, key, value),
             Row::Delete(key) => self.writes.delete_cf(self.body, key),

@@ -1,4 +1,8 @@
+mod damage;
+mod space;
+
 use super::state::copy_files;
+use crate::cleaner::Pressure;
 use crate::cleaner::{Cleaner, PATIENCE};
 use crate::state::BodyFiles;
 use crate::{Applied, LogOptions, SegmentLog, ShardAppend, SharedOptions, SharedRocks, StateBatch, StateStore};
@@ -16,6 +20,8 @@ use std::time::Instant;
 use tempfile::TempDir;
 
 const SEGMENT_BYTES: usize = 64 << 10;
+const CALM: Pressure = Pressure { is_urgent: false, room: u64::MAX };
+const URGENT: Pressure = Pressure { is_urgent: true, ..CALM };
 const STATE: &str = "shards/1-1";
 
 type Bodies = BTreeMap<u64, Bytes>;
@@ -157,7 +163,7 @@ fn bodies_survive_crashes_and_the_reuse_of_segments() {
             }),
             11 | 12 => node.store.flush().unwrap(),
             13 | 14 => {
-                Cleaner::new(SEGMENT_BYTES as u64).pass(&node.log, vec![node.store.clone()], true, Instant::now())
+                Cleaner::new(SEGMENT_BYTES as u64).pass(&node.log, vec![node.store.clone()], URGENT, Instant::now());
             }
             _ => node = node.crash(),
         }
@@ -206,7 +212,7 @@ fn only_segments_that_stay_sparse_are_cleaned() {
     let (mut node, mut cleaner, start) = (Node::with_backlog(), Cleaner::new(SEGMENT_BYTES as u64), Instant::now());
     node.delete(|seq| seq < 85);
     for (pass, oldest) in (0_u32..).zip([(1, 5_000), (1, 0), (1, 0), (2, 40_000), (2, 40_000)]) {
-        cleaner.pass(&node.log, vec![node.store.clone()], false, start + PATIENCE * pass);
+        cleaner.pass(&node.log, vec![node.store.clone()], CALM, start + PATIENCE * pass);
         assert_eq!(node.store.pinned_segments()[0], oldest, "pass {pass}");
         check(&node.store, &node.bodies);
     }
@@ -279,20 +285,7 @@ fn a_linked_copy_keeps_its_segments() {
 }
 
 #[test]
-fn a_flipped_bit_or_a_missing_segment_damages_the_replica() {
-    let node = Node::with_backlog();
-    node.store.flush().unwrap();
-    let offline = StateStore::open_read_only(node.store.dir(), 1, &node.shared).unwrap();
-    check(&offline, &node.bodies);
-    let path = node.log.segments().pin(1).unwrap().path.clone();
-    let mut bytes = fs::read(&path).unwrap();
-    let at = bytes.windows(1_000).position(|window| *window == node.bodies[&60][..]).unwrap();
-    bytes[at] ^= 1;
-    fs::write(&path, bytes).unwrap();
-    assert!(offline.verify().unwrap_err().is_damage());
-    assert!(node.store.body(59).unwrap().is_some() && !node.store.is_damaged());
-    assert!(node.store.body(60).unwrap_err().is_damage() && node.store.is_damaged());
-
+fn a_missing_segment_damages_the_replica() {
     let node = Node::with_backlog();
     node.store.flush().unwrap();
     fs::remove_file(&node.log.segments().pin(1).unwrap().path).unwrap();

@@ -120,3 +120,4 @@ impl OldFormat for FindNeeded {}
 impl OldFormat for RetryTasks {}
 impl OldFormat for DeleteTasks {}
 impl OldFormat for DeleteValues {}
+impl OldFormat for GetBody {}

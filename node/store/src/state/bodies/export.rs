@@ -23,8 +23,9 @@ impl StateStore {
     pub fn linked_copy(&self, dir: &Path, shared: &SharedRocks) -> Result<StateStore> {
         let _lookup = self.logged.lookup.read();
         self.link_files(dir)?;
-        let copy = StateStore::open_detached(dir, self.shard, shared).map_err(|error| self.noted(error))?;
+        let mut copy = StateStore::open_detached(dir, self.shard, shared).map_err(|error| self.noted(error))?;
         copy.attach_like(self);
+        copy.logged.defects = self.logged.defects.clone();
         Ok(copy)
     }
 
@@ -59,6 +60,8 @@ impl StateStore {
 
     /// Adds tables with all the bodies that are in the log, and deletes their pointers. Reopen the store to read them.
     pub(super) fn replace_pointers(&self, tables: Vec<PathBuf>) -> Result<()> {
+        // Otherwise the tables would land in level 0, and one compaction would need space for a copy of them all.
+        self.compact(BODY);
         let mut options = IngestExternalFileOptions::default();
         options.set_move_files(true);
         let ingested = self.db.ingest_external_file_cf_opts(self.family(BODY), &options, tables);

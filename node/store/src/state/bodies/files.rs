@@ -1,5 +1,5 @@
-//! Body files: how a node without space for a copy of its bodies sends them in a snapshot. The sender generates each
-//! file in memory from its log, and the receiver converts it to a table.
+//! Body files: how snapshots and backups carry the bodies that are in the log. The sender generates each file in memory,
+//! and the receiver converts it to a table. A file whose name ends in `.snappy` is one raw Snappy block.
 //!
 //! ```text
 //! for each body, by number:  seq u64 | length u32 | body
@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 const PREFIX: &str = "BODIES-";
+const COMPRESSED: &str = ".snappy";
 const HEADER_BYTES: usize = 12;
 /// A file ends with the row of pointers that brings it to this size, bytes. Both nodes hold one file in memory.
 const FILE_BYTES: u64 = if cfg!(test) { 64 << 10 } else { 32 << 20 };
@@ -34,7 +35,7 @@ pub struct BodyFiles {
 }
 
 impl BodyFiles {
-    pub(in crate::state) fn of(copy: StateStore) -> Result<BodyFiles> {
+    pub fn of(copy: StateStore) -> Result<BodyFiles> {
         let mut extents: Vec<Extent> = Vec::new();
         copy.scan_pointers(0..=u64::MAX, |row| {
             let (Some(first), Some(last)) = (row.first(), row.last()) else { return Ok(true) };
@@ -70,7 +71,50 @@ impl BodyFiles {
             }
             Ok(true)
         })?;
+        if name.ends_with(COMPRESSED) {
+            content = snap::raw::Encoder::new()
+                .compress_vec(&content)
+                .map_err(|error| Error::io("compressing job bodies", error.into()))?;
+        }
         Ok(Some(content))
+    }
+
+    /// Switches to compressed files, and updates their names and sizes in `listed`. This reads and verifies everything.
+    pub fn compress(&mut self, listed: &mut [(String, u64)]) -> Result<()> {
+        self.files =
+            std::mem::take(&mut self.files).into_iter().map(|(name, extent)| (name + COMPRESSED, extent)).collect();
+        for (name, bytes) in listed.iter_mut().filter(|(name, _)| name.starts_with(PREFIX)) {
+            name.push_str(COMPRESSED);
+            *bytes = self
+                .generate(name)
+                .or_else(|error| self.verify().and(Err(error)))?
+                .map_or(0, |content| content.len() as u64);
+        }
+        self.copy.verify_tables(|_| Ok(()))
+    }
+
+    pub fn state(&self) -> &StateStore {
+        &self.copy
+    }
+
+    /// Reads every record of a state in a backup, and checks that its body files have exactly the bodies that it lacks.
+    pub fn check(store: &StateStore, files: &[(String, u64)]) -> Result<()> {
+        store.verify_tables(|_| Ok(()))?;
+        let (mut expected, mut found) = (0, 0);
+        store.scan_pointers(0..=u64::MAX, |row| {
+            expected += row.len();
+            Ok(true)
+        })?;
+        for (name, _) in files.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
+            let content = read(&store.dir().join(name), store.shard)?;
+            let mut rest = &content[..];
+            while let Some((seq, body, after)) = split_body_file(rest) {
+                found += usize::from(store.matches_pointer(seq, body)? == Some(true));
+                rest = after;
+            }
+        }
+        let wrong = || Error::damaged(store.shard, "backup", 0, format!("it has {found} of {expected} job bodies"));
+        (found == expected).then_some(()).ok_or_else(wrong)
     }
 
     /// Reads all records and bodies of the copy.
@@ -84,7 +128,7 @@ impl BodyFiles {
         for (name, _) in files.iter().filter(|(name, _)| name.starts_with(PREFIX)) {
             let path = dir.join(name);
             let io = |error: std::io::Error| Error::io(format!("importing {}", path.display()), error);
-            let content = std::fs::read(&path).map_err(io)?;
+            let content = read(&path, shard)?;
             std::fs::remove_file(&path).map_err(io)?;
             let table = path.with_extension("table");
             write_table(&table, &content, shard)?;
@@ -97,6 +141,15 @@ impl BodyFiles {
         store.replace_pointers(tables)?;
         store.flush()
     }
+}
+
+fn read(path: &Path, shard: u16) -> Result<Vec<u8>> {
+    let content = std::fs::read(path).map_err(|error| Error::io(format!("reading {}", path.display()), error))?;
+    if !path.to_string_lossy().ends_with(COMPRESSED) {
+        return Ok(content);
+    }
+    let damaged = |error| Error::damaged(shard, "body file", 0, format!("{}: {error}", path.display()));
+    snap::raw::Decoder::new().decompress_vec(&content).map_err(damaged)
 }
 
 fn write_table(path: &Path, mut content: &[u8], shard: u16) -> Result<()> {

@@ -65,6 +65,7 @@ pub struct Held {
 pub struct Logged {
     pub(super) log: OnceLock<Segments>,
     pub(super) held: Mutex<Held>,
+    pub(super) defects: std::sync::Arc<Mutex<super::defects::Defects>>,
     /// Readers share this from before they look up a pointer until they have its pin. A release excludes them.
     pub(super) lookup: RwLock<()>,
 }

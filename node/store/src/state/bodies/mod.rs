@@ -3,6 +3,7 @@
 //! A body is either *inline*, as a row of its own, or has a *pointer*, but never both. Only a new number gets a pointer,
 //! so a body can move from the log into a row but not back. Readers therefore look for a pointer first.
 
+mod defects;
 mod edits;
 mod export;
 mod files;
@@ -11,6 +12,7 @@ mod pointers;
 mod read;
 mod write;
 
+pub use defects::Defect;
 pub(super) use edits::{Edit, Edits};
 pub use files::{BodyFiles, split_body_file};
 pub(super) use held::Logged;

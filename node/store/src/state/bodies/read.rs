@@ -45,11 +45,16 @@ impl StateStore {
             return Ok(());
         }
         let _lookup = self.logged.lookup.read();
+        let mut outcome = Ok(());
         self.scan_pointers(0..=u64::MAX, |pointers| {
-            let bodies = self.read_runs(&self.pin_runs(&pointers)?)?;
-            pointers.iter().zip(bodies).try_for_each(|(pointer, body)| f(pointer.seq, &body))?;
+            match self.read_runs(&self.pin_runs(&pointers)?) {
+                // One pass finds all damaged bodies.
+                Err(error) if error.is_damaged_body() => outcome = Err(error),
+                bodies => pointers.iter().zip(bodies?).try_for_each(|(pointer, body)| f(pointer.seq, &body))?,
+            }
             Ok(true)
-        })
+        })?;
+        outcome
     }
 
     /// Splits pointers into runs that take one read each. The jobs of an array repeat the same pointer.
@@ -75,18 +80,31 @@ impl StateStore {
             let bytes =
                 if is_read_once { pin.read_once(range.clone()) } else { pin.read(range.clone()).map(Bytes::from) };
             let mut read = bytes.and_then(|bytes| split(bytes, run));
-            if read.is_err() && !self.is_damaged() {
+            if read.is_err() && !self.is_damaged() && !run.iter().any(|pointer| self.has_defect(pointer.seq)) {
                 read = pin.reread(range).and_then(|bytes| split(bytes.into(), run));
             }
-            bodies.extend(read.map_err(|error| self.unreadable(pin, run[0].seq, &error))?);
+            match read {
+                Ok(read) => bodies.extend(read),
+                Err(error) if run[0] == run[run.len() - 1] => return Err(self.unreadable(pin, run[0].seq, &error)),
+                Err(_) => {
+                    let singly: Vec<_> = run.chunks(1).map(|one| self.read_runs(&[(pin.clone(), one)])).collect();
+                    singly.into_iter().try_for_each(|read| read.map(|read| bodies.extend(read)))?;
+                }
+            }
         }
         Ok(bodies)
     }
 
     fn unreadable(&self, pin: &Pin, seq: u64, error: &io::Error) -> Error {
         let reason = format!("{}: {error}", pin.path.display());
-        let is_lost = matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::NotFound | ErrorKind::UnexpectedEof);
-        if is_lost || error.raw_os_error() == Some(nix::libc::EIO) {
+        if error.kind() == ErrorKind::InvalidData || error.raw_os_error() == Some(nix::libc::EIO) {
+            if let Some(log) = self.logged.log.get().filter(|_| !self.has_defect(seq)) {
+                log.condemn(pin);
+            }
+            self.note_defect(seq, super::Defect::Certain);
+            return Error::damaged(self.shard, moso_base::error::JOB_BODY, seq, reason);
+        }
+        if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::UnexpectedEof) {
             return self.noted(Error::damaged(self.shard, "body", seq, reason));
         }
         Error::Read { what: "the body of a job", reason }

@@ -33,6 +33,7 @@ impl StateStore {
     pub(in crate::state) fn write_batch(&self, mut batch: StateBatch<'_>, options: WriteOptions) -> Result<()> {
         let usages = self.edit_rows(&mut batch)?;
         batch.end_run();
+        self.deletions.lock().add(batch.deletions);
         let StateBatch { mut writes, edits, hot, .. } = batch;
         if !edits.has_pointers {
             return self.write_as(writes, options);
