@@ -8,10 +8,14 @@ use crate::net::pool::Node;
 use crate::net::retry::{Failure, Tries};
 use crate::net::stubs::workers;
 use moso_proto::v1::{Hello, NodeFrame, WorkerFrame};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
+
+const SLOW_FAILURE: Duration = Duration::from_secs(1);
+/// Half of the shortest lease.
+const PAUSE_MAX: Duration = Duration::from_millis(7_500);
 
 /// The node to try first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,8 +62,9 @@ impl Wire {
             Some(NodeRef::Address(address)) => Some(client.pool().named(&address)?.address.to_string()),
             None => None,
         });
+        let mut timeouts = 0;
         loop {
-            let node = tries.node();
+            let (node, began) = (tries.node(), Instant::now());
             let address = node.address.to_string();
             let (out, queue) = mpsc::channel(FRAMES_QUEUED_MAX);
             let first = WorkerFrame { hello: Some(hello.clone()), ..WorkerFrame::default() };
@@ -78,7 +83,13 @@ impl Wire {
                 Err(_) => Failure::Transport(format!("{NO_ANSWER} {deadline:?}")),
             };
             tracing::debug!(node = %address, ?failure, "cannot open a session");
+            timeouts += u32::from(matches!(failure, Failure::Transport(_)) && began.elapsed() >= SLOW_FAILURE);
             tries.after(failure, &address).await?;
+            // One silent node has hung. Several are overwhelmed, probably by other workers doing the same.
+            if timeouts > 2 && began.elapsed() >= SLOW_FAILURE {
+                let most = (SLOW_FAILURE * 2 * (timeouts - 2)).min(client.options().retry_budget / 8).min(PAUSE_MAX);
+                tokio::time::sleep(most.mul_f64(rand::random())).await;
+            }
         }
     }
 

@@ -15,6 +15,7 @@ mod prefetch;
 mod restraint;
 mod run;
 pub(crate) mod signal;
+mod start;
 mod suspects;
 #[cfg(test)]
 mod test_log;
@@ -308,7 +309,7 @@ impl Worker {
         self.client.pool().move_to(&thread);
         let (handlers, serving) = handlers::serve(handler, self.cancel_grace, move |why| on_leave(why));
         let main_loop = async move {
-            let session = self.client.open_session(self.session.clone(), true).await?;
+            let session = self.first_session().await?;
             Run::new(self, session, handlers).until_drained().await
         };
         // Unlike a `JoinHandle`, a set aborts its task when this future is dropped.

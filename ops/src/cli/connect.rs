@@ -109,8 +109,8 @@ pub async fn client_when_up(cluster: &Discovery, patience: Option<Duration>) -> 
     let (mut last, started) = (String::new(), std::time::Instant::now());
     loop {
         let text = match client(cluster).await {
-            Err(ConnectError::Cluster(error @ moso_client::Error::Unreachable { .. }))
-                if patience.is_none_or(|most| started.elapsed() < most) =>
+            Err(ConnectError::Cluster(error))
+                if error.is_retryable() && patience.is_none_or(|most| started.elapsed() < most) =>
             {
                 error.to_string()
             }
