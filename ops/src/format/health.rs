@@ -1,5 +1,6 @@
 //! What is wrong with a cluster, in words.
 
+use super::storage;
 use super::text;
 use moso_proto::health::{CERTIFICATE_WARNING_MS, NodeHealth, Status};
 use moso_proto::view::NodeView;
@@ -38,6 +39,12 @@ pub fn problems(status: &Status) -> Vec<Problem> {
     let authority = status.health.iter().filter_map(|health| health.authority_end_ms).min();
     found.extend(authority.and_then(|end_ms| ending("The CA certificate", end_ms, now_ms, RENEW)));
     found.extend(of_links(status));
+    let disks = cluster.nodes.iter().flat_map(|node| storage::of_disk(node, &status.of(node.id)));
+    found.extend(disks.chain(storage::of_replicas(status)).map(|(text, advice, urgent)| Problem {
+        text,
+        advice: advice.into(),
+        urgent,
+    }));
     for one in status.moves.iter().filter(|one| one.is_stuck || one.age_s >= MOVE_SLOW_S) {
         let age = text::span_ms(one.age_s.saturating_mul(1_000));
         found.push(Problem {
@@ -80,7 +87,6 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
     let id = node.id;
     let faults = [
         (!node.up, "does not answer", "Run `moso doctor` on its machine."),
-        (node.disk_low, "has a disk that is nearly full", "Free up disk space."),
         (node.disk_stuck, "has an unresponsive disk", "Check the kernel log on its machine."),
         (
             node.damaged_replicas.iter().any(|shard| *shard > 0),
@@ -88,7 +94,22 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
             "Each replica is rebuilt once its shard has a healthy majority on other nodes. Check the node's disk.",
         ),
         (node.damaged_replicas.contains(&0), "has a damaged replica of the cluster metadata", REPLACE),
-        (health.log_damage.is_some(), "has a damaged Raft log, and may not start again", REPLACE),
+        (
+            health.log_damage.is_some(),
+            "has a damaged Raft log, and may not start again",
+            "Keep it running while it retires the damaged file. If this lasts for over ten minutes, replace the node \
+             with `moso cluster replace-host`.",
+        ),
+        (
+            node.up && health.damaged_bodies > 0,
+            "has damaged job bodies, and has found no sound copy yet",
+            "Start the nodes that are down, and check this node's disk.",
+        ),
+        (
+            node.up && health.config_fails,
+            "has a mistake in its configuration or files, and may not start again",
+            "Run `moso doctor` on its machine.",
+        ),
         (
             node.up && !health.stale_replicas.is_empty(),
             "has lost writes that it had acknowledged",
@@ -111,6 +132,13 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
     for task in health.failing_tasks.iter().filter(|_| node.up) {
         let advice = "The node restarts the task automatically. This is a bug: please report it with the node's log.";
         found.push(problem(&format!("has a failing background task, {task:?}"), advice, true));
+    }
+    if node.up && health.is_starved {
+        found.push(problem(
+            "is short of CPU, so leases do not expire",
+            "Give it more CPU, or stop other programs on its machine.",
+            false,
+        ));
     }
     let certificate = format!("The certificate of node {id}");
     found.extend(health.certificate_end_ms.and_then(|end_ms| ending(&certificate, end_ms, now_ms, RENEW)));

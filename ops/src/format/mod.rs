@@ -13,6 +13,7 @@ pub mod payload;
 pub mod schedule;
 pub mod shares;
 pub mod states;
+pub mod storage;
 pub mod task;
 pub mod worker;
 

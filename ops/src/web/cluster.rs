@@ -5,6 +5,7 @@ use super::errors::{Failure, by_error};
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::exclusions::Decision;
 use crate::format::health;
+use crate::format::storage;
 use askama::Template;
 use moso_history::DAY;
 use moso_overview::waits::{self, Totals, Wait};

@@ -15,6 +15,7 @@ use std::time::{Duration, Instant};
 const PATIENCE: Duration = Duration::from_secs(5);
 /// Maximum number of queues that are named.
 const QUEUES_MAX: usize = 5;
+const DISKS_MAX: usize = 5;
 
 pub async fn connect(cluster: &Discovery) -> Result<Client, ConnectError> {
     cluster.connect(ClientOptions { retry_budget: PATIENCE, ..ClientOptions::default() }).await
@@ -89,6 +90,15 @@ pub async fn check(client: &Client, report: &mut Report) {
     }
     if let Some(at_ms) = status.last_backup_ms {
         report.ok(format!("The last backup was made at {}.", text::time(at_ms)));
+    } else if up.iter().any(|node| node.uptime_s >= 86_400) {
+        report.warning("The cluster has never been backed up.", "Run `moso backup create DIR` regularly.");
+    }
+    // In a large cluster, only the fullest disks are of interest.
+    let mut disks: Vec<_> = up.iter().filter_map(|node| Some((node, status.of(node.id).disk_usage?))).collect();
+    disks.sort_by_key(|(node, usage)| node.disk_free_bytes.saturating_sub(usage.headroom_bytes));
+    for (node, usage) in disks.iter().take(DISKS_MAX) {
+        let text = crate::format::storage::summary(node, usage);
+        if node.disk_low { report.warning(text, "") } else { report.ok(text) }
     }
     for (text, advice) in reach::faults(up.iter().map(|node| &node.api)).await {
         report.problem(

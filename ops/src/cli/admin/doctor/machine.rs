@@ -20,6 +20,11 @@ pub fn read(file: &Path) -> Result<Config> {
 
 /// Asks the node's `/readyz`.
 pub async fn ready(config: &Config) -> Result<()> {
+    probe(config, "readyz").await?.map_err(anyhow::Error::msg)
+}
+
+/// Asks one of the node's health checks. The inner error is the node's own reason.
+pub async fn probe(config: &Config, path: &str) -> Result<Result<(), String>> {
     let mut address: SocketAddr = config.http.parse()?;
     if address.ip().is_unspecified() {
         address.set_ip(if address.is_ipv4() { Ipv4Addr::LOCALHOST.into() } else { Ipv6Addr::LOCALHOST.into() });
@@ -27,11 +32,12 @@ pub async fn ready(config: &Config) -> Result<()> {
     // Nothing secret is sent, and a node with an expired certificate must be able to say so.
     let client = reqwest::Client::builder().danger_accept_invalid_certs(true).no_proxy().timeout(PATIENCE).build()?;
     let scheme = if config.insecure { "http" } else { "https" };
-    let reply = client.get(format!("{scheme}://{address}/readyz")).send().await;
+    let reply = client.get(format!("{scheme}://{address}/{path}")).send().await;
     let reply = reply.ok().with_context(|| format!("the node does not answer at {address}"))?;
-    match reply.status().is_success() {
-        true => Ok(()),
-        false => bail!("{}", reply.text().await?.trim()),
+    match reply.status() {
+        status if status.is_success() => Ok(Ok(())),
+        reqwest::StatusCode::NOT_FOUND => bail!("the node at {address} runs a version without this check"),
+        _ => Ok(Err(reply.text().await?.trim().to_owned())),
     }
 }
 

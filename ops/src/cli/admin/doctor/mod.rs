@@ -4,6 +4,7 @@ mod cluster;
 mod machine;
 mod reach;
 mod report;
+mod stopping;
 mod units;
 
 use crate::cli::output::Output;
@@ -22,6 +23,9 @@ pub struct Doctor {
     /// Only check whether the local node is ready. Useful for health checks.
     #[arg(long)]
     ready: bool,
+    /// Only check whether every shard stays available if a node stops now. Default: the node on this machine.
+    #[arg(long, value_name = "NODE", conflicts_with = "ready")]
+    safe_to_stop: Option<Option<u32>>,
 }
 
 impl Doctor {
@@ -31,6 +35,12 @@ impl Doctor {
             let config = machine::read(self.config.as_ref().unwrap_or(&installed))?;
             machine::ready(&config).await.context("the node is not ready")?;
             return out.show(&serde_json::json!({ "ready": true }), |_| "ready".to_owned());
+        }
+        if let Some(node) = self.safe_to_stop {
+            let node = stopping::check(node, self.config.as_ref().unwrap_or(&installed), own).await?;
+            return out.show(&serde_json::json!({ "node": node, "safe_to_stop": true }), |_| {
+                format!("node {node} is safe to stop")
+            });
         }
         let mut report = Report::default();
         let node = self.config.or(installed.exists().then_some(installed));
