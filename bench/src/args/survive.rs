@@ -38,6 +38,8 @@ pub enum Disruption {
     Kill,
     /// Suspend the node with the most workers (SIGSTOP)
     Hang,
+    /// Limit each node to a tenth of a core; meanwhile suspend one, and kill 1 % of the workers
+    Starve,
     /// Disconnect the node with the most workers from all other nodes
     Partition,
     /// Disconnect the node with the most workers from one other node

@@ -4,6 +4,7 @@
 
 mod host;
 mod nodes;
+mod throttle;
 mod workers;
 
 pub use host::serve as serve_host;
@@ -44,6 +45,8 @@ struct Report {
     steps: Vec<Step>,
     /// Time from the end of the rolling restart until no node had over 20 % more workers than the mean.
     spread_s: Option<f64>,
+    /// Time from the end of the CPU limit until the jobs of the killed workers ran again.
+    orphans_s: Option<f64>,
     cost: Option<Cost>,
     seconds: f64,
     ok: bool,
@@ -62,6 +65,10 @@ struct Step {
 pub async fn run(common: &Common, args: &Survive) -> Result<bool> {
     let mut options = common.hardened(common.own_cluster("bench")?);
     let nodes = options.nodes;
+    ensure!(
+        args.upgrade_from.is_none() || !args.faults.contains(&Disruption::Starve),
+        "--faults starve cannot be used with --upgrade-from"
+    );
     ensure!(nodes >= 3, "a cluster needs at least 3 nodes to survive the loss of one, but --nodes is {nodes}");
     ensure!(common.svg.is_none() && common.hdr.is_none(), "`survive` does not support --svg or --hdr: use --json");
     let cuts = args.faults.iter().any(|fault| matches!(fault, Disruption::Partition | Disruption::Link));
@@ -115,8 +122,11 @@ impl Trial<'_> {
         }
         let tasks = self.fill().await?;
         for &fault in BTreeSet::from_iter(&self.args.faults) {
-            self.nodes.disrupt(fault, self.args, |text| say(began, text)).await?;
+            self.nodes.disrupt(fault, self.args, &mut self.workers, |text| say(began, text)).await?;
             let ended = Instant::now();
+            if fault == Disruption::Starve {
+                self.await_orphans(ended).await?;
+            }
             self.recover(name_of(&fault)).await?;
             if fault == Disruption::Restart {
                 self.wait_for_spread(ended).await?;
@@ -183,6 +193,17 @@ impl Trial<'_> {
             format!("all leases are confirmed {confirmed_s:.0} s after that; {interrupted} jobs interrupted so far");
         say(self.began, &format!("{text}; workers by node: {workers_by_node:?}"));
         self.report.steps.push(Step { name, confirmed_s, interrupted, workers_by_node });
+        Ok(())
+    }
+
+    async fn await_orphans(&mut self, since: Instant) -> Result<()> {
+        let limit = 3 * Duration::from_millis(Queue::default().lease_ttl_ms.into());
+        self.workers.replace_killed(self.args, Access::worker(self.nodes.cluster)?, &self.queue).await?;
+        wait_for(self.slots(), "jobs are running", limit, async || Ok(self.workers.counts(None).await?.running))
+            .await?;
+        let seconds = *self.report.orphans_s.insert(since.elapsed().as_secs_f64());
+        say(self.began, &format!("the jobs of the killed workers run again {seconds:.0} s after the limit has ended"));
+        ensure!(since.elapsed() <= limit, "they should have restarted within three leases, {limit:?}");
         Ok(())
     }
 

@@ -1,5 +1,7 @@
 //! What a run does to the nodes, and what it reads from them.
 
+use super::throttle::Throttle;
+use super::workers::Workers;
 use crate::args::{Disruption, Survive};
 use crate::harness::cluster::access::{operator_command, timed};
 use crate::harness::cluster::links::{LinkState, Links};
@@ -13,6 +15,8 @@ use nix::unistd::Pid;
 use serde::Serialize;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
+
+const STARVED_CORES: f64 = 0.1;
 
 pub struct Nodes<'a> {
     pub cluster: &'a mut LocalCluster,
@@ -38,7 +42,13 @@ impl Nodes<'_> {
     }
 
     /// Causes a fault and ends it. Nodes that were down may still be starting when this returns.
-    pub async fn disrupt(&mut self, fault: Disruption, args: &Survive, say: impl Fn(&str)) -> Result<()> {
+    pub async fn disrupt(
+        &mut self,
+        fault: Disruption,
+        args: &Survive,
+        workers: &mut Workers,
+        say: impl Fn(&str),
+    ) -> Result<()> {
         let busiest = self.views().await?.into_iter().max_by_key(|node| node.sessions);
         let NodeView { id: node, sessions, .. } = busiest.context("the cluster lists no nodes")?;
         let (victim, hold) = (format!("node {node}, which serves {sessions} workers,"), args.hold);
@@ -53,6 +63,34 @@ impl Nodes<'_> {
                 self.cluster.pause(node)?;
                 sleep(hold).await;
                 self.cluster.resume(node)?;
+            }
+            Disruption::Starve => {
+                say(&format!("each node is limited to {STARVED_CORES} cores for {hold:?}"));
+                let limit =
+                    |cluster: &LocalCluster, node| cluster.pid(node).map(|pid| Throttle::start(pid, STARVED_CORES));
+                let _others: Vec<_> = self
+                    .running()
+                    .into_iter()
+                    .filter(|other| *other != node)
+                    .map(|other| limit(self.cluster, other))
+                    .collect();
+                let (own, before) = (limit(self.cluster, node), self.cpu_time()?);
+                sleep(hold / 5).await;
+                drop(own);
+                say(&format!(
+                    "{victim} hangs for {:?}, and {} workers are killed",
+                    hold * 3 / 5,
+                    workers.kill_some(args)
+                ));
+                self.cluster.pause(node)?;
+                sleep(hold * 3 / 5).await;
+                self.cluster.resume(node)?;
+                let _own = limit(self.cluster, node);
+                sleep(hold / 5).await;
+                say(&format!(
+                    "the limit ends; the nodes used {:.2} cores together",
+                    (self.cpu_time()? - before).div_duration_f64(hold)
+                ));
             }
             Disruption::Partition | Disruption::Link => {
                 let others: Vec<_> =
@@ -107,14 +145,15 @@ impl Nodes<'_> {
         Ok(())
     }
 
+    fn cpu_time(&self) -> Result<Duration> {
+        let pids = self.running().into_iter().filter_map(|node| self.cluster.pid(node));
+        pids.map(|pid| Ok(Duration::from(clock_getcpuclockid(Pid::from_raw(pid as i32))?.now()?))).sum()
+    }
+
     pub async fn cost(&self, time: Duration) -> Result<Cost> {
-        let used = || -> Result<Duration> {
-            let pids = self.running().into_iter().filter_map(|node| self.cluster.pid(node));
-            pids.map(|pid| Ok(Duration::from(clock_getcpuclockid(Pid::from_raw(pid as i32))?.now()?))).sum()
-        };
-        let (before, began) = (used()?, Instant::now());
+        let (before, began) = (self.cpu_time()?, Instant::now());
         sleep(time).await;
-        let cores = (used()? - before).div_duration_f64(began.elapsed());
+        let cores = (self.cpu_time()? - before).div_duration_f64(began.elapsed());
         Ok(Cost { cores, rss_mib: self.views().await?.iter().map(|node| node.rss_bytes >> 20).collect() })
     }
 }

@@ -12,6 +12,7 @@ use moso_client::Command;
 use moso_client::v1::TaskSpec;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
+use std::ops::Range;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::Instant;
@@ -29,15 +30,29 @@ pub enum Workers {
 impl Workers {
     pub async fn start(args: &Survive, access: Access, queue: &str) -> Result<Workers> {
         if let Some(program) = &args.worker_program {
+            anyhow::ensure!(doomed(args).is_empty(), "--faults starve cannot be used with --worker-program");
             return Workers::of_program(program, args, &access, queue);
         }
-        let start = async |first: u32| {
-            let (mut host, numbers) = (Host::spawn()?, first..args.workers.min(first + host::WORKERS_MAX));
-            host.ask(Request::Start { access: access.clone(), queue: queue.into(), numbers, slots: args.slots })
-                .await?;
-            Ok(host)
-        };
-        try_join_all((0..args.workers).step_by(host::WORKERS_MAX as usize).map(start)).await.map(Workers::Hosts)
+        let lasting = doomed(args).start;
+        let ranges =
+            (0..lasting).step_by(host::WORKERS_MAX as usize).map(|first| first..lasting.min(first + host::WORKERS_MAX));
+        let ranges = ranges.chain([doomed(args)]).filter(|numbers| !numbers.is_empty());
+        try_join_all(ranges.map(|numbers| start_host(args, access.clone(), queue, numbers))).await.map(Workers::Hosts)
+    }
+
+    /// Kills the workers that `starve` loses, and returns their number. Their jobs no longer count.
+    pub fn kill_some(&mut self, args: &Survive) -> usize {
+        if let Workers::Hosts(hosts) = self {
+            hosts.pop();
+        }
+        doomed(args).len()
+    }
+
+    pub async fn replace_killed(&mut self, args: &Survive, access: Access, queue: &str) -> Result<()> {
+        if let Workers::Hosts(hosts) = self {
+            hosts.push(start_host(args, access, queue, doomed(args)).await?);
+        }
+        Ok(())
     }
 
     fn of_program(program: &Path, args: &Survive, access: &Access, queue: &str) -> Result<Workers> {
@@ -93,6 +108,17 @@ impl Workers {
             }
         }
     }
+}
+
+/// The numbers of the workers that will be killed. They share the last process.
+fn doomed(args: &Survive) -> Range<u32> {
+    let count = if args.faults.contains(&crate::args::Disruption::Starve) { args.workers.div_ceil(100) } else { 0 };
+    args.workers - count..args.workers
+}
+
+async fn start_host(args: &Survive, access: Access, queue: &str, numbers: Range<u32>) -> Result<Host> {
+    let mut host = Host::spawn()?;
+    host.ask(Request::Start { access, queue: queue.into(), numbers, slots: args.slots }).await.map(|_| host)
 }
 
 /// A job that was stopped shows up when it starts again. One that is not suspended counts as confirmed.
