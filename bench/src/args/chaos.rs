@@ -23,6 +23,10 @@ pub struct Chaos {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000),
           conflicts_with_all = ["repairs", "kinds", "faults", "minutes", "history", "check", "zones", "grow_to"])]
     pub sweep: Option<u32>,
+    /// Instead of injecting random faults, fill and drain disks of these sizes, one per node (in memory; requires root)
+    #[arg(long, value_name = "MIB", value_delimiter = ',', value_parser = clap::value_parser!(u64).range(64..=1 << 20),
+          conflicts_with_all = ["repairs", "kinds", "faults", "sweep", "history", "check", "zones", "grow_to"])]
+    pub small_disks: Vec<u64>,
     /// Start the sweep at this step, for example to repeat a step that failed
     #[arg(long, value_name = "STEP", requires = "sweep", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub sweep_from: Option<u32>,

@@ -52,6 +52,12 @@ pub fn lacking(cli: &Cli, command: &str, option: &str, is_common: bool) -> Optio
         }
         Command::Chaos(args) if args.check.is_some() && !among("check json") => "with --check",
         Command::Chaos(args) if args.sweep.is_some() && !among("sweep ignore-syncs bound threads") => "with --sweep",
+        Command::Chaos(args)
+            if !args.small_disks.is_empty()
+                && (among("nodes") || !is_common && !among("small-disks minutes bound")) =>
+        {
+            "with --small-disks"
+        }
         Command::Chaos(args) if args.faults.is_some() && among("minutes") => "with --faults",
         Command::Growth(args) if among(set_by(args.axis)) => "with this --axis",
         Command::Against(_) | Command::Peer(_) if among("shipped-workers") => "on this command",

@@ -22,6 +22,13 @@ impl SmallDisk {
         Ok(SmallDisk { node, folder })
     }
 
+    /// The used space and the size, MiB.
+    pub fn usage_mib(&self) -> nix::Result<(u64, u64)> {
+        let disk = nix::sys::statvfs::statvfs(&self.folder)?;
+        let mib = |blocks: u64| (blocks * disk.fragment_size()) >> 20;
+        Ok((mib(disk.blocks() - disk.blocks_free()), mib(disk.blocks())))
+    }
+
     /// Writes until the disk is full, and returns the bytes written. May be repeated after the node has freed space.
     pub fn fill(&self) -> std::io::Result<u64> {
         let mut ballast = File::options().create(true).append(true).open(self.folder.join(BALLAST))?;

@@ -5,6 +5,7 @@
 //! | `tools`, `faults` | what each kind of fault needs, and how it is made |
 //! | `site`, `disk` | the cluster, and the disk of its nodes |
 //! | `power`, `sweep` | power losses, and crashes at every step of a node's life |
+//! | `filling` | small disks that the cluster's own backlog fills |
 //! | `health` | whether `moso doctor` is right, and the cluster is whole |
 //! | `load`, `submitter`, `worker` | its clients |
 //! | `typed` | clients that use the typed API |
@@ -19,6 +20,7 @@ mod chains;
 mod checker;
 mod disk;
 mod faults;
+mod filling;
 mod finish;
 mod gaps;
 mod health;
@@ -85,6 +87,9 @@ pub async fn run(common: &Common, args: &Chaos) -> Result<bool> {
             "--sweep cannot be used with --json, --tls or --production"
         );
         return sweep::run(args.sweep_from.unwrap_or(stride), stride, args.ignore_syncs.clone(), args.bound).await;
+    }
+    if !args.small_disks.is_empty() {
+        return Box::pin(filling::run(common, args, cluster)).await;
     }
     let report = match &args.check {
         Some(path) => check_again(path)?,
