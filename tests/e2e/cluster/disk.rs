@@ -133,7 +133,7 @@ async fn a_nearly_full_node_with_the_only_replica_can_be_drained() {
     let mut cluster = Cluster::start_with(options).await;
     cluster.queue("Q").await;
     cluster.has_level(level::SCHEDULER).await;
-    // A copy first checks the free space after 1 MiB.
+
     let bodies: Vec<Vec<u8>> = (0..160_u32).map(|job| job.to_be_bytes().repeat(2_500)).collect();
     for batch in bodies.chunks(40) {
         let jobs = batch.iter().map(|body| JobSpec { body: body.clone().into(), ..JobSpec::default() });
@@ -216,18 +216,80 @@ async fn a_full_disk_stops_nobody_and_comes_back() {
         taken == 30
     })
     .await;
-    mount.remove("ballast");
-    mount.remove("more");
-    if cluster.nodes.check().is_err() {
-        // The node waits a minute for space, then stops. On a slow machine that can happen here.
-        let log = fs::read_to_string(cluster.nodes.log(2)).unwrap();
-        assert!(log.contains("free some disk space, then start the node again"), "{log}");
-        cluster.nodes.restart(2).await.unwrap();
-    }
+    let is_exhausted =
+        async |cluster: &Cluster| cluster.client.status().await.unwrap().of(2).disk.exhausted_s.is_some();
+    until("node 2 takes no entries", async || is_exhausted(&cluster).await).await;
+    safe_to_stop(&cluster, "3").await.refused(&["shard", "the one on node 2"]);
+    cluster.nodes.check().unwrap();
+    cluster.nodes.kill(2).unwrap();
+    mount.fill("rest");
+    cluster.nodes.start_node(2).unwrap();
+    until("node 2 starts without free space", async || cluster.nodes.view(2).await.is_some()).await;
+    ["ballast", "more", "rest"].iter().for_each(|name| mount.remove(name));
     load.progress(JOBS).await;
     load.settle(&cluster).await;
     node_2(&cluster, "node 2 has recovered", |node| !node.disk_low && node.leaders == 2 && reserve.exists()).await;
     cluster.nodes.check().unwrap();
+    cluster.nodes.stop().await.unwrap();
+    verified(&cluster.nodes).await;
+}
+
+async fn safe_to_stop(cluster: &Cluster, node: &str) -> common::Run {
+    moso(&cluster.nodes.addrs().join(","), &["doctor", "--safe-to-stop", node]).await
+}
+
+#[needs(root, time)]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_returning_node_makes_room_for_a_snapshot_whose_first_sender_dies() {
+    let folder = tempfile::tempdir().unwrap();
+    let _mounts = [1, 2, 3].map(|node| Mount::new(&folder.path().join(format!("node-{node}")), 64));
+    let sizes = [
+        ("RESERVE_MIB", "2"),
+        ("DISK_LOW_MIB", "8"),
+        ("LOG_SEGMENT_MIB", "1"),
+        ("LOG_KEEP_MIB", "1"),
+        ("SNAPSHOT_MIB_PER_S", "8"),
+    ];
+    let options =
+        LocalOptions { shards: 1, data: Some(folder.path().to_owned()), env: env(&sizes), ..LocalOptions::default() };
+    let mut cluster = Cluster::start_with(options).await;
+    cluster.queue("Q").await;
+    cluster.has_level(level::LEVEL).await;
+    for mib in 0..34 {
+        if mib == 26 {
+            until("node 3 has the jobs", async || cluster.metric(3, "moso_log_body_bytes").await > 25e6).await;
+            assert!(cluster.nodes.stop_node(3).await.unwrap());
+        }
+        let mut body = vec![0_u8; 64_000];
+        rand::fill(&mut body[..]);
+        cluster.submit(task("Q"), vec![JobSpec { body: body.into(), ..JobSpec::default() }; 16]).await;
+    }
+    for node in [1, 2] {
+        until("the log is truncated", async || {
+            cluster.submit_one(task("Q")).await;
+            cluster.metric(node, "moso_log_retained_bytes").await > 28e6
+        })
+        .await;
+    }
+    cluster.nodes.restart(3).await.unwrap();
+    safe_to_stop(&cluster, "2").await.refused(&["shard 1"]);
+    let states = || {
+        fs::read_dir(folder.path().join("node-3/shards"))
+            .unwrap()
+            .flatten()
+            .map(|state| state.file_name().into_string().unwrap())
+    };
+    until("the snapshot is arriving", async || states().any(|name| name.starts_with("1-") && name.ends_with(".part")))
+        .await;
+    assert!(states().all(|name| name != format!("1-{}", 3_u64 << 32 | 1)), "the old replica has made room");
+    let leader = cluster.client.cluster().await.unwrap().shards[1].leader;
+    cluster.kill_and_restart(leader.max(1)).await;
+    until("node 3 is current", async || {
+        http::get(&cluster.nodes.http_addrs()[2], "/readyz?replicas=current").await.code == 200
+    })
+    .await;
+    until("node 1 may stop", async || http::get(&cluster.nodes.http_addrs()[0], "/safe-to-stop").await.code == 200)
+        .await;
     cluster.nodes.stop().await.unwrap();
     verified(&cluster.nodes).await;
 }

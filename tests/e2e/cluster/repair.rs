@@ -207,8 +207,9 @@ async fn a_job_whose_lease_meets_a_damaged_body_keeps_its_only_attempt() {
     }));
     assert!(cluster.job_in(id, "finished").await.attempt > 1, "no lease met the damage");
     assert!(bodies.try_recv().unwrap() == body && bodies.try_recv().is_err());
-    until("the replica is rebuilt", async || is_rebuilt(&cluster).await).await;
     worker.abort();
+    until("doctor passes", async || moso(&cluster.nodes.addrs()[0], &["doctor"]).await.code == Some(0)).await;
+    cluster.kill_and_restart(2).await;
 }
 
 /// Applies `harm` to a segment that the preferred leader keeps only for its bodies.
@@ -244,8 +245,11 @@ async fn survives_in_a_retained_segment(harm: fn(&Path)) {
     harm(&segment_with(&cluster.nodes.data(2), &bodies[200]));
 
     cluster.nodes.restart(2).await.unwrap();
-    until("the replica is rebuilt", async || is_rebuilt(&cluster).await).await;
-    // The rebuilt replica must serve the bodies, and a bare session cannot settle leases across a change of leader.
+    until("the damage is repaired", async || {
+        is_rebuilt(&cluster).await || cluster.metric(2, "moso_bodies_replaced_total").await >= 2.0
+    })
+    .await;
+    // The repaired replica must serve the bodies, and a bare session cannot settle leases across a change of leader.
     until("node 2 leads again", async || cluster.metric(2, "moso_shard_live_jobs{shard=\"1\"}").await >= 720.0).await;
     cluster.nodes.kill(3).unwrap();
     let mut leases = take(&mut cluster.session("wn").await, "Q", bodies.len()).await;
@@ -267,4 +271,37 @@ async fn a_corrupted_retained_segment_loses_no_body() {
         fs::write(path, bytes).unwrap();
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_job_fails_for_its_body_only_if_no_replica_has_a_sound_copy() {
+    let mut cluster = Cluster::start_with(LocalOptions { shards: 1, ..LocalOptions::default() }).await;
+    cluster.queue("Q").await;
+    cluster.has_level(moso_proto::level::BODY_TRANSFERS).await;
+    let bodies = [b"lost", b"on 3", b"fine"].map(|word| word.repeat(2_500));
+    let jobs = bodies.iter().map(|body| JobSpec { body: body.clone().into(), ..JobSpec::default() });
+    let first = cluster.submit(task("Q"), jobs.collect()).await.first_job_id;
+    for (node, damaged) in [(1, 2), (2, 2), (3, 1)] {
+        until("the bodies are in the log", async || cluster.metric(node, "moso_log_body_bytes").await == 30_000.0)
+            .await;
+        for body in &bodies[..damaged] {
+            let segment = segment_with(&cluster.nodes.data(node), body);
+            let at = fs::read(&segment).unwrap().windows(body.len()).position(|part| *part == body[..]).unwrap();
+            fs::File::options().write(true).open(&segment).unwrap().write_all_at(b"X", at as u64).unwrap();
+        }
+    }
+    cluster.nodes.pause(3).unwrap();
+    let options = moso_client::ClientOptions { discover: false, ..Default::default() };
+    cluster.client = moso_client::Client::connect_with(&cluster.nodes.addrs()[..2], options).await.unwrap();
+    let worker = tokio::spawn(Worker::new(&cluster.client).queue("Q").slots(3).run(move |job: Job| {
+        assert!(job.body == bodies[job.index as usize]);
+        async { JobOutcome::finished() }
+    }));
+    cluster.job_in(first + 2, "finished").await;
+    until("the job waits for node 3", async || cluster.job(first + 1).await.attempt > 2).await;
+    cluster.nodes.resume(3).unwrap();
+    cluster.job_in(first + 1, "finished").await;
+    let failed = cluster.job_in(first, "failed").await;
+    assert!(format!("{failed:?}").contains("no replica has a sound copy"), "{failed:?}");
+    worker.abort();
 }

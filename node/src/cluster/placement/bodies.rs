@@ -20,6 +20,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 pub async fn run(router: Arc<Router>) {
     let (state, mut searches) = (&router.node_state, BTreeMap::<(u16, u64), Search>::new());
+    metrics::counter!("moso_bodies_replaced_total").increment(0);
     loop {
         tokio::time::sleep_until(state.clock.beat_after(INTERVAL)).await;
         let mut earlier = std::mem::take(&mut searches);

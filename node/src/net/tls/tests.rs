@@ -160,3 +160,12 @@ fn what_is_wrong_with_a_file_is_said() {
     refused(Files { key: other, ..good.clone() }, "does not match tls_key");
     assert!(Tls::open(good, "grid", 1).is_ok());
 }
+
+#[tokio::test]
+async fn a_ca_that_does_not_cover_the_nodes_own_certificate_is_not_loaded() {
+    let ((own, pem), (_, foreign)) = (ca(), ca());
+    let ((folder, one), (_two, two)) = (node(&own, &pem, "grid", 1), node(&own, &pem, "grid", 2));
+    std::fs::write(folder.path().join("ca.pem"), foreign).unwrap();
+    one.reload();
+    assert_eq!(meet(&two, &one).await, (Ok(1), Ok(2)));
+}
