@@ -37,6 +37,36 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} is rejecting submissions because its disk is almost full."
+      - alert: MosoDiskFilling
+        expr: moso_disk_full_in_seconds{job="moso"} < 3 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "At the present rate, the disk of {{ $labels.instance }} will be full in {{ $value | humanizeDuration }}. `moso doctor` shows what uses it."
+      - alert: MosoReplicaStalled
+        expr: moso_replica_behind_seconds{job="moso"} > 600
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "A follower of {{ $labels.instance }} is not catching up. See `moso doctor`, and stop no other node."
+      - alert: MosoBodiesDamaged
+        expr: moso_bodies_damaged{job="moso"} > 0 or increase(moso_bodies_replaced_total{job="moso"}[1h]) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has read damaged job bodies: check its disk."
+      - alert: MosoNodeStarved
+        expr: moso_starved{job="moso"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is short of CPU, so the jobs of dead workers are not restarted."
+      - alert: MosoConfigFails
+        expr: moso_config_failing{job="moso"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} may not start again with its present files. Run `moso doctor` on its machine."
       - alert: MosoDiskStuck
         expr: moso_disk_stuck{job="moso"} == 1
         labels: {severity: critical}
@@ -83,7 +113,13 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "The Raft log of {{ $labels.instance }} is damaged: replace the node."
+          summary: "The Raft log of {{ $labels.instance }} is damaged. Do not restart the node: see `moso doctor`."
+      - alert: MosoNeverBackedUp
+        expr: absent(moso_backup_age_seconds{job="moso"}) and on () max(moso_ready{job="moso"}) == 1
+        for: 6h
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster has never been backed up. Run `moso backup create` regularly."
       - alert: MosoBackupOld
         expr: min(moso_backup_age_seconds{job="moso"}) > 2 * 86400
         labels: {severity: warning}

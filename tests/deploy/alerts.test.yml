@@ -353,7 +353,60 @@ tests:
         eval_time: 10m
         exp_alerts:
           - exp_labels: {severity: critical, job: moso, instance: a}
-            exp_annotations: {summary: "The Raft log of a is damaged: replace the node."}
+            exp_annotations: {summary: "The Raft log of a is damaged. Do not restart the node: see `moso doctor`."}
+
+  - name: warnings that come before an outage
+    interval: 1m
+    input_series:
+      - {series: 'moso_disk_full_in_seconds{job="moso",instance="a"}', values: 7200x10}
+      - {series: 'moso_replica_behind_seconds{job="moso",instance="a"}', values: 700x10}
+      - {series: 'moso_bodies_damaged{job="moso",instance="a"}', values: 1x10}
+      - {series: 'moso_starved{job="moso",instance="a"}', values: 1x10}
+      - {series: 'moso_config_failing{job="moso",instance="a"}', values: 1x10}
+    alert_rule_test:
+      - {alertname: MosoDiskFilling, eval_time: 0m, exp_alerts: []}
+      - alertname: MosoDiskFilling
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a}
+            exp_annotations: {summary: "At the present rate, the disk of a will be full in 2h 0m 0s. `moso doctor` shows what uses it."}
+      - {alertname: MosoReplicaStalled, eval_time: 0m, exp_alerts: []}
+      - alertname: MosoReplicaStalled
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a}
+            exp_annotations: {summary: "A follower of a is not catching up. See `moso doctor`, and stop no other node."}
+      - {alertname: MosoBodiesDamaged, eval_time: 0m, exp_alerts: []}
+      - alertname: MosoBodiesDamaged
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a}
+            exp_annotations: {summary: "a has read damaged job bodies: check its disk."}
+      - {alertname: MosoNodeStarved, eval_time: 0m, exp_alerts: []}
+      - alertname: MosoNodeStarved
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a}
+            exp_annotations: {summary: "a is short of CPU, so the jobs of dead workers are not restarted."}
+      - {alertname: MosoConfigFails, eval_time: 0m, exp_alerts: []}
+      - alertname: MosoConfigFails
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso, instance: a}
+            exp_annotations: {summary: "a may not start again with its present files. Run `moso doctor` on its machine."}
+
+  - name: the first backup is late
+    interval: 1m
+    input_series:
+      - {series: 'moso_ready{job="moso",instance="a"}', values: 1x400}
+      - {series: 'moso_backup_age_seconds{job="moso",instance="a"}', values: _x380 0+60x20}
+    alert_rule_test:
+      - {alertname: MosoNeverBackedUp, eval_time: 390m, exp_alerts: []}
+      - alertname: MosoNeverBackedUp
+        eval_time: 370m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: moso}
+            exp_annotations: {summary: "The cluster has never been backed up. Run `moso backup create` regularly."}
 
   - name: the last backup gets old
     interval: 1m

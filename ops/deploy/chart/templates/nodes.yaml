@@ -71,8 +71,9 @@ spec:
             timeoutSeconds: 5
             failureThreshold: 12
           readinessProbe:
-            httpGet: {path: /readyz, port: https, scheme: HTTPS}
-            # Time to catch up before the next node stops. With Parallel, some releases ignore minReadySeconds.
+            # Upgrades and evictions wait for this, so no node stops while another one is catching up.
+            httpGet: {path: "/readyz?replicas=current", port: https, scheme: HTTPS}
+            # Older images ignore the query. With Parallel, some releases ignore minReadySeconds.
             initialDelaySeconds: 10
             periodSeconds: 3
             timeoutSeconds: 5
