@@ -9,6 +9,9 @@ use moso_proto::level::{AGAIN, CLOCKS};
 use moso_queue::base::limits::{COMMAND_JOBS_MAX, DEDUP_WINDOW_MS, JUMP_MS};
 use moso_queue::records::command::Command;
 
+/// Even starved nodes expire a lease this long after its end, ms. By default, its worker has given up the job by then.
+const STARVED_MS_MAX: u64 = 3_600_000;
+
 /// Called with every tick, on followers too. `now_ms` is monotonic, `wall_ms` Unix time.
 pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     let stalled = core.quorum.turn(now_ms);
@@ -28,9 +31,7 @@ pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     leading.tick_ms = now_ms;
     let second = now_ms >= leading.second_ms + 1_000;
     core.probe(now_ms);
-    if !is_starved {
-        core.expire(now_ms, time_ms);
-    }
+    core.expire(now_ms, time_ms);
     if jumps {
         if !core.has_batches() {
             core.propose(&Command::Prune { below_ms: 0 }, None);
@@ -42,9 +43,7 @@ pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     if second {
         core.each_second(now_ms, wall_ms);
         core.take_back_unheld();
-        if !is_starved {
-            core.sweep(time_ms);
-        }
+        core.sweep(time_ms);
     }
 }
 
@@ -54,10 +53,12 @@ impl<T> Core<Jobs, T> {
         if !self.quorum.valid(now_ms) || self.room(Priority::High).is_err() {
             return;
         }
-        let Jobs { jobs, leading, policy, .. } = &mut self.machine;
+        let Jobs { jobs, leading, policy, is_starved, .. } = &mut self.machine;
         let Some(leading) = leading else { return };
-        let expired =
-            leading.leases.expired(jobs, now_ms, policy.expiry, |job| policy.downtimes.protect(jobs, job, time_ms));
+        let expired = leading.leases.expired(jobs, now_ms, policy.expiry, |job| {
+            *is_starved && now_ms < job.beat_ms + u64::from(job.ttl_ms) + STARVED_MS_MAX
+                || policy.downtimes.protect(jobs, job, time_ms)
+        });
         self.machine.reserve(&expired);
         self.log_progress(expired.iter().map(|&(seq, _)| seq));
         for jobs in expired.chunks(COMMAND_JOBS_MAX) {
@@ -121,7 +122,7 @@ impl<T> Core<Jobs, T> {
 
     /// Checks the next batch of jobs for timeouts.
     fn sweep(&mut self, time_ms: u64) {
-        let Jobs { jobs, leading, policy, .. } = &mut self.machine;
+        let Jobs { jobs, leading, policy, is_starved, .. } = &mut self.machine;
         let Some(leading) = leading else { return };
         let part = (jobs.jobs().len() / SWEEP_PARTS).max(SWEEP_JOBS_MIN);
         let mut late: Vec<TimedOut> = Vec::new();
@@ -130,6 +131,9 @@ impl<T> Core<Jobs, T> {
         for job in jobs.jobs().from(leading.sweep_from).take(part) {
             seen += 1;
             last = job.seq;
+            if *is_starved && job.state.is_leased() {
+                continue;
+            }
             late.extend(
                 policy.timeouts.check(jobs, job, time_ms).filter(|_| !policy.downtimes.protect(jobs, job, time_ms)),
             );
