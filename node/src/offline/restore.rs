@@ -46,8 +46,8 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
     let positions =
         backup.parts.iter().flat_map(|part| [part.index, part.term, part.time_ms]).flat_map(u64::to_be_bytes);
     let id = moso_store::identity::StoreId::restored_from(crc32c::crc32c(&positions.collect::<Vec<_>>()));
+    check_room(config, &parts)?;
     DataFolder::fill(&config.data, &config.cluster, config.node, id, |data| {
-        check_room(data, &parts)?;
         let shared = SharedRocks::new(&SharedOptions::default())?;
         let (mut states, mut level) = (Vec::new(), 0);
         for part in &parts {
@@ -108,15 +108,15 @@ fn check(config: &Config, backup: &Backup, dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Space that must remain free after a restore, bytes.
-const FREE_BYTES_MIN: u64 = 512 << 20;
-
-fn check_room(data: &Path, parts: &[&BackupShard]) -> Result<()> {
-    let needed = parts.iter().fold(FREE_BYTES_MIN, |sum, part| sum.saturating_add(part.bytes()));
-    let free = moso_base::process::disk_free_bytes(data);
+fn check_room(config: &Config, parts: &[&BackupShard]) -> Result<()> {
+    // With this much, the node can start and run the restored jobs.
+    let spare = (config.reserve_mib as u64 * 3).min(512) << 20;
+    let needed = parts.iter().fold(spare, |sum, part| sum.saturating_add(part.bytes())).div_ceil(1 << 20);
+    let existing = config.data.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
+    let free = moso_base::process::disk_free_bytes(existing) >> 20;
     if free < needed {
-        let reason = format!("its disk has {free} bytes free, but {needed} are needed: free some space");
-        return Err(Error::Folder { path: data.to_owned(), reason });
+        let reason = format!("its disk has {free} MiB free, but {needed} MiB are needed: free some space");
+        return Err(Error::Folder { path: config.data.clone(), reason });
     }
     Ok(())
 }
