@@ -62,7 +62,7 @@ impl Cleaning {
         // A write that had to wait for space would block the task that frees it.
         let has_room =
             || disk.ledger.budget().room(Draw::Cleanup) > (self.replicas.config.log_segment_mib as u64) << 19;
-        if (is_idle || log.damage().is_some())
+        if (is_idle || log.needs_tidying())
             && has_room()
             && let Err(error) = log.tidy(is_idle)
         {

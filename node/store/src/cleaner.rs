@@ -42,7 +42,7 @@ impl Cleaner {
     }
 
     /// Moves bodies out of sparse segments, and flushes the states that still pin empty ones. Returns whether
-    /// there were any such segments, including those that a copy of a state keeps from being freed.
+    /// it has made progress, or would have if no copy of a state pinned the segments.
     pub fn pass(&mut self, log: &SegmentLog, stores: Vec<Arc<StateStore>>, pressure: Pressure, now: Instant) -> bool {
         let pinned: Vec<_> = stores.iter().map(|store| store.pinned_segments()).collect();
         let mut live: BTreeMap<u64, u64> = log.segments().retained().into_iter().map(|number| (number, 0)).collect();
@@ -66,15 +66,15 @@ impl Cleaner {
         let sparse = live.iter().filter(|(number, bytes)| self.is_sparse(**number, **bytes, pressure));
         let stuck: BTreeSet<u64> = sparse.map(|(number, _)| *number).filter(is_held).collect();
         let due = self.due(live, &stuck, pressure, now);
+        let mut has_failed = false;
         for (store, pinned) in stores.into_iter().zip(pinned).filter(|(store, _)| !store.is_damaged()) {
-            if let Err(error) = clean(&store, &pinned, &due, pressure)
-                && !error.is_no_space()
-                && !error.is_damaged_body()
-            {
+            let Err(error) = clean(&store, &pinned, &due, pressure) else { continue };
+            has_failed = true;
+            if !error.is_no_space() && !error.is_damaged_body() {
                 tracing::warn!(%error, state = %store.dir().display(), "cannot free log segments; will retry");
             }
         }
-        !due.is_empty() || !stuck.is_empty()
+        !has_failed && due.len() + stuck.len() > 0
     }
 
     fn is_sparse(&self, number: u64, bytes: u64, pressure: Pressure) -> bool {
@@ -133,17 +133,19 @@ impl Cleaner {
 
 fn clean(store: &StateStore, pinned: &[(u64, u64)], due: &BTreeMap<u64, u64>, pressure: Pressure) -> Result<()> {
     let own = || pinned.iter().filter_map(|(number, _)| due.get_key_value(number));
-    let moved = own().try_for_each(|(number, _)| {
+    let moved = own().map(|(number, _)| {
         while let bytes @ 1.. = store.move_bodies_from(*number)? {
             metrics::counter!("moso_log_body_moved_bytes_total").increment(bytes);
         }
         Ok(())
     });
+    // One damaged body must not hold up the other segments.
+    let moved: Vec<Result<()>> = moved.collect();
     // Until a flush, the next pass would count the space of the moved bodies as free.
     if own().any(|(_, bytes)| pressure.is_urgent || *bytes == 0) {
         store.flush()?;
     }
-    moved
+    moved.into_iter().collect()
 }
 
 #[cfg(test)]

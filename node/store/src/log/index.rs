@@ -78,6 +78,8 @@ pub struct Index {
     pub condemned: BTreeMap<u64, String>,
     /// Shard and index of the entries that could not be copied out of them.
     pub unreadable: BTreeSet<(u16, u64)>,
+    /// A scrub has ended. It reads only the headers of segments without entries, so a start must not replay these.
+    pub is_scrubbed: bool,
 }
 
 impl Index {

@@ -1,6 +1,6 @@
 //! Records the number of the newest segment. Each segment lists the older ones, but nothing else would miss the newest.
 //!
-//! The file is never synced, and a failure to write it is ignored: an older number, or none, only proves less.
+//! A start relies on the number when it ignores a file without a header, so an outdated one must not remain.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt as _;
@@ -8,10 +8,15 @@ use std::path::Path;
 
 const FILE: &str = "NEWEST";
 
-/// Call this once the segment's first batch is on disk.
-pub fn record(dir: &Path, number: u64) {
-    let file = File::options().write(true).create(true).truncate(false).open(dir.join(FILE));
-    let _ = file.and_then(|file| file.write_all_at(&[number, !number].map(u64::to_be_bytes).concat(), 0));
+/// Call this once the segment's first batch is on disk, and before that is acknowledged.
+pub fn record(dir: &Path, number: u64) -> std::io::Result<()> {
+    let (path, bytes) = (dir.join(FILE), [number, !number].map(u64::to_be_bytes).concat());
+    let file = File::options().write(true).create(true).truncate(false).open(&path);
+    match file.and_then(|file| file.write_all_at(&bytes, 0).and_then(|()| file.sync_data())) {
+        // No number only proves less.
+        Err(_) if path.exists() => fs::remove_file(path).and_then(|()| crate::folders::sync_folder(dir)),
+        _ => Ok(()),
+    }
 }
 
 /// A segment that has existed, or 0.

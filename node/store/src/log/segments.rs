@@ -283,7 +283,8 @@ impl SegmentLog {
         writer.write(&self.space)?;
         let Writer { head, at, batch, spares, retired, .. } = &mut *writer;
         if is_first {
-            super::newest::record(&self.dir, head.number);
+            super::newest::record(&self.dir, head.number)
+                .map_err(|error| Error::fatal("recording a new segment of the Raft log", error))?;
         }
         if batch.capacity() as u64 > self.segment_bytes {
             *batch = Vec::new();

@@ -86,20 +86,28 @@ impl SegmentLog {
         self.index.lock().condemned.values().next().cloned()
     }
 
+    pub fn needs_tidying(&self) -> bool {
+        let index = self.index.lock();
+        index.is_scrubbed || !index.condemned.is_empty()
+    }
+
     /// Begins a new segment if that gets rid of a damaged one. With `frees_space`, also does for an idle log what further
     /// writes would do: files are released only once a newer segment no longer lists them.
     ///
     /// # Errors
     /// `Fatal`, as for an append.
     pub fn tidy(&self, frees_space: bool) -> Result<()> {
-        if !frees_space && self.damage().is_none() {
+        if !frees_space && !self.needs_tidying() {
             return Ok(());
         }
         let Some(mut writer) = self.writer.try_lock_for(WRITER_WAIT) else { return Ok(()) };
         if frees_space {
             self.delete_files(writer.spares.give_up(true));
+            self.delete_files(self.space.is_low().then(|| writer.spares.take()).flatten().into_iter());
         }
-        let index = self.index.lock();
+        let mut index = self.index.lock();
+        let lists_unscrubbed = std::mem::take(&mut index.is_scrubbed)
+            && (!writer.retired.is_empty() || index.retained.values().any(|kept| kept.listed_by >= writer.head.number));
         let is_sparse =
             |segment: &&Segment| segment.end >= self.segment_bytes / 2 && segment.live <= segment.end / MOVED_PART;
         let sparse = index.segments.values().rev().skip(1).filter(is_sparse).count();
@@ -111,12 +119,16 @@ impl SegmentLog {
         let gains_space = frees_space && sparse + writer.retired.len() + unpinned.count() > 1;
         let is_empty = |number: &u64| index.segments.get(number).is_none_or(|segment| segment.live == 0);
         let unlisted: Vec<u64> = index.condemned.keys().copied().filter(is_empty).collect();
-        if !gains_space && unlisted.is_empty() && to_rescue(&index).is_empty() {
+        if !gains_space && !lists_unscrubbed && unlisted.is_empty() && to_rescue(&index).is_empty() {
             return Ok(());
         }
         drop(index);
         let done = self.begin(&mut writer, if sparse > 0 { 0 } else { SPARSE_SEGMENTS })?;
         self.commit(&mut writer, done)?;
+        drop(writer);
+        for pin in unlisted.iter().filter_map(|number| self.segments().pin(*number)) {
+            restore_head(&pin);
+        }
         let mut index = self.index.lock();
         index.condemned.retain(|number, _| !unlisted.contains(number));
         if index.condemned.is_empty() {
@@ -145,19 +157,10 @@ impl SegmentLog {
             // The first read may have met a write.
             if !is_sound() && !is_sound() {
                 self.segments().condemn(&pin);
-                if end.is_none() {
-                    // Bodies have their own checksums, so only the number is needed to find them after a start.
-                    let file = OpenOptions::new().write(true).open(&pin.path);
-                    let head = Head { number, salt: 0 }.encode();
-                    if let Err(error) =
-                        file.and_then(|file| file.write_all_at(&head, 0).and_then(|()| file.sync_data()))
-                    {
-                        tracing::warn!(%error, number, "cannot restore the header of a log segment");
-                    }
-                }
             }
             pace(end.unwrap_or(HEAD_BYTES) as usize)?;
         }
+        self.index.lock().is_scrubbed = true;
         Ok(())
     }
 
@@ -202,6 +205,18 @@ impl SegmentLog {
             }
         }
         done
+    }
+}
+
+/// Gives a segment that is kept only for its bodies a new header if it has none. Bodies have their own checksums, so
+/// only its number is needed to find them after a start.
+fn restore_head(pin: &crate::log::Pin) {
+    if pin.read_once(0..HEAD_BYTES as usize).is_ok_and(|bytes| Head::decode(&bytes).is_some()) {
+        return;
+    }
+    let (file, head) = (OpenOptions::new().write(true).open(&pin.path), Head { number: pin.number, salt: 0 }.encode());
+    if let Err(error) = file.and_then(|file| file.write_all_at(&head, 0).and_then(|()| file.sync_data())) {
+        tracing::warn!(%error, file = %pin.path.display(), "cannot restore the header of a log segment");
     }
 }
 

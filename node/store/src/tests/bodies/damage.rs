@@ -76,14 +76,36 @@ fn a_damaged_segment_is_reported_until_the_log_can_start_without_it() {
 
 #[test]
 fn the_header_of_a_retained_segment_is_not_needed_to_start_and_the_scrub_restores_it() {
-    for is_scrubbed in [false, true] {
+    for (segment, is_scrubbed) in [(1, false), (1, true), (4, true)] {
         let node = Node::with_backlog();
         node.store.flush().unwrap();
-        let file = fs::File::options().write(true).open(&node.log.segments().pin(1).unwrap().path).unwrap();
+        let file = fs::File::options().write(true).open(&node.log.segments().pin(segment).unwrap().path).unwrap();
         std::os::unix::fs::FileExt::write_all_at(&file, &[7; 8_192], 0).unwrap();
         if is_scrubbed {
             node.log.scrub(|_| Ok(())).unwrap();
+            node.log.tidy(false).unwrap();
         }
         assert_eq!(node.crash().store.verify().is_ok(), is_scrubbed);
     }
+}
+
+#[test]
+fn after_a_scrub_a_start_replays_no_segment_that_it_has_skipped() {
+    let node = Node::open(tempfile::tempdir().unwrap());
+    let entries = [(1, 40_000), (2, 40_000), (3, 10)].map(|(index, bytes)| Entry {
+        index,
+        term: 1,
+        data: vec![index as u8; bytes].into(),
+        ..Entry::default()
+    });
+    for entry in &entries {
+        node.log.truncate_prefix(3, entry.index.saturating_sub(2), 1).unwrap();
+        node.log
+            .append(&[ShardAppend { shard: 3, entries: std::slice::from_ref(entry), ..ShardAppend::default() }])
+            .unwrap();
+    }
+    flip(&node.data.path().join("log"), &entries[0].data);
+    assert!(SegmentLog::open_read_only(&node.data.path().join("log")).is_err());
+    node.log.scrub(|_| Ok(())).and_then(|()| node.log.tidy(false)).unwrap();
+    assert_eq!(node.crash().log.load(3).last_index, 3);
 }
