@@ -60,7 +60,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is short of CPU, so the jobs of dead workers are not restarted."
+          summary: "{{ $labels.instance }} is short of CPU, so the jobs of dead workers restart late."
       - alert: MosoConfigFails
         expr: moso_config_failing{job="moso"} == 1
         for: 5m

@@ -387,7 +387,7 @@ tests:
         eval_time: 10m
         exp_alerts:
           - exp_labels: {severity: warning, job: moso, instance: a}
-            exp_annotations: {summary: "a is short of CPU, so the jobs of dead workers are not restarted."}
+            exp_annotations: {summary: "a is short of CPU, so the jobs of dead workers restart late."}
       - {alertname: MosoConfigFails, eval_time: 0m, exp_alerts: []}
       - alertname: MosoConfigFails
         eval_time: 10m

@@ -293,6 +293,8 @@ impl Worker {
     /// Runs until [`WorkerHandle::drain`] or [`WorkerHandle::abort`] is called, or it [leaves](Leaving). Each job runs in its own task, and
     /// fails if that panics. Dropping the future aborts the jobs; their leases then expire.
     ///
+    /// At the start, it waits for busy nodes for up to 15 times the retry budget, unless all refuse its connections.
+    ///
     /// # Errors
     /// [`Error::Refused`] if the cluster rejects the worker, for example because a queue does not exist; running jobs
     /// end and are reported first. [`Error::Unreachable`] if no node answers at the start, or during an abort. In

@@ -129,7 +129,9 @@ impl ClusterInfo {
             Some(replication.iter().filter(|(_, of)| of.is_none()).map(|(shard, _)| *shard).collect());
         health.degraded_shards = replication.into_values().flatten().collect();
         health.damaged_bodies = own.damaged_bodies.load(Ordering::Relaxed);
+        health.lost_bodies = own.lost_bodies.load(Ordering::Relaxed);
         health.config_fails = own.config_fails.load(Ordering::Relaxed);
+        health.is_stopping = own.is_stopping();
         health.is_starved = own.starvation.is_starved(self.clock.mono_ms());
         health
     }

@@ -22,6 +22,7 @@ pub struct HealthState {
     /// The shards led here whose replicas have been examined. `None`: all of them are current.
     pub replication: Mutex<BTreeMap<u16, Option<DegradedShard>>>,
     pub damaged_bodies: AtomicU32,
+    pub lost_bodies: AtomicU32,
     pub config_fails: AtomicBool,
     pub starvation: super::starvation::Starvation,
 }
@@ -29,7 +30,7 @@ pub struct HealthState {
 impl HealthState {
     pub fn new(disk: Arc<Disk>, failing_tasks: FailingTasks) -> Self {
         let (lost, stale, log_damage, outlook, is_stopping) = Default::default();
-        let (disk_usage, replication, damaged_bodies, config_fails, starvation) = Default::default();
+        let (disk_usage, replication, lost_bodies, damaged_bodies, config_fails, starvation) = Default::default();
         HealthState {
             disk,
             failing_tasks,
@@ -40,6 +41,7 @@ impl HealthState {
             is_stopping,
             disk_usage,
             replication,
+            lost_bodies,
             damaged_bodies,
             config_fails,
             starvation,

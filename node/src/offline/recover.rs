@@ -173,6 +173,8 @@ impl<'a> Recovery<'a> {
                 self.copy_state(&replica.path).map(|()| String::new())
             };
             let replayed = copied.and_then(|lost| Ok((self.replayed(shard, &replica.path, log)?, lost)));
+            let checked = |store: &StateStore| if salvages || shard == 0 { Ok(()) } else { check_bodies(shard, store) };
+            let replayed = replayed.and_then(|(store, lost)| checked(&store).map(|()| (store, lost)));
             match replayed.and_then(|(store, lost)| Ok((self.seal(shard, store)?, lost))) {
                 Ok((part, lost)) => {
                     self.report +=
@@ -297,6 +299,11 @@ impl<'a> Recovery<'a> {
             files: made.files.iter().map(file).collect::<Result<_>>()?,
         })
     }
+}
+
+fn check_bodies(shard: u16, store: &StateStore) -> Result<()> {
+    let absent = store.absent_bodies(needed_bodies(store, &load_machine(shard, store)?)?)?;
+    absent.first().map_or(Ok(()), |seq| Err(Error::damaged(shard, "body", *seq, "it is missing")))
 }
 
 fn replay<M: Records>(mut machine: M, shard: u16, store: &StateStore, log: &SegmentLog) -> Result<()> {

@@ -88,6 +88,10 @@ impl BackupsApi {
                 format!("this node is already creating {BACKUPS_MAX} backup snapshots, which is the limit"),
             )
         })?;
+        let disk = self.source.local.node_state.health.disk();
+        if let Some(why) = disk.refusal().filter(|_| disk.ledger.room(moso_store::disk::Draw::Cleanup) == 0) {
+            return Err(Fault::new(Code::WrongState, why));
+        }
         let store = self.source.confirmed(shard).await?;
         let dir =
             moso_store::outgoing_dir(&self.source.data).join(format!("backup-{shard}-{:016x}", rand::random::<u64>()));

@@ -157,7 +157,7 @@ impl LocalShards {
         let Some(behind) = self.node_state.ends().overworked_for() else { return Ok(()) };
         let why = || {
             format!(
-                "node {} cannot write the job history as fast as jobs end; try again shortly. An operator should move \
+                "node {} cannot write the job history as fast as jobs end. An operator should move \
                  the history to faster storage",
                 disk.node()
             )

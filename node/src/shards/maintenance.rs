@@ -226,7 +226,7 @@ impl Maintenance {
     }
 
     /// Truncates the flushed part of the log, up to where every replica has it on disk. Replicas that lag too far behind
-    /// are not waited for: they get a snapshot. Nor are those without space, or absent ones if this disk is full.
+    /// are not waited for: they get a snapshot. Nor are those that have long been without space.
     fn truncate<K: Kind>(&mut self, group: &mut Group<K>, node_state: &NodeState) {
         let shard = group.shard;
         let Some(entry) = self.groups.get(&shard) else { return };
@@ -240,12 +240,13 @@ impl Maintenance {
         let exhausted = &node_state.health.outlook().exhausted;
         let is_hopeless =
             |peer: &moso_shard::PeerProgress| peer.matched < durable && exhausted.contains(&node_of(peer.peer));
-        if node_state.health.disk().level() >= Level::Full || group.replica().progress().iter().any(is_hopeless) {
-            let sound = group
-                .replica()
-                .progress()
-                .into_iter()
-                .filter(|peer| self.peers.is_connected(node_of(peer.peer)) && !is_hopeless(peer));
+        if shard > 0 && node_state.health.disk().level() >= Level::Full {
+            // Not none at all: a replica that returns to a full cluster has room for a few entries, but not for a snapshot.
+            floors.laggards =
+                floors.laggards.max(entry.retention.floors(position, Budget::new(self.keep_bytes / 8, 1)).laggards);
+        }
+        if shard > 0 && group.replica().progress().iter().any(is_hopeless) {
+            let sound = group.replica().progress().into_iter().filter(|peer| !is_hopeless(peer));
             floors.laggards = floors.laggards.max(sound.map(|peer| peer.matched).fold(durable, u64::min));
         }
         [floors.laggards, floors.transfers] =

@@ -133,9 +133,14 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
         let advice = "The node restarts the task automatically. This is a bug: please report it with the node's log.";
         found.push(problem(&format!("has a failing background task, {task:?}"), advice, true));
     }
+    if health.lost_bodies > 0 {
+        let what =
+            format!("has lost {} damaged job bodies, whose jobs fail if they have yet to run", health.lost_bodies);
+        found.push(problem(&what, "Its log has their IDs. Check its disk.", false));
+    }
     if node.up && health.is_starved {
         found.push(problem(
-            "is short of CPU, so leases do not expire",
+            "is short of CPU, so the jobs of dead workers restart late",
             "Give it more CPU, or stop other programs on its machine.",
             false,
         ));

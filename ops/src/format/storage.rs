@@ -46,12 +46,14 @@ pub fn of_disk(node: &NodeView, health: &NodeHealth) -> Vec<Finding> {
     let full_in_s = health.disk_usage.as_ref().and_then(|usage| usage.full_in_s);
     if node.disk_low {
         let effect = match disk.exhausted_s {
-            Some(_) => ", and takes no more log entries",
+            Some(_) => " or full, and takes no more log entries",
             None if disk.refuses_leases => ", and has no room for the results of further jobs",
             None if disk.is_outgrown => ", so its shards refuse submissions",
             None => "",
         };
-        found.push((format!("Node {id} has a disk that is nearly full{effect}."), RELIEVE, true));
+        let advice =
+            if disk.exhausted_s.is_some() { "Remove other programs' files from it, or enlarge it." } else { RELIEVE };
+        found.push((format!("Node {id} has a disk that is nearly full{effect}."), advice, true));
     } else if let Some(seconds) = full_in_s.filter(|seconds| node.up && *seconds < FORECAST_S) {
         found.push((
             format!("At the present rate, the disk of node {id} will be full in {}.", span(seconds)),
@@ -62,7 +64,7 @@ pub fn of_disk(node: &NodeView, health: &NodeHealth) -> Vec<Finding> {
     if node.up && !disk.crowded_shards.is_empty() {
         found.push((
             format!("Node {id} lacks the disk space to catch up with {}.", shards(&disk.crowded_shards)),
-            RELIEVE,
+            "It makes room by itself if it can. If this lasts for minutes, remove jobs or enlarge the disk.",
             true,
         ));
     }

@@ -59,10 +59,14 @@ pub struct NodeHealth {
     pub degraded_shards: Vec<DegradedShard>,
     /// The number of job bodies that it cannot read, and is fetching from other replicas.
     pub damaged_bodies: u32,
+    /// The number of damaged bodies for which it has found no sound copy since it started.
+    pub lost_bodies: u32,
     /// Whether `moso-node --check-config` would find a mistake in its present files.
     pub config_fails: bool,
     /// Whether it is too short of CPU to serve its workers.
     pub is_starved: bool,
+    /// Whether it is shutting down.
+    pub is_stopping: bool,
 }
 
 /// What a node refuses for lack of disk space.

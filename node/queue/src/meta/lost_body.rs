@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-/// A replica writes what it has applied within this time, ms.
+/// A replica writes what it has applied within this time, ms. A passing I/O error is also over by then.
 const WRITTEN_WITHIN_MS: u64 = 10_000;
 
 /// The search for one body.
@@ -11,16 +11,18 @@ pub struct Search {
     index: u64,
     /// For each node, the index of its last answer, and since when it has given that.
     progress: BTreeMap<u32, (u64, u64)>,
+    began_ms: Option<u64>,
 }
 
 impl Search {
     pub fn new(index: u64) -> Search {
-        Search { index, progress: BTreeMap::new() }
+        Search { index, progress: BTreeMap::new(), began_ms: None }
     }
 
     /// Takes, for each other replica, its node and the index of a state without the body. `None` stands for a replica
     /// that may have it, such as one that did not answer.
     pub fn is_lost(&mut self, answers: &[(u32, Option<u64>)], now_ms: u64) -> bool {
+        let began_ms = *self.began_ms.get_or_insert(now_ms);
         let before = std::mem::take(&mut self.progress);
         let lacks = |&&(node, written): &&(u32, Option<u64>)| {
             let Some(written) = written else { return false };
@@ -29,7 +31,7 @@ impl Search {
             // A replica that stands still waits for a snapshot, which the damaged body holds up.
             written >= self.index || now_ms >= since_ms + WRITTEN_WITHIN_MS
         };
-        answers.iter().filter(lacks).count() == answers.len()
+        answers.iter().filter(lacks).count() == answers.len() && now_ms >= began_ms + WRITTEN_WITHIN_MS
     }
 }
 
@@ -44,6 +46,7 @@ mod tests {
         let verdicts =
             answers.map(|(third, step)| search.is_lost(&[(2, Some(100)), (3, third)], step * WRITTEN_WITHIN_MS));
         assert_eq!(verdicts.collect::<Vec<_>>(), [false, false, false, false, true, true]);
-        assert!(search.is_lost(&[], 0));
+        let mut alone = Search::new(100);
+        assert_eq!([0, WRITTEN_WITHIN_MS].map(|now_ms| alone.is_lost(&[], now_ms)), [false, true]);
     }
 }

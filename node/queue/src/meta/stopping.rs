@@ -1,6 +1,6 @@
 //! Decides whether a node can be stopped without making a shard unavailable.
 
-use moso_proto::health::Status;
+use moso_proto::health::{NodeHealth, Status};
 use moso_proto::view::ShardView;
 
 /// The node of each voter, and whether that replica is current.
@@ -18,8 +18,12 @@ pub struct Views<'a> {
 
 impl Views<'_> {
     /// # Errors
-    /// A message that names the shards that need the node.
+    /// A message that names the shards that need the node, or says that it could not return.
     pub fn check_stop(&self, node: u32) -> Result<(), String> {
+        let own = self.now.of(node);
+        if own.log_damage.is_some() || own.config_fails || own.unreadable_replicas.contains(&0) {
+            return Err("it may not start again: see `moso doctor`".into());
+        }
         self.check(node, |voters| {
             let (left, needed) =
                 (voters.iter().filter(|voter| voter.1 && voter.0 != node).count(), voters.len() / 2 + 1);
@@ -76,6 +80,10 @@ impl Views<'_> {
                 (_, None) => return Err("has a replica that is behind"),
             };
         for (node, is_current) in sets.iter_mut().flatten() {
+            let is_out = |of: &NodeHealth| {
+                of.is_stopping || of.disk.exhausted_s.is_some() || of.stale_replicas.contains(&view.shard)
+            };
+            *is_current &= !self.now.health.iter().any(|of| of.node == *node && is_out(of));
             *is_current &=
                 find(*node).is_some_and(|node| !node.disk_stuck && !node.damaged_replicas.contains(&view.shard));
         }
@@ -91,7 +99,7 @@ impl Views<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use moso_proto::health::{DegradedShard, NodeHealth};
+    use moso_proto::health::DegradedShard;
     use moso_proto::view::{Cluster, NodeView};
 
     /// Node 1 leads shard 7, of which node 4 has no replica.
@@ -133,5 +141,10 @@ mod tests {
     fn the_followers_of_an_older_leader_may_lag_under_load_but_not_stand_still() {
         assert_eq!(stoppable(&status(500, 15, None)), [1, 2, 3, 4]);
         assert_eq!(stoppable(&status(100, 15, None)), [4]);
+        let mut now = status(100, 0, None);
+        now.health[0].disk.exhausted_s = Some(1);
+        assert_eq!(stoppable(&now), [1, 4]);
+        now.health[0].config_fails = true;
+        assert_eq!(stoppable(&now), [4]);
     }
 }

@@ -38,7 +38,8 @@ pub async fn run(router: Arc<Router>) {
             }
         }
         state.health.damaged_bodies.store(searches.len() as u32, Ordering::Relaxed);
-        metrics::gauge!("moso_bodies_damaged").set(searches.len() as f64);
+        metrics::gauge!("moso_bodies_damaged")
+            .set(searches.len() as f64 + f64::from(state.health.lost_bodies.load(Ordering::Relaxed)));
     }
 }
 
@@ -82,6 +83,9 @@ impl Body<'_> {
             }
             store.note_defect(seq, Defect::Certain);
         }
+        if own_copy(state, shard, seq).await?.body.is_some() {
+            return Ok(true);
+        }
         let meta = state.meta.load_full();
         let rebuild = || store.noted(Error::damaged(shard, "body", seq, "it is missing or unreadable"));
         if meta.level() < level::BODY_TRANSFERS {
@@ -112,9 +116,7 @@ impl Body<'_> {
                 Some(false) => answers.push((node, None)),
                 None => {
                     // Nothing could verify the copy, and a state that has lost one row may have lost others.
-                    if !matches!(store.body(seq), Ok(Some(_))) {
-                        rebuild();
-                    }
+                    rebuild();
                     return Ok(true);
                 }
             }
@@ -122,6 +124,7 @@ impl Body<'_> {
         let is_lost = search.is_lost(&answers, state.clock.mono_ms());
         if is_lost {
             self.replace(None).await?;
+            state.health.lost_bodies.fetch_add(1, Ordering::Relaxed);
             tracing::error!(
                 id,
                 "a job body is damaged, and no replica has a sound copy; if its job is waiting, it will fail"

@@ -16,9 +16,10 @@ impl<K: Kind> Group<K> {
         let (behind, members) =
             (self.followers.behind(replica, |peer| is_reachable(peer) && exists(peer), now_ms), replica.conf_state());
         let is_current = |peer: &u64| {
-            let is_fit =
-                !state.is_draining(node_of(*peer)) && !outlook.health.damaged.contains(&(self.shard, node_of(*peer)));
-            is_fit && is_reachable(*peer) && exists(*peer) && !behind.contains_key(peer)
+            !outlook.health.damaged.contains(&(self.shard, node_of(*peer)))
+                && is_reachable(*peer)
+                && exists(*peer)
+                && !behind.contains_key(peer)
         };
         let is_settled = members.voters_outgoing.is_empty() && members.voters.len() == wanted.voters.len();
         let is_whole = is_settled

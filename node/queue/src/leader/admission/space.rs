@@ -20,7 +20,7 @@ pub fn refusal(shard: u16, voters: impl Iterator<Item = u32> + Clone, space: imp
     let with = |wanted| voters.clone().filter(move |&node| space(node) == wanted);
     if let Some(node) = with(Space::Outgrown).min() {
         return Some(format!(
-            "the disk of node {node} is nearly full; try again later. Let waiting jobs run, kill and delete jobs, or \
+            "the disk of node {node} is nearly full. Let waiting jobs run, kill and delete jobs, or \
              enlarge the disk: see `moso doctor`"
         ));
     }
