@@ -335,3 +335,15 @@ async fn the_pages_of_a_web_ui_with_tls_are_timed() {
     let printed = passes("moso-bench", &format!("{args} --ca {}", secure.ca.display())).await;
     assert!(printed.contains("2 readers cost the nodes"), "{printed}");
 }
+
+#[needs(root, time)]
+#[tokio::test]
+async fn a_cluster_on_small_disks_is_filled_repaired_and_drained() {
+    let mut bench = Command::new(program("moso-bench"));
+    let sizes =
+        [("RESERVE", "2"), ("DISK_LOW", "8"), ("LOG_SEGMENT", "1"), ("LOG_KEEP", "1"), ("STATE_WRITE_BUFFER", "1")];
+    bench.envs(sizes.map(|(key, mib)| (format!("MOSO_NODE_{key}_MIB"), mib)));
+    bench.args("chaos --shards 3 --small-disks 64,66,68 --minutes 0.01".split(' '));
+    let run = Program::start(&mut bench).end_within(2 * DEADLINE).await;
+    assert!(run.code == Some(0) && run.stdout.ends_with("cycles: ok\n"), "{run:?}");
+}

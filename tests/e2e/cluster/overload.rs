@@ -87,3 +87,26 @@ async fn submissions_are_refused_while_workers_and_operators_continue() {
     late.submit(large_submission()).await.unwrap();
     worker.abort();
 }
+
+#[tokio::test]
+async fn a_starting_worker_waits_for_a_busy_node_but_not_for_one_that_is_down() {
+    use moso_client::{Client, ClientOptions, JobOutcome, Worker};
+    let options = moso_local::LocalOptions { nodes: 1, shards: 1, ..Default::default() };
+    let mut cluster = Cluster::start_with(options).await;
+    cluster.queue("Q").await;
+    let (job, budget) = (cluster.submit_one(task("Q")).await, Duration::from_secs(2));
+    let options = ClientOptions { retry_budget: budget, call_deadline: budget, ..Default::default() };
+    let client = crate::common::eventually("it connects", async || {
+        Client::connect_with(cluster.nodes.addrs(), options.clone()).await.ok()
+    })
+    .await;
+    let work = || Worker::new(&client).queue("Q").run(|_| async { JobOutcome::finished() });
+    cluster.nodes.pause(1).unwrap();
+    let mut worker = tokio::spawn(work());
+    assert!(tokio::time::timeout(3 * budget, &mut worker).await.is_err(), "the worker gave up");
+    cluster.nodes.resume(1).unwrap();
+    cluster.job_in(job, "finished").await;
+    worker.abort();
+    cluster.nodes.kill(1).unwrap();
+    assert!(matches!(work().await, Err(moso_client::Error::Unreachable { .. })));
+}

@@ -305,3 +305,21 @@ async fn a_job_fails_for_its_body_only_if_no_replica_has_a_sound_copy() {
     assert!(format!("{failed:?}").contains("no replica has a sound copy"), "{failed:?}");
     worker.abort();
 }
+
+#[tokio::test]
+async fn a_missing_body_costs_a_recovery_one_job_and_starts_a_repair() {
+    let (mut cluster, bodies, state) = prepared("SCRUB_S", "4").await;
+    let store =
+        moso_store::StateStore::open(&state, 1, &moso_store::SharedRocks::new(&Default::default()).unwrap()).unwrap();
+    let mut batch = store.writer();
+    batch.delete_body(5);
+    store.commit(batch, store.applied().unwrap().0, None).and_then(|()| store.flush()).unwrap();
+    drop(store);
+    let mut recover = Command::new(program("moso-node"));
+    let said = run(recover.current_dir(cluster.nodes.folder()).args(["recover", "node-2", "--to", "new"])).await.stdout;
+    assert!(said.contains("820 live jobs; the bodies of 1 jobs or tasks are LOST"), "{said}");
+    cluster.nodes.restart(2).await.unwrap();
+    until("the replica is rebuilt", async || is_rebuilt(&cluster).await).await;
+    until("node 2 leads", async || cluster.metric(2, "moso_shard_live_jobs{shard=\"1\"}").await == 820.0).await;
+    assert!(leased_bodies(&cluster).await == bodies);
+}

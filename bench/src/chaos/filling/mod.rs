@@ -19,7 +19,8 @@ use std::time::Instant;
 
 /// A node is stopped at this fill level, so that its old states leave little room for snapshots.
 const AWAY_PERCENT: u64 = 40;
-/// What a drained node may use beyond its first start, MiB: ten log files of the default size.
+/// What a drained node may use beyond its first start, MiB: ten log files of the default size, but at most a
+/// quarter of its disk.
 const SLACK_MIB: u64 = 160;
 
 #[derive(Serialize)]
@@ -102,7 +103,7 @@ impl Trial {
         let jobs = QUEUES.iter().map(|queue| backlog.count(queue)).sum();
         self.drain(&backlog).await?;
 
-        let (drained, most) = (Instant::now(), self.empty_mib + SLACK_MIB);
+        let (drained, most) = (Instant::now(), self.empty_mib + SLACK_MIB.min(self.nodes.disks[0].usage_mib()?.1 / 4));
         self.nodes
             .until(async |nodes| {
                 ensure!(nodes.used_mib().iter().all(|used| *used <= most), "a drained node uses more than {most} MiB");

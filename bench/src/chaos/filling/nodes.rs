@@ -4,7 +4,7 @@ use crate::chaos::disk::SmallDisk;
 use crate::harness::cluster::access::{operator_command, timed};
 use crate::harness::cluster::shard_table;
 use anyhow::{Context, Error, Result, ensure};
-use moso_client::v1::{ActRequest, Kill, Selector, act_request::Action};
+use moso_client::v1::{JobResult, Outcome};
 use moso_client::{Client, ClientOptions};
 use moso_local::{LocalCluster, LocalOptions};
 use moso_proto::object::kind;
@@ -12,6 +12,7 @@ use moso_proto::shards::node_of;
 use std::time::{Duration, Instant};
 use tokio::time::sleep;
 
+const FAILOVER_MAX: Duration = Duration::from_secs(60);
 const POLL: Duration = Duration::from_millis(500);
 
 pub struct Nodes {
@@ -86,20 +87,16 @@ impl Nodes {
         } else {
             ensure!(self.cluster.stop_node(node).await?, "node {node} did not exit cleanly");
         }
-        // A read would only prove that the followers answer. Killing a job that does not exist takes an entry.
+        // A read would only prove that the followers answer. A result takes an entry, even if its job does not exist.
         let operator = self.operator().await?;
         let shards = operator.cluster().await?.shards.into_iter().filter(|view| view.shard > 0);
-        let jobs = shards.map(|view| moso_proto::ShardId(view.shard).id(1 << 39)).collect();
-        let request = ActRequest {
-            selector: Some(Selector { jobs, ..Selector::default() }),
-            action: Some(Action::Kill(Kill::default())),
-            ..ActRequest::default()
-        };
-        operator
-            .act(request)
-            .await
-            .map(drop)
-            .with_context(|| format!("a shard is unavailable, although node {node} was safe to stop"))
+        let result =
+            |job_id| JobResult { job_id, attempt: 1, outcome: Outcome::Finished.into(), ..JobResult::default() };
+        let results = shards.map(|view| result(moso_proto::ShardId(view.shard).id(1 << 39))).collect();
+        let mut session = operator.session(moso_client::SessionOptions { worker: "probe".into(), node: None }).await?;
+        let answered = tokio::time::timeout(FAILOVER_MAX, session.report(results)).await;
+        answered.with_context(|| format!("a shard is unavailable, although node {node} was safe to stop"))??;
+        Ok(())
     }
 
     /// Marks a node's replica of the largest shard as damaged, and waits for its replacement.
