@@ -19,6 +19,8 @@ pub const PATIENCE: Duration = Duration::from_secs(30);
 const DRAINING_PARTS: u64 = 32;
 /// Bytes of bodies after which a pass takes on no further segment, so that it does not flood the memtables.
 const PASS_BYTES: u64 = 64 << 20;
+/// A pass uses one part in this many of the free space, because RocksDB may rewrite the tables of four passes at once.
+const ROOM_PARTS: u64 = 8;
 
 /// The state of the disk during a pass.
 #[derive(Clone, Copy)]
@@ -106,7 +108,8 @@ impl Cleaner {
         let (before, mut moved) = (std::mem::take(&mut self.since), 0_u64);
         let backlog: u64 = live.values().sum();
         let mut live = Vec::from_iter(live);
-        live.sort_by_key(|(_, bytes)| *bytes);
+        // Similar segments stay in their order, so that the tables of two passes seldom overlap and need no compaction.
+        live.sort_by_key(|(_, bytes)| (bytes * SPARSE_PARTS).div_ceil(self.segment_bytes));
         live.retain(|&(number, bytes)| {
             if !self.is_sparse(number, bytes, pressure) || stuck.contains(&number) {
                 return false;
@@ -118,7 +121,7 @@ impl Cleaner {
             }
             self.since.insert(key, (since, earlier));
             let is_cheap = (1..self.segment_bytes / NEARLY_EMPTY_PARTS).contains(&bytes);
-            let fits = moved < PASS_BYTES.min(pressure.room / 4) && moved + bytes <= pressure.room;
+            let fits = moved < PASS_BYTES.min(pressure.room / ROOM_PARTS) && moved + bytes <= pressure.room;
             let is_due = (pressure.is_urgent || is_cheap || now >= since + PATIENCE) && (bytes == 0 || fits);
             if is_due {
                 moved += bytes;
@@ -165,6 +168,14 @@ mod tests {
             );
             assert_eq!(due.contains_key(&1), is_due, "pass {pass}");
         }
+    }
+
+    #[test]
+    fn a_pass_takes_neighbouring_segments_and_leaves_room_for_a_compaction() {
+        let live = BTreeMap::from([(1, 700), (2, 420), (3, 440), (4, 400), (5, 410), (6, 100)]);
+        let pressure = Pressure { is_urgent: true, room: 7_000 };
+        let due = Cleaner::new(1_000).due(live, &BTreeSet::new(), pressure, Instant::now());
+        assert_eq!(Vec::from_iter(due.into_keys()), [2, 3, 6]);
     }
 
     #[test]

@@ -299,6 +299,10 @@ impl SpaceReclaimer for Disk {
     fn disk_is_low(&self) -> bool {
         self.level() != Level::Enough || self.has_shortages.load(Ordering::Relaxed)
     }
+
+    fn is_cleaning(&self) -> bool {
+        self.ledger.is_cleaning()
+    }
 }
 
 #[cfg(test)]

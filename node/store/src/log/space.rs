@@ -18,6 +18,11 @@ pub trait SpaceReclaimer: Send + Sync {
     fn disk_is_low(&self) -> bool {
         false
     }
+
+    /// Whether bodies are being moved to free space. Their old files are then deleted, even if there is enough again.
+    fn is_cleaning(&self) -> bool {
+        false
+    }
 }
 
 /// Writes that wait for space.
@@ -40,6 +45,10 @@ impl Space {
 
     pub fn is_low(&self) -> bool {
         self.reclaimer.as_ref().is_some_and(|reclaimer| reclaimer.disk_is_low())
+    }
+
+    pub fn is_cleaning(&self) -> bool {
+        self.reclaimer.as_ref().is_some_and(|reclaimer| reclaimer.is_cleaning())
     }
 
     /// Repeats `write` while the disk is full and `reclaimer` can free space.

@@ -44,7 +44,7 @@ impl SegmentLog {
                 // Otherwise each direct write would have to evict the pages that were cached when bodies were read.
                 let _ = posix_fadvise(&file, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
                 if let Some(mut writer) = self.writer.try_lock_for(WRITER_WAIT)
-                    && writer.spares.has_room(self.space.is_low())
+                    && writer.spares.has_room(self.space.is_low() || self.space.is_cleaning())
                 {
                     writer.spares.add(&mut vec![(released.slot, Arc::new(file))]);
                     continue;
