@@ -30,7 +30,7 @@ pub async fn run(router: Arc<Router>) {
         for (shard, store) in stores {
             for (seq, defect) in store.defects() {
                 let mut search = earlier.remove(&(shard, seq)).unwrap_or_else(|| Search::new(written(&store)));
-                if (Body { router: &router, shard, store: &store, seq }).mend(defect, &mut search).await == Ok(true) {
+                if (Body { router: &router, shard, store: &store, seq }).fix(defect, &mut search).await == Ok(true) {
                     store.forget_defect(seq);
                 } else {
                     searches.insert((shard, seq), search);
@@ -70,7 +70,7 @@ struct Body<'a> {
 
 impl Body<'_> {
     /// Returns whether nothing is left to do.
-    async fn mend(&self, defect: Defect, search: &mut Search) -> Result<bool, Fault> {
+    async fn fix(&self, defect: Defect, search: &mut Search) -> Result<bool, Fault> {
         let &Body { router, shard, store, seq } = self;
         let (state, id) = (&router.node_state, ShardId(shard).id(seq));
         if defect == Defect::Suspected {
