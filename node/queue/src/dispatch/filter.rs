@@ -2,6 +2,7 @@
 
 use crate::meta::QueueEntry;
 use crate::records::class::ClassKey;
+use crate::records::site_needs::{STORAGE_CLOSED, SiteNeed};
 use moso_proto::counts::{self, Counts};
 use moso_proto::v1::Resources;
 use moso_proto::{Requirement, pilot};
@@ -50,10 +51,28 @@ pub enum Mismatch {
     Owner,
     /// The queue is kept for jobs that need more memory or time.
     TooSmall,
+    /// The site lacks containers, hardware or network access.
+    Site,
+    /// The site's policy gives no share to such jobs.
+    Policy,
+    /// The site's storage takes no files.
+    Storage,
 }
 
 fn is_for_pilots(class: &ClassKey) -> bool {
     *class.body_type == *pilot::BODY_TYPE
+}
+
+/// Whether a job fits one of the resource types that ATLAS has besides the four that moso assigns.
+fn is_within(resource_type: &str, class: &ClassKey) -> bool {
+    let (cores, core_mib) =
+        (if class.cores > 1 { "MCORE" } else { "SCORE" }, class.memory_mib.div_ceil(class.cores.max(1)));
+    *class.resource_type == *pilot::resource_type(class.cores, class.memory_mib)
+        && match resource_type.strip_prefix(cores) {
+            Some("_LOMEM") => (1..=1_000).contains(&core_mib),
+            Some("_VHIMEM") => core_mib > 3_000,
+            _ => false,
+        }
 }
 
 /// Whether a worker with this label or set takes jobs with `label`.
@@ -145,13 +164,25 @@ impl WorkerOffer {
         if is_for_pilots && !is_own && self.body_types.is_empty() {
             return Some(Mismatch::Body);
         }
-        let limited = || (is_for_pilots || !is_own).then(|| self.limits_at(queue, class).mismatch(class))?;
-        let too_small = || (is_for_pilots && !is_own && queue.site.is_too_small(class)).then_some(Mismatch::TooSmall);
-        self.mismatch(class).or_else(limited).or_else(too_small)
+        let (site, run_s) = (&queue.site, queue.site.run_s(class));
+        let limited = || (is_for_pilots || !is_own).then(|| self.limits_at(queue, class).mismatch_for(class, run_s))?;
+        self.mismatch_for(class, run_s).or_else(limited).or_else(|| match () {
+            () if !is_for_pilots => None,
+            () if !is_own && site.is_too_small(class) => Some(Mismatch::TooSmall),
+            () if site.features.lacks(class.site_needs(), is_own).is_some() => Some(Mismatch::Site),
+            () if !is_own && site.policy.forbids(class) => Some(Mismatch::Policy),
+            () => (self.offers(STORAGE_CLOSED) && class.kind_of_work().is_some()).then_some(Mismatch::Storage),
+        })
     }
 
     /// Applies all filters in PanDA's order. `None`: the worker fits.
     pub fn mismatch(&self, class: &ClassKey) -> Option<Mismatch> {
+        self.mismatch_for(class, class.run_s())
+    }
+
+    /// Like [`mismatch`](Self::mismatch), for jobs that run so long on this worker.
+    pub fn mismatch_for(&self, class: &ClassKey, run_s: u32) -> Option<Mismatch> {
+        let is_for_site = |tag| is_for_pilots(class) && SiteNeed::of_tag(tag).is_some();
         let over = |offer: u32, need: u32| offer != 0 && need > offer;
         let is_unknown = self.body_types.is_empty() || class.body_type.is_empty();
         if !is_unknown && !self.body_types.iter().any(|known| **known == *class.body_type) {
@@ -164,14 +195,15 @@ impl WorkerOffer {
             Some(Mismatch::Disk)
         } else if self.lacks(class).is_some() {
             Some(Mismatch::Count)
-        } else if over(self.remaining_s, class.run_s()) {
+        } else if over(self.remaining_s, run_s) {
             Some(Mismatch::Time)
         } else if !self.resource_type.is_empty()
             && !class.resource_type.is_empty()
             && *self.resource_type != *class.resource_type
+            && !is_within(&self.resource_type, class)
         {
             Some(Mismatch::ResourceType)
-        } else if class.requirements().worker_tags().any(|tag| !self.offers(tag)) {
+        } else if class.requirements().worker_tags().any(|tag| !self.offers(tag) && !is_for_site(tag)) {
             Some(Mismatch::Tags)
         } else if !label_in_set(&self.label, &class.label) {
             Some(Mismatch::Label)
@@ -256,9 +288,73 @@ mod tests {
             (r#"{"corecount": "4"}"#, Some(Mismatch::Cores)),
             (r#"{"corecount": 8, "maxwdir": 800, "maxtime": null}"#, Some(Mismatch::Disk)),
         ] {
-            let site = crate::meta::Site::new(&serde_json::from_str(data).unwrap()).into();
+            let site = crate::meta::Site::new(&serde_json::from_str(data).unwrap(), &[]).into();
             let queue = QueueEntry { site, ..plain.clone() };
             assert_eq!([1, 2].map(|to| wide.mismatch_at(&queue, &job(to))), [expected; 2], "{data}");
+        }
+    }
+
+    #[test]
+    fn requirements_for_sites_follow_the_data_of_the_queue() {
+        use Mismatch::{Policy, Site, Time};
+        let pilot = WorkerOffer { body_types: ["panda".into()].into(), remaining_s: 8_000, ..WorkerOffer::default() };
+        let (policy, evgen) = ("fairsharepolicy", SiteNeed::Work("evgen"));
+        for (need, expected_s, field, value, expected) in [
+            (SiteNeed::Network("http"), 0, "wnconnectivity", "full#IPv4", None),
+            (SiteNeed::Network("full"), 0, "wnconnectivity", "http", Some(Site)),
+            (SiteNeed::Network("#ipv6"), 0, "wnconnectivity", "full#IPv4", Some(Site)),
+            (SiteNeed::Containers, 0, "container_type", "apptainer:pilot", None),
+            (SiteNeed::Containers, 0, "container_type", "", Some(Site)),
+            (SiteNeed::CorePower(10), 10_000, "corepower", "25", None),
+            (SiteNeed::CorePower(10), 7_000, "corepower", "8.5", Some(Time)),
+            (evgen, 7_000, "corepower", "8.5", None),
+            (evgen, 0, policy, "type=evgen:0%", Some(Policy)),
+            (evgen, 0, policy, "type=(simul|ev*):10%, type=any:0%", None),
+            (evgen, 0, policy, "group=AP_*:0", None),
+            (evgen, 0, policy, "gshare=MC:0", Some(Policy)),
+            (evgen, 0, policy, "priority<400:0", None),
+            // A task from before the upgrade.
+            (SiteNeed::CorePower(10), 0, policy, "type=any:0%", None),
+        ] {
+            let data = [(field.to_owned(), value.into())].into_iter().collect();
+            let queue = QueueEntry {
+                id: 1,
+                site: crate::meta::Site::new(&data, &[(0, "production/MC")]).into(),
+                ..QueueEntry::default()
+            };
+            let class = ClassKey {
+                cores: 1,
+                expected_s,
+                tags: vec![need.to_string().into()],
+                body_type: "panda".into(),
+                ..ClassKey::default()
+            };
+            assert_eq!(pilot.mismatch_at(&queue, &class), expected, "{need} {value}");
+            let closed = WorkerOffer { tags: vec![STORAGE_CLOSED.into()], ..pilot.clone() };
+            assert_eq!(closed.mismatch_at(&queue, &class), expected.or((need == evgen).then_some(Mismatch::Storage)));
+        }
+    }
+
+    #[test]
+    fn further_resource_types_are_matched_by_their_bounds() {
+        for (asked, cores, memory_mib, fits) in [
+            ("SCORE_LOMEM", 1, 1_000, true),
+            ("SCORE_LOMEM", 1, 1_001, false),
+            ("SCORE_LOMEM", 8, 800, false),
+            ("MCORE_VHIMEM", 2, 8_000, true),
+            ("SCORE", 1, 500, true),
+        ] {
+            let class = ClassKey {
+                cores,
+                memory_mib,
+                resource_type: pilot::resource_type(cores, memory_mib).into(),
+                ..ClassKey::default()
+            };
+            assert_eq!(
+                WorkerOffer { resource_type: asked.into(), ..WorkerOffer::default() }.fits(&class),
+                fits,
+                "{asked} {memory_mib}"
+            );
         }
     }
 

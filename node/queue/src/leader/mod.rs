@@ -3,6 +3,7 @@
 pub mod admission;
 pub mod control;
 pub mod duties;
+pub mod feeding;
 #[cfg(test)]
 mod fixtures;
 pub mod leases;

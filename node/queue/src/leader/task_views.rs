@@ -4,6 +4,7 @@ use crate::meta::MetaView;
 use crate::records::ended::EndedTask;
 use crate::records::near::Transfer;
 use crate::records::plan::Stage;
+use crate::records::plan::feed::{SourceState, Trigger};
 use crate::records::task::Task;
 use crate::records::workflow::{Steps, Stop, WatchEnd};
 use crate::{ClassKey, Machine};
@@ -129,6 +130,9 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
             format!("not all outputs are in place (retry the task once the cause is fixed): {refused}")
         }
         _ if workflow.held => format!("it is held: run `moso release --task {id}` to continue"),
+        _ if let Some(feed) = steps.work.feed().filter(|feed| feed.source == SourceState::Incomplete) => {
+            format!("its input is incomplete (retry the task once the cause is fixed): {}", feed.note)
+        }
         _ if steps.build.is_some_and(failed) => format!("its build has failed: run `moso retry {id}` to build again"),
         _ if let Some(verdict) = stale_verdict(steps, id) => verdict,
         _ if steps.merge.is_some_and(failed) => format!("its merge has failed: run `moso retry {id}` to merge again"),
@@ -143,8 +147,12 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
                 steps.unmerged()
             )
         }
+        _ if let Some(verdict) = source_verdict(steps) => verdict,
         _ if let Some(verdict) = transfer_verdict(steps.work, id) => verdict,
-        _ => return parent_verdict(steps, id).filter(|_| !steps.work.is_paused()),
+        _ => {
+            return parent_verdict(steps, id)
+                .filter(|_| !matches!(steps.work.stage(), Some(Stage::Paused | Stage::Stopped)));
+        }
     })
 }
 
@@ -172,6 +180,20 @@ fn transfer_verdict(work: &Task, id: u64) -> Option<String> {
     Some(format!(
         "its input is being transferred to {to}: {note}. Run `moso release --task {id}` to continue without it"
     ))
+}
+
+/// What the task's source waits for, or what its owner must know about the files that it has delivered.
+fn source_verdict(steps: Steps<'_>) -> Option<String> {
+    let feed = steps.work.feed().filter(|_| !steps.work.is_paused() && !steps.needs_transfer())?;
+    let parent = steps.workflow.parent.as_ref();
+    let has_news = if feed.source == SourceState::Open { steps.is_fed() } else { !steps.lacks_input() };
+    match parent.filter(|parent| !parent.is_complete() && feed.trigger != Trigger::ParentsOutput) {
+        _ if has_news && !feed.note.is_empty() => Some(feed.note.to_string()),
+        Some(parent) if steps.is_fed() => {
+            Some(format!("its input is complete only after task {} has ended", parent.task))
+        }
+        _ => None,
+    }
 }
 
 fn watch_verdict(steps: Steps<'_>, id: u64) -> String {

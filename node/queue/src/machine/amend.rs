@@ -38,9 +38,16 @@ impl Amend {
             key.queue = if change.queue > 0 { change.queue } else { key.queue };
             ended.job.priority = change.priority.unwrap_or(ended.job.priority);
         }
+        if let Some(tags) = self.site_needs(role) {
+            Arc::make_mut(&mut ended.key).set_site_needs(tags);
+        }
         if let Some(body_type) = self.body_type(role) {
             Arc::make_mut(&mut ended.key).body_type = body_type.into();
         }
+    }
+
+    fn site_needs(&self, step: Role) -> Option<&[String]> {
+        self.site_needs.iter().find(|(role, _)| *role == step).map(|(_, tags)| &tags[..])
     }
 
     fn body_type(&self, step: Role) -> Option<&str> {
@@ -81,6 +88,9 @@ impl Machine {
             if let Some(step) = step.filter(|step| self.tasks.contains_key(step)) {
                 if let Some(body_type) = amend.body_type(change.role()) {
                     self.set_body_type(step, body_type, effects);
+                }
+                if let Some(tags) = amend.site_needs(change.role()) {
+                    self.set_site_needs(step, tags, effects);
                 }
                 self.amend_step(step, change, actor, effects);
             }
@@ -141,6 +151,16 @@ impl Machine {
         self.reclass_task(seq, |key| key.body_type = body_type.into(), effects);
         for job in self.jobs_of(seq).map(|job| job.seq).collect::<Vec<_>>() {
             self.reclass(job, |key| key.body_type = body_type.into(), effects);
+        }
+    }
+
+    fn set_site_needs(&mut self, seq: u64, tags: &[String], effects: &mut Effects) {
+        let before = self.tasks[&seq].class;
+        self.reclass_task(seq, |key| key.set_site_needs(tags), effects);
+        if self.tasks[&seq].class != before {
+            for job in self.jobs_of(seq).map(|job| job.seq).collect::<Vec<_>>() {
+                self.reclass(job, |key| key.set_site_needs(tags), effects);
+            }
         }
     }
 

@@ -18,7 +18,7 @@ impl Machine {
         if let Err(refusal) = self.check_extension(&extend) {
             return Reply::Refused(refusal);
         }
-        let Extend { submission, content, task, jobs, body, ended, amend, .. } = extend;
+        let Extend { submission, content, task, jobs, body, ended, mut amend, .. } = extend;
         let ended = ended.filter(|_| !self.tasks.contains_key(&task));
         let reopens = ended.is_some();
         if let Some(ended) = ended {
@@ -42,7 +42,18 @@ impl Machine {
             amend.iter().for_each(|amend| self.build_again(task, amend, effects));
             self.revive_step(task);
             self.resume_workflow(task);
-            self.grow(task, jobs, reopens, effects)
+            match amend.as_mut().and_then(|amend| amend.fed.take()) {
+                Some(fed) => {
+                    let work = self.tasks.edit(task).expect("it is live, or was just reopened");
+                    let first = work.first() + u64::from(work.jobs);
+                    if reopens {
+                        work.forgive();
+                    }
+                    self.feed(task, *fed, effects);
+                    first
+                }
+                None => self.grow(task, jobs, reopens, effects),
+            }
         };
         amend.iter().for_each(|amend| self.prefer(task, (first - task - 1) as u32, &amend.near, effects));
         amend.into_iter().for_each(|amend| self.amend(task, *amend, "moso", effects));
@@ -68,8 +79,12 @@ impl Machine {
             );
         }
         let workflow = self.workflow_of(task.seq).or(ended.and_then(|ended| Some(&ended.workflow.as_ref()?.workflow)));
+        let fed = extend.amend.as_ref().and_then(|amend| amend.fed.as_ref());
+        fed.map_or(Ok(()), |fed| fed.check(task))?;
         if task.seq != extend.task
-            || workflow.is_some_and(|workflow| workflow.seq != task.seq || workflow.parent.is_some())
+            || workflow.is_some_and(|workflow| {
+                workflow.seq != task.seq || fed.is_none() && (workflow.parent.is_some() || task.feed().is_some())
+            })
         {
             return refuse(
                 Code::Invalid,
@@ -152,7 +167,9 @@ impl Machine {
         self.task_bytes -= bytes;
         self.classes.counts_mut(task.class)[state as usize] += jobs;
         self.unmade += u64::from(jobs);
-        let waits = task.closed(start).is_some();
+        // The jobs without a record have one state, so a feed gives records to those that may start before the others.
+        let some_wait = task.feed().is_some() && task.closed(u32::MAX).is_some();
+        let waits = some_wait || task.closed(start).is_some();
         if begins && state == JobState::Waiting && !waits {
             self.start_rest(seq, effects);
         } else if state == JobState::Activated {

@@ -23,11 +23,19 @@ impl Machine {
             }
             Step::Go { memory_mib, verdict } => {
                 plan.progress.verdict = verdict;
+                let task = &self.tasks[&task_seq];
+                let waste = task.plan.as_ref().and_then(|plan| plan.waste(&self.classes.get(task.class).key));
                 match self.level >= level::PLACEMENT {
                     true => self.learn(task_seq, memory_mib, effects),
                     false => self.ask_for(task_seq, memory_mib, effects),
                 }
                 self.open(task_seq, effects);
+                if let Some(verdict) = waste {
+                    let plan = self.tasks.edit(task_seq).and_then(|task| task.plan.as_mut()).expect("just opened");
+                    (plan.progress.stage, plan.progress.verdict) = (Stage::Paused, verdict.as_str().into());
+                    self.hold_waiting(task_seq, &Action::Hold(verdict.into()), effects);
+                    self.touch(task_seq);
+                }
             }
             Step::Stop { verdict } => {
                 (plan.progress.verdict, plan.progress.stage) = (verdict, Stage::Stopped);

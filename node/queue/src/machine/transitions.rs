@@ -100,6 +100,9 @@ impl Machine {
             effects.scouted.push(task.seq);
             if state == JobState::Finished && job.seq - task.seq <= u64::from(plan.policy.scouts) {
                 let (sample, usual) = (Sample::of(&job, &report, self.now_ms), &self.classes.get(task.class).key);
+                if let Some(limits) = plan.policy.waste {
+                    limits.count(&mut plan.progress.scout_cpu, key.cores, sample.run_ms, report.cpu_ms);
+                }
                 let is_scaled = self.level >= moso_proto::level::PLACEMENT;
                 let sample = if is_scaled { sample.scaled(plan, usual, &key) } else { sample };
                 plan.progress.samples.push(sample);

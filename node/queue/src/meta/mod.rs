@@ -28,7 +28,7 @@ pub mod voters;
 pub use audit::{AuditEntry, AuditEvent};
 pub use command::MetaCommand;
 pub use machine::MetaReply;
-pub use site::Site;
+pub use site::{DEFAULT_CPU, Features, Site};
 pub use state::MetaMachine;
 pub use view::{MetaView, QueueEntry, ShareEntry, Traits, UserEntry};
 

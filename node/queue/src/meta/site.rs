@@ -1,6 +1,13 @@
 //! What dispatch needs of the data that a queue's pilots read.
 
+mod features;
+mod policy;
+
+pub use features::{DEFAULT_CPU, Features};
+pub use policy::Policy;
+
 use crate::records::class::ClassKey;
+use crate::records::site_needs::SiteNeed;
 use moso_proto::v1::Resources;
 use serde_json::{Map, Value};
 
@@ -15,12 +22,28 @@ pub struct Site {
     pub least_s: u32,
     /// The storages from which its jobs read.
     pub storages: Vec<String>,
+    /// The speed of a core, in thousandths of HS06.
+    pub core_power_milli: u64,
+    pub features: Features,
+    pub policy: Policy,
 }
 
 impl Site {
     /// Whether the site is kept for larger jobs. One that names no time may be long.
     pub fn is_too_small(&self, class: &ClassKey) -> bool {
-        class.memory_mib / class.cores.max(1) < self.least_mib || (1..self.least_s).contains(&class.run_s())
+        class.memory_mib / class.cores.max(1) < self.least_mib || (1..self.least_s).contains(&self.run_s(class))
+    }
+
+    /// How long the jobs will probably run on its cores, s; 0: unknown.
+    pub fn run_s(&self, class: &ClassKey) -> u32 {
+        let assumed =
+            class.site_needs().find_map(|need| if let SiteNeed::CorePower(power) = need { Some(power) } else { None });
+        let Some(assumed) = assumed.filter(|_| self.core_power_milli > 0 && class.expected_s > 0) else {
+            return class.run_s();
+        };
+        let scaled =
+            (u64::from(class.expected_s) * u64::from(assumed)).saturating_mul(1_000).div_ceil(self.core_power_milli);
+        scaled.min(if class.wall_time_s > 0 { class.wall_time_s } else { u32::MAX }.into()) as u32
     }
 
     /// What a pilot allows a job with so many cores: its disk is divided among the cores.
@@ -30,12 +53,14 @@ impl Site {
         Resources { disk_mib, ..self.slot }
     }
 
-    pub fn new(data: &Map<String, Value>) -> Self {
+    /// `shares` has the number and the name of each share.
+    pub fn new(data: &Map<String, Value>, shares: &[(u32, &str)]) -> Self {
         // CRIC has some numbers as texts.
-        let number = |name: &str| {
+        let real = |name: &str| {
             let value = data.get(name).and_then(|value| value.as_f64().or_else(|| value.as_str()?.trim().parse().ok()));
-            value.unwrap_or(0.0) as u32
+            value.unwrap_or(0.0)
         };
+        let number = |name: &str| real(name) as u32;
         let read =
             ["pr", "read_lan"].into_iter().filter_map(|activity| data.get("astorages")?.get(activity)?.as_array());
         let words = data.get("catchall").and_then(Value::as_str).unwrap_or_default();
@@ -46,6 +71,9 @@ impl Site {
             wall_time_s: number("maxtime"),
             least_mib: whole("minrss") / cores.max(1),
             least_s: number("mintime"),
+            core_power_milli: (real("corepower") * 1_000.0) as u64,
+            features: Features::new(data),
+            policy: Policy::new(data.get("fairsharepolicy").and_then(Value::as_str).unwrap_or_default(), shares),
             storages: read.flatten().filter_map(Value::as_str).map(str::to_owned).collect(),
         }
     }
@@ -58,7 +86,7 @@ mod tests {
 
     #[test]
     fn a_site_can_be_kept_for_large_and_long_jobs() {
-        let site = Site::new(json!({"corecount": 8, "minrss": 24_000, "mintime": 600}).as_object().unwrap());
+        let site = Site::new(json!({"corecount": 8, "minrss": 24_000, "mintime": 600}).as_object().unwrap(), &[]);
         let is_left = |(cores, memory_mib, expected_s)| {
             site.is_too_small(&ClassKey { cores, memory_mib, expected_s, ..ClassKey::default() })
         };
@@ -71,7 +99,7 @@ mod tests {
     #[test]
     fn sizes_may_be_given_for_each_core_and_a_job_gets_its_part_of_the_disk() {
         let data = json!({"corecount": 8, "maxrss": 2_000, "maxwdir": 20_000, "catchall": "x=1,per_core_attr"});
-        let site = Site::new(data.as_object().unwrap());
+        let site = Site::new(data.as_object().unwrap(), &[]);
         assert_eq!(site.slot, Resources { cores: 8, memory_mib: 16_000, disk_mib: 160_000 });
         assert_eq!([0, 1, 4, 9].map(|cores| site.slot_for(cores).disk_mib), [20_000, 20_000, 80_000, 160_000]);
     }

@@ -263,6 +263,10 @@ impl MetaView {
             kind::SHARE => {
                 let entry = object.map(share_entry).transpose()?;
                 Arc::make_mut(&mut self.shares).put(name, entry.map(|e| (e.id, e)), |e| e.id);
+                for queue in self.queues().filter(|queue| queue.site.policy.names_shares()).cloned().collect::<Vec<_>>()
+                {
+                    self.put_queue(&queue.name.clone(), Some(queue));
+                }
             }
             kind::USER => {
                 let entry = object.map(user_entry).transpose()?;
@@ -314,7 +318,8 @@ impl MetaView {
             self.pools = None;
         }
         self.readers = None;
-        let site = self.queue_data.get(name).map(Site::new).unwrap_or_default().into();
+        let shares = || self.shares().map(|share| (share.id, share.name.as_str())).collect::<Vec<_>>();
+        let site = self.queue_data.get(name).map(|data| Site::new(data, &shares())).unwrap_or_default().into();
         Arc::make_mut(&mut self.queues).put(name, entry.map(|e| (e.id, QueueEntry { site, ..e })), |e| e.id);
     }
 
@@ -408,11 +413,11 @@ impl MetaView {
         }
     }
 
-    /// Whether the queue, or one of a pool's queues, is offline. Unlike a draining queue, it leases no jobs, so jobs
-    /// can wait in it without disturbing the site.
+    /// Whether jobs can wait in a closed queue or pool without disturbing its sites. A draining queue still leases its own
+    /// jobs, but not those of pools.
     pub fn is_offline(&self, queue: &QueueEntry, now_ms: u64) -> bool {
         match queue.is_pool() {
-            true => self.queues_of(queue.id).any(|queue| queue.state_at(now_ms) == QueueState::Offline),
+            true => self.queues_of(queue.id).any(|queue| !queue.takes_jobs(now_ms)),
             false => queue.state_at(now_ms) == QueueState::Offline,
         }
     }

@@ -20,6 +20,7 @@ pub mod retention;
 pub mod rows;
 pub mod schedule;
 pub mod setting;
+pub mod site_needs;
 mod submit;
 pub mod task;
 pub mod time;

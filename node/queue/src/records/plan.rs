@@ -7,22 +7,28 @@
 //! Later the number of jobs that have finished and failed decides, as the machine counts them: the others are held
 //! after too many failures, and closed once as many have finished as the owner wants.
 
+pub mod feed;
+mod names;
 pub(crate) mod needs;
 mod policy;
 mod progress;
+mod waste;
 
 use crate::base::codec::{Get, Put};
 use crate::base::error::Error;
 use crate::base::tagged::{Section, Tagged, distinct};
 use crate::records::job::{Job, Reason, Report};
 use crate::records::rest_end::RestEnd;
+use feed::SourceState;
 use moso_proto::rules::FaultThen;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
 
+pub use names::NameSeries;
 pub use needs::InputSizes;
 pub use policy::{Pause, TaskPolicy};
 pub use progress::{MemoryEstimate, Sample, Stage, TaskProgress};
+pub use waste::{CpuUse, WasteLimits};
 
 /// Maximum number of tasks for which one task can wait. The leader polls the state of each.
 pub const AFTER_MAX: usize = 100;
@@ -133,10 +139,27 @@ impl Plan {
         }
     }
 
+    /// Whether its source has yet to deliver files, so that the number of its jobs is not final.
+    pub fn expects_input(&self) -> bool {
+        self.progress
+            .feed
+            .as_ref()
+            .is_some_and(|feed| matches!(feed.source, SourceState::Open | SourceState::Incomplete))
+    }
+
+    /// Why the task must pause after its scouts, whose class this was.
+    pub(crate) fn waste(&self, class: &crate::ClassKey) -> Option<String> {
+        let limits = self.policy.waste?;
+        let mut used: Vec<u64> = self.progress.samples.iter().map(|sample| sample.memory_kib / 1_024).collect();
+        used.sort_unstable();
+        limits.verdict(self.progress.scout_cpu, class.cores, class.memory_mib, *used.get(used.len() / 2)?)
+    }
+
     /// Whether this number of finished jobs reaches the goal.
     pub fn is_reached(&self, jobs: u32, finished: u32) -> bool {
         // Other jobs count on an output that is being remade, so its job must neither be closed nor be left failed.
         reaches(finished, jobs, self.policy.goal)
+            && !self.expects_input()
             && self.progress.redo.as_ref().is_none_or(|redo| redo.unfinished.is_empty())
     }
 

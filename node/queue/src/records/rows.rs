@@ -20,6 +20,9 @@
 //!                 12 | seq                      ended workflow
 //!                 13 | seq                      its notifications
 //!                 14 | seq                      the slice that a job reads
+//!                 15 | seq | list u8 | n u32    the n-th input file of a task with a feed
+//!                 16 | seq                      the slice that one of its jobs reads
+//! outputs         17 | seq | attempt u32        files of an attempt that wait for registration
 //! their indexes   20 | owner 0 | time | seq     by the time of their end; the empty owner stands for all
 //!                 21 | owner 0 | key 0 | seq    by key
 //!                 22 | name 0 | seq             by the blobs that they keep
@@ -35,6 +38,7 @@
 
 pub mod batch;
 
+use super::plan::feed::List;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -116,6 +120,27 @@ pub fn ended_notices(seq: u64) -> Vec<u8> {
 
 pub fn slice(job: u64) -> Vec<u8> {
     numbered(0x14, job)
+}
+
+pub fn input_file(task: u64, list: List, n: u32) -> Vec<u8> {
+    with(with(numbered(0x15, task), &[list as u8]), &n.to_be_bytes())
+}
+
+pub fn job_slice(job: u64) -> Vec<u8> {
+    numbered(0x16, job)
+}
+
+pub fn pending_outputs(job: u64, attempt: u32) -> Vec<u8> {
+    with(numbered(0x17, job), &attempt.to_be_bytes())
+}
+
+/// The value of a row of [`pending_outputs`]: files that no task's registration covers.
+#[derive(Clone, Debug, PartialEq, Serialize, serde::Deserialize)]
+pub struct PendingOutputs {
+    pub job: u64,
+    pub attempt: u32,
+    /// In the format of the API that registers them.
+    pub files: Box<str>,
 }
 
 pub fn by_end(owner: &str, ended_ms: u64, seq: u64) -> Vec<u8> {

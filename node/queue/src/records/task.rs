@@ -10,6 +10,8 @@ use super::class::{ClassId, ClassKey};
 use super::dependencies::Dependencies;
 use super::job::Reason;
 use super::origin::{Origin, Trace, UniqueKey};
+use super::plan::Step;
+use super::plan::feed::Feed;
 use super::plan::{Plan, Stage};
 use super::submit::Submit;
 use crate::base::limits::ATTEMPTS_MAX;
@@ -112,9 +114,10 @@ impl Task {
             plan: submit.plan.clone().map(|mut plan| {
                 let Plan { policy, progress } = &mut *plan;
                 // Scouts for all jobs would decide nothing.
-                if policy.scouts >= jobs {
+                if policy.scouts >= jobs && progress.feed.is_none() {
                     policy.scouts = 0;
                 }
+                progress.feed.iter_mut().for_each(|feed| feed.since_ms = now_ms);
                 // The machine adds the sizes of inputs to classes.
                 policy.inputs = policy.inputs.as_ref().map(|_| Default::default());
                 (progress.stage, progress.samples, progress.verdict, progress.ended, progress.redo) =
@@ -165,6 +168,18 @@ impl Task {
 
     pub(crate) fn stage(&self) -> Option<Stage> {
         self.plan.as_ref().map(|plan| plan.progress.stage)
+    }
+
+    pub fn feed(&self) -> Option<&Feed> {
+        self.plan.as_ref()?.progress.feed.as_deref()
+    }
+
+    /// Decides on the jobs after the scouts. `is_live` tells whether the job with a number has not ended.
+    pub fn judge_scouts(&self, is_live: impl Fn(u64) -> bool) -> Option<Step> {
+        let plan = self.plan.as_ref().filter(|plan| plan.progress.stage == Stage::Scouts)?;
+        let live = (self.first()..).take(plan.policy.scouts as usize).filter(|&job| is_live(job)).count() as u32;
+        // Scouts cannot stop a growing task before it is known to have other jobs.
+        plan.judge(live.max((self.feed().is_some() && self.jobs <= plan.policy.scouts).into()))
     }
 
     /// Whether too many of its jobs have failed, so that the others are held.

@@ -171,12 +171,9 @@ impl Leading {
 
     /// The next plan steps for tasks whose scouts allow a verdict, and for tasks with satisfied dependencies.
     pub fn judge(&mut self, machine: &Machine) -> Vec<(u64, Step)> {
-        let judged = std::mem::take(&mut self.scouted).into_iter().filter_map(|seq| {
-            let task = machine.task(seq)?;
-            let plan = task.plan.as_ref().filter(|plan| plan.progress.stage == Stage::Scouts)?;
-            let lives = |position: &u32| machine.job(task.first() + u64::from(*position)).is_some();
-            Some((seq, plan.judge((0..plan.policy.scouts).filter(lives).count() as u32)?))
-        });
+        let judged = std::mem::take(&mut self.scouted)
+            .into_iter()
+            .filter_map(|seq| Some((seq, machine.task(seq)?.judge_scouts(|job| machine.job(job).is_some())?)));
         let met = std::iter::from_fn(|| self.met.pop_first()).take(COMMAND_JOBS_MAX);
         judged.chain(met.map(|(task, ended)| (task, Step::Met(ended)))).collect()
     }

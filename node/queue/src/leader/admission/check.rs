@@ -294,8 +294,18 @@ pub fn plan(plan: v1::Plan) -> Result<Option<Box<Plan>>, Fault> {
         Ok(quorum) if plan.scout_quorum <= scouts => std::num::NonZeroU8::new(quorum),
         _ => return Err(invalid(format!("scout_quorum {} exceeds the number of scouts, {scouts}", plan.scout_quorum))),
     };
-    let plan =
-        Plan::from(TaskPolicy { after, after_any, scouts, scout_quorum, rules, goal, pause, inputs, default_memory });
+    let plan = Plan::from(TaskPolicy {
+        after,
+        after_any,
+        scouts,
+        scout_quorum,
+        rules,
+        goal,
+        pause,
+        inputs,
+        default_memory,
+        ..TaskPolicy::default()
+    });
     let idle = Plan::from(TaskPolicy { after_any, ..TaskPolicy::default() });
     Ok((plan != idle).then(|| Box::new(plan)))
 }

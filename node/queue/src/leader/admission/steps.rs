@@ -6,6 +6,8 @@ use crate::Fault;
 use crate::base::limits::ARRAY_JOBS_MAX;
 use crate::records::command::{Input, MergeOptions, ParentOptions, Submit, SubmitWorkflow, WorkflowOptions};
 use crate::records::notice::TARGETS_MAX;
+use crate::records::plan::feed::Feed;
+use crate::records::plan::{NameSeries, WasteLimits};
 use crate::records::workflow::WATCHED_JOBS;
 use moso_proto::step::Role;
 use moso_proto::{JobState, setting, v1};
@@ -31,6 +33,10 @@ pub struct TaskExtras {
     pub brought: Vec<(u32, u32)>,
     /// The steps whose jobs read [slices](crate::records::workflow::slices).
     pub sliced: Vec<Role>,
+    /// Set if its jobs come from a feed. The size of the array is then only the number of jobs that are known so far.
+    pub feed: Option<Feed>,
+    pub names: Vec<NameSeries>,
+    pub waste: Option<WasteLimits>,
 }
 
 /// The task whose outputs a new task reads.
@@ -73,16 +79,24 @@ pub fn admit_task(
     facts: Facts<'_>,
 ) -> Result<AdmittedTask, Rejection> {
     let (mut request, plan) = (task.work.take().unwrap_or_default(), task.plan.take().unwrap_or_default());
-    check_shape(&task, &request, &plan)?;
+    check_shape(&task, &request, &plan, extras.feed.is_some())?;
     let counts = match &task.parent {
+        // Its parent is one of PanDA's tasks, which everybody may read.
+        _ if extras.feed.is_some() => JobCounts { expected: request.array.max(1), initial: request.array.max(1) },
         Some(parent) => count_downstream(parent, upstream, facts)?,
         None => JobCounts { expected: request.array, initial: request.array.max(task.watch.is_some().into()) },
     };
     check::counts(&[], counts.initial)?;
-    let if_offline = if extras.waits_if_offline { IfOffline::Wait } else { IfOffline::Refuse };
+    let if_offline = if extras.feed.is_some() && request.array == 0 {
+        IfOffline::Defer
+    } else if extras.waits_if_offline {
+        IfOffline::Wait
+    } else {
+        IfOffline::Refuse
+    };
     let Authorized { queue, share, plan } = authorize(&mut request, plan, if_offline, facts)?;
     check_limits(step_needs(&task).into_iter(), facts.meta)?;
-    let sliced = extras.sliced.clone();
+    let TaskExtras { sliced, feed, names, waste, .. } = extras.clone();
     let options = options(&mut task, request.array, extras, facts)?;
     let submission = check::submission_id(&request.submission_id)?;
     let spec = request.task.ok_or_else(check::no_task)?;
@@ -103,12 +117,21 @@ pub fn admit_task(
             step.plan.get_or_insert_default().progress.slicing = Some(Box::default());
         }
     }
+    if feed.is_some() || waste.is_some() || !names.is_empty() {
+        let plan = work.plan.get_or_insert_default();
+        (plan.progress.feed, plan.policy.names, plan.policy.waste) = (feed.map(Box::new), names.into(), waste);
+    }
     let command = SubmitWorkflow { work, build, merge, watch, close, options };
     Ok(AdmittedTask { command, initial_jobs: counts.initial })
 }
 
 /// Refuses options that are out of range or exclude each other.
-fn check_shape(task: &v1::TaskSubmission, work: &v1::SubmitRequest, plan: &v1::Plan) -> Result<(), Fault> {
+fn check_shape(
+    task: &v1::TaskSubmission,
+    work: &v1::SubmitRequest,
+    plan: &v1::Plan,
+    is_fed: bool,
+) -> Result<(), Fault> {
     if task.grows_to > ARRAY_JOBS_MAX {
         return Err(invalid(format!("a task can grow to at most {ARRAY_JOBS_MAX} jobs, not {}", task.grows_to)));
     }
@@ -129,7 +152,7 @@ fn check_shape(task: &v1::TaskSubmission, work: &v1::SubmitRequest, plan: &v1::P
     if let Some(watch) = task.watch.as_ref().filter(|watch| !(1..=WATCH_S_MAX).contains(&watch.every_s)) {
         return Err(invalid(format!("the watch interval must be 1 to {WATCH_S_MAX} s, not {} s", watch.every_s)));
     }
-    if task.parent.is_some() && (work.array > 0 || needs_all_jobs) {
+    if task.parent.is_some() && !is_fed && (work.array > 0 || needs_all_jobs) {
         return Err(invalid(
             "a task that processes another task's outputs cannot have a job count, a goal or scouts, because its jobs \
              are created as outputs arrive",

@@ -104,6 +104,8 @@ pub fn admit(mut request: v1::SubmitRequest, plan: v1::Plan, facts: Facts<'_>) -
 /// What happens to a submission for a queue that is offline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum IfOffline {
+    /// The queue may also be draining, because the jobs are created only once it is open.
+    Defer,
     Refuse,
     Wait,
 }
@@ -139,7 +141,7 @@ pub(super) fn authorize(
     let queue = meta.queue(&spec.queue).ok_or_else(|| unknown(kind::QUEUE, &spec.queue))?;
     let share_name = share_of(spec, &start, meta);
     let share = meta.share(share_name).ok_or_else(|| unknown(kind::SHARE, share_name))?;
-    let waits = if_offline == IfOffline::Wait && meta.is_offline(queue, now_ms);
+    let waits = if_offline == IfOffline::Defer || if_offline == IfOffline::Wait && meta.is_offline(queue, now_ms);
     Start { share: Some(share_name), queue: (!waits).then_some(queue), ..start }.check(who, meta, now_ms)?;
     fill_in(spec, &mut request.jobs, facts);
     Ok(Authorized { queue: queue.id, share: share.id, plan })

@@ -11,6 +11,7 @@ use crate::leader::rights::start::{Start, Way, max_priority};
 use crate::meta::MetaView;
 use crate::records::command::{Amend, StepChange};
 use crate::records::ranges::Ranges;
+use crate::records::site_needs::SiteNeed;
 use crate::records::workflow::fingerprint;
 use crate::{ClassKey, Fault};
 use moso_proto::object::kind;
@@ -42,6 +43,7 @@ pub(super) fn plan_amend(
         outdated: outdated(task, request, facts.meta)?,
         body_types: body_types(task, &request.steps, facts.meta)?,
         replaces: replaced(task, &request.replaces),
+        site_needs: site_needs(&request.steps),
         ends_watch,
         ..Amend::default()
     };
@@ -78,6 +80,13 @@ fn outdated(task: &TaskSummary, request: &v1::AmendRequest, meta: &MetaView) -> 
     }
     let positions = ids.iter().map(|id| (id - work.start()) as u32);
     Ok(positions.map(|at| at..at + 1).chain(request.finished.then_some(0..task.work_jobs)).collect())
+}
+
+/// The new requirements for sites in changes that [`Control::step_changes`](super::Control::step_changes) accepts.
+pub fn site_needs(changes: &[v1::StepChange]) -> Vec<(Role, Vec<String>)> {
+    let tags =
+        changes.iter().filter_map(|change| Some((Role::named(&change.step)?, change.needs.as_ref()?.tags.clone())));
+    tags.filter(|(_, tags)| !tags.is_empty()).collect()
 }
 
 fn body_types(task: &TaskSummary, changes: &[v1::StepChange], meta: &MetaView) -> Result<Vec<(Role, Box<str>)>, Fault> {
@@ -167,7 +176,10 @@ fn regroup(task: &mut TaskSummary, changes: &mut Vec<v1::StepChange>, facts: Fac
 /// Checks and converts the change of a step, except for its queue and share.
 pub(super) fn step_change(task: &TaskSummary, change: &v1::StepChange, meta: &MetaView) -> Result<StepChange, Fault> {
     let (role, needs) = (role(task, change)?, change.needs.clone().unwrap_or_default());
-    if !needs.tags.is_empty() || change.again && role != Role::Build {
+    let may_change = |tag: &String| {
+        task.body_type == pilot::BODY_TYPE && meta.level() >= level::PANDA_SPLITTING && SiteNeed::of_tag(tag).is_some()
+    };
+    if !needs.tags.iter().all(may_change) || change.again && role != Role::Build {
         return Err(invalid("the tags of a task cannot be changed, and `again` is valid only for the build step"));
     }
     if change.jobs_per_job > 0 && role != Role::Merge {

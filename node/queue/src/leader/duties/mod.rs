@@ -48,13 +48,18 @@ pub fn due(machine: &Machine, facts: Facts<'_>) -> Due {
     let round = (machine.level() >= level::PARENT_ROUNDS).then_some(machine.rounds());
     let following = machine.due_workflows().filter_map(|steps| {
         let parent = steps.workflow.parent.as_ref().filter(|parent| parent.open)?;
-        let class = &machine.classes().get(steps.work.class).key;
-        // The owner's other live jobs may be waiting for this task, so an idle one always goes on.
-        let is_full = steps.work.is_live() && is_at_live_limit(class, facts);
-        let may_grow = !is_full && !facts.meta.is_banned(&class.owner, &class.group);
+        let may_grow = may_grow(machine, steps, facts);
         Some(Following { task: steps.work.seq, parent: parent.task, seen: parent.seen, may_grow, round })
     });
     Due { following: following.collect(), reopened: machine.reopened().collect() }
+}
+
+/// Whether the owner's limits allow more jobs for a task.
+pub(super) fn may_grow(machine: &Machine, steps: Steps<'_>, facts: Facts<'_>) -> bool {
+    let class = &machine.classes().get(steps.work.class).key;
+    // The owner's other live jobs may be waiting for this task, so an idle one always goes on.
+    let is_full = steps.work.is_live() && is_at_live_limit(class, facts);
+    !is_full && !facts.meta.is_banned(&class.owner, &class.group)
 }
 
 fn is_at_live_limit(class: &ClassKey, Facts { meta, usage }: Facts<'_>) -> bool {

@@ -5,6 +5,7 @@ use crate::machine::Machine;
 use crate::records::command::Reply;
 use crate::records::effect::Effects;
 use crate::records::ended::{EndedTask, EndedWorkflow};
+use crate::records::plan::feed::List;
 use crate::records::rows::{self, Row};
 use crate::records::task::Task;
 use crate::records::workflow::{Registration, Reopened, Workflow};
@@ -103,6 +104,11 @@ impl Machine {
             effects.rows.extend(ranges.map(Row::DeleteRange));
             if workflow.parent.is_some() || workflow.merge.is_some() {
                 effects.rows.push(Row::DeleteRange(rows::slice(seq)..rows::slice(end)));
+            }
+            // Only the tasks of PanDA's API, which have a note, can have a feed.
+            if self.level >= level::PANDA_SPLITTING && !workflow.note.is_empty() {
+                let files = rows::input_file(seq, List::Primary, 0)..rows::input_file(end, List::Primary, 0);
+                effects.rows.extend([files, rows::job_slice(seq)..rows::job_slice(end)].map(Row::DeleteRange));
             }
             let keys = [
                 rows::ended_workflow(seq),

@@ -3,18 +3,22 @@
 
 mod act;
 mod end;
+mod feed;
 mod redo;
 mod slices;
 mod submit;
 mod watch;
 
 use super::Machine;
+use crate::base::codec::encode_value;
 use crate::base::error::Refusal;
 use crate::base::limits::LIVE_JOBS_MAX;
 use crate::records::command::{Reply, Update};
 use crate::records::effect::Effects;
 use crate::records::job::{Reason, Report};
 use crate::records::plan::Stage;
+use crate::records::plan::feed::SourceState;
+use crate::records::rows::{self, Row};
 use crate::records::setting::TaskSetting;
 use crate::records::task::Task;
 use crate::records::workflow::{Outputs, Registration, Reopened, Steps, Stop, Workflow};
@@ -134,11 +138,18 @@ impl Machine {
         let gives_up = steps.gives_up(self.has_expired(steps.work)) || parent.is_set_back;
         let is_last = parent.is_complete();
         let spare = if gives_up { 0 } else { self.spare(work) };
+        let has_read_all = is_last && parent.batches.taken >= parent.seen.jobs;
         let (jobs, has_all_jobs) = match work.slicing() {
+            _ if work.source() == Some(SourceState::Complete) => (0, has_read_all),
+            _ if let Some(source) = work.source() => (0, source != SourceState::Open),
             Some(slicing) => (0, slicing.has_enough || is_last && steps.unsliced().is_none()),
             None => (parent.batches.take(work.jobs, parent.seen.jobs, is_last, spare), is_last),
         };
         parent.open = !has_all_jobs && !gives_up;
+        if parent.open {
+            // The parent has been retried or extended.
+            self.reopen_source(seq, SourceState::Complete);
+        }
         if jobs > 0 || !parent.open {
             self.workflows.edit(&seq).expect("just looked at").parent = Some(parent);
         }
@@ -255,6 +266,7 @@ impl Machine {
         if let Some(parent) = &mut workflow.parent {
             (parent.open, parent.seen.succeeded) = (true, None);
         }
+        self.reopen_source(seq, SourceState::Incomplete);
         self.touch(seq);
     }
 
@@ -326,6 +338,18 @@ impl Machine {
                 return self.parent_remade(round, task, ended, &remade, effects);
             }
             Update::Sliced { task, role, sliced } => self.add_slices(task, role, sliced, effects),
+            Update::Fed { task, fed } => return self.receive_input(task, *fed, effects),
+            Update::PendingOutputs(outputs) => {
+                if self.jobs.get(outputs.job).is_some_and(|job| job.attempt == outputs.attempt) {
+                    effects.rows.push(Row::Put(
+                        rows::pending_outputs(outputs.job, outputs.attempt),
+                        encode_value(&outputs).into(),
+                    ));
+                }
+            }
+            Update::SettledOutputs(attempts) => effects
+                .rows
+                .extend(attempts.into_iter().map(|(job, attempt)| Row::Delete(rows::pending_outputs(job, attempt)))),
             Update::Stalled { task } => self.note_stall(task, effects),
             Update::BatchJobs(change) => change.write(self.now_ms, &mut effects.rows),
             Update::Forget { round, ended } => return self.forget(round, ended, effects),

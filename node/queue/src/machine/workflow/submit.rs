@@ -135,7 +135,8 @@ impl Machine {
         let (seq, owner, body) = (self.next_seq, work.class.owner.clone(), fingerprint(&work.body));
         let work_room =
             room(seq, work.array.max(grows_to.div_ceil(2)).max(if watch.is_some() { WATCHED_JOBS } else { 0 }));
-        work.array = if parent.is_some() { 0 } else { work.array };
+        let is_fed = work.plan.as_ref().is_some_and(|plan| plan.progress.feed.is_some());
+        work.array = if parent.is_some() || is_fed { 0 } else { work.array };
         work.plan.iter_mut().filter(|_| watch.is_some()).for_each(|plan| plan.policy.goal = 0);
         self.add_step(work, (Role::Work, work_room), build.is_some(), &input, effects);
         let mut add = |step, array, role, room| {
@@ -176,7 +177,7 @@ impl Machine {
             plan.policy.after.clear();
         }
         // A goal is a part of all jobs, and a step that gets them one by one would reach it too early.
-        if role != Role::Work || step.array == 0 {
+        if role != Role::Work || step.array == 0 && plan.progress.feed.is_none() {
             plan.policy.goal = 0;
         }
         let opens = plan.policy.after.is_empty() && !blocked;

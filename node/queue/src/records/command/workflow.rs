@@ -6,8 +6,10 @@ use crate::records::class::ClassKey;
 use crate::records::near::Run;
 use crate::records::notice::Notices;
 use crate::records::plan::InputSizes;
+use crate::records::plan::feed::Fed;
 use crate::records::ranges::Ranges;
 use crate::records::redo::Remade;
+use crate::records::rows::PendingOutputs;
 use crate::records::setting::TaskSetting;
 use crate::records::workflow::slices::Sliced;
 use crate::records::workflow::{Outputs, Reopened, Workflow};
@@ -111,6 +113,12 @@ pub struct Amend {
     /// Identifies a request for another build, so that a repeat adds none. From feature level 10 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build_request: Option<u64>,
+    /// For an extension of a task with a feed, the command that takes the place of adding jobs. From feature level 10 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fed: Option<Box<Fed>>,
+    /// The steps that get other [requirements for sites](crate::records::site_needs). From feature level 10 on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub site_needs: Vec<(Role, Vec<String>)>,
 }
 
 tagged_fields!(Amend {
@@ -128,7 +136,7 @@ tagged_fields!(Amend {
         outdated,
         if_ended_with
     ],
-    tagged: [1 => build_request],
+    tagged: [1 => build_request, 2 => fed, 3 => site_needs],
 });
 
 /// Empty texts and zeros change nothing.
@@ -219,6 +227,12 @@ pub enum Update {
     ArrivedAhead { task: u64, jobs: Vec<(u32, u32)> },
     /// Changes a setting of a live task. From feature level 10 on.
     Set { task: u64, setting: TaskSetting },
+    /// Appends to the input of a task. From feature level 10 on.
+    Fed { task: u64, fed: Box<Fed> },
+    /// Stores the files of an attempt, if it is the latest of a live job. From feature level 10 on.
+    PendingOutputs(PendingOutputs),
+    /// Deletes what was stored for these jobs and attempts. From feature level 10 on.
+    SettledOutputs(Vec<(u64, u32)>),
 }
 
 impl Update {

@@ -115,7 +115,7 @@ impl More {
 
     pub fn apply(self, key: &mut ClassKey) {
         key.resize(key.cores, self.memory_mib);
-        key.expected_s = self.expected_s;
+        key.set_measured_s(self.expected_s);
     }
 }
 
@@ -200,7 +200,7 @@ impl Learned {
             key.resize(key.cores, self.memory_mib);
         }
         if key.expected_s == 0 {
-            key.expected_s = rounded_down(scaled(self.run_ms).div_ceil(1_000)).min(WALL_TIME_S_MAX);
+            key.set_measured_s(rounded_down(scaled(self.run_ms).div_ceil(1_000)).min(WALL_TIME_S_MAX));
         }
         if key.disk_mib == self.scale.input_mib(key) {
             key.disk_mib = key.disk_mib.saturating_add(rounded(stepped(scaled(self.disk_kib)).into()));

@@ -1,5 +1,7 @@
 //! How far a task has come.
 
+use super::feed::Feed;
+use super::waste::CpuUse;
 use crate::base::tagged::tagged_fields;
 use crate::records::near::Near;
 use crate::records::redo::Redo;
@@ -31,6 +33,9 @@ pub struct TaskProgress {
     pub uncounted: (u32, u32),
     /// For a build step, the last few requests for another build, oldest first. From feature level 10 on.
     pub build_requests: Vec<u64>,
+    /// Set if the step's jobs read slices of its own lists of files. From feature level 10 on, as is the next field.
+    pub feed: Option<Box<Feed>>,
+    pub scout_cpu: CpuUse,
 }
 
 // The tags are shared with `TaskPolicy`.
@@ -48,7 +53,7 @@ tagged_fields!(TaskProgress {
         slicing,
         uncounted
     ],
-    tagged: [1 => build_requests],
+    tagged: [1 => build_requests, 2 => feed, 3 => scout_cpu],
 });
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,6 +2,8 @@
 
 use super::slices::{Slicing, Unsliced};
 use super::{Outputs, Stop, WatchEnd, Workflow};
+use crate::records::plan::Stage;
+use crate::records::plan::feed::SourceState;
 use crate::records::task::Task;
 use moso_proto::step::Role;
 use moso_proto::{JobState, TaskState};
@@ -46,14 +48,25 @@ impl<'a> Steps<'a> {
 
     /// Whether the work step has all the jobs that it gets, and they have ended.
     pub(crate) fn is_work_over(&self) -> bool {
-        let grows = self.workflow.follows() || self.workflow.watches() || self.watch.is_some_and(Task::is_live);
+        let grows = self.is_fed()
+            || self.workflow.follows()
+            || self.workflow.watches()
+            || self.watch.is_some_and(Task::is_live);
         !self.build.is_some_and(Task::is_live) && !self.work.is_live() && !grows
     }
 
     /// Whether the work must get no more jobs from a parent or a watch.
     pub(crate) fn gives_up(&self, has_expired: bool) -> bool {
         let unbuilt = !self.build.is_some_and(Task::is_live) && !self.is_built();
-        unbuilt || self.workflow.stop.is_some() || self.work.too_many_failed() || has_expired
+        let scouts_failed = self.work.feed().is_some() && self.work.stage() == Some(Stage::Stopped);
+        unbuilt || scouts_failed || self.workflow.stop.is_some() || self.work.too_many_failed() || has_expired
+    }
+
+    /// Whether its source may add jobs without a retry.
+    pub fn is_fed(&self) -> bool {
+        self.work.source() == Some(SourceState::Open)
+            && !self.gives_up(false)
+            && self.workflow.parent.as_ref().is_none_or(|parent| parent.open)
     }
 
     /// Whether a watch was told to stop, and has looked once more since. True without a watch.
@@ -69,7 +82,9 @@ impl<'a> Steps<'a> {
 
     fn has_all_input(&self) -> bool {
         let read = |parent: &super::Parent| parent.is_complete() && parent.batches.taken >= parent.seen.jobs;
-        self.work.has_enough_input() || self.has_seen_all() && self.workflow.parent.as_ref().is_none_or(read)
+        let is_listed = self.work.source().is_none_or(|source| source == SourceState::Complete);
+        self.work.has_enough_input()
+            || self.has_seen_all() && is_listed && self.workflow.parent.as_ref().is_none_or(read)
     }
 
     /// Whether the work has no jobs only because its input was empty. The task then fails through no fault of its own.
@@ -131,7 +146,11 @@ impl<'a> Steps<'a> {
 
     /// Whether the shard's leader has something to do outside the log.
     pub(crate) fn is_due(&self) -> bool {
-        self.workflow.follows() || self.needs_registration() || self.needs_transfer() || self.unsliced().is_some()
+        self.is_fed()
+            || self.workflow.follows()
+            || self.needs_registration()
+            || self.needs_transfer()
+            || self.unsliced().is_some()
     }
 
     pub fn has_ended(&self) -> bool {
@@ -164,7 +183,7 @@ impl<'a> Steps<'a> {
     }
 
     /// Whether its parent has ended without success, and has not written all that it needs.
-    fn lacks_input(&self) -> bool {
+    pub(crate) fn lacks_input(&self) -> bool {
         !self.work.has_enough_input()
             && self.workflow.parent.as_ref().is_some_and(|parent| parent.seen.succeeded == Some(false))
     }
@@ -191,6 +210,7 @@ impl<'a> Steps<'a> {
             Some(step) if step.role > Some(Role::Work) && step.state() == TaskState::Ready => TaskState::Running,
             Some(step) => step.state(),
             None if self.workflow.follows() && (self.work.jobs == 0 || self.lacks_input()) => TaskState::Pending,
+            None if self.is_fed() && self.work.jobs == 0 => TaskState::Pending,
             None => TaskState::Running,
         }
     }
@@ -204,7 +224,11 @@ impl Task {
 
     /// See [`Slicing::has_enough`].
     pub fn has_enough_input(&self) -> bool {
-        self.slicing().is_some_and(|slicing| slicing.has_enough)
+        self.slicing().is_some_and(|slicing| slicing.has_enough) || self.source() == Some(SourceState::Enough)
+    }
+
+    pub(crate) fn source(&self) -> Option<SourceState> {
+        self.feed().map(|feed| feed.source)
     }
 }
 
