@@ -7,6 +7,7 @@ use crate::overwrite::is_same_folder;
 use crate::split::{Jobs, SplitRule};
 use crate::steps;
 use crate::target::{Merged, Target, Targets};
+use moso_client::v1::DatasetKind;
 use moso_client::v1::{Plan, TaskView};
 use moso_client::{Client, Code, StagedCommand};
 use moso_proto::step::Role;
@@ -40,6 +41,9 @@ impl Written {
     /// What the last step of a task writes.
     pub async fn by(client: &Client, id: u64) -> Result<Written> {
         let task = client.task(id).await?;
+        if task.body_type == moso_proto::pilot::BODY_TYPE {
+            return Written::by_pilots(client, id).await;
+        }
         let (manifest, is_merged) = (Manifest::of(client, &task).await?, steps::has(&task, Role::Merge));
         match manifest.as_ref().map(|manifest| (manifest, manifest.targets())) {
             Some((_, Targets { merged: Some(merged), .. })) => Ok(Written::by_merge(&task, merged)),
@@ -48,6 +52,18 @@ impl Written {
             }
             _ => refuse!("task {id} has no outputs to read: it was submitted without an output location"),
         }
+    }
+
+    async fn by_pilots(client: &Client, id: u64) -> Result<Written> {
+        let datasets = client.panda_datasets(id).await?.datasets;
+        let Some(dataset) = datasets.iter().find(|dataset| dataset.kind() == DatasetKind::Output) else {
+            refuse!("task {id} has no outputs to read: its parameters name none")
+        };
+        // The location serves only for checks, so a scope that the name merely implies need not be exact.
+        let name = dataset.name.trim_end_matches('/');
+        let (scope, name) = name.split_once(':').unwrap_or((name.split('.').next().unwrap_or(name), name));
+        let folder = Location::Rucio { scope: scope.to_owned(), name: name.to_owned() };
+        Ok(Written { folder, names: vec!["0.out".into(), "1.out".into()], are_examples: true })
     }
 
     fn by_merge(task: &TaskView, merged: &Merged) -> Written {

@@ -7,6 +7,7 @@ use crate::manifest::Manifest;
 use bytes::Bytes;
 use moso_client::v1::{Inputs, JobOutput};
 use moso_client::{Client, StagedCommand, StagedKind};
+use moso_proto::pilot;
 use serde::{Deserialize, Serialize};
 use std::collections::HashMap;
 use std::fs::Metadata;
@@ -128,6 +129,7 @@ impl Outputs {
         let (mut manifest, mut written) = (None, Vec::with_capacity(inputs.jobs.len()));
         for job in &inputs.jobs {
             let mut outputs = match serde_json::from_slice::<Outputs>(&job.details) {
+                _ if inputs.body_type == pilot::BODY_TYPE => of_pilot(job)?,
                 Ok(outputs) if outputs.files.iter().any(|file| file.label.is_none()) => outputs,
                 _ => derive(client, &inputs, &body, job, &mut manifest).await?,
             };
@@ -140,6 +142,16 @@ impl Outputs {
         }
         join(written)
     }
+}
+
+/// The files in Rucio that a job of a PanDA task has written.
+fn of_pilot(job: &JobOutput) -> Result<Outputs> {
+    let details: serde_json::Value = serde_json::from_slice(&job.details).unwrap_or_default();
+    let files = Vec::<(String, String, Option<u64>)>::deserialize(&details[pilot::OUTPUTS_KEY]).map_err(|_| {
+        Error::Refused(format!("the cluster has not named the outputs of job {}: upgrade all nodes", job.job_id))
+    })?;
+    let files = files.into_iter().map(|(scope, name, bytes)| Output::new(&Location::Rucio { scope, name }, bytes));
+    Ok(Outputs::new(files.collect(), Source::default()))
 }
 
 /// The output of a job whose worker is too old to report it.

@@ -17,6 +17,8 @@ pub struct File {
     pub adler32: Option<String>,
     pub guid: Option<String>,
     pub events: Option<u64>,
+    /// Its luminosity block, which only [`Rucio::files_in_detail`] tells.
+    pub lumiblocknr: Option<u64>,
     /// `FILE`, `DATASET` or `CONTAINER`, if the call tells it.
     #[serde(default, rename = "did_type", alias = "type")]
     kind: String,
@@ -41,13 +43,13 @@ impl Site {
 }
 
 /// A file that a site has, as it is registered.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Replica {
     pub scope: String,
     pub name: String,
     pub bytes: u64,
     pub adler32: String,
-    #[serde(skip_serializing_if = "Value::is_null")]
+    #[serde(default, skip_serializing_if = "Value::is_null")]
     pub meta: Value,
 }
 
@@ -65,6 +67,11 @@ impl Rucio {
     /// The files of a dataset, or of all in a container.
     pub async fn files(&self, scope: &str, name: &str) -> Result<Vec<File>> {
         self.get(&["dids", scope, name, "files"], &[]).await
+    }
+
+    /// Like [`files`](Self::files), with their luminosity blocks. This costs the server more.
+    pub async fn files_in_detail(&self, scope: &str, name: &str) -> Result<Vec<File>> {
+        self.get(&["dids", scope, name, "files"], &[("long", "True")]).await
     }
 
     /// The records of those names that a scope has, whether as files, datasets or containers.

@@ -34,6 +34,10 @@ impl Site {
         }
     }
 
+    pub fn queue(&self) -> &str {
+        &self.queue
+    }
+
     pub fn reads_from(&self, storage: &str) -> bool {
         self.storages.iter().any(|own| own == storage)
     }

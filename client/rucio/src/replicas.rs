@@ -55,6 +55,17 @@ pub(crate) fn dids(names: &[FileName]) -> Value {
 }
 
 impl Rucio {
+    /// The storages that take no files at the moment.
+    pub async fn closed_for_writing(&self) -> Result<BTreeSet<String>> {
+        let all: Vec<Value> = self.get(&["rses", ""], &[]).await?;
+        Ok(all
+            .iter()
+            .filter(|rse| rse["availability_write"] == false)
+            .filter_map(|rse| rse["rse"].as_str())
+            .map(str::to_owned)
+            .collect())
+    }
+
     /// The state of each copy of these files, or of the files in these datasets, by storage.
     pub(crate) async fn states(&self, names: &[FileName]) -> Result<BTreeMap<FileName, BTreeMap<String, String>>> {
         let mut all = BTreeMap::new();

@@ -14,11 +14,15 @@ use moso_proto::step::Role;
 use moso_proto::v1::act_request::Action;
 use moso_proto::{Code, JobId, TaskId, level, v1};
 use moso_queue::Fault;
+use moso_queue::leader::feeding::{InputQuery, InputReply};
 use moso_queue::leader::rights::Principal;
 use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply, MetaView, Object};
 use moso_queue::records::blob::Blob;
 use moso_queue::records::command::JobResult;
 use moso_queue::records::job::Used;
+use moso_queue::records::plan::NameSeries;
+use moso_queue::records::plan::feed::Fed;
+use moso_queue::records::rows::PendingOutputs;
 use moso_queue::records::rows::batch;
 use moso_queue::records::workflow::Registration;
 use moso_queue::records::workflow::slices::{Slice, Sliced, Unsliced};
@@ -94,13 +98,7 @@ impl Node for FakeNode {
     async fn amend(&self, _: &Principal, _: v1::AmendRequest) -> Result<v1::AgainReply, Fault> {
         beyond()
     }
-    async fn extend(
-        &self,
-        _: &Principal,
-        _: v1::ExtendRequest,
-        _: Vec<v1::StepChange>,
-        _: Option<u32>,
-    ) -> Result<v1::SubmitReply, Fault> {
+    async fn extend(&self, _: &Principal, _: v1::ExtendRequest, _: crate::Extension) -> Result<v1::SubmitReply, Fault> {
         beyond()
     }
     async fn why_waiting(&self, _: &v1::TaskView) -> Option<String> {
@@ -118,6 +116,34 @@ impl Node for FakeNode {
     async fn final_outputs(&self, _: TaskId, _: Range<u32>) -> Result<v1::Inputs, Fault> {
         beyond()
     }
+    async fn unfed(&self) -> Vec<TaskId> {
+        Vec::new()
+    }
+
+    async fn feed(&self, _: TaskId, _: Fed) -> Result<(), Fault> {
+        beyond()
+    }
+
+    async fn read_input(&self, _: TaskId, _: InputQuery) -> Result<InputReply, Fault> {
+        beyond()
+    }
+
+    async fn writers(&self, _: Vec<NameSeries>, _: u32) -> Result<Vec<u64>, Fault> {
+        beyond()
+    }
+
+    async fn keep_outputs(&self, _: u16, _: PendingOutputs) -> Result<(), Fault> {
+        beyond()
+    }
+
+    async fn pending_outputs(&self) -> Vec<(u16, Vec<PendingOutputs>)> {
+        Vec::new()
+    }
+
+    async fn settle_outputs(&self, _: u16, _: Vec<(u64, u32)>) -> Result<(), Fault> {
+        beyond()
+    }
+
     async fn unsliced(&self) -> Vec<(TaskId, Unsliced)> {
         Vec::new()
     }

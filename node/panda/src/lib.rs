@@ -36,7 +36,9 @@ mod rucio;
 mod service;
 mod task;
 
-pub use node::{Heartbeat, KnownWorker, LeaseRequest, Node, QueueJobs, TaskExtras, Undelivered, Unregistered};
+pub use node::{
+    Extension, Heartbeat, KnownWorker, LeaseRequest, Node, QueueJobs, TaskExtras, Undelivered, Unregistered,
+};
 pub use service::PandaService;
 
 use axum::body::Body;
@@ -141,6 +143,7 @@ pub async fn maintain(service: Arc<PandaService>, stopping: watch::Receiver<bool
     tokio::join!(
         sweep(&service, stopping.clone()),
         service.slice_tasks(stopping.clone()),
+        service.feed_tasks(stopping.clone()),
         service.keep_catalogue(stopping)
     );
 }

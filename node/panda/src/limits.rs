@@ -17,6 +17,8 @@ pub const HEAD_BYTES_MAX: usize = 64 << 10;
 pub const HEADERS_MAX: usize = 100;
 /// Maximum time to handle a call. Pilots wait 120 s.
 pub const CALL_TIME: Duration = Duration::from_secs(90);
+/// How long a submission waits for Rucio before it is accepted without it.
+pub const RUCIO_TIME: Duration = Duration::from_secs(30);
 /// Maximum number of connections. Each is a socket, and a few KiB while idle.
 pub const CONNECTIONS_MAX: usize = 50_000;
 /// Maximum number of jobs for one request of a pilot.

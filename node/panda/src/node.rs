@@ -7,11 +7,15 @@ use moso_proto::v1;
 use moso_proto::{JobId, TaskId};
 use moso_queue::Fault;
 use moso_queue::dispatch::filter::WorkerOffer;
+use moso_queue::leader::feeding::{InputQuery, InputReply};
 use moso_queue::leader::rights::Principal;
 use moso_queue::meta::Object;
 use moso_queue::records::command::JobResult;
 use moso_queue::records::job::Used;
 use moso_queue::records::near::{Near, Transfer};
+use moso_queue::records::plan::NameSeries;
+use moso_queue::records::plan::feed::Fed;
+use moso_queue::records::rows::PendingOutputs;
 use moso_queue::records::rows::batch;
 use moso_queue::records::workflow::Registration;
 use moso_queue::records::workflow::slices::{Slice, Sliced, Unsliced};
@@ -70,6 +74,16 @@ pub struct Unregistered {
     pub has_refusal: bool,
 }
 
+/// What only PanDA's API adds to the extension of a task.
+#[derive(Clone, Debug, Default)]
+pub struct Extension {
+    pub steps: Vec<v1::StepChange>,
+    /// The task must have ended with this many finished jobs.
+    pub if_ended_with: Option<u32>,
+    /// For a task with a source. The request's number of jobs then counts only for the owner's limits.
+    pub fed: Option<Fed>,
+}
+
 /// A node of the cluster, as PanDA's API sees it.
 #[async_trait]
 pub trait Node: moso_uploads::Host {
@@ -103,14 +117,12 @@ pub trait Node: moso_uploads::Host {
 
     async fn amend(&self, caller: &Principal, request: v1::AmendRequest) -> Result<v1::AgainReply, Fault>;
 
-    /// Adds jobs and changes steps, in one command. With `if_ended_with`, the task must have ended with this many
-    /// finished jobs.
+    /// Adds jobs and changes steps, in one command.
     async fn extend(
         &self,
         caller: &Principal,
         request: v1::ExtendRequest,
-        steps: Vec<v1::StepChange>,
-        if_ended_with: Option<u32>,
+        more: Extension,
     ) -> Result<v1::SubmitReply, Fault>;
 
     /// Why no job of a live task runs. `None`: one does, or none waits.
@@ -126,6 +138,23 @@ pub trait Node: moso_uploads::Host {
 
     /// Like [`finished`](Self::finished), for the step whose outputs are the task's.
     async fn final_outputs(&self, task: TaskId, jobs: Range<u32>) -> Result<v1::Inputs, Fault>;
+
+    /// The tasks whose sources are due, in the shards that this node leads.
+    async fn unfed(&self) -> Vec<TaskId>;
+
+    async fn feed(&self, task: TaskId, fed: Fed) -> Result<(), Fault>;
+
+    async fn read_input(&self, task: TaskId, query: InputQuery) -> Result<InputReply, Fault>;
+
+    /// The live tasks that may write the same files as a task with these names and so many jobs.
+    async fn writers(&self, names: Vec<NameSeries>, jobs: u32) -> Result<Vec<u64>, Fault>;
+
+    async fn keep_outputs(&self, shard: u16, outputs: PendingOutputs) -> Result<(), Fault>;
+
+    /// The first outputs that wait for registration, in each shard that this node leads.
+    async fn pending_outputs(&self) -> Vec<(u16, Vec<PendingOutputs>)>;
+
+    async fn settle_outputs(&self, shard: u16, attempts: Vec<(u64, u32)>) -> Result<(), Fault>;
 
     /// What there is to slice in the shards that this node leads.
     async fn unsliced(&self) -> Vec<(TaskId, Unsliced)>;

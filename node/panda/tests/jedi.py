@@ -1,32 +1,54 @@
-"""Prints the arguments and output names that PanDA's own code gives to jobs.
+"""Prints the arguments, inputs and output names of the jobs that PanDA's own code makes of task maps.
 
-usage: jedi.py SOURCES CASES
+usage: jedi.py SOURCES < MAPS
 
-SOURCES is the unpacked source archive of panda-server. CASES is a JSON file with a list of jobs. Each has the task's
-`params`, its `position`, its `files` by dataset, and the number of `events` in each file of the first input.
+SOURCES is the unpacked source archive of panda-server. MAPS is a JSON list of task parameters, in which each input has
+the contents of its dataset as `files`.
 
-Three methods of PanDA do the work: one reads the parameters, one names the outputs, and one fills in the arguments.
-This script stands in for the database and for the splitting.
+PanDA's refiner, file feeder, splitter and argument code do the work. This script stands in for the database, for Rucio
+and for a site without limits.
 """
 
 import ast
+import contextlib
 import json
 import sys
 import warnings
 from pathlib import Path
-from types import SimpleNamespace
+from types import MethodType, SimpleNamespace
 from typing import Any
-from unittest.mock import MagicMock
+
+
+class Stub(SimpleNamespace):
+    """Has the given attributes. Any other attribute can be used or called, and does nothing."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__"):
+            raise AttributeError(name)
+        return NOTHING
+
+    def __iter__(self) -> Any:
+        return iter(())
+
+    def __call__(self, *_: Any, **__: Any) -> Any:
+        return NOTHING
+
+
+NOTHING = Stub()
 
 
 def load(path: str, method: str = "", **names: Any) -> Any:
-    """Defines a module of PanDA, or only one of its methods. Imports of other packages get `names` or mocks."""
+    """Defines a module of PanDA, or only one of its methods. Imports of other packages get `names` or stubs."""
     tree = ast.parse(Path(sys.argv[1], path).read_text())
     body: list[ast.stmt] = []
     for node in tree.body:
-        if isinstance(node, ast.ImportFrom) and (node.module or "").split(".")[0] not in sys.stdlib_module_names:
-            names = {alias.asname or alias.name: MagicMock() for alias in node.names} | names
-        elif isinstance(node, (ast.Import, ast.ImportFrom)) or not method:
+        if isinstance(node, (ast.Import, ast.ImportFrom)):
+            module = node.module if isinstance(node, ast.ImportFrom) else node.names[0].name
+            if (module or "").split(".")[0] in sys.stdlib_module_names:
+                body.append(node)
+            else:
+                names = {alias.asname or alias.name: NOTHING for alias in node.names} | names
+        elif not method:
             body.append(node)
         elif isinstance(node, ast.ClassDef):
             body += [item for item in node.body if isinstance(item, ast.FunctionDef) and item.name == method]
@@ -36,70 +58,128 @@ def load(path: str, method: str = "", **names: Any) -> Any:
 
 # PanDA's regular expressions are not raw strings.
 warnings.simplefilter("ignore")
-RULES = load("pandaserver/taskbuffer/task_split_rules.py")
-Task = load("pandaserver/taskbuffer/JediTaskSpec.py", task_split_rules=RULES).JediTaskSpec
-Dataset = load("pandaserver/taskbuffer/JediDatasetSpec.py", get_sql_IN_bind_variables=lambda *_, **__: ("", {})).JediDatasetSpec
-File = load("pandaserver/taskbuffer/JediFileSpec.py").JediFileSpec
-REFINER = "pandajedi/jedirefine/TaskRefinerBase.py"
-UTILS = load("pandajedi/jedirefine/RefinerUtils.py")
-refine = load(REFINER, "doBasicRefine", RefinerUtils=UTILS, JediDatasetSpec=Dataset, JediTaskSpec=Task)
-set_rule = load(REFINER, "setSplitRule")
-name_outputs = load(
-    "pandaserver/taskbuffer/db_proxy_mods/task_complex_module.py", "getOutputFiles_JEDI", JediFileSpec=File
-)
+SPECS, REFINER = "pandaserver/taskbuffer", "pandajedi/jedirefine/TaskRefinerBase.py"
+DATABASE = f"{SPECS}/db_proxy_mods/task_complex_module.py"
+RULES = load(f"{SPECS}/task_split_rules.py")
+NAMES = {"task_split_rules": RULES, "get_sql_IN_bind_variables": lambda *_, **__: ("", {}), "logger": NOTHING}
+NAMES |= {name: getattr(load(f"{SPECS}/{name}.py", **NAMES), name) for name in ("JediTaskSpec", "JediDatasetSpec", "JediFileSpec")}
+NAMES["RefinerUtils"] = load("pandajedi/jedirefine/RefinerUtils.py")
+NAMES["RefinerUtils"].get_initial_global_share = NOTHING
+NAMES["CoreUtils"] = Stub(getEffectiveFileSize=load("pandaserver/srvcore/CoreUtils.py").getEffectiveFileSize)
+NAMES["InputChunk"] = load(f"{SPECS}/InputChunk.py", **NAMES).InputChunk
+FILTER = Stub(isMatched=MethodType(load(f"{SPECS}/db_proxy_mods/task_utils_module.py", "isMatched"), NOTHING))
+read_rules, refine, set_rule = (load(REFINER, name, **NAMES) for name in ("extractCommon", "doBasicRefine", "setSplitRule"))
+feed = load("pandajedi/jediorder/ContentsFeeder.py", "feed_contents_to_tasks", **NAMES)
+insert_files = load(DATABASE, "insertFilesForDataset_JEDI", get_task_utils_module=lambda _: FILTER, **NAMES)
+split = load("pandajedi/jediorder/JobSplitter.py", "doSplit", **NAMES)
+name_outputs = load(DATABASE, "getOutputFiles_JEDI", **NAMES)
 make_arguments = load("pandajedi/jediorder/JobGenerator.py", "makeJobParameters", TIME_PROFILE_DEEP=1)
-SERVER = MagicMock(time_profile_level=0)
+REQUIRED = "taskName userName vo prodSourceLabel taskPriority architecture transUses transHome processingType taskType"
+# No map has more jobs.
+JOBS_MAX = 50
 
 
-def read_task(params: dict[str, Any]) -> None:
-    SERVER.configure_mock(
-        taskSpec=Task(), inMasterDatasetSpec=[], inSecDatasetSpecList=[], outDatasetSpecList=[], outputTemplateMap={}
-    )
-    SERVER.ddmIF.getInterface().listDatasets = lambda name: [name]
-    SERVER.getParamsForEventServiceMerging = lambda _: None
-    SERVER.setJobParamsTemplate = lambda template: setattr(SERVER.taskSpec, "jobParamsTemplate", template)
-    SERVER.setSplitRule = lambda *rule: set_rule(SERVER, *rule)
-    # PanDA removes the template's last character even if the last item has no padding. moso keeps it.
-    refine(SERVER, params | {"jobParameters": [*params["jobParameters"], {"type": "constant", "value": ""}]})
+def fail(*_: Any) -> None:
+    """PanDA only logs most exceptions."""
+    raise SystemExit(f"PanDA's code failed: {sys.exc_info()[1]!r}")
 
 
-def outputs(position: int) -> tuple[dict[str, Any], int]:
+class Inserted(BaseException):
+    """Stops the feeder once it has written a dataset's files. The rest of its work is bookkeeping."""
+
+
+def insert(dataset: Any, *args: Any, **options: Any) -> dict[str, Any]:
+    def store(_: str, rows: list[dict[str, Any]]) -> None:
+        for row in rows:
+            file = NAMES["JediFileSpec"]()
+            vars(file).update({column[1:]: value for column, value in row.items()})
+            dataset.addFile(file)
+        raise Inserted
+
+    states = iter([("defined", NOTHING), ("defined", 0, dataset.state, 0, 0)])
+    lists = iter([[], zip(range(200))])
+    cursor = Stub(fetchone=states.__next__, fetchall=lists.__next__, executemany=store)
+    with contextlib.suppress(Inserted):
+        insert_files(Stub(cur=cursor, dump_error_message=fail), dataset, *args, **options)
+    return {"ret_val": True, "missingFileList": [], "numUniqueLfn": 1, "diagMap": {"isRunningTask": True}}
+
+
+def read_task(params: dict[str, Any]) -> Any:
+    refiner = Stub(inMasterDatasetSpec=[], inSecDatasetSpecList=[], outDatasetSpecList=[], outputTemplateMap={})
+    refiner.ddmIF = Stub(getInterface=lambda *_: Stub(listDatasets=lambda name: [name]))
+    refiner.unmergeMasterDatasetSpec, refiner.unmergeDatasetSpecMap = {}, {}
+    refiner.getParamsForEventServiceMerging = lambda _: None
+    refiner.setJobParamsTemplate = lambda template: setattr(refiner.taskSpec, "jobParamsTemplate", template)
+    refiner.setSplitRule = MethodType(set_rule, refiner)
+    read_rules(refiner, 1, params, Stub(getQueueWithSelParams=lambda *_, **__: (NOTHING, "")), None)
+    refine(refiner, params)
+    return refiner
+
+
+def fill(task: Any, params: dict[str, Any], datasets: list[Any], contents: dict[str, list[Any]]) -> None:
+    def listing(name: str, **_: Any) -> dict[str, Any]:
+        files = [file if isinstance(file, dict) else {"lfn": file, "fsize": 0} for file in contents[name]]
+        return {file["lfn"]: file | {"scope": "mc", "filesize": file["fsize"], "checksum": ""} for file in files}
+
+    def run(text: str, datasets: list[Any]) -> None:
+        database = Stub(
+            getTaskWithID_JEDI=lambda *_: (True, task),
+            getDatasetsWithJediTaskID_JEDI=lambda *_: (True, []),
+            getTaskParamsWithID_JEDI=lambda _: text,
+            insertFilesForDataset_JEDI=insert,
+        )
+        rucio = Stub(getDatasetMetaData=lambda *_, **__: {"state": "closed"}, getFilesInDataset=listing)
+        feed(Stub(taskBufferIF=database, ddmIF=Stub(getInterface=lambda *_: rucio)), [(1, datasets)])
+
+    for number, dataset in enumerate(datasets, 1):
+        dataset.datasetID, dataset.masterID = number, 1 if number > 1 else None
+        if dataset.isSeqNumber():
+            dataset.setNumRecords(JOBS_MAX)
+    run(json.dumps(params), datasets[:1])
+    # From nFiles, PanDA estimates how many secondary files it needs, and adds more records when they run out.
+    run(json.dumps({key: value for key, value in params.items() if key != "nFiles"}), datasets[1:])
+
+
+def chunks(task: Any, datasets: list[Any]) -> list[Any]:
+    chunk = NAMES["InputChunk"](task, datasets[0], datasets[1:])
+    chunk.setUseScout(False)
+    chunk.siteCandidates["site"] = candidate = Stub(siteName="site", get_overridden_attribute=lambda _: None)
+    chunk.getOneSiteCandidate = lambda *_, **__: (candidate, "")
+    site = Stub(maxwdir=10**9, maxtime=0, mintime=0, coreCount=1, corepower=10, get_job_chunk_size=lambda: None)
+    _, batches, _ = split(NOTHING, task, chunk, Stub(getSite=lambda _: site))
+    return [inputs for batch in batches for inputs in batch["subChunks"]]
+
+
+def outputs(refiner: Any, position: int) -> tuple[dict[str, Any], int]:
     """A job's outputs by stream, and its serial number. Each earlier job has used one number."""
     templates = [
         (0, 0, row["filenameTemplate"], row["serialNr"] + position, row["outtype"], row["streamName"])
-        for rows in SERVER.outputTemplateMap.values()
+        for rows in refiner.outputTemplateMap.values()
         for row in rows
     ]
-    SERVER.cur.fetchall.side_effect = [[(0, "", "", None, "", "output")], templates]
-    files, serial, *_ = name_outputs(SERVER, 1, None, True, False, None, False, False, None, None, "", False, None, [])
+    database = Stub(cur=Stub(fetchall=iter([[(0, "", "", None, "", "output")], templates]).__next__), dump_error_message=fail)
+    files, serial, *_ = name_outputs(database, 1, None, True, False, None, False, False, None, None, "", False, None, [])
     return files, serial
 
 
-def inputs(case: dict[str, Any]) -> list[tuple[Any, list[Any]]]:
-    streams: list[tuple[Any, list[Any]]] = []
-    for dataset in SERVER.inMasterDatasetSpec + SERVER.inSecDatasetSpecList:
-        if dataset.type == "random_seed":
-            continue
-        dataset.masterID = 1 if streams else None
-        sequence = [str(1 + dataset.getOffset() + case["position"])]
-        names = sequence if dataset.isSeqNumber() else case["files"][dataset.datasetName]
-        first = 1 + SERVER.taskSpec.getFirstEventOffset() + case["position"] * len(names) * case["events"]
-        # PanDA gives a file a range of events only if the task has nEventsPerJob.
-        events = {"firstEvent": first, "startEvent": None, "endEvent": None}
-        streams.append((dataset, [SimpleNamespace(lfn=name, fsize=1, **events) for name in names]))
-    return streams
+def job(refiner: Any, params: dict[str, Any], position: int, inputs: list[Any]) -> dict[str, Any]:
+    written, serial = outputs(refiner, position)
+    given: tuple[Any, ...] = (Stub(time_profile_level=0), refiner.taskSpec, inputs, written, serial, [], Stub(attemptNr=1))
+    arguments, _ = make_arguments(*given, True, params, False, [], False, [Stub(firstEvent=position + 1)], None, None)
+    read = dict.fromkeys(file.lfn for dataset, files in inputs if not dataset.isPseudo() for file in files)
+    return {"arguments": arguments.rstrip(), "inputs": list(read), "outputs": [file.lfn for file in written.values()]}
 
 
-def job(case: dict[str, Any]) -> dict[str, Any]:
-    params, position = case["params"], case["position"]
-    read_task(params)
-    written, serial = outputs(position)
-    spec = SimpleNamespace(attemptNr=1, addFile=lambda _: None)
-    seeds = [SimpleNamespace(firstEvent=position + 1, convertToJobFileSpec=lambda *_, **__: None)]
-    given: tuple[Any, ...] = (SERVER.taskSpec, inputs(case), written, serial, [], spec)
-    arguments, _ = make_arguments(SERVER, *given, True, params, False, [], False, seeds, None, None)
-    return {"arguments": arguments.rstrip(), "outputs": [file.lfn for file in written.values()]}
+def jobs(params: dict[str, Any]) -> list[dict[str, Any]]:
+    params = dict.fromkeys(REQUIRED.split(), "") | params | {"skipScout": True}
+    contents = {item["dataset"]: item.pop("files") for item in params["jobParameters"] if "files" in item}
+    # PanDA removes the template's last character even if the last item has no padding. moso keeps it.
+    params["jobParameters"].append({"type": "constant", "value": ""})
+    refiner = read_task(params)
+    datasets = [dataset for dataset in refiner.inMasterDatasetSpec + refiner.inSecDatasetSpecList if dataset.type != "random_seed"]
+    fill(refiner.taskSpec, params, datasets, contents)
+    return [job(refiner, params, *numbered) for numbered in enumerate(chunks(refiner.taskSpec, datasets))]
 
 
 if __name__ == "__main__":
-    json.dump([job(case) for case in json.loads(Path(sys.argv[2]).read_text())], sys.stdout)
+    json.dump([jobs(params) for params in json.load(sys.stdin)], sys.stdout)

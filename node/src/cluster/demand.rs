@@ -94,7 +94,7 @@ impl Router {
 fn could_run(queue: &QueueEntry, class: &ClassKey, now_ms: u64) -> bool {
     let mut offer = WorkerOffer::declared(queue, class);
     if *class.body_type == *pilot::BODY_TYPE {
-        if class.queue != queue.id && queue.site.is_too_small(class) {
+        if class.queue != queue.id && queue.site.is_too_small(class) || queue.site.refuses(class, queue.id) {
             return false;
         }
         // As in dispatch: the pilots that Harvester starts for such jobs have their cores.
@@ -104,7 +104,7 @@ fn could_run(queue: &QueueEntry, class: &ClassKey, now_ms: u64) -> bool {
         // Pilots offer no more than they are told.
         offer.disk_mib = if offer.disk_mib == 0 { WORK_DIR_MB } else { offer.disk_mib };
     }
-    offer_at(queue, offer, now_ms).is_some_and(|offer| offer.fits(class))
+    offer_at(queue, offer, now_ms).is_some_and(|offer| offer.mismatch_for(class, queue.site.run_s(class)).is_none())
 }
 
 /// The queues that could run these jobs: their own, or those of their pool.

@@ -9,7 +9,9 @@ use crate::node_state::Counters;
 use crate::serve::api::jobs::PAGE_MAX;
 use crate::serve::host::ThisNode;
 use crate::shards::calls::{Batch, MetaQueryCall};
+use crate::shards::calls::{FindWriters, ReadInput};
 use crate::shards::query::on_reactor;
+use crate::shards::query::{peek, pending_outputs};
 use axum::extract::ConnectInfo;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -19,11 +21,17 @@ use moso_proto::object::kind;
 use moso_proto::step::Role;
 use moso_proto::v1::Resources;
 use moso_proto::{Code, JobId, TaskId, TaskState, v1};
+use moso_queue::Command;
+use moso_queue::leader::duties::Facts;
+use moso_queue::leader::feeding::{self, InputQuery, InputReply};
 use moso_queue::leader::rights::Principal;
 use moso_queue::meta::Object;
 use moso_queue::records::command::{JobResult, Reply, ResultStatus, Update};
 use moso_queue::records::job::Used;
 use moso_queue::records::near::Transfer;
+use moso_queue::records::plan::NameSeries;
+use moso_queue::records::plan::feed::Fed;
+use moso_queue::records::rows::PendingOutputs;
 use moso_queue::records::rows::batch;
 use moso_queue::records::workflow::slices::{Slice, Sliced, Unsliced};
 use moso_queue::records::workflow::{Registration, Steps};
@@ -148,10 +156,9 @@ impl Node for ThisNode {
         &self,
         caller: &Principal,
         request: v1::ExtendRequest,
-        steps: Vec<v1::StepChange>,
-        if_ended_with: Option<u32>,
+        more: moso_panda::Extension,
     ) -> Result<v1::SubmitReply, Fault> {
-        self.jobs.extend_request(caller, request, Some(steps), if_ended_with).await
+        self.jobs.extend_request(caller, request, Some(more)).await
     }
 
     async fn why_waiting(&self, task: &v1::TaskView) -> Option<String> {
@@ -172,6 +179,52 @@ impl Node for ThisNode {
 
     async fn final_outputs(&self, task: TaskId, jobs: Range<u32>) -> Result<v1::Inputs, Fault> {
         self.jobs.finished(Batch { task: task.0, role: None, jobs, slice: None }).await
+    }
+
+    async fn unfed(&self) -> Vec<TaskId> {
+        let (meta, usage, now_ms) = (self.view(), self.node_state().accounting.usage().clone(), self.now_ms());
+        let asked = self.node_state().with_effects().map(|shard| {
+            let (meta, usage) = (meta.clone(), usage.clone());
+            peek(&self.router.local, shard, move |s| {
+                let due = feeding::due(s.machine, Facts { meta: &meta, usage: &usage }, now_ms);
+                due.into_iter().map(|task| TaskId::new(s.machine.shard(), task)).collect::<Vec<_>>()
+            })
+        });
+        futures::future::join_all(asked).await.into_iter().flatten().flatten().collect()
+    }
+
+    async fn feed(&self, task: TaskId, fed: Fed) -> Result<(), Fault> {
+        let (shard, task) = locate(task.0);
+        // A long list waits for space. Small turns go on, so that chains can end on a full disk.
+        if let Some(why) = self.node_state().space_refusal(shard).filter(|_| fed.commit.is_none()) {
+            return Err(Fault::new(Code::Busy, why));
+        }
+        self.router.update(shard, Update::Fed { task, fed: fed.into() }).await
+    }
+
+    async fn read_input(&self, task: TaskId, query: InputQuery) -> Result<InputReply, Fault> {
+        let (shard, task) = locate(task.0);
+        self.router.query(shard, &ReadInput { task, query }).await
+    }
+
+    async fn writers(&self, names: Vec<NameSeries>, jobs: u32) -> Result<Vec<u64>, Fault> {
+        let call = FindWriters { names, jobs };
+        let asked = self.node_state().shards.iter().map(|slot| self.router.query(slot.shard, &call));
+        Ok(futures::future::try_join_all(asked).await?.concat())
+    }
+
+    async fn keep_outputs(&self, shard: u16, outputs: PendingOutputs) -> Result<(), Fault> {
+        let command = Command::Update(Update::PendingOutputs(outputs).into());
+        self.router.command(shard, command.to_bytes().into()).await.map(drop)
+    }
+
+    async fn pending_outputs(&self) -> Vec<(u16, Vec<PendingOutputs>)> {
+        let shards = self.node_state().led_here().map(|slot| slot.shard).collect();
+        pending_outputs(&self.router.local, shards).await.unwrap_or_default()
+    }
+
+    async fn settle_outputs(&self, shard: u16, attempts: Vec<(u64, u32)>) -> Result<(), Fault> {
+        self.router.update(shard, Update::SettledOutputs(attempts)).await
     }
 
     async fn unsliced(&self) -> Vec<(TaskId, Unsliced)> {

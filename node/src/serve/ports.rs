@@ -154,6 +154,7 @@ impl Ports {
         background.restarting("schedules", &jobs, JobsApi::run_schedules);
         let (service, uploads) = panda_and_uploads(&services, rucio, config, jobs.clone());
         let files = FilesApi { uploads, jobs: jobs.clone(), router: services.router.clone(), gate: gate.clone() };
+        jobs.panda.get_or_init(|| Arc::downgrade(&service));
         let datasets = DatasetsApi { jobs: jobs.clone(), panda: service.clone() };
         let may_end = is_told_to_stop(&stop);
         let http = gate::http::serve(http, pages, heads, stop.clone());

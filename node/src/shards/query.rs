@@ -18,6 +18,7 @@ pub use jobs::awaited::job_end;
 pub use jobs::batch_jobs::{BATCH_JOB_ATTEMPTS_MAX, decode_batch_job, sweep_batch_jobs};
 pub use lists::order::ends_from;
 pub use meta::run_meta;
+pub use tasks::files::pending_outputs;
 pub use tasks::workflows::{forget, kept_since_ms, outdated};
 
 use self::archive::Archive;

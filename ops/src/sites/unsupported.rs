@@ -2,29 +2,25 @@
 
 use serde_json::Value;
 
-const FIELDS: [&str; 9] = [
-    "corepower",
-    "fairsharepolicy",
-    "maxdiskio",
-    "maxinputsize",
-    "pledgedcpu",
-    "releases",
-    "transferringlimit",
-    "validatedreleases",
-    "wnconnectivity",
-];
+const FIELDS: [&str; 6] =
+    ["maxdiskio", "maxinputsize", "pledgedcpu", "releases", "transferringlimit", "validatedreleases"];
 
 /// Whether the field states something that dispatch ignores. CRIC lists all fields, with empty values if they are unset.
 pub fn is_ignored(field: &str, value: &Value) -> bool {
-    FIELDS.contains(&field)
-        && match value {
-            Value::Null => false,
-            Value::Bool(flag) => *flag,
-            Value::Number(number) => number.as_f64() != Some(0.0),
-            Value::String(text) => !text.trim().is_empty(),
-            Value::Array(list) => !list.is_empty(),
-            Value::Object(map) => !map.is_empty(),
-        }
+    let is_partly_obeyed = |entry: &str| {
+        entry.contains("priority")
+            || !matches!(entry.rsplit(':').next().map(str::trim), Some("" | "0" | "0%" | "100" | "100%"))
+    };
+    field == "fairsharepolicy" && value.as_str().is_some_and(|policy| policy.split(',').any(is_partly_obeyed))
+        || FIELDS.contains(&field)
+            && match value {
+                Value::Null => false,
+                Value::Bool(flag) => *flag,
+                Value::Number(number) => number.as_f64() != Some(0.0),
+                Value::String(text) => !text.trim().is_empty(),
+                Value::Array(list) => !list.is_empty(),
+                Value::Object(map) => !map.is_empty(),
+            }
 }
 
 /// One warning, however many queues have these fields.
@@ -36,7 +32,7 @@ pub fn warning(fields: impl IntoIterator<Item = String>) -> Option<String> {
         format!(
             "warning: these fields are not supported for placing jobs, and are only passed on to pilots and \
              Harvester: {}. To keep jobs away from a site, leave it out of the queues that they are submitted to",
-            fields.join(", ")
+            fields.join(", ").replace("fairsharepolicy", "fairsharepolicy (except for shares of 0%)")
         )
     })
 }
@@ -56,9 +52,10 @@ mod tests {
 
     #[test]
     fn only_unsupported_fields_with_a_value_are_named() {
-        let data = json!({"corepower": 14.5, "fairsharepolicy": "type=evgen:0%", "maxrss": 2_000, "maxinputsize": 0,
+        let data = json!({"corepower": 14.5, "fairsharepolicy": "type=evgen:30%", "maxrss": 2_000, "maxinputsize": 0,
             "wnconnectivity": "", "releases": [], "transferringlimit": null});
         let named = data.as_object().unwrap().iter().filter(|(field, value)| is_ignored(field, value));
-        assert_eq!(named.map(|(field, _)| field).collect::<Vec<_>>(), ["corepower", "fairsharepolicy"]);
+        assert_eq!(named.map(|(field, _)| field).collect::<Vec<_>>(), ["fairsharepolicy"]);
+        assert!(!is_ignored("fairsharepolicy", &json!("type=evgen:0%,type=any:100%")));
     }
 }

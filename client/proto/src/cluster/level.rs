@@ -93,8 +93,8 @@ pub const ORDERED_LISTS: u32 = 9;
 /// production tasks need.
 pub const PRODUCTION: u32 = 9;
 
-/// Since this level, new tasks of PanDA's clients obey `nFilesPerJob` beside `nEventsPerJob`, process whole files
-/// completely, and end a job where the fields of `useFileAsSourceLFN` change.
+/// Since this level, new tasks of PanDA's clients keep their input files in their shard and are split as in PanDA, and
+/// dispatch compares their requirements with the data of queues.
 pub const PANDA_SPLITTING: u32 = 10;
 
 /// Since this level, a lease request is filled from several shards, and nodes send each other one call for all of a

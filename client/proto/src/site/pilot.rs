@@ -7,6 +7,9 @@ pub const BODY_TYPE: &str = "panda";
 /// considers a pilot lost after this time.
 pub const LEASE_MS: u32 = 3 * 3_600_000;
 
+/// In the details of a pilot's job whose outputs another job reads, the key of a list with the scope, name and size of each.
+pub const OUTPUTS_KEY: &str = "rucio_outputs";
+
 /// The source of the errors with which the server ends a pilot's attempt.
 pub const SERVER: &str = "taskBuffer";
 

@@ -6,6 +6,7 @@ use crate::job::body::Body;
 use crate::job::spec::{self, ABORTED, BODY_TYPE, Spec};
 use crate::job::steps;
 use crate::limits::BULK_MAX;
+use crate::limits::RUCIO_TIME;
 use crate::service::{Call, PandaService};
 use crate::task::describe;
 use moso_proto::{Code, JobId, TaskId, level, pool, v1};
@@ -124,9 +125,29 @@ fn specs(call: &Call) -> Result<Vec<Spec>, Refusal> {
     list.iter().enumerate().map(read).collect()
 }
 
+/// Replaces the destinations `local` and the names of queues by the storages that they mean. Returns the other
+/// destinations of files that will be registered.
+fn resolve_destinations(service: &PandaService, specs: &mut [Spec]) -> BTreeSet<String> {
+    let (view, mut others) = (service.view(), BTreeSet::new());
+    for job in specs {
+        let registers = !service.endpoint(&spec::text(job, "computingSite")).is_empty();
+        let files = job.get_mut("Files").and_then(Value::as_array_mut).into_iter().flatten();
+        for file in files.filter_map(Value::as_object_mut).filter(|file| spec::text(file, "type") != "input") {
+            match spec::text(file, "destinationSE").as_str() {
+                "" | "local" => drop(file.remove("destinationSE")),
+                queue if view.queue(queue).is_some() => {
+                    drop(file.insert("destinationSE".into(), service.default_storage(queue).into()))
+                }
+                storage => others.extend(registers.then(|| storage.to_owned())),
+            }
+        }
+    }
+    others
+}
+
 /// `job/submit`: makes a moso task of each run of jobs with equal [`Common`] fields.
 pub async fn submit(service: &PandaService, call: &Call) -> Reply {
-    let specs = specs(call)?;
+    let mut specs = specs(call)?;
     let common: Vec<Common> = specs.iter().map(|spec| Common::of(call, spec)).collect::<Result<_, _>>()?;
     // One job that lacks a right refuses the whole call.
     for (Common { owner, group, label, .. }, spec) in common.iter().zip(&specs) {
@@ -136,6 +157,12 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let queues: BTreeSet<&str> = common.iter().map(|one| one.queue.as_str()).collect();
     // Queues are checked before the first job is submitted, so that an unknown queue refuses the whole call.
     service.node.know_queues(&Vec::from_iter(queues)).await?;
+    let storages = resolve_destinations(service, &mut specs);
+    if let Some(catalogue) = &service.catalogue {
+        // While Rucio is down, jobs are accepted unchecked.
+        let checked = tokio::time::timeout(RUCIO_TIME, catalogue.check_storages(storages)).await;
+        checked.unwrap_or(Ok(())).or_else(|refusal| if refusal.is_retryable { Ok(()) } else { Err(refusal) })?;
+    }
     let mut out = Vec::with_capacity(specs.len());
     let mut start = 0;
     while start < specs.len() {
@@ -163,9 +190,14 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     Ok(Done::with(out))
 }
 
+/// As in PanDA, the reply names the set of a user's job, and the name of a production job.
 fn submitted((spec, id): (&Spec, u64)) -> Value {
     let set = if spec.contains_key("jobsetID") { spec::number(spec, "jobsetID") } else { -1 };
-    json!([id, spec::number(spec, "jobDefinitionID"), { "jobsetID": set }])
+    let last = match spec::text(spec, "prodSourceLabel").as_str() {
+        "" | "user" | "panda" | "ptest" | "rc_test" | "rc_test2" | "rc_alrb" => json!({ "jobsetID": set }),
+        _ => spec.get("jobName").cloned().unwrap_or_else(|| "NULL".into()),
+    };
+    json!([id, spec::number(spec, "jobDefinitionID"), last])
 }
 
 /// `job/get_description` and `job/get_description_incl_archive`.

@@ -10,15 +10,18 @@ use crate::http::caller::clean_name;
 use crate::http::number;
 use crate::http::reply::{Done, Pairs, Refusal, Reply, envelope, status};
 use crate::job::body::{self, Body};
-use crate::job::chain;
+use crate::job::compat::chain;
+use crate::job::input::turn;
 use crate::job::keys::{self, Leased};
 use crate::job::merge;
+use crate::job::params::name_of;
 use crate::job::report;
 use crate::job::restored;
 use crate::job::spec::{self, BODY_TYPE, Role};
 use crate::limits::{ACQUIRE_JOBS_MAX, BULK_MAX, LEADER_TIME};
 use crate::node::{Heartbeat, LeaseRequest};
 use crate::service::{Call, PandaService};
+use crate::task::feed::Purpose;
 use moso_proto::pilot::resized_type;
 use moso_proto::v1::{JobView, Lease};
 use moso_proto::{Code, JobId, JobState, TaskId, level};
@@ -29,6 +32,7 @@ use moso_queue::dispatch::filter::WorkerOffer;
 use moso_queue::leader::rights::{Principal, Queues};
 use moso_queue::records::command::{JobResult, Outcome};
 use moso_queue::records::job::Report;
+use moso_queue::records::site_needs::STORAGE_CLOSED;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -99,11 +103,14 @@ impl Wanted {
 
 impl PandaService {
     /// Leases jobs for a pilot. Empty if there are none.
-    pub async fn acquire(&self, call: &Call, wanted: Wanted) -> Result<Vec<Pairs>, Fault> {
+    pub async fn acquire(&self, call: &Call, mut wanted: Wanted) -> Result<Vec<Pairs>, Fault> {
         let view = self.view();
         let Some(queue) = view.queue(&wanted.site) else { return Ok(Vec::new()) };
         if !call.caller.may_work(&wanted.site) {
             return Err(Fault::new(Code::Forbidden, "no production/pilot role in VOMS FQANs or non pilot owner"));
+        }
+        if self.is_storage_closed(&queue.name).await {
+            wanted.offer.tags.push(STORAGE_CLOSED.into());
         }
         let parts = match wanted.task {
             Some(id) => match LegacyTask::load(self, id).await? {
@@ -170,6 +177,8 @@ impl PandaService {
             }
             chain::check_job(task, lease.index).map_err(|refusal| Fault::new(Code::Invalid, refusal.message))?;
         }
+        self.load_files(lease.task_id, &mut body, vec![lease.index], Purpose::Inputs).await?;
+        check_input(&body, lease)?;
         let unmerged = self.add_unmerged(lease.job_id, &mut body).await?;
         if unmerged.as_ref().is_some_and(merge::Unmerged::is_nothing_to_run) {
             return Ok(None);
@@ -202,6 +211,14 @@ impl PandaService {
         }
         if lease.wall_time_s > 0 && matches!(body, Body::Task(_)) {
             spec.insert("maxWalltime".into(), lease.wall_time_s.into());
+        }
+        let site_s = self.view().queue(queue).and_then(|queue| {
+            [queue.site.wall_time_s, queue.queue.max_wall_time_s].into_iter().find(|&limit| limit > 0)
+        });
+        if let Some(limit) =
+            site_s.filter(|&limit| matches!(body, Body::Task(_)) && limit < spec::count(&spec, "maxWalltime"))
+        {
+            spec.insert("maxWalltime".into(), limit.into());
         }
         let (job, attempt) = (lease.job_id, lease.attempt);
         let mut pairs = keys::of(&Leased { job, attempt, sent, spec: &spec, endpoint });
@@ -313,7 +330,10 @@ impl PandaService {
         };
         let failure = if finished && job.attempt == attempt { self.check_outputs(&job, args).await? } else { None };
         let (outcome, args) = failure.as_ref().map_or((outcome, args), |update| (Outcome::Failed, update));
-        let written = self.written_by(&job, outcome == Outcome::Finished, args).await?;
+        let mut written = self.written_by(&job, outcome == Outcome::Finished, args).await?;
+        if !written.is_empty() && self.view().level() >= level::PANDA_SPLITTING {
+            self.keep_outputs(shard, id, attempt, &std::mem::take(&mut written)).await?;
+        }
         let said = self.end_attempt(shard, id, attempt, outcome, args).await?;
         if let Some(catalogue) = self.catalogue.as_ref().filter(|_| said != KILL) {
             catalogue.add(written);
@@ -364,6 +384,16 @@ impl PandaService {
             Err(fault) => Err(fault),
         }
     }
+}
+
+/// Refuses a job of a task with a source that no pilot could run.
+fn check_input(body: &Body, lease: &Lease) -> Result<(), Fault> {
+    let Body::Task(task) = body else { return Ok(()) };
+    let problem = match task.jobs.get(&lease.index) {
+        Some(job) => turn::missing_count(task, &job.slice, || job.primary.iter().map(name_of).collect()),
+        None => task.is_fed().then(|| format!("the cluster has no record of the input of job {}", lease.job_id)),
+    };
+    problem.map_or(Ok(()), |text| Err(Fault::new(Code::Invalid, text)))
 }
 
 /// The job's state. A name that this version does not know counts as closed.

@@ -12,10 +12,10 @@ pub mod submit;
 
 use crate::http::reply::Refusal;
 use crate::job::body::{TaskBody, is_zero};
+use crate::job::compat::split::SplitRule;
 use crate::job::params;
 use crate::job::progress::{Progress, of_state};
 use crate::job::spec::Role;
-use crate::job::split::SplitRule;
 use crate::limits::TASK_LIFE_MS;
 use crate::service::PandaService;
 use moso_proto::object::kind;

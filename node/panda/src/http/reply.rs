@@ -34,6 +34,10 @@ impl Refusal {
     pub fn new(message: impl Into<String>) -> Self {
         Refusal { message: message.into(), data: Value::Null, is_retryable: false }
     }
+
+    pub fn temporary(message: impl Into<String>) -> Self {
+        Refusal { is_retryable: true, ..Refusal::new(message) }
+    }
 }
 
 impl From<Fault> for Refusal {

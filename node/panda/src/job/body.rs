@@ -4,12 +4,15 @@
 //! which [`crate::job::generate`] makes each specification when it is needed.
 
 use crate::job::params::TaskParams;
+use crate::job::params::{Params, input_items};
 use crate::job::spec::{Role, Spec, text};
 use crate::job::split_rule::SplitRule;
 use moso_proto::level;
+use moso_queue::records::plan::feed::{JobSlice, Largest};
 use moso_queue::records::workflow::slices::Slice;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
+use std::collections::BTreeMap;
 
 const FORMAT: u8 = 1;
 
@@ -46,6 +49,35 @@ impl Rules {
     }
 }
 
+/// How the [feed](moso_queue::records::plan::feed) of a task gets its files.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Source {
+    /// Its primary input is what its parent's jobs have reported. Otherwise the parameters or Rucio list it.
+    pub reads_parent: bool,
+    /// Some of that input is its parent's, so that the recorded numbers of events override the declared one.
+    pub has_parents_counts: bool,
+    /// Its outputs have not been checked with Rucio at submission.
+    pub is_unchecked: bool,
+}
+
+/// What one job of a task with a source reads.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct JobFiles {
+    pub slice: JobSlice,
+    pub primary: Vec<Value>,
+    /// Each with the number of its input.
+    pub secondary: Vec<(u16, Value)>,
+}
+
+impl JobFiles {
+    /// The item of each secondary input, and the job's files of it.
+    pub fn streams<'a>(&'a self, params: &'a Params) -> Vec<(&'a Params, Vec<&'a Value>)> {
+        let files =
+            |input| self.secondary.iter().filter(|(of, _)| usize::from(*of) == input).map(|(_, file)| file).collect();
+        input_items(params).1.enumerate().map(|(input, item)| (item, files(input))).collect()
+    }
+}
+
 /// What the jobs of a task have in common.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct TaskBody {
@@ -72,7 +104,7 @@ pub struct TaskBody {
     /// Attempts of these jobs before this moso task. They count for the names of files.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub earlier: u32,
-    /// How the task is split into jobs. Tasks of version 0.1 have no rule.
+    /// How the task is split into jobs. Tasks of version 0.1, and those with a source, have no rule.
     #[serde(rename = "cut", default, skip_serializing_if = "Option::is_none")]
     pub split_rule: Option<SplitRule>,
     #[serde(default, skip_serializing_if = "Role::is_work")]
@@ -83,7 +115,19 @@ pub struct TaskBody {
     /// The time of the last backup that had been restored when the task was accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_ms: Option<u64>,
-    /// The jobs read outputs of the task's parent, which are known when a pilot takes the job.
+    /// Set if the task's files are in its shard. A merge step has it while its middle name must be looked up there.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<Source>,
+    /// The jobs whose files have been loaded from the shard, by position.
+    #[serde(skip)]
+    pub jobs: BTreeMap<u32, JobFiles>,
+    /// Zero unless it has been loaded from the shard.
+    #[serde(skip)]
+    pub largest: Largest,
+    /// The tags for the containers and hardware that its sites must have.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub site_needs: Vec<String>,
+    /// Below feature level 10: the jobs read outputs of the task's parent, which are known when a pilot takes the job.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows: bool,
     /// Those of one such job.
@@ -102,6 +146,11 @@ pub fn is_zero(number: &u32) -> bool {
 }
 
 impl TaskBody {
+    /// Whether the jobs of this step read slices of the lists in the shard.
+    pub fn is_fed(&self) -> bool {
+        self.source.is_some() && self.role.is_work()
+    }
+
     /// The position in the client's task of the job at `index` of this moso task.
     pub fn position(&self, index: u32) -> u32 {
         let mut left = index;

@@ -9,8 +9,8 @@ mod tests;
 
 use crate::http::reply::Refusal;
 use crate::job::body::Rules;
+use crate::job::input::rule::range_events;
 use crate::job::params::{self, Item, Params, Problem, Reasons, StepParams, TaskParams, is_set, quote};
-use crate::job::split::ranges::events_per_range;
 use crate::job::template;
 use serde_json::Value;
 
@@ -18,20 +18,36 @@ use serde_json::Value;
 const WITHOUT_EFFECT: &str = "cliParams osInfo ticketID ticketSystemType reqID taskType requestType ttcrTimestamp \
     noEmail respectSplitRule messageDriven pushStatusChanges ddmBackEnd disableReassign noThrottle ioIntensity \
     ioIntensityUnit maxCoreCount retryRamOffset retryRamStep useLocalIO forceStaged allowInputLAN allowInputWAN \
-    transferType avoidVP official ignoreMissingInDS dsForIN getNumEventsInMetadata debugMode noOutput";
+    transferType avoidVP official ignoreMissingInDS dsForIN getNumEventsInMetadata debugMode noOutput \
+    countryGroup jediTaskID parentGenerated cloudAsVO workQueueName taskBrokerOnMaster t1Weight fullChain \
+    intermediateTask pushJob runOnInstant onlyTagsForFC nChunksToWait prestagingRuleID selfPrestagingRule \
+    remove_rule_when_done maxCpuCount walltimeUnit stayOutputOnSite altStageOut allowIncompleteInDS allowEmptyInput \
+    useInFilesInContainer esConvertible esFraction esmergeSpec allowPartialFinish decAttOnFailedES inFilePosEvtNum \
+    maxAttemptES maxAttemptEsJob maxJumboPerSite mergeEsOnOS nEsConsumers nSitesPerJob notDiscardEvents \
+    registerEsFiles resurrectConsumers switchEStoNormal usePrefetcher";
 /// The same for the keys of an item of `jobParameters`.
-const ITEM_WITHOUT_EFFECT: &str = "consolidate";
+const ITEM_WITHOUT_EFFECT: &str = "consolidate expandedList num_records transient";
 
 /// Parameters that moso cannot obey, and what to do instead.
 const REFUSED: &[(&str, &str)] = &[
     ("log_merge", "logs cannot be merged: remove --mergeLog"),
     ("preproSpec waitInput", "moso cannot look up files by run or event: list the input files with --pfnList"),
-    ("tgtNumEventsPerJob maxEventsPerJob", "use nEventsPerJob"),
+    ("tgtNumEventsPerJob maxEventsPerJob minGranularity nEventsPerRange tgtMaxOutputForNG", "use nEventsPerJob"),
     (
-        "respectLB orderByLB releasePerLB skipEmptyInput",
-        "moso has no file metadata: list the files to use with --pfnList",
+        "skipFilesUsedBy skipShortInput skipShortOutput orderInputBy useInFilesWithNewAttemptNr usedup indexConsistent check",
+        "list the files to use with --pfnList, or in the input's `files` key",
     ),
-    ("skipFilesUsedBy", "list the files to use with --pfnList"),
+    (
+        "inputPreStaging toStaging panda_data_carousel releasePerLB useZipToPin",
+        "moso does not recall files from tape: have Rucio copy the input to a disk first",
+    ),
+    ("parent_tid parentTaskName workflowHoldup", "name the parent with the argument parent_tid of the call"),
+    ("lostFiles oldDatasetName", "submit a new task for the inputs of the lost files"),
+    ("onSiteMerging nEventsPerOutputFile mergeOnly outputPostProcessing", "use mergeOutput, or a child task"),
+    ("objectStore putLogToOS", "choose a storage with destination"),
+    ("basePlatform", "write it in architecture, as PLATFORM@BASE"),
+    ("splitRule", "give each rule as a parameter of its own"),
+    ("noExecStrCnv pseudo", "moso always describes a job to its pilot in the same way: remove it"),
     ("tarBallViaDDM", "moso does not fetch datasets: use --noBuild to upload the directory"),
     ("loadXML", "specify the options on the command line instead"),
     (
@@ -39,9 +55,15 @@ const REFUSED: &[(&str, &str)] = &[
         "phpo needs iDDS, which moso does not have: submit a separate task for each set of hyperparameter points",
     ),
     ("osMatching nucleus", "choose the queue with --site"),
-    ("nEventsPerWorker useJobCloning fineGrainedProc nJumboJobs", "there is no event service: use nEventsPerJob"),
+    (
+        "nEventsPerWorker useJobCloning fineGrainedProc nJumboJobs es_only",
+        "there is no event service: use nEventsPerJob",
+    ),
     ("eventRatio", "give the number of files with ratio or nFilesPerJob"),
 ];
+
+/// Parameters that only tasks from feature level 10 on obey.
+const NEWEST: &str = "ipConnectivity runUntilClosed respectLB orderByLB skipEmptyInput mergeRamCount minCpuEfficiency";
 
 /// Keys that say how the files of secondary inputs are divided among the jobs.
 const SECONDARY: &str = "nFilesPerJob ratio reusable attributes";
@@ -109,6 +131,9 @@ pub fn parse<'a>(params: &'a Params, rules: Rules, reasons: &mut Reasons) -> Tas
     check_log_and_steps(&task, reasons);
     warn_of_fractions(params, reasons);
     params::command::check(params, &task, !rules.is_v0_3(), reasons);
+    for name in given(params, NEWEST).filter(|_| rules != Rules::V0_5) {
+        reasons.add(name, released::UPGRADE);
+    }
     match rules {
         Rules::V0_3 => released::check(params, &task, reasons),
         Rules::V0_4 | Rules::V0_5 => current(params, &task, reasons),
@@ -157,10 +182,14 @@ fn current(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
     if let Some(file) = files.find(|file| !file.is_string() && !file["lfn"].is_string()) {
         reasons.add("pfnList or files", wrong_value("a file name or an object with the key lfn", file));
     }
-    // These are refused, and advice about the placeholders that the client adds for them would mislead.
-    if given(params, "segmentedWork loadXML").next().is_none() {
+    if has_usual_templates(params) {
         reasons.extend(template::problems(params));
     }
+}
+
+/// Some features are refused, and advice about the placeholders that the client adds for them would mislead.
+pub fn has_usual_templates(params: &Params) -> bool {
+    given(params, "segmentedWork loadXML").next().is_none()
 }
 
 /// Warns the owner if an output will not be attached to its `container`.
@@ -212,7 +241,12 @@ pub fn check_change(old: &TaskParams<'_>, new: &TaskParams<'_>) -> Result<(), Re
         ("useExhausted", old.use_exhausted != new.use_exhausted),
         ("failWhenGoalUnreached", old.fail_when_goal_unreached != new.fail_when_goal_unreached),
         ("disableAutoFinish", old.disable_auto_finish != new.disable_auto_finish),
-        ("useRealNumEvents", events_per_range(old, Rules::V0_5) != events_per_range(new, Rules::V0_5)),
+        ("useRealNumEvents", range_events(old) != range_events(new)),
+        ("respectLB", old.respect_lb != new.respect_lb),
+        ("orderByLB", old.order_by_lb != new.order_by_lb),
+        ("skipEmptyInput", old.skip_empty_input != new.skip_empty_input),
+        ("runUntilClosed", old.run_until_closed != new.run_until_closed),
+        ("minCpuEfficiency", old.min_cpu_efficiency != new.min_cpu_efficiency),
         // The outputs of finished jobs are found by computing their names again.
         ("addNthFieldToLFN", old.add_nth_field_to_lfn != new.add_nth_field_to_lfn),
         ("useFileAsSourceLFN", old.use_file_as_source_lfn != new.use_file_as_source_lfn),

@@ -8,14 +8,16 @@ pub mod destination;
 pub mod released;
 
 use crate::job::attempt;
+use crate::job::body::JobFiles;
 use crate::job::body::{Body, Rules, TaskBody};
 use crate::job::build;
-use crate::job::chain;
+use crate::job::compat::chain;
+use crate::job::compat::secondary::Stream;
+use crate::job::compat::split::{self, JobIndex, JobInput};
+use crate::job::input::rule;
 use crate::job::merge;
 use crate::job::params::{Params, TaskParams, guid, inputs, is_set, outputs, primary, request_id, scope};
-use crate::job::secondary::Stream;
 use crate::job::spec::{self, Spec};
-use crate::job::split::{self, JobIndex, JobInput};
 use crate::job::wrapper;
 use serde_json::{Map, Value, json};
 
@@ -30,7 +32,8 @@ struct Names<'a> {
     /// The address of the task's library.
     library: Option<String>,
     job_input: JobInput<'a>,
-    streams: &'a [Stream<'a>],
+    /// The item of each secondary input, and the job's files of it.
+    streams: Vec<(&'a Params, Vec<&'a Value>)>,
     position: u32,
     params: &'a Params,
     /// The same parameters, parsed.
@@ -75,7 +78,7 @@ pub fn job(body: &TaskBody, task: u64, position: u32, base: &str) -> Spec {
     attempt_of(body, &SplitInput::of(body), task, position, 1, base, None)
 }
 
-/// The part of making a job whose cost grows with the task's input, and which is the same for all its jobs.
+/// For a task from below feature level 10, the part of making a job whose cost grows with the task's input.
 #[derive(Default)]
 struct SplitInput<'a> {
     files: Vec<&'a Value>,
@@ -85,6 +88,9 @@ struct SplitInput<'a> {
 
 impl<'a> SplitInput<'a> {
     fn of(body: &'a TaskBody) -> Self {
+        if body.rules == Rules::V0_5 {
+            return SplitInput::default();
+        }
         let files = match &body.inputs {
             Some(files) => files.iter().collect(),
             None if body.split_rule.is_some() => split::chosen(body).unwrap_or_default(),
@@ -106,17 +112,33 @@ fn attempt_of(
 ) -> Spec {
     let (params, SplitInput { files, index, streams }) = (&body.params, input);
     let asked = TaskParams::of(params);
+    let unloaded = JobFiles::default();
+    let own = body.is_fed().then(|| body.jobs.get(&position).unwrap_or(&unloaded));
+    let own_files: Vec<&Value> = own.iter().flat_map(|own| &own.primary).collect();
+    let job_input = match (body.slice, index, &body.split_rule) {
+        _ if let Some(JobFiles { slice, .. }) = own => JobInput {
+            files: &own_files,
+            at: 0,
+            skip: slice.skip,
+            first: slice.events_before.saturating_add(1),
+            events: slice.events.unwrap_or(0),
+        },
+        (.., Some(rule)) if body.rules == Rules::V0_5 => rule.job_without_input(position),
+        (Some(slice), ..) => chain::job_input(slice, files),
+        (_, Some(index), _) => index.job_input(files, position),
+        (.., Some(split_rule)) => split_rule.all_of(files, position),
+        _ => split::portion_of_old(params, files, position),
+    };
+    let streams = match own {
+        Some(own) => own.streams(params),
+        None => streams.iter().map(|stream| (stream.item, stream.files(position, &job_input))).collect(),
+    };
     let names = Names {
         task: task.to_string(),
         serial: format!("{:06}", u64::from(position) + 1),
         source: if body.here || asked.source_url.is_empty() { base.to_owned() } else { asked.source_url.to_string() },
         library: build::library(task, params).map(|name| format!("{base}/cache/{name}")),
-        job_input: match (body.slice, index, &body.split_rule) {
-            (Some(slice), ..) => chain::job_input(slice, files),
-            (_, Some(index), _) => index.job_input(files, position),
-            (.., Some(split_rule)) => split_rule.all_of(files, position),
-            _ => split::portion_of_old(params, files, position),
-        },
+        job_input,
         streams,
         position,
         params,
@@ -187,8 +209,8 @@ pub fn fetched(item: Option<&Params>, files: &[&Value]) -> Vec<Value> {
 fn job_files(names: &Names<'_>, outputs: impl Iterator<Item = [String; 2]>) -> Vec<Value> {
     let params = names.params;
     let mut files = fetched(primary(params), names.job_input.files);
-    for stream in names.streams {
-        files.extend(fetched(Some(stream.item), &stream.files(names.position, &names.job_input)));
+    for (item, own) in &names.streams {
+        files.extend(fetched(Some(item), own));
     }
     files.extend(written(params).zip(outputs).map(|((item, kind), name)| names.output(item, kind, name)));
     files
@@ -225,7 +247,10 @@ pub fn disk_mib(body: &TaskBody) -> u32 {
 }
 
 fn disk_of(body: &TaskBody, task: &TaskParams<'_>) -> u32 {
-    let events = body.split_rule.as_ref().map_or(0, |split_rule| split_rule.events_per_job(task));
+    let events = match &body.split_rule {
+        _ if body.is_fed() => rule::events_per_job(&body.params, task),
+        rule => rule.as_ref().map_or(0, |rule| rule.events),
+    };
     let output = task.out_disk_unit.kib(task.out_disk_count).saturating_mul(events);
     let sum = task.work_disk_unit.kib(task.work_disk_count).saturating_add(output);
     u32::try_from(sum.div_ceil(1_024)).unwrap_or(u32::MAX)

@@ -8,9 +8,11 @@ use crate::job::body::Rules;
 use crate::job::build;
 use crate::job::params::{Params, StepParams, TaskParams, outputs};
 use crate::job::report;
-use crate::job::slicer::{FileSize, Limits, bytes};
+use crate::job::select::{bytes, bytes_of};
 use crate::job::spec::{self, Spec};
-use crate::job::split::bytes_of;
+use moso_queue::leader::feeding::Limits;
+use moso_queue::records::plan::feed::{InputFile, Position};
+use moso_queue::records::workflow::slices::{Cursor, SLICES_MAX, Slice, Sliced, Slicing};
 use serde_json::{Map, Value, json};
 
 /// Number of jobs whose outputs one job merges, if the task does not say: PanDA's default.
@@ -34,7 +36,7 @@ pub fn is_asked(params: &Params) -> bool {
 pub fn limits(params: &Params) -> Limits {
     let task = TaskParams::of(params);
     Limits {
-        files: task.n_files_per_merge_job.or(task.n_max_files_per_merge_job).unwrap_or(JOBS),
+        ranges: task.n_files_per_merge_job.or(task.n_max_files_per_merge_job).unwrap_or(JOBS),
         bytes: bytes(task.n_gb_per_merge_job.0),
         events: task.n_events_per_merge_job,
         ..Limits::default()
@@ -59,15 +61,35 @@ pub fn check_change(old: &Params, new: &Params) -> Result<(), &'static str> {
 }
 
 /// The most that a job adds to any merged file. An unknown number of events counts as none.
-pub fn size((job, details): &Finished) -> FileSize {
+pub fn size((job, details): &Finished) -> InputFile {
     let files: Vec<Value> = spec::files(job, &["output"]).filter_map(|file| as_input(file, details)).collect();
     let events = files.iter().filter_map(|file| file["events"].as_u64()).max().unwrap_or(0);
-    FileSize { bytes: files.iter().filter_map(bytes_of).max().unwrap_or(0), events: Some(events) }
+    InputFile { bytes: files.iter().filter_map(bytes_of).max(), events: Some(events), ..InputFile::default() }
+}
+
+/// The next merge jobs. `outputs` has the [`size`] of each finished job from `from.output` on.
+pub fn slice(params: &Params, from: Cursor, outputs: &[InputFile], is_last: bool) -> Sliced {
+    let cursor =
+        |output: u32, total_events| Cursor { output, total_files: output.into(), total_events, ..Cursor::default() };
+    let start = Position { file: from.output, events: from.total_events, ..Position::default() };
+    let mut splitter = limits(params).split(start, outputs, is_last);
+    let slices = splitter
+        .by_ref()
+        .take(SLICES_MAX)
+        .map(|(job, _)| Slice {
+            start: cursor(job.files.start, job.events_before),
+            end: job.files.end,
+            files: job.files.len() as u32,
+            events: job.events,
+        })
+        .collect();
+    let next = cursor(splitter.position.file, splitter.position.events);
+    Sliced { from, slices, to: Slicing { next, examined: next.output, has_enough: false } }
 }
 
 /// The maximum number of jobs whose outputs one job merges.
 pub fn share(params: &Params) -> u32 {
-    u32::try_from(limits(params).files).unwrap_or(u32::MAX)
+    u32::try_from(limits(params).ranges).unwrap_or(u32::MAX)
 }
 
 /// The number of merge jobs for the outputs of this many jobs.
@@ -94,6 +116,10 @@ pub fn params(params: &Params, rules: Rules) -> Params {
     if !rules.is_v0_3() {
         own.extend(INHERITED.iter().filter_map(|&name| Some((name.to_owned(), params.get(name)?.clone()))));
         own.insert("coreCount".into(), task.merge_core_count.max(1).into());
+        if task.merge_ram_count > 0 {
+            own.insert("ramCount".into(), task.merge_ram_count.into());
+            own.extend(params.get("ramUnit").map(|unit| ("ramUnit".to_owned(), unit.clone())));
+        }
         if !step.trans_path.is_empty() {
             own.insert("transPath".into(), step.trans_path.into());
         }

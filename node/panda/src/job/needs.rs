@@ -1,14 +1,17 @@
 //! What the jobs of a client's task need: from its parameters, its input, and the cluster's defaults.
 
+use crate::job::body::Rules;
 use crate::job::body::TaskBody;
+use crate::job::compat::secondary::Stream;
+use crate::job::compat::split::{self, JobInput, bytes_of};
 use crate::job::generate;
+use crate::job::input::rule::events_per_job;
 use crate::job::params::{CpuTimeUnit, TaskParams, name_of, primary};
-use crate::job::secondary::Stream;
-use crate::job::split::{self, JobInput, bytes_of};
 use moso_proto::v1::{InputSizes, Needs};
 use moso_proto::{pilot, setting};
 use moso_queue::base::limits::WALL_TIME_S_MAX;
 use moso_queue::meta::MetaView;
+use moso_queue::records::site_needs::SiteNeed;
 use serde_json::Value;
 
 /// Disk for the output of a job with input if the task does not say, bytes: PanDA's minimum.
@@ -61,15 +64,34 @@ impl Default for Defaults {
 pub fn of(body: &TaskBody, defaults: &Defaults) -> Needs {
     let task = TaskParams::of(&body.params);
     let (cores, memory_mib) = (task.cores(), defaults.memory_mib(&task));
+    // maxWalltime is only an upper bound, which each site lowers to its own, so it must not keep the job from any.
+    let is_bound = body.rules == Rules::V0_5 && task.max_walltime > 0;
     Needs {
         cores,
         memory_mib,
         disk_mib: generate::disk_mib(body),
-        wall_time_s: task.wall_time_s(),
-        expected_s: expected_s(body, &task, defaults),
+        wall_time_s: if is_bound { 0 } else { task.wall_time_s() },
+        expected_s: expected_s(body, &task, defaults).min(if is_bound { task.wall_time_s() } else { u32::MAX }),
+        tags: site_tags(body, defaults),
         resource_type: pilot::resource_type(cores, memory_mib).into(),
-        ..Needs::default()
     }
+}
+
+/// The tags for what the jobs require of a site.
+pub fn site_tags(body: &TaskBody, defaults: &Defaults) -> Vec<String> {
+    if body.rules != Rules::V0_5 {
+        return Vec::new();
+    }
+    let task = TaskParams::of(&body.params);
+    // These are the groups of processing types that the policies of PanDA's sites name.
+    let work = match &*task.processing_type {
+        kind @ ("evgen" | "simul" | "reprocessing" | "mcore" | "group" | "deriv" | "pile" | "merge") => kind,
+        "prod_test" | "validation" | "ptest" | "rc_test" | "rc_test2" | "rc_alrb" => "test",
+        _ => "others",
+    };
+    let network = Some(&*task.ip_connectivity.0).filter(|text| !text.is_empty()).map(SiteNeed::Network);
+    let own = [Some(SiteNeed::Work(work)), network, task.cpu_time.map(|_| SiteNeed::CorePower(defaults.core_power))];
+    own.iter().flatten().map(SiteNeed::to_string).chain(body.site_needs.iter().cloned()).collect()
 }
 
 /// The needs that new parameters change. For the others, what scouts and earlier attempts have shown still holds.
@@ -83,9 +105,15 @@ pub fn changed(before: &TaskBody, after: &TaskBody, defaults: &Defaults) -> Opti
         memory_mib: if is_said_now { new.memory_mib } else { changed(old.memory_mib, new.memory_mib) },
         disk_mib: match changed(old.disk_mib, new.disk_mib) {
             0 => 0,
-            mib => mib.saturating_add(inputs(after, 0).map_or(0, |inputs| inputs.largest_mib())),
+            mib => mib.saturating_add(inputs(after, 0).map_or(after.largest.input_mib, |inputs| inputs.largest_mib())),
         },
-        wall_time_s: changed(old.wall_time_s, new.wall_time_s),
+        // A limit cannot be removed from a task, so a new maxWalltime must replace it.
+        wall_time_s: if old.wall_time_s > 0 {
+            changed(old.wall_time_s, TaskParams::of(&after.params).wall_time_s())
+        } else {
+            new.wall_time_s
+        },
+        tags: if (&old.tags, old.expected_s) == (&new.tags, new.expected_s) { Vec::new() } else { new.tags },
         expected_s: changed(old.expected_s, new.expected_s),
         ..Needs::default()
     };
@@ -94,11 +122,12 @@ pub fn changed(before: &TaskBody, after: &TaskBody, defaults: &Defaults) -> Opti
 
 /// The run time of the job with the most events, by PanDA's formula, s. 0: unknown.
 fn expected_s(body: &TaskBody, task: &TaskParams<'_>, defaults: &Defaults) -> u32 {
-    let (Some(cpu_time), Some(rule)) = (task.cpu_time, &body.split_rule) else { return 0 };
-    let events = if body.follows {
-        rule.events_per_job(task)
-    } else {
-        rule.events_max(&split::chosen(body).unwrap_or_default())
+    let Some(cpu_time) = task.cpu_time else { return 0 };
+    let events = match &body.split_rule {
+        Some(rule) if body.follows => rule.events,
+        Some(rule) => rule.events_max(&split::chosen(body).unwrap_or_default()),
+        None if body.is_fed() && body.largest.events == 0 => events_per_job(&body.params, task),
+        None => body.largest.events,
     };
     if events == 0 {
         return 0;
@@ -121,6 +150,11 @@ pub fn disk_mib_of(body: &TaskBody, is_selected: impl Fn(usize) -> bool) -> Opti
     Some(inputs_of(body, 0, is_selected)?.largest_mib().saturating_add(generate::disk_mib(body)))
 }
 
+/// The disk that is added to the input of each job.
+pub fn output_bytes(body: &TaskBody) -> u64 {
+    if generate::disk_mib(body) == 0 { OUTPUT_BYTES } else { 0 }
+}
+
 /// Jobs that are not selected count as having no input.
 fn inputs_of(body: &TaskBody, first: u32, is_selected: impl Fn(usize) -> bool) -> Option<InputSizes> {
     let (params, rule) = (&body.params, body.split_rule.as_ref().filter(|_| !body.follows)?);
@@ -130,7 +164,7 @@ fn inputs_of(body: &TaskBody, first: u32, is_selected: impl Fn(usize) -> bool) -
     let secondary = streams.iter().flat_map(|stream| &stream.all);
     files.iter().filter(|_| is_copied).chain(secondary).find_map(|file| bytes_of(file))?;
     let sum = |files: &[&Value]| files.iter().filter_map(|file| bytes_of(file)).fold(0, u64::saturating_add);
-    let output = if generate::disk_mib(body) == 0 { OUTPUT_BYTES } else { 0 };
+    let output = output_bytes(body);
     let of_job = |(position, own): (u32, JobInput<'_>)| {
         if !is_selected(position as usize) {
             return 0;
@@ -144,14 +178,19 @@ fn inputs_of(body: &TaskBody, first: u32, is_selected: impl Fn(usize) -> bool) -
 
 /// Tells the owner about jobs that may have too much input for most pilots.
 pub fn note(body: &TaskBody, defaults: &Defaults) -> Option<String> {
-    let (limit_mib, largest_mib) = (defaults.input_bytes >> 20, inputs(body, 0)?.largest_mib());
+    size_note(inputs(body, 0)?.largest_mib(), defaults, || {
+        split::chosen(body).ok()?.into_iter().max_by_key(|file| bytes_of(file)).cloned()
+    })
+}
+
+/// Like [`note`], given the input of the largest job, and the largest file.
+pub fn size_note(largest_mib: u32, defaults: &Defaults, file: impl FnOnce() -> Option<Value>) -> Option<String> {
+    let limit_mib = defaults.input_bytes >> 20;
     if limit_mib == 0 || u64::from(largest_mib) <= limit_mib + (OUTPUT_BYTES >> 20) {
         return None;
     }
-    let files = split::chosen(body).ok()?;
-    let file =
-        files.iter().max_by_key(|file| bytes_of(file)).filter(|file| bytes_of(file) > Some(defaults.input_bytes));
-    let why = match file {
+    let file = file().filter(|file| bytes_of(file) > Some(defaults.input_bytes));
+    let why = match &file {
         Some(file) => format!("the file {} alone is larger than this limit", name_of(file)),
         None => "if no such pilot arrives, use fewer files per job".to_owned(),
     };

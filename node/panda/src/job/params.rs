@@ -37,7 +37,7 @@ pub fn items(params: &Params) -> impl Iterator<Item = &Params> {
     params.get("jobParameters").and_then(Value::as_array).into_iter().flatten().filter_map(Value::as_object)
 }
 
-fn items_mut(params: &mut Params) -> impl Iterator<Item = &mut Params> {
+pub fn items_mut(params: &mut Params) -> impl Iterator<Item = &mut Params> {
     params.get_mut("jobParameters").and_then(Value::as_array_mut).into_iter().flatten().filter_map(Value::as_object_mut)
 }
 
@@ -139,6 +139,28 @@ pub fn scope_and_name(name: &str) -> (String, &str) {
         Some((scope, name)) => (scope.to_owned(), name),
         None => (scope(name), name),
     }
+}
+
+pub fn primary_mut(params: &mut Params) -> Option<&mut Params> {
+    let is_primary = |item: &Value| item.as_object().zip(primary(params)).is_some_and(|(a, b)| std::ptr::eq(a, b));
+    let at = params.get("jobParameters")?.as_array()?.iter().position(is_primary)?;
+    params.get_mut("jobParameters")?.get_mut(at)?.as_object_mut()
+}
+
+/// The parameters with only the first file of each list, which still shows that there is a list.
+pub fn without_lists(params: &Params) -> Params {
+    let shortened = |(key, value): (&String, &Value)| {
+        let value = match (key.as_str(), value) {
+            ("pfnList" | "files", Value::Array(files)) => files.iter().take(1).cloned().collect(),
+            ("jobParameters", Value::Array(items)) => items
+                .iter()
+                .map(|item| item.as_object().map_or(Value::Null, |item| without_lists(item).into()))
+                .collect(),
+            _ => value.clone(),
+        };
+        (key.clone(), value)
+    };
+    params.iter().map(shortened).collect()
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! When the jobs of a client's task run, and what follows when one fails: PanDA's defaults for users' tasks.
 
+use crate::job::body::Rules;
 use crate::job::body::TaskBody;
 use crate::job::needs::{self, Defaults};
 use crate::job::params::{Params, TaskParams};
@@ -7,6 +8,7 @@ use crate::job::spec::Role;
 use moso_proto::pilot::error::NO_MEMORY;
 use moso_proto::v1::retry_rule::Then;
 use moso_proto::v1::{MoreMemory, Plan, RetryRule};
+use moso_queue::records::plan::WasteLimits;
 
 /// A task is paused once this many of its jobs have ended, and this part of them has failed, in thousandths.
 const PAUSE_AFTER: u32 = 100;
@@ -48,12 +50,25 @@ pub fn of_work(body: &TaskBody, jobs: u32, defaults: &Defaults) -> Plan {
     Plan {
         pause_permille: if task.no_auto_pause { 0 } else { PAUSE_PERMILLE },
         pause_after: PAUSE_AFTER,
-        inputs: needs::inputs(body, 0),
+        // A source adds the sizes with the jobs.
+        inputs: body.is_fed().then(Default::default).or_else(|| needs::inputs(body, 0)),
         default_memory: task.requested_memory_mib().is_none(),
         ..of(&body.params, Role::Work, jobs, defaults)
     }
 }
 
+/// What the scouts of a task may use without pausing it. As in PanDA, the limit for memory is 4 GB for each core.
+pub fn waste_limits(body: &TaskBody) -> Option<WasteLimits> {
+    let task = TaskParams::of(&body.params);
+    // Short jobs spend most of their time on starting and on copying files.
+    let (cpu_percent, judged_from_s) =
+        if task.min_cpu_efficiency > 0 { (task.min_cpu_efficiency, 0) } else { (10, 1_800) };
+    (body.rules == Rules::V0_5 && !task.no_auto_pause).then_some(WasteLimits {
+        core_mib: 4_096,
+        cpu_percent,
+        judged_from_s,
+    })
+}
 #[cfg(test)]
 mod tests {
     use super::*;

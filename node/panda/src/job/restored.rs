@@ -12,11 +12,17 @@ use moso_proto::v1::JobView;
 use serde_json::{Map, Value};
 
 /// The lowest stamp, which is far above any attempt number.
-const STAMP_MIN: u32 = 1_000_000_000;
+pub const STAMP_MIN: u32 = 1_000_000_000;
 
 /// The attempt number is added because two attempts may begin within a second.
 pub fn stamp(leased_ms: u64, attempt: u32) -> u32 {
     u32::try_from(leased_ms / 1_000).unwrap_or(u32::MAX).max(STAMP_MIN).saturating_add(attempt)
+}
+
+/// The name of a file without what may be the number or the stamp of an attempt, and that number.
+pub fn attempt_of(name: &str) -> Option<(&str, u32)> {
+    let (base, attempt) = name.rsplit_once('.')?;
+    Some((base, attempt.parse().ok().filter(|&number| attempt.len() <= 3 || number >= STAMP_MIN)?))
 }
 
 impl Body {

@@ -10,6 +10,14 @@ use rand::seq::SliceRandom as _;
 use regex::RegexSet;
 use serde_json::Value;
 
+/// Maximum number of files for a job that is limited by size or events, if the task does not say: PanDA's default.
+pub const FILES_MAX: u64 = 200;
+/// The key that marks an input file which no site had at the submission.
+pub const LOST: &str = "lost";
+/// The warning for a task whose program is not told where in a file to begin.
+pub const CANNOT_SKIP: &str = "jobs that share an input file may process the same events, because their arguments lack \
+                               ${SKIPEVENTS} (%SKIPEVENTS in --exec or --trf)";
+
 /// The number of events in a file. `NAME^EVENTS` in a list comes first. `each` is the task's number for all files, which
 /// replaces Rucio's if it `overrides`.
 pub(super) fn events_in(file: &Value, each: Option<u64>, overrides: bool) -> Option<u64> {
@@ -42,7 +50,7 @@ fn patterns(item: &Params, name: &str) -> Result<Option<RegexSet>, Refusal> {
 
 /// Tests whether a file passes an input's `include` and `exclude`. The result must not depend on which attempt of a job
 /// has written the file.
-fn filter(item: &Params, rules: Rules) -> Result<impl Fn(&Value) -> bool + use<>, Refusal> {
+pub fn filter(item: &Params, rules: Rules) -> Result<impl Fn(&Value) -> bool + use<>, Refusal> {
     let (include, exclude) = (patterns(item, "include")?, patterns(item, "exclude")?);
     let matches = move |set: &Option<RegexSet>, file: &Value| {
         let (set, name) = (set.as_ref()?, name_of(file));
@@ -52,7 +60,7 @@ fn filter(item: &Params, rules: Rules) -> Result<impl Fn(&Value) -> bool + use<>
     Ok(move |file: &Value| matches(&include, file) != Some(false) && matches(&exclude, file) != Some(true))
 }
 
-fn offset(item: &Params) -> usize {
+pub fn offset(item: &Params) -> usize {
     u32::try_from(Item::of(item).offset).unwrap_or(0) as usize
 }
 
@@ -118,6 +126,55 @@ pub fn shuffle(params: &mut Params, rng: &mut impl rand::Rng) -> Result<(), Refu
         }
     }
     Ok(())
+}
+
+pub fn check_primary(input: &Item<'_>, listed: usize, chosen: usize) -> Result<(), Refusal> {
+    let dataset = &input.dataset;
+    Err(Refusal::new(if listed == 0 {
+        format!(
+            "moso cannot look up the files of {dataset}: list them in the task (--pfnList, or the input's `files` \
+             key), or set `rucio` in the node configuration"
+        )
+    } else if chosen == 0 {
+        format!("none of the {listed} input files is left after applying include, exclude, offset and nFiles")
+    } else {
+        return check_splittable(input);
+    }))
+}
+
+pub fn check_splittable(input: &Item<'_>) -> Result<(), Refusal> {
+    if input.attributes.nosplit || input.attributes.repeat {
+        return Err(Refusal::new(format!(
+            "{} cannot have the attributes nosplit or repeat, because the first input is split into jobs: put another \
+             input first, or set noInput",
+            input.dataset
+        )));
+    }
+    Ok(())
+}
+
+/// The maximum number of files of a job that gets this many events.
+pub fn spans(task: &TaskParams<'_>, events: u64) -> u64 {
+    // If the task says how large its files are, it has chosen how many a job reads.
+    let in_file = task.n_events_per_file.or(task.n_events_per_input_file);
+    let implied = in_file.map_or(0, |in_file| events.div_ceil(in_file).saturating_add(1));
+    task.n_max_files_per_job.unwrap_or(FILES_MAX.max(implied))
+}
+
+/// A limit in GiB as bytes.
+pub fn bytes(gib: Option<f64>) -> Option<u64> {
+    gib.map(|gib| (gib * f64::from(1 << 30)).ceil() as u64)
+}
+
+/// Explains why a secondary input with so many listed files has none for the jobs.
+pub fn no_secondary_files(dataset: &str, listed: usize) -> String {
+    match listed {
+        0 => format!(
+            "moso cannot look up the files of the secondary dataset {dataset}: list them in the task, or set \
+                     `rucio` in the node configuration"
+        ),
+        _ => format!("no file of the secondary dataset {dataset} is left after include, exclude and offset"),
+    }
 }
 
 #[cfg(test)]

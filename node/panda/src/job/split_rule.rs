@@ -1,5 +1,6 @@
-//! The split rule as it is stored with a task, and the input that it gives to a job.
+//! The split rule that is stored with a task that has no source, and the input that it gives to a job.
 
+use crate::job::params::TaskParams;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -22,9 +23,6 @@ pub struct SplitRule {
     /// never set under `Rules::V0_3`.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) spans: usize,
-    /// If not 0, a job gets this many [ranges](super::ranges) instead of `events` events.
-    #[serde(default, skip_serializing_if = "is_default")]
-    pub ranges: u64,
     /// A job with several files has all their events, because its program cannot begin within a file.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) joins_whole_files: bool,
@@ -69,4 +67,27 @@ pub struct JobInput<'a> {
     pub first: u64,
     /// 0: unknown.
     pub events: u64,
+}
+
+impl SplitRule {
+    pub fn without_input(task: &TaskParams<'_>) -> SplitRule {
+        let (jobs, per_job) = (task.n_jobs, task.n_events_per_job);
+        let (events_in, events) = match task.n_events {
+            Some(all) => (all, jobs.map_or(per_job.unwrap_or(all), |jobs| all.div_ceil(jobs))),
+            None => (per_job.unwrap_or(1).saturating_mul(jobs.unwrap_or(1)), per_job.unwrap_or(1)),
+        };
+        SplitRule { events, events_in, ..SplitRule::default() }
+    }
+
+    /// The number of jobs of a task without input.
+    pub fn jobs_without_input(&self) -> u64 {
+        self.events_in.div_ceil(self.events.max(1))
+    }
+
+    /// The events that one of them generates.
+    pub fn job_without_input(&self, position: u32) -> JobInput<'static> {
+        let skip = self.events.saturating_mul(position.into());
+        let events = self.events.min(self.events_in.saturating_sub(skip));
+        JobInput { files: &[], at: 0, skip, first: skip.saturating_add((events > 0).into()), events }
+    }
 }

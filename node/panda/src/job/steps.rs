@@ -3,17 +3,21 @@
 use crate::http::reply::Done;
 use crate::job::body::{Body, TaskBody};
 use crate::job::build;
+use crate::job::compat::split;
+use crate::job::compat::split::SplitRule;
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
 use crate::job::params::{Params, TaskParams};
 use crate::job::spec::{self, BODY_TYPE, Role};
-use crate::job::split;
-use crate::job::split::SplitRule;
 use crate::job::template::{self, middle_name};
+use moso_proto::step;
 use moso_proto::{Requirement, v1};
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::NAME_BYTES_MAX;
+use moso_queue::leader::feeding::Turn;
 use moso_queue::meta::{MetaView, Traits};
+use moso_queue::records::plan::NameSeries;
+use moso_queue::records::plan::feed::Feed;
 use moso_uploads::{Hash, hex};
 use sha2::{Digest as _, Sha256};
 
@@ -25,11 +29,31 @@ impl TaskBody {
             Role::Build => build::params(&self.params).unwrap_or_default(),
             Role::Merge => merge::params(&self.params, self.rules),
         };
-        middle_name::hand_down(&self, || split::chosen(&self).ok()?.first().copied(), &mut params);
+        // A build may run before the task has any files, and a merge step looks up the first one if it is not at hand.
+        let first = self.jobs.get(&0).and_then(|job| job.primary.first()).filter(|_| role == Role::Merge);
+        let has_middle_name = !TaskParams::of(&self.params).add_nth_field_to_lfn.is_empty();
+        let source = self.source.filter(|_| role == Role::Merge && has_middle_name && self.jobs.is_empty());
+        if source.is_none() {
+            middle_name::hand_down(
+                &self,
+                || if self.is_fed() { first } else { split::chosen(&self).ok()?.first().copied() },
+                &mut params,
+            );
+        }
         if !self.rules.is_v0_3() {
             template::hand_down_counters(&self.params, &mut params);
         }
-        TaskBody { params, role, split_rule: Some(SplitRule::default()), follows: false, wrapper: None, ..self }
+        TaskBody {
+            params,
+            role,
+            split_rule: Some(SplitRule::default()),
+            follows: false,
+            wrapper: None,
+            source,
+            jobs: Default::default(),
+            largest: Default::default(),
+            ..self
+        }
     }
 }
 
@@ -58,6 +82,8 @@ pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
         processor,
         positions,
         split_rule,
+        site_needs: body.site_needs.clone(),
+        jobs: Default::default(),
         inputs: None,
         streams: Vec::new(),
         ..*body
@@ -122,12 +148,13 @@ pub fn accepted(id: u64) -> Done {
 }
 
 /// A new task whose inputs are listed and split.
+#[derive(Default)]
 pub struct Prepared {
     /// Of its work.
     pub body: TaskBody,
     /// 0 if it follows its parent.
     pub jobs: u32,
-    /// Its parent, if that has not ended.
+    /// Its parent, if its input depends on that.
     pub parent: Option<u64>,
     /// Its parent, if that has ended and may have written only part of its input.
     pub incomplete_parent: Option<u64>,
@@ -136,8 +163,23 @@ pub struct Prepared {
     /// What its owner must be told about its inputs.
     pub notes: Vec<String>,
     pub preference: moso_rucio::near::Preference,
+    /// Set if it has a source.
+    pub feed: Option<Feed>,
+    /// What that has delivered at submission.
+    pub turn: Option<Turn>,
+    /// For how many jobs it reserves IDs, if it will get more.
+    pub grows_to: u32,
+    pub names: Vec<NameSeries>,
+    /// A task that a restore has lost, and whose files are where this one writes.
+    pub lost_writer: Option<u64>,
 }
 
 /// Prefix of objects that find a user's file by size and checksum, or keep the name of a task. No file may have such a
 /// name.
 pub const SUM: &str = "sum-";
+
+/// The steps of a new task whose jobs read slices.
+pub fn sliced_steps(work: &TaskBody) -> Vec<step::Role> {
+    let steps = [work.follows.then_some(step::Role::Work), merge::is_sliced(&work.params).then_some(step::Role::Merge)];
+    steps.into_iter().flatten().filter(|_| !work.rules.is_v0_3()).collect()
+}

@@ -2,8 +2,11 @@
 
 use crate::http::reply::Refusal;
 use crate::job::body::Rules;
+use crate::job::input::files::LUMI_BLOCK;
+use crate::job::params::primary;
 use crate::job::params::{Item, Params, is_input, items, name_of, scope_and_name};
-use crate::job::split::{LOST, listed_events};
+use crate::job::restored::{STAMP_MIN, attempt_of};
+use crate::job::select::{LOST, listed_events};
 use crate::rucio::outputs::Catalogue;
 use moso_rucio::{File, FileName, Rucio, near};
 use serde_json::{Value, json};
@@ -21,6 +24,17 @@ pub struct Listed {
     /// Where the files of each dataset are, by its name.
     spread: BTreeMap<String, Spread>,
     pub notes: Vec<String>,
+}
+
+/// Which inputs to list, and how.
+#[derive(Clone, Copy, Default)]
+pub struct Wanted {
+    pub primary: bool,
+    pub secondary: bool,
+    /// The primary input need not have any available files.
+    pub may_be_empty: bool,
+    /// Luminosity blocks are needed.
+    pub in_detail: bool,
 }
 
 enum Spread {
@@ -109,6 +123,7 @@ fn entry(file: File, set: &str) -> Value {
         ("checksum", file.adler32.map(|sum| format!("ad:{sum}").into())),
         ("GUID", file.guid.map(Value::from)),
         ("events", file.events.map(Value::from)),
+        (LUMI_BLOCK, file.lumiblocknr.map(Value::from)),
     ] {
         if let Some(value) = value {
             entry[key] = value;
@@ -133,18 +148,23 @@ async fn sets(rucio: &Rucio, names: &str) -> Result<Vec<(String, String)>, Refus
     Ok(sets)
 }
 
-/// The name of a file without the number of the attempt that has written it, and that number.
-fn attempt_of(name: &str) -> Option<(&str, u32)> {
-    let (base, attempt) = name.rsplit_once('.')?;
-    Some((base, attempt.parse().ok().filter(|_| attempt.len() <= 3)?))
-}
-
 /// Takes out the files that a later attempt of their job has written again, as PanDA does. Returns their names. Other
 /// names with numbers, such as `part.1` and `part.2`, are different files.
 fn take_earlier_attempts(files: &mut Vec<File>) -> Vec<String> {
     let names: BTreeSet<String> = files.iter().map(|file| file.name.clone()).collect();
+    // After a restore, a stamp replaces the number of the attempt.
+    let bases = |is_stamp: bool| -> BTreeSet<&str> {
+        names
+            .iter()
+            .filter_map(|name| attempt_of(name))
+            .filter(|(_, number)| (*number >= STAMP_MIN) == is_stamp)
+            .map(|(base, _)| base)
+            .collect()
+    };
+    let restored = &bases(true) & &bases(false);
     let of = |name: &str| {
-        let numbered = attempt_of(name).filter(|(base, _)| base.ends_with(".root") || names.contains(*base));
+        let numbered = attempt_of(name)
+            .filter(|(base, _)| base.ends_with(".root") || names.contains(*base) || restored.contains(base));
         numbered.map_or((name.to_owned(), 0), |(base, attempt)| (base.to_owned(), attempt))
     };
     // The names come in order of their numbers for each file, so the last one stays.
@@ -165,13 +185,16 @@ impl Catalogue {
     async fn files_in(
         &self,
         names: &str,
-        rules: Rules,
+        (rules, in_detail): (Rules, bool),
         listed: &mut Listed,
         mut earlier: Option<&mut Vec<String>>,
     ) -> Result<Vec<Value>, Refusal> {
         let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
         for (scope, name) in sets(&self.rucio, names).await? {
-            let mut found = self.rucio.files(&scope, &name).await?;
+            let mut found = match in_detail {
+                true => self.rucio.files_in_detail(&scope, &name).await?,
+                false => self.rucio.files(&scope, &name).await?,
+            };
             found.sort_by(|one, other| one.name.cmp(&other.name));
             if let Some(earlier) = &mut earlier {
                 earlier.extend(take_earlier_attempts(&mut found));
@@ -199,13 +222,40 @@ impl Catalogue {
     /// Lists the files of the datasets that the task names, and looks up those that it lists only by name. `follows`:
     /// the first input comes from the task's parent.
     pub async fn list_inputs(&self, params: &mut Params, rules: Rules, follows: bool) -> Result<Listed, Refusal> {
+        self.list(params, rules, Wanted { primary: !follows, secondary: true, ..Wanted::default() }).await
+    }
+
+    /// Whether an input can get no more files. With `expand`, PanDA asks only the datasets of a container.
+    pub async fn is_closed(&self, item: &Item<'_>) -> Result<bool, Refusal> {
+        let mut all = BTreeSet::from_iter(sets(&self.rucio, &item.dataset).await?);
+        if !item.expand || all.is_empty() {
+            let named = item.dataset.split(',').filter(|name| !name.trim().is_empty() && !name.contains('*'));
+            all.extend(named.map(scope_and_name).map(|(scope, name)| (scope, name.to_owned())));
+        }
+        for (scope, name) in &all {
+            if self.rucio.is_open(scope, name).await? {
+                return Ok(false);
+            }
+        }
+        Ok(!all.is_empty())
+    }
+
+    /// Like [`list_inputs`](Self::list_inputs), for some of the inputs.
+    pub async fn list(&self, params: &mut Params, rules: Rules, wanted: Wanted) -> Result<Listed, Refusal> {
+        let has_primary = primary(params).is_some_and(|item| !Item::of(item).dataset.is_empty());
         let (mut listed, mut earlier, mut lost, mut unknown) = (Listed::default(), Vec::new(), Vec::new(), Vec::new());
-        for item in datasets(params).skip(follows.into()) {
+        for (number, item) in datasets(params).enumerate() {
+            let is_primary = has_primary && number == 0;
+            let (is_wanted, may_be_empty) =
+                if is_primary { (wanted.primary, wanted.may_be_empty) } else { (wanted.secondary, false) };
+            if !is_wanted {
+                continue;
+            }
             let Item { dataset, files: named, .. } = Item::of(item);
             let files = if !item.contains_key("files") {
-                self.files_in(&dataset, rules, &mut listed, Some(&mut earlier)).await?
+                self.files_in(&dataset, (rules, wanted.in_detail), &mut listed, Some(&mut earlier)).await?
             } else if !rules.is_v0_3() && !named.is_empty() && named.iter().all(Value::is_string) {
-                match self.files_in(&dataset, rules, &mut listed, None).await {
+                match self.files_in(&dataset, (rules, wanted.in_detail), &mut listed, None).await {
                     Err(refusal) if refusal.is_retryable => return Err(refusal),
                     // A task that lists its files does not need a dataset that Rucio knows.
                     found => with_details(named, &found.unwrap_or_default()),
@@ -213,10 +263,10 @@ impl Catalogue {
             } else {
                 continue;
             };
-            if files.is_empty() {
+            if files.is_empty() && !may_be_empty {
                 return Err(Refusal::new(format!("Rucio has no files for {dataset}")));
             }
-            lost.extend(files.iter().filter(|file| file.get(LOST).is_some()).map(name_of));
+            lost.extend(files.iter().filter(|file| !may_be_empty && file.get(LOST).is_some()).map(name_of));
             unknown.extend(files.iter().filter(|file| file.is_string()).map(name_of));
             item.insert("files".into(), files.into());
         }
@@ -250,6 +300,15 @@ mod tests {
             (take_earlier_attempts(&mut files), files.len()),
             (vec!["a.root.2".to_owned(), "b.txt".to_owned()], 4)
         );
+    }
+
+    #[test]
+    fn an_attempt_after_a_restore_replaces_earlier_ones() {
+        let names =
+            ["a.root", "a.root.1798761601", "b.tgz.1", "b.tgz.1798761601", "time.1798761601", "time.1798761602"];
+        let mut files: Vec<File> =
+            serde_json::from_value(names.map(|name| json!({"scope": "s", "name": name})).into()).unwrap();
+        assert_eq!(take_earlier_attempts(&mut files), ["a.root", "b.tgz.1"]);
     }
 
     #[test]

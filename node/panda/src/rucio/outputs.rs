@@ -1,16 +1,17 @@
 //! Outputs of jobs in Rucio.
 //!
-//! The leader of a task's shard registers the outputs of its finished jobs. Logs of failed
-//! attempts and outputs of other jobs only wait in the memory of the node that heard of them, and are lost with it.
+//! The leader of a job's shard registers its outputs. Below feature level 10, logs of failed attempts and outputs of jobs
+//! without a task only wait in the memory of the node that heard of them.
 
+use super::storages::ClosedStorages;
 use crate::http::reply::Refusal;
 use crate::job::body::Rules;
-use crate::job::generate::destination;
 use crate::job::leftovers::has_task_id;
 use crate::job::merge;
 use crate::job::params::{self, Item, Params, scope_and_name};
 use crate::job::spec::{self, Spec};
 use moso_rucio::{Attachment, Error, File, FileName, Replica, Rucio};
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
@@ -31,7 +32,7 @@ const WAITING_MAX: usize = 100_000;
 pub const RENAME: &str = "submit the task with $JEDITASKID in the names of its outputs and log, or with an offset";
 
 /// A dataset for outputs, and the container that it belongs to.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Dataset {
     pub scope: String,
     pub name: String,
@@ -116,7 +117,7 @@ impl Dataset {
 }
 
 /// A file that a job has written.
-#[derive(Clone)]
+#[derive(Clone, Serialize, Deserialize)]
 pub struct Written {
     pub set: Dataset,
     pub rse: String,
@@ -178,6 +179,7 @@ struct Group {
 
 pub struct Catalogue {
     pub rucio: Rucio,
+    pub closed: ClosedStorages,
     waiting: Mutex<Vec<Written>>,
     /// Datasets that are known to be in their containers, each with a site at which a rule keeps its files. A dataset
     /// can exist without these, if Rucio failed between the steps.
@@ -186,7 +188,7 @@ pub struct Catalogue {
 
 impl Catalogue {
     pub fn new(rucio: Rucio) -> Catalogue {
-        Catalogue { rucio, waiting: Mutex::default(), made: Mutex::default() }
+        Catalogue { rucio, closed: ClosedStorages::default(), waiting: Mutex::default(), made: Mutex::default() }
     }
 
     pub fn add(&self, written: Vec<Written>) {
@@ -276,8 +278,7 @@ impl Catalogue {
     }
 
     /// Refuses a storage for outputs that Rucio does not know, or that takes no files.
-    pub async fn check_storages(&self, params: &Params, rules: Rules) -> Result<(), Refusal> {
-        let storages: BTreeSet<String> = destination::all(params, rules).collect();
+    pub async fn check_storages(&self, storages: BTreeSet<String>) -> Result<(), Refusal> {
         for rse in storages {
             match self.rucio.protocols_for_writing(&rse).await {
                 Ok(protocols) if !protocols.is_empty() => {}

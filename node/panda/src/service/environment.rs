@@ -19,6 +19,7 @@ pub struct Environment {
     pub wrapper: Option<String>,
     /// The processor type for which the task compiles its library.
     pub processor: Option<String>,
+    pub site_needs: Vec<String>,
     /// Warnings for the task's owner.
     pub notes: Vec<String>,
 }
@@ -39,13 +40,19 @@ impl PandaService {
         site: String,
         reasons: &mut Reasons,
     ) -> Environment {
-        let mut found = Environment { site, wrapper: None, processor: None, notes: Vec::new() };
+        let mut found = Environment { site, wrapper: None, processor: None, notes: Vec::new(), site_needs: Vec::new() };
         if rules.is_v0_3() {
             found.notes.extend(container::has_image(params).then(|| container::UNCHECKED.to_owned()));
             return found;
         }
         found.wrapper = choice::choose(&TaskParams::of(params), self.wrappers.as_deref(), reasons);
-        match self.able_queues(params, &found.site, &mut found.processor, &mut found.notes) {
+        match self.able_queues(
+            params,
+            &found.site,
+            &mut found.processor,
+            (rules == Rules::V0_5).then_some(&mut found.site_needs),
+            &mut found.notes,
+        ) {
             Ok(site) => found.site = site,
             Err(why) => reasons.push(why),
         }
@@ -78,7 +85,8 @@ impl PandaService {
         if is_unbuilt && site.is_some() {
             new.processor = None;
         }
-        site.map(|site| self.able_queues(&new.params, &site, &mut new.processor, &mut Vec::new()))
+        let tags = (new.rules == Rules::V0_5).then_some(&mut new.site_needs);
+        site.map(|site| self.able_queues(&new.params, &site, &mut new.processor, tags, &mut Vec::new()))
             .transpose()
             .map_err(Refusal::new)
     }
@@ -87,7 +95,7 @@ impl PandaService {
     pub(crate) fn reassignable(&self, body: Option<TaskBody>, site: String) -> Result<String, Refusal> {
         let Some(mut body) = body.filter(|body| !body.rules.is_v0_3()) else { return Ok(site) };
         body.params.insert("site".into(), site.as_str().into());
-        self.able_queues(&body.params, &site, &mut body.processor, &mut Vec::new()).map_err(Refusal::new)
+        self.able_queues(&body.params, &site, &mut body.processor, None, &mut Vec::new()).map_err(Refusal::new)
     }
 
     /// The part of a pool that can run the jobs of a task.
@@ -96,12 +104,13 @@ impl PandaService {
         params: &Params,
         site: &str,
         processor: &mut Option<String>,
+        tags: Option<&mut Vec<String>>,
         notes: &mut Vec<String>,
     ) -> Result<String, String> {
         let view = self.view();
         let all: Vec<_> =
             view.queues().map(|queue| Queue { name: &queue.name, data: view.queue_data(&queue.name) }).collect();
-        placement::narrow(params, site, &all, processor, notes)
+        placement::narrow(params, site, &all, processor, tags, notes)
     }
 
     /// Keeps a leased job from running outside its image.

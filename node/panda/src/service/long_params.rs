@@ -2,6 +2,7 @@
 
 use crate::http::reply::Refusal;
 use crate::job::body::Body;
+use crate::job::body::TaskBody;
 use crate::job::build;
 use crate::job::params::{self, Params};
 use crate::limits::TASK_BYTES_MAX;
@@ -29,14 +30,20 @@ const FOLDER: &str = "params/";
 
 impl PandaService {
     /// Returns the short form of the parameters: the parameters themselves, or a reference to a file with them.
-    pub async fn shorten(&self, params: &Params, user: &str) -> Result<Params, Fault> {
+    ///
+    /// For a task with a source, it also has all that jobs need, so that they never read the file.
+    pub async fn shorten(&self, body: &TaskBody, user: &str) -> Result<Params, Fault> {
+        let params = &body.params;
         let bytes = serde_json::to_vec(params).expect("texts, numbers and lists are JSON");
         if bytes.len() <= TASK_BYTES_MAX {
             return Ok(params.clone());
         }
         let name = format!("{FOLDER}{}", hex(&rand::random::<Hash>()));
         self.uploads.store(Naming::new(&name, user, ""), Content::Bytes(bytes.into())).await?;
-        Ok(Map::from_iter([(BLOB.to_owned(), name.into())]))
+        let fits = |lean: &Params| serde_json::to_vec(lean).is_ok_and(|bytes| bytes.len() <= TASK_BYTES_MAX);
+        let mut short = body.is_fed().then(|| params::without_lists(params)).filter(fits).unwrap_or_default();
+        short.insert(BLOB.to_owned(), name.into());
+        Ok(short)
     }
 
     /// The stored files that a task needs. A sandbox that is kept elsewhere is not among them.
@@ -93,10 +100,13 @@ impl PandaService {
         Ok(params)
     }
 
-    /// Reads the body of a job. `None`: the job was not submitted as PanDA's.
+    /// Reads the body of a job, but not the long lists of a task with a source.
+    /// `None`: the job was not submitted as PanDA's.
     pub async fn body(&self, bytes: &[u8]) -> Result<Option<Body>, Fault> {
         let mut body = Body::read(bytes);
-        if let Some(Body::Task(task)) = &mut body {
+        if let Some(Body::Task(task)) = &mut body
+            && !(task.is_fed() && task.params.len() > 1)
+        {
             task.params = self.lengthen(std::mem::take(&mut task.params)).await?;
         }
         Ok(body)

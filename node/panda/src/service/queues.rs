@@ -1,12 +1,16 @@
 //! The storages of queues, and the queues that are near a task's input.
 
+use crate::http::reply::Refusal;
 use crate::job::body::TaskBody;
-use crate::job::split;
+use crate::job::compat::split;
+use crate::job::needs::{self, Defaults};
 use crate::rucio::inputs::Listed;
 use crate::service::PandaService;
+use moso_proto::object::QueueState;
 use moso_proto::queue_data::local_storage;
 use moso_proto::v1;
 use moso_queue::meta::{MetaView, QueueEntry};
+use moso_queue::records::site_needs::SiteNeed;
 use moso_rucio::near::{self, Preference, Site};
 use serde_json::Value;
 
@@ -33,6 +37,13 @@ impl PandaService {
         named.or_else(own).unwrap_or_default().to_owned()
     }
 
+    /// Whether Rucio takes no files at the queue's storage for outputs.
+    pub async fn is_storage_closed(&self, queue: &str) -> bool {
+        let Some(catalogue) = &self.catalogue else { return false };
+        let storage = self.endpoint(queue);
+        !storage.is_empty() && catalogue.closed.has(&catalogue.rucio, &storage).await
+    }
+
     /// The queues of a pool, or a single queue, with the storages that they read from.
     pub fn sites(&self, pool: &str) -> Vec<Site> {
         let (view, now_ms) = (self.view(), self.now_ms());
@@ -41,6 +52,29 @@ impl PandaService {
             Site::new(&queue.name, &queue.queue, read, queue.is_open(now_ms))
         };
         near::in_pool(view.queues().map(site), pool)
+    }
+
+    /// Those of the [`sites`](Self::sites) that have what the task's jobs require.
+    pub fn able_sites(&self, pool: &str, body: &TaskBody) -> Vec<Site> {
+        let view = self.view();
+        let tags = needs::site_tags(body, &Defaults::of(&view));
+        let needs = || tags.iter().filter_map(|tag| SiteNeed::of_tag(tag));
+        let is_able = |name: &str| {
+            view.queue(name).is_some_and(|queue| queue.site.features.lacks(needs(), name == pool).is_none())
+        };
+        self.sites(pool).into_iter().filter(|site| is_able(site.queue())).collect()
+    }
+
+    /// A draining queue runs the jobs that it has, so a new task must not create any there.
+    pub fn check_not_draining(&self, name: &str) -> Result<(), Refusal> {
+        match self
+            .view()
+            .queue(name)
+            .is_some_and(|queue| !queue.is_pool() && queue.state_at(self.now_ms()) == QueueState::Brokeroff)
+        {
+            true => Err(Refusal::temporary(format!("the queue {name} is draining"))),
+            false => Ok(()),
+        }
     }
 
     /// What the jobs of a task prefer, from the one at position `first` on.

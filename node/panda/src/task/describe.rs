@@ -7,6 +7,7 @@ use crate::job::fields;
 use crate::job::report;
 use crate::job::spec::{BODY_TYPE, Spec};
 use crate::service::{Call, PandaService};
+use crate::task::feed::Purpose;
 use moso_proto::v1::{Attempt, ErrorPair, JobView};
 use moso_proto::{Code, JobId, TaskId};
 use moso_queue::Fault;
@@ -271,7 +272,7 @@ impl PandaService {
     /// The specification of a job, from its body while that exists, then from its task's parameters. The specification
     /// of a job without a task is gone once the job has ended.
     pub(super) async fn spec_of(&self, view: &JobView, base: &str) -> Result<Option<Spec>, Fault> {
-        if let Some(mut body) = self.body(&view.body).await? {
+        if let Some(mut body) = self.body_of_job(view, Purpose::Inputs).await? {
             if let Body::Task(task) = &mut body
                 && task.follows
             {

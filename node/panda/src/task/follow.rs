@@ -1,7 +1,7 @@
 //! Finds the inputs of jobs that read other jobs' outputs: merge jobs, and those of a task that follows its parent.
 
 use crate::job::body::{Body, TaskBody};
-use crate::job::chain::Follower;
+use crate::job::compat::chain::Follower;
 use crate::job::merge::{Finished, Unmerged};
 use crate::job::spec::Role;
 use crate::service::PandaService;
@@ -67,7 +67,7 @@ impl PandaService {
                 format!("the input of job {job_id} is not known yet: try again"),
             ));
         }
-        let files = Follower::of(&body.params, body.rules).job_files(&jobs, slice);
+        let files = Follower::of(&body.params).job_files(&jobs, slice);
         let files = files.map_err(|refusal| Fault::new(Code::Invalid, refusal.message))?;
         Ok(ParentsInput { files, slice, outputs: jobs.len() as u32 })
     }

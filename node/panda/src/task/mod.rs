@@ -2,14 +2,17 @@
 
 mod delivery;
 pub mod describe;
+pub mod feed;
 pub mod files;
 pub mod follow;
 mod forms;
 mod output_names;
+mod pending;
 mod registration;
 mod restored;
 mod slicing;
 mod transfer;
+mod turns;
 mod written;
 
 use crate::compat::LegacyTask;
@@ -50,10 +53,20 @@ pub struct Note {
     /// The parent, if it had ended without being `done` when the task's input was listed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub incomplete_parent: Option<u64>,
+    /// A task that a restore has lost, and whose files are where this one writes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lost_writer: Option<u64>,
 }
 
 impl Note {
     pub const NAME_BYTES_MAX: usize = 1_024;
+}
+
+pub fn lost_writer_warning(task: u64) -> String {
+    format!(
+        "an output dataset or container already had files of task {task}, which this restored cluster does not know: \
+         if that task processed the same input, detach its files, or the events will appear twice"
+    )
 }
 
 pub fn partial_input_warning(parent: u64) -> String {
@@ -161,9 +174,16 @@ impl ClientTask {
         })
     }
 
-    /// The body of its work.
+    /// The body of its work, with all its parameters.
     pub async fn body(&self, service: &PandaService) -> Result<Option<TaskBody>, Fault> {
-        self.body_of(service, step::Role::Work).await
+        let Some(mut body) = self.body_of(service, step::Role::Work).await? else { return Ok(None) };
+        body.params = service.lengthen(body.params).await?;
+        Ok(Some(body))
+    }
+
+    /// Whether its scouts or its failures have paused it.
+    pub fn has_paused_itself(&self) -> bool {
+        matches!(&self.form, Form::Whole(view) if view.state == "paused" && view.steps.iter().any(|step| step.verdict == view.verdict))
     }
 
     /// The task as clients show it.
@@ -217,10 +237,11 @@ impl ClientTask {
         }
     }
 
-    /// Why the task may lack input even if it is `done`.
+    /// Why the task's datasets may lack events, or hold some twice, even if it is `done`.
     pub fn input_warning(&self) -> Option<String> {
         let Form::Whole(view) = &self.form else { return None };
-        serde_json::from_str::<Note>(&view.note).ok()?.incomplete_parent.map(partial_input_warning)
+        let note: Note = serde_json::from_str(&view.note).ok()?;
+        note.incomplete_parent.map(partial_input_warning).or(note.lost_writer.map(lost_writer_warning))
     }
 
     /// Everybody may see PanDA's tasks, but others show their jobs' output only to those who may read it.

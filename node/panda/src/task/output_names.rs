@@ -1,101 +1,146 @@
-//! Refuses a new task that would write the files of another task.
-//!
-//! A task may have millions of jobs, so only a sample of its names is checked here. Registration checks all of them.
+//! Keeps a task from writing the files of another task, and prepares the places of its outputs.
 
 use super::ClientTask;
 use crate::http::reply::Refusal;
-use crate::job::body::{Body, TaskBody};
-use crate::job::generate::Generator;
-use crate::job::params::{TaskParams, scope_and_name};
-use crate::job::spec::{self, BODY_TYPE};
-use crate::job::steps;
-use crate::rucio::outputs::{Catalogue, RENAME};
+use crate::job::body::{Rules, TaskBody};
+use crate::job::generate::destination;
+use crate::job::input::names;
+use crate::job::params::{self, Item, TaskParams, scope_and_name};
+use crate::job::spec::BODY_TYPE;
+use crate::rucio::outputs::RENAME;
 use crate::service::PandaService;
-use moso_rucio::FileName;
+use moso_proto::step::Role;
+use moso_proto::{Code, TaskId};
+use moso_queue::records::plan::NameSeries;
+use moso_rucio::Rucio;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
-/// Number of jobs of a new task whose names are checked. They fit into one query to Rucio.
-const SAMPLE_JOBS: u32 = 32;
-/// Maximum number of the owner's live tasks with which a new one is compared. Each costs a read of its parameters.
-const LIVE_TASKS_MAX: usize = 20;
+/// Maximum number of other tasks that one check reads.
+const TASKS_MAX: usize = 20;
 
-/// The names of a job's outputs and log that do not depend on the task's ID.
-fn fixed_names(step: &Generator<'_>, position: u32) -> BTreeSet<FileName> {
-    let [one, other] = [1, 2].map(|task| {
-        spec::files(&step.spec(task, position, 1, ""), &["output", "log"])
-            .map(|file| (scope_and_name(&spec::text(file, "dataset")).0, spec::text(file, "lfn")))
-            .filter(|(scope, name)| !scope.is_empty() && !name.is_empty() && !name.contains("regex|"))
-            .collect::<BTreeSet<_>>()
-    });
-    &one & &other
-}
-
-/// The fixed names of each step's first job, and of up to `count` jobs that are spread evenly over the work.
-fn sample(work: &TaskBody, jobs: u32, count: u32) -> BTreeSet<FileName> {
-    let mut names = BTreeSet::new();
-    for role in steps::roles(&work.params) {
-        let body = Body::Task(work.clone().of_step(role));
-        let step = body.generator();
-        let first = fixed_names(&step, 0);
-        let gaps = if role.is_work() && !first.is_empty() { u64::from(jobs.min(count).saturating_sub(1)) } else { 0 };
-        names.extend(first);
-        names.extend((1..=gaps).flat_map(|gap| fixed_names(&step, (gap * u64::from(jobs - 1) / gaps) as u32)));
-    }
-    names
+fn conflict(other: u64, work: &TaskBody, position: u32) -> Refusal {
+    let example = names::sampled(work, position..position + 1, false).pop_first();
+    let example = example.map(|(scope, name)| format!(", which are named like {scope}:{name}")).unwrap_or_default();
+    Refusal::new(format!("task {other} also writes some of the outputs{example}: {RENAME}"))
 }
 
 impl PandaService {
-    /// Refuses names that Rucio knows, or that a live task of the same owner will write.
+    /// Refuses new jobs whose outputs Rucio knows, or another live task will write. `task` is `None` at submission.
     pub(crate) async fn check_output_names(
         &self,
-        catalogue: &Catalogue,
+        task: Option<u64>,
         work: &TaskBody,
-        jobs: u32,
+        series: &[NameSeries],
+        jobs: Range<u32>,
     ) -> Result<(), Refusal> {
-        let names = sample(work, jobs, SAMPLE_JOBS);
-        if names.is_empty() {
-            return Ok(());
-        }
-        if let Some(((scope, name), _)) = catalogue.records(names.clone()).await?.pop_first() {
+        let Some(catalogue) = self.catalogue.as_ref().filter(|_| !jobs.is_empty()) else { return Ok(()) };
+        // A restored task may have written these names itself, and gives its files other ones.
+        if work.backup_ms == self.backup_ms()
+            && let Some(((scope, name), _)) =
+                catalogue.records(names::sampled(work, jobs.clone(), task.is_none())).await?.pop_first()
+        {
             return Err(Refusal::new(format!("the output {scope}:{name} already exists in Rucio: {RENAME}")));
         }
-        let TaskParams { task_name, unique_task_name, .. } = TaskParams::of(&work.params);
-        let mut live = self.node.live_tasks(&work.user).await?;
-        live.retain(|task| task.body_type == BODY_TYPE && !task.steps.is_empty());
-        live.truncate(LIVE_TASKS_MAX);
-        for view in live {
-            let other = ClientTask::from(view);
-            // The shard recognises a repeated submission.
-            if unique_task_name && other.name == *task_name {
-                continue;
-            }
-            let Some(body) = other.body(self).await? else { continue };
-            if let Some((scope, name)) = sample(&body, other.jobs, 2).intersection(&names).next() {
-                return Err(Refusal::new(format!("task {} also writes the output {scope}:{name}: {RENAME}", other.id)));
+        if task.is_none() && !series.is_empty() {
+            self.check_older_writers(work, series, jobs.end).await?;
+        }
+        self.check_writers(task, work, series, jobs).await
+    }
+
+    /// Compares the names with those that live tasks have reserved.
+    pub(crate) async fn check_writers(
+        &self,
+        task: Option<u64>,
+        work: &TaskBody,
+        series: &[NameSeries],
+        jobs: Range<u32>,
+    ) -> Result<(), Refusal> {
+        if series.is_empty() || work.rules != Rules::V0_5 {
+            return Ok(());
+        }
+        for other in self.node.writers(series.to_vec(), jobs.end).await? {
+            if Some(other) != task && !is_repeat(&self.node.task(TaskId(other)).await?.into(), work) {
+                return Err(conflict(other, work, jobs.start));
             }
         }
         Ok(())
     }
+
+    /// Tasks from below feature level 10 have reserved no names, so the owner's newest ones are read instead.
+    async fn check_older_writers(&self, work: &TaskBody, series: &[NameSeries], jobs: u32) -> Result<(), Refusal> {
+        let mut live = self.node.live_tasks(&work.user).await?;
+        live.retain(|task| task.body_type == BODY_TYPE && !task.steps.is_empty());
+        live.truncate(TASKS_MAX);
+        for view in live {
+            let other = ClientTask::from(view);
+            let body = other
+                .body_of(self, Role::Work)
+                .await?
+                .filter(|body| body.rules != Rules::V0_5 && !is_repeat(&other, work));
+            if body
+                .iter()
+                .flat_map(names::series)
+                .any(|theirs| series.iter().any(|own| own.overlaps(jobs, &theirs, other.jobs)))
+            {
+                return Err(conflict(other.id, work, 0));
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks the storages of a new task, and makes its containers. Returns a task that a restore may have lost, if it has
+    /// written to the same place.
+    pub(crate) async fn prepare_outputs(&self, work: &TaskBody) -> Result<Option<u64>, Refusal> {
+        let Some(catalogue) = &self.catalogue else { return Ok(None) };
+        let storages = destination::all(&work.params, work.rules).collect();
+        catalogue.check_storages(storages).await?;
+        catalogue.make_containers(&work.params, work.rules).await?;
+        if self.backup_ms().is_none() {
+            return Ok(None);
+        }
+        let mut tasks = numbers_beside_outputs(&catalogue.rucio, work).await?;
+        tasks.retain(|&id| TaskId(id).shard().is_some_and(|shard| shard.0 <= self.node.shards()));
+        for id in tasks.into_iter().rev().take(TASKS_MAX) {
+            match self.node.task(TaskId(id)).await {
+                Err(fault) if fault.code == Code::NotFound => return Ok(Some(id)),
+                known => drop(known?),
+            }
+        }
+        Ok(None)
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::job::body::Rules;
-    use crate::job::split;
-    use serde_json::json;
+/// The shard recognises a repeated submission.
+fn is_repeat(other: &ClientTask, work: &TaskBody) -> bool {
+    let TaskParams { task_name, unique_task_name, .. } = TaskParams::of(&work.params);
+    unique_task_name && other.user == work.user && other.name == *task_name
+}
 
-    #[test]
-    fn the_sample_spans_the_task_and_omits_names_with_its_id() {
-        let output = |name| json!({"type": "template", "param_type": "output", "value": name, "dataset": "mc.out/"});
-        let outputs = ["a.${SN}", "b.$JEDITASKID.${SN}", "regex|c.*"].map(output);
-        let params = json!({"noInput": true, "nEvents": 101, "nEventsPerJob": 1, "jobParameters": outputs});
-        let (params, rules) = (params.as_object().unwrap().clone(), Rules::V0_5);
-        let split_rule = Some(split::plan(&params, rules, true, 0).unwrap().0);
-        let work = TaskBody { params, rules, split_rule, ..TaskBody::default() };
-        for (jobs, serials) in [(0, &[1][..]), (1, &[1]), (2, &[1, 2]), (101, &[1, 51, 101])] {
-            let names = serials.iter().map(|serial| ("mc".to_owned(), format!("a.{serial:06}")));
-            assert_eq!(sample(&work, jobs, 3), names.collect(), "{jobs} jobs");
-        }
+/// The numbers in the names of what the task's output containers and datasets hold already.
+async fn numbers_beside_outputs(rucio: &Rucio, work: &TaskBody) -> Result<BTreeSet<u64>, Refusal> {
+    let places =
+        |item: Item<'_>| [Some(item.dataset.to_string()), item.other_container().map(|name| format!("{name}/"))];
+    let places: BTreeSet<String> = params::outputs(&work.params)
+        .map(Item::of)
+        .flat_map(places)
+        .flatten()
+        .filter(|name| !name.is_empty() && !name.contains('$'))
+        .collect();
+    let mut numbers = BTreeSet::new();
+    for place in places {
+        let (scope, name) = scope_and_name(&place);
+        let names: Result<Vec<String>, _> = match place.ends_with('/') {
+            true => rucio.sets_in(&scope, name).await.map(|sets| sets.into_iter().map(|(_, name)| name).collect()),
+            false => rucio.files(&scope, name).await.map(|files| files.into_iter().map(|file| file.name).collect()),
+        };
+        let names = names.or_else(|error| if error.is_final() { Ok(Vec::new()) } else { Err(error) })?;
+        numbers.extend(
+            names
+                .iter()
+                .flat_map(|name| name.split(|c: char| !c.is_ascii_digit()))
+                .filter_map(|run| run.parse::<u64>().ok()),
+        );
     }
+    Ok(numbers)
 }

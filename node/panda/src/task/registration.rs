@@ -14,6 +14,7 @@ use crate::job::template::Template;
 use crate::node::Unregistered;
 use crate::rucio::outputs::{BATCH, Catalogue, Dataset, PAUSE, Written};
 use crate::service::PandaService;
+use crate::task::feed::Purpose;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use moso_proto::v1::Inputs;
@@ -56,7 +57,7 @@ fn is_at_end(due: &Unregistered) -> bool {
 }
 
 /// Registers files, except those whose names belong to other files.
-async fn register(catalogue: &Catalogue, files: &[Written], done: &mut Registration) -> Result<(), Refusal> {
+pub(super) async fn register(catalogue: &Catalogue, files: &[Written], done: &mut Registration) -> Result<(), Refusal> {
     let mut files = files.to_vec();
     note(done, catalogue.drop_taken(&mut files).await?);
     let mut refusal = None;
@@ -71,11 +72,14 @@ async fn register(catalogue: &Catalogue, files: &[Written], done: &mut Registrat
     Ok(())
 }
 
+fn has_varying_datasets(body: &Body) -> bool {
+    matches!(body, Body::Task(body)
+        if !body.rules.is_v0_3() && Template::parse(&body.params, body.role).has_varying_datasets())
+}
+
 /// The datasets to which the first `jobs` jobs of a step write their files of these types.
 async fn datasets_of(body: &Body, task: TaskId, jobs: u32, kinds: &[&str]) -> BTreeSet<Dataset> {
-    let differ = matches!(body, Body::Task(body)
-        if !body.rules.is_v0_3() && Template::parse(&body.params, body.role).has_varying_datasets());
-    let jobs = if differ { jobs.max(1) } else { 1 };
+    let jobs = if has_varying_datasets(body) { jobs.max(1) } else { 1 };
     let (mut sets, generator) = (BTreeSet::new(), body.generator());
     for index in 0..jobs {
         sets.extend(spec::files(&generator.spec(task.0, index, 1, ""), kinds).map(|file| Dataset::of(file, task.0)));
@@ -193,8 +197,12 @@ impl PandaService {
         let view = self.node.task(due.task).await?;
         let mut sets = BTreeSet::new();
         for (role, jobs) in &due.steps {
-            let body = self.body_of(&self.node.finished(due.task, *role, 0..0).await?).await?;
+            let mut body = self.body_of(&self.node.finished(due.task, *role, 0..0).await?).await?;
             let count = view.steps.iter().find(|step| step.step == role.name()).map_or(0, |step| step.jobs);
+            // Only these two cases look at more than the first job.
+            let needed =
+                if body.is_restored(self.backup_ms()) || has_varying_datasets(&body) { count } else { count.min(1) };
+            self.load_files(due.task.0, &mut body, (0..needed).collect(), Purpose::Names).await?;
             if body.is_restored(self.backup_ms()) {
                 let outputs = datasets_of(&body, due.task, count, &["output"]).await;
                 let refusal =
@@ -233,7 +241,8 @@ impl PandaService {
 
     /// Specification and report of each of these finished jobs.
     pub(crate) async fn specs_of(&self, inputs: &Inputs) -> Result<Vec<(Spec, Map<String, Value>)>, Fault> {
-        let body = self.body_of(inputs).await?;
+        let (mut body, positions) = (self.body_of(inputs).await?, inputs.jobs.iter().map(|job| job.index).collect());
+        self.load_files(inputs.task_id, &mut body, positions, Purpose::Names).await?;
         let generator = body.generator();
         let spec = |job: &moso_proto::v1::JobOutput| {
             let report = report::read_details(&job.details, job.job_id);
@@ -247,7 +256,7 @@ impl PandaService {
 mod tests {
     use super::*;
     use crate::job::body::{Rules, TaskBody};
-    use crate::job::split;
+    use crate::job::compat::split;
     use serde_json::json;
 
     #[tokio::test]

@@ -14,6 +14,7 @@ use crate::service::PandaService;
 use moso_proto::v1::TaskView;
 use moso_proto::{Code, TaskId, step};
 use moso_queue::Fault;
+use moso_queue::records::plan::feed::SourceState;
 use moso_rucio::{Error, Rucio};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -45,8 +46,13 @@ fn is_resplit(body: &Body) -> bool {
 
 /// The names that the first `jobs` jobs of a step write, by the name of their dataset. `finished` has the indexes of
 /// the finished jobs.
-async fn names_of(task: TaskId, body: &Body, jobs: u32, finished: &BTreeSet<u32>) -> BTreeMap<String, Names> {
-    let may_lack_jobs = is_split_late(body);
+async fn names_of(
+    task: TaskId,
+    body: &Body,
+    jobs: u32,
+    finished: &BTreeSet<u32>,
+    may_lack_jobs: bool,
+) -> BTreeMap<String, Names> {
     let (mut names, generator) = (BTreeMap::<String, Names>::new(), body.generator());
     for index in 0..jobs.max(1) {
         for file in spec::files(&generator.spec(task.0, index, 2, ""), &["output"]) {
@@ -107,12 +113,21 @@ impl PandaService {
         if contents.is_empty() {
             return Ok(refusal);
         }
+        let feed = match body {
+            Body::Task(body) if body.is_fed() => Some(self.feed_state(task.0).await?.feed),
+            _ => None,
+        };
+        let is_listed =
+            feed.as_ref().is_none_or(|feed| matches!(feed.source, SourceState::Complete | SourceState::Enough));
+        // Jobs that were created since the backup may have had other files before the restore.
+        let is_late =
+            is_split_late(body) || !is_listed || feed.is_some_and(|feed| Some(feed.since_ms) > self.backup_ms());
         let replaced = if refusal.is_some() {
             Replaced::Nothing
         } else {
-            Replaced::in_task(&view, self.has_all_input(&view).await?, !is_split_late(body) && !is_resplit(body))
+            Replaced::in_task(&view, is_listed && self.has_all_input(&view).await?, !is_late && !is_resplit(body))
         };
-        let all_names = names_of(task, body, step.jobs, &indexes).await;
+        let all_names = names_of(task, body, step.jobs, &indexes, is_late).await;
         for ((scope, dataset), files) in contents {
             let Some(names) = all_names.get(&dataset) else { continue };
             let of = |writer| Vec::from_iter(files.iter().filter(|file| names.writer(file) == writer).cloned());

@@ -5,7 +5,8 @@
 
 use crate::http::reply::Refusal;
 use crate::job::body::Body;
-use crate::job::split;
+use crate::job::compat::split;
+use crate::job::input::files::description;
 use crate::node::Undelivered;
 use crate::rucio::inputs::file_name;
 use crate::service::PandaService;
@@ -14,6 +15,7 @@ use moso_proto::{TaskId, level, setting};
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
 use moso_queue::records::near::Transfer;
+use moso_queue::records::plan::feed::List;
 use moso_rucio::{Arrival, FileName, near};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -162,6 +164,28 @@ impl PandaService {
         Ok(next.progress(old, &rucio.bring_files(&names, &old.to, max).await?, max))
     }
 
+    /// Like [`next_files`](Self::next_files), for a task with a source.
+    async fn next_fed_files(
+        &self,
+        due: &Undelivered,
+        transfer: &Transfer,
+        files_max: usize,
+    ) -> Result<(Next, Vec<FileName>), Refusal> {
+        let later = transfer.waits_from.unwrap_or(0)..self.feed_state(due.task.0).await?.jobs;
+        let mut waiting: Vec<u32> = later.filter(|&job| transfer.is_for(job)).take(LOOK_FILES.end + 1).collect();
+        let unread = if waiting.len() > LOOK_FILES.end { waiting.pop() } else { None };
+        let slices = self.job_slices(due.task.0, waiting).await?;
+        let needed = slices.into_iter().map(|(job, slice)| match due.near.storages_at(job) == &*transfer.to {
+            true => (job, slice.files.start as usize..slice.files.end as usize),
+            false => (job, 0..0),
+        });
+        let mut next = Next::of(needed, files_max);
+        next.later = next.later.or(unread);
+        let keys = next.files.keys().map(|&file| (List::Primary, file as u32)).collect();
+        let rows = self.files_at(due.task.0, keys).await?;
+        Ok((next, rows.values().map(|row| file_name(&description(row))).collect()))
+    }
+
     /// The next jobs that wait, and the names of their files.
     async fn next_files(
         &self,
@@ -171,6 +195,9 @@ impl PandaService {
     ) -> Result<(Next, Vec<FileName>), Refusal> {
         let body = self.body_of(&self.node.finished(due.task, Role::Work, 0..0).await?).await?;
         let Body::Task(body) = body else { return Ok(Default::default()) };
+        if body.is_fed() {
+            return self.next_fed_files(due, transfer, files_max).await;
+        }
         let files = split::chosen(&body)?;
         let jobs = body.split_rule.as_ref().map(|rule| rule.files_of_jobs(&files, usize::MAX)).unwrap_or_default();
         let later = (0..).zip(jobs).skip(transfer.waits_from.unwrap_or(0) as usize);

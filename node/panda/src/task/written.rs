@@ -7,6 +7,7 @@ use crate::job::spec::{self, Spec};
 use crate::rucio::outputs::{Dataset, Written};
 use crate::service::PandaService;
 use crate::task::describe;
+use crate::task::feed::Purpose;
 use moso_proto::v1::{Inputs, JobView};
 use moso_proto::{Code, JobId, TaskId};
 use moso_queue::Fault;
@@ -67,12 +68,19 @@ impl PandaService {
         }
     }
 
+    /// The body in a job's view, with what its specification needs from the shard.
+    pub(super) async fn body_of_job(&self, job: &JobView, purpose: Purpose) -> Result<Option<Body>, Fault> {
+        let Some(mut body) = self.body(&job.body).await? else { return Ok(None) };
+        self.load_files(job.task_id, &mut body, vec![job.index], purpose).await?;
+        Ok(Some(body))
+    }
+
     /// Returns the update with an error added, if it lacks an output that the job's task requires.
     pub async fn check_outputs(&self, job: &JobView, update: &Args) -> Result<Option<Args>, Fault> {
         if job.step.is_empty() {
             return Ok(None);
         }
-        let body = self.body(&job.body).await?;
+        let body = self.body_of_job(job, Purpose::Names).await?;
         let body = body.filter(|body| matches!(body, Body::Task(task) if !task.rules.is_v0_3()));
         let spec = body.map(|body| reported(&body, job, &report::files(update, job.job_id)));
         let registers = self.catalogue.is_some() && !self.endpoint(&job.queue).is_empty();
@@ -84,7 +92,7 @@ impl PandaService {
         if self.catalogue.is_none() || (finished && !job.step.is_empty()) {
             return Ok(Vec::new());
         }
-        let Some(body) = self.body(&job.body).await? else { return Ok(Vec::new()) };
+        let Some(body) = self.body_of_job(job, Purpose::Names).await? else { return Ok(Vec::new()) };
         let task = match &body {
             Body::Task(task) => task.task.unwrap_or(job.task_id),
             Body::Job(_) => job.task_id,
@@ -102,7 +110,12 @@ impl PandaService {
             async { tokio::join!(self.register_tasks(stopping.clone()), self.bring_inputs(stopping.clone())).0 };
         let Some(catalogue) = &self.catalogue else { return tasks.await };
         let legacy = self.complete_tasks(catalogue, stopping.clone());
-        tokio::join!(catalogue.deliver(stopping.clone()), tasks, legacy);
+        tokio::join!(
+            catalogue.deliver(stopping.clone()),
+            self.register_pending(catalogue, stopping.clone()),
+            tasks,
+            legacy
+        );
     }
 }
 

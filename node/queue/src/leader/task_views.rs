@@ -186,12 +186,13 @@ fn transfer_verdict(work: &Task, id: u64) -> Option<String> {
 fn source_verdict(steps: Steps<'_>) -> Option<String> {
     let feed = steps.work.feed().filter(|_| !steps.work.is_paused() && !steps.needs_transfer())?;
     let parent = steps.workflow.parent.as_ref();
-    let has_news = if feed.source == SourceState::Open { steps.is_fed() } else { !steps.lacks_input() };
+    let note = Some(&feed.note).filter(|note| steps.is_fed() && !note.is_empty());
     match parent.filter(|parent| !parent.is_complete() && feed.trigger != Trigger::ParentsOutput) {
-        _ if has_news && !feed.note.is_empty() => Some(feed.note.to_string()),
+        _ if let Some(note) = note => Some(note.to_string()),
         Some(parent) if steps.is_fed() => {
             Some(format!("its input is complete only after task {} has ended", parent.task))
         }
+        _ if !feed.lists.warning.is_empty() && !steps.lacks_input() => Some(feed.lists.warning.to_string()),
         _ => None,
     }
 }

@@ -34,6 +34,12 @@ impl Site {
         class.memory_mib / class.cores.max(1) < self.least_mib || (1..self.least_s).contains(&self.run_s(class))
     }
 
+    /// Whether no pilot of this queue can get the jobs, because of what the site lacks or forbids.
+    pub fn refuses(&self, class: &ClassKey, queue: u32) -> bool {
+        self.features.lacks(class.site_needs(), class.queue == queue).is_some()
+            || class.queue != queue && self.policy.forbids(class)
+    }
+
     /// How long the jobs will probably run on its cores, s; 0: unknown.
     pub fn run_s(&self, class: &ClassKey) -> u32 {
         let assumed =

@@ -12,6 +12,7 @@ mod policy;
 mod print;
 mod print_rows;
 mod random;
+mod random_feeds;
 mod random_slices;
 mod random_workflows;
 mod schedules;

@@ -231,6 +231,8 @@ pub fn amend() -> impl Strategy<Value = Amend> {
                 body_types,
                 outdated: (0..outdated).into(),
                 build_request: outdated.checked_sub(1).map(u64::from),
+                fed: None,
+                site_needs: Vec::new(),
                 ..Amend::default()
             }
         },

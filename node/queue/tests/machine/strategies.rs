@@ -32,6 +32,7 @@ const NOTHING: Command = Command::Prune { below_ms: 0 };
 
 /// A random operation. Some need to look at the machine to have any effect.
 #[derive(Clone, Debug)]
+#[expect(clippy::large_enum_variant, reason = "a test has only a few hundred")]
 pub enum Op {
     Plain(Command),
     On(Index, On),

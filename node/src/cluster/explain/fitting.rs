@@ -8,6 +8,7 @@ use moso_queue::ClassKey;
 use moso_queue::dispatch::filter::{Mismatch, WorkerOffer};
 use moso_queue::dispatch::pick::offer_at;
 use moso_queue::meta::QueueEntry;
+use moso_queue::records::site_needs::SiteNeed;
 
 /// The workers that asked for work recently.
 pub(super) struct Fitting {
@@ -36,17 +37,18 @@ impl Fitting {
         }
         seen.extend(unfit.into_iter().map(|offer| (offer, 0)));
         // The resources that the operator declared for the queue's workers.
-        let declared = WorkerOffer::declared(queue, class);
-        if seen.is_empty() && !declared.fits(class) {
-            seen = vec![(declared, 0)];
+        let (declared, run_s) = (WorkerOffer::declared(queue, class), queue.site.run_s(class));
+        if seen.is_empty() && (declared.mismatch_for(class, run_s).is_some() || queue.site.refuses(class, queue.id)) {
+            let body_types = class.kind_of_work().map(|_| pilot::BODY_TYPE.into()).into_iter().collect();
+            seen = vec![(WorkerOffer { body_types, ..declared }, 0)];
         }
         for (offer, _) in &mut seen {
             let limits = offer.limits_at(queue, class);
-            if offer.mismatch_at(queue, class) != Some(Mismatch::Body) && !limits.fits(class) {
+            if offer.mismatch_at(queue, class) != Some(Mismatch::Body) && limits.mismatch_for(class, run_s).is_some() {
                 *offer = WorkerOffer { body_types: offer.body_types.clone(), ..limits };
             }
         }
-        let mismatch = |(offer, _): &(WorkerOffer, u64)| match offer.mismatch(class) {
+        let mismatch = |(offer, _): &(WorkerOffer, u64)| match offer.mismatch_for(class, run_s) {
             None => offer.mismatch_at(queue, class),
             found => found,
         };
@@ -61,7 +63,7 @@ impl Fitting {
     }
 
     pub fn text(&self, queue: &QueueEntry, class: &ClassKey, accounting: &Accounting) -> String {
-        let name = &queue.name;
+        let (name, run_s) = (&queue.name, queue.site.run_s(class));
         let failed = match self.best {
             Err(_) if self.coming.is_some() => {
                 return format!("`moso provision` is starting suitable workers for {name}");
@@ -78,7 +80,7 @@ impl Fitting {
             Err(Some(failed)) => failed,
         };
         let most = |value: fn(&WorkerOffer) -> u32| {
-            let offers = self.offers.iter().filter(|offer| offer.mismatch(class) == Some(failed));
+            let offers = self.offers.iter().filter(|offer| offer.mismatch_for(class, run_s) == Some(failed));
             offers.map(value).max().unwrap_or(0)
         };
         let needs = match failed {
@@ -98,18 +100,21 @@ impl Fitting {
             Mismatch::Count => self.lacking_count(class),
             Mismatch::Time => {
                 let most = grouped(most(|o| o.remaining_s));
-                format!("has {} s of run time left; the longest remaining time is {most} s", grouped(class.run_s()))
+                format!("has {} s of run time left; the longest remaining time is {most} s", grouped(run_s))
             }
             Mismatch::ResourceType => format!("accepts jobs of resource type {}", class.resource_type),
             Mismatch::Tags => self.lacking_tags(class),
             Mismatch::Label => format!("accepts jobs with the label {}", class.label),
             Mismatch::Owner => format!("accepts jobs owned by {}", class.owner),
+            Mismatch::Site => return lacking_feature(queue, class),
+            Mismatch::Policy => return format!("the fairsharepolicy of {name} gives such jobs a share of 0%"),
+            Mismatch::Storage => return format!("the storage of {name} is closed for writing in Rucio"),
             Mismatch::TooSmall => "accepts pool jobs that need less than the queue's minrss or mintime".to_owned(),
         };
         let has_enough = |offer: &WorkerOffer| match failed {
             Mismatch::Memory => offer.memory_mib >= class.memory_mib,
             Mismatch::Disk => offer.disk_mib >= class.disk_mib,
-            Mismatch::Time => offer.remaining_s >= class.run_s(),
+            Mismatch::Time => offer.remaining_s >= run_s,
             _ => false,
         };
         let others = if self.offers.iter().any(has_enough) {
@@ -143,6 +148,16 @@ impl Fitting {
             false => format!("offers all the tags {}", Vec::from_iter(required.worker_tags()).join(", ")),
         }
     }
+}
+
+fn lacking_feature(queue: &QueueEntry, class: &ClassKey) -> String {
+    let (field, need) = match queue.site.features.lacks(class.site_needs(), class.queue == queue.id) {
+        Some(SiteNeed::Network(network)) => ("wnconnectivity", format!("the connectivity {network}")),
+        Some(SiteNeed::Cpu(cpu) | SiteNeed::OnlyCpu(cpu)) => ("architectures", format!("the processor {cpu}")),
+        Some(SiteNeed::Gpu(vendor)) => ("architectures", format!("a GPU (vendor {vendor})")),
+        _ => ("container_type", "a pilot that starts containers".to_owned()),
+    };
+    format!("the job needs {need}, which the {field} field of {} does not offer", queue.name)
 }
 
 /// The notes of the provisioners whose workers would fit, and the offers of the others.

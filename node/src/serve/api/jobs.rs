@@ -36,6 +36,7 @@ use crate::serve::identity::Guard;
 use crate::serve::status::{busy, status};
 use crate::shards::calls::GetJob;
 use moso_base::clock::Clock;
+use moso_panda::PandaService;
 use moso_proto::id::shard_of_name;
 use moso_proto::object::kind;
 use moso_proto::v1;
@@ -44,6 +45,7 @@ use moso_queue::Fault;
 use moso_queue::leader::rights::{Principal, redact};
 use moso_queue::meta::MetaView;
 use std::sync::Arc;
+use std::sync::{OnceLock, Weak};
 use std::time::Duration;
 use tokio::sync::{Semaphore, watch};
 use tonic::{Response, Status};
@@ -68,6 +70,8 @@ pub struct JobsApi {
     bulk_actions: Arc<Semaphore>,
     /// Room for jobs whose ends are pushed.
     callers: Arc<Semaphore>,
+    /// Knows the outputs of PanDA's jobs. It is set later, because it uses this API itself.
+    pub(in crate::serve) panda: Arc<OnceLock<Weak<PandaService>>>,
     gate: Arc<Gate>,
     stopping: watch::Receiver<bool>,
 }
@@ -84,7 +88,18 @@ impl JobsApi {
         let (clock, upload_life_ms) = (router.node_state.clock, upload_life.as_millis() as u64);
         let [watches, bulk_actions, callers] =
             [WATCHES_MAX, BULK_ACTIONS_MAX, awaited::pushed::CALLERS_MAX].map(|max| Arc::new(Semaphore::new(max)));
-        JobsApi { router, guard, clock, upload_life_ms, watches, bulk_actions, callers, gate, stopping }
+        JobsApi {
+            router,
+            panda: Arc::default(),
+            guard,
+            clock,
+            upload_life_ms,
+            watches,
+            bulk_actions,
+            callers,
+            gate,
+            stopping,
+        }
     }
 
     pub(super) fn full(&self, what: &str) -> Fault {

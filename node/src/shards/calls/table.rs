@@ -141,6 +141,8 @@ calls! {
     103 Read: GroupFailures => CountedFailures;
     104 Read: FindCandidates => Candidates;
     105 Read: FindNeeded => BTreeSet<u64>;
+    106 Read: ReadInput => InputReply;
+    107 Read: FindWriters => Vec<u64>;
     110 Read: GetSchedule => Option<Schedule>;
     111 Read: ListSchedules => Vec<Schedule>;
     120 Read: GetRemade => Option<Remade>;

@@ -1,10 +1,12 @@
 //! Calls that read or change tasks.
 
+pub use moso_queue::leader::feeding::{InputQuery, InputReply};
 pub use moso_queue::leader::rerun::{Amendment, Force, Priorities, RerunCall, RerunReply, StepPriorities};
 pub use moso_queue::leader::upstream::Ended;
 
 use bytes::Bytes;
 use moso_proto::step::Role;
+use moso_queue::records::plan::NameSeries;
 use moso_queue::records::redo::Remade;
 use moso_queue::records::workflow::Outputs;
 use moso_queue::records::workflow::slices::Slice;
@@ -144,4 +146,18 @@ pub struct ResumeTask {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetRemade {
     pub task: u64,
+}
+
+/// Reads the input of a task with a feed.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct ReadInput {
+    pub task: u64,
+    pub query: InputQuery,
+}
+
+/// Finds the IDs of the live tasks that may write the same files as a task with these names and so many jobs.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FindWriters {
+    pub names: Vec<NameSeries>,
+    pub jobs: u32,
 }

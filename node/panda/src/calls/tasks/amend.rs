@@ -115,14 +115,18 @@ pub async fn changes(
     check::check_change(&was, &asked)?;
     let priority =
         Some(TaskParams::of(params).priority()).filter(|priority| *priority != TaskParams::of(&old.params).priority());
-    let short = service.shorten(params, &task.user).await?;
+    let short = service.shorten(&new, &task.user).await?;
     let defaults = Defaults::of(&service.view());
     request.files = service.files_of_task(params, &short).await?;
     request.attempts = TaskParams::of(params).attempts(defaults.attempts);
     new.site = queue.clone().unwrap_or(new.site);
     let [old_share, share] = [&old.params, &new.params].map(|params| steps::share(&service.view(), &task.user, params));
+    if new.is_fed() {
+        new.largest = service.feed_state(task.id).await?.feed.lists.largest;
+    }
     for role in steps::roles(&new.params) {
-        let (before, body) = (old.clone().of_step(role), new.clone().of_step(role));
+        let (before, body) =
+            (TaskBody { largest: new.largest, ..old.clone() }.of_step(role), new.clone().of_step(role));
         let label = spec::label(&body.params);
         let group = Some(spec::text(&new.params, "workingGroup")).filter(|group| *group != task.group);
         request.steps.push(v1::StepChange {

@@ -2,14 +2,16 @@
 
 use crate::http::args::whole;
 use crate::http::reply::Refusal;
+use crate::job::body::Source;
 use crate::job::body::{Body, Rules};
-use crate::job::chain;
 use crate::job::params::{self, Params};
+use crate::job::parent;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
 use moso_proto::step::Role;
 use moso_proto::{Code, TaskId};
 use moso_queue::Fault;
+use moso_queue::records::plan::feed::Trigger;
 
 /// Maximum number of ancestors that a submission looks up, one after the other. Production chains have about ten tasks.
 const ANCESTORS_MAX: usize = 100;
@@ -24,6 +26,8 @@ pub struct Ancestry {
     /// The parent, if the task has input and the parent has ended without being `done`.
     pub incomplete_parent: Option<u64>,
     pub note: Option<String>,
+    /// From feature level 10 on, how the task's input depends on its parent, if it does.
+    pub source: Option<(Source, Trigger)>,
 }
 
 impl Ancestry {
@@ -35,14 +39,20 @@ impl Ancestry {
         let progress = parent.progress(service).await?;
         let is_live = progress.ended_ms == 0;
         let (mut reads_parent, mut incomplete_parent, mut note) = (false, None, None);
-        if params::items(params).any(params::is_input) {
+        let body =
+            if rules == Rules::V0_5 { if_kept(parent.body_of(service, Role::Work).await)?.flatten() } else { None };
+        let source = body.and_then(|body| parent::source(params, &body.params, parent.id));
+        let source = source.filter(|(source, _)| source.reads_parent || service.catalogue.is_some());
+        if let Some((source, _)) = source {
+            note = check_ancestors(service, params, source.reads_parent, parent.id, rules).await?;
+        } else if params::items(params).any(params::is_input) {
             incomplete_parent = (!is_live && progress.status != "done").then_some(parent.id);
             if is_live {
                 reads_parent = follows(service, params, &parent, rules).await?;
             } else if parent.can_be_followed()
                 && let Some(written) = if_kept(parent.params(service).await)?
             {
-                reads_parent = chain::is_split_by_outputs(params, &written, parent.id, rules);
+                reads_parent = parent::is_split_by_outputs(params, &written, parent.id, rules);
             }
             note = check_ancestors(service, params, is_live && reads_parent, parent.id, rules).await?;
         }
@@ -52,13 +62,14 @@ impl Ancestry {
             reads_parent,
             incomplete_parent,
             note,
+            source,
         })
     }
 }
 
 async fn follows(service: &PandaService, params: &Params, parent: &ClientTask, rules: Rules) -> Result<bool, Refusal> {
     let written = parent.params(service).await?;
-    if !chain::reads_outputs(params, &written, parent.id, rules)? {
+    if !parent::reads_outputs(params, &written, parent.id, rules)? {
         return Ok(false);
     }
     if !parent.can_be_followed() {
@@ -85,7 +96,7 @@ async fn check_ancestors(
         if let Some(task) = ClientTask::load(service, id).await?
             && task.progress(service).await?.ended_ms == 0
         {
-            chain::check_ancestor(params, follows, &task.params(service).await?, id, rules)?;
+            parent::check_ancestor(params, follows, &task.params(service).await?, id, rules)?;
         }
     }
     Ok(Some(format!(

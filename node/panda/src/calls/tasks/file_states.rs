@@ -15,7 +15,7 @@ pub async fn get_datasets_and_files(service: &PandaService, call: &Call) -> Repl
     let (files, mut rows) = (task.files(service).await?, Vec::new());
     if types.is_empty() || types.contains(&"input".into()) {
         let inputs = match &files {
-            Some(files) => [files.primary().await?, files.secondary()?],
+            Some(files) => [files.primary().await?, files.secondary().await?],
             None => without_states(&task.params(service).await?)?,
         };
         for input in &inputs {

@@ -5,22 +5,21 @@ use crate::calls::tasks::amend::{changes, check_template};
 use crate::calls::tasks::steered;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
+use crate::job::compat::split::{self, SplitRule};
+use crate::job::input::turn;
 use crate::job::needs;
+use crate::job::params::primary_mut;
 use crate::job::params::{self, Params, TaskParams, primary};
-use crate::job::split::{self, SplitRule};
+use crate::node::Extension;
 use crate::rucio::inputs::{Listed, NAMED};
 use crate::service::queues::near_of;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
 use moso_proto::{TaskId, v1};
+use moso_queue::leader::feeding::TURN_PAUSE_S;
+use moso_queue::records::plan::feed::{Fed, SourceState};
 use serde_json::Value;
 use std::collections::BTreeSet;
-
-fn primary_mut(params: &mut Params) -> Option<&mut Params> {
-    let is_primary = |item: &Value| item.as_object().zip(primary(params)).is_some_and(|(a, b)| std::ptr::eq(a, b));
-    let at = params.get("jobParameters")?.as_array()?.iter().position(is_primary)?;
-    params.get_mut("jobParameters")?.get_mut(at)?.as_object_mut()
-}
 
 /// The list of a task's input files, if it has one.
 fn list(params: &mut Params) -> Option<&mut Vec<Value>> {
@@ -74,6 +73,9 @@ pub async fn add_files(
     mut asked: Params,
 ) -> Result<usize, Refusal> {
     let Some(old) = task.body(service).await?.filter(|body| !body.follows) else { return Ok(0) };
+    if old.is_fed() {
+        return Box::pin(feed_again(service, call, task, &old, params, &asked)).await;
+    }
     let Some(mut rule) = old.split_rule.clone() else { return Ok(0) };
     let mut body = TaskBody { params, ..old.clone() };
     let listed = match &service.catalogue {
@@ -92,7 +94,7 @@ pub async fn add_files(
     // The new files must have the sizes or numbers of events that the rule needs.
     SplitRule::of(&TaskParams::of(&body.params), body.rules, &files)?;
     rule.added.push(before);
-    rule.keep_apart(&body.params, body.rules, &files, before);
+    rule.keep_apart(&body.params, &files, before);
     let jobs = rule.check(&body.params, body.rules, &files)?;
     body.split_rule = Some(rule);
     check_template(&body, jobs)?;
@@ -111,7 +113,44 @@ pub async fn add_files(
         near,
         ..Default::default()
     };
-    service.node.extend(&call.caller, request, steps, None).await?;
+    service.node.extend(&call.caller, request, Extension { steps, ..Extension::default() }).await?;
+    Ok(added)
+}
+
+/// [`add_files`] for a task with a source, which is opened for one more turn.
+async fn feed_again(
+    service: &PandaService,
+    call: &Call,
+    task: &ClientTask,
+    old: &TaskBody,
+    mut params: Params,
+    asked: &Params,
+) -> Result<usize, Refusal> {
+    let (state, new) = (service.feed_state(task.id).await?, missing(asked, &params));
+    let is_from_rucio = primary(&params).is_some_and(|item| !item.contains_key("files"));
+    // An open source finds new files by itself, and a retry opens one that has failed.
+    let is_closed = state.feed.source == SourceState::Complete && old.source.is_some_and(|source| !source.reads_parent);
+    if new.is_empty() && !(is_from_rucio && is_closed) {
+        return Ok(0);
+    }
+    let all = params::inputs(&params).into_iter().cloned().chain(new).collect();
+    set_list(&mut params, all);
+    let mut lean = TaskBody { params: params::without_lists(&params), site: task.site.clone(), ..old.clone() };
+    let (turn, _) = service.next_turn(task.id, &mut lean, params.clone(), &state).await?;
+    turn::check_whole(&lean, &turn)?;
+    let (added, jobs) = (turn.new_files().len(), turn.commit.jobs);
+    if jobs == 0 {
+        return Ok(0);
+    }
+    service.check_output_names(Some(task.id), &lean, &state.names, state.jobs..state.jobs + jobs).await?;
+    let v1::AmendRequest { steps, files, replaces, .. } =
+        changes(service, task, old, TaskBody { params, ..old.clone() }, true).await?;
+    let (submission_id, mut token) = (service.submission_id().to_vec().into(), rand::random());
+    let request = v1::ExtendRequest { submission_id, task_id: task.id, jobs, files, replaces, ..Default::default() };
+    let fed = Some(Fed { from: state.feed.token, to: token, pause_s: TURN_PAUSE_S, ..Fed::default() });
+    service.node.extend(&call.caller, request, Extension { steps, fed, if_ended_with: None }).await?;
+    // If this fails, the shard's leader takes the turn.
+    let _ = service.record_turn(TaskId(task.id), &mut token, turn, 0).await;
     Ok(added)
 }
 
@@ -130,7 +169,7 @@ pub async fn reload_input(service: &PandaService, call: &Call) -> Reply {
     let is_rucios =
         |file: &&Value| file.get("dataset").is_some() && file.get("fsize").is_some() && file.get(NAMED).is_none();
     let mut added = 0;
-    if params::inputs(&params).first().is_some_and(is_rucios) && service.catalogue.is_some() {
+    if params::inputs(&params).first().is_none_or(is_rucios) && service.catalogue.is_some() {
         let mut asked = params.clone();
         primary_mut(&mut asked).map(|item| item.remove("files"));
         added = add_files(service, call, &task, params, asked).await?;

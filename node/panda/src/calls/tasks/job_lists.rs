@@ -5,6 +5,7 @@ use crate::job::report;
 use crate::job::spec::Role;
 use crate::limits::{BULK_MAX, DESCRIBED_JOBS_MAX, LONG_LISTS_MAX};
 use crate::service::{Call, PandaService};
+use crate::task::feed::Purpose;
 use crate::task::{ClientTask, JOBS_MAX, describe, known};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_proto::{Code, JobId};
@@ -57,7 +58,11 @@ pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply 
     let message = missing(views.len(), expected);
     views.retain(|view| ranges.iter().any(|ids| ids.contains(&view.job_id)));
     views.sort_by_key(|view| view.job_id);
-    let bodies = task.bodies(service).await?;
+    let mut bodies = task.bodies(service).await?;
+    for ((_, step), body) in &mut bodies {
+        let positions = views.iter().filter(|view| view.step == *step).map(|view| view.index).collect();
+        service.load_files(task.id, body, positions, Purpose::Inputs).await?;
+    }
     let generators: BTreeMap<_, _> = bodies.iter().map(|(&step, body)| (step, body.generator())).collect();
     let mut rows = Vec::with_capacity(views.len());
     for view in &views {

@@ -7,6 +7,7 @@ pub mod file_states;
 mod filter;
 pub mod growth;
 pub mod job_lists;
+mod prepare;
 pub mod repeat;
 mod resplit;
 pub mod retry;

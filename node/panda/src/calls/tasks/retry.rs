@@ -10,6 +10,7 @@ use crate::job::params::{Params, queue_of};
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
 use moso_proto::pool;
+use moso_proto::step::Role;
 use moso_proto::v1::{self, act_request::Action};
 
 /// PanDA's code for a retry with new parameters.
@@ -101,13 +102,17 @@ async fn retry_with(service: &PandaService, call: &Call, mut new: Params) -> Rep
         return Ok(done);
     }
     let progress = task.progress(service).await?;
-    if progress.ended_ms == 0 && progress.status == "paused" && progress.failed > 0 && task.is_amendable() {
-        // Failures have paused it, and `pbook` has no other command that goes on, or changes the parameters.
+    if progress.ended_ms == 0
+        && progress.status == "paused"
+        && (progress.failed > 0 || task.has_paused_itself())
+        && task.is_amendable()
+    {
+        // It has paused itself, and `pbook` has no other command that goes on, or changes the parameters.
         let old = task.params(service).await?;
         let params = old.clone().into_iter().chain(new).collect();
         let jobs = rerun(service, call, &task, &old, params).await?;
-        act(service, call, task.selected(), &["throttled"], Action::Release(v1::Release {})).await?;
-        return Ok(said(jobs));
+        let held = act(service, call, task.selected(), &["throttled"], Action::Release(v1::Release {})).await?;
+        return Ok(said(if jobs > 0 { jobs } else { held }));
     }
     if progress.ended_ms == 0 {
         if code == WITH_PARAMETERS {
@@ -152,10 +157,14 @@ pub async fn rerun(
     old: &Params,
     params: Params,
 ) -> Result<u64, Refusal> {
+    // A retry also asks a source again that has failed or was stopped.
+    let is_fed = task.body_of(service, Role::Work).await?.is_some_and(|body| body.is_fed());
+    let continues =
+        task.follows() || task.has_paused_itself() || is_fed && task.progress(service).await?.status != "done";
     let jobs =
         task.rerun(service, call, old, params, |params| amend_and_retry(service, call, task, old, params)).await?;
     match jobs {
-        0 if !task.follows() => Err(refused(
+        0 if !continues => Err(refused(
             WRONG_STATE,
             format!("command rejected: all jobs of jediTaskID={} have finished, so there is nothing to retry", task.id),
         )),

@@ -1,28 +1,25 @@
-//! `task/submit`, and how a task gets its queue.
+//! `task/submit`.
 
-use crate::calls::tasks::ancestry::Ancestry;
+use super::prepare::{prepare, problems};
 use crate::calls::tasks::repeat::known;
 use crate::compat::{self, LegacyTask, claim};
 use crate::http::reply::{Done, Refusal, Reply};
-use crate::job::body::{Rules, TaskBody};
-use crate::job::chain::{self, Follower};
+use crate::job::body::Rules;
 use crate::job::check;
+use crate::job::compat::split::SplitRule;
 use crate::job::merge;
-use crate::job::needs::{self, Defaults};
+use crate::job::needs::Defaults;
 use crate::job::params::{self, Params, Reasons, TaskParams, queue_in};
 use crate::job::plan;
 use crate::job::progress::{BelowGoal, Progress};
 use crate::job::spec::{self, Role};
-use crate::job::split::{self, SplitRule};
 use crate::job::steps::{self, Prepared, accepted};
-use crate::job::template;
 use crate::node::TaskExtras;
-use crate::rucio::inputs::Listed;
-use crate::service::environment::Environment;
 use crate::service::queues::near_of;
 use crate::service::{Call, PandaService};
-use crate::task::{ClientTask, Note, partial_input_warning};
+use crate::task::{ClientTask, Note};
 use moso_proto::object::kind;
+use moso_proto::v1::act_request::Action;
 use moso_proto::{TaskId, v1};
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::NAME_BYTES_MAX;
@@ -33,7 +30,11 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let params = call.args.json_object("task_parameters")?;
     let has_steps = service.node.has_steps().await;
     let rules = if has_steps { Rules::at_level(service.view().level()) } else { Rules::V0_3 };
-    let warnings = validate(service, &params, rules)?;
+    let mut reasons = validate(service, &params, rules);
+    if reasons.has_refusals() && rules == Rules::V0_5 {
+        Box::pin(problems(service, call, params.clone(), &mut reasons)).await;
+    }
+    let warnings = reasons.finish_with_warnings()?;
     let mut done = submit_valid(service, call, params, rules, has_steps).await?;
     done.message.push_str(&warnings);
     Ok(done)
@@ -73,8 +74,8 @@ async fn submit_valid(service: &PandaService, call: &Call, params: Params, rules
     }
 }
 
-/// Refuses the parameters with all reasons, or returns the warnings to append to the reply.
-fn validate(service: &PandaService, params: &Params, rules: Rules) -> Result<String, Refusal> {
+/// The refusals and warnings that do not depend on the input files.
+fn validate(service: &PandaService, params: &Params, rules: Rules) -> Reasons {
     let (view, mut reasons) = (service.view(), Reasons::default());
     let asked = check::parse(params, rules, &mut reasons);
     if asked.task_name.is_empty() {
@@ -86,7 +87,7 @@ fn validate(service: &PandaService, params: &Params, rules: Rules) -> Result<Str
     }
     let site = queue_in(&view, &asked).map_err(|why| reasons.push(why)).unwrap_or_default();
     service.environment(params, rules, site, &mut reasons);
-    reasons.finish_with_warnings()
+    reasons
 }
 
 /// Continues an existing task, under the rules with which that was accepted.
@@ -123,110 +124,30 @@ fn with_notes(mut done: Done, notes: &[String]) -> Done {
     done
 }
 
-async fn prepare(
-    service: &PandaService,
-    call: &Call,
-    mut params: Params,
-    user: &str,
-    rules: Rules,
-) -> Result<Prepared, Refusal> {
-    if !rules.is_v0_3() {
-        params = params::normalized(params);
-    }
-    let Ancestry { parent, live_parent, reads_parent, incomplete_parent, note } =
-        Ancestry::of(service, call, &params, rules).await?;
-    let follows = reads_parent && live_parent.is_some();
-    let site = queue_in(&service.view(), &TaskParams::of(&params)).map_err(Refusal::new)?;
-    let (mut listed, has_steps) = (Listed::default(), service.node.has_steps().await);
-    if let Some(catalogue) = &service.catalogue {
-        listed = catalogue.list_inputs(&mut params, rules, follows).await?;
-        catalogue.check_storages(&params, rules).await?;
-    }
-    let defaults = Defaults::of(&service.view());
-    if !rules.is_v0_3() {
-        split::shuffle(&mut params, &mut rand::rng())?;
-    }
-    let (split_rule, jobs) = match follows {
-        true if rules.is_v0_3() => (SplitRule::by_files(&params), 0),
-        true => (chain::split_rule(&params, rules)?, 0),
-        false if reads_parent => split::plan_child(&params, rules, has_steps, defaults.input_bytes)?,
-        false => split::plan(&params, rules, has_steps, defaults.input_bytes)?,
-    };
-    let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
-    let TaskParams { source_url, no_wait_parent, .. } = TaskParams::of(&params);
-    let here = host(&source_url) == host(&call.base);
-    let (user, split_rule) = (user.to_owned(), Some(split_rule));
-    let mut reasons = Reasons::default();
-    let Environment { site, wrapper, processor, notes } = service.environment(&params, rules, site, &mut reasons);
-    listed.notes.extend(notes);
-    let mut body = TaskBody {
-        params,
-        user,
-        site,
-        rules,
-        wrapper,
-        processor,
-        here,
-        split_rule,
-        parent,
-        follows,
-        backup_ms: service.backup_ms(),
-        ..TaskBody::default()
-    };
-    reasons.extend(template::check(&body, jobs));
-    reasons.finish()?;
-    if let Some(catalogue) = &service.catalogue {
-        service.check_output_names(catalogue, &body, jobs).await?;
-        catalogue.make_containers(&body.params, rules).await?;
-    }
-    let (preference, mut notes) = (service.prefer(&body.site, &body, &listed, 0, has_steps), listed.notes);
-    if !has_steps && let Some(queues) = preference.as_pool(&service.sites(&body.site)) {
-        body.site = queues;
-    }
-    let brought = |to| format!("input is not at the task's sites: jobs will wait until Rucio has copied it to {to}");
-    notes.extend(preference.bring_to.iter().map(brought));
-    if service.sites(&body.site).iter().map(|site| site.is_open).max() == Some(false) {
-        notes.push("none of the task's sites is open at the moment: its jobs will wait".to_owned());
-    }
-    notes.extend(check::container_note(&TaskParams::of(&body.params), rules));
-    notes.extend(split::notes(&body));
-    notes.extend(chain::notes(&body).into_iter().chain(note));
-    notes.extend(incomplete_parent.map(partial_input_warning));
-    notes.extend(needs::note(&body, &defaults));
-    let after = live_parent.iter().filter(|_| !no_wait_parent).flat_map(ClientTask::selected).collect();
-    Ok(Prepared {
-        body,
-        jobs,
-        parent: live_parent.map(|parent| parent.id),
-        incomplete_parent,
-        after,
-        notes,
-        preference,
-    })
-}
-
 async fn submit_new(
     service: &PandaService,
     call: &Call,
-    task: Prepared,
+    mut task: Prepared,
     is_unique: bool,
 ) -> Result<v1::SubmitReply, Refusal> {
     let (Prepared { body, jobs, .. }, params) = (&task, &task.body.params);
     let asked = TaskParams::of(params);
-    let (short, view) = (service.shorten(params, &body.user).await?, service.view());
+    let (short, view) = (service.shorten(body, &body.user).await?, service.view());
     let defaults = Defaults::of(&view);
     let step = |role: Role| {
+        steps::roles(params).find(|&has| has == role)?;
         let plan = plan::of(params, role, 0, &defaults);
         let v1::TaskSpec { body, needs, retry, label, .. } =
             steps::spec(&view, &body.clone().of_step(role), None, &plan);
-        let step = v1::StepSpec { body, needs, retry, label, rules: plan.rules, ..v1::StepSpec::default() };
-        steps::roles(params).any(|has| has == role).then_some(step)
+        Some(v1::StepSpec { body, needs, retry, label, rules: plan.rules, ..v1::StepSpec::default() })
     };
-    let plan = v1::Plan { after: task.after.clone(), after_any: true, ..plan::of_work(body, *jobs, &defaults) };
+    // The shard drops the scouts of a growing task if it gets too few jobs for them.
+    let expected = if task.grows_to > 0 && body.is_fed() { u32::MAX } else { *jobs };
+    let plan = v1::Plan { after: task.after.clone(), after_any: true, ..plan::of_work(body, expected, &defaults) };
     let (submission_id, spec) =
         (service.submission_id().to_vec().into(), steps::spec(&view, body, Some(&short), &plan));
     let jobs_per_job = body.split_rule.as_ref().map_or(1, SplitRule::files_per_job);
-    let parent = task.parent.filter(|_| body.follows);
+
     let name = asked.task_name.to_string();
     let submission = v1::TaskSubmission {
         work: Some(v1::SubmitRequest { submission_id, task: Some(spec), jobs: Vec::new(), array: *jobs }),
@@ -238,8 +159,8 @@ async fn submit_new(
             jobs_per_job: if merge::is_sliced(params) { 1 } else { merge::share(params) },
             partial: true,
         }),
-        grows_to: reserved_jobs(service, &task).await?,
-        parent: parent.map(|task_id| v1::Parent { task_id, jobs_per_job, any_end: true }),
+        grows_to: task.grows_to,
+        parent: task.parent.map(|task_id| v1::Parent { task_id, jobs_per_job, any_end: true }),
         key: steps::key(&name),
         near: near_of(&task.preference),
         files: service.files_of_task(params, &short).await?,
@@ -253,23 +174,39 @@ async fn submit_new(
         label: asked.label().to_owned(),
         below_goal: BelowGoal::of(&asked),
         incomplete_parent: task.incomplete_parent,
+        lost_writer: task.lost_writer,
     };
     let extras = TaskExtras {
         note: serde_json::to_string(&note).expect("texts are JSON"),
         registers: service.catalogue.is_some(),
         shares_key: !is_unique,
         any_files: true,
-        sliced: chain::sliced_steps(body),
+        sliced: steps::sliced_steps(body),
+        feed: task.feed.clone(),
+        names: if body.rules == Rules::V0_5 { task.names.clone() } else { Vec::new() },
+        waste: plan::waste_limits(body),
         waits_if_offline: true,
         brings_to: task.preference.bring_to.clone().unwrap_or_default(),
         brought: task.preference.brought.clone(),
     };
-    Ok(service.node.submit_task(&call.caller, submission, extras).await?)
+    let reply = service.node.submit_task(&call.caller, submission, extras).await?;
+    if let Some((feed, turn)) = task.feed.as_mut().zip(task.turn.take()) {
+        // The token fits no other task with this name. After a failure, the shard's leader takes the turn.
+        let _ = service.record_turn(TaskId(reply.task_id), &mut feed.token, turn, 0).await;
+    }
+    if !reply.repeated {
+        check_rivals(service, call, reply.task_id, &task).await?;
+    }
+    Ok(reply)
 }
 
-/// For how many jobs a task that slices its parent's outputs reserves IDs. 0 for other tasks.
-async fn reserved_jobs(service: &PandaService, Prepared { body, parent, .. }: &Prepared) -> Result<u32, Refusal> {
-    let Some(id) = parent.filter(|_| body.follows && !body.rules.is_v0_3()) else { return Ok(0) };
-    let parent = service.node.task(TaskId(id)).await?;
-    Ok(Follower::of(&body.params, body.rules).reserved_jobs((parent.parent == 0).then_some(parent.jobs)))
+/// Kills a new task if another one has reserved the same names while it was being submitted.
+async fn check_rivals(service: &PandaService, call: &Call, id: u64, task: &Prepared) -> Result<(), Refusal> {
+    match service.check_writers(Some(id), &task.body, &task.names, 0..task.jobs).await {
+        Err(refusal) if !refusal.is_retryable => {
+            super::act(service, call, vec![id], &[], Action::Kill(v1::Kill { code: super::KILL })).await?;
+            Err(Refusal::new(format!("the new task {id} was killed, because {}", refusal.message)))
+        }
+        _ => Ok(()),
+    }
 }

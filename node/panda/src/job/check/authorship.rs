@@ -10,7 +10,8 @@ const STEERING: &str = "workingGroup prodSourceLabel campaign gshare taskPriorit
     nMaxFilesPerJob nGBPerJob nFilesPerMergeJob nMaxFilesPerMergeJob nEventsPerMergeJob nGBPerMergeJob mergeCoreCount \
     coreCount ramCount memory baseRamCount walltime maxWalltime ramUnit ramCountUnit workDiskCount outDiskCount \
     workDiskUnit outDiskUnit cpuTime cpuEfficiency baseWalltime cpuTimeUnit maxAttempt maxFailure retryRamMax \
-    scoutSuccessRate goal noAutoPause skipScout disableAutoRetry disableAutoFinish useExhausted failWhenGoalUnreached";
+    scoutSuccessRate goal noAutoPause skipScout disableAutoRetry disableAutoFinish useExhausted failWhenGoalUnreached \
+    ipConnectivity mergeRamCount";
 
 /// The pilot's own commands, and the programs with which it only looks at a job. `gdb` can run anything.
 const INSPECTING: &str = "debug debugoff softkill nocleanup tail ls ps du";

@@ -3,17 +3,17 @@
 //! These tests catch a parameter that is parsed and then forgotten. The modules that use one test its exact effect.
 
 use super::*;
-use crate::job::body::{Body, TaskBody, uses_secrets};
+use crate::job::body::{Body, uses_secrets};
+use crate::job::input::tests::accepted;
 use crate::job::needs::Defaults;
 use crate::job::progress::BelowGoal;
-use crate::job::{generate, merge, plan, split, steps};
+use crate::job::{generate, merge, plan, steps};
 use moso_queue::meta::MetaView;
-use rand::{SeedableRng as _, rngs::SmallRng};
 use serde_json::json;
 use std::collections::BTreeSet;
 
 /// Parameters that act on other tasks or on shared limits. The tests in `tests/e2e/panda` and `calls` cover them.
-const NEED_A_CLUSTER: [&str; 4] = ["uniqueTaskName", "fixedSandbox", "noWaitParent", "framework"];
+const NEED_A_CLUSTER: [&str; 5] = ["runUntilClosed", "uniqueTaskName", "fixedSandbox", "noWaitParent", "framework"];
 
 /// Places in the [`example`], as JSON pointers.
 const INPUT: &str = "/jobParameters/0";
@@ -23,7 +23,10 @@ const CONSTANT: &str = "/jobParameters/3";
 
 fn example() -> Value {
     let input = |value: &str, name: &str, files: u32| {
-        let file = |n: u32| json!({"lfn": format!("{name}.{n}"), "dataset": format!("set{}", n / 15), "fsize": 1 << 30, "events": 10});
+        let file = |n: u32| {
+            json!({"lfn": format!("{name}.{n}"), "dataset": format!("set{}", n / 15), "fsize": 1 << 30, "events": 10,
+            "lumiblocknr": n % 2})
+        };
         let files: Vec<_> = (0..files).map(file).collect();
         json!({"param_type": "input", "value": value, "dataset": format!("mc.{name}"), "files": files})
     };
@@ -44,13 +47,10 @@ fn example() -> Value {
 fn outcome(params: &Value) -> String {
     let (params, rules) = (params.as_object().unwrap(), Rules::V0_5);
     assert_eq!(check(params, rules), Ok(String::new()));
-    let mut params = params::normalized(params.clone());
-    split::shuffle(&mut params, &mut SmallRng::seed_from_u64(1)).unwrap();
-    let (rule, jobs) = match split::plan(&params, rules, true, 0) {
-        Ok(planned) => planned,
+    let (body, jobs, _) = match accepted(params::normalized(params.clone())) {
+        Ok(accepted) => accepted,
         Err(refusal) => return refusal.message,
     };
-    let body = TaskBody { params, rules, split_rule: Some(rule), ..TaskBody::default() };
     let (task, view) = (TaskParams::of(&body.params), MetaView::default());
     let plan = plan::of_work(&body, jobs, &Defaults::default());
     let step = |role| {
@@ -61,7 +61,7 @@ fn outcome(params: &Value) -> String {
     };
     let steps: Vec<_> = steps::roles(&body.params).map(step).collect();
     let last = generate::job(&body, 1, jobs - 1, "http://node");
-    let submission = (task.owner(), params::queue_in(&view, &task), BelowGoal::of(&task));
+    let submission = (task.owner(), params::queue_in(&view, &task), BelowGoal::of(&task), plan::waste_limits(&body));
     let secrets = uses_secrets(&Body::Task(body.clone()));
     format!("{:?}", (jobs, &plan, steps, last, merge::limits(&body.params), submission, secrets))
 }
@@ -100,12 +100,13 @@ fn each_supported_parameter_has_an_effect() {
     let numbers = "taskPriority currentPriority nFiles nEvents nEventsPerJob nMaxFilesPerJob nFilesPerMergeJob \
         nMaxFilesPerMergeJob nEventsPerMergeJob nGBPerMergeJob mergeCoreCount coreCount ramCount memory baseRamCount \
         walltime maxWalltime workDiskCount cpuTime cpuEfficiency baseWalltime maxAttempt maxFailure retryRamMax \
-        scoutSuccessRate goal";
+        scoutSuccessRate goal mergeRamCount minCpuEfficiency";
     let flags = "encJobParams writeInputToFile useSecrets noLoopingCheck useFileAsSourceLFN umNameAtEnd skipScout \
-        noAutoPause disableAutoRetry disableAutoFinish useExhausted failWhenGoalUnreached";
+        noAutoPause disableAutoRetry disableAutoFinish useExhausted failWhenGoalUnreached respectLB orderByLB";
     let others = json!({
         "nFilesPerJob": 1, "nGBPerJob": 1.5, "addNthFieldToLFN": 2, "loopingCheck": "False", "mergeOutput": false,
         "ramUnit": "MBPerCore", "ramCountUnit": "MBFixed", "workDiskUnit": "kB", "cpuTimeUnit": "mHS06sPerEvent",
+        "ipConnectivity": "http",
         "buildSpec": null, "mergeSpec": null, "log": {"value": "log.${SN}", "dataset": "mc.log"},
     });
     let task = example();
@@ -128,6 +129,7 @@ fn each_supported_parameter_has_an_effect() {
         ),
         (&with(&by_events, "", &json!({"nFilesPerJob": 2})), "", json!({"useRealNumEvents": true})),
         (&short, "", json!({"reuseSecOnDemand": true})),
+        (&with(&one_input, INPUT, &json!({"files": ["a^0", "b^1"]})), "", json!({"skipEmptyInput": true})),
         (&one_input, "", json!({"noInput": true})),
         (
             &bare,

@@ -4,7 +4,7 @@ use super::{given, has, wrong_value};
 use crate::job::params::{self, Params, Reasons, StepParams, TaskParams};
 use crate::job::spec;
 
-const UPGRADE: &str = "it works only in tasks that are submitted after all nodes have been upgraded";
+pub const UPGRADE: &str = "it works only in tasks that are submitted after all nodes have been upgraded";
 
 /// Parameters that older nodes would ignore.
 const NEWER: &str = "cloud PandaSite gshare scoutSuccessRate useExhausted failWhenGoalUnreached disableAutoFinish \

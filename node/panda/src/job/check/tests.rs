@@ -59,7 +59,7 @@ fn values_are_accepted_as_clients_send_them() {
 fn what_earlier_versions_ran_is_accepted_with_a_warning() {
     for rules in [Rules::V0_3, Rules::V0_5] {
         for (params, name) in [
-            (json!({"log": {"value": "log", "transient": true}}), "transient in log"),
+            (json!({"log": {"value": "log", "volatile": true}}), "volatile in log"),
             (json!({"log": {"value": "log", "param_type": "logs"}}), "param_type in log"),
             (json!({"mergeSpec": {"program": "x"}}), "program in mergeSpec"),
             (json!({"buildSpec": {"site": "x"}}), "site in buildSpec"),
@@ -79,9 +79,9 @@ fn what_earlier_versions_ran_is_accepted_with_a_warning() {
 #[tokio::test]
 async fn the_reply_to_a_submission_has_the_warnings() {
     let caller = moso_queue::leader::rights::Principal { user: "ann".into(), operator: true, ..Default::default() };
-    let task = json!({"task_parameters": {"taskName": "a", "log": {"value": "log", "transient": true}}});
+    let task = json!({"task_parameters": {"taskName": "a", "log": {"value": "log", "volatile": true}}});
     let (_, reply) = crate::fake::Api::of(caller).post("/api/v1/task/submit", task.to_string()).await;
-    assert!(reply.contains("jediTaskID") && reply.contains("transient in log has no effect"), "{reply}");
+    assert!(reply.contains("jediTaskID") && reply.contains("volatile in log has no effect"), "{reply}");
 }
 
 #[test]
@@ -193,4 +193,20 @@ fn maps_in_the_style_of_atlas_and_epic_are_accepted() {
 fn a_refused_feature_gets_no_advice_about_its_placeholders() {
     let said = refusal(&json!({"segmentedWork": true, "jobParameters": [{"value": "${SEGMENT_ID}"}]}), Rules::V0_5);
     assert!(said.contains("iDDS") && !said.contains("SEGMENT_ID"), "{said}");
+}
+
+#[moso_needs::needs(jedi)]
+#[test]
+fn each_key_in_pandas_source_is_obeyed_harmless_or_refused() {
+    let found = crate::job::input::jedi_tests::ask_panda("keys.py", &Value::Null);
+    for (kind, least, obeyed, harmless) in
+        [("task", 200, TaskParams::KEYS, WITHOUT_EFFECT), ("item", 30, Item::KEYS, ITEM_WITHOUT_EFFECT)]
+    {
+        let mut keys: Vec<&str> = found[kind].as_array().unwrap().iter().filter_map(Value::as_str).collect();
+        assert!(keys.len() >= least, "{keys:?}");
+        keys.retain(|key| {
+            !obeyed.contains(key) && !has(harmless, key) && REFUSED.iter().all(|(names, _)| !has(names, key))
+        });
+        assert!(keys.is_empty(), "unclassified keys of a {kind}: {keys:?}");
+    }
 }

@@ -2,7 +2,8 @@
 
 use super::{Names, allow_missing, job_files, set_apart};
 use crate::job::attempt;
-use crate::job::body::{Rules, TaskBody};
+use crate::job::body::TaskBody;
+use crate::job::input::rule;
 use crate::job::params::{Item, Params, name_of, primary};
 use crate::job::spec::{self, Spec};
 use crate::job::template::{Input, Source, Template, Values, stream_name};
@@ -24,7 +25,7 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
         library: names.library.as_deref().unwrap_or_default(),
         middle_name: template.middle_name.of(first_file),
         job_input: &names.job_input,
-        reads_whole_files: body.rules == Rules::V0_5 && body.split_rule.as_ref().is_some_and(|rule| rule.events == 0),
+        reads_whole_files: body.is_fed() && rule::events_per_job(names.params, names.asked) == 0,
         inputs: inputs(names, body),
         outputs: Vec::new(),
     };
@@ -74,9 +75,9 @@ fn inputs(names: &Names<'_>, body: &TaskBody) -> Vec<Input> {
         files: files.iter().copied().map(name_of).collect(),
     };
     let mut inputs = vec![input(Source::Primary, primary(names.params), names.job_input.files)];
-    for stream in names.streams {
-        let name = stream_name(&Item::of(stream.item).value).unwrap_or_default().to_owned();
-        inputs.push(input(Source::Named(name), Some(stream.item), &stream.files(names.position, &names.job_input)));
+    for (item, own) in &names.streams {
+        let name = stream_name(&Item::of(item).value).unwrap_or_default().to_owned();
+        inputs.push(input(Source::Named(name), Some(item), own));
     }
     for (name, files) in &body.streams {
         inputs.push(Input { source: Source::Named(name.clone()), dataset: name.clone(), files: files.clone() });

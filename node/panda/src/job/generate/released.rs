@@ -6,9 +6,10 @@
 use super::{Names, allow_missing, job, job_files, set_apart, written};
 use crate::job::attempt;
 use crate::job::body::TaskBody;
+use crate::job::compat::split::JobInput;
+use crate::job::params::Item;
 use crate::job::params::{Params, items, name_of};
 use crate::job::spec::{self, Spec};
-use crate::job::split::JobInput;
 use serde_json::Value;
 
 /// Adds a job's files and arguments to its specification.
@@ -75,8 +76,9 @@ impl Names<'_> {
             "MAXEVENTS" => Some("-1".to_owned()),
             "IN" if !files.is_empty() => Some(list(files, form)),
             _ => {
-                let stream = self.streams.iter().find(|stream| stream.is_named(name))?;
-                Some(list(&stream.files(self.position, &self.job_input), form))
+                let (_, own) =
+                    self.streams.iter().find(|(item, _)| Item::of(item).value.contains(&format!("${{{name}}}")))?;
+                Some(list(own, form))
             }
         }
     }

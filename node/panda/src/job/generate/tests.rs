@@ -174,8 +174,8 @@ fn the_cost_of_a_further_job_does_not_grow_with_the_input() {
         let input = |value| json!({"param_type": "input", "dataset": "in", "value": value, "files": names});
         let items = [input("${IN/L} ${SKIPEVENTS}"), input("${IN2/L}")];
         let params = params(json!({"nEventsPerFile": 2, "nEventsPerJob": 2, "jobParameters": items}));
-        let split_rule = Some(split::plan(&params, Rules::V0_5, true, 0).unwrap().0);
-        let body = Body::Task(TaskBody { params, split_rule, rules: Rules::V0_5, ..TaskBody::default() });
+        let split_rule = Some(split::plan(&params, Rules::V0_4, true, 0).unwrap().0);
+        let body = Body::Task(TaskBody { params, split_rule, rules: Rules::V0_4, ..TaskBody::default() });
         let generator = body.generator();
         let time = |at| {
             let start = std::time::Instant::now();

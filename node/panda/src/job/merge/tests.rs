@@ -1,7 +1,7 @@
 use super::*;
 use crate::job::body::{Body, TaskBody};
+use crate::job::compat::split::SplitRule;
 use crate::job::spec::Role;
-use crate::job::split::SplitRule;
 use moso_queue::records::workflow::slices::Cursor;
 
 fn object(value: Value) -> Params {
@@ -69,8 +69,8 @@ fn outputs_are_grouped_by_files_events_or_size() {
         (json!({"nGBPerMergeJob": 2}), &[2, 2, 1]),
     ] {
         let work = task(more.clone());
-        let sizes: Vec<_> = (0..5).map(|position| vec![size(&finished(&work, position))]).collect();
-        let sliced = limits(&work.of_step(Role::Merge).params).slice(Cursor::default(), &sizes, true);
+        let sizes: Vec<_> = (0..5).map(|position| size(&finished(&work, position))).collect();
+        let sliced = slice(&work.of_step(Role::Merge).params, Cursor::default(), &sizes, true);
         assert_eq!(sliced.slices.iter().map(|slice| slice.files).collect::<Vec<_>>(), expected, "{more}");
     }
 }

@@ -61,6 +61,21 @@ impl Reasons {
         }
     }
 
+    /// Adds the reasons of a refusal, unless it is only temporary.
+    pub fn collect<T>(&mut self, result: Result<T, Refusal>) -> Result<Option<T>, Refusal> {
+        match result {
+            Err(refusal) if !refusal.is_retryable => {
+                refusal.message.lines().for_each(|line| self.push(line));
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    pub fn has_refusals(&self) -> bool {
+        !self.refusals.is_empty()
+    }
+
     /// Returns a refusal with one line for each reason, if there are any.
     pub fn finish(self) -> Result<(), Refusal> {
         if self.refusals.is_empty() { Ok(()) } else { Err(Refusal::new(self.refusals.join("\n"))) }

@@ -1,11 +1,12 @@
 //! The parameters of a task that have an effect. `docs/parameters.md` describes each of them.
 
 use super::value::{
-    Amount, Count, CpuTimeUnit, DiskUnit, Gigabytes, MemoryUnit, Names, Present, Text, Walltime, parameters,
+    Amount, Connectivity, Count, CpuTimeUnit, DiskUnit, Gigabytes, MemoryUnit, Names, Present, Text, Walltime,
+    parameters,
 };
 use super::{Item, Params};
 use moso_proto::pilot::MEMORY_MIB;
-use moso_queue::base::limits::{ATTEMPTS_MAX, PRIORITY_MAX};
+use moso_queue::base::limits::{ATTEMPTS_MAX, PRIORITY_MAX, WALL_TIME_S_MAX};
 use serde_json::Value;
 
 /// PanDA's priority for the tasks of users.
@@ -35,6 +36,7 @@ parameters! {
         "excludedSite" => excluded_site: Names<'a>,
         "cloud" => cloud: Text<'a>,
         "PandaSite" => panda_site: Text<'a>,
+        "ipConnectivity" => ip_connectivity: Connectivity,
 
         // The program.
         "architecture" => architecture: Option<&'a Value>,
@@ -67,6 +69,10 @@ parameters! {
         "nEventsPerInputFile" => n_events_per_input_file: Count,
         "useRealNumEvents" => use_real_num_events: Present,
         "nGBPerJob" => n_gb_per_job: Gigabytes,
+        "runUntilClosed" => run_until_closed: bool,
+        "respectLB" => respect_lb: bool,
+        "orderByLB" => order_by_lb: bool,
+        "skipEmptyInput" => skip_empty_input: bool,
 
         // Outputs and merging.
         "log" => log: Option<&'a Params>,
@@ -81,6 +87,7 @@ parameters! {
         "nEventsPerMergeJob" => n_events_per_merge_job: Count,
         "nGBPerMergeJob" => n_gb_per_merge_job: Gigabytes,
         "mergeCoreCount" => merge_core_count: u32,
+        "mergeRamCount" => merge_ram_count: u32,
 
         // Resources. A number that is absent is 0 or `None`.
         "coreCount" => core_count: u32,
@@ -106,6 +113,7 @@ parameters! {
         "retryRamMax" => retry_ram_max: u32,
         "scoutSuccessRate" => scout_success_rate: Option<i64>,
         "goal" => goal: Amount,
+        "minCpuEfficiency" => min_cpu_efficiency: u32,
         "noAutoPause" => no_auto_pause: bool,
         "fixedSandbox" => fixed_sandbox: Present,
         "skipScout" => skip_scout: bool,
@@ -165,7 +173,11 @@ impl<'a> TaskParams<'a> {
 
     /// Maximum run time of each job, in seconds. 0: not given.
     pub fn wall_time_s(&self) -> u32 {
-        if self.max_walltime == 0 { self.walltime.limit_s } else { self.max_walltime.saturating_mul(3_600) }
+        if self.max_walltime == 0 {
+            self.walltime.limit_s
+        } else {
+            self.max_walltime.saturating_mul(3_600).min(WALL_TIME_S_MAX)
+        }
     }
 
     /// The part of the jobs that must finish, in thousandths. 0: all. Clients give a percentage.

@@ -250,3 +250,17 @@ impl Parse<'_> for CpuTimeUnit {
         }
     }
 }
+
+/// The network access of a job in lower case, such as `http#ipv6`. Empty: it needs none.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Connectivity(pub String);
+
+impl Parse<'_> for Connectivity {
+    fn parse(value: &Value) -> Parsed<Self> {
+        let text = value.as_str().unwrap_or("?").trim().to_ascii_lowercase();
+        match text.split_once('#').unwrap_or((&text, "")) {
+            ("" | "none" | "http" | "full", "" | "ipv4" | "ipv6") => Ok(Connectivity(text)),
+            _ => Err("full, http or none, optionally followed by #IPv4 or #IPv6"),
+        }
+    }
+}

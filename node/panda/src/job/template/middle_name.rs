@@ -34,6 +34,10 @@ impl MiddleName {
         Ok(MiddleName { fields, of_file: task.use_file_as_source_lfn, dataset })
     }
 
+    pub fn is_set(&self) -> bool {
+        !self.fields.is_empty()
+    }
+
     /// The value for a job that begins with this file. Missing fields are left out in the way that PanDA does it.
     pub fn of(&self, file: Option<&Value>) -> String {
         let source = match self.of_file {

@@ -136,6 +136,17 @@ impl Template {
         Template { arguments, outputs, middle_name, lists_inputs, encodes_arguments, problems }
     }
 
+    /// Whether the names of a job's outputs or datasets depend on what it reads.
+    pub fn names_need_input(&self) -> bool {
+        let texts =
+            self.outputs.iter().flat_map(|output| [&output.name, &output.dataset].into_iter().chain(&output.container));
+        texts.flatten().any(|part| match part {
+            Part::Number { counter, .. } => *counter != Counter::Position,
+            Part::MiddleName => self.middle_name.is_set(),
+            part => matches!(part, Part::Files(..)),
+        })
+    }
+
     /// Whether two jobs may write to different datasets.
     pub fn has_varying_datasets(&self) -> bool {
         let mut parts = self.outputs.iter().flat_map(|output| &output.dataset);
@@ -204,6 +215,4 @@ fn refer_to(mut text: String, output: &Output) -> String {
 }
 
 #[cfg(test)]
-mod jedi_tests;
-#[cfg(test)]
-mod tests;
+pub mod tests;

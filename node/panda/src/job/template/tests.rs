@@ -1,16 +1,13 @@
 use super::check;
 use crate::job::body::{Body, Rules, TaskBody};
+use crate::job::input::tests::accepted;
 use crate::job::spec::{self, Role, Spec};
-use crate::job::{generate, keys, split};
+use crate::job::{generate, keys};
 use serde_json::{Value, json};
 
 /// The body of a new task, or the problems of its templates.
 pub fn accept(params: &Value) -> Result<TaskBody, String> {
-    let params = params.as_object().unwrap().clone();
-    let (rule, jobs) = split::plan(&params, Rules::V0_5, true, 0).unwrap();
-    let body = TaskBody { params, rules: Rules::V0_5, split_rule: Some(rule), ..TaskBody::default() };
-    let problems = check(&body, jobs);
-    if problems.is_empty() { Ok(body) } else { Err(problems.join("\n")) }
+    accepted(params.as_object().unwrap().clone()).map(|(body, ..)| body).map_err(|refusal| refusal.message)
 }
 
 pub fn arguments(job: &Spec) -> String {

@@ -3,9 +3,11 @@
 use super::text::{Counter, NumberForm, Part, Source};
 use super::{LOG, Output, REGEX, Template};
 use crate::job::body::TaskBody;
+use crate::job::compat::split;
+use crate::job::input;
 use crate::job::params::{Params, TaskParams, primary};
 use crate::job::spec::Role;
-use crate::job::{generate, merge, split, steps};
+use crate::job::{generate, merge, steps};
 use std::collections::BTreeSet;
 
 /// The problems that show before the task's input is listed and split.
@@ -42,17 +44,22 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
         found.extend(step.problems.iter().map(|problem| format!("in the {} step, {problem}", role.name())));
     }
     let template = Template::parse(&work.params, Role::Work);
-    let files = split::chosen(work).unwrap_or_default();
+    let files = match work.is_fed() {
+        true => work.jobs.values().flat_map(|job| &job.primary).collect(),
+        false => split::chosen(work).unwrap_or_default(),
+    };
     let rule = work.split_rule.clone().unwrap_or_default();
     let middle = &template.middle_name;
 
     let mut parts = template.arguments.iter().chain(template.outputs.iter().flat_map(|output| &output.name));
     let task = TaskParams::of(&work.params);
+    let (has_files, shares_files) = match work.is_fed() {
+        true => (input::rule::has_primary(&work.params), input::rule::events_per_job(&work.params, &task) > 0),
+        false => (!files.is_empty(), rule.events > 0),
+    };
     let knows_events = || match work.follows {
-        true => split::ranges::events_per_range(&task, work.rules)
-            .or(task.n_events_per_file)
-            .or(task.n_events_per_input_file)
-            .is_some(),
+        _ if work.is_fed() => shares_files || work.jobs.values().all(|job| job.slice.events.is_some()),
+        true => task.n_events_per_job.or(task.n_events_per_file).or(task.n_events_per_input_file).is_some(),
         false => rule.job_input(&files, 0).events > 0,
     };
     if parts.any(|part| matches!(part, Part::Number { counter: Counter::FirstEvent, .. })) && !knows_events() {
@@ -69,8 +76,7 @@ pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
         };
         // The logs of the other steps are told apart by a word before the serial number.
         let steps_collide = stream == LOG && roles().count() > 1 && !pattern.contains("${SN");
-        let jobs_collide =
-            (jobs > 1 || work.follows) && !differs_between_jobs(name, !files.is_empty(), rule.events > 0);
+        let jobs_collide = (jobs > 1 || work.follows) && !differs_between_jobs(name, has_files, shares_files);
         // Merge jobs have no event numbers, so only their positions differ.
         let merges_collide = has_many_merges && !has_counter(name, Counter::Position);
         if work.follows && name.iter().chain(dataset).chain(container.iter().flatten()).any(needs_input) {

@@ -1,11 +1,11 @@
 //! A task's `architecture`, which is `PLATFORM@BASE#CPU&GPU` or JSON, and the queues whose hardware matches it.
 
 use crate::job::params::{Params, is_set, quote};
+use moso_queue::meta::{DEFAULT_CPU, Features};
+use moso_queue::records::site_needs::SiteNeed;
 use serde::Deserialize;
 use serde_json::Value;
 
-/// The processor of a queue that does not describe its own.
-pub const DEFAULT_CPU: &str = "x86_64";
 /// The processors with which the names of platforms begin.
 const PLATFORM_CPUS: [&str; 3] = [DEFAULT_CPU, "aarch64", "ppc64le"];
 
@@ -94,40 +94,18 @@ impl Architecture {
         self.needs_gpu() || !self.cpus.is_empty()
     }
 
-    /// `hardware`: the `architectures` of a queue, in CRIC's format.
-    pub fn matches(&self, hardware: &[Value]) -> bool {
-        let of_type = |kind: &'static str| hardware.iter().filter(move |entry| entry["type"] == kind);
-        let default = serde_json::json!({"arch": DEFAULT_CPU});
-        let own = of_type("cpu").next().unwrap_or(&default);
-        let has_cpu = if self.cpus.is_empty() {
-            let implied = PLATFORM_CPUS.into_iter().find(|cpu| self.platform.starts_with(cpu));
-            implied.is_none_or(|arch| offers(own, "arch", arch))
-        } else {
-            self.cpus.iter().any(|Cpu { arch, vendor, instr, .. }| {
-                offers(own, "arch", arch) && offers(own, "vendor", vendor) && offers(own, "instr", instr)
-            })
-        };
-        has_cpu && self.gpu_vendor.as_ref().is_none_or(|vendor| of_type("gpu").any(|gpu| offers(gpu, "vendor", vendor)))
+    /// The tags for the hardware that it asks for or implies.
+    pub fn tags(&self) -> Vec<String> {
+        let cpus = self.cpus.iter().map(|Cpu { arch, vendor, instr, .. }| format!("{arch}-{vendor}-{instr}"));
+        let implied = PLATFORM_CPUS.into_iter().find(|cpu| self.cpus.is_empty() && self.platform.starts_with(cpu));
+        let cpus =
+            cpus.chain(implied.map(str::to_owned)).map(|cpu| SiteNeed::Cpu(cpu.trim_end_matches('-')).to_string());
+        cpus.chain(self.gpu_vendor.iter().map(|vendor| SiteNeed::Gpu(vendor).to_string())).collect()
     }
-}
 
-/// The processor type of a queue with this hardware. `None`: its machines may differ in that.
-pub fn processor(hardware: &[Value]) -> Option<String> {
-    let cpus = hardware.iter().filter(|entry| entry["type"] == "cpu");
-    let mut types = cpus.flat_map(|cpu| names(cpu, "arch")).filter(|name| !matches!(*name, "" | "excl"));
-    let first = types.next().unwrap_or(DEFAULT_CPU);
-    (first != "any" && types.all(|name| name.eq_ignore_ascii_case(first))).then(|| first.to_ascii_lowercase())
-}
-
-/// A field of a queue's description, which is a name or a list of names.
-fn names<'a>(entry: &'a Value, field: &'a str) -> impl Iterator<Item = &'a str> {
-    entry[field].as_array().map_or(std::slice::from_ref(&entry[field]), Vec::as_slice).iter().filter_map(Value::as_str)
-}
-
-/// Whether a field of a queue's description has one of the wanted names.
-fn offers(entry: &Value, field: &str, wanted: &str) -> bool {
-    let is_wanted = |name: &str| wanted.trim_matches(['(', ')']).split('|').any(|one| one.eq_ignore_ascii_case(name));
-    matches!(wanted, "" | "*") || names(entry, field).any(|name| name == "any" || is_wanted(name))
+    pub fn matches(&self, site: &Features) -> bool {
+        site.lacks(self.tags().iter().filter_map(|tag| SiteNeed::of_tag(tag)), false).is_none()
+    }
 }
 
 #[cfg(test)]
@@ -156,7 +134,16 @@ mod tests {
             (r#"{"cpu_specs": [{"arch": "x86_64"}], "gpu_spec": {"model": "*", "vram": ">1"}}"#, "", "gpu", "vram"),
         ] {
             let parsed = Architecture::parse(text).unwrap();
-            let found: Vec<_> = queues.iter().filter(|queue| parsed.matches(&queue.1)).map(|queue| queue.0).collect();
+            let found: Vec<_> = queues
+                .iter()
+                .filter(|queue| {
+                    parsed.matches(&Features::new(&Params::from_iter([(
+                        "architectures".to_owned(),
+                        queue.1.clone().into(),
+                    )])))
+                })
+                .map(|queue| queue.0)
+                .collect();
             assert_eq!([parsed.platform, found.join(" "), parsed.unchecked.join(" ")], [platform, matching, unchecked]);
         }
         assert!(Architecture::parse("{gpu").unwrap_err().contains("invalid JSON"));

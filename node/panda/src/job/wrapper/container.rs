@@ -2,6 +2,7 @@
 
 use crate::job::params::{Params, Reasons, is_set};
 use crate::job::spec::{self, Spec};
+use moso_queue::meta::Features;
 use serde_json::Value;
 
 /// The task parameter with the steps. A job's specification has a copy of it.
@@ -29,10 +30,8 @@ pub fn encloses_pilot(queue_data: Option<&Params>) -> bool {
     is_started_by("wrapper", queue_data) && !is_supported(queue_data)
 }
 
-/// A queue's `container_type` is a list such as `apptainer:pilot;docker:wrapper`.
 fn is_started_by(program: &str, queue_data: Option<&Params>) -> bool {
-    let types = queue_data.and_then(|data| data.get("container_type")?.as_str()).unwrap_or_default();
-    types.split(';').filter_map(|entry| entry.split_once(':')).any(|(_, starter)| starter.trim() == program)
+    queue_data.is_some_and(|data| Features::new(data).has_containers_by(program))
 }
 
 pub fn check_steps(steps: &Params, reasons: &mut Reasons) {

@@ -1,12 +1,13 @@
 //! Limits a task to those of its queues that can start its container and have its hardware.
 
-use super::architecture::{self, Architecture, DEFAULT_CPU};
+use super::architecture::Architecture;
 use super::container;
 use crate::job::params::{Params, TaskParams, quote};
 use crate::job::{build, spec};
 use moso_proto::pool::{self, Patterns};
 use moso_queue::meta::limits::NAME_BYTES_MAX;
-use serde_json::Value;
+use moso_queue::meta::{DEFAULT_CPU, Features};
+use moso_queue::records::site_needs::SiteNeed;
 
 /// A queue, and the data that the operator has set for its pilots.
 #[derive(Clone, Copy)]
@@ -16,19 +17,26 @@ pub struct Queue<'a> {
 }
 
 impl Queue<'_> {
-    fn hardware(&self) -> &[Value] {
-        self.data.and_then(|data| data.get("architectures")?.as_array()).map_or(&[], Vec::as_slice)
+    fn features(&self) -> Features {
+        self.data.map(Features::new).unwrap_or_default()
+    }
+
+    fn processor(&self) -> Option<String> {
+        self.features().processor().map(str::to_ascii_lowercase)
     }
 }
 
 /// Returns the queue or pool for a task that asks for `wanted`, or why none will do. Adds warnings to `notes`.
 ///
 /// `processor`: the type for which the task compiles its library. It is chosen here if the task has none yet.
+///
+/// With `tags`, the requirements go there instead, so that dispatch compares them with the queues of that time.
 pub fn narrow(
     params: &Params,
     wanted: &str,
     all: &[Queue<'_>],
     processor: &mut Option<String>,
+    tags: Option<&mut Vec<String>>,
     notes: &mut Vec<String>,
 ) -> Result<String, String> {
     let (task, text) = (TaskParams::of(params), spec::text(params, "architecture"));
@@ -65,12 +73,12 @@ pub fn narrow(
             quote(wanted)
         ));
     }
-    let is_known = able.iter().any(|queue| architecture.matches(queue.hardware()));
+    let is_known = able.iter().any(|queue| architecture.matches(&queue.features()));
     if is_known {
-        able.retain(|queue| architecture.matches(queue.hardware()));
+        able.retain(|queue| architecture.matches(&queue.features()));
     } else {
         let why = format!("none of the task's queues is known to have the architecture {}", quote(&text));
-        able.retain(|queue| queue.hardware().is_empty() && (names_sites || !architecture.names_hardware()));
+        able.retain(|queue| !queue.features().describes_hardware() && (names_sites || !architecture.names_hardware()));
         if able.is_empty() {
             return Err(format!(
                 "{why}: choose a queue with --site, or ask the operator to describe the hardware in the queues' \
@@ -81,6 +89,14 @@ pub fn narrow(
     }
     if build::compiles(params) && (is_known || processor.is_some()) {
         keep_one_processor(&mut able, processor, notes)?;
+    }
+    if let Some(tags) = tags {
+        *tags = if is_known { architecture.tags() } else { Vec::new() };
+        let needs = [has_image.then_some(SiteNeed::Containers), processor.as_deref().map(SiteNeed::OnlyCpu)];
+        tags.extend(needs.iter().flatten().map(SiteNeed::to_string));
+        if is_known {
+            return Ok(wanted.to_owned());
+        }
     }
     // A pool also takes in queues that are created later, and a new queue has neither containers nor GPUs.
     if able.len() == allowed && !has_image && !architecture.needs_gpu() {
@@ -99,7 +115,7 @@ fn keep_one_processor(
     notes: &mut Vec<String>,
 ) -> Result<(), String> {
     if processor.is_none() {
-        let types: Vec<_> = able.iter().filter_map(|queue| architecture::processor(queue.hardware())).collect();
+        let types: Vec<_> = able.iter().filter_map(|queue| queue.processor()).collect();
         let count = |name: &String| types.iter().filter(|other| *other == name).count();
         *processor = types.iter().max_by_key(|&name| (name == DEFAULT_CPU, count(name), name)).cloned();
     }
@@ -110,7 +126,7 @@ fn keep_one_processor(
         return Ok(());
     };
     let before = able.len();
-    able.retain(|queue| architecture::processor(queue.hardware()).as_deref() == Some(chosen));
+    able.retain(|queue| queue.processor().as_deref() == Some(chosen));
     if able.is_empty() {
         return Err(format!(
             "the task's library is compiled for {chosen}, but none of the requested queues has only such processors: \
@@ -206,7 +222,7 @@ mod tests {
             (json!({"architecture": "&nvidia-a100", "site": "GPU"}), Ok(("GPU", 1))),
         ] {
             let (map, mut notes) = (params.as_object().unwrap(), Vec::new());
-            match (narrow(map, &queue_of(map), &all, &mut None, &mut notes), expected) {
+            match (narrow(map, &queue_of(map), &all, &mut None, None, &mut notes), expected) {
                 (Ok(queue), Ok(expected)) => assert_eq!((queue.as_str(), notes.len()), expected, "{params}"),
                 (Err(why), Err(word)) => assert!(why.contains(word), "{params}: {why}"),
                 (found, _) => panic!("{params}: {found:?}"),
@@ -245,7 +261,7 @@ mod tests {
         ] {
             let params = json!({"buildSpec": {"jobParameters": build}, "architecture": architecture});
             let (mut processor, mut notes) = (before.map(str::to_owned), Vec::new());
-            let queue = narrow(params.as_object().unwrap(), wanted, &all, &mut processor, &mut notes).ok();
+            let queue = narrow(params.as_object().unwrap(), wanted, &all, &mut processor, None, &mut notes).ok();
             assert_eq!((queue.as_deref(), processor.as_deref(), notes.len()), expected, "{params} at {wanted}");
         }
     }

@@ -74,6 +74,9 @@ impl ClientTask {
 
     async fn count_files(&self, service: &PandaService) -> Result<Option<FileCounts>, Fault> {
         let Some(files) = self.files(service).await? else { return Ok(None) };
+        if files.has_a_job_per_file() {
+            return Ok(None);
+        }
         let files = files.primary().await?;
         Ok((!files.is_empty()).then(|| FileCounts {
             all: files.len() as u32,

@@ -1,7 +1,7 @@
 //! Finds the outputs of a parent for which the task that follows it has no jobs.
 
 use super::{TaskFiles, invalid};
-use crate::job::chain::Follower;
+use crate::job::compat::chain::Follower;
 use crate::job::progress::of_state;
 use crate::limits::BULK_MAX;
 use crate::task::follow::ParentsInput;
@@ -13,7 +13,9 @@ use serde_json::Value;
 impl TaskFiles<'_> {
     /// Whether the parent's outputs may still lead to new jobs without a retry.
     pub(super) fn may_get_jobs(&self) -> bool {
-        self.body.follows && self.view.ended_ms == 0 && self.view.stopped_by.is_empty()
+        self.feed.as_ref().map_or(self.body.follows, |state| state.is_fed)
+            && self.view.ended_ms == 0
+            && self.view.stopped_by.is_empty()
     }
 
     /// The files of which the task needs events that are in none of its `jobs`. While it may get more jobs, that is
@@ -27,7 +29,7 @@ impl TaskFiles<'_> {
         let mut next = last.map_or_else(|| jobs.iter().map(|job| job.outputs).sum(), |last| last.start.output);
         let taken = last.map_or(next, |last| last.end);
         let end = if self.may_get_jobs() { taken } else { self.parents_outputs().await? };
-        let (follower, last) = (Follower::of(&self.body.params, self.body.rules), last.unwrap_or_default());
+        let (follower, last) = (Follower::of(&self.body.params), last.unwrap_or_default());
         let (mut files, mut sizes, mut needed, mut has_enough) = (Vec::new(), Vec::new(), Vec::new(), false);
         let limit = end.min(taken.saturating_add(BULK_MAX as u32));
         while next < end && !has_enough {

@@ -2,11 +2,11 @@
 
 use super::{TaskFiles, file_of, invalid};
 use crate::job::body::TaskBody;
+use crate::job::compat::secondary::Stream;
+use crate::job::compat::split;
 use crate::job::generate;
 use crate::job::params::{self, Params};
 use crate::job::progress::of_state;
-use crate::job::secondary::Stream;
-use crate::job::split;
 use crate::limits::BULK_MAX;
 use crate::task::PAGE;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
@@ -139,6 +139,9 @@ pub fn without_states(params: &Params) -> Result<[Vec<DatasetFile>; 2], Fault> {
 impl TaskFiles<'_> {
     /// The files of the primary input, with their states.
     pub async fn primary(&self) -> Result<Vec<DatasetFile>, Fault> {
+        if let Some(state) = &self.feed {
+            return self.fed_primary(state).await;
+        }
         if self.body.follows {
             return self.of_parent().await;
         }
@@ -155,8 +158,11 @@ impl TaskFiles<'_> {
     }
 
     /// The files of the secondary inputs. They have no states, because any number of jobs may read each.
-    pub fn secondary(&self) -> Result<Vec<DatasetFile>, Fault> {
-        secondary(&self.body)
+    pub async fn secondary(&self) -> Result<Vec<DatasetFile>, Fault> {
+        match &self.feed {
+            Some(state) => self.fed_secondary(state).await,
+            None => secondary(&self.body),
+        }
     }
 
     /// The outputs of the parent task that have been given to jobs, and those that the task has left unread.
@@ -201,7 +207,7 @@ impl TaskFiles<'_> {
     }
 
     /// How far each job of the work step is. Waiting jobs, of which there may be a million, are not read.
-    async fn stages(&self) -> Result<Vec<Stage>, Fault> {
+    pub(super) async fn stages(&self) -> Result<Vec<Stage>, Fault> {
         let (view, node) = (self.view, &self.service.node);
         let finished = of_state(&view.counts, JobState::Finished.name());
         if finished == view.jobs {

@@ -4,10 +4,12 @@ use super::inputs::{Readers, Stage, named};
 use super::outputs::{file_type, is_variable, reported};
 use super::{file_of, invalid};
 use crate::job::body::Body;
+use crate::job::compat::split;
 use crate::job::spec::{self, Role, Spec};
-use crate::job::{merge, params, report, split};
+use crate::job::{merge, params, report};
 use crate::service::PandaService;
 use crate::task::describe::index;
+use crate::task::feed::Purpose;
 use moso_proto::Code;
 use moso_proto::v1::{DatasetFile, DatasetKind, JobView};
 use moso_queue::Fault;
@@ -52,12 +54,20 @@ impl PandaService {
                 let read = spec::files(&writer, &["output"]).filter_map(|file| merge::as_input(file, &report));
                 files.extend(read.filter_map(|file| Some(file_of(file.as_object()?, DatasetKind::Input))));
             }
-        } else if let Some(Body::Task(body)) = self.body(&view.body).await?
-            && let (None, Some(rule)) = (params::primary(&body.params), &body.split_rule)
+        } else if let Some(Body::Task(body)) = self.body_of_job(view, Purpose::Inputs).await?
+            && params::primary(&body.params).is_none()
         {
             // The specification lacks the files that the payload opens by their paths or URLs.
-            let listed = split::chosen(&body).map_err(invalid)?;
-            files.extend(named(None, rule.job_input(&listed, body.position(index(view))).files, DatasetKind::Input));
+            let own: Vec<_> = match &body.split_rule {
+                Some(rule) => rule
+                    .job_input(&split::chosen(&body).map_err(invalid)?, body.position(index(view)))
+                    .files
+                    .iter()
+                    .map(|&file| file.clone())
+                    .collect(),
+                None => body.jobs.into_values().flat_map(|job| job.primary).collect(),
+            };
+            files.extend(named(None, &Vec::from_iter(&own), DatasetKind::Input));
         }
         Ok(files)
     }

@@ -1,10 +1,11 @@
 //! A task's datasets and files, with their states. PanDA's API and the gRPC service `Datasets` both show what this
 //! module finds.
 //!
-//! Nothing is stored per file. The state of an input follows from the jobs that read it, and the outputs are in the
+//! No state is stored per file. That of an input follows from the jobs that read it, and the outputs are in the
 //! pilots' reports.
 
 mod counts;
+mod fed;
 mod followed;
 mod inputs;
 mod job;
@@ -15,10 +16,13 @@ use crate::http::reply::Refusal;
 use crate::job::body::{Body, TaskBody};
 use crate::job::spec::{self, Spec};
 use crate::service::PandaService;
+use crate::task::feed::Purpose;
 use moso_proto::Code;
+use moso_proto::step::Role;
 use moso_proto::v1::{Dataset, DatasetFile, DatasetFileList, DatasetKind, DatasetList, TaskView};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
+use moso_queue::leader::feeding::FeedState;
 
 pub use counts::ListCounter;
 pub use inputs::{datasets_of, without_states};
@@ -38,13 +42,16 @@ pub struct TaskFiles<'a> {
     view: &'a TaskView,
     /// The body of its work step.
     body: TaskBody,
+    feed: Option<FeedState>,
 }
 
 impl ClientTask {
     /// Returns `None` for a legacy task, and for one that was not submitted as a PanDA task.
     pub async fn files<'a>(&'a self, service: &'a PandaService) -> Result<Option<TaskFiles<'a>>, Fault> {
         let Form::Whole(view) = &self.form else { return Ok(None) };
-        Ok(self.body(service).await?.map(|body| TaskFiles { service, view, body }))
+        let Some(body) = self.body_of(service, Role::Work).await? else { return Ok(None) };
+        let feed = if body.is_fed() { Some(service.feed_state(self.id).await?) } else { None };
+        Ok(Some(TaskFiles { service, view, body, feed }))
     }
 }
 
@@ -59,13 +66,16 @@ impl PandaService {
             }
             inputs => (inputs?, String::new()),
         };
-        let mut datasets: Vec<Dataset> = [files.input_datasets(&inputs), datasets_of(&files.secondary()?)].concat();
+        let mut datasets: Vec<Dataset> =
+            [files.input_datasets(&inputs), datasets_of(&files.secondary().await?)].concat();
         for kind in [DatasetKind::Output, DatasetKind::Log] {
             datasets.extend(files.written_datasets(kind).await?);
         }
         inputs.sort_by_key(|file| !inputs::is_failed(file));
         inputs.truncate(SAMPLE_FILES);
-        let command = cut(&command(task.id, files.body), COMMAND_BYTES_MAX).to_owned();
+        let mut body = files.body;
+        self.load_task_files(task.id, &mut body, vec![0], Purpose::Inputs).await?;
+        let command = cut(&command(task.id, body), COMMAND_BYTES_MAX).to_owned();
         Ok(DatasetList { datasets, inputs, command, note })
     }
 
@@ -75,7 +85,7 @@ impl PandaService {
         let files = task.files(self).await?.ok_or_else(|| no_datasets(task.id))?;
         match kind {
             DatasetKind::Input => Ok(page(files.primary().await?, cursor)),
-            DatasetKind::Secondary => Ok(page(files.secondary()?, cursor)),
+            DatasetKind::Secondary => Ok(page(files.secondary().await?, cursor)),
             DatasetKind::Output | DatasetKind::Unmerged | DatasetKind::Log => files.written_page(kind, cursor).await,
         }
     }

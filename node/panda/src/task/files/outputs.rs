@@ -1,15 +1,21 @@
 //! The outputs and log archives of a task's finished jobs.
 
 use super::{TaskFiles, bytes_of, file_of};
+use crate::job::params::scope_and_name;
 use crate::job::progress::of_state;
 use crate::job::report;
 use crate::job::spec::{self, Spec};
 use crate::limits::BULK_MAX;
+use crate::service::PandaService;
 use crate::task::JOBS_MAX;
+use crate::task::feed::Purpose;
+use moso_proto::pilot::OUTPUTS_KEY;
 use moso_proto::step::Role;
+use moso_proto::v1::Inputs;
 use moso_proto::v1::{Dataset, DatasetFile, DatasetFileList, DatasetKind};
 use moso_proto::{Code, JobState, TaskId};
 use moso_queue::Fault;
+use serde_json::json;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 
@@ -107,7 +113,9 @@ impl TaskFiles<'_> {
     pub async fn written_datasets(&self, kind: DatasetKind) -> Result<Vec<Dataset>, Fault> {
         let (view, Writers { role, finished, running, live }) = (self.view, self.writers(kind));
         let step = self.service.node.finished(TaskId(view.task_id), role, 0..0).await?;
-        let job = self.service.body_of(&step).await?.spec(view.task_id, 0, 1, "");
+        let mut body = self.service.body_of(&step).await?;
+        self.service.load_files(view.task_id, &mut body, vec![0], Purpose::Names).await?;
+        let job = body.spec(view.task_id, 0, 1, "");
         let (mut per_job, mut varies) = (BTreeMap::<String, u64>::new(), false);
         for file in spec::files(&job, &[file_type(kind)]) {
             *per_job.entry(spec::text(file, "dataset")).or_default() += 1;
@@ -131,5 +139,24 @@ impl TaskFiles<'_> {
             Dataset { name, kind: kind.into(), state: state.into(), files, finished, failed: 0 }
         };
         Ok(per_job.into_iter().map(dataset).collect())
+    }
+}
+
+impl PandaService {
+    /// Adds to each job's report the files that a native task reads of it: those in the dataset of its first output.
+    pub async fn name_outputs(&self, inputs: &mut Inputs) -> Result<(), Fault> {
+        for ((spec, report), job) in self.specs_of(inputs).await?.iter().zip(&mut inputs.jobs) {
+            let first = spec::files(spec, &["output"]).next().map(|file| spec::text(file, "dataset"));
+            let files = reported(spec, report, job.job_id, DatasetKind::Output)
+                .into_iter()
+                .filter(|file| Some(&file.dataset) == first.as_ref());
+            let mut details = report.clone();
+            details.insert(
+                OUTPUTS_KEY.into(),
+                files.map(|file| json!([scope_and_name(&file.dataset).0, file.name, file.bytes])).collect(),
+            );
+            job.details = Value::from(details).to_string().into();
+        }
+        Ok(())
     }
 }

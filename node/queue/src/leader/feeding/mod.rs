@@ -13,7 +13,7 @@ pub use turn::{Delivery, Obstacle, Rule, Turn};
 use super::duties::{Facts, may_grow};
 use crate::Machine;
 use crate::records::plan::NameSeries;
-use crate::records::plan::feed::{Commit, Fed, Feed, SourceState, Trigger};
+use crate::records::plan::feed::{Commit, Fed, Feed, InputFile, JobSlice, List, SourceState, Trigger};
 use crate::records::workflow::Steps;
 use serde::{Deserialize, Serialize};
 use std::ops::Range;
@@ -79,6 +79,23 @@ impl FeedState {
         let commit = Commit { source, lists: self.feed.lists.clone(), note: note.into(), taken, ..Commit::default() };
         Fed { from: self.feed.token, to: random, pause_s: self.idle_pause_s(), commit: Some(commit), ..Fed::default() }
     }
+}
+
+/// What a node asks a task's shard about its input.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub enum InputQuery {
+    State,
+    /// The slices of the jobs at these positions.
+    Slices(Vec<u32>),
+    Files(Vec<(List, u32)>),
+}
+
+/// Has the field that was asked for. Rows are in the order of the query.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct InputReply {
+    pub state: Option<FeedState>,
+    pub slices: Vec<Option<JobSlice>>,
+    pub files: Vec<InputFile>,
 }
 
 /// The numbers of the tasks whose sources the leader must ask now.

@@ -80,6 +80,8 @@ pub struct Lists {
     /// Jobs that share a primary file also share its secondary files, because there are too few for each job.
     pub shares_secondary: bool,
     pub largest: Largest,
+    /// What the owner must know about files that arrived after the submission.
+    pub warning: Box<str>,
 }
 
 /// The most events, and the most input to copy, that any job has.

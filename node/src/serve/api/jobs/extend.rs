@@ -9,7 +9,7 @@ use moso_proto::{Code, JobId, ShardId, level, v1};
 use moso_queue::Fault;
 use moso_queue::leader::admission::extension::Extension;
 use moso_queue::leader::control::TaskSummary;
-use moso_queue::leader::control::amend::replaced;
+use moso_queue::leader::control::amend::{replaced, site_needs};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::rights::start::{Start, Way};
 use moso_queue::records::command::{Amend, Command, Extend, Reply};
@@ -17,13 +17,11 @@ use prost::Message as _;
 
 impl JobsApi {
     /// `of_panda`: PanDA's API asks, which knows how its tasks are split, and changes their steps so.
-    /// `if_ended_with`: see [`Amend::if_ended_with`].
     pub(crate) async fn extend_request(
         &self,
         who: &Principal,
         request: v1::ExtendRequest,
-        of_panda: Option<Vec<v1::StepChange>>,
-        if_ended_with: Option<u32>,
+        of_panda: Option<moso_panda::Extension>,
     ) -> Result<v1::SubmitReply, Fault> {
         let bytes = request.encode_to_vec();
         let _reserved = self.reserve(bytes.len())?;
@@ -46,7 +44,9 @@ impl JobsApi {
         }
         let queue = meta.queue(&view.queue).ok_or_else(|| unknown(kind::QUEUE, &view.queue))?;
         let (control, mut summary) = (self.control(who), TaskSummary::from(&view));
-        let steps = control.step_changes(&mut summary, of_panda.clone().unwrap_or_default(), Way::Extend).await?;
+        let moso_panda::Extension { steps, if_ended_with, fed } = of_panda.clone().unwrap_or_default();
+        let site_needs = site_needs(&steps);
+        let steps = control.step_changes(&mut summary, steps, Way::Extend).await?;
         let waits = of_panda.is_some() && meta.is_offline(queue, self.clock.wall_ms());
         let mut start = Start { queue: (!waits).then_some(queue), ..summary.ownership.start(Way::Extend) };
         if by_watch.is_some() {
@@ -68,6 +68,8 @@ impl JobsApi {
             by_watch,
             near,
             if_ended_with,
+            site_needs,
+            fed: fed.map(Box::new),
             ..Amend::default()
         };
         amend.inputs =

@@ -2,10 +2,12 @@
 
 use super::JobsApi;
 use crate::shards::calls::{Batch, GetFinished, GetInputBatch};
+use moso_proto::pilot;
 use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
 use moso_queue::records::workflow::slices::Slice;
+use std::sync::Weak;
 
 impl JobsApi {
     /// For the job's owner, and for the workers of its queue while it is leased.
@@ -26,7 +28,11 @@ impl JobsApi {
                 return Err(self.guard.forbid(who, "body of a job", text));
             }
         }
-        Ok(self.inputs(request).await?.0)
+        let mut inputs = self.inputs(request).await?.0;
+        if let Some(panda) = self.panda.get().and_then(Weak::upgrade).filter(|_| inputs.body_type == pilot::BODY_TYPE) {
+            Box::pin(panda.name_outputs(&mut inputs)).await?;
+        }
+        Ok(inputs)
     }
 
     pub(crate) async fn inputs(

@@ -33,7 +33,7 @@ impl Jobs for JobsApi {
 
     async fn extend(&self, request: Request<v1::ExtendRequest>) -> Result<Response<v1::SubmitReply>, Status> {
         let who = caller(&request)?;
-        self.answer(self.extend_request(&who, request.into_inner(), None, None).await)
+        self.answer(self.extend_request(&who, request.into_inner(), None).await)
     }
 
     type SubmitStreamStream = ReceiverStream<Result<v1::SubmitAnswers, Status>>;

@@ -104,7 +104,7 @@ frozen! {
     Startable { rightful, denied };
     Denied { check, fault };
     Amend { steps, files, note, replaces, by_watch, ends_watch, follows_on, inputs, near }
-        absent { body_types, outdated, if_ended_with, build_request };
+        absent { body_types, outdated, if_ended_with, build_request, fed, site_needs };
     StepChange {
         role, body, queue, share, group, label, priority, cores, memory_mib, disk_mib, wall_time_s, expected_s,
         resource_type, again, batch,

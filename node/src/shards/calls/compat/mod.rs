@@ -117,6 +117,8 @@ impl OldFormat for CountKinds {}
 impl OldFormat for GroupFailures {}
 impl OldFormat for FindCandidates {}
 impl OldFormat for FindNeeded {}
+impl OldFormat for ReadInput {}
+impl OldFormat for FindWriters {}
 impl OldFormat for RetryTasks {}
 impl OldFormat for DeleteTasks {}
 impl OldFormat for DeleteValues {}

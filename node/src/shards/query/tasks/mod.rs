@@ -3,6 +3,7 @@
 mod downstream;
 mod ended;
 mod extend;
+pub(super) mod files;
 mod notices;
 mod outputs;
 mod priorities;

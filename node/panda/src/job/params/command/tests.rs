@@ -1,5 +1,6 @@
-use crate::job::body::{Rules, TaskBody};
-use crate::job::{check, generate, params, spec, split};
+use crate::job::body::Rules;
+use crate::job::input::tests::accepted;
+use crate::job::{check, generate, params, spec};
 use serde_json::{Value, json};
 
 fn task(kind: &str, line: &str, items: &[Value]) -> Value {
@@ -19,11 +20,7 @@ fn second_job(task: &Value) -> String {
     let (params, rules) = (params::normalized(task.as_object().unwrap().clone()), Rules::V0_5);
     assert_eq!(params::normalized(params.clone()), params, "stored parameters can be submitted again");
     check::check(&params, rules).unwrap();
-    let split_rule = Some(split::plan(&params, rules, true, 0).unwrap().0);
-    spec::text(
-        &generate::job(&TaskBody { params, rules, split_rule, ..TaskBody::default() }, 7, 1, ""),
-        "jobParameters",
-    )
+    spec::text(&generate::job(&accepted(params).unwrap().0, 7, 1, ""), "jobParameters")
 }
 
 #[test]

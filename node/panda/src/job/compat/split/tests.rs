@@ -1,6 +1,4 @@
 use super::*;
-use crate::job::body::Body;
-use crate::job::spec;
 use rand::rngs::SmallRng;
 use rand::{Rng as _, SeedableRng as _};
 use serde_json::json;
@@ -58,7 +56,7 @@ fn samples_and_lost_files_get_jobs_of_their_own() {
         let params =
             json!({"nFilesPerJob": 9, "jobParameters": [{"param_type": "input", "expand": expand, "files": files}]});
         let (params, files) = (params.as_object().unwrap(), files.iter().collect::<Vec<_>>());
-        let (rule, _) = plan(params, Rules::V0_5, true, 0).unwrap();
+        let (rule, _) = plan(params, Rules::V0_4, true, 0).unwrap();
         assert_eq!(rule.files_of_jobs(&files, 9), jobs);
     }
 }
@@ -96,9 +94,9 @@ fn body_with(arguments: &str, mut params: Value, files: &[Value], rules: Rules) 
 }
 
 #[test]
-fn in_stored_tasks_events_beat_files_and_files_beat_size() {
+fn events_beat_files_and_files_beat_size() {
     let files = ["a", "b", "c"].map(|name| json!({"lfn": name, "events": 10, "fsize": 1 << 29}));
-    // Each job is written as FILES:SKIPPED+EVENTS, under the rules of level 9 and then under the released ones.
+    // Each job is written as FILES:SKIPPED+EVENTS, under the current rules and then under the released ones.
     let singly = "a:0+10 b:0+10 c:0+10";
     for (params, current, released) in [
         (json!({"nEventsPerJob": 15, "nFilesPerJob": 1}), "ab:0+15 bc:5+15", singly),
@@ -124,48 +122,11 @@ fn in_stored_tasks_events_beat_files_and_files_beat_size() {
     }
 }
 
-/// The expected jobs at level 10 are those of panda-server 1.0.4.
-#[test]
-fn new_tasks_are_split_as_in_panda_and_stored_ones_keep_their_jobs() {
-    let files = ["a.0", "b.1", "c.1"].map(|name| json!({"lfn": name, "events": 10}));
-    let both =
-        |files: u32, events: u32| json!({"nFilesPerJob": files, "nEventsPerJob": events, "nEventsPerInputFile": 10});
-    let by_name = json!({"nFilesPerJob": 2, "addNthFieldToLFN": 2, "useFileAsSourceLFN": true});
-    let with = |params: Value, more: &Value| -> Value {
-        [&params, more].into_iter().flat_map(|map| map.as_object().unwrap().clone()).collect()
-    };
-    // Each job is written as FILES:SKIPEVENTS:MAXEVENTS.
-    for (params, level_10, level_9) in [
-        (both(2, 10), "ab:0:20 c:0:10", "a:0:10 b:0:10 c:0:10"),
-        (both(2, 30), "ab:0:20 c:0:10", "abc:0:30"),
-        (both(1, 15), "a:0:10 b:0:5 b:5:5 c:0:10", "ab:0:15 bc:5:15"),
-        (both(3, 5), "ab:0:15 bc:5:15", "a:0:5 a:5:5 b:0:5 b:5:5 c:0:5 c:5:5"),
-        (json!({"nFilesPerJob": 2, "nEventsPerJob": 15}), "ab:0:-1 c:0:-1", "ab:0:15 bc:5:15"),
-        (json!({"nFilesPerJob": 3, "nEventsPerInputFile": 6}), "abc:0:-1", "abc:0:18"),
-        (with(both(2, 10), &json!({"nMaxFilesPerJob": 1})), "ab:0:20 c:0:10", "a:0:10 b:0:10 c:0:10"),
-        (with(both(2, 15), &by_name), "a:0:10 b:0:10 c:0:10", "ab:0:15 bc:5:15"),
-        (by_name, "a:0:-1 bc:0:-1", "ab:0:20 c:0:10"),
-    ] {
-        for (level, expected) in [(10, level_10), (9, level_9)] {
-            let body = body_with("${IN/L}:${SKIPEVENTS}:${MAXEVENTS}", params.clone(), &files, Rules::at_level(level));
-            let count = body.split_rule.as_ref().unwrap().jobs(&chosen(&body).unwrap());
-            let stored = Body::read(&Body::Task(body).write()).unwrap();
-            let arguments = |at| spec::text(&stored.spec(1, at, 1, ""), "jobParameters").trim().to_owned();
-            let jobs = (0..count as u32).map(arguments).collect::<Vec<_>>().join(" ");
-            assert_eq!(
-                jobs.replace(".0", "").replace(".1", "").replace(',', ""),
-                expected,
-                "{params} at level {level}"
-            );
-        }
-    }
-}
-
 #[test]
 fn a_program_that_cannot_skip_events_gets_whole_files() {
     let files = [10, 10, 4, 10].map(|events| json!({"lfn": "f", "events": events}));
     for (each, expected) in [(15, &[0..1, 1..3, 3..4][..]), (20, &[0..2, 2..4]), (25, &[0..3, 3..4])] {
-        let body = body_with("${MAXEVENTS}", json!({"nEventsPerJob": each}), &files, Rules::V0_5);
+        let body = body_with("${MAXEVENTS}", json!({"nEventsPerJob": each}), &files, Rules::V0_4);
         let (files, rule) = (chosen(&body).unwrap(), body.split_rule.as_ref().unwrap());
         assert_eq!(rule.files_of_jobs(&files, 9), expected, "{each}");
         assert_eq!(rule.job_inputs(&files).map(|job| job.events).sum::<u64>(), 34, "{each}");
@@ -179,10 +140,8 @@ fn the_owner_is_told_if_events_may_be_repeated() {
     for (arguments, params, expected) in [
         ("", json!({"nEventsPerJob": 5}), "lack ${SKIPEVENTS}"),
         ("${SKIPEVENTS}", json!({"nEventsPerJob": 15, "nEventsPerFile": 10}), "a has 4 events"),
-        ("", json!({"nEventsPerJob": 5, "nFilesPerJob": 1, "useRealNumEvents": true}), "lack ${SKIPEVENTS}"),
-        ("", json!({"nEventsPerJob": 5, "nFilesPerJob": 1}), "nEventsPerJob has no effect"),
     ] {
-        let notes = notes(&body_with(arguments, params, &files, Rules::V0_5));
+        let notes = notes(&body_with(arguments, params, &files, Rules::V0_4));
         assert!(notes.len() == 1 && notes[0].contains(expected), "{notes:?}");
     }
 }
@@ -208,19 +167,18 @@ fn events(files: &[&Value]) -> Vec<(String, u64)> {
 
 #[test]
 fn each_event_is_in_exactly_one_job() {
-    for seed in 0..2_000 {
+    for seed in 0..1_000 {
         let rng = &mut SmallRng::seed_from_u64(seed);
         let (listed, each, span) = (random_files(rng), rng.random_range(1..25_usize), rng.random_range(1..6_usize));
         let limit = rng.random_range(1..200_usize);
-        let (key, most) = if seed < 1_000 { ("nMaxFilesPerJob", each) } else { ("nFilesPerJob", each * span) };
-        let params = json!({"nEventsPerJob": each, key: span, "nEvents": limit, "useRealNumEvents": true});
-        let body = body(params, &listed, Rules::V0_5);
+        let params = json!({"nEventsPerJob": each, "nMaxFilesPerJob": span, "nEvents": limit});
+        let body = body(params, &listed, Rules::V0_4);
         let (files, rule) = (chosen(&body).unwrap(), body.split_rule.as_ref().unwrap());
         let mut read = Vec::new();
         for (position, job) in (0..).zip(rule.job_inputs(&files)) {
             assert_eq!(job, rule.job_input(&files, position), "seed {seed}");
             assert_eq!(job.first, read.len() as u64 + 1, "seed {seed}");
-            assert!((1..=most).contains(&(job.events as usize)) && job.files.len() <= span, "seed {seed}");
+            assert!((1..=each).contains(&(job.events as usize)) && job.files.len() <= span, "seed {seed}");
             let fits = |file: &&Value| file["dataset"] == job.files[0]["dataset"] && file.get(LOST).is_none();
             assert!(job.files.len() == 1 || job.files.iter().all(fits), "seed {seed}");
             read.extend_from_slice(&events(job.files)[job.skip as usize..][..job.events as usize]);

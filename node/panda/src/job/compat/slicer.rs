@@ -2,19 +2,13 @@
 //!
 //! The result depends only on the files and their order, not on how many of them are known at a time.
 
-use crate::job::secondary::times;
-use crate::job::split::ranges::Position;
+use crate::job::compat::secondary::times;
 use moso_queue::records::workflow::slices::{Cursor, SECONDARIES_MAX, SLICES_MAX, Slice, Sliced, Slicing};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileSize {
     pub bytes: u64,
     pub events: Option<u64>,
-}
-
-/// A limit in GiB as bytes.
-pub fn bytes(gib: Option<f64>) -> Option<u64> {
-    gib.map(|gib| (gib * f64::from(1 << 30)).ceil() as u64)
 }
 
 /// How much input each job, and the whole step, gets. A job gets at least one file, or a part of one.
@@ -25,8 +19,6 @@ pub struct Limits {
     pub events: Option<u64>,
     /// Whether a job may begin and end within a file, so that it has exactly `events`.
     pub splits_files: bool,
-    /// Whether `files` counts [ranges](crate::job::split::ranges), and `events` is only the length of these.
-    pub counts_ranges: bool,
     /// Whether a job with several files must have all their events even so.
     pub joins_whole_files: bool,
     /// Whether a file whose events are unknown cannot be processed. It then gets a slice of its own.
@@ -41,15 +33,8 @@ impl Limits {
     /// The next slices. `outputs` has the files of each finished job from `from.output` on. Files that do not fill a
     /// slice are left for the next call, unless they are the last.
     pub fn slice(&self, from: Cursor, outputs: &[Vec<FileSize>], is_last: bool) -> Sliced {
-        let mut slicer = Slicer {
-            limits: self,
-            at: from,
-            open: None,
-            open_bytes: 0,
-            open_ranges: 0,
-            drops_rest: false,
-            slices: Vec::new(),
-        };
+        let mut slicer =
+            Slicer { limits: self, at: from, open: None, open_bytes: 0, drops_rest: false, slices: Vec::new() };
         while let Some(files) = outputs.get((slicer.at.output - from.output) as usize) {
             match files.get(slicer.at.file as usize) {
                 None => (slicer.at.output, slicer.at.file) = (slicer.at.output + 1, 0),
@@ -70,7 +55,7 @@ impl Limits {
     pub fn unsliced(&self, last: Slice, files: &[FileSize]) -> (Vec<usize>, bool) {
         let (start, in_last) = (last.start, last.events.unwrap_or(0));
         let (mut sliced, mut total) = (start.event.saturating_add(in_last), start.total_events.saturating_add(in_last));
-        let (mut needed, before) = (Vec::new(), if self.counts_ranges { 0 } else { total });
+        let (mut needed, before) = (Vec::new(), total);
         for (nth, (position, file)) in (0_u64..).zip(files.iter().enumerate().skip(start.file as usize)) {
             let events = file.events.unwrap_or(0);
             let unread = events.saturating_sub(sliced);
@@ -98,7 +83,6 @@ struct Slicer<'a> {
     /// The slice that is being filled.
     open: Option<Slice>,
     open_bytes: u64,
-    open_ranges: u64,
     /// The next range of events would pass the limit for the whole step.
     drops_rest: bool,
     slices: Vec<Slice>,
@@ -128,12 +112,7 @@ impl Slicer<'_> {
             return self.pass_file();
         }
         let is_unusable = limits.needs_counts && unread.is_none();
-        let position =
-            limits.events.filter(|_| limits.counts_ranges).map(|each| Position::after(self.at.total_events, each));
-        let wanted = match position {
-            Some(position) => position.events_in(limits.files - self.open_ranges),
-            None => room(self.open.and_then(|open| open.events).unwrap_or(0), limits.events),
-        };
+        let wanted = room(self.open.and_then(|open| open.events).unwrap_or(0), limits.events);
         let takes_part = limits.splits_files && !(limits.joins_whole_files && self.open.is_some());
         let mut events = unread.map(|unread| if takes_part { unread.min(wanted) } else { unread });
         let fits = !is_unusable && events.unwrap_or(0) <= wanted && file.bytes <= room(self.open_bytes, limits.bytes);
@@ -143,21 +122,19 @@ impl Slicer<'_> {
         // As in any other task, a range that would pass the limit is left out, unless it is the only one.
         let allowed = room(self.at.total_events, limits.total_events);
         if limits.splits_files && events > Some(allowed) {
-            let complete = position.map_or(0, |position| position.round_down(allowed));
-            if complete == 0 && self.at.total_events > 0 {
+            if self.at.total_events > 0 {
                 self.drops_rest = true;
                 return;
             }
-            events = Some(if complete > 0 { complete } else { allowed });
+            events = Some(allowed);
         }
-        self.open_ranges += position.map_or(1, |position| position.ranges_in(events.unwrap_or(0)));
         let open = self.add(file.bytes, events);
         if events == unread {
             self.pass_file();
         }
-        let is_full = self.open_ranges >= limits.files
+        let is_full = u64::from(open.files) >= limits.files
             || limits.joins_whole_files && open.start.event > 0
-            || !limits.counts_ranges && reaches(open.events.unwrap_or(0), limits.events)
+            || reaches(open.events.unwrap_or(0), limits.events)
             || reaches(self.open_bytes, limits.bytes);
         if is_full || is_unusable {
             self.close();
@@ -186,6 +163,6 @@ impl Slicer<'_> {
             *used = used.wrapping_add(times(ratio, slice.files as usize) as u32);
         }
         self.slices.push(slice);
-        (self.open_bytes, self.open_ranges) = (0, 0);
+        self.open_bytes = 0;
     }
 }

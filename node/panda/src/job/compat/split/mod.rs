@@ -1,28 +1,21 @@
 //! How a task's input files and events are split into jobs. The rule is chosen at submission and stored with the task.
 
 mod jobs;
-pub mod ranges;
 
-pub use crate::job::select::{bytes_of, chosen, chosen_of, listed_events, shuffle};
+pub use crate::job::select::{
+    CANNOT_SKIP, FILES_MAX, LOST, bytes_of, check_primary, check_splittable, chosen, chosen_of, shuffle, spans,
+};
 pub use crate::job::split_rule::{JobInput, SplitRule};
 pub use jobs::{JobIndex, RESPLITS_MAX};
 
 use crate::http::reply::Refusal;
 use crate::job::body::{Rules, TaskBody};
+use crate::job::compat::secondary;
 use crate::job::params::{Item, Params, TaskParams, inputs, name_of, primary};
-use crate::job::template::middle_name::MiddleName;
-use crate::job::{secondary, select};
+use crate::job::select;
 use moso_proto::split::Rule;
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
 use serde_json::Value;
-
-/// Maximum number of files for a job that is limited by size or events, if the task does not say: PanDA's default.
-pub const FILES_MAX: u64 = 200;
-/// The key that marks an input file which no site had at the submission.
-pub const LOST: &str = "lost";
-/// The warning for a task whose program is not told where in a file to begin.
-pub const CANNOT_SKIP: &str = "jobs that share an input file may process the same events, because their arguments lack \
-                               ${SKIPEVENTS} (%SKIPEVENTS in --exec or --trf)";
 
 fn to_usize(count: u64) -> usize {
     usize::try_from(count).unwrap_or(usize::MAX)
@@ -70,46 +63,13 @@ fn plan_with(
     if is_open && rule.files > 1 && input.is_some() && files.iter().any(|file| bytes_of(file).is_some()) {
         rule.bytes = input_bytes;
     }
-    rule.keep_apart(params, rules, if keeps_apart { &files } else { &[] }, 0);
+    rule.keep_apart(params, if keeps_apart { &files } else { &[] }, 0);
     rule.drop_incomplete_range(&files);
     let jobs = rule.check(params, rules, &files).or_else(|refusal| {
         rule.shares_secondary = rule.spans > 0;
         rule.check(params, rules, &files).map_err(|_| refusal)
     })?;
     Ok((rule, jobs))
-}
-
-fn check_primary(input: &Item<'_>, listed: usize, chosen: usize) -> Result<(), Refusal> {
-    let dataset = &input.dataset;
-    Err(Refusal::new(if listed == 0 {
-        format!(
-            "moso cannot look up the files of {dataset}: list them in the task (--pfnList, or the input's `files` \
-             key), or set `rucio` in the node configuration"
-        )
-    } else if chosen == 0 {
-        format!("none of the {listed} input files is left after applying include, exclude, offset and nFiles")
-    } else {
-        return check_splittable(input);
-    }))
-}
-
-pub fn check_splittable(input: &Item<'_>) -> Result<(), Refusal> {
-    if input.attributes.nosplit || input.attributes.repeat {
-        return Err(Refusal::new(format!(
-            "{} cannot have the attributes nosplit or repeat, because the first input is split into jobs: put another \
-             input first, or set noInput",
-            input.dataset
-        )));
-    }
-    Ok(())
-}
-
-/// The maximum number of files of a job that gets this many events.
-pub fn spans(task: &TaskParams<'_>, events: u64) -> u64 {
-    // If the task says how large its files are, it has chosen how many a job reads.
-    let in_file = task.n_events_per_file.or(task.n_events_per_input_file);
-    let implied = in_file.map_or(0, |in_file| events.div_ceil(in_file).saturating_add(1));
-    task.n_max_files_per_job.unwrap_or(FILES_MAX.max(implied))
 }
 
 /// The limit that `nGBPerJob` sets, in bytes.
@@ -124,19 +84,13 @@ pub fn size_limit(gib: Option<f64>, files: &[&Value]) -> Result<Option<u64>, Ref
 /// Tells the owner of a new task where its jobs differ from what the parameters suggest.
 pub fn notes(body: &TaskBody) -> Vec<String> {
     let Some(rule) = &body.split_rule else { return Vec::new() };
-    let task = TaskParams::of(&body.params);
-    let fewer = rule.total_events.zip(task.n_events).filter(|(total, asked)| total < asked);
+    let fewer = rule.total_events.zip(TaskParams::of(&body.params).n_events).filter(|(total, asked)| total < asked);
     let fewer = fewer.map(|(total, asked)| {
         format!("the jobs will process {total} events, because the next range of events would pass nEvents ({asked})")
     });
     let shared =
         "jobs that read the same input file get the same secondary files, because there are too few for each job";
     let mut notes: Vec<String> = fewer.into_iter().chain(rule.shares_secondary.then(|| shared.to_owned())).collect();
-    if body.rules == Rules::V0_5 && rule.events == 0 && task.n_events_per_job.is_some() {
-        let text = "nEventsPerJob has no effect, because nFilesPerJob gives whole files to the jobs: remove \
-                    nFilesPerJob to split by events";
-        notes.push(text.to_owned());
-    }
     let files = if rule.spans > 0 { chosen(body).unwrap_or_default() } else { Vec::new() };
     if rule.joins_whole_files && rule.job_inputs(&files).any(|job| job.skip > 0) {
         notes.push(CANNOT_SKIP.to_owned());
@@ -156,20 +110,10 @@ pub fn notes(body: &TaskBody) -> Vec<String> {
 }
 
 impl SplitRule {
-    fn without_input(task: &TaskParams<'_>) -> SplitRule {
-        let (jobs, per_job) = (task.n_jobs, task.n_events_per_job);
-        let (events_in, events) = match task.n_events {
-            Some(all) => (all, jobs.map_or(per_job.unwrap_or(all), |jobs| all.div_ceil(jobs))),
-            None => (per_job.unwrap_or(1).saturating_mul(jobs.unwrap_or(1)), per_job.unwrap_or(1)),
-        };
-        SplitRule { events, events_in, ..SplitRule::default() }
-    }
-
     /// The rule for these files. Fails if it needs sizes or numbers of events that are unknown.
     pub fn of(task: &TaskParams<'_>, rules: Rules, files: &[&Value]) -> Result<SplitRule, Refusal> {
         let in_file = task.n_events_per_file.or(task.n_events_per_input_file);
-        let per_range = ranges::events_per_range(task, rules);
-        let by_events = per_range.map(|_| "nEventsPerJob").or(task.n_events.map(|_| "nEvents"));
+        let by_events = task.n_events_per_job.map(|_| "nEventsPerJob").or(task.n_events.map(|_| "nEvents"));
         if let Some(name) = by_events
             && files.iter().any(|file| select::events_in(file, in_file, false).is_none())
         {
@@ -181,18 +125,17 @@ impl SplitRule {
         let (is_current, max) = (!rules.is_v0_3(), task.n_max_files_per_job);
         let overrides_events = is_current && in_file.is_some();
         let rule = SplitRule { events_in: in_file.unwrap_or(0), overrides_events, ..SplitRule::default() };
-        if let Some(events) = per_range.filter(|_| is_current) {
-            let ranges = ranges::per_job(task, rules).unwrap_or(0);
-            let spans = to_usize(if ranges > 0 { ranges } else { spans(task, events) });
+        if let Some(events) = task.n_events_per_job.filter(|_| is_current) {
+            let spans = to_usize(spans(task, events));
             let joins_whole_files = !task.can_skip_events();
-            return Ok(SplitRule { events, spans, ranges, joins_whole_files, total_events: task.n_events, ..rule });
+            return Ok(SplitRule { events, spans, joins_whole_files, total_events: task.n_events, ..rule });
         }
         let gib = match rules {
             Rules::V0_4 | Rules::V0_5 => task.n_gb_per_job.0.filter(|_| task.n_files_per_job.is_none()),
             Rules::V0_3 => task.n_gb_per_job.0.map(f64::floor).filter(|&gib| gib > 0.0),
         };
         let bytes = size_limit(gib, files)?.unwrap_or(0);
-        let whole = match per_range.map(|events| Rule::of_events(events, in_file)) {
+        let whole = match task.n_events_per_job.map(|events| Rule::of_events(events, in_file)) {
             Some(Rule::Events(events)) => return Ok(SplitRule { events, ..rule }),
             Some(Rule::Files { files, .. }) => files as u64,
             _ => task.n_files_per_job.or(max).unwrap_or(if bytes > 0 { FILES_MAX } else { 1 }),
@@ -204,15 +147,8 @@ impl SplitRule {
     /// programs have the length of a range among their constant arguments, and would ignore a shorter one.
     fn drop_incomplete_range(&mut self, files: &[&Value]) {
         let Some(total) = self.total_events else { return };
-        // However many ranges a job gets, they end at the same events.
-        let plain = match self.ranges {
-            0 => self.clone(),
-            _ => {
-                SplitRule { ranges: 0, spans: usize::MAX, joins_whole_files: false, added: Vec::new(), ..self.clone() }
-            }
-        };
-        let Ok(last) = u32::try_from(plain.jobs(files).saturating_sub(1)) else { return };
-        let (last, sizes) = (plain.job_input(files, last), self.sizes(files));
+        let Ok(last) = u32::try_from(self.jobs(files).saturating_sub(1)) else { return };
+        let (last, sizes) = (self.job_input(files, last), self.sizes(files));
         let before = |file: usize| sizes[..file].iter().map(|size| size.1).fold(0, u64::saturating_add);
         if before(files.len()) > total && last.events < self.events {
             let complete = before(files.len() - 1).max(last.first.saturating_sub(1));
@@ -231,17 +167,12 @@ impl SplitRule {
     }
 
     /// Lets no job get files of two datasets, unless the task allows that, and gives each file that no site has a job of
-    /// its own. Files that would name a job's outputs differently stay apart too. Those before `from` have their jobs
-    /// already.
-    pub fn keep_apart(&mut self, params: &Params, rules: Rules, files: &[&Value], from: usize) {
-        let middle = MiddleName::parse(&TaskParams::of(params), params).unwrap_or_default();
-        let by_name = middle.of_file && rules == Rules::V0_5;
+    /// its own. The files before `from` have their jobs already.
+    pub fn keep_apart(&mut self, params: &Params, files: &[&Value], from: usize) {
         let expands = primary(params).is_some_and(|item| Item::of(item).expand);
         let is_apart = |&at: &usize| {
             let (one, next) = (files[at - 1], files[at]);
-            expands && one.get("dataset") != next.get("dataset")
-                || one.get(LOST).or(next.get(LOST)).is_some()
-                || by_name && middle.of(Some(one)) != middle.of(Some(next))
+            expands && one.get("dataset") != next.get("dataset") || one.get(LOST).or(next.get(LOST)).is_some()
         };
         self.added.extend(
             (from + 1..files.len()).filter(|_| self.files.max(self.spans) > 1).filter(is_apart).collect::<Vec<_>>(),
@@ -253,12 +184,6 @@ impl SplitRule {
         let TaskParams { n_files_per_job, n_max_files_per_job: max, .. } = TaskParams::of(params);
         let files = n_files_per_job.or(max).unwrap_or(1).min(max.unwrap_or(u64::MAX));
         SplitRule { files: to_usize(files), ..SplitRule::default() }
-    }
-
-    /// The most events that a job is expected to have, if the task is split by events, and otherwise 0.
-    pub fn events_per_job(&self, task: &TaskParams<'_>) -> u64 {
-        let in_file = task.n_events_per_file.or(task.n_events_per_input_file).unwrap_or(u64::MAX);
-        if self.ranges == 0 { self.events } else { self.events.min(in_file).saturating_mul(self.ranges) }
     }
 
     pub fn files_per_job(&self) -> u32 {

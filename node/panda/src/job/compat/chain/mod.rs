@@ -1,24 +1,20 @@
-//! Tasks that split the outputs of their parent as these arrive. `docs/chains.md` describes them.
+//! Tasks that split the outputs of their parent as these arrive.
 //!
 //! What a job reads depends on the order in which the parent's jobs finish, so it is recorded as the job's
 //! [`Slice`]. Its seeds and output names depend only on its position, like those of any other job.
 
-mod parent;
-
-pub use parent::{check_ancestor, is_split_by_outputs, reads_outputs};
-
 use crate::http::reply::Refusal;
 use crate::job::body::{Rules, TaskBody};
+use crate::job::compat::secondary;
+use crate::job::compat::slicer::{FileSize, Limits};
+use crate::job::compat::split::{self, FILES_MAX, JobInput, SplitRule, bytes_of, chosen_of};
 use crate::job::merge::{self, Finished};
 use crate::job::params::{Item, Params, TaskParams, input_items, name_of, primary};
-use crate::job::secondary;
-use crate::job::slicer::{FileSize, Limits, bytes};
+use crate::job::parent::named;
+use crate::job::select::bytes;
 use crate::job::spec::{self, Spec};
-use crate::job::split::{self, FILES_MAX, JobInput, SplitRule, bytes_of, chosen_of, ranges};
-use moso_proto::step::Role;
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
 use moso_queue::records::workflow::slices::{SECONDARIES_MAX, Slice};
-use parent::named;
 use serde_json::Value;
 
 /// The number of jobs for which IDs are reserved if it cannot be estimated. A shard has IDs for a million such tasks.
@@ -31,11 +27,8 @@ pub fn notes(body: &TaskBody) -> Vec<String> {
     }
     let text = "the task will read only its parent's outputs: if the input datasets have other files that it must \
                 read, submit it after the parent has ended";
-    let follower = Follower::of(&body.params, body.rules);
-    let may_share = |events: u64| {
-        let is_cut = |in_file| in_file > events || follower.ranges.is_some() && !events.is_multiple_of(in_file);
-        follower.declared_events().is_none_or(is_cut)
-    };
+    let follower = Follower::of(&body.params);
+    let may_share = |events| follower.declared_events().is_none_or(|in_file| in_file > events);
     let may_repeat = follower.task.n_events_per_job.is_some_and(may_share) && !follower.task.can_skip_events();
     let limits = [("nFiles", follower.task.n_files), ("nEvents", follower.task.n_events)];
     let limits: Vec<_> = limits.into_iter().filter_map(|(name, limit)| Some(format!("{name} ({})", limit?))).collect();
@@ -51,12 +44,6 @@ pub fn notes(body: &TaskBody) -> Vec<String> {
     [text].into_iter().chain(others.into_iter().flatten()).map(str::to_owned).chain(first_come).collect()
 }
 
-/// The steps of a new task whose jobs read slices.
-pub fn sliced_steps(work: &TaskBody) -> Vec<Role> {
-    let steps = [work.follows.then_some(Role::Work), merge::is_sliced(&work.params).then_some(Role::Merge)];
-    steps.into_iter().flatten().filter(|_| !work.rules.is_v0_3()).collect()
-}
-
 /// The primary input of a task that follows its parent.
 pub struct Follower<'a> {
     task: TaskParams<'a>,
@@ -64,17 +51,13 @@ pub struct Follower<'a> {
     datasets: Vec<(String, String)>,
     /// Those of the secondary inputs.
     ratios: Vec<f64>,
-    /// The number of [`ranges`] in a job, if that determines its size.
-    ranges: Option<u64>,
 }
 
 impl<'a> Follower<'a> {
-    pub fn of(params: &'a Params, rules: Rules) -> Self {
-        let mut task = TaskParams::of(params);
-        task.n_events_per_job = ranges::events_per_range(&task, rules);
+    pub fn of(params: &'a Params) -> Self {
         let item = primary(params).cloned().unwrap_or_default();
         let ratios = input_items(params).1.map(|item| Item::of(item).ratio.unwrap_or(1.0)).collect();
-        Follower { ratios, ranges: ranges::per_job(&task, rules), task, datasets: named(&item), item }
+        Follower { ratios, task: TaskParams::of(params), datasets: named(&item), item }
     }
 
     fn declared_events(&self) -> Option<u64> {
@@ -90,7 +73,7 @@ impl<'a> Follower<'a> {
         let task = &self.task;
         let (events, max) = (task.n_events_per_job, task.n_max_files_per_job);
         let (files, bytes) = match (events, task.n_files_per_job, bytes(task.n_gb_per_job.0)) {
-            (Some(events), ..) => (self.ranges.unwrap_or_else(|| split::spans(task, events)), None),
+            (Some(events), ..) => (split::spans(task, events), None),
             (None, Some(files), _) => (files.min(max.unwrap_or(files)), None),
             (None, None, Some(bytes)) => (max.unwrap_or(FILES_MAX), Some(bytes)),
             (None, None, None) => (max.unwrap_or(1), (default_bytes > 0).then_some(default_bytes)),
@@ -100,8 +83,7 @@ impl<'a> Follower<'a> {
             bytes,
             events,
             splits_files: events.is_some(),
-            counts_ranges: self.ranges.is_some(),
-            joins_whole_files: !task.can_skip_events() && self.ranges.is_none(),
+            joins_whole_files: !task.can_skip_events(),
             needs_counts: self.needs_counts(),
             total_files: task.n_files,
             total_events: task.n_events,
@@ -111,11 +93,8 @@ impl<'a> Follower<'a> {
 
     /// For how many jobs the task must reserve IDs. A parent that follows another task has an unknown number of jobs.
     pub fn reserved_jobs(&self, parent_jobs: Option<u32>) -> u32 {
-        // A file that begins between two cuts has one more range.
         let per_file = match self.task.n_events_per_job {
-            Some(events) => {
-                self.declared_events().map(|all| all.div_ceil(events).saturating_add(self.ranges.is_some().into()))
-            }
+            Some(events) => self.declared_events().map(|all| all.div_ceil(events)),
             None => Some(1),
         };
         let Some((jobs, per_file)) = parent_jobs.zip(per_file) else { return RESERVED_JOBS };
@@ -140,7 +119,7 @@ impl<'a> Follower<'a> {
 
     /// The files of a job. `read` has the parent's jobs in the order in which they finished, each with its position.
     pub fn job_files(&self, read: &[(u32, Finished)], slice: Option<Slice>) -> Result<Vec<Value>, Refusal> {
-        let rules = if slice.is_some() { Rules::V0_5 } else { Rules::V0_3 };
+        let rules = if slice.is_some() { Rules::V0_4 } else { Rules::V0_3 };
         let mut files = Vec::new();
         for (position, job) in read {
             files.extend(self.files(job, rules)?.into_iter().map(|file| (*position, file)));
@@ -170,8 +149,8 @@ pub fn job_input<'a>(slice: Slice, files: &'a [&'a Value]) -> JobInput<'a> {
 }
 
 /// The rule of a new task that follows its parent. Refuses a task of which not even the first job could run.
-pub fn split_rule(params: &Params, rules: Rules) -> Result<SplitRule, Refusal> {
-    let follower = Follower::of(params, rules);
+pub fn split_rule(params: &Params) -> Result<SplitRule, Refusal> {
+    let follower = Follower::of(params);
     if follower.ratios.len() > SECONDARIES_MAX {
         return Err(Refusal::new(format!(
             "until the parent task has ended, a task can have at most {SECONDARIES_MAX} secondary inputs, not {}: \
@@ -180,11 +159,10 @@ pub fn split_rule(params: &Params, rules: Rules) -> Result<SplitRule, Refusal> {
         )));
     }
     split::check_splittable(&Item::of(&follower.item))?;
-    chosen_of(&follower.item, Rules::V0_5, Vec::new())?;
+    chosen_of(&follower.item, Rules::V0_4, Vec::new())?;
     secondary::check_follower(params, 0, Slice::default(), &job_input(Slice::default(), &[&Value::Null]))?;
     let mut rule = SplitRule::by_files(params);
     rule.events = follower.task.n_events_per_job.unwrap_or(0);
-    rule.ranges = follower.ranges.unwrap_or(0);
     Ok(rule)
 }
 
@@ -192,9 +170,7 @@ pub fn split_rule(params: &Params, rules: Rules) -> Result<SplitRule, Refusal> {
 pub fn check_job(body: &TaskBody, position: u32) -> Result<(), Refusal> {
     let Some(slice) = body.slice else { return Ok(()) };
     let files: Vec<&Value> = body.inputs.iter().flatten().collect();
-    if let Some(file) =
-        files.first().filter(|_| slice.events.is_none() && Follower::of(&body.params, body.rules).needs_counts())
-    {
+    if let Some(file) = files.first().filter(|_| slice.events.is_none() && Follower::of(&body.params).needs_counts()) {
         return Err(Refusal::new(format!(
             "the parent task has not reported the number of events in {}: submit a new task with nEventsPerFile",
             name_of(file)

@@ -1,6 +1,5 @@
 //! Computes the input of each job from a task's rule. The cost grows with the number of files, not with that of jobs.
 
-use super::ranges::Position;
 use super::{JobInput, SplitRule, bytes_of, select};
 use crate::job::split_rule::Resplit;
 use moso_proto::split::{Rule, Size};
@@ -104,9 +103,7 @@ impl SplitRule {
         let mut resplits = self.resplits.iter().take(RESPLITS_MAX).peekable();
         let (mut runs, mut start, mut first) = (Vec::new(), 0, 1_u64);
         for end in ends {
-            if self.files == 0 && self.ranges > 0 {
-                self.by_ranges(sizes, start..end, first, &mut runs);
-            } else if self.files == 0 {
+            if self.files == 0 {
                 self.by_events(sizes, start..end, first, &mut runs);
             } else {
                 runs.extend(by_files(rule, sizes, start..end, first));
@@ -150,33 +147,6 @@ impl SplitRule {
             if first == u64::MAX {
                 return;
             }
-        }
-    }
-
-    /// Like [`by_events`](Self::by_events), for jobs that each get the same number of ranges.
-    fn by_ranges(&self, sizes: &[Size], part: Range<usize>, first: u64, runs: &mut Vec<Run>) {
-        let allowed = self.total_events.unwrap_or(u64::MAX - 1).saturating_sub(first - 1);
-        // The events so far, and the ranges that the last job still lacks.
-        let (mut done, mut lacking) = (0, 0);
-        for at in part {
-            let (size, mut skip) = (sizes[at].1.min(allowed - done), 0);
-            if let Some(run) = runs.last_mut().filter(|_| lacking > 0 && done < allowed) {
-                let position = Position::after(first - 1 + done, self.events);
-                skip = size.min(position.events_in(lacking));
-                lacking -= position.ranges_in(skip);
-                (run.events, run.files.end, run.first_files) = (run.events + skip, at + 1, run.first_files + 1);
-            }
-            while skip < size {
-                let position = Position::after(first - 1 + done + skip, self.events);
-                let events = position.events_in(self.ranges).clamp(1, size - skip);
-                let is_full = events == self.events.max(1).saturating_mul(self.ranges);
-                let jobs = if is_full { (size - skip) / events } else { 1 };
-                let first = first.saturating_add(done + skip);
-                runs.push(Run { jobs, files: at..at + 1, first_files: 1, skip, first, events });
-                lacking = self.ranges - position.ranges_in(events);
-                skip += jobs * events;
-            }
-            done += size;
         }
     }
 

@@ -2,13 +2,15 @@
 
 use crate::http::reply::Refusal;
 use crate::job::body::Rules;
+use crate::job::body::Source;
 use crate::job::params::{self, Item, Params, TaskParams, is_set, primary, scope_and_name};
+use moso_queue::records::plan::feed::Trigger;
 
 /// Parameters for which older nodes must know all input files.
 const NEED_ALL_FILES: [&str; 5] = ["nFiles", "nEvents", "nEventsPerJob", "nGBPerJob", "goal"];
 
 /// The datasets that an input names.
-pub(super) fn named(item: &Params) -> Vec<(String, String)> {
+pub fn named(item: &Params) -> Vec<(String, String)> {
     let names = Item::of(item).dataset;
     let names = names.split(',').filter(|name| !name.trim().is_empty()).map(scope_and_name);
     names.map(|(scope, name)| (scope, name.to_owned())).collect()
@@ -91,7 +93,7 @@ pub fn is_split_by_outputs(params: &Params, parent: &Params, parent_id: u64, rul
     unlisted(primary(params)).iter().any(|set| written.feeds(set))
 }
 
-/// Whether a task reads outputs of its parent, which has not ended. Refuses a task that would miss some.
+/// Below feature level 10: whether a task reads outputs of its live parent. Refuses a task that would miss some.
 pub fn reads_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Rules) -> Result<bool, Refusal> {
     let (written, first) = (Written::by(parent, parent_id, rules), unlisted(primary(params)));
     let refuse =
@@ -129,6 +131,31 @@ fn needs_all_files(params: &Params, rules: Rules) -> Option<&'static str> {
     given.or(has_offset.then_some("an offset"))
 }
 
+/// How a task of feature level 10 gets its input, whether or not its parent has ended. `None`: it lists all its files.
+pub fn source(params: &Params, parent: &Params, parent_id: u64) -> Option<(Source, Trigger)> {
+    let (written, task) = (Written::by(parent, parent_id, Rules::V0_5), TaskParams::of(params));
+    let (first, others) = (unlisted(primary(params)), unlisted(params::input_items(params).1));
+    let has_parents_counts = first.iter().any(|set| written.feeds(set));
+    let is_exact = first.iter().all(|set| written.datasets.iter().any(|(own, _)| own == set))
+        && written.items_in(&first).into_iter().all(|item| !Item::of(item).value.starts_with("regex|"));
+    // Only Rucio knows luminosity blocks, and what others add to a dataset.
+    let reads_parent =
+        has_parents_counts && is_exact && !(task.respect_lb || task.order_by_lb || task.run_until_closed);
+    let item = primary(params).map(Item::of).unwrap_or_default();
+    let needs_whole_list = item.random || item.expand && first.len() > 1;
+    let trigger = match reads_parent {
+        _ if !task.no_wait_parent || others.iter().any(|set| written.feeds(set)) => Trigger::ParentsEnd,
+        true if !needs_whole_list => Trigger::ParentsOutput,
+        _ if has_parents_counts && !task.run_until_closed => Trigger::ParentsEnd,
+        _ => Trigger::Time,
+    };
+    names_datasets(params).then_some((Source { reads_parent, has_parents_counts, is_unchecked: false }, trigger))
+}
+
+/// Whether the files of some input must be looked up.
+pub fn names_datasets(params: &Params) -> bool {
+    !unlisted(params::items(params).filter(|item| params::is_input(item))).is_empty()
+}
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -3,6 +3,7 @@
 use super::tests::{RANGE, child, jobs, object};
 use super::*;
 use crate::job::body::{Body, Rules};
+use crate::job::parent::reads_outputs;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{Rng as _, SeedableRng as _};
@@ -18,7 +19,6 @@ fn random_case(rng: &mut StdRng, value: &str) -> (Params, Vec<File>) {
         ("nEventsPerFile", 0.2, 9),
         ("nEventsPerInputFile", 0.2, 9),
         ("nFilesPerJob", 0.3, 3),
-        ("useRealNumEvents", 0.5, 1),
         ("nMaxFilesPerJob", 0.3, 3),
         ("nGBPerJob", 0.3, 3),
         ("nFiles", 0.3, 8),
@@ -31,7 +31,7 @@ fn random_case(rng: &mut StdRng, value: &str) -> (Params, Vec<File>) {
     for (name, value) in [("include", "[a-d]"), ("exclude", "b")].into_iter().filter(|_| rng.random_bool(0.2)) {
         params["jobParameters"][0][name] = value.into();
     }
-    let is_declared = Follower::of(&params, Rules::V0_5).declared_events().is_some();
+    let is_declared = Follower::of(&params).declared_events().is_some();
     let names = ('a'..='g').take(rng.random_range(1..8));
     let file = |name| {
         let events = rng.random_range(u64::from(name == 'a')..10);
@@ -45,8 +45,8 @@ fn jobs_after_end(params: &Params, files: &[File]) -> Vec<String> {
     let mut params = params.clone();
     let listed = |(name, events): &File| json!({"lfn": name, "fsize": 1 << 30, "events": events});
     params["jobParameters"][0]["files"] = files.iter().map(listed).collect();
-    let (rule, jobs) = split::plan_child(&params, Rules::V0_5, true, 0).unwrap();
-    let body = Body::Task(TaskBody { params, rules: Rules::V0_5, split_rule: Some(rule), ..TaskBody::default() });
+    let (rule, jobs) = split::plan_child(&params, Rules::V0_4, true, 0).unwrap();
+    let body = Body::Task(TaskBody { params, rules: Rules::V0_4, split_rule: Some(rule), ..TaskBody::default() });
     (0..jobs).map(|position| spec::text(&body.spec(1, position, 1, ""), "jobParameters")).collect()
 }
 
@@ -69,15 +69,15 @@ fn the_events_are_the_same_in_any_order_or_the_owner_is_told() {
         let mut rng = StdRng::seed_from_u64(seed);
         let (mut params, files) = random_case(&mut rng, RANGE);
         params["jobParameters"][0]["offset"] = u8::from(rng.random_bool(0.1)).into();
-        let declared = Follower::of(&params, Rules::V0_5).declared_events();
+        let declared = Follower::of(&params).declared_events();
         let content = |&(name, events): &File| (0..events.or(declared).unwrap()).map(move |event| (name, event));
         let output = json!({"param_type": "output", "dataset": "mc.hits"});
         let parent = object(json!({"jobParameters": [output]}));
-        if let Err(refusal) = reads_outputs(&params, &parent, 1, Rules::V0_5) {
+        if let Err(refusal) = reads_outputs(&params, &parent, 1, Rules::V0_4) {
             assert!(refusal.message.contains("offset") && params["jobParameters"][0]["offset"] == 1, "seed {seed}");
             continue;
         }
-        let body = TaskBody { params: params.clone(), rules: Rules::V0_5, follows: true, ..TaskBody::default() };
+        let body = TaskBody { params: params.clone(), rules: Rules::V0_4, follows: true, ..TaskBody::default() };
         let is_warned = notes(&body).iter().any(|note| note.contains("writes first") && note.contains("offset"));
         assert_eq!(is_warned, params.contains_key("nFiles") || params.contains_key("nEvents"), "seed {seed}");
         if is_warned {

@@ -24,16 +24,16 @@ fn written(name: char, events: Option<u64>) -> (u32, Finished) {
 
 /// The arguments of each job, or why it cannot run. The parent's jobs finish in the order of `files`.
 pub(super) fn jobs(params: &Params, files: &[(char, Option<u64>)]) -> Vec<String> {
-    let follower = Follower::of(params, Rules::V0_5);
+    let follower = Follower::of(params);
     let read: Vec<_> = files.iter().map(|&(name, events)| written(name, events)).collect();
-    let sizes = |job| follower.files(job, Rules::V0_5).unwrap().iter().map(|file| follower.size(file)).collect();
+    let sizes = |job| follower.files(job, Rules::V0_4).unwrap().iter().map(|file| follower.size(file)).collect();
     let outputs: Vec<Vec<FileSize>> = read.iter().map(|(_, job)| sizes(job)).collect();
     let job = |(position, slice): (u32, Slice)| {
         let own = &read[slice.start.output as usize..slice.end as usize];
         let body = TaskBody {
             params: params.clone(),
-            rules: Rules::V0_5,
-            split_rule: Some(split_rule(params, Rules::V0_5).unwrap()),
+            rules: Rules::V0_4,
+            split_rule: Some(split_rule(params).unwrap()),
             follows: true,
             inputs: Some(follower.job_files(own, Some(slice)).unwrap()),
             slice: Some(slice),
@@ -51,15 +51,14 @@ pub(super) fn jobs(params: &Params, files: &[(char, Option<u64>)]) -> Vec<String
 fn a_child_splits_its_parents_files_as_asked() {
     let files = [('c', Some(4)), ('a', Some(10)), ('b', Some(10))];
     for (more, expected) in [
-        (json!({}), &["c 0 -1", "a 0 -1", "b 0 -1"][..]),
-        (json!({"nFilesPerJob": 2, "nGBPerJob": 1}), &["a,c 0 -1", "b 0 -1"]),
-        (json!({"nGBPerJob": 2.5}), &["a,c 0 -1", "b 0 -1"]),
-        (json!({"nFiles": 2}), &["c 0 -1", "a 0 -1"]),
-        (json!({"nEvents": 5}), &["c 0 -1", "a 0 -1"]),
+        (json!({}), &["c 0 4", "a 0 10", "b 0 10"][..]),
+        (json!({"nFilesPerJob": 2, "nGBPerJob": 1}), &["a,c 0 14", "b 0 10"]),
+        (json!({"nGBPerJob": 2.5}), &["a,c 0 14", "b 0 10"]),
+        (json!({"nFiles": 2}), &["c 0 4", "a 0 10"]),
+        (json!({"nEvents": 5}), &["c 0 4", "a 0 10"]),
         (json!({"nEventsPerJob": 6}), &["c,a 0 6", "a 2 6", "a,b 8 6", "b 4 6"]),
         (json!({"nEventsPerJob": 6, "nEvents": 12}), &["c,a 0 6", "a 2 6"]),
         (json!({"nEventsPerJob": 15, "nEventsPerInputFile": 10}), &["c,a,b 0 15", "b 1 9"]),
-        (json!({"nEventsPerJob": 6, "nFilesPerJob": 3, "useRealNumEvents": true}), &["c,a 0 12", "a,b 8 12"]),
         (json!({"nEventsPerJob": 15, "nMaxFilesPerJob": 2}), &["a,c 0 14", "b 0 10"]),
     ] {
         assert_eq!(jobs(&child(RANGE, more.clone()), &files), expected, "{more}");
@@ -68,7 +67,7 @@ fn a_child_splits_its_parents_files_as_asked() {
     assert_eq!(jobs(&cannot_skip, &files), ["a,c 1 1", "b 15 2"]);
     let mut filtered = child(RANGE, json!({}));
     filtered["jobParameters"][0]["exclude"] = "c".into();
-    assert_eq!(jobs(&filtered, &files), ["a 0 -1", "b 0 -1"]);
+    assert_eq!(jobs(&filtered, &files), ["a 0 10", "b 0 10"]);
 }
 
 #[test]
@@ -178,19 +177,18 @@ fn a_large_file_is_sliced_by_several_commands() {
 #[test]
 fn a_child_reserves_ids_for_the_jobs_that_it_may_get() {
     let params = child(RANGE, json!({"nEventsPerJob": 100, "nEventsPerInputFile": 5_000}));
-    let reserved =
-        [Some(10_000), Some(u32::MAX), None].map(|jobs| Follower::of(&params, Rules::V0_5).reserved_jobs(jobs));
+    let reserved = [Some(10_000), Some(u32::MAX), None].map(|jobs| Follower::of(&params).reserved_jobs(jobs));
     assert_eq!(reserved, [1_000_000, ARRAY_JOBS_MAX, RESERVED_JOBS]);
 }
 
 #[test]
 fn a_follower_is_told_that_it_skips_other_files() {
     let told = |follows: bool, rules: Rules| notes(&TaskBody { follows, rules, ..TaskBody::default() });
-    assert!(told(true, Rules::V0_5)[0].contains("only its parent's outputs"));
-    assert!(told(false, Rules::V0_5).is_empty() && told(true, Rules::V0_3).is_empty());
+    assert!(told(true, Rules::V0_4)[0].contains("only its parent's outputs"));
+    assert!(told(false, Rules::V0_4).is_empty() && told(true, Rules::V0_3).is_empty());
     let params = child("${IN/L}", json!({"nEventsPerJob": 5}));
     assert_eq!(
-        notes(&TaskBody { params, follows: true, rules: Rules::V0_5, ..TaskBody::default() })[1],
+        notes(&TaskBody { params, follows: true, rules: Rules::V0_4, ..TaskBody::default() })[1],
         split::CANNOT_SKIP
     );
 }

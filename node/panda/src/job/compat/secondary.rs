@@ -4,6 +4,7 @@ use crate::http::reply::Refusal;
 use crate::job::body::{Rules, TaskBody};
 use crate::job::params::{Item, Params, Reasons, TaskParams, input_items};
 use crate::job::select::chosen_groups;
+use crate::job::select::no_secondary_files;
 use crate::job::split_rule::{JobInput, SplitRule};
 use moso_queue::records::workflow::slices::Slice;
 use serde_json::Value;
@@ -110,7 +111,7 @@ pub fn check(params: &Params, rules: Rules, rule: &SplitRule, files: &[&Value], 
 
 /// Like [`check`], for one job of a task that reads its parent's outputs as they appear.
 pub fn check_follower(params: &Params, position: u32, slice: Slice, own: &JobInput<'_>) -> Result<(), Refusal> {
-    check_job(params, &continued(streams(params, Rules::V0_5, None, &[])?, Some(slice)), position, own)
+    check_job(params, &continued(streams(params, Rules::V0_4, None, &[])?, Some(slice)), position, own)
 }
 
 fn check_job(params: &Params, streams: &[Stream<'_>], position: u32, own: &JobInput<'_>) -> Result<(), Refusal> {
@@ -124,11 +125,6 @@ impl<'a> Stream<'a> {
     pub fn all(body: &'a TaskBody, files: &[&Value]) -> Result<Vec<Stream<'a>>, Refusal> {
         let rule = body.split_rule.as_ref().filter(|_| !body.follows);
         Ok(continued(streams(&body.params, body.rules, rule, files)?, body.slice))
-    }
-
-    /// Whether the placeholder `${NAME}` stands for its files.
-    pub fn is_named(&self, name: &str) -> bool {
-        Item::of(self.item).value.contains(&format!("${{{name}}}"))
     }
 
     /// The files for the job at `position`. After the last file, the list starts over.
@@ -146,13 +142,7 @@ impl<'a> Stream<'a> {
     fn shortage(&self, last: u32, own: &JobInput<'_>, reuses: bool) -> Option<String> {
         let Item { dataset, reusable, attributes, files: listed, .. } = Item::of(self.item);
         let Some(shortest) = self.groups.iter().min_by_key(|group| group.len()) else {
-            return Some(match listed.len() {
-                0 => format!(
-                    "moso cannot look up the files of the secondary dataset {dataset}: list them in the task, or set \
-                     `rucio` in the node configuration"
-                ),
-                _ => format!("no file of the secondary dataset {dataset} is left after include, exclude and offset"),
-            });
+            return Some(no_secondary_files(&dataset, listed.len()));
         };
         let (files, (start, count)) = (shortest.len(), self.share.range(shortest.len(), last, own));
         let (wanted, again) = (start.saturating_add(count), reuses || reusable || attributes.repeat);
@@ -169,8 +159,8 @@ impl<'a> Stream<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::job::compat::split::{chosen, plan};
     use crate::job::params::name_of;
-    use crate::job::split::{chosen, plan};
     use serde_json::json;
 
     /// The secondary files of each job, or why the task is refused.
@@ -210,7 +200,7 @@ mod tests {
             (json!({"nFilesPerJob": 4}), json!({}), Err("has 3 files")),
             (json!({"files": []}), json!({}), Err("cannot look up the files of the secondary dataset db")),
         ] {
-            let found = jobs(&task(&item, &more), Rules::V0_5);
+            let found = jobs(&task(&item, &more), Rules::V0_4);
             match (found, expected) {
                 (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{item}"),
                 (Err(found), Err(expected)) => assert!(found.contains(expected), "{found}"),
@@ -219,7 +209,7 @@ mod tests {
         }
         let mut apart = task(&json!({"nFilesPerJob": 1}), &json!({"noInput": true, "nJobs": 2}));
         apart["jobParameters"].as_array_mut().unwrap().remove(0);
-        assert_eq!(jobs(&apart, Rules::V0_5), Ok(vec!["1".to_owned(), "2".to_owned()]));
+        assert_eq!(jobs(&apart, Rules::V0_4), Ok(vec!["1".to_owned(), "2".to_owned()]));
     }
 
     #[test]
@@ -243,10 +233,10 @@ mod tests {
             (json!({"files": nine}), &spanning, "12 34 56 7", Some("1 2 3 4 5")),
         ] {
             let found = |rules| jobs(&task(&item, more), rules).unwrap().join(" ");
-            assert_eq!(found(Rules::V0_5), current, "{item}");
+            assert_eq!(found(Rules::V0_4), current, "{item}");
             assert_eq!(released.map(|_| found(Rules::V0_3)).as_deref(), released, "{item}");
         }
-        let refused = jobs(&task(&json!({"ratio": 1.5}), &once), Rules::V0_5).unwrap_err();
+        let refused = jobs(&task(&json!({"ratio": 1.5}), &once), Rules::V0_4).unwrap_err();
         assert!(refused.contains("has 3 files, but the jobs need 8"), "{refused}");
     }
 }
