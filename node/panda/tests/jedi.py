@@ -92,7 +92,7 @@ def insert(dataset: Any, *args: Any, **options: Any) -> dict[str, Any]:
     def store(_: str, rows: list[dict[str, Any]]) -> None:
         for row in rows:
             file = NAMES["JediFileSpec"]()
-            vars(file).update({column[1:]: value for column, value in row.items()})
+            vars(file).update({column[1:]: value for column, value in row.items()}, lfn=str(row[":lfn"]))
             dataset.addFile(file)
         raise Inserted
 
@@ -105,7 +105,7 @@ def insert(dataset: Any, *args: Any, **options: Any) -> dict[str, Any]:
 
 
 def read_task(params: dict[str, Any]) -> Any:
-    refiner = Stub(inMasterDatasetSpec=[], inSecDatasetSpecList=[], outDatasetSpecList=[], outputTemplateMap={})
+    refiner = Stub(inMasterDatasetSpec=[], inSecDatasetSpecList=[], outDatasetSpecList=[], outputTemplateMap={}, in_content_dataset_specs=[])
     refiner.ddmIF = Stub(getInterface=lambda *_: Stub(listDatasets=lambda name: [name]))
     refiner.unmergeMasterDatasetSpec, refiner.unmergeDatasetSpecMap = {}, {}
     refiner.getParamsForEventServiceMerging = lambda _: None

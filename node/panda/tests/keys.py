@@ -37,7 +37,7 @@ def keys(root: Path, variable: str) -> list[str]:
         if "test" in str(path.relative_to(root)).lower() or not re.search(r"[tT]ask_?[pP]aram", text):
             continue
         for mapping, key in accesses(ast.parse(text)):
-            if isinstance(key, ast.Constant) and isinstance(key.value, str) and re.fullmatch(variable, ast.unparse(mapping), re.I):
+            if isinstance(key, ast.Constant) and isinstance(key.value, str) and re.fullmatch(variable, ast.unparse(mapping), re.IGNORECASE):
                 found.add(key.value)
     return sorted(found)
 

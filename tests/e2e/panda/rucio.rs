@@ -315,18 +315,15 @@ async fn two_tasks_cannot_share_an_output() {
             json!({"taskName": name, "userName": user, "site": site, "noInput": true, "jobParameters": [output]});
         post(address, "/api/v1/task/submit", &json!({ "task_parameters": task })).await.json()
     };
-    let (first, second) = (submit("ann", "Q_CERN").await, submit("bob", "Q_BNL").await);
-    let refused = submit("ann", "Q_BNL").await.to_string();
-    assert!(refused.contains(&format!("task {} also writes", first["data"])), "{refused}");
-    let file = json!({"000001.txt": {"guid": "", "fsize": 5, "adler32": "0123abcd"}}).to_string();
-    for (reply, site, state, text) in [(first, "Q_CERN", "done", ""), (second, "Q_BNL", "finished", "to another file")]
-    {
-        let job = acquired_at(address, site).await;
-        update(address, &job, json!({"job_status": "finished", "job_output_report": file})).await;
-        let ended = grid.cluster.ended_task(reply["data"].as_u64().unwrap()).await;
-        assert!(ended.state == state && ended.verdict.contains(text), "{ended:?}");
+    let first = submit("ann", "Q_CERN").await;
+    for user in ["ann", "bob"] {
+        let refused = submit(user, "Q_BNL").await.to_string();
+        assert!(refused.contains(&format!("task {}", first["data"])), "{refused}");
     }
-    assert_eq!(grid.content("user.mock.bob.Q_BNL").await, (Vec::new(), json!([])));
+    let file = json!({"000001.txt": {"guid": "", "fsize": 5, "adler32": "0123abcd"}}).to_string();
+    let job = acquired_at(address, "Q_CERN").await;
+    update(address, &job, json!({"job_status": "finished", "job_output_report": file})).await;
+    assert_eq!(grid.cluster.ended_task(first["data"].as_u64().unwrap()).await.state, "done");
     let refused = submit("ann", "Q_BNL").await.to_string();
     assert!(refused.contains("user.mock:000001.txt already exists"), "{refused}");
 }

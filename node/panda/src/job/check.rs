@@ -45,6 +45,7 @@ const REFUSED: &[(&str, &str)] = &[
     ("lostFiles oldDatasetName", "submit a new task for the inputs of the lost files"),
     ("onSiteMerging nEventsPerOutputFile mergeOnly outputPostProcessing", "use mergeOutput, or a child task"),
     ("objectStore putLogToOS", "choose a storage with destination"),
+    ("output", "describe each output in jobParameters"),
     ("basePlatform", "write it in architecture, as PLATFORM@BASE"),
     ("splitRule", "give each rule as a parameter of its own"),
     ("noExecStrCnv pseudo", "moso always describes a job to its pilot in the same way: remove it"),

@@ -65,7 +65,7 @@ pub fn of(body: &TaskBody, defaults: &Defaults) -> Needs {
     let task = TaskParams::of(&body.params);
     let (cores, memory_mib) = (task.cores(), defaults.memory_mib(&task));
     // maxWalltime is only an upper bound, which each site lowers to its own, so it must not keep the job from any.
-    let is_bound = body.rules == Rules::V0_5 && task.max_walltime > 0;
+    let is_bound = body.rules == Rules::V0_5 && task.max_walltime.is_some();
     Needs {
         cores,
         memory_mib,

@@ -10,6 +10,7 @@ use crate::job::report;
 use crate::job::spec::{self, Spec};
 use moso_proto::v1::JobView;
 use serde_json::{Map, Value};
+use std::collections::BTreeSet;
 
 /// The lowest stamp, which is far above any attempt number.
 pub const STAMP_MIN: u32 = 1_000_000_000;
@@ -23,6 +24,21 @@ pub fn stamp(leased_ms: u64, attempt: u32) -> u32 {
 pub fn attempt_of(name: &str) -> Option<(&str, u32)> {
     let (base, attempt) = name.rsplit_once('.')?;
     Some((base, attempt.parse().ok().filter(|&number| attempt.len() <= 3 || number >= STAMP_MIN)?))
+}
+
+/// Returns a function that gives the original name and the attempt for each of these names. As in PanDA, other names with
+/// numbers, such as `part.1` and `part.2`, are different files.
+pub fn versions(names: &BTreeSet<String>) -> impl Fn(&str) -> (String, u32) {
+    let bases = |is_stamp: bool| -> BTreeSet<&str> {
+        let numbered = names.iter().filter_map(|name| attempt_of(name));
+        numbered.filter(|(_, number)| (*number >= STAMP_MIN) == is_stamp).map(|(base, _)| base).collect()
+    };
+    let restored = &bases(true) & &bases(false);
+    move |name| {
+        let numbered = attempt_of(name)
+            .filter(|(base, _)| base.ends_with(".root") || names.contains(*base) || restored.contains(base));
+        numbered.map_or((name.to_owned(), 0), |(base, attempt)| (base.to_owned(), attempt))
+    }
 }
 
 impl Body {

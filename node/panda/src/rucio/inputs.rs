@@ -5,7 +5,7 @@ use crate::job::body::Rules;
 use crate::job::input::files::LUMI_BLOCK;
 use crate::job::params::primary;
 use crate::job::params::{Item, Params, is_input, items, name_of, scope_and_name};
-use crate::job::restored::{STAMP_MIN, attempt_of};
+use crate::job::restored::versions;
 use crate::job::select::{LOST, listed_events};
 use crate::rucio::outputs::Catalogue;
 use moso_rucio::{File, FileName, Rucio, near};
@@ -24,6 +24,8 @@ pub struct Listed {
     /// Where the files of each dataset are, by its name.
     spread: BTreeMap<String, Spread>,
     pub notes: Vec<String>,
+    /// The files that were left out because later attempts have replaced them.
+    pub replaced: Vec<String>,
 }
 
 /// Which inputs to list, and how.
@@ -35,6 +37,8 @@ pub struct Wanted {
     pub may_be_empty: bool,
     /// Luminosity blocks are needed.
     pub in_detail: bool,
+    /// Files with 0 events are left for a later listing, until another file shows that events are counted.
+    pub awaits_counts: bool,
 }
 
 enum Spread {
@@ -148,25 +152,10 @@ async fn sets(rucio: &Rucio, names: &str) -> Result<Vec<(String, String)>, Refus
     Ok(sets)
 }
 
-/// Takes out the files that a later attempt of their job has written again, as PanDA does. Returns their names. Other
-/// names with numbers, such as `part.1` and `part.2`, are different files.
+/// Takes out the files that a later attempt of their job has written again, as PanDA does. Returns their names.
 fn take_earlier_attempts(files: &mut Vec<File>) -> Vec<String> {
     let names: BTreeSet<String> = files.iter().map(|file| file.name.clone()).collect();
-    // After a restore, a stamp replaces the number of the attempt.
-    let bases = |is_stamp: bool| -> BTreeSet<&str> {
-        names
-            .iter()
-            .filter_map(|name| attempt_of(name))
-            .filter(|(_, number)| (*number >= STAMP_MIN) == is_stamp)
-            .map(|(base, _)| base)
-            .collect()
-    };
-    let restored = &bases(true) & &bases(false);
-    let of = |name: &str| {
-        let numbered = attempt_of(name)
-            .filter(|(base, _)| base.ends_with(".root") || names.contains(*base) || restored.contains(base));
-        numbered.map_or((name.to_owned(), 0), |(base, attempt)| (base.to_owned(), attempt))
-    };
+    let of = versions(&names);
     // The names come in order of their numbers for each file, so the last one stays.
     let last: BTreeMap<String, u32> = names.iter().map(|name| of(name)).collect::<BTreeSet<_>>().into_iter().collect();
     let is_earlier = |file: &mut File| Some(of(&file.name)).is_some_and(|(base, attempt)| attempt < last[&base]);
@@ -185,19 +174,25 @@ impl Catalogue {
     async fn files_in(
         &self,
         names: &str,
-        (rules, in_detail): (Rules, bool),
+        (rules, wanted): (Rules, Wanted),
         listed: &mut Listed,
         mut earlier: Option<&mut Vec<String>>,
     ) -> Result<Vec<Value>, Refusal> {
         let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
         for (scope, name) in sets(&self.rucio, names).await? {
-            let mut found = match in_detail {
+            let mut found = match wanted.in_detail {
                 true => self.rucio.files_in_detail(&scope, &name).await?,
                 false => self.rucio.files(&scope, &name).await?,
             };
             found.sort_by(|one, other| one.name.cmp(&other.name));
             if let Some(earlier) = &mut earlier {
                 earlier.extend(take_earlier_attempts(&mut found));
+            }
+            if wanted.awaits_counts && found.iter().map(|file| file.events).max() == Some(Some(0)) {
+                listed.notes.push(format!(
+                    "all files of {name} have 0 events so far: if they are not empty, set nEventsPerFile"
+                ));
+                found.clear();
             }
             forget_uncounted(&mut found, rules);
             // Datasets can share files.
@@ -223,6 +218,17 @@ impl Catalogue {
     /// the first input comes from the task's parent.
     pub async fn list_inputs(&self, params: &mut Params, rules: Rules, follows: bool) -> Result<Listed, Refusal> {
         self.list(params, rules, Wanted { primary: !follows, secondary: true, ..Wanted::default() }).await
+    }
+
+    /// Whether Rucio knows all the datasets that an input names.
+    pub async fn exists(&self, item: &Item<'_>) -> Result<bool, Refusal> {
+        for (scope, name) in sets(&self.rucio, &item.dataset).await? {
+            match self.rucio.is_open(&scope, &name).await {
+                Err(error) if error.is_missing() => return Ok(false),
+                found => found?,
+            };
+        }
+        Ok(true)
     }
 
     /// Whether an input can get no more files. With `expand`, PanDA asks only the datasets of a container.
@@ -253,9 +259,9 @@ impl Catalogue {
             }
             let Item { dataset, files: named, .. } = Item::of(item);
             let files = if !item.contains_key("files") {
-                self.files_in(&dataset, (rules, wanted.in_detail), &mut listed, Some(&mut earlier)).await?
+                self.files_in(&dataset, (rules, wanted), &mut listed, Some(&mut earlier)).await?
             } else if !rules.is_v0_3() && !named.is_empty() && named.iter().all(Value::is_string) {
-                match self.files_in(&dataset, (rules, wanted.in_detail), &mut listed, None).await {
+                match self.files_in(&dataset, (rules, wanted), &mut listed, None).await {
                     Err(refusal) if refusal.is_retryable => return Err(refusal),
                     // A task that lists its files does not need a dataset that Rucio knows.
                     found => with_details(named, &found.unwrap_or_default()),
@@ -276,9 +282,14 @@ impl Catalogue {
         if let Some(text) = note("input files not available at any site", &lost).filter(|_| lost.len() > LOST_MAX) {
             return Err(Refusal::new(format!("{text}. At most {LOST_MAX} input files may be missing")));
         }
-        listed
-            .notes
-            .extend(note("these inputs were skipped because files from later attempts have replaced them", &earlier));
+        let text = match wanted.may_be_empty {
+            true => {
+                "later attempts have replaced these inputs, of which the task reads only the version that it found first"
+            }
+            false => "these inputs were skipped because files from later attempts have replaced them",
+        };
+        listed.notes.extend(note(text, &earlier));
+        listed.replaced = earlier;
         listed.notes.extend(note(
             "no site has these inputs, so their jobs will fail; retry the task once they are available",
             &lost,

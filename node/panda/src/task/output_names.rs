@@ -2,6 +2,7 @@
 
 use super::ClientTask;
 use crate::http::reply::Refusal;
+use crate::job::body::Body;
 use crate::job::body::{Rules, TaskBody};
 use crate::job::generate::destination;
 use crate::job::input::names;
@@ -9,6 +10,7 @@ use crate::job::params::{self, Item, TaskParams, scope_and_name};
 use crate::job::spec::BODY_TYPE;
 use crate::rucio::outputs::RENAME;
 use crate::service::PandaService;
+use crate::task::feed::Purpose;
 use moso_proto::step::Role;
 use moso_proto::{Code, TaskId};
 use moso_queue::records::plan::NameSeries;
@@ -46,6 +48,42 @@ impl PandaService {
             self.check_older_writers(work, series, jobs.end).await?;
         }
         self.check_writers(task, work, series, jobs).await
+    }
+
+    /// Refuses to retry an ended task if another one has taken the names of its unfinished jobs in the meantime.
+    pub(crate) async fn check_names_again(&self, task: &ClientTask) -> Result<(), Refusal> {
+        let Some(catalogue) = &self.catalogue else { return Ok(()) };
+        let Some(mut work) = task.body_of(self, Role::Work).await?.filter(|work| work.rules == Rules::V0_5) else {
+            return Ok(());
+        };
+        self.load_task_files(task.id, &mut work, vec![0], Purpose::Names).await?;
+        let (series, progress) = (names::series(&work), task.progress(self).await?);
+        // A restored task gives its files other names.
+        if series.is_empty()
+            || progress.ended_ms == 0
+            || progress.status == "done"
+            || work.backup_ms != self.backup_ms()
+        {
+            return Ok(());
+        }
+        self.check_writers(Some(task.id), &work, &series, 0..task.jobs).await?;
+        let Some(files) = task.files(self).await? else { return Ok(()) };
+        let finished = files.finished_jobs().await?;
+        let unfinished: Vec<_> =
+            (0..task.jobs).filter(|&position| finished.get(position as usize) != Some(&true)).collect();
+        let sample: Vec<_> = names::sample(0..unfinished.len() as u32).map(|nth| unfinished[nth as usize]).collect();
+        self.load_task_files(task.id, &mut work, sample.clone(), Purpose::Names).await?;
+        let body = Body::Task(work);
+        let step = body.generator();
+        // Logs are left out, because failed attempts register theirs.
+        let outputs: BTreeSet<_> =
+            sample.into_iter().flat_map(|position| names::fixed_names_of(&step, position, &["output"])).collect();
+        match catalogue.records(outputs).await?.pop_first() {
+            Some(((scope, name), _)) => Err(Refusal::new(format!(
+                "another task has written the output {scope}:{name} in the meantime: submit a new task with other output names"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Compares the names with those that live tasks have reserved.

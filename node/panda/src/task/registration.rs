@@ -266,7 +266,7 @@ mod tests {
                 {"type": "template", "param_type": "input", "value": "${IN}", "dataset": "mc.in", "files": ["a.x", "b.x"]},
                 {"type": "template", "param_type": "output", "value": "${SN}.root", "dataset": dataset},
             ]});
-            let (params, rules) = (params.as_object().unwrap().clone(), Rules::V0_5);
+            let (params, rules) = (params.as_object().unwrap().clone(), Rules::V0_4);
             let (rule, jobs) = split::plan(&params, rules, true, 0).unwrap();
             let body = Body::Task(TaskBody { params, rules, split_rule: Some(rule), ..TaskBody::default() });
             let sets = datasets_of(&body, TaskId(7), jobs, &["output"]).await;

@@ -9,7 +9,6 @@ use crate::job::compat::chain::Follower;
 use crate::job::merge::{self};
 use crate::job::needs::Defaults;
 use crate::service::PandaService;
-use futures::StreamExt as _;
 use moso_proto::TaskId;
 use moso_proto::step::Role;
 use moso_queue::records::workflow::slices::Unsliced;

@@ -52,6 +52,11 @@ impl Machine {
         let Some(task) = self.end_one(seq, state, reason, report, effects) else { return };
         let mut pending = Vec::new();
         self.after_end(task, seq, state, &mut pending, effects);
+        self.end_pending(pending, effects);
+    }
+
+    /// Ends these jobs, and those that must end because of them.
+    pub(super) fn end_pending(&mut self, mut pending: Vec<End>, effects: &mut Effects) {
         while let Some((seq, state, reason, report)) = pending.pop() {
             let Some(task) = self.end_one(seq, state, reason, report, effects) else { continue };
             self.after_end(task, seq, state, &mut pending, effects);

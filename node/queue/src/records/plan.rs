@@ -8,6 +8,7 @@
 //! after too many failures, and closed once as many have finished as the owner wants.
 
 pub mod feed;
+mod input_sizes;
 mod names;
 pub(crate) mod needs;
 mod policy;
@@ -24,8 +25,8 @@ use moso_proto::rules::FaultThen;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
 
+pub use input_sizes::InputSizes;
 pub use names::NameSeries;
-pub use needs::InputSizes;
 pub use policy::{Pause, TaskPolicy};
 pub use progress::{MemoryEstimate, Sample, Stage, TaskProgress};
 pub use waste::{CpuUse, WasteLimits};

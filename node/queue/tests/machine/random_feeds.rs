@@ -97,7 +97,12 @@ struct Child {
 
 impl Child {
     fn new(case: &Case) -> Child {
+        Child::with_goal(case, 0)
+    }
+
+    fn with_goal(case: &Case, permille: u32) -> Child {
         let mut plan = Plan::default();
+        plan.policy.goal = permille;
         (plan.policy.scouts, plan.progress.feed) =
             (case.scouts, Some(Feed { trigger: case.trigger, ..Feed::default() }.into()));
         let class = ClassKey { queue: 1, cores: 1, ..ClassKey::default() };
@@ -285,4 +290,14 @@ fn a_divided_job_keeps_each_secondary_file_with_its_primary_one() {
     let parts: Vec<_> = parts.into_iter().map(|part| (part.files, part.secondary)).collect();
     assert_eq!(parts, [(3..5, vec![(1, 13..14), (0, 6..10)]), (5..6, vec![(0, 10..12), (1, 14..15)])]);
     assert!(rule.divide(&mut turn.commit.lists, &turn.slices[0], &files(3), (2, None)).is_err(), "no file is left");
+}
+
+#[test]
+fn a_goal_counts_once_the_source_is_complete() {
+    let mut child = Child::with_goal(&by_files(1, 0, false), 500);
+    [Op::Parent(4), Op::Turn(9), Op::Run(3)].into_iter().for_each(|op| child.run(op));
+    assert!(child.machine.task(TASK).unwrap().is_live());
+    [Op::Parent(9), Op::Turn(9)].into_iter().for_each(|op| child.run(op));
+    let counts = child.store.ended(&child.machine, TASK).unwrap().task.counts;
+    assert_eq!([JobState::Finished, JobState::Closed].map(|state| counts[state as usize]), [3, 2]);
 }

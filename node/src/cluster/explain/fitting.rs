@@ -8,6 +8,7 @@ use moso_queue::ClassKey;
 use moso_queue::dispatch::filter::{Mismatch, WorkerOffer};
 use moso_queue::dispatch::pick::offer_at;
 use moso_queue::meta::QueueEntry;
+use moso_queue::records::site_needs::STORAGE_CLOSED;
 use moso_queue::records::site_needs::SiteNeed;
 
 /// The workers that asked for work recently.
@@ -26,6 +27,11 @@ impl Fitting {
         let seen = workers.iter().flat_map(|workers| &workers.offers);
         let seen = seen.filter_map(|(offer, age_ms)| Some((offer_at(queue, offer.clone(), now_ms)?, *age_ms)));
         let mut seen: Vec<(WorkerOffer, u64)> = seen.collect();
+        // A closed storage concerns all pilots, so earlier requests say nothing.
+        let closed = seen.iter().filter(|(offer, _)| offer.tags.iter().any(|tag| **tag == *STORAGE_CLOSED));
+        if let Some(closed_ms) = closed.map(|(_, age_ms)| *age_ms).min().filter(|_| class.kind_of_work().is_some()) {
+            seen.retain(|(_, age_ms)| *age_ms <= closed_ms);
+        }
         let (coming, unfit) = provisioned(workers, queue, class, now_ms);
         if !unfit.is_empty() {
             // No more will come like those that have asked, so only the time counts that these still have.

@@ -154,8 +154,8 @@ class Grid:
 
 @contextmanager
 def running(shards: int) -> Iterator[Grid]:
-    """Starts a grid from the script's two arguments. Its directory is kept if the test fails."""
-    programs, panda = (Path(argument).absolute() for argument in sys.argv[1:])
+    """Starts a grid from the script's first two arguments. Its directory is kept if the test fails."""
+    programs, panda = (Path(argument).absolute() for argument in sys.argv[1:3])
     directory = tempfile.mkdtemp(prefix="moso-production-")
     print(f"data and logs are in {directory}", flush=True)
     os.chdir(directory)

@@ -1,14 +1,16 @@
-"""Runs the campaign with real pilots while a site fails and a node is killed. Start it with `tests/chain`."""
+"""Runs the campaign with real pilots while a site fails and the cluster is disturbed. Start it with `tests/chain`."""
 
 import itertools
 import re
 import subprocess
+import sys
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 
 import campaign
 from grid import HERE, SITES, Grid, running, wait_for
@@ -48,14 +50,35 @@ def take_over_nodes(grid: Grid) -> "dict[int, subprocess.Popen[str]]":
     """Restarts the nodes without `moso up`, which would stop all of them when one dies."""
     grid.up.terminate()
     grid.up.wait()
-    nodes = {}
-    for node in (1, 2, 3):
-        with open(f"cluster/node-{node}.log", "a") as log:
-            nodes[node] = grid.start(
-                [grid.programs / "moso-node", "--config", f"cluster/node-{node}.toml"], stdout=log, stderr=log
-            )
+    nodes = {node: start_node(grid, node) for node in (1, 2, 3)}
     grid.wait_until_ready()
     return nodes
+
+
+def start_node(grid: Grid, node: int) -> "subprocess.Popen[str]":
+    with open(f"cluster/node-{node}.log", "a") as log:
+        return grid.start([grid.programs / "moso-node", "--config", f"cluster/node-{node}.toml"], stdout=log, stderr=log)
+
+
+def restore(grid: Grid, nodes: "dict[int, subprocess.Popen[str]]") -> None:
+    for process in nodes.values():
+        process.kill()
+        process.wait()
+    for node in nodes:
+        Path(f"cluster/node-{node}").rename(f"lost-{node}")
+        command = ["restore", "--backup", "backup", "--config", f"cluster/node-{node}.toml"]
+        subprocess.run([grid.programs / "moso-node", *command], env=grid.env, check=True)
+    nodes |= {node: start_node(grid, node) for node in nodes}
+    grid.wait_until_ready()
+
+
+def upgrade(grid: Grid, nodes: "dict[int, subprocess.Popen[str]]", programs: Path) -> None:
+    grid.programs = programs
+    for node, process in nodes.items():
+        process.terminate()
+        process.wait()
+        nodes[node] = start_node(grid, node)
+        grid.wait_until_ready()
 
 
 def say(text: str) -> None:
@@ -94,6 +117,7 @@ class Factory:
 
 
 def main() -> None:
+    fault = sys.argv[3]
     with running(shards=64) as grid:
         nodes, software = take_over_nodes(grid), serve_software()
         # Each pilot takes only one job, so that it can be stopped as soon as that job has ended.
@@ -101,16 +125,19 @@ def main() -> None:
             grid.moso("queue", "set", f"Q_{site}", "timefloor=0")
         # By default, a lost pilot's job is retried after three hours.
         grid.moso("queue", "set", "Q_BNL", "lease_ttl_ms=150000")
+        if fault == "restore":
+            grid.moso("queue", "set", "Q_CERN", "lease_ttl_ms=240000")
         # The storages are directories, and the pilot reads file: URLs only from storages that count as local.
         grid.moso("queue", "set", "Q_CERN", "astorages=CERN", "astorages.read_lan=CERN,BNL", "astorages.pr=CERN,BNL")
         tasks = campaign.submit(grid, lambda text: for_generic_pilot(text, software))
         generation, simulation = tasks[:2]
         victim = next(shard["leader"] for shard in grid.moso("cluster")["shards"] if shard["shard"] == simulation >> SHARD_SHIFT)
         # There is no load balancer, so pilots use only the nodes that will survive.
-        del grid.urls[victim - 1]
+        if fault == "kill":
+            del grid.urls[victim - 1]
         factory = Factory(grid, tasks, software)
 
-        healthy, crashing, hanging = (Pilot(grid, "BNL", grid.urls[0], software, fault) for fault in ("", "crash", "hang"))
+        healthy, crashing, hanging = (Pilot(grid, "BNL", grid.urls[0], software, flaw) for flaw in ("", "crash", "hang"))
         wait_for("BNL has three jobs", lambda: all(pilot.said("received job") for pilot in (healthy, crashing, hanging)))
         factory.run_until("BNL has finished a job", healthy.is_spent)
         factory.run_until("a job hangs at BNL", lambda: any(hanging.directory.rglob("EVNT.*")))
@@ -119,10 +146,22 @@ def main() -> None:
         say("BNL has lost its pilots, except for one whose job crashes")
 
         factory.run_until("a pilot has a simulation job", lambda: any(map(factory.counts(simulation).get, LEASED)))
-        nodes[victim].kill()
-        say(f"killed node {victim}, which led the simulation's shard")
+        if fault == "kill":
+            nodes[victim].kill()
+            say(f"killed node {victim}, which led the simulation's shard")
+        elif fault == "upgrade":
+            upgrade(grid, nodes, Path(sys.argv[4]))
+            say("upgraded all nodes")
         factory.run_until("BNL has reported the crash", crashing.is_spent)
         crashing.process.kill()
+        if fault == "restore":
+            grid.moso("backup", "create", grid.directory / "backup")
+            before = factory.counts(simulation)["finished"]
+            factory.run_until("the simulation has gone on", lambda: factory.counts(simulation)["finished"] > before)
+            while factory.pilots:
+                factory.pilots.pop().process.kill()
+            restore(grid, nodes)
+            say("restored the backup")
 
         for step, task in zip(campaign.STEPS, tasks, strict=True):
             factory.run_until(f"the {step} is done", partial(grid.is_done, task))

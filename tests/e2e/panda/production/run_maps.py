@@ -9,6 +9,7 @@ import tempfile
 from pathlib import Path
 
 import campaign
+import sources
 from grid import HERE, SITES, Grid, Json, running, wait_for
 
 # The program of the example task. It writes its arguments to its output.
@@ -129,6 +130,7 @@ def main() -> None:
         pilot.complete(campaign.submit(grid), "managed")
         campaign.check(grid)
         manual(grid, pilot)
+        sources.check(grid)
 
 
 if __name__ == "__main__":

@@ -7,6 +7,7 @@ use crate::job::body::{Rules, TaskBody};
 use crate::job::check;
 use crate::job::compat::chain::{self, Follower};
 use crate::job::compat::split::{self, SplitRule};
+use crate::job::generate::destination;
 use crate::job::input::{names, rule, turn};
 use crate::job::needs::{self, Defaults};
 use crate::job::params::{self, Params, Reasons, TaskParams, queue_in};
@@ -26,6 +27,7 @@ use moso_proto::{TaskId, v1};
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
 use moso_queue::leader::feeding::{FeedState, ParentState, TURN_PAUSE_S};
 use moso_queue::records::plan::feed::{Feed, SourceState, Trigger};
+use std::collections::BTreeSet;
 
 /// The least number of jobs for which a growing task reserves IDs. A shard has IDs for a million such tasks.
 const RESERVED_JOBS: u32 = 1_000_000;
@@ -92,16 +94,30 @@ async fn draft(
     let to = task.turn.as_ref().and_then(|turn| turn.commit.transfer.as_ref()).map(|(to, _)| &**to);
     let brought = |to| format!("input is not at the task's sites: jobs will wait until Rucio has copied it to {to}");
     task.notes.extend(to.or(task.preference.bring_to.as_deref()).map(brought));
-    match service.sites(&task.body.site).iter().map(|site| site.is_open).max() {
-        Some(false) => task.notes.push("none of the task's sites is open at the moment: its jobs will wait".to_owned()),
-        Some(true) if service.able_sites(&task.body.site, &task.body).is_empty() => {
-            task.notes
+    task.notes.extend(site_notes(service, &task.body).await);
+    task.notes.extend(task.lost_writer.map(lost_writer_warning));
+    Ok(task)
+}
+
+/// Says what keeps the task from running at its sites, or from storing its outputs, at the moment.
+pub async fn site_notes(service: &PandaService, body: &TaskBody) -> Vec<String> {
+    let mut notes = Vec::new();
+    match service.sites(&body.site).iter().map(|site| site.is_open).max() {
+        Some(false) => notes.push("none of the task's sites is open at the moment: its jobs will wait".to_owned()),
+        Some(true) if service.able_sites(&body.site, body).is_empty() => {
+            notes
                 .push("no site of the task offers its ipConnectivity in wnconnectivity: its jobs will wait".to_owned());
         }
         _ => {}
     }
-    task.notes.extend(task.lost_writer.map(lost_writer_warning));
-    Ok(task)
+    for storage in BTreeSet::from_iter(destination::all(&body.params, body.rules)) {
+        if let Some(catalogue) = &service.catalogue
+            && catalogue.closed.has(&catalogue.rucio, &storage).await
+        {
+            notes.push(format!("the destination {storage} is closed for writing in Rucio, so jobs may fail: pause the task until it is open"));
+        }
+    }
+    notes
 }
 
 async fn check_outputs(service: &PandaService, task: &mut Prepared, reasons: &mut Reasons) -> Result<(), Refusal> {

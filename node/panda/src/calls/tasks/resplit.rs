@@ -65,6 +65,7 @@ pub async fn retry(
     };
     let Some(Divided { added, disk_mib, near, fed }) = divided else { return Ok(None) };
     check_template(&body, task.jobs + added)?;
+    Box::pin(service.check_names_again(task)).await?;
     let mut change = changes(service, task, &old, body, true).await?;
     let work = change.steps.iter_mut().find(|step| step.step == Role::Work.name());
     let work = work.expect("every task has a work step");

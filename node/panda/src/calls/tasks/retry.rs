@@ -1,11 +1,14 @@
 //! `task/retry` and `task/reactivate`: reruns the jobs that did not finish, with new parameters if there are any.
 
 use crate::calls::tasks::amend::{amend_and_count, changes, fixed, reject};
+use crate::calls::tasks::prepare::site_notes;
 use crate::calls::tasks::resplit::{self, LIMITS};
 use crate::calls::tasks::{NO_PERMISSION, WRONG_STATE, act, refused, steered};
 use crate::http::reply::{Done, Refusal, Reply};
+use crate::job::body::Rules;
 use crate::job::body::TaskBody;
 use crate::job::check;
+use crate::job::params::Reasons;
 use crate::job::params::{Params, queue_of};
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
@@ -46,7 +49,15 @@ pub async fn retry(service: &PandaService, call: &Call) -> Reply {
         let mut params: Params = old.clone().into_iter().chain(new.clone()).collect();
         warning.insert_str(0, &check::keep_planned(&old, &mut params));
     }
+    let is_changed = !new.is_empty();
     let mut done: Done = task.alone(service, retry_with(service, call, new)).await?;
+    if is_changed
+        && let Ok(Some(body)) = task.body_of(service, Role::Work).await
+        && body.rules == Rules::V0_5
+    {
+        let notes = service.environment(&body.params, body.rules, body.site.clone(), &mut Reasons::default()).notes;
+        warning.extend(notes.into_iter().chain(site_notes(service, &body).await).map(|note| format!("\n{note}")));
+    }
     done.message.push_str(&warning);
     Ok(done)
 }
@@ -157,6 +168,7 @@ pub async fn rerun(
     old: &Params,
     params: Params,
 ) -> Result<u64, Refusal> {
+    Box::pin(service.check_names_again(task)).await?;
     // A retry also asks a source again that has failed or was stopped.
     let is_fed = task.body_of(service, Role::Work).await?.is_some_and(|body| body.is_fed());
     let continues =

@@ -24,7 +24,7 @@ const CONSTANT: &str = "/jobParameters/3";
 fn example() -> Value {
     let input = |value: &str, name: &str, files: u32| {
         let file = |n: u32| {
-            json!({"lfn": format!("{name}.{n}"), "dataset": format!("set{}", n / 15), "fsize": 1 << 30, "events": 10,
+            json!({"lfn": format!("{name}.{n}"), "dataset": format!("mc.set{}", n / 15), "fsize": 1 << 30, "events": 10,
             "lumiblocknr": n % 2})
         };
         let files: Vec<_> = (0..files).map(file).collect();

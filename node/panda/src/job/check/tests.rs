@@ -154,7 +154,7 @@ fn only_a_container_that_will_not_be_filled_causes_a_warning() {
 
 /// The names in the first column of the tables under a heading of the manual.
 fn documented(heading: &str) -> Vec<&'static str> {
-    let page = include_str!("../../../docs/parameters.md");
+    let page = concat!(include_str!("../../../docs/parameters.md"), include_str!("../../../docs/other-parameters.md"));
     let section = page.split("\n## ").find(|section| section.starts_with(heading)).unwrap();
     let cells = section.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
     cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect()
@@ -204,6 +204,8 @@ fn each_key_in_pandas_source_is_obeyed_harmless_or_refused() {
     {
         let mut keys: Vec<&str> = found[kind].as_array().unwrap().iter().filter_map(Value::as_str).collect();
         assert!(keys.len() >= least, "{keys:?}");
+        // The data carousel looks for this key of an item in the task, where no client puts it.
+        keys.retain(|&key| key != "expand");
         keys.retain(|key| {
             !obeyed.contains(key) && !has(harmless, key) && REFUSED.iter().all(|(names, _)| !has(names, key))
         });

@@ -2,7 +2,6 @@
 
 use super::rule::{declared_events, has_primary};
 use crate::http::reply::Refusal;
-use crate::job::attempt::stem;
 use crate::job::body::{JobFiles, Rules, TaskBody};
 use crate::job::merge::{self, Finished};
 use crate::job::params::{self, Item, Params, Reasons, TaskParams, name_of, quote};
@@ -49,21 +48,22 @@ pub fn outputs_for<'a>(item: &Params, (job, report): &'a Finished) -> impl Itera
 }
 
 /// Removes one of `files` for each file that is `known`. A name may be listed twice on purpose.
-fn drop_known(files: &mut Vec<&Value>, known: &[InputFile], is_from_rucio: bool) {
-    let identity = |file: &Value| {
-        let name = name_of(file);
-        // A later attempt may have replaced a file that the task has already.
-        let has_attempt = stem(&name).ends_with(".root") && restored::attempt_of(&name).is_some();
-        match is_from_rucio {
-            true => format!("{}:{}", file["scope"], if has_attempt { stem(&name) } else { &name }),
-            false => name,
-        }
-    };
-    let mut counts = HashMap::<String, u32>::new();
-    known.iter().for_each(|file| *counts.entry(identity(&description(file))).or_default() += 1);
-    if !counts.is_empty() {
-        files.retain(|file| counts.get_mut(&identity(file)).filter(|left| **left > 0).map(|left| *left -= 1).is_none());
+/// `replaced` is `None` unless Rucio has listed the files, in which case all attempts at a file count as that file.
+fn drop_known(files: &mut Vec<&Value>, known: &[InputFile], replaced: Option<&[String]>) {
+    if known.is_empty() {
+        return;
     }
+    let key = |file: &Value| (file["scope"].to_string(), name_of(file));
+    let known: Vec<_> = known.iter().map(|file| key(&description(file))).collect();
+    let names = known.iter().map(|(_, name)| name).chain(replaced.unwrap_or_default()).cloned();
+    let names = names.chain(files.iter().map(|file| name_of(file))).collect();
+    let version = restored::versions(&names);
+    let identity =
+        |(scope, name): (String, String)| replaced.map(|_| format!("{scope}:{}", version(&name).0)).unwrap_or(name);
+    let mut counts = HashMap::<String, u32>::new();
+    known.into_iter().for_each(|file| *counts.entry(identity(file)).or_default() += 1);
+    files
+        .retain(|file| counts.get_mut(&identity(key(file))).filter(|left| **left > 0).map(|left| *left -= 1).is_none());
 }
 
 /// What a source has found for the primary input.
@@ -73,11 +73,13 @@ pub struct Found<'a> {
     /// The length of the task's list, and those of its rows that may be among `files`.
     pub listed: u32,
     pub known: &'a [InputFile],
+    /// The names that the listing has left out in favour of later attempts.
+    pub replaced: &'a [String],
 }
 
 /// The rows to append to the primary list.
 pub fn primary(body: &TaskBody, found: Found<'_>, rng: &mut impl Rng) -> Result<Vec<InputFile>, Refusal> {
-    let (Found { mut files, storages, listed, known }, task) = (found, TaskParams::of(&body.params));
+    let (Found { mut files, storages, listed, known, replaced }, task) = (found, TaskParams::of(&body.params));
     if !has_primary(&body.params) {
         let events = Some(SplitRule::without_input(&task).events_in);
         return Ok(Vec::from_iter((listed == 0).then(|| InputFile { events, ..InputFile::default() })));
@@ -87,7 +89,7 @@ pub fn primary(body: &TaskBody, found: Found<'_>, rng: &mut impl Rng) -> Result<
     let (item, passes) = (Item::of(map), select::filter(map, Rules::V0_5)?);
     select::check_splittable(&item)?;
     files.retain(|file| passes(file) && !(task.skip_empty_input && select::events_in(file, None, false) == Some(0)));
-    drop_known(&mut files, known, !map.is_empty() && !map.contains_key("files"));
+    drop_known(&mut files, known, (!map.is_empty() && !map.contains_key("files")).then_some(replaced));
     let skipped = select::offset(map).saturating_sub(listed as usize).min(files.len());
     for sample in files[skipped..].chunk_by_mut(|one, next| !item.expand || one["dataset"] == next["dataset"]) {
         if item.random {
@@ -135,6 +137,40 @@ pub fn secondary(params: &Params, rng: &mut impl Rng) -> Result<Vec<(u16, Vec<In
         ));
     }
     reasons.finish().map(|()| supplies)
+}
+
+/// The task's supplies, followed by the files that a new listing has in addition. Empty if there are no such files.
+pub fn grown_supplies(
+    mut known: Vec<(u16, Vec<InputFile>)>,
+    listed: &[(u16, Vec<InputFile>)],
+    replaced: &[String],
+) -> Result<Vec<(u16, Vec<InputFile>)>, Refusal> {
+    let dataset = |files: &[InputFile]| files.first().map(|file| description(file)["dataset"].clone());
+    let mut has_grown = false;
+    for of_input in known.chunk_by_mut(|one, next| one.0 == next.0) {
+        let listed: Vec<_> = listed
+            .iter()
+            .filter(|supply| supply.0 == of_input[0].0)
+            .map(|(_, files)| (dataset(files), files))
+            .collect();
+        let is_single = of_input.len() == 1 && listed.len() == 1;
+        for (_, files) in of_input {
+            let own = dataset(files);
+            let found: Vec<_> = listed
+                .iter()
+                .filter(|(set, _)| is_single || *set == own)
+                .flat_map(|(_, files)| *files)
+                .map(description)
+                .collect();
+            let mut new = found.iter().collect();
+            drop_known(&mut new, files, Some(replaced));
+            for file in new {
+                files.push(row(file)?);
+                has_grown = true;
+            }
+        }
+    }
+    Ok(if has_grown { known } else { Vec::new() })
 }
 
 /// The files of the job with this slice. `row` finds a row of the task's lists.

@@ -37,7 +37,7 @@ fn word(rng: &mut StdRng, primary: &str) -> String {
         0 => format!("{}{form}", pick(rng, &streams)),
         1 => format!("{},{}{form}", pick(rng, &streams), pick(rng, &streams)),
         2 => format!("{}/F", pick(rng, &streams[..2])),
-        3 => pick(rng, &streams[1..]).to_owned(),
+        3 => pick(rng, &streams[2..]).to_owned(),
         4 => format!("SEQNUMBER/M[{}]", formula(rng, 4)),
         5 => pick(rng, &["HOME", "PATH/a/b", "list[0]", "DIR:-${SN}", "SEQNUMBER/T"]).to_owned(),
         _ => pick(rng, &numbers).to_owned(),

@@ -24,8 +24,13 @@ pub fn sample(jobs: Range<u32>) -> impl Iterator<Item = u32> {
 }
 
 fn fixed_names(step: &Generator<'_>, position: u32) -> Vec<FileName> {
+    fixed_names_of(step, position, &["output", "log"])
+}
+
+/// The names of a job's files of these kinds that do not depend on the task's ID.
+pub fn fixed_names_of(step: &Generator<'_>, position: u32, kinds: &[&str]) -> Vec<FileName> {
     let [mut one, other] = [1, 2].map(|task| {
-        spec::files(&step.spec(task, position, 1, ""), &["output", "log"])
+        spec::files(&step.spec(task, position, 1, ""), kinds)
             .map(|file| (scope_and_name(&spec::text(file, "dataset")).0, spec::text(file, "lfn")))
             .filter(|(scope, name)| !scope.is_empty() && !name.is_empty() && !name.contains("regex|"))
             .collect::<Vec<_>>()

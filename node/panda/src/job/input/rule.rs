@@ -56,7 +56,7 @@ fn limits(body: &TaskBody, task: &TaskParams<'_>, default_bytes: u64) -> Limits 
     // Only what pilots copy is limited by default.
     let default_bytes = (default_bytes > 0 && primary(&body.params).is_some()).then_some(default_bytes);
     let (ranges, bytes) = match (count, range_events) {
-        (Some(count), _) => (count, None),
+        (Some(count), _) => (count, bytes.filter(|_| task.respect_lb)),
         (None, Some(events)) => (select::spans(task, events), bytes),
         (None, None) if bytes.is_some() || task.respect_lb => (max.unwrap_or(FILES_MAX), bytes.or(default_bytes)),
         (None, None) => (max.unwrap_or(1), default_bytes),

@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use serde_json::{Value, json};
 
 fn new_files(body: &TaskBody, files: Vec<&Value>, known: &[InputFile]) -> Result<Vec<InputFile>, Refusal> {
-    let found = Found { files, storages: &|_| Vec::new(), listed: known.len() as u32, known };
+    let found = Found { files, storages: &|_| Vec::new(), listed: known.len() as u32, known, replaced: &[] };
     files::primary(body, found, &mut SmallRng::seed_from_u64(1))
 }
 
@@ -135,4 +135,22 @@ fn names_are_compared_by_pattern_and_range() {
     }
     let sample = Vec::from_iter(names::sampled(&body("a${SN}", 0), 5..1_000, true).into_iter().map(|(_, name)| name));
     assert_eq!((sample.len(), &*sample[0], &*sample[249]), (250, "a000006", "a001000"));
+}
+
+#[test]
+fn a_later_listing_adds_only_files_of_which_no_version_is_known() {
+    let supply = |names: &str| {
+        vec![(
+            0,
+            Vec::from_iter(names.split(' ').map(|name| InputFile {
+                description: json!({"lfn": name}).to_string().into(),
+                ..InputFile::default()
+            })),
+        )]
+    };
+    let grown = |listed| {
+        files::grown_supplies(supply("b.txt c.txt.2 d.txt.2 part.1"), &supply(listed), &["c.txt".into()]).unwrap()
+    };
+    assert_eq!(grown("b.txt.2 c.txt.3 d.txt.1798761601"), []);
+    assert_eq!(grown("a.txt b.txt part.2"), supply("b.txt c.txt.2 d.txt.2 part.1 a.txt part.2"));
 }

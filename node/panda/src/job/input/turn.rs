@@ -67,7 +67,7 @@ pub fn load(body: &mut TaskBody, turn: &Turn, position: u32) {
     let (primary, base) = turn.files();
     let row = |list, n: u32| match list {
         List::Primary => primary.get((n - base) as usize),
-        List::Secondary => turn.secondary.get(n as usize),
+        List::Secondary => turn.secondary.get((n - turn.commit.lists.secondary().start) as usize),
     };
     if let Some(slice) = turn.slices.get((position - turn.first_job) as usize) {
         body.jobs.insert(position, files::of_job(body, slice.clone(), row));

@@ -95,7 +95,7 @@ parameters! {
         "memory" => memory: u32,
         "baseRamCount" => base_ram_count: u32,
         "walltime" => walltime: Walltime,
-        "maxWalltime" => max_walltime: u32,
+        "maxWalltime" => max_walltime: Amount,
         "ramUnit" => ram_unit: MemoryUnit,
         "ramCountUnit" => ram_count_unit: MemoryUnit,
         "workDiskCount" => work_disk_count: Count,
@@ -173,11 +173,8 @@ impl<'a> TaskParams<'a> {
 
     /// Maximum run time of each job, in seconds. 0: not given.
     pub fn wall_time_s(&self) -> u32 {
-        if self.max_walltime == 0 {
-            self.walltime.limit_s
-        } else {
-            self.max_walltime.saturating_mul(3_600).min(WALL_TIME_S_MAX)
-        }
+        self.max_walltime
+            .map_or(self.walltime.limit_s, |hours| ((hours * 3_600.0).round() as u32).clamp(1, WALL_TIME_S_MAX))
     }
 
     /// The part of the jobs that must finish, in thousandths. 0: all. Clients give a percentage.

@@ -66,7 +66,8 @@ impl PandaService {
             return Err(Refusal::new("the task has no PanDA parameters"));
         };
         body.site = queue_name(&self.view(), state.queue);
-        if state.jobs == 0 {
+        let is_deferred = state.jobs == 0 && body.source.is_some_and(|source| source.is_unchecked);
+        if is_deferred {
             self.check_not_draining(&body.site)?;
         }
         let is_streamed = state.feed.trigger == Trigger::ParentsOutput;
@@ -78,8 +79,7 @@ impl PandaService {
         let lists = body.params.clone();
         let (mut turn, notes) = self.next_turn(task.0, &mut body, lists, state).await?;
         let jobs = state.jobs..state.jobs + turn.commit.jobs;
-        let is_unchecked = body.source.is_some_and(|source| source.is_unchecked) && jobs.contains(&0);
-        let warning = if is_unchecked { self.prepare_outputs(&body).await? } else { None };
+        let warning = if is_deferred && !jobs.is_empty() { self.prepare_outputs(&body).await? } else { None };
         self.check_output_names(Some(task.0), &body, &state.names, jobs.clone()).await?;
         let is_open = turn.commit.source == SourceState::Open && TaskParams::of(&body.params).run_until_closed;
         let notes = Vec::from_iter(warning.map(super::lost_writer_warning).into_iter().chain(notes)).join("; ");

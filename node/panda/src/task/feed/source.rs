@@ -28,7 +28,11 @@ struct Gathered {
     outputs: Option<Vec<Value>>,
     /// The end of the primary list: at least what is not split, and what may have been found again.
     known: Vec<InputFile>,
+    /// The task's supplies, if the secondary inputs have been listed. Empty the first time.
+    supplies: Option<Vec<(u16, Vec<InputFile>)>>,
     is_last: bool,
+    /// The parent may not have written anything yet, so that neither files nor datasets need to exist.
+    awaits_parent: bool,
 }
 
 impl PandaService {
@@ -62,24 +66,50 @@ impl PandaService {
         let (asked, item) = (TaskParams::of(&body.params), params::primary(&body.params));
         let parent = state.parent.as_ref().filter(|_| body.source.is_some_and(|source| source.reads_parent));
         let may_grow = asked.run_until_closed || state.parent.as_ref().is_some_and(|parent| !parent.has_ended);
+        let awaits_parent = body.source.is_some_and(|source| source.has_parents_counts)
+            && state.parent.as_ref().is_some_and(|parent| !parent.has_ended || parent.unread.end == 0);
         // This comes before the listing, which could otherwise miss the last files.
-        let is_last = match (&self.catalogue, item.filter(|item| !item.contains_key("files"))) {
-            _ if parent.is_some() => !may_grow,
-            (Some(catalogue), Some(item)) if may_grow => catalogue.is_closed(&Item::of(item)).await?,
-            _ => true,
-        };
-        let wanted = Wanted {
-            primary: parent.is_none(),
-            secondary: state.feed.lists.supplies.is_empty(),
-            may_be_empty: !is_last || state.jobs > 0,
-            in_detail: asked.respect_lb || asked.order_by_lb,
-        };
-        let mut gathered = Gathered { is_last, ..Gathered::default() };
-        if wanted.primary || wanted.secondary {
+        let (is_listed, is_last) =
+            match (&self.catalogue, item.filter(|item| !item.contains_key("files")).map(Item::of)) {
+                _ if parent.is_some() => (false, !may_grow),
+                (Some(catalogue), Some(item)) if awaits_parent && !catalogue.exists(&item).await? => {
+                    (false, state.parent.as_ref().is_some_and(|parent| parent.has_ended))
+                }
+                (Some(catalogue), Some(item)) if may_grow => (true, catalogue.is_closed(&item).await?),
+                _ => (true, true),
+            };
+        // A retry of the parent, or a reload of the input, may have added secondary files that belong to the new primary ones.
+        let (supplies, trigger) = (&state.feed.lists.supplies, state.feed.trigger);
+        let needs_supplies = supplies.is_empty() || is_last && trigger != Trigger::ParentsOutput;
+        let mut gathered = Gathered { is_last, awaits_parent, ..Gathered::default() };
+        if is_listed || needs_supplies {
             gathered.lists = self.lengthen(lists).await?;
         }
-        if let Some(catalogue) = &self.catalogue {
+        if let Some(catalogue) = self.catalogue.as_ref().filter(|_| is_listed) {
+            let wanted = Wanted {
+                primary: true,
+                secondary: false,
+                may_be_empty: !is_last || state.jobs > 0 || awaits_parent,
+                in_detail: asked.respect_lb || asked.order_by_lb,
+                awaits_counts: !is_last
+                    && rule::declared_events(&asked).is_none()
+                    && rule::of(body, 0).limits.needs_counts(),
+            };
             gathered.listed = catalogue.list(&mut gathered.lists, Rules::V0_5, wanted).await?;
+        }
+        let has_nothing = awaits_parent && trigger == Trigger::ParentsEnd && params::inputs(&gathered.lists).is_empty();
+        if needs_supplies && !has_nothing {
+            if let Some(catalogue) = &self.catalogue {
+                let listed = catalogue
+                    .list(&mut gathered.lists, Rules::V0_5, Wanted { secondary: true, ..Wanted::default() })
+                    .await?;
+                gathered.listed.notes.extend(listed.notes);
+                gathered.listed.replaced.extend(listed.replaced);
+            }
+            let known = gathered.supplies.insert(Vec::new());
+            for supply in supplies {
+                known.push((supply.input, self.input_files(task, List::Secondary, supply.files.clone()).await?));
+            }
         }
         if let Some((parent, item)) = parent.zip(item) {
             gathered.outputs = Some(self.outputs_of(parent, item).await?);
@@ -129,12 +159,21 @@ impl Gathered {
             None => self.listed.storages(file).to_vec(),
         };
         let (count, known) = (found.len(), if self.outputs.is_some() { &[][..] } else { &self.known });
-        let files = files::primary(body, Found { files: found, storages: &storages, listed: lists.files, known }, rng)?;
-        let secondary = if lists.supplies.is_empty() { files::secondary(&self.lists, rng)? } else { Vec::new() };
+        let replaced = &self.listed.replaced;
+        let files = files::primary(
+            body,
+            Found { files: found, storages: &storages, listed: lists.files, known, replaced },
+            rng,
+        )?;
+        let secondary = match self.supplies {
+            None => Vec::new(),
+            Some(known) if known.is_empty() => files::secondary(&self.lists, rng)?,
+            Some(known) => files::grown_supplies(known, &files::secondary(&self.lists, rng)?, replaced)?,
+        };
         let unsplit = self.known.split_off(self.known.len() - state.unsplit().len());
         let turn = turn::split(body, state, unsplit, Delivery { files, secondary, is_last }, defaults)?;
         let is_empty = turn.commit.source == SourceState::Complete && state.jobs + turn.commit.jobs == 0;
-        if is_empty && self.outputs.is_none() && rule::has_primary(&body.params) {
+        if is_empty && !self.awaits_parent && self.outputs.is_none() && rule::has_primary(&body.params) {
             select::check_primary(&params::primary(&body.params).map(Item::of).unwrap_or_default(), count, 0)?;
         }
         self.listed.notes.extend(turn::notes(body, &turn, defaults));

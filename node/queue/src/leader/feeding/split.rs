@@ -129,7 +129,8 @@ impl Iterator for Splitter<'_> {
                 None if self.has_enough || self.is_last => break,
                 None => return None,
             };
-            let more_bytes = next.file.bytes.filter(|_| end.event == 0);
+            // As in PanDA, each range counts with the size of its whole file.
+            let more_bytes = next.file.bytes;
             if (next.file.section, next.file.group) != (first.file.section, first.file.group)
                 || !is_usable(next)
                 || exceeds(end.events - start.events, next.events, limits.events)

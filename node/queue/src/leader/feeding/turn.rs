@@ -19,7 +19,7 @@ pub struct Rule {
 #[derive(Clone, Debug, Default)]
 pub struct Delivery {
     pub files: Vec<InputFile>,
-    /// The supplies, each with the number of its input. Only the first turn has them.
+    /// The supplies, each with the number of its input. A later turn has them only if some have grown, and then all.
     pub secondary: Vec<(u16, Vec<InputFile>)>,
     /// No more files are expected, so the last job may be short.
     pub is_last: bool,
@@ -59,13 +59,17 @@ impl Rule {
             first_job: state.jobs,
             ..Turn::default()
         };
+        let base = lists.secondary().end;
+        if !delivery.secondary.is_empty() {
+            lists.supplies.clear();
+        }
         for (input, files) in delivery.secondary {
-            let (start, sizes) = (turn.secondary.len() as u32, files.iter().filter_map(|file| file.bytes));
+            let (start, sizes) = (base + turn.secondary.len() as u32, files.iter().filter_map(|file| file.bytes));
             let (total_bytes, largest_bytes) = (sizes.clone().fold(0, u64::saturating_add), sizes.max().unwrap_or(0));
             lists.supplies.push(Supply {
                 input,
                 files: start..start + files.len() as u32,
-                used: 0,
+                used: state.feed.lists.supplies.get(lists.supplies.len()).map_or(0, |old| old.used),
                 total_bytes,
                 largest_bytes,
             });
@@ -191,7 +195,7 @@ impl Turn {
     /// all others. `pause_s` is the time until the next turn.
     pub fn commands(self, mut token: u64, mut random: u64, pause_s: u32) -> impl Iterator<Item = Fed> {
         let primary = (self.base..).zip(self.files).skip((self.stored - self.base) as usize);
-        let secondary = (0..).zip(self.secondary).map(|(n, file)| (List::Secondary, n, file));
+        let secondary = self.commit.lists.secondary().zip(self.secondary).map(|(n, file)| (List::Secondary, n, file));
         let mut files = primary.map(|(n, file)| (List::Primary, n, file)).chain(secondary);
         let (mut slices, mut commit) = ((self.first_job..).zip(self.slices), Some(self.commit));
         std::iter::from_fn(move || {

@@ -58,6 +58,10 @@ impl Machine {
         (feed.source, feed.lists, feed.note) = (commit.source, commit.lists, commit.note);
         if commit.source != SourceState::Open {
             self.drop_needless_scouts(task, effects);
+            // The goal counts only now that the number of jobs is final.
+            let mut pending = Vec::new();
+            self.weigh(task, &mut pending, effects);
+            self.end_pending(pending, effects);
         }
     }
 
@@ -76,6 +80,9 @@ impl Machine {
 
     fn add_fed_jobs(&mut self, task: u64, commit: &Commit, effects: &mut Effects) {
         let start = self.tasks[&task].jobs;
+        if let Some(work) = self.tasks.edit_if(task, |work| work.stage() == Some(Stage::Reached)) {
+            work.resume("");
+        }
         if start == 0 && commit.expected_s > 0 {
             self.reclass_task(task, |key| key.expected_s = commit.expected_s, effects);
         }

@@ -84,6 +84,13 @@ pub struct Lists {
     pub warning: Box<str>,
 }
 
+impl Lists {
+    /// The rows of the current supplies. Those before them are shorter copies, to which older slices refer.
+    pub fn secondary(&self) -> Range<u32> {
+        self.supplies.first().zip(self.supplies.last()).map_or(0..0, |(first, last)| first.files.start..last.files.end)
+    }
+}
+
 /// The most events, and the most input to copy, that any job has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Largest {

@@ -5,7 +5,6 @@ use crate::base::limits::WALL_TIME_S_MAX;
 use crate::records::class::ClassKey;
 use crate::records::job::Report;
 use moso_proto::pilot::{self, error};
-use serde::{Deserialize, Serialize};
 
 /// After a pilot has run out of time, the next attempt expects this percentage of the time that the job had.
 const MORE_TIME_PERCENT: u64 = 150;
@@ -13,15 +12,6 @@ const MORE_TIME_PERCENT: u64 = 150;
 const MORE_MEMORY: Then = Then::Memory { percent: 150, most_mib: 0 };
 /// Below this input, what a job needs says little about a larger one, MiB.
 const SCALED_FROM_MIB: u32 = 1_024;
-
-/// The input that the jobs of an array copy to their workers, and that is added to the disk that they need.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct InputSizes {
-    /// Of each job but the larger ones. In a task's record: the part of its class's disk that is for input.
-    pub usual_mib: u32,
-    /// Position and input of jobs that have more. Empty in a task's record.
-    pub larger: Vec<(u32, u32)>,
-}
 
 pub(crate) fn lacked_memory(report: &Report) -> bool {
     report.errors.iter().any(|(_, code, _)| error::NO_MEMORY.contains(&code.saturating_abs()))
