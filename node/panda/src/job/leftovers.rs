@@ -53,6 +53,7 @@ pub struct Names {
     shapes: BTreeSet<String>,
     may_lack_jobs: bool,
     has_regex: bool,
+    is_reserved: bool,
 }
 
 /// Whether the name has the task's ID as a number of its own, which keeps it apart from those of other tasks.
@@ -65,6 +66,11 @@ impl Names {
     /// `may_lack_jobs`: the same input may have been split into more jobs before the restore.
     pub fn new(task: u64, dataset: &str, may_lack_jobs: bool) -> Names {
         Names { task, is_own_dataset: has_task_id(dataset, task), may_lack_jobs, ..Names::default() }
+    }
+
+    /// Says whether other tasks were refused the names of its jobs.
+    pub fn reserved(self, is_reserved: bool) -> Names {
+        Names { is_reserved, ..self }
     }
 
     /// Adds an output by a name that ends with the number of an attempt.
@@ -100,7 +106,7 @@ impl Names {
         let forms = [file, stem(file)];
         let is_named = forms.iter().any(|name| self.stems.contains(*name));
         let is_alike = forms.iter().any(|name| self.shapes.contains(&self.shape(name)));
-        if (is_alike && has_task_id(file, self.task)) || (is_named && self.is_own_dataset) {
+        if (is_alike && has_task_id(file, self.task)) || (is_named && (self.is_own_dataset || self.is_reserved)) {
             Writer::ThisTask
         } else if is_named || (is_alike && (self.may_lack_jobs || self.is_own_dataset)) || self.has_regex {
             // Any task may have had more jobs, if it was retried in smaller ones after the backup.
@@ -161,7 +167,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_task_id_proves_who_has_written_a_file() {
+    fn a_reserved_name_is_the_tasks_own() {
+        let mut names = Names::new(77, "all", true).reserved(true);
+        names.add("a.01.2", true);
+        assert_eq!(["a.01.3", "a.02"].map(|file| names.writer(file)), [ThisTask, Unknown]);
+    }
+
+    #[test]
+    fn otherwise_only_the_task_id_proves_who_has_written_a_file() {
         for (output, dataset, may_lack_jobs, file, writer) in [
             ("a.77._01.root.2", "all", false, "a.77._01.root", ThisTask),
             ("a.77._01.root.2", "all", false, "a.77._09.root.1800000001", ThisTask),

@@ -4,11 +4,12 @@
 //! attempts.
 
 use crate::http::reply::Refusal;
-use crate::job::body::Body;
+use crate::job::body::{Body, Rules};
 use crate::job::leftovers::{Names, Replaced, Writer};
 use crate::job::progress::of_state;
 use crate::job::report;
 use crate::job::spec::{self, Role};
+use crate::job::template::Template;
 use crate::rucio::outputs::{BATCH, Dataset};
 use crate::service::PandaService;
 use moso_proto::v1::TaskView;
@@ -54,11 +55,12 @@ async fn names_of(
     may_lack_jobs: bool,
 ) -> BTreeMap<String, Names> {
     let (mut names, generator) = (BTreeMap::<String, Names>::new(), body.generator());
+    let is_reserved = matches!(body, Body::Task(step) if step.rules == Rules::V0_5 && !Template::parse(&step.params, step.role).names_need_input());
     for index in 0..jobs.max(1) {
         for file in spec::files(&generator.spec(task.0, index, 2, ""), &["output"]) {
             let entry = names.entry(Dataset::of(file, task.0).name);
             entry
-                .or_insert_with_key(|dataset| Names::new(task.0, dataset, may_lack_jobs))
+                .or_insert_with_key(|dataset| Names::new(task.0, dataset, may_lack_jobs).reserved(is_reserved))
                 .add(&spec::text(file, "lfn"), finished.contains(&index));
         }
         // On a small machine this thread also answers heartbeats.
