@@ -106,7 +106,7 @@ async fn an_import_follows_its_source_and_keeps_what_operators_have_set() {
     says(&cluster, &format!("{import} --dry-run"), &["299 created, 1 changed", "keeps the locally set maxrss"]).await;
     assert_eq!(version(&cluster).await, before);
     says(&cluster, &import, &["299 created, 1 changed"]).await;
-    assert_eq!(json(&cluster, &format!("{import} --only Q1")).await["queues"][0]["unsupported"], json!(["corepower"]));
+    assert_eq!(json(&cluster, &format!("{import} --only Q1")).await["queues"][0]["unsupported"], json!([]));
     let data = pilots_read(&cluster, "Q1").await;
     assert_eq!([&data["corecount"], &data["maxtime"], &data["maxwdir"]], [8, 0, 100_000_000]);
     assert_eq!((&data["status"], &data["hc_suite"]), (&json!("brokeroff"), &json!(["AFT", "PFT"])));
