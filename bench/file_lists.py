@@ -31,8 +31,8 @@ class Node:
         stack.callback(up.terminate)
         cluster = json.loads("".join(takewhile(lambda line: line != "}\n", up.stdout or ())) + "}")
         self.url = f"http://{cluster['panda'][0]}/api/v1"
-        (child,) = "".join(path.read_text() for path in Path(f"/proc/{up.pid}/task").glob("*/children")).split()
-        self.process = Path("/proc", child)
+        children = "".join(path.read_text() for path in Path(f"/proc/{up.pid}/task").glob("*/children")).split()
+        (self.process,) = (Path("/proc", pid) for pid in children if Path("/proc", pid, "comm").read_text() == "moso-node\n")
         subprocess.run([programs / "moso", "queue", "create", "Q"], env=env, check=True, capture_output=True)
         self.tasks: list[int] = []
 
