@@ -162,6 +162,11 @@ impl Rucio {
         self.make(&["dids", to.0, to.1, "dids"], &json!({ "dids": [{ "scope": scope, "name": name }] })).await
     }
 
+    /// Whether Rucio knows a file, dataset or container of this name.
+    pub async fn exists(&self, scope: &str, name: &str) -> Result<bool> {
+        Ok(self.record(scope, name).await?.is_some())
+    }
+
     /// Whether a dataset takes further files.
     pub async fn is_open(&self, scope: &str, name: &str) -> Result<bool> {
         Ok(self.record(scope, name).await?.and_then(|set| set.is_open).unwrap_or(true))

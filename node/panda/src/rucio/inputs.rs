@@ -223,10 +223,9 @@ impl Catalogue {
     /// Whether Rucio knows all the datasets that an input names.
     pub async fn exists(&self, item: &Item<'_>) -> Result<bool, Refusal> {
         for (scope, name) in sets(&self.rucio, &item.dataset).await? {
-            match self.rucio.is_open(&scope, &name).await {
-                Err(error) if error.is_missing() => return Ok(false),
-                found => found?,
-            };
+            if !self.rucio.exists(&scope, &name).await? {
+                return Ok(false);
+            }
         }
         Ok(true)
     }

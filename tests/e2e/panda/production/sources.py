@@ -24,6 +24,7 @@ class Task:
         return self.grid.request(f"{self.grid.urls[0]}/api/v1/{name}", token, body).json()
 
     def info(self) -> Json:
+        assert self.id, self.message
         return self.call(f"task/get_detailed_info?task_id={self.id}")["data"]
 
     def ask(self) -> Any:
