@@ -318,7 +318,7 @@ async fn two_tasks_cannot_share_an_output() {
     let first = submit("ann", "Q_CERN").await;
     for user in ["ann", "bob"] {
         let refused = submit(user, "Q_BNL").await.to_string();
-        assert!(refused.contains(&format!("task {}", first["data"])), "{refused}");
+        assert!(refused.contains(&format!("task {} also writes", first["data"])), "{refused}");
     }
     let file = json!({"000001.txt": {"guid": "", "fsize": 5, "adler32": "0123abcd"}}).to_string();
     let job = acquired_at(address, "Q_CERN").await;
@@ -326,6 +326,18 @@ async fn two_tasks_cannot_share_an_output() {
     assert_eq!(grid.cluster.ended_task(first["data"].as_u64().unwrap()).await.state, "done");
     let refused = submit("ann", "Q_BNL").await.to_string();
     assert!(refused.contains("user.mock:000001.txt already exists"), "{refused}");
+
+    // A name that is taken after the submission is found at registration.
+    let output = json!({"type": "template", "param_type": "output", "value": "late.txt", "dataset": "user.mock.late/"});
+    let task =
+        json!({"taskName": "late", "userName": "bob", "site": "Q_BNL", "noInput": true, "jobParameters": [output]});
+    let late = post(address, "/api/v1/task/submit", &json!({ "task_parameters": task })).await.json();
+    grid.python("out = c.add_replica('CERN', 'user.mock', 'late.txt', 5, '0123abcd', meta={'guid': 'a' * 32})").await;
+    let report = json!({"job_status": "finished", "job_output_report": file.replace("000001", "late")});
+    update(address, &acquired_at(address, "Q_BNL").await, report).await;
+    let ended = grid.cluster.ended_task(late["data"].as_u64().unwrap()).await;
+    assert!(ended.state == "finished" && ended.verdict.contains("to another file"), "{ended:?}");
+    assert_eq!(grid.content("user.mock.late").await, (Vec::new(), json!([])));
 }
 
 #[needs(rucio)]
