@@ -42,6 +42,10 @@ fn added(released: &[Sample]) -> Vec<(&'static str, Vec<u8>)> {
     let rerun = &extended("command/again-outdated", &[])[1..];
     let rerun_all =
         [&[32, 9, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0][..], &(rerun.len() as u32).to_le_bytes(), rerun].concat();
+    let update = |bytes: &[u8]| [&[18][..], &(bytes.len() as u32).to_le_bytes(), bytes].concat();
+    let files = [1, 0, 0, 1, 5, 1, 6, 7, 8, 1, 1, b'A', 1, b'f'];
+    let slices = [1, 0, 0, 1, 2, 3, 1, 4, 1, 0, 0, 1];
+    let commit = [1, 1, 1, 1, 0, 6, 0, 0, 1, 0, 0, 1, 1, 5, 5, 0, 4, 1, 0, 0, 1, 1, 0, 0, 9, 0];
     let build_request = [0xff, 1, 1, 3, 0, 0, 0, 1, 1, 7];
     vec![
         ("command/again-build_request", extended("command/again-outdated", &build_request)),
@@ -51,6 +55,9 @@ fn added(released: &[Sample]) -> Vec<(&'static str, Vec<u8>)> {
         ("command/retention-history", vec![33, 4, 0, 0, 0, 1, 1, 5, 9]),
         ("command/retention-expired", vec![33, 3, 0, 0, 0, 1, 2, 9]),
         ("command/update-set", vec![18, 5, 0, 0, 0, 1, 14, 1, 0, 3]),
+        ("command/update-fed", update(&[&[1, 15, 1, 2, 3, 4][..], &files, &slices, &commit].concat())),
+        ("command/update-pending_outputs", update(&[1, 16, 7, 1, 2, b'[', b']'])),
+        ("command/update-settled_outputs", update(&[1, 17, 1, 7, 1])),
     ]
 }
 
