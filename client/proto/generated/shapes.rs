@@ -123,6 +123,11 @@ impl Shape for v1::ObjectKey {}
 impl Shape for v1::ObjectList {}
 impl Shape for v1::OutputChunk {}
 impl Shape for v1::OutputRequest {}
+impl Shape for v1::OwnerTokenRequest {
+    const LISTS: &'static [List] = &[
+        List { path: &[1, 1], max: 10000, name: "queues" },
+    ];
+}
 impl Shape for v1::PauseScheduleRequest {}
 impl Shape for v1::PlanRequest {
     const LISTS: &'static [List] = &[
@@ -133,7 +138,10 @@ impl Shape for v1::PlanRequest {
     ];
 }
 impl Shape for v1::PutObjectRequest {}
+impl Shape for v1::RankRequest {}
 impl Shape for v1::RescheduleRequest {}
+impl Shape for v1::ScheduleAuthor {}
+impl Shape for v1::ScheduleAuthors {}
 impl Shape for v1::ScheduleKey {}
 impl Shape for v1::ScheduleList {}
 impl Shape for v1::ScheduleSpec {
@@ -190,6 +198,7 @@ impl Shape for v1::SubmitRequest {
 }
 impl Shape for v1::TaskIds {}
 impl Shape for v1::TaskList {}
+impl Shape for v1::TaskRank {}
 impl Shape for v1::TaskRequest {}
 impl Shape for v1::TaskSubmission {
     const LISTS: &'static [List] = &[

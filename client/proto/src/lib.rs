@@ -63,3 +63,5 @@ pub const META_PARTIAL: &str = "moso-partial";
 pub const META_MISSING_SHARDS: &str = "moso-missing-shards";
 /// Metadata key of a random text that is the same in all repeats of a call to `Amend`.
 pub const META_REQUEST_ID: &str = "moso-request-id";
+/// Metadata key with which a worker names the lease for which it reads, as `JOB.ATTEMPT`.
+pub const META_LEASE: &str = "moso-lease";

@@ -119,3 +119,9 @@ pub const BULK: u32 = 10;
 
 /// Replicas fetch damaged job bodies from each other, and backups contain body files.
 pub const BODY_TRANSFERS: u32 = 10;
+
+/// Since this level, workers can be bound to one owner, and read only the files that a leased job needs.
+pub const OWN_WORKERS: u32 = 10;
+
+/// Since this level, users can rank their own tasks.
+pub const RANKS: u32 = 10;
