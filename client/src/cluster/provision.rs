@@ -5,9 +5,10 @@ use crate::cluster::sites::{below_level, too_old};
 use crate::error::Result;
 use crate::net::connector::Connection;
 use crate::net::pool::Node;
+use moso_proto::v1::delegations_client::DelegationsClient;
 use moso_proto::v1::provisioning_client::ProvisioningClient;
 use moso_proto::v1::worker_tokens_client::WorkerTokensClient;
-use moso_proto::v1::{Demand, DemandRequest, Leave, StopWorkersRequest, WorkerTokenRequest};
+use moso_proto::v1::{Demand, DemandRequest, Leave, OwnerTokenRequest, StopWorkersRequest, WorkerTokenRequest};
 use moso_proto::{MESSAGE_BYTES_MAX, Secret, level};
 use std::time::Duration;
 
@@ -51,6 +52,20 @@ impl Client {
         };
         let lifetime_s = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
         Ok(Secret::new(self.call(None, WorkerTokenRequest { queues, lifetime_s }, ask).await?.token))
+    }
+
+    /// Like [`worker_token`](Self::worker_token), but the workers can take and read only the jobs of `owner`.
+    ///
+    /// # Errors
+    /// The same, and [`Code::WrongState`](crate::Code::WrongState) below feature level 10.
+    pub async fn owner_worker_token(&self, queues: Vec<String>, owner: &str, lifetime: Duration) -> Result<Secret> {
+        let ask = |node: Node, call| async move {
+            let issued = DelegationsClient::new(node.channel.clone()).issue_owner_token(call).await;
+            issued.map_err(|status| below_level(status, level::OWN_WORKERS))
+        };
+        let lifetime_s = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
+        let request = OwnerTokenRequest { token: Some(WorkerTokenRequest { queues, lifetime_s }), owner: owner.into() };
+        Ok(Secret::new(self.call(None, request, ask).await?.token))
     }
 
     async fn ask_to_leave(&self, name: &str, at_once: bool) -> Result<Vec<String>> {

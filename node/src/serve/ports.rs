@@ -10,6 +10,7 @@ use crate::node_state::sessions::Sessions;
 use crate::serve::api::admin::AdminApi;
 use crate::serve::api::caller::{identify, mark_public};
 use crate::serve::api::datasets::DatasetsApi;
+use crate::serve::api::delegations::DelegationsApi;
 use crate::serve::api::files::FilesApi;
 use crate::serve::api::health::HealthApi;
 use crate::serve::api::jobs::JobsApi;
@@ -43,6 +44,7 @@ use moso_proto::v1::admin_server::AdminServer;
 use moso_proto::v1::attempts_server::AttemptsServer;
 use moso_proto::v1::backups_server::BackupsServer;
 use moso_proto::v1::datasets_server::DatasetsServer;
+use moso_proto::v1::delegations_server::DelegationsServer;
 use moso_proto::v1::ends_server::EndsServer;
 use moso_proto::v1::files_server::FilesServer;
 use moso_proto::v1::jobs_server::JobsServer;
@@ -263,6 +265,10 @@ async fn serve_api(
         .add_service(workers)
         .add_service(admin)
         .add_service(sites)
+        .add_service(DelegationsServer::new(DelegationsApi {
+            jobs: files.jobs.clone(),
+            provisioning: provisioning.clone(),
+        }))
         .add_service(WorkerTokensServer::new(provisioning.clone()))
         .add_service(ProvisioningServer::new(provisioning))
         .add_service(login)

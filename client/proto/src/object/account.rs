@@ -28,8 +28,7 @@ pub struct Account {
 impl Account {
     /// The feature level that a cluster needs to store this account.
     pub fn since(&self) -> u32 {
-        let mentions_gpus = self.exempt.iter().any(|field| field == "max_gpus");
-        if mentions_gpus { level::SCHEDULER } else { level::PLACEMENT }
+        self.exempt.iter().filter_map(|field| Quota::since(field)).fold(level::PLACEMENT, u32::max)
     }
 }
 
@@ -42,11 +41,23 @@ pub struct Quota {
     /// GPUs of the jobs leased at once; 0: no limit.
     #[serde(skip_serializing_if = "is_default")]
     pub max_gpus: u64,
+    /// The queues in which the user may run workers for their own jobs; `*` means all. Needs [`level::OWN_WORKERS`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub own_workers: Vec<String>,
 }
 
 impl Quota {
     /// The names of the fields.
-    pub const FIELDS: &[&str] = &["max_gpus"];
+    pub const FIELDS: &[&str] = &["max_gpus", "own_workers"];
+
+    /// The feature level from which nodes know one of the [fields](Self::FIELDS).
+    pub fn since(field: &str) -> Option<u32> {
+        match field {
+            "max_gpus" => Some(level::SCHEDULER),
+            "own_workers" => Some(level::OWN_WORKERS),
+            _ => None,
+        }
+    }
 }
 
 /// What holds for a user or a group.
@@ -59,6 +70,9 @@ pub struct Limits {
     /// As in [`Account`].
     #[serde(skip_serializing_if = "is_default")]
     pub max_cores: u64,
+    /// As in [`Quota`].
+    #[serde(skip_serializing_if = "is_default")]
+    pub own_workers: Vec<String>,
     /// As in [`Quota`].
     #[serde(skip_serializing_if = "is_default")]
     pub max_gpus: u64,
@@ -112,6 +126,7 @@ pub fn fields_of(name: &str) -> &'static [&'static str] {
             "banned",
             "locked",
             "tokens_from_s",
+            "own_workers",
         ],
     }
 }
@@ -163,10 +178,10 @@ impl Accounts {
     /// What holds for a name: its own fields, and for each that is not set the one of its [parent](parent_of).
     pub fn limits(&self, name: &str) -> Limits {
         let account = self.accounts.get(name);
-        let Quota { max_gpus } = self.quotas.get(name).cloned().unwrap_or_default();
+        let Quota { max_gpus, own_workers } = self.quotas.get(name).cloned().unwrap_or_default();
         let Account { max_cores, shares, usage_factor, exempt } = account.cloned().unwrap_or_default();
         let user = self.users.get(name).cloned().unwrap_or_default();
-        let mut own = Limits { user, max_cores, max_gpus, shares, usage_factor, inherited: Vec::new() };
+        let mut own = Limits { user, max_cores, max_gpus, own_workers, shares, usage_factor, inherited: Vec::new() };
         // Older nodes take an object as a whole, and all nodes must agree on a cap.
         let inherits = self.level >= level::PLACEMENT || !self.users.contains_key(name);
         let Some(all) = parent_of(name).filter(|_| inherits).map(|parent| self.limits(parent)) else { return own };
@@ -179,6 +194,7 @@ impl Accounts {
         heir.take("calls_per_s", &mut own.user.calls_per_s, all.user.calls_per_s);
         heir.take("max_priority", &mut own.user.max_priority, all.user.max_priority);
         heir.take("share", &mut own.user.share, all.user.share);
+        heir.take("own_workers", &mut own.own_workers, all.own_workers);
         heir.take("shares", &mut own.shares, all.shares);
         heir.take("usage_factor", &mut own.usage_factor, all.usage_factor);
         // An earlier revocation of one user's tokens must not spare them a later one of all.
@@ -248,8 +264,8 @@ mod tests {
     fn a_cap_on_gpus_is_inherited_and_needs_its_feature_level() {
         let exempt = Account { exempt: vec!["max_gpus".into()], ..Account::default() };
         assert_eq!([Account::default().since(), exempt.since()], [level::PLACEMENT, level::SCHEDULER]);
-        let quotas =
-            [("*", 4), ("ann", 2), (EVERY_GROUP, 16)].map(|(name, max_gpus)| (name.to_owned(), Quota { max_gpus }));
+        let quotas = [("*", 4), ("ann", 2), (EVERY_GROUP, 16)]
+            .map(|(name, max_gpus)| (name.to_owned(), Quota { max_gpus, ..Quota::default() }));
         let all = Accounts::new([], [("bob".to_owned(), exempt)], level::SCHEDULER).with_quotas(quotas);
         assert_eq!(["new", "ann", "bob", "group:higgs"].map(|name| all.limits(name).max_gpus), [4, 2, 0, 16]);
     }

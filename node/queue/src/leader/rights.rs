@@ -4,10 +4,11 @@ mod redact;
 pub mod start;
 #[cfg(test)]
 mod start_tests;
+mod workers;
 
 pub use redact::{redact, redact_task};
+pub use workers::Binding;
 
-use moso_proto::JobState;
 use moso_proto::grant::{Grants, Role};
 use moso_proto::v1::JobView;
 use std::collections::BTreeSet;
@@ -74,6 +75,10 @@ pub struct Principal {
     pub expires_s: u64,
     /// The user who has asked a node for this worker's token.
     pub sponsor: Option<Arc<str>>,
+    /// Restricts [`worker`](Self::worker) to the jobs of one owner.
+    pub binding: Option<Binding>,
+    /// The job and attempt for which a worker says that it makes this call.
+    pub lease: Option<(u64, u32)>,
 }
 
 impl Principal {
@@ -144,8 +149,7 @@ impl Principal {
 
     /// Whether the caller may read what a job needs to run. A worker may do so only while the job is leased.
     pub fn may_read_inputs(&self, job: &JobView) -> bool {
-        let is_leased = job.state.parse().is_ok_and(JobState::is_leased);
-        self.may_read(&job.owner, &job.group) || is_leased && self.may_work(&job.queue)
+        self.may_read(&job.owner, &job.group) || self.is_worker_of(job)
     }
 
     /// The name to record for their actions. `said` is the name that they claim, which only counts without
@@ -154,15 +158,16 @@ impl Principal {
         if self.is_anyone() { said } else { &self.user }
     }
 
-    /// Whether the caller may lease jobs from this queue.
+    /// Whether the caller may lease anybody's jobs from this queue.
     pub fn may_work(&self, queue: &str) -> bool {
-        self.operator || self.worker.have(queue)
+        self.operator || self.worker.have(queue) && self.binding.is_none()
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use moso_proto::JobState;
 
     fn user(name: &str) -> Principal {
         Principal { user: name.into(), submitter: true, ..Principal::default() }

@@ -29,7 +29,9 @@ pub(super) fn canonical(object_kind: &str, name: &str, json: &str, level: u32) -
         kind::ACCOUNT if level >= level::PLACEMENT => {
             typed(object_kind, json, |value| check_account(name, value, level))
         }
-        kind::QUOTA if level >= level::SCHEDULER => typed(object_kind, json, |_: &Quota| check_quota_fields(json)),
+        kind::QUOTA if level >= level::SCHEDULER => {
+            typed(object_kind, json, |_: &Quota| check_quota_fields(json, level))
+        }
         kind::SHARE_RULES if level >= level::PLACEMENT => {
             typed(object_kind, json, |rules| check_share_rules(name, rules))
         }
@@ -157,15 +159,16 @@ fn check_share(share: &Share) -> Result<()> {
 fn check_account(name: &str, account: &Account, level: u32) -> Result<()> {
     let (factor, max) = (account.usage_factor, limits::USAGE_FACTOR_MAX);
     require((0.0..=max).contains(&factor), || format!("usage_factor is a number from 0 to {max}, not {factor}"))?;
-    let is_known = |field: &str| fields_of(name).contains(&field) && (field != "max_gpus" || level >= level::SCHEDULER);
+    let is_known =
+        |field: &str| fields_of(name).contains(&field) && Quota::since(field).is_none_or(|since| level >= since);
     let unknown = account.exempt.iter().find(|field| !is_known(field));
     require(unknown.is_none(), || format!("exempt: {name} has no field {:?}", unknown.map_or("", |field| field)))
 }
 
 /// Readers ignore unknown fields, but a writer must learn that one would have no effect.
-fn check_quota_fields(json: &str) -> Result<()> {
+fn check_quota_fields(json: &str, level: u32) -> Result<()> {
     let fields: serde_json::Map<String, serde_json::Value> = parse(kind::QUOTA, json)?;
-    match fields.keys().filter(|field| !Quota::FIELDS.contains(&field.as_str())).min() {
+    match fields.keys().filter(|field| Quota::since(field).is_none_or(|since| level < since)).min() {
         Some(field) => Err(range(format!("a quota has no field {field:?}"))),
         None => Ok(()),
     }

@@ -105,7 +105,7 @@ impl FilesApi {
         let is_held = |job: &v1::JobView| {
             let is_leased = job.attempt == attempt && job.state.parse().is_ok_and(JobState::is_leased);
             let may_store = is_value || matches!(Role::named(&job.step), Some(Role::Build | Role::Watch));
-            is_leased && who.may_work(&job.queue) && may_store
+            is_leased && who.may_store_for(&job.queue, &job.owner, &job.worker) && may_store
         };
         match self.jobs.job(id, false).await {
             Ok(job) if is_held(&job) => Ok(job),

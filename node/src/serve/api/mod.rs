@@ -5,6 +5,7 @@ mod attempts;
 pub mod caller;
 mod compat;
 pub mod datasets;
+pub mod delegations;
 pub mod files;
 pub mod fingerprint;
 #[doc(hidden)]

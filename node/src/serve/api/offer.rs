@@ -18,7 +18,7 @@ const QUEUES_MAX: usize = 1_000;
 /// Maximum body types in one lease request. A service has one for each kind of job, and dispatch searches them all.
 const BODY_TYPES_MAX: usize = 256;
 
-pub fn offer(request: &v1::LeaseRequest) -> Result<WorkerOffer, Fault> {
+fn offer(request: &v1::LeaseRequest) -> Result<WorkerOffer, Fault> {
     if request.queues.is_empty() {
         return Err(invalid("a lease request must specify at least one queue"));
     }
@@ -54,19 +54,16 @@ pub fn offer(request: &v1::LeaseRequest) -> Result<WorkerOffer, Fault> {
     })
 }
 
-/// The numbers of the request's queues, if the caller may take jobs from all of them.
-pub async fn queues_of(
+/// The numbers of the request's queues, and its offer. That is restricted to one owner if the caller is.
+pub async fn permitted(
     request: &v1::LeaseRequest,
     who: &Principal,
     router: &Router,
     guard: &Guard,
-) -> Result<Vec<u32>, Fault> {
-    let names = &request.queues;
-    if let Some(queue) = names.iter().find(|queue| !who.may_work(queue)) {
-        let text = format!("user {} may not take jobs from the queue {queue:?}", who.user);
-        return Err(guard.forbid(who, "queue", text));
-    }
+) -> Result<(Vec<u32>, WorkerOffer), Fault> {
+    let (names, mut offer) = (&request.queues, offer(request)?);
     let mut meta = router.node_state.meta.load_full();
+    offer.owner = who.served_owner(names, &request.owner, &meta).map_err(|why| guard.forbid(who, "queue", why))?.into();
     if names.iter().any(|name| meta.queue(name).is_none()) {
         meta = router.meta_with(&names.iter().map(|name| (kind::QUEUE, name.as_str())).collect::<Vec<_>>()).await?;
     }
@@ -76,7 +73,7 @@ pub async fn queues_of(
         Some(pool) => {
             Err(invalid(format!("a worker must specify each queue by name, not by a list or pattern such as {pool:?}")))
         }
-        None => Ok(ids),
+        None => Ok((ids, offer)),
     }
 }
 

@@ -14,7 +14,7 @@ use moso_proto::v1::{self, provisioning_server::Provisioning, worker_tokens_serv
 use moso_proto::worker::TOKEN_LIFETIME_S_MAX;
 use moso_proto::{Code, level};
 use moso_queue::Fault;
-use moso_queue::leader::rights::Principal;
+use moso_queue::leader::rights::{Binding, Principal};
 use std::sync::Arc;
 use std::time::Duration;
 use tonic::{Request, Response, Status};
@@ -38,8 +38,7 @@ impl ProvisioningApi {
 
     async fn demands(&self, who: &Principal, request: v1::DemandRequest) -> Result<v1::DemandReply, Fault> {
         let worker = request.worker.unwrap_or_default();
-        let offer = offer::offer(&worker)?;
-        let queues = offer::queues_of(&worker, who, &self.router, &self.guard).await?;
+        let (queues, offer) = offer::permitted(&worker, who, &self.router, &self.guard).await?;
         if request.note.len() > NOTE_BYTES_MAX || request.note.contains(char::is_control) {
             return Err(invalid(format!(
                 "a note must be at most {NOTE_BYTES_MAX} bytes long and must not contain control characters"
@@ -56,18 +55,28 @@ impl ProvisioningApi {
         Ok(v1::DemandReply { demands: demands.collect() })
     }
 
-    async fn token(&self, who: &Principal, request: v1::WorkerTokenRequest) -> Result<v1::WorkerToken, Fault> {
+    /// With an empty `owner`, the token is for all jobs that the caller may take.
+    pub(super) async fn token(
+        &self,
+        who: &Principal,
+        request: v1::WorkerTokenRequest,
+        owner: String,
+    ) -> Result<v1::WorkerToken, Fault> {
         let v1::WorkerTokenRequest { queues, lifetime_s } = request;
         if !(1..=TOKEN_LIFETIME_S_MAX).contains(&lifetime_s) {
             return Err(invalid(format!(
                 "the lifetime of a worker token must be 1 to {TOKEN_LIFETIME_S_MAX} s, not {lifetime_s}"
             )));
         }
-        let worker = v1::LeaseRequest { queues, ..v1::LeaseRequest::default() };
-        offer::offer(&worker)?;
-        offer::queues_of(&worker, who, &self.router, &self.guard).await?;
-        meta_at_level(&self.router, level::OUTAGES, "a token for workers").await?;
-        Ok(v1::WorkerToken { token: self.guard.worker_token(who, worker.queues, lifetime_s)? })
+        let worker = v1::LeaseRequest { queues, owner, ..v1::LeaseRequest::default() };
+        let owner = offer::permitted(&worker, who, &self.router, &self.guard).await?.1.owner;
+        let is_personal = worker.queues.iter().any(|queue| !who.may_work(queue));
+        let binding = (!owner.is_empty()).then(|| Binding { owner: owner.into(), is_personal });
+        match binding {
+            Some(_) => meta_at_level(&self.router, level::OWN_WORKERS, "a token for one owner's workers").await?,
+            None => meta_at_level(&self.router, level::OUTAGES, "a token for workers").await?,
+        };
+        Ok(v1::WorkerToken { token: self.guard.worker_token(who, worker.queues, binding, lifetime_s)? })
     }
 
     async fn stop(&self, who: &Principal, request: v1::StopWorkersRequest) -> Result<v1::StoppedWorkers, Fault> {
@@ -134,6 +143,6 @@ impl Provisioning for ProvisioningApi {
 impl WorkerTokens for ProvisioningApi {
     async fn issue(&self, request: Request<v1::WorkerTokenRequest>) -> Result<Response<v1::WorkerToken>, Status> {
         let who = caller(&request)?;
-        self.answer(self.token(&who, request.into_inner()).await)
+        self.answer(self.token(&who, request.into_inner(), String::new()).await)
     }
 }

@@ -18,7 +18,7 @@ use moso_proto::grant::Subject;
 use moso_proto::token::{LEEWAY_S, TokenError};
 use moso_proto::v1::LoginOffer;
 use moso_queue::Fault;
-use moso_queue::leader::rights::Principal;
+use moso_queue::leader::rights::{Binding, Principal};
 use moso_queue::meta::AuditEvent;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -362,6 +362,7 @@ impl Guard {
         &self,
         who: &Principal,
         queues: Vec<String>,
+        binding: Option<Binding>,
         lifetime_s: u32,
     ) -> std::result::Result<String, Fault> {
         let Some(security) = &self.security else {
@@ -383,13 +384,14 @@ impl Guard {
             );
             return Err(self.forbid(who, "worker", text));
         }
+        let only = binding.as_ref().map(|bound| format!(", only for the jobs of {}", bound.owner)).unwrap_or_default();
         self.did(
             &who.user,
             "issue",
             format!("worker token for {}", queues.join(",")),
-            format!("valid for {lifetime_s} s"),
+            format!("valid for {lifetime_s} s{only}"),
         );
-        Ok(worker_tokens::issue(&security.session_keys.load(), &who.user, queues, now_s, lifetime_s))
+        Ok(worker_tokens::issue(&security.session_keys.load(), &who.user, queues, binding, now_s, lifetime_s))
     }
 
     /// Counts and returns the refusal of something that the user may not do.

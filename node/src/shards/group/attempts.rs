@@ -60,6 +60,10 @@ fn failed(result: &JobResult, job: &Job, attempt: &Attempt, jobs: &Machine, node
         let most_mib = largest.filter(|mib| most_mib == 0 || *mib < most_mib).unwrap_or(most_mib);
         return Some(Then::Memory { percent, most_mib });
     }
+    // A user chooses the names and results of their own workers, and must not be able to exclude a place for everybody.
+    if node_state.meta.load().is_own_worker(jobs.worker(job.session), &class.owner, class.queue) {
+        return ruled.filter(|then| *then == Then::Free).or(result.then).or(Some(Then::Elsewhere));
+    }
     // Everybody can read an exclusion, so it names the job instead of quoting the error's text, which may be its output.
     let id = jobs.shard().id(job.seq);
     let error = match report.errors.first() {

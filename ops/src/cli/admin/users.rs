@@ -37,7 +37,7 @@ enum Change {
     /// max_priority (0 means 1000). Access: banned=true (cannot start jobs), locked=true (no access at all),
     /// tokens_from_s (Unix time in seconds; tokens created earlier are revoked). Fair share: share (the assigned
     /// share), shares (additional shares that they may use), usage_factor (multiplier applied to their usage when
-    /// scheduling between users).
+    /// scheduling between users). Workers: own_workers (queues in which they may run workers for their own jobs, or `*`).
     ///
     /// A field that is not set, or is cleared with KEY=, is inherited from the user `*` or the group `group:*`. Use
     /// `label:NAME` to set the share for jobs with that label.
@@ -93,6 +93,7 @@ fn render(users: &[(&str, Limits)]) -> String {
         "MAX PRIO",
         "SHARE",
         "BANNED",
+        "OWN WORKERS",
         "INHERITS",
     ]);
     for (name, user) in users {
@@ -106,9 +107,22 @@ fn render(users: &[(&str, Limits)]) -> String {
         let [running, cores, gpus, live] =
             [user.max_running, user.max_cores, user.max_gpus, user.max_live].map(text::some);
         let (shares, inherits) = (shares(user), user.inherited.join(" "));
-        table.row([name, &running, &cores, &gpus, &live, &calls, &jobs, &priority, &shares, &banned, &inherits]);
+        table.row([
+            name,
+            &running,
+            &cores,
+            &gpus,
+            &live,
+            &calls,
+            &jobs,
+            &priority,
+            &shares,
+            &banned,
+            &user.own_workers.join(","),
+            &inherits,
+        ]);
     }
-    table.render()
+    table.without_empty("OWN WORKERS").render()
 }
 
 /// The assigned share, and after a plus each further one.
@@ -186,7 +200,16 @@ async fn show(client: &Client, name: &str, out: &Output) -> Result<()> {
         let gpus = with_gpus(limits.max_gpus);
         lines.push(format!("  may have  {running} running{cores}{gpus}, {live} in total, priority up to {priority}"));
         let factor = if limits.usage_factor > 0.0 { format!("{} times", limits.usage_factor) } else { String::new() };
-        let more = [("shares  ", shares(limits)), ("counts  ", factor), ("inherits", limits.inherited.join(", "))];
+        let workers = match &limits.own_workers[..] {
+            [] => String::new(),
+            queues => format!("may run their own in {}", queues.join(", ")),
+        };
+        let more = [
+            ("shares  ", shares(limits)),
+            ("workers ", workers),
+            ("counts  ", factor),
+            ("inherits", limits.inherited.join(", ")),
+        ];
         lines.extend(more.iter().filter(|(_, text)| !text.is_empty()).map(|(what, text)| format!("  {what}  {text}")));
         lines.extend(shown.stopped_by.iter().map(|reason| format!("  stopped   {reason}")));
         lines.join("\n")

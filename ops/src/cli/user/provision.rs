@@ -294,12 +294,16 @@ impl Provision {
 
     /// `None`, with a warning, if the cluster refuses to issue one.
     async fn worker_token(&self, client: &Client) -> Result<Option<WorkerToken>> {
-        let token = WorkerToken::new(self.time);
+        let token = WorkerToken::new(self.time, self.owner.clone());
         if self.dry_run {
             return Ok(Some(token));
         }
-        match client.worker_token(self.queues.clone(), token.lifetime).await {
+        match token.request(client, &self.queues).await {
             Err(moso_client::Error::Refused { message, .. }) => {
+                // A user who may not run these workers at all must not leave a copy of their credentials behind.
+                let owner = self.owner.clone().unwrap_or_default();
+                let worker = Some(LeaseRequest { queues: self.queues.clone(), owner, ..LeaseRequest::default() });
+                client.demand(moso_proto::v1::DemandRequest { worker, ..Default::default() }).await?;
                 say(format!(
                     "the cluster did not issue a worker token ({message}), so the workers get your credentials. Jobs \
                      can read them, and may be lost when the credentials expire; use --worker-token-file to avoid this"

@@ -65,7 +65,7 @@ impl Extension<'_> {
             if job.task_id != *task_id || job.step != Role::Watch.name() {
                 return Err(invalid(format!("job {} is not the watch job of task {task_id}", job.job_id)).into());
             }
-            if !who.is_anyone() && who.may_work(&job.queue) {
+            if !who.is_anyone() && who.works_for(&job.queue, owner) {
                 let (user, groups) = (owner.as_str().into(), [group.as_str().into()].into());
                 return Ok(Principal { user, groups, submitter: true, ..Principal::default() });
             }

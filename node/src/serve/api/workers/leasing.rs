@@ -6,7 +6,7 @@ use super::acks::Serving;
 use crate::cluster::dispatch::{Leased, Leases, WorkRequest};
 use crate::net::woken::Woken;
 use crate::serve::api::frames::fault_of;
-use crate::serve::api::offer::{offer, queues_of};
+use crate::serve::api::offer::permitted;
 use futures::future::BoxFuture;
 use moso_proto::{Code, TaskId, v1};
 use moso_queue::Fault;
@@ -197,8 +197,7 @@ impl Session {
     }
 
     async fn check(&self, request: &v1::LeaseRequest) -> Result<WorkRequest, Fault> {
-        let offer = offer(request)?;
-        let queues = queues_of(request, &self.who, &self.api.router, &self.api.guard).await?;
+        let (queues, offer) = permitted(request, &self.who, &self.api.router, &self.api.guard).await?;
         let (total, WorkerOffer { cores, memory_mib, disk_mib, .. }) = (request.total.unwrap_or_default(), &offer);
         let machine =
             request.capacity.unwrap_or(v1::Resources { cores: *cores, memory_mib: *memory_mib, disk_mib: *disk_mib });

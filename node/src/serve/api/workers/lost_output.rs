@@ -42,7 +42,9 @@ impl Session {
         let router = &self.api.router;
         let Some(shard) = id.shard().filter(|shard| shard.0 <= router.node_state.shards.known()) else { return Ok(()) };
         let job = router.query(shard.0, &GetJob { seq: id.seq(), body: false }).await?;
-        if lacks_output_from(&job, attempt, &self.worker).is_some_and(|queue| self.who.may_work(queue)) {
+        if lacks_output_from(&job, attempt, &self.worker)
+            .is_some_and(|queue| self.who.may_store_for(queue, &job.owner, &self.worker))
+        {
             let rows = vec![(Key::LostOutput { job: id.0, attempt }, output)];
             router.write(shard.0, &PutBatchRows { rows }).await?;
         }

@@ -23,7 +23,7 @@ fn unset(field: &str) -> Value {
     match field {
         "banned" | "locked" => json!(false),
         "share" => json!(""),
-        "shares" => json!([]),
+        "shares" | "own_workers" => json!([]),
         "usage_factor" => json!(0.0),
         _ => json!(0),
     }
@@ -92,8 +92,11 @@ async fn changed(client: &Client, all: &Accounts, name: &str, fields: &[(String,
     let old_quota = all.quotas.get(name).cloned().unwrap_or_default();
     let quota = quota_with(&old_quota, fields)?;
     if quota != old_quota {
-        if all.level < level::SCHEDULER {
-            bail!("max_gpus can only be set once all nodes are upgraded");
+        if let Some((field, _)) = fields.iter().find(|(field, _)| Quota::since(field) > Some(all.level)) {
+            bail!("{field} can only be set once all nodes are upgraded");
+        }
+        for queue in quota.own_workers.iter().filter(|queue| *queue != "*" && !old_quota.own_workers.contains(queue)) {
+            client.require_object::<Value>(kind::QUEUE, queue).await?;
         }
         then.quotas.insert(name.to_owned(), quota);
     }

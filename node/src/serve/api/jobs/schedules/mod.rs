@@ -42,7 +42,9 @@ impl Schedules for JobsApi {
 
     async fn list_schedules(&self, request: Request<v1::ListSchedulesRequest>) -> Answer<v1::ScheduleList> {
         let who = caller(&request)?;
-        self.answer(self.schedule_page(&who, request.into_inner()).await)
+        let views = |page: Vec<Schedule>| page.iter().map(|schedule| self.schedule_view(&who, schedule, 1)).collect();
+        let page = self.schedule_page(request.into_inner()).await;
+        self.answer(page.map(|(page, cursor)| v1::ScheduleList { schedules: views(page), cursor }))
     }
 
     async fn pause_schedule(&self, request: Request<v1::PauseScheduleRequest>) -> Answer<v1::ScheduleView> {
@@ -79,7 +81,7 @@ impl JobsApi {
         self.answer(schedule.map(|schedule| self.schedule_view(who, &schedule, PERIODS_SHOWN)))
     }
 
-    async fn schedule(&self, who: &Principal, owner: &str, name: &str) -> Result<Schedule, Fault> {
+    pub(in crate::serve) async fn schedule(&self, who: &Principal, owner: &str, name: &str) -> Result<Schedule, Fault> {
         self.needs_schedules().await?;
         let owner = check::name("owner", if owner.is_empty() { &who.user } else { owner })?;
         let call = GetSchedule { key: ScheduleKey::new(owner, check::name("name", name)?) };
@@ -145,11 +147,11 @@ impl JobsApi {
         Ok(())
     }
 
-    async fn schedule_page(
+    /// Also returns the cursor of the next page.
+    pub(in crate::serve) async fn schedule_page(
         &self,
-        who: &Principal,
         request: v1::ListSchedulesRequest,
-    ) -> Result<v1::ScheduleList, Fault> {
+    ) -> Result<(Vec<Schedule>, String), Fault> {
         self.needs_schedules().await?;
         let owner = check::name("owner", &request.owner)?;
         let from = match request.cursor.as_str() {
@@ -167,10 +169,10 @@ impl JobsApi {
         // The extra schedule is the first of the next page.
         let merge =
             Merge::<Schedule> { shards, at_once: SHARDS_AT_ONCE, limit: limit + 1, order: |a, b| a.key.cmp(&b.key) };
-        let page = merge.page(read).await?;
+        let mut page = merge.page(read).await?;
         let cursor = page.get(limit).map(|next| write_cursor(&next.key)).unwrap_or_default();
-        let schedules = page.iter().take(limit).map(|schedule| self.schedule_view(who, schedule, 1)).collect();
-        Ok(v1::ScheduleList { schedules, cursor })
+        page.truncate(limit);
+        Ok((page, cursor))
     }
 }
 
