@@ -37,7 +37,7 @@ const PULL_TIMEOUT: Duration = Duration::from_secs(3_600);
 pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
     let ended = match job.body_type == PYTHON {
         true => call::run(&job, &host).await,
-        false => Box::pin(run_body(&job, &host)).await,
+        false => job.with_lease(Box::pin(run_body(&job, &host))).await,
     };
     ended.unwrap_or_else(|failure| {
         let reason = failure.result().errors.first().map_or("", |error| &error.text);

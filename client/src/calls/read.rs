@@ -73,6 +73,10 @@ impl CallReader {
     /// # Errors
     /// If the body is no call, or one of its files is gone. An outage is waited out.
     pub async fn read(&self, job: &Job) -> Result<(Bytes, Bytes)> {
+        job.with_lease(self.read_leased(job)).await
+    }
+
+    async fn read_leased(&self, job: &Job) -> Result<(Bytes, Bytes)> {
         let Call { function, arguments, list, .. } = Call::decode(job.body.clone()).map_err(malformed)?;
         let function = match function.unwrap_or_default() {
             Data { bytes, file } if file.is_empty() => bytes,

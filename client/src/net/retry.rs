@@ -4,7 +4,7 @@ use crate::client::Client;
 use crate::error::NO_ANSWER;
 use crate::error::{Error, Result};
 use crate::net::pool::Node;
-use moso_proto::{Code, META_CODE, META_LEADER, META_RETRY_AFTER};
+use moso_proto::{Code, META_CODE, META_LEADER, META_LEASE, META_RETRY_AFTER};
 use rand::Rng;
 use std::future::Future;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -17,6 +17,11 @@ const BACKOFF_INITIAL: Duration = Duration::from_millis(20);
 const BACKOFF_CEILING: Duration = Duration::from_secs(2);
 /// Maximum number of redirects that are followed without waiting. More mean that the nodes disagree about the leader.
 const REDIRECTS_MAX: u32 = 3;
+
+tokio::task_local! {
+    /// The job and attempt for which calls are made; see [`Job::with_lease`](crate::Job::with_lease).
+    pub(crate) static LEASE: (u64, u32);
+}
 
 /// Exponential back-off with jitter: each wait is random, between half and all of the current step.
 #[derive(Debug)]
@@ -268,6 +273,9 @@ impl Client {
             let address = node.address.clone();
             let mut call = Request::new(request.clone());
             call.set_timeout(deadline);
+            if let Ok(Ok(lease)) = LEASE.try_with(|(job, attempt)| format!("{job}.{attempt}").parse()) {
+                call.metadata_mut().insert(META_LEASE, lease);
+            }
             let failure = match tokio::time::timeout(deadline, attempt(node, call)).await {
                 Ok(Ok(response)) => {
                     self.pool().mark_up(&address);

@@ -146,6 +146,12 @@ impl Job {
             .await
     }
 
+    /// Runs a future whose calls present this job's lease. The cluster then gives it only the files and inputs of this job,
+    /// and need not search for a leased job that uses them.
+    pub fn with_lease<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
+        crate::net::retry::LEASE.scope((self.id, self.attempt), future)
+    }
+
     /// Why the job must stop, if it must.
     pub fn stop(&self) -> Option<Stop> {
         self.stop.state().stop

@@ -85,6 +85,14 @@ impl From<Blob> for StoredFile {
 }
 
 impl StoredFile {
+    /// The shards whose tasks may have been submitted with it.
+    pub fn shards(&self) -> &[u16] {
+        match &self.place {
+            Place::Blob(blob) => &blob.shards,
+            Place::Legacy(_) => &[],
+        }
+    }
+
     /// Whether it was submitted with a workflow that may still need it.
     pub fn is_submitted(&self) -> bool {
         matches!(&self.place, Place::Blob(blob) if !blob.shards.is_empty())

@@ -167,7 +167,6 @@ impl Principal {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use moso_proto::JobState;
 
     fn user(name: &str) -> Principal {
         Principal { user: name.into(), submitter: true, ..Principal::default() }

@@ -3,8 +3,8 @@
 use crate::net::tls::Caller;
 use crate::serve::gate::connection::Connection;
 use crate::serve::identity::Guard;
-use crate::serve::status::status;
-use moso_proto::Code;
+use crate::serve::status::{invalid, status, status_of};
+use moso_proto::{Code, META_LEASE};
 use moso_queue::Fault;
 use moso_queue::leader::rights::{Principal, Queues};
 use moso_queue::meta::MetaView;
@@ -37,7 +37,12 @@ pub fn identify(guard: &Guard, mut request: Request<()>) -> Result<Request<()>, 
     // An unreadable header counts as a bad token, not as none.
     let authorization = request.metadata().get(AUTHORIZATION).map(|value| value.to_str().unwrap_or_default());
     match guard.identify_as_member(authorization, request.extensions().get::<Caller>()) {
-        Ok(principal) => {
+        Ok(mut principal) => {
+            if let Some(value) = request.metadata().get(META_LEASE) {
+                let malformed =
+                    || status_of(invalid(format!("the header {META_LEASE} must have the form JOB.ATTEMPT")));
+                Arc::make_mut(&mut principal).lease = Some(value.to_str().ok().and_then(lease).ok_or_else(malformed)?);
+            }
             // All workers of a site may be behind one NAT gateway.
             let is_worker = !principal.is_anyone() && (principal.operator || principal.worker != Queues::None);
             if is_worker && let Some(connection) = request.extensions().get::<Arc<Connection>>() {
@@ -48,6 +53,11 @@ pub fn identify(guard: &Guard, mut request: Request<()>) -> Result<Request<()>, 
         }
         Err(fault) => Err(status(fault, &MetaView::default())),
     }
+}
+
+fn lease(text: &str) -> Option<(u64, u32)> {
+    let (job, attempt) = text.split_once('.')?;
+    job.parse().ok().zip(attempt.parse().ok())
 }
 
 /// The caller, as set by [`identify`]. Refuses if it is missing, which would be a bug.

@@ -229,7 +229,7 @@ impl Files for FilesApi {
         let opened = async {
             let file =
                 self.uploads.stored(&name).await?.filter(|file| may_read(&who, file)).ok_or_else(|| missing(&name))?;
-            if name == build_file(file.task) && !owns(&who, &file) && !self.jobs.may_see_files(&who, file.task).await? {
+            if !owns(&who, &file) && !Box::pin(self.jobs.needs_file(&who, &file)).await? {
                 return Err(missing(&name));
             }
             self.uploads.open(file, at, if bytes == 0 { u64::MAX } else { bytes }).await

@@ -52,3 +52,10 @@ pub struct Keep {
     pub shard: Option<u16>,
     pub task: Option<u64>,
 }
+
+/// Finds the numbers of the tasks that list a file, whether or not they have ended.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct TasksWithFile {
+    pub name: String,
+    pub limit: usize,
+}

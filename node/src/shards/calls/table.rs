@@ -143,6 +143,7 @@ calls! {
     105 Read: FindNeeded => BTreeSet<u64>;
     106 Read: ReadInput => InputReply;
     107 Read: FindWriters => Vec<u64>;
+    108 Read: TasksWithFile => Vec<u64>;
     110 Read: GetSchedule => Option<Schedule>;
     111 Read: ListSchedules => Vec<Schedule>;
     120 Read: GetRemade => Option<Remade>;

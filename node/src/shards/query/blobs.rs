@@ -3,7 +3,7 @@
 
 use super::{ShardCall, ShardQuery, damaged, on_disk, on_reactor, store_of};
 use crate::shards::calls::DeleteValues;
-use crate::shards::calls::{BlobsOfTask, ChangeBlob, GetBlob, IsBlobKept, Keep, ReadChunk};
+use crate::shards::calls::{BlobsOfTask, ChangeBlob, GetBlob, IsBlobKept, Keep, ReadChunk, TasksWithFile};
 use crate::shards::local::LocalShards;
 use bytes::Bytes;
 use moso_base::error::Error;
@@ -176,6 +176,15 @@ impl ShardCall for IsBlobKept {
             return Ok(true);
         }
         asked.read_store(move |store| Ok(!store.first_keyed(keys, 1).map_err(Error::into_fault)?.is_empty())).await
+    }
+}
+
+impl ShardCall for TasksWithFile {
+    async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<u64>, Fault> {
+        let keys = rows::by_blob(&self.name, 0)..rows::by_blob(&self.name, u64::MAX);
+        let found =
+            asked.read_store(move |store| store.first_keyed(keys, self.limit).map_err(Error::into_fault)).await?;
+        Ok(found.iter().map(|(key, _)| rows::last_number(key)).collect())
     }
 }
 
