@@ -1,16 +1,19 @@
 //! Creates, lists and changes schedules.
 
-use super::info::ScheduleInfo;
+use super::info::{ScheduleAuthor, ScheduleInfo};
 use super::spec::ScheduleSpec;
 use crate::client::Client;
 use crate::cluster::sites::below_level;
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::jobs::submit::Submission;
 use crate::net::connector::Connection;
 use crate::net::pool::Node;
+use moso_proto::v1::delegations_client::DelegationsClient;
 use moso_proto::v1::schedules_client::SchedulesClient;
-use moso_proto::v1::{ListSchedulesRequest, PauseScheduleRequest, ScheduleKey, TaskSubmission};
-use moso_proto::{MESSAGE_BYTES_MAX, level};
+use moso_proto::v1::{
+    ListSchedulesRequest, OverlapPolicy, PauseScheduleRequest, ScheduleKey, ScheduleView, SubmitReply, TaskSubmission,
+};
+use moso_proto::{Code, MESSAGE_BYTES_MAX, level};
 use tonic::Status;
 
 /// The largest page of schedules that a node returns.
@@ -21,8 +24,8 @@ impl Client {
     /// replaced schedule keeps its counters and stays paused if it was, so a service can call this at every start.
     ///
     /// # Errors
-    /// [`Code::Invalid`](crate::Code::Invalid) for a wrong cron expression or time zone, or a task with a start time,
-    /// deadline, key or dependency. [`Code::WrongState`](crate::Code::WrongState) below feature level 9.
+    /// [`Code::Invalid`] for a wrong cron expression or time zone, or a task with a start time,
+    /// deadline, key or dependency. [`Code::WrongState`] below feature level 9.
     pub async fn put_schedule(&self, spec: ScheduleSpec, submission: Submission) -> Result<ScheduleInfo> {
         self.put_task_schedule(spec, submission.into_template()?).await
     }
@@ -58,6 +61,26 @@ impl Client {
             cursor = next;
         }
         Ok(all)
+    }
+
+    /// The authors of all schedules.
+    ///
+    /// # Errors
+    /// [`Code::WrongState`] if the node is older than version 0.5.
+    pub async fn schedule_authors(&self) -> Result<Vec<ScheduleAuthor>> {
+        let list = |node: Node, call| async move {
+            delegations(&node).list_schedule_authors(call).await.map_err(has_no_authors)
+        };
+        let (mut all, mut cursor) = (Vec::new(), String::new());
+        loop {
+            let page =
+                self.call(None, ListSchedulesRequest { owner: String::new(), limit: PAGE, cursor }, list).await?;
+            all.extend(page.schedules.into_iter().map(Into::into));
+            if page.cursor.is_empty() {
+                return Ok(all);
+            }
+            cursor = page.cursor;
+        }
     }
 
     /// A page of up to 1,000 [`schedules`](Self::schedules), and the cursor of the next page if there is one.
@@ -102,16 +125,65 @@ impl ScheduleHandle {
     /// The schedule's current state.
     ///
     /// # Errors
-    /// [`Code::NotFound`](crate::Code::NotFound) if there is no such schedule.
+    /// [`Code::NotFound`] if there is no such schedule.
     pub async fn info(&self) -> Result<ScheduleInfo> {
+        Ok(self.view().await?.into())
+    }
+
+    async fn view(&self) -> Result<ScheduleView> {
         let get = |node: Node, call| async move { stub(&node).get_schedule(call).await.map_err(too_old) };
+        self.client.call(None, self.key.clone(), get).await
+    }
+
+    /// Who has declared the schedule.
+    ///
+    /// # Errors
+    /// As for [`info`](Self::info), and [`Code::WrongState`] if the node is older than version 0.5.
+    pub async fn author(&self) -> Result<ScheduleAuthor> {
+        let get = |node: Node, call| async move {
+            delegations(&node).get_schedule_author(call).await.map_err(has_no_authors)
+        };
         Ok(self.client.call(None, self.key.clone(), get).await?.into())
+    }
+
+    /// Submits the schedule's task once, with the caller's rights. The schedule does not count it or wait for it.
+    ///
+    /// # Errors
+    /// As for a submission, and [`Code::WrongState`] if the schedule allows no overlap and its last task has not ended.
+    pub async fn run_now(&self) -> Result<SubmitReply> {
+        let (client, view) = (&self.client, self.view().await?);
+        let (name, last) = (&view.name, view.last_task_id);
+        let mut template = view.task.clone().ok_or_else(|| Error::Refused {
+            code: Code::Forbidden,
+            message: format!("you may not run the schedule {name:?}: it belongs to {}", view.owner),
+        })?;
+        if view.overlap() == OverlapPolicy::Skip
+            && last > 0
+            && client.task(last).await.is_ok_and(|task| task.ended_ms == 0)
+        {
+            let message = format!("the schedule {name:?} allows no overlap: wait for its task {last}, or kill it");
+            return Err(Error::Refused { code: Code::WrongState, message });
+        }
+        let (mut work, plan) = (template.work.take().unwrap_or_default(), template.plan.take());
+        let task = work.task.get_or_insert_default();
+        // Otherwise an operator would run the owner's code under their own name.
+        task.owner.clone_from(&view.owner);
+        task.name = format!("{}-manual", if task.name.is_empty() { name } else { &task.name });
+        if view.expires_after_ms > 0 {
+            let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+            task.expires_at_ms = now_ms.saturating_add(view.expires_after_ms);
+        }
+        if template != TaskSubmission::default() {
+            return client.submit_task(TaskSubmission { work: Some(work), plan, ..template }).await;
+        }
+        let plain = Submission::new(work.task.unwrap_or_default()).plan(plan.unwrap_or_default());
+        client.submit(if work.jobs.is_empty() { plain.array(work.array) } else { plain.jobs(work.jobs) }).await
     }
 
     /// Stops submitting tasks. Tasks that were already submitted continue.
     ///
     /// # Errors
-    /// As for [`info`](Self::info), and [`Code::Forbidden`](crate::Code::Forbidden) if the caller may not change it.
+    /// As for [`info`](Self::info), and [`Code::Forbidden`] if the caller may not change it.
     pub async fn pause(&self) -> Result<ScheduleInfo> {
         self.set_paused(true).await
     }
@@ -151,4 +223,12 @@ fn stub(node: &Node) -> SchedulesClient<Connection> {
 
 fn too_old(status: Status) -> Status {
     below_level(status, level::SCHEDULES)
+}
+
+fn delegations(node: &Node) -> DelegationsClient<Connection> {
+    DelegationsClient::new(node.channel.clone())
+}
+
+fn has_no_authors(status: Status) -> Status {
+    below_level(status, level::OWN_WORKERS)
 }

@@ -2,7 +2,7 @@
 
 use super::spec::{Missed, Overlap};
 use bytes::Bytes;
-use moso_proto::v1::{MissedPolicy, OverlapPolicy, ScheduleView};
+use moso_proto::v1::{self, MissedPolicy, OverlapPolicy, ScheduleView};
 use serde::Serialize;
 
 /// A schedule and what it has done so far. Times are Unix times in milliseconds.
@@ -94,5 +94,25 @@ impl From<ScheduleView> for ScheduleInfo {
             body_type,
             body,
         }
+    }
+}
+
+/// The user who last declared a schedule. Its tasks are submitted with the rights that they had then.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[non_exhaustive]
+pub struct ScheduleAuthor {
+    /// The owner of the schedule.
+    pub owner: String,
+    /// The name of the schedule.
+    pub name: String,
+    /// Empty in a cluster without authentication.
+    pub author: String,
+    /// Whether the author was an operator, to whom limits on priorities and shares do not apply.
+    pub operator: bool,
+}
+
+impl From<v1::ScheduleAuthor> for ScheduleAuthor {
+    fn from(v1::ScheduleAuthor { owner, name, author, operator }: v1::ScheduleAuthor) -> Self {
+        ScheduleAuthor { owner, name, author, operator }
     }
 }

@@ -101,9 +101,12 @@ struct Last {
     job: u64,
 }
 
-pub fn remember(client: &Client, reply: &SubmitReply) -> Result<()> {
+pub fn remember(client: &Client, reply: &SubmitReply) {
     let job = reply.first_job_id + u64::from(reply.jobs.max(1)) - 1;
-    Ok(write_private(&private_file("last"), &Last { addresses: client.addresses(), task: reply.task_id, job })?)
+    let last = Last { addresses: client.addresses(), task: reply.task_id, job };
+    if let Err(error) = write_private(&private_file("last"), &last) {
+        tracing::debug!(%error, "cannot save the task ID, so `last` will not refer to this task");
+    }
 }
 
 fn find(client: &Client) -> Result<Last> {

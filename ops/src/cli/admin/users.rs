@@ -1,5 +1,6 @@
 //! `moso user`: the jobs and limits of users and groups.
 
+mod offboard;
 mod set;
 
 use crate::cli::input;
@@ -49,6 +50,13 @@ enum Change {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Lock out a person who leaves, revoke their tokens and those of their workers, and end their schedules.
+    Offboard {
+        name: String,
+        /// Change nothing, but show what would end.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// List users that have limits.
     List,
 }
@@ -59,6 +67,7 @@ impl User {
             set::warn_of_share(client, fields, out).await?;
         }
         match (&self.change, self.name) {
+            (Some(Change::Offboard { name, dry_run }), _) => return offboard::run(client, name, *dry_run, out).await,
             (None, Some(name)) => return show(client, &name, out).await,
             (Some(Change::Set { name, fields, dry_run: true }), _) => {
                 return set::preview(client, name, fields, out).await;

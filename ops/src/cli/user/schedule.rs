@@ -2,8 +2,8 @@
 
 use super::submit::Submit;
 use crate::cli::exit::Usage;
-use crate::cli::input;
 use crate::cli::output::{Output, Table, say};
+use crate::cli::{input, last};
 use crate::format::{schedule as format, text};
 use anyhow::Result;
 use clap::{Arg, Args, Subcommand};
@@ -42,6 +42,8 @@ pub enum Schedule {
     },
     /// Show a schedule with its next runs, last task and last error.
     Show(Named),
+    /// Submit the schedule's task once now, for example to test it.
+    Run(Named),
     /// Stop submitting tasks until the schedule is resumed.
     Pause(Named),
     /// Continue with the next period.
@@ -99,6 +101,11 @@ impl Schedule {
         let (done, schedule) = match self {
             Schedule::List { owner } => return out.show(&client.schedules(owner.as_deref()).await?, |all| table(all)),
             Schedule::Show(named) => return show(client, &named.handle(client).info().await?, out).await,
+            Schedule::Run(named) => {
+                let reply = named.handle(client).run_now().await?;
+                last::remember(client, &reply);
+                return out.show(&reply, |reply| reply.task_id.to_string());
+            }
             Schedule::Create(create) => create.run(client).await?,
             Schedule::Pause(named) => ("paused", named.handle(client).pause().await?),
             Schedule::Resume(named) => ("resumed", named.handle(client).resume().await?),
@@ -146,10 +153,14 @@ async fn show(client: &Client, schedule: &ScheduleInfo, out: &Output) -> Result<
         Some(id) => client.task(id).await.ok().map(|task| task.state),
         None => None,
     };
+    // Older nodes do not name the author.
+    let author = client.schedule(&schedule.name).owner(&schedule.owner).author().await.ok();
     let mut value = json!(schedule);
+    value["author"] = json!(author.as_ref().map(|found| &found.author));
+    value["operator_rights"] = json!(author.as_ref().map(|found| found.operator));
     value["last_task_state"] = json!(last_state);
     value["body"] = json!(schedule.body.as_deref().map(String::from_utf8_lossy));
-    out.show(&value, |_| format::details(schedule, last_state.as_deref()))
+    out.show(&value, |_| format::details(schedule, last_state.as_deref(), author.as_ref()))
 }
 
 fn table(schedules: &[ScheduleInfo]) -> String {

@@ -166,9 +166,7 @@ impl Submit {
             None => files::report(&submitted),
         }
         let reply = submitted.reply;
-        if let Err(error) = last::remember(client, &reply) {
-            tracing::debug!(%error, "cannot save the task ID, so `last` will not refer to this task");
-        }
+        last::remember(client, &reply);
         if !wait {
             out.show(&reply, |reply| reply.task_id.to_string())?;
             warn_if_unfit(client, reply.first_job_id).await;

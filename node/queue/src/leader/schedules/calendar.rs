@@ -103,7 +103,7 @@ fn check_dialect(cron: &str) -> Result<(), Fault> {
         let Some((from, to)) = range.split_once('-') else { return false };
         matches!((from.parse::<u32>(), to.parse::<u32>()), (Ok(from), Ok(to)) if from > to && to > 0)
     };
-    let problem = if cron.contains("TZ=") {
+    let problem = if cron.to_uppercase().contains("TZ=") {
         "contains a time zone: pass the zone separately, for example with --time-zone"
     } else if cron.contains('?') && has_numbered_weekday {
         "is ambiguous, because day 1 is Sunday in Quartz and Monday in crontab: use names such as mon-fri"

@@ -118,6 +118,7 @@ fn other_dialects_are_refused_with_advice() {
         ("0 0 12 ? * 2-6", "Quartz"),
         ("0 0 12 ? * 6#3", "Quartz"),
         ("CRON_TZ=Asia/Tokyo 0 3 * * *", "--time-zone"),
+        ("cron_tz=asia/tokyo 0 3 * * *", "--time-zone"),
         ("0 22-2/2 * * *", "split it"),
     ] {
         let Err(fault) = Calendar::parse(cron, "") else { panic!("{cron} was accepted") };
