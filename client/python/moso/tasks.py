@@ -174,6 +174,10 @@ class Task:
     def max_running(self, limit: int) -> None:
         self._client.set_max_running(self.id, counted("max_running", limit))
 
+    def set_rank(self, rank: int) -> None:
+        """Orders the task among your own, from -20 to 20. The highest starts first, and your part of the queue stays the same."""
+        self._client.set_rank(self.id, rank)
+
     def unwatch(self) -> None:
         """Makes a task that was submitted with `watch` check for new files one last time, so that it can end."""
         self._client.unwatch(self.id)

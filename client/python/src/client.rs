@@ -145,6 +145,10 @@ impl Client {
         self.ask(py, |client| async move { Ok(client.set_max_running(id, limit).await.map(drop)?) })
     }
 
+    fn set_rank(&self, py: Python<'_>, id: u64, rank: i32) -> PyResult<()> {
+        self.ask(py, |client| async move { Ok(client.set_rank(id, rank).await?) })
+    }
+
     fn unwatch(&self, py: Python<'_>, id: u64) -> PyResult<()> {
         self.ask(py, |client| async move {
             moso_data::Extension::new(&client, id).unwatch().await?;

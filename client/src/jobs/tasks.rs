@@ -7,10 +7,12 @@ use crate::jobs::query::shard_of_task;
 use crate::net::stubs::tasks;
 use crate::net::submission_id::SubmissionId;
 use moso_proto::step::Role;
+use moso_proto::v1::ranks_client::RanksClient;
 use moso_proto::v1::{
     AgainReply, AmendRequest, FindRequest, Inputs, InputsRequest, MaxRunningRequest, StepBody, StepBodyRequest,
     SubmitReply, TaskIds, TaskList, TaskSubmission, TaskView,
 };
+use moso_proto::v1::{RankRequest, TaskRequest};
 use moso_proto::{Code, META_CODE, level};
 use std::time::Instant;
 use tonic::metadata::MetadataValue;
@@ -119,6 +121,38 @@ impl Client {
             tasks(&node).set_max_running(call).await.map_err(|status| below_level(status, level::SCHEDULER))
         })
         .await
+    }
+
+    /// Orders a task among those of its owner that have the same share and priority. Ranks go from -20 to 20, and the highest
+    /// starts first. Unlike a priority, a rank does not change the owner's part of a queue.
+    ///
+    /// # Errors
+    /// [`Code::WrongState`] if the task has ended, or the cluster is below feature level 10.
+    pub async fn set_rank(&self, task_id: u64, rank: i32) -> Result<()> {
+        let request = RankRequest { task_id, rank, actor: self.options().author.clone() };
+        self.call(shard_of_task(task_id), request, |node, call| async move {
+            RanksClient::new(node.channel.clone())
+                .set_rank(call)
+                .await
+                .map_err(|status| below_level(status, level::RANKS))
+        })
+        .await
+        .map(drop)
+    }
+
+    /// The [rank](Self::set_rank) of a task, or 0 if it has ended.
+    ///
+    /// # Errors
+    /// [`Code::WrongState`] below feature level 10.
+    pub async fn rank(&self, task_id: u64) -> Result<i32> {
+        self.call(shard_of_task(task_id), TaskRequest { task_id }, |node, call| async move {
+            RanksClient::new(node.channel.clone())
+                .get_rank(call)
+                .await
+                .map_err(|status| below_level(status, level::RANKS))
+        })
+        .await
+        .map(|reply| reply.rank)
     }
 
     /// The jobs whose outputs a job reads, in the order of their positions: for a job of a merge step, or of a task that

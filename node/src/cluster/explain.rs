@@ -4,6 +4,7 @@
 
 mod caps;
 mod fitting;
+mod order;
 mod places;
 mod task_limit;
 
@@ -52,6 +53,7 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
         None if is_pool(&job.queue) && places::returns(job, node_state) => {
             format!("it failed at {}, and will run there again because no other queue can take it now", job.avoids)
         }
+        None if let Some(why) = order::passed_by(job, dispatcher).await => why,
         None => {
             let note = of_queue.iter().find(|gate| gate.name == PROVISIONER).map(|gate| format!("; {}", gate.detail));
             let busy = match running_beside(job, &meta, dispatcher) {

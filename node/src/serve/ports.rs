@@ -51,6 +51,7 @@ use moso_proto::v1::jobs_server::JobsServer;
 use moso_proto::v1::live_output_server::LiveOutputServer;
 use moso_proto::v1::login_server::LoginServer;
 use moso_proto::v1::provisioning_server::ProvisioningServer;
+use moso_proto::v1::ranks_server::RanksServer;
 use moso_proto::v1::schedules_server::SchedulesServer;
 use moso_proto::v1::selections_server::SelectionsServer;
 use moso_proto::v1::sites_server::SitesServer;
@@ -260,6 +261,7 @@ async fn serve_api(
         .add_service(ends)
         .add_service(selections)
         .add_service(waiting)
+        .add_service(RanksServer::new(files.jobs.clone()))
         .add_service(LiveOutputServer::new(output))
         .add_service(DatasetsServer::new(datasets))
         .add_service(workers)

@@ -26,6 +26,7 @@ pub mod usage;
 pub mod view;
 
 use crate::records::class::{ClassId, ClassKey};
+use crate::records::plan::Rank;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 

@@ -123,13 +123,15 @@ impl Machine {
     }
 
     /// `seq`: the number of a plain task, or of a workflow's work step.
-    pub(super) fn set(&mut self, seq: u64, setting: TaskSetting) -> Reply {
+    pub(super) fn set(&mut self, seq: u64, setting: TaskSetting, effects: &mut Effects) -> Reply {
         let Some(task) = self.tasks.edit_if(seq, |task| task.is_task()) else {
             let text = format!("cannot change {}, because the task has ended", setting.feature().0);
             return Reply::Refused(Refusal::new(Code::WrongState, text));
         };
         self.task_bytes -= task.memory_bytes();
+        let rank = task.rank();
         setting.apply(task);
+        effects.ranked.extend((task.rank() != rank).then_some(seq));
         self.task_bytes += task.memory_bytes();
         Reply::Done
     }

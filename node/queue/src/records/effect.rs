@@ -80,6 +80,8 @@ pub struct Effects {
     pub returned: BTreeSet<u64>,
     /// Tasks whose array jobs became ready.
     pub ready_arrays: Vec<u64>,
+    /// Tasks whose rank has changed.
+    pub ranked: Vec<u64>,
     /// Jobs that wait for a time: Unix ms and number.
     pub timers: Vec<(u64, u64)>,
     pub leased: Vec<u64>,
@@ -176,6 +178,7 @@ impl Effects {
         self.ready.clear();
         self.returned.clear();
         self.ready_arrays.clear();
+        self.ranked.clear();
         self.timers.clear();
         self.leased.clear();
         self.outcomes.clear();

@@ -13,6 +13,7 @@ mod names;
 pub(crate) mod needs;
 mod policy;
 mod progress;
+mod rank;
 mod waste;
 
 use crate::base::codec::{Get, Put};
@@ -29,6 +30,7 @@ pub use input_sizes::InputSizes;
 pub use names::NameSeries;
 pub use policy::{Pause, TaskPolicy};
 pub use progress::{MemoryEstimate, Sample, Stage, TaskProgress};
+pub use rank::Rank;
 pub use waste::{CpuUse, WasteLimits};
 
 /// Maximum number of tasks for which one task can wait. The leader polls the state of each.

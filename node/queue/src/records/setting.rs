@@ -1,5 +1,6 @@
 //! The settings that an owner can change while a task is live.
 
+use super::plan::{Plan, Rank};
 use super::task::Task;
 use moso_proto::level;
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,7 @@ use std::fmt;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TaskSetting {
     MaxRunning(u32),
+    Rank(Rank),
 }
 
 impl TaskSetting {
@@ -16,12 +18,14 @@ impl TaskSetting {
     pub fn feature(&self) -> (&'static str, u32) {
         match self {
             TaskSetting::MaxRunning(_) => ("the limit on running jobs", level::SCHEDULER),
+            TaskSetting::Rank(_) => ("the rank of a task", level::RANKS),
         }
     }
 
     pub(crate) fn apply(self, task: &mut Task) {
         match self {
             TaskSetting::MaxRunning(jobs) => task.max_running = jobs,
+            TaskSetting::Rank(rank) => task.plan.get_or_insert_with(|| Box::new(Plan::open())).policy.rank = rank,
         }
     }
 }
@@ -31,6 +35,7 @@ impl fmt::Display for TaskSetting {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             TaskSetting::MaxRunning(jobs) => write!(f, "max_running is {jobs}"),
+            TaskSetting::Rank(rank) => write!(f, "rank is {}", rank.get()),
         }
     }
 }

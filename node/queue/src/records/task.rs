@@ -12,7 +12,7 @@ use super::job::Reason;
 use super::origin::{Origin, Trace, UniqueKey};
 use super::plan::Step;
 use super::plan::feed::Feed;
-use super::plan::{Plan, Stage};
+use super::plan::{Plan, Rank, Stage};
 use super::submit::Submit;
 use crate::base::limits::ATTEMPTS_MAX;
 use moso_proto::state::STATES;
@@ -135,6 +135,10 @@ impl Task {
     /// Maximum number of its jobs that run at once; 0: no limit. The leader enforces this when it chooses jobs.
     pub fn max_running(&self) -> u32 {
         self.max_running
+    }
+
+    pub fn rank(&self) -> Rank {
+        self.plan.as_ref().map_or_else(Rank::default, |plan| plan.policy.rank)
     }
 
     pub fn unique_key(&self) -> Option<&Arc<UniqueKey>> {

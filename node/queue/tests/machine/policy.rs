@@ -4,7 +4,7 @@ use crate::language::{Fields, List, read_then};
 use crate::print::list;
 use crate::strategies::{text, then};
 use moso_queue::Task;
-use moso_queue::records::plan::{InputSizes, Pause, Plan, Rule, TaskPolicy};
+use moso_queue::records::plan::{InputSizes, Pause, Plan, Rank, Rule, TaskPolicy};
 use moso_queue::records::setting::TaskSetting;
 use proptest::collection::vec;
 use proptest::option;
@@ -66,7 +66,8 @@ pub fn any_plan() -> impl Strategy<Value = Plan> {
 }
 
 pub fn any_setting() -> impl Strategy<Value = TaskSetting> {
-    (0..3u32).prop_map(TaskSetting::MaxRunning)
+    let ranks = (-1..2).prop_map(|rank| TaskSetting::Rank(Rank::new(rank).unwrap()));
+    prop_oneof![(0..3u32).prop_map(TaskSetting::MaxRunning), ranks]
 }
 
 pub fn print(task: &Task, out: &mut String) {

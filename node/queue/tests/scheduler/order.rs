@@ -2,6 +2,10 @@
 
 use crate::cluster::Cluster;
 use crate::workload::{TaskSpec, Worker, pilot, task, worker};
+use moso_queue::Command;
+use moso_queue::records::command::Update;
+use moso_queue::records::plan::Rank;
+use moso_queue::records::setting::TaskSetting;
 use std::collections::BTreeMap;
 
 /// Submits tasks just over two seconds apart, and returns how many of them get their first job later than a newer one.
@@ -112,4 +116,48 @@ fn workers_that_arrive_in_the_same_instant_all_get_old_tasks() {
     cluster.tick();
     let tasks: Vec<_> = cluster.runs.iter().map(|run| run.task).collect();
     assert!(tasks.len() == 30 && tasks.iter().all(|task| *task < 150), "{tasks:?}");
+}
+
+fn set_rank(cluster: &mut Cluster, task: usize, rank: i32) {
+    let (shard, seq) = cluster.locate(task);
+    let update = Update::set(seq, TaskSetting::Rank(Rank::new(rank).unwrap()), moso_proto::level::LEVEL);
+    cluster.shards[shard].apply(&Command::Update(Box::new(update)), cluster.facts.wall_ms);
+}
+
+#[test]
+fn ranks_order_a_users_tasks_and_leave_their_part_alone() {
+    for shards in [1, 64] {
+        let mut cluster = Cluster::new(1, 3, shards, &[]);
+        for owner in ["ann", "ann", "bob"] {
+            cluster.submit(TaskSpec { run_ms: 2_000, ..task(owner, 100_000) });
+        }
+        cluster.workers = vec![worker(4); 6];
+        for (ranks, waiting) in [([0, 20], 0), ([-1, -20], 1), ([-1, 0], 0)] {
+            (0..2).for_each(|task| set_rank(&mut cluster, task, ranks[task]));
+            cluster.run(5);
+            cluster.runs.clear();
+            let [ann, bob] = cluster.measure(30, ["ann", "bob"]);
+            assert!((0.9..1.1).contains(&(ann / bob)), "{shards} shards, ranks {ranks:?}: {ann} and {bob} cores");
+            cluster.shards.iter_mut().for_each(|shard| shard.change_leader(cluster.facts.wall_ms));
+            cluster.run(5);
+            assert_eq!(cluster.started_of(waiting), 0, "{shards} shards, ranks {ranks:?}");
+        }
+    }
+}
+
+#[test]
+fn ranks_apply_to_tasks_of_every_shape() {
+    for (shards, jobs, is_array, max_running) in [(1, 1, true, 0), (1, 3, false, 0), (1, 9, true, 2), (64, 9, false, 0)]
+    {
+        let mut cluster = Cluster::new(1, 3, shards, &[]);
+        for (number, rank) in [-1, 0, 1].into_iter().enumerate() {
+            cluster.submit(TaskSpec { run_ms: 500, is_array, max_running, ..task("ann", jobs) });
+            set_rank(&mut cluster, number, rank);
+            cluster.skip(2_001);
+        }
+        cluster.workers = vec![pilot()];
+        cluster.run(40);
+        let order: Vec<_> = cluster.runs.iter().map(|run| run.task).collect();
+        assert_eq!(order, [2, 1, 0].map(|task| vec![task; jobs as usize]).concat());
+    }
 }

@@ -17,6 +17,7 @@ mod inputs;
 mod kinds;
 mod lists;
 mod live;
+mod ranks;
 mod rerun;
 mod schedules;
 mod selections;

@@ -134,6 +134,10 @@ pub struct Change {
     /// Run at most N of the task's jobs at once; 0 removes the limit. Lowering it does not stop running jobs.
     #[arg(long, value_name = "N", help_heading = "Changes")]
     max_running: Option<u32>,
+    /// Order among your own tasks, from -20 to 20; higher starts first. Unlike --priority, it does not change your part of
+    /// the queue.
+    #[arg(long, allow_negative_numbers = true, help_heading = "Changes", value_parser = clap::value_parser!(i32).range(-20..=20))]
+    rank: Option<i32>,
     #[command(flatten)]
     changes: Changes,
 }
@@ -141,9 +145,11 @@ pub struct Change {
 impl Change {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         let amendment = self.changes.amendment(self.share)?;
-        if amendment.is_none() && self.max_running.is_none() {
+        let settings = [self.max_running.map(|_| "--max-running"), self.rank.map(|_| "--rank")];
+        let settings = Vec::from_iter(settings.into_iter().flatten()).join(" and ");
+        if amendment.is_none() && settings.is_empty() {
             let text = "specify what to change: --memory, --wall-time, --cores, --disk, --share, --priority, --to, \
-                        --max-running, --send, --parameters, --env, --cwd, --here, or a command after --";
+                        --rank, --max-running, --send, --parameters, --env, --cwd, --here, or a command after --";
             return Err(Usage(text.into()).into());
         }
         let id = self.task.one(client).await?;
@@ -151,9 +157,12 @@ impl Change {
         if let Some(limit) = self.max_running {
             client.set_max_running(id, limit).await?;
         }
+        if let Some(rank) = self.rank {
+            client.set_rank(id, rank).await?;
+        }
         let reply = match amendment {
-            Some(amendment) if self.max_running.is_some() => {
-                amendment.apply(client, id).await.context("only --max-running was changed")?
+            Some(amendment) if !settings.is_empty() => {
+                amendment.apply(client, id).await.with_context(|| format!("changed only {settings}"))?
             }
             Some(amendment) => amendment.apply(client, id).await?,
             None => AgainReply::default(),

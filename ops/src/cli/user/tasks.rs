@@ -43,7 +43,7 @@ enum Action {
         #[arg(value_parser = input::task)]
         task: last::Named,
     },
-    /// Change the resources, share, command or limit on running jobs of a task that has not ended.
+    /// Change the resources, share, rank, command or limit on running jobs of a task that has not ended.
     Change(Box<change::Change>),
     /// Move the jobs of a task to another queue, like `moso move --task`.
     Move {
@@ -75,10 +75,13 @@ impl Task {
         // The task itself is worth showing even if its jobs cannot be read.
         let progress = Progress::ask(client, &task).await.unwrap_or_else(|_| Progress::of(&task));
         let mut value = serde_json::json!(task);
+        // A cluster with older nodes has no ranks.
+        let rank = client.rank(task.task_id).await.unwrap_or(0);
         if task.ended_ms == 0 {
+            value["rank"] = rank.into();
             value["progress"] = serde_json::json!(progress);
         }
-        let mut shown = show(&task, &progress);
+        let mut shown = show(&task, &progress, rank);
         if let Some(Command { argv, cwd, .. }) = command_of(client, &task).await {
             let line = argv.iter().map(|word| text::quoted(word)).collect::<Vec<_>>().join(" ");
             let rows = fields([("command", &line), ("directory", &cwd.as_deref().unwrap_or_default())]);
@@ -200,7 +203,7 @@ fn list(tasks: &[TaskView]) -> String {
     table.render()
 }
 
-fn show(task: &TaskView, progress: &Progress) -> String {
+fn show(task: &TaskView, progress: &Progress, rank: i32) -> String {
     let ends = progress.expected_end_ms.map(|ms| format!("{}, at {}", progress.left(), text::time(ms)));
     let waits = if progress.waits == task.verdict { "" } else { &progress.waits };
     let jobs = if task.jobs == 0 { "0".to_owned() } else { format!("{} ({})", task.jobs, counts(task)) };
@@ -226,6 +229,7 @@ fn show(task: &TaskView, progress: &Progress) -> String {
         ("share", &task.share),
         ("label", &task.label),
         ("priority", &task.priority),
+        ("rank", &if rank == 0 { String::new() } else { rank.to_string() }),
         ("max running", &text::some(task.max_running.into())),
         ("body type", &task.body_type),
         ("created", &text::time(task.created_ms)),
@@ -262,7 +266,7 @@ mod tests {
         assert_eq!(count(&task, JobState::is_leased), 7);
         assert_eq!(count(&task, JobState::is_final), 8);
         assert_eq!(counts(&task), "5 finished, 2 failed, 1 closed, 3 sent, 4 running");
-        assert!(show(&task, &Progress::of(&task)).contains("10 to 24"));
+        assert!(show(&task, &Progress::of(&task), 0).contains("10 to 24"));
         assert!(list(&[task]).lines().nth(1).unwrap().contains("15"));
     }
 }

@@ -3,12 +3,15 @@
 //! Each task waits in a line that is sorted by its *due time*. That is the time of its submission until it gets its
 //! first job, and from then on the time of its last turn. New tasks therefore start in order, and started tasks are
 //! served round-robin. Due times are comparable between shards, so a node can apply the same order to all of them.
+//! A task's [`Rank`] shifts all its due times.
 //!
 //! A task moves without ever being absent from the line. Its new place is inserted first, with a higher ticket, and any
 //! thread may remove a place whose ticket is lower than the task's. A thread may also remove the place of an empty task,
 //! because the writer inserts a new place whenever it adds jobs to an empty task.
 
+use super::super::Rank;
 use super::super::sync::{AtomicI64, AtomicU64, Ordering, SegQueue, SkipMap};
+use std::ops::Range;
 use std::sync::Arc;
 
 /// A line with this many places is too long to be searched for empty tasks every second.
@@ -21,6 +24,7 @@ pub struct Position {
     pub task: Option<u64>,
     pub submitted_ms: u64,
     pub due_ms: u64,
+    pub rank: Rank,
     /// The jobs were taken but not started, so they precede the rest of their task.
     pub is_returned: bool,
 }
@@ -40,6 +44,7 @@ struct Place {
 }
 
 struct TaskJobs {
+    rank: Rank,
     fifo: SegQueue<u64>,
     returned: SegQueue<u64>,
     /// Raised before jobs are added, and lowered after they were taken.
@@ -50,8 +55,9 @@ struct TaskJobs {
 }
 
 impl TaskJobs {
-    fn new() -> Arc<Self> {
+    fn new(rank: Rank) -> Arc<Self> {
         Arc::new(TaskJobs {
+            rank,
             fifo: SegQueue::new(),
             returned: SegQueue::new(),
             len: AtomicI64::new(0),
@@ -87,11 +93,11 @@ pub(super) struct Line {
 impl Line {
     /// Adds jobs. Only the writer may call this.
     pub fn add(&self, position: Position, seqs: impl ExactSizeIterator<Item = u64>) {
-        let Position { task, submitted_ms, due_ms, is_returned } = position;
+        let Position { task, submitted_ms, due_ms, rank, is_returned } = position;
         let Some(seq) = task else {
             return seqs.for_each(|seq| self.place(Head { due_ms, seq, submitted_ms }, None));
         };
-        let entry = self.tasks.get(&seq).unwrap_or_else(|| self.tasks.insert(seq, TaskJobs::new()));
+        let entry = self.tasks.get(&seq).unwrap_or_else(|| self.tasks.insert(seq, TaskJobs::new(rank)));
         let task = entry.value();
         let was_empty = task.len.fetch_add(seqs.len() as i64, Ordering::AcqRel) <= 0;
         let queue = if is_returned { &task.returned } else { &task.fifo };
@@ -144,7 +150,7 @@ impl Line {
                 continue;
             };
             if !task.has_left(entry.key()) {
-                let (mut count, due_ms) = (0, now_ms.max(head.due_ms));
+                let (mut count, due_ms) = (0, task.rank.due_ms(now_ms).max(head.due_ms));
                 for seq in task.jobs().take(max) {
                     taken(seq, if count == 0 { head.due_ms } else { due_ms });
                     count += 1;
@@ -167,7 +173,16 @@ impl Line {
         let Some(entry) = self.tasks.get(&task) else { return 0 };
         let count = entry.value().jobs().count() as i64;
         entry.value().len.fetch_sub(count, Ordering::AcqRel);
+        // The task may come back with another rank.
+        entry.remove();
         count
+    }
+
+    /// Removes these jobs if they have places of their own, and returns their number.
+    pub fn withdraw_singles(&self, seqs: &Range<u64>) -> i64 {
+        let singles =
+            self.places.iter().filter(|place| place.value().is_none() && seqs.contains(&place.key().head.seq));
+        singles.filter(|place| place.remove()).count() as i64
     }
 
     /// Forgets the tasks that have no jobs left. Only the writer may call this.

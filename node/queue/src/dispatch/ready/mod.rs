@@ -197,10 +197,19 @@ impl ReadyIndex {
 
     /// Removes the jobs that share the place of this task.
     pub fn withdraw(&self, task: u64) {
+        self.withdraw_from(|class| class.line.withdraw(task));
+    }
+
+    /// Removes those of an owner's jobs with these numbers that have places of their own.
+    pub fn withdraw_singles(&self, owner: &str, seqs: std::ops::Range<u64>) {
+        self.withdraw_from(|class| if *class.owner == *owner { class.line.withdraw_singles(&seqs) } else { 0 });
+    }
+
+    fn withdraw_from(&self, withdraw: impl Fn(&ReadyClass) -> i64) {
         for queue in self.queues() {
             self.each_level(queue, &|_| 0, |classes| {
                 for class in classes {
-                    let count = class.line.withdraw(task);
+                    let count = withdraw(class);
                     class.len.fetch_sub(count, Ordering::Relaxed);
                     class.queued.fetch_sub(count, Ordering::Relaxed);
                     class.activity.note(false);

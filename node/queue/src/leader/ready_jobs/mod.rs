@@ -112,13 +112,16 @@ impl ReadyJobs {
         for run in ready.collect::<Vec<_>>().chunk_by(|a, b| (a.task, is_returned(a)) == (b.task, is_returned(b))) {
             let Some(task) = machine.task(run[0].task).filter(|task| task.max_running() == 0) else { continue };
             let jobs: Vec<_> = run.iter().map(|job| Popped::new(job.seq, job.class, job.priority)).collect();
-            add(&self.index, machine, task, &jobs, is_returned(run[0]).then_some(task.created_ms));
+            add(&self.index, machine, task, &jobs, is_returned(run[0]).then(|| task.rank().due_ms(task.created_ms)));
             classes.extend(jobs.chunk_by(|a, b| a.class == b.class).map(|jobs| jobs[0].class));
         }
         for task in effects.ready_arrays.iter().filter_map(|&task| machine.task(task)) {
             self.start_feeds(task, classes);
         }
         self.update_throttles(machine, effects, classes);
+        for task in effects.ranked.iter().filter_map(|&seq| machine.task(seq)) {
+            self.requeue(machine, task, classes);
+        }
         classes.dedup();
         self.stale += effects.unready;
         self.has_new_stale |= effects.unready > 0;
@@ -128,6 +131,23 @@ impl ReadyJobs {
         // After a clock was set back, due times in the future would keep their tasks waiting.
         if effects.jump.is_some_and(|jump| self.withheld || jump.to_ms < jump.from_ms) {
             self.rebuild(machine);
+        }
+    }
+
+    /// Moves a task's jobs to the place of its new rank.
+    fn requeue(&mut self, machine: &Machine, task: &Task, classes: &mut Vec<ClassId>) {
+        self.index.withdraw(task.seq);
+        if task.jobs <= TINY_TASK_JOBS {
+            let owner = &machine.classes().get(task.class).key.owner;
+            self.index.withdraw_singles(owner, task.first()..task.first() + u64::from(task.jobs));
+        }
+        if let Some(throttle) = self.throttles.get_mut(&task.seq) {
+            throttle.index_replaced();
+            let jobs = throttle.offer(machine, task);
+            self.add_jobs(machine, task, &jobs, classes);
+        } else {
+            self.add_task(machine, task, classes);
+            self.feed(machine);
         }
     }
 
@@ -262,7 +282,7 @@ impl Drop for ReadyJobs {
 
 /// Adds jobs of one task to the index. Jobs that are returned come with their former due time.
 fn add(index: &ReadyIndex, machine: &Machine, task: &Task, jobs: &[Popped], returned_ms: Option<u64>) {
-    let submitted_ms = task.created_ms.min(machine.now_ms());
+    let (submitted_ms, rank) = (task.created_ms.min(machine.now_ms()), task.rank());
     for run in jobs.chunk_by(|a, b| (a.class, a.priority) == (b.class, b.priority)) {
         let Popped { seq, class: id, priority, .. } = run[0];
         let Some(class) = machine.classes().find(id) else { continue };
@@ -270,7 +290,8 @@ fn add(index: &ReadyIndex, machine: &Machine, task: &Task, jobs: &[Popped], retu
         let position = Position {
             task: (task.jobs > TINY_TASK_JOBS).then_some(task.seq),
             submitted_ms,
-            due_ms: returned_ms.unwrap_or(if is_started { machine.now_ms() } else { submitted_ms }),
+            due_ms: returned_ms.unwrap_or(rank.due_ms(if is_started { machine.now_ms() } else { submitted_ms })),
+            rank,
             is_returned: returned_ms.is_some(),
         };
         index.add(id, &class.key, priority, position, run.iter().map(|job| job.seq));

@@ -328,8 +328,12 @@ impl Machine {
                 self.note_arrival(task, (waits_from, files), note, effects)
             }
             Update::ArrivedAhead { task, jobs } => self.note_arrival_ahead(task, &jobs, effects),
-            Update::MaxRunning { task, max_running } => return self.set(task, TaskSetting::MaxRunning(max_running)),
-            Update::Set { task, setting } if self.level >= setting.feature().1 => return self.set(task, setting),
+            Update::MaxRunning { task, max_running } => {
+                return self.set(task, TaskSetting::MaxRunning(max_running), effects);
+            }
+            Update::Set { task, setting } if self.level >= setting.feature().1 => {
+                return self.set(task, setting, effects);
+            }
             Update::Set { .. } => {
                 let text = "this shard has not recorded the cluster's feature level yet: try again";
                 return Reply::Refused(Refusal::new(Code::Unavailable, text));

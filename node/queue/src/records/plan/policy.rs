@@ -1,7 +1,7 @@
 //! What the owner of a task has asked for.
 
 use super::{InputSizes, Rule};
-use super::{NameSeries, WasteLimits};
+use super::{NameSeries, Rank, WasteLimits};
 use crate::base::tagged::tagged_fields;
 use std::num::NonZeroU8;
 
@@ -24,15 +24,16 @@ pub struct TaskPolicy {
     pub inputs: Option<InputSizes>,
     /// The owner has not chosen the memory of the task's class, so scouts may change it.
     pub default_memory: bool,
-    /// The names of its outputs that another task could also have. From feature level 10 on, as is the next field.
+    /// The names of its outputs that another task could also have. From feature level 10 on, as are the next fields.
     pub names: Box<[NameSeries]>,
     pub waste: Option<WasteLimits>,
+    pub rank: Rank,
 }
 
 // The tags are shared with `TaskProgress`.
 tagged_fields!(TaskPolicy {
     fixed: [after, after_any, scouts, scout_quorum, rules, goal, pause, inputs, default_memory],
-    tagged: [4 => names, 5 => waste],
+    tagged: [4 => names, 5 => waste, 6 => rank],
 });
 
 /// When a task is paused.

@@ -119,6 +119,8 @@ impl OldFormat for FindCandidates {}
 impl OldFormat for FindNeeded {}
 impl OldFormat for ReadInput {}
 impl OldFormat for FindWriters {}
+impl OldFormat for TasksWithFile {}
+impl OldFormat for GetRank {}
 impl OldFormat for RetryTasks {}
 impl OldFormat for DeleteTasks {}
 impl OldFormat for DeleteValues {}
