@@ -134,6 +134,6 @@ fn beside(work: &StagedCommand, command: &Command) -> StagedCommand {
     body.bundle.clone_from(&work.bundle);
     body.inherited.clone_from(&work.inherited);
     body.image.clone_from(&work.image);
-    (body.digest, body.overwrites) = (work.digest, work.overwrites);
+    (body.digest, body.ownerless_digest, body.overwrites) = (work.digest, work.ownerless_digest, work.overwrites);
     body
 }

@@ -40,11 +40,17 @@ impl Amendment {
     }
 
     pub(super) async fn bodies(&self, client: &Client, task: &TaskView, manifest: Option<Bytes>) -> Result<Bodies> {
-        if manifest.is_none() && self.sent.is_empty() && self.commands.is_empty() && !self.changes_environment() {
+        if manifest.is_none()
+            && self.sent.is_empty()
+            && self.commands.is_empty()
+            && !self.changes_environment()
+            && !self.overwrites
+        {
             return Ok(Bodies::default());
         }
         let (before, stored) = steps::work_body(client, task, None).await?;
         let mut work = before.clone();
+        work.overwrites |= self.overwrites && work.digest.is_some();
         self.store_files(client, task, &mut work, manifest).await?;
         self.set_environment(task.task_id, &mut work)?;
         let commands = self.step_commands(client, task, &before, &work).await?;
@@ -136,10 +142,10 @@ impl Amendment {
         }
         // A merge that already has files looks up the work's current ones when it runs.
         let has_new_files = work.bundle != before.bundle;
-        for (role, needs_files) in
-            [(Role::Build, has_new_files), (Role::Merge, has_new_files && before.bundle.is_none())]
+        for (role, must_follow) in
+            [(Role::Build, has_new_files), (Role::Merge, has_new_files && before.bundle.is_none() || self.overwrites)]
         {
-            if !(needs_files || self.changes_environment()) || !steps::has(task, role) || commands.contains_key(&role) {
+            if !(must_follow || self.changes_environment()) || !steps::has(task, role) || commands.contains_key(&role) {
                 continue;
             }
             // Whatever a step does not set itself, it takes from the work.

@@ -45,6 +45,7 @@ pub struct Amendment {
     is_here: bool,
     parameters: Option<Parameters>,
     includes_finished: bool,
+    overwrites: bool,
 }
 
 impl Amendment {
@@ -107,6 +108,12 @@ impl Amendment {
     /// working directory, unless each job has its own. A build then runs again.
     pub fn here(mut self, is_here: bool) -> Self {
         self.is_here = is_here;
+        self
+    }
+
+    /// Lets outputs replace any file but an input from now on; see [`FileTask::overwrite`](crate::FileTask::overwrite).
+    pub fn overwrite(mut self, overwrites: bool) -> Self {
+        self.overwrites = overwrites;
         self
     }
 

@@ -23,7 +23,7 @@ fn names(path: &Path) -> [PathBuf; 3] {
 
 /// Whether this writer has written and closed a file, and nobody has changed it since.
 fn is_own(path: &Path, writer: Writer) -> bool {
-    path.is_file() && mark::read(path).is_some_and(|(author, _)| author == writer.mark())
+    path.is_file() && mark::read(path).is_some_and(|(author, _)| writer.recognise(author) == writer.mark())
 }
 
 /// Renames the file at `path` if it is from a successful attempt of this writer.

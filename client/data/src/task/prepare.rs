@@ -169,7 +169,10 @@ impl FileTask {
         let sources = self.sent.iter().chain(&jobs.parameters.file).filter_map(|path| std::path::absolute(path).ok());
         jobs.sources = sources.map(|path| Input::new(path.to_string_lossy(), 0)).collect();
         let writes = targets.output.is_some() || !targets.streams.is_empty();
-        body.digest = writes.then(|| self.digest(body, &places, &jobs));
+        let owner =
+            if self.spec.owner.is_empty() { client.user().unwrap_or_default() } else { self.spec.owner.clone() };
+        body.ownerless_digest = writes.then(|| self.digest(body, &places, &jobs));
+        body.digest = body.ownerless_digest.map(|digest| stamp::digest(&[digest.to_string(), owner]));
         let jobs = Arc::new(jobs);
         check::work(body, &jobs, 0, &targets).await?;
         if !self.overwrites {

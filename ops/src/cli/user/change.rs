@@ -56,6 +56,9 @@ pub struct Changes {
     /// Run the commands in your current directory and environment, as with `moso submit --here`.
     #[arg(long)]
     here: bool,
+    /// Allow outputs to overwrite any existing file except an input.
+    #[arg(long)]
+    overwrite: bool,
     /// New shell command for the build step, which then runs again.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     build: Option<String>,
@@ -108,7 +111,7 @@ impl Changes {
             (None, None) => {}
         }
         let amendment = self.env.into_iter().fold(amendment, |amendment, (name, value)| amendment.env(name, value));
-        let amendment = self.cwd.into_iter().fold(amendment.here(self.here), Amendment::cwd);
+        let amendment = self.cwd.into_iter().fold(amendment.here(self.here).overwrite(self.overwrite), Amendment::cwd);
         let amendment = self.send.into_iter().fold(amendment, Amendment::send);
         let amendment = self.step.into_iter().fold(amendment, Amendment::only);
         Ok((amendment != Amendment::default()).then_some(amendment))

@@ -68,7 +68,7 @@ pub struct FileArgs {
     #[arg(long, value_name = "FILE", conflicts_with = "body_file")]
     stderr: Option<String>,
     /// Allow outputs to overwrite any existing file except an input. By default, they overwrite only the outputs of a
-    /// task with the same command and inputs.
+    /// task with the same owner, command and inputs.
     #[arg(long)]
     overwrite: bool,
     /// Where the jobs write: `{output}` in the command stands for a file in this folder, or for its name if that has
