@@ -90,6 +90,8 @@ mod worker;
 pub use bodies::command::BadCommand;
 pub use bodies::command::Command;
 #[doc(hidden)]
+pub use bodies::shell::{Script, UnixAccount};
+#[doc(hidden)]
 pub use bodies::staged::{BadBody, StagedCommand, StagedKind};
 pub use client::Client;
 #[doc(hidden)]

@@ -53,6 +53,10 @@ pub struct TaskOptions {
     /// See [`FileTask::here`]. Default: [`here_by_default`]. Without either, a command that seems to need it gets a
     /// warning.
     pub here: Option<bool>,
+    /// See [`FileTask::copy_script`].
+    pub copy_script: bool,
+    /// See [`FileTask::pass_limits`].
+    pub pass_limits: bool,
     /// A body type and a body, instead of a command.
     #[serde(skip)]
     pub body: Option<(String, Vec<u8>)>,

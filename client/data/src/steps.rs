@@ -133,6 +133,8 @@ fn beside(work: &StagedCommand, command: &Command) -> StagedCommand {
     let mut body = StagedCommand::from(Command { argv: command.argv.clone(), env, cwd });
     body.bundle.clone_from(&work.bundle);
     body.inherited.clone_from(&work.inherited);
+    body.packed_variables.clone_from(&work.packed_variables);
+    (body.account, body.limits) = (work.account, work.limits.clone());
     body.image.clone_from(&work.image);
     (body.digest, body.ownerless_digest, body.overwrites) = (work.digest, work.ownerless_digest, work.overwrites);
     body

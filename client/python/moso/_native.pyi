@@ -14,6 +14,7 @@ Sent: TypeAlias = tuple[int, int, int, list[tuple[int, str]]]
 
 VERSION: str
 
+def unix_account() -> dict[str, int]: ...
 def here_by_default() -> bool | None:
     """What `MOSO_HERE` says."""
 

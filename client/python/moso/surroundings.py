@@ -31,6 +31,7 @@ class Setup:
         self.inherited: dict[str, str] = {}
         if self.interpreter:
             self.inherited = _native.inherited_variables(self.env) if self.here else variables_of(self.interpreter)
+        self.account = _native.unix_account()
         self.last: tuple[object, bytes] = (None, b"")
         # How many modules there were, and the user's own among them with their specifications, which a reload replaces.
         self.modules: tuple[int, dict[str, object]] = (0, {})
@@ -64,6 +65,7 @@ class Setup:
             **({"python": PYTHON} if self.interpreter is None else {"interpreter": self.interpreter, "version": PYTHON}),
             "env": {**self.inherited, **self.env},
             "inherits": self.here,
+            **({"account": self.account} if self.here else {}),
             "cwd": self.folder(),
             "needs_cwd": self.here or self.cwd is not None,
             "path": own_folders(),

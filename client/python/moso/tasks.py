@@ -263,6 +263,8 @@ def submit(
     send: Path | Iterable[Path] | None = None,
     image: Path | None = None,
     here: bool | None = None,
+    copy_script: bool = False,
+    pass_limits: bool = False,
     env: Mapping[str, str] | None = None,
     cwd: Path | None = None,
     stdout: Path | None = None,
@@ -294,6 +296,8 @@ def submit(
         output: Where the jobs write. `{output}` in the command stands for a job's file.
         merge: A command that merges `{inputs}` into `{output}`, and where that is.
         here: Run the command in this process's directory and environment. Default: only if `MOSO_HERE=1` is set.
+        copy_script: Run a copy of the command's script as it is now.
+        pass_limits: Give the jobs this process's soft limits on the stack, open files, core files and locked memory.
         key: Makes a repeat harmless: your task with this key is returned, if the cluster remembers one.
     """
     _at_most_one(count=count, array=array, input=input)
@@ -333,6 +337,8 @@ def submit(
         send=send,
         image=image,
         here=here,
+        copy_script=copy_script,
+        pass_limits=pass_limits,
         env=env,
         cwd=cwd,
         stdout=stdout,

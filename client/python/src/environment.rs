@@ -1,6 +1,6 @@
 //! What `here=True` needs outside of `moso.submit`.
 
-use moso_client::StagedCommand;
+use moso_client::{StagedCommand, UnixAccount};
 use moso_data::environment::Environment;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -20,4 +20,10 @@ pub fn inherited_variables(py: Python<'_>, explicit: BTreeMap<String, String>) -
         environment.apply_to(&mut body);
         Ok(body.inherited.unwrap_or_default())
     })
+}
+
+#[pyfunction]
+pub fn unix_account() -> BTreeMap<&'static str, u32> {
+    let UnixAccount { uid, umask, .. } = UnixAccount::current();
+    [("uid", uid), ("umask", umask)].into()
 }

@@ -21,7 +21,7 @@ mod _native {
     use super::{
         calls::{Calls, Ends, InOrder, NamedMap},
         client::Client,
-        environment::{here_by_default, inherited_variables},
+        environment::{here_by_default, inherited_variables, unix_account},
         handler::TypedJob,
         output::Lines,
         queue::Queue,

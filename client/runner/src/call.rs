@@ -3,6 +3,7 @@
 use crate::environment;
 use crate::host::{Host, Stopping};
 use crate::log::Log;
+use crate::machine::account::Umask;
 use crate::machine::gpus::Taken;
 use crate::outage::{may_go_on, suspend_when_unconfirmed};
 use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
@@ -188,7 +189,7 @@ async fn converse(
 
 fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Result<Interpreter, JobOutcome> {
     let setup = Setup::parse(&purpose.setup)?;
-    let (inherits, command) = (setup.inherits, setup.command(&host.pythons)?);
+    let (inherits, umask, command) = (setup.inherits, Umask::of(setup.account), setup.command(&host.pythons)?);
     host.check_space(job).map_err(JobOutcome::not_started)?;
     let started = || {
         let ((socket, its_socket), mut pipes) = (UnixStream::pair()?, Pipes::new()?);
@@ -202,6 +203,7 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
             suspension: suspension.clone(),
             command,
             inherits,
+            umask,
             job: job.clone(),
             gpus: gpus.variables(),
             socket: its_socket.into(),
@@ -217,6 +219,7 @@ fn start(job: &Job, host: &Arc<Host>, purpose: Purpose, gpus: &Taken<'_>) -> Res
 struct Start {
     command: Command,
     inherits: bool,
+    umask: Umask,
     /// Its first one.
     job: Job,
     gpus: Vec<(&'static str, String)>,
@@ -227,7 +230,7 @@ struct Start {
 
 impl Start {
     async fn watch(self, host: Arc<Host>, usage: Arc<Usage>, stopped: oneshot::Receiver<Stop>) -> io::Result<Ended> {
-        let Start { mut command, inherits, job, gpus, socket, output, suspension } = self;
+        let Start { mut command, inherits, umask, job, gpus, socket, output, suspension } = self;
         let guard = &host.cache.guard;
         let scratch = host.scratches_of(&job).take(guard)?;
         let sandbox = host.sandbox(host.view_of(&job), &scratch.path)?;
@@ -235,7 +238,7 @@ impl Start {
         environment::add_to(&mut command, &job, job.index.to_string(), Some(directory), gpus);
         command.cwd = Some(directory.to_string_lossy().into_owned());
         let is_evicted = || *host.stopping.borrow() == Stopping::Evicted;
-        let process = Process::new(&command).replaces_environment(inherits);
+        let process = Process::new(&command).replaces_environment(inherits).umask(umask);
         let process = process.reads(socket).prints_to(Some(&output), Some(&output)).guard(guard);
         let process = process.memory(host.memory.watch(job.memory_limit_mib(), guard)).hurries_if(&is_evicted);
         let process = process.suspended_by(suspension).idle_max(Duration::ZERO).on_usage(|cpu, kib| {

@@ -5,6 +5,7 @@ use crate::environment;
 use crate::host::{Event, Host, Stopping};
 use crate::images::Image;
 use crate::log::Log;
+use crate::machine::account;
 use crate::outage::{may_go_on, suspend_when_unconfirmed, while_confirmed};
 use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
 use crate::process::suspension::Suspension;
@@ -39,7 +40,7 @@ pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
         true => call::run(&job, &host).await,
         false => job.with_lease(Box::pin(run_body(&job, &host))).await,
     };
-    ended.unwrap_or_else(|failure| {
+    ended.map(naming_account).map_err(naming_account).unwrap_or_else(|failure| {
         let reason = failure.result().errors.first().map_or("", |error| &error.text);
         if says_disk_is_full(reason) {
             host.cache.free_space();
@@ -51,6 +52,15 @@ pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
         });
         failure
     })
+}
+
+/// The owner of a job may not know that it runs under another account than theirs.
+fn naming_account(outcome: JobOutcome) -> JobOutcome {
+    let mut texts = outcome.result().errors.iter().map(|error| error.text.to_lowercase());
+    match outcome.outcome() == Outcome::Failed && texts.any(|text| text.contains("permission denied")) {
+        true => outcome.error("worker", 0, format!("the job ran under {}", account::described())),
+        false => outcome,
+    }
 }
 
 async fn run_body(job: &Job, host: &Host) -> Attempt {
@@ -233,6 +243,7 @@ impl Host {
     ) -> Attempt {
         let outcome = outcome(ended).disk_peak(disk_kib);
         if outcome.outcome() != Outcome::Finished {
+            let outcome = stage.notes.iter().fold(outcome, |outcome, note| outcome.error("worker", 0, note));
             // A full disk ends the job by SIGPIPE, which alone would not tell why.
             let told = closed.err().map(|error| error.to_string());
             return Ok(told.into_iter().fold(outcome, |outcome, why| outcome.error("worker", STAGE_OUT, why)));
@@ -241,7 +252,7 @@ impl Host {
         tokio::select! {
             published = Box::pin(stage.publish(job, scratch)) => match published {
                 Ok(mut outputs) => {
-                    outputs.notes.extend(ended.left.clone());
+                    outputs.notes.extend(stage.notes.iter().chain(&ended.left).cloned());
                     Ok(if outputs == Outputs::default() { outcome } else { outcome.details(outputs.encode()) })
                 }
                 Err(_) if job.stop().is_some_and(|stop| stop != Stop::SoftKilled) => Ok(JobOutcome::cancelled()),
@@ -272,12 +283,14 @@ impl Host {
             let folders = stage.folders_used().into_iter().chain(scratch.map(Path::to_owned));
             command = runtime.wrap(&command, image, folders.collect(), gpus.container_option());
         }
+        command.argv.splice(..0, stage.launcher.iter().cloned());
         let [stdout, stderr] = streams.map_or([None; 2], |streams| streams.files.each_ref().map(Option::as_ref));
         let is_evicted = || *self.stopping.borrow() == Stopping::Evicted;
         let mut process = stage
             .output_folders()
             .fold(Process::new(&command), Process::writes_to)
             .replaces_environment(stage.inherits)
+            .umask(stage.umask)
             .sandbox(sandbox)
             .prints_to(stdout, stderr)
             .live_output(job.live_output())

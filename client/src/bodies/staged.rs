@@ -1,7 +1,9 @@
 //! Jobs that run a command line with files, which their worker stages in and out.
 
 use crate::bodies::command::Command;
+use crate::bodies::shell::{Script, UnixAccount};
 use bytes::Bytes;
+use moso_proto::body_type::WITH_ATTACHMENTS;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Not;
@@ -77,6 +79,18 @@ pub struct StagedCommand {
     /// The command's working directory contains placeholders.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub fills_cwd: bool,
+    /// Further [inherited](Self::inherited) variables as JSON, compressed with gzip and encoded as Base64.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub packed_variables: Option<String>,
+    /// The submitter, whose umask applies to the job's files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<UnixAccount>,
+    /// Soft resource limits, by the names that `prlimit` uses. `None` means unlimited.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub limits: BTreeMap<String, Option<u64>>,
+    /// The script that the command runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script: Option<Script>,
 }
 
 /// What a [`StagedCommand`] tells its worker to do.
@@ -162,6 +176,10 @@ impl StagedCommand {
 
     /// The type with which this body must be submitted.
     pub fn body_type(&self) -> &'static str {
+        let has_copy = self.script.as_ref().is_some_and(|script| script.copy.is_some());
+        if has_copy || self.packed_variables.is_some() || !self.limits.is_empty() {
+            return WITH_ATTACHMENTS;
+        }
         if self.inherited.is_some() || self.fills_cwd {
             return Self::ENVIRONMENT_BODY_TYPE;
         }
@@ -173,7 +191,7 @@ impl StagedCommand {
 
     /// Whether bodies of this type are commands with files.
     pub fn is_body_type(body_type: &str) -> bool {
-        [Self::BODY_TYPE, Self::STEP_BODY_TYPE, Self::ENVIRONMENT_BODY_TYPE].contains(&body_type)
+        [Self::BODY_TYPE, Self::STEP_BODY_TYPE, Self::ENVIRONMENT_BODY_TYPE, WITH_ATTACHMENTS].contains(&body_type)
     }
 
     /// Encodes the command as a body.

@@ -60,7 +60,11 @@ impl TaskOptions {
         task = with(task, self.output, FileTask::output);
         task = with(task, self.stdout, FileTask::stdout);
         task = with(task, self.stderr, FileTask::stderr);
-        Ok(task.inputs(self.input).overwrite(self.overwrite))
+        Ok(task
+            .inputs(self.input)
+            .overwrite(self.overwrite)
+            .copy_script(self.copy_script)
+            .pass_limits(self.pass_limits))
     }
 
     /// Creates or replaces a schedule that submits this task periodically.

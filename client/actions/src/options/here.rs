@@ -50,10 +50,11 @@ impl TaskOptions {
         let before_cd = commands.iter().take_while(|words| words.first() != Some(&"cd"));
         let words = before_cd.flat_map(|words| words.iter().enumerate());
         let paths = words.filter(|(at, word)| *at > 0 || word.contains('/'));
-        let mut paths = paths.filter_map(|(_, word)| word.rsplit('=').next());
+        let paths = paths.filter_map(|(_, word)| word.rsplit('=').next());
         if self.cwd.is_none()
             && self.send.is_empty()
-            && let Some(file) = paths.find(|path| !path.starts_with('/') && is_file(path))
+            && let Some(file) =
+                paths.filter(|path| !path.starts_with('/') && is_file(path)).nth(self.copy_script.into())
         {
             warnings.push(format!(
                 "{file:?} is a file in your directory, but the jobs will run in their worker's directory: add --here \

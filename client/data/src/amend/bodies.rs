@@ -1,7 +1,7 @@
 //! Makes the new bodies of a task's steps, and checks them as at a submission.
 
 use super::{Amendment, results};
-use crate::environment::{self, Environment};
+use crate::environment::{self, script};
 use crate::error::{Result, blocking, refuse};
 use crate::manifest::Manifest;
 use crate::split::Jobs;
@@ -10,6 +10,7 @@ use crate::{bundle, check, placeholders, steps};
 use bytes::Bytes;
 use moso_client::v1::TaskView;
 use moso_client::{Client, Command, StagedCommand};
+use moso_proto::body_type::{WITH_ATTACHMENTS, WITH_ENVIRONMENT};
 use moso_proto::step::Role;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ impl Amendment {
         match role {
             Role::Work if task.body_type == Command::BODY_TYPE => *body != StagedCommand::from(body.command.clone()),
             Role::Work => {
-                body.body_type() == StagedCommand::ENVIRONMENT_BODY_TYPE && task.body_type != body.body_type()
+                [WITH_ENVIRONMENT, WITH_ATTACHMENTS].contains(&body.body_type()) && task.body_type != body.body_type()
             }
             _ => self.is_here,
         }
@@ -58,6 +59,7 @@ impl Amendment {
         if !commands.is_empty() || self.cwd.is_some() || self.parameters.is_some() {
             bodies.changed = self.checked(client, task, &mut work, commands).await?;
         }
+        self.renew_script(&mut work)?;
         if (&work.manifest, &work.bundle) != (&before.manifest, &before.bundle) && !task.steps.is_empty() {
             bodies.files = work.manifest.iter().chain(&work.bundle).cloned().collect();
         }
@@ -104,10 +106,21 @@ impl Amendment {
         Ok(())
     }
 
+    /// A new command gets a new copy of its script, and files that are sent take the place of the copy.
+    fn renew_script(&self, work: &mut StagedCommand) -> Result<()> {
+        let copies = work.script.as_ref().is_some_and(|script| script.copy.is_some());
+        if !self.sent.is_empty() {
+            work.script = None;
+        } else if work.script.is_some() && (self.commands.contains_key(&Role::Work) || !copies) {
+            work.script = script::record(&work.command, copies)?;
+        }
+        Ok(())
+    }
+
     fn set_environment(&self, id: u64, work: &mut StagedCommand) -> Result<()> {
         work.command.env.extend(self.env.clone());
         if self.is_here {
-            Environment::current().apply_to(work);
+            environment::inherit(work);
         }
         let runs_in_copy = work.bundle.is_some() || work.uses_build;
         match &self.cwd {

@@ -1,6 +1,9 @@
 //! The environment variables that a job inherits from its submitter; see [`FileTask::here`](crate::FileTask::here).
 
+pub mod limits;
 mod names;
+mod packed;
+pub mod script;
 mod secrets;
 /// This process's working directory, as a job's body names it.
 pub(crate) fn directory() -> Result<String> {
@@ -15,13 +18,51 @@ mod tests;
 pub use names::is_machine_specific;
 
 use crate::error::{Error, IoContext as _, Result};
-use moso_client::StagedCommand;
+use moso_client::{StagedCommand, UnixAccount};
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::sync::{Mutex, PoisonError};
 
-/// An environment of more bytes gets a warning, because it nearly fills the default limit of 64 KiB for a body.
-const LARGE_BYTES: usize = 60_000;
+/// A larger body may exceed the default limit of 64 KiB once it names its files.
+const LARGE_BYTES: usize = 65_000;
+
+/// Gives a command this process's variables and umask.
+pub(crate) fn inherit(body: &mut StagedCommand) {
+    Environment::current().apply_to(body);
+    body.account = Some(UnixAccount::current());
+    pack_if_large(body);
+}
+
+/// Small environments stay as they are, so that older workers can run them.
+fn pack_if_large(body: &mut StagedCommand) {
+    if body.encode().len() <= LARGE_BYTES {
+        return;
+    }
+    let variables = body.inherited.replace(BTreeMap::new()).unwrap_or_default();
+    body.packed_variables = Some(packed::pack(&serde_json::to_vec(&variables).expect("strings are always JSON")));
+    if let bytes @ LARGE_BYTES.. = body.encode().len()
+        && let Some((largest, _)) = variables.iter().max_by_key(|(_, value)| value.len())
+    {
+        tracing::warn!(
+            "the job's body takes {bytes} bytes, even with your environment compressed. If the cluster refuses the task, \
+             unset large variables such as {}, or ask an operator to raise the setting body_bytes_max",
+            largest.escape_debug()
+        );
+    }
+}
+
+/// Moves a body's compressed variables to its [inherited](StagedCommand::inherited) ones.
+///
+/// # Errors
+/// If they are damaged.
+pub fn unpack(body: &mut StagedCommand) -> Result<()> {
+    let Some(text) = body.packed_variables.take() else { return Ok(()) };
+    let damaged = |error| Error::Damaged(format!("the job's variables are damaged: {error}"));
+    body.inherited
+        .get_or_insert_default()
+        .append(&mut serde_json::from_slice(&packed::unpack(&text)?).map_err(damaged)?);
+    Ok(())
+}
 
 /// A process's environment, divided into the variables that jobs inherit and those that are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -83,7 +124,7 @@ impl Environment {
         let mut variables = self.variables.clone();
         variables.retain(|name, _| !body.command.env.contains_key(name));
         variables.retain(|name, _| body.image.is_none() || !names::selects_software(name));
-        body.inherited = Some(variables);
+        (body.inherited, body.packed_variables) = (Some(variables), None);
     }
 
     /// What the submitter should know, unless they have set the variable explicitly.
@@ -102,16 +143,6 @@ impl Environment {
         }
         if let Some(names) = list(&self.not_utf8) {
             warnings.push(format!("left out variables that are not valid UTF-8: {names}"));
-        }
-        let bytes = serde_json::to_vec(&self.variables).map_or(0, |json| json.len());
-        if bytes > LARGE_BYTES
-            && let Some((largest, _)) = self.variables.iter().max_by_key(|(_, value)| value.len())
-        {
-            warnings.push(format!(
-                "your environment takes {bytes} bytes of the job's body. If the cluster refuses the task, unset large \
-                 variables such as {}, or ask an operator to raise the setting body_bytes_max",
-                largest.escape_debug()
-            ));
         }
         warnings
     }

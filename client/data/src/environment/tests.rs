@@ -85,3 +85,23 @@ fn an_image_keeps_its_own_software() {
     of(&["PATH=/venv/bin", "LD_LIBRARY_PATH=/lib", "PYTHONPATH=/src", "DATA_PATH=/data"]).apply_to(&mut body);
     assert_eq!(Vec::from_iter(body.inherited.unwrap().into_keys()), ["DATA_PATH"]);
 }
+
+#[test]
+fn the_environment_of_a_large_software_stack_fits_into_a_body() {
+    let path =
+        |kind| {
+            Vec::from_iter((0..600).map(|n| {
+                format!("/cvmfs/stack/x86_64/package-{n}-{:x}/{kind}", crate::stamp::digest(&[n.to_string()]))
+            }))
+            .join(":")
+        };
+    let mut body = StagedCommand::default();
+    body.inherited = Some(["bin", "lib", "share", "include"].map(|kind| (kind.to_uppercase(), path(kind))).into());
+    let plain = body.clone();
+    pack_if_large(&mut body);
+    assert!(
+        plain.encode().len() > 120_000 && body.encode().len() < LARGE_BYTES && body.body_type() != plain.body_type()
+    );
+    unpack(&mut body).unwrap();
+    assert_eq!(body, plain);
+}

@@ -38,7 +38,9 @@ pub(super) async fn warn(client: &Client, body: &StagedCommand, targets: &Target
 /// A target that both tasks write, if only their inherited variables differ.
 async fn shared(client: &Client, task: &TaskView, body: &StagedCommand, targets: &Targets) -> Result<Option<Target>> {
     let (other, _) = steps::work_body(client, task, None).await?;
-    if other.digest != body.digest || other.inherited == body.inherited {
+    if other.digest != body.digest
+        || (&other.inherited, &other.packed_variables) == (&body.inherited, &body.packed_variables)
+    {
         return Ok(None);
     }
     let Some(manifest) = Manifest::of(client, task).await? else { return Ok(None) };

@@ -47,6 +47,8 @@ pub struct FileTask {
     sent: Vec<PathBuf>,
     image: Option<String>,
     is_here: bool,
+    copies_script: bool,
+    passes_limits: bool,
     build: Option<Command>,
     merge: Option<Merge>,
     key: Option<String>,
@@ -95,6 +97,8 @@ impl FileTask {
             sent: Vec::new(),
             image: None,
             is_here: false,
+            copies_script: false,
+            passes_limits: false,
             build: None,
             merge: None,
             key: None,
@@ -223,6 +227,18 @@ impl FileTask {
     /// its working directory, unless the command has one or files are [sent](Self::send).
     pub fn here(mut self, is_here: bool) -> Self {
         self.is_here = is_here;
+        self
+    }
+
+    /// Runs a copy of the command's script as it is now, so that later changes to the file do not affect the jobs.
+    pub fn copy_script(mut self, copies: bool) -> Self {
+        self.copies_script = copies;
+        self
+    }
+
+    /// Gives the jobs this process's soft limits on the stack, open files, core files and locked memory.
+    pub fn pass_limits(mut self, passes: bool) -> Self {
+        self.passes_limits = passes;
         self
     }
 
@@ -366,6 +382,8 @@ impl FileTask {
             "cannot merge, because the jobs have no outputs: specify an output location"
         } else if !self.extra_outputs.is_empty() && self.output.is_none() {
             "extra outputs require a main output: specify its location"
+        } else if self.copies_script && !self.sent.is_empty() {
+            "files that are sent are copies already: send the script too, instead of copying it"
         } else if self.key.as_ref().is_some_and(String::is_empty) {
             "the task's key is empty: specify a value or omit the key"
         } else {

@@ -2,7 +2,7 @@
 
 use super::{FileTask, concurrent};
 use crate::chain::{self, Written};
-use crate::environment::{self, Environment};
+use crate::environment::{self, limits, script};
 use crate::error::{Error, Result, blocking};
 use crate::find::{absolute, search};
 use crate::location::{Input, Location};
@@ -44,7 +44,7 @@ impl FileTask {
     pub(super) fn staged(&self, parent: Option<u64>) -> Result<Option<StagedCommand>> {
         let is_numbered = self.events.is_some() || self.seed.is_some();
         let is_staged = self.has_manifest() || !self.sent.is_empty() || self.build.is_some() || is_numbered;
-        let is_staged = is_staged || self.image.is_some() || self.is_here;
+        let is_staged = is_staged || self.image.is_some() || self.is_here || self.copies_script || self.passes_limits;
         let mut body = match Command::decode(&self.spec.body) {
             Ok(command) if is_staged || self.spec.body_type == Command::BODY_TYPE => StagedCommand::from(command),
             Err(error) if is_staged => return Err(Error::Invalid(error.to_string())),
@@ -58,6 +58,13 @@ impl FileTask {
         body.fills = placeholders::check_words(&body, !self.inputs.is_empty(), &self.example_row(), &self.targets()?)?;
         body.fills_cwd =
             placeholders::fills_cwd(body.command.cwd.as_deref(), !self.inputs.is_empty(), &self.example_row());
+        if self.passes_limits {
+            body.limits = limits::current();
+        }
+        // Otherwise the jobs read another file than the one that is here.
+        let runs_own_file = self.sent.is_empty() && (self.is_here || body.command.cwd.is_some());
+        body.script =
+            script::record(&body.command, self.copies_script)?.filter(|_| self.copies_script || runs_own_file);
         if self.is_here {
             self.inherit(&mut body)?;
         }
@@ -66,10 +73,10 @@ impl FileTask {
 
     /// Gives the jobs this process's environment and, unless they have another, its working directory.
     fn inherit(&self, body: &mut StagedCommand) -> Result<()> {
-        Environment::current().apply_to(body);
         if body.command.cwd.is_none() && self.sent.is_empty() {
             body.command.cwd = Some(environment::directory()?);
         }
+        environment::inherit(body);
         Ok(())
     }
 
@@ -113,6 +120,7 @@ impl FileTask {
         let mut all = vec![serde_json::json!([argv, env, cwd, inputs, sent, body.seed, body.events]).to_string()];
         all.extend(self.parameters.iter().map(|parameters| parameters.digest().to_string()));
         all.extend(body.image.clone());
+        all.extend(body.script.iter().filter(|_| self.copies_script).map(|script| script.digest.to_string()));
         stamp::digest(&all)
     }
 

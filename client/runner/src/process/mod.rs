@@ -18,6 +18,7 @@ pub mod start_error;
 pub mod suspension;
 mod usage;
 
+use crate::machine::account::Umask;
 use crate::sandbox::Sandbox;
 use bytes::Bytes;
 use exit::Exit;
@@ -153,6 +154,7 @@ pub struct Process<'a> {
     input: Option<OwnedFd>,
     sandbox: Option<&'a Sandbox<'a>>,
     suspension: Suspension,
+    umask: Umask,
 }
 
 impl<'a> Process<'a> {
@@ -177,6 +179,7 @@ impl<'a> Process<'a> {
             input: None,
             sandbox: None,
             suspension: Suspension::default(),
+            umask: Umask::default(),
         }
     }
 
@@ -207,6 +210,11 @@ impl<'a> Process<'a> {
     /// Finds out whether the command has a handler for SIGTERM, which costs a few percent of the shortest command.
     pub(crate) fn notes_handler(mut self, notes: bool) -> Self {
         self.notes_handler = notes;
+        self
+    }
+
+    pub(crate) fn umask(mut self, umask: Umask) -> Self {
+        self.umask = umask;
         self
     }
 
@@ -315,9 +323,10 @@ async fn run(process: Process<'_>, stop: impl Future<Output = Stop>) -> io::Resu
         input,
         sandbox,
         suspension,
+        umask,
     } = process;
     let started = Instant::now();
-    let (mut group, pipes) = spawn(command, (&env, unset), (input, files), sandbox, guard)?;
+    let (mut group, pipes) = umask.around(|| spawn(command, (&env, unset), (input, files), sandbox, guard))?;
     let mut printed = Printed::new(pipes, log);
     printed.copy_to(live);
     let (mut exit, mut rest) = (Exit::of(&group.child)?, Rest::new(&outputs, idle_max, &on_wait));

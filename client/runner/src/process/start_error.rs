@@ -27,8 +27,9 @@ fn explain(command: &Command, error: &io::Error) -> Option<String> {
              files with --send"
         ),
         Errno::ACCESS if unusable == Some(ErrorKind::PermissionDenied) => format!(
-            "the worker's account on {host} may not enter the working directory: change its permissions, or upload \
-             your files with --send"
+            "{} may not enter the working directory: change its permissions, or upload \
+             your files with --send",
+            crate::machine::account::described()
         ),
         Errno::NOENT if !is_path && command.env.contains_key("PATH") => {
             format!("{error}: it is not in the job's PATH on {host}")

@@ -2,7 +2,7 @@
 
 use super::Python;
 use crate::shortage::cannot_start;
-use moso_client::{Command, JobOutcome};
+use moso_client::{Command, JobOutcome, UnixAccount};
 use moso_proto::call::VALUE_BYTES_MAX;
 use moso_proto::pilot::error::NOT_RUN;
 use serde::Deserialize;
@@ -24,6 +24,7 @@ pub struct Setup {
     /// Whether `env` is the caller's environment, which replaces the worker's.
     #[serde(default)]
     pub inherits: bool,
+    pub account: Option<UnixAccount>,
 }
 
 /// A setup has exactly one of these fields. Workers that do not know `interpreter` require `python`, so they refuse

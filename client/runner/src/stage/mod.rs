@@ -8,9 +8,11 @@ mod access;
 mod disk;
 mod inputs;
 mod outputs;
+mod shell;
 mod streams;
 
 use crate::cache::TaskCache;
+use crate::machine::account::Umask;
 use crate::process::open_files::Reservation;
 use crate::rescue;
 use crate::sandbox::{Access, View};
@@ -48,6 +50,11 @@ pub struct Stage<'a> {
     pub image: Option<String>,
     /// The command's variables include its submitter's environment.
     pub inherits: bool,
+    pub umask: Umask,
+    /// The program and options that start the command with its submitter's limits.
+    pub launcher: Vec<String>,
+    /// What the job's owner should know, however it ends.
+    pub notes: Vec<String>,
     /// What the job can access, if it is isolated.
     pub view: Option<View>,
     cache: &'a TaskCache,
@@ -75,7 +82,9 @@ impl<'a> Stage<'a> {
         view: Option<View>,
     ) -> std::result::Result<Self, JobOutcome> {
         let (mut command, image) = (std::mem::take(&mut staged.command), staged.image.take());
-        let inherits = staged.inherited.is_some();
+        moso_data::environment::unpack(&mut staged)
+            .map_err(|error| JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry())?;
+        let (inherits, umask) = (staged.inherited.is_some(), Umask::of(staged.account.take()));
         for (name, value) in staged.inherited.take().into_iter().flatten() {
             // A sandbox that lacks the submitter's home directory provides another.
             if name != "HOME" || view.as_ref().is_none_or(|view| view.reaches(Path::new(&value))) {
@@ -91,6 +100,9 @@ impl<'a> Stage<'a> {
             command,
             image,
             inherits,
+            umask,
+            launcher: Vec::new(),
+            notes: Vec::new(),
             view,
             cache,
             site,
@@ -102,6 +114,10 @@ impl<'a> Stage<'a> {
             built,
             sent,
         };
+        if staged.bundle.is_none() && !staged.uses_build {
+            stage.check_directory(staged.fills_cwd).await?;
+        }
+        stage.prepare_limits(&staged.limits)?;
         if staged == StagedCommand::default() {
             return Ok(stage);
         }
@@ -128,7 +144,8 @@ impl<'a> Stage<'a> {
             error => failed(error),
         };
         let has_files = staged.manifest.is_some() || staged.reads_outputs;
-        if has_files || staged.bundle.is_some() || staged.kind() == StagedKind::Build || staged.uses_build {
+        let has_copy = staged.script.as_ref().is_some_and(|script| script.copy.is_some());
+        if has_files || has_copy || staged.bundle.is_some() || staged.kind() == StagedKind::Build || staged.uses_build {
             Box::pin(stage.stage_in(job, &staged)).await.map_err(failed)?;
         }
         // Checked again later. A job whose result could not be kept need not run.
@@ -142,6 +159,9 @@ impl<'a> Stage<'a> {
             (values.inputs, values.parameters, values.index) = (&stage.inputs.files, &stage.parameters, job.index);
             *cwd = values.fill_directory(cwd).map_err(refused)?;
         }
+        if let Some(script) = staged.script.clone() {
+            stage.prepare_script(script).await.map_err(failed)?;
+        }
         Ok(stage)
     }
 
@@ -153,8 +173,8 @@ impl<'a> Stage<'a> {
     /// Creates the files for what the job prints. `None`: it has none. `Err`: its outcome, as it cannot run.
     pub async fn streams(&self, job: &Job) -> std::result::Result<Option<Streams>, JobOutcome> {
         let Some(wanted) = self.streams.clone() else { return Ok(None) };
-        let own = job.clone();
-        blocking(move || Streams::create(wanted, &own)).await.map(Some).map_err(|error| match error {
+        let (own, umask) = (job.clone(), self.umask);
+        blocking(move || umask.around(|| Streams::create(wanted, &own))).await.map(Some).map_err(|error| match error {
             _ if job.stop().is_some() => JobOutcome::cancelled(),
             Error::Refused(text) => JobOutcome::failed("worker", NOT_RUN, text).no_retry(),
             error if is_due_to_shortage(&error) => JobOutcome::not_started(error.to_string()),
@@ -351,8 +371,9 @@ impl<'a> Stage<'a> {
     fn create_temporary(&mut self, folder: &Path) -> Result<()> {
         let is_missing =
             |made: &io::Result<()>| made.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
-        let made = (1..CREATIONS_MAX).map(|_| fs::create_dir_all(folder)).find(|made| !is_missing(made));
-        made.unwrap_or_else(|| fs::create_dir_all(folder)).map_err(|error| cannot("create", folder, error))?;
+        let create = || self.umask.around(|| fs::create_dir_all(folder));
+        let made = (1..CREATIONS_MAX).map(|_| create()).find(|made| !is_missing(made));
+        made.unwrap_or_else(create).map_err(|error| cannot("create", folder, error))?;
         self.cache.guard.add_folder(folder);
         self.folders.push(folder.to_owned());
         Ok(())
@@ -377,7 +398,7 @@ impl<'a> Stage<'a> {
             }
             let temporary = Vec::from_iter(self.folders.iter().cloned().chain(scratch.map(Path::to_owned)));
             let (files, dropped) =
-                outputs::publish(&self.outputs, &self.inputs.files, &temporary, job, self.site).await?;
+                outputs::publish(&self.outputs, &self.inputs.files, &temporary, job, self.site, self.umask).await?;
             let mut published = Outputs::new(files, self.inputs.source);
             published.notes.extend(note("hidden and special files beside the output were not kept", dropped));
             if let Some((folder, sent)) = self.sent.clone() {

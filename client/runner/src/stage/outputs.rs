@@ -1,6 +1,7 @@
 //! Publishes all that a job has written as its outputs and beside them, or nothing.
 
 use super::{blocking, cannot, patience};
+use crate::machine::account::Umask;
 use crate::outage::{may_go_on_blocking, while_confirmed};
 use moso_client::Job;
 use moso_data::overwrite::{self, Writer};
@@ -89,6 +90,7 @@ pub async fn publish(
     own: &[PathBuf],
     job: &Job,
     site: Option<&str>,
+    umask: Umask,
 ) -> Result<(Vec<outputs::Output>, Vec<PathBuf>)> {
     if outputs.is_empty() {
         return Ok(Default::default());
@@ -119,7 +121,10 @@ pub async fn publish(
     let job = job.clone();
     // The first output appears last, so that whoever sees it finds the others too.
     published.extend(
-        blocking(move || local.iter().rev().map(|output| move_out(output, &job)).collect::<Result<Vec<_>>>()).await?,
+        blocking(move || {
+            local.iter().rev().map(|output| umask.around(|| move_out(output, &job))).collect::<Result<Vec<_>>>()
+        })
+        .await?,
     );
     published.sort_by_key(|output| (output.is_beside, output.label.clone()));
     Ok((published, dropped))

@@ -141,9 +141,14 @@ pub fn report(task: &Submitted) {
     }
 }
 
-/// Prints what the worker of a task's first job has noted. The other jobs run the same command.
+/// Prints what the worker of a task's first job has noted, or else that of its last. The others run the same command.
 pub async fn show_notes(client: &Client, task: &TaskView) {
-    if let Ok(job) = client.job(task.first_job_id).await {
-        Outputs::decode(&job.details).notes.iter().for_each(|note| say(format!("job {}: {note}", job.job_id)));
+    for position in std::collections::BTreeSet::from([0, task.jobs.saturating_sub(1)]) {
+        let Ok(job) = client.job(task.first_job_id + u64::from(position)).await else { return };
+        let notes = Outputs::decode(&job.details).notes;
+        // A script that was changed before a retry was probably fixed on purpose.
+        if !notes.is_empty() && (position == 0 || job.attempts.iter().all(|attempt| attempt.state != "failed")) {
+            return notes.iter().for_each(|note| say(format!("job {}: {note}", job.job_id)));
+        }
     }
 }

@@ -125,6 +125,12 @@ pub struct Submit {
     /// Run the command in the worker's directory and environment, whatever MOSO_HERE says, and without warnings.
     #[arg(long)]
     no_here: bool,
+    /// Run a copy of the command's script as it is now, like sbatch. Otherwise each job reads the file when it starts.
+    #[arg(long, conflicts_with_all = ["body_file", "send"])]
+    copy_script: bool,
+    /// Give the jobs your soft limits (ulimit) on the stack, open files, core files and locked memory.
+    #[arg(long, conflicts_with = "body_file")]
+    pass_limits: bool,
     /// Environment variable for the command; may be repeated. NAME alone passes its current value.
     #[arg(long = "env", value_parser = input::variable, value_name = "NAME[=VALUE]")]
     env: Vec<(String, String)>,
@@ -210,6 +216,8 @@ impl Submit {
         options.env = self.env.into_iter().collect();
         options.cwd = self.cwd;
         options.here = (self.here || self.no_here).then_some(self.here);
+        options.copy_script = self.copy_script;
+        options.pass_limits = self.pass_limits;
         options.image = self.image;
         options.cores = self.cores;
         options.memory_mib = self.memory;

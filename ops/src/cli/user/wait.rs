@@ -12,8 +12,8 @@ use indicatif::{ProgressBar, ProgressStyle};
 use moso_client::Client;
 use moso_overview::progress::Progress;
 use moso_overview::{names, waits};
-use moso_proto::TaskState;
 use moso_proto::v1::TaskView;
+use moso_proto::{JobState, TaskState};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -40,6 +40,7 @@ pub async fn until_ended(client: &Client, id: u64, out: &Output) -> Result<()> {
     let (bar, (latest, views)) = (ProgressBar::new(0).with_style(style), watch::channel(None));
     let task = tokio::select! {
         task = follow(client, id, &bar, &latest) => task,
+        never = warn_if_returned(client, id, &bar) => match never {},
         never = estimate(client, &bar, views) => match never {},
     };
     bar.finish_and_clear();
@@ -104,6 +105,22 @@ async fn estimate(
         };
         bar.set_message(terminal::line(&message));
         tokio::time::sleep(ESTIMATE_EVERY).await;
+    }
+    std::future::pending().await
+}
+
+/// Says why a worker could not start the task's first job. That is no failure, so the task would wait in silence.
+async fn warn_if_returned(client: &Client, id: u64, bar: &ProgressBar) -> std::convert::Infallible {
+    for pause_s in [2, 3, 5, 10].into_iter().chain(std::iter::repeat(30)) {
+        tokio::time::sleep(Duration::from_secs(pause_s)).await;
+        let Ok(job) = async { client.job(client.task(id).await?.first_job_id).await }.await else { continue };
+        let returned = job.attempts.last().filter(|attempt| attempt.state == JobState::Closed.name());
+        if job.ended_ms > 0 {
+            break;
+        } else if let Some(error) = returned.and_then(|attempt| attempt.errors.first()) {
+            bar.suspend(|| say(format!("job {} waits for another worker: {}", job.job_id, error.text)));
+            break;
+        }
     }
     std::future::pending().await
 }

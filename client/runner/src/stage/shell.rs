@@ -1,0 +1,72 @@
+//! Gives a job the directory, script and limits of its submitter's shell.
+
+use super::{Stage, blocking, create};
+use crate::machine::account;
+use crate::sandbox::Access;
+use moso_client::{Command, JobOutcome, Script};
+use moso_data::Result;
+use moso_data::environment::{limits, script};
+use std::path::Path;
+
+impl Stage<'_> {
+    /// Returns the job if this worker cannot use its submitter's directory, because another one may.
+    pub(super) async fn check_directory(&self, has_placeholders: bool) -> std::result::Result<(), JobOutcome> {
+        let Some(cwd) = self.command.cwd.as_deref().filter(|_| self.inherits) else { return Ok(()) };
+        let is_common = |path: &&Path| !has_placeholders || !path.to_string_lossy().contains('{');
+        let directory = Path::new(cwd).ancestors().find(is_common).unwrap_or(Path::new("/"));
+        // The dot makes the call require permission to enter the directory.
+        match tokio::fs::metadata(directory.join(".")).await {
+            // The directory may exist only in the image.
+            Err(_) if self.image.is_some() && self.is_outside_home(directory) => Ok(()),
+            Err(error) => Err(JobOutcome::not_started(format!(
+                "{} cannot enter the working directory {}: {error}. Use a shared directory that it may enter, run your \
+                 own workers, or upload your files with --send",
+                account::described(),
+                directory.display()
+            ))),
+            Ok(_) => self
+                .view
+                .iter()
+                .try_for_each(|view| view.check(directory, Access::Read))
+                .map_err(|why| JobOutcome::not_started(why.to_string())),
+        }
+    }
+
+    fn is_outside_home(&self, directory: &Path) -> bool {
+        self.command.env.get("HOME").is_none_or(|home| !directory.starts_with(home))
+    }
+
+    /// Makes the command run the copy of its script, or else notes whether the script has changed.
+    pub(super) async fn prepare_script(&mut self, recorded: Script) -> Result<()> {
+        if let Some(own) = self.folders.first().filter(|_| recorded.copy.is_some()) {
+            return script::use_copy(&mut self.command, &recorded, &create(own.join("script"))?);
+        }
+        let command = Command { cwd: self.command.cwd.clone(), ..Command::new(&self.command.argv) };
+        let word = command.argv.get(recorded.position).map_or("", String::as_str);
+        let path = Path::new(command.cwd.as_deref().unwrap_or(".")).join(word);
+        if self.view.as_ref().is_none_or(|view| view.check(&path, Access::Read).is_ok()) {
+            self.notes.extend(blocking(move || Ok(script::change_note(&command, &recorded))).await?);
+        }
+        Ok(())
+    }
+
+    /// The limit on the stack must be set before the program starts, so the worker cannot do that from outside.
+    pub(super) fn prepare_limits(
+        &mut self,
+        wanted: &std::collections::BTreeMap<String, Option<u64>>,
+    ) -> std::result::Result<(), JobOutcome> {
+        let (options, notes) = limits::prlimit_options(wanted);
+        if options.is_empty() {
+            return Ok(());
+        }
+        let missing =
+            || JobOutcome::not_started("cannot pass limits to the job: install prlimit (util-linux) on this worker");
+        let program = ["/usr/bin/prlimit", "/bin/prlimit"]
+            .into_iter()
+            .find(|path| Path::new(path).exists())
+            .ok_or_else(missing)?;
+        self.launcher = [vec![program.into()], options, vec!["--".into()]].concat();
+        self.notes.extend(notes);
+        Ok(())
+    }
+}
