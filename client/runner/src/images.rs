@@ -99,7 +99,7 @@ fn has_pulled(ended: Ended) -> io::Result<bool> {
 }
 
 fn is_temporary(message: &str) -> bool {
-    let is_busy = |word: &str| matches!(word.trim_end_matches(':').parse(), Ok(429 | 500..=599));
+    let is_busy = |word: &str| matches!(word.trim_end_matches([':', ',']).parse(), Ok(429 | 500..=599));
     message.split(' ').any(is_busy)
         || crate::shortage::says_disk_is_full(message)
         || TEMPORARY.iter().any(|part| message.to_lowercase().contains(part))
@@ -117,9 +117,13 @@ mod tests {
 
     #[test]
     fn an_outage_is_told_from_a_wrong_address() {
-        let outages =
-            ["Download did not succeed: 429 slow down", "unexpected HTTP status: 522", "connect: connection refused"];
+        let outages = [
+            "Download did not succeed: 429 slow down",
+            "unexpected HTTP status: 522",
+            "status code 429, body",
+            "connect: connection refused",
+        ];
         let mistakes = ["Download did not succeed: 404", "GET http://a:500/v2/b/manifests/503: MANIFEST_UNKNOWN"];
-        assert_eq!((outages.map(is_temporary), mistakes.map(is_temporary)), ([true; 3], [false; 2]));
+        assert_eq!((outages.map(is_temporary), mistakes.map(is_temporary)), ([true; 4], [false; 2]));
     }
 }

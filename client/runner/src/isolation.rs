@@ -27,6 +27,10 @@ const FILE_VARIABLES: [&str; 9] = [
     "X509_USER_KEY",
     "X509_USER_PROXY",
 ];
+/// Ubuntu turns this on since version 24.04.
+const APPARMOR_SWITCH: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns";
+/// In a sandbox, root's files seem to belong to `nobody`, so `ssh` would refuse to start if it saw these.
+const SSH_INCLUDES: &str = "/etc/ssh/ssh_config.d";
 /// A program on a busy shared file system is slow to start.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -93,8 +97,13 @@ impl Isolation {
     pub(crate) async fn prepare(&self, scratch: &Path, private: Vec<PathBuf>) -> Result<Sandboxes, String> {
         let sandboxes = self.sandboxes(scratch, private).map_err(|why| format!("cannot isolate jobs: {why}"))?;
         probe(&sandboxes, scratch, &Command::new(["/bin/sh", "-c", ":"])).await.map_err(|why| {
-            format!(
-                "cannot isolate jobs: {why}; isolation requires bubblewrap 0.4 or later and permission to create user \
+if std::fs::read_to_string(APPARMOR_SWITCH).is_ok_and(|value| value.trim() == "1") {
+                return format!(
+                    "cannot isolate jobs: {why}; AppArmor restricts user namespaces on this machine: install the profile \
+                     for bubblewrap from the manual's page on isolation"
+                );
+}
+format!( "cannot isolate jobs: {why}; isolation requires bubblewrap 0.4 or later and permission to create user \
                  namespaces, which most containers lack"
             )
         })?;
@@ -115,6 +124,18 @@ impl Isolation {
             sandboxes.view.add(&directory, Access::Hidden)?;
         }
         self.binds.iter().try_for_each(|(path, access)| sandboxes.bind(path, *access))?;
+        if !rustix::process::geteuid().is_root() {
+            sandboxes.view.add(Path::new(SSH_INCLUDES), Access::Hidden)?;
+        }
+        let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+        for (path, _) in self.binds.iter().filter(|(_, access)| *access == Access::Read) {
+            if let Some(tree) = automounted(&mounts, &path.canonicalize().unwrap_or_else(|_| path.clone())) {
+                tracing::warn!(
+                    "{tree} is automounted, and what is mounted there during a job is not read-only for it: mount it \
+                     read-only, or bind its subdirectories instead"
+                );
+            }
+        }
         Ok(sandboxes)
     }
 
@@ -139,11 +160,27 @@ impl Isolation {
     }
 }
 
+/// A mount point of autofs at or below a directory.
+fn automounted(mounts: &str, directory: &Path) -> Option<String> {
+    let mut points = mounts.lines().filter_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
+        [_, point, "autofs", ..] => Some(point.replace("\\040", " ")),
+        _ => None,
+    });
+    points.find(|point| Path::new(point).starts_with(directory))
+}
+
 /// Whether isolated jobs can start a container runtime. Warns if they cannot.
-pub(crate) fn can_use_runtime(sandboxes: &Sandboxes, runtime: &Runtime) -> bool {
+pub(crate) async fn can_use_runtime(sandboxes: &Sandboxes, runtime: &Runtime, scratch: &Path) -> bool {
     // Without capabilities, root cannot map itself into the container's user namespace.
     if rustix::process::geteuid().is_root() {
         tracing::warn!("this worker takes no jobs that need a container: with isolation, it must not run as root");
+        return false;
+    }
+    let nesting = Command::shell("! command -v unshare || unshare --user --map-root-user --mount true");
+    if let Err(why) = probe(sandboxes, scratch, &nesting).await {
+        tracing::warn!(
+            "this worker takes no jobs that need a container: isolated jobs cannot create namespaces: {why}"
+        );
         return false;
     }
     let checked = sandboxes.view.check(Path::new(&runtime.program), Access::Read);
@@ -198,5 +235,17 @@ async fn output_of(process: Process<'_>) -> Result<String, String> {
     match ended.exit_code {
         0 => Ok(output),
         _ => Err(format!("{}: {}", ended.exit(), output.lines().next_back().unwrap_or_default())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn automounted_trees_are_found_below_a_bind() {
+        let mounts = "/dev/sda / ext4 rw 0 0\nauto.sw /site/my\\040sw autofs rw 0 0";
+        let found = ["/site", "/site/my sw/gcc", "/data"].map(|path| automounted(mounts, Path::new(path)));
+        assert_eq!(found, [Some("/site/my sw".into()), None, None]);
     }
 }

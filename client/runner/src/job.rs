@@ -243,7 +243,7 @@ impl Host {
     ) -> Attempt {
         let outcome = outcome(ended).disk_peak(disk_kib);
         if outcome.outcome() != Outcome::Finished {
-            let outcome = stage.notes.iter().fold(outcome, |outcome, note| outcome.error("worker", 0, note));
+            let outcome = stage.notes().iter().fold(outcome, |outcome, note| outcome.error("worker", 0, note));
             // A full disk ends the job by SIGPIPE, which alone would not tell why.
             let told = closed.err().map(|error| error.to_string());
             return Ok(told.into_iter().fold(outcome, |outcome, why| outcome.error("worker", STAGE_OUT, why)));
@@ -252,7 +252,7 @@ impl Host {
         tokio::select! {
             published = Box::pin(stage.publish(job, scratch)) => match published {
                 Ok(mut outputs) => {
-                    outputs.notes.extend(stage.notes.iter().chain(&ended.left).cloned());
+                    outputs.notes.extend(stage.notes().iter().chain(&ended.left).cloned());
                     Ok(if outputs == Outputs::default() { outcome } else { outcome.details(outputs.encode()) })
                 }
                 Err(_) if job.stop().is_some_and(|stop| stop != Stop::SoftKilled) => Ok(JobOutcome::cancelled()),
@@ -273,6 +273,7 @@ impl Host {
         let gpus =
             self.gpus.take(counts::get(&job.counts, GPU)).ok_or_else(|| io::Error::other("too few GPUs are free"))?;
         self.interpreters.make_room(gpus.devices()).await;
+        stage.notes().extend(gpus.note().map(Into::into));
         let mut command = stage.command.clone();
         let scratch = sandbox.map(|sandbox| &*sandbox.scratch).or(scratch);
         command.cwd = command.cwd.or_else(|| Some(sandbox?.scratch.to_string_lossy().into_owned()));

@@ -334,7 +334,11 @@ impl Runner {
             let sandboxes = sandboxes.insert(settings.prepare(&temporary, private).await.map_err(Error::Invalid)?);
             let shared = isolation::share_pythons(sandboxes, pythons, !self.pythons.is_empty(), &temporary).await;
             pythons = shared.map_err(Error::Invalid)?;
-            runtime = runtime.filter(|runtime| isolation::can_use_runtime(sandboxes, runtime));
+            if let Some(found) = &runtime
+                && !Box::pin(isolation::can_use_runtime(sandboxes, found, &temporary)).await
+            {
+                runtime = None;
+            }
         }
         self.offer.tags.extend(pythons.iter().map(Python::tag));
         let seen = queues.values().flat_map(|queue| queue.config().folders()).filter(|(_, folder)| folder.is_dir());

@@ -117,6 +117,10 @@ fn installed(root: &Path) -> Vec<String> {
     if nvidia.is_empty() { (0..amd.count()).map(|at| at.to_string()).collect() } else { nvidia }
 }
 
+fn is_instance(id: &str) -> bool {
+    id.starts_with("MIG-")
+}
+
 /// The GPUs of a worker.
 pub struct Gpus {
     ids: Vec<String>,
@@ -147,7 +151,11 @@ impl Gpus {
     /// `None`: too few are free.
     pub fn take(&self, count: u32) -> Option<Taken<'_>> {
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
-        let own = (free.len() >= count as usize).then(|| (0..count).filter_map(|_| free.pop_first()).collect())?;
+        let mut own = Vec::from_iter(free.iter().copied());
+        // A CUDA process sees only one MIG instance, so whole cards are kept for the jobs that need several GPUs.
+        own.sort_by_key(|&at| is_instance(&self.ids[at]) == (count > 1));
+        let own = own.get(..count as usize)?.to_vec();
+        free.retain(|at| !own.contains(at));
         Some(Taken { all: self, own })
     }
 }
@@ -156,6 +164,11 @@ impl Taken<'_> {
     /// The positions of the devices among all of the worker's.
     pub fn devices(&self) -> &[usize] {
         &self.own
+    }
+
+    /// What the job's owner must know about these devices.
+    pub fn note(&self) -> Option<&'static str> {
+        (self.own.len() > 1 && self.own.iter().any(|&at| is_instance(&self.all.ids[at]))).then_some("the job got MIG instances, of which each CUDA process can use only one: ask for one GPU, or use whole cards")
     }
 
     /// The variables that show a job its own devices, and no others.
@@ -255,5 +268,13 @@ mod tests {
             GPU 2: NVIDIA A100 (UUID: GPU-e)";
         assert_eq!(nvidia_devices(output), ["GPU-a", "MIG-c", "MIG-d", "GPU-e"]);
         assert!(nvidia_devices("No devices found.").is_empty());
+    }
+
+    #[test]
+    fn jobs_with_several_gpus_get_whole_cards_or_a_note() {
+        let gpus = Gpus::new(list("GPU-0,MIG-1,MIG-2,MIG-3,GPU-4"));
+        let [single, pair, rest] = [1, 2, 2].map(|count| gpus.take(count).unwrap());
+        assert_eq!((single.devices(), pair.devices()), (&[1][..], &[0, 4][..]));
+        assert_eq!([single, pair, rest].map(|taken| taken.note().is_some()), [false, false, true]);
     }
 }

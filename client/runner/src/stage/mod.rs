@@ -30,6 +30,7 @@ use moso_proto::pilot::error::{NO_OUTPUT, NOT_RUN, STAGE_IN, STAGE_OUT};
 use outputs::Output;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use std::{fs, io};
 pub use streams::Streams;
@@ -54,7 +55,7 @@ pub struct Stage<'a> {
     /// The program and options that start the command with its submitter's limits.
     pub launcher: Vec<String>,
     /// What the job's owner should know, however it ends.
-    pub notes: Vec<String>,
+    notes: Mutex<Vec<String>>,
     /// What the job can access, if it is isolated.
     pub view: Option<View>,
     cache: &'a TaskCache,
@@ -102,7 +103,7 @@ impl<'a> Stage<'a> {
             inherits,
             umask,
             launcher: Vec::new(),
-            notes: Vec::new(),
+            notes: Mutex::default(),
             view,
             cache,
             site,
@@ -163,6 +164,10 @@ impl<'a> Stage<'a> {
             stage.prepare_script(script).await.map_err(failed)?;
         }
         Ok(stage)
+    }
+
+    pub fn notes(&self) -> MutexGuard<'_, Vec<String>> {
+        self.notes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The job's number as its owner knows it.

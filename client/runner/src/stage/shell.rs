@@ -45,7 +45,8 @@ impl Stage<'_> {
         let word = command.argv.get(recorded.position).map_or("", String::as_str);
         let path = Path::new(command.cwd.as_deref().unwrap_or(".")).join(word);
         if self.view.as_ref().is_none_or(|view| view.check(&path, Access::Read).is_ok()) {
-            self.notes.extend(blocking(move || Ok(script::change_note(&command, &recorded))).await?);
+            let note = blocking(move || Ok(script::change_note(&command, &recorded))).await?;
+            self.notes().extend(note);
         }
         Ok(())
     }
@@ -66,7 +67,7 @@ impl Stage<'_> {
             .find(|path| Path::new(path).exists())
             .ok_or_else(missing)?;
         self.launcher = [vec![program.into()], options, vec!["--".into()]].concat();
-        self.notes.extend(notes);
+        self.notes().extend(notes);
         Ok(())
     }
 }
