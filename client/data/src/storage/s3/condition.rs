@@ -31,7 +31,15 @@ impl Condition {
 
     /// The condition for the next try, given one that `holds` now. A server that has refused a true one gets none.
     pub fn after_refusal(self, holds: Condition) -> Condition {
-        if self == holds { Condition::None } else { holds }
+        match (&self, &holds) {
+            // Some versions of Ceph compare the tag without its quotes.
+            (Condition::Matches(tag), _) if self == holds && tag.starts_with('"') => {
+                Condition::Matches(tag.trim_matches('"').into())
+            }
+            (Condition::Matches(bare), Condition::Matches(tag)) if bare == tag.trim_matches('"') => Condition::None,
+            _ if self == holds => Condition::None,
+            _ => holds,
+        }
     }
 }
 
@@ -45,7 +53,8 @@ mod tests {
         assert_eq!(Condition::Absent.after_refusal(tag()), tag());
         assert!(tag().may_cause(404, "NoSuchKey") && !tag().may_cause(404, "NoSuchUpload"));
         assert_eq!(tag().after_refusal(Condition::Absent), Condition::Absent);
-        assert_eq!(tag().after_refusal(tag()).header(), None);
+        assert_eq!(tag().after_refusal(tag()), Condition::Matches("1".into()));
+        assert_eq!(tag().after_refusal(tag()).after_refusal(tag()).header(), None);
         assert!(!Condition::None.may_cause(412, "PreconditionFailed"));
     }
 }

@@ -232,8 +232,15 @@ impl Upload<'_> {
                             .check(there.as_ref().and_then(|head| head.writer), &self.bucket.location(self.key))?;
                     }
                     condition = condition.after_refusal(unchanged(there.as_ref()));
+                    if condition == Condition::None {
+                        let object = self.bucket.location(self.key);
+                        tracing::warn!(
+                            "the server refuses conditional writes, so a late upload could replace {object}"
+                        );
+                    }
                     continue;
                 }
+                Ok(Err(failure)) if request.method == Method::PUT => failure.into(),
                 Ok(Err(failure)) => forgotten(failure),
                 Err(error) => error,
             };
@@ -247,9 +254,10 @@ fn unchanged(there: Option<&Head>) -> Condition {
     there.map_or(Condition::Absent, |head| head.e_tag.clone().map_or(Condition::None, Condition::Matches))
 }
 
-/// A server may forget the parts of an upload while it is down. The upload then begins anew, as after damage.
+/// A server may forget the parts of an upload while it is down, and AWS discards them after a conflict. The upload
+/// then begins anew, as after damage.
 fn forgotten(failure: Failure) -> Error {
-    match ["NoSuchUpload", "InvalidPart"].contains(&&*failure.code) {
+    match ["NoSuchUpload", "InvalidPart", "ConditionalRequestConflict"].contains(&&*failure.code) {
         true => Error::Corrupt(Error::from(failure).to_string()),
         false => failure.into(),
     }
