@@ -16,9 +16,12 @@ use futures::{StreamExt as _, TryStreamExt as _, stream};
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use tokio::io::AsyncReadExt as _;
 
 /// Maximum number of input files of a task. Their manifest takes about 10 bytes a file.
 const INPUTS_MAX: usize = 10_000_000;
+/// Maximum size of a list, which is enough for that many names of 200 bytes.
+const LIST_BYTES_MAX: u64 = 2 << 30;
 /// Maximum number of threads that look at files. A shared file system takes a millisecond to answer, but answers many
 /// requests at a time.
 const THREADS_MAX: usize = 32;
@@ -167,7 +170,18 @@ pub(crate) fn absolute(word: &str) -> Result<String> {
 /// The locations in a list, without empty lines and comments, and without the spaces and quotes around them, unless a
 /// file has these in its name.
 pub(crate) async fn lines(list: &str) -> Result<Vec<String>> {
-    let text = decode_text(&tokio::fs::read(list).await.context(|| "the file cannot be opened")?)?;
+    let failed = || "the file cannot be opened";
+    let (file, mut bytes) = (tokio::fs::File::open(list).await.context(failed)?, Vec::new());
+    // A pipe has no size.
+    if file.metadata().await.context(failed)?.len() > LIST_BYTES_MAX
+        || file.take(LIST_BYTES_MAX + 1).read_to_end(&mut bytes).await.context(failed)? as u64 > LIST_BYTES_MAX
+    {
+        refuse!(
+            "it exceeds {} GiB: check that it is a list of names, or split it into several lists",
+            LIST_BYTES_MAX >> 30
+        );
+    }
+    let text = decode_text(&bytes)?;
     let location = |line: &str| {
         let name = line.trim();
         let name = ['"', '\''].iter().find_map(|&quote| name.strip_prefix(quote)?.strip_suffix(quote)).unwrap_or(name);

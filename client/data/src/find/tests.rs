@@ -110,3 +110,10 @@ async fn what_cannot_be_read_or_is_left_out_is_named() {
     assert_eq!(search(&[tree.at("*.none")], SplitRule::default(), true).await.unwrap(), []);
     assert!(search(&[tree.at("away/*.root")], SplitRule::default(), true).await.is_err());
 }
+
+#[tokio::test]
+async fn a_huge_list_is_refused_without_being_read() {
+    let list = tempfile::NamedTempFile::new().unwrap();
+    list.as_file().set_len(4 << 30).unwrap();
+    assert!(super::lines(list.path().to_str().unwrap()).await.unwrap_err().to_string().contains("exceeds 2 GiB"));
+}
