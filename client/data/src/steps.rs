@@ -6,6 +6,7 @@ use crate::target::Merged;
 use bytes::Bytes;
 use moso_client::v1::{Needs, RetryPolicy, StepSpec, TaskView};
 use moso_client::{Client, Command, StagedCommand, StagedKind};
+use moso_proto::body_type::WITH_ATTACHMENTS;
 use moso_proto::step::Role;
 
 /// The step that merges the outputs of a task's jobs, once these have succeeded. In its command, `{inputs}` stands for
@@ -94,7 +95,7 @@ pub(crate) async fn step_command(client: &Client, task: &TaskView, role: Role) -
 }
 
 /// The step that looks for new files. A file system or server may be away for a week.
-pub(crate) fn watching(tags: Vec<String>, every_s: u32) -> StepSpec {
+pub(crate) fn watching(work: &StagedCommand, tags: Vec<String>, every_s: u32) -> StepSpec {
     let body = StagedCommand::default().with_kind(StagedKind::Watch { unchanged_s: every_s });
     let retry = RetryPolicy {
         max_attempts: 1_000,
@@ -103,7 +104,9 @@ pub(crate) fn watching(tags: Vec<String>, every_s: u32) -> StepSpec {
         ..Default::default()
     };
     let (needs, retry) = (Some(Needs { tags, ..Needs::default() }), Some(retry));
-    StepSpec { body_type: body.body_type().into(), body: body.encode(), needs, retry, ..StepSpec::default() }
+    // Its worker must be able to rewrite the body of the work.
+    let body_type = if work.body_type() == WITH_ATTACHMENTS { WITH_ATTACHMENTS } else { body.body_type() };
+    StepSpec { body_type: body_type.into(), body: body.encode(), needs, retry, ..StepSpec::default() }
 }
 
 /// The step that closes these datasets. `None`: there are none.

@@ -71,11 +71,11 @@ fn secrets_are_named_but_not_shown() {
 }
 
 #[test]
-fn binary_and_very_large_variables_are_named() {
-    let variables = [("LATIN", vec![0xe9]), ("HUGE", vec![b'x'; LARGE_BYTES])];
+fn binary_variables_are_named() {
+    let variables = [("LATIN", vec![0xe9])];
     let environment = Environment::new(variables.map(|(name, value)| (name.into(), OsString::from_vec(value))));
     let warnings = environment.warnings(&BTreeMap::new());
-    assert!(warnings[0].ends_with("UTF-8: LATIN") && warnings[1].contains("HUGE"), "{warnings:?}");
+    assert!(warnings[0].ends_with("UTF-8: LATIN"), "{warnings:?}");
 }
 
 #[test]

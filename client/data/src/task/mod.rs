@@ -12,7 +12,7 @@ use crate::steps::{self, Merge};
 use crate::{chain, storage, submission};
 use moso_client::v1::{self, Needs, Plan, RetryPolicy, StepSpec, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
 use moso_client::{Client, Command, StagedCommand, StagedKind, Submission};
-use moso_proto::Requirement;
+use moso_proto::{Requirement, level};
 use prepare::Files;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -321,6 +321,11 @@ impl FileTask {
         let mut array = self.array.unwrap_or(1);
         if let Some(mut body) = self.staged(parent)? {
             files = self.store(client, &mut body, parent).await?;
+            // An older worker of the watch would drop these fields, which older nodes refuse.
+            if self.watch.is_some() && client.cluster().await?.feature_level < level::OWN_WORKERS {
+                (body.account, body.ownerless_digest) = (None, None);
+                body.script.take_if(|script| script.copy.is_none());
+            }
             task = self.with_steps(&body, &files);
             array = if self.has_manifest() { files.jobs.count } else { array };
             (self.spec.body_type, self.spec.body) = (body.body_type().into(), body.encode());
@@ -408,9 +413,10 @@ impl FileTask {
         tags.retain(|tag| matches!(Requirement::of_tag(tag), Requirement::Tag(_) | Requirement::Python(_)));
         let every_s = |every: Duration| u32::try_from(every.as_secs()).unwrap_or(u32::MAX);
         TaskSubmission {
-            watch: self
-                .watch
-                .map(|every| v1::Watch { step: Some(steps::watching(tags, every_s(every))), every_s: every_s(every) }),
+            watch: self.watch.map(|every| v1::Watch {
+                step: Some(steps::watching(work, tags, every_s(every))),
+                every_s: every_s(every),
+            }),
             close: steps::closing(datasets.map(Location::to_string).collect::<BTreeSet<_>>().into_iter()),
             near: files.near.clone(),
             files: work.manifest.iter().chain(&work.bundle).cloned().collect(),

@@ -12,6 +12,8 @@ use serde_json::{Map, Value};
 
 /// The key of a body that names its list of files.
 const LIST: &str = "list";
+/// Workers before version 0.5 drop these keys from a body. They do not decide what runs.
+const OPTIONAL: [&str; 3] = ["account", "ownerless_digest", "script"];
 
 /// A request to extend a task, and what it refers to.
 #[derive(Clone, Copy)]
@@ -84,7 +86,10 @@ impl Extension<'_> {
             serde_json::from_slice::<Map<String, Value>>(body).ok().map(|mut body| (body.remove(LIST), body))
         };
         match (read(replaces), read(body)) {
-            (Some((list, old)), Some((_, new))) => {
+            (Some((list, mut old)), Some((_, new))) => {
+                old.retain(|key, value| {
+                    new.contains_key(key) || !OPTIONAL.contains(&&**key) || value.get("copy").is_some()
+                });
                 let is_kept = |name: &String| files.contains(name) || list == Some(name.as_str().into());
                 old == new && self.task.files.iter().all(is_kept)
             }
