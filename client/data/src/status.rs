@@ -1,5 +1,9 @@
 //! How far a task is with its files, and its outputs.
 
+mod indices;
+
+pub use indices::Indices;
+
 use crate::copy::{Copies, Fetched, Reported, copy_all};
 use crate::error::{Error, Result, refuse};
 use crate::location::{Input, Location};
@@ -72,7 +76,15 @@ impl FromStr for FileState {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        match Self::ALL.into_iter().find(|state| state.name().eq_ignore_ascii_case(text)) {
+        let word = text.trim().to_lowercase();
+        let name = match word.as_str() {
+            "ready" | "activated" | "defined" | "held" | "throttled" => "waiting",
+            "leased" | "sent" | "starting" => "running",
+            "finished" => "done",
+            "cancelled" | "canceled" | "killed" | "closed" => "failed",
+            name => name,
+        };
+        match Self::ALL.into_iter().find(|state| state.name() == name) {
             Some(state) => Ok(state),
             None => refuse!("{text:?} is not a file state; the states are {}", Self::ALL.map(Self::name).join(", ")),
         }

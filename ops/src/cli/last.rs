@@ -82,7 +82,7 @@ impl Named {
     }
 }
 
-async fn own(client: &Client, name: &str) -> Result<Vec<TaskView>> {
+pub async fn own(client: &Client, name: &str) -> Result<Vec<TaskView>> {
     let Some(user) = client.user() else { return Ok(Vec::new()) };
     Ok(names::named(client, &user, name).await?)
 }

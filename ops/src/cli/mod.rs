@@ -2,6 +2,7 @@
 //! results.
 
 mod admin;
+mod array_index;
 mod connect;
 mod examples;
 pub mod exit;

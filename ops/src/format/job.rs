@@ -8,6 +8,7 @@ use moso_proto::JobState;
 use moso_proto::counts;
 use moso_proto::pilot::error;
 use moso_proto::reason::RETURNED;
+use moso_proto::step::Role;
 use moso_proto::v1::{Attempt, ErrorPair, JobProgress, JobView, Needs, StatusChange};
 use serde_json::{Value, json};
 
@@ -49,7 +50,10 @@ pub fn details(job: &JobView) -> String {
     fields([
         ("job", &job.job_id),
         ("task", &job.task_id),
-        ("step", &if job.step.is_empty() { String::new() } else { format!("{}, index {}", job.step, job.index) }),
+        (
+            "step",
+            &if job.step == Role::Merge.name() { format!("merge, index {}", job.index) } else { job.step.clone() },
+        ),
         ("state", &job.state),
         ("reason", &job.reason),
         ("progress", &job.progress.as_ref().map(progress).unwrap_or_default()),

@@ -4,6 +4,7 @@ pub mod batch_job;
 pub mod conditions;
 pub mod exclusions;
 pub mod health;
+pub mod indices;
 pub mod job;
 pub mod kinds;
 pub mod limits;

@@ -22,6 +22,14 @@ pub fn of_jobs(word: &str) -> Result<Vec<JobState>, String> {
     })
 }
 
+/// Like [`of_jobs`], where only one state is possible.
+pub fn of_job(word: &str) -> Result<JobState, String> {
+    match of_jobs(word)?[..] {
+        [state] => Ok(state),
+        _ => Err(format!("{word:?} stands for several states: use sent, starting or running")),
+    }
+}
+
 /// The names of these states for a selector. Refuses them if no job ever has one.
 pub fn to_select(states: &[JobState]) -> Result<Vec<String>, String> {
     use JobState::{Assigned, Holding, Merging, Pending, Transferring};
@@ -52,7 +60,12 @@ pub fn left_out(selector: &Selector) -> Option<&'static str> {
 /// The state of tasks with this name, in any letter case.
 pub fn of_tasks(word: &str) -> Result<TaskState, String> {
     let all = TaskState::LIVE.into_iter().chain(ENDED_TASKS);
-    all.clone().find(|state| state.name().eq_ignore_ascii_case(word.trim())).ok_or_else(|| {
+    let name = match of_jobs(word).as_deref() {
+        Ok([JobState::Activated]) => "ready",
+        Ok([JobState::Cancelled]) => "aborted",
+        _ => word.trim(),
+    };
+    all.clone().find(|state| state.name().eq_ignore_ascii_case(name)).ok_or_else(|| {
         format!("unknown task state {word:?}: use {}", all.map(TaskState::name).collect::<Vec<_>>().join(", "))
     })
 }
@@ -79,6 +92,11 @@ mod tests {
         assert_eq!((of_jobs("READY"), of_jobs("leased").unwrap().len()), (Ok(vec![JobState::Activated]), 3));
         assert!(to_select(&[JobState::Pending]).is_err() && to_select(&[JobState::Pending, JobState::Running]).is_ok());
         assert_eq!(of_tasks("Done"), Ok(TaskState::Done));
+        assert_eq!((of_tasks("activated"), of_tasks("killed")), (Ok(TaskState::Ready), Ok(TaskState::Aborted)));
+        assert_eq!(
+            (of_job("Held"), "Finished".parse().ok()),
+            (Ok(JobState::Throttled), Some(moso_data::FileState::Done))
+        );
         assert!(
             of_jobs("aborted").unwrap_err().contains("cancelled")
                 && of_tasks("closed").unwrap_err().contains("aborted")

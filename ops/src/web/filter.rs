@@ -110,7 +110,7 @@ impl Filter {
 
 /// Reads the filter line of tasks, in which a text without any key is a part of the name.
 pub fn of_tasks(line: &str) -> Result<Filter, String> {
-    let filter =
+    let mut filter =
         if line.contains(':') { parse(line)? } else { Filter { name: line.trim().into(), ..Filter::default() } };
     if !filter.error.is_empty()
         || !filter.failure.is_empty()
@@ -119,7 +119,10 @@ pub fn of_tasks(line: &str) -> Result<Filter, String> {
     {
         return Err("the job, worker, error and failure filters apply only to jobs: use them on the Jobs page".into());
     }
-    filter.selector.states.iter().try_for_each(|word| states::of_tasks(word).map(drop)).map(|()| filter)
+    for word in &mut filter.selector.states {
+        *word = states::of_tasks(word)?.name().into();
+    }
+    Ok(filter)
 }
 
 fn ids(value: &str) -> Result<Vec<u64>, String> {

@@ -116,7 +116,8 @@ pub enum Timeouts {
 /// The row that a command changes.
 #[derive(Debug, Args)]
 pub struct RowKey {
-    /// Job state, such as `activated`.
+    /// Job state, such as `ready` or `running`.
+    #[arg(value_parser = crate::format::states::of_job)]
     state: JobState,
     /// Only for jobs with this label.
     #[arg(long, default_value = "")]

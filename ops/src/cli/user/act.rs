@@ -23,7 +23,8 @@ use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct Target {
-    /// Tasks: IDs, names, ranges such as 5-9, or `last`. The same as --task.
+    /// Tasks: IDs, names, ranges such as 5-9, or `last`. The same as --task. TASK:INDEX, such as scan:3 or
+    /// scan:3-5, selects jobs by their array index.
     #[arg(value_delimiter = ',', value_parser = input::tasks, value_name = "TASK")]
     named: Vec<Named>,
     #[command(flatten)]

@@ -3,12 +3,12 @@
 use super::partial::Partial;
 use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table, say};
-use crate::cli::{input, last};
+use crate::cli::{array_index, input, last};
 use crate::format::job::{details, history, last_change, memory, outcome, reason, to_json};
 use crate::format::panda;
 use crate::format::payload::Payload;
 use crate::format::task::awaited_outputs;
-use crate::format::{states, terminal, text};
+use crate::format::{indices, states, terminal, text};
 use anyhow::Result;
 use bytes::Bytes;
 use clap::builder::NonEmptyStringValueParser;
@@ -37,9 +37,9 @@ const TASKS_CHECKED: u32 = 1_000;
 
 #[derive(Debug, Args)]
 pub struct Job {
-    /// Job ID, or `last` for the last job that you submitted from this machine.
-    #[arg(value_parser = input::id)]
-    id: u64,
+    /// Job ID, TASK:INDEX such as scan:3, or `last` for the last job that you submitted from this machine.
+    #[arg(value_parser = array_index::parse)]
+    id: last::Named,
     /// Also print the job's body (its command or other payload).
     #[arg(long)]
     body: bool,
@@ -47,7 +47,10 @@ pub struct Job {
 
 impl Job {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let job = find(client, self.id, self.body).await?;
+        let last::Named::Ids(ids) = array_index::resolve(client, self.id).await? else {
+            return Err(Usage("that is the name of a task: append the job's index, such as :0".into()).into());
+        };
+        let job = find(client, *ids.start(), self.body).await?;
         let (files, mut json) = (files_of(client, &job).await, to_json(&job));
         if let Some(files) = &files {
             json["files"] = json!(files);
@@ -57,6 +60,10 @@ impl Job {
         if !panda_files.is_empty() {
             json["panda_files"] = json!(panda_files.iter().map(panda::FileRow::from).collect::<Vec<_>>());
             lines = panda::job_lines(&panda_files, FILES);
+        }
+        if let Some((_, index)) = indices::of(client, std::slice::from_ref(&job)).await.pop_first() {
+            json["array_index"] = json!(index);
+            lines.insert(0, ("index", index));
         }
         let mut shown = show(&job, &lines);
         if let Some(typed) = Payload::of(client, &job).await {
@@ -176,15 +183,27 @@ impl Filter {
 
     /// `changes`: the jobs are to be acted on, so a name must leave no doubt.
     pub async fn selection(&self, client: &Client, changes: bool) -> Result<Selection> {
-        let mut tasks = Vec::new();
+        let mut jobs: Vec<u64> =
+            self.jobs.iter().cloned().flatten().map(|id| last::job(client, id)).collect::<Result<_>>()?;
+        let (mut tasks, mut has_indices) = (Vec::new(), false);
         for named in &self.tasks {
+            if let Some(found) = array_index::jobs(client, named, changes).await? {
+                jobs.extend(found);
+                has_indices = true;
+                continue;
+            }
             match named {
                 last::Named::Name(_) if !changes => tasks.push(named.to_read(client).await?),
                 _ => tasks.extend(named.to_change(client).await?),
             }
         }
+        if has_indices && !tasks.is_empty() {
+            return Err(
+                Usage("specify either whole tasks or jobs, each of them as TASK:INDEX: scan:3,scan:5".into()).into()
+            );
+        }
         let selector = Some(Selector {
-            jobs: self.jobs.iter().cloned().flatten().map(|id| last::job(client, id)).collect::<Result<_>>()?,
+            jobs,
             tasks,
             queue: names::queue(client, self.queue.as_deref().unwrap_or_default()).await,
             states: states::to_select(&self.states.concat()).map_err(Usage)?,
@@ -253,10 +272,15 @@ impl Jobs {
             note_unstarted(client, selection, listed as u64).await;
         }
         jobs.truncate(limit as usize);
-        let rows: Vec<_> = jobs.iter().map(to_json).collect();
+        let indices = indices::of(client, &jobs).await;
+        let mut rows: Vec<_> = jobs.iter().map(to_json).collect();
+        for (row, index) in rows.iter_mut().zip(&jobs).filter_map(|(row, job)| Some((row, indices.get(&job.job_id)?))) {
+            row["array_index"] = json!(index);
+        }
         out.show(&rows, |_| {
             let mut table = Table::new([
-                "JOB", "TASK", "STATE", "QUEUE", "OWNER", "PRIO", "TRY", "SINCE", "WORKER", "STEP", "KIND", "REASON",
+                "JOB", "TASK", "STATE", "QUEUE", "OWNER", "PRIO", "TRY", "SINCE", "WORKER", "STEP", "INDEX", "KIND",
+                "REASON",
             ]);
             for job in &jobs {
                 table.row([
@@ -270,11 +294,12 @@ impl Jobs {
                     &text::time(last_change(job)),
                     &job.worker,
                     &job.step,
+                    &indices.get(&job.job_id).map_or("", String::as_str),
                     &if Payload::is_kind(&job.body_type) { &job.body_type[..] } else { "" },
                     &reason(job),
                 ]);
             }
-            table.without_empty("STEP").without_empty("KIND").render()
+            table.without_empty("STEP").without_empty("INDEX").without_empty("KIND").render()
         })?;
         match more {
             true => out.cut(format!("… and more: raise --limit (currently {limit})")),
@@ -336,13 +361,14 @@ async fn note_unstarted(client: &Client, selection: Selection, listed: u64) {
 
 #[derive(Debug, Args)]
 pub struct Explain {
-    /// Job ID or `last`. With a task ID or name, explains the task's first waiting job.
+    /// Job ID, TASK:INDEX or `last`. With a task ID or name, explains the task's first waiting job.
     #[arg(value_parser = input::task)]
     id: last::Named,
 }
 
 impl Explain {
-    pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
+    pub async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
+        self.id = array_index::resolve(client, self.id).await?;
         let id = match &self.id {
             last::Named::Ids(ids) => last::job(client, *ids.start())?,
             named => named.to_read(client).await?,

@@ -1,9 +1,9 @@
 //! `moso logs`.
 
 use crate::cli::exit::Usage;
-use crate::cli::input;
 use crate::cli::last::{self, Named};
 use crate::cli::output::{Output, say};
+use crate::cli::{array_index, input};
 use crate::format::job::is_web;
 use crate::format::{panda, terminal};
 use anyhow::Result;
@@ -35,7 +35,8 @@ pub struct Logs {
 }
 
 impl Logs {
-    pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
+    pub async fn run(mut self, client: &Client, out: &Output) -> Result<()> {
+        self.target = array_index::resolve(client, self.target).await?;
         let task = match &self.target {
             Named::Ids(ids) if !self.task => {
                 let id = last::job(client, *ids.start())?;
