@@ -47,6 +47,32 @@ fn after_colour(text: &str) -> Option<&str> {
     text.strip_prefix('[')?.trim_start_matches(|c: char| c.is_ascii_digit() || ";:".contains(c)).strip_prefix('m')
 }
 
+/// Like [`lines`], for what a job has printed. Codes that erase or move the cursor are dropped too, and of a line that
+/// was rewritten, such as a progress bar, only the last state is left.
+pub fn log(text: &str) -> String {
+    if is_inert(text) {
+        return text.to_owned();
+    }
+    let mut pieces = text.split('\u{1b}');
+    let mut plain = pieces.next().unwrap_or_default().to_owned();
+    for piece in pieces {
+        let code = piece.strip_prefix('[').map(|code| code.trim_start_matches(|c| ('0'..='?').contains(&c)));
+        match code.and_then(|code| code.split_at_checked(1)) {
+            // Some programs return to the start of the line with this code.
+            Some(("G", rest)) if ["[G", "[0G", "[1G"].iter().any(|start| piece.starts_with(start)) => {
+                plain.extend(["\r", rest])
+            }
+            Some((end, rest)) if ("@"..="~").contains(&end) => plain += rest,
+            // `tput sgr0` also resets the character set.
+            _ if let Some(rest) = piece.strip_prefix("(B") => plain += rest,
+            _ => plain.extend(["\u{1b}", piece]),
+        }
+    }
+    let last_states =
+        plain.split('\n').map(|line| line.rsplit('\r').find(|state| !state.is_empty()).unwrap_or_default());
+    lines(&Vec::from_iter(last_states).join("\n"))
+}
+
 /// Like [`lines`], on one line, so that it cannot pass for another row of a table.
 pub fn line(text: &str) -> String {
     lines(text).replace(['\n', '\t'], " ")
@@ -81,5 +107,12 @@ mod tests {
         let text = "\u{9b}2J\u{7f}é";
         let escaped = json(&serde_json::to_string(text).unwrap());
         assert!(!escaped.contains(is_active) && serde_json::from_str::<String>(&escaped).unwrap() == text);
+    }
+
+    #[test]
+    fn a_log_shows_what_a_terminal_would_leave() {
+        assert_eq!(log("an \u{1b}[01;31m\u{1b}[Kerror\u{1b}(B\u{1b}[m\u{1b}[K\r\n"), "an error\n");
+        assert_eq!(log("\u{1b}[?25l 1 %\r 2 %\r\n3 %\u{1b}[2K\u{1b}[1G4 %\r"), " 2 %\n4 %");
+        assert_eq!(log("\u{1b}]0;title\u{7}\u{1b}[é"), r"\u{1b}]0;title\u{7}\u{1b}[é");
     }
 }

@@ -100,12 +100,7 @@ impl Output {
     }
 
     /// Prints bytes as they are, unless a terminal would get them.
-    pub fn raw(&self, bytes: &[u8]) -> Result<()> {
-        self.copy(bytes)
-    }
-
-    /// Like [`raw`](Self::raw), for a file.
-    pub fn copy(&self, mut from: impl BufRead) -> Result<()> {
+    pub fn raw(&self, mut from: &[u8]) -> Result<()> {
         let (mut out, mut line) = (std::io::stdout().lock(), Vec::new());
         if !out.is_terminal() {
             std::io::copy(&mut from, &mut out)?;

@@ -407,7 +407,7 @@ pub async fn failure(client: &Client, task: u64) -> String {
     let Some(job) = client.list_jobs(request).await.ok().and_then(|mut page| page.jobs.pop()) else {
         return String::new();
     };
-    let output = String::from_utf8_lossy(&job.output);
+    let output = terminal::log(&String::from_utf8_lossy(&job.output));
     let lines: Vec<&str> = output.lines().collect();
     let end = lines[lines.len().saturating_sub(FAILURE_LINES)..].join("\n");
     let more: String = job
@@ -453,7 +453,8 @@ fn show(job: &JobView, files: &[(&str, String)]) -> String {
         shown += &format!("\nbatch job of attempt {}:\n{}", batch.attempt, crate::format::batch_job::details(batch));
     }
     let details = pretty(&job.details);
-    for (name, bytes) in [("report", &details), ("output", &job.output), ("body", &job.body)] {
+    let output = Bytes::from(terminal::log(&String::from_utf8_lossy(&job.output)));
+    for (name, bytes) in [("report", &details), ("output", &output), ("body", &job.body)] {
         if !bytes.is_empty() {
             shown += &format!("\n{name}:\n{}", String::from_utf8_lossy(bytes));
         }
