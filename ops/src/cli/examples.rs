@@ -15,6 +15,7 @@ const EXAMPLES: &[&str] = &[
     "share set Analysis 30",
     "shares",
     "user anna",
+    "user offboard anna --dry-run",
     "user set anna max_running=100",
     "limit set licence:geant4 10",
     "timeouts set activated 12h --action close",
@@ -38,10 +39,13 @@ const EXAMPLES: &[&str] = &[
     "wait last",
     "task sim",
     "task change last --memory 8G",
+    "task change sim --rank 1",
     "tasks --owner anna --state running",
     "tasks --name sim",
     "job last",
+    "job sim:3",
     "logs last --attempt 1",
+    "logs sim:3 -n 20",
     "jobs --task sim --state failed",
     "jobs --queue app --kind invoice --by-failure",
     "explain sim",
@@ -78,9 +82,20 @@ fn of(name: &str) -> impl Iterator<Item = &'static str> {
     EXAMPLES.iter().copied().filter(move |line| line.split(' ').next() == Some(name))
 }
 
+/// Continues a long example on further lines, because it could not be pasted if clap wrapped it.
+fn folded(example: &str) -> String {
+    let mut parts = example.split(" --");
+    let mut text = format!("\n  moso {}", parts.next().unwrap_or_default());
+    for part in parts {
+        let width = text.rsplit('\n').next().map_or(0, str::len);
+        text.extend([if width + part.len() > 73 { " \\\n      --" } else { " --" }, part]);
+    }
+    text
+}
+
 pub fn add_to(moso: Command) -> Command {
     moso.mut_subcommands(|command| {
-        let lines: String = of(command.get_name()).map(|line| format!("\n  moso {line}")).collect();
+        let lines: String = of(command.get_name()).map(folded).collect();
         if lines.is_empty() { command } else { command.after_help(format!("Examples:{lines}")) }
     })
 }

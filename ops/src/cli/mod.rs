@@ -13,6 +13,7 @@ mod last;
 mod manual;
 mod output;
 mod progress;
+mod submit_help;
 mod survey;
 mod user;
 
@@ -196,7 +197,8 @@ impl Args {
     /// Reads the command line and the environment, or prints the mistake and exits.
     pub fn read() -> Self {
         let is_empty = |name: &OsStr| std::env::var_os(name).is_some_and(|value| value.is_empty());
-        let matches = definition(is_empty).get_matches();
+        let matches =
+            definition(is_empty).try_get_matches().unwrap_or_else(|error| submit_help::with_tip(error).exit());
         let mut args = Args::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
         let is_elsewhere = match &args.command {
             Command::Login(login) => login.is_elsewhere(&args.connect),
@@ -209,10 +211,10 @@ impl Args {
 
 /// An empty environment variable counts as unset, but clap would refuse it.
 fn definition(is_empty: impl Fn(&OsStr) -> bool) -> clap::Command {
-    groups::add_to(examples::add_to(Args::command())).mut_args(|arg| match arg.get_env().is_some_and(&is_empty) {
-        true => arg.env(Resettable::Reset),
-        false => arg,
-    })
+    let unless_empty =
+        |arg: clap::Arg| if arg.get_env().is_some_and(&is_empty) { arg.env(Resettable::Reset) } else { arg };
+    let moso = submit_help::add_to(groups::add_to(examples::add_to(Args::command())));
+    moso.mut_args(unless_empty).mut_subcommand("submit", |submit| submit.mut_args(unless_empty))
 }
 
 impl Args {

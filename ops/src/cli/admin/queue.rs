@@ -40,6 +40,9 @@ pub enum Queue {
         /// Allow unknown fields and pass them on to pilots.
         #[arg(long)]
         new_field: bool,
+        /// Succeed without changing anything if the queue exists.
+        #[arg(long)]
+        if_missing: bool,
     },
     /// List queues with the number of jobs in them.
     List,
@@ -145,7 +148,15 @@ impl Queue {
                 let counts = crate::format::kinds::count(client, &existing(&site)?.name).await;
                 print(client, &site, all, Some(counts), out).await
             }
-            Queue::Create { target, fields, new_field } => {
+            Queue::Create { target, fields, new_field, if_missing } => {
+                if if_missing
+                    && client
+                        .find_object::<serde_json::Value>(moso_proto::object::kind::QUEUE, &target.name)
+                        .await?
+                        .is_some()
+                {
+                    return Box::pin(Queue::Show { name: target.name, all: false }.run(client, out)).await;
+                }
                 let create = |site: &Site| match &site.name {
                     name if site.exists() => {
                         bail!("queue {name} already exists; use `moso queue set {name} KEY=VALUE` to change it")

@@ -37,6 +37,7 @@ pub struct Target {
 #[derive(Debug, Subcommand)]
 pub enum Act {
     /// Kill jobs.
+    #[command(alias = "cancel")]
     Kill {
         #[command(flatten)]
         target: Target,

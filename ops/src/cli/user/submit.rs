@@ -23,14 +23,15 @@ const EXPLAIN_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct Submit {
     /// Queue to submit to. With several queues, each job runs in the first one to have free capacity. `CERN*,BNL`
     /// selects all matching queues, `!RAL*` all except the matching ones, and `*` all queues.
-    #[arg(long, short)]
+    #[arg(long, short, env = "MOSO_QUEUE")]
     queue: String,
     #[command(flatten)]
     many: ManyArgs,
     /// Run at most N of the task's jobs at once; 0 means no limit. `moso task change` can change the limit later.
     #[arg(long, value_name = "N")]
     max_running: Option<u32>,
-    /// Priority, from -10000 to 10000; higher runs first.
+    /// Priority, from -10000 to 10000; higher runs first, whoever owns the jobs. To order only your own tasks, use
+    /// `moso task change --rank`.
     #[arg(long, short, default_value_t = 1000, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-10_000..=10_000))]
     priority: i32,
     /// Name of the task. Default: the name of the program or script.

@@ -56,7 +56,7 @@ pub async fn until_ended(client: &Client, id: u64, out: &Output) -> Result<()> {
     }
     let plan = if task.verdict.is_empty() { String::new() } else { format!(" ({})", task.verdict) };
     let failure = jobs::failure(client, id).await;
-    bail!("{}", format!("not all jobs finished{plan}: run `moso jobs --task {id}` to see why\n{failure}").trim_end())
+    bail!("{}", format!("not all jobs succeeded{plan}: run `moso jobs --task {id}` to see why\n{failure}").trim_end())
 }
 
 async fn follow(
