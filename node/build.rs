@@ -7,8 +7,9 @@ fn variable(name: &str) -> String {
 fn main() {
     // Without such a line, cargo runs the script again whenever a file of the package changes.
     println!("cargo::rerun-if-changed=../node/build.rs");
+    let has_node = variable("CARGO_PKG_NAME") != "moso" || !variable("CARGO_FEATURE_SERVER").is_empty();
     // Other systems have other linkers, or other names for these operators.
-    if variable("CARGO_CFG_TARGET_OS") == "linux" && variable("CARGO_CFG_TARGET_POINTER_WIDTH") == "64" {
+    if has_node && variable("CARGO_CFG_TARGET_OS") == "linux" && variable("CARGO_CFG_TARGET_POINTER_WIDTH") == "64" {
         allocate_with_jemalloc();
     }
 }

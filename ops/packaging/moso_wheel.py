@@ -39,7 +39,8 @@ NAME = f"{PROJECT['name']}-{VERSION}"
 NODE = b'#!/bin/sh\nexec "$(dirname "$(readlink -f "$0")")/moso" node "$@"\n'
 NEEDS = (
     f"Building moso needs Linux, Rust {CARGO['rust-version']} (https://rustup.rs), a C++ compiler, make and libclang; "
-    "`ops/setup --build-only` installs the last three. A wheel of moso needs none of them."
+    "`ops/setup --build-only` installs the last three. A wheel of moso needs none of them, and "
+    "`pip install -C client-only=true` needs only Rust and a C compiler."
 )
 # 1980, where the time of zip files begins.
 ZIP_EPOCH = 315_532_800
@@ -89,7 +90,8 @@ def contents(tree: Path, package: Files, tag: str) -> Files:
     for program in ("moso", "moso-bench"):
         if (tree / "bin" / program).exists():
             yield f"{NAME}.data/scripts/{program}", (tree / "bin" / program).read_bytes()
-    yield f"{NAME}.data/scripts/moso-node", NODE
+    if (tree / "bin/moso-node").exists():
+        yield f"{NAME}.data/scripts/moso-node", NODE
     for file in sorted((tree / "share").rglob("*")):
         if file.is_file():
             yield f"{NAME}.data/data/{file.relative_to(tree)}", file.read_bytes()
@@ -107,7 +109,8 @@ def write_wheel(tree: Path, package: Files, folder: Path, platform: str, level: 
 
         def add(path: str, data: bytes) -> None:
             entry = zipfile.ZipInfo(path, when)
-            entry.external_attr = (0o100755 if data.startswith((b"#!", b"\x7fELF")) else 0o100644) << 16
+            is_program = ".data/scripts/" in path or data.startswith((b"#!", b"\x7fELF"))
+            entry.external_attr = (0o100755 if is_program else 0o100644) << 16
             wheel.writestr(entry, data, zipfile.ZIP_DEFLATED, level)
 
         record = ""
@@ -119,30 +122,40 @@ def write_wheel(tree: Path, package: Files, folder: Path, platform: str, level: 
     return name
 
 
-def compile_all() -> tuple[str, str]:
+def compile_all(is_client: bool) -> tuple[str, str]:
     """Returns the directory of the programs and the path of the module."""
-    if sys.platform != "linux" or not shutil.which("cargo"):
+    if not (is_client or sys.platform == "linux") or not shutil.which("cargo"):
         sys.exit(NEEDS)
-    build = ["cargo", "build", "--release", "--locked", "-p", "moso", "-p", "moso-bench", "-p", "moso-python"]
+    build = ["cargo", "build", "--release", "--locked", "-p", "moso", "-p", "moso-python"]
+    build += ["--no-default-features"] if is_client else ["-p", "moso-bench"]
     build += ["--message-format", "json-render-diagnostics"]
+    # The module finds Python's symbols in the interpreter that loads it.
+    build += ["--config", """target.'cfg(target_os = "macos")'.rustflags = ["-Clink-arg=-Wl,-undefined,dynamic_lookup"]"""]
     try:
-        subprocess.run([ROOT / "ops/rocksdb", "--optimised"], check=True)
+        if not is_client:
+            subprocess.run([ROOT / "ops/rocksdb", "--optimised"], check=True)
         lines = subprocess.check_output(build, cwd=ROOT).splitlines()
     except subprocess.CalledProcessError as error:
         sys.exit(f"{error.cmd[0]} failed. {NEEDS}")
     files = {Path(file).name: file for line in lines for file in json.loads(line).get("filenames", [])}
-    return str(Path(files["moso"]).parent), files["libmoso_python.so"]
+    return str(Path(files["moso"]).parent), files.get("libmoso_python.dylib") or files["libmoso_python.so"]
 
 
 def compile_wheel(directory: str, config_settings: "dict[str, str] | None", is_editable: bool) -> str:
-    if config_settings:
-        sys.exit(f"moso's build has no settings, but got {', '.join(config_settings)}. Cargo's variables apply.")
+    is_client = config_settings == {"client-only": "true"}
+    if config_settings and not is_client:
+        sys.exit(f"moso's build has no settings but client-only=true, and got {config_settings}. Cargo's variables apply.")
     with tempfile.TemporaryDirectory() as tree:
-        (programs, built), module = compile_all(), Path(tree, "module")
-        subprocess.run([ROOT / "ops/packaging/tree", programs, tree, "--strip-debug"], check=True)
-        subprocess.run(["strip", "--strip-debug", "-o", module, built], check=True)
+        (programs, built), module = compile_all(is_client), Path(tree, "module")
+        if is_client:
+            Path(tree, "bin").mkdir()
+            shutil.copy(Path(programs, "moso"), Path(tree, "bin"))
+        else:
+            subprocess.run([ROOT / "ops/packaging/tree", programs, tree, "--strip-debug"], check=True)
+        subprocess.run(["strip", "-S", "-o", module, built], check=True)
         package = linked(Path(built)) if is_editable else copied(module)
-        return write_wheel(Path(tree), package, Path(directory), sysconfig.get_platform().replace("-", "_"), 1)
+        platform = sysconfig.get_platform().replace("-", "_").replace(".", "_")
+        return write_wheel(Path(tree), package, Path(directory), platform, 1)
 
 
 def build_wheel(wheel_directory, config_settings=None, metadata_directory=None) -> str:

@@ -1,10 +1,14 @@
 //! `moso`: the command of users and operators. As `moso node`, or under the name `moso-node`, it is a node.
 
+#![cfg_attr(not(feature = "server"), allow(dead_code, unused_imports, reason = "the complete build checks this"))]
+
 mod cli;
 mod error;
 mod fields;
 mod format;
+#[cfg(feature = "server")]
 mod provision;
+#[cfg(feature = "server")]
 mod setup;
 mod shares;
 mod sites;
@@ -16,10 +20,12 @@ use std::path::Path;
 use std::process::ExitCode;
 
 /// RocksDB uses it too.
+#[cfg(feature = "server")]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 fn main() -> ExitCode {
+    #[cfg(feature = "server")]
     if let Some(args) = node_arguments(std::env::args_os().collect()) {
         // Tools such as `pgrep moso-node` go by this name. Without it, a node still works.
         let _ = nix::sys::prctl::set_name(c"moso-node");
@@ -37,6 +43,7 @@ fn main() -> ExitCode {
     } else {
         log.without_time().with_target(false).init()
     }
+    #[cfg(feature = "server")]
     if args.keeps_running()
         && let Err(error) = moso_node::hangup::survive()
     {

@@ -9,7 +9,9 @@ pub fn write(moso: Command, folder: &Path) -> Result<()> {
         std::fs::create_dir_all(folder)?;
         clap_mangen::generate_to(moso, folder)?;
         // Last, so that it replaces the short page of `moso node`.
-        clap_mangen::generate_to(moso_node::cli::MosoNode::command(), folder)
+        #[cfg(feature = "server")]
+        clap_mangen::generate_to(moso_node::cli::MosoNode::command(), folder)?;
+        std::io::Result::Ok(())
     };
     write().with_context(|| format!("cannot write to {}", folder.display()))
 }

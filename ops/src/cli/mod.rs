@@ -17,16 +17,18 @@ mod submit_help;
 mod survey;
 mod user;
 
-use admin::{audit, backup, ca, doctor, members, policy, queue, rules, settings, shares, up, users};
+use admin::{audit, ca, members, policy, queue, rules, settings, shares, users};
 use anyhow::{Context, Result};
 use clap::builder::Resettable;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use moso_client::Discovery;
 use output::{Output, Wanted};
 use std::ffi::OsStr;
-use user::{
-    act, data, history, jobs, login, logs, notify, provision, schedule, status, submit, tasks, wait, watch, web,
-    worker, workers,
+use user::{act, data, history, jobs, login, logs, notify, schedule, status, submit, tasks, wait, watch, web, workers};
+#[cfg(feature = "server")]
+use {
+    admin::{backup, doctor, up},
+    user::{provision, worker},
 };
 
 /// moso: a job queue for computing sites, without a central database.
@@ -62,6 +64,7 @@ pub struct Args {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Start a cluster on this machine; Ctrl-C stops it.
+    #[cfg(feature = "server")]
     Up(up::Up),
     /// Log in to a cluster and save the connection settings.
     ///
@@ -82,6 +85,7 @@ enum Command {
         command: Option<login::Context>,
     },
     /// Run a node, or maintain its data directory; the same as `moso-node`.
+    #[cfg(feature = "server")]
     Node,
     /// Create, show and change queues.
     #[command(subcommand)]
@@ -124,12 +128,14 @@ enum Command {
     ///
     /// Each job gets the environment variables MOSO_JOB_ID, MOSO_TASK_ID, MOSO_ARRAY_INDEX, MOSO_ATTEMPT (starting at 1),
     /// MOSO_QUEUE, MOSO_CORES, MOSO_SCRATCH (its scratch directory) and, if it requested memory, MOSO_MEMORY_MIB.
+    #[cfg(feature = "server")]
     Worker(Box<worker::WorkerArgs>),
     /// List connected and unresponsive workers, or drain or stop a worker.
     Workers(workers::Workers),
     /// Start workers in Slurm or HTCondor while jobs are waiting, until Ctrl-C.
     ///
     /// Workers exit when they are idle. Pending batch jobs are cancelled when they are no longer needed.
+    #[cfg(feature = "server")]
     Provision(Box<provision::Provision>),
     /// Show the cluster's health, the running tasks and their estimated completion times.
     Status(status::Status),
@@ -161,6 +167,7 @@ enum Command {
         command: Option<members::Cluster>,
     },
     /// Diagnose problems with this machine or the cluster, and suggest fixes.
+    #[cfg(feature = "server")]
     Doctor(doctor::Doctor),
     #[command(visible_alias = "usage")]
     History(history::History),
@@ -171,6 +178,7 @@ enum Command {
     Web(web::Web),
     /// Create, verify and inspect backups; `moso-node restore` restores them.
     #[command(subcommand)]
+    #[cfg(feature = "server")]
     Backup(backup::Backup),
     /// Show the audit log.
     Audit(audit::Audit),
@@ -190,7 +198,14 @@ enum Command {
     Manual { folder: std::path::PathBuf },
     /// Kill a worker's jobs when it has ended. Workers start this themselves.
     #[command(name = worker::GUARD, hide = true)]
+    #[cfg(feature = "server")]
     GuardJobs,
+    #[cfg(not(feature = "server"))]
+    #[command(hide = true, disable_help_flag = true, aliases = ["up", "worker", "provision", "doctor", "backup"])]
+    Node {
+        #[arg(allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
 }
 
 impl Args {
@@ -220,14 +235,22 @@ fn definition(is_empty: impl Fn(&OsStr) -> bool) -> clap::Command {
 impl Args {
     /// Whether the command runs until it is stopped.
     pub fn keeps_running(&self) -> bool {
-        matches!(self.command, Command::Up(_) | Command::Worker(_) | Command::Provision(_) | Command::Web(_))
+        match self.command {
+            #[cfg(feature = "server")]
+            Command::Up(_) | Command::Worker(_) | Command::Provision(_) => true,
+            Command::Web(_) => true,
+            _ => false,
+        }
     }
 }
 
+#[cfg_attr(not(feature = "server"), expect(unused_mut, reason = "only a worker is prepared"))]
 pub fn run(mut args: Args) -> Result<()> {
+    #[cfg(feature = "server")]
     if let Command::GuardJobs = args.command {
         return Ok(moso_runner::guard_jobs()?);
     }
+    #[cfg(feature = "server")]
     if let Command::Worker(worker) = &mut args.command {
         worker.prepare();
     }
@@ -249,6 +272,7 @@ async fn run_async(mut args: Args) -> Result<()> {
     }
     let cluster = args.identity.discovery(&args.connect);
     match args.command {
+        #[cfg(feature = "server")]
         Command::Up(up) => {
             let _starting = connect::take_over_from_context()?;
             up.run(&out).await
@@ -262,12 +286,20 @@ async fn run_async(mut args: Args) -> Result<()> {
             out.raw(&script)
         }
         Command::Manual { folder } => manual::write(examples::add_to(Args::command()), &folder),
+        #[cfg(feature = "server")]
         Command::Doctor(doctor) => doctor.run(&cluster, &out).await,
+        #[cfg(feature = "server")]
         Command::Cluster { command: Some(members::Cluster::Setup(setup)) } => setup.run(&cluster, &out).await,
+        #[cfg(feature = "server")]
         Command::Backup(backup) if !backup.needs_cluster() => backup.run(&out),
         Command::History(history) => history.run(&cluster, &out).await,
         // `main` runs the node if nothing precedes this command.
+        #[cfg(feature = "server")]
         Command::Node => Err(exit::Usage("`node` must be the first argument: see `moso node --help`".into()).into()),
+        #[cfg(not(feature = "server"))]
+        Command::Node { .. } => {
+            anyhow::bail!("this is a client-only build of moso: install a complete one for this command")
+        }
         Command::Ca(ca) => ca.run(&out),
         Command::Token(token) => token.run(&out),
         command => command.run_on_cluster(&cluster, &out).await,
@@ -278,7 +310,9 @@ impl Command {
     async fn run_on_cluster(self, cluster: &Discovery, out: &Output) -> Result<()> {
         connect::note_local_cluster(cluster);
         let client = match self {
+            #[cfg(feature = "server")]
             Command::Worker(worker) => return worker.run(cluster, out).await,
+            #[cfg(feature = "server")]
             Command::Provision(_) => connect::client_when_up(cluster, None).await?,
             _ => connect::client(cluster).await?,
         };
@@ -300,6 +334,7 @@ impl Command {
             Command::Schedule { command } => {
                 command.unwrap_or(schedule::Schedule::List { owner: None }).run(&client, out).await
             }
+            #[cfg(feature = "server")]
             Command::Provision(provision) => provision.run(&client, cluster, out).await,
             Command::Task(task) => task.run(&client, out).await,
             Command::Tasks(tasks) => tasks.run(&client, out).await,
@@ -313,21 +348,10 @@ impl Command {
             Command::Cluster { command } => command.unwrap_or(members::Cluster::Show).run(&client, out).await,
             Command::Data(data) => data.run(&client, out).await,
             Command::Web(web) => web.run(client, out).await,
+            #[cfg(feature = "server")]
             Command::Backup(backup) => backup.run_on_cluster(&client, out).await,
             Command::Audit(audit) => audit.run(&client, out).await,
-            Command::Up(_)
-            | Command::Login(_)
-            | Command::Logout(_)
-            | Command::Context { .. }
-            | Command::Node
-            | Command::Worker(_)
-            | Command::Ca(_)
-            | Command::History(_)
-            | Command::Token(_)
-            | Command::Doctor(_)
-            | Command::Manual { .. }
-            | Command::GuardJobs
-            | Command::Completion { .. } => {
+            _ => {
                 unreachable!("`run` and `run_async` handle the commands that need no cluster")
             }
         }

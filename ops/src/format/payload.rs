@@ -22,7 +22,7 @@ pub struct Payload {
 impl Payload {
     /// Whether jobs of this body type may be typed jobs.
     pub fn is_kind(body_type: &str) -> bool {
-        !body_type.is_empty() && !moso_runner::ALL_BODY_TYPES.contains(&body_type) && body_type != pilot::BODY_TYPE
+        !body_type.is_empty() && !moso_proto::body_type::PROCESSES.contains(&body_type) && body_type != pilot::BODY_TYPE
     }
 
     /// `None`: the job is not a typed job, is another user's, or cannot be read.

@@ -1,7 +1,7 @@
 //! `moso cluster add-node`, `drain`, `remove-node`, `move`, `rebalance`: the nodes of a cluster and their replicas.
 
+use super::cluster;
 use super::moves::{self, Wait, drain, emptied, rebalance};
-use super::{cluster, setup};
 use crate::cli::output::{Output, say};
 use anyhow::{Result, bail};
 use clap::Subcommand;
@@ -13,7 +13,8 @@ pub enum Cluster {
     /// Show nodes, shards and queues.
     Show,
     #[command(flatten)]
-    Setup(setup::Setup),
+    #[cfg(feature = "server")]
+    Setup(super::setup::Setup),
     /// Add a node that you configure by hand (`add-host` also generates the files). Its configuration must have `join =
     /// true` and list some nodes of the cluster. Replicas move to it automatically.
     AddNode {
@@ -75,6 +76,7 @@ impl Cluster {
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
         match self {
             Cluster::Show => cluster::run(client, out).await,
+            #[cfg(feature = "server")]
             Cluster::Setup(_) => unreachable!("these commands find their cluster themselves"),
             Cluster::AddNode { node, api, peer, http, zone } => {
                 add_node(client, node, &Node { api, peer, http, zone, drain: false }, out).await

@@ -13,6 +13,7 @@ mod many;
 pub mod notify;
 mod partial;
 mod plan;
+#[cfg(feature = "server")]
 pub mod provision;
 pub mod schedule;
 pub mod status;
@@ -22,5 +23,6 @@ pub mod tasks;
 pub mod wait;
 pub mod watch;
 pub mod web;
+#[cfg(feature = "server")]
 pub mod worker;
 pub mod workers;
