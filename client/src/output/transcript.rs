@@ -79,9 +79,13 @@ impl Transcript {
         if self.line.is_none() && !data.is_empty() {
             return self.push(Content::Data(data));
         }
-        for piece in data.split_inclusive(|&byte| matches!(byte, b'\n' | b'\r')) {
+        for (at, piece) in data.split_inclusive(|&byte| matches!(byte, b'\n' | b'\r')).enumerate() {
             // A progress bar separates its updates with carriage returns, and may not end its line for hours.
             if piece != b"\n" && self.line.as_mut().and_then(|line| line.pop_if(|last| *last == b'\r')).is_some() {
+                // Of the updates that arrive together, only the last is worth a line.
+                if at > 0 && matches!(piece, [_, .., b'\n' | b'\r']) {
+                    self.line = Some(Vec::new());
+                }
                 self.end_line();
             }
             let line = self.line.get_or_insert_default();
@@ -139,7 +143,7 @@ mod tests {
     #[test]
     fn each_update_of_a_progress_bar_is_a_line() {
         let lines = joined(Transcript::new(7, 1).in_lines(), &[(0, "\r1%\r"), (4, "2%\r3%\r"), (10, "\n")], None);
-        assert_eq!(lines, ["1%\n", "2%\n", "3%\r\n"]);
+        assert_eq!(lines, ["1%\n", "3%\r\n"]);
     }
 
     #[test]

@@ -56,6 +56,8 @@ pub struct Jobs {
     #[serde(skip)]
     tasks: TaskNames,
     #[serde(skip)]
+    indices: BTreeMap<u64, String>,
+    #[serde(skip)]
     left_out: Option<&'static str>,
 }
 
@@ -81,7 +83,8 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageErro
     jobs.truncate(ROWS);
     let (tasks, left_out) =
         (visit.task_names(jobs.iter().map(|job| job.task_id)).await, states::left_out(&filter.selector));
-    Ok(Jobs { line: filter.to_string(), jobs, next, searched, stopped_early, found, facets, tasks, left_out })
+    let indices = crate::format::indices::of(&visit.client, &jobs).await;
+    Ok(Jobs { line: filter.to_string(), indices, jobs, next, searched, stopped_early, found, facets, tasks, left_out })
 }
 
 /// The cursor for the field `from`. The newest come first, then all by their numbers.
