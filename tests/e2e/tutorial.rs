@@ -4,8 +4,9 @@
 use crate::common::{Cluster, Program, checkout, program, run};
 use moso_needs::needs;
 use nix::sys::signal::Signal;
+use nix::unistd::{User, geteuid};
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::path::Path;
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -15,6 +16,8 @@ const HOME: &str = "/home/ann";
 const TUTORIAL: &str = include_str!("../../client/docs/tutorial.md");
 const README: &str = include_str!("../../README.md");
 const MASS_SCAN: &str = include_str!("guide/mass-scan.txt");
+const SHELL: &str = include_str!("guide/shell.txt");
+const ENVIRONMENT: &str = include_str!("../../client/docs/environment.md");
 /// Gives the worker a Python that fails, and variables of its own.
 const SITE_SOFTWARE: &str =
     "mkdir -p venv/bin; ln -sf /bin/false venv/bin/python; export PYTHONPATH=/site no_proxy=site.example";
@@ -56,6 +59,11 @@ async fn a_mass_scan_runs_in_its_owners_environment() {
     follow(MASS_SCAN, 10).await;
 }
 
+#[tokio::test]
+async fn scripts_and_arrays_behave_as_in_a_batch_system() {
+    follow(SHELL, 20).await;
+}
+
 #[needs(root)]
 #[tokio::test]
 async fn the_guides_work_with_a_worker_under_another_account() {
@@ -67,21 +75,25 @@ struct Person {
     name: &'static str,
     account: &'static str,
     home: TempDir,
+    umask: &'static str,
 }
 
 impl Person {
-    fn new(name: &'static str, account: &'static str) -> Self {
+    fn new(name: &'static str, account: &'static str, umask: &'static str) -> Self {
         let home = tempfile::tempdir_in("/tmp").unwrap();
-        fs::set_permissions(&home, Permissions::from_mode(0o777)).unwrap();
-        Person { name, account, home }
+        fs::set_permissions(&home, Permissions::from_mode(0o755)).unwrap();
+        if geteuid().is_root() {
+            chown(&home, Some(User::from_name(account).unwrap().unwrap().uid.as_raw()), None).unwrap();
+        }
+        Person { name, account, home, umask }
     }
 
     fn shell(&self, cluster: &Cluster, line: &str) -> Command {
         let (name, home, nodes) = (self.name, self.home.path().display(), cluster.nodes.addrs().join(","));
         let path = format!("{}:{}", program("moso").parent().unwrap().display(), std::env::var("PATH").unwrap());
-        // The accounts share a group, as the manual recommends.
+        let umask = self.umask;
         let profile = format!(
-            "umask 002; export USER={name} HOME={home} XDG_RUNTIME_DIR={home} VIRTUAL_ENV={home}/venv \
+            "umask {umask}; export USER={name} HOME={home} XDG_RUNTIME_DIR={home} VIRTUAL_ENV={home}/venv \
              PATH=\"{home}/venv/bin:$PATH\" MOSO_CONNECT={nodes}"
         );
         let mut shell = Command::new(checkout().join("tests/suite/unprivileged"));
@@ -92,7 +104,11 @@ impl Person {
 }
 
 async fn follow(guide: &str, steps_min: usize) {
-    let (cluster, ann, site) = (Cluster::single().await, Person::new("ann", "nobody"), Person::new("site", "daemon"));
+    // The worker has the umask of the packaged unit, and the user follows the manual's recipe for a shared account.
+    let (cluster, ann, site) =
+        (Cluster::single().await, Person::new("ann", "games", "002"), Person::new("site", "daemon", "022"));
+    let recipe = ENVIRONMENT.lines().find(|line| line.starts_with("chgrp analysis")).unwrap();
+    assert_eq!(run(&mut ann.shell(&cluster, &recipe.replace("analysis", "$(id -g)"))).await.stderr, "");
     let (steps, mut workers) = (steps(guide), Vec::new());
     assert!(steps.len() >= steps_min, "{steps:?}");
     for (command, shown) in steps {
@@ -107,4 +123,5 @@ async fn follow(guide: &str, steps_min: usize) {
         worker.signal(Signal::SIGTERM);
         worker.end().await;
     }
+    assert_eq!(run(&mut ann.shell(&cluster, "rm -rf ./*")).await.stderr, "", "the user can delete their results");
 }

@@ -41,7 +41,7 @@ impl Site {
         Site { address: address.to_owned(), key: key.to_owned(), _program: program }
     }
 
-    async fn ask(&self, verb: &str, path: &str, lines: &[&str], form: &str) -> Reply {
+    pub async fn ask(&self, verb: &str, path: &str, lines: &[&str], form: &str) -> Reply {
         request(&self.address, verb, path, lines, form.as_bytes()).await
     }
 

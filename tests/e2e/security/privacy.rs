@@ -5,6 +5,7 @@
 
 mod grpc;
 mod http;
+mod roles;
 mod scene;
 
 use super::token;
@@ -45,7 +46,7 @@ async fn no_interface_shows_a_private_field_to_another_user() {
     assert_shown(&Box::pin(grpc::read(&scene, &owner)).await, FIELDS);
     let mut replies = Box::pin(grpc::read(&scene, &other)).await;
     replies.extend(Box::pin(grpc::change(&scene, &other)).await);
-    // A worker may read any file whose random name it knows. So that name is a secret too.
+    // Below feature level 10, a worker may read any file whose name it knows.
     assert_hidden(&replies, &scene.file);
     assert_shown(&grpc::use_file(&scene, &owner).await, &["file"]);
     replies.extend(grpc::use_file(&scene, &token(&scene.cluster, "eve", &[], &["submitter"])).await);
@@ -63,7 +64,7 @@ async fn no_interface_shows_a_private_field_to_another_user() {
     let site = Site::start(&scene.cluster).await;
     // The holder of the key goes first, so that the server's caches are full of private data.
     assert_shown(&http::pages(&scene, &site, &site.key).await, &["argument", "key", "error", "output", "log"]);
-    let pages = http::pages(&scene, &site, &other).await;
+    let pages = [http::pages(&scene, &site, &other).await, http::forms(&scene, &site, &other).await].concat();
     assert_hidden(&pages, MARKER);
     assert_hidden(&pages, &scene.file);
 }

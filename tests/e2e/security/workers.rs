@@ -5,8 +5,9 @@ use crate::common::tunnel::Tunnel;
 use crate::common::{Cluster, Program, program, report, result, retry, run, take_one, task, until};
 use moso_client::proto::object::{User, kind};
 use moso_client::proto::step::build_file;
-use moso_client::v1::{Outcome, TaskSpec};
-use moso_client::{Client, ClientOptions, Code, Command, SessionOptions, Submission};
+use moso_client::schedules::ScheduleSpec;
+use moso_client::v1::{Outcome, SubmitRequest, TaskSpec, TaskSubmission};
+use moso_client::{Client, ClientOptions, Code, Command, JobOutcome, SessionOptions, Submission};
 use moso_local::LocalOptions;
 use moso_needs::needs;
 use std::net::Ipv4Addr;
@@ -132,4 +133,58 @@ async fn only_authenticated_workers_may_exceed_the_limit_of_an_address() {
         clients.push(Client::connect_with([gateway.address.to_string()], own).await);
     }
     assert_eq!(clients.iter().position(Result::is_err), Some(12));
+}
+
+#[tokio::test]
+async fn a_worker_reads_a_file_only_for_a_leased_job_that_needs_it() {
+    let cluster = Cluster::start_with(one_secure_node()).await;
+    cluster.queue("Q").await;
+    let (ann, site) =
+        (user(&cluster, "ann", &[], &["submitter"]).await, user(&cluster, "site", &[], &["worker:Q"]).await);
+    let submit = async || {
+        let file = ann.put_file("private".into()).await.unwrap().name;
+        let work = Some(SubmitRequest { task: Some(task("Q")), array: 1, ..Default::default() });
+        (ann.submit_task(TaskSubmission { work, files: vec![file.clone()], ..Default::default() }).await.unwrap(), file)
+    };
+    let reads = async |file: &str| site.get_file(file, 0, 0).await.is_ok();
+    let (first, one) = submit().await;
+    assert!(!reads(&one).await, "its job is not leased yet");
+
+    let (started, mut jobs) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(moso_client::Worker::new(&site).queue("Q").slots(2).run(move |job| {
+        let (end, ended) = tokio::sync::oneshot::channel();
+        started.send((job, end)).unwrap();
+        async { ended.await.unwrap_or_else(|_| JobOutcome::cancelled()) }
+    }));
+    let (job, end) = jobs.recv().await.unwrap();
+    let (_, other) = submit().await;
+    let _second = jobs.recv().await.unwrap();
+    assert!(reads(&one).await && reads(&other).await, "released workers name no lease");
+    assert!(job.with_lease(reads(&one)).await && !job.with_lease(reads(&other)).await);
+
+    end.send(JobOutcome::finished()).unwrap();
+    cluster.ended_task(first.task_id).await;
+    assert!(!reads(&one).await && !job.with_lease(reads(&one)).await, "another job of its owner is not enough");
+}
+
+#[tokio::test]
+async fn offboarding_ends_the_schedules_and_worker_tokens_of_a_person() {
+    let cluster = Cluster::start_with(one_secure_node()).await;
+    cluster.queue("Q").await;
+    let olga = user(&cluster, "olga", &[], &["operator"]).await;
+    for owner in ["olga", "ann"] {
+        let template = Submission::new(TaskSpec { owner: owner.into(), ..task("Q") }).array(1);
+        olga.put_schedule(ScheduleSpec::new("leap", "0 0 29 2 *"), template).await.unwrap();
+    }
+    let issued = olga.owner_worker_token(vec!["Q".into()], "ann", HOUR).await.unwrap().reveal().to_owned();
+    let worker = Client::connect_with(cluster.nodes.addrs(), options(&cluster, Some(issued))).await.unwrap();
+    let moso = async |line: &str| run(crate::web::moso(&cluster).args(line.split(' '))).await;
+    let shown = moso("--json schedule show leap --owner ann").await.json();
+    assert!(shown["author"] == "olga" && shown["operator_rights"] == true, "{shown}");
+    assert!(moso("doctor").await.stdout.contains("operator rights of olga: leap of ann"));
+
+    moso("--json user offboard olga").await.json();
+    let left = cluster.client.schedules(None).await.unwrap();
+    assert!(matches!(&left[..], [only] if only.owner == "ann" && only.paused), "{left:?}");
+    until("her workers are refused", async || worker.cluster().await.is_err()).await;
 }

@@ -8,8 +8,9 @@ use moso_client::Submission;
 use moso_client::proto::object::kind;
 use moso_client::v1::{
     self, admin_client::AdminClient, attempts_client::AttemptsClient, backups_client::BackupsClient,
-    datasets_client::DatasetsClient, ends_client::EndsClient, files_client::FilesClient, jobs_client::JobsClient,
-    live_output_client::LiveOutputClient, login_client::LoginClient, provisioning_client::ProvisioningClient,
+    datasets_client::DatasetsClient, delegations_client::DelegationsClient, ends_client::EndsClient,
+    files_client::FilesClient, jobs_client::JobsClient, live_output_client::LiveOutputClient,
+    login_client::LoginClient, provisioning_client::ProvisioningClient, ranks_client::RanksClient,
     schedules_client::SchedulesClient, selections_client::SelectionsClient, sites_client::SitesClient,
     tasks_client::TasksClient, waiting_jobs_client::WaitingJobsClient, worker_tokens_client::WorkerTokensClient,
 };
@@ -92,6 +93,7 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
     }
     for &task_id in &scene.tasks {
         call!(by, JobsClient.get_task(message!(TaskRequest { task_id })));
+        call!(by, RanksClient.get_rank(message!(TaskRequest { task_id })));
         call!(by, JobsClient.watch_task(message!(TaskRequest { task_id })), first);
         call!(by, JobsClient.notify(message!(NotifyRequest { task_id })));
         call!(by, DatasetsClient.list_datasets(message!(DatasetsRequest { task_id })));
@@ -127,16 +129,21 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
     call!(by, TasksClient.find_downstream(message!(TaskIds { task_ids: scene.tasks.clone() })));
     call!(by, SchedulesClient.get_schedule(message!(ScheduleKey { owner: "ann".into(), name: SCHEDULE.into() })));
     call!(by, SchedulesClient.list_schedules(message!(ListSchedulesRequest {})));
+    call!(
+        by,
+        DelegationsClient.get_schedule_author(message!(ScheduleKey { owner: "ann".into(), name: SCHEDULE.into() }))
+    );
+    call!(by, DelegationsClient.list_schedule_authors(message!(ListSchedulesRequest {})));
     call!(by, AdminClient.audit(message!(AuditRequest {})));
     call!(by, AdminClient.cluster(message!(ClusterRequest {})));
     call!(by, AdminClient.list_workers(message!(WorkersRequest {})));
     call!(by, LoginClient.get_login_offer(message!(LoginOfferRequest {})));
     call!(by, SitesClient.dry_run(message!(DryRunRequest {})));
     call!(by, SitesClient.find_by_batch_job(message!(BatchJobRequest { name: "1".into() })));
-    let worker = Some(message!(LeaseRequest { queues: vec!["Q".into()] }));
+    let worker = Some(message!(LeaseRequest { queues: vec!["Q".into()], owner: "ann".into() }));
     call!(by, ProvisioningClient.demand(message!(DemandRequest { worker })));
-    call!(by, BackupsClient.backup(message!(BackupRequest { shard: 1 })), first);
-    assert!(by.replies.last().unwrap().1.starts_with("Err"), "a backup contains everything");
+    let without_content = async |reply| first(reply).await.map(drop);
+    call!(by, BackupsClient.backup(message!(BackupRequest { shard: 1 })), without_content);
     by.replies
 }
 
@@ -148,6 +155,15 @@ pub async fn change(scene: &Scene, token: &str) -> Replies {
         let submission_id = Submission::new(spec.clone()).id().to_vec().into();
         message!(SubmitRequest { submission_id, task: Some(spec), array })
     };
+    // These calls come before the jobs may be moved to another queue.
+    call!(by, WaitingJobsClient.reschedule(message!(RescheduleRequest { job_id: scene.jobs[4] })));
+    call!(by, FilesClient.put_file(once(message!(FileBytes { job_id: scene.jobs[1], attempt: 1, value: true }))));
+    for &task_id in [0].iter().chain(&scene.tasks) {
+        for queue in ["Q", "R"] {
+            let mut worker = raw::Worker::open(&scene.cluster, token, raw::hello(rand::random(), 0)).await;
+            by.record("WorkersClient.session", Ok(worker.lease(queue, task_id, 0).await));
+        }
+    }
     for &task_id in &scene.tasks {
         let selector = || Some(message!(Selector { tasks: vec![task_id] }));
         let action = Some(v1::act_request::Action::Move(v1::Move { queue: "R".into() }));
@@ -161,15 +177,13 @@ pub async fn change(scene: &Scene, token: &str) -> Replies {
         call!(by, JobsClient.submit_plan(message!(PlanRequest { request: Some(work("", 1)), plan })));
         let parent = Some(message!(Parent { task_id, jobs_per_job: 1 }));
         call!(by, TasksClient.submit_task(message!(TaskSubmission { work: Some(work("", 0)), parent })));
-        assert!(by.replies.last().unwrap().1.starts_with("Err"), "a downstream task reads its parent's outputs");
-        for queue in ["Q", "R"] {
-            let mut worker = raw::Worker::open(&scene.cluster, token, raw::hello(rand::random(), 0)).await;
-            by.record("WorkersClient.session", Ok(worker.lease(queue, task_id, 0).await));
-        }
+        call!(by, RanksClient.set_rank(message!(RankRequest { task_id, rank: 1 })));
     }
     call!(by, JobsClient.submit(work("ann", 1)));
-    call!(by, WaitingJobsClient.submit_unless_waiting(work("ann", 1)));
-    call!(by, WaitingJobsClient.reschedule(message!(RescheduleRequest { job_id: scene.jobs[0] })));
+    let mut unique = work("ann", 1);
+    unique.task.as_mut().unwrap().unique_key = "key".into();
+    call!(by, WaitingJobsClient.submit_unless_waiting(unique));
+
     let selection = v1::Selection::from(message!(Selector { owner: "ann".into() }));
     let mut delete = selection.bulk(v1::bulk_request::Action::Delete(Default::default()));
     let begun = last(SelectionsClient::new(by.channel.clone()).run_bulk(by.request(delete.clone())).await).await;
@@ -177,7 +191,7 @@ pub async fn change(scene: &Scene, token: &str) -> Replies {
     call!(by, SelectionsClient.run_bulk(delete), last);
     let submissions = vec![message!(NumberedSubmission { request: Some(work("ann", 1)) })];
     call!(by, JobsClient.submit_stream(once(message!(SubmitFrame { submissions }))), first);
-    call!(by, FilesClient.put_file(once(message!(FileBytes { job_id: scene.jobs[0], attempt: 1, value: true }))));
+
     let (owner, name) = (|| "ann".to_owned(), || SCHEDULE.to_owned());
     let template = v1::SubmitRequest { submission_id: Default::default(), ..work("ann", 1) };
     let task = Some(message!(TaskSubmission { work: Some(template) }));
@@ -187,7 +201,13 @@ pub async fn change(scene: &Scene, token: &str) -> Replies {
     let secrets = || message!(PutObjectRequest { kind: kind::PANDA_SECRETS.into(), name: owner() });
     call!(by, AdminClient.put_object(secrets()));
     call!(by, AdminClient.delete_object(secrets()));
-    call!(by, ProvisioningClient.stop_workers(message!(StopWorkersRequest { name: "wn".into() })));
+    call!(
+        by,
+        ProvisioningClient
+            .stop_workers(message!(StopWorkersRequest { name: scene.cluster.job(scene.jobs[0]).await.worker }))
+    );
+    let token = Some(message!(WorkerTokenRequest { queues: vec!["Q".into()], lifetime_s: 60 }));
+    call!(by, DelegationsClient.issue_owner_token(message!(OwnerTokenRequest { token, owner: owner() })));
     call!(by, WorkerTokensClient.issue(message!(WorkerTokenRequest { queues: vec!["Q".into()], lifetime_s: 60 })));
     by.replies
 }

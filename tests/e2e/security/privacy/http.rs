@@ -38,7 +38,7 @@ pub async fn pages(scene: &Scene, site: &Site, secret: &str) -> Replies {
         for path in paths.iter().flat_map(|path| [path.clone(), format!("{path}&json")]) {
             let page = site.page_as(&path, secret).await;
             is_reached |= page.code < 400 || page.code == 403;
-            replies.push((path, page.body));
+            replies.push((format!("GET web{path}"), format!("HTTP {} {}", page.code, page.body)));
         }
         assert!(is_reached, "add a valid query for {route} to {}", file!());
     }
@@ -49,17 +49,27 @@ pub async fn pages(scene: &Scene, site: &Site, secret: &str) -> Replies {
             let path = format!("/history?by={column}{format}");
             let page = site.page_as(&path, secret).await;
             codes.insert(page.code);
-            replies.push((path, page.body));
+            replies.push((format!("GET web{path}"), format!("HTTP {} {}", page.code, page.body)));
         }
         assert!(!codes.contains(&403) || codes.len() == 1, "a compressed export of {column} could hide the marker");
     }
-    // The form that changes a queue answers with a redirect. Without a confirmation, the other one changes nothing.
+    replies
+}
+
+pub async fn forms(scene: &Scene, site: &Site, secret: &str) -> Replies {
+    let (code, mut replies) = (source("ops/src/web/mod.rs"), Replies::new());
     assert_eq!(pieces(&code, "(&Method::POST, [\"", "\""), ["queue", "act"], "add the new form to {}", file!());
+    let mut forms = vec![("/queue", "name=GRID&action=pause".to_owned())];
     for task in &scene.tasks {
-        for form in ["retry", "kill", "hold"].map(|action| format!("q=task:{task}&action={action}")) {
-            let reply = site.post(secret, &form).await;
-            replies.push((form, reply.to_string()));
-        }
+        forms.extend(
+            ["retry", "kill", "hold&confirm=yes"].map(|action| ("/act", format!("q=task:{task}&action={action}"))),
+        );
+    }
+    for (path, form) in forms {
+        let reply = site
+            .ask("POST", path, &[&format!("Authorization: Bearer {secret}"), "Accept: application/json"], &form)
+            .await;
+        replies.push((format!("POST web{path} {form}"), format!("HTTP {} {}", reply.code, reply.body)));
     }
     replies
 }
@@ -98,10 +108,12 @@ fn current_calls(scene: &Scene, verb: &str) -> Vec<(String, Value)> {
         let taken = words.get(2).copied().unwrap_or(usual);
         for (at, (job, task)) in scene.jobs.iter().zip(scene.tasks.iter().cycle()).enumerate() {
             let filters = if at == 0 { json!({"userName": "ann"}) } else { json!({"jediTaskID": task}) };
+            let mode = if words[0] == "task" { json!("soft") } else { json!(true) };
             let mut arguments = json!({
                 "job_id": job, "job_ids": [job], "task_id": task, "task_id_list": [task], "filters": filters,
                 "include_parameters": true, "dn": "ann", "site_name": "Q", "job_status": "running",
-                "file_name": scene.file,
+                "file_name": scene.file, "priority": 900, "attribute_name": "ramCount", "value": 2000, "increase": 1,
+                "command": "tail x", "mode": mode, "site": "R", "share": "Undefined", "reassign_running_jobs": false,
             });
             arguments.as_object_mut().unwrap().retain(|name, _| taken.split(' ').any(|taken| taken == name));
             calls.push((format!("/api/v1/{}/{}", words[0], words[1]), arguments));
@@ -137,7 +149,8 @@ async fn send(scene: &Scene, address: &str, token: &str, requests: BTreeSet<(Str
             Some(json) => raw::post(ca, address, &path, json, Some(token)).await,
         };
         assert_ne!(reply.code, 401, "{path}: {reply:?}");
-        (format!("{path} {}", json.unwrap_or_default()), reply.body)
+        let verb = if json.is_some() { "POST" } else { "GET" };
+        (format!("{verb} {path} {}", json.unwrap_or_default()), format!("HTTP {} {}", reply.code, reply.body))
     });
     replies.buffered(CONCURRENT_REQUESTS).collect().await
 }

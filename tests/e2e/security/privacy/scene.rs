@@ -35,6 +35,7 @@ pub const FIELDS: &[&str] = &[
     "delay",
     "live",
 ];
+pub const GROUP: &str = "higgs";
 pub const SCHEDULE: &str = "leap-day";
 /// No lease expires and no job is retried during the test.
 const LONG_MS: u32 = 600_000;
@@ -54,6 +55,23 @@ pub struct Scene {
 }
 
 impl Scene {
+    /// What no call of an outsider may change.
+    pub async fn state(&self) -> Vec<String> {
+        let client = &self.cluster.client;
+        let mut state =
+            vec![format!("{:?} {:?}", client.schedules(Some("ann")).await, client.get_file(&self.file, 0, 0).await)];
+        for &id in &self.tasks {
+            let v1::TaskView { jobs, priority, queue, max_running, .. } = client.task(id).await.unwrap();
+            state.push(format!("{id} {jobs} {priority} {queue} {max_running} {:?}", client.rank(id).await));
+        }
+        for &id in &self.jobs {
+            let v1::JobView { attempt, max_attempts, ended_ms, priority, queue, reason, .. } =
+                self.cluster.job(id).await;
+            state.push(format!("{id} {attempt} {max_attempts} {ended_ms} {priority} {queue} {reason}"));
+        }
+        state
+    }
+
     pub async fn create() -> Scene {
         let (hook, logs) = (format!("http://{}", nowhere()), tempfile::tempdir().unwrap());
         let env = vec![("MOSO_NODE_NOTIFY".to_owned(), hook.clone())];
@@ -64,7 +82,7 @@ impl Scene {
         cluster.queue("R").await;
         cluster.queue("LIVE").await;
         let worker = Program::start(moso(&cluster).args(["worker", "--queue=LIVE"]).current_dir(logs.path()));
-        let (ann, mut session) = (user(&cluster, "ann", &[], &["submitter"]).await, cluster.session("wn").await);
+        let (ann, mut session) = (user(&cluster, "ann", &[GROUP], &["submitter"]).await, cluster.session("wn").await);
 
         let file = ann.put_file(marked("file").into()).await.unwrap().name;
         let mut leases = with_steps(&ann, &mut session, &file, &hook).await;
@@ -78,20 +96,36 @@ impl Scene {
         ann.put_schedule(ScheduleSpec::new(SCHEDULE, "0 0 29 2 *"), template).await.unwrap();
         let (ca, panda) = (&cluster.nodes.credentials().unwrap().ca, &cluster.nodes.panda_addrs()[0]);
         let secret = json!({"key": "password", "value": marked("secret")}).to_string();
-        let anns = token(&cluster, "ann", &[], &["submitter"]);
+        let anns = token(&cluster, "ann", &[GROUP], &["submitter"]);
         raw::post(ca, panda, "/api/v1/creds/set_user_secrets", &secret, Some(&anns)).await;
 
         let printing = printing(&ann).await;
-        let mut tasks: Vec<u64> = leases.iter().map(|lease| lease.task_id).chain([printing.task_id]).collect();
+        cluster.queue("GRID").await;
+        let parameters = json!({"task_parameters": {
+            "taskName": "user.ann.grid/", "site": "GRID", "noInput": true, "nEvents": 1, "nEventsPerJob": 1,
+            "prodSourceLabel": "user", "workingGroup": GROUP, "jobParameters": [],
+        }});
+        let reply = raw::post(ca, panda, "/api/v1/task/submit", &parameters.to_string(), Some(&anns)).await.body;
+        let digits = reply.split("jediTaskID=").nth(1).expect(&reply).split(|c: char| !c.is_ascii_digit()).next();
+        let grid = ann.task(digits.unwrap().parse().unwrap()).await.unwrap();
+        until("the PanDA task has its job", async || ann.job(grid.first_job_id).await.is_ok()).await;
+        let mut tasks: Vec<u64> =
+            leases.iter().map(|lease| lease.task_id).chain([printing.task_id, grid.task_id]).collect();
         tasks.dedup();
-        let jobs = leases.iter().map(|lease| lease.job_id).chain([printing.first_job_id]).collect();
+        let jobs = leases.iter().map(|lease| lease.job_id).chain([printing.first_job_id, grid.first_job_id]).collect();
         Scene { cluster, tasks, jobs, file, _workers: (session, worker), _logs: logs }
     }
 }
 
 fn spec(queue: &str, mut command: Command) -> TaskSpec {
     command.env.insert("PASSWORD".into(), marked("variable"));
-    TaskSpec { name: "scan".into(), body_type: Command::BODY_TYPE.into(), body: command.encode(), ..task(queue) }
+    TaskSpec {
+        name: "scan".into(),
+        group: GROUP.into(),
+        body_type: Command::BODY_TYPE.into(),
+        body: command.encode(),
+        ..task(queue)
+    }
 }
 
 fn command() -> Command {
