@@ -139,6 +139,6 @@ fn beside(work: &StagedCommand, command: &Command) -> StagedCommand {
     body.packed_variables.clone_from(&work.packed_variables);
     (body.account, body.limits) = (work.account, work.limits.clone());
     body.image.clone_from(&work.image);
-    (body.digest, body.ownerless_digest, body.overwrites) = (work.digest, work.ownerless_digest, work.overwrites);
+    (body.digest, body.owner_digest, body.overwrites) = (work.digest, work.owner_digest, work.overwrites);
     body
 }

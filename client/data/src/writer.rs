@@ -10,8 +10,8 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Writer {
     task: u64,
-    /// See [`StagedCommand::ownerless_digest`].
-    ownerless: Option<u64>,
+    /// See [`StagedCommand::owner_digest`].
+    owner: Option<u64>,
     /// 0: any job of the task.
     job: u64,
     /// Its owner lets it replace the files of others.
@@ -20,15 +20,15 @@ pub struct Writer {
 
 impl Writer {
     /// One that may replace any file.
-    pub const ANYBODY: Writer = Writer { task: 0, ownerless: None, job: 0, overwrites: true };
+    pub const ANYBODY: Writer = Writer { task: 0, owner: None, job: 0, overwrites: true };
     /// One that fetches outputs for a user.
-    pub(crate) const COPIER: Writer = Writer { task: 1, ownerless: None, job: 0, overwrites: false };
+    pub(crate) const COPIER: Writer = Writer { task: 1, owner: None, job: 0, overwrites: false };
 
     /// The task with this body. Tasks of version 0.2 replace files, as they always have.
     pub fn of(body: &StagedCommand) -> Writer {
         body.digest.map_or(Writer::ANYBODY, |task| Writer {
             task,
-            ownerless: body.ownerless_digest,
+            owner: body.owner_digest,
             job: 0,
             overwrites: body.overwrites,
         })
@@ -47,25 +47,42 @@ impl Writer {
         Writer { overwrites: self.overwrites && self.task != 0 && !has_inputs, ..self }
     }
 
-    /// As it is stored with an output.
-    pub(crate) fn mark(self) -> Writer {
-        Writer { overwrites: false, ownerless: None, ..self }
+    /// What every version stores with an output.
+    fn mark(self) -> Writer {
+        Writer { overwrites: false, owner: None, ..self }
     }
 
-    /// The author of a file, as it would be marked today if that is this task.
-    pub(crate) fn recognise(self, author: Writer) -> Writer {
-        if self.ownerless == Some(author.task) { Writer { task: self.task, ..author } } else { author }
+    /// The owner is stored apart from the mark, which older versions must be able to read.
+    pub(crate) fn owner(self) -> Option<String> {
+        self.owner.map(|owner| format!("{owner:016x}"))
+    }
+
+    pub(crate) fn with_owner(self, stored: Option<&str>) -> Writer {
+        Writer { owner: stored.and_then(|text| u64::from_str_radix(text, 16).ok()), ..self }
+    }
+
+    /// Whether this job, of this or an unknown owner, is the author.
+    pub(crate) fn is(self, author: Writer) -> bool {
+        self.mark() == author.mark() && !self.has_other_owner(author)
+    }
+
+    fn has_other_owner(self, other: Writer) -> bool {
+        self.owner.zip(other.owner).is_some_and(|(own, other)| own != other)
     }
 
     pub(crate) fn parse(text: &str) -> Option<Writer> {
         let ((task, job), number) = (text.split_once('.')?, |text| u64::from_str_radix(text, 16).ok());
-        Some(Writer { task: number(task)?, ownerless: None, job: number(job)?, overwrites: false })
+        Some(Writer { task: number(task)?, owner: None, job: number(job)?, overwrites: false })
     }
 
     /// Refuses to replace a file of this author. `None`: it is not known to be moso's.
     pub(crate) fn check(self, author: Option<Writer>, file: &dyn fmt::Display) -> Result<()> {
         let advice = "move it away, choose another name, or use --overwrite";
-        match author.map(|author| self.recognise(author)) {
+        match author {
+            Some(other) if self.has_other_owner(other) && self.overwrites => Ok(()),
+            Some(other) if self.has_other_owner(other) => {
+                refuse!("this would replace {file}, which was written by another user: {advice}")
+            }
             Some(other) if other.task == self.task && (self.job == 0 || other.job == self.job) => Ok(()),
             Some(other) if other.task == self.task && (self.task != 0 || !self.overwrites) => refuse!(
                 "another job of this task has written {file}: make the names unique with {{name}} or {{index}}, or \
@@ -73,8 +90,7 @@ impl Writer {
             ),
             _ if self.overwrites => Ok(()),
             Some(_) => refuse!(
-                "this would replace {file}, which was written by a task with a different command or inputs, or \
-                 by another user: {advice}"
+                "this would replace {file}, which was written by a task with a different command or inputs: {advice}"
             ),
             None => {
                 refuse!("this would replace {file}, which was created or modified outside moso: {advice}")
@@ -95,8 +111,10 @@ mod tests {
 
     #[test]
     fn a_task_replaces_its_owners_outputs_and_those_of_older_versions() {
-        let writer = |task| Writer { task, ownerless: Some(7), job: 3, overwrites: false };
-        let replaces = |author: Writer| writer(8).check(Writer::parse(&author.to_string()), &"x").is_ok();
-        assert_eq!([7, 8, 9].map(writer).map(replaces), [true, true, false]);
+        let writer = |owner| Writer { task: 7, owner, job: 3, overwrites: false };
+        let stored = |author: Writer| Writer::parse(&author.to_string()).unwrap().with_owner(author.owner().as_deref());
+        let replaces = |author| writer(Some(8)).check(Some(stored(author)), &"x").is_ok();
+        assert_eq!([None, Some(8), Some(9)].map(writer).map(replaces), [true, true, false]);
+        assert_eq!(writer(Some(8)).to_string(), "7.3", "older versions read the mark");
     }
 }

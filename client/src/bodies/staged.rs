@@ -59,13 +59,13 @@ pub struct StagedCommand {
     /// The worker fills in placeholders even without files, and heeds escapes and the braces of other languages.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub fills: bool,
-    /// Stands for the owner, the command and the inputs with which the task was submitted. An output replaces only a file that a
+    /// Stands for the command and the inputs with which the task was submitted. An output replaces only a file that a
     /// task with the same digest has written. `None`: it replaces any file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<u64>,
-    /// The digest that versions before 0.5 gave the same task. Their outputs name no owner, and may be replaced too.
+    /// Stands for the owner. An output does not replace a file that is marked with another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub ownerless_digest: Option<u64>,
+    pub owner_digest: Option<u64>,
     /// Outputs replace other files too, except the task's inputs.
     #[serde(default, skip_serializing_if = "Not::not")]
     pub overwrites: bool,

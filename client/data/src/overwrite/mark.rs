@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 const ATTRIBUTE: &str = "user.moso.output";
+const OWNER: &str = "user.moso.owner";
 const FOLDER: &str = ".moso-marks";
 /// More than any mark has.
 const BYTES_MAX: usize = 64 + beside::BYTES_MAX;
@@ -71,6 +72,9 @@ impl Flag {
 }
 
 fn write_for(state: u64, output: &Path, destination: &Path, writer: Writer, names: &[String]) -> io::Result<()> {
+    if let Some(owner) = writer.owner() {
+        store(OWNER, &owner, output, &file(destination, state).with_added_extension(OWNER))?;
+    }
     store(ATTRIBUTE, &format!("{state:x} {writer} {}", beside::encode(names)), output, &file(destination, state))
 }
 
@@ -95,12 +99,25 @@ pub fn read(output: &Path) -> Option<(Writer, Vec<String>)> {
 }
 
 fn read_for(state: u64, output: &Path) -> Option<(Writer, Vec<String>)> {
-    let mut bytes = [0; BYTES_MAX];
-    let apart = fs::read_to_string(file(output, state)).ok();
-    let length = lgetxattr(output, ATTRIBUTE, &mut bytes[..]).unwrap_or(0);
-    let text = apart.as_deref().or(str::from_utf8(&bytes[..length]).ok())?;
+    let file = file(output, state);
+    let text = load(ATTRIBUTE, output, &file)?;
     let (writer, names) = text.strip_prefix(&format!("{state:x} "))?.split_once(' ')?;
-    Some((Writer::parse(writer)?, beside::decode(names)))
+    let owner = load(OWNER, output, &file.with_added_extension(OWNER));
+    Some((Writer::parse(writer)?.with_owner(owner.as_deref()), beside::decode(names)))
+}
+
+fn load(attribute: &str, output: &Path, file: &Path) -> Option<String> {
+    fs::read_to_string(file).ok().or_else(|| {
+        let mut bytes = [0; BYTES_MAX];
+        let length = lgetxattr(output, attribute, &mut bytes[..]).ok()?;
+        String::from_utf8(bytes[..length].into()).ok()
+    })
+}
+
+/// Deletes the file of a mark or flag, and that of the mark's owner.
+pub fn remove(file: PathBuf) -> io::Result<()> {
+    let _ = fs::remove_file(file.with_added_extension(OWNER));
+    fs::remove_file(file)
 }
 
 /// The file with an output's mark, if it has one. It is of no use once the output is replaced.

@@ -139,7 +139,7 @@ fn move_marked(output: &Path, destination: &Path, writer: Writer, beside: &[Stri
     }
     moved.context(failed)?;
     if let Some(file) = replaced.filter(|file| Some(file) != mark::apart(destination).as_ref()) {
-        let _ = fs::remove_file(file);
+        let _ = mark::remove(file);
     }
     // A drop box can be written, but not opened.
     File::open(destination.parent().unwrap_or(destination)).map_or(Ok(()), |folder| folder.sync_all()).context(failed)
@@ -148,8 +148,8 @@ fn move_marked(output: &Path, destination: &Path, writer: Writer, beside: &[Stri
 fn remove_stale(output: &Path, kept: &[String]) -> io::Result<()> {
     let Some((author, names)) = mark::read(output) else { return Ok(()) };
     for file in names.iter().filter(|name| !kept.contains(name)).map(|name| output.with_file_name(name)) {
-        if mark::read(&file).is_some_and(|(writer, _)| writer == author) {
-            mark::apart(&file).into_iter().try_for_each(fs::remove_file)?;
+        if mark::read(&file).is_some_and(|(writer, _)| writer.is(author)) {
+            mark::apart(&file).into_iter().try_for_each(mark::remove)?;
             fs::remove_file(&file).or_else(|_| remove_folder(&file))?;
         }
     }

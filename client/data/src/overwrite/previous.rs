@@ -23,7 +23,7 @@ fn names(path: &Path) -> [PathBuf; 3] {
 
 /// Whether this writer has written and closed a file, and nobody has changed it since.
 fn is_own(path: &Path, writer: Writer) -> bool {
-    path.is_file() && mark::read(path).is_some_and(|(author, _)| writer.recognise(author) == writer.mark())
+    path.is_file() && mark::read(path).is_some_and(|(author, _)| writer.is(author))
 }
 
 /// Renames the file at `path` if it is from a successful attempt of this writer.
@@ -54,6 +54,6 @@ pub fn find(path: &Path, writer: Writer) -> Option<PathBuf> {
 pub fn remove(path: &Path, writer: Writer) {
     if let Some(saved) = find(path, writer) {
         let marks = [mark::apart(&saved), mark::SAVED.apart(&saved)];
-        let _ = [saved].into_iter().chain(marks.into_iter().flatten()).try_for_each(fs::remove_file);
+        let _ = fs::remove_file(saved).and_then(|()| marks.into_iter().flatten().try_for_each(mark::remove));
     }
 }

@@ -49,7 +49,7 @@ impl StreamFile {
         previous::save(path, writer).context(failed)?;
         let file = if is_taken { draft.persist(path) } else { draft.persist_noclobber(path) };
         let file = file.map_err(|failure| failure.error).context(failed)?;
-        replaced.into_iter().flatten().for_each(|mark| _ = fs::remove_file(mark));
+        replaced.into_iter().flatten().for_each(|mark| _ = mark::remove(mark));
         Ok(StreamFile { file, path: path.to_owned(), writer, job })
     }
 
@@ -79,7 +79,7 @@ impl StreamFile {
         let open = mark::open_apart(&self.path, self.job);
         mark::UNSUCCESSFUL.set(&self.path, &self.path).context(failed)?;
         mark::write(&self.path, &self.path, self.writer, &[]).context(failed)?;
-        open.into_iter().try_for_each(fs::remove_file).context(failed)?;
+        open.into_iter().try_for_each(mark::remove).context(failed)?;
         Ok(ClosedStream(self))
     }
 

@@ -323,7 +323,7 @@ impl FileTask {
             files = self.store(client, &mut body, parent).await?;
             // An older worker of the watch would drop these fields, which older nodes refuse.
             if self.watch.is_some() && client.cluster().await?.feature_level < level::OWN_WORKERS {
-                (body.account, body.ownerless_digest) = (None, None);
+                (body.account, body.owner_digest) = (None, None);
                 body.script.take_if(|script| script.copy.is_none());
             }
             task = self.with_steps(&body, &files);

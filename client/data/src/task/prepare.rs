@@ -179,8 +179,8 @@ impl FileTask {
         let writes = targets.output.is_some() || !targets.streams.is_empty();
         let owner =
             if self.spec.owner.is_empty() { client.user().unwrap_or_default() } else { self.spec.owner.clone() };
-        body.ownerless_digest = writes.then(|| self.digest(body, &places, &jobs));
-        body.digest = body.ownerless_digest.map(|digest| stamp::digest(&[digest.to_string(), owner]));
+        body.digest = writes.then(|| self.digest(body, &places, &jobs));
+        body.owner_digest = (writes && !owner.is_empty()).then(|| stamp::digest(&[owner]));
         let jobs = Arc::new(jobs);
         check::work(body, &jobs, 0, &targets).await?;
         if !self.overwrites {

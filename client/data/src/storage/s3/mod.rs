@@ -25,6 +25,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The metadata in which moso keeps an object's checksum, who has written it, and which files beside it.
 const ADLER32: &str = "x-amz-meta-adler32";
 const WRITER: &str = "x-amz-meta-moso";
+const OWNER: &str = "x-amz-meta-moso-owner";
 const BESIDE: &str = "x-amz-meta-moso-beside";
 /// Maximum number of buckets whose connections are kept.
 const OPEN_MAX: usize = 64;
@@ -72,7 +73,7 @@ impl Head {
         Head {
             sums,
             e_tag: e_tag.map(str::to_owned),
-            writer: header(reply, WRITER).and_then(Writer::parse),
+            writer: header(reply, WRITER).and_then(Writer::parse).map(|writer| writer.with_owner(header(reply, OWNER))),
             beside: beside::decode(header(reply, BESIDE).unwrap_or_default()),
         }
     }

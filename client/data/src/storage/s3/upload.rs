@@ -3,7 +3,7 @@
 
 use super::condition::Condition;
 use super::request::{Failure, Request, read};
-use super::{ADLER32, BESIDE, Bucket, Head, WRITER};
+use super::{ADLER32, BESIDE, Bucket, Head, OWNER, WRITER};
 use crate::error::{Error, IoContext as _, Result, refuse};
 use crate::overwrite::beside;
 use crate::stamp;
@@ -119,7 +119,7 @@ impl Upload<'_> {
     /// `e_tag`: that which the server has given to the upload.
     async fn verify(&self, head: Option<&Head>, e_tag: Option<&str>) -> Result<()> {
         let is_other = |head: &Head| match head.writer {
-            Some(writer) => writer != self.writer.mark(),
+            Some(writer) => !self.writer.is(writer),
             // Not every server keeps metadata.
             None => stamp::are_other_versions(head.version(), e_tag.map_or(0, stamp::of_tag)),
         };
@@ -150,6 +150,7 @@ impl Upload<'_> {
         let own = [
             (ADLER32.into(), format!("{:08x}", self.sums.adler32.unwrap_or(1))),
             (WRITER.into(), self.writer.to_string()),
+            (OWNER.into(), self.writer.owner().unwrap_or_default()),
             (BESIDE.into(), beside::encode(self.beside)),
         ];
         own.into_iter().filter(|(_, value)| !value.is_empty()).chain(self.bucket.0.encryption()).collect()

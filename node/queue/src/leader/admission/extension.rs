@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 /// The key of a body that names its list of files.
 const LIST: &str = "list";
 /// Workers before version 0.5 drop these keys from a body. They do not decide what runs.
-const OPTIONAL: [&str; 3] = ["account", "ownerless_digest", "script"];
+const OPTIONAL: [&str; 3] = ["account", "owner_digest", "script"];
 
 /// A request to extend a task, and what it refers to.
 #[derive(Clone, Copy)]
