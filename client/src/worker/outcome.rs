@@ -19,6 +19,8 @@ pub struct JobOutcome {
     result: Box<JobResult>,
     pub(super) withheld: Duration,
     pub(super) is_bare: bool,
+    /// The worker should slow down, because its next jobs are unlikely to start either.
+    pub(super) restrains: bool,
 }
 
 impl JobOutcome {
@@ -27,6 +29,7 @@ impl JobOutcome {
             result: Box::new(JobResult { outcome: outcome.into(), ..JobResult::default() }),
             withheld: Duration::ZERO,
             is_bare: false,
+            restrains: false,
         }
     }
 
@@ -56,6 +59,12 @@ impl JobOutcome {
     /// then asks for jobs one at a time until they start again. A task's jobs are held after 50 such returns over at least
     /// 20 minutes in which none of them has run.
     pub fn not_started(reason: impl Into<String>) -> Self {
+        JobOutcome { restrains: true, ..Self::unsuitable(reason) }
+    }
+
+    /// Like [`not_started`](Self::not_started), if the worker only lacks something that this job needs. It keeps taking
+    /// other jobs at full speed.
+    pub fn unsuitable(reason: impl Into<String>) -> Self {
         Self::released_for(ReleaseCause::NotStarted).error("worker", NOT_RUN, reason)
     }
 

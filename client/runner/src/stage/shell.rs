@@ -18,9 +18,9 @@ impl Stage<'_> {
         match tokio::fs::metadata(directory.join(".")).await {
             // The directory may exist only in the image.
             Err(_) if self.image.is_some() && self.is_outside_home(directory) => Ok(()),
-            Err(error) => Err(JobOutcome::not_started(format!(
-                "{} cannot enter the working directory {}: {error}. Use a shared directory that it may enter, run your \
-                 own workers, or upload your files with --send",
+            Err(error) => Err(JobOutcome::unsuitable(format!(
+                "{} cannot enter the working directory {}: {error}. Create it on a shared file system and let that \
+                 account in, or upload your files with --send",
                 account::described(),
                 directory.display()
             ))),
@@ -28,7 +28,7 @@ impl Stage<'_> {
                 .view
                 .iter()
                 .try_for_each(|view| view.check(directory, Access::Read))
-                .map_err(|why| JobOutcome::not_started(why.to_string())),
+                .map_err(|why| JobOutcome::unsuitable(why.to_string())),
         }
     }
 
@@ -61,7 +61,7 @@ impl Stage<'_> {
             return Ok(());
         }
         let missing =
-            || JobOutcome::not_started("cannot pass limits to the job: install prlimit (util-linux) on this worker");
+            || JobOutcome::unsuitable("cannot pass limits to the job: install prlimit (util-linux) on this worker");
         let program = ["/usr/bin/prlimit", "/bin/prlimit"]
             .into_iter()
             .find(|path| Path::new(path).exists())

@@ -29,6 +29,9 @@ impl Run {
             self.report.lost += 1;
             return;
         }
+        if outcome.restrains {
+            self.restraint.not_started(now);
+        }
         let pause = outcome.withheld;
         let started_ms = if outcome.is_bare { 0 } else { ended.started_ms };
         let mut result = outcome.into_result(id, attempt, started_ms);
@@ -77,9 +80,8 @@ impl Run {
     }
 
     pub(super) fn push(&mut self, mut result: JobResult, now: Instant) {
-        if result.release_cause() == ReleaseCause::NotStarted {
-            self.restraint.not_started(now);
-        } else if result.outcome() == Outcome::Released && result.retry_after_ms.is_none() && self.is_draining() {
+        let is_returned = result.outcome() == Outcome::Released && result.release_cause() != ReleaseCause::NotStarted;
+        if is_returned && result.retry_after_ms.is_none() && self.is_draining() {
             result.set_release_cause(ReleaseCause::Routine);
         }
         match result.outcome() {
