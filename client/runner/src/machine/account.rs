@@ -5,7 +5,7 @@ use nix::sched::{CloneFlags, unshare};
 use nix::unistd::{User, geteuid};
 use rustix::fs::Mode;
 use rustix::process::umask;
-use std::sync::{LazyLock, Mutex, PoisonError};
+use std::sync::{LazyLock, PoisonError, RwLock};
 
 static OWN: LazyLock<UnixAccount> = LazyLock::new(UnixAccount::current);
 
@@ -29,11 +29,14 @@ impl Umask {
 
     /// Applies to the files and processes that `work` creates.
     pub fn around<T>(self, work: impl FnOnce() -> T) -> T {
-        static SHARED: Mutex<()> = Mutex::new(());
-        let Some(mask) = self.0 else { return work() };
-        // This gives the thread a umask of its own. Some containers forbid it, and jobs must then take turns.
+        static SHARED: RwLock<()> = RwLock::new(());
+        let Some(mask) = self.0 else {
+            let _turn = SHARED.read().unwrap_or_else(PoisonError::into_inner);
+            return work();
+        };
+        // This gives the thread a umask of its own. Some containers forbid it, and all jobs must then take turns.
         let _turn =
-            unshare(CloneFlags::CLONE_FS).is_err().then(|| SHARED.lock().unwrap_or_else(PoisonError::into_inner));
+            unshare(CloneFlags::CLONE_FS).is_err().then(|| SHARED.write().unwrap_or_else(PoisonError::into_inner));
         let before = umask(Mode::from_raw_mode(mask));
         let result = work();
         umask(before);
