@@ -24,6 +24,8 @@ pub struct Part {
     pub attempt: u32,
     /// The output or the note.
     pub content: Content,
+    /// A terminal would replace this line with the next, as in a progress bar. Set only in the output of a task.
+    pub is_overwritten: bool,
 }
 
 /// What a [`Part`] contains.
@@ -47,6 +49,6 @@ impl Sink {
     }
 
     pub async fn note(&self, text: String) {
-        self.send(vec![Part { job: 0, attempt: 0, content: Content::Note(text) }]).await;
+        self.send(vec![Part { job: 0, attempt: 0, content: Content::Note(text), is_overwritten: false }]).await;
     }
 }

@@ -79,14 +79,12 @@ impl Transcript {
         if self.line.is_none() && !data.is_empty() {
             return self.push(Content::Data(data));
         }
-        for (at, piece) in data.split_inclusive(|&byte| matches!(byte, b'\n' | b'\r')).enumerate() {
+        for piece in data.split_inclusive(|&byte| matches!(byte, b'\n' | b'\r')) {
             // A progress bar separates its updates with carriage returns, and may not end its line for hours.
             if piece != b"\n" && self.line.as_mut().and_then(|line| line.pop_if(|last| *last == b'\r')).is_some() {
-                // Of the updates that arrive together, only the last is worth a line.
-                if at > 0 && matches!(piece, [_, .., b'\n' | b'\r']) {
-                    self.line = Some(Vec::new());
-                }
+                let before = self.parts.len();
                 self.end_line();
+                self.parts[before..].iter_mut().for_each(|part| part.is_overwritten = piece != b"\r");
             }
             let line = self.line.get_or_insert_default();
             line.extend_from_slice(piece);
@@ -106,7 +104,7 @@ impl Transcript {
     }
 
     fn push(&mut self, content: Content) {
-        self.parts.push(Part { job: self.job, attempt: self.attempt, content });
+        self.parts.push(Part { job: self.job, attempt: self.attempt, content, is_overwritten: false });
     }
 }
 
@@ -143,12 +141,21 @@ mod tests {
     #[test]
     fn each_update_of_a_progress_bar_is_a_line() {
         let lines = joined(Transcript::new(7, 1).in_lines(), &[(0, "\r1%\r"), (4, "2%\r3%\r"), (10, "\n")], None);
-        assert_eq!(lines, ["1%\n", "3%\r\n"]);
+        assert_eq!(lines, ["1%\n", "2%\n", "3%\r\n"]);
     }
 
     #[test]
     fn lines_span_chunks_but_not_gaps() {
         let lines = joined(Transcript::new(7, 1).in_lines(), &[(0, "a\n\nb"), (4, "c\nd"), (90, "e")], None);
         assert_eq!(lines, ["a\n", "\n", "bc\n", "d\n", "!", "e\n"]);
+    }
+
+    #[test]
+    fn only_the_earlier_updates_of_a_progress_bar_are_overwritten() {
+        let mut transcript = Transcript::new(7, 1).in_lines();
+        transcript.add_stored("a\r\r\n1%\r2%".into());
+        transcript.next_attempt();
+        transcript.parts.retain(|part| part.is_overwritten);
+        assert_eq!(joined(transcript, &[], None), ["1%\n"]);
     }
 }

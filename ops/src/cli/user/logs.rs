@@ -134,8 +134,12 @@ impl Logs {
             return Err(Usage(format!("-n with --follow needs one job, such as {id}:INDEX")).into());
         }
         let (mut parts, mut is_empty, mut held) = (client.task_output(id, self.mode()), true, VecDeque::<Part>::new());
+        let collapses = !self.follow && (self.lines.is_some() || io::stdout().is_terminal() && !out.is_json());
         while let Some(part) = parts.try_next().await? {
             is_empty = false;
+            if collapses && part.is_overwritten {
+                continue;
+            }
             let Some(max) = self.lines.filter(|_| matches!(part.content, Content::Data(_))) else {
                 print_line(part, out)?;
                 continue;
