@@ -188,3 +188,27 @@ async fn offboarding_ends_the_schedules_and_worker_tokens_of_a_person() {
     assert!(matches!(&left[..], [only] if only.owner == "ann" && only.paused), "{left:?}");
     until("her workers are refused", async || worker.cluster().await.is_err()).await;
 }
+
+#[tokio::test]
+async fn a_personal_worker_reads_what_an_operator_has_uploaded_for_its_job() {
+    let cluster = Cluster::start_with(one_secure_node()).await;
+    cluster.queue("Q").await;
+    run(crate::web::moso(&cluster).args(["--json", "user", "set", "ann", "own_workers=Q"])).await.json();
+    let upload = async |text: &'static str| cluster.client.put_file(text.into()).await.unwrap().name;
+    let (listed, other, ann) = (upload("a").await, upload("b").await, user(&cluster, "ann", &[], &["submitter"]).await);
+    let spec = TaskSpec { owner: "ann".into(), body: other.clone().into(), ..task("Q") };
+    let work = Some(SubmitRequest { task: Some(spec), array: 1, ..Default::default() });
+    cluster
+        .client
+        .submit_task(TaskSubmission { work, files: vec![listed.clone()], ..Default::default() })
+        .await
+        .unwrap();
+    let (started, mut jobs) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(moso_client::Worker::new(&ann).queue("Q").run(move |job| {
+        started.send(job).unwrap();
+        std::future::pending::<JobOutcome>()
+    }));
+    let job = jobs.recv().await.unwrap();
+    job.with_lease(ann.get_file(&listed, 0, 0)).await.unwrap();
+    assert!(job.with_lease(ann.get_file(&other, 0, 0)).await.is_err(), "a name in her own job's body is not enough");
+}

@@ -189,7 +189,8 @@ fn owns(who: &Principal, file: &StoredFile) -> bool {
 }
 
 fn may_read(who: &Principal, file: &StoredFile) -> bool {
-    names::is_own(&file.name) && (who.worker != Queues::None && !names::is_value(&file.name) || owns(who, file))
+    let is_worker = who.worker != Queues::None || who.lease.is_some();
+    names::is_own(&file.name) && (is_worker && !names::is_value(&file.name) || owns(who, file))
 }
 
 /// The error for a missing file and for another user's file alike, so that nobody learns which names others use.

@@ -79,7 +79,8 @@ impl Principal {
     pub fn is_worker_of(&self, job: &JobView) -> bool {
         let is_held = |lease| lease == (job.job_id, job.attempt) && belongs_to(&job.worker, self.responsible());
         job.state.parse().is_ok_and(JobState::is_leased)
-            && self.works_for(&job.queue, &job.owner)
+            && (self.works_for(&job.queue, &job.owner)
+                || self.lease.is_some() && self.submitter && *self.user == *job.owner)
             && self.lease.is_none_or(is_held)
     }
 }

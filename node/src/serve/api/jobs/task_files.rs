@@ -31,7 +31,7 @@ impl JobsApi {
         }
         // Older nodes cannot tell which tasks have a file, so its random name must protect it.
         if self.meta().level() < level::OWN_WORKERS {
-            return Ok(true);
+            return Ok(who.worker != Queues::None);
         }
         let mut tasks = Vec::new();
         for &shard in file.shards() {
@@ -63,8 +63,8 @@ impl JobsApi {
     /// An operator who submits for another owner uploads the files under their own name.
     async fn is_named_by_job(&self, who: &Principal, name: &str) -> Result<bool, Fault> {
         let names = |job: v1::JobView| job.body.windows(name.len()).any(|part| part == name.as_bytes());
-        // The owner of a bound worker could write any name into a body.
-        Ok(who.binding.is_none() && self.leased_job(who, true).await?.is_some_and(names))
+        // The owner of a personal worker could write any name into a body.
+        Ok(self.leased_job(who, true).await?.filter(|job| who.may_work(&job.queue)).is_some_and(names))
     }
 
     /// The job whose lease the caller has named, if they hold it.
