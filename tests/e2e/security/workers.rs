@@ -186,6 +186,7 @@ async fn offboarding_ends_the_schedules_and_worker_tokens_of_a_person() {
     moso("--json user offboard olga").await.json();
     let left = cluster.client.schedules(None).await.unwrap();
     assert!(matches!(&left[..], [only] if only.owner == "ann" && only.paused), "{left:?}");
+    assert!(moso("schedule resume leap --owner ann").await.stderr.contains("olga is locked out"));
     until("her workers are refused", async || worker.cluster().await.is_err()).await;
 }
 

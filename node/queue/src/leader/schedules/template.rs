@@ -104,7 +104,10 @@ pub fn submitter(schedule: &Schedule, meta: &MetaView) -> Result<Principal, Faul
     let Definition { author, group, .. } = &schedule.definition;
     let users = [&author.user, &schedule.key.owner];
     if let Some(user) = users.into_iter().find(|user| !user.is_empty() && meta.user(user).locked) {
-        return Err(Fault::new(Code::Forbidden, format!("user {user} is locked out")));
+        return Err(Fault::new(
+            Code::Forbidden,
+            format!("user {user} is locked out: unlock them, or declare the schedule again"),
+        ));
     }
     let user = author.user.clone();
     if author.token_issued_s.is_some_and(|issued_s| issued_s < meta.user(&user).tokens_from_s) {

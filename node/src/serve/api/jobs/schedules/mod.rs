@@ -125,6 +125,7 @@ impl JobsApi {
         if change == Change::Resume {
             let start = Start { way: Way::Release, owner, group, label: "", priority: None, share: None, queue: None };
             self.may_start(who, &self.meta(), &start, 0)?;
+            schedules::submitter(&schedule, &self.meta())?;
         }
         self.change_schedule(who, &schedule.key, verb, change).await?;
         Ok(schedule)
