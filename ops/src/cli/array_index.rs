@@ -34,7 +34,10 @@ pub async fn jobs(client: &Client, word: &Named, changes: bool) -> Result<Option
     }
     let id = match if changes { task.one(client).await } else { task.to_read(client).await } {
         Err(_) if !names::named(client, "", text).await?.is_empty() => return Ok(None),
-        id => id?,
+        Err(error) => {
+            return Err(error.context(format!("cannot find {text:?}, taken as TASK:INDEX or TASK:FIRST-LAST")));
+        }
+        Ok(id) => id,
     };
     let jobs = Indices::of(client, &names::task(client, id).await?).await?.jobs(indices).await?;
     if jobs.is_empty() {

@@ -109,7 +109,7 @@ impl Amendment {
     /// A new command gets a new copy of its script, and files that are sent take the place of the copy.
     fn renew_script(&self, work: &mut StagedCommand) -> Result<()> {
         let copies = work.script.as_ref().is_some_and(|script| script.copy.is_some());
-        if !self.sent.is_empty() {
+        if !self.sent.is_empty() || script::position(&work.command.argv).is_none() {
             work.script = None;
         } else if work.script.is_some() && (self.commands.contains_key(&Role::Work) || !copies) {
             work.script = script::record(&work.command, copies)?;

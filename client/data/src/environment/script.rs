@@ -18,7 +18,7 @@ const BYTES_MAX: u64 = 1 << 20;
 const COPY_BYTES_MAX: usize = 48 << 10;
 
 /// The position of the word that may name a script.
-fn position(argv: &[String]) -> Option<usize> {
+pub(crate) fn position(argv: &[String]) -> Option<usize> {
     let name = argv.first()?.rsplit('/').next()?.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
     if !INTERPRETERS.contains(&name) {
         return argv[0].contains('/').then_some(0);
@@ -30,7 +30,7 @@ fn position(argv: &[String]) -> Option<usize> {
             (_, word) if word.starts_with("--") => {}
             // The code or a module follows.
             (_, word) if word.ends_with(['c', 'm']) || word.starts_with("-m") => return None,
-            (_, word) if word.ends_with(['o', 'W', 'X']) => drop(words.next()),
+            (_, word) if word.ends_with(['o', 'W', 'X']) || name == "bash" && word.ends_with('O') => drop(words.next()),
             _ => {}
         }
     }
@@ -121,6 +121,7 @@ mod tests {
             ("python -m fit data", None),
             ("sh -ec ./job.sh", None),
             ("cat job.sh", None),
+            ("bash -O extglob job.sh", Some(3)),
         ] {
             assert_eq!(position(&Command::new(line.split(' ')).argv), expected, "{line}");
         }
