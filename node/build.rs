@@ -20,5 +20,10 @@ fn main() {
 /// alone: jemalloc reads the clock while it starts, so a preloaded library that wraps the clock and calls `malloc`,
 /// such as libfaketime, would deadlock the program before `main`.
 fn allocate_with_jemalloc() {
-    println!("cargo::rustc-link-arg-bins=-Wl,--defsym=_Znwm=_rjem_malloc,--defsym=_ZdlPv=_rjem_free");
+    const SOURCE: &str = "../node/operator_new.c";
+    println!("cargo::rerun-if-changed={SOURCE}");
+    for object in cc::Build::new().file(SOURCE).emit_rerun_if_env_changed(false).compile_intermediates() {
+        println!("cargo::rustc-link-arg-bins={}", object.display());
+    }
+    println!("cargo::rustc-link-arg-bins=-Wl,--defsym=_Znwm=moso_operator_new,--defsym=_ZdlPv=_rjem_free");
 }

@@ -43,3 +43,19 @@ async fn pandas_production_tasks_run() {
 fn alerts_chart_and_compose_file_are_valid() {
     passes("tests/deploy/check");
 }
+
+#[test]
+fn a_failed_allocation_of_rocksdb_aborts_with_a_message() {
+    let directory = tempfile::tempdir().unwrap();
+    let caller = "void *_rjem_malloc(size_t size) { return NULL; } int main() { moso_operator_new(77); }";
+    std::fs::write(directory.path().join("a.c"), [include_str!("../../node/operator_new.c"), caller].concat()).unwrap();
+    let ran = Command::new("sh")
+        .args(["-c", "ulimit -c 0; cc a.c && ./a.out; echo $?"])
+        .current_dir(&directory)
+        .output()
+        .unwrap();
+    assert!(
+        ran.stdout == b"134\n" && String::from_utf8_lossy(&ran.stderr).contains("cannot allocate 77 bytes"),
+        "{ran:?}"
+    );
+}
