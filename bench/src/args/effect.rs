@@ -19,7 +19,7 @@ fn ignored_by(command: &str) -> &'static str {
         "cleanup" => "json svg hdr seed settle",
         "scale" => "connect login context ca token-file data keep hdr",
         "peer" => "connect login context ca token-file nodes shards data tls keep settle",
-        "compare" => "connect login context ca token-file nodes tls keep json svg hdr settle",
+        "compare" => "connect login context ca token-file nodes tls keep svg hdr settle",
         "pages" => "connect login context token-file nodes shards data tls keep json svg hdr seed patience settle",
         "merge" => "connect login context ca token-file nodes shards data tls keep svg seed threads patience settle",
         _ => "",

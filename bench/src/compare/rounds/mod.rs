@@ -9,6 +9,7 @@ mod service;
 mod table;
 
 use crate::args::{Common, Compare, Part};
+use crate::harness::report::write_json;
 use anyhow::{Result, ensure};
 use clap::ValueEnum as _;
 use table::Tables;
@@ -37,5 +38,6 @@ pub fn run(common: &Common, args: &Compare) -> Result<bool> {
         })
     });
     print!("{tables}");
+    write_json(common, &tables)?;
     measured.map(|()| true)
 }

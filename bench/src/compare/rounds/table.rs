@@ -8,7 +8,7 @@ pub const CLIENTS_CPU: &str = "clients' CPU per job, µs";
 /// Named values, in the order in which they were first added.
 type Named<T> = Vec<(String, T)>;
 
-#[derive(Default)]
+#[derive(Default, serde::Serialize)]
 pub struct Tables {
     /// By table, row and column.
     values: Named<Named<Named<Vec<f64>>>>,
