@@ -1,0 +1,103 @@
+"""Runs the benchmarks of `bench/publish`, and stores their reports in this directory."""
+
+from __future__ import annotations
+
+import json
+import os
+import platform
+import re
+import shlex
+import subprocess
+import sys
+import tempfile
+import time
+from pathlib import Path
+from typing import Any
+
+HERE = Path(__file__).resolve().parent
+CHECKOUT = HERE.parents[1]
+ROUNDS = 3
+# The arguments of each benchmark. Those without `--rounds` are repeated here.
+RUNS = {
+    "nodes": f"scale-out --rounds {ROUNDS} --seconds 10",
+    "service": f"compare --rounds {ROUNDS} --jobs 30000 --tables service --only production,bullmq",
+    "peaks": f"compare --rounds {ROUNDS} --jobs 20000 --tables single,batches --only production,redis,valkey,nats",
+    "latency": "latency --tls --rate 500 --seconds 10",
+    "running": "running --tls --jobs 500000 --heartbeat 15s --seconds 15 --through 0 --failover",
+}
+
+
+def output(*command: str) -> str:
+    return subprocess.run(command, cwd=CHECKOUT, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
+
+
+def describe_setup() -> dict[str, Any]:
+    changed = output("git", "status", "--porcelain", "--", ".", ":!*.md", ":!bench/results/*.json", ":!bench/results/*.svg")
+    if changed:
+        sys.exit(f"results must name their commit, so commit these changes first:\n{changed}")
+    processor = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
+    memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
+    disk = output("findmnt", "--noheadings", "--output", "FSTYPE", "--target", tempfile.gettempdir()).split()[-1]
+    if disk == "tmpfs":
+        sys.exit(f"{tempfile.gettempdir()} is in memory, where syncs cost nothing: set TMPDIR to a directory on a disk")
+    cores = f"{len(os.sched_getaffinity(0))} cores ({processor[1] if processor else platform.machine()})"
+    return {
+        "commit": output("git", "rev-parse", "--short=8", "HEAD"),
+        "date": time.strftime("%Y-%m-%d"),
+        "machine": f"{cores}, {memory:.0f} GiB of memory, {disk}, Linux {platform.release().split('-')[0]}",
+    }
+
+
+def bench(programs: Path, arguments: list[str]) -> tuple[int, Any]:
+    """Returns the exit status, and the report without its bulk and the details of this machine."""
+    print(f"== moso-bench {shlex.join(arguments)}", flush=True)
+    omitted = {"setup", "options", "histograms", "samples"}
+    with tempfile.NamedTemporaryFile("r") as file:
+        status = subprocess.call([programs / "moso-bench", *arguments, "--json", file.name])
+        return status, json.loads(file.read() or "{}", object_pairs_hook=lambda pairs: {k: v for k, v in pairs if k not in omitted})
+
+
+def measure_figures() -> None:
+    figures = describe_setup() | {"compiler": " ".join(output("rustc", "--version").split()[:2])}
+    output("ops/setup", "--build-only")
+    # Built together, the node would get tokio's `test-util` from `peers`, which slows down its clock.
+    output("cargo", "build", "--locked", "--release", "-p", "moso-node")
+    output("cargo", "build", "--locked", "--release", "-p", "moso-bench", "--features", "peers")
+    programs = Path(json.loads(output("cargo", "metadata", "--no-deps", "--format-version=1"))["target_directory"], "release")
+    os.environ["NODE_PATH"] = output("tests/suite/need", "bullmq")
+    os.environ["PATH"] = output("tests/suite/need", "peers") + ":" + os.environ["PATH"]
+    started = time.monotonic()
+    for name, line in RUNS.items():
+        arguments, reports = [*line.split(), "--shards", "64"], []
+        for _ in range(1 if "--rounds" in line else ROUNDS):
+            status, report = bench(programs, arguments)
+            if status:
+                sys.exit(f"the benchmark {name} ended with status {status}, so nothing was published")
+            reports.append(report)
+        figures[name] = {"arguments": shlex.join(arguments), "reports": reports}
+    store(HERE / "figures.json", figures, started)
+
+
+def run_proof(name: str, programs: str, *arguments: str) -> None:
+    if not re.fullmatch(r"[a-z0-9-]+", name):
+        sys.exit(f"the name {name!r} may have only lowercase letters, digits and hyphens")
+    setup, started, path = describe_setup(), time.monotonic(), HERE / f"proof-{name}.json"
+    chart = ["--svg", str(path.with_suffix(".svg"))] if "soak" in arguments else []
+    status, report = bench(Path(programs).resolve(), [*arguments, *chart])
+    if status in (0, 1):
+        store(path, setup | {"arguments": shlex.join(arguments), "passed": status == 0, "report": report}, started)
+    sys.exit(status)
+
+
+def store(path: Path, record: dict[str, Any], started: float) -> None:
+    path.write_text(json.dumps(record | {"minutes": round((time.monotonic() - started) / 60)}, ensure_ascii=False) + "\n")
+
+
+if __name__ == "__main__":
+    # These would select another node, or configure it differently.
+    for variable in [name for name in os.environ if name.startswith("MOSO_NODE")]:
+        del os.environ[variable]
+    if sys.argv[1:]:
+        run_proof(*sys.argv[1:])
+    else:
+        measure_figures()
