@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod common;
+mod manual;
 
 mod bad_input;
 mod bench;
