@@ -53,7 +53,8 @@ def bench(programs: Path, arguments: list[str]) -> tuple[int, Any]:
     print(f"== moso-bench {shlex.join(arguments)}", flush=True)
     omitted = {"setup", "options", "histograms", "samples"}
     with tempfile.NamedTemporaryFile("r") as file:
-        status = subprocess.call([programs / "moso-bench", *arguments, "--json", file.name])
+        report = [] if "--sweep" in arguments else ["--json", file.name]
+        status = subprocess.call([programs / "moso-bench", *arguments, *report])
         return status, json.loads(file.read() or "{}", object_pairs_hook=lambda pairs: {k: v for k, v in pairs if k not in omitted})
 
 
@@ -81,11 +82,14 @@ def measure_figures() -> None:
 def run_proof(name: str, programs: str, *arguments: str) -> None:
     if not re.fullmatch(r"[a-z0-9-]+", name):
         sys.exit(f"the name {name!r} may have only lowercase letters, digits and hyphens")
-    setup, started, path = describe_setup(), time.monotonic(), HERE / f"proof-{name}.json"
+    if not Path(programs, "COMMIT").is_file():
+        sys.exit(f"write the commit from which these programs were built to {programs}/COMMIT")
+    setup = describe_setup() | {"commit": Path(programs, "COMMIT").read_text().strip()[:8]}
+    started, path = time.monotonic(), HERE / f"proof-{name}.json"
+    path.with_suffix(".svg").unlink(missing_ok=True)
     chart = ["--svg", str(path.with_suffix(".svg"))] if "soak" in arguments else []
     status, report = bench(Path(programs).resolve(), [*arguments, *chart])
-    if status in (0, 1):
-        store(path, setup | {"arguments": shlex.join(arguments), "passed": status == 0, "report": report}, started)
+    store(path, setup | {"arguments": shlex.join(arguments), "passed": status == 0, "report": report}, started)
     sys.exit(status)
 
 
@@ -94,9 +98,8 @@ def store(path: Path, record: dict[str, Any], started: float) -> None:
 
 
 if __name__ == "__main__":
-    # These would select another node, or configure it differently.
-    for variable in [name for name in os.environ if name.startswith("MOSO_NODE")]:
-        del os.environ[variable]
+    if variables := [name for name in os.environ if name.startswith("MOSO_NODE")]:
+        sys.exit(f"unset {', '.join(variables)}: published results must come from the default node")
     if sys.argv[1:]:
         run_proof(*sys.argv[1:])
     else:

@@ -115,10 +115,10 @@ def proofs() -> list[str]:
     for path in sorted(HERE.glob("proof-*.json")):
         proof = json.loads(path.read_text())
         result = f"[{'Passed' if proof['passed'] else 'Failed'}](../results/{path.name})"
-        rows.append([f"`{proof['arguments']}`", f"`{proof['commit']}`", str(proof["minutes"]), result])
+        rows.append([f"`{proof['arguments']}`", "`{commit}` on {date}; {machine}".format(**proof), str(proof["minutes"]), result])
         if path.with_suffix(".svg").exists():
             charts.append(f"![{path.stem}](../results/{path.stem}.svg)")
-    return ["## Long runs", table(["Arguments of `moso-bench`", "Commit", "Minutes", "Report"], rows), *charts] if rows else []
+    return ["## Long runs", table(["Arguments of `moso-bench`", "Commit and machine", "Minutes", "Report"], rows), *charts] if rows else []
 
 
 def main() -> None:
