@@ -85,6 +85,9 @@ def transfer(url, name, key=None):
                 with urllib.request.urlopen(request, timeout=300, context=context) as answer:
                     if not key:
                         shutil.copyfileobj(answer, file)
+                        # Python takes a connection that closes early for the end of the file.
+                        if getattr(answer, "length", None):
+                            raise OSError(f"the connection closed {answer.length} bytes before the end")
                 return
         except Exception as error:  # noqa: BLE001 - any failure is worth another try
             say(f"{url}, try {number}: {error}")
