@@ -3,10 +3,10 @@
 use crate::environment;
 use crate::host::{Host, Stopping};
 use crate::log::Log;
-use crate::machine::account::Umask;
 use crate::machine::gpus::Taken;
 use crate::outage::{may_go_on, suspend_when_unconfirmed};
 use crate::outcome::{Attempt, ended_with_worker, outcome, with_usage};
+use crate::process::account::Umask;
 use crate::process::pipes::{Pipes, Stream};
 use crate::process::printed::Printed;
 use crate::process::suspension::Suspension;

@@ -1,6 +1,5 @@
 //! What the machine has for jobs, and how it is divided among them.
 
-pub mod account;
 pub mod allocation;
 pub mod gpus;
 pub mod leftovers;

@@ -1,5 +1,6 @@
 //! Runs a job's command as a process group. Keeps the end of its output and measures its CPU time and memory.
 
+pub(crate) mod account;
 pub mod cgroup;
 mod exit;
 mod family;
@@ -18,7 +19,7 @@ pub mod start_error;
 pub mod suspension;
 mod usage;
 
-use crate::machine::account::Umask;
+use crate::process::account::Umask;
 use crate::sandbox::Sandbox;
 use bytes::Bytes;
 use exit::Exit;

@@ -29,7 +29,7 @@ fn explain(command: &Command, error: &io::Error) -> Option<String> {
         Errno::ACCESS if unusable == Some(ErrorKind::PermissionDenied) => format!(
             "{} may not enter the working directory: change its permissions, or upload \
              your files with --send",
-            crate::machine::account::described()
+            crate::process::account::described()
         ),
         Errno::NOENT if !is_path && command.env.contains_key("PATH") => {
             format!("{error}: it is not in the job's PATH on {host}")

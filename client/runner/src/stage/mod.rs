@@ -12,7 +12,7 @@ mod shell;
 mod streams;
 
 use crate::cache::TaskCache;
-use crate::machine::account::Umask;
+use crate::process::account::Umask;
 use crate::process::open_files::Reservation;
 use crate::rescue;
 use crate::sandbox::{Access, View};

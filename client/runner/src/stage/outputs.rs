@@ -1,8 +1,8 @@
 //! Publishes all that a job has written as its outputs and beside them, or nothing.
 
 use super::{blocking, cannot, patience};
-use crate::machine::account::Umask;
 use crate::outage::{may_go_on_blocking, while_confirmed};
+use crate::process::account::Umask;
 use moso_client::Job;
 use moso_data::overwrite::{self, Writer};
 use moso_data::storage::{self, Attempt, Upload};

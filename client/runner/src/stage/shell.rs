@@ -1,7 +1,7 @@
 //! Gives a job the directory, script and limits of its submitter's shell.
 
 use super::{Stage, blocking, create};
-use crate::machine::account;
+use crate::process::account;
 use crate::sandbox::Access;
 use moso_client::{Command, JobOutcome, Script};
 use moso_data::Result;
