@@ -264,9 +264,14 @@ async fn data_go_from_folders_to_rucio_to_a_bucket_and_back() {
     let closed: Vec<_> = steps.filter(|step| step["step"] == "close").map(|step| &step["counts"]).collect();
     assert_eq!(json!(closed), json!([[{"state": "finished", "jobs": 1}]]));
     let copied = async || site.moso(&["history", "--copy", "s3://bucket/history", "--output", "json"]).await;
-    until("the history is in a bucket", async || copied().await.code == Some(0)).await;
+
     let line = ["history", "--folder", "s3://bucket/history", "--by", "queue", "--output", "json"];
-    assert_eq!(site.moso(&line).await.json()[0]["queue"], "Q");
+    // A copy can succeed before the first job has reached the history.
+    let first = async || {
+        copied().await.code.filter(|code| *code == 0)?;
+        site.moso(&line).await.json().get(0).cloned()
+    };
+    assert_eq!(eventually("the history is in a bucket", first).await["queue"], "Q");
 
     let line = ["web", "--listen", "127.0.0.1:0", "--history", "s3://bucket/history"];
     let pages = web::Site::new(Program::start(&mut site.command(&line))).await;
