@@ -158,3 +158,23 @@ fn a_job_with_an_image_does_not_run_on_the_host() {
         echo 'job "container of the pilot"' > pilot.py; bash pilot.py; cat ran"#;
     assert_eq!(printed(script), "host: 42\ncontainer of the pilot: 42\ndeclared\nimage\n");
 }
+
+#[needs(python)]
+#[test]
+fn a_download_that_is_cut_short_is_repeated() {
+    use std::io::{BufRead as _, BufReader, Write as _};
+    let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = server.local_addr().unwrap();
+    // Zeros are an empty archive.
+    std::thread::spawn(move || {
+        for bytes in [10, 1_024] {
+            let mut stream = server.accept().unwrap().0;
+            BufReader::new(&stream).lines().find(|line| line.as_ref().unwrap().is_empty());
+            write!(stream, "HTTP/1.1 200 OK\r\nContent-Length: 1024\r\n\r\n{}", "\0".repeat(bytes)).unwrap();
+        }
+    });
+    assert!(
+        printed(&format!("no_proxy=127.0.0.1 wrap --sourceURL http://{address} -a s.tar -p true 2>&1"))
+            .contains("1014 bytes before the end")
+    );
+}
