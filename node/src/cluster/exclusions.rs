@@ -43,6 +43,7 @@ pub async fn run(router: Arc<Router>) {
         if renews {
             renewed_ms = now_ms;
             node_state.dispatch.places().change_health(|health| health.tidy(node_state.clock.wall_ms()));
+            node_state.dispatch.places().change_returns(|returns| returns.tidy(now_ms));
         }
         let now_suspect: Vec<Place> =
             node_state.dispatch.places().suspects().into_iter().map(|(place, _)| place).collect();

@@ -11,6 +11,7 @@ use moso_queue::dispatch::filter::WorkerOffer;
 use moso_queue::dispatch::health::{Attempt, Health, Mark};
 use moso_queue::dispatch::pick::Preferences;
 use moso_queue::dispatch::preference::{Better, Places};
+use moso_queue::dispatch::returns::Returns;
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ const SUSPECTS_TOLD_MAX: usize = 256;
 pub struct KnownPlaces {
     askers: RwLock<Askers>,
     health: RwLock<Health>,
+    returns: RwLock<Returns>,
     /// Not [`Health::is_quiet`], so that most leases and results need no lock.
     has_failures: AtomicBool,
     /// The other nodes do not know all that this one does.
@@ -50,6 +52,10 @@ impl KnownPlaces {
         let result = change(&mut health);
         self.has_failures.store(!health.is_quiet(), Ordering::Relaxed);
         result
+    }
+
+    pub fn change_returns(&self, change: impl FnOnce(&mut Returns)) {
+        change(&mut self.returns.write());
     }
 
     pub fn asked(&self, place: &Place, offer: &WorkerOffer, at_ms: u64) {
@@ -194,5 +200,10 @@ impl Preferences for NodeState {
     fn is_suspect(&self, place: &Place) -> bool {
         let is_suspect = |place| self.dispatch.places().health.read().mark(&place).is_some_and(Mark::limits_leases);
         self.dispatch.places().has_failures() && place.and_queue().any(is_suspect)
+    }
+
+    fn has_returned(&self, session: u64, class: &ClassKey) -> bool {
+        // First attempts need no lock.
+        class.avoid != 0 && self.dispatch.places().returns.read().is_paused(session, class, self.clock.mono_ms())
     }
 }

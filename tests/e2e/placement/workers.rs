@@ -6,6 +6,7 @@ use moso_client::{Job, JobOutcome, Worker};
 use moso_local::LocalOptions;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 fn needs(cores: u32, wall_time_s: u32) -> Option<Needs> {
@@ -44,6 +45,23 @@ async fn a_worker_leaves_the_jobs_whose_body_it_cannot_run() {
     cluster.ended_task(own).await;
     assert_eq!(cluster.job(other).await.attempt, 0);
     working.abort();
+}
+
+#[tokio::test]
+async fn a_worker_leaves_the_job_that_it_could_not_start_to_others_for_a_while() {
+    let cluster = cluster().await;
+    let job = cluster.submit_one(common::task("Q")).await;
+    let (started, mut starts) = tokio::sync::mpsc::unbounded_channel();
+    let unsuitable = tokio::spawn(Worker::new(&cluster.client).queue("Q").run(move |_| {
+        _ = started.send(Instant::now());
+        async { JobOutcome::unsuitable("the directory is missing") }
+    }));
+    let (first, second) = (starts.recv().await.unwrap(), starts.recv().await.unwrap());
+    // The job itself is ready again at once, and a slow machine can only lengthen this time.
+    assert!(second - first >= Duration::from_millis(400), "it came back after {:?}", second - first);
+    let _suitable = start(&cluster, Arc::new(Semaphore::new(0)));
+    cluster.job_in(job, "finished").await;
+    unsuitable.abort();
 }
 
 #[tokio::test]

@@ -18,6 +18,7 @@ pub mod query;
 pub mod quotas;
 pub mod ready;
 pub mod reservation;
+pub mod returns;
 pub mod sessions;
 pub mod share;
 pub mod spread;

@@ -154,7 +154,10 @@ pub fn pick_from_task(
         let class = &machine.classes().get(class).key;
         let has_waited = |wait_ms| now_ms.saturating_sub(ready_ms) >= wait_ms;
         let is_left = || filter.better(class, preferences).is_some_and(|better| !has_waited(better.wait_ms));
-        filter.sources.contains(&class.queue) && filter.fits(class) && !is_left()
+        filter.sources.contains(&class.queue)
+            && filter.fits(class)
+            && !filter.has_returned(class, preferences)
+            && !is_left()
     };
     let records = ready_records(machine, task).filter(|job| fits(job.class, job.ready_ms)).take(filter.max);
     let mut out: Vec<_> = records.map(|job| Popped::new(job.seq, job.class, job.priority)).collect();

@@ -22,13 +22,21 @@ pub fn observe(session: u64, results: &mut [JobResult], jobs: &Machine, node_sta
     for result in results {
         let has_failed = matches!(result.outcome, Outcome::Failed | Outcome::FailedForGood);
         let has_finished = result.outcome == Outcome::Finished;
+        let is_returned = result.outcome == Outcome::NotStarted;
         let matters = || node_state.dispatch.places().has_failures() || !node_state.meta.load().exclusions().is_empty();
-        if !(has_failed || has_finished && matters()) {
+        if !(has_failed || is_returned || has_finished && matters()) {
             continue;
         }
         let is_its = |job: &&Job| job.attempt == result.attempt && job.session == session && job.state.is_leased();
         let Some(job) = jobs.job(result.seq).filter(is_its).filter(|job| job.kill == 0) else { continue };
         let class = &jobs.classes().get(job.class).key;
+        if is_returned {
+            node_state
+                .dispatch
+                .places()
+                .change_returns(|returns| returns.note(session, class, node_state.clock.mono_ms()));
+            continue;
+        }
         let attempt = Attempt {
             job: (jobs.shard().0, job.seq),
             task: (jobs.shard().0, job.task),
