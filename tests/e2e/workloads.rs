@@ -18,25 +18,27 @@ async fn bench(args: &str) -> Value {
     serde_json::from_slice(&std::fs::read(directory.path().join("report.json")).unwrap()).unwrap()
 }
 
-/// Returns the counts of jobs.
 async fn soak(args: &str) -> Value {
     let report = bench(&format!("soak --minutes 0.07 --rate 60 --production --svg chart.svg --workload {args}")).await;
     assert_eq!(report["checks"]["jobs"]["passed"], true, "{:#}", report["checks"]);
     for (name, cost) in report["costs"].as_object().unwrap() {
         assert!(cost.as_f64() > Some(0.0), "{name}: {cost}");
     }
-    report["counts"].clone()
+    report
 }
 
 #[tokio::test]
-async fn the_service_workload_loses_no_job() {
-    let counts = soak("service --mix permanent=5%,large-results=10%").await;
+async fn the_service_workload_loses_no_job_when_a_node_is_killed() {
+    let report = soak("service --mix permanent=5%,large-results=10% --kill-every 3s").await;
+    let counts = &report["counts"];
     assert!(counts["finished"].as_u64() > Some(0) && counts["failed"].as_u64() > Some(0), "{counts}");
+    assert_eq!(report["nodes_killed"], 1);
 }
 
 #[tokio::test]
 async fn the_grid_workload_loses_no_job() {
-    let counts = soak("grid --mix users=12,queues=2,workers=6,slots=10,largest-task=20,mistake=100,retried=30%").await;
+    let report = soak("grid --mix users=12,queues=2,workers=6,slots=10,largest-task=20,mistake=100,retried=30%").await;
+    let counts = &report["counts"];
     assert!(counts["retried"].as_u64() > Some(0) && counts["in_killed_tasks"].as_u64() >= Some(100), "{counts}");
 }
 

@@ -163,6 +163,9 @@ pub struct Soak {
     /// simulated day
     #[arg(long, value_name = "T", value_parser = duration)]
     pub day: Option<Duration>,
+    /// Kill one node after another at this interval, and restart it 2 s later
+    #[arg(long, value_name = "T", value_parser = duration, requires = "workload", conflicts_with_all = ["day", "budget"])]
+    pub kill_every: Option<Duration>,
     /// Fail if a cost per job exceeds its limit in this file
     #[arg(long, value_name = "FILE", requires = "workload")]
     pub budget: Option<std::path::PathBuf>,

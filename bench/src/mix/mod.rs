@@ -5,6 +5,7 @@
 mod checks;
 pub mod draw;
 mod grid;
+mod kills;
 mod load;
 mod operator;
 pub mod plan;

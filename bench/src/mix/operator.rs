@@ -63,7 +63,7 @@ impl Operator {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            let (began, edges) = (shared.now(), shared.incident_edges.get());
+            let (began, edges) = (shared.now(), shared.edges());
             self.list_recent_failures(SETTLING).await;
             shared.note(Check::Answers, self.client.status().await.map(drop).context("the status"));
             shared.note(Check::Answers, self.history_lag_s().await.map(drop).context("the metrics"));
@@ -154,12 +154,12 @@ impl Operator {
         };
         shared.note(Check::Answers, eventually(SETTLING, status).await);
         let metrics = async || {
-            let nodes = self.probe.scrape().await?;
-            for (state, least) in [("finished", tally.finished), ("failed", tally.failed)] {
-                let label = format!("state={state:?}");
-                let found: f64 = nodes.iter().map(|node| node.sum("moso_jobs_ended_total", &label)).sum();
-                let expected = least..=least + tally.in_killed_tasks;
-                checks::count(&format!("{state} jobs in its metrics"), found as u64, expected)?;
+            let counted = self.probe.ended_jobs().await?;
+            for ((state, known), (found, missed)) in
+                [("finished", tally.finished), ("failed", tally.failed)].into_iter().zip(counted)
+            {
+                let expected = known.saturating_sub(missed)..=known + tally.in_killed_tasks;
+                checks::count(&format!("{state} jobs in its metrics"), found, expected)?;
             }
             Ok(())
         };

@@ -20,6 +20,8 @@ pub struct Plan {
     pub rate: f64,
     pub length: Duration,
     pub goal: Goal,
+    /// How often a node is killed.
+    pub kill_every: Option<Duration>,
     /// How often to print a line of progress.
     pub print_every: Option<Duration>,
 }
@@ -41,7 +43,15 @@ impl Plan {
     #[cfg(test)]
     pub fn standard(workload: crate::args::Workload) -> Plan {
         let mix = Mix::new(workload, &[]).unwrap();
-        Plan { mix, seed: 1, rate: 500.0, length: Duration::from_mins(10), goal: Goal::Soak, print_every: None }
+        Plan {
+            mix,
+            seed: 1,
+            rate: 500.0,
+            length: Duration::from_mins(10),
+            goal: Goal::Soak,
+            kill_every: None,
+            print_every: None,
+        }
     }
 
     pub fn day(&self) -> Option<Duration> {

@@ -1,6 +1,6 @@
 //! Reads what the nodes and this process have used.
 
-use super::record::Tally;
+use super::shared::Shared;
 use crate::harness::cluster::metrics::Metrics;
 use crate::harness::cluster::{Target, bytes_in};
 use crate::harness::http::Connector;
@@ -13,6 +13,7 @@ use serde::Serialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
+use tokio::sync::RwLock;
 use tokio::task::spawn_blocking;
 
 /// Counters, each summed over all nodes.
@@ -56,6 +57,14 @@ pub struct Files {
     pub history: u64,
 }
 
+/// The last counters of a process that was killed.
+pub struct Killed {
+    pub metrics: Metrics,
+    pub cpu: Duration,
+    /// The jobs that finished and failed around that time, which no node may have counted.
+    pub missed: [u64; 2],
+}
+
 pub struct Probe {
     connector: Connector,
     addresses: Vec<String>,
@@ -63,6 +72,8 @@ pub struct Probe {
     pub history: PathBuf,
     /// The applied index of each shard, which no node reports while the shard has no leader.
     applied: Mutex<BTreeMap<String, f64>>,
+    /// Locked while a node is down, so that every reading counts each process once.
+    pub killed: RwLock<Vec<Killed>>,
 }
 
 impl Probe {
@@ -74,21 +85,41 @@ impl Probe {
             directories: (1..=cluster.nodes()).map(|node| cluster.data(node)).collect(),
             history: operator.cluster().await?.history.into(),
             applied: Mutex::default(),
+            killed: RwLock::default(),
         })
     }
 
+    /// Waits while a node is down.
     pub async fn scrape(&self) -> Result<Vec<Metrics>> {
+        let _all_are_up = self.killed.read().await;
+        self.scrape_now().await
+    }
+
+    pub async fn scrape_now(&self) -> Result<Vec<Metrics>> {
         try_join_all(self.addresses.iter().map(|address| Metrics::read_with(&self.connector, address))).await
     }
 
+    /// For finished and for failed jobs: how many the metrics count, and how many they may have missed.
+    pub async fn ended_jobs(&self) -> Result<[(u64, u64); 2]> {
+        let (killed, nodes) = (self.killed.read().await, self.scrape_now().await?);
+        Ok([(0, "finished"), (1, "failed")].map(|(at, state)| {
+            let processes = nodes.iter().chain(killed.iter().map(|killed| &killed.metrics));
+            let found: f64 = processes.map(|of| of.sum("moso_jobs_ended_total", &format!("state={state:?}"))).sum();
+            (found as u64, killed.iter().map(|killed| killed.missed[at]).sum())
+        }))
+    }
+
     /// Leaves the times and incidents to the caller.
-    pub async fn read(&self, target: &Target, tally: Tally) -> Result<Reading> {
-        let nodes_cpu_s = target.cpu_time().await?.as_secs_f64();
+    pub async fn read(&self, target: &Target, shared: &Shared) -> Result<Reading> {
+        let (killed, tally) = (self.killed.read().await, shared.tally());
+        let nodes_cpu_s =
+            (target.cpu_time().await? + killed.iter().map(|killed| killed.cpu).sum::<Duration>()).as_secs_f64();
         let clients_cpu_s = Duration::from(ClockId::CLOCK_PROCESS_CPUTIME_ID.now()?).as_secs_f64();
-        let nodes = self.scrape().await?;
+        let nodes = self.scrape_now().await?;
         let directories = self.directories.clone();
         let disk_bytes = spawn_blocking(move || directories.iter().map(|directory| bytes_in(directory)).sum()).await?;
         let sum = |name| nodes.iter().map(|node| node.get(name)).sum::<f64>();
+        let total = |name| sum(name) + killed.iter().map(|killed| killed.metrics.get(name)).sum::<f64>();
         let mut applied = self.applied.lock();
         for (shard, index) in nodes.iter().flat_map(|node| node.labelled("moso_shard_applied_index")) {
             applied.entry(shard).and_modify(|known| *known = index.max(*known)).or_insert(index);
@@ -104,9 +135,9 @@ impl Probe {
                 nodes_cpu_s,
                 clients_cpu_s,
                 raft_entries: applied.values().sum(),
-                peer_messages: sum("moso_peer_frames_received_total"),
-                state_writes: sum(r#"moso_stage_seconds_count{stage="state"}"#),
-                written_bytes: sum("moso_written_bytes_total"),
+                peer_messages: total("moso_peer_frames_received_total"),
+                state_writes: total(r#"moso_stage_seconds_count{stage="state"}"#),
+                written_bytes: total("moso_written_bytes_total"),
             },
             ..Reading::default()
         })

@@ -166,6 +166,9 @@ pub struct Report {
     pub overload: Option<String>,
     pub generator_limited: bool,
     pub counts: Tally,
+    /// The fewest jobs that ran at once outside incidents, in the `grid` workload.
+    running_min: Option<u64>,
+    nodes_killed: u64,
     /// Has only the checks that apply to this kind of run.
     pub checks: BTreeMap<Check, Verdict>,
     trends: Vec<Trend>,
@@ -214,6 +217,8 @@ impl Report {
             overload: shared.overload.get().cloned(),
             generator_limited: measured.is_generator_saturated,
             counts,
+            running_min: shared.running_min.get().copied(),
+            nodes_killed: shared.restart_edges.get() / 2,
             checks,
             trends,
             history_lag_max_s: *operator.history_lag_max_s.lock(),
@@ -261,6 +266,9 @@ impl fmt::Display for Report {
              {in_killed_tasks} in killed tasks, {postponed} delayed beyond the run\n",
             failed - retried
         )?;
+        self.running_min
+            .iter()
+            .try_for_each(|jobs| writeln!(f, "{:>24}  at least {jobs} outside incidents", "running jobs"))?;
         write!(f, "{}", self.costs)?;
         for (name, latency) in [("submit latency", self.submit_ms), ("dispatch latency", self.dispatch_ms)] {
             latency.iter().try_for_each(|latency| writeln!(f, "{name:>24}  {latency}"))?;

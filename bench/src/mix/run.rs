@@ -2,6 +2,7 @@
 
 use super::checks::{self, Check, GROWTH_DAYS_MIN};
 use super::grid::Grid;
+use super::kills::kill_nodes;
 use super::load::Load;
 use super::operator::{Operator, eventually};
 use super::plan::{Goal, PEAK_PERCENT, Plan};
@@ -18,6 +19,8 @@ use crate::harness::measure::threads::Threads;
 use crate::harness::run::Run;
 use crate::harness::workers::fleet::raise_open_files_limit;
 use anyhow::{Context, Result, anyhow, ensure};
+use futures::FutureExt as _;
+use futures::future::try_join;
 use moso_local::{LocalCluster, LocalOptions};
 use moso_proto::grant::Role;
 use moso_proto::object::Queue;
@@ -56,6 +59,11 @@ fn cluster_options(common: &Common, plan: &Plan) -> Result<LocalOptions> {
             "{days:.1} days would pass, but the check for growth needs {GROWTH_DAYS_MIN}: raise --minutes or lower --day"
         );
     }
+    if let Some(every) = plan.kill_every {
+        ensure!(every < length, "--kill-every {every:?} kills no node in {length:?}: lower it or raise --minutes");
+        let (nodes, _) = common.size()?;
+        ensure!(nodes >= 3, "a cluster needs at least 3 nodes to survive the loss of one, but --nodes is {nodes}");
+    }
     if plan.goal == Goal::Soak {
         program("moso")?;
     }
@@ -79,11 +87,11 @@ async fn measure<L: Load>(shared: &Arc<Shared>, target: &Target) -> Result<Repor
     let empty = operator.probe.files();
     let load = L::start(shared.clone(), &*target.local().await?, &client, queues).await?;
 
-    let mut readings = vec![operator.probe.read(target, shared.tally()).await?];
+    let mut readings = vec![operator.probe.read(target, shared).await?];
     let threads = Threads::watch();
     shared.begin();
     tokio::select! {
-        () = apply(&load, shared, operator) => {}
+        done = try_join(apply(&load, shared, operator).map(Ok), kill_nodes(shared, target, &operator.probe)) => done.map(drop)?,
         never = operator.watch() => match never {},
         Err(error) = take_readings(shared, target, operator, &mut readings) => return Err(error),
         Err(error) = Days::pass(shared.days.as_deref(), &client) => return Err(error),
@@ -128,9 +136,11 @@ async fn apply(load: &Arc<impl Load>, shared: &Shared, operator: &Operator) {
 async fn read(shared: &Shared, target: &Target, operator: &Operator) -> Result<Reading> {
     target.local().await?.check()?;
     let read = async || {
+        // The time is taken after any restart, for which the reading would wait.
+        drop(operator.probe.killed.read().await);
         let (now, ahead) = (shared.now(), shared.days.as_deref().map_or(Duration::ZERO, Days::ahead));
         let operator_ms = operator.latest_round.lock().as_secs_f64() * 1e3;
-        let reading = operator.probe.read(target, shared.tally()).await?;
+        let reading = operator.probe.read(target, shared).await?;
         Ok(Reading { seconds: now.as_secs_f64(), days: (now + ahead).div_duration_f64(DAY), operator_ms, ..reading })
     };
     eventually(shared.patience, read).await
@@ -145,7 +155,7 @@ async fn take_readings(
     let (plan, mut printed) = (&shared.plan, readings[0]);
     let (mut next, mut next_line) = (Duration::ZERO, plan.print_every.inspect(|_| println!("{}", report::heading())));
     loop {
-        let edges = shared.incident_edges.get();
+        let edges = shared.edges();
         next = (next + plan.reading_interval()).max(shared.now());
         shared.sleep_until(next).await;
         let reading = Reading { has_incident: shared.has_had_incident(edges), ..read(shared, target, operator).await? };

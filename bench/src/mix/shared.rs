@@ -55,6 +55,10 @@ pub struct Shared {
     pub overload: OnceLock<String>,
     /// Counts the beginnings and ends of incidents, so it is odd during one.
     pub incident_edges: Counter,
+    /// The same for the restarts of killed nodes, which can overlap with incidents.
+    pub restart_edges: Counter,
+    /// The fewest jobs that ran at once outside incidents, if the workload keeps all slots busy.
+    pub running_min: OnceLock<u64>,
     began: OnceLock<Instant>,
     /// What users have yet to do, such as awaiting an output or killing a task.
     errands: Mutex<JoinSet<()>>,
@@ -76,6 +80,8 @@ impl Shared {
             problems,
             overload,
             incident_edges,
+            restart_edges: Counter::default(),
+            running_min: OnceLock::new(),
             began,
             errands,
             workers,
@@ -155,9 +161,13 @@ impl Shared {
         println!("incident over at {:.0} s", self.now().as_secs_f64());
     }
 
-    /// Whether there has been an incident since `incident_edges` had this value.
-    pub fn has_had_incident(&self, edges: u64) -> bool {
-        edges % 2 == 1 || edges != self.incident_edges.get()
+    pub fn edges(&self) -> [u64; 2] {
+        [self.incident_edges.get(), self.restart_edges.get()]
+    }
+
+    /// Whether there has been an incident or a restart since [`edges`](Self::edges) returned this value.
+    pub fn has_had_incident(&self, edges: [u64; 2]) -> bool {
+        edges.iter().any(|count| count % 2 == 1) || edges != self.edges()
     }
 
     /// Waits until `left` is zero. Returns false if it does not reach a new low within `patience`.

@@ -30,6 +30,7 @@ pub fn measure(common: &Common, args: &Compare, tables: &mut Tables) -> Result<(
         rate: f64::INFINITY,
         length: LENGTH,
         goal: Goal::Peak { jobs },
+        kill_every: None,
         print_every: None,
     };
     if args.wants(MOSO) {

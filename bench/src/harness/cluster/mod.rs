@@ -28,7 +28,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use tokio::time::{Instant, sleep, sleep_until};
 
 /// How long a killed node stays down.
-const DOWN: Duration = Duration::from_secs(2);
+pub const DOWN: Duration = Duration::from_secs(2);
 /// How long a call of the cleanup is retried. The run may have ended because the cluster is down.
 const CLEANUP_RETRIES: Duration = Duration::from_secs(15);
 /// How long the cleanup ignores signals. Programs such as `timeout` send theirs twice.

@@ -87,8 +87,11 @@ impl Load for Grid {
     async fn submit_all(self: Arc<Self>) {
         let (shared, permits) = (&self.shared, Arc::new(Semaphore::new(CONCURRENCY)));
         self.slots.has_load.send_replace(true);
-        let mut due = Duration::ZERO;
+        let (mut due, mut idle_max) = (Duration::ZERO, 0);
         while shared.is_due(due).await {
+            if !shared.has_had_incident(shared.edges()) {
+                idle_max = idle_max.max(self.slots.idle());
+            }
             let permit = permits.clone().acquire_owned().await;
             let (grid, order) = (self.clone(), self.broker.lock().next(&shared.plan));
             let jobs: u32 = order.tasks.iter().map(|task| task.jobs).sum();
@@ -103,6 +106,7 @@ impl Load for Grid {
         }
         // The slots that became free in the last two seconds may still be waiting for a reply.
         let (idle, all) = (self.slots.idle(), u64::from(shared.plan.mix.all_slots()));
+        shared.running_min.get_or_init(|| all - idle_max);
         if idle > all * IDLE_PERCENT_MAX / 100 + 2 * shared.plan.rate as u64 {
             shared.overloaded(anyhow!("{idle} of {all} slots were idle at the end of the load"));
         }

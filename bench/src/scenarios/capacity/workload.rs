@@ -16,7 +16,7 @@ pub async fn try_rate(common: &Common, args: &Capacity, mix: &Mix, rate: f64) ->
     let warmup = Duration::from_secs(args.warmup.into());
     let length = warmup + Duration::from_secs(args.seconds.into());
     let goal = Goal::Capacity { warmup, latency_limit: args.latency_limit };
-    let plan = Plan { mix: mix.clone(), seed: common.seed, rate, length, goal, print_every: None };
+    let plan = Plan { mix: mix.clone(), seed: common.seed, rate, length, goal, kill_every: None, print_every: None };
     let directory = common.scratch_directory()?;
     let report = mix::run(&Common { data: Some(directory.path().into()), ..common.clone() }, plan).await?;
     ensure!(
