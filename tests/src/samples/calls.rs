@@ -11,6 +11,7 @@ use moso_node::model::compat::lease::Offer;
 use moso_node::model::compat::lease::pack;
 use moso_node::model::compat::lease::unpack;
 use moso_node::model::hint_frame::HintFrame;
+use moso_node::model::lease;
 use moso_node::model::rpc::{Call, Format};
 use moso_node::node_state::offers::Workers;
 use moso_node::node_state::registry::WorkerPage;
@@ -40,6 +41,14 @@ pub(super) fn read(what: &str, bytes: &[u8]) -> Result<Value, String> {
     match what {
         "exchange" => exchanges::read(bytes),
         "lease" => of::<LeaseAsk>(bytes),
+        "lease_parts" => {
+            let (query, parts) = lease::decode_parts(bytes).map_err(|fault| fault.message)?;
+            Ok(Value::new(&(&query, &parts), lease::encode_parts(&query, &parts)))
+        }
+        "lease_answers" => {
+            let answers = lease::decode_answers(Bytes::copy_from_slice(bytes)).map_err(|fault| fault.message)?;
+            Ok(Value::new(&answers, lease::encode_answers(answers.clone())))
+        }
         "room" => frozen::<QuotaCall>(bytes),
         "room_left" => frozen::<Option<ShardQuota>>(bytes),
         "workers" => workers(bytes),

@@ -6,6 +6,7 @@ mod api;
 mod calls;
 pub mod exchanges;
 pub(crate) mod files;
+mod level_10;
 pub(crate) mod meta;
 pub(crate) mod peers;
 mod records;
@@ -66,10 +67,11 @@ pub fn all() -> &'static [Sample] {
     static ALL: LazyLock<Vec<Sample>> = LazyLock::new(|| {
         let (_, newest) = versions().pop().expect("a version was released");
         let mut samples = read_folder(&newest);
-        for (name, bytes) in added(&samples) {
+        let added = added(&samples).into_iter().map(|(name, bytes)| (name.to_owned(), bytes));
+        for (name, bytes) in added.chain(level_10::samples()) {
             if samples.iter().all(|written| written.name != name) {
-                let text = read(name, &bytes).expect("what was just written can be read").text;
-                samples.push(Sample { name: name.to_owned(), bytes, text });
+                let text = read(&name, &bytes).expect("what was just written can be read").text;
+                samples.push(Sample { name, bytes, text });
             }
         }
         samples

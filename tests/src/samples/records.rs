@@ -58,6 +58,13 @@ pub(super) fn read_record(what: &str, bytes: &[u8]) -> Result<Value, String> {
         "workflow" => read_row::<moso_queue::records::workflow::Workflow>(bytes),
         "notices" => read_row::<moso_queue::records::notice::Notices>(bytes),
         "blob" => read_row::<moso_queue::records::blob::Blob>(bytes),
+        "retention" => read_row::<moso_queue::records::retention::Retention>(bytes),
+        "input_file" => read_row::<moso_queue::records::plan::feed::InputFile>(bytes),
+        "job_slice" => read_row::<moso_queue::records::plan::feed::JobSlice>(bytes),
+        "pending_outputs" => read_row::<moso_queue::records::rows::PendingOutputs>(bytes),
+        "index_group" => read_row::<moso_queue::records::failure::Group>(bytes),
+        "index_entry" => read_row::<moso_queue::records::failure::Entry>(bytes),
+        "index_total" => read_row::<moso_store::state::Total>(bytes),
         _ => Err(unknown(what)),
     }
 }
