@@ -11,7 +11,7 @@ use moso_queue::dispatch::filter::WorkerOffer;
 use moso_queue::dispatch::health::{Attempt, Health, Mark};
 use moso_queue::dispatch::pick::Preferences;
 use moso_queue::dispatch::preference::{Better, Places};
-use moso_queue::dispatch::returns::Returns;
+use moso_queue::dispatch::returns::{Returns, Withheld};
 use parking_lot::{Mutex, RwLock};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,9 +24,11 @@ const SUSPECTS_TOLD_MAX: usize = 256;
 pub struct KnownPlaces {
     askers: RwLock<Askers>,
     health: RwLock<Health>,
-    returns: RwLock<Returns>,
     /// Not [`Health::is_quiet`], so that most leases and results need no lock.
     has_failures: AtomicBool,
+    returns: RwLock<Returns>,
+    /// Not [`Returns::is_empty`], for the same reason.
+    has_returns: AtomicBool,
     /// The other nodes do not know all that this one does.
     has_news: AtomicBool,
     /// The places that are suspect at each other node. Only explanations use them.
@@ -54,8 +56,18 @@ impl KnownPlaces {
         result
     }
 
+    pub fn has_returns(&self) -> bool {
+        self.has_returns.load(Ordering::Relaxed)
+    }
+
     pub fn change_returns(&self, change: impl FnOnce(&mut Returns)) {
-        change(&mut self.returns.write());
+        let mut returns = self.returns.write();
+        change(&mut returns);
+        self.has_returns.store(!returns.is_empty(), Ordering::Relaxed);
+    }
+
+    pub fn withheld(&self, shard: u16, session: u64, now_ms: u64) -> Withheld {
+        if self.has_returns() { self.returns.read().withheld(shard, session, now_ms) } else { Withheld::default() }
     }
 
     pub fn asked(&self, place: &Place, offer: &WorkerOffer, at_ms: u64) {
@@ -200,10 +212,5 @@ impl Preferences for NodeState {
     fn is_suspect(&self, place: &Place) -> bool {
         let is_suspect = |place| self.dispatch.places().health.read().mark(&place).is_some_and(Mark::limits_leases);
         self.dispatch.places().has_failures() && place.and_queue().any(is_suspect)
-    }
-
-    fn has_returned(&self, session: u64, class: &ClassKey) -> bool {
-        // First attempts need no lock.
-        class.avoid != 0 && self.dispatch.places().returns.read().is_paused(session, class, self.clock.mono_ms())
     }
 }

@@ -65,6 +65,7 @@ impl LocalShards {
             return Ok(Default::default());
         };
         self.admit_output(shard)?;
+        filter.withheld = self.node_state.dispatch.places().withheld(shard, to.session, facts.mono_ms);
         let body_bytes = self.body_bytes.load(Ordering::Relaxed).max(1);
         let room = Room::of(&filter.selection);
         let fitting = if self.largest_body.load(Ordering::Relaxed) > room.bytes { 0 } else { room.bytes / body_bytes };

@@ -8,6 +8,7 @@ use super::preference::{Better, Why};
 use super::query::{LeaseQuery, Probe, Selection};
 use super::ready::{Popped, ReadyClass, ReadyIndex, Wanted};
 use super::reservation::{Passed, Shelf, free};
+use super::returns::Withheld;
 use super::usage::OwnerHash;
 use crate::base::limits::LEASE_JOBS_MAX;
 use crate::meta::{MetaView, QueueEntry};
@@ -26,10 +27,6 @@ pub trait Preferences {
     fn better_place(&self, class: &ClassKey, here: &Place) -> Option<Better>;
     /// Whether jobs keep failing at this place.
     fn is_suspect(&self, place: &Place) -> bool;
-    /// Whether a worker leaves jobs of this class because it has just [returned](super::returns) some like them.
-    fn has_returned(&self, _session: u64, _class: &ClassKey) -> bool {
-        false
-    }
 }
 
 /// Who receives a lease, and how much they can take.
@@ -61,7 +58,8 @@ pub struct LeaseFilter {
     pub max: usize,
     pub place: Place,
     pub selection: Selection,
-    session: u64,
+    /// The tasks whose jobs the worker has just returned.
+    pub withheld: Withheld,
     offer: WorkerOffer,
     /// The maximum cores of all jobs together.
     cores: u64,
@@ -100,7 +98,7 @@ impl LeaseFilter {
             max: (query.max as usize).min(LEASE_JOBS_MAX),
             place: Place { queue: queue.id, machine: query.machine },
             selection: query.selection,
-            session: query.session,
+            withheld: Withheld::default(),
             offer,
             cores: if query.total.cores == 0 { u64::MAX } else { query.total.cores.into() },
             is_probe: query.probe.is_some(),
@@ -118,11 +116,6 @@ impl LeaseFilter {
         if self.is_probe { None } else { preferences.better_place(class, &self.place) }
     }
 
-    /// Whether the worker has just returned jobs like these.
-    pub fn has_returned(&self, class: &ClassKey, preferences: &dyn Preferences) -> bool {
-        preferences.has_returned(self.session, class)
-    }
-
     /// Takes the selected jobs from the index. Also returns the job for which the worker should reserve resources.
     pub fn pick(
         &self,
@@ -137,7 +130,7 @@ impl LeaseFilter {
         }
         let may_start = |class: &ReadyClass| {
             !full.iter().any(|capped| capped.counts(class))
-                && !self.has_returned(class, preferences)
+                && class.has_other_than(&self.withheld)
                 && self.better(class, preferences).is_none_or(|to| class.leave(facts.mono_ms) >= to.wait_ms)
         };
         let cores = std::cell::Cell::new(self.cores);
@@ -153,6 +146,7 @@ impl LeaseFilter {
             rank: &|share| facts.order.rank(share),
             room: &|share| facts.order.room(share, self.max as u64),
             weight: &|owner| facts.weights.of(OwnerHash::of(owner)) as u64,
+            withheld: &self.withheld,
             by_age: *by_age,
             max: if is_suspect { 1 } else { self.max },
             cores: self.cores,

@@ -1,23 +1,30 @@
-//! Keeps a worker from taking back the jobs that it could not start.
+//! Keeps a task from a worker that could not start one of its jobs.
 //!
 //! Such a worker is always idle. Without a pause, it would get each returned job before a busy worker that can run it,
-//! and the job's wait would grow with every return. Returned jobs have a class of their own, so the worker keeps taking
-//! the first attempts of the same user, and all jobs of other users.
+//! and the job's wait would grow with every return.
 
-use super::usage::OwnerHash;
-use crate::records::class::ClassKey;
+use crate::base::limits::RETURN_WAIT_MS_MAX;
+use crate::machine::Machine;
+use crate::machine::tables::Setbacks;
+use crate::records::job::Job;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
-/// The first pause, ms. It doubles each time that the worker returns a job after it.
+/// The first pause, ms. It begins when the job is ready again, and doubles each time that the worker returns another.
 const PAUSE_MS_MIN: u64 = 500;
-/// The longest pause, ms. It also delays the user's other retries at this worker.
-const PAUSE_MS_MAX: u64 = 8_000;
-/// A pause is forgotten this long after its end, ms. A returned job is ready again within that time.
-const KEEP_MS: u64 = 2 * crate::base::limits::RETURN_WAIT_MS_MAX;
-/// Maximum number of pauses. Further workers do not pause.
+/// The longest pause, ms. This may be the only worker, and its problem may be fixed at any moment.
+const PAUSE_MS_MAX: u64 = RETURN_WAIT_MS_MAX;
+/// The same while other jobs of the task run, which proves that it needs no help from this worker.
+const PROVEN_PAUSE_MS_MAX: u64 = 300_000;
+/// A pause is forgotten this long after its end, ms.
+const KEEP_MS: u64 = 60_000;
+/// Maximum pauses on a node, and of one worker in one shard. Further returns cause none.
 const PAUSES_MAX: usize = 100_000;
+const WORKER_PAUSES_MAX: usize = 1_000;
 
 struct Pause {
+    /// The number after that of the task's last job.
+    end: u64,
     until_ms: u64,
     length_ms: u64,
 }
@@ -25,33 +32,61 @@ struct Pause {
 /// The pauses of workers in the shards that one node leads. All times are monotonic.
 #[derive(Default)]
 pub struct Returns {
-    /// By session, owner and handler.
-    pauses: BTreeMap<(u64, OwnerHash, OwnerHash), Pause>,
+    /// By shard, session and task.
+    pauses: BTreeMap<(u16, u64, u64), Pause>,
 }
 
-fn key(session: u64, class: &ClassKey) -> (u64, OwnerHash, OwnerHash) {
-    (session, OwnerHash::of(&class.owner), OwnerHash::of(&class.handler()))
+/// The numbers of the tasks and jobs that a worker must not get now, as ascending ranges.
+#[derive(Clone, Debug, Default)]
+pub struct Withheld(Vec<Range<u64>>);
+
+impl Withheld {
+    pub const NONE: &Withheld = &Withheld(Vec::new());
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn contains(&self, seq: u64) -> bool {
+        self.0.get(self.0.partition_point(|range| range.end <= seq)).is_some_and(|range| range.contains(&seq))
+    }
 }
 
 impl Returns {
-    /// Notes that a worker could not start a job of this class.
-    pub fn note(&mut self, session: u64, class: &ClassKey, now_ms: u64) {
-        let key = key(session, class);
-        let length_ms = match self.pauses.get(&key) {
-            // The jobs of one lease come back one by one, and count once.
-            Some(pause) if now_ms < pause.until_ms => return,
-            Some(pause) => (2 * pause.length_ms).min(PAUSE_MS_MAX),
-            None if self.pauses.len() >= PAUSES_MAX => return,
-            None => PAUSE_MS_MIN,
-        };
-        self.pauses.insert(key, Pause { until_ms: now_ms + length_ms, length_ms });
+    pub fn is_empty(&self) -> bool {
+        self.pauses.is_empty()
     }
 
-    /// Whether a worker must leave the jobs of this class to others.
-    pub fn is_paused(&self, session: u64, class: &ClassKey, now_ms: u64) -> bool {
-        class.avoid != 0
-            && !self.pauses.is_empty()
-            && self.pauses.get(&key(session, class)).is_some_and(|pause| now_ms < pause.until_ms)
+    /// Notes that a leased job's worker could not start it. Call this before its result is applied.
+    pub fn returned(&mut self, machine: &Machine, job: &Job, now_ms: u64) {
+        let Some(task) = machine.task(job.task) else { return };
+        let key = (machine.shard().0, job.session, job.task);
+        let longest_ms = if machine.others_run(job) { PROVEN_PAUSE_MS_MAX } else { PAUSE_MS_MAX };
+        let (earliest_ms, length_ms) = match self.pauses.get(&key) {
+            // The jobs of one lease come back one by one, and count once.
+            Some(pause) if now_ms < pause.until_ms => (pause.until_ms, pause.length_ms),
+            Some(pause) => (0, (2 * pause.length_ms).min(longest_ms)),
+            None if self.pauses.len() >= PAUSES_MAX || self.of(key.0, key.1).count() >= WORKER_PAUSES_MAX => return,
+            None => (0, PAUSE_MS_MIN),
+        };
+        let returns = machine.setbacks(job.seq).map_or(0, |so_far| so_far.returns) + 1;
+        let ready_ms = now_ms + Setbacks { returns, ..Setbacks::default() }.interval_ms();
+        let (end, until_ms) = (task.first() + u64::from(task.jobs), earliest_ms.max(ready_ms + length_ms));
+        self.pauses.insert(key, Pause { end, until_ms, length_ms });
+    }
+
+    /// Notes that a worker has run a job to its end, and so can start those of this task.
+    pub fn ran(&mut self, machine: &Machine, job: &Job) {
+        self.pauses.remove(&(machine.shard().0, job.session, job.task));
+    }
+
+    pub fn withheld(&self, shard: u16, session: u64, now_ms: u64) -> Withheld {
+        let current = self.of(shard, session).filter(|(_, pause)| now_ms < pause.until_ms);
+        Withheld(current.map(|(task, pause)| task..pause.end).collect())
+    }
+
+    fn of(&self, shard: u16, session: u64) -> impl Iterator<Item = (u64, &Pause)> {
+        self.pauses.range((shard, session, 0)..=(shard, session, u64::MAX)).map(|(key, pause)| (key.2, pause))
     }
 
     pub fn tidy(&mut self, now_ms: u64) {
@@ -60,36 +95,4 @@ impl Returns {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn class(owner: &str, avoid: u32) -> ClassKey {
-        ClassKey { queue: 1, owner: owner.into(), avoid, ..ClassKey::default() }
-    }
-
-    #[test]
-    fn only_the_returned_jobs_of_that_user_wait_and_only_at_that_worker() {
-        let mut returns = Returns::default();
-        returns.note(7, &class("ann", 0), 0);
-        assert!(returns.is_paused(7, &class("ann", 1), 1));
-        assert!(!returns.is_paused(8, &class("ann", 1), 1));
-        assert!(!returns.is_paused(7, &class("ann", 0), 1));
-        assert!(!returns.is_paused(7, &class("bob", 1), 1));
-        assert!(!returns.is_paused(7, &ClassKey { body_type: "resize".into(), ..class("ann", 1) }, 1));
-    }
-
-    #[test]
-    fn the_pause_doubles_once_for_each_lease_and_is_then_forgotten() {
-        let (mut returns, class, mut now_ms) = (Returns::default(), class("ann", 1), 0);
-        let mut pause_after = |idle_ms: u64| {
-            now_ms += idle_ms;
-            returns.tidy(now_ms);
-            (0..64).for_each(|_| returns.note(7, &class, now_ms));
-            let length_ms = (0..).find(|ms| !returns.is_paused(7, &class, now_ms + ms)).unwrap();
-            now_ms += length_ms;
-            length_ms
-        };
-        let pauses = [0, 0, 0, 0, 0, KEEP_MS - 1, KEEP_MS].map(&mut pause_after);
-        assert_eq!(pauses, [500, 1_000, 2_000, 4_000, 8_000, 8_000, 500]);
-    }
-}
+mod tests;

@@ -149,15 +149,13 @@ pub fn pick_from_task(
     now_ms: u64,
 ) -> Vec<Popped> {
     let has_ready = |step: &&Task| step.counts[JobState::Activated as usize] > 0;
-    let Some(task) = filter.task.and_then(|task| machine.records_of(task).find(has_ready)) else { return Vec::new() };
+    let task = filter.task.and_then(|task| machine.records_of(task).find(has_ready));
+    let Some(task) = task.filter(|task| !filter.withheld.contains(task.seq)) else { return Vec::new() };
     let fits = |class, ready_ms: u64| {
         let class = &machine.classes().get(class).key;
         let has_waited = |wait_ms| now_ms.saturating_sub(ready_ms) >= wait_ms;
         let is_left = || filter.better(class, preferences).is_some_and(|better| !has_waited(better.wait_ms));
-        filter.sources.contains(&class.queue)
-            && filter.fits(class)
-            && !filter.has_returned(class, preferences)
-            && !is_left()
+        filter.sources.contains(&class.queue) && filter.fits(class) && !is_left()
     };
     let records = ready_records(machine, task).filter(|job| fits(job.class, job.ready_ms)).take(filter.max);
     let mut out: Vec<_> = records.map(|job| Popped::new(job.seq, job.class, job.priority)).collect();

@@ -5,7 +5,7 @@ use crate::base::limits::{self, NOT_STARTED_MAX, NOT_STARTED_MS_MIN, RETURN_WAIT
 use crate::machine::tables::{FailedStarts, Setbacks};
 use crate::records::command::{Action, Outcome};
 use crate::records::effect::Effects;
-use crate::records::job::{Reason, Report};
+use crate::records::job::{Job, Reason, Report};
 use moso_proto::{JobState, level};
 
 impl Machine {
@@ -63,13 +63,17 @@ impl Machine {
         })
     }
 
+    /// Whether other jobs of a live job's task are running.
+    pub(crate) fn others_run(&self, job: &Job) -> bool {
+        self.tasks[&job.task].counts[JobState::Running as usize] > u32::from(job.state == JobState::Running)
+    }
+
     /// Holds all jobs of a task that no worker can start. Holding them one by one would take so long that a large task
     /// could keep workers from other work for days.
     pub(super) fn note_failed_start(&mut self, seq: u64, effects: &mut Effects) {
         let job = self.jobs.get(seq).expect("the caller holds a live job");
         let (task, now_ms) = (job.task, self.now_ms);
-        let others_run =
-            self.tasks[&task].counts[JobState::Running as usize] > u32::from(job.state == JobState::Running);
+        let others_run = self.others_run(job);
         let before = self.failed_starts.remove(&task);
         if others_run || self.level < level::OUTAGES {
             return;

@@ -19,24 +19,16 @@ const LONGER_FACTOR: u64 = 3;
 const LONGER_MS: u64 = 2_000;
 
 pub fn observe(session: u64, results: &mut [JobResult], jobs: &Machine, node_state: &NodeState) {
+    note_returns(session, results, jobs, node_state);
     for result in results {
         let has_failed = matches!(result.outcome, Outcome::Failed | Outcome::FailedForGood);
         let has_finished = result.outcome == Outcome::Finished;
-        let is_returned = result.outcome == Outcome::NotStarted;
         let matters = || node_state.dispatch.places().has_failures() || !node_state.meta.load().exclusions().is_empty();
-        if !(has_failed || is_returned || has_finished && matters()) {
+        if !(has_failed || has_finished && matters()) {
             continue;
         }
-        let is_its = |job: &&Job| job.attempt == result.attempt && job.session == session && job.state.is_leased();
-        let Some(job) = jobs.job(result.seq).filter(is_its).filter(|job| job.kill == 0) else { continue };
+        let Some(job) = job_of(result, session, jobs) else { continue };
         let class = &jobs.classes().get(job.class).key;
-        if is_returned {
-            node_state
-                .dispatch
-                .places()
-                .change_returns(|returns| returns.note(session, class, node_state.clock.mono_ms()));
-            continue;
-        }
         let attempt = Attempt {
             job: (jobs.shard().0, job.seq),
             task: (jobs.shard().0, job.task),
@@ -51,6 +43,29 @@ pub fn observe(session: u64, results: &mut [JobResult], jobs: &Machine, node_sta
             false => node_state.finished(&attempt),
         }
     }
+}
+
+/// The job that a result will end, unless it was killed.
+fn job_of<'a>(result: &JobResult, session: u64, jobs: &'a Machine) -> Option<&'a Job> {
+    let is_its = |job: &&Job| job.attempt == result.attempt && job.session == session && job.state.is_leased();
+    jobs.job(result.seq).filter(is_its).filter(|job| job.kill == 0)
+}
+
+/// Pauses the tasks whose jobs the worker could not start, and resumes those whose jobs it has run.
+fn note_returns(session: u64, results: &[JobResult], jobs: &Machine, node_state: &NodeState) {
+    let places = node_state.dispatch.places();
+    if !places.has_returns() && results.iter().all(|result| result.outcome != Outcome::NotStarted) {
+        return;
+    }
+    places.change_returns(|returns| {
+        for (result, job) in results.iter().filter_map(|result| Some((result, job_of(result, session, jobs)?))) {
+            match result.outcome {
+                Outcome::NotStarted => returns.returned(jobs, job, node_state.clock.mono_ms()),
+                Outcome::Finished | Outcome::Failed | Outcome::FailedForGood => returns.ran(jobs, job),
+                _ => {}
+            }
+        }
+    });
 }
 
 /// Notes a failure, and returns what follows.

@@ -1,5 +1,6 @@
 //! The classes of the index, grouped by priority and share.
 
+use super::super::returns::Withheld;
 use super::super::sync::{ArcSwap, AtomicI64, AtomicU64, Ordering, SkipMap};
 use super::super::{ClassId, ClassKey};
 use super::line::{Head, Line};
@@ -66,6 +67,11 @@ impl ReadyClass {
     /// The task whose turn it is.
     pub fn head(&self) -> Option<Head> {
         self.line.head()
+    }
+
+    /// `false`: all its jobs are withheld.
+    pub fn has_other_than(&self, withheld: &Withheld) -> bool {
+        withheld.is_empty() || self.line.has_other_than(withheld)
     }
 
     /// The time after `first_ms` over which its tasks are due. It is shorter if the first ones are closer together than

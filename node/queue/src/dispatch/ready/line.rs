@@ -10,6 +10,7 @@
 //! because the writer inserts a new place whenever it adds jobs to an empty task.
 
 use super::super::Rank;
+use super::super::returns::Withheld;
 use super::super::sync::{AtomicI64, AtomicU64, Ordering, SegQueue, SkipMap};
 use std::ops::Range;
 use std::sync::Arc;
@@ -126,6 +127,14 @@ impl Line {
         }
     }
 
+    pub fn has_other_than(&self, withheld: &Withheld) -> bool {
+        let is_current =
+            |place: &Place, task: &Option<Arc<TaskJobs>>| task.as_ref().is_none_or(|task| !task.has_left(place));
+        self.places
+            .iter()
+            .any(|place| !withheld.contains(place.key().head.seq) && is_current(place.key(), place.value()))
+    }
+
     pub fn nth_due_ms(&self, nth: usize) -> Option<u64> {
         self.places.iter().nth(nth).map(|place| place.key().head.due_ms)
     }
@@ -136,12 +145,24 @@ impl Line {
 
     /// Takes up to `max` jobs that are due by `until_ms`. Passes each to `taken`, with the due time that its task must
     /// get back if the job is returned.
-    pub fn take(&self, mut max: usize, until_ms: u64, now_ms: u64, mut taken: impl FnMut(u64, u64)) {
+    pub fn take(
+        &self,
+        mut max: usize,
+        mut until_ms: u64,
+        now_ms: u64,
+        withheld: &Withheld,
+        mut taken: impl FnMut(u64, u64),
+    ) {
         let mut places = self.places.iter();
         while max > 0
             && let Some(entry) = places.next().filter(|entry| entry.key().head.due_ms <= until_ms)
         {
             let head = entry.key().head;
+            if withheld.contains(head.seq) {
+                // The time limit was chosen for this task. The next one gets its turn, or it would starve behind it.
+                until_ms = u64::MAX;
+                continue;
+            }
             let Some(task) = entry.value() else {
                 if entry.remove() {
                     taken(head.seq, head.due_ms);

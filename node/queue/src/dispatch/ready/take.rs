@@ -1,6 +1,7 @@
 //! Takes jobs from the classes of the index.
 
 use super::super::ClassId;
+use super::super::returns::Withheld;
 use super::super::sync::Ordering;
 use super::class::{Lane, Level, ReadyClass, by_priority};
 use std::sync::Arc;
@@ -39,6 +40,8 @@ pub struct Wanted<'a> {
     pub room: &'a dyn Fn(u32) -> u64,
     /// How much a job counts for its owner's turns: more if the owner's recent usage is high.
     pub weight: &'a dyn Fn(&str) -> u64,
+    /// Tasks to pass over.
+    pub withheld: &'a Withheld,
     /// Whether to take the oldest jobs, regardless of share and priority.
     pub by_age: bool,
     /// Largest number of jobs to take.
@@ -60,6 +63,7 @@ impl Wanted<'_> {
             rank: &|_| 0,
             room: &|_| u64::MAX,
             weight: &|_| 1,
+            withheld: Withheld::NONE,
             by_age: false,
             max,
             cores: u64::MAX,
@@ -91,7 +95,7 @@ impl Taking<'_> {
     /// Takes up to `max` jobs, and returns their number.
     pub(super) fn take(&mut self, class: &ReadyClass, max: usize) -> usize {
         let before = self.out.len();
-        class.line.take(max, self.wanted.until_ms, self.wanted.now_ms, |seq, due_ms| {
+        class.line.take(max, self.wanted.until_ms, self.wanted.now_ms, self.wanted.withheld, |seq, due_ms| {
             self.out.push(Popped { seq, class: class.id, priority: class.priority, due_ms });
         });
         let count = self.out.len() - before;
