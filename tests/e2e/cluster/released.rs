@@ -2,6 +2,7 @@
 
 mod v0_3;
 mod v0_4;
+mod v0_5;
 
 use super::backup::{moso, restore};
 use crate::common::{Cluster, checkout, nowhere, program, run};

@@ -99,12 +99,6 @@ fn join(kind: u8, request: &[u8], reply: &[u8]) -> Vec<u8> {
     [&[kind][..], &(request.len() as u32).to_le_bytes(), request, reply].concat()
 }
 
-/// The sample of a call that has no old format.
-pub(super) fn current<C: Call>(name: &str, call: &C, reply: &C::Reply) -> (String, Vec<u8>) {
-    let format = C::FORMAT;
-    (format!("call/exchange-{name}"), join(format.kind, &format.encode(call), &format.encode_reply(reply)))
-}
-
 struct EncodedReply(Bytes);
 
 /// The value of a sample, and its bytes in the current format.

@@ -6,7 +6,6 @@ mod api;
 mod calls;
 pub mod exchanges;
 pub(crate) mod files;
-mod level_10;
 pub(crate) mod meta;
 pub(crate) mod peers;
 mod records;
@@ -34,32 +33,8 @@ pub struct Sample {
 
 /// Names and bytes of the samples that this version adds. Remove them once `MOSO_WRITE_FORMATS` has written them to the
 /// folder of this version.
-fn added(released: &[Sample]) -> Vec<(&'static str, Vec<u8>)> {
-    // The bytes are spelled out, so that a change of the encoder fails the test.
-    let extended = |name: &str, section: &[u8]| {
-        let sample = released.iter().find(|sample| sample.name == name).expect("the sample was released");
-        [&sample.bytes, section].concat()
-    };
-    let rerun = &extended("command/again-outdated", &[])[1..];
-    let rerun_all =
-        [&[32, 9, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0][..], &(rerun.len() as u32).to_le_bytes(), rerun].concat();
-    let update = |bytes: &[u8]| [&[18][..], &(bytes.len() as u32).to_le_bytes(), bytes].concat();
-    let files = [1, 0, 0, 1, 5, 1, 6, 7, 8, 1, 1, b'A', 1, b'f'];
-    let slices = [1, 0, 0, 1, 2, 3, 1, 4, 1, 0, 0, 1];
-    let commit = [1, 1, 1, 1, 0, 6, 0, 0, 1, 0, 0, 1, 1, 5, 5, 0, 4, 1, 0, 0, 1, 1, 0, 0, 9, 0];
-    let build_request = [0xff, 1, 1, 3, 0, 0, 0, 1, 1, 7];
-    vec![
-        ("command/again-build_request", extended("command/again-outdated", &build_request)),
-        ("record/task-build_request", extended("record/task-redo", &build_request)),
-        ("command/again-all", rerun_all),
-        ("command/retention-delete", vec![33, 14, 0, 0, 0, 1, 0, 3, 1, 7, 20, 1, 8, 30, 1, 0, 1, 40, 0]),
-        ("command/retention-history", vec![33, 4, 0, 0, 0, 1, 1, 5, 9]),
-        ("command/retention-expired", vec![33, 3, 0, 0, 0, 1, 2, 9]),
-        ("command/update-set", vec![18, 5, 0, 0, 0, 1, 14, 1, 0, 3]),
-        ("command/update-fed", update(&[&[1, 15, 1, 2, 3, 4][..], &files, &slices, &commit].concat())),
-        ("command/update-pending_outputs", update(&[1, 16, 7, 1, 2, b'[', b']'])),
-        ("command/update-settled_outputs", update(&[1, 17, 1, 7, 1])),
-    ]
+fn added() -> Vec<(&'static str, Vec<u8>)> {
+    Vec::new()
 }
 
 /// All samples of this version.
@@ -67,11 +42,10 @@ pub fn all() -> &'static [Sample] {
     static ALL: LazyLock<Vec<Sample>> = LazyLock::new(|| {
         let (_, newest) = versions().pop().expect("a version was released");
         let mut samples = read_folder(&newest);
-        let added = added(&samples).into_iter().map(|(name, bytes)| (name.to_owned(), bytes));
-        for (name, bytes) in added.chain(level_10::samples()) {
+        for (name, bytes) in added() {
             if samples.iter().all(|written| written.name != name) {
-                let text = read(&name, &bytes).expect("what was just written can be read").text;
-                samples.push(Sample { name, bytes, text });
+                let text = read(name, &bytes).expect("what was just written can be read").text;
+                samples.push(Sample { name: name.to_owned(), bytes, text });
             }
         }
         samples
