@@ -20,8 +20,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// It doubles this often while no node answers. They may be busy with a crowd of other clients, and giving up early
 /// would only make them repeat the handshakes.
 const CONNECT_DOUBLINGS_MAX: u32 = 2;
-/// A silent connection is probed after this time, and closed if it stays silent for another [`PROBE_TIMEOUT`]. Together
-/// this is less than the shortest lease (15 s).
+/// A silent connection with calls is probed after this time, and closed if it stays silent for another [`PROBE_TIMEOUT`].
+/// Together this is less than the shortest lease (15 s).
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 /// HTTP/2 flow-control window of a stream, bytes: room for a full message. A connection's window holds several.
@@ -91,7 +91,8 @@ fn endpoint(address: &str) -> Result<Endpoint> {
         .max_frame_size(WRITE_BYTES as u32)
         .http2_keep_alive_interval(PROBE_INTERVAL)
         .keep_alive_timeout(PROBE_TIMEOUT)
-        .keep_alive_while_idle(true)
+        // After a few failovers, a worker has an idle connection to every node. Probing these would triple the nodes' load.
+        .keep_alive_while_idle(false)
         .initial_stream_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW))
 }

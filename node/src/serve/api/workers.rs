@@ -172,6 +172,7 @@ impl WorkersApi {
                 format!("this node has reached its limit of {STREAMS_MAX} sessions: connect to another node"),
             )
         })?;
+        connection.iter().for_each(|connection| connection.note_session());
         let seen = self.router.node_state.dispatch.registry().comes(own, worker.clone(), self.now_ms());
         let session = Arc::new(Session {
             api: self.clone(),

@@ -23,6 +23,11 @@ use tonic::transport::server::Connected;
 
 type Turn = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>> + Send>>;
 
+/// A worker without jobs may read this often without a turn, and save up for this long. It closes a connection that does
+/// not answer its probes within seconds, and a new one costs the node far more than the answer.
+const FREE_TURN_EVERY: Duration = Duration::from_secs(2);
+const FREE_TURNS_SAVED: Duration = Duration::from_secs(6);
+
 /// How to tell whether a connection is idle.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Use {
@@ -48,6 +53,8 @@ pub struct Connection {
     quiet_since_ms: AtomicU64,
     /// The connection carries the session of a worker that holds jobs, and need not wait for turns.
     earned: AtomicBool,
+    /// The connection has carried a worker's session.
+    has_session: AtomicBool,
     /// For each call: when the last part of its reply must have been read.
     untaken: Mutex<BTreeMap<u64, Instant>>,
 }
@@ -64,6 +71,7 @@ impl Connection {
             begun: AtomicU64::new(0),
             quiet_since_ms: AtomicU64::new(0),
             earned: AtomicBool::new(false),
+            has_session: AtomicBool::new(false),
             untaken: Mutex::default(),
         })
     }
@@ -78,6 +86,11 @@ impl Connection {
         if !self.earned.load(Relaxed) {
             self.earned.store(true, Relaxed);
         }
+    }
+
+    /// Gives the connection a few free turns, because a worker has opened its session.
+    pub fn note_session(&self) {
+        self.has_session.store(true, Relaxed);
     }
 
     /// See [`ConnectionPermit::exempt_from_address_limit`].
@@ -145,6 +158,8 @@ pub struct Guarded<IO> {
     /// Bytes that may be read before the next turn.
     credit: usize,
     turn: Option<Turn>,
+    /// The free turns up to this time are used.
+    free_until: Instant,
     ended: bool,
 }
 
@@ -157,7 +172,8 @@ impl<IO> Guarded<IO> {
         let look = Box::pin(tokio::time::sleep_until(Instant::now() + CONNECTION_CHECK.min(CALL_BEGIN_MAX)));
         let permit = Arc::new(permit);
         connection.permit.get_or_init(|| Arc::downgrade(&permit));
-        Guarded { io, connection, _permit: permit, look, stuck: None, credit: 0, turn: None, ended: false }
+        let free_until = connection.opened;
+        Guarded { io, connection, _permit: permit, look, stuck: None, credit: 0, turn: None, free_until, ended: false }
     }
 
     /// Fails if the connection must be closed. Does nothing until the next check is due.
@@ -180,16 +196,22 @@ impl<IO> Guarded<IO> {
         if self.ended { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
     }
 
+    fn needs_turn(&self) -> bool {
+        self.credit == 0 && !self.connection.earned.load(Relaxed) && self.connection.gate.pace.is_behind()
+    }
+
+    fn has_free_turn(&self) -> bool {
+        self.connection.has_session.load(Relaxed) && self.free_until <= Instant::now() + FREE_TURNS_SAVED
+    }
+
     /// Whether the connection may read now. If not, it is woken when it may.
     fn may_read(&mut self, context: &mut Context<'_>) -> bool {
-        let pace = &self.connection.gate.pace;
-        if self.turn.is_none() {
-            if self.credit > 0 || self.connection.earned.load(Relaxed) || !pace.is_behind() {
-                return true;
-            }
-            self.turn = Some(Box::pin(pace.turns().acquire_owned()));
+        // A connection may have become exempt while it waited, because it also asks for a turn when it only writes.
+        if self.turn.is_none() && !self.needs_turn() || self.connection.earned.load(Relaxed) || self.has_free_turn() {
+            self.turn = None;
+            return true;
         }
-        let Some(turn) = &mut self.turn else { return true };
+        let turn = self.turn.get_or_insert_with(|| Box::pin(self.connection.gate.pace.turns().acquire_owned()));
         let Poll::Ready(turn) = turn.as_mut().poll(context) else { return false };
         if let Ok(turn) = turn {
             turn.forget();
@@ -236,6 +258,11 @@ impl<IO: AsyncRead + Unpin> AsyncRead for Guarded<IO> {
         match &read {
             Poll::Ready(_) => {
                 let bytes = buf.filled().len() - before;
+                // Only a read that finds data uses up a free turn.
+                if self.needs_turn() && self.has_free_turn() {
+                    (self.free_until, self.credit) =
+                        (self.free_until.max(Instant::now()) + FREE_TURN_EVERY, TURN_BYTES);
+                }
                 self.credit = self.credit.saturating_sub(bytes);
                 if self.connection.kind == Use::Pages && bytes > 0 {
                     self.connection.touch();
@@ -343,6 +370,27 @@ mod tests {
         assert_eq!(after(&connection, 15 * SECOND), None, "Prometheus asks every 15 s");
         assert_eq!(after(&connection, PAGE_CONNECTION_IDLE_MAX - SECOND), None);
         assert_eq!(after(&connection, PAGE_CONNECTION_IDLE_MAX), Some(Reason::Idle));
+    }
+
+    #[tokio::test]
+    async fn while_the_node_is_behind_a_worker_without_jobs_has_turns_for_its_probes() {
+        let gate = Gate::new(1 << 20);
+        let limiter = Arc::new(ConnectionLimiter::new(gate.clone(), 10, 10));
+        let connection = Connection::new(gate.clone(), Use::Calls, NOBODY);
+        let (near, mut far) = duplex(1 << 10);
+        let mut guarded = Guarded::new(near, connection.clone(), limiter.enter(None).unwrap());
+        gate.pace.begin_turns();
+        let mut is_read = |guarded: &mut Guarded<_>| {
+            futures::FutureExt::now_or_never(far.write_all(b"ping")).unwrap().unwrap();
+            let mut read = || futures::FutureExt::now_or_never(guarded.read(&mut [0; 64])).is_some();
+            [read(), read(), read()][0]
+        };
+        assert!(!is_read(&mut guarded));
+        connection.note_session();
+        assert!((0..4).all(|_| is_read(&mut guarded)));
+        assert!(!(0..20).all(|_| is_read(&mut guarded)), "a flood still waits");
+        guarded.free_until -= FREE_TURN_EVERY;
+        assert!(is_read(&mut guarded));
     }
 
     #[tokio::test]
