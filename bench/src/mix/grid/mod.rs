@@ -126,7 +126,7 @@ impl Load for Grid {
 
     async fn finish(&self) {
         eprintln!("ending the remaining {} jobs", self.shared.tally().live);
-        self.slots.finish.send_replace(true);
+        self.slots.finish_all().await;
         self.shared.await_all_jobs().await;
     }
 }

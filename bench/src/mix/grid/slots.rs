@@ -14,22 +14,37 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::sync::watch;
 
+/// At the end of a run, this many workers finish their jobs at a time. All workers share one thread, which would miss
+/// their heartbeats if all their jobs ended at once.
+const FINISHING_MAX: usize = 25;
+/// A worker that has started no job for this long has finished.
+const FINISHED_AFTER: Duration = Duration::from_secs(1);
+const POLL: Duration = Duration::from_millis(50);
+
+#[derive(Default)]
+struct WorkerSlots {
+    /// Since when they have been free. Jobs are always waiting, so that is when one was due.
+    free_since: Mutex<VecDeque<Duration>>,
+    /// Once this is true, its jobs end at once.
+    finish: watch::Sender<bool>,
+    last_start: Mutex<Duration>,
+}
+
 pub struct Slots {
     shared: Arc<Shared>,
     /// Jobs only make progress while this is true.
     pub has_load: watch::Sender<bool>,
-    /// Once this is true, jobs end at once.
+    /// Whether the remaining jobs are being ended.
     pub finish: watch::Sender<bool>,
     busy: AtomicU64,
-    /// For each worker, since when its slots have been free. Jobs are always waiting, so that is when one was due.
-    free_since: Vec<Mutex<VecDeque<Duration>>>,
+    workers: Vec<WorkerSlots>,
 }
 
 impl Slots {
     pub fn new(shared: Arc<Shared>) -> Arc<Slots> {
-        let free_since = (0..shared.plan.mix.workers).map(|_| Mutex::default()).collect();
+        let workers = (0..shared.plan.mix.workers).map(|_| WorkerSlots::default()).collect();
         let (has_load, finish, busy) = Default::default();
-        Arc::new(Slots { shared, has_load, finish, busy, free_since })
+        Arc::new(Slots { shared, has_load, finish, busy, workers })
     }
 
     pub fn idle(&self) -> u64 {
@@ -44,21 +59,35 @@ impl Slots {
         let _ = has_load.wait_for(|has_load| *has_load).await;
     }
 
+    /// Lets one worker after another end its jobs at once, and all that it gets from then on.
+    pub async fn finish_all(&self) {
+        self.finish.send_replace(true);
+        let is_busy = |worker: &&WorkerSlots| self.shared.now() < *worker.last_start.lock() + FINISHED_AFTER;
+        for (number, worker) in self.workers.iter().enumerate() {
+            while self.workers[..number].iter().filter(is_busy).count() >= FINISHING_MAX {
+                tokio::time::sleep(POLL).await;
+            }
+            *worker.last_start.lock() = self.shared.now();
+            worker.finish.send_replace(true);
+        }
+    }
+
     pub async fn run(self: Arc<Self>, worker: usize, job: Job) -> JobOutcome {
-        let shared = &self.shared;
-        if let Some(due) = self.free_since[worker].lock().pop_front() {
+        let (shared, worker) = (&self.shared, &self.workers[worker]);
+        *worker.last_start.lock() = shared.now();
+        if let Some(due) = worker.free_since.lock().pop_front() {
             shared.starts.started(due, shared.now());
         }
         self.busy.fetch_add(1, Relaxed);
-        let outcome = self.attempt(&job).await;
+        let outcome = self.attempt(&job, &worker.finish).await;
         self.busy.fetch_sub(1, Relaxed);
         let now = shared.now();
         shared.starts.expect(now);
-        self.free_since[worker].lock().push_back(now);
+        worker.free_since.lock().push_back(now);
         outcome
     }
 
-    async fn attempt(&self, job: &Job) -> JobOutcome {
+    async fn attempt(&self, job: &Job, finish: &watch::Sender<bool>) -> JobOutcome {
         let (shared, plan) = (&self.shared, &self.shared.plan);
         let is_intact = |task: &TaskPlan| task.body(plan, &shared.noise, job.index) == job.body;
         let Some(task) = TaskPlan::of_body(plan, &job.body).filter(is_intact) else {
@@ -68,7 +97,7 @@ impl Slots {
         let key = (task.number, job.index);
         let attempt = shared.record.lock().start(key, job.id, task.killed_after.is_some());
         let usage = Usage::of(plan, key, attempt.unwrap_or_default().runs);
-        let stop = occupy(job, &self.finish, self.spend(usage.duration)).await;
+        let stop = occupy(job, finish, self.spend(usage.duration)).await;
         let end = match attempt.unwrap_or_default().end(task.fate(plan, job.index)) {
             _ if stop.is_some() => End::Stopped,
             End::Failed if task.is_retried => End::FailedUntilRetry,

@@ -29,6 +29,9 @@ use workers::Workers;
 
 /// Enough tasks to reach every shard.
 const TASKS_MAX: u64 = 256;
+/// Maximum jobs that are submitted but not running. A thousand workers share one thread, which would miss their
+/// heartbeats if all their jobs arrived at once.
+const STARTING_MAX: u64 = 30_000;
 const POLL: Duration = Duration::from_secs(1);
 /// How long the workers get to spread after a restart.
 const SPREAD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -163,19 +166,24 @@ impl Trial<'_> {
         self.workers.set_finish(false).await?;
         let (jobs, task, parts) =
             (self.slots(), self.workers.task(&self.queue), TASKS_MAX.min(self.args.workers.into()));
-        let mut tasks = Vec::new();
+        let (mut tasks, mut submitted) = (Vec::new(), 0);
         for part in 0..parts {
             let size = (jobs + part) / parts;
             tasks.push(self.user.submit(Submission::new(task.clone()).array(size as u32)).await?.task_id);
+            submitted += size;
+            self.await_running(submitted.saturating_sub(STARTING_MAX)).await?;
         }
         self.report.jobs += jobs;
-        wait_for(jobs, "jobs are running", self.patience, async || Ok(self.workers.counts(None).await?.running))
-            .await?;
+        self.await_running(jobs).await?;
         say(
             self.began,
             &format!("{jobs} jobs are running at once; workers by node: {:?}", self.workers_by_node().await?),
         );
         Ok(tasks)
+    }
+
+    async fn await_running(&mut self, jobs: u64) -> Result<()> {
+        wait_for(jobs, "jobs are running", self.patience, async || Ok(self.workers.counts(None).await?.running)).await
     }
 
     async fn recover(&mut self, name: String) -> Result<()> {
@@ -229,8 +237,14 @@ impl Trial<'_> {
     }
 
     async fn finish(&mut self, tasks: &[u64]) -> Result<()> {
-        self.workers.set_finish(true).await?;
         let count = async || Count::of_tasks(&self.user, tasks).await;
+        // The processes take turns for the same reason for which the jobs start in steps.
+        let (mut host, mut ended) = (0, 0);
+        while let Some(jobs) = self.workers.finish_host(host).await? {
+            (host, ended) = (host + 1, ended + jobs);
+            wait_for(ended, "jobs have ended", self.patience, async || Ok(count().await?.ended())).await?;
+        }
+        self.workers.set_finish(true).await?;
         wait_for(self.slots(), "jobs have ended", self.patience, async || Ok(count().await?.ended())).await?;
         self.report.finished += count().await?.of(JobState::Finished);
         Ok(())

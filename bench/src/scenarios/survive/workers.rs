@@ -86,6 +86,14 @@ impl Workers {
         Ok(())
     }
 
+    /// Lets the jobs of one child process finish, and returns their number. `None`: there is no such process.
+    pub async fn finish_host(&mut self, number: usize) -> Result<Option<u64>> {
+        let Workers::Hosts(hosts) = self else { return Ok(None) };
+        let Some(host) = hosts.get_mut(number) else { return Ok(None) };
+        let running = host.ask(Request::Count { confirmed_within: None }).await?.running;
+        host.ask(Request::Finish(true)).await.map(|_| Some(running))
+    }
+
     pub async fn counts(&mut self, confirmed_since: Option<Instant>) -> Result<Counts> {
         match self {
             Workers::Hosts(hosts) => {
