@@ -31,10 +31,19 @@ def output(*command: str) -> str:
     return subprocess.run(command, cwd=CHECKOUT, check=True, stdout=subprocess.PIPE, text=True).stdout.strip()
 
 
-def describe_setup() -> dict[str, Any]:
+def committed_head() -> str:
     changed = output("git", "status", "--porcelain", "--", ".", ":!*.md", ":!bench/results/*.json", ":!bench/results/*.svg")
     if changed:
         sys.exit(f"results must name their commit, so commit these changes first:\n{changed}")
+    return output("git", "rev-parse", "--short=8", "HEAD")
+
+
+def refuse_node_settings() -> None:
+    if variables := [name for name in os.environ if name.startswith("MOSO_NODE")]:
+        sys.exit(f"unset {', '.join(variables)}: published results must come from the default node")
+
+
+def describe_machine() -> dict[str, Any]:
     processor = re.search(r"model name\s*: (.*)", Path("/proc/cpuinfo").read_text())
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") / 2**30
     disk = output("findmnt", "--noheadings", "--output", "FSTYPE", "--target", tempfile.gettempdir()).split()[-1]
@@ -42,24 +51,28 @@ def describe_setup() -> dict[str, Any]:
         sys.exit(f"{tempfile.gettempdir()} is in memory, where syncs cost nothing: set TMPDIR to a directory on a disk")
     cores = f"{len(os.sched_getaffinity(0))} cores ({processor[1] if processor else platform.machine()})"
     return {
-        "commit": output("git", "rev-parse", "--short=8", "HEAD"),
         "date": time.strftime("%Y-%m-%d"),
         "machine": f"{cores}, {memory:.0f} GiB of memory, {disk}, Linux {platform.release().split('-')[0]}",
     }
 
 
-def bench(programs: Path, arguments: list[str]) -> tuple[int, Any]:
-    """Returns the exit status, and the report without its bulk and the details of this machine."""
-    print(f"== moso-bench {shlex.join(arguments)}", flush=True)
+def read_report(path: Path) -> Any:
+    """Leaves out its bulk and the details of this machine. A run that ends with an error has no report."""
     omitted = {"setup", "options", "histograms", "samples"}
-    with tempfile.NamedTemporaryFile("r") as file:
-        report = [] if "--sweep" in arguments else ["--json", file.name]
-        status = subprocess.call([programs / "moso-bench", *arguments, *report])
-        return status, json.loads(file.read() or "{}", object_pairs_hook=lambda pairs: {k: v for k, v in pairs if k not in omitted})
+    text = path.read_text() if path.exists() else ""
+    return json.loads(text or "{}", object_pairs_hook=lambda pairs: {k: v for k, v in pairs if k not in omitted})
+
+
+def bench(programs: Path, arguments: list[str]) -> tuple[int, Any]:
+    """Returns the exit status and the report."""
+    print(f"== moso-bench {shlex.join(arguments)}", flush=True)
+    with tempfile.NamedTemporaryFile() as file:
+        return subprocess.call([programs / "moso-bench", *arguments, "--json", file.name]), read_report(Path(file.name))
 
 
 def measure_figures() -> None:
-    figures = describe_setup() | {"compiler": " ".join(output("rustc", "--version").split()[:2])}
+    refuse_node_settings()
+    figures = {"commit": committed_head(), **describe_machine(), "compiler": " ".join(output("rustc", "--version").split()[:2])}
     output("ops/setup", "--build-only")
     # Built together, the node would get tokio's `test-util` from `peers`, which slows down its clock.
     output("cargo", "build", "--locked", "--release", "-p", "moso-node")
@@ -79,28 +92,9 @@ def measure_figures() -> None:
     store(HERE / "figures.json", figures, started)
 
 
-def run_proof(name: str, programs: str, *arguments: str) -> None:
-    if not re.fullmatch(r"[a-z0-9-]+", name):
-        sys.exit(f"the name {name!r} may have only lowercase letters, digits and hyphens")
-    if not Path(programs, "COMMIT").is_file():
-        sys.exit(f"write the commit from which these programs were built to {programs}/COMMIT")
-    setup = describe_setup() | {"commit": Path(programs, "COMMIT").read_text().strip()[:8]}
-    started, path = time.monotonic(), HERE / f"proof-{name}.json"
-    path.with_suffix(".svg").unlink(missing_ok=True)
-    chart = ["--svg", str(path.with_suffix(".svg"))] if "soak" in arguments else []
-    status, report = bench(Path(programs).resolve(), [*arguments, *chart])
-    store(path, setup | {"arguments": shlex.join(arguments), "passed": status == 0, "report": report}, started)
-    sys.exit(status)
-
-
 def store(path: Path, record: dict[str, Any], started: float) -> None:
     path.write_text(json.dumps(record | {"minutes": round((time.monotonic() - started) / 60)}, ensure_ascii=False) + "\n")
 
 
 if __name__ == "__main__":
-    if variables := [name for name in os.environ if name.startswith("MOSO_NODE")]:
-        sys.exit(f"unset {', '.join(variables)}: published results must come from the default node")
-    if sys.argv[1:]:
-        run_proof(*sys.argv[1:])
-    else:
-        measure_figures()
+    measure_figures()

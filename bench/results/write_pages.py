@@ -5,12 +5,14 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterable, Sequence
+from itertools import pairwise
 from pathlib import Path
 from statistics import median
 from typing import Any
 
 import matplotlib
 from matplotlib.figure import Figure
+from prove import PREVIOUS_RELEASE, RUNS
 
 HERE = Path(__file__).resolve().parent
 MOSO = "moso, production setup"
@@ -49,6 +51,10 @@ def chart(name: str, title: str, panels: dict[str, dict[str, list[float]]]) -> s
             axes.plot([min(values), max(values)], [label] * 2, color="black", marker="|", linewidth=1)
         axes.set_title(f"{heading}, jobs/s", loc="left", fontsize=10)
         axes.spines[["top", "right"]].set_visible(False)
+    return save(figure, name, title)
+
+
+def save(figure: Figure, name: str, title: str) -> str:
     with matplotlib.rc_context({"svg.hashsalt": name, "svg.fonttype": "none"}):
         figure.savefig(HERE / f"{name}.svg", metadata={"Date": None, "Creator": None})
     return f"![{title}](../results/{name}.svg)"
@@ -110,15 +116,59 @@ def scaling(run: Any) -> list[str]:
     ]
 
 
+def course(name: str, readings: Any) -> str:
+    """Draws how a soak went, with its incidents and restarts shaded."""
+    # The last interval may be too short for a rate.
+    intervals = list(pairwise(readings[:-1]))
+    ended = [to["ended"] - start["ended"] for start, to in intervals]
+    lines = {
+        "Ended jobs/s": [jobs / (to["seconds"] - start["seconds"]) for jobs, (start, to) in zip(ended, intervals, strict=True)],
+        "Waiting jobs": [to["waiting"] for _, to in intervals],
+        "Memory of all nodes, MiB": [to["memory_bytes"] / 2**20 for _, to in intervals],
+    }
+    figure = Figure(figsize=(7.5, 4.2), layout="constrained")
+    for axes, (heading, values) in zip(figure.subplots(len(lines), sharex=True, squeeze=False).flat, lines.items(), strict=True):
+        axes.plot([to["seconds"] / 60 for _, to in intervals], values, color="#3b8a4e")
+        for start, to in intervals:
+            if to["has_incident"]:
+                axes.axvspan(start["seconds"] / 60, to["seconds"] / 60, color="#e3e6e9", linewidth=0)
+        axes.set_title(heading, loc="left", fontsize=10)
+        axes.set_ylim(bottom=0)
+        axes.yaxis.set_major_formatter("{x:,.0f}")
+        axes.spines[["top", "right"]].set_visible(False)
+    figure.supxlabel("Minutes; incidents and killed nodes are shaded", fontsize=9)
+    return save(figure, f"proof-{name}", f"The course of the {name} run")
+
+
+def finding(report: Any) -> str:
+    if "trials" in report:
+        return f"At most {report['jobs_per_s'] or 0:,.0f} jobs/s"
+    if "growth" in report.get("checks", ()):
+        trends = (trend for trend in report["trends"] if trend["earlier"] and trend["later"])
+        return "; ".join("{name}: {earlier:,.0f} on the third day, {later:,.0f} on the last".format(**trend) for trend in trends)
+    if "readings" in report:
+        running = f", at least {report['running_min']:,} running outside incidents" if report["running_min"] else ""
+        return f"{report['counts']['ended']:,} jobs ended{running}, {report['nodes_killed']} nodes killed"
+    if "steps" in report:
+        return f"{report['interrupted']:,} of {report['jobs']:,} jobs interrupted"
+    if "cycles" in report:
+        return f"Disks filled and emptied {len(report['cycles'])} times"
+    return f"{len(report['each_fault'])} faults" if "each_fault" in report else "No report"
+
+
 def proofs() -> list[str]:
-    rows, charts = [], []
-    for path in sorted(HERE.glob("proof-*.json")):
-        proof = json.loads(path.read_text())
-        result = f"[{'Passed' if proof['passed'] else 'Failed'}](../results/{path.name})"
-        rows.append([f"`{proof['arguments']}`", "`{commit}` on {date}; {machine}".format(**proof), str(proof["minutes"]), result])
-        if path.with_suffix(".svg").exists():
-            charts.append(f"![{path.stem}](../results/{path.stem}.svg)")
-    return ["## Long runs", table(["Arguments of `moso-bench`", "Commit and machine", "Minutes", "Report"], rows), *charts] if rows else []
+    found = {name: json.loads(path.read_text()) for name in RUNS if (path := HERE / f"proof-{name}.json").exists()}
+    if not found:
+        return []
+    rows = []
+    for name, proof in found.items():
+        verdict = f"[{'Passed' if proof['passed'] else '**Failed**'}](../results/proof-{name}.json)"
+        rows.append([f"`{proof['arguments']}`", f"`{proof['commit']}`", str(proof["minutes"]), f"{verdict}. {finding(proof['report'])}"])
+    machines = " or ".join(sorted({proof["machine"] for proof in found.values()}))
+    introduction = f"[`bench/prove`](method.md#long-runs) made these runs with the packaged programs, as an ordinary user, on {machines}."
+    introduction += f" `OLD` is the node of `{PREVIOUS_RELEASE}`."
+    charts = [course(name, found[name]["report"]["readings"]) for name in ["service"] if found.get(name, {}).get("passed")]
+    return ["## Long runs", introduction, table(["Arguments of `moso-bench`", "Commit", "Minutes", "Result"], rows), *charts]
 
 
 def main() -> None:

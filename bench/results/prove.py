@@ -1,0 +1,180 @@
+"""Runs the steps of `bench/prove`. The programs and logs are kept in `target/proof`, and the reports in this directory."""
+
+from __future__ import annotations
+
+import json
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from measure import CHECKOUT, HERE, committed_head, describe_machine, output, read_report, refuse_node_settings, store
+
+PREVIOUS_RELEASE = "34c29726"
+WORK = CHECKOUT / "target/proof"
+OLD_NODE = WORK / "previous/moso-node"
+RUN_MINUTES_MAX = 70
+GRID_RUNNING_MIN = 200_000
+
+
+@dataclass(frozen=True)
+class Run:
+    """Arguments of `moso-bench --production`. RATE is half of the highest rate that the run `rate_of` has found."""
+
+    arguments: str
+    long: str
+    short: str
+    rate_of: str = ""
+    needs: tuple[str, ...] = ()
+    # In a user namespace, an ordinary user may mount small disks.
+    mounts: bool = False
+
+
+def workload_runs(name: str, mix: str = "") -> dict[str, Run]:
+    load, rate = f"--workload {name} {mix}", f"{name}-rate"
+    soak = f"soak {load} --rate RATE"
+    return {
+        rate: Run(f"capacity {load} --rate 1000", "--seconds 60 --trials 6", "--seconds 20 --trials 2"),
+        name: Run(soak, "--minutes 60 --kill-every 10m", "--minutes 6 --kill-every 1m", rate),
+        f"{name}-days": Run(soak, "--minutes 30 --day 5m", "--minutes 9 --day 2m", rate, ("faketime",)),
+    }
+
+
+RUNS = {
+    **workload_runs("service"),
+    # Some slots always wait for their next job, and 200,000 jobs must be running all the same.
+    **workload_runs("grid", "--mix workers=2040"),
+    "survive": Run(
+        "survive --slots 100 --faults kill,hang,outage --upgrade-from OLD",
+        "--workers 10000 --hold 70s --outage 5m",
+        "--workers 1000 --hold 20s --outage 70s",
+    ),
+    "repairs": Run("chaos --repairs", "--minutes 30", "--minutes 4", needs=("faketime", "strace"), mounts=True),
+    "small-disks": Run("chaos --small-disks 1536,1664,1792 --bound 5m", "--minutes 30", "--minutes 1", mounts=True),
+}
+
+
+def build_previous_node() -> None:
+    source = OLD_NODE.parent / "source"
+    source.mkdir(parents=True, exist_ok=True)
+    archive = subprocess.run(["git", "archive", PREVIOUS_RELEASE], cwd=CHECKOUT, check=True, stdout=subprocess.PIPE).stdout
+    subprocess.run(["tar", "-x"], cwd=source, check=True, input=archive)
+    # That release has the same version of RocksDB.
+    env = os.environ | {"ROCKSDB_LIB_DIR": output("ops/rocksdb", "--optimised", "--print"), "ROCKSDB_STATIC": "1"}
+    build = ["cargo", "build", "--locked", "--release", "--target-dir", "target", "-p", "moso-node"]
+    subprocess.run(build, cwd=source, check=True, env=env)
+    (source / "target/release/moso-node").replace(OLD_NODE)
+    shutil.rmtree(source)
+
+
+def make_packages() -> None:
+    commit, packages = committed_head(), WORK / "packages"
+    (WORK / "COMMIT").unlink(missing_ok=True)
+    shutil.rmtree(packages, ignore_errors=True)
+    subprocess.run(["ops/package", "--to", packages], cwd=CHECKOUT, check=True)
+    if output("git", "diff", "--name-only", commit, "--", "*.rs", "Cargo.*"):
+        sys.exit(f"the source has changed since {commit} during the build: make the packages again")
+    (archive,) = packages.glob("moso-*-linux-*.tar.gz")
+    programs = f"{archive.name.removesuffix('.tar.gz')}/bin"
+    subprocess.run(["tar", "-xzf", archive, "--strip-components=1", programs], cwd=WORK, check=True)
+    (WORK / "COMMIT").write_text(commit)
+
+
+@dataclass(frozen=True)
+class Proof:
+    programs: Path
+    reports: Path
+    is_short: bool
+
+    def commit(self) -> str:
+        return "" if self.is_short or not (WORK / "COMMIT").exists() else (WORK / "COMMIT").read_text()
+
+    def path(self, name: str) -> Path:
+        return self.reports / f"proof-{name}.json"
+
+    def record(self, name: str) -> Any:
+        return json.loads(self.path(name).read_text()) if self.path(name).exists() else {}
+
+    def has_passed(self, name: str) -> bool:
+        if name not in RUNS:
+            return (OLD_NODE if name == "previous" else WORK / "COMMIT").exists()
+        record = self.record(name)
+        return bool(record.get("passed")) and record["commit"] == self.commit()
+
+    def arguments(self, run: Run) -> list[str]:
+        line = f"{run.arguments} {run.short if self.is_short else run.long} --production"
+        if run.rate_of:
+            if not self.record(run.rate_of).get("passed"):
+                sys.exit(f"this run needs the highest rate: run {run.rate_of} first")
+            line = line.replace("RATE", str(round(self.record(run.rate_of)["report"]["jobs_per_s"] / 2)))
+        return line.split()
+
+    def run(self, name: str) -> bool:
+        run, arguments = RUNS[name], self.arguments(RUNS[name])
+        if not (self.programs / "moso-bench").exists() or not (self.is_short or self.commit()):
+            sys.exit(f"{self.programs} has no programs: " + ("build them" if self.is_short else "run the step packages"))
+        if "OLD" in arguments and not OLD_NODE.exists():
+            build_previous_node()
+        for need in run.needs:
+            output("tests/suite/need", need)
+        setup, started = describe_machine() | {"commit": self.commit()}, time.monotonic()
+        log = WORK / f"{'short-' if self.is_short else ''}{name}.log"
+        print(f"== {name}: moso-bench {shlex.join(arguments)}", flush=True)
+        with tempfile.TemporaryDirectory() as scratch:
+            # The run belongs to another user if this one is root.
+            os.chmod(scratch, 0o1777)
+            report = Path(scratch, "report.json")
+            command: list[str | Path] = [CHECKOUT / "tests/suite/unprivileged", "env", f"TMPDIR={scratch}", "timeout", "--foreground"]
+            command += [f"{RUN_MINUTES_MAX}m", *(["unshare", "-rm"] if run.mounts else []), self.programs / "moso-bench"]
+            status = run_logged([*command, *(OLD_NODE if word == "OLD" else word for word in arguments), "--json", report], log)
+            found = read_report(report)
+        passed = status == 0 and (name != "grid" or found["running_min"] >= GRID_RUNNING_MIN)
+        store(self.path(name), setup | {"arguments": shlex.join(arguments), "passed": passed, "report": found}, started)
+        return passed
+
+
+def run_logged(command: Sequence[str | Path], log: Path) -> int:
+    with subprocess.Popen(command, cwd=CHECKOUT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
+        subprocess.run(["tee", log], stdin=process.stdout, check=True)
+    return process.returncode
+
+
+def main(arguments: list[str]) -> None:
+    builds = {"previous": build_previous_node, "packages": make_packages}
+    proof, steps = Proof(WORK / "bin", HERE, is_short=False), [*builds, *RUNS]
+    if arguments == ["--list"]:
+        print("\n".join(f"{name:14}{'passed' if proof.has_passed(name) else 'to do'}" for name in steps))
+        return
+    if arguments[:1] == ["--short"] and len(arguments) > 1:
+        proof, steps = Proof(Path(arguments[1]).resolve(), WORK / "short", is_short=True), [*RUNS]
+        arguments = arguments[2:] or steps
+    if unknown := [name for name in arguments if name not in steps]:
+        sys.exit(f"there is no step {unknown[0]!r}: use {', '.join(steps)}, or see --help")
+    refuse_node_settings()
+    os.umask(0o022)
+    (WORK / "short").mkdir(parents=True, exist_ok=True)
+    failed = []
+    for name in arguments or (name for name in steps if not proof.has_passed(name)):
+        if name in builds:
+            builds[name]()
+            continue
+        if not proof.run(name):
+            failed.append(name)
+        if not proof.is_short:
+            output("bench/publish", "pages")
+    if failed:
+        sys.exit(f"failed: {', '.join(failed)}; the logs are in {WORK}")
+
+
+if __name__ == "__main__":
+    try:
+        main(sys.argv[1:])
+    except subprocess.CalledProcessError as error:
+        sys.exit(f"{shlex.join(map(str, error.cmd))} ended with status {error.returncode}")
