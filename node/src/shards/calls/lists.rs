@@ -21,6 +21,7 @@ pub trait View: prost::Message + Clone + Default + 'static {
 
     fn id(&self) -> u64;
     fn created_ms(&self) -> u64;
+    fn ended_ms(&self) -> u64;
 }
 
 impl View for v1::JobView {
@@ -33,6 +34,10 @@ impl View for v1::JobView {
     fn created_ms(&self) -> u64 {
         self.created_ms
     }
+
+    fn ended_ms(&self) -> u64 {
+        self.ended_ms
+    }
 }
 
 impl View for v1::TaskView {
@@ -44,6 +49,10 @@ impl View for v1::TaskView {
 
     fn created_ms(&self) -> u64 {
         self.created_ms
+    }
+
+    fn ended_ms(&self) -> u64 {
+        self.ended_ms
     }
 }
 

@@ -95,6 +95,12 @@ impl Filter {
         !(self.by_id || self.state(JobState::Finished) && self.task_state(TaskState::Done))
     }
 
+    /// Whether it names states, and only those in which jobs or tasks have ended.
+    pub fn wants_only_ended(&self) -> bool {
+        !self.states.is_empty() && self.states.iter().all(|state| state.is_final())
+            || !TaskState::LIVE.into_iter().any(|state| self.task_state(state))
+    }
+
     fn task_state(&self, state: TaskState) -> bool {
         self.task_states.is_empty() || self.task_states.iter().any(|name| name == state.name())
     }
