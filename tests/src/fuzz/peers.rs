@@ -18,7 +18,7 @@ use moso_store::disk::{Disk, Limits};
 use std::sync::{Arc, LazyLock};
 
 /// Kinds of bodies; the first byte of an input chooses one.
-pub(super) const BODIES: [&str; 30] = [
+pub(super) const BODIES: [&str; 32] = [
     "lease",
     "heartbeat",
     "heartbeat_answer",
@@ -49,6 +49,8 @@ pub(super) const BODIES: [&str; 30] = [
     "snapshot_chunk",
     "snapshot_done",
     "exchange",
+    "lease_parts",
+    "lease_answers",
 ];
 const SHARDS: u16 = 4;
 

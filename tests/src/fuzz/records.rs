@@ -8,7 +8,7 @@ use moso_queue::machine::check;
 use moso_queue::records::command::{Command, EntryBuilder, read_entry};
 use moso_queue::{Effects, Machine};
 
-pub(super) const KINDS: [&str; 18] = [
+pub(super) const KINDS: [&str; 25] = [
     "job",
     "task",
     "class",
@@ -27,6 +27,13 @@ pub(super) const KINDS: [&str; 18] = [
     "schedule",
     "remade",
     "slice",
+    "retention",
+    "input_file",
+    "job_slice",
+    "pending_outputs",
+    "index_group",
+    "index_entry",
+    "index_total",
 ];
 
 /// Reads the bytes as the sample `name`. Each value has one encoding.
