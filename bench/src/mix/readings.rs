@@ -1,6 +1,6 @@
 //! Reads what the nodes and this process have used.
 
-use super::shared::Shared;
+use super::record::Tally;
 use crate::harness::cluster::metrics::Metrics;
 use crate::harness::cluster::{Target, bytes_in};
 use crate::harness::http::Connector;
@@ -110,8 +110,8 @@ impl Probe {
     }
 
     /// Leaves the times and incidents to the caller.
-    pub async fn read(&self, target: &Target, shared: &Shared) -> Result<Reading> {
-        let (killed, tally) = (self.killed.read().await, shared.tally());
+    pub async fn read(&self, target: &Target, tally: Tally) -> Result<Reading> {
+        let killed = self.killed.read().await;
         let nodes_cpu_s =
             (target.cpu_time().await? + killed.iter().map(|killed| killed.cpu).sum::<Duration>()).as_secs_f64();
         let clients_cpu_s = Duration::from(ClockId::CLOCK_PROCESS_CPUTIME_ID.now()?).as_secs_f64();

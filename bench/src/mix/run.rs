@@ -87,7 +87,7 @@ async fn measure<L: Load>(shared: &Arc<Shared>, target: &Target) -> Result<Repor
     let empty = operator.probe.files();
     let load = L::start(shared.clone(), &*target.local().await?, &client, queues).await?;
 
-    let mut readings = vec![operator.probe.read(target, shared).await?];
+    let mut readings = vec![operator.probe.read(target, shared.tally()).await?];
     let threads = Threads::watch();
     shared.begin();
     tokio::select! {
@@ -140,7 +140,7 @@ async fn read(shared: &Shared, target: &Target, operator: &Operator) -> Result<R
         drop(operator.probe.killed.read().await);
         let (now, ahead) = (shared.now(), shared.days.as_deref().map_or(Duration::ZERO, Days::ahead));
         let operator_ms = operator.latest_round.lock().as_secs_f64() * 1e3;
-        let reading = operator.probe.read(target, shared).await?;
+        let reading = operator.probe.read(target, shared.tally()).await?;
         Ok(Reading { seconds: now.as_secs_f64(), days: (now + ahead).div_duration_f64(DAY), operator_ms, ..reading })
     };
     eventually(shared.patience, read).await
