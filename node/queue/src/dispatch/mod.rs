@@ -18,13 +18,13 @@ pub mod query;
 pub mod quotas;
 pub mod ready;
 pub mod reservation;
-pub mod returns;
 pub mod sessions;
 pub mod share;
 pub mod spread;
 mod sync;
 pub mod usage;
 pub mod view;
+pub mod withheld;
 
 use crate::records::class::{ClassId, ClassKey};
 use crate::records::plan::Rank;

@@ -9,6 +9,7 @@ mod fixtures;
 pub mod leases;
 pub mod ready_jobs;
 pub mod rerun;
+pub mod returns;
 pub mod rights;
 pub mod schedules;
 pub mod select;

@@ -15,7 +15,7 @@ pub(crate) mod sync {
     pub(crate) use shuttle::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering, fence};
 }
 
-use moso_queue::dispatch::returns;
+use moso_queue::dispatch::withheld;
 use moso_queue::records::plan::Rank;
 use moso_queue::{ClassId, ClassKey};
 

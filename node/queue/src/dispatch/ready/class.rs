@@ -1,7 +1,7 @@
 //! The classes of the index, grouped by priority and share.
 
-use super::super::returns::Withheld;
 use super::super::sync::{ArcSwap, AtomicI64, AtomicU64, Ordering, SkipMap};
+use super::super::withheld::Withheld;
 use super::super::{ClassId, ClassKey};
 use super::line::{Head, Line};
 use std::cmp::Reverse;

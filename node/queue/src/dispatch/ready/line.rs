@@ -10,8 +10,8 @@
 //! because the writer inserts a new place whenever it adds jobs to an empty task.
 
 use super::super::Rank;
-use super::super::returns::Withheld;
 use super::super::sync::{AtomicI64, AtomicU64, Ordering, SegQueue, SkipMap};
+use super::super::withheld::Withheld;
 use std::ops::Range;
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
 //! Takes jobs from the classes of the index.
 
 use super::super::ClassId;
-use super::super::returns::Withheld;
 use super::super::sync::Ordering;
+use super::super::withheld::Withheld;
 use super::class::{Lane, Level, ReadyClass, by_priority};
 use std::sync::Arc;
 

@@ -4,11 +4,11 @@
 //! and the job's wait would grow with every return.
 
 use crate::base::limits::RETURN_WAIT_MS_MAX;
+use crate::dispatch::withheld::Withheld;
 use crate::machine::Machine;
 use crate::machine::tables::Setbacks;
 use crate::records::job::Job;
 use std::collections::BTreeMap;
-use std::ops::Range;
 
 /// The first pause, ms. It begins when the job is ready again, and doubles each time that the worker returns another.
 const PAUSE_MS_MIN: u64 = 500;
@@ -34,22 +34,6 @@ struct Pause {
 pub struct Returns {
     /// By shard, session and task.
     pauses: BTreeMap<(u16, u64, u64), Pause>,
-}
-
-/// The numbers of the tasks and jobs that a worker must not get now, as ascending ranges.
-#[derive(Clone, Debug, Default)]
-pub struct Withheld(Vec<Range<u64>>);
-
-impl Withheld {
-    pub const NONE: &Withheld = &Withheld(Vec::new());
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
-    pub fn contains(&self, seq: u64) -> bool {
-        self.0.get(self.0.partition_point(|range| range.end <= seq)).is_some_and(|range| range.contains(&seq))
-    }
 }
 
 impl Returns {
