@@ -43,7 +43,7 @@ def workload_runs(name: str, mix: str = "") -> dict[str, Run]:
     return {
         rate: Run(f"capacity {load} --rate 1000", "--seconds 60 --trials 6", "--seconds 20 --trials 2"),
         name: Run(soak, "--minutes 60 --kill-every 10m", "--minutes 6 --kill-every 1m", rate),
-        f"{name}-days": Run(soak, "--minutes 30 --day 5m", "--minutes 9 --day 2m", rate, ("faketime",)),
+        f"{name}-days": Run(soak, "--minutes 30 --day 5m", "--minutes 11 --day 2m", rate, ("faketime",)),
     }
 
 

@@ -14,8 +14,8 @@ const AGEING_MAX: f64 = 1.2;
 const GROWTH_MAX: f64 = 1.1;
 /// A day's jobs are deleted together, once the last of them is a day old.
 const RETENTION_BEGINS_DAY: f64 = 2.0;
-/// Growth compares two whole days after that.
-pub const GROWTH_DAYS_MIN: f64 = RETENTION_BEGINS_DAY + 2.0;
+/// A new node's log grows until its states are first flushed, which takes up to five minutes however short the days are.
+const LOG_FILLS: Duration = Duration::from_mins(6);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -142,17 +142,28 @@ pub fn ageing(readings: &[Reading], length: Duration, operator_ms: [Option<f64>;
     ]
 }
 
-/// Compares the first day of retention with the last day. Means over whole days hide the daily deletion.
-pub fn growth(readings: &[Reading]) -> [Trend; 2] {
+/// The number of days after which a cluster should no longer grow, if each of them lasts for `day`.
+fn days_until_steady(day: Duration) -> f64 {
+    RETENTION_BEGINS_DAY.max(LOG_FILLS.div_duration_f64(day))
+}
+
+/// The shortest run in which [`growth`] has two whole days to compare.
+pub fn growth_length_min(day: Duration) -> Duration {
+    day.mul_f64(days_until_steady(day) + 2.0)
+}
+
+/// Compares the first steady day with the last day. Means over whole days hide the daily deletion.
+pub fn growth(readings: &[Reading], day: Duration) -> [Trend; 2] {
+    let first = days_until_steady(day);
     // The clocks wait for slow submissions, so the days may overlap a little.
-    let last = readings.last().map(|last| last.days - 1.0).filter(|last| *last >= RETENTION_BEGINS_DAY + 0.8);
+    let last = readings.last().map(|last| last.days - 1.0).filter(|last| *last >= first + 0.8);
     let trend = |name, bytes: fn(&Reading) -> u64| {
         let mean = |from: f64| {
             let day = readings.iter().filter(|reading| reading.days > from && reading.days <= from + 1.0);
             let mib: Vec<f64> = day.map(|reading| bytes(reading) as f64 / f64::from(1 << 20)).collect();
             (!mib.is_empty()).then(|| mib.iter().sum::<f64>() / mib.len() as f64)
         };
-        let (earlier, later) = (mean(RETENTION_BEGINS_DAY), last.and_then(mean));
+        let (earlier, later) = (mean(first), last.and_then(mean));
         Trend { check: Check::Growth, name, earlier, later, ratio_max: GROWTH_MAX }
     };
     [trend("nodes' memory, MiB", |at| at.memory_bytes), trend("nodes' disk use, MiB", |at| at.disk_bytes)]
@@ -230,21 +241,31 @@ mod tests {
         assert_eq!(passes(|_| 1.0, 60..=100, 10.0), [false, true], "the incident never ended");
     }
 
+    fn levels_off(day: Duration, hours: u64, memory: fn(u64) -> u64, disk: fn(u64) -> u64) -> [bool; 2] {
+        let reading = |at| Reading {
+            days: at as f64 / 24.0,
+            memory_bytes: memory(at),
+            disk_bytes: disk(at),
+            ..Reading::default()
+        };
+        growth(&(0..=hours).map(reading).collect::<Vec<_>>(), day).map(|trend| trend.judge().is_ok())
+    }
+
     #[test]
     fn growth_fails_unless_memory_and_disk_use_level_off() {
-        let passes = |hours: u64, memory: fn(u64) -> u64, disk: fn(u64) -> u64| {
-            let reading = |at| Reading {
-                days: at as f64 / 24.0,
-                memory_bytes: memory(at),
-                disk_bytes: disk(at),
-                ..Reading::default()
-            };
-            growth(&(0..=hours).map(reading).collect::<Vec<_>>()).map(|trend| trend.judge().is_ok())
-        };
+        let passes = |hours, memory, disk| levels_off(Duration::from_mins(5), hours, memory, disk);
         let sawtooth = |hour: u64| hour.min(24 + hour % 24);
         assert_eq!(passes(110, |hour| hour.min(48), sawtooth), [true, true]);
         assert_eq!(passes(110, |hour| 100 + hour, sawtooth), [false, true]);
         assert_eq!(passes(110, |_| 5, |hour| hour), [true, false]);
         assert_eq!(passes(80, |_| 5, |_| 5), [false, false], "too few days have passed");
+    }
+
+    #[test]
+    fn growth_waits_for_the_first_flush_if_days_are_short() {
+        let days = [2, 5].map(Duration::from_mins);
+        let fills_for_three_days = |day| levels_off(day, 120, |_| 5, |hour| hour.min(72))[1];
+        assert_eq!(days.map(fills_for_three_days), [true, false]);
+        assert_eq!(days.map(growth_length_min), [10, 20].map(Duration::from_mins));
     }
 }

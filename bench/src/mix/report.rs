@@ -196,7 +196,7 @@ impl Report {
                 &[Jobs, Answers, Recovery, History, Ageing],
                 checks::ageing(&measured.readings, plan.length, medians).into(),
             ),
-            Goal::Growth { .. } => (&[Jobs, Growth], checks::growth(&measured.readings).into()),
+            Goal::Growth { day } => (&[Jobs, Growth], checks::growth(&measured.readings, day).into()),
             Goal::Capacity { .. } | Goal::Peak { .. } => (&[Jobs, History], Vec::new()),
         };
         trends.iter().for_each(|trend| shared.note(trend.check, trend.judge()));

@@ -1,6 +1,6 @@
 //! Runs a workload on a new cluster.
 
-use super::checks::{self, Check, GROWTH_DAYS_MIN};
+use super::checks::{self, Check};
 use super::grid::Grid;
 use super::kills::kill_nodes;
 use super::load::Load;
@@ -53,10 +53,13 @@ pub async fn run(common: &Common, plan: Plan) -> Result<Report> {
 fn cluster_options(common: &Common, plan: &Plan) -> Result<LocalOptions> {
     let Plan { rate, length, .. } = *plan;
     ensure!(rate * length.as_secs_f64() >= 1.0, "{rate} jobs/s give no job in {length:?}: raise the rate or the time");
-    if let Some(days) = plan.day().map(|day| length.div_duration_f64(day)) {
+    if let Some(day) = plan.day() {
+        let needed = checks::growth_length_min(day);
+        let minutes = (needed.as_secs_f64() / 60.0).ceil();
         ensure!(
-            days >= GROWTH_DAYS_MIN,
-            "{days:.1} days would pass, but the check for growth needs {GROWTH_DAYS_MIN}: raise --minutes or lower --day"
+            length >= needed,
+            "with --day {day:?}, the check for growth needs {minutes} minutes, but the run lasts for {length:?}: raise \
+             --minutes"
         );
     }
     if let Some(every) = plan.kill_every {
