@@ -26,7 +26,7 @@ GRID_RUNNING_MIN = 200_000
 
 @dataclass(frozen=True)
 class Run:
-    """Arguments of `moso-bench --production`. RATE is half of the highest rate that the run `rate_of` has found."""
+    """Arguments of `moso-bench`. RATE is half of the highest rate that the run `rate_of` has found."""
 
     arguments: str
     long: str
@@ -38,6 +38,7 @@ class Run:
 
 
 def workload_runs(name: str, mix: str = "") -> dict[str, Run]:
+    """A workload always has TLS, tokens and 64 shards. It is timed, so its nodes keep the number of threads that suits the machine."""
     load, rate = f"--workload {name} {mix}", f"{name}-rate"
     soak = f"soak {load} --rate RATE"
     return {
@@ -52,12 +53,12 @@ RUNS = {
     # Some slots always wait for their next job, and 200,000 jobs must be running all the same.
     **workload_runs("grid", "--mix workers=2040"),
     "survive": Run(
-        "survive --slots 100 --faults kill,hang,outage --upgrade-from OLD",
+        "survive --production --slots 100 --faults kill,hang,outage --upgrade-from OLD",
         "--workers 10000 --hold 70s --outage 5m",
         "--workers 1000 --hold 20s --outage 70s",
     ),
-    "repairs": Run("chaos --repairs", "--minutes 30", "--minutes 4", needs=("faketime", "strace"), mounts=True),
-    "small-disks": Run("chaos --small-disks 1536,1664,1792 --bound 5m", "--minutes 30", "--minutes 1", mounts=True),
+    "repairs": Run("chaos --production --repairs", "--minutes 30", "--minutes 4", needs=("faketime", "strace"), mounts=True),
+    "small-disks": Run("chaos --production --small-disks 1536,1664,1792 --bound 5m", "--minutes 30", "--minutes 1", mounts=True),
 }
 
 
@@ -109,7 +110,7 @@ class Proof:
         return bool(record.get("passed")) and record["commit"] == self.commit()
 
     def arguments(self, run: Run) -> list[str]:
-        line = f"{run.arguments} {run.short if self.is_short else run.long} --production"
+        line = f"{run.arguments} {run.short if self.is_short else run.long}"
         if run.rate_of:
             if not self.record(run.rate_of).get("passed"):
                 sys.exit(f"this run needs the highest rate: run {run.rate_of} first")

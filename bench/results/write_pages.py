@@ -145,7 +145,7 @@ def finding(report: Any) -> str:
         return f"At most {report['jobs_per_s'] or 0:,.0f} jobs/s"
     if "growth" in report.get("checks", ()):
         trends = (trend for trend in report["trends"] if trend["earlier"] and trend["later"])
-        return "; ".join("{name}: {earlier:,.0f} on the third day, {later:,.0f} on the last".format(**trend) for trend in trends)
+        return "; ".join("{name}: {earlier:,.0f} on the first steady day, {later:,.0f} on the last".format(**trend) for trend in trends)
     if "readings" in report:
         running = f", at least {report['running_min']:,} running outside incidents" if report["running_min"] else ""
         return f"{report['counts']['ended']:,} jobs ended{running}, {report['nodes_killed']} nodes killed"
