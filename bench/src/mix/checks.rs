@@ -13,7 +13,7 @@ const AGEING_MAX: f64 = 1.2;
 /// Steady growth from zero gives at least 1.4.
 const GROWTH_MAX: f64 = 1.1;
 /// A day's jobs are deleted together, once the last of them is a day old.
-const RETENTION_BEGINS_DAY: f64 = 2.0;
+const RETENTION_BEGINS_DAY: u32 = 2;
 /// A new node's log grows until its states are first flushed, which takes up to five minutes however short the days are.
 const LOG_FILLS: Duration = Duration::from_mins(6);
 
@@ -142,19 +142,19 @@ pub fn ageing(readings: &[Reading], length: Duration, operator_ms: [Option<f64>;
     ]
 }
 
-/// The number of days after which a cluster should no longer grow, if each of them lasts for `day`.
-fn days_until_steady(day: Duration) -> f64 {
-    RETENTION_BEGINS_DAY.max(LOG_FILLS.div_duration_f64(day))
+/// The time after which a cluster should no longer grow, if its days last for `day`.
+fn until_steady(day: Duration) -> Duration {
+    day.saturating_mul(RETENTION_BEGINS_DAY).max(LOG_FILLS)
 }
 
 /// The shortest run in which [`growth`] has two whole days to compare.
 pub fn growth_length_min(day: Duration) -> Duration {
-    day.mul_f64(days_until_steady(day) + 2.0)
+    until_steady(day).saturating_add(day.saturating_mul(2))
 }
 
 /// Compares the first steady day with the last day. Means over whole days hide the daily deletion.
 pub fn growth(readings: &[Reading], day: Duration) -> [Trend; 2] {
-    let first = days_until_steady(day);
+    let first = until_steady(day).div_duration_f64(day);
     // The clocks wait for slow submissions, so the days may overlap a little.
     let last = readings.last().map(|last| last.days - 1.0).filter(|last| *last >= first + 0.8);
     let trend = |name, bytes: fn(&Reading) -> u64| {
@@ -267,5 +267,6 @@ mod tests {
         let fills_for_three_days = |day| levels_off(day, 120, |_| 5, |hour| hour.min(72))[1];
         assert_eq!(days.map(fills_for_three_days), [true, false]);
         assert_eq!(days.map(growth_length_min), [10, 20].map(Duration::from_mins));
+        assert_eq!([Duration::ZERO, Duration::MAX].map(growth_length_min), [LOG_FILLS, Duration::MAX]);
     }
 }
