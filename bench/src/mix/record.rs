@@ -255,6 +255,11 @@ impl Record {
         }
     }
 
+    /// Whether a task has neither ended nor been killed.
+    pub fn may_run(&self, number: u64) -> bool {
+        self.tasks.contains_key(&number)
+    }
+
     /// The receiver is closed once the task has no live job.
     pub fn on_rest(&mut self, number: u64) -> oneshot::Receiver<()> {
         let (sender, receiver) = oneshot::channel();
@@ -347,7 +352,9 @@ mod tests {
         let mut record = with_task(5, Destiny::IsKilled { is_array: true });
         assert!(record.start((1, 0), 1, true).is_some() && record.start((1, 1), 2, true).is_some());
         record.end((1, 0), (1, 1), End::Stopped, 0);
+        assert!(record.may_run(1));
         record.kill(1);
+        assert!(!record.may_run(1));
         record.end((1, 1), (2, 1), End::Stopped, 0);
         record.start((1, 2), 3, true);
         assert_eq!((record.tally.interrupted, record.tally.doubled, record.tally.killed_in_arrays), (1, 0, 3));

@@ -97,7 +97,12 @@ impl Slots {
         let key = (task.number, job.index);
         let attempt = shared.record.lock().start(key, job.id, task.killed_after.is_some());
         let usage = Usage::of(plan, key, attempt.unwrap_or_default().runs);
+        let began = shared.now();
         let stop = occupy(job, finish, self.spend(usage.duration)).await;
+        if let Some(stop) = stop.filter(|_| shared.record.lock().may_run(task.number)) {
+            let (id, from, to) = (job.id, began.as_secs_f64(), shared.now().as_secs_f64());
+            shared.note(Check::Jobs, Err(anyhow!("job {id} ran from {from:.0} s, and got {stop:?} at {to:.0} s")));
+        }
         let end = match attempt.unwrap_or_default().end(task.fate(plan, job.index)) {
             _ if stop.is_some() => End::Stopped,
             End::Failed if task.is_retried => End::FailedUntilRetry,
