@@ -64,6 +64,10 @@ pub struct Writer {
     /// Days with the files of each table. The one written last comes last.
     watched: Vec<(u16, [Day; 2])>,
     allowance: Allowance,
+    /// Whether the writer has had an archive to read since the files were last complete.
+    is_behind: bool,
+    /// Limits the files that are written early for that reason, in case leaders keep changing.
+    catch_up_allowance: Allowance,
     /// What the history has once all that it has taken is written.
     marks: BTreeMap<u16, HistoryMark>,
     is_urgent: bool,
@@ -74,7 +78,7 @@ pub struct Writer {
 
 impl Writer {
     pub fn new(folder: PathBuf, node_state: Arc<NodeState>) -> Writer {
-        let (archive, waiting, watched, allowance) = Default::default();
+        let (archive, waiting, watched, allowance, catch_up_allowance) = Default::default();
         Writer {
             folder,
             node_state,
@@ -85,6 +89,8 @@ impl Writer {
             waiting,
             watched,
             allowance,
+            is_behind: false,
+            catch_up_allowance,
             previous: None,
             marks: BTreeMap::new(),
             is_urgent: false,
@@ -174,14 +180,19 @@ impl Writer {
     /// Reads on in the archive, and writes what is due.
     pub fn write(mut self, stores: Stores, is_last: bool, shutdown: &Shutdown) -> Writer {
         let meta = self.node_state.meta.load_full();
+        self.is_behind |= !self.unread_shards().is_empty();
         self.is_catching_up =
             self.knows_objects() && Table::ALL.map(|table| self.read(table, &stores, shutdown)).contains(&true);
         drop(stores);
         // Older nodes may share the folder until the cluster has this level.
         let layout = if meta.level() >= level::STEPS { Layout::Parts } else { Layout::Shards };
         let now_ms = self.node_state.clock.mono_ms();
+        let has_read_all = self.unread_shards().is_empty();
+        // Jobs from an archive may already have waited for a whole interval on the shard's previous leader.
+        let is_overdue = self.is_behind && has_read_all && self.catch_up_allowance.allows(now_ms);
         if std::mem::take(&mut self.is_urgent)
             || is_last
+            || is_overdue
             || self.waiting() >= FILE_JOBS
             || self.allowance.allows(now_ms)
         {
@@ -193,6 +204,9 @@ impl Writer {
                         metrics::counter!("moso_history_written_bytes_total").increment(bytes);
                         if days.insert(day) {
                             self.allowance.spend(now_ms);
+                            if is_overdue {
+                                self.catch_up_allowance.spend(now_ms);
+                            }
                         }
                     }
                     Err(error) => {
@@ -205,7 +219,9 @@ impl Writer {
             self.node_state.ends().fails.store(!self.waiting.is_empty(), Ordering::Relaxed);
             metrics::gauge!("moso_history_failing").set(u8::from(!self.waiting.is_empty()));
         }
-        self.node_state.ends().set_written(self.waiting.is_empty() && self.unread_shards().is_empty());
+        let is_written = self.waiting.is_empty() && has_read_all;
+        self.is_behind &= !is_written;
+        self.node_state.ends().set_written(is_written);
         self
     }
 
@@ -355,6 +371,7 @@ mod tests {
     use crate::shards::local::tests::leader;
     use moso_queue::records::command::{Command, EntryBuilder, JobResult, Outcome, Submit};
     use moso_queue::{ClassKey, Effects, Machine};
+    use moso_store::keys::EndedKind;
     use moso_store::state::{Applied, StateStore};
     use moso_store::{SharedOptions, SharedRocks};
     use std::path::Path;
@@ -398,6 +415,34 @@ mod tests {
         let writer = round(writer);
         assert!(writer.is_catching_up() && has_lag());
         assert!(!round(writer).is_catching_up() && !has_lag());
+    }
+
+    #[test]
+    fn a_new_leader_writes_the_rest_of_the_archive_without_waiting_for_the_interval() {
+        let (directory, node_state) = (tempfile::tempdir().unwrap(), leader().0.node_state.clone());
+        let stores = archive(&directory.path().join("state"), 3);
+        node_state.meta.publish(moso_queue::meta::example::view(1, &[("queue", "Q", "{}")]));
+        let (_running, stopping) = tokio::sync::watch::channel(false);
+        let shutdown = Shutdown(stopping);
+        let round = |writer: Writer| writer.collect(&shutdown).write(stores.clone(), false, &shutdown);
+        let used_up = || Allowance { due_ms: u64::MAX };
+        let mut writer = Writer::new(directory.path().join("history"), node_state.clone());
+        writer.allowance = used_up();
+
+        node_state.ends().begin(1);
+        let writer = round(writer);
+        assert_eq!((writer.waiting(), node_state.ends().lag().is_zero()), (0, true));
+        assert!(writer.catch_up_allowance.due_ms > 0);
+
+        let (_, seq, record) = stores[&1].scan_ended(EndedKind::Job, None, 1).unwrap().remove(0);
+        node_state.ends().enable();
+        node_state.ends().add(1, &[(seq + 3, 0, record)]);
+        let mut writer = round(writer);
+        assert_eq!(writer.waiting(), 1, "a job that has just ended waits as usual");
+
+        writer.catch_up_allowance = used_up();
+        node_state.ends().begin(1);
+        assert_eq!(round(writer).waiting(), 4, "leaders that keep changing do not cause a file each time");
     }
 
     #[test]
