@@ -37,22 +37,21 @@ class Run:
     mounts: bool = False
 
 
-def workload_runs(name: str, mix: str = "", days_minutes: int = 30, short_days_mix: str = "") -> dict[str, Run]:
+def workload_runs(name: str, mix: str = "") -> dict[str, Run]:
     """A workload always has TLS, tokens and 64 shards. It is timed, so its nodes keep the number of threads that suits the machine."""
     load, rate = f"--workload {name} {mix}", f"{name}-rate"
     soak = f"soak {load} --rate RATE"
     return {
         rate: Run(f"capacity {load} --rate 1000", "--seconds 60 --trials 6", "--seconds 20 --trials 2"),
         name: Run(soak, "--minutes 60 --kill-every 10m", "--minutes 6 --kill-every 1m", rate),
-        f"{name}-days": Run(soak, f"--minutes {days_minutes} --day 5m", f"--minutes 11 --day 2m {short_days_mix}", rate, ("faketime",)),
+        f"{name}-days": Run(soak, "--minutes 30 --day 5m", "--minutes 11 --day 2m", rate, ("faketime",)),
     }
 
 
 RUNS = {
     **workload_runs("service"),
     # Some slots always wait for their next job, and 200,000 jobs must be running all the same.
-    # The first steady day begins later than in `service`, and the last day should be at least as far from it.
-    **workload_runs("grid", "--mix workers=2040", days_minutes=40, short_days_mix="--mix slots=10,largest-task=1000"),
+    **workload_runs("grid", "--mix workers=2040"),
     "survive": Run(
         "survive --production --slots 100 --faults kill,hang,outage --upgrade-from OLD",
         "--workers 10000 --hold 70s --outage 5m",

@@ -143,21 +143,18 @@ pub fn ageing(readings: &[Reading], length: Duration, operator_ms: [Option<f64>;
 }
 
 /// The time after which a cluster should no longer grow, if its days last for `day`.
-///
-/// `turnover` is the time in which as many jobs end as were submitted before the load began. Their bodies arrived together
-/// and fill their log segments. Later bodies share segments with other entries, so the same backlog takes more space.
-fn until_steady(day: Duration, turnover: Duration) -> Duration {
-    day.saturating_mul(RETENTION_BEGINS_DAY).max(LOG_FILLS).max(turnover)
+fn until_steady(day: Duration) -> Duration {
+    day.saturating_mul(RETENTION_BEGINS_DAY).max(LOG_FILLS)
 }
 
 /// The shortest run in which [`growth`] has two whole days to compare.
-pub fn growth_length_min(day: Duration, turnover: Duration) -> Duration {
-    until_steady(day, turnover).saturating_add(day.saturating_mul(2))
+pub fn growth_length_min(day: Duration) -> Duration {
+    until_steady(day).saturating_add(day.saturating_mul(2))
 }
 
 /// Compares the first steady day with the last day. Means over whole days hide the daily deletion.
-pub fn growth(readings: &[Reading], day: Duration, turnover: Duration) -> [Trend; 2] {
-    let first = until_steady(day, turnover).div_duration_f64(day);
+pub fn growth(readings: &[Reading], day: Duration) -> [Trend; 2] {
+    let first = until_steady(day).div_duration_f64(day);
     // The clocks wait for slow submissions, so the days may overlap a little.
     let last = readings.last().map(|last| last.days - 1.0).filter(|last| *last >= first + 0.8);
     let trend = |name, bytes: fn(&Reading) -> u64| {
@@ -244,24 +241,19 @@ mod tests {
         assert_eq!(passes(|_| 1.0, 60..=100, 10.0), [false, true], "the incident never ended");
     }
 
-    fn levels_off(
-        [day, turnover]: [Duration; 2],
-        hours: u64,
-        memory: fn(u64) -> u64,
-        disk: fn(u64) -> u64,
-    ) -> [bool; 2] {
+    fn levels_off(day: Duration, hours: u64, memory: fn(u64) -> u64, disk: fn(u64) -> u64) -> [bool; 2] {
         let reading = |at| Reading {
             days: at as f64 / 24.0,
             memory_bytes: memory(at),
             disk_bytes: disk(at),
             ..Reading::default()
         };
-        growth(&(0..=hours).map(reading).collect::<Vec<_>>(), day, turnover).map(|trend| trend.judge().is_ok())
+        growth(&(0..=hours).map(reading).collect::<Vec<_>>(), day).map(|trend| trend.judge().is_ok())
     }
 
     #[test]
     fn growth_fails_unless_memory_and_disk_use_level_off() {
-        let passes = |hours, memory, disk| levels_off([5, 0].map(Duration::from_mins), hours, memory, disk);
+        let passes = |hours, memory, disk| levels_off(Duration::from_mins(5), hours, memory, disk);
         let sawtooth = |hour: u64| hour.min(24 + hour % 24);
         assert_eq!(passes(110, |hour| hour.min(48), sawtooth), [true, true]);
         assert_eq!(passes(110, |hour| 100 + hour, sawtooth), [false, true]);
@@ -272,20 +264,9 @@ mod tests {
     #[test]
     fn growth_waits_for_the_first_flush_if_days_are_short() {
         let days = [2, 5].map(Duration::from_mins);
-        let fills_for_three_days = |day| levels_off([day, Duration::ZERO], 120, |_| 5, |hour| hour.min(72))[1];
+        let fills_for_three_days = |day| levels_off(day, 120, |_| 5, |hour| hour.min(72))[1];
         assert_eq!(days.map(fills_for_three_days), [true, false]);
-        let length_min = |day| growth_length_min(day, Duration::ZERO);
-        assert_eq!(days.map(length_min), [10, 20].map(Duration::from_mins));
-        assert_eq!([Duration::ZERO, Duration::MAX].map(length_min), [LOG_FILLS, Duration::MAX]);
-    }
-
-    #[test]
-    fn growth_waits_until_the_initial_backlog_is_replaced() {
-        let [day, turnover] = [5, 20].map(Duration::from_mins);
-        let passes = |turnover, disk| levels_off([day, turnover], 192, |_| 5, disk)[1];
-        assert!(passes(turnover, |hour| hour.min(96)));
-        assert!(!passes(Duration::ZERO, |hour| hour.min(96)));
-        assert!(!passes(turnover, |hour| 500 + hour), "steady growth is still found");
-        assert_eq!(growth_length_min(day, turnover), Duration::from_mins(30));
+        assert_eq!(days.map(growth_length_min), [10, 20].map(Duration::from_mins));
+        assert_eq!([Duration::ZERO, Duration::MAX].map(growth_length_min), [LOG_FILLS, Duration::MAX]);
     }
 }

@@ -1,7 +1,6 @@
 //! The report of a workload, as JSON, text and a chart.
 
 use super::checks::{self, Check, Trend};
-use super::grid::turnover;
 use super::operator::Operator;
 use super::plan::Goal;
 use super::readings::{Files, Reading, Used};
@@ -197,7 +196,7 @@ impl Report {
                 &[Jobs, Answers, Recovery, History, Ageing],
                 checks::ageing(&measured.readings, plan.length, medians).into(),
             ),
-            Goal::Growth { day } => (&[Jobs, Growth], checks::growth(&measured.readings, day, turnover(plan)).into()),
+            Goal::Growth { day } => (&[Jobs, Growth], checks::growth(&measured.readings, day).into()),
             Goal::Capacity { .. } | Goal::Peak { .. } => (&[Jobs, History], Vec::new()),
         };
         trends.iter().for_each(|trend| shared.note(trend.check, trend.judge()));

@@ -1,7 +1,7 @@
 //! Runs a workload on a new cluster.
 
 use super::checks::{self, Check};
-use super::grid::{Grid, turnover};
+use super::grid::Grid;
 use super::kills::kill_nodes;
 use super::load::Load;
 use super::operator::{Operator, eventually};
@@ -54,12 +54,12 @@ fn cluster_options(common: &Common, plan: &Plan) -> Result<LocalOptions> {
     let Plan { rate, length, .. } = *plan;
     ensure!(rate * length.as_secs_f64() >= 1.0, "{rate} jobs/s give no job in {length:?}: raise the rate or the time");
     if let Some(day) = plan.day() {
-        let needed = checks::growth_length_min(day, turnover(plan));
+        let needed = checks::growth_length_min(day);
         let minutes = (needed.as_secs_f64() / 60.0).ceil();
         ensure!(
             length >= needed,
-            "with --day {day:?} and {rate} jobs/s, the check for growth needs {minutes} minutes, but the run lasts for \
-             {length:?}: raise --minutes"
+            "with --day {day:?}, the check for growth needs {minutes} minutes, but the run lasts for {length:?}: raise \
+             --minutes"
         );
     }
     if let Some(every) = plan.kill_every {

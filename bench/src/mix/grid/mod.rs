@@ -6,9 +6,7 @@ mod tasks;
 use super::checks::Check;
 use super::load::{Load, run_command};
 use super::operator::{Operator, eventually};
-use super::plan::Plan;
 use super::shared::{KILLED_GROUP, SETTLING, Shared, unix_ms};
-use crate::args::Workload;
 use crate::harness::cluster::access::Access;
 use crate::harness::workers::fleet;
 use anyhow::{Context, Result, anyhow, ensure};
@@ -23,7 +21,7 @@ use parking_lot::Mutex;
 use slots::Slots;
 use std::sync::Arc;
 use std::time::Duration;
-use tasks::{Broker, FIRST_MISTAKE, GROUP, Order, TaskPlan, initial_jobs, share_name};
+use tasks::{Broker, FIRST_MISTAKE, GROUP, Order, TaskPlan, share_name};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
@@ -43,12 +41,6 @@ pub struct Grid {
     users: Vec<Access>,
     /// Limits concurrent kills and retries.
     commands: Semaphore,
-}
-
-/// The time in which as many jobs end as the plan submits before its load begins. Only this workload has such jobs.
-pub fn turnover(plan: &Plan) -> Duration {
-    let jobs = if plan.mix.workload == Workload::Grid { initial_jobs(plan) } else { 0 };
-    Duration::try_from_secs_f64(jobs as f64 / plan.rate).unwrap_or(Duration::MAX)
 }
 
 fn user_name(number: u32) -> String {
@@ -83,7 +75,10 @@ impl Load for Grid {
             commands: Semaphore::new(CONCURRENCY),
         });
         eprintln!("submitting the backlog, and starting {} workers", plan.mix.workers);
-        let backlog = std::iter::from_fn(|| grid.broker.lock().next_initial(plan).map(Ok));
+        let backlog = std::iter::from_fn(|| {
+            let mut broker = grid.broker.lock();
+            (!broker.has_filled_all_sites(plan)).then(|| Ok(broker.next(plan)))
+        });
         stream::iter(backlog).try_for_each_concurrent(CONCURRENCY, |order| grid.clone().place(order)).await?;
         grid.start_workers(&Access::worker(cluster)?).await?;
         Ok(grid)

@@ -156,11 +156,9 @@ impl Broker {
         (self.jobs[site] + u64::from(more)) as f64 / f64::from(self.workers[site])
     }
 
-    /// The next of the orders that are placed before the load begins, until all sites have a backlog.
-    pub fn next_initial(&mut self, plan: &Plan) -> Option<Order> {
-        let is_filled = |site| self.jobs_per_worker(site, 0) > INITIAL_JOBS_PER_SLOT * f64::from(plan.mix.slots);
-        let are_filled = (0..self.jobs.len()).all(is_filled);
-        (!are_filled).then(|| self.next(plan))
+    pub fn has_filled_all_sites(&self, plan: &Plan) -> bool {
+        (0..self.jobs.len())
+            .all(|site| self.jobs_per_worker(site, 0) > INITIAL_JOBS_PER_SLOT * f64::from(plan.mix.slots))
     }
 
     pub fn next(&mut self, plan: &Plan) -> Order {
@@ -175,13 +173,6 @@ impl Broker {
     }
 }
 
-/// The number of jobs that are submitted before the load begins.
-pub fn initial_jobs(plan: &Plan) -> u64 {
-    let mut broker = Broker::new(plan);
-    let tasks = std::iter::from_fn(|| broker.next_initial(plan)).flat_map(|order| order.tasks);
-    tasks.map(|task| u64::from(task.jobs)).sum()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -192,11 +183,12 @@ mod tests {
         let plan = Plan::standard(Workload::Grid);
         let (mut broker, mut tasks, mut dependent) = (Broker::new(&plan), Vec::new(), 0);
         assert_eq!((broker.workers.len(), broker.workers.iter().sum()), (100, 2_000));
-        while let Some(order) = broker.next_initial(&plan) {
+        while !broker.has_filled_all_sites(&plan) {
+            let order = broker.next(&plan);
             dependent += order.tasks.len() - 1;
             tasks.extend(order.tasks);
         }
-        assert!((400_000..800_000).contains(&initial_jobs(&plan)));
+        assert!((400_000..800_000).contains(&tasks.iter().map(|task| task.jobs).sum::<u32>()));
         let count = |is: fn(&TaskPlan) -> bool| tasks.iter().filter(|task| is(task)).count();
         for (found, expected) in [
             (dependent, 0.1),
