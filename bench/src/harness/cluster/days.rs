@@ -9,6 +9,7 @@ use super::clock::{Clocks, working_faketime};
 use anyhow::{Context, Result, anyhow, ensure};
 use moso_client::{Client, Submission};
 use moso_local::LocalOptions;
+use moso_proto::JobState;
 use moso_proto::id::{ShardId, name_shard};
 use moso_proto::object::{Setting, Timeouts, kind};
 use moso_proto::setting::{ARCHIVE_DAYS, DELETE_BY_DATE};
@@ -78,12 +79,13 @@ impl Days {
         Ok(Some(Arc::new(Days { day, nodes: options.nodes, clocks, steps, open_shards, _offset_files: files })))
     }
 
-    /// Makes the cluster keep ended jobs for only one of these days, and removes its timeouts.
+    /// Makes the cluster keep ended jobs for only one of these days, and removes the timeout of `sent`.
     pub async fn configure(&self, operator: &Client, patience: Duration) -> Result<()> {
         // Heartbeats keep their real interval, so the 30 minutes in which a worker must report that a job has started
         // would pass before its next heartbeat.
-        let timeouts = Timeouts { rows: Vec::new() };
-        operator.put_object(kind::TIMEOUTS, "default", &timeouts, None).await.context("cannot remove the timeouts")?;
+        let mut timeouts = Timeouts::default();
+        timeouts.rows.retain(|row| row.state != JobState::Sent);
+        operator.put_object(kind::TIMEOUTS, "default", &timeouts, None).await.context("cannot change the timeouts")?;
         let kept = Setting { value: ARCHIVE_DAYS.min };
         operator.put_object(kind::SETTING, ARCHIVE_DAYS.name, &kept, None).await.context("cannot set archive_days")?;
         // A new cluster needs a moment to reach its feature level. If it does not, the next call says so.
