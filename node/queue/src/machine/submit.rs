@@ -292,7 +292,6 @@ impl Machine {
         }
         self.forget_below(below_ms);
         self.prune_notices();
-        self.jobs.shrink();
         Reply::Done
     }
 

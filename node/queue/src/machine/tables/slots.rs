@@ -19,7 +19,6 @@ const WORK_DONE_MAX: usize = 100_000;
 #[derive(Default)]
 pub struct Slots {
     jobs: Slab,
-    free: Vec<u32>,
     pages: BTreeMap<u64, Box<Page>>,
     /// An empty page. When jobs come one by one, each would otherwise make its own.
     spare: Option<Box<Page>>,
@@ -61,24 +60,38 @@ impl std::ops::Deref for Volatile<'_> {
     }
 }
 
-/// Grows in chunks, because moving millions of records at once would stop the shard.
+/// Grows and shrinks in chunks, because moving millions of records at once would stop the shard. It has no gaps, or a
+/// single remaining job would keep the memory of the largest backlog that the shard has ever had.
 #[derive(Default)]
-struct Slab(Vec<Vec<Job>>);
+struct Slab {
+    chunks: Vec<Vec<Job>>,
+    len: usize,
+}
 
 impl Slab {
-    fn push(&mut self, job: Job) {
-        match self.0.last_mut() {
-            Some(last) if last.len() < CHUNK => last.push(job),
-            _ => self.0.push(vec![job]),
+    /// Returns the job's slot.
+    fn push(&mut self, job: Job) -> u32 {
+        let chunk = self.len / CHUNK;
+        if chunk == self.chunks.len() {
+            // Most shards never fill the first chunk.
+            self.chunks.push(Vec::with_capacity(if chunk == 0 { 0 } else { CHUNK }));
         }
+        self.chunks[chunk].push(job);
+        self.len += 1;
+        (self.len - 1) as u32
     }
 
-    fn len(&self) -> usize {
-        self.0.last().map_or(0, |last| (self.0.len() - 1) * CHUNK + last.len())
+    /// Removes a job, and moves the last one into its slot.
+    fn swap_remove(&mut self, slot: usize) -> Job {
+        self.len -= 1;
+        let last = self.chunks[self.len / CHUNK].pop().expect("the slot has a job");
+        // The margin keeps jobs that come and go at the end of a chunk from allocating the next one each time.
+        self.chunks.truncate((self.len + CHUNK / 2) / CHUNK + 1);
+        if slot == self.len { last } else { std::mem::replace(&mut self[slot], last) }
     }
 
     fn capacity(&self) -> usize {
-        self.0.last().map_or(0, |last| (self.0.len() - 1) * CHUNK + last.capacity())
+        self.chunks.last().map_or(0, |last| (self.chunks.len() - 1) * CHUNK + last.capacity())
     }
 }
 
@@ -86,13 +99,13 @@ impl std::ops::Index<usize> for Slab {
     type Output = Job;
 
     fn index(&self, slot: usize) -> &Job {
-        &self.0[slot / CHUNK][slot % CHUNK]
+        &self.chunks[slot / CHUNK][slot % CHUNK]
     }
 }
 
 impl std::ops::IndexMut<usize> for Slab {
     fn index_mut(&mut self, slot: usize) -> &mut Job {
-        &mut self.0[slot / CHUNK][slot % CHUNK]
+        &mut self.chunks[slot / CHUNK][slot % CHUNK]
     }
 }
 
@@ -157,16 +170,7 @@ impl Slots {
     fn put(&mut self, job: Job) {
         let (page, at) = place(job.seq);
         let is_leased = job.state.is_leased();
-        let slot = match self.free.pop() {
-            Some(slot) => {
-                self.jobs[slot as usize] = job;
-                slot
-            }
-            None => {
-                self.jobs.push(job);
-                (self.jobs.len() - 1) as u32
-            }
-        };
+        let slot = self.jobs.push(job);
         let empty = || {
             self.spare.take().unwrap_or_else(|| Box::new(Page { slots: [NONE; PAGE], used: 0, may_have_leases: false }))
         };
@@ -189,14 +193,18 @@ impl Slots {
             page.may_have_leases = false;
             self.spare = self.pages.remove(&number);
         }
-        self.free.push(slot);
+        let job = self.jobs.swap_remove(slot as usize);
+        if (slot as usize) < self.jobs.len {
+            let (page, at) = place(self.jobs[slot as usize].seq);
+            self.pages.get_mut(&page).expect("a live job has a page").slots[at] = slot;
+        }
         if !self.progress.is_empty() || !self.waits.is_empty() || !self.work_done.is_empty() {
             self.work_done.remove(&seq);
             self.progress.remove(&seq);
             self.waits.remove(&seq);
         }
         self.marks.add(seq);
-        Some(self.jobs[slot as usize].clone())
+        Some(job)
     }
 
     /// Records what a job's current attempt has used so far.
@@ -244,7 +252,7 @@ impl Slots {
     }
 
     pub fn len(&self) -> usize {
-        self.jobs.len() - self.free.len()
+        self.jobs.len
     }
 
     pub fn is_empty(&self) -> bool {
@@ -282,17 +290,30 @@ impl Slots {
 
     pub fn memory_bytes(&self) -> usize {
         self.jobs.capacity() * size_of::<Job>()
-            + self.free.capacity() * 4
             + self.pages.len() * (size_of::<Page>() + 32)
             + self.progress.len() * 128
             + self.work_done.len() * (96 + moso_proto::progress::MESSAGE_BYTES_MAX)
             + self.waits.len() * crate::base::limits::TEXT_BYTES_MAX
     }
+}
 
-    /// Frees memory if most of it is unused.
-    pub(crate) fn shrink(&mut self) {
-        if self.is_empty() && self.jobs.capacity() > 1024 {
-            *self = Slots { marks: std::mem::take(&mut self.marks), ..Slots::default() };
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::class::ClassId;
+    use moso_proto::JobState;
+
+    #[test]
+    fn memory_follows_the_live_jobs_even_if_some_never_end() {
+        let add = |slots: &mut Slots, seq| slots.insert(Job::new(seq, seq / 7, ClassId(0), JobState::Waiting, 0));
+        let (mut used, mut fresh, stays) = (Slots::default(), Slots::default(), |seq: &u64| seq.is_multiple_of(500));
+        (1..=20_000).for_each(|seq| add(&mut used, seq));
+        // The factor shuffles the numbers.
+        for seq in (0..20_000).map(|nth| nth * 7_919 % 20_000 + 1).filter(|seq| !stays(seq)) {
+            assert_eq!(used.remove(seq).map(|job| (job.seq, job.task)), Some((seq, seq / 7)));
         }
+        (1..=20_000).filter(stays).for_each(|seq| add(&mut fresh, seq));
+        assert!(used.from(0).eq(fresh.from(0)) && used.len() == 40);
+        assert!(used.memory_bytes() <= fresh.memory_bytes() + CHUNK * size_of::<Job>(), "{}", used.memory_bytes());
     }
 }
