@@ -165,6 +165,10 @@ async fn neither_a_retry_nor_a_restore_takes_rows_away() {
     ended.insert(job, 2);
     assert!(cluster.nodes.stop_node(1).await.unwrap());
     assert!(by_pattern(&folder).as_ref() == Some(&ended), "a node that stops writes its last jobs");
+    list(&folder).into_iter().filter(|day| day.is_dir()).for_each(|day| std::fs::remove_dir_all(day).unwrap());
+    cluster.nodes.restart(1).await.unwrap();
+    wait_for(&folder, &ended).await;
+    assert!(cluster.nodes.stop_node(1).await.unwrap());
     let before: Vec<_> = files(&folder).into_iter().map(|file| (std::fs::read(&file).unwrap(), file)).collect();
 
     std::fs::remove_dir_all(cluster.nodes.data(1)).unwrap();

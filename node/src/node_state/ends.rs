@@ -1,5 +1,5 @@
 //! Passes the jobs that end in the shards led here to the history. It cannot look them up later at a steady cost: the
-//! archive is not in the order of ends, and loses an end when the job runs again.
+//! archive is not in the order of ends.
 
 use bytes::Bytes;
 use moso_base::clock::day_of;

@@ -17,6 +17,7 @@
 //! hist   day u16 | seq u64 | index u64 | n u32     n-th row of the status log made by the entry at index
 //!        day u16 | FF … FF or FF … FE | time u64 | n u32   numbers of jobs or tasks that ended then, in order
 //!        day u16 | FF … FD | seq u64 | n u32       attempt of a job (`moso_queue::records::job::Attempt`)
+//!        day u16 | FF … FC | seq u64 | ms u32      end of a job that ran again, at this time of the day
 //! arch   day u16 | kind u8 | seq u64               kind 0: ended job, 1: ended task
 //!        day u16 | kind u8 | seq u64 | 00          a pack of them that ends with this one (`state/packs.rs`)
 //! ```
@@ -110,9 +111,12 @@ pub fn order_key(day: u16, kind: EndedKind, time_ms: u64, n: u32) -> [u8; HISTOR
 /// The number under which the status log has attempts.
 pub const ATTEMPTS: u64 = u64::MAX - 2;
 
-/// Whether the number in a key of the status log is that of [`order_key`].
-pub fn is_order(seq: u64) -> bool {
-    seq >= u64::MAX - EndedKind::Task as u64
+/// The number under which it has the records that jobs had before they ran again.
+pub const EARLIER_ENDS: u64 = u64::MAX - 3;
+
+/// Whether the number in a key of the status log is that of a job or task, and none of the reserved ones.
+pub fn is_status(seq: u64) -> bool {
+    seq < EARLIER_ENDS
 }
 
 /// What kind of record an archive key belongs to.

@@ -103,9 +103,15 @@ impl Machine {
         end.job.ttl_ms = 0;
     }
 
-    /// Keeps the last attempt of a job that runs again, and so loses its record.
-    pub(super) fn keep_earlier(&self, last: Option<Attempt>, effects: &mut Effects) {
-        last.filter(|_| self.level >= level::PLACEMENT).iter().for_each(|attempt| keep(attempt, effects));
+    /// Keeps the end and the last attempt of a job that runs again, and so loses its record.
+    pub(super) fn keep_earlier(&self, end: EndedJob, effects: &mut Effects) {
+        if self.level >= level::BULK {
+            let record = effects.record_of(&end);
+            effects.earlier_ends.push((end.job.seq, end.ended_ms, record));
+        }
+        if self.level >= level::PLACEMENT && end.has_attempt() {
+            keep(&Attempt::of(end), effects);
+        }
     }
 
     fn take_progress(&mut self, job: &Job) -> Progress {

@@ -27,6 +27,8 @@ pub enum Record<'a> {
     Change(u32, &'a Change),
     /// An attempt that has ended: number of its job, end time, record.
     Attempt(u64, u64, &'a [u8]),
+    /// The record that a job had before it ran again: number, end time, record.
+    EarlierEnd(u64, u64, &'a [u8]),
     /// A body to keep although its job or array has ended: number, end time.
     Kept(u64, u64),
     /// An ended job: number, end time, record. An empty record deletes the stored one, with what was kept of the job.
@@ -68,6 +70,7 @@ struct Rows {
     bodies_kept: Vec<(u64, u64)>,
     changes: Vec<Change>,
     attempts: Vec<(u64, u64, Bytes)>,
+    earlier_ends: Vec<(u64, u64, Bytes)>,
     ended_jobs: Vec<(u64, u64, Bytes)>,
     ended_tasks: Vec<(u64, u64, Bytes)>,
     indexed_tasks: BTreeSet<u64>,
@@ -78,6 +81,13 @@ struct Rows {
     /// The lengths of `ended_jobs` and `ended_tasks` whenever an era began.
     eras: Vec<(usize, usize)>,
     keyed: Vec<Row>,
+}
+
+impl Rows {
+    /// The records that are stored under the day on which they ended.
+    fn archived(&self) -> [&Vec<(u64, u64, Bytes)>; 4] {
+        [&self.ended_jobs, &self.ended_tasks, &self.attempts, &self.earlier_ends]
+    }
 }
 
 impl Unwritten {
@@ -109,6 +119,7 @@ impl Unwritten {
         rows.bodies_kept.append(&mut effects.bodies_kept);
         rows.changes.append(&mut effects.changes);
         rows.attempts.append(&mut effects.attempts);
+        rows.earlier_ends.append(&mut effects.earlier_ends);
         if effects.jump.is_some_and(|jump| jump.to_ms < jump.from_ms) {
             rows.eras.push((rows.ended_jobs.len(), rows.ended_tasks.len()));
         }
@@ -119,6 +130,7 @@ impl Unwritten {
             rows.erased.extend(effects.erased.drain(..));
             rows.changes.retain(|change| !rows.erased.contains_key(&change.seq));
             rows.attempts.retain(|(seq, ..)| !rows.erased.contains_key(seq));
+            rows.earlier_ends.retain(|(seq, ..)| !rows.erased.contains_key(seq));
             rows.bodies_kept.retain(|(seq, _)| !rows.erased.contains_key(seq));
         }
         rows.keyed.append(&mut effects.rows);
@@ -186,7 +198,7 @@ impl Unwritten {
 
     /// Records that wait for the archive.
     pub fn ended(&self) -> usize {
-        self.rows.ended_jobs.len() + self.rows.ended_tasks.len() + self.rows.attempts.len()
+        self.rows.archived().map(Vec::len).iter().sum()
     }
 
     /// Takes all changes up to the machine's current state. The caller must keep the changes until they are stored, and
@@ -277,20 +289,13 @@ impl Changes {
 
     /// Number of live and ended jobs and tasks, and of rows.
     pub fn count(&self) -> usize {
-        let Rows { ended_jobs, ended_tasks, attempts, keyed, .. } = &self.rows;
-        let ended = ended_jobs.len() + ended_tasks.len() + attempts.len();
-        self.jobs.records.len() + self.tasks.records.len() + ended + keyed.len()
+        let ended: usize = self.rows.archived().map(Vec::len).iter().sum();
+        self.jobs.records.len() + self.tasks.records.len() + ended + self.rows.keyed.len()
     }
 
     /// About how large the records are with their keys.
     pub fn bytes(&self) -> usize {
-        let ended = self
-            .rows
-            .ended_jobs
-            .iter()
-            .chain(&self.rows.ended_tasks)
-            .chain(&self.rows.attempts)
-            .map(|(.., record)| record);
+        let ended = self.rows.archived().into_iter().flatten().map(|(.., record)| record);
         let large: usize = ended.chain(self.bodies.iter().map(|(_, body)| body)).map(Bytes::len).sum();
         let keyed: usize = self.rows.keyed.iter().map(Row::bytes).sum();
         large + keyed + self.jobs.bytes.len() + self.tasks.bytes.len() + 64 * self.count()
@@ -307,6 +312,7 @@ impl Changes {
         self.bodies.iter().for_each(|(seq, body)| put(Record::Body(seq, Some(body))));
         rows.changes.iter().zip(0..).for_each(|(change, n)| put(Record::Change(n, change)));
         rows.attempts.iter().for_each(|(seq, time, record)| put(Record::Attempt(*seq, *time, record)));
+        rows.earlier_ends.iter().for_each(|(seq, time, record)| put(Record::EarlierEnd(*seq, *time, record)));
         rows.ended_jobs.iter().for_each(|(seq, time, record)| put(Record::EndedJob(*seq, *time, record)));
         rows.ended_tasks.iter().for_each(|(seq, time, record)| put(Record::EndedTask(*seq, *time, record)));
         rows.bodies_kept.iter().for_each(|&(seq, time)| put(Record::Kept(seq, time)));

@@ -56,13 +56,15 @@ pub struct Effects {
     pub changes: Vec<Change>,
     /// [Attempts](crate::records::job::Attempt) that have ended: number of the job, end time, record.
     pub attempts: Vec<(u64, u64, Bytes)>,
+    /// The records that jobs lose because they run again: number, end time, record. The history may still lack them.
+    pub earlier_ends: Vec<(u64, u64, Bytes)>,
     /// Ended jobs: number, end time, record. If the record is empty, the stored one is deleted.
     pub ended_jobs: Vec<(u64, u64, Bytes)>,
     /// The same for tasks.
     pub ended_tasks: Vec<(u64, u64, Bytes)>,
     /// Those of them that may have [rows in the indexes](crate::records::failure). The store decodes no others.
     pub indexed_tasks: Vec<u64>,
-    /// Deleted jobs and tasks whose attempts and status log are deleted too: number, and time of creation.
+    /// Deleted jobs and tasks whose attempts, earlier ends and status log are deleted too: number, and time of creation.
     pub erased: Vec<(u64, u64)>,
     /// Submissions to remember: id, record.
     pub submissions: Vec<([u8; 16], [u8; 16])>,
@@ -168,6 +170,7 @@ impl Effects {
         self.bodies_kept.clear();
         self.changes.clear();
         self.attempts.clear();
+        self.earlier_ends.clear();
         self.ended_jobs.clear();
         self.ended_tasks.clear();
         self.indexed_tasks.clear();

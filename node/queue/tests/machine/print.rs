@@ -187,6 +187,11 @@ fn archive(effects: &Effects) -> String {
         let ended = EndedTask::decode(*seq, record.clone()).unwrap();
         writeln!(out, "archive {}", task_line(&ended.task)).unwrap();
     }
+    for (seq, _, record) in &effects.earlier_ends {
+        let EndedJob { job, key, .. } = EndedJob::decode(*seq, record.clone()).unwrap();
+        let (state, queue) = (format!("{}{}", job.state, why(job.reason)), key.queue);
+        writeln!(out, "earlier end of job {seq}: {state} #{} at queue {queue}", job.attempt).unwrap();
+    }
     for (seq, _, record) in &effects.attempts {
         let kept = moso_queue::records::job::Attempt::decode(*seq, record.clone()).unwrap();
         let EndedJob { job, key, worker, report, .. } = &kept.end;

@@ -54,8 +54,8 @@ impl Unread {
     pub fn next_page(&mut self, table: Table, stores: &Stores) -> Result<Option<(u16, Page)>> {
         for (&shard, store) in stores {
             if self.whole.contains(&shard) {
-                let days = if table == Table::Jobs { days(store) } else { store.attempt_days(0..=u16::MAX) };
-                days?.into_iter().for_each(|day| include(&mut self.places, (day, shard), 0..u64::MAX));
+                let days = store.ended_days(0..=u16::MAX)?;
+                days.into_iter().for_each(|day| include(&mut self.places, (day, shard), 0..u64::MAX));
                 self.whole.remove(&shard);
             }
         }
@@ -75,18 +75,56 @@ impl Unread {
     }
 }
 
-/// The days on which jobs ended. After a wrong clock, they may be any.
-fn days(store: &StateStore) -> Result<Vec<u16>> {
-    let mut days: Vec<u16> = Vec::new();
-    while let Some((day, ..)) = store.newest_ended(EndedKind::Job, days.last().map(|day| (*day, 0)), 1)?.pop() {
-        days.push(day);
-    }
-    Ok(days)
-}
-
+/// The ends of the first of these jobs: [`PAGE_JOBS`] if there are so many, and the rest of the last job's.
 fn page(store: &StateStore, day: u16, seqs: &Range<u64>) -> Result<Page> {
     // No job has the number 0: its task comes before it.
     let rows = store.scan_ended(EndedKind::Job, Some((day, seqs.start.saturating_sub(1))), PAGE_JOBS)?;
     let rows = rows.into_iter().take_while(|(of, seq, _)| *of == day && *seq < seqs.end);
-    Ok(rows.map(|(_, seq, record)| (seq, record)).collect())
+    let mut page: Page = rows.map(|(_, seq, record)| (seq, record)).collect();
+    let end_of = |page: &Page| page.get(PAGE_JOBS - 1).map_or(seqs.end, |(last, _)| last + 1);
+    // These are read second, because a retry may move a record there at any moment.
+    page.extend(store.first_earlier_ends(day, seqs.start..end_of(&page), PAGE_JOBS)?);
+    page.sort_by_key(|(seq, _)| *seq);
+    let end = end_of(&page);
+    page.retain(|(seq, _)| *seq < end);
+    Ok(page)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use moso_queue::meta::limits::DAY_MS;
+    use moso_store::state::Applied;
+    use moso_store::{SharedOptions, SharedRocks};
+
+    #[test]
+    fn each_end_is_read_once_whether_or_not_its_job_ran_again() {
+        let (directory, rocks) = (tempfile::tempdir().unwrap(), SharedRocks::new(&SharedOptions::default()).unwrap());
+        let store = StateStore::open(directory.path(), 1, &rocks).unwrap();
+        let (mut batch, mut stored) = (store.writer(), Vec::new());
+        // Pages are filled by last ends, by earlier ends, and by both. The second day has only earlier ends.
+        for (day, seqs, has_last, earlier) in
+            [(0, 1..1_500, true, 0), (0, 1_500..3_000, false, 3), (0, 3_000..4_500, true, 1), (1, 7..9, false, 1)]
+        {
+            for (seq, run) in seqs.flat_map(|seq| (u64::from(!has_last)..=earlier).map(move |run| (seq, run))) {
+                let record = format!("{day} {run}");
+                match run {
+                    0 => batch.put_ended_job(day, seq, record.as_bytes()),
+                    _ => batch.put_earlier_end(seq, u64::from(day) * DAY_MS + run, record.as_bytes()),
+                }
+                stored.push((seq, Bytes::from(record)));
+            }
+        }
+        store.commit(batch, Applied { index: 1, term: 1 }, Some(&Default::default())).unwrap();
+
+        let (stores, mut read) = (Stores::from([(1, Arc::new(store))]), Vec::new());
+        let mut unread = Unread { whole: [1].into(), ..Unread::default() };
+        while let Some((_, page)) = unread.next_page(Table::Jobs, &stores).unwrap() {
+            assert!(page.len() < PAGE_JOBS + 3, "{}", page.len());
+            read.extend(page);
+        }
+        read.sort();
+        stored.sort();
+        assert!(read == stored, "{} of {} ends were read", read.len(), stored.len());
+    }
 }

@@ -119,10 +119,15 @@ fn verify_rows(store: &StateStore, machine: &Machine, report: &mut Report<'_>) -
         }
         Ok(())
     })?;
-    for day in store.attempt_days(0..=u16::MAX)? {
+    for day in store.ended_days(0..=u16::MAX)? {
         let mut damage = None;
         store.attempts(day, 0..u64::MAX, |seq, record| {
             damage = Attempt::decode(seq, record).err().map(|error| damaged_record(shard, seq, &error));
+            damage.is_none()
+        })?;
+        damage.take().map_or(Ok(()), Err)?;
+        store.earlier_ends(day, 0..u64::MAX, |seq, record| {
+            damage = EndedJob::decode(seq, record).err().map(|error| damaged_record(shard, seq, &error));
             damage.is_none()
         })?;
         damage.map_or(Ok(()), Err)?;

@@ -294,6 +294,7 @@ pub fn put(batch: &mut StateBatch<'_>, record: Record<'_>, position: Position) {
             batch.put_history(day_of(change.time_ms), change.seq, position.index, n, &row);
         }
         Record::Attempt(seq, time_ms, bytes) => batch.put_attempt(day_of(time_ms), seq, bytes),
+        Record::EarlierEnd(seq, time_ms, bytes) => batch.put_earlier_end(seq, time_ms, bytes),
         Record::Kept(seq, time_ms) => batch.keep_body(day_of(time_ms), seq),
         Record::EndedJob(seq, time_ms, bytes) => batch.put_ended_job(day_of(time_ms), seq, bytes),
         Record::EndedTask(seq, time_ms, bytes) => batch.put_ended_task(day_of(time_ms), seq, bytes),

@@ -147,13 +147,13 @@ impl StateStore {
         Ok(found)
     }
 
-    /// Deletes the status log and the attempts of these numbers, from the given day on.
+    /// Deletes the status log, the attempts and the earlier ends of these numbers, from the given day on.
     pub(super) fn erase_logs(&self, erased: &[(u64, u16)], writes: &mut WriteBatch) -> Result<()> {
         for &(seq, first_day) in erased {
             for day in self.stored_days(first_day..=u16::MAX)? {
                 let log = [seq, seq + 1].map(|seq| keys::history_key(day, seq, 0, 0));
-                let attempts = [seq, seq + 1].map(|seq| keys::history_key(day, keys::ATTEMPTS, seq, 0));
-                for [first, end] in [log, attempts] {
+                let under = |number| [seq, seq + 1].map(|seq| keys::history_key(day, number, seq, 0));
+                for [first, end] in [log, under(keys::ATTEMPTS), under(keys::EARLIER_ENDS)] {
                     let mut iter = self.iter(HIST, &first, &end, ReadOptions::default());
                     iter.seek_to_first();
                     while let Some(key) = iter.key() {

@@ -1,23 +1,45 @@
-//! The records of attempts. They are in the status log, and are deleted with it.
+//! The earlier runs of jobs: their attempts, and the ends of those that ran again. These records are in the status log,
+//! and are deleted with it.
 
 use super::{HIST, StateBatch, StateStore};
 use crate::keys;
 use bytes::Bytes;
+use moso_base::clock::day_of;
 use moso_base::error::Result;
+use moso_queue::base::limits::DAY_MS;
 use moso_queue::records::job::Attempt;
 use rocksdb::ReadOptions;
 use std::ops::{Range, RangeInclusive};
 
 impl StateStore {
-    /// Those of these days on which attempts may have ended, ascending.
-    pub fn attempt_days(&self, days: RangeInclusive<u16>) -> Result<Vec<u16>> {
+    /// Those of these days on which jobs or attempts may have ended, ascending.
+    pub fn ended_days(&self, days: RangeInclusive<u16>) -> Result<Vec<u16>> {
         self.stored_days(days)
     }
 
     /// Calls `f` with the job's number and the record of the attempts of these jobs that ended on a day, in order, until
     /// it returns `false`.
-    pub fn attempts(&self, day: u16, jobs: Range<u64>, mut f: impl FnMut(u64, Bytes) -> bool) -> Result<()> {
-        let key = |seq| keys::history_key(day, keys::ATTEMPTS, seq, 0);
+    pub fn attempts(&self, day: u16, jobs: Range<u64>, f: impl FnMut(u64, Bytes) -> bool) -> Result<()> {
+        self.runs(keys::ATTEMPTS, day, jobs, f)
+    }
+
+    /// The same for the [records](moso_queue::records::job::EndedJob) that jobs had before they ran again.
+    pub fn earlier_ends(&self, day: u16, jobs: Range<u64>, f: impl FnMut(u64, Bytes) -> bool) -> Result<()> {
+        self.runs(keys::EARLIER_ENDS, day, jobs, f)
+    }
+
+    /// The attempts of the first of these jobs: `limit` records if there are so many, and the rest of the last job's.
+    pub fn first_attempts(&self, day: u16, jobs: Range<u64>, limit: usize) -> Result<Vec<(u64, Bytes)>> {
+        self.first_runs(keys::ATTEMPTS, day, jobs, limit)
+    }
+
+    /// The same for their earlier ends.
+    pub fn first_earlier_ends(&self, day: u16, jobs: Range<u64>, limit: usize) -> Result<Vec<(u64, Bytes)>> {
+        self.first_runs(keys::EARLIER_ENDS, day, jobs, limit)
+    }
+
+    fn runs(&self, under: u64, day: u16, jobs: Range<u64>, mut f: impl FnMut(u64, Bytes) -> bool) -> Result<()> {
+        let key = |seq| keys::history_key(day, under, seq, 0);
         let mut iter = self.iter(HIST, &key(jobs.start), &key(jobs.end), ReadOptions::default());
         iter.seek_to_first();
         while let Some((key, record)) = iter.item() {
@@ -29,10 +51,9 @@ impl StateStore {
         iter.status().map_err(|error| self.read_error("attempt", jobs.start, error))
     }
 
-    /// The attempts of the first of these jobs: `limit` records if there are so many, and the rest of the last job's.
-    pub fn first_attempts(&self, day: u16, jobs: Range<u64>, limit: usize) -> Result<Vec<(u64, Bytes)>> {
+    fn first_runs(&self, under: u64, day: u16, jobs: Range<u64>, limit: usize) -> Result<Vec<(u64, Bytes)>> {
         let mut found: Vec<(u64, Bytes)> = Vec::new();
-        self.attempts(day, jobs, |seq, record| {
+        self.runs(under, day, jobs, |seq, record| {
             let goes_on = found.len() < limit || found.last().is_some_and(|(last, _)| *last == seq);
             found.extend(goes_on.then_some((seq, record)));
             goes_on
@@ -44,5 +65,10 @@ impl StateStore {
 impl StateBatch<'_> {
     pub fn put_attempt(&mut self, day: u16, seq: u64, record: &[u8]) {
         self.put_history(day, keys::ATTEMPTS, seq, Attempt::position(record), record);
+    }
+
+    /// Stores the record of a job that ended at this time, and now runs again.
+    pub fn put_earlier_end(&mut self, seq: u64, ended_ms: u64, record: &[u8]) {
+        self.put_history(day_of(ended_ms), keys::EARLIER_ENDS, seq, (ended_ms % DAY_MS) as u32, record);
     }
 }

@@ -93,8 +93,8 @@ impl StateStore {
                 return Err(Error::damaged(self.shard, "status row", 0, "wrong key"));
             }
             match keys::be_u64(&key[2..10]) {
-                seq if keys::is_order(seq) || seq == keys::ATTEMPTS => Ok(()),
-                seq => f(u16::from_be_bytes([key[0], key[1]]), seq, value),
+                seq if keys::is_status(seq) => f(u16::from_be_bytes([key[0], key[1]]), seq, value),
+                _ => Ok(()),
             }
         })
     }

@@ -8,7 +8,7 @@ use crate::records::command::ResultStatus;
 use crate::records::command::{ActRefusal, Amend, Reply, Rerun};
 use crate::records::effect::Effects;
 use crate::records::ended::EndedTask;
-use crate::records::job::{Attempt, EndedJob, Job, Reason};
+use crate::records::job::{EndedJob, Job, Reason};
 use crate::records::plan::Stage;
 use crate::records::rows::{self, Row};
 use bytes::Bytes;
@@ -17,7 +17,7 @@ use moso_proto::{Code, JobState, level};
 impl Machine {
     pub(in crate::machine) fn rerun(&mut self, rerun: Rerun, effects: &mut Effects) -> Reply {
         let Rerun { round, task, ended, mut jobs, attempts, actor, amend, outputs } = rerun;
-        let lasts: Vec<_> = jobs.iter().map(|(job, _)| job.has_attempt().then(|| Attempt::of(job.clone()))).collect();
+        let earlier: Vec<EndedJob> = jobs.iter().map(|(job, _)| job.clone()).collect();
         self.more_for_rerun(task, ended.as_ref().map(|ended| &ended.0), &mut jobs);
         for (job, _) in &mut jobs {
             job.go_home();
@@ -56,11 +56,11 @@ impl Machine {
         }
         let mut tally = Tally::default();
         let mut back = Vec::with_capacity(jobs.len());
-        for ((job, body), last) in jobs.into_iter().zip(lasts) {
+        for ((job, body), earlier) in jobs.into_iter().zip(earlier) {
             let seq = job.job.seq;
             match self.bring_back(task, job, body, attempts, effects) {
                 true => {
-                    self.keep_earlier(last, effects);
+                    self.keep_earlier(earlier, effects);
                     back.push(seq);
                 }
                 false => tally.refuse(ActRefusal::Ended, 1, seq),

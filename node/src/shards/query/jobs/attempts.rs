@@ -78,7 +78,7 @@ impl Archive {
     pub fn add_attempts(&self, view: &mut v1::JobView, seq: u64, unwritten: Vec<Bytes>) -> Result<(), Fault> {
         let (mut all, mut damage) = (BTreeMap::new(), None);
         let days = day_of(view.created_ms)..=u16::MAX;
-        let days = if view.attempt == 0 { Ok(Vec::new()) } else { self.store.attempt_days(days) };
+        let days = if view.attempt == 0 { Ok(Vec::new()) } else { self.store.ended_days(days) };
         for day in days.map_err(Error::into_fault)? {
             let read = self.store.attempts(day, seq..seq + 1, |seq, record| {
                 match Attempt::decode(seq, record) {
@@ -134,7 +134,7 @@ impl Archive {
         limit: usize,
     ) -> Result<Page<v1::JobView>, Fault> {
         let mut page = Page::default();
-        let days = self.store.attempt_days(day..=u16::MAX).map_err(Error::into_fault)?;
+        let days = self.store.ended_days(day..=u16::MAX).map_err(Error::into_fault)?;
         let numbers = || filter.jobs.iter().chain(&filter.tasks).copied().filter(|_| filter.by_id);
         let named = numbers().min().unwrap_or(0)..numbers().max().unwrap_or(0);
         // The jobs of a task follow each other, so a list of some tasks need not read those of all others.
