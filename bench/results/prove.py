@@ -50,9 +50,9 @@ def workload_runs(name: str, day_minutes: int, mix: str = "") -> dict[str, Run]:
 
 RUNS = {
     **workload_runs("service", day_minutes=5),
-    # Some slots always wait for their next job, and 200,000 jobs must be running all the same.
+    # 200,000 jobs must be running, although some slots always wait for a job, and killing the largest task frees 10,000 at once.
     # The days are longer, so that the initial backlog has been replaced when the third one begins: see soak.md.
-    **workload_runs("grid", day_minutes=10, mix="--mix workers=2040"),
+    **workload_runs("grid", day_minutes=10, mix="--mix workers=2120"),
     "survive": Run(
         "survive --production --slots 100 --faults kill,hang,outage --upgrade-from OLD",
         "--workers 10000 --hold 70s --outage 5m",
@@ -113,9 +113,10 @@ class Proof:
     def arguments(self, run: Run) -> list[str]:
         line = f"{run.arguments} {run.short if self.is_short else run.long}"
         if run.rate_of:
-            if not self.record(run.rate_of).get("passed"):
-                sys.exit(f"this run needs the highest rate: run {run.rate_of} first")
-            line = line.replace("RATE", str(round(self.record(run.rate_of)["report"]["jobs_per_s"] / 2)))
+            highest = self.record(run.rate_of)
+            if not highest.get("passed") or highest["machine"] != describe_machine()["machine"]:
+                sys.exit(f"this run needs the highest rate on this machine: run {run.rate_of} first")
+            line = line.replace("RATE", str(round(highest["report"]["jobs_per_s"] / 2)))
         return line.split()
 
     def run(self, name: str) -> bool:
