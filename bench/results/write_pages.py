@@ -160,15 +160,17 @@ def proofs() -> list[str]:
     found = {name: json.loads(path.read_text()) for name in RUNS if (path := HERE / f"proof-{name}.json").exists()}
     if not found:
         return []
-    rows = []
+    rows, machines = [], list(dict.fromkeys(proof["machine"] for proof in found.values()))
     for name, proof in found.items():
         verdict = f"[{'Passed' if proof['passed'] else '**Failed**'}](../results/proof-{name}.json)"
-        rows.append([f"`{proof['arguments']}`", f"`{proof['commit']}`", str(proof["minutes"]), f"{verdict}. {finding(proof['report'])}"])
-    machines = " or ".join(sorted({proof["machine"] for proof in found.values()}))
-    introduction = f"[`bench/prove`](method.md#long-runs) made these runs with the packaged programs, as an ordinary user, on {machines}."
+        setup = [f"`{proof['arguments']}`", f"`{proof['commit']}`", str(machines.index(proof["machine"]) + 1), str(proof["minutes"])]
+        rows.append([*setup, f"{verdict}. {finding(proof['report'])}"])
+    introduction = "[`bench/prove`](method.md#long-runs) made these runs with the packaged programs, as an ordinary user."
     introduction += f" `OLD` is the node of `{PREVIOUS_RELEASE}`."
     charts = [course(name, found[name]["report"]["readings"]) for name in ["service"] if found.get(name, {}).get("passed")]
-    return ["## Long runs", introduction, table(["Arguments of `moso-bench`", "Commit", "Minutes", "Result"], rows), *charts]
+    runs = table(["Arguments of `moso-bench`", "Commit", "Machine", "Minutes", "Result"], rows)
+    legend = "\n".join(f"{number}. {machine}" for number, machine in enumerate(machines, 1))
+    return ["## Long runs", introduction, runs, "The machines were:", legend, *charts]
 
 
 def main() -> None:
