@@ -60,11 +60,16 @@ pub struct QueueHint {
 
 impl QueueHint {
     pub fn new(queue: u32, index: &ReadyIndex, facts: &Facts) -> Self {
-        QueueHint::with_classes(queue, index, facts).0
+        QueueHint::with_classes(queue, index, facts, |class| ClassHint::new(class, facts)).0
     }
 
-    /// Also returns the classes that the hint lists.
-    pub(super) fn with_classes(queue: u32, index: &ReadyIndex, facts: &Facts) -> (Self, Vec<Arc<ReadyClass>>) {
+    /// Also returns the classes that the hint lists. `describe` is called for each of them, in order.
+    pub(super) fn with_classes(
+        queue: u32,
+        index: &ReadyIndex,
+        facts: &Facts,
+        describe: impl FnMut(&Arc<ReadyClass>) -> Option<ClassHint>,
+    ) -> (Self, Vec<Arc<ReadyClass>>) {
         let (ready, mut listed, mut unlisted) = (index.ready(queue), Vec::new(), None);
         let rank = |class: &ReadyClass| facts.rank(class.share, class.priority());
         // Older nodes list no classes, and their jobs must not be at a disadvantage.
@@ -84,7 +89,7 @@ impl QueueHint {
             sort_by_urgency(&mut listed, queue, facts);
             unlisted = listed.drain(LISTED_MAX..).map(|class| rank(&class)).max();
         }
-        let classes = listed.iter().filter_map(|class| ClassHint::new(class, facts)).collect();
+        let classes = listed.iter().filter_map(describe).collect();
         (QueueHint { queue, ready, classes, unlisted }, listed)
     }
 

@@ -1,4 +1,4 @@
-//! Keeps the [hints](super::hints) of a shard up to date, so that a lease request pays only for the queues that have
+//! Keeps the [hints](super::hints) of a shard up to date, so that a lease request pays only for the classes that have
 //! changed. Any thread may use it, and none waits for another.
 
 use super::facts::Facts;
@@ -23,6 +23,17 @@ struct Listing {
     hint: Arc<QueueHint>,
     changes: u64,
     choice: Arc<Choice>,
+    /// The class behind each entry of the hint, and its count of changes at the time.
+    sources: Vec<(Weak<ReadyClass>, u64)>,
+}
+
+impl Listing {
+    /// The entry of a class that has not changed since. A new one takes a walk along the class's tasks, which in a large
+    /// backlog misses the processor's cache at every step.
+    fn entry(&self, class: &Arc<ReadyClass>, changes: u64) -> Option<ClassHint> {
+        let at = self.sources.iter().position(|(source, _)| source.as_ptr() == Arc::as_ptr(class))?;
+        (self.sources[at].1 == changes).then(|| self.hint.classes[at])
+    }
 }
 
 /// Which classes are listed, and what that depended on.
@@ -54,26 +65,33 @@ impl ShardView {
         let (changes, arrivals, meta_version) = (activity.changes(), activity.arrivals(), facts.meta.version());
         let slot = self.queues.get_or_insert_with(queue, Default::default);
         let before = slot.value().load();
-        let is_usable = |Listing { hint, choice, changes: seen }: &Listing| {
-            Arc::ptr_eq(&choice.activity, &activity)
-                && choice.meta_version == meta_version
-                && if hint.unlisted.is_some() { choice.stands(changes, facts) } else { *seen == changes }
+        let before = before.as_deref().filter(|Listing { choice, .. }| {
+            Arc::ptr_eq(&choice.activity, &activity) && choice.meta_version == meta_version
+        });
+        let is_usable = |Listing { hint, choice, changes: seen, .. }: &Listing| {
+            if hint.unlisted.is_some() { choice.stands(changes, facts) } else { *seen == changes }
         };
-        let (hint, choice) = match before.as_deref().filter(|before| is_usable(before)) {
+        let mut sources = Vec::new();
+        let mut describe = |class: &Arc<ReadyClass>| {
+            let changes = class.changes();
+            let kept = before.and_then(|before| before.entry(class, changes));
+            kept.or_else(|| ClassHint::new(class, facts)).inspect(|_| sources.push((Arc::downgrade(class), changes)))
+        };
+        let (hint, choice) = match before.filter(|before| is_usable(before)) {
             Some(before) if before.changes == changes => return Some(before.hint.clone()),
             Some(Listing { hint, choice, .. }) if !choice.classes.is_empty() => {
-                let classes = choice.classes.iter().filter_map(|class| ClassHint::new(&*class.upgrade()?, facts));
+                let classes = choice.classes.iter().filter_map(|class| describe(&class.upgrade()?));
                 (QueueHint { ready: index.ready(queue), classes: classes.collect(), ..**hint }, choice.clone())
             }
             _ => {
-                let (hint, listed) = QueueHint::with_classes(queue, index, facts);
+                let (hint, listed) = QueueHint::with_classes(queue, index, facts, describe);
                 let classes = listed.iter().filter(|_| hint.unlisted.is_some()).map(Arc::downgrade).collect();
                 let (order, at_ms) = (facts.order.clone(), facts.mono_ms);
                 (hint, Arc::new(Choice { classes, activity, changes, arrivals, meta_version, order, at_ms }))
             }
         };
         let hint = Arc::new(hint);
-        slot.value().store(Some(Arc::new(Listing { hint: hint.clone(), changes, choice })));
+        slot.value().store(Some(Arc::new(Listing { hint: hint.clone(), changes, choice, sources })));
         Some(hint)
     }
 
@@ -121,6 +139,45 @@ mod tests {
                 assert!(*ready == u64::from(left) && !classes.is_empty());
                 assert!(classes.iter().all(|class| class.class != taken[0].class.0));
             }
+        }
+    }
+
+    #[test]
+    fn only_the_classes_that_have_changed_are_described_again() {
+        const MARK: u64 = 77;
+        for users in [3, 100] {
+            let (view, index, mut facts) = (ShardView::default(), ReadyIndex::default(), facts());
+            (0..users).chain(0..users).for_each(|user| push(&index, user, 0));
+            let described_after = |change: &dyn Fn(), facts: &Facts| {
+                view.hint(1, &index, facts);
+                let slot = view.queues.get(&1).unwrap();
+                let mut listing = Arc::into_inner(slot.value().swap(None).unwrap()).unwrap();
+                Arc::make_mut(&mut listing.hint).classes.iter_mut().for_each(|class| class.span_ms = MARK);
+                slot.value().store(Some(Arc::new(listing)));
+                change();
+                view.copy(1, &index, facts).classes.iter().filter(|class| class.span_ms != MARK).count()
+            };
+            assert_eq!(described_after(&|| push(&index, 0, 0), &facts), 1);
+            assert_eq!(described_after(&|| push(&index, 500, 9), &facts), 1, "the classes are chosen anew");
+            facts.meta = Arc::new(crate::meta::example::view(1, &[("queue", "Q", "{}")]));
+            assert_eq!(view.copy(1, &index, &facts), QueueHint::new(1, &index, &facts), "the objects have changed");
+        }
+    }
+
+    #[test]
+    fn kept_entries_follow_every_kind_of_change() {
+        let (view, index, facts) = (ShardView::default(), ReadyIndex::default(), facts());
+        let compare = || assert_eq!(view.copy(1, &index, &facts), QueueHint::new(1, &index, &facts));
+        for round in 0..20 {
+            for user in (0..5).chain(0..round % 5) {
+                push(&index, user, 0);
+                compare();
+            }
+            index.pop(1, &Wanted::any(round as usize % 7), &mut Vec::new());
+            compare();
+            index.withdraw_singles(&(round % 5).to_string(), 0..u64::MAX);
+            compare();
+            index.tidy();
         }
     }
 

@@ -16,7 +16,7 @@ pub struct Activity {
 }
 
 impl Activity {
-    pub(super) fn note(&self, is_arrival: bool) {
+    fn note(&self, is_arrival: bool) {
         if is_arrival {
             self.arrivals.fetch_add(1, Ordering::Release);
         }
@@ -43,7 +43,8 @@ pub struct ReadyClass {
     pub(super) len: AtomicI64,
     /// Number of entries in the class's queue.
     pub(super) queued: Arc<AtomicI64>,
-    pub(super) activity: Arc<Activity>,
+    activity: Arc<Activity>,
+    changes: AtomicU64,
     /// Weighted cores of the owner's jobs taken at this level, on the scale of [`Level::taken`]. All classes of the
     /// owner share this counter.
     pub(super) taken: Arc<AtomicU64>,
@@ -62,6 +63,17 @@ impl std::ops::Deref for ReadyClass {
 impl ReadyClass {
     pub fn id(&self) -> ClassId {
         self.id
+    }
+
+    /// Counts the changes to its jobs, as [`Activity`] does for the whole queue.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(Ordering::Acquire)
+    }
+
+    /// The class counts first, so that a thread which sees the queue's new count also sees which class has changed.
+    pub(super) fn note_change(&self, is_arrival: bool) {
+        self.changes.fetch_add(1, Ordering::Release);
+        self.activity.note(is_arrival);
     }
 
     /// The task whose turn it is.
@@ -167,6 +179,7 @@ impl Level {
             len: AtomicI64::new(0),
             queued: queue.len.clone(),
             activity: queue.activity.clone(),
+            changes: AtomicU64::new(0),
             left_ms: AtomicU64::new(0),
         });
         let mut classes = Vec::clone(&classes);

@@ -84,7 +84,7 @@ impl ReadyIndex {
             class.wait_anew();
         }
         class.line.add(position, seqs);
-        queue.activity.note(was_empty);
+        class.note_change(was_empty);
     }
 
     /// Takes up to `wanted.max` jobs of a queue, best first, and appends them to `out`. Any thread may call this.
@@ -212,7 +212,7 @@ impl ReadyIndex {
                     let count = withdraw(class);
                     class.len.fetch_sub(count, Ordering::Relaxed);
                     class.queued.fetch_sub(count, Ordering::Relaxed);
-                    class.activity.note(false);
+                    class.note_change(false);
                 }
                 true
             });

@@ -104,7 +104,7 @@ impl Taking<'_> {
         self.jobs -= count;
         self.cores -= count as u64 * class.width();
         if count > 0 {
-            class.activity.note(false);
+            class.note_change(false);
             (self.wanted.took)(class, count);
         }
         count
