@@ -166,21 +166,27 @@ impl Service {
         Ok(if job.is_awaited { Some(Box::pin(queue.job_as(kind, id)).await?) } else { None })
     }
 
+    /// Delayed jobs are always waiting, and their number varies.
+    fn usual_backlog(&self) -> u64 {
+        self.shared.tally().live + self.shared.plan.rate as u64 / 2
+    }
+
+    async fn drains_to(&self, usual: u64) -> bool {
+        self.shared.count_down(self.shared.patience, |tally| tally.due_to_run().saturating_sub(usual)).await
+    }
+
     async fn stop_workers(&self, operator: &Operator) -> Result<()> {
-        let shared = &self.shared;
-        // Delayed jobs are always waiting, and their number varies.
-        let usual = shared.tally().live + shared.plan.rate as u64 / 2;
+        let (shared, usual) = (&self.shared, self.usual_backlog());
         shared.stop_workers().await;
         sleep(shared.plan.incident_length()).await;
         shared.note(Check::Answers, operator.compare_live().await);
         self.start_workers();
-        let has_drained = shared.count_down(shared.patience, |tally| tally.due_to_run().saturating_sub(usual)).await;
-        ensure!(has_drained, "the backlog did not shrink after the workers had returned");
+        ensure!(self.drains_to(usual).await, "the backlog did not shrink after the workers had returned");
         Ok(())
     }
 
     async fn break_kind(&self, operator: &Operator) -> Result<()> {
-        let shared = &self.shared;
+        let (shared, usual) = (&self.shared, self.usual_backlog());
         *self.handler.broken.lock() = Some(Vec::new());
         sleep(shared.plan.incident_length()).await;
         let broken = self.handler.broken.lock().take().unwrap_or_default();
@@ -205,6 +211,8 @@ impl Service {
         let retried = run_command(&self.operator, &command, shared.patience).await;
         // Jobs that never run again are reported at the end.
         shared.count_down(SETTLING, |tally| tally.awaiting_retry).await;
-        retried
+        retried?;
+        ensure!(self.drains_to(usual).await, "the backlog did not shrink after the retry");
+        Ok(())
     }
 }
