@@ -158,6 +158,7 @@ mod tests {
                 view.copy(1, &index, facts).classes.iter().filter(|class| class.span_ms != MARK).count()
             };
             assert_eq!(described_after(&|| push(&index, 0, 0), &facts), 1);
+            assert_eq!(described_after(&|| index.withdraw(u64::MAX), &facts), 0, "no class has this task");
             assert_eq!(described_after(&|| push(&index, 500, 9), &facts), 1, "the classes are chosen anew");
             facts.meta = Arc::new(crate::meta::example::view(1, &[("queue", "Q", "{}")]));
             assert_eq!(view.copy(1, &index, &facts), QueueHint::new(1, &index, &facts), "the objects have changed");

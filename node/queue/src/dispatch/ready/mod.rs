@@ -210,9 +210,11 @@ impl ReadyIndex {
             self.each_level(queue, &|_| 0, |classes| {
                 for class in classes {
                     let count = withdraw(class);
-                    class.len.fetch_sub(count, Ordering::Relaxed);
-                    class.queued.fetch_sub(count, Ordering::Relaxed);
-                    class.note_change(false);
+                    if count > 0 {
+                        class.len.fetch_sub(count, Ordering::Relaxed);
+                        class.queued.fetch_sub(count, Ordering::Relaxed);
+                        class.note_change(false);
+                    }
                 }
                 true
             });
