@@ -104,8 +104,10 @@ impl Machine {
     }
 
     /// Keeps the end and the last attempt of a job that runs again, and so loses its record.
-    pub(super) fn keep_earlier(&self, end: EndedJob, effects: &mut Effects) {
-        if self.level >= level::BULK {
+    pub(super) fn keep_earlier(&self, task: u64, end: EndedJob, effects: &mut Effects) {
+        // The leader makes up a record for an array job that had none. The history must not gain a row from that.
+        let may_be_made_up = end.job.attempt == 0 && self.tasks[&task].array;
+        if self.level >= level::BULK && !may_be_made_up {
             let record = effects.record_of(&end);
             effects.earlier_ends.push((end.job.seq, end.ended_ms, record));
         }

@@ -57,6 +57,10 @@ impl Store {
         for seq in effects.bodies_dropped.iter().copied().chain(rerun) {
             self.kept.remove(&seq);
         }
+        for (seq, ..) in &effects.earlier_ends {
+            let ends_here = effects.ended_jobs.iter().any(|(ended, _, record)| ended == seq && !record.is_empty());
+            assert!(ends_here || self.ended_jobs.contains_key(seq), "job {seq} has an earlier end, but had no record");
+        }
         for (seq, time, record) in &effects.ended_jobs {
             if record.is_empty() {
                 let may_end_alike = machine.job(*seq).is_some() && *time == machine.now_ms();
