@@ -17,7 +17,7 @@ pub struct Sum {
     pub finished: u64,
     /// Time that the jobs waited for their last worker, ms.
     pub wait_ms: u64,
-    /// Time that their last attempts took, ms.
+    /// Time that their last attempts took, ms. Jobs that ended while they waited add nothing.
     pub last_run_ms: u64,
     /// Number of attempts.
     pub attempts: u64,
@@ -142,12 +142,42 @@ impl Figures {
             true => self.attempt(at),
             false => Sum { failures: u64::from(Some(self.state[at]) == self.failed), ..self.end(at) },
         };
-        let (wait_ms, last_run_ms) = (self.wait_ms[at] as u64, self.run_ms[at] as u64);
-        Sum { jobs: 1, finished: finished.into(), wait_ms, last_run_ms, ..rest }
+        // If the job ended between attempts, the time since its last lease includes the wait for the next one.
+        let last_run_ms = if was_running { self.run_ms[at] as u64 } else { 0 };
+        Sum { jobs: 1, finished: finished.into(), wait_ms: self.wait_ms[at] as u64, last_run_ms, ..rest }
     }
 
     fn end(&self, at: usize) -> Sum {
         let ended_ms = self.ended[at] as u64;
         Sum { first_ms: ended_ms, last_ms: ended_ms, last_job: self.job[at] as u64, ..Sum::default() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wait_for_a_retry_is_not_counted_as_run_time() {
+        // Both jobs were leased at 1 s and cancelled at 21 s. The second had failed and was to run again at 60 s.
+        let both = |value| vec![value; 2];
+        let figures = Figures {
+            job: vec![1, 2],
+            attempt: both(1),
+            state: both(0),
+            late: both(0),
+            ready: vec![1_000, 60_000],
+            leased: both(1_000),
+            ended: both(21_000),
+            wait_ms: both(0),
+            run_ms: both(20_000),
+            cpu_ms: both(0),
+            cores: both(1),
+            memory_mib: both(0),
+            finished: None,
+            failed: None,
+        };
+        let sums = [0, 1].map(|at| figures.job(at, &[]));
+        assert_eq!(sums.map(|sum| (sum.jobs, sum.last_run_ms, sum.run_ms)), [(1, 20_000, 20_000), (1, 0, 0)]);
     }
 }
