@@ -49,13 +49,28 @@ pub struct Listed {
     pub ended_ms: u64,
 }
 
-/// A page of the newest failures may omit a known one only if it is full, and has nothing that is clearly older.
-pub fn newest_failures(page: &[Listed], limit: usize, known: &[Failure], id_of: fn(&Failure) -> u64) -> Result<()> {
+/// A page of the newest failures may omit a known one only if it is full, and has nothing that ended earlier.
+///
+/// `ended_ms` asks the cluster when a failure ended. The bench's own times cannot decide that, because the time on which
+/// busy nodes agree may lag behind the machine's clock by more than a job takes.
+pub async fn newest_failures(
+    (page, limit): (&[Listed], usize),
+    known: &[Failure],
+    id_of: fn(&Failure) -> u64,
+    ended_ms: impl AsyncFn(Failure) -> Result<u64>,
+) -> Result<()> {
     let ids: BTreeSet<u64> = page.iter().map(|listed| listed.id).collect();
     ensure!(ids.len() == page.len(), "it has {} entries twice", page.len() - ids.len());
     let oldest_ms = page.iter().map(|listed| listed.ended_ms).min().filter(|_| page.len() >= limit).unwrap_or(0);
-    let omitted = known.iter().filter(|known| known.submitted_ms > oldest_ms && !ids.contains(&id_of(known))).count();
-    ensure!(omitted == 0, "it has {} of {limit} possible entries, and omits {omitted} recent failures", page.len());
+    for failure in known {
+        let id = id_of(failure);
+        if failure.submitted_ms <= oldest_ms || ids.contains(&id) {
+            continue;
+        }
+        let omits = format!("it has {} of {limit} possible entries, and omits {id}", page.len());
+        let ended_ms = ended_ms(*failure).await.with_context(|| omits.clone())?;
+        ensure!(ended_ms <= oldest_ms, "{omits}, which ended at {ended_ms} ms; the list goes back to {oldest_ms} ms");
+    }
     Ok(())
 }
 
@@ -172,6 +187,7 @@ pub fn growth(readings: &[Reading], day: Duration) -> [Trend; 2] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures::FutureExt as _;
 
     #[test]
     fn jobs_fails_for_a_lost_doubled_or_interrupted_job() {
@@ -186,13 +202,18 @@ mod tests {
 
     #[test]
     fn answers_fails_for_a_short_stale_or_repetitive_page() {
-        let known = [1, 2, 3].map(|id| Failure { id, task_id: 0, submitted_ms: id * 10, failed_ms: id * 10 + 1 });
-        let passes = |ids: &[u64]| {
-            let page: Vec<_> = ids.iter().map(|&id| Listed { id, ended_ms: id * 10 + 1 }).collect();
-            newest_failures(&page, 2, &known, |failure| failure.id).is_ok()
-        };
-        assert!(passes(&[3, 2]) && passes(&[4, 3]));
-        assert!(!passes(&[]) && !passes(&[3]) && !passes(&[3, 1]) && !passes(&[3, 3]));
+        let known = [1, 2, 3].map(|id| Failure { id, task_id: 0, submitted_ms: 100 + id * 10, failed_ms: 0 });
+        for lag_ms in [0, 15] {
+            let ended_ms = |id: u64| 100 + id * 10 + 1 - lag_ms;
+            let passes = |ids: &[u64], is_recorded: bool| {
+                let page: Vec<_> = ids.iter().map(|&id| Listed { id, ended_ms: ended_ms(id) }).collect();
+                let ask = async |failure: Failure| is_recorded.then(|| ended_ms(failure.id)).context("it is live");
+                newest_failures((&page, 2), &known, |failure| failure.id, ask).now_or_never().unwrap().is_ok()
+            };
+            assert!(passes(&[3, 2], true) && passes(&[4, 3], true));
+            assert!([&[][..], &[3], &[3, 1], &[3, 3]].iter().all(|ids| !passes(ids, true)));
+            assert!(!passes(&[2, 1], false));
+        }
     }
 
     #[test]

@@ -91,12 +91,17 @@ impl Operator {
         let until_ms = unix_ms() - age.as_millis() as u64;
         let mut known: Vec<Failure> = self.shared.record.lock().recent_failures.clone().into();
         known.retain(|failure| failure.failed_ms <= until_ms);
+        let ended_ms = async |failure: Failure| {
+            let job = self.client.job(failure.id).await?;
+            ensure!(job.state == "failed", "job {} is {}, although it has failed", failure.id, job.state);
+            Ok(job.ended_ms)
+        };
         let jobs = async {
             let request = ListRequest::first_page(failed(), ListOrder::Newest, PAGE);
             let jobs = self.client.list_jobs(request).await?.jobs;
             ensure!(jobs.iter().all(|job| job.state == "failed"), "it has jobs in other states");
             let page: Vec<_> = jobs.iter().map(|job| Listed { id: job.job_id, ended_ms: job.ended_ms }).collect();
-            checks::newest_failures(&page, PAGE as usize, &known, |failure| failure.id)
+            checks::newest_failures((&page, PAGE as usize), &known, |failure| failure.id, ended_ms).await
         };
         self.shared.note(Check::Answers, jobs.await.context("the list of the newest failed jobs"));
         // Only a task with a single job fails whenever a job does.
@@ -105,7 +110,7 @@ impl Operator {
                 let (tasks, _) = self.client.newest_tasks(failed(), PAGE).await?;
                 ensure!(tasks.iter().all(|task| task.state == "failed"), "it has tasks in other states");
                 let page: Vec<_> = tasks.iter().map(|it| Listed { id: it.task_id, ended_ms: it.ended_ms }).collect();
-                checks::newest_failures(&page, PAGE as usize, &known, |failure| failure.task_id)
+                checks::newest_failures((&page, PAGE as usize), &known, |failure| failure.task_id, ended_ms).await
             };
             self.shared.note(Check::Answers, tasks.await.context("the list of the newest failed tasks"));
         }
