@@ -156,6 +156,12 @@ def finding(report: Any) -> str:
     return f"{len(report['each_fault'])} faults" if "each_fault" in report else "No report"
 
 
+def failed_checks(report: Any) -> str:
+    checks = report["checks"] if "readings" in report else {}
+    problems = (f"{name.title()}: {check['problems']['examples'][0]}" for name, check in checks.items() if not check["passed"])
+    return "".join(f". {problem}" for problem in problems)
+
+
 def proofs() -> list[str]:
     found = {name: json.loads(path.read_text()) for name in RUNS if (path := HERE / f"proof-{name}.json").exists()}
     if not found:
@@ -164,10 +170,10 @@ def proofs() -> list[str]:
     for name, proof in found.items():
         verdict = f"[{'Passed' if proof['passed'] else '**Failed**'}](../results/proof-{name}.json)"
         setup = [f"`{proof['arguments']}`", f"`{proof['commit']}`", str(machines.index(proof["machine"]) + 1), str(proof["minutes"])]
-        rows.append([*setup, f"{verdict}. {finding(proof['report'])}"])
+        rows.append([*setup, f"{verdict}. {finding(proof['report'])}{failed_checks(proof['report'])}"])
     introduction = "[`bench/prove`](method.md#long-runs) made these runs with the packaged programs, as an ordinary user."
     introduction += f" `OLD` is the node of `{PREVIOUS_RELEASE}`."
-    charts = [course(name, found[name]["report"]["readings"]) for name in ["service"] if found.get(name, {}).get("passed")]
+    charts = [course(name, found[name]["report"]["readings"]) for name in ["service"] if "readings" in found.get(name, {}).get("report", {})]
     runs = table(["Arguments of `moso-bench`", "Commit", "Machine", "Minutes", "Result"], rows)
     legend = "\n".join(f"{number}. {machine}" for number, machine in enumerate(machines, 1))
     return ["## Long runs", introduction, runs, "The machines were:", legend, *charts]
