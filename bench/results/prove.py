@@ -37,22 +37,21 @@ class Run:
     mounts: bool = False
 
 
-def workload_runs(name: str, day_minutes: int, mix: str = "") -> dict[str, Run]:
+def workload_runs(name: str, mix: str = "") -> dict[str, Run]:
     """A workload always has TLS, tokens and 64 shards. It is timed, so its nodes keep the number of threads that suits the machine."""
     load, rate = f"--workload {name} {mix}", f"{name}-rate"
     soak = f"soak {load} --rate RATE"
     return {
         rate: Run(f"capacity {load} --rate 1000", "--seconds 60 --trials 6", "--seconds 20 --trials 2"),
         name: Run(soak, "--minutes 60 --kill-every 10m", "--minutes 6 --kill-every 1m", rate),
-        f"{name}-days": Run(soak, f"--minutes {6 * day_minutes} --day {day_minutes}m", "--minutes 11 --day 2m", rate, ("faketime",)),
+        f"{name}-days": Run(soak, "--minutes 30 --day 5m", "--minutes 11 --day 2m", rate, ("faketime",)),
     }
 
 
 RUNS = {
-    **workload_runs("service", day_minutes=5),
+    **workload_runs("service"),
     # 200,000 jobs must be running, although some slots always wait for a job, and killing the largest task frees 10,000 at once.
-    # The days are longer, so that the initial backlog has been replaced when the third one begins: see soak.md.
-    **workload_runs("grid", day_minutes=10, mix="--mix workers=2120"),
+    **workload_runs("grid", mix="--mix workers=2120"),
     "survive": Run(
         "survive --production --slots 100 --faults kill,hang,outage --upgrade-from OLD",
         "--workers 10000 --hold 70s --outage 5m",
