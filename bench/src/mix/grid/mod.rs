@@ -9,12 +9,13 @@ use super::operator::{Operator, eventually};
 use super::shared::{KILLED_GROUP, SETTLING, Shared, unix_ms};
 use crate::harness::cluster::access::Access;
 use crate::harness::workers::fleet;
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_client::Client;
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{self, ActRequest, AgainRequest, Kill, LeaseRequest, Selector};
+use moso_client::v1::{self, ActRequest, AgainRequest, Kill, LeaseRequest, ListRequest, Selector};
 use moso_local::LocalCluster;
+use moso_proto::JobState;
 use moso_proto::grant::{Grants, Role};
 use moso_proto::object::{Queue, QueueState, Share, kind};
 use parking_lot::Mutex;
@@ -196,8 +197,17 @@ impl Grid {
         let action = Some(Action::Kill(Kill::default()));
         client.act(ActRequest { selector: select(id), action, ..ActRequest::default() }).await?;
         drop(permit);
-        timeout(KILLING, client.wait_for_task(id)).await.with_context(|| format!("it is live after {KILLING:?}"))??;
-        Ok(())
+        let killed_ms = unix_ms();
+        if let Ok(ended) = timeout(KILLING, client.wait_for_task(id)).await {
+            ended?;
+            return Ok(());
+        }
+        // The cluster is removed after the run, so the report must have what is needed to find the cause.
+        let states =
+            JobState::ALL.into_iter().filter(|state| !state.is_final()).map(|state| state.to_string()).collect();
+        let selector = Some(Selector { tasks: vec![id], states, ..Selector::default() });
+        let jobs = client.list_jobs(ListRequest { selector, ..ListRequest::default() }).await?.jobs;
+        bail!("it is live {KILLING:?} after a kill at {killed_ms}, with {} jobs such as {:?}", jobs.len(), jobs.first())
     }
 
     async fn retry(&self, task: TaskPlan, id: u64) -> Result<()> {
