@@ -58,7 +58,7 @@ impl Gates {
             },
             (Command::Act { action: Action::Release, targets, .. }, _) => {
                 for target in targets {
-                    let (Target::Job(seq) | Target::Rest(seq) | Target::Whole(seq)) = target;
+                    let (Target::Job(seq) | Target::Rest(seq) | Target::Whole(seq) | Target::Range(seq, _)) = target;
                     self.0.retain(|task, gate| !(*task..=*task + u64::from(gate.jobs)).contains(seq));
                 }
             }

@@ -125,3 +125,6 @@ pub const OWN_WORKERS: u32 = 10;
 
 /// Since this level, users can rank their own tasks.
 pub const RANKS: u32 = 10;
+
+/// Since this level, an action also reaches the array jobs that are leased while it is on its way to the log.
+pub const JOB_RANGES: u32 = 10;

@@ -10,10 +10,12 @@ use crate::records::job::{Job, Reason, Report, killed_state};
 use crate::records::plan::Stage;
 use crate::records::task::{RestEnd, Task};
 use moso_proto::{JobState, level};
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 impl Machine {
     pub(super) fn act(&mut self, action: &Action, targets: &[Target], actor: &str, effects: &mut Effects) -> Reply {
+        let targets = &*self.without_ranges(targets);
         if *action == Action::ReleaseHeld {
             return self.act(&Action::Release, &self.held_among(targets), actor, effects);
         }
@@ -51,11 +53,32 @@ impl Machine {
                     tally.changed += u64::from(self.would_act_on_whole(task, action));
                     self.act_on_whole(task, action, effects);
                 }
+                Target::Range(..) => {}
             }
         }
         self.act_on_added(action, targets, effects);
         released.into_iter().for_each(|task| self.open_if_released(task));
         tally.reply()
+    }
+
+    /// Replaces each range with its live jobs. This comes first, because the action itself can give jobs a record, and
+    /// must not change them twice.
+    pub(super) fn without_ranges<'a>(&self, targets: &'a [Target]) -> Cow<'a, [Target]> {
+        let is_range = |target: &Target| matches!(target, Target::Range(..));
+        if !targets.iter().any(is_range) {
+            return targets.into();
+        }
+        let mut jobs = BTreeSet::new();
+        for target in targets {
+            let Target::Range(start, end) = *target else { continue };
+            jobs.extend(self.jobs.from(start).map(|job| job.seq).take_while(|&seq| seq < end));
+        }
+        // A request may name a job as well as its array.
+        for target in targets {
+            let Target::Job(seq) = target else { continue };
+            jobs.remove(seq);
+        }
+        targets.iter().copied().filter(|target| !is_range(target)).chain(jobs.into_iter().map(Target::Job)).collect()
     }
 
     pub(super) fn act_on_job(

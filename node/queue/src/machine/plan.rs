@@ -144,7 +144,7 @@ impl Machine {
                 (task.is_paused() || self.jobs.get(seq).is_some_and(waits)).then_some(task.seq)
             }
             Target::Rest(seq) => self.tasks.get(&seq).filter(|task| task.is_paused()).map(|task| task.seq),
-            Target::Whole(_) => None,
+            Target::Whole(_) | Target::Range(..) => None,
         };
         targets.iter().filter_map(task).collect()
     }

@@ -54,6 +54,7 @@ impl Tally {
 impl Machine {
     /// What [`Command::Act`](crate::Command::Act) would reply.
     pub fn would_act(&self, action: &Action, targets: &[Target]) -> Reply {
+        let targets = &*self.without_ranges(targets);
         if *action == Action::ReleaseHeld {
             return self.would_act(&Action::Release, &self.held_among(targets));
         }
@@ -71,6 +72,7 @@ impl Machine {
                     (task.and_then(|task| rest_refusal(task, action)), task.map_or(0, |task| task.rest_len()), seq)
                 }
                 Target::Whole(seq) => (None, self.would_act_on_whole(seq, action), seq),
+                Target::Range(..) => continue,
             };
             match refusal {
                 Some(why) if count > 0 => tally.refuse(why, count.into(), example),
@@ -86,6 +88,7 @@ impl Machine {
             Target::Job(seq) => self.jobs.get(seq).map_or_else(|| is_rest_held(self.task_of(seq)), Job::is_held),
             Target::Rest(seq) => is_rest_held(self.task(seq)),
             Target::Whole(seq) => self.workflows.get(&seq).is_some_and(|workflow| workflow.held),
+            Target::Range(..) => false,
         };
         targets.iter().copied().filter(is_held).collect()
     }

@@ -94,6 +94,9 @@ pub enum Target {
     Rest(u64),
     /// This workflow as a whole, for the jobs that it gets later. It must come before the workflow's jobs.
     Whole(u64),
+    /// The live jobs from the first number up to, but not including, the second. The leader found no record there, so
+    /// these are the array jobs that have got one since, mostly by being leased. From feature level 10 on.
+    Range(u64, u64),
 }
 
 /// Reruns a task's ended jobs. Finished ones can run again from feature level 9 on.

@@ -343,7 +343,8 @@ pub fn action() -> impl Strategy<Value = Action> {
 }
 
 fn target() -> impl Strategy<Value = Target> {
-    prop_oneof![3 => SEQS.prop_map(Target::Job), 1 => SEQS.prop_map(Target::Rest)]
+    let range = (SEQS, SEQS).prop_map(|(start, end)| Target::Range(start, end));
+    prop_oneof![3 => SEQS.prop_map(Target::Job), 1 => SEQS.prop_map(Target::Rest), 1 => range]
 }
 
 fn state() -> impl Strategy<Value = JobState> {

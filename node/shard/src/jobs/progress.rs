@@ -35,7 +35,7 @@ impl<T> Core<Jobs, T> {
         {
             self.log_progress(targets.iter().filter_map(|target| match target {
                 Target::Job(seq) => Some(*seq),
-                Target::Rest(_) | Target::Whole(_) => None,
+                Target::Rest(_) | Target::Whole(_) | Target::Range(..) => None,
             }));
         }
     }

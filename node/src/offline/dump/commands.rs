@@ -42,6 +42,7 @@ fn shown(command: &Command) -> Value {
                 Target::Job(job) => json!({ "job": job }),
                 Target::Rest(task) => json!({ "rest_of": task }),
                 Target::Whole(task) => json!({ "task": task }),
+                Target::Range(start, end) => json!({ "jobs_from": start, "below": end }),
             };
             let targets: Vec<_> = targets.iter().map(target).collect();
             json!({ "act": format!("{action:?}"), "targets": targets, "actor": actor })

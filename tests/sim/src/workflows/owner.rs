@@ -155,7 +155,8 @@ fn act(machine: &Machine, task: u64, action: Action) -> Vec<Command> {
     let filter = Filter { tasks: vec![task], by_id: true, ..Filter::default() };
     let targets = targets::find(machine, &filter, 0, usize::MAX, &mut |_| true);
     let act = Act { action, selection: Default::default(), actor: "owner".into(), dry_run: false };
-    act.commands(machine.shard(), &filter, RightfulTargets { targets, ..Default::default() }, &mut Tally::default()).0
+    let page = RightfulTargets { targets, ..Default::default() };
+    act.commands(machine.shard(), machine.level(), &filter, page, &mut Tally::default()).0
 }
 
 /// Tells a watch to stop. One at a time, because each such command outdates the others.

@@ -84,6 +84,7 @@ impl Act {
     pub fn commands(
         &self,
         shard: ShardId,
+        level: u32,
         filter: &Filter,
         page: RightfulTargets,
         tally: &mut Tally,
@@ -93,7 +94,11 @@ impl Act {
         // also ends the task's hold.
         let releases = matches!(self.action, Action::Release | Action::ReleaseHeld)
             && filter.states.contains(&JobState::Throttled);
-        found.rests.retain(|&(_, jobs)| jobs > 0 || filter.states.is_empty() || releases);
+        let covers_later_jobs = filter.states.is_empty() || releases;
+        found.rests.retain(|&(_, jobs)| jobs > 0 || covers_later_jobs);
+        if !covers_later_jobs || level < level::JOB_RANGES {
+            found.unrecorded.clear();
+        }
         if page.forbidden > 0 {
             tally.forbid(page.forbidden, shard.id(page.example));
         }

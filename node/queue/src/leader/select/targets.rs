@@ -3,7 +3,7 @@
 use super::filter::Filter;
 use crate::base::codec::is_default;
 use crate::records::command::Target;
-use crate::{ClassKey, Job, Machine, Reason};
+use crate::{ClassKey, Job, Machine, Reason, Task};
 use moso_proto::JobState;
 use moso_proto::step::Role;
 use serde::{Deserialize, Serialize};
@@ -27,13 +27,19 @@ pub struct Targets {
     /// How many of the jobs wait for their start time. Older nodes do not count them.
     #[serde(default, skip_serializing_if = "is_default")]
     pub delayed: u64,
+    /// Half-open ranges with the numbers of the selected jobs that have no record or do not exist yet. Such a job may get
+    /// a record before the action is applied, and then no longer belongs to its array's rest.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub unrecorded: Vec<(u64, u64)>,
 }
 
 impl Targets {
     pub fn targets(&self) -> Vec<Target> {
         let rests = |whole: bool| self.rests.iter().filter(move |(_, jobs)| (*jobs == 0) == whole).map(|&(seq, _)| seq);
         let jobs = self.jobs.iter().map(|&seq| Target::Job(seq));
-        rests(true).map(Target::Whole).chain(jobs).chain(rests(false).map(Target::Rest)).collect()
+        // The ranges come last, so that no job slips through if the targets are divided among several commands.
+        let ranges = self.unrecorded.iter().map(|&(start, end)| Target::Range(start, end));
+        rests(true).map(Target::Whole).chain(jobs).chain(rests(false).map(Target::Rest)).chain(ranges).collect()
     }
 }
 
@@ -92,16 +98,23 @@ fn search(
                 id: task.seq,
                 jobs,
             };
-            let whole = rest(0);
+            let (whole, ranges) = (rest(0), found.unrecorded.len());
             if task.role == Some(Role::Work) && filter.class(whole.class, 0) {
                 // Counts as one job if it is forbidden and has none, so that the caller is told.
                 let is_idle = machine.records_of(task.seq).all(|step| !step.is_live());
-                found.rests.extend(may(Asked { jobs: is_idle.into(), ..whole }).then_some((task.seq, 0)));
+                if may(Asked { jobs: is_idle.into(), ..whole }) {
+                    found.rests.push((task.seq, 0));
+                    found.unrecorded.extend(machine.records_of(task.seq).filter_map(Task::spare_numbers));
+                }
             }
             if task.rest_len() > 0 && filter.rest(machine, task) && may(rest(task.rest_len())) {
                 found.rests.push((task.seq, task.rest_len()));
+                found
+                    .unrecorded
+                    .extend(task.rest_numbers().chain(task.spare_numbers().filter(|_| task.role.is_none())));
                 more -= 1;
             }
+            more = more.saturating_sub(found.unrecorded.len() - ranges);
         }
         let (start, end) = (task.first().max(from), task.first() + u64::from(task.jobs));
         for job in machine.jobs().from(start).take_while(|job| job.seq < end) {

@@ -45,6 +45,17 @@ impl Task {
         numbers.saturating_sub(self.jobs)
     }
 
+    /// The numbers of the array jobs without a record, as half-open ranges.
+    pub(crate) fn rest_numbers(&self) -> impl Iterator<Item = (u64, u64)> {
+        self.rest.iter().map(|&(start, end)| (self.first() + u64::from(start), self.first() + u64::from(end)))
+    }
+
+    /// The numbers that are reserved for extending the task, as a half-open range.
+    pub(crate) fn spare_numbers(&self) -> Option<(u64, u64)> {
+        let start = self.first() + u64::from(self.jobs);
+        (self.spare() > 0).then(|| (start, start + u64::from(self.spare())))
+    }
+
     /// Since when the array jobs without a record have been in their state. Holds were not recorded before feature
     /// level [`AGAIN`](moso_proto::level::AGAIN), and count as if they began in the far future.
     pub fn rest_since_ms(&self) -> u64 {

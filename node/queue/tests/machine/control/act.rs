@@ -38,7 +38,8 @@ fn holding_jobs_by_their_state_does_not_hold_the_later_ones() {
         let filter = Filter { states: states.to_vec(), ..Filter::default() };
         let targets = targets::find(&cluster.machine(), &filter, 0, 100, &mut |_| true);
         let page = RightfulTargets { targets, ..Default::default() };
-        let (commands, jobs) = act(&cluster, requested).commands(SHARD, &filter, page, &mut Tally::default());
+        let (commands, jobs) =
+            act(&cluster, requested).commands(SHARD, level::LEVEL, &filter, page, &mut Tally::default());
         assert_eq!((commands.len(), jobs), (1, 2));
         cluster.apply(&commands[0]);
         cluster.machine().workflow_of(TASK).unwrap().held

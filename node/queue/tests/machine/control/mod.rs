@@ -4,4 +4,5 @@ mod act;
 mod amend;
 pub mod bulk;
 mod cluster;
+mod overtaken;
 mod retry;

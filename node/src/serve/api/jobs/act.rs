@@ -111,7 +111,7 @@ impl JobsApi {
         act: &Act,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
-        let (commands, jobs) = act.commands(ShardId(shard), filter, page, tally);
+        let (commands, jobs) = act.commands(ShardId(shard), self.meta().level(), filter, page, tally);
         if act.dry_run && self.meta().level() < level::AGAIN {
             // Older nodes cannot try an action.
             tally.changed += jobs;

@@ -97,7 +97,7 @@ frozen! {
 
     Filter { jobs, tasks, by_id, queue, states, task_states, owner, group, share, label }
         absent { kind, failure, only_held, waiting_before_ms };
-    Targets { jobs, rests, missing, next } absent { delayed };
+    Targets { jobs, rests, missing, next } absent { delayed, unrecorded };
     Right { user, production, operator, kill };
     RightfulTargets { targets, foreign, forbidden, example };
     Starter { user, groups, production, submitter, operator, way, priority };

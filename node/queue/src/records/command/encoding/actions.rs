@@ -61,9 +61,13 @@ pub(super) fn put_target(out: &mut Vec<u8>, target: &Target) {
         Target::Job(seq) => (0, seq),
         Target::Rest(seq) => (1, seq),
         Target::Whole(seq) => (2, seq),
+        Target::Range(start, _) => (3, start),
     };
     out.put_u8(kind);
     out.put_u64(seq);
+    if let Target::Range(_, end) = *target {
+        out.put_u64(end);
+    }
 }
 
 pub(super) fn get_target(get: &mut Get) -> Result<Target, Error> {
@@ -71,6 +75,7 @@ pub(super) fn get_target(get: &mut Get) -> Result<Target, Error> {
         (0, seq) => Ok(Target::Job(seq)),
         (1, seq) => Ok(Target::Rest(seq)),
         (2, seq) => Ok(Target::Whole(seq)),
+        (3, start) => Ok(Target::Range(start, get.u64()?)),
         _ => Err(get.damaged()),
     }
 }
