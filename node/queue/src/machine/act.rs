@@ -64,21 +64,19 @@ impl Machine {
     /// Replaces each range with its live jobs. This comes first, because the action itself can give jobs a record, and
     /// must not change them twice.
     pub(super) fn without_ranges<'a>(&self, targets: &'a [Target]) -> Cow<'a, [Target]> {
-        let is_range = |target: &Target| matches!(target, Target::Range(..));
-        if !targets.iter().any(is_range) {
+        if !targets.iter().any(|target| matches!(target, Target::Range(..))) {
             return targets.into();
         }
-        let mut jobs = BTreeSet::new();
-        for target in targets {
-            let Target::Range(start, end) = *target else { continue };
-            jobs.extend(self.jobs.from(start).map(|job| job.seq).take_while(|&seq| seq < end));
+        let mut all = Vec::with_capacity(targets.len());
+        for &target in targets {
+            match target {
+                Target::Range(start, end) => {
+                    all.extend(self.jobs.from(start).take_while(|job| job.seq < end).map(|job| Target::Job(job.seq)));
+                }
+                other => all.push(other),
+            }
         }
-        // A request may name a job as well as its array.
-        for target in targets {
-            let Target::Job(seq) = target else { continue };
-            jobs.remove(seq);
-        }
-        targets.iter().copied().filter(|target| !is_range(target)).chain(jobs.into_iter().map(Target::Job)).collect()
+        all.into()
     }
 
     pub(super) fn act_on_job(

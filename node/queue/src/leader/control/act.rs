@@ -96,7 +96,9 @@ impl Act {
             && filter.states.contains(&JobState::Throttled);
         let covers_later_jobs = filter.states.is_empty() || releases;
         found.rests.retain(|&(_, jobs)| jobs > 0 || covers_later_jobs);
-        if !covers_later_jobs || level < level::JOB_RANGES {
+        // An action on waiting jobs alone spares those that start meanwhile.
+        let covers_started_jobs = covers_later_jobs || filter.states.iter().any(|state| state.is_leased());
+        if !covers_started_jobs || level < level::JOB_RANGES {
             found.unrecorded.clear();
         }
         if page.forbidden > 0 {

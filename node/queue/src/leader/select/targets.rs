@@ -2,6 +2,7 @@
 
 use super::filter::Filter;
 use crate::base::codec::is_default;
+use crate::base::limits::COMMAND_JOBS_MAX;
 use crate::records::command::Target;
 use crate::{ClassKey, Job, Machine, Reason, Task};
 use moso_proto::JobState;
@@ -10,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 /// Maximum live jobs examined in one step on the reactor, which takes about a millisecond.
 pub const STEP_JOBS: usize = 20_000;
+/// The limit at which a page fits into one command. A page can exceed its limit by the targets of one task: a workflow as a
+/// whole, the spare numbers of its five steps, and an array's rest.
+pub const PAGE_TARGETS: usize = COMMAND_JOBS_MAX - 7;
 /// Why a job may wait for the time of its next attempt.
 pub const BACKOFF_REASONS: [Reason; 2] = [Reason::BackOff, Reason::Postponed];
 
@@ -40,6 +44,20 @@ impl Targets {
         // The ranges come last, so that no job slips through if the targets are divided among several commands.
         let ranges = self.unrecorded.iter().map(|&(start, end)| Target::Range(start, end));
         rests(true).map(Target::Whole).chain(jobs).chain(rests(false).map(Target::Rest)).chain(ranges).collect()
+    }
+
+    fn len(&self) -> usize {
+        self.jobs.len() + self.rests.len() + self.unrecorded.len()
+    }
+
+    /// Ends the page. The next one is searched after this one has been applied, so it finds every job from this number on
+    /// that has got a record by then.
+    fn end_at(mut self, next: u64) -> Targets {
+        self.unrecorded.retain_mut(|(start, end)| {
+            *end = next.min(*end);
+            start < end
+        });
+        Targets { next: Some(next), ..self }
     }
 }
 
@@ -82,14 +100,14 @@ fn search(
     if filter.by_id && from == 0 {
         named(machine, filter, &mut found, may);
     }
-    let mut seen = 0;
-    let mut more = limit.saturating_sub(found.jobs.len()).max(1);
+    let (mut seen, limit) = (0, limit.max(found.len() + 1));
     for task in filter.records(machine, from) {
+        // The first job without a record that this page has no room for.
+        let mut cut = None;
         // Otherwise an earlier page covered the array.
         if from <= task.seq {
-            if seen >= STEP_JOBS || more == 0 {
-                found.next = Some(task.seq);
-                return found;
+            if seen >= STEP_JOBS || found.len() >= limit {
+                return found.end_at(task.seq);
             }
             seen += 1;
             let rest = |jobs| Asked {
@@ -98,37 +116,38 @@ fn search(
                 id: task.seq,
                 jobs,
             };
-            let (whole, ranges) = (rest(0), found.unrecorded.len());
+            // Jobs that are added later have no state yet by which they could be selected.
+            let spare = |task: &Task| task.spare_numbers().filter(|_| filter.states.is_empty());
+            let whole = rest(0);
             if task.role == Some(Role::Work) && filter.class(whole.class, 0) {
                 // Counts as one job if it is forbidden and has none, so that the caller is told.
                 let is_idle = machine.records_of(task.seq).all(|step| !step.is_live());
                 if may(Asked { jobs: is_idle.into(), ..whole }) {
                     found.rests.push((task.seq, 0));
-                    found.unrecorded.extend(machine.records_of(task.seq).filter_map(Task::spare_numbers));
+                    found.unrecorded.extend(machine.records_of(task.seq).filter_map(spare));
                 }
             }
             if task.rest_len() > 0 && filter.rest(machine, task) && may(rest(task.rest_len())) {
                 found.rests.push((task.seq, task.rest_len()));
-                found
-                    .unrecorded
-                    .extend(task.rest_numbers().chain(task.spare_numbers().filter(|_| task.role.is_none())));
-                more -= 1;
+                let (mut ranges, room) = (task.rest_numbers(), limit.saturating_sub(found.len()));
+                found.unrecorded.extend(ranges.by_ref().take(room).chain(spare(task).filter(|_| task.role.is_none())));
+                cut = ranges.next().map(|(start, _)| start);
             }
-            more = more.saturating_sub(found.unrecorded.len() - ranges);
         }
-        let (start, end) = (task.first().max(from), task.first() + u64::from(task.jobs));
+        let (start, end) = (task.first().max(from), cut.unwrap_or(task.first() + u64::from(task.jobs)));
         for job in machine.jobs().from(start).take_while(|job| job.seq < end) {
-            if seen >= STEP_JOBS || more == 0 {
-                found.next = Some(job.seq);
-                return found;
+            if seen >= STEP_JOBS || found.len() >= limit {
+                return found.end_at(job.seq);
             }
             seen += 1;
             let asked =
                 || Asked { class: &machine.classes().get(job.class).key, priority: job.priority, id: job.seq, jobs: 1 };
             if filter.job(machine, job) && may(asked()) {
                 found.jobs.push(job.seq);
-                more -= 1;
             }
+        }
+        if let Some(next) = cut {
+            return found.end_at(next);
         }
     }
     found
@@ -144,7 +163,11 @@ pub fn backing_off(machine: &Machine, filter: &Filter, from: u64, limit: usize) 
 fn named(machine: &Machine, filter: &Filter, found: &mut Targets, may: &mut dyn FnMut(Asked<'_>) -> bool) {
     for &seq in &filter.jobs {
         let class = |class| &machine.classes().get(class).key;
+        let is_task_named =
+            machine.task_of(seq).is_some_and(|task| filter.tasks.binary_search(&machine.number_of(task)).is_ok());
         match machine.job(seq) {
+            // The search of its task finds it.
+            Some(_) if is_task_named => {}
             Some(job) if filter.job(machine, job) => {
                 if may(Asked { class: class(job.class), priority: job.priority, id: seq, jobs: 1 }) {
                     found.jobs.push(seq);
@@ -153,7 +176,7 @@ fn named(machine: &Machine, filter: &Filter, found: &mut Targets, may: &mut dyn 
             Some(_) => {}
             // The action creates a record for an array job without one.
             None => match machine.task_of(seq).filter(|t| t.position(seq).is_some_and(|p| t.is_unmade(p))) {
-                Some(task) if !filter.rest(machine, task) => {}
+                Some(task) if is_task_named || !filter.rest(machine, task) => {}
                 Some(task) if may(Asked { class: class(task.class), priority: task.priority, id: seq, jobs: 1 }) => {
                     found.jobs.push(seq)
                 }
@@ -233,13 +256,13 @@ mod tests {
         let (array, last) = (tasks[1], tasks[2]);
         let filter = Filter {
             by_id: true,
-            jobs: vec![1 + tasks[0], array + 5, array + 500],
+            jobs: vec![1 + tasks[0], array + 5, array + 500, last + 2],
             tasks: vec![array, last, last + 1_000],
             ..Filter::default()
         };
         for limit in [1, 3, 100] {
             let (found, _) = pages(&machine, &filter, limit);
-            let expected: Vec<u64> = [tasks[0] + 1, array + 5].into_iter().chain(last + 1..=last + 7).collect();
+            let expected: Vec<u64> = [tasks[0] + 1].into_iter().chain(last + 1..=last + 7).collect();
             assert_eq!(found.jobs, expected, "limit {limit}");
             assert_eq!((found.rests, found.missing.len()), (vec![(array, 100)], 2));
         }

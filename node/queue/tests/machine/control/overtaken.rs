@@ -4,8 +4,10 @@ use super::cluster::{Cluster, TASK};
 use crate::scripts::START_MS;
 use crate::store::SHARD;
 use moso_proto::{JobState, level};
+use moso_queue::base::limits::COMMAND_JOBS_MAX;
 use moso_queue::leader::control::Tally;
 use moso_queue::leader::control::act::Act;
+use moso_queue::leader::select::targets::PAGE_TARGETS;
 use moso_queue::leader::select::{Filter, RightfulTargets, targets};
 use moso_queue::records::command::{Action, Command, Extend, Submit, Target};
 use moso_queue::{ClassKey, Job, Reply};
@@ -49,12 +51,18 @@ fn the_task() -> Filter {
     Filter { by_id: true, tasks: vec![TASK], ..Filter::default() }
 }
 
-fn select(cluster: &Cluster, filter: &Filter, action: &Action) -> Command {
+/// The commands for a page of targets, and the start of the next page.
+fn page(cluster: &Cluster, filter: &Filter, action: &Action, from: u64, limit: usize) -> (Vec<Command>, Option<u64>) {
     let machine = cluster.machine();
-    let page =
-        RightfulTargets { targets: targets::find(&machine, filter, 0, 100, &mut |_| true), ..Default::default() };
+    let targets = targets::find(&machine, filter, from, limit, &mut |_| true);
+    assert!(targets.targets().len() <= limit + COMMAND_JOBS_MAX - PAGE_TARGETS, "{targets:?}");
+    let (next, page) = (targets.next, RightfulTargets { targets, ..Default::default() });
     let act = Act { action: action.clone(), selection: Default::default(), actor: "ann".into(), dry_run: false };
-    let [command] = act.commands(SHARD, machine.level(), filter, page, &mut Tally::default()).0.try_into().unwrap();
+    (act.commands(SHARD, machine.level(), filter, page, &mut Tally::default()).0, next)
+}
+
+fn select(cluster: &Cluster, filter: &Filter, action: &Action) -> Command {
+    let [command] = page(cluster, filter, action, 0, PAGE_TARGETS).0.try_into().unwrap();
     command
 }
 
@@ -126,22 +134,52 @@ fn a_release_reaches_held_jobs_that_get_a_record_after_its_selection() {
 
 #[test]
 fn a_job_that_is_named_beside_its_array_gets_more_attempts_once() {
-    for leased in [vec![], vec![3]] {
+    // The job is leased before the selection, before the action, or after it.
+    for moment in 0..3 {
         let cluster = plain_array();
+        let lease_at = |now| (now == moment).then(|| lease(&cluster, &[3]));
+        lease_at(0);
         let retry = select(&cluster, &Filter { jobs: vec![3], ..the_task() }, &Action::Retry(2));
-        lease(&cluster, &leased);
+        lease_at(1);
         cluster.apply(&retry);
-        assert_eq!(
-            cluster.machine().job(3).unwrap().last_attempt,
-            cluster.machine().task(TASK).unwrap().retry.max_attempts
-        );
+        lease_at(2);
+        let machine = cluster.machine();
+        assert_eq!(machine.job(3).unwrap().last_attempt, machine.task(TASK).unwrap().retry.max_attempts, "{moment}");
     }
 }
 
 #[test]
-fn killing_waiting_jobs_spares_an_array_job_that_has_started() {
-    let filter = Filter { states: vec![JobState::Activated], ..the_task() };
-    assert_order_is_irrelevant(plain_array, &filter, &Action::Kill(99), |cluster| lease(cluster, &[2]));
+fn a_kill_by_state_reaches_a_job_that_has_just_started_only_if_it_names_leased_jobs() {
+    for states in [vec![JobState::Activated], vec![JobState::Activated, JobState::Sent]] {
+        let filter = Filter { states, ..the_task() };
+        assert_order_is_irrelevant(plain_array, &filter, &Action::Kill(99), |cluster| lease(cluster, &[2]));
+    }
+}
+
+#[test]
+fn each_job_is_changed_once_whatever_the_size_of_the_pages() {
+    let outcome = |action: &Action, limit| {
+        let cluster = Cluster::new("array=40");
+        lease(&cluster, &(3..42).step_by(2).collect::<Vec<_>>());
+        let (mut commands, mut next) = page(&cluster, &the_task(), action, 0, limit);
+        lease(&cluster, &[2, 4, 20, 40]);
+        loop {
+            commands.iter().for_each(|command| drop(cluster.apply(command)));
+            let Some(from) = next else { break };
+            (commands, next) = page(&cluster, &the_task(), action, from, limit);
+        }
+        jobs(&cluster).into_iter().map(|job| (job.seq, job.kill, job.last_attempt)).collect::<Vec<_>>()
+    };
+    for (action, kill, last_attempt) in [(Action::Kill(3), 3, 3), (Action::Retry(2), 0, 5)] {
+        for limit in [1, 2, 5, 12, 24, 30, 100] {
+            let jobs = outcome(&action, limit);
+            assert_eq!(jobs.len(), 24, "{action:?}, limit {limit}");
+            assert!(
+                jobs.iter().all(|job| (job.1, job.2) == (kill, last_attempt)),
+                "{action:?}, limit {limit}: {jobs:?}"
+            );
+        }
+    }
 }
 
 #[test]

@@ -8,10 +8,10 @@ use bytes::Bytes;
 use moso_proto::object::kind;
 use moso_proto::{Code, ShardId, level, v1};
 use moso_queue::Fault;
-use moso_queue::base::limits::COMMAND_JOBS_MAX;
 use moso_queue::leader::control::act::{Act, Permission};
 use moso_queue::leader::control::{Skipped, Tally};
 use moso_queue::leader::rights::Principal;
+use moso_queue::leader::select::targets::PAGE_TARGETS;
 use moso_queue::leader::select::{Filter, RightfulTargets, Startable};
 use moso_queue::records::command::{Action, Reply};
 
@@ -89,7 +89,7 @@ impl JobsApi {
 
     /// Finds the jobs from number `from` on.
     async fn targets(&self, shard: u16, filter: Filter, from: u64, permission: Permission) -> Result<Startable, Fault> {
-        let (router, limit) = (&self.router, COMMAND_JOBS_MAX);
+        let (router, limit) = (&self.router, PAGE_TARGETS);
         let rightful = match permission {
             Permission::Start(starter) => {
                 return router.query(shard, &FindStartable { filter, starter, from, limit }).await;
