@@ -388,3 +388,24 @@ fn a_write_that_fails_is_fatal() {
     assert!(append(&log, 1, &entries(2..3, 1)).unwrap_err().is_fatal());
     assert_eq!(log.load(1).last_index, 1);
 }
+
+#[test]
+fn an_idle_log_merges_short_segments_and_then_rests() {
+    // A quarter of a segment is copied at a time: all seven entries, two of them, or only one, which would gain nothing.
+    for (bytes, in_use) in [(100, 2), (SEGMENT / 12, 5), (SEGMENT / 6, 8)] {
+        let dir = tempfile::tempdir().unwrap();
+        let entry = [Entry { term: 1, index: 1, data: vec![7; bytes].into(), ..Entry::default() }];
+        // The first write after each start begins a segment.
+        (1..8).for_each(|shard| append(&open(dir.path()), shard, &entry).unwrap());
+        let log = open(dir.path());
+        let settle = || {
+            (0..20).for_each(|_| log.tidy(true).unwrap());
+            log.newest()
+        };
+        assert_eq!(settle(), settle(), "entries of {bytes} bytes");
+        assert!(log.files().0 <= in_use, "{:?} files for entries of {bytes} bytes", log.files());
+        drop(log);
+        let log = open(dir.path());
+        (1..8).for_each(|shard| assert_eq!(log.entries(shard, 1, 2, u64::MAX).unwrap(), entry));
+    }
+}

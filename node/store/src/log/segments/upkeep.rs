@@ -110,7 +110,10 @@ impl SegmentLog {
             && (!writer.retired.is_empty() || index.retained.values().any(|kept| kept.listed_by >= writer.head.number));
         let is_sparse =
             |segment: &&Segment| segment.end >= self.segment_bytes / 2 && segment.live <= segment.end / MOVED_PART;
+        // A short segment takes as much space as a full one if its file was reused, so several are worth merging.
+        let merged = movable(&index, self.segment_bytes / MOVED_PART).range(..writer.head.number).count();
         let sparse = index.segments.values().rev().skip(1).filter(is_sparse).count();
+        let sparse = if merged > 1 { sparse.max(merged) } else { sparse };
         let unpinned = index
             .retained
             .values()
@@ -177,14 +180,7 @@ impl SegmentLog {
             fits
         });
         if entries.is_empty() && (sparse_max == 0 || used > sparse_max && 2 * live <= used * self.segment_bytes) {
-            let mut sparse = BTreeSet::new();
-            for (&number, segment) in index.segments.iter().filter(|(_, segment)| segment.live > 0) {
-                if segment.live <= room {
-                    room -= segment.live;
-                    sparse.insert(number);
-                }
-            }
-            entries = index.entries_in(&sparse);
+            entries = index.entries_in(&movable(index, room));
         }
         let mut done = Vec::new();
         for (shard, at, location) in entries {
@@ -206,6 +202,18 @@ impl SegmentLog {
         }
         done
     }
+}
+
+/// The oldest segments whose needed entries fit into `room` bytes together.
+fn movable(index: &Index, mut room: u64) -> BTreeSet<u64> {
+    let mut numbers = BTreeSet::new();
+    for (&number, segment) in index.segments.iter().filter(|(_, segment)| segment.live > 0) {
+        if segment.live <= room {
+            room -= segment.live;
+            numbers.insert(number);
+        }
+    }
+    numbers
 }
 
 /// Gives a segment that is kept only for its bodies a new header if it has none. Bodies have their own checksums, so
