@@ -21,12 +21,10 @@ groups:
         annotations:
           summary: "No node is responding. If `moso cluster` works, check whether Prometheus' token has expired."
       - alert: MosoShardWithoutLeader
-        # Only leaders show their shards, and around a change of leader two may show the same one. Nodes of older
-        # versions do not say how many shards there are.
+        # Only leaders show their shards, and around a change of leader two may show the same one.
         expr: |
           (count(count by (shard) (moso_shard_applied_index{job="moso"})) or vector(0))
-            < (max(moso_shards{job="moso"})
-                or max_over_time(count(count by (shard) (moso_shard_applied_index{job="moso"}))[1d:1m]))
+            < max(moso_shards{job="moso"})
             and on () max(up{job="moso"}) == 1
         for: 2m
         labels: {severity: critical}

@@ -8,37 +8,8 @@ use moso_tests::samples::{self, Sample, bytes_of};
 
 /// Types, variants and fields that were renamed since a release: the name in its samples, and today's name. These names
 /// are not in the bytes.
-const RENAMED: &[(&str, &str)] = &[
-    ("Again", "Rerun"),
-    ("AuditWord", "AuditEvent"),
-    ("word", "event"),
-    ("words", "events"),
-    ("AgainCall", "RerunCall"),
-    ("AgainReply", "RerunReply"),
-    ("Job", "GetJob"),
-    ("Task", "GetTask"),
-    ("Jobs", "List"),
-    ("Tasks", "List"),
-    ("Targets", "FindTargets"),
-    ("RightfulTargets", "FindPermitted"),
-    ("Counts", "CountStates"),
-    ("Newest", "ListNewest"),
-    ("Live", "CountLive"),
-    ("Order", "ListEnded"),
-    ("Greeting", "Handshake"),
-    ("Roll", "WorkerPage"),
-    ("Hints", "OldHints"),
-    ("Places", "OldPlaces"),
-    ("Room", "ShardQuota"),
-    ("RoomAsk", "ReservationQuery"),
-    ("Turns", "OldTurns"),
-    ("Work", "OldWork"),
-    ("RoomCall", "QuotaCall"),
-    ("Wants", "LastRequest"),
-    ("wants", "last_request"),
-    ("Words", "Signals"),
-    ("WorkerWord", "WorkerSignal"),
-];
+const RENAMED: &[(&str, &str)] =
+    &[("Again", "Rerun"), ("AuditWord", "AuditEvent"), ("word", "event"), ("words", "events"), ("legacy", "has_moved")];
 
 /// The meta group's view is derived from its bytes and the program's defaults. These are the intended changes since a
 /// release: lines of its samples, and today's. Leading spaces are not compared.
@@ -59,6 +30,11 @@ const CHANGED: &[(&str, &str)] = &[
 
 /// Returns whether a sample's text is [part](is_part) of what is read now, apart from the differences in [`CHANGED`].
 fn is_read_as(name: &str, old: &str, new: &str) -> bool {
+    if name.starts_with("file/config") {
+        let retired = ["listen_anywhere ", "bootstrap_needs_all ", "feature_level_max "];
+        let kept: Vec<_> = old.lines().filter(|line| !retired.iter().any(|key| line.starts_with(key))).collect();
+        return is_part(&kept.join("\n"), new);
+    }
     let (old, new) = (&*flatten_plans(old), &*flatten_plans(new));
     if !name.starts_with("meta/records") && !name.starts_with("command/submit_workflow") {
         return is_part(old, new);
@@ -130,7 +106,7 @@ fn only_listed_names_may_differ() {
 fn what_each_version_wrote_is_read() {
     for (version, folder) in samples::versions() {
         let samples = samples::read_folder(&folder);
-        assert!(samples.len() > 100, "{version:?} has only {} files", samples.len());
+        assert!(samples.len() > 40, "{version:?} has only {} files", samples.len());
         for Sample { name, bytes, text } in samples {
             let value = samples::read(&name, &bytes).unwrap_or_else(|error| panic!("{version:?} {name}: {error}"));
             let now = value.text;
@@ -139,7 +115,7 @@ fn what_each_version_wrote_is_read() {
     }
 }
 
-/// If `MOSO_WRITE_FORMATS` names a version, such as `v0.3`, its folder is written instead.
+/// If `MOSO_WRITE_FORMATS` names a version, such as `v0.6`, its folder is written instead.
 #[test]
 fn what_is_written_is_the_newest_version() {
     if let Ok(version) = std::env::var("MOSO_WRITE_FORMATS") {
@@ -158,20 +134,19 @@ fn what_is_written_is_the_newest_version() {
     assert_eq!(record, bytes_of("record/submission"));
 }
 
-/// Writes the files of a version, but never replaces one, since a released version does not change.
+/// Writes the samples that are new or have changed to the folder of a version that is not released yet.
 fn write_folder(version: &str) {
-    assert!(version.starts_with('v'), "MOSO_WRITE_FORMATS must name a version such as v0.3, not {version:?}");
+    assert!(version.starts_with('v'), "MOSO_WRITE_FORMATS must name a version such as v0.6, not {version:?}");
     let folder = samples::folder().join(version);
+    let earlier = samples::versions().into_iter().filter(|(_, other)| *other != folder);
+    let earlier: Vec<Sample> = earlier.flat_map(|(_, other)| samples::read_folder(&other)).collect();
     for Sample { name, bytes, .. } in samples::all() {
         let value = samples::read(name, bytes).unwrap();
-        let path = folder.join(format!("{name}.txt"));
-        let content = format!("{}\n{}", hexadecimal(value.bytes.as_ref().unwrap_or(bytes)), value.text);
-        match std::fs::read_to_string(&path) {
-            Ok(there) => assert_eq!(there, content, "{}: delete it, unless that version was released", path.display()),
-            Err(_) => {
-                std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-                std::fs::write(&path, content).unwrap();
-            }
+        let bytes = value.bytes.as_ref().unwrap_or(bytes);
+        if !earlier.iter().any(|sample| sample.name == *name && sample.bytes == *bytes) {
+            let path = folder.join(format!("{name}.txt"));
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(&path, format!("{}\n{}", hexadecimal(bytes), value.text)).unwrap();
         }
     }
 }
@@ -244,10 +219,10 @@ fn newer_files_are_refused_as_such() {
     for name in ["file/identity", "file/seen"] {
         let mut sealed: serde_json::Value = serde_json::from_slice(&bytes_of(name)).unwrap();
         let content = &mut sealed["content"];
-        content["format"] = (content["format"].as_u64().unwrap() + 1).into();
+        content["format"] = (moso_store::identity::FOLDER_FORMAT + 1).into();
         content["of the future"] = true.into();
         sealed["crc32c"] = crc32c::crc32c(content.to_string().as_bytes()).into();
-        refused(name, sealed.to_string().as_bytes(), "format 5, but this version reads up to format 4");
+        refused(name, sealed.to_string().as_bytes(), "format 6, but this version reads up to format 5");
     }
     let config = [bytes_of("file/config").as_slice(), b"of_the_future = 1\n"].concat();
     refused("file/config", &config, "of_the_future");
@@ -288,14 +263,5 @@ fn unknown_fields_of_messages_are_ignored() {
         // Field 1000, four bytes long.
         let bytes = [bytes.as_slice(), &[0xc2, 0x3e, 4, 1, 2, 3, 4]].concat();
         assert!(is_part(text, &samples::read(name, &bytes).unwrap().text), "{name}");
-    }
-}
-
-#[test]
-fn a_call_and_its_reply_have_the_same_values_in_both_formats() {
-    for (name, old, new) in samples::exchanges::all() {
-        let [old, new] = [old, new].map(|bytes| samples::read("call/exchange", &bytes).unwrap().text);
-        assert_eq!(old, new, "{name}");
-        assert!(old.starts_with(name.split('-').next().unwrap()), "{name} is read as {old}");
     }
 }

@@ -12,8 +12,10 @@ const CRATES: &[(&str, &[&str])] = &[
     ("node/src", &["model", "config", "net", "node_state", "shards", "offline", "cluster", "serve"]),
     ("node/base/src", &[]),
     ("node/store/src", &[]),
-    ("node/panda/src", &["limits", "node", "http", "job", "rucio", "service", "compat", "task", "calls"]),
+    ("node/panda/src", &["limits", "node", "http", "job", "rucio", "service", "task", "calls"]),
+    ("node/panda/old/src", &["rules", "steps", "parts"]),
     ("node/uploads/src", &["limits", "slots", "host", "disk", "names", "stored", "receive"]),
+    ("node/migrate/src", &["folder", "host", "objects", "copy", "uploads", "notices", "migration", "restore"]),
     ("bench/src", &["args", "harness", "chaos", "mix", "scenarios", "compare"]),
     ("ops/src", &["error", "format", "fields", "setup", "shares", "sites", "provision", "web", "cli"]),
     ("client/actions/src", &[]),
@@ -241,6 +243,17 @@ fn every_crate_of_the_workspace_is_checked() {
     let members: BTreeSet<&str> = members.split('"').skip(1).step_by(2).collect();
     let checked: BTreeSet<&str> = CRATES.iter().map(|(folder, _)| folder.trim_end_matches("/src")).collect();
     assert_eq!(checked, members, "CRATES must list every member of the workspace");
+}
+
+#[test]
+fn only_the_node_depends_on_the_crates_for_old_data() {
+    for (folder, _) in CRATES.iter().filter(|(folder, _)| *folder != "node/src") {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(folder.trim_end_matches("/src"));
+        let manifest = std::fs::read_to_string(path.join("Cargo.toml")).unwrap();
+        for line in manifest.lines().filter(|line| !line.starts_with("name = ")) {
+            assert!(!line.contains("moso-panda-old") && !line.contains("moso-migrate"), "{folder} has {line}");
+        }
+    }
 }
 
 /// The imports of a crate with these sources, among some modules that are otherwise empty.

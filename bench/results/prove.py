@@ -17,9 +17,7 @@ from typing import Any
 
 from measure import CHECKOUT, HERE, committed_head, describe_machine, output, read_report, refuse_node_settings, store
 
-PREVIOUS_RELEASE = "34c29726"
 WORK = CHECKOUT / "target/proof"
-OLD_NODE = WORK / "previous/moso-node"
 RUN_MINUTES_MAX = 70
 GRID_RUNNING_MIN = 200_000
 
@@ -53,26 +51,13 @@ RUNS = {
     # 200,000 jobs must be running, although some slots always wait for a job, and killing the largest task frees 10,000 at once.
     **workload_runs("grid", mix="--mix workers=2120"),
     "survive": Run(
-        "survive --production --slots 100 --faults kill,hang,outage --upgrade-from OLD",
+        "survive --production --slots 100 --faults kill,hang,outage,restart",
         "--workers 10000 --hold 70s --outage 5m",
         "--workers 1000 --hold 20s --outage 70s",
     ),
     "repairs": Run("chaos --production --repairs", "--minutes 30", "--minutes 4", needs=("faketime", "strace"), mounts=True),
     "small-disks": Run("chaos --production --small-disks 1536,1664,1792 --bound 5m", "--minutes 30", "--minutes 1", mounts=True),
 }
-
-
-def build_previous_node() -> None:
-    source = OLD_NODE.parent / "source"
-    source.mkdir(parents=True, exist_ok=True)
-    archive = subprocess.run(["git", "archive", PREVIOUS_RELEASE], cwd=CHECKOUT, check=True, stdout=subprocess.PIPE).stdout
-    subprocess.run(["tar", "-x"], cwd=source, check=True, input=archive)
-    # That release has the same version of RocksDB.
-    env = os.environ | {"ROCKSDB_LIB_DIR": output("ops/rocksdb", "--optimised", "--print"), "ROCKSDB_STATIC": "1"}
-    build = ["cargo", "build", "--locked", "--release", "--target-dir", "target", "-p", "moso-node"]
-    subprocess.run(build, cwd=source, check=True, env=env)
-    (source / "target/release/moso-node").replace(OLD_NODE)
-    shutil.rmtree(source)
 
 
 def make_packages() -> None:
@@ -105,7 +90,7 @@ class Proof:
 
     def has_passed(self, name: str) -> bool:
         if name not in RUNS:
-            return (OLD_NODE if name == "previous" else WORK / "COMMIT").exists()
+            return (WORK / "COMMIT").exists()
         record = self.record(name)
         return bool(record.get("passed")) and record["commit"] == self.commit()
 
@@ -122,8 +107,6 @@ class Proof:
         run, arguments = RUNS[name], self.arguments(RUNS[name])
         if not (self.programs / "moso-bench").exists() or not (self.is_short or self.commit()):
             sys.exit(f"{self.programs} has no programs: " + ("build them" if self.is_short else "run the step packages"))
-        if "OLD" in arguments and not OLD_NODE.exists():
-            build_previous_node()
         for need in run.needs:
             output("tests/suite/need", need)
         setup, started = describe_machine() | {"commit": self.commit()}, time.monotonic()
@@ -135,7 +118,7 @@ class Proof:
             report = Path(scratch, "report.json")
             command: list[str | Path] = [CHECKOUT / "tests/suite/unprivileged", "env", f"TMPDIR={scratch}", "timeout", "--foreground"]
             command += [f"{RUN_MINUTES_MAX}m", *(["unshare", "-rm"] if run.mounts else []), self.programs / "moso-bench"]
-            status = run_logged([*command, *(OLD_NODE if word == "OLD" else word for word in arguments), "--json", report], log)
+            status = run_logged([*command, *arguments, "--json", report], log)
             found = read_report(report)
         passed = status == 0 and (name != "grid" or found["running_min"] >= GRID_RUNNING_MIN)
         store(self.path(name), setup | {"arguments": shlex.join(arguments), "passed": passed, "report": found}, started)
@@ -149,7 +132,7 @@ def run_logged(command: Sequence[str | Path], log: Path) -> int:
 
 
 def main(arguments: list[str]) -> None:
-    builds = {"previous": build_previous_node, "packages": make_packages}
+    builds = {"packages": make_packages}
     proof, steps = Proof(WORK / "bin", HERE, is_short=False), [*builds, *RUNS]
     if arguments == ["--list"]:
         print("\n".join(f"{name:14}{'passed' if proof.has_passed(name) else 'to do'}" for name in steps))

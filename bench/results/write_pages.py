@@ -12,7 +12,7 @@ from typing import Any
 
 import matplotlib
 from matplotlib.figure import Figure
-from prove import PREVIOUS_RELEASE, RUNS
+from prove import RUNS
 
 HERE = Path(__file__).resolve().parent
 MOSO = "moso, production setup"
@@ -172,7 +172,8 @@ def proofs() -> list[str]:
         setup = [f"`{proof['arguments']}`", f"`{proof['commit']}`", str(machines.index(proof["machine"]) + 1), str(proof["minutes"])]
         rows.append([*setup, f"{verdict}. {finding(proof['report'])}{failed_checks(proof['report'])}"])
     introduction = "[`bench/prove`](method.md#long-runs) made these runs with the packaged programs, as an ordinary user."
-    introduction += f" `OLD` is the node of `{PREVIOUS_RELEASE}`."
+    if any("OLD" in proof["arguments"].split() for proof in found.values()):
+        introduction += " `OLD` is the node of `34c29726`."
     charts = [course(name, found[name]["report"]["readings"]) for name in ["service"] if "readings" in found.get(name, {}).get("report", {})]
     runs = table(["Arguments of `moso-bench`", "Commit", "Machine", "Minutes", "Result"], rows)
     legend = "\n".join(f"{number}. {machine}" for number, machine in enumerate(machines, 1))

@@ -8,10 +8,10 @@ use crate::net::pushed_ends::PushedEnds;
 use crate::net::recorder::Recorder;
 use crate::net::stubs::admin;
 use crate::net::submissions::Submissions;
+use crate::net::view::parse;
 use crate::net::waiters::Waiters;
 use crate::options::ClientOptions;
-use moso_proto::health::Status;
-use moso_proto::v1::{ClusterReply, ClusterRequest};
+use moso_proto::v1::ClusterRequest;
 use moso_proto::view::Cluster;
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -42,8 +42,8 @@ impl Client {
     /// Connects to a cluster, given the API addresses (`host:port`) of some of its nodes. The others are discovered.
     ///
     /// # Errors
-    /// [`Error::Refused`] if an address is malformed; [`Error::Unreachable`] if no node answers within the retry
-    /// budget.
+    /// [`Error::Refused`] if an address is malformed, or the cluster must be upgraded before this client can use it;
+    /// [`Error::Unreachable`] if no node answers within the retry budget.
     pub async fn connect(addresses: impl IntoIterator<Item = impl Into<String>>) -> Result<Self> {
         Self::connect_with(addresses, ClientOptions::default()).await
     }
@@ -153,7 +153,7 @@ impl Client {
             let mut request = Request::new(ClusterRequest { local: false });
             request.set_timeout(client.options().call_deadline);
             match admin(&node).cluster(request).await {
-                Ok(reply) => match parse(reply.get_ref()) {
+                Ok(reply) => match parse(&node.address, &reply.get_ref().json) {
                     Ok(status) => client.pool().adopt(&status, Instant::now()),
                     Err(error) => tracing::warn!(%error, "cannot update the list of nodes"),
                 },
@@ -165,11 +165,4 @@ impl Client {
             }
         });
     }
-}
-
-fn parse(reply: &ClusterReply) -> Result<Status> {
-    Status::from_json(&reply.json).map_err(|error| Error::Defect {
-        node: "any".into(),
-        message: format!("cannot parse the cluster status that the node returned: {error}"),
-    })
 }

@@ -82,12 +82,15 @@ struct NameLifetimes<F> {
 
 impl<F: Fn(usize) -> Lifetime> VisitMut for NameLifetimes<F> {
     fn visit_type_reference_mut(&mut self, reference: &mut syn::TypeReference) {
-        if reference.lifetime.is_none() {
-            let lifetime = (self.name)(self.named.len());
-            reference.lifetime = Some(lifetime.clone());
-            self.named.push(lifetime);
-        }
+        reference.lifetime.get_or_insert_with(|| parse_quote!('_));
         visit_mut::visit_type_reference_mut(self, reference);
+    }
+
+    fn visit_lifetime_mut(&mut self, lifetime: &mut Lifetime) {
+        if lifetime.ident == "_" {
+            *lifetime = (self.name)(self.named.len());
+            self.named.push(lifetime.clone());
+        }
     }
 }
 

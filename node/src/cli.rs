@@ -27,6 +27,7 @@ pub enum Command {
 
 /// Create this node's data directory from a backup.
 ///
+/// The directory must be empty or missing.
 /// Run this on every node of a new cluster, with the same backup, before you start any of them. The new cluster
 /// may differ from the original in its name, nodes, addresses and replicas, but `shards` must have the value that the
 /// original was created with. Do not skip a node: it would create its own empty shards.
@@ -56,6 +57,7 @@ impl Restore {
             restored.live_jobs,
             restored.ended_jobs
         );
+        restored.missing.iter().for_each(|missing| eprintln!("warning: {missing}"));
         Ok(())
     }
 }

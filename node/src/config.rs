@@ -2,8 +2,10 @@
 //! both.
 
 mod check;
+pub mod first_start;
 mod keys;
 mod machine;
+pub mod retired;
 
 #[cfg(test)]
 mod tests;
@@ -11,7 +13,6 @@ mod tests;
 use clap::Args;
 use machine::Machine;
 use moso_base::error::{Error, Result};
-use moso_proto::level;
 use moso_rucio::{Rucio, Settings};
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
@@ -80,7 +81,7 @@ pub struct Config {
     pub cluster: String,
     /// Number of this node. Required.
     pub node: u32,
-    /// Data folder. Required.
+    /// Data folder, which must exist. Required.
     pub data: PathBuf,
     /// IP:port for clients and workers. Default: as in `members`.
     pub api: String,
@@ -116,8 +117,6 @@ pub struct Config {
     /// URL of the directory with PanDA's own wrappers; empty: tasks that need them are refused.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub panda_wrappers: String,
-    /// No effect. Accepted so that old files load.
-    pub listen_anywhere: bool,
     /// Use plain text without authentication, on loopback only.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub insecure: bool,
@@ -180,8 +179,6 @@ pub struct Config {
     pub snapshot_mib_per_s: u64,
     /// Whether this node joins an existing cluster. Then `members` must list itself and some of the cluster's nodes.
     pub join: bool,
-    /// Whether a new cluster is created only once all `members` have answered that they are empty.
-    pub bootstrap_needs_all: bool,
     /// Time within which all stored data is read to find damage, s; 0: never.
     pub scrub_s: u64,
     /// Space reserved for when the disk is full, MiB. With less free space, the disk counts as full.
@@ -191,9 +188,7 @@ pub struct Config {
     /// If a write to the log takes longer than this, the disk counts as hanging and leaderships are handed over, ms.
     /// After a minute the node ends.
     pub disk_stuck_ms: u64,
-    /// Highest feature level that the node claims to support. Lower it to rehearse an upgrade.
-    pub feature_level_max: u32,
-    /// The nodes with which the cluster is created, including this one. Required.
+    /// The nodes with which the cluster is created, including this one. All of them must take part. Required.
     pub members: Vec<Member>,
 }
 
@@ -217,7 +212,6 @@ impl Default for Config {
             panda_body_s: 60,
             panda_upload_s: 7 * 86_400,
             panda_wrappers: String::new(),
-            listen_anywhere: false,
             insecure: false,
             tls_ca: PathBuf::new(),
             tls_cert: PathBuf::new(),
@@ -244,12 +238,10 @@ impl Default for Config {
             log_keep_mib: 96,
             snapshot_mib_per_s: 100,
             join: false,
-            bootstrap_needs_all: false,
             scrub_s: 7 * 86_400,
             reserve_mib: 64,
             disk_low_mib: 256,
             disk_stuck_ms: 3_000,
-            feature_level_max: level::LEVEL,
             members: Vec::new(),
         }
     }
@@ -366,6 +358,7 @@ fn read_table(cli: &Cli, env: impl IntoIterator<Item = (String, String)>) -> Res
     let text = moso_proto::text::read(file).map_err(|error| Error::io(format!("{path}"), error))?;
     let mut table: Table =
         text.parse().map_err(|error: toml::de::Error| Error::Config(vec![format!("{path}: {error}")]))?;
+    retired::migrate(&mut table);
     let mut errors = Vec::new();
     override_by_env(&mut table, env, &mut errors);
     override_by_flags(&mut table, cli);
@@ -391,7 +384,7 @@ fn override_by_env(table: &mut Table, env: impl IntoIterator<Item = (String, Str
                 let value = parsed.and_then(|mut table| table.remove("value")).filter(|value| !value.is_float());
                 table.insert(key, value.unwrap_or(Value::String(text)));
             }
-            _ if is_of_service(&key, &text) => {}
+            _ if retired::is_migrated(&key) || is_of_service(&key, &text) => {}
             _ => errors.push(format!("{name}: {}", keys::unknown(&key))),
         }
     }

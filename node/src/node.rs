@@ -15,7 +15,7 @@ use crate::cluster::router::Router;
 use crate::cluster::{hints, placement, rebalance};
 use crate::config::Config;
 use crate::net::notifier::Notifier;
-use crate::net::peer::{PeerConfig, Peers};
+use crate::net::peer::{PeerConfig, Peers, find_older_member};
 use crate::net::runtime::{listen, within};
 use crate::node_state::NodeState;
 use crate::node_state::Setup;
@@ -50,6 +50,7 @@ use metrics_exporter_prometheus::PrometheusHandle;
 use moso_base::clock::Clock;
 use moso_base::error::Error;
 use moso_base::supervisor::{FailingTasks, Supervisor, essential, essential_until};
+use moso_migrate::Migration;
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
 use moso_shard::BOOTSTRAP;
@@ -84,15 +85,36 @@ pub async fn run(
     let clock = Clock::default();
     let security = Security::open(&config)?.map(Arc::new);
     let rucio = config.catalogue()?;
-    let folder = DataFolder::open(&config.data, &config.cluster, config.node)?;
+    let mut folder = DataFolder::open(&config.data, &config.cluster, config.node)?;
     let loops = Threads::start(&config)?;
     let listeners = Listeners::bind(&config, &loops.api).await?;
     let peer = listen(loops.peers(), "peer", &config.peer).await?;
+    let tls = security.as_ref().map(|security| security.tls.clone());
+    let own = PeerConfig {
+        cluster: config.cluster.clone(),
+        node: config.node,
+        store: folder.identity().store,
+        seen: Arc::new(folder.seen()?),
+        tls: tls.clone(),
+    };
+    let others = config.members.iter().filter(|member| member.node != config.node);
+    let others: BTreeMap<_, _> = others.map(|member| (member.node, member.peer.clone())).collect();
+    let mut stop = std::pin::pin!(stop);
+    if folder.is_outdated() {
+        let ended = tokio::select! {
+            older = find_older_member(&own, &others, &peer) => older.map(|node| Err(runs_earlier_version(node))),
+            () = &mut stop => Some(Ok(())),
+        };
+        if let Some(result) = ended {
+            loops.stop().await;
+            return result;
+        }
+    }
     let failing_tasks = FailingTasks::default();
     let mut tasks = Supervisor::new(failing_tasks.clone());
     background::start_metrics(&mut tasks, &metrics);
     let on_api = loops.api.enter();
-    let built = build(&config, &folder, clock, failing_tasks)?;
+    let built = build(&config, &mut folder, clock, failing_tasks)?;
     let (mailboxes, node_state) = (built.mailboxes.clone(), built.node_state.clone());
     let sessions = Arc::new(Sessions::default());
     let local = Arc::new(LocalShards::new(node_state.clone()));
@@ -103,6 +125,7 @@ pub async fn run(
     // An upload only passes through this directory. Its shard decides whether there is room to keep it.
     let sandboxes =
         Arc::new(sandboxes.unless(move || disk.refusal().filter(|_| disk.ledger.room(disk::Draw::Copy) == 0)));
+    let migration = Arc::new(Migration::new(uploads, Duration::from_secs(config.panda_upload_s)));
     let (trail, audited) = AuditTrail::new();
     let guard = Arc::new(Guard::new(security.clone(), node_state.clone(), clock, trail));
     let shared = built.shared.clone();
@@ -120,24 +143,14 @@ pub async fn run(
         calls: Arc::new(Calls {
             local: local.clone(),
             receiver: receiver.clone(),
-            sandboxes: sandboxes.clone(),
+            migration: migration.clone(),
             sessions: sessions.clone(),
         }),
     };
-    let tls = security.as_ref().map(|security| security.tls.clone());
-    let own = PeerConfig {
-        cluster: config.cluster.clone(),
-        node: config.node,
-        store: folder.identity().store,
-        seen: Arc::new(folder.seen()?),
-        level: config.feature_level_max,
-        tls: tls.clone(),
-    };
     let peers = Arc::new(within(loops.peers(), || Peers::start(own, peer, Arc::new(handler))));
-    let others = config.members.iter().filter(|member| member.node != config.node);
-    peers.set(&others.map(|member| (member.node, member.peer.clone())).collect());
+    peers.set(&others);
     let outbound = Outbound::new(peers.clone(), sessions.clone());
-    let router = Arc::new(Router::new(local.clone(), peers.clone()));
+    let router = Arc::new(Router::new(local.clone(), peers.clone(), migration));
     Collector::start(&router);
     let dispatcher = Arc::new(Dispatcher::new(router.clone()));
     let info = Arc::new(ClusterInfo {
@@ -151,9 +164,9 @@ pub async fn run(
         tls: tls.clone(),
         clock,
     });
-    let history = local.clone();
+    let history = local;
     let backups = BackupsApi::new(BackupSource {
-        local,
+        router: router.clone(),
         data: config.data.clone(),
         shared: shared.clone(),
         clock,
@@ -235,6 +248,13 @@ pub async fn run(
     Ok(())
 }
 
+fn runs_earlier_version(node: u32) -> Error {
+    Error::Config(vec![format!(
+        "node {node} still runs an earlier version of moso, which cannot run together with this one: stop all nodes, and \
+         then start this version on each. The data of this node is unchanged, so its earlier version can start again"
+    )])
+}
+
 /// Puts everything on disk. The log comes first, because it has what the states lack.
 fn close(shards: &Shards, log: &SegmentLog) -> Result<(), Error> {
     log.close()?;
@@ -274,8 +294,7 @@ fn start_threads(
     let replicas = mailboxes.clone();
     let persisted = move |shard, number| replicas[reactor_of(shard, replicas.len())].persisted(shard, number);
     let (writer, writer_thread) =
-        LogWriter::start(log.clone(), outbound.clone(), persisted, node_state.health.disk().clone(), clock)
-            .map_err(threads)?;
+        LogWriter::start(log.clone(), outbound.clone(), persisted, &node_state.health, clock).map_err(threads)?;
     let (flusher, mut started) =
         Flusher::start(mailboxes.clone(), node_state.health.disk().clone(), config.flush_threads().into())
             .map_err(threads)?;
@@ -326,11 +345,13 @@ struct Built {
 }
 
 /// Opens everything on disk.
-fn build(config: &Config, folder: &DataFolder, clock: Clock, failing_tasks: FailingTasks) -> Result<Built, Error> {
+fn build(config: &Config, folder: &mut DataFolder, clock: Clock, failing_tasks: FailingTasks) -> Result<Built, Error> {
     const MIB: usize = 1 << 20;
-    let data = folder.path();
+    let data = config.data.as_path();
     let lost = |error: Error| if error.is_damage() { whole_node(data, &error) } else { error };
     let disk = Arc::new(open_disk(config, data)?);
+    // On a full disk, this needs the space that the reserve has just released.
+    folder.upgrade()?;
     let log_options = LogOptions { segment_bytes: config.log_segment_mib * MIB };
     let log = Arc::new(
         SegmentLog::open_retaining(&moso_store::log_dir(data), &log_options)

@@ -2,7 +2,7 @@
 
 use crate::check::{self, Severity};
 use crate::cli::{Command, MosoNode};
-use crate::config::{Cli, Config};
+use crate::config::{Cli, Config, first_start};
 use crate::node::Reloads;
 use crate::open_files::{self, Need};
 use clap::Parser;
@@ -92,6 +92,7 @@ fn return_freed_memory() {
 fn start(config: Config, cli: Cli) -> Result<(), Error> {
     let signals = |source| Error::Io { what: "listening for signals".into(), source };
     crate::hangup::survive().map_err(signals)?;
+    cli.config.iter().try_for_each(|file| first_start::check(file, &config))?;
     check_open_files(&config)?;
     return_freed_memory();
     let metrics = metrics()?;

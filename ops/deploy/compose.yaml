@@ -6,7 +6,7 @@
 name: moso
 
 x-container: &container
-  image: ${MOSO_IMAGE:-moso:0.5.0}
+  image: ${MOSO_IMAGE:-moso:0.6.0}
   # Otherwise an image of this name would be fetched from whoever has published one.
   pull_policy: ${MOSO_PULL_POLICY:-never}
   init: true
@@ -21,7 +21,7 @@ x-node: &node
   command: [node, --config, /etc/moso/node.toml]
   restart: unless-stopped
   stop_grace_period: 1m
-  # Not on each other: no node is ready before a majority runs.
+  # Not on each other: no node of a new cluster is ready before all run.
   depends_on: {setup: {condition: service_completed_successfully}}
   healthcheck:
     test: [CMD, moso, doctor, --config, /etc/moso/node.toml, --ready]

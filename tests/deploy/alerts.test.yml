@@ -62,10 +62,11 @@ tests:
             exp_annotations:
               summary: "A shard has no leader, so its jobs cannot be submitted, leased or finished. See `moso cluster`."
 
-  - name: of older nodes, two show the same shard for a moment, and later none shows any
+  - name: two nodes show the same shard for a moment, and later none shows any
     interval: 1m
     input_series:
       - {series: 'up{job="moso",instance="a"}', values: 1x30}
+      - {series: 'moso_shards{job="moso",instance="a"}', values: 1x30}
       - {series: 'moso_shard_applied_index{job="moso",instance="a",shard="1"}', values: 5x5 stale}
       - {series: 'moso_shard_applied_index{job="moso",instance="b",shard="1"}', values: _x5 5x15 stale}
     alert_rule_test:

@@ -209,6 +209,21 @@ def an_upgrade_goes_node_by_node_and_the_worker_drains() -> None:
         until(f"{name} is done", partial(is_done, name))
 
 
+def an_upgrade_from_0_5_stops_all_nodes_once() -> None:
+    """Every tag runs the same image here."""
+    upgrade("image.tag=0.5.0")
+    until("the nodes have the tag", rolled_out)
+    old = [running()[pod] for pod in NODES]
+    upgrade("image.tag=", refused="delete statefulset atlas --cascade=foreground")
+    assert not any(pod.deleted for pod in old)
+    kubectl("delete", "statefulset", "atlas", "--cascade=foreground")
+    assert all(pod.ended for pod in old)
+    upgrade("image.tag=")
+    until("the nodes are back", rolled_out)
+    assert "first" in moso("tasks")
+    job("upgraded")
+
+
 def a_bad_upgrade_stops_at_one_node_and_is_rolled_back() -> None:
     others = [running()[pod] for pod in NODES[:2]]
     upgrade("node.config.misspelt=1")
@@ -292,6 +307,7 @@ for part in (
     renewing_restarts_nothing,
     only_one_node_can_be_evicted,
     an_upgrade_goes_node_by_node_and_the_worker_drains,
+    an_upgrade_from_0_5_stops_all_nodes_once,
     a_bad_upgrade_stops_at_one_node_and_is_rolled_back,
     the_cluster_grows_and_shrinks_without_restarts,
     a_pod_that_has_lost_its_volume_returns_as_a_new_node,

@@ -14,3 +14,4 @@ mod partial;
 mod released;
 mod repair;
 mod setup;
+mod upgrade;

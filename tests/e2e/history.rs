@@ -107,19 +107,9 @@ fn counted(jobs: u64) -> serde_json::Value {
 
 #[tokio::test]
 async fn each_job_is_in_the_history_once_whoever_writes_it() {
-    let (mut cluster, mut ended) = (Cluster::start_older(7).await, Counts::new());
+    let (mut cluster, mut ended) = (Cluster::start().await, Counts::new());
     cluster.queue("Q").await;
     let folder = folder_of(&cluster).await;
-    let has_parts = || files(&folder).iter().any(|file| file.to_string_lossy().contains("/part-"));
-    for node in 1..=3 {
-        finish(&cluster, &mut ended).await;
-        if node == 3 {
-            wait_for(&folder, &ended).await;
-            assert!(!has_parts(), "an older node would repeat their jobs");
-        }
-        cluster.upgrade(node).await;
-    }
-    cluster.has_level(moso_proto::level::LEVEL).await;
 
     // Whichever node leads these jobs' shard has them in memory when it stalls or is killed, or when another does.
     finish(&cluster, &mut ended).await;
@@ -131,7 +121,6 @@ async fn each_job_is_in_the_history_once_whoever_writes_it() {
         cluster.kill_and_restart(node).await;
     }
     wait_for(&folder, &ended).await;
-    assert!(has_parts());
     for node in 1..=3 {
         until("the lag is gone", async || cluster.metric(node, "moso_history_lag_seconds").await == 0.0).await;
     }

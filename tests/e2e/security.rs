@@ -512,8 +512,6 @@ async fn without_tls_names_in_the_audit_log_are_marked_as_unverified() {
     let job = submit_one(&olga, task("Q")).await.unwrap();
     assert_eq!(kill(&olga, one(job), 9).await.changed, 1);
     eventually("the audit log has both actions", async || {
-        // Until a node knows the cluster's feature level, it does not audit changes of objects.
-        olga.put_object(kind::QUEUE, "Q", &Queue::default(), None).await.unwrap();
         let entries = olga.audit(AuditRequest { limit: 1_000, ..AuditRequest::default() }).await.ok()?.entries;
         let both = has(&entries, "olga (unverified)", "put", "queue Q", "")
             && has(&entries, "somebody else (unverified)", "kill", &format!("job {job}"), "");

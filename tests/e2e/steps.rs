@@ -9,7 +9,6 @@ use crate::common::{Cluster, Program, Run, counts, report, result, take, until};
 use crate::data::{Site, names};
 use crate::web;
 use moso_client::StagedCommand;
-use moso_client::proto::level;
 use moso_client::proto::object::Queue;
 use moso_client::v1::{Outcome, TaskView};
 use moso_needs::needs;
@@ -19,7 +18,7 @@ use std::fs;
 pub const CAT: &str = "cat {inputs} > {output}";
 pub const COPY: [&str; 3] = ["cp", "{input}", "{output}"];
 
-/// A site whose cluster takes tasks with steps.
+/// A site with a cluster of its own.
 pub async fn site(inputs: usize) -> Site {
     Site::on(Cluster::start().await, inputs).await
 }
@@ -214,7 +213,7 @@ async fn a_repeat_with_the_same_key_submits_nothing() {
 
 #[needs(time)]
 #[tokio::test]
-async fn a_merge_reads_what_older_workers_wrote_and_more_names_than_an_argument_holds() {
+async fn a_merge_reads_outputs_that_were_not_reported_and_more_names_than_an_argument_holds() {
     let site = site(0).await;
     // Without tags, because the session below offers none.
     site.cluster.queue("Q").await;
@@ -222,15 +221,15 @@ async fn a_merge_reads_what_older_workers_wrote_and_more_names_than_an_argument_
     (0..700).for_each(|number| site.write(&format!("in/{long}{number:03}"), &format!("{number}\n")));
     let task =
         site.task("--input @/in --output @/out --merged @/all", &[&["--merge", CAT, "--"], &COPY[..]].concat()).await;
-    let mut older = site.cluster.session("reports no outputs").await;
-    let leases = take(&mut older, "Q", 700).await;
+    let mut silent = site.cluster.session("reports no outputs").await;
+    let leases = take(&mut silent, "Q", 700).await;
     assert!(leases.iter().all(|lease| lease.body_type == StagedCommand::BODY_TYPE));
     for name in names(&site.path("in")) {
         fs::copy(site.path("in").join(&name), site.path("out").join(&name)).unwrap();
     }
     let (hidden, last) = (site.path("hidden"), site.path(&format!("out/{long}699")));
     fs::rename(&last, &hidden).unwrap();
-    report(&mut older, leases.iter().rev().map(|lease| result(lease, Outcome::Finished)).collect()).await;
+    report(&mut silent, leases.iter().rev().map(|lease| result(lease, Outcome::Finished)).collect()).await;
     let _worker = site.worker();
     assert!(!site.cluster.ended_task(task).await.succeeded, "an output is missing");
     assert!(site.run(&format!("task {task}"), &[]).await.stdout.contains("cannot read the input"));
@@ -261,19 +260,6 @@ async fn a_merge_that_cannot_work_or_would_destroy_a_file_is_refused() {
     let _worker = site.worker();
     assert!(!site.cluster.ended_task(task).await.succeeded);
     assert_eq!([site.read("mine"), site.read("all")], ["precious", "precious too"]);
-}
-
-#[tokio::test]
-async fn older_nodes_take_tasks_with_files_and_refuse_steps() {
-    let site = Site::on(Cluster::start_older(level::STEPS - 1).await, 2).await;
-    let _worker = site.worker();
-    let task = site.task("--input @/in --output @/out", &[&["--"], &COPY[..]].concat()).await;
-    assert_eq!(steps(&site.ends(task, "done").await), []);
-    assert_eq!(site.run(&format!("data get {task} @/got --output json"), &[]).await.json()["files"], 2);
-    assert_eq!(site.read("got/01.txt"), "1\n");
-    for line in ["--task-key run7", "--output @/more --merge true --merged @/all", &format!("--input task:{task}")] {
-        site.run(&format!("submit --queue Q {line} -- true"), &[]).await.refused(&["upgrade all nodes"]);
-    }
 }
 
 #[tokio::test]

@@ -11,8 +11,9 @@ on() {
     timeout 300 nsenter --all --target "${init[$1]}" env -i PATH=/usr/sbin:/usr/bin DEBIAN_FRONTEND=noninteractive sh -ec "$2"
 }
 
+# $client is the program of the version that the nodes run.
 operator() {
-    offline timeout 300 "$moso" --connect 127.0.0.11:7400,127.0.0.12:7400,127.0.0.13:7400 --ca "$work/ca/ca.pem" \
+    offline timeout 300 "$client" --connect 127.0.0.11:7400,127.0.0.12:7400,127.0.0.13:7400 --ca "$work/ca/ca.pem" \
         --token-file "$work/operator.token" "$@"
 }
 
@@ -64,6 +65,7 @@ install_old() {
 
 start_old_cluster() {
     local base host
+    client=$old/moso
     base=$(debian "${host_packages[@]}")
     # nspawn keeps its own files there.
     mount -t tmpfs tmpfs /run
@@ -82,12 +84,16 @@ start_old_cluster() {
     operator queue create SITE-A >/dev/null
 }
 
-# Submits until the file `enough` exists, and notes the number of each job that was accepted. Each job notes its own.
-submit_load() {
+# Notes the number of each job that was accepted. Each job notes its own.
+submit_jobs() {
     local first
+    first=$(field first_job_id submit --queue LOAD --count "$1" -- sh -c "sleep 0.05; echo \$MOSO_JOB_ID >>'$work/ran'")
+    seq "$first" $((first + $1 - 1)) >>"$work/accepted"
+}
+
+submit_load() {
     until [[ -e $work/enough ]]; do
-        first=$(field first_job_id submit --queue LOAD --count 20 -- sh -c "sleep 0.05; echo \$MOSO_JOB_ID >>'$work/ran'")
-        seq "$first" $((first + 19)) >>"$work/accepted"
+        submit_jobs 20
         sleep 0.2
     done
 }
@@ -97,20 +103,20 @@ has_run_over() { (($(jobs_ran) > $1)); }
 work_goes_on() { soon has_run_over $(($(jobs_ran) + 100)); }
 all_finished() { operator jobs --queue LOAD --state finished --count --output json | grep "\"jobs\": $(wc -l <"$work/accepted"),"; }
 
-replace_node() {
+install_package() {
     local before
     before=$(main_process "$1" moso-node)
     check "apt installs the .deb on host $1" on "$1" 'apt-get install -y /packages/*.deb'
     said "moso-node.service hides"
+    said "stop all nodes, then start them"
     check "the node was not restarted" gives "$before" main_process "$1" moso-node
-    check "the package's unit takes over" on "$1" '
+}
+
+use_packaged_unit() {
+    check "the package's unit takes over on host $1" on "$1" '
         rm /etc/systemd/system/moso-node.service /usr/local/bin/moso-node
         chgrp moso /etc/moso/*; chmod 640 /etc/moso/*; chmod 644 /etc/moso/ca.pem
-        systemctl reenable moso-node; systemctl restart moso-node'
-    check "node $1 is ready again" soon is_ready "$1"
-    check "it is the package's program, run by moso" gives '/usr/bin/moso moso' on "$1" \
-        'cd /proc/$(systemctl show --value -p MainPID moso-node); echo $(readlink exe) $(stat -c %U .)'
-    check "work goes on" work_goes_on
+        systemctl reenable moso-node'
 }
 
 has_level_over() { (($(field feature_level cluster) > $1)); }
@@ -118,17 +124,38 @@ has_level_over() { (($(field feature_level cluster) > $1)); }
 test_upgrade() {
     local host load level
     touch "$work/ran"
-    offline "$moso" --connect 127.0.0.11:7400 --ca "$work/ca/ca.pem" --token-file "$work/worker.token" \
+    offline "$client" --connect 127.0.0.11:7400 --ca "$work/ca/ca.pem" --token-file "$work/worker.token" \
         worker --queue LOAD --slots 8 >"$work/worker.log" 2>&1 &
     submit_load &
     load=$!
     check "the earlier cluster works" work_goes_on
     level=$(field feature_level cluster)
-    for host in "${hosts[@]}"; do replace_node "$host"; done
-    check "the feature level rises above $level" soon has_level_over "$level"
-    check "work goes on" work_goes_on
+    for host in "${hosts[@]}"; do install_package "$host"; done
+
+    on 1 'systemctl stop moso-node'
+    use_packaged_unit 1
+    on 1 'systemctl start moso-node'
+    check "a node that is restarted alone says what to do" soon on 1 'journalctl -u moso-node | grep "stop all nodes"'
+    check "systemd keeps trying it" soon on 1 'test $(systemctl show --value -p NRestarts moso-node) -gt 1'
+    check "the others go on" work_goes_on
+
+    # This leaves jobs that wait and jobs that run.
     touch "$work/enough"
     wait "$load" || fail "FAILED: a submission was not accepted"
+    submit_jobs 1000
+    for host in "${hosts[@]}"; do on "$host" 'systemctl stop moso-node'; done
+    for host in 2 3; do use_packaged_unit "$host"; done
+    for host in "${hosts[@]}"; do on "$host" 'systemctl start moso-node'; done
+    client=$moso
+    for host in "${hosts[@]}"; do
+        check "node $host is ready again" soon is_ready "$host"
+        check "it is the package's program, run by moso" gives '/usr/bin/moso moso' on "$host" \
+            'cd /proc/$(systemctl show --value -p MainPID moso-node); echo $(readlink exe) $(stat -c %U .)'
+    done
+    check "the feature level is above $level" has_level_over "$level"
+    offline "$moso" --connect 127.0.0.11:7400 --ca "$work/ca/ca.pem" --token-file "$work/worker.token" \
+        worker --queue LOAD --slots 8 >"$work/new-worker.log" 2>&1 &
+    submit_jobs 100
     check "every job has finished" soon all_finished
     check "every job ran once" diff <(sort "$work/accepted") <(sort "$work/ran")
     echo "upgrade: $(jobs_ran) jobs, none lost and none run twice"

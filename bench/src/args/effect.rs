@@ -65,7 +65,6 @@ pub fn lacking(cli: &Cli, command: &str, option: &str, is_common: bool) -> Optio
         Command::ScaleOut(args) if args.rate.is_some() && among("cpu") => "with --rate",
         Command::Peer(args) if !args.kind.has_replicas() && among("replicas") => "with this --kind",
         Command::Peer(args) if args.kind != Kind::Redis && among("synced-replicas") => "with this --kind",
-        Command::Scale(_) if among("no-simulation") => "because nothing is simulated",
         Command::Scale(args) if args.calibrate && among(NOT_CALIBRATED) => "with --calibrate",
         Command::Scale(args) if !args.calibrate && among("tls seed threads patience settle") => "without --calibrate",
         _ => return None,

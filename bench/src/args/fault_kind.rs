@@ -35,6 +35,8 @@ pub enum FaultKind {
     ResetLinks,
     /// Delay the disk syncs of one node by 50 ms to 1 s (strace)
     SlowSync,
+    /// Keep the disk of one node slow after a stall, or those of all while a leader dies (strace): shards must get leaders
+    SlowDisk,
     /// Make the disk syncs of one node fail with EIO (strace): it must exit
     SyncError,
     /// Fill the disk of one node (mounts a tmpfs; needs root)

@@ -80,7 +80,4 @@ pub struct Scale {
     /// Measure the costs on a small local cluster, print them in the format of --costs, and exit
     #[arg(long)]
     pub calibrate: bool,
-    /// Has no effect: nothing is simulated
-    #[arg(long, hide = true)]
-    pub no_simulation: bool,
 }

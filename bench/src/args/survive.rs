@@ -22,10 +22,10 @@ pub struct Survive {
     /// How long all nodes stay down during the `outage` fault
     #[arg(long, default_value = "5m", value_parser = duration)]
     pub outage: Duration,
-    /// Start the cluster with this moso-node, and first upgrade it node by node under a full load of jobs
+    /// Start the cluster with this moso-node of the same feature level, and first upgrade it node by node while the jobs run
     #[arg(long, value_name = "PROGRAM")]
     pub upgrade_from: Option<PathBuf>,
-    /// Run jobs with `PROGRAM worker` (for example, an older moso) instead of the built-in worker
+    /// Run jobs with `PROGRAM worker` instead of the built-in worker
     #[arg(long, value_name = "PROGRAM")]
     pub worker_program: Option<PathBuf>,
 }

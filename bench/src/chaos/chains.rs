@@ -2,7 +2,6 @@
 //! and a merge, and a second task that follows it. Each job reports the inputs that have gone into its output.
 
 use super::load::{Load, Phase};
-use crate::harness::cluster::await_steps;
 use crate::harness::hook::Hook;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
@@ -53,8 +52,6 @@ type Span = (Instant, Instant, bool);
 pub(super) struct Chains {
     load: Arc<Load>,
     hook: Hook,
-    /// `false`: the nodes are of an older version.
-    has_steps: bool,
     built: Mutex<BTreeSet<u64>>,
     spans: Mutex<Vec<Span>>,
     checked: AtomicU64,
@@ -95,21 +92,19 @@ async fn patiently<T, F: Future<Output = moso_client::Result<T>>>(
 }
 
 impl Chains {
-    pub async fn open(operator: &Client, load: Arc<Load>, hook: Hook, wait: Duration) -> Result<Chains> {
-        let has_steps =
-            await_steps(operator, wait).await.inspect_err(|error| println!("skipping task chains: {error:#}")).is_ok();
+    pub async fn open(operator: &Client, load: Arc<Load>, hook: Hook) -> Result<Chains> {
         let (lease_ttl_ms, heartbeat_ms) = (super::LEASE_MS, super::HEARTBEAT_MS);
         let queue = Queue { lease_ttl_ms, heartbeat_ms, max_running: QUEUE_MAX as u64, ..Queue::default() };
         let limit = User { max_running: LIMIT_MAX as u64, ..User::default() };
         operator.put_object(kind::USER, LIMIT, &limit, None).await.context("cannot set the limit on running jobs")?;
         operator.put_object(kind::QUEUE, QUEUE, &queue, None).await.context("cannot configure the queue")?;
-        Ok(Chains { load, hook, has_steps, built: Mutex::default(), spans: Mutex::default(), checked: 0.into() })
+        Ok(Chains { load, hook, built: Mutex::default(), spans: Mutex::default(), checked: 0.into() })
     }
 
     /// Runs and checks one chain after another while there is load.
     pub async fn submit(self: Arc<Self>, seed: u64) {
         let mut rng = StdRng::seed_from_u64(seed);
-        while self.has_steps && self.load.phase() == Phase::Load {
+        while self.load.phase() == Phase::Load {
             match self.chain(rng.random(), rng.random_range(1..=20)).await {
                 Ok(()) => _ = self.checked.fetch_add(1, Relaxed),
                 Err(error) => self.load.problem(format!("a task chain failed: {error:#}")),

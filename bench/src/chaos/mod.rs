@@ -138,7 +138,7 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
         skipped: skipped.into_iter().map(|(kind, reason)| (kind.name(), reason)).collect(),
         ..Report::default()
     };
-    let chains = Chains::open(&operator(args, &site).await?, load.clone(), hook, args.bound).await?;
+    let chains = Chains::open(&operator(args, &site).await?, load.clone(), hook).await?;
     // With fewer nodes or with zones, faults of any kind may take a majority.
     let mixed = nodes >= 3 && args.zones.is_none();
     let mut bystanders = Bystanders::start(&site.cluster, &operator(args, &site).await?, mixed).await?;

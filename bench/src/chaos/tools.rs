@@ -59,7 +59,7 @@ impl Tools {
             links,
             zones,
         };
-        if asked(FaultKind::SlowSync) || asked(FaultKind::SyncError) {
+        if asked(FaultKind::SlowSync) || asked(FaultKind::SlowDisk) || asked(FaultKind::SyncError) {
             tools.strace = strace();
         }
         if asked(FaultKind::ClockJump) {
@@ -73,7 +73,7 @@ impl Tools {
 
     pub fn lacks(&self, kind: FaultKind) -> Option<String> {
         match kind {
-            FaultKind::SlowSync | FaultKind::SyncError => self.strace.clone().err(),
+            FaultKind::SlowSync | FaultKind::SlowDisk | FaultKind::SyncError => self.strace.clone().err(),
             FaultKind::ClockJump => self.faketime.as_ref().err().cloned(),
             FaultKind::DiskFull => self.mount.clone().err(),
             FaultKind::Partition
@@ -204,7 +204,7 @@ mod tests {
     fn kinds_without_their_tool_are_left_out() {
         let (kinds, skipped) = tools().choose(&[]).unwrap();
         let names: Vec<_> = skipped.iter().map(|(kind, _)| *kind).collect();
-        assert_eq!(names, [FaultKind::SlowSync, FaultKind::SyncError, FaultKind::ClockJump]);
+        assert_eq!(names, [FaultKind::SlowSync, FaultKind::SlowDisk, FaultKind::SyncError, FaultKind::ClockJump]);
         assert_eq!(kinds.len() + skipped.len(), FaultKind::all().len());
         assert!(skipped.iter().all(|(_, reason)| reason == "it is not here"));
     }

@@ -84,7 +84,7 @@ async fn measure<L: Load>(shared: &Arc<Shared>, target: &Target) -> Result<Repor
     let queues = queue_names("queue", shared.plan.mix.queues);
     make_queues(&Run::new(client.clone(), None), &queues, &Queue::default()).await?;
     if let Some(days) = &shared.days {
-        days.configure(&client, shared.patience).await?;
+        days.configure(&client).await?;
     }
     let operator = &Operator::new(shared.clone(), client.clone(), Probe::new(target, &client).await?);
     let empty = operator.probe.files();

@@ -46,7 +46,7 @@ impl FailoverTest<'_> {
             run.spawn(finish_all(run.clone(), index, queues.clone(), 10));
         }
         let load = Load::new(queues, u32::MAX, 1, Bodies::new(report.seed, BODY));
-        let Status { cluster: view, open_shards: mut shards, .. } =
+        let Status { cluster: view, open_shards: shards, .. } =
             run.client.status().await.context("cannot reach the cluster")?;
         // Other shards open while leaders move, but the probes must go on to those that are watched.
         load.set_shards(shards.clone());
@@ -60,10 +60,6 @@ impl FailoverTest<'_> {
             });
             run.submit_when_due(STREAMS, probes)
         };
-        // Older nodes name no open shards, and use all.
-        if shards.is_empty() {
-            shards.extend(view.shards.iter().map(|shard| shard.shard).filter(|shard| *shard > 0));
-        }
         let counted = || view.shards.iter().filter(|shard| shard.shard == 0 || shards.contains(&shard.shard));
         let leads = |node: u32| counted().filter(|shard| shard.leader == node).count();
         let all: Vec<u32> = view.nodes.iter().map(|node| node.id).collect();

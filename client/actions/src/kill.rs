@@ -1,8 +1,7 @@
 //! Kills jobs, and optionally the tasks that depend on them.
 
-use crate::compat;
+use moso_client::Client;
 use moso_client::v1::{BulkRequest, Selection, bulk_request};
-use moso_client::{Client, Code};
 use moso_data::{Error, Result};
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{self, ActReply, ActRequest, Selector};
@@ -54,17 +53,8 @@ impl Kill {
 /// These tasks and all live tasks downstream of them, in ascending order.
 async fn with_downstream(client: &Client, mut unvisited: Vec<u64>) -> Result<Vec<u64>> {
     let mut found: BTreeSet<u64> = unvisited.iter().copied().collect();
-    let mut listed: Option<compat::Dependencies> = None;
     while !unvisited.is_empty() {
-        unvisited = match &listed {
-            Some(listed) => listed.downstream_of(&unvisited),
-            None => match client.downstream_tasks(unvisited.clone()).await {
-                Err(error) if error.code() == Some(Code::WrongState) => {
-                    listed.insert(compat::Dependencies::list(client).await?).downstream_of(&unvisited)
-                }
-                direct => direct?,
-            },
-        };
+        unvisited = client.downstream_tasks(unvisited).await?;
         unvisited.retain(|task| found.insert(*task));
     }
     Ok(found.into_iter().collect())

@@ -4,7 +4,6 @@
 #![warn(missing_docs)]
 
 mod array;
-mod compat;
 mod kill;
 mod options;
 pub mod policy;

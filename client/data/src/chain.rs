@@ -145,8 +145,7 @@ pub(crate) async fn check_awaited(client: &Client, plan: &Plan, words: &[String]
 
 async fn still_written(client: &Client, id: u64, any_end: bool) -> Result<Vec<Written>> {
     let task = client.task(id).await?;
-    // Nodes of older versions do not set `succeeded`.
-    let is_over = task.succeeded || task.state == moso_proto::TaskState::Done.name() || any_end && task.ended_ms > 0;
+    let is_over = task.succeeded || any_end && task.ended_ms > 0;
     let mut written = Vec::new();
     if !is_over
         && StagedCommand::is_body_type(&task.body_type)

@@ -219,7 +219,7 @@ impl Extension {
         jobs.add(new, source.rule)?;
         let jobs = Arc::new(jobs);
         check::work(&staged, &jobs, first, manifest.targets()).await?;
-        // Only a cluster that has older nodes makes a plain task of one with files.
+        // Versions up to 0.2 stored tasks with files as plain ones, which have no preferences.
         let sites = if task.steps.is_empty() { Vec::new() } else { crate::sites::of(&queues, &task.queue) };
         let near = locality::near_of(&locality::prefer(&sites, (&jobs, first), None, false).await?);
         let longer = manifest::write(&jobs, manifest.targets().clone(), Some(source.clone()));

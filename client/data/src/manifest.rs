@@ -1,6 +1,6 @@
 //! The list of a task's input files, as the cluster keeps it. Its first line is JSON that says where the parts are and
 //! where the jobs write. Each part is compressed JSON with the files of some consecutive jobs, so that a worker reads
-//! only the part that it needs. The stamps of these files follow each part, where older workers do not look. A
+//! only the part that it needs. The stamps of these files follow each part. A
 //! task with parameters has parts with their rows instead.
 
 use crate::error::{Error, Result};

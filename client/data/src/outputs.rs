@@ -108,7 +108,7 @@ impl Outputs {
         Outputs { files, source, notes: Vec::new() }
     }
 
-    /// What the details of a job's result say. Older workers report nothing.
+    /// What the details of a job's result say. Results that versions up to 0.2 have stored say nothing.
     pub fn decode(details: &[u8]) -> Outputs {
         serde_json::from_slice(details).unwrap_or_default()
     }
@@ -147,14 +147,13 @@ impl Outputs {
 /// The files in Rucio that a job of a PanDA task has written.
 fn of_pilot(job: &JobOutput) -> Result<Outputs> {
     let details: serde_json::Value = serde_json::from_slice(&job.details).unwrap_or_default();
-    let files = Vec::<(String, String, Option<u64>)>::deserialize(&details[pilot::OUTPUTS_KEY]).map_err(|_| {
-        Error::Refused(format!("the cluster has not named the outputs of job {}: upgrade all nodes", job.job_id))
-    })?;
+    let files = Vec::<(String, String, Option<u64>)>::deserialize(&details[pilot::OUTPUTS_KEY])
+        .map_err(|_| Error::Refused(format!("the cluster has not named the outputs of job {}", job.job_id)))?;
     let files = files.into_iter().map(|(scope, name, bytes)| Output::new(&Location::Rucio { scope, name }, bytes));
     Ok(Outputs::new(files.collect(), Source::default()))
 }
 
-/// The output of a job whose worker is too old to report it.
+/// The output of a job whose stored result does not name it.
 async fn derive(
     client: &Client,
     inputs: &Inputs,

@@ -204,7 +204,7 @@ impl JobFiles {
 
 /// A job's step and its position there.
 fn place(task: &TaskView, job: &JobView) -> Option<(Role, u32)> {
-    // Older nodes do not tell the position.
+    // The jobs of a plain task are numbered in the order of their IDs.
     let index = if task.steps.is_empty() { job.job_id.checked_sub(task.first_job_id)? as u32 } else { job.index };
     Some((Role::named(&job.step)?, index))
 }

@@ -6,7 +6,6 @@ use crate::target::Merged;
 use bytes::Bytes;
 use moso_client::v1::{Needs, RetryPolicy, StepSpec, TaskView};
 use moso_client::{Client, Command, StagedCommand, StagedKind};
-use moso_proto::body_type::WITH_ATTACHMENTS;
 use moso_proto::step::Role;
 
 /// The step that merges the outputs of a task's jobs, once these have succeeded. In its command, `{inputs}` stands for
@@ -83,19 +82,15 @@ pub async fn command_of(client: &Client, task: &TaskView) -> Result<Command> {
 /// What the build or the merge of a task runs.
 pub(crate) async fn step_command(client: &Client, task: &TaskView, role: Role) -> Result<Command> {
     let (id, name) = (task.task_id, role.name());
-    // A build always has a job, through which older nodes give its body too.
-    let body = match task.steps.iter().find(|step| role == Role::Build && step.step == name) {
-        Some(build) => client.job_with_body(build.first_job_id).await?.body,
-        None => client.step_body(id, role).await?.body,
-    };
-    match StagedCommand::decode(StagedCommand::STEP_BODY_TYPE, &body) {
+    let body = client.step_body(id, role).await?.body;
+    match StagedCommand::decode(StagedCommand::BODY_TYPE, &body) {
         Ok(body) => Ok(body.command),
         Err(_) => refuse!("the cluster no longer stores the {name} command of task {id}: specify it with --{name}"),
     }
 }
 
 /// The step that looks for new files. A file system or server may be away for a week.
-pub(crate) fn watching(work: &StagedCommand, tags: Vec<String>, every_s: u32) -> StepSpec {
+pub(crate) fn watching(tags: Vec<String>, every_s: u32) -> StepSpec {
     let body = StagedCommand::default().with_kind(StagedKind::Watch { unchanged_s: every_s });
     let retry = RetryPolicy {
         max_attempts: 1_000,
@@ -104,16 +99,14 @@ pub(crate) fn watching(work: &StagedCommand, tags: Vec<String>, every_s: u32) ->
         ..Default::default()
     };
     let (needs, retry) = (Some(Needs { tags, ..Needs::default() }), Some(retry));
-    // Its worker must be able to rewrite the body of the work.
-    let body_type = if work.body_type() == WITH_ATTACHMENTS { WITH_ATTACHMENTS } else { body.body_type() };
-    StepSpec { body_type: body_type.into(), body: body.encode(), needs, retry, ..StepSpec::default() }
+    StepSpec { body_type: StagedCommand::BODY_TYPE.into(), body: body.encode(), needs, retry, ..StepSpec::default() }
 }
 
 /// The step that closes these datasets. `None`: there are none.
 pub(crate) fn closing(mut datasets: impl Iterator<Item = String>) -> Option<StepSpec> {
     let (first, others) = (datasets.next()?, Vec::from_iter(datasets));
     let body = StagedCommand::default().with_kind(StagedKind::Close { dataset: &first, others: &others });
-    Some(StepSpec { body_type: body.body_type().into(), body: body.encode(), ..StepSpec::default() })
+    Some(StepSpec { body_type: StagedCommand::BODY_TYPE.into(), body: body.encode(), ..StepSpec::default() })
 }
 
 /// The body of the build that prepares this work.

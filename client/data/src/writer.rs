@@ -52,7 +52,7 @@ impl Writer {
         Writer { overwrites: false, owner: None, ..self }
     }
 
-    /// The owner is stored apart from the mark, which older versions must be able to read.
+    /// The owner is stored apart from the mark, whose stored form has no room for it.
     pub(crate) fn owner(self) -> Option<String> {
         self.owner.map(|owner| format!("{owner:016x}"))
     }
@@ -115,6 +115,6 @@ mod tests {
         let stored = |author: Writer| Writer::parse(&author.to_string()).unwrap().with_owner(author.owner().as_deref());
         let replaces = |author| writer(Some(8)).check(Some(stored(author)), &"x").is_ok();
         assert_eq!([None, Some(8), Some(9)].map(writer).map(replaces), [true, true, false]);
-        assert_eq!(writer(Some(8)).to_string(), "7.3", "older versions read the mark");
+        assert_eq!(writer(Some(8)).to_string(), "7.3", "the owner is no part of the mark");
     }
 }

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 use tempfile::TempDir;
 
-/// Days before today on which nodes below feature level 8 still replace files as a matter of course.
+/// Days before today whose files of shards a copy of the history still replaces as a matter of course.
 const REPLACED_DAYS: u32 = 1;
 
 /// The folders of the day of this Unix time and of all later days.

@@ -30,8 +30,8 @@ pub async fn named(client: &Client, owner: &str, name: &str) -> Result<Vec<TaskV
         return Ok(tasks);
     }
     match client.find_tasks(FindRequest { owner: owner.into(), key: name.into(), ..FindRequest::default() }).await {
-        // A cluster with older nodes has no keys, and not every name can be one.
-        Err(error) if matches!(error.code(), Some(Code::WrongState | Code::Invalid | Code::TooLarge)) => Ok(tasks),
+        // Not every name can be one.
+        Err(error) if matches!(error.code(), Some(Code::Invalid | Code::TooLarge)) => Ok(tasks),
         found => Ok(found?.tasks),
     }
 }

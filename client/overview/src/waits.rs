@@ -121,7 +121,7 @@ pub async fn find(client: &Client, cluster: &Cluster) -> Result<Vec<Wait>, Error
         .concat())
 }
 
-/// A sentence if workers have fallen silent. Older nodes do not know their workers.
+/// A sentence if workers have fallen silent.
 pub async fn silent_workers(client: &Client) -> Option<String> {
     let silent = client.workers(WorkersRequest { limit: 1, ..WorkersRequest::default() }).await.ok()?.silent;
     (silent > 0).then(|| format!("{} stopped responding", text::counted(silent, "worker")))

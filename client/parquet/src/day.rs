@@ -21,8 +21,7 @@ const ATTEMPTS: u32 = 5;
 pub enum Layout {
     /// To a new part.
     Parts,
-    /// To the files of their shards, which are written again. Nodes below feature level 8 replace these files with all
-    /// that they know, and would repeat the rows of a part.
+    /// To the files of their shards, which are written again. Copies in buckets have this layout.
     Shards,
 }
 
@@ -143,9 +142,7 @@ impl Day {
         let stamp_of_whole = |day: &Day| day.files.get(whole.as_ref()?)?.stamp;
         let before = (rows.len(), stamp_of_whole(self));
         let earlier = whole.as_ref().filter(|_| before.1.is_some()).map(|whole| self.path.join(&whole.name));
-        let has_kinds = rows.iter().any(Row::has_kind)
-            || earlier.as_deref().map(Reader::open).transpose()?.is_some_and(|file| file.has_kinds());
-        let (mut draft, mut writer) = Draft::create(&self.path, self.node, has_kinds)?;
+        let (mut draft, mut writer) = Draft::create(&self.path, self.node)?;
         if let Some(earlier) = &earlier {
             writer.copy(earlier, pace)?;
         }

@@ -29,12 +29,12 @@ pub(crate) struct Draft {
 }
 
 impl Draft {
-    pub fn create(day: &Path, node: u32, has_kinds: bool) -> io::Result<(Draft, Writer)> {
+    pub fn create(day: &Path, node: u32) -> io::Result<(Draft, Writer)> {
         access::create_folder(day)?;
         let tag = format!("{:08x}", RandomState::new().hash_one(node) as u32);
         let name = format!(".{tag}.unfinished-{node}");
         let file = access::create_file(&day.join(&name))?;
-        Ok((Draft { day: day.to_owned(), name, tag }, Writer::new(file, Table::of(day), has_kinds)?))
+        Ok((Draft { day: day.to_owned(), name, tag }, Writer::new(file, Table::of(day))?))
     }
 
     /// Returns the day's files. If [`publish`](Self::publish) succeeds, no other was published in between.

@@ -29,7 +29,7 @@ const TEXTS_AT_ONCE: usize = 1_024;
 /// Called after each small piece of work. It may sleep, or end the work with an error.
 pub type Pace<'a> = &'a mut dyn FnMut() -> io::Result<()>;
 
-/// Older programs cannot copy a file that has the column for kinds, so only files that need it get it.
+/// Stored files may lack the column for kinds.
 fn schema(table: Table, has_kinds: bool) -> Arc<parquet::schema::types::Type> {
     let field = |(name, column): &(&str, Column)| match column {
         Number(_) | Measure(_) => format!("REQUIRED INT64 {name};"),
@@ -72,9 +72,9 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    pub fn new(file: File, table: Table, has_kinds: bool) -> io::Result<Writer> {
-        let file = SerializedFileWriter::new(Summed::new(file), schema(table, has_kinds), properties(table))
-            .map_err(of_parquet)?;
+    pub fn new(file: File, table: Table) -> io::Result<Writer> {
+        let file =
+            SerializedFileWriter::new(Summed::new(file), schema(table, true), properties(table)).map_err(of_parquet)?;
         Ok(Writer { file, table, group: Vec::new() })
     }
 
@@ -127,11 +127,10 @@ impl Writer {
         let mut group = self.file.next_row_group().map_err(of_parquet)?;
         let alike: Vec<&[Row]> = rows.chunk_by(Row::differs_only_in_job).collect();
         let (mut numbers, mut texts) = (0_usize, 0_usize);
-        for (name, column) in self.table.columns() {
+        for ((name, column), descriptor) in self.table.columns().iter().zip(descriptors) {
             let seen = if let Text(_) = column { &mut texts } else { &mut numbers };
             let position = *seen;
             *seen += 1;
-            let Some(descriptor) = descriptors.iter().find(|found| found.name() == *name).cloned() else { continue };
             let values = alike.iter().map(|same| (value(&same[0], column, position), same.len()));
             let runs = if *name == column::JOB { None } else { Runs::of(rows.len(), values) };
             let written = match runs {
@@ -244,7 +243,7 @@ impl Reader {
         Ok(rows)
     }
 
-    pub(crate) fn has_kinds(&self) -> bool {
+    fn has_kinds(&self) -> bool {
         self.file.metadata().file_metadata().schema().get_fields().iter().any(|field| field.name() == column::KIND)
     }
 

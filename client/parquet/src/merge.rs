@@ -4,7 +4,6 @@ use crate::access;
 use crate::draft::{self, Draft};
 use crate::error::at;
 use crate::file::Pace;
-use crate::file::Reader;
 use crate::listing::{Listing, marker_name, merged_name};
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -23,11 +22,7 @@ pub fn merge(day: &Path, node: u32, pace: Pace) -> io::Result<usize> {
     let before = Listing::of(day)?;
     let parts: Vec<_> = before.parts().collect();
     let [(first, _), .., (last, _)] = parts[..] else { return Ok(0) };
-    let mut has_kinds = false;
-    for (_, name) in &parts {
-        has_kinds = has_kinds || Reader::open(&day.join(name))?.has_kinds();
-    }
-    let (mut draft, mut writer) = Draft::create(day, node, has_kinds)?;
+    let (mut draft, mut writer) = Draft::create(day, node)?;
     for (_, name) in &parts {
         writer.copy(&day.join(name), pace)?;
     }

@@ -80,8 +80,6 @@ fn between(from_ms: u64, to_ms: u64) -> i64 {
 
 /// Number of columns of texts.
 pub(crate) const TEXTS: usize = 13;
-/// The position of the kind among them.
-const KIND: usize = 10;
 /// Positions among the other columns.
 const JOB: usize = 0;
 const ATTEMPT: usize = 3;
@@ -156,10 +154,6 @@ impl Row {
     /// A quick test, which misses equal texts that are stored twice.
     pub(crate) fn differs_only_in_job(&self, other: &Row) -> bool {
         Arc::ptr_eq(&self.texts, &other.texts) && self.numbers[JOB + 1..] == other.numbers[JOB + 1..]
-    }
-
-    pub(crate) fn has_kind(&self) -> bool {
-        !self.texts[KIND].data().is_empty()
     }
 
     pub(crate) fn shard(&self) -> u16 {

@@ -90,20 +90,18 @@ pub struct TaskSpec {
     pub campaign: ::prost::alloc::string::String,
     #[prost(string, tag = "17")]
     pub processing_type: ::prost::alloc::string::String,
-    /// Two attempts of a job may run at once, so a worker that is cut off need not suspend it. Needs feature level 9.
+    /// Two attempts of a job may run at once, so a worker that is cut off need not suspend it.
     #[prost(bool, tag = "18")]
     pub allow_overlap: bool,
-    /// At most this many jobs run at once; 0: no limit. In a task with steps, only the work step is limited. Needs feature
-    /// level 9.
+    /// At most this many jobs run at once; 0: no limit. In a task with steps, only the work step is limited.
     #[prost(uint32, tag = "19")]
     pub max_running: u32,
     /// While a task with the same key, owner, `queue` and `body_type` has not ended, a submission creates nothing and
     /// returns that task with `duplicate`. At most 256 bytes; empty: none. Not for tasks with steps, which have a key of
-    /// their own. Needs feature level 9.
+    /// their own.
     #[prost(string, tag = "20")]
     pub unique_key: ::prost::alloc::string::String,
-    /// Passed to the workers of the task's jobs. Like every field, it must be the same when a submission is repeated. Needs
-    /// feature level 9.
+    /// Passed to the workers of the task's jobs. Like every field, it must be the same when a submission is repeated.
     #[prost(message, optional, tag = "21")]
     pub trace_context: ::core::option::Option<TraceContext>,
 }
@@ -206,12 +204,11 @@ pub struct Plan {
     /// the owner has not chosen the task's memory, so scouts may change it
     #[prost(bool, tag = "9")]
     pub default_memory: bool,
-    /// this many scouts must finish; 0: half of them. Needs feature level 9
+    /// this many scouts must finish; 0: half of them
     #[prost(uint32, tag = "10")]
     pub scout_quorum: u32,
 }
-/// The input that the jobs of an array copy to their workers. Like `default_memory`, `expected_s` and `disk_peak_kib`, it
-/// counts once all nodes are upgraded.
+/// The input that the jobs of an array copy to their workers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct InputSizes {
     /// of each job that is not listed
@@ -917,7 +914,7 @@ pub struct AgainRequest {
     #[prost(uint64, tag = "8")]
     pub asked_ago_ms: u64,
     /// Also run the selected finished jobs again, and then the merge jobs that have read their outputs. The selector must
-    /// name tasks or jobs. Needs feature level 9.
+    /// name tasks or jobs.
     #[prost(bool, tag = "9")]
     pub finished: bool,
 }
@@ -983,7 +980,7 @@ pub struct LiveCount {
     /// of running jobs
     #[prost(uint64, tag = "7")]
     pub cores: u64,
-    /// of running jobs; 0 below feature level 9
+    /// of running jobs
     #[prost(uint64, tag = "8")]
     pub gpus: u64,
     /// the cores that these GPUs count as in shares, by the setting `cores_per_gpu`
@@ -2786,7 +2783,7 @@ pub mod live_output_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Reads the recent output of a running job from its worker. Nothing is stored or replicated. Needs feature level 9.
+    /// Reads the recent output of a running job from its worker. Nothing is stored or replicated.
     #[derive(Debug, Clone)]
     pub struct LiveOutputClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2913,7 +2910,7 @@ pub mod live_output_server {
             request: tonic::Request<super::OutputRequest>,
         ) -> std::result::Result<tonic::Response<super::OutputChunk>, tonic::Status>;
     }
-    /// Reads the recent output of a running job from its worker. Nothing is stored or replicated. Needs feature level 9.
+    /// Reads the recent output of a running job from its worker. Nothing is stored or replicated.
     #[derive(Debug)]
     pub struct LiveOutputServer<T> {
         inner: Arc<T>,
@@ -3100,7 +3097,7 @@ pub struct WorkerFrame {
     /// at most 16
     #[prost(message, repeated, tag = "8")]
     pub output_answers: ::prost::alloc::vec::Vec<OutputAnswer>,
-    /// at most 1,000. They are not acknowledged, and dropped below feature level 9
+    /// at most 1,000. They are not acknowledged
     #[prost(message, repeated, tag = "9")]
     pub lost_outputs: ::prost::alloc::vec::Vec<LostOutput>,
 }
@@ -3292,19 +3289,18 @@ pub struct JobResult {
     /// after FAILED: do not retry
     #[prost(bool, tag = "10")]
     pub no_retry: bool,
-    /// a JSON object of at most 256 KiB, such as a list of outputs. Older nodes drop it
+    /// a JSON object of at most 256 KiB, such as a list of outputs
     #[prost(bytes = "bytes", tag = "11")]
     pub details: ::prost::bytes::Bytes,
     /// What the job returns, for its owner alone: up to 3 KiB, or a file that was stored as a `value`. The output gives way, so
-    /// that both fit into 4 KiB. Older nodes drop it.
+    /// that both fit into 4 KiB.
     #[prost(message, optional, tag = "13")]
     pub value: ::core::option::Option<Data>,
     /// only with RELEASED
     #[prost(enumeration = "ReleaseCause", tag = "14")]
     pub release_cause: i32,
     /// Only with RELEASED: the job itself asks to run again after this delay, at most 30 days. It may do so repeatedly, and
-    /// uses none of its `max_attempts`. Below feature level 9 the attempt fails instead, or, if the node does not
-    /// know this field, the job is released without the delay.
+    /// uses none of its `max_attempts`.
     #[prost(uint64, optional, tag = "15")]
     pub retry_after_ms: ::core::option::Option<u64>,
 }
@@ -3360,7 +3356,7 @@ pub struct Lease {
     pub index: u32,
     #[prost(message, optional, tag = "11")]
     pub needs: ::core::option::Option<Resources>,
-    /// another attempt is allowed after this one; older nodes never say so
+    /// another attempt is allowed after this one
     #[prost(bool, tag = "12")]
     pub spare_attempt: bool,
     /// how long the job will probably run, by its wall time or its task's scouts; 0: unknown
@@ -3375,14 +3371,14 @@ pub struct Lease {
         ::prost::alloc::string::String,
         u32,
     >,
-    /// only of commands and calls of Python functions; older nodes omit it for commands
+    /// only of commands and calls of Python functions
     #[prost(string, tag = "16")]
     pub owner: ::prost::alloc::string::String,
     /// its owner allows one attempt, so a worker that was cut off must not give it back
     #[prost(bool, tag = "17")]
     pub runs_once: bool,
     /// For how long a worker may keep the job once the lease is no longer confirmed. 0 for jobs under a named limit, which
-    /// would go on using what it counts, and from older nodes.
+    /// would go on using what it counts.
     #[prost(uint32, tag = "18")]
     pub outage_grace_s: u32,
     /// its task or queue lets it run on during that time, although another attempt may have started
@@ -3410,7 +3406,7 @@ pub struct LeaseReply {
     #[prost(bool, tag = "4")]
     pub unsettled: bool,
     /// How long the node had the request before it answered. The leases began about this long after the request was sent,
-    /// however late the worker reads the reply. Older nodes leave it out.
+    /// however late the worker reads the reply.
     #[prost(uint32, optional, tag = "5")]
     pub waited_ms: ::core::option::Option<u32>,
 }
@@ -3551,7 +3547,7 @@ impl Outcome {
         }
     }
 }
-/// Why a job is released. Below feature level 9, it is always ready again at once.
+/// Why a job is released.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum ReleaseCause {
@@ -4052,7 +4048,7 @@ pub struct WorkerView {
     /// what it offers while it runs no jobs
     #[prost(message, optional, tag = "8")]
     pub capacity: ::core::option::Option<Resources>,
-    /// not from older workers or nodes
+    /// absent if the worker reports none
     #[prost(message, optional, tag = "9")]
     pub status: ::core::option::Option<WorkerStatus>,
     /// the same for all workers of one host; empty: unknown
@@ -6898,7 +6894,7 @@ pub mod provisioning_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// For those who start and stop workers. It needs feature level 8.
+    /// For those who start and stop workers.
     #[derive(Debug, Clone)]
     pub struct ProvisioningClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7056,7 +7052,7 @@ pub mod provisioning_server {
             request: tonic::Request<super::StopWorkersRequest>,
         ) -> std::result::Result<tonic::Response<super::StoppedWorkers>, tonic::Status>;
     }
-    /// For those who start and stop workers. It needs feature level 8.
+    /// For those who start and stop workers.
     #[derive(Debug)]
     pub struct ProvisioningServer<T> {
         inner: Arc<T>,
@@ -7275,7 +7271,6 @@ pub mod worker_tokens_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Needs feature level 9.
     #[derive(Debug, Clone)]
     pub struct WorkerTokensClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7404,7 +7399,6 @@ pub mod worker_tokens_server {
             request: tonic::Request<super::WorkerTokenRequest>,
         ) -> std::result::Result<tonic::Response<super::WorkerToken>, tonic::Status>;
     }
-    /// Needs feature level 9.
     #[derive(Debug)]
     pub struct WorkerTokensServer<T> {
         inner: Arc<T>,
@@ -7684,7 +7678,7 @@ pub struct AmendRequest {
     /// one more job of the watch runs at once, and is its last
     #[prost(bool, tag = "8")]
     pub ends_watch: bool,
-    /// With `retry`, also run all finished work jobs again, or the listed ones (at most 10,000). Both need feature level 9.
+    /// With `retry`, also run all finished work jobs again, or the listed ones (at most 10,000).
     /// If the work gets a new body, these jobs are stale until they run again, so any retry completes an interrupted call.
     #[prost(bool, tag = "9")]
     pub finished: bool,
@@ -7723,7 +7717,7 @@ pub struct StepChange {
     /// for the further jobs of a merge, unless one of its jobs reads all
     #[prost(uint32, tag = "10")]
     pub jobs_per_job: u32,
-    /// only together with a body; needs feature level 9
+    /// only together with a body
     #[prost(string, tag = "11")]
     pub body_type: ::prost::alloc::string::String,
 }
@@ -7886,8 +7880,7 @@ pub mod tasks_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Tasks with steps, files and notifications. Such a task has one number and one state, and the calls of `Jobs` act on it as
-    /// a whole. The cluster remembers it and the result of each of its jobs for `task_days` after its end. While the cluster has
-    /// nodes that do not know such tasks, calls are refused with the code `wrong_state`.
+    /// a whole. The cluster remembers it and the result of each of its jobs for `task_days` after its end.
     #[derive(Debug, Clone)]
     pub struct TasksClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7990,7 +7983,7 @@ pub mod tasks_client {
         }
         /// Changes the command or the needs of a task's jobs. Works for plain tasks too.
         /// If you may repeat a call that asks for another build, send the same random text as the metadata `moso-request-id`
-        /// each time. From feature level 10 on, a task recognises repeats of its last 16 such calls.
+        /// each time. A task recognises repeats of its last 16 such calls.
         /// @admission small
         pub async fn amend(
             &mut self,
@@ -8032,8 +8025,7 @@ pub mod tasks_client {
             req.extensions_mut().insert(GrpcMethod::new("moso.v1.Tasks", "GetStepBody"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes how many jobs of a live task may run at once, without stopping any. Works for plain tasks too. Needs
-        /// feature level 9.
+        /// Changes how many jobs of a live task may run at once, without stopping any. Works for plain tasks too.
         /// @admission small
         pub async fn set_max_running(
             &mut self,
@@ -8098,7 +8090,7 @@ pub mod tasks_client {
             self.inner.unary(req, path, codec).await
         }
         /// The live tasks that directly wait for one of these tasks or read its outputs. Request and reply have at most
-        /// 10,000 tasks; the call is refused if there are more. Works for plain tasks too. Needs feature level 9.
+        /// 10,000 tasks; the call is refused if there are more. Works for plain tasks too.
         /// @admission list
         pub async fn find_downstream(
             &mut self,
@@ -8165,7 +8157,7 @@ pub mod tasks_server {
         ) -> std::result::Result<tonic::Response<super::SubmitReply>, tonic::Status>;
         /// Changes the command or the needs of a task's jobs. Works for plain tasks too.
         /// If you may repeat a call that asks for another build, send the same random text as the metadata `moso-request-id`
-        /// each time. From feature level 10 on, a task recognises repeats of its last 16 such calls.
+        /// each time. A task recognises repeats of its last 16 such calls.
         /// @admission small
         async fn amend(
             &self,
@@ -8177,8 +8169,7 @@ pub mod tasks_server {
             &self,
             request: tonic::Request<super::StepBodyRequest>,
         ) -> std::result::Result<tonic::Response<super::StepBody>, tonic::Status>;
-        /// Changes how many jobs of a live task may run at once, without stopping any. Works for plain tasks too. Needs
-        /// feature level 9.
+        /// Changes how many jobs of a live task may run at once, without stopping any. Works for plain tasks too.
         /// @admission small
         async fn set_max_running(
             &self,
@@ -8198,7 +8189,7 @@ pub mod tasks_server {
             request: tonic::Request<super::FindRequest>,
         ) -> std::result::Result<tonic::Response<super::TaskList>, tonic::Status>;
         /// The live tasks that directly wait for one of these tasks or read its outputs. Request and reply have at most
-        /// 10,000 tasks; the call is refused if there are more. Works for plain tasks too. Needs feature level 9.
+        /// 10,000 tasks; the call is refused if there are more. Works for plain tasks too.
         /// @admission list
         async fn find_downstream(
             &self,
@@ -8212,8 +8203,7 @@ pub mod tasks_server {
         ) -> std::result::Result<tonic::Response<super::JobEnds>, tonic::Status>;
     }
     /// Tasks with steps, files and notifications. Such a task has one number and one state, and the calls of `Jobs` act on it as
-    /// a whole. The cluster remembers it and the result of each of its jobs for `task_days` after its end. While the cluster has
-    /// nodes that do not know such tasks, calls are refused with the code `wrong_state`.
+    /// a whole. The cluster remembers it and the result of each of its jobs for `task_days` after its end.
     #[derive(Debug)]
     pub struct TasksServer<T> {
         inner: Arc<T>,
@@ -9173,7 +9163,6 @@ pub mod schedules_client {
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
     /// Periodic tasks. A schedule submits at most one task for each period, which is a time that its cron expression matches.
-    /// Needs feature level 9.
     #[derive(Debug, Clone)]
     pub struct SchedulesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9417,7 +9406,6 @@ pub mod schedules_server {
         ) -> std::result::Result<tonic::Response<super::ScheduleView>, tonic::Status>;
     }
     /// Periodic tasks. A schedule submits at most one task for each period, which is a time that its cron expression matches.
-    /// Needs feature level 9.
     #[derive(Debug)]
     pub struct SchedulesServer<T> {
         inner: Arc<T>,
@@ -9753,8 +9741,7 @@ pub mod schedules_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// Selects the jobs that match all given fields. These are not part of `Selector`, because an older node would ignore
-/// them there, and act on too many jobs.
+/// Selects the jobs that match all given fields.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Selection {
     #[prost(message, optional, tag = "1")]
@@ -9932,7 +9919,7 @@ pub mod selections_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Lists, counts and changes any number of jobs. All calls need feature level 10.
+    /// Lists, counts and changes any number of jobs.
     #[derive(Debug, Clone)]
     pub struct SelectionsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10188,7 +10175,7 @@ pub mod selections_server {
             request: tonic::Request<super::BulkRequest>,
         ) -> std::result::Result<tonic::Response<Self::RunBulkStream>, tonic::Status>;
     }
-    /// Lists, counts and changes any number of jobs. All calls need feature level 10.
+    /// Lists, counts and changes any number of jobs.
     #[derive(Debug)]
     pub struct SelectionsServer<T> {
         inner: Arc<T>,
@@ -10536,7 +10523,7 @@ pub mod waiting_jobs_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Calls about jobs that have not started. All need feature level 10.
+    /// Calls about jobs that have not started.
     #[derive(Debug, Clone)]
     pub struct WaitingJobsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10721,7 +10708,7 @@ pub mod waiting_jobs_server {
             request: tonic::Request<super::RescheduleRequest>,
         ) -> std::result::Result<tonic::Response<super::ActReply>, tonic::Status>;
     }
-    /// Calls about jobs that have not started. All need feature level 10.
+    /// Calls about jobs that have not started.
     #[derive(Debug)]
     pub struct WaitingJobsServer<T> {
         inner: Arc<T>,
@@ -11020,7 +11007,7 @@ pub mod sites_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Questions about sites. They need feature level 8.
+    /// Questions about sites.
     #[derive(Debug, Clone)]
     pub struct SitesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -11175,7 +11162,7 @@ pub mod sites_server {
             request: tonic::Request<super::BatchJobRequest>,
         ) -> std::result::Result<tonic::Response<super::JobIds>, tonic::Status>;
     }
-    /// Questions about sites. They need feature level 8.
+    /// Questions about sites.
     #[derive(Debug)]
     pub struct SitesServer<T> {
         inner: Arc<T>,
@@ -11515,7 +11502,7 @@ pub mod delegations_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Like `WorkerTokens.Issue`, but the token is valid only for the jobs of one owner. Needs feature level 10.
+        /// Like `WorkerTokens.Issue`, but the token is valid only for the jobs of one owner.
         /// @admission small
         pub async fn issue_owner_token(
             &mut self,
@@ -11602,7 +11589,7 @@ pub mod delegations_server {
     /// Generated trait containing gRPC methods that should be implemented for use with DelegationsServer.
     #[async_trait]
     pub trait Delegations: std::marker::Send + std::marker::Sync + 'static {
-        /// Like `WorkerTokens.Issue`, but the token is valid only for the jobs of one owner. Needs feature level 10.
+        /// Like `WorkerTokens.Issue`, but the token is valid only for the jobs of one owner.
         /// @admission small
         async fn issue_owner_token(
             &self,
@@ -11884,7 +11871,7 @@ pub mod ranks_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// The order of one user's tasks among themselves. Needs feature level 10.
+    /// The order of one user's tasks among themselves.
     #[derive(Debug, Clone)]
     pub struct RanksClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12034,7 +12021,7 @@ pub mod ranks_server {
             request: tonic::Request<super::TaskRequest>,
         ) -> std::result::Result<tonic::Response<super::TaskRank>, tonic::Status>;
     }
-    /// The order of one user's tasks among themselves. Needs feature level 10.
+    /// The order of one user's tasks among themselves.
     #[derive(Debug)]
     pub struct RanksServer<T> {
         inner: Arc<T>,

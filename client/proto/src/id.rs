@@ -99,7 +99,6 @@ fn names_shard(submission: &[u8; 16]) -> bool {
 }
 
 /// Makes a submission id lead to this shard: its highest bit is set, and its last two bytes are the shard's number.
-/// Clusters of version 0.2 refuse such ids.
 pub fn name_shard(mut submission: [u8; 16], shard: ShardId) -> [u8; 16] {
     submission[0] |= NAMES_SHARD;
     submission[14..].copy_from_slice(&shard.0.to_be_bytes());

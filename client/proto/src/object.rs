@@ -7,7 +7,6 @@ mod queue_config;
 pub mod share_rules;
 mod subject;
 
-use crate::level;
 pub use crate::rules::Rules;
 pub use crate::shards::ShardTable;
 use crate::state::JobState;
@@ -45,12 +44,11 @@ pub mod kind {
     pub const OUTAGES: &str = "outages";
     /// [`crate::backup::LastBackup`]. There is one, named `last`.
     pub const BACKUP: &str = "backup";
-    /// The kinds that operators may change in version 0.2. See [`all`].
-    pub const ALL: [&str; 9] = [QUEUE, SHARE, USER, TIMEOUTS, RULES, SETTING, NODE, SHARDS, PANDA_QUEUE];
 
-    /// The kinds that operators may change. [`ALL`] cannot grow, because its length is part of its type.
+    /// The kinds that operators may change.
     pub fn all() -> Vec<&'static str> {
-        [&ALL[..], &[ACCOUNT, SHARE_RULES, crate::exclusion::KIND, OUTAGES, BACKUP, QUOTA]].concat()
+        let basic = [QUEUE, SHARE, USER, TIMEOUTS, RULES, SETTING, NODE, SHARDS, PANDA_QUEUE];
+        [&basic[..], &[ACCOUNT, SHARE_RULES, crate::exclusion::KIND, OUTAGES, BACKUP, QUOTA]].concat()
     }
 
     /// A task of a PanDA client, and the moso tasks with its jobs.
@@ -201,19 +199,6 @@ pub struct User {
     /// Jobs that may start in a minute, if this is a limit that jobs share; 0: any number.
     #[serde(skip_serializing_if = "is_default")]
     pub starts_per_min: u64,
-}
-
-impl User {
-    /// Feature level that the user's fields require.
-    pub fn since(&self) -> u32 {
-        let first = User { max_running: self.max_running, banned: self.banned, ..User::default() };
-        match (self.max_priority, self.share.as_str()) {
-            _ if self.starts_per_min > 0 => level::GROWTH,
-            (0, "") if *self == first => level::FIRST,
-            (0, "") => level::AUDIT,
-            _ => level::PLANS,
-        }
-    }
 }
 
 /// Newer fields are only written when used, so that existing objects keep their stored form.

@@ -222,6 +222,7 @@ with moso.Executor(queue=sys.argv[1]) as pool:
 """
 
 
+@pytest.mark.timeout(1500)  # Its 10,000 jobs take over ten minutes on two busy cores.
 def test_a_million_calls_need_little_memory_and_an_endless_input_is_read_lazily(queue: Queue, pool: moso.Executor) -> None:
     few_kib, many_kib = map(int, printed(MEMORY, queue.name).split())
     assert many_kib < few_kib + 10_000

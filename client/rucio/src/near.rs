@@ -8,8 +8,6 @@ use std::ops::Range;
 
 /// Maximum number of files on their way to a storage, unless a queue's tag `max_transfers:N` says otherwise.
 const TRANSFERS_MAX: usize = 2_000;
-/// Maximum length of a pool's name in a cluster that knows no preferences.
-const POOL_BYTES_MAX: usize = 128;
 
 /// A queue, and the storages that it reads from.
 #[derive(Clone, Debug)]
@@ -71,17 +69,6 @@ pub struct Preference {
     pub bring_to: Option<String>,
     /// The positions of those jobs, as half-open ranges. If there are too many, the last one covers the others too.
     pub brought: Vec<(u32, u32)>,
-}
-
-impl Preference {
-    /// The pool of the open queues that some job prefers, for a cluster that knows no preferences. `None`: the task keeps
-    /// its own.
-    pub fn as_pool(&self, sites: &[Site]) -> Option<String> {
-        let storages: BTreeSet<&String> = self.runs.iter().flat_map(|(_, storages)| storages).collect();
-        let near = sites.iter().filter(|site| site.is_open && site.storages.iter().any(|own| storages.contains(own)));
-        let pool = near.map(|site| &*site.queue).collect::<Vec<_>>().join(",");
-        (1..=POOL_BYTES_MAX).contains(&pool.len()).then_some(pool)
-    }
 }
 
 type Runs<'a> = Vec<(u32, Vec<&'a str>)>;
@@ -234,7 +221,7 @@ mod tests {
     fn nothing_is_brought_to_a_site_that_is_closed_or_takes_nothing() {
         let sites = [site("A", &[], false), site("B", &["max_transfers:0"], true), site("C", &[], true)];
         let found = preference(&sites, &["A", "B", "TAPE"], 1, true);
-        assert_eq!((text(&found).as_str(), found.as_pool(&sites).unwrap().as_str()), ("1:A 1:B 1:C to C", "Q_B,Q_C"));
+        assert_eq!(text(&found), "1:A 1:B 1:C to C");
         assert_eq!(text(&preference(&sites[..2], &["TAPE"], 1, true)), "");
     }
 

@@ -71,4 +71,4 @@ pub use process::memory::Excess;
 pub use process::orphans::adopt_orphans;
 pub use process::{Cause, Ended, Process};
 pub use python::Python;
-pub use runner::{ALL_BODY_TYPES, BODY_TYPES, END_MARGIN, Error, Runner, RunnerHandle, hide_environment};
+pub use runner::{BODY_TYPES, END_MARGIN, Error, Runner, RunnerHandle, hide_environment};

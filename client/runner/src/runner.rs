@@ -19,7 +19,7 @@ use crate::python::Python;
 use crate::python::idle::Idle;
 use moso_client::calls::CallReader;
 use moso_client::v1::{self, LeaseRequest, Resources};
-use moso_client::{Client, StagedCommand, Worker, WorkerHandle, WorkerReport, control_group_limits, this_machine};
+use moso_client::{Client, Worker, WorkerHandle, WorkerReport, control_group_limits, this_machine};
 use moso_data::Location;
 use moso_proto::Requirement;
 use moso_proto::counts::GPU;
@@ -35,15 +35,7 @@ use tokio::sync::watch;
 /// How long before the end of its time a runner stops its jobs: they get ten seconds, and then it reports them.
 pub const END_MARGIN: Duration = Duration::from_secs(20);
 /// The types of body that a runner can run.
-pub const ALL_BODY_TYPES: &[&str] = moso_proto::body_type::PROCESSES;
-/// The types of body that older runners can run too. Its length is part of the API, so new types are added only to
-/// [`ALL_BODY_TYPES`].
-pub const BODY_TYPES: [&str; 4] = [
-    moso_client::Command::BODY_TYPE,
-    StagedCommand::BODY_TYPE,
-    StagedCommand::STEP_BODY_TYPE,
-    moso_proto::call::PYTHON,
-];
+pub const BODY_TYPES: &[&str] = moso_proto::body_type::PROCESSES;
 
 /// Why a runner could not start or go on.
 #[derive(Debug, thiserror::Error)]
@@ -398,7 +390,7 @@ impl Runner {
     /// The worker that leases the jobs, with what each of them may use and what all may.
     fn worker(&self, folder: &Path, (each, all): (Resources, Resources), gpus: usize) -> Worker {
         let (Resources { cores, memory_mib, disk_mib }, body_types) =
-            (each, ALL_BODY_TYPES.iter().copied().map(str::to_owned).collect());
+            (each, BODY_TYPES.iter().copied().map(str::to_owned).collect());
         let offer = LeaseRequest { cores, memory_mib, disk_mib, body_types, ..self.offer.clone() };
         let name = format!("{}:{}", self.name.clone().unwrap_or_else(host_name), std::process::id());
         let mut worker =

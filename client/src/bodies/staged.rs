@@ -3,12 +3,12 @@
 use crate::bodies::command::Command;
 use crate::bodies::shell::{Script, UnixAccount};
 use bytes::Bytes;
-use moso_proto::body_type::WITH_ATTACHMENTS;
+use moso_proto::body_type;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::ops::Not;
 
-/// A command with files: the body of jobs with its [body type](StagedCommand::body_type), encoded as JSON. The crate
+/// A command with files: the body of jobs with its [body type](StagedCommand::BODY_TYPE), encoded as JSON. The crate
 /// `moso-data` submits such jobs, and `moso-runner` runs them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -135,14 +135,8 @@ pub enum StagedKind<'a> {
 pub struct BadBody(String);
 
 impl StagedCommand {
-    /// The body type of commands with files.
-    pub const BODY_TYPE: &'static str = moso_proto::body_type::WITH_FILES;
-    /// The body type of commands that depend on another step or task, write several outputs, or get events, seeds, an
-    /// image or escapes. Older workers would run them without these, and refuse this type.
-    pub const STEP_BODY_TYPE: &'static str = moso_proto::body_type::IN_STEPS;
-    /// The body type of commands that use [`inherited`](Self::inherited) or [`fills_cwd`](Self::fills_cwd). Older
-    /// workers would ignore these fields, and do not take this type.
-    pub const ENVIRONMENT_BODY_TYPE: &'static str = moso_proto::body_type::WITH_ENVIRONMENT;
+    /// The body type with which such a command is submitted. A worker that takes it heeds every field.
+    pub const BODY_TYPE: &'static str = body_type::STAGED;
 
     /// What the worker does. If the fields name several kinds, those that run no command take precedence.
     pub fn kind(&self) -> StagedKind<'_> {
@@ -174,24 +168,9 @@ impl StagedCommand {
         }
     }
 
-    /// The type with which this body must be submitted.
-    pub fn body_type(&self) -> &'static str {
-        let has_copy = self.script.as_ref().is_some_and(|script| script.copy.is_some());
-        if has_copy || self.packed_variables.is_some() || !self.limits.is_empty() {
-            return WITH_ATTACHMENTS;
-        }
-        if self.inherited.is_some() || self.fills_cwd {
-            return Self::ENVIRONMENT_BODY_TYPE;
-        }
-        let is_step = self.builds || self.uses_build || self.reads_outputs || self.merges_to.is_some();
-        let is_step = is_step || self.watches.is_some() || !self.also_closes.is_empty() || self.image.is_some();
-        let is_numbered = self.seed.is_some() || self.events.is_some() || self.fills;
-        if is_step || is_numbered || self.has_extra_outputs { Self::STEP_BODY_TYPE } else { Self::BODY_TYPE }
-    }
-
     /// Whether bodies of this type are commands with files.
     pub fn is_body_type(body_type: &str) -> bool {
-        [Self::BODY_TYPE, Self::STEP_BODY_TYPE, Self::ENVIRONMENT_BODY_TYPE, WITH_ATTACHMENTS].contains(&body_type)
+        body_type == Self::BODY_TYPE || body_type::STORED_STAGED.contains(&body_type)
     }
 
     /// Encodes the command as a body.
@@ -233,15 +212,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_older_workers_would_run_wrongly_has_its_own_type() {
-        let plain = StagedCommand::from(Command::new(["true"]));
-        assert_eq!((plain.body_type(), plain.encode()), (StagedCommand::BODY_TYPE, plain.command.encode()));
-        let follower = StagedCommand { reads_outputs: true, ..plain };
-        assert_eq!(follower.body_type(), StagedCommand::STEP_BODY_TYPE);
-        assert_eq!(StagedCommand::decode(follower.body_type(), &follower.encode()).unwrap(), follower);
+    fn bodies_of_every_stored_type_are_read_whole() {
         let stored = br#"{"argv":["true"],"cwd":"/run{index}","inherited":{"A":"1"},"fills_cwd":true}"#;
-        let here = StagedCommand::decode("command with environment", stored).unwrap();
-        assert_eq!((here.body_type(), &here.encode()[..]), (StagedCommand::ENVIRONMENT_BODY_TYPE, &stored[..]));
+        for name in ["with files", "in steps", "with environment", "with attachments"] {
+            assert_eq!(StagedCommand::decode(&format!("command {name}"), stored).unwrap().encode()[..], stored[..]);
+        }
     }
 
     #[test]
@@ -256,7 +231,7 @@ mod tests {
             StagedKind::Work,
         ] {
             body = body.with_kind(kind.clone());
-            assert_eq!(StagedCommand::decode(body.body_type(), &body.encode()).unwrap().kind(), kind);
+            assert_eq!(StagedCommand::decode(StagedCommand::BODY_TYPE, &body.encode()).unwrap().kind(), kind);
         }
         assert_eq!(body.encode(), body.command.encode());
     }

@@ -6,7 +6,6 @@ use crate::error::Result;
 use crate::jobs::query::shard_of_task;
 use crate::net::waiters::Source;
 use moso_proto::call::AWAITED_MAX;
-use moso_proto::level;
 use moso_proto::v1::JobEnd;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
@@ -76,14 +75,13 @@ impl Source for Client {
 impl Client {
     /// Waits for one job, sharing streams and requests with this client's other callers.
     pub(crate) async fn wait_for_end(&self, job: u64) -> Result<JobEnd> {
+        self.check_has_cluster()?;
         let (pool, mut polling) = (self.pool(), POLLING);
         loop {
-            if pool.feature_level() >= level::PUSHED_ENDS {
-                let leader = shard_of_task(job).and_then(|shard| pool.leader(shard));
-                let node = pool.pick(leader.as_deref(), Instant::now());
-                if let Ok(end) = self.pushed_ends().register(node, job, self.options().call_deadline).await {
-                    return Ok(end);
-                }
+            let leader = shard_of_task(job).and_then(|shard| pool.leader(shard));
+            let node = pool.pick(leader.as_deref(), Instant::now());
+            if let Ok(end) = self.pushed_ends().register(node, job, self.options().call_deadline).await {
+                return Ok(end);
             }
             if let Ok(end) = tokio::time::timeout(polling, self.waiters().wait(self, job)).await {
                 return end;

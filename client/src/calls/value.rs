@@ -5,7 +5,6 @@ use super::patiently;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::jobs::query::shard_of_task;
-use crate::jobs::tasks::upgraded;
 use crate::net::stubs::tasks;
 use crate::worker::job::Job;
 use bytes::Bytes;
@@ -76,7 +75,7 @@ impl Client {
             .unzip();
         let shard = first.first().copied().and_then(shard_of_task);
         let wait_ms = wait.min(self.options().call_deadline / 2).as_millis() as u32;
-        let ask = |node, call| async move { tasks(&node).await_jobs(call).await.map_err(upgraded) };
+        let ask = |node, call| async move { tasks(&node).await_jobs(call).await };
         Ok(self.call(shard, AwaitRequest { first, jobs, wait_ms }, ask).await?.jobs)
     }
 }

@@ -2,10 +2,20 @@
 
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::net::compat;
 use crate::net::stubs::admin;
+use moso_proto::Code;
 use moso_proto::v1::{AuditList, AuditRequest, Object, ObjectKey, PutObjectRequest, WorkerList, WorkersRequest};
 use serde::Serialize;
+use serde_json::{Map, Value};
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
+const MAY_HAVE_CHANGED: &str = "an earlier attempt got no answer, and may have made this change";
+
+/// Whether the stored JSON has every field that was sent. The cluster fills in those that were left out.
+fn contains(stored: &str, sent: &str) -> bool {
+    let [stored, sent] = [stored, sent].map(|json| serde_json::from_str::<Map<String, Value>>(json).ok());
+    stored.zip(sent).is_some_and(|(stored, sent)| sent.iter().all(|(field, value)| stored.get(field) == Some(value)))
+}
 
 impl Client {
     /// Creates or changes an object; [`proto::object`](crate::proto::object) has the kinds and their types.
@@ -13,9 +23,8 @@ impl Client {
     /// any version.
     ///
     /// # Errors
-    /// [`Error::Refused`] with [`Code::VersionMismatch`](crate::Code::VersionMismatch) if the object has another
-    /// version. After a lost answer, the retry can fail like this although the first try took effect: read the object
-    /// again.
+    /// [`Error::Refused`] with [`Code::VersionMismatch`] if the object has another
+    /// version. If an answer was lost, and the object then has the requested content, the call succeeds.
     pub async fn put_object(
         &self,
         kind: &str,
@@ -32,13 +41,24 @@ impl Client {
             expected_version,
             author: self.options().author.clone(),
         };
-        self.call(None, request, |node, call| async move { admin(&node).put_object(call).await }).await
+        let (json, attempts) = (request.json.clone(), AtomicU32::new(0));
+        let put = |node, call| {
+            attempts.fetch_add(1, Relaxed);
+            async move { admin(&node).put_object(call).await }
+        };
+        match self.call(None, request, put).await {
+            Err(error) if error.code() == Some(Code::VersionMismatch) && attempts.load(Relaxed) > 1 => {
+                let stored = self.get_object(kind, name).await.ok().filter(|stored| contains(&stored.json, &json));
+                stored.ok_or_else(|| error.with_note(MAY_HAVE_CHANGED))
+            }
+            result => result,
+        }
     }
 
     /// Reads an object.
     ///
     /// # Errors
-    /// [`Error::Refused`] with [`Code::NotFound`](crate::Code::NotFound) if it does not exist.
+    /// [`Error::Refused`] with [`Code::NotFound`] if it does not exist.
     pub async fn get_object(&self, kind: &str, name: &str) -> Result<Object> {
         self.call(None, key(kind, name), |node, call| async move { admin(&node).get_object(call).await }).await
     }
@@ -56,7 +76,7 @@ impl Client {
     /// Deletes an object. `expected_version` is as for [`put_object`](Self::put_object).
     ///
     /// # Errors
-    /// The same as [`put_object`](Self::put_object), or [`Code::NotFound`](crate::Code::NotFound) if there is none.
+    /// The same as [`put_object`](Self::put_object), or [`Code::NotFound`] if there is none.
     pub async fn delete_object(&self, kind: &str, name: &str, expected_version: Option<u64>) -> Result<Object> {
         let request = PutObjectRequest {
             kind: kind.into(),
@@ -65,7 +85,17 @@ impl Client {
             expected_version,
             author: self.options().author.clone(),
         };
-        self.call(None, request, |node, call| async move { admin(&node).delete_object(call).await }).await
+        let attempts = AtomicU32::new(0);
+        let delete = |node, call| {
+            attempts.fetch_add(1, Relaxed);
+            async move { admin(&node).delete_object(call).await }
+        };
+        self.call(None, request, delete).await.map_err(|error| match error.code() {
+            Some(Code::VersionMismatch | Code::NotFound) if attempts.load(Relaxed) > 1 => {
+                error.with_note(MAY_HAVE_CHANGED)
+            }
+            _ => error,
+        })
     }
 
     /// The versions of an object that are still stored, newest first.
@@ -81,7 +111,7 @@ impl Client {
     /// The audit log, newest entries first: who changed or tried to change what. For operators only.
     ///
     /// # Errors
-    /// [`Error::Refused`] with [`Code::Forbidden`](crate::Code::Forbidden) for other callers.
+    /// [`Error::Refused`] with [`Code::Forbidden`] for other callers.
     pub async fn audit(&self, request: AuditRequest) -> Result<AuditList> {
         self.call(None, request, |node, call| async move { admin(&node).audit(call).await }).await
     }
@@ -91,9 +121,7 @@ impl Client {
     /// # Errors
     /// See [`Error`].
     pub async fn workers(&self, request: WorkersRequest) -> Result<WorkerList> {
-        self.call(None, request, |node, call| async move { admin(&node).list_workers(call).await })
-            .await
-            .map(compat::with_machines)
+        self.call(None, request, |node, call| async move { admin(&node).list_workers(call).await }).await
     }
 }
 

@@ -1,7 +1,6 @@
 //! How users log in to the cluster.
 
 use crate::client::Client;
-use crate::cluster::sites::too_old;
 use crate::error::Result;
 use crate::net::pool::Node;
 use moso_proto::v1::login_client::LoginClient;
@@ -13,9 +12,7 @@ impl Client {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn login_providers(&self) -> Result<Vec<LoginProvider>> {
-        let ask = |node: Node, call| async move {
-            LoginClient::new(node.channel.clone()).get_login_offer(call).await.map_err(too_old)
-        };
+        let ask = |node: Node, call| async move { LoginClient::new(node.channel.clone()).get_login_offer(call).await };
         Ok(self.call(None, LoginOfferRequest {}, ask).await?.providers)
     }
 }

@@ -1,7 +1,6 @@
 //! For those who start and stop workers.
 
 use crate::client::Client;
-use crate::cluster::sites::{below_level, too_old};
 use crate::error::Result;
 use crate::net::connector::Connection;
 use crate::net::pool::Node;
@@ -9,17 +8,16 @@ use moso_proto::v1::delegations_client::DelegationsClient;
 use moso_proto::v1::provisioning_client::ProvisioningClient;
 use moso_proto::v1::worker_tokens_client::WorkerTokensClient;
 use moso_proto::v1::{Demand, DemandRequest, Leave, OwnerTokenRequest, StopWorkersRequest, WorkerTokenRequest};
-use moso_proto::{MESSAGE_BYTES_MAX, Secret, level};
+use moso_proto::{MESSAGE_BYTES_MAX, Secret};
 use std::time::Duration;
 
 impl Client {
     /// The ready jobs that a kind of worker could take if it were large enough, as far as caps let them start.
     ///
     /// # Errors
-    /// See [`Error`](crate::Error). The caller must be allowed to take jobs from the worker's queues, and the cluster must
-    /// have no older nodes.
+    /// See [`Error`](crate::Error). The caller must be allowed to take jobs from the worker's queues.
     pub async fn demand(&self, request: DemandRequest) -> Result<Vec<Demand>> {
-        let ask = |node: Node, call| async move { provisioning(&node).demand(call).await.map_err(too_old) };
+        let ask = |node: Node, call| async move { provisioning(&node).demand(call).await };
         Ok(self.call(None, request, ask).await?.demands)
     }
 
@@ -43,13 +41,10 @@ impl Client {
     /// outlast the token of a submitter or operator. Locking the caller or revoking their tokens ends it too.
     ///
     /// # Errors
-    /// See [`Error`](crate::Error). The caller must be allowed to take jobs from the queues, `lifetime` must be at most 90
-    /// days, and the cluster must have feature level 9.
+    /// See [`Error`](crate::Error). The caller must be allowed to take jobs from the queues, and `lifetime` must be at most
+    /// 90 days.
     pub async fn worker_token(&self, queues: Vec<String>, lifetime: Duration) -> Result<Secret> {
-        let ask = |node: Node, call| async move {
-            let issued = WorkerTokensClient::new(node.channel.clone()).issue(call).await;
-            issued.map_err(|status| below_level(status, level::OUTAGES))
-        };
+        let ask = |node: Node, call| async move { WorkerTokensClient::new(node.channel.clone()).issue(call).await };
         let lifetime_s = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
         Ok(Secret::new(self.call(None, WorkerTokenRequest { queues, lifetime_s }, ask).await?.token))
     }
@@ -57,11 +52,10 @@ impl Client {
     /// Like [`worker_token`](Self::worker_token), but the workers can take and read only the jobs of `owner`.
     ///
     /// # Errors
-    /// The same, and [`Code::WrongState`](crate::Code::WrongState) below feature level 10.
+    /// The same.
     pub async fn owner_worker_token(&self, queues: Vec<String>, owner: &str, lifetime: Duration) -> Result<Secret> {
         let ask = |node: Node, call| async move {
-            let issued = DelegationsClient::new(node.channel.clone()).issue_owner_token(call).await;
-            issued.map_err(|status| below_level(status, level::OWN_WORKERS))
+            DelegationsClient::new(node.channel.clone()).issue_owner_token(call).await
         };
         let lifetime_s = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
         let request = OwnerTokenRequest { token: Some(WorkerTokenRequest { queues, lifetime_s }), owner: owner.into() };
@@ -69,7 +63,7 @@ impl Client {
     }
 
     async fn ask_to_leave(&self, name: &str, at_once: bool) -> Result<Vec<String>> {
-        let ask = |node: Node, call| async move { provisioning(&node).stop_workers(call).await.map_err(too_old) };
+        let ask = |node: Node, call| async move { provisioning(&node).stop_workers(call).await };
         Ok(self
             .call(None, StopWorkersRequest { name: name.to_owned(), leave: Some(Leave { at_once }) }, ask)
             .await?

@@ -5,6 +5,7 @@ use crate::error::NO_ANSWER;
 use crate::error::{Error, Result};
 use crate::net::retry::Failure;
 use crate::net::stubs::admin;
+use crate::net::view::parse;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use moso_proto::health::Status;
@@ -29,7 +30,11 @@ impl Client {
             admin(&node).cluster(call).await.map(|reply| reply.map(|reply| (node.address, reply)))
         };
         let (asked, reply) = self.call(None, request, ask).await?;
-        let mut status = parse(&asked, &reply.json)?;
+        let mut status = match parse(&asked, &reply.json) {
+            Ok(status) => status,
+            // One node may have missed the upgrade of its cluster.
+            Err(error) => self.second_opinion(&asked).await.ok_or(error)?,
+        };
         self.pool().adopt(&status, Instant::now());
         if is_cut_off(&status)
             && let Some(other) = self.second_opinion(&asked).await
@@ -109,14 +114,6 @@ impl Client {
         }
         None
     }
-}
-
-fn parse(node: &str, json: &str) -> Result<Status> {
-    let defect = |error| Error::Defect {
-        node: node.into(),
-        message: format!("cannot parse the cluster status that the node returned: {error}"),
-    };
-    Status::from_json(json).map_err(defect)
 }
 
 /// Describes the nodes that are down and the shards that have no leader, if there are any.

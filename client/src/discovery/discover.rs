@@ -62,7 +62,6 @@ pub enum ConnectError {
 
 impl Discovery {
     /// The value of `MOSO_TOKEN` that stands for no token, and rules out the credentials of `moso login` and `moso up`.
-    /// Older clients send it as a token, so they do not use saved credentials either.
     pub const NO_TOKEN: &'static str = "none";
 
     /// Reads the environment variables. An empty variable counts as unset.

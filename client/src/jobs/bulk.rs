@@ -5,7 +5,6 @@ use crate::net::pool::Node;
 use crate::net::retry::{Failure, Tries};
 use crate::net::stubs::selections;
 use crate::{Client, Code, Error, Result};
-use moso_proto::level;
 use moso_proto::v1::bulk_request::Action;
 use moso_proto::v1::{BulkProgress, BulkRequest};
 use tonic::Status;
@@ -18,6 +17,7 @@ impl Client {
     /// # Errors
     /// See [`Error`]. The message says how many jobs had been changed.
     pub async fn bulk(&self, mut request: BulkRequest, progress: impl FnMut(u64)) -> Result<BulkProgress> {
+        self.check_has_cluster()?;
         let (actor, dry_run) = match request.action.as_mut().ok_or_else(|| Error::invalid("no action was specified"))? {
             Action::Act(request) => (&mut request.actor, request.dry_run),
             Action::Again(request) => (&mut request.actor, request.dry_run),
@@ -26,18 +26,7 @@ impl Client {
         if actor.is_empty() {
             actor.clone_from(&self.options().author);
         }
-        let is_plain = request.kind.is_empty() && request.failure.is_empty() && !request.only_held;
-        let is_for_older_nodes = is_plain && self.pool().feature_level() < level::BULK;
-        let result = match request.action {
-            Some(Action::Act(request)) if is_for_older_nodes => self.act_in_one_call(request).await?.into(),
-            Some(Action::Again(request)) if is_for_older_nodes => self.again_in_one_call(request).await?,
-            _ => {
-                self.require_feature("this action", level::BULK).await?;
-                return Box::pin(Run { client: self, request, progress, dry_run, earlier: 0, changed: 0 }.finish())
-                    .await;
-            }
-        };
-        Ok(BulkProgress { changed: result.changed, result: Some(result), ..BulkProgress::default() })
+        Box::pin(Run { client: self, request, progress, dry_run, earlier: 0, changed: 0 }.finish()).await
     }
 }
 

@@ -10,8 +10,18 @@ use tonic::{Request, Response};
 
 /// Bytes of a file in a message.
 const MESSAGE_BYTES: usize = 256 << 10;
-/// Time for a whole file to be sent or fetched.
+/// Time for a file to be sent or fetched, plus a second for each [`BYTES_PER_S_MIN`].
 const TRANSFER_TIME: Duration = Duration::from_secs(600);
+/// The lowest speed at which a node accepts an upload.
+const BYTES_PER_S_MIN: u64 = 32 << 10;
+/// No file is larger.
+const FILE_BYTES_MAX: u64 = 1 << 30;
+
+/// A transfer that timed out would start from the beginning, so the limit is too long for any that still advances. A
+/// node that stops answering is noticed much sooner, by the probes of its connection.
+fn transfer_time(bytes: u64) -> Duration {
+    TRANSFER_TIME + Duration::from_secs(bytes.min(FILE_BYTES_MAX) / BYTES_PER_S_MIN)
+}
 
 impl Client {
     /// Stores a file, which the jobs of a task can then read by the name that is returned. Unless it is
@@ -42,7 +52,7 @@ impl Client {
             });
             files(&node).put_file(tokio_stream::iter(std::iter::once(first).chain(parts))).await
         };
-        self.call_within(TRANSFER_TIME, None, whole, put).await
+        self.call_within(transfer_time(whole.data.len() as u64), None, whole, put).await
     }
 
     /// Keeps a file until the task has ended.
@@ -77,7 +87,7 @@ impl Client {
             }
             Ok(Response::new(content.freeze()))
         };
-        self.call_within(TRANSFER_TIME, None, request, get).await
+        self.call_within(transfer_time(bytes), None, request, get).await
     }
 
     /// The files that are kept for a task.
@@ -87,5 +97,17 @@ impl Client {
     pub async fn files_of(&self, task_id: u64) -> Result<Vec<FileView>> {
         let list = |node, call| async move { files(&node).list_files(call).await };
         Ok(self.call(None, TaskRequest { task_id }, list).await?.files)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_large_file_has_time_to_cross_a_slow_link() {
+        let bytes = 768 << 20;
+        assert!(transfer_time(bytes).as_secs() * BYTES_PER_S_MIN > bytes);
+        assert_eq!([0, u64::MAX].map(transfer_time), [TRANSFER_TIME, transfer_time(FILE_BYTES_MAX)]);
     }
 }

@@ -1,12 +1,11 @@
 //! Long lists of jobs and tasks as streams, which fetch their pages as they are read.
 
 use crate::client::Client;
-use crate::error::{Error, Result};
-use crate::net::compat;
+use crate::error::Result;
+use crate::net::stubs::attempts;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
-use moso_proto::Code;
 use moso_proto::ListOrder;
-use moso_proto::v1::{JobList, JobView, ListAttemptsRequest, ListRequest, Selector, TaskView};
+use moso_proto::v1::{JobList, JobView, ListAttemptsRequest, ListRequest, Selector, TaskList, TaskView};
 use moso_proto::v1::{Selection, SelectionPage};
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -49,57 +48,37 @@ impl Client {
         distinct(jobs, |job: &JobView| job.job_id)
     }
 
-    /// Like [`list_jobs`](Self::list_jobs), but from feature level 9 on, it misses no job of the selector's tasks that is
-    /// retried during the listing. In return, live jobs may come twice. [`stream_jobs`](Self::stream_jobs) drops the repeats.
+    /// Like [`list_jobs`](Self::list_jobs), but it misses no job of the selector's tasks that is retried during the
+    /// listing. In return, live jobs may come twice. [`stream_jobs`](Self::stream_jobs) drops the repeats.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// See [`Error`](crate::Error).
     pub async fn list_jobs_with_repeats(&self, request: ListRequest) -> Result<JobList> {
         self.page_with_repeats(request.into()).await
     }
 
-    async fn page_with_repeats(&self, request: SelectionPage) -> Result<JobList> {
+    async fn page_with_repeats(&self, mut request: SelectionPage) -> Result<JobList> {
         let selector = request.selection.as_ref().and_then(|selection| selection.selector.as_ref());
         if request.cursor.is_empty() && selector.is_some_and(|selector| !selector.tasks.is_empty()) {
-            match self
-                .list_selected_jobs(SelectionPage {
-                    cursor: ListOrder::Complete.first_cursor().into(),
-                    ..request.clone()
-                })
-                .await
-            {
-                // Older nodes do not know this cursor.
-                Err(Error::Refused { code: Code::Invalid, .. }) => {}
-                page => return page,
-            }
+            request.cursor = ListOrder::Complete.first_cursor().into();
         }
         self.list_selected_jobs(request).await
     }
 
     /// The attempts that match a selector and ended on the day of this Unix time in ms or later, except for last ones
     /// that their job's own view tells in full. Each is a view of its job as that attempt left it, without output.
-    /// Clusters below feature level 8 keep none. The stream ends after its first error.
+    /// The stream ends after its first error.
     pub fn stream_attempts(&self, selector: Selector, from_ms: u64) -> BoxStream<'static, Result<JobView>> {
         let client = self.clone();
-        paged(selector, move |request| {
-            let (client, is_first) = (client.clone(), request.cursor.is_empty());
-            let ListRequest { selector, limit, cursor } = request.clone();
-            async move {
-                match client.list_attempts(ListAttemptsRequest { selector, limit, cursor, from_ms }).await {
-                    // An old cluster keeps no attempts. If the selector is at fault, a list of jobs is refused too.
-                    Err(Error::Refused { code: Code::Invalid, .. }) if is_first => {
-                        let jobs = client.list_jobs(ListRequest { limit: 1, cursor: String::new(), ..request }).await;
-                        jobs.map(|_| Default::default())
-                    }
-                    page => page.map(|page| (page.jobs, page.cursor)),
-                }
-            }
+        paged(selector, move |ListRequest { selector, limit, cursor }| {
+            let (client, request) = (client.clone(), ListAttemptsRequest { selector, limit, cursor, from_ms });
+            async move { client.list_attempts(request).await.map(|page| (page.jobs, page.cursor)) }
         })
     }
 
     async fn list_attempts(&self, request: ListAttemptsRequest) -> Result<JobList> {
         self.call(None, request, |node, call| async move {
-            compat::list_attempts(&node, self.allow_partial(call)).await.inspect(|page| self.note_missing(page))
+            attempts(&node).list_attempts(self.allow_partial(call)).await.inspect(|page| self.note_missing(page))
         })
         .await
     }
@@ -124,7 +103,7 @@ impl Client {
     /// is 10,000 tasks. The search is limited too, so there may be older ones although it has found fewer than `limit`.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// See [`Error`](crate::Error).
     pub async fn newest_tasks(&self, selector: Selector, limit: u32) -> Result<(Vec<TaskView>, bool)> {
         self.newest_selected_tasks(selector.into(), limit).await
     }
@@ -132,28 +111,13 @@ impl Client {
     /// Like [`newest_tasks`](Self::newest_tasks), with a kind.
     ///
     /// # Errors
-    /// See [`Error`].
+    /// See [`Error`](crate::Error).
     pub async fn newest_selected_tasks(&self, selection: Selection, limit: u32) -> Result<(Vec<TaskView>, bool)> {
         let cursor = ListOrder::Newest.first_cursor().into();
-        let request = SelectionPage { selection: Some(selection.clone()), limit: limit.saturating_add(1), cursor };
-        let mut has_older = false;
-        let mut found = match self.list_selected_tasks(request).await {
-            // Nodes of version 0.1 cannot look for the newest tasks.
-            Err(Error::Refused { code: Code::Invalid, .. }) => self.stream_selected_tasks(selection),
-            page => {
-                let moso_proto::v1::TaskList { tasks, cursor } = page?;
-                has_older = tasks.len() >= PAGE_MAX as usize || !cursor.is_empty();
-                stream::iter(tasks).map(Ok).boxed()
-            }
-        };
-        let mut tasks = Vec::new();
-        while let Some(task) = found.try_next().await? {
-            tasks.push(task);
-            if tasks.len() >= limit as usize + PAGE_MAX as usize {
-                has_older |= keep_newest(&mut tasks, limit as usize);
-            }
-        }
-        has_older |= keep_newest(&mut tasks, limit as usize);
+        let request = SelectionPage { selection: Some(selection), limit: limit.saturating_add(1), cursor };
+        let TaskList { mut tasks, cursor } = self.list_selected_tasks(request).await?;
+        let is_cut = tasks.len() >= PAGE_MAX as usize || !cursor.is_empty();
+        let has_older = keep_newest(&mut tasks, limit as usize) || is_cut;
         Ok((tasks, has_older))
     }
 }
@@ -205,6 +169,7 @@ fn keep_newest(tasks: &mut Vec<TaskView>, limit: usize) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Error;
     use std::sync::mpsc;
 
     /// The numbers below `end` in pages, of which the second is empty, and the limits that were asked for.

@@ -6,7 +6,7 @@ use tonic::{Request, Response};
 
 impl Client {
     /// A clone whose lists of jobs and tasks leave out the shards that have no leader, instead of failing. Check
-    /// [`missing_shards`](Self::missing_shards) after reading them. Nodes older than version 0.4 still fail.
+    /// [`missing_shards`](Self::missing_shards) after reading them.
     pub fn with_partial_lists(&self) -> Client {
         let mut client = self.clone();
         client.missing = Some(Default::default());

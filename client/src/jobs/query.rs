@@ -10,7 +10,7 @@ use moso_proto::v1::{
     ActReply, ActRequest, AgainReply, AgainRequest, CountRequest, EndedList, EndedRequest, Explanation, JobList,
     JobRequest, JobView, ListRequest, LiveCount, NotifyReply, NotifyRequest, TaskList, TaskRequest, TaskView,
 };
-use moso_proto::{JobId, TaskId, level};
+use moso_proto::{JobId, TaskId};
 use std::time::Instant;
 use tonic::Request;
 
@@ -89,7 +89,7 @@ impl Client {
         Ok(Box::pin(self.bulk(request, drop)).await?.result.unwrap_or_default())
     }
 
-    pub(super) async fn act_in_one_call(&self, mut request: ActRequest) -> Result<ActReply> {
+    async fn act_in_one_call(&self, mut request: ActRequest) -> Result<ActReply> {
         if request.actor.is_empty() {
             request.actor.clone_from(&self.options().author);
         }
@@ -115,12 +115,9 @@ impl Client {
         }
     }
 
-    pub(super) async fn again_in_one_call(&self, mut request: AgainRequest) -> Result<AgainReply> {
+    async fn again_in_one_call(&self, mut request: AgainRequest) -> Result<AgainReply> {
         if request.actor.is_empty() {
             request.actor.clone_from(&self.options().author);
-        }
-        if request.finished {
-            self.require_feature("running finished jobs again", level::REDO).await?;
         }
         let first = Instant::now();
         let attempt = |node: Node, mut call: Request<AgainRequest>| {

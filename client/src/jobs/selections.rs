@@ -3,14 +3,14 @@
 use crate::net::pool::Node;
 use crate::net::stubs::{jobs, selections};
 use crate::{Client, Result};
+use moso_proto::ListOrder;
 use moso_proto::v1::{
     FailureGroups, JobList, KindCounts, KindsRequest, ListRequest, Selection, SelectionPage, TaskList,
 };
-use moso_proto::{ListOrder, level};
 use tonic::{Request, Response, Status};
 
 impl Client {
-    /// Like [`list_jobs`](Self::list_jobs), with a kind or a failure. Those need feature level 10.
+    /// Like [`list_jobs`](Self::list_jobs), with a kind or a failure.
     ///
     /// # Errors
     /// See [`Error`](crate::Error).
@@ -25,7 +25,7 @@ impl Client {
         self.page(request, ask, |page: &JobList| (page.jobs.len(), &page.cursor)).await
     }
 
-    /// Like [`list_tasks`](Self::list_tasks), with a kind. That needs feature level 10.
+    /// Like [`list_tasks`](Self::list_tasks), with a kind.
     ///
     /// # Errors
     /// See [`Error`](crate::Error).
@@ -50,9 +50,6 @@ impl Client {
     where
         F: Future<Output = std::result::Result<Response<T>, Status>>,
     {
-        if !is_plain(&request) {
-            Box::pin(self.require_feature("selecting by kind or failure", level::BULK)).await?;
-        }
         let attempt = |node, call| {
             let page = Box::pin(ask(node, self.allow_partial(call)));
             async move { page.await.inspect(|page| self.note_missing(page)) }
@@ -68,22 +65,20 @@ impl Client {
         }
     }
 
-    /// Counts the live and failed jobs of a queue by their kind. This needs feature level 10.
+    /// Counts the live and failed jobs of a queue by their kind.
     ///
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn count_kinds(&self, queue: &str) -> Result<KindCounts> {
-        self.require_feature("counting jobs by kind", level::BULK).await?;
         let request = KindsRequest { queue: queue.to_owned() };
         self.call(None, request, |node, call| async move { selections(&node).count_kinds(call).await }).await
     }
 
-    /// Groups failed jobs by their error. This needs feature level 10.
+    /// Groups failed jobs by their error.
     ///
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn group_failures(&self, selection: Selection) -> Result<FailureGroups> {
-        self.require_feature("grouping failures", level::BULK).await?;
         self.call(None, selection, |node, call| async move { selections(&node).group_failures(call).await }).await
     }
 }

@@ -13,7 +13,7 @@ use moso_proto::id::{shard_of_submission, shard_of_unique_key};
 use moso_proto::v1::{
     ExtendRequest, JobSpec, Needs, Plan, PlanRequest, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission,
 };
-use moso_proto::{Code, MESSAGE_BYTES_MAX, level};
+use moso_proto::{Code, MESSAGE_BYTES_MAX};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
 
@@ -60,8 +60,7 @@ impl Submission {
         self
     }
 
-    /// Limits how many of the jobs run at once; 0: no limit. [`Client::set_max_running`] changes the limit later. The
-    /// cluster must have feature level 9.
+    /// Limits how many of the jobs run at once; 0: no limit. [`Client::set_max_running`] changes the limit later.
     pub fn max_running(mut self, jobs: u32) -> Self {
         self.task.max_running = jobs;
         self
@@ -159,7 +158,6 @@ impl Client {
             return submission.into_request().map(|request| recorder.record(request));
         }
         self.refresh_if_idle().await;
-        self.require_level(&submission.task, submission.plan.as_ref()).await?;
         let id = &submission.id.clone();
         let (bytes, unless_waiting) = (submission.bytes(), submission.unless_waiting);
         let plan = submission.plan.take();
@@ -180,7 +178,6 @@ impl Client {
             return Box::pin(self.call(shard, request, submit)).await;
         }
         if unless_waiting {
-            Box::pin(self.require_feature("a key that is unique until its job starts", level::BULK)).await?;
             let submit = |node, mut call: Request<SubmitRequest>| async move {
                 call.get_mut().submission_id = id.begin(self.pool());
                 waiting_jobs(&node)
@@ -206,18 +203,9 @@ impl Client {
         self.call(shard, request, submit).await
     }
 
-    /// Refuses a task with fields that the cluster's older nodes would silently drop.
-    pub(crate) async fn require_level(&self, task: &TaskSpec, plan: Option<&Plan>) -> Result<()> {
-        if check_level(task, plan, self.pool().feature_level()).is_ok() {
-            return Ok(());
-        }
-        // The cluster may have been upgraded since this client last asked.
-        check_level(task, plan, Box::pin(self.status()).await?.cluster.feature_level)
-    }
-
     /// Records a failed attempt. The shard may have filled up, so the next attempt needs a recent list of open shards.
     pub(crate) fn submission_failed(&self, id: &SubmissionId, status: &Status) {
-        id.failed(status, self.pool());
+        id.failed(status);
         self.refresh_when_due(None);
     }
 
@@ -235,42 +223,9 @@ impl Client {
     }
 }
 
-fn check_level(task: &TaskSpec, plan: Option<&Plan>, now: u32) -> Result<()> {
-    let fields = [
-        (task.max_running > 0, "a limit on running jobs", level::SCHEDULER),
-        (task.allow_overlap, "allow_overlap", level::OUTAGES),
-        (!task.unique_key.is_empty(), "a unique key", level::TYPED_JOBS),
-        (task.trace_context.is_some(), "a trace context", level::TYPED_JOBS),
-        (plan.is_some_and(|plan| plan.scout_quorum > 0), "scout_quorum", level::PRODUCTION),
-    ];
-    let Some((_, what, needed)) = fields.into_iter().find(|(is_set, _, needed)| *is_set && now < *needed) else {
-        return Ok(());
-    };
-    let message =
-        format!("{what} needs feature level {needed}, but the cluster is only at level {now}: upgrade all nodes");
-    Err(Error::Refused { code: Code::WrongState, message })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn fields_that_older_nodes_drop_are_refused() {
-        let plain = TaskSpec::default;
-        assert!(check_level(&plain(), None, 0).is_ok());
-        let plan = Plan { scout_quorum: 1, ..Plan::default() };
-        assert!(check_level(&plain(), Some(&plan), level::PLACEMENT).is_err());
-        for task in [
-            TaskSpec { max_running: 2, ..plain() },
-            TaskSpec { allow_overlap: true, ..plain() },
-            TaskSpec { unique_key: "k".into(), ..plain() },
-            TaskSpec { trace_context: Some(Default::default()), ..plain() },
-        ] {
-            assert_eq!(check_level(&task, None, level::PLACEMENT).unwrap_err().code(), Some(Code::WrongState));
-            assert!(check_level(&task, None, level::SCHEDULER).is_ok());
-        }
-    }
 
     #[test]
     fn an_id_is_its_time_then_random() {

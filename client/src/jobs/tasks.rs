@@ -1,7 +1,6 @@
 //! Tasks with steps, files and notifications.
 
 use crate::client::Client;
-use crate::cluster::sites::below_level;
 use crate::error::Result;
 use crate::jobs::query::shard_of_task;
 use crate::net::stubs::tasks;
@@ -13,31 +12,16 @@ use moso_proto::v1::{
     SubmitReply, TaskIds, TaskList, TaskSubmission, TaskView,
 };
 use moso_proto::v1::{RankRequest, TaskRequest};
-use moso_proto::{Code, META_CODE, level};
 use std::time::Instant;
-use tonic::metadata::MetadataValue;
-use tonic::{Request, Status};
-
-/// Makes an older node, which lacks the service, answer like a newer one whose cluster still has older nodes.
-pub(crate) fn upgraded(status: Status) -> Status {
-    if status.code() != tonic::Code::Unimplemented {
-        return status;
-    }
-    let mut status = Status::failed_precondition("tasks can have steps only once all nodes are upgraded");
-    status.metadata_mut().insert(META_CODE, MetadataValue::from_static(Code::WrongState.name()));
-    status
-}
+use tonic::Request;
 
 impl Client {
     /// Submits a task with its steps, files and notifications, whole or not at all. Without a submission id, the request
     /// gets one.
     ///
     /// # Errors
-    /// As for [`submit`](Self::submit). The code is [`Code::WrongState`] while the cluster has older nodes.
+    /// As for [`submit`](Self::submit).
     pub async fn submit_task(&self, mut task: TaskSubmission) -> Result<SubmitReply> {
-        if let Some(spec) = task.work.as_ref().and_then(|work| work.task.as_ref()) {
-            self.require_level(spec, task.plan.as_ref()).await?;
-        }
         let needs_id = task.work.get_or_insert_default().submission_id.is_empty();
         if needs_id {
             self.refresh_if_idle().await;
@@ -45,14 +29,10 @@ impl Client {
         let id = &SubmissionId::default();
         let submit = |node, mut call: Request<TaskSubmission>| async move {
             if !needs_id {
-                return tasks(&node).submit_task(call).await.map_err(upgraded);
+                return tasks(&node).submit_task(call).await;
             }
             call.get_mut().work.get_or_insert_default().submission_id = id.begin(self.pool());
-            tasks(&node)
-                .submit_task(call)
-                .await
-                .inspect_err(|status| self.submission_failed(id, status))
-                .map_err(upgraded)
+            tasks(&node).submit_task(call).await.inspect_err(|status| self.submission_failed(id, status))
         };
         self.call(None, task, submit).await
     }
@@ -65,48 +45,25 @@ impl Client {
         if request.actor.is_empty() {
             request.actor.clone_from(&self.options().author);
         }
-        if request.finished || !request.finished_jobs.is_empty() {
-            self.require_feature("running finished jobs again", level::REDO).await?;
-        }
-        if request.steps.iter().any(|step| !step.body_type.is_empty()) {
-            self.require_feature("changing a task's body type", level::BODY_TYPE_CHANGES).await?;
-        }
         let shard = shard_of_task(request.task_id);
         let (first, earlier_ms) = (Instant::now(), request.asked_ago_ms);
         let request_id: u64 = rand::random();
         let attempt = |node, mut call: Request<AmendRequest>| {
             call.metadata_mut().insert(moso_proto::META_REQUEST_ID, request_id.into());
             call.get_mut().asked_ago_ms = earlier_ms.saturating_add(first.elapsed().as_millis() as u64);
-            async move { tasks(&node).amend(call).await.map_err(upgraded) }
+            async move { tasks(&node).amend(call).await }
         };
         let (mut reply, repeated) = self.call_tracked(shard, request, attempt).await?;
         reply.interrupted |= repeated;
         Ok(reply)
     }
 
-    /// Refuses a request with fields that nodes below the `needed` level would silently drop.
-    pub(crate) async fn require_feature(&self, what: &str, needed: u32) -> Result<()> {
-        let mut now = self.pool().feature_level();
-        if now < needed {
-            // The cluster may have been upgraded since this client last asked.
-            now = Box::pin(self.status()).await?.cluster.feature_level;
-        }
-        if now >= needed {
-            return Ok(());
-        }
-        let message =
-            format!("{what} needs feature level {needed}, but the cluster is only at level {now}: upgrade all nodes");
-        Err(crate::Error::Refused { code: Code::WrongState, message })
-    }
-
     /// What a step of a task runs, even if it has no jobs yet.
     ///
     /// # Errors
-    /// [`Code::NotFound`] if the task has no such step, or was not submitted with [`submit_task`](Self::submit_task).
+    /// [`Code::NotFound`](crate::Code::NotFound) if the task has no such step, or was not submitted with [`submit_task`](Self::submit_task).
     pub async fn step_body(&self, task_id: u64, step: Role) -> Result<StepBody> {
-        let get = |node, call| async move {
-            tasks(&node).get_step_body(call).await.map_err(|status| below_level(status, level::BODY_TYPE_CHANGES))
-        };
+        let get = |node, call| async move { tasks(&node).get_step_body(call).await };
         self.call(shard_of_task(task_id), StepBodyRequest { task_id, step: step.name().into() }, get).await
     }
 
@@ -114,27 +71,22 @@ impl Client {
     /// exceed the new limit. Returns the changed task.
     ///
     /// # Errors
-    /// [`Code::WrongState`] if the task has ended, or the cluster is below feature level 9.
+    /// [`Code::WrongState`](crate::Code::WrongState) if the task has ended.
     pub async fn set_max_running(&self, task_id: u64, max_running: u32) -> Result<TaskView> {
         let request = MaxRunningRequest { task_id, max_running, actor: self.options().author.clone() };
-        self.call(shard_of_task(task_id), request, |node, call| async move {
-            tasks(&node).set_max_running(call).await.map_err(|status| below_level(status, level::SCHEDULER))
-        })
-        .await
+        self.call(shard_of_task(task_id), request, |node, call| async move { tasks(&node).set_max_running(call).await })
+            .await
     }
 
     /// Orders a task among those of its owner that have the same share and priority. Ranks go from -20 to 20, and the highest
     /// starts first. Unlike a priority, a rank does not change the owner's part of a queue.
     ///
     /// # Errors
-    /// [`Code::WrongState`] if the task has ended, or the cluster is below feature level 10.
+    /// [`Code::WrongState`](crate::Code::WrongState) if the task has ended.
     pub async fn set_rank(&self, task_id: u64, rank: i32) -> Result<()> {
         let request = RankRequest { task_id, rank, actor: self.options().author.clone() };
         self.call(shard_of_task(task_id), request, |node, call| async move {
-            RanksClient::new(node.channel.clone())
-                .set_rank(call)
-                .await
-                .map_err(|status| below_level(status, level::RANKS))
+            RanksClient::new(node.channel.clone()).set_rank(call).await
         })
         .await
         .map(drop)
@@ -143,13 +95,10 @@ impl Client {
     /// The [rank](Self::set_rank) of a task, or 0 if it has ended.
     ///
     /// # Errors
-    /// [`Code::WrongState`] below feature level 10.
+    /// See [`Error`](crate::Error).
     pub async fn rank(&self, task_id: u64) -> Result<i32> {
         self.call(shard_of_task(task_id), TaskRequest { task_id }, |node, call| async move {
-            RanksClient::new(node.channel.clone())
-                .get_rank(call)
-                .await
-                .map_err(|status| below_level(status, level::RANKS))
+            RanksClient::new(node.channel.clone()).get_rank(call).await
         })
         .await
         .map(|reply| reply.rank)
@@ -159,11 +108,11 @@ impl Client {
     /// follows another.
     ///
     /// # Errors
-    /// [`Code::NotFound`] if the job reads no outputs, or the cluster has forgotten the task that wrote them.
-    /// [`Code::WrongState`] while one of them is being remade.
+    /// [`Code::NotFound`](crate::Code::NotFound) if the job reads no outputs, or the cluster has forgotten the task that wrote them.
+    /// [`Code::WrongState`](crate::Code::WrongState) while one of them is being remade.
     pub async fn inputs(&self, job_id: u64) -> Result<Inputs> {
         let page = |skip| {
-            let get = |node, call| async move { tasks(&node).get_inputs(call).await.map_err(upgraded) };
+            let get = |node, call| async move { tasks(&node).get_inputs(call).await };
             self.call(shard_of_task(job_id), InputsRequest { job_id, skip }, get)
         };
         let mut all = page(0).await?;
@@ -177,11 +126,9 @@ impl Client {
     /// The live tasks that directly wait for one of these tasks or read its outputs, in ascending order.
     ///
     /// # Errors
-    /// [`Code::WrongState`] below feature level 9, and [`Code::TooLarge`] if over 10,000 tasks are given or found.
+    /// [`Code::TooLarge`](crate::Code::TooLarge) if over 10,000 tasks are given or found.
     pub async fn downstream_tasks(&self, task_ids: Vec<u64>) -> Result<Vec<u64>> {
-        let find = |node, call| async move {
-            tasks(&node).find_downstream(call).await.map_err(|status| below_level(status, level::SCHEDULER))
-        };
+        let find = |node, call| async move { tasks(&node).find_downstream(call).await };
         Ok(self.call(None, TaskIds { task_ids }, find).await?.task_ids)
     }
 
@@ -191,7 +138,6 @@ impl Client {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn find_tasks(&self, request: FindRequest) -> Result<TaskList> {
-        self.call(None, request, |node, call| async move { tasks(&node).find_tasks(call).await.map_err(upgraded) })
-            .await
+        self.call(None, request, |node, call| async move { tasks(&node).find_tasks(call).await }).await
     }
 }

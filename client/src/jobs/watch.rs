@@ -55,6 +55,7 @@ impl Client {
 impl Watch {
     async fn next(&mut self) -> Result<TaskView> {
         let client = self.client.clone();
+        client.check_has_cluster()?;
         let mut tries = Tries::new(&client, shard_of_task(self.task));
         let mut was_open = self.views.is_some();
         loop {

@@ -50,7 +50,8 @@ impl Contexts {
     /// If the name is invalid or belongs to another cluster, or the folder cannot be created.
     pub fn check(&self, target: &Target, name: Option<&str>) -> Result<()> {
         self.prepare()?;
-        target.cluster().map_or(Ok(()), |cluster| self.earlier(target, &cluster, name.unwrap_or(&cluster)).map(drop))
+        let cluster = target.cluster();
+        self.earlier(target, &cluster, name.unwrap_or(&cluster)).map(drop)
     }
 
     /// Tries the credentials, keeps them under `name` or else the cluster's name, and chooses that context.
@@ -198,11 +199,7 @@ fn warn_of_no_groups(claim: &str, refused: &[String]) {
 async fn try_with(target: &Target, bearer: Bearer, identity: Option<tls::Identity>) -> Result<Cluster> {
     let invalid = |error| ConnectError::Invalid(format!("cannot use the certificates: {error}"));
     let config = tls::config_of(tls::roots(&target.authorities).map_err(invalid)?, identity).map_err(invalid)?;
-    let tls = Tls::fixed(config);
-    let tls = Some(match target.cluster() {
-        Some(cluster) => tls.of_cluster(&cluster),
-        None => tls,
-    });
+    let tls = Some(Tls::fixed(config).of_cluster(&target.cluster()));
     let options = ClientOptions { retry_budget: RETRY_BUDGET, ..ClientOptions::default() };
     Ok(Client::open(target.addresses.clone(), options, Connector { tls, bearer, ..Connector::default() }, None)
         .await?

@@ -6,7 +6,6 @@ use crate::error::Error;
 use crate::net::connector::Connector;
 use crate::net::retry::{Backoff, Failure};
 use crate::net::tls::{self, Tls};
-use moso_proto::Code;
 use moso_proto::v1::login_client::LoginClient;
 use moso_proto::v1::{LoginOffer, LoginOfferRequest};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -54,8 +53,7 @@ pub struct Target {
     pub(super) authorities: Vec<Authority>,
     /// Those by which the node was verified. The others are trusted on its word, so they do not tell who it is.
     pub(super) anchors: Vec<Authority>,
-    /// `None`: the nodes are of a version that makes none.
-    offer: Option<LoginOffer>,
+    offer: LoginOffer,
     /// Whether the user brought the authority or its fingerprint, and did not just agree to it.
     pub(super) is_vouched_for: bool,
 }
@@ -87,7 +85,7 @@ impl Target {
         let anchors = tls::certificates(&context.ca()).map_err(ConnectError::of)?;
         let offer = ask(&context.addresses(), &verifying(&anchors)?.of_cluster(context.cluster())).await?.1;
         // An authority that is being replaced vouches for its successor.
-        let offered = offer.as_ref().map(authorities_of).filter(|offered| !offered.is_empty());
+        let offered = Some(authorities_of(&offer)).filter(|offered| !offered.is_empty());
         let authorities = offered.unwrap_or_else(|| anchors.clone());
         Ok(Target { addresses: context.addresses(), authorities, anchors, offer, is_vouched_for: false })
     }
@@ -116,16 +114,14 @@ impl Target {
     pub async fn inspect(addresses: Vec<String>) -> Result<Unconfirmed> {
         let config = tls::builder().dangerous().with_custom_certificate_verifier(Arc::new(Anybody));
         let (address, claimed) = ask(&addresses, &Tls::fixed(config.with_no_client_auth())).await?;
-        let mut error = ConnectError::Login(format!(
-            "{address} did not send its CA certificate, perhaps because it runs an older version: specify the \
-             certificate with --ca FILE"
-        ));
-        for authority in claimed.iter().flat_map(authorities_of) {
+        let mut error =
+            ConnectError::Login(format!("{address} did not send its CA certificate: specify it with --ca FILE"));
+        for authority in authorities_of(&claimed) {
             let verified = verifying(std::slice::from_ref(&authority))?;
             match ask(std::slice::from_ref(&address), &verified).await {
                 // Only this second answer is known to come from a node of that authority.
                 Ok((_, offer)) => {
-                    let others = offer.iter().flat_map(authorities_of).filter(|other| *other != authority);
+                    let others = authorities_of(&offer).into_iter().filter(|other| *other != authority);
                     let authorities = std::iter::once(authority.clone()).chain(others).collect();
                     let anchors = vec![authority.clone()];
                     let target = Target { addresses, authorities, anchors, offer, is_vouched_for: false };
@@ -137,9 +133,9 @@ impl Target {
         Err(error)
     }
 
-    /// The cluster's name, unless its nodes are of an older version.
-    pub fn cluster(&self) -> Option<String> {
-        self.offer.as_ref().map(|offer| printable(&offer.cluster))
+    /// The cluster's name.
+    pub fn cluster(&self) -> String {
+        printable(&self.offer.cluster)
     }
 
     /// The fingerprints of the trusted authorities.
@@ -152,7 +148,7 @@ impl Target {
     /// # Errors
     /// If there is no such provider, or a name is needed to choose.
     pub fn provider(&self, name: Option<&str>) -> Result<Provider> {
-        let all = self.offer.as_ref().map_or(&[][..], |offer| &offer.providers);
+        let all = &self.offer.providers[..];
         let found = match (name, all) {
             (_, []) => {
                 return Err(ConnectError::Invalid(
@@ -174,7 +170,7 @@ impl Target {
 impl Unconfirmed {
     /// The name that the cluster claims.
     pub fn cluster(&self) -> String {
-        self.target.cluster().unwrap_or_default()
+        self.target.cluster()
     }
 
     /// The fingerprint of its authority, for the user to compare.
@@ -206,23 +202,21 @@ fn verifying(authorities: &[Authority]) -> Result<Tls> {
     Ok(Tls::fixed(tls::builder().with_root_certificates(roots).with_no_client_auth()))
 }
 
-/// The offer of the first node that makes one, and its address. `None`: those that answer are of an older version.
-async fn ask(addresses: &[String], tls: &Tls) -> Result<(String, Option<LoginOffer>)> {
+/// The offer of the first node that makes one, and its address.
+async fn ask(addresses: &[String], tls: &Tls) -> Result<(String, LoginOffer)> {
     let (started, mut backoff) = (Instant::now(), Backoff::new());
     loop {
-        let (mut older, mut refused, mut reason) = (None, None, "no address was specified".to_owned());
+        let (mut refused, mut reason) = (None, "no address was specified".to_owned());
         for address in addresses {
             match tokio::time::timeout(ANSWER_TIME, ask_node(address, tls)).await {
-                Ok(Ok(Some(offer))) => return Ok((address.clone(), Some(offer))),
-                Ok(Ok(None)) => older = Some(address.clone()),
+                Ok(Ok(offer)) => return Ok((address.clone(), offer)),
                 Ok(Err(NoOffer::Refused(why))) => refused = Some(ConnectError::Login(format!("{address}: {why}"))),
                 Ok(Err(NoOffer::Later(why))) => reason = why,
                 Err(_) => reason = format!("no answer within {ANSWER_TIME:?}"),
             }
         }
-        match (older, refused) {
-            (Some(address), _) => return Ok((address, None)),
-            (None, Some(error)) => return Err(error),
+        match refused {
+            Some(error) => return Err(error),
             _ if started.elapsed() < ANSWER_TIME => tokio::time::sleep(backoff.wait()).await,
             _ => return Err(Error::Unreachable { addresses: addresses.join(", "), reason }.into()),
         }
@@ -234,15 +228,14 @@ enum NoOffer {
     Later(String),
 }
 
-async fn ask_node(address: &str, tls: &Tls) -> std::result::Result<Option<LoginOffer>, NoOffer> {
+async fn ask_node(address: &str, tls: &Tls) -> std::result::Result<LoginOffer, NoOffer> {
     // A call's status would not say whether the network or the certificate is at fault.
     tls.clone().connect(address.into()).await.map_err(|error| explain(&error))?;
     let connector = Connector { tls: Some(tls.clone()), ..Connector::default() };
     let connection = connector.to(address).map_err(|error| NoOffer::Refused(error.to_string()))?;
     match LoginClient::new(connection).get_login_offer(LoginOfferRequest {}).await {
-        Ok(reply) => Ok(Some(reply.into_inner())),
+        Ok(reply) => Ok(reply.into_inner()),
         Err(status) => match Failure::of(&status, address) {
-            Failure::Final(Error::Refused { code: Code::Unauthenticated, .. }) => Ok(None),
             Failure::Final(error) => Err(NoOffer::Refused(printable(&error.to_string()))),
             _ => Err(NoOffer::Later(printable(status.message()))),
         },

@@ -1,6 +1,5 @@
 //! Connections to nodes: which node gets a call, over which stream, and when it is tried again.
 
-pub mod compat;
 pub mod connector;
 pub mod pool;
 pub mod pushed_ends;
@@ -11,5 +10,6 @@ pub mod stubs;
 pub mod submission_id;
 pub mod submissions;
 pub mod tls;
+pub mod view;
 pub mod waiters;
 pub mod wire;

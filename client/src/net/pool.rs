@@ -56,7 +56,6 @@ struct State {
     sticky: Sticky,
     /// Jobs submitted since the last update.
     submitted: u64,
-    feature_level: u32,
     refreshed: Option<Instant>,
     /// The runtime that drives the connections. `None`: that of whoever creates them.
     runtime: Option<Handle>,
@@ -201,20 +200,9 @@ impl Pool {
 
     /// A new submission id that leads to this shard as long as that is open, or else to any open one.
     pub fn submission_id(&self, shard: Option<u16>) -> [u8; 16] {
-        let (state, mut id) = (self.lock(), new_id());
-        // Older nodes name no open shards.
-        let is_open = |shard: &u16| state.open.contains(shard) || state.open.is_empty() && *shard <= state.shards;
-        let shard = shard.filter(is_open);
-        let Some(chosen) = shard.or_else(|| state.open.choose(&mut rand::rng()).copied()) else { return id };
-        if chosen > state.shards {
-            return name_shard(id, ShardId(chosen));
-        }
-        // Plain ids where they will do, because every version and every cluster accepts them.
-        let wanted = if shard.is_some() { &[chosen] } else { &state.open[..] };
-        while wanted.binary_search(&shard_of_submission(&id, state.shards).0).is_err() {
-            rand::rng().fill(&mut id[12..]);
-        }
-        id
+        let open = &self.lock().open;
+        let chosen = shard.filter(|shard| open.contains(shard)).or_else(|| open.choose(&mut rand::rng()).copied());
+        chosen.map_or_else(new_id, |shard| name_shard(new_id(), ShardId(shard)))
     }
 
     /// The open shard that the latest submissions went to, or another one if that has had its turn.
@@ -240,11 +228,6 @@ impl Pool {
         state.shards > 0 && !state.open.is_empty() && !state.open.contains(&shard_of_submission(id, state.shards).0)
     }
 
-    /// The cluster's feature level; 0 if it is not known yet.
-    pub fn feature_level(&self) -> u32 {
-        self.lock().feature_level
-    }
-
     pub fn leader(&self, shard: u16) -> Option<Arc<str>> {
         self.lock().leaders.get(&shard).cloned()
     }
@@ -268,7 +251,6 @@ impl Pool {
         state.refreshed = Some(now);
         state.submitted = 0;
         state.shards = status.founding_shards;
-        state.feature_level = cluster.feature_level;
         state.open = status.open_shards.iter().copied().filter(|shard| *shard > 0).collect();
         state.open.sort_unstable();
         if !self.discover {
@@ -400,17 +382,17 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ids_lead_to_the_open_shards_and_are_plain_for_the_founding_ones() {
+    async fn ids_lead_to_the_open_shards() {
         let pool = Pool::new(vec!["seed:9".into()], true, Connector::default()).unwrap();
         let mut status = cluster();
         (status.founding_shards, status.open_shards) = (64, vec![70, 3, 40]);
         pool.adopt(&status, Instant::now());
         let drawn = |shard| {
             let ids = (0..300).map(|_| pool.submission_id(shard));
-            ids.map(|id| (shard_of_submission(&id, 64).0, id[0] < 0x80)).collect::<BTreeSet<_>>()
+            ids.map(|id| shard_of_submission(&id, 64).0).collect::<BTreeSet<_>>()
         };
-        assert_eq!(drawn(None), [(3, true), (40, true), (70, false)].into());
-        assert_eq!((drawn(Some(3)), drawn(Some(70))), ([(3, true)].into(), [(70, false)].into()));
+        assert_eq!(drawn(None), [3, 40, 70].into());
+        assert_eq!((drawn(Some(3)), drawn(Some(70))), ([3].into(), [70].into()));
         assert_eq!(drawn(Some(65)), drawn(None), "a restore has taken that shard away");
     }
 

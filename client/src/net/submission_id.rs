@@ -5,7 +5,7 @@
 
 use crate::net::pool::{Pool, new_id};
 use bytes::Bytes;
-use moso_proto::{Code, META_CODE, level};
+use moso_proto::{Code, META_CODE};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 use tonic::Status;
@@ -62,10 +62,10 @@ impl SubmissionId {
     }
 
     /// Records the failure of an attempt.
-    pub fn failed(&self, status: &Status, pool: &Pool) {
+    pub fn failed(&self, status: &Status) {
         let code = status.metadata().get(META_CODE).and_then(|name| name.to_str().ok()?.parse::<Code>().ok());
-        // A proxy or an older node may answer "busy" after it has passed the submission on.
-        if code == Some(Code::Busy) && pool.feature_level() >= level::SCHEDULER {
+        // Only a node's own code counts: a proxy may answer "busy" after it has passed the submission on.
+        if code == Some(Code::Busy) {
             self.lock().maybe_stored -= 1;
         } else if code.is_some_and(|code| !code.is_retryable() && code != Code::Internal) {
             self.lock().refused += 1;
@@ -87,9 +87,8 @@ mod tests {
     use moso_proto::view::Cluster;
     use std::time::Instant;
 
-    fn pool(feature_level: u32, open: u16) -> Pool {
-        let mut status =
-            moso_proto::health::Status::new(Cluster { feature_level, ..Cluster::default() }, 0, Vec::new());
+    fn pool(open: u16) -> Pool {
+        let mut status = moso_proto::health::Status::new(Cluster::default(), 0, Vec::new());
         (status.founding_shards, status.open_shards) = (6, vec![open]);
         let pool = Pool::new(vec!["seed:9".into()], true, Connector::default()).unwrap();
         pool.adopt(&status, Instant::now());
@@ -103,27 +102,26 @@ mod tests {
     }
 
     /// Whether a submission leaves its closed shard after these answers. `None` is a success, or no answer.
-    fn moves(level: u32, is_known: bool, answers: &[Option<Status>]) -> bool {
-        let (id, before) = (SubmissionId::default(), pool(level, 1));
+    fn moves(is_known: bool, answers: &[Option<Status>]) -> bool {
+        let (id, before) = (SubmissionId::default(), pool(1));
         let first = id.current(&before);
         for answer in answers {
             assert_eq!(id.begin(&before)[..], first, "it stays while its shard is open");
-            answer.iter().for_each(|status| id.failed(status, &before));
+            answer.iter().for_each(|status| id.failed(status));
         }
         if is_known {
             id.fix();
         }
-        shard_of_submission(&id.current(&pool(level, 2)), 6).0 == 2
+        shard_of_submission(&id.current(&pool(2)), 6).0 == 2
     }
 
     #[tokio::test]
     async fn a_submission_changes_its_shard_only_after_definite_refusals() {
         let busy = || answer(Code::Busy);
-        assert!(moves(level::SCHEDULER, false, &[busy(), busy()]));
-        assert!(!moves(level::SCHEDULER, true, &[busy()]));
-        assert!(!moves(level::SCHEDULER - 1, false, &[busy()]));
+        assert!(moves(false, &[busy(), busy()]));
+        assert!(!moves(true, &[busy()]));
         for doubtful in [None, answer(Code::NotLeader), Some(Status::resource_exhausted("a proxy"))] {
-            assert!(!moves(level::SCHEDULER, false, &[doubtful, busy()]));
+            assert!(!moves(false, &[doubtful, busy()]));
         }
     }
 }

@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 
 type Told = oneshot::Sender<Result<SubmitReply, Status>>;
 
@@ -141,13 +141,9 @@ impl OpenStream {
     }
 }
 
-/// Turns the status that ended a stream into one for its submissions. They can be retried, unless the node does not
-/// support such streams.
+/// Turns the status that ended a stream into one for its submissions. They can be retried.
 fn of_stream(status: Status) -> Status {
-    match status.code() {
-        Code::Unimplemented => status,
-        _ => Status::unavailable(format!("the submission stream ended: {}", status.message())),
-    }
+    Status::unavailable(format!("the submission stream ended: {}", status.message()))
 }
 
 /// The status of a call with this fault.

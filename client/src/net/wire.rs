@@ -56,6 +56,7 @@ pub(crate) struct Wire {
 impl Wire {
     /// Opens a stream to the preferred node, or else to any, within the retry budget.
     pub async fn open(client: Client, preferred: Option<NodeRef>, hello: Hello) -> Result<Self> {
+        client.check_has_cluster()?;
         let mut tries = Tries::new(&client, None);
         tries.prefer(match preferred {
             Some(NodeRef::Index(index)) => Some(client.pool().at(index).address.to_string()),

@@ -3,13 +3,12 @@
 use super::part::{Mode, Part};
 use super::transcript::Transcript;
 use crate::client::Client;
-use crate::cluster::sites::below_level;
 use crate::error::Result;
 use crate::net::pool::Node;
 use bytes::Bytes;
 use moso_proto::v1::live_output_client::LiveOutputClient;
 use moso_proto::v1::{JobView, OutputChunk, OutputRequest, OutputStatus};
-use moso_proto::{Code, JobId, JobState, level};
+use moso_proto::{JobId, JobState};
 use std::time::{Duration, UNIX_EPOCH};
 
 /// Maximum number of chunks of a job in one poll. They empty a worker's buffer.
@@ -25,13 +24,10 @@ impl Client {
     /// Reads one chunk of an attempt's output from its worker. [`job_output`](Self::job_output) is easier to use.
     ///
     /// # Errors
-    /// [`Code::Forbidden`] unless the caller is the job's owner, in its group or an operator, and [`Code::WrongState`]
-    /// below feature level 9.
+    /// [`Code::Forbidden`](crate::Code::Forbidden) unless the caller is the job's owner, in its group or an operator.
     pub async fn read_output(&self, request: OutputRequest) -> Result<OutputChunk> {
-        let read = |node: Node, call| async move {
-            let chunk = LiveOutputClient::new(node.channel.clone()).read_output(call).await;
-            chunk.map_err(|status| below_level(status, level::LIVE_OUTPUT))
-        };
+        let read =
+            |node: Node, call| async move { LiveOutputClient::new(node.channel.clone()).read_output(call).await };
         self.call(JobId(request.job_id).shard().map(|shard| shard.0), request, read).await
     }
 }
@@ -132,10 +128,7 @@ impl Reader {
             let Transcript { job: job_id, attempt, offset, .. } = self.transcript;
             let AttemptState { session, node, .. } = self.attempt;
             let request = OutputRequest { job_id, attempt, offset: Some(offset), session, node };
-            let chunk = match client.read_output(request).await {
-                Err(error) if error.code() == Some(Code::WrongState) => return Ok(OutputStatus::Unsupported),
-                chunk => chunk?,
-            };
+            let chunk = client.read_output(request).await?;
             let (status, size) = (chunk.status(), chunk.size);
             (self.attempt.session, self.attempt.node) = (chunk.session, chunk.node);
             if status.obstacle().is_some() {

@@ -3,7 +3,6 @@
 use super::info::{ScheduleAuthor, ScheduleInfo};
 use super::spec::ScheduleSpec;
 use crate::client::Client;
-use crate::cluster::sites::below_level;
 use crate::error::{Error, Result};
 use crate::jobs::submit::Submission;
 use crate::net::connector::Connection;
@@ -13,8 +12,7 @@ use moso_proto::v1::schedules_client::SchedulesClient;
 use moso_proto::v1::{
     ListSchedulesRequest, OverlapPolicy, PauseScheduleRequest, ScheduleKey, ScheduleView, SubmitReply, TaskSubmission,
 };
-use moso_proto::{Code, MESSAGE_BYTES_MAX, level};
-use tonic::Status;
+use moso_proto::{Code, MESSAGE_BYTES_MAX};
 
 /// The largest page of schedules that a node returns.
 const PAGE: u32 = 1_000;
@@ -25,7 +23,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Code::Invalid`] for a wrong cron expression or time zone, or a task with a start time,
-    /// deadline, key or dependency. [`Code::WrongState`] below feature level 9.
+    /// deadline, key or dependency.
     pub async fn put_schedule(&self, spec: ScheduleSpec, submission: Submission) -> Result<ScheduleInfo> {
         self.put_task_schedule(spec, submission.into_template()?).await
     }
@@ -39,7 +37,7 @@ impl Client {
         {
             task.owner = default_owner(self);
         }
-        let put = |node: Node, call| async move { stub(&node).put_schedule(call).await.map_err(too_old) };
+        let put = |node: Node, call| async move { stub(&node).put_schedule(call).await };
         Ok(self.call(None, spec.into_request(task), put).await?.into())
     }
 
@@ -66,11 +64,9 @@ impl Client {
     /// The authors of all schedules.
     ///
     /// # Errors
-    /// [`Code::WrongState`] if the node is older than version 0.5.
+    /// See [`Error`](crate::Error).
     pub async fn schedule_authors(&self) -> Result<Vec<ScheduleAuthor>> {
-        let list = |node: Node, call| async move {
-            delegations(&node).list_schedule_authors(call).await.map_err(has_no_authors)
-        };
+        let list = |node: Node, call| async move { delegations(&node).list_schedule_authors(call).await };
         let (mut all, mut cursor) = (Vec::new(), String::new());
         loop {
             let page =
@@ -94,7 +90,7 @@ impl Client {
         cursor: Option<&str>,
     ) -> Result<(Vec<ScheduleInfo>, Option<String>)> {
         let (owner, cursor) = (owner.unwrap_or_default().into(), cursor.unwrap_or_default().into());
-        let list = |node: Node, call| async move { stub(&node).list_schedules(call).await.map_err(too_old) };
+        let list = |node: Node, call| async move { stub(&node).list_schedules(call).await };
         let page = self.call(None, ListSchedulesRequest { owner, limit, cursor }, list).await?;
         Ok((page.schedules.into_iter().map(Into::into).collect(), Some(page.cursor).filter(|next| !next.is_empty())))
     }
@@ -131,18 +127,16 @@ impl ScheduleHandle {
     }
 
     async fn view(&self) -> Result<ScheduleView> {
-        let get = |node: Node, call| async move { stub(&node).get_schedule(call).await.map_err(too_old) };
+        let get = |node: Node, call| async move { stub(&node).get_schedule(call).await };
         self.client.call(None, self.key.clone(), get).await
     }
 
     /// Who has declared the schedule.
     ///
     /// # Errors
-    /// As for [`info`](Self::info), and [`Code::WrongState`] if the node is older than version 0.5.
+    /// As for [`info`](Self::info).
     pub async fn author(&self) -> Result<ScheduleAuthor> {
-        let get = |node: Node, call| async move {
-            delegations(&node).get_schedule_author(call).await.map_err(has_no_authors)
-        };
+        let get = |node: Node, call| async move { delegations(&node).get_schedule_author(call).await };
         Ok(self.client.call(None, self.key.clone(), get).await?.into())
     }
 
@@ -201,13 +195,13 @@ impl ScheduleHandle {
     /// # Errors
     /// The same as [`pause`](Self::pause). If a reply is lost, the repeated call may report that the schedule is gone.
     pub async fn remove(&self) -> Result<ScheduleInfo> {
-        let remove = |node: Node, call| async move { stub(&node).remove_schedule(call).await.map_err(too_old) };
+        let remove = |node: Node, call| async move { stub(&node).remove_schedule(call).await };
         Ok(self.client.call(None, self.key.clone(), remove).await?.into())
     }
 
     async fn set_paused(&self, paused: bool) -> Result<ScheduleInfo> {
         let ScheduleKey { owner, name } = self.key.clone();
-        let pause = |node: Node, call| async move { stub(&node).pause_schedule(call).await.map_err(too_old) };
+        let pause = |node: Node, call| async move { stub(&node).pause_schedule(call).await };
         Ok(self.client.call(None, PauseScheduleRequest { owner, name, paused }, pause).await?.into())
     }
 }
@@ -221,14 +215,6 @@ fn stub(node: &Node) -> SchedulesClient<Connection> {
     SchedulesClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-fn too_old(status: Status) -> Status {
-    below_level(status, level::SCHEDULES)
-}
-
 fn delegations(node: &Node) -> DelegationsClient<Connection> {
     DelegationsClient::new(node.channel.clone())
-}
-
-fn has_no_authors(status: Status) -> Status {
-    below_level(status, level::OWN_WORKERS)
 }

@@ -56,8 +56,8 @@ impl Queue {
     /// Counts the live and failed jobs of all owners, in the order of their kinds' names.
     ///
     /// # Errors
-    /// [`Code::WrongState`] if the cluster is below feature level 10, and [`Code::TooLarge`] if there are more than
-    /// 1,000 kinds or too many jobs. [`Client::count_kinds`](crate::Client::count_kinds) returns partial counts then.
+    /// [`Code::TooLarge`] if there are more than 1,000 kinds or too many jobs.
+    /// [`Client::count_kinds`](crate::Client::count_kinds) returns partial counts then.
     pub async fn counts(&self) -> Result<Vec<KindCount>> {
         let reply = or_empty(self.client.count_kinds(self.checked_name()?).await)?;
         check_complete(&reply.incomplete)?;

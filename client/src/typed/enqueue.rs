@@ -47,7 +47,7 @@ impl<K: JobKind> Enqueue<K> {
     /// Enqueues nothing if a job with the same key, kind, queue and owner has not ended yet. The call then returns that
     /// job, for which [`JobHandle::is_duplicate`] is true. The key is freed when its job ends, successfully or not.
     ///
-    /// A key has 1 to 256 bytes. The cluster must have feature level 9.
+    /// A key has 1 to 256 bytes.
     pub fn unique_key(mut self, key: impl ToString) -> Self {
         (self.request.unique_key, self.request.is_unique_until_started) = (Some(key.to_string()), false);
         self
@@ -56,7 +56,7 @@ impl<K: JobKind> Enqueue<K> {
     /// Like [`unique_key`](Self::unique_key), but enqueues nothing only if that job has not started yet. Use this for a job
     /// that reads the latest state of something: a change during one run then gets another run.
     ///
-    /// The new job takes over the key, and may run at the same time as the old one. The cluster must have feature level 10.
+    /// The new job takes over the key, and may run at the same time as the old one.
     pub fn unique_until_started(mut self, key: impl ToString) -> Self {
         (self.request.unique_key, self.request.is_unique_until_started) = (Some(key.to_string()), true);
         self

@@ -9,7 +9,6 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::net::stubs::waiting_jobs;
 use moso_proto::Code;
-use moso_proto::level;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{ActRefusal, ActRequest, AgainRequest, Kill, Selector, SubmitReply};
 use moso_proto::v1::{KeyRequest, RescheduleRequest};
@@ -52,7 +51,7 @@ impl Queue {
     /// Returns the caller's job that has this [unique key](super::Enqueue::unique_key). A job loses its key when it ends.
     ///
     /// # Errors
-    /// [`Code::WrongState`] if the cluster is below feature level 10.
+    /// See [`Error`].
     pub async fn find<K: JobKind>(&self, key: impl ToString) -> Result<Option<JobHandle<K>>> {
         self.find_as(K::NAME, key).await
     }
@@ -64,7 +63,6 @@ impl Queue {
     pub async fn find_as<K: JobKind>(&self, kind: &str, key: impl ToString) -> Result<Option<JobHandle<K>>> {
         let task = self.spec(kind, &JobOptions::new())?;
         let request = KeyRequest { queue: task.queue, owner: task.owner, kind: task.body_type, key: key.to_string() };
-        self.client.require_feature("finding a job by its key", level::BULK).await?;
         let reply = self
             .client
             .call(None, request, |node, call| async move { waiting_jobs(&node).find_by_key(call).await })
@@ -150,11 +148,10 @@ impl<K: JobKind> JobHandle<K> {
     /// held job stays held.
     ///
     /// # Errors
-    /// [`Code::WrongState`] if a worker has the job, if it has ended, or if the cluster is below feature level 10.
+    /// [`Code::WrongState`] if a worker has the job, or if it has ended.
     pub async fn reschedule(&self, time: impl Into<SystemTime>) -> Result<()> {
         let start_ms = start_ms(time.into().duration_since(UNIX_EPOCH).unwrap_or_default())?;
         let request = RescheduleRequest { job_id: self.id, start_ms, actor: self.client.options().author.clone() };
-        self.client.require_feature("rescheduling a job", level::BULK).await?;
         let reply = self
             .client
             .call(None, request, |node, call| async move { waiting_jobs(&node).reschedule(call).await })

@@ -18,7 +18,7 @@ impl Queue {
     }
 }
 
-/// Some jobs of a queue. Each call finds them anew, and most need feature level 10.
+/// Some jobs of a queue. Each call finds them anew.
 ///
 /// ```no_run
 /// # async fn example(queue: moso_client::Queue) -> moso_client::Result<()> {

@@ -9,7 +9,7 @@ use crate::error::{Error, Result};
 use crate::net::submission_id::SubmissionId;
 use bytes::Bytes;
 use moso_proto::v1::{SubmitReply, TaskSpec};
-use moso_proto::{Code, level, setting};
+use moso_proto::{Code, setting};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -47,8 +47,7 @@ macro_rules! request_setters {
             self
         }
 
-        /// Sets the trace context, instead of [`TraceContext::current`](crate::TraceContext::current). The cluster
-        /// must have feature level 9.
+        /// Sets the trace context, instead of [`TraceContext::current`](crate::TraceContext::current).
         pub fn trace_context(mut self, context: $crate::TraceContext) -> Self {
             self.request.trace = Some(context);
             self
@@ -59,15 +58,13 @@ pub(super) use request_setters;
 
 impl Request {
     pub fn new(queue: &Queue) -> Self {
-        // The caller has not asked for this context, so it must not make an older cluster refuse the job.
-        let trace = TraceContext::current().filter(|_| queue.client.pool().feature_level() >= level::TYPED_JOBS);
         Request {
             queue: queue.clone(),
             kind: None,
             not_before: Duration::ZERO,
             unique_key: None,
             is_unique_until_started: false,
-            trace,
+            trace: TraceContext::current(),
         }
     }
 

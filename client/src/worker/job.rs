@@ -81,8 +81,7 @@ pub struct Job {
     pub needs: Resources,
     /// What it takes of the things that the worker [counts](crate::Worker::count), such as GPUs.
     pub counts: Counts,
-    /// The owner of a command or a [Python call](moso_proto::call::PYTHON); otherwise empty. Nodes older than version 0.4
-    /// omit it for commands.
+    /// The owner of a command or a [Python call](moso_proto::call::PYTHON); otherwise empty.
     pub owner: Box<str>,
     stop: Arc<Signal>,
     progress: Arc<Progress>,

@@ -189,7 +189,7 @@ impl Worker {
 
     /// Lets jobs run on for this long when the cluster does not confirm their leases, before they get
     /// [`Stop::Fenced`](crate::Stop::Fenced). Default: zero. A lease allows up to a week, but nothing if the job is
-    /// under a named limit or the node is older than version 0.4.
+    /// under a named limit.
     ///
     /// If the whole cluster was down, the jobs keep their leases. If only this worker was cut off, they may run elsewhere
     /// meanwhile, so a closure should await [`Job::confirmed`] before it does what must not happen twice.

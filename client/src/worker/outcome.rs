@@ -68,8 +68,7 @@ impl JobOutcome {
         Self::released_for(ReleaseCause::NotStarted).error("worker", NOT_RUN, reason)
     }
 
-    /// Runs the job again after a delay, which is capped at 30 days. The attempt does not count. A cluster below feature
-    /// level 9 cannot delay the job, so there the attempt fails with that reason.
+    /// Runs the job again after a delay, which is capped at 30 days. The attempt does not count.
     pub fn retry_after(delay: Duration) -> Self {
         if delay > Duration::from_millis(RETRY_AFTER_MS_MAX) {
             tracing::warn!(

@@ -13,6 +13,17 @@ fn submission() -> Submission {
 }
 
 #[tokio::test]
+async fn a_cluster_that_needs_an_upgrade_is_refused_but_one_that_is_starting_is_not() {
+    let node = Node::start().await;
+    node.pose_as("0.4.0", 9);
+    let error = Client::connect([node.address.clone()]).await.err().unwrap();
+    assert_eq!(error.code(), Some(Code::WrongState));
+    assert!(error.to_string().contains("runs moso 0.4.0") && error.to_string().contains("stop all nodes"), "{error}");
+    node.pose_as(env!("CARGO_PKG_VERSION"), 1);
+    Client::connect([node.address.clone()]).await.unwrap();
+}
+
+#[tokio::test]
 async fn a_submission_goes_to_the_leader_of_its_shard() {
     let (a, b) = (Node::start().await, Node::start().await);
     describe(&[&a, &b], 1);
@@ -179,6 +190,32 @@ async fn objects_carry_their_author_and_expectation() {
     let seen = node.objects();
     assert_eq!(seen[0].expected_version, Some(0));
     assert_eq!(seen[0].author, "tester");
+}
+
+#[tokio::test]
+async fn a_change_whose_answer_was_lost_does_not_conflict_with_itself() {
+    let node = Node::start().await;
+    let client = Client::connect_with([node.address.clone()], options()).await.unwrap();
+    let create = async |max_running, is_lost: bool| {
+        if is_lost {
+            node.refuse(tonic::Status::aborted("the stream breaks"));
+        }
+        node.refuse(status(Code::VersionMismatch, None, None));
+        client.put_object("queue", "CERN", &Queue { max_running, ..Queue::default() }, Some(0)).await
+    };
+    assert_eq!(create(5, true).await.unwrap().version, 1);
+    assert_eq!(create(5, false).await.unwrap_err().code(), Some(Code::VersionMismatch));
+    assert!(create(6, true).await.unwrap_err().to_string().contains("may have made this change"));
+}
+
+#[tokio::test]
+async fn a_node_that_missed_the_upgrade_is_passed_over() {
+    let (old, current) = (Node::start().await, Node::start().await);
+    old.pose_as("0.5.0", 10);
+    for addresses in [[&old, &current], [&current, &old]] {
+        let client = Client::connect_with(addresses.map(|node| node.address.clone()), options()).await.unwrap();
+        assert_eq!(client.addresses()[0], current.address);
+    }
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@
 
 use futures::stream::BoxStream;
 use moso_client::ClientOptions;
+use moso_client::proto::health;
 use moso_client::proto::view::{Cluster, NodeView, ShardView};
 use moso_client::proto::{Code, META_CODE, META_LEADER, META_RETRY_AFTER};
 use moso_client::v1::admin_server::{Admin, AdminServer};
@@ -29,7 +30,7 @@ pub const QUIET: Duration = Duration::from_secs(2);
 struct Script {
     cluster: Cluster,
     submissions: Vec<SubmitRequest>,
-    /// Answers to submissions and actions. Without any, these succeed.
+    /// Answers to submissions, actions and changes of objects. Without any, these succeed.
     refusals: VecDeque<Status>,
     /// Views for each watch, which then ends.
     watches: VecDeque<Vec<Result<TaskView, Status>>>,
@@ -104,6 +105,12 @@ impl Node {
 
     pub fn lose_leader(&self) {
         self.script.lock().unwrap().cluster.shards[0].leader = 0;
+    }
+
+    /// Makes it report this version and feature level.
+    pub fn pose_as(&self, version: &str, level: u32) {
+        let cluster = &mut self.script.lock().unwrap().cluster;
+        (cluster.node, cluster.feature_level, cluster.nodes[0].version) = (1, level, version.into());
     }
 
     pub fn refuse(&self, status: Status) {
@@ -385,6 +392,7 @@ impl Admin for Service {
         let request = call.into_inner();
         let mut script = self.script.lock().unwrap();
         script.objects.push(request.clone());
+        script.refusals.pop_front().map_or(Ok(()), Err)?;
         Ok(Response::new(Object {
             kind: request.kind,
             name: request.name,
@@ -394,8 +402,10 @@ impl Admin for Service {
         }))
     }
 
+    /// Only the first change takes effect.
     async fn get_object(&self, _: Request<ObjectKey>) -> Answer<Object> {
-        Err(Status::unimplemented("not played"))
+        let json = self.script.lock().unwrap().objects[0].json.clone();
+        Ok(Response::new(Object { json, version: 1, ..Object::default() }))
     }
 
     async fn list_objects(&self, _: Request<ObjectKey>) -> Answer<ObjectList> {
@@ -420,6 +430,8 @@ impl Admin for Service {
 
     async fn cluster(&self, _: Request<ClusterRequest>) -> Answer<ClusterReply> {
         let cluster = self.script.lock().unwrap().cluster.clone();
-        Ok(Response::new(ClusterReply { json: serde_json::to_string(&cluster).unwrap() }))
+        Ok(Response::new(ClusterReply {
+            json: serde_json::to_string(&health::Status::new(cluster, 0, Vec::new())).unwrap(),
+        }))
     }
 }

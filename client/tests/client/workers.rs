@@ -82,7 +82,7 @@ async fn a_worker_offers_what_its_jobs_leave_of_the_machine() {
         let needs = Some(Resources { cores, memory_mib, disk_mib: 0 });
         Lease { needs, ..lease(id, LONG_MS, LONG_MS) }
     };
-    // The second job does not fit beside the first, as a node of an older version would not notice.
+    // The second job does not fit beside the first.
     let asked = peer.give(vec![with(1, 3, 900), with(2, 2, 0)]).await.lease.unwrap();
     assert_eq!((asked.max_jobs, asked.total, asked.memory_mib), (4, Some(machine), 1_000));
     let frame = peer.recv_when(|frame| frame.lease.is_some()).await;

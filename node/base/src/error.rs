@@ -120,6 +120,7 @@ impl From<moso_shard::Error> for Error {
             moso_shard::Error::Damaged { shard, reason, .. } => {
                 Error::Damaged { shard, what: "replica", at: 0, reason }
             }
+            moso_shard::Error::Config { .. } => Error::Config(vec![error.to_string()]),
             other => Error::Read { what: "a replica's log", reason: other.to_string() },
         }
     }

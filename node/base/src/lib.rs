@@ -3,6 +3,7 @@
 pub mod clock;
 pub mod error;
 pub mod limits;
+pub mod patience;
 pub mod process;
 pub mod supervisor;
 

@@ -1,18 +1,19 @@
-//! PanDA's API at a node that keeps legacy tasks and objects in memory, for tests.
+//! PanDA's API at a node that keeps plain tasks and objects in memory, for tests.
 
-use crate::node::{Heartbeat, KnownWorker, LeaseRequest, Node, QueueJobs, TaskExtras, Unregistered};
-use crate::service::PandaService;
+#![allow(dead_code, reason = "two crates include this file, and neither uses all of it")]
+
 use async_trait::async_trait;
 use axum::body::{Body, to_bytes};
 use axum::extract::Request;
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use moso_proto::object::{self, ShardTable, kind};
-use moso_proto::setting::FEATURE_LEVEL;
+use moso_panda::foreign::Foreign;
+use moso_panda::{Heartbeat, KnownWorker, LeaseRequest, Node, PandaService, QueueJobs, TaskExtras, Unregistered};
+use moso_proto::object::{self, ShardTable};
 use moso_proto::step::Role;
 use moso_proto::v1::act_request::Action;
-use moso_proto::{Code, JobId, TaskId, level, v1};
+use moso_proto::{Code, JobId, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::feeding::{InputQuery, InputReply};
 use moso_queue::leader::rights::Principal;
@@ -26,7 +27,7 @@ use moso_queue::records::rows::PendingOutputs;
 use moso_queue::records::rows::batch;
 use moso_queue::records::workflow::Registration;
 use moso_queue::records::workflow::slices::{Slice, Sliced, Unsliced};
-use moso_uploads::{Chunk, ChunkReply, ChunkRequest, Chunks, Host, Sandboxes, Uploads};
+use moso_uploads::{Chunks, Host, Sandboxes, Uploads};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -93,19 +94,24 @@ impl Node for FakeNode {
         Ok(v1::SubmitReply { task_id: tasks.len() as u64 * TASKS, ..v1::SubmitReply::default() })
     }
     async fn submit_task(&self, _: &Principal, _: v1::TaskSubmission, _: TaskExtras) -> Result<v1::SubmitReply, Fault> {
-        beyond()
+        Ok(v1::SubmitReply { task_id: 1, ..v1::SubmitReply::default() })
     }
     async fn amend(&self, _: &Principal, _: v1::AmendRequest) -> Result<v1::AgainReply, Fault> {
         beyond()
     }
-    async fn extend(&self, _: &Principal, _: v1::ExtendRequest, _: crate::Extension) -> Result<v1::SubmitReply, Fault> {
+    async fn extend(
+        &self,
+        _: &Principal,
+        _: v1::ExtendRequest,
+        _: moso_panda::Extension,
+    ) -> Result<v1::SubmitReply, Fault> {
         beyond()
     }
     async fn why_waiting(&self, _: &v1::TaskView) -> Option<String> {
         None
     }
     async fn find_tasks(&self, _: v1::FindRequest) -> Result<v1::TaskList, Fault> {
-        beyond()
+        Ok(v1::TaskList::default())
     }
     async fn inputs(&self, _: v1::InputsRequest) -> Result<(v1::Inputs, Option<Slice>), Fault> {
         beyond()
@@ -156,7 +162,7 @@ impl Node for FakeNode {
     async fn registered(&self, _: TaskId, _: Registration) -> Result<(), Fault> {
         beyond()
     }
-    async fn undelivered(&self) -> Vec<crate::Undelivered> {
+    async fn undelivered(&self) -> Vec<moso_panda::Undelivered> {
         Vec::new()
     }
     async fn delivered(&self, _: TaskId, _: moso_queue::records::near::Transfer) -> Result<(), Fault> {
@@ -213,42 +219,8 @@ impl Node for FakeNode {
     async fn result(&self, shard: u16, _: JobResult) -> Result<bool, Fault> {
         Err(Fault::not_leader(shard))
     }
-    async fn objects(&self, kind: &str) -> Result<Vec<Object>, Fault> {
-        Ok(self.objects.lock().unwrap().values().filter(|object| object.kind == kind).cloned().collect())
-    }
-    async fn know_queues(&self, _: &[&str]) -> Result<(), Fault> {
-        beyond()
-    }
-    fn leads_objects(&self) -> bool {
-        true
-    }
-}
-
-#[async_trait]
-impl Host for FakeNode {
     fn view(&self) -> Arc<MetaView> {
         self.view.clone()
-    }
-    fn now_ms(&self) -> u64 {
-        self.now_ms.load(Ordering::Relaxed)
-    }
-    async fn has_steps(&self) -> bool {
-        false
-    }
-    async fn blob(&self, _: &str) -> Result<Option<Blob>, Fault> {
-        beyond()
-    }
-    async fn put_blob(&self, _: Blob, _: Chunks, _: bool) -> Result<(), Fault> {
-        beyond()
-    }
-    async fn read_blob(&self, _: &Blob, _: u32) -> Result<Bytes, Fault> {
-        beyond()
-    }
-    async fn keep_blob(&self, _: &str, _: u64, _: Option<u64>) -> Result<Option<Blob>, Fault> {
-        beyond()
-    }
-    async fn delete_blob(&self, _: Blob) -> Result<(), Fault> {
-        beyond()
     }
     async fn object(&self, kind: &str, name: &str) -> Result<Option<Object>, Fault> {
         Ok(self.objects(kind).await?.into_iter().find(|object| object.name == name))
@@ -282,38 +254,47 @@ impl Host for FakeNode {
     fn number(&self) -> u32 {
         1
     }
-    fn voters(&self) -> Vec<u32> {
-        vec![1]
+    async fn objects(&self, kind: &str) -> Result<Vec<Object>, Fault> {
+        Ok(self.objects.lock().unwrap().values().filter(|object| object.kind == kind).cloned().collect())
     }
-    fn others(&self) -> Vec<u32> {
-        Vec::new()
-    }
-    async fn send_chunk(&self, _: u32, _: &Chunk) -> Result<bool, Fault> {
+    async fn know_queues(&self, _: &[&str]) -> Result<(), Fault> {
         beyond()
     }
-    async fn fetch_chunk(&self, _: u32, _: &ChunkRequest) -> Result<ChunkReply, Fault> {
+    fn leads_objects(&self) -> bool {
+        true
+    }
+}
+
+#[async_trait]
+impl Host for FakeNode {
+    fn now_ms(&self) -> u64 {
+        self.now_ms.load(Ordering::Relaxed)
+    }
+    async fn blob(&self, _: &str) -> Result<Option<Blob>, Fault> {
+        beyond()
+    }
+    async fn put_blob(&self, _: Blob, _: Chunks, _: bool) -> Result<(), Fault> {
+        beyond()
+    }
+    async fn read_blob(&self, _: &Blob, _: u32) -> Result<Bytes, Fault> {
+        beyond()
+    }
+    async fn keep_blob(&self, _: &str, _: u64, _: Option<u64>) -> Result<Option<Blob>, Fault> {
+        beyond()
+    }
+    async fn delete_blob(&self, _: Blob) -> Result<(), Fault> {
         beyond()
     }
 }
 
-/// A cluster that has been upgraded far enough.
 fn view() -> MetaView {
     let mut machine = MetaMachine::new();
     let member =
         object::Node { api: "a:1".into(), peer: "a:2".into(), http: "a:3".into(), zone: String::new(), drain: false };
     let shards = ShardTable { replicas: vec![vec![1]], ..ShardTable::default() };
     let cluster = MetaCommand::Bootstrap { cluster: "test".into(), nodes: vec![(1, member)], shards };
-    let level = MetaCommand::Put {
-        kind: kind::SETTING.into(),
-        name: FEATURE_LEVEL.name.into(),
-        json: format!(r#"{{"value": {}}}"#, level::PANDA),
-        expected_version: None,
-        author: "root".into(),
-    };
-    for command in [cluster, level] {
-        let reply = machine.apply(1, &command.encode()).unwrap();
-        assert!(matches!(reply, MetaReply::Ok(_)), "{reply:?}");
-    }
+    let reply = machine.apply(1, &cluster.encode()).unwrap();
+    assert!(matches!(reply, MetaReply::Ok(_)), "{reply:?}");
     MetaView::new(&machine).unwrap()
 }
 
@@ -326,6 +307,10 @@ pub struct Api {
 
 impl Api {
     pub fn of(caller: Principal) -> Api {
+        Api::with(caller, None)
+    }
+
+    pub fn with(caller: Principal, foreign: Option<&'static dyn Foreign>) -> Api {
         let folder = tempfile::tempdir().unwrap();
         let sandboxes = Arc::new(Sandboxes::open(folder.path().to_owned()).unwrap());
         let time = Duration::from_secs(60);
@@ -341,6 +326,7 @@ impl Api {
             lost: Notify::new(),
         });
         let service = PandaService::new(node.clone(), Uploads::new(node.clone(), sandboxes, time).into(), time, None);
+        let service = foreign.into_iter().fold(service, PandaService::with_foreign);
         Api { node, service: service.into(), _folder: folder }
     }
 
@@ -350,7 +336,7 @@ impl Api {
     }
 
     pub async fn send(&self, request: Request) -> (StatusCode, String) {
-        let response = crate::routes(self.service.clone()).oneshot(request).await.unwrap();
+        let response = moso_panda::routes(self.service.clone()).oneshot(request).await.unwrap();
         let status = response.status();
         let body = to_bytes(response.into_body(), 1 << 20).await.unwrap();
         (status, String::from_utf8(body.into()).unwrap())

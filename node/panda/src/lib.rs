@@ -12,9 +12,9 @@
 //! | `job` | specifications of jobs, and how a task's parameters are checked, split and turned into steps |
 //! | `rucio` | datasets in Rucio |
 //! | `service` | the state that all calls share, and objects of the meta group |
-//! | `compat` | tasks and uploads from before the upgrade that brought steps |
 //! | `task` | tasks and their jobs as clients see them; the registration of their outputs |
 //! | `calls` | the handlers |
+//! | [`foreign`] | the boundary to tasks that were accepted under other rules, which another crate continues |
 //!
 //! Nothing is kept on one node alone. A job's specification is its body, and the pilot's final report is part of its
 //! archive record. Tasks, uploads and Harvesters' workers are in the data shards. Secrets, debug commands and Harvesters'
@@ -24,12 +24,16 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+// `fake.rs` is shared with the tests of another crate, so it uses the public paths.
+#[cfg(test)]
+extern crate self as moso_panda;
+
 mod calls;
-mod compat;
 #[cfg(test)]
 mod fake;
+pub mod foreign;
 mod http;
-mod job;
+pub mod job;
 pub mod limits;
 mod node;
 mod rucio;
@@ -137,8 +141,8 @@ async fn missing() -> Response {
     text(StatusCode::NOT_FOUND, "ERROR : URL not found")
 }
 
-/// Deletes what has expired, fetches files that this node lacks, and registers outputs, until `stopping`. Runs on every
-/// node, also without a port for PanDA: other nodes may have one.
+/// Deletes what has expired, creates jobs and registers outputs, until `stopping`. Runs on every node, also
+/// without a port for PanDA: other nodes may have one.
 pub async fn maintain(service: Arc<PandaService>, stopping: watch::Receiver<bool>) {
     tokio::join!(
         sweep(&service, stopping.clone()),
@@ -158,15 +162,17 @@ async fn sweep(service: &PandaService, mut stopping: watch::Receiver<bool>) {
             _ = stopping.wait_for(|stopping| *stopping) => return,
         }
         wait = every;
-        let leads = service.node.leads_objects();
-        let mut swept = service.sweep_files().await;
-        if leads && swept.is_ok() {
-            swept = service.sweep_tasks().await;
+        if !service.node.leads_objects() {
+            continue;
         }
-        if leads && swept.is_ok() {
-            swept = service.sweep_debug().await;
-        }
-        if let Err(fault) = swept {
+        let swept = async {
+            service.sweep_claims().await?;
+            if let Some(foreign) = service.foreign {
+                foreign.sweep(service).await?;
+            }
+            service.sweep_debug().await
+        };
+        if let Err(fault) = swept.await {
             tracing::warn!(fault = %fault.message, "deleting expired PanDA data failed; trying again later");
         }
     }

@@ -9,7 +9,7 @@ use moso_queue::Fault;
 use moso_queue::dispatch::filter::WorkerOffer;
 use moso_queue::leader::feeding::{InputQuery, InputReply};
 use moso_queue::leader::rights::Principal;
-use moso_queue::meta::Object;
+use moso_queue::meta::{MetaCommand, MetaView, Object};
 use moso_queue::records::command::JobResult;
 use moso_queue::records::job::Used;
 use moso_queue::records::near::{Near, Transfer};
@@ -87,6 +87,11 @@ pub struct Extension {
 /// A node of the cluster, as PanDA's API sees it.
 #[async_trait]
 pub trait Node: moso_uploads::Host {
+    fn number(&self) -> u32;
+
+    /// Queues, users and settings, as this node knows them.
+    fn view(&self) -> Arc<MetaView>;
+
     /// Whether callers must prove who they are. If not, everybody may do everything.
     fn asks_callers(&self) -> bool;
 
@@ -203,6 +208,11 @@ pub trait Node: moso_uploads::Host {
 
     /// Ends an attempt. `false`: the shard's leader did not accept the result.
     async fn result(&self, shard: u16, result: JobResult) -> Result<bool, Fault>;
+
+    /// An object of the meta group.
+    async fn object(&self, kind: &str, name: &str) -> Result<Option<Object>, Fault>;
+
+    async fn change(&self, command: MetaCommand) -> Result<(), Fault>;
 
     /// All objects of a kind.
     async fn objects(&self, kind: &str) -> Result<Vec<Object>, Fault>;

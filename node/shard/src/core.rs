@@ -5,6 +5,9 @@
 //! The path of a command: [`Core::command`] adds it to a batch, [`Core::flush`] proposes the batch as one entry, the
 //! log writer writes the entry to disk, a majority acknowledges it, [`Core::turn`] applies it, and the waiting client
 //! gets the reply. Commands that arrive during a write are batched for the next entry.
+//!
+//! A leader serves only at this version's [`LEVEL`]. If the entries of earlier terms leave the state below it, the leader
+//! logs the level first. So no other code needs to know the rules of lower levels, except to replay their entries.
 
 pub mod machine;
 pub mod sources;
@@ -18,6 +21,7 @@ use crate::replica::Replica;
 use crate::{ConfState, Error, Message};
 use bytes::Bytes;
 use machine::{Entry, Machine, Priority};
+use moso_proto::level::LEVEL;
 use sources::{Source, Sources};
 use std::collections::VecDeque;
 
@@ -94,8 +98,10 @@ pub struct Core<M: Machine, T> {
     pub(crate) replica: Replica,
     pub(crate) machine: M,
     pub(crate) quorum: QuorumLease,
-    /// Whether this replica leads and has applied everything committed before its term.
+    /// See [`Core::serves`].
     serves: bool,
+    /// Whether this leader has put the level into a batch.
+    raises_level: bool,
     pending: Pending<Vec<Option<T>>>,
     /// Batched commands for the next entries. The last batch is still open.
     batches: VecDeque<Batch<M::Entry, T>>,
@@ -133,6 +139,7 @@ impl<M: Machine, T> Core<M, T> {
             machine,
             quorum: QuorumLease::new(election_ms, election_ms / 4),
             serves: false,
+            raises_level: false,
             pending: Pending::new(PROPOSALS_MAX),
             batches: VecDeque::new(),
             batch_bytes: 0,
@@ -167,7 +174,7 @@ impl<M: Machine, T> Core<M, T> {
         &self.machine
     }
 
-    /// Whether this replica leads and has applied all that was committed before its term.
+    /// Whether this replica leads, has applied all that was committed before its term, and is at [`LEVEL`].
     pub fn serves(&self) -> bool {
         self.serves
     }
@@ -303,7 +310,7 @@ impl<M: Machine, T> Core<M, T> {
 
     /// Asks the quorum to extend this leader's lease, if a probe is due.
     pub(crate) fn probe(&mut self, now_ms: u64) {
-        if self.quorum.set_transferring(self.replica.is_transferring()) && self.replica.step_down() {
+        if self.quorum.set_transferring(self.replica.has_asked_heir()) && self.replica.step_down() {
             return;
         }
         if !self.quorum.wants_probe(now_ms, self.replica.is_beating()) {
@@ -364,16 +371,19 @@ impl<M: Machine, T> Core<M, T> {
     /// Processes everything pending, and adds the owner's work to `out`.
     ///
     /// # Errors
-    /// The replica is damaged or its log cannot be read: the node stops.
+    /// The replica is damaged, its log cannot be read, or its level is above [`LEVEL`]: the node stops.
     pub fn turn(&mut self, now_ms: u64, out: &mut CoreOutput<M, T>) -> Result<(), Error> {
+        self.check_level()?;
         while let Some(mut output) = self.replica.take_output()? {
             out.messages.append(&mut output.messages);
             out.appends.extend(output.append);
             if let Some(at) = output.restore {
                 self.restore(at, out);
+                self.check_level()?;
             }
             for committed in output.committed {
                 self.apply(committed.position, committed.payload, now_ms, out)?;
+                self.check_level()?;
             }
             self.replica.applied(output.committed_to);
             self.pending.abort_to(output.committed_to);
@@ -389,8 +399,7 @@ impl<M: Machine, T> Core<M, T> {
             }
         }
         if !self.serves && self.replica.serving_term().is_some() {
-            self.serves = true;
-            self.machine.lead(now_ms);
+            self.take_office(now_ms);
         }
         let applied = self.replica.applied_index();
         self.reads.retain(|&(context, index)| {
@@ -403,6 +412,30 @@ impl<M: Machine, T> Core<M, T> {
             out.answers.extend(waiters.into_iter().flatten().map(|waiter| (waiter, Answer::Unknown)));
         }
         Ok(())
+    }
+
+    /// Begins to serve, or to log the level. All entries of earlier terms must be applied.
+    fn take_office(&mut self, now_ms: u64) {
+        if self.machine.level() == LEVEL {
+            self.serves = true;
+            self.machine.lead(now_ms);
+        } else if !std::mem::replace(&mut self.raises_level, true) {
+            // This does not ask for room, and a batch is dropped only with the leadership.
+            let command = M::level_command(LEVEL);
+            self.gather(command.len(), None, |entry| entry.push(&command));
+        }
+    }
+
+    /// Refuses a state that a later version has written, whose rules this one does not know.
+    fn check_level(&self) -> Result<(), Error> {
+        let level = self.machine.level();
+        if level <= LEVEL {
+            return Ok(());
+        }
+        let reason = format!(
+            "the data has feature level {level}, but this version supports up to {LEVEL}: start a newer version"
+        );
+        Err(Error::Config { shard: self.replica.shard(), reason })
     }
 
     fn apply(
@@ -458,7 +491,7 @@ impl<M: Machine, T> Core<M, T> {
         let gathered = self.batches.drain(..).flat_map(|batch| batch.waiters);
         (self.batch_bytes, self.low_until) = (0, Some(0));
         out.answers.extend(stuck.into_iter().chain(gathered).flatten().map(|waiter| (waiter, Answer::Unknown)));
-        self.serves = false;
+        (self.serves, self.raises_level) = (false, false);
         self.machine.follow();
         self.reads.clear();
         out.role = Some(role);

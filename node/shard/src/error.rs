@@ -7,8 +7,8 @@ pub type Result<T> = std::result::Result<T, Error>;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum Error {
-    /// The settings are inconsistent, or the configuration does not include this replica. The operator must correct
-    /// them.
+    /// The settings are inconsistent, the configuration does not include this replica, or the data needs a newer
+    /// version. The operator must correct that.
     #[error("shard {shard}: {reason}")]
     Config { shard: u16, reason: String },
 

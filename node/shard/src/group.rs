@@ -229,11 +229,16 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         self.ask_reads();
         let in_flight = self.core.replica.last_index() > self.core.replica.committed_index();
         self.core.gathers = in_flight && now.mono_ms < self.gather_until_ms;
-        let proposed = self.core.flush(now.wall_ms);
+        let mut proposed = self.core.flush(now.wall_ms);
         if proposed.is_some() {
             self.gather_until_ms = now.mono_ms + GATHER_MS_MAX;
         }
         self.core.turn(now.mono_ms, out)?;
+        // A new leader's level must not wait for the next input.
+        if !self.core.serves() && self.core.has_batches() {
+            proposed = self.core.flush(now.wall_ms);
+            self.core.turn(now.mono_ms, out)?;
+        }
         if out.restored.is_some() {
             self.transfers.switch(&out.appends, |snapshot| store.switch(snapshot));
             self.flushable_bytes = 0;
@@ -428,10 +433,10 @@ impl<M: Machine, T, Q, C> Group<M, T, Q, C> {
         self.table_term = self.table_term.max(term);
     }
 
-    /// Takes a step towards the members in a shard table, if this replica leads and the owner has read the table in
+    /// Takes a step towards the members in a shard table, if this replica serves and the owner has read the table in
     /// this leadership.
     pub fn reconcile(&mut self, wanted: &Members, version: u64) -> Option<Step> {
-        if self.retired || self.needs_table().is_some() {
+        if self.retired || !self.core.serves() || self.needs_table().is_some() {
             return None;
         }
         let step = self.core.replica.reconcile(wanted);

@@ -16,7 +16,6 @@ use bytes::Bytes;
 use downtimes::Downtimes;
 use leading::Leading;
 use leases::ExpiryPolicy;
-use moso_proto::level::AGAIN;
 use moso_proto::{Code, JobState};
 use moso_queue::base::limits::ENTRY_COMMANDS_MAX;
 use moso_queue::dispatch::ready::Popped;
@@ -38,8 +37,6 @@ pub struct Policy {
     pub expiry: ExpiryPolicy,
     pub timeouts: Arc<TimeoutTable>,
     pub downtimes: Arc<Downtimes>,
-    /// The cluster's feature level.
-    pub level: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -153,6 +150,14 @@ impl crate::Machine for Jobs {
         &self.jobs
     }
 
+    fn level(&self) -> u32 {
+        self.jobs.level()
+    }
+
+    fn level_command(level: u32) -> Vec<u8> {
+        Command::Level(level).to_bytes()
+    }
+
     fn replace(&mut self, state: Machine) {
         self.unwritten = Unwritten::new(&state);
         self.jobs = state;
@@ -214,7 +219,11 @@ impl crate::Machine for Jobs {
     }
 
     fn stamp(&mut self, wall_ms: u64) -> u64 {
-        self.leading.as_mut().map_or(self.jobs.now_ms(), |leading| leading.clock.stamp(&self.jobs, wall_ms))
+        match &mut self.leading {
+            Some(leading) => leading.clock.stamp(&self.jobs, wall_ms),
+            // The level's entry needs the real time too: after a restore, that decides how many numbers are skipped.
+            None => self.jobs.now_ms().max(wall_ms),
+        }
     }
 
     fn accepted(&mut self, command: &[u8]) {
@@ -279,13 +288,6 @@ impl<T> Core<Jobs, T> {
     /// A job's body, if it may not be in the store yet.
     pub fn body(&self, seq: u64) -> Option<Bytes> {
         self.machine.unwritten.body(seq)
-    }
-
-    /// Proposes to record the cluster's feature level if the shard is behind. Otherwise that happens within a second.
-    pub fn record_level(&mut self, level: u32) {
-        if level >= AGAIN && level > self.machine.jobs.level() && self.room(Priority::Low).is_ok() {
-            self.propose(&Command::Level(level), None);
-        }
     }
 
     /// Whether any task of this shard waits for other tasks.

@@ -4,6 +4,7 @@
 //! | layer | what it does |
 //! |---|---|
 //! | [`lifecycle`] | which replicas a node opens and destroys |
+//! | [`leadership`] | which replica should lead, given each node's [`pace`] |
 //! | [`group::Group`] | the turn: what happens to messages, log, state and replies, in which order |
 //! | [`core::Core`] | commands on their way into the log and to their replies; leadership |
 //! | [`Machine`] | the state: [`jobs`], or the operator's [`objects`] |
@@ -25,11 +26,13 @@ pub mod followers;
 pub mod group;
 mod inbound;
 pub mod jobs;
+pub mod leadership;
 pub mod lifecycle;
 pub mod limits;
 pub mod members;
 pub mod objects;
 mod output;
+pub mod pace;
 mod pending;
 mod prepared;
 mod quorum;

@@ -38,6 +38,10 @@ pub const READS_PENDING_MAX: usize = 64;
 /// it has caught up; a busy shard always has hundreds in flight.
 pub const TRANSFER_LAG_MAX: u64 = 1_024;
 
+/// Election timeouts for which a replica waits for a write of another one that is alive. A write may queue behind
+/// another, and by default a node gives up on its own disk after one and a half timeouts.
+pub const WRITE_TIMEOUTS_MAX: u32 = 4;
+
 /// Maximum unanswered probes that a quorum lease remembers. One is sent per heartbeat interval, and older ones could
 /// not extend the lease.
 pub const LEASE_PROBES_MAX: usize = 16;

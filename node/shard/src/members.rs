@@ -15,8 +15,6 @@ use std::collections::BTreeSet;
 pub struct Members {
     pub voters: BTreeSet<u64>,
     pub learners: BTreeSet<u64>,
-    /// Voters that get the leadership only if no other can take it.
-    pub damaged: BTreeSet<u64>,
 }
 
 /// The leader's next step.
@@ -32,8 +30,9 @@ pub enum Step {
     GiveAway(u64),
 }
 
-/// The next step for the leader `own`. `progress` describes the other members.
-pub fn next(own: u64, now: &ConfState, wanted: &Members, progress: &[PeerProgress]) -> Step {
+/// The next step for the leader `own`. `progress` describes the other members. The `unfit` voters get the
+/// leadership only if no other can take it.
+pub fn next(own: u64, now: &ConfState, wanted: &Members, unfit: &BTreeSet<u64>, progress: &[PeerProgress]) -> Step {
     if !now.voters_outgoing.is_empty() {
         return Step::Change(ConfChangeV2::default());
     }
@@ -52,7 +51,7 @@ pub fn next(own: u64, now: &ConfState, wanted: &Members, progress: &[PeerProgres
     }
     let leaving: Vec<u64> = voters.difference(&wanted.voters).copied().collect();
     if leaving.contains(&own) {
-        return hand_over(&voters, wanted, &promoted, progress);
+        return hand_over(&voters, wanted, unfit, &promoted, progress);
     }
     if !promoted.is_empty() || !leaving.is_empty() {
         if !has_quorum(own, &wanted.voters, progress) {
@@ -73,10 +72,16 @@ pub fn next(own: u64, now: &ConfState, wanted: &Members, progress: &[PeerProgres
 
 /// The leader will lose its vote, so a voter that stays must lead first. If there is none, the future voters get their
 /// vote first.
-fn hand_over(voters: &BTreeSet<u64>, wanted: &Members, promoted: &[u64], progress: &[PeerProgress]) -> Step {
+fn hand_over(
+    voters: &BTreeSet<u64>,
+    wanted: &Members,
+    unfit: &BTreeSet<u64>,
+    promoted: &[u64],
+    progress: &[PeerProgress],
+) -> Step {
     let stays = progress.iter().filter(|p| voters.contains(&p.peer) && wanted.voters.contains(&p.peer) && p.active);
-    let stays = stays.filter(|p| promoted.is_empty() || !wanted.damaged.contains(&p.peer));
-    match stays.min_by_key(|p| (wanted.damaged.contains(&p.peer), p.lag)) {
+    let stays = stays.filter(|p| promoted.is_empty() || !unfit.contains(&p.peer));
+    match stays.min_by_key(|p| (unfit.contains(&p.peer), p.lag)) {
         Some(heir) => Step::GiveAway(heir.peer),
         None if !promoted.is_empty() => change(promoted.iter().map(|&peer| (peer, ConfChangeType::AddNode))),
         None => Step::Wait("none of the remaining replicas is reachable"),
@@ -109,6 +114,10 @@ fn change(changes: impl IntoIterator<Item = (u64, ConfChangeType)>) -> Step {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn next(own: u64, now: &ConfState, wanted: &Members, progress: &[PeerProgress]) -> Step {
+        super::next(own, now, wanted, &BTreeSet::new(), progress)
+    }
 
     fn state(voters: &[u64], learners: &[u64]) -> ConfState {
         ConfState { voters: voters.to_vec(), learners: learners.to_vec(), ..ConfState::default() }
@@ -156,6 +165,14 @@ mod tests {
         let step = next(1, &state(&[1], &[5]), &wanted(&[5]), &near(&[5]));
         assert_eq!(changes(step), [(5, ConfChangeType::AddNode)], "nobody else votes: the new one does first");
         assert_eq!(next(1, &state(&[1, 5], &[]), &wanted(&[5]), &near(&[5])), Step::GiveAway(5));
+    }
+
+    #[test]
+    fn an_unfit_voter_is_the_last_heir() {
+        let step = |unfit: &[u64]| {
+            super::next(1, &state(&[1, 2, 3], &[]), &wanted(&[2, 3]), &unfit.iter().copied().collect(), &near(&[2, 3]))
+        };
+        assert_eq!([step(&[2]), step(&[2, 3])], [Step::GiveAway(3), Step::GiveAway(2)]);
     }
 
     #[test]

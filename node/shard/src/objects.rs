@@ -6,7 +6,8 @@
 
 use crate::machine::{Entry, Machine};
 use bytes::Bytes;
-use moso_queue::meta::{MetaMachine, MetaReply};
+use moso_proto::level::LEVEL;
+use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply};
 use std::collections::BTreeMap;
 
 /// Bytes of the time before the command.
@@ -66,6 +67,15 @@ impl Machine for Objects {
 
     fn state(&self) -> &MetaMachine {
         &self.objects
+    }
+
+    fn level(&self) -> u32 {
+        // The command that founds a cluster also records its level, and all others are refused until then.
+        if self.objects.cluster().is_empty() { LEVEL } else { self.objects.level() }
+    }
+
+    fn level_command(level: u32) -> Vec<u8> {
+        MetaCommand::Level(level).encode()
     }
 
     fn replace(&mut self, state: MetaMachine) {

@@ -93,7 +93,7 @@ impl QuorumLease {
         self.transferring = false;
     }
 
-    /// Follows [`crate::Replica::is_transferring`]. During a transfer the chosen peer may campaign at any moment,
+    /// Follows whether the leader has asked a peer to take over. That peer may then campaign at any moment,
     /// regardless of its voters' promises, so the lease is void. Returns whether the transfer was given up. The peer
     /// may still receive the request to campaign, however late, so the leader must then stop leading in this term.
     pub fn set_transferring(&mut self, transferring: bool) -> bool {

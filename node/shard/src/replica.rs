@@ -2,6 +2,7 @@
 
 mod damage;
 mod election;
+mod handover;
 mod snapshot;
 mod status;
 
@@ -9,15 +10,17 @@ pub use self::damage::Stale;
 use crate::config::ReplicaConfig;
 use crate::error::{Error, Result};
 use crate::inbound;
-use crate::limits::{ENTRY_BYTES_MAX, READS_PENDING_MAX, TRANSFER_LAG_MAX};
+use crate::limits::{ENTRY_BYTES_MAX, READS_PENDING_MAX};
 use crate::members::{self, Members, Step};
-use crate::output::{Append, Committed, Output, Payload, PeerProgress, Position, Read, Role, split_appends};
+use crate::output::{Append, Committed, Output, Payload, Position, Read, Role, split_appends};
 use crate::storage::{BOOTSTRAP, Durable, LogReader, Storage, decode_change};
 use bytes::Bytes;
+use election::Election;
+use handover::Heir;
 use raft::eraftpb::{ConfChangeType, ConfChangeV2, Entry, EntryType, HardState, Message, MessageType};
 use raft::{RawNode, ReadState, StateRole};
 use snapshot::Restoring;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// One replica of a shard's Raft group.
 ///
@@ -50,6 +53,10 @@ pub struct Replica {
     expected: Option<Position>,
     /// A snapshot that is being written to the log.
     restoring: Option<Restoring>,
+    election: Election,
+    heir: Option<Heir>,
+    /// See [`Replica::set_unfit`].
+    unfit: BTreeSet<u64>,
     /// A leader's request to campaign, which arrived while entries waited to be persisted or applied.
     campaign_request: Option<Message>,
     /// Ticks since each follower was sent a snapshot that it has not answered.
@@ -97,6 +104,9 @@ impl Replica {
             members_term: 0,
             expected: None,
             restoring: None,
+            election: Election::default(),
+            heir: None,
+            unfit: BTreeSet::new(),
             campaign_request: None,
             answer_ticks: BTreeMap::new(),
             stale: None,
@@ -110,15 +120,9 @@ impl Replica {
     /// Runs one tick. If several are due, the owner must first drain its inbox, and then run only one: ticks must not
     /// overtake heartbeats waiting there.
     pub fn tick(&mut self) {
-        self.pin_election();
         self.time_out_snapshots();
-        let raft = &self.raw.raft;
-        let campaigns =
-            raft.state != StateRole::Leader && raft.election_elapsed + 1 >= raft.randomized_election_timeout();
-        if !(campaigns && self.is_behind()) {
-            self.raw.tick();
-            self.repeat_pre_vote();
-        }
+        self.time_out_heir();
+        self.tick_raft();
     }
 
     /// Makes the next tick send heartbeats if this replica leads, so that they share frames with those of other groups.
@@ -138,6 +142,7 @@ impl Replica {
     /// no longer has: acknowledged entries were lost, and it must [relearn](Self::relearn) them. Neither changes anything.
     pub fn step(&mut self, message: Message) -> Result<()> {
         inbound::check(&self.raw.raft, &message)?;
+        self.follow_candidacy();
         match message.get_msg_type() {
             MessageType::MsgTimeoutNow if self.is_behind() => {
                 // Keep the request until this replica has caught up: if it were lost, the leader would wait for an
@@ -151,11 +156,20 @@ impl Replica {
             MessageType::MsgRequestVote | MessageType::MsgRequestPreVote if !self.may_vote_on(&message) => {
                 return Ok(());
             }
+            MessageType::MsgRequestPreVote if self.awaits_election() => return Ok(()),
+            MessageType::MsgRequestPreVote => self.note_rival(&message),
+            MessageType::MsgRequestPreVoteResponse if !message.reject && !self.counts_pre_vote(&message) => {
+                return Ok(());
+            }
+            MessageType::MsgRequestVoteResponse if !message.reject => self.note_vote(&message),
             MessageType::MsgAppend if self.is_out_of_space && !message.entries.is_empty() => return Ok(()),
             MessageType::MsgSnapshot => self.check_expected(&message)?,
             _ => {}
         }
-        self.raw.step(message).map_err(|_| Error::Refused("raft rejected the message"))
+        let from = message.from;
+        self.raw.step(message).map_err(|_| Error::Refused("raft rejected the message"))?;
+        self.hear(from);
+        Ok(())
     }
 
     /// Proposes a command. Returns the position that it will have if it is committed: compare index and term when that
@@ -167,11 +181,16 @@ impl Replica {
         if command.is_empty() || command.len() > ENTRY_BYTES_MAX {
             return Err(Error::EntrySize { bytes: command.len(), max: ENTRY_BYTES_MAX });
         }
-        self.check_leads()?;
         self.propose_entry(command)
     }
 
+    /// Proposes an entry that every replica writes and none applies.
+    pub(crate) fn propose_empty(&mut self) -> Result<Position> {
+        self.propose_entry(Bytes::new())
+    }
+
     fn propose_entry(&mut self, data: Bytes) -> Result<Position> {
+        self.check_may_propose()?;
         let mut message = Message { from: self.config.peer, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(vec![Entry { data, ..Entry::default() }].into());
@@ -185,7 +204,7 @@ impl Replica {
     /// Like [`propose`](Replica::propose); `Busy` also while an earlier change is not applied; `Refused` if it would
     /// remove this replica or make it a learner: a leader must transfer its leadership first.
     pub fn propose_change(&mut self, change: ConfChangeV2) -> Result<Position> {
-        self.check_leads()?;
+        self.check_may_propose()?;
         if self.raw.raft.has_pending_conf() {
             // raft would silently propose an empty entry instead.
             return Err(self.busy("an earlier configuration change has not been applied yet"));
@@ -212,14 +231,14 @@ impl Replica {
         if std::mem::replace(&mut self.members_term, term) != term {
             self.members_until = self.last_index();
         }
-        let step = members::next(self.config.peer, &self.conf_state(), wanted, &self.progress());
+        let step = members::next(self.config.peer, &self.conf_state(), wanted, &self.unfit, &self.progress());
         // It was proposed for other members, before the move was cancelled.
         if step == Step::Done && self.raw.raft.has_pending_conf() {
             return Some(Step::Wait("an earlier change has not been applied yet"));
         }
         if step == Step::Done && self.committed_index() <= self.members_until {
             if self.last_index() <= self.members_until {
-                drop(self.propose_entry(Bytes::new()));
+                drop(self.propose_empty());
             }
             return Some(Step::Wait("the change has not yet been persisted by a majority of replicas"));
         }
@@ -248,49 +267,6 @@ impl Replica {
         }
         self.raw.read_index(context.to_be_bytes().to_vec());
         Ok(())
-    }
-
-    /// Transfers the leadership to another voter. Proposals are refused until that has succeeded, or was given up after
-    /// an election timeout.
-    ///
-    /// # Errors
-    /// `NotLeader`; `Refused` if `peer` is not another voter; `Busy` if it lags too far behind or is silent.
-    pub fn transfer_leader(&mut self, peer: u64) -> Result<()> {
-        self.check_leads()?;
-        if peer == self.config.peer || !self.raw.raft.prs().conf().voters().contains(peer) {
-            return Err(Error::Refused("leadership can be transferred only to another voting replica"));
-        }
-        let ready =
-            |progress: &PeerProgress| progress.peer == peer && progress.lag <= TRANSFER_LAG_MAX && progress.active;
-        if !self.progress().iter().any(ready) {
-            return Err(self.busy("the target replica is lagging or not responding"));
-        }
-        self.raw.transfer_leader(peer);
-        Ok(())
-    }
-
-    /// Stops leading without a successor, like a leader that lost its quorum. Another replica is elected after an
-    /// election timeout. `false`: this replica does not lead, or is the only voter.
-    pub fn step_down(&mut self) -> bool {
-        let raft = &mut self.raw.raft;
-        let alone = raft.prs().conf().voters().ids().len() < 2;
-        if alone || raft.state != StateRole::Leader {
-            return false;
-        }
-        let term = raft.term;
-        raft.become_follower(term, raft::INVALID_ID);
-        true
-    }
-
-    /// Campaigns now instead of after the election timeout. Peers that hear from a leader refuse their vote.
-    ///
-    /// # Errors
-    /// `Busy` while entries are not persisted or committed ones were not handed out.
-    pub fn campaign(&mut self) -> Result<()> {
-        if self.is_behind() {
-            return Err(self.busy("some entries have not been persisted or applied yet"));
-        }
-        self.raw.campaign().map_err(|_| self.busy("Raft did not start an election"))
     }
 
     /// Makes this replica, whenever it leads, announce each commit at once instead of with the next entry or heartbeat.
@@ -353,6 +329,7 @@ impl Replica {
         while self.in_flight.front().is_some_and(|first| *first <= number) {
             self.in_flight.pop_front();
         }
+        self.election.silent_ticks = 0;
         self.report_persisted();
         self.campaign_if_requested();
     }
@@ -373,16 +350,6 @@ impl Replica {
         self.campaign_if_requested();
     }
 
-    /// Campaigns if a leader of this term requested it.
-    fn campaign_if_requested(&mut self) {
-        if self.is_behind() {
-            return;
-        }
-        if let Some(message) = self.campaign_request.take().filter(|message| message.term == self.term()) {
-            let _ = self.raw.step(message);
-        }
-    }
-
     /// Drops the log up to `index`. The owner then truncates it on disk at the returned position. A peer that needs
     /// truncated entries gets a snapshot.
     ///
@@ -398,36 +365,16 @@ impl Replica {
         self.raw.store().truncated()
     }
 
-    /// Campaign after exactly `election_ticks` plus this many; `None` lets the replica choose. For simulations.
-    ///
-    /// # Panics
-    /// If `ticks` is not less than `election_ticks`.
-    pub fn set_election_jitter(&mut self, ticks: Option<u32>) {
-        assert!(ticks.is_none_or(|ticks| ticks < self.config.election_ticks), "jitter beyond the election timeout");
-        self.config.election_jitter_ticks = ticks;
-    }
-
-    /// Whether this replica must not campaign yet. It cannot win before it has persisted its log. With committed
-    /// entries still to hand out, raft would first read them all at once to look for configuration changes, and panic
-    /// if there are any. All these conditions are temporary.
-    fn is_behind(&self) -> bool {
-        self.persisted_index() < self.last_index() || self.handed_out < self.committed_index() || self.is_stale()
-    }
-
-    /// Called before each tick, because raft draws a new timeout at every change of role or term, and checks it only in
-    /// a tick.
-    fn pin_election(&mut self) {
-        if let Some(jitter) = self.config.election_jitter_ticks.or_else(|| self.turn_ticks()) {
-            let ticks = self.config.election_ticks + jitter;
-            self.raw.raft.set_randomized_election_timeout(ticks as usize);
-        }
-    }
-
     fn check_leads(&self) -> Result<()> {
         if self.raw.raft.state != StateRole::Leader {
             return Err(Error::NotLeader { shard: self.config.shard, leader: self.leader() });
         }
         Ok(())
+    }
+
+    fn check_may_propose(&self) -> Result<()> {
+        self.check_leads()?;
+        if self.is_transferring() { Err(self.busy("the leadership is being transferred")) } else { Ok(()) }
     }
 
     fn check_log(&self) -> Result<()> {
@@ -438,7 +385,6 @@ impl Replica {
     }
 
     fn busy(&self, reason: &'static str) -> Error {
-        let reason = if self.is_transferring() { "the leadership is being transferred" } else { reason };
         Error::Busy { shard: self.config.shard, reason }
     }
 
@@ -462,8 +408,10 @@ impl Replica {
         if promised {
             self.promising_number = self.last_number;
         }
-        if promised || self.in_flight.front().is_some_and(|first| *first <= self.promising_number) {
+        if self.is_promising() {
             after_write.splice(0..0, output.messages.drain(..));
+        } else {
+            self.send_early(&mut after_write, &mut output.messages);
         }
         if !writes && self.is_out_of_space && self.in_flight.len() >= crate::limits::UNPERSISTED_MAX {
             // The log may wait for space for days. Raft repeats these messages.

@@ -1,7 +1,7 @@
 //! Checks that the node can write its folders, and who else can read them and its secrets.
 
 use super::problem::{Problems, about, given};
-use crate::config::Config;
+use crate::config::{Config, first_start};
 use moso_store::private::NOT_OWNER;
 use moso_store::{DataFolder, folders};
 use nix::unistd::{AccessFlags, access};
@@ -13,12 +13,12 @@ const OTHERS_READ: u32 = 0o004;
 const OTHERS_ENTER: u32 = 0o001;
 const GROUP_READS: u32 = 0o040;
 
-pub(super) fn check(config: &Config, found: &mut Problems) {
+pub(super) fn check(config: &Config, config_file: Option<&Path>, found: &mut Problems) {
     if let Some(data) = given(&config.data)
+        && found.take(DataFolder::check_exists(data)).is_some()
         && found.take(check_writable("data", data)).is_some()
-        && data.is_dir()
     {
-        check_data(config, found);
+        check_data(config, config_file, found);
     }
     if let Some(history) = given(&config.history) {
         found.take(check_writable("history", history));
@@ -47,11 +47,11 @@ fn check_writable(key: &str, path: &Path) -> Result<(), String> {
     })
 }
 
-fn check_data(config: &Config, found: &mut Problems) {
+fn check_data(config: &Config, config_file: Option<&Path>, found: &mut Problems) {
     let data = &config.data;
     // A missing name or number is reported with the keys.
-    if !config.cluster.is_empty() && config.node != 0 {
-        found.take(DataFolder::examine(data, &config.cluster, config.node));
+    if let Some(file) = config_file.filter(|_| !config.cluster.is_empty() && config.node != 0) {
+        found.take(first_start::check(file, config));
     }
     found.take(DataFolder::examine_records(data).and_then(|()| moso_store::DamagedReplicas::load(data)));
     let parts = [folders::log_dir(data), folders::shards_dir(data), folders::sandboxes_dir(data)];

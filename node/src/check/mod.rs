@@ -26,7 +26,7 @@ pub fn problems_with(cli: &Cli) -> Vec<Problem> {
     match Config::read_leniently(cli, std::env::vars()) {
         Ok((config, mistakes)) => {
             mistakes.into_iter().for_each(|text| found.mistake(text));
-            check(&config, &mut found);
+            check(&config, cli.config.as_deref(), &mut found);
             folders::check_secrets(&config, cli.config.as_deref(), &mut found);
         }
         Err(error) => found.mistake(error),
@@ -34,14 +34,14 @@ pub fn problems_with(cli: &Cli) -> Vec<Problem> {
     found.sorted()
 }
 
-fn check(config: &Config, found: &mut Problems) {
+fn check(config: &Config, file: Option<&Path>, found: &mut Problems) {
     if !config.insecure {
         certificates::check(config, found);
         keys::check(config, found);
     }
     found.take(Notifier::new(config));
     found.take(config.catalogue());
-    folders::check(config, found);
+    folders::check(config, file, found);
     check_ports(config, found);
     let (need, limit) = (Need::of(config), open_files::hard_limit());
     match need.refusal(limit) {

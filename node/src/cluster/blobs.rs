@@ -2,7 +2,7 @@
 
 use super::router::Router;
 use super::successors::{locate, read};
-use crate::shards::calls::{BlobsOfTask, ChangeBlob, GetBlob, IsBlobKept, Keep, ReadChunk};
+use crate::shards::calls::{AdoptBlob, BlobsOfTask, ChangeBlob, GetBlob, IsBlobKept, Keep, ReadChunk};
 use crate::shards::calls::{DeleteValues, StoredValue};
 use crate::shards::query::{expired_blobs, kept_since_ms};
 use bytes::Bytes;
@@ -30,6 +30,16 @@ const CHUNKS_AT_ONCE: usize = 4;
 const BUSY_TRIES: u32 = 100;
 const BUSY_PAUSE: Duration = Duration::from_millis(50);
 
+/// How a new blob treats one that has its name.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Storing {
+    Replace {
+        replaces_foreign: bool,
+    },
+    /// See [`AdoptBlob`].
+    Adopt,
+}
+
 impl Router {
     fn blob_shard(&self, name: &str) -> u16 {
         shard_of_name("", name, self.node_state.shards.founding()).0
@@ -40,37 +50,69 @@ impl Router {
     }
 
     pub async fn blob(&self, name: &str) -> Result<Option<Blob>, Fault> {
+        self.once_moved(name, || self.blob_in_shard(name)).await
+    }
+
+    pub(super) async fn blob_in_shard(&self, name: &str) -> Result<Option<Blob>, Fault> {
         self.query(self.blob_shard(name), &GetBlob { name: name.to_owned() }).await
+    }
+
+    /// Repeats a call that finds no blob, after moving the upload that an earlier version has stored under this name.
+    async fn once_moved<F>(&self, name: &str, call: impl Fn() -> F) -> Result<Option<Blob>, Fault>
+    where
+        F: Future<Output = Result<Option<Blob>, Fault>>,
+    {
+        let may_be_old = moso_migrate::may_have_upload(&self.node_state.meta.load(), name);
+        match call().await? {
+            None if may_be_old => Box::pin(self.migration.upload(self, name)).await?,
+            found => return Ok(found),
+        }
+        call().await
     }
 
     /// Adds or replaces a blob, whole or not at all. `chunks` must have the sizes that the blob's size implies. Another
     /// owner's blob with another note is refused, unless `replaces_foreign`.
     pub async fn put_blob(
         &self,
+        blob: Blob,
+        chunks: impl Stream<Item = Result<Bytes, Fault>> + Unpin,
+        replaces_foreign: bool,
+    ) -> Result<(), Fault> {
+        self.store_blob(blob, chunks, Storing::Replace { replaces_foreign }).await
+    }
+
+    pub(super) async fn store_blob(
+        &self,
         mut blob: Blob,
         mut chunks: impl Stream<Item = Result<Bytes, Fault>> + Unpin,
-        replaces_foreign: bool,
+        storing: Storing,
     ) -> Result<(), Fault> {
         if is_value(&blob.name) {
             blob.expires_ms = blob.expires_ms.min(self.archive_end_ms(self.node_state.clock.wall_ms()));
         }
         let shard = self.blob_shard(&blob.name);
-        let put =
-            |blob, chunk, upload| self.blob_call(shard, ChangeBlob::Put { blob, chunk, upload, replaces_foreign });
+        let call = |change| async move {
+            match storing {
+                Storing::Replace { .. } => self.blob_call(shard, change).await.map(drop),
+                Storing::Adopt => self.write(shard, &AdoptBlob { change }).await,
+            }
+        };
+        let replaces_foreign = storing == Storing::Replace { replaces_foreign: true };
+        let put = |blob, chunk, upload| call(ChangeBlob::Put { blob, chunk, upload, replaces_foreign });
         if blob.chunks() <= 1 {
-            return put(blob, chunks.try_next().await?, None).await.map(drop);
+            return put(blob, chunks.try_next().await?, None).await;
         }
         // The content counts towards the quota from now on, under a name that no file can have.
         let name: String = blob.content.iter().fold("/".to_owned(), |name, byte| format!("{name}{byte:02x}"));
         let expires_ms = self.node_state.clock.wall_ms() + UPLOAD_LIFE_MS;
         let upload = Blob { name: name.as_str().into(), expires_ms, task: 0, ..blob.clone() };
-        self.blob_call(shard, ChangeBlob::Begin { upload: upload.clone(), name: blob.name.to_string() }).await?;
+        call(ChangeBlob::Begin { upload: upload.clone(), name: blob.name.to_string() }).await?;
         let sends = chunks.enumerate().map(|(n, bytes)| {
             let name = name.clone();
             async move { self.put_chunk(shard, ChangeBlob::Chunk { name, number: n as u32, bytes: bytes? }).await }
         });
         let stored = match sends.buffer_unordered(CHUNKS_AT_ONCE).try_collect().await {
-            Ok(()) => put(blob, None, Some(name.clone())).await.map(drop),
+            Ok(()) => put(blob, None, Some(name.clone())).await,
             failed => failed,
         };
         if stored.is_err() {
@@ -102,16 +144,20 @@ impl Router {
 
     /// `None`: there is no such blob.
     pub async fn keep_blob(&self, name: &str, keep: Keep) -> Result<Option<Blob>, Fault> {
-        self.blob_call(self.blob_shard(name), ChangeBlob::Keep { name: name.to_owned(), keep }).await
+        let change = || ChangeBlob::Keep { name: name.to_owned(), keep: keep.clone() };
+        self.once_moved(name, || self.blob_call(self.blob_shard(name), change())).await
     }
 
     /// Deletes a blob, unless it has changed since it was read.
     pub async fn delete_blob(&self, old: Blob) -> Result<(), Fault> {
+        // An old upload that the blob hides would take its place.
+        Box::pin(self.migration.upload(self, &old.name)).await?;
         self.blob_call(self.blob_shard(&old.name), ChangeBlob::Swap { old, new: None }).await.map(drop)
     }
 
     /// The blobs that were kept for a task after its submission.
     pub async fn blobs_of(&self, task: u64) -> Result<Vec<Blob>, Fault> {
+        Box::pin(self.migration.uploads_of(self, task)).await?;
         let call = BlobsOfTask { task };
         let replies = self.node_state.shards.iter().map(|slot| self.query(slot.shard, &call));
         let mut all = Vec::new();

@@ -1,11 +1,11 @@
 //! Which queues could run the live jobs, and how many of a pool's jobs each of them should expect.
 
 use super::router::Router;
-use crate::shards::calls::{Classes, CountClasses, CountClassesIn, CountStates, EncodedClass, Read};
+use crate::shards::calls::{Classes, CountClasses, CountClassesIn, EncodedClass, Read};
 use crate::shards::query::ShardCall;
 use futures::future::try_join_all;
 use moso_proto::queue_data::WORK_DIR_MB;
-use moso_proto::{JobState, level, pilot};
+use moso_proto::{JobState, pilot};
 use moso_queue::dispatch::caps::Capped;
 use moso_queue::dispatch::demand::QueueJobs;
 use moso_queue::dispatch::filter::WorkerOffer;
@@ -34,17 +34,7 @@ fn add_states(all: &mut LiveClasses, class: ClassKey, states: Vec<(JobState, u32
 
 impl Router {
     pub async fn live_classes(&self) -> Result<LiveClasses, Fault> {
-        if self.node_state.meta.load().level() >= level::PLACEMENT {
-            return self.classes(&CountClasses {}).await;
-        }
-        let replies =
-            try_join_all(self.node_state.shards.iter().map(|slot| self.query(slot.shard, &CountStates {}))).await?;
-        let mut all = LiveClasses::new();
-        for (queue, resource_type, label, states) in replies.into_iter().flatten() {
-            let (resource_type, label) = (resource_type.into(), label.into());
-            add_states(&mut all, ClassKey { queue, resource_type, label, cores: 1, ..ClassKey::default() }, states);
-        }
-        Ok(all)
+        self.classes(&CountClasses {}).await
     }
 
     /// The ready jobs that their caps would let start at these queues, on a worker with this offer and of any size.

@@ -9,7 +9,7 @@ use crate::node_state::metadata::Metadata;
 use crate::node_state::offers::KEEP_MS;
 use crate::shards::calls::{GetJob, MetaQueryCall};
 use moso_proto::exclusion::{self, Exclusion, State};
-use moso_proto::{Code, JobId, JobState, level, setting};
+use moso_proto::{Code, JobId, JobState, setting};
 use moso_queue::Fault;
 use moso_queue::dispatch::Place;
 use moso_queue::dispatch::health::Blame;
@@ -36,7 +36,7 @@ pub async fn run(router: Arc<Router>) {
     loop {
         tokio::time::sleep_until(node_state.clock.beat_after(EVERY)).await;
         let (meta, now_ms) = (node_state.meta.load_full(), node_state.clock.mono_ms());
-        if meta.level() < level::PLACEMENT {
+        if meta.version() == 0 {
             continue;
         }
         let renews = now_ms >= renewed_ms + RENEW_MS;
@@ -60,7 +60,7 @@ pub async fn run(router: Arc<Router>) {
 }
 
 fn tell(router: &Router, frame: &HintFrame) {
-    let frame = frame.encode_at(router.node_state.meta.load().level());
+    let frame = frame.encode();
     router.node_state.hints().keys().for_each(|&to| router.peers.send_hints(to, frame.clone()));
 }
 

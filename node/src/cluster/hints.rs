@@ -124,7 +124,7 @@ fn announce(node_state: &NodeState, peers: &Peers, others: &[u32], announcer: &m
     for (to, sources) in announcer.step(&connected, waiting, node_state.clock.mono_ms()) {
         let work =
             sources.into_iter().map(|(shard, queue)| (shard, node_state.dispatch.updates().known.hint(shard, queue)));
-        peers.send_hints(to, HintFrame::Work(work.collect()).encode_at(node_state.meta.load().level()));
+        peers.send_hints(to, HintFrame::Work(work.collect()).encode());
     }
 }
 
@@ -135,10 +135,9 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
     loop {
         let (now, now_ms, changed) = (Instant::now(), node_state.clock.mono_ms(), node_state.dispatch.updates().take());
         let others: Vec<u32> = node_state.hints().keys().copied().collect();
-        let level = node_state.meta.load().level();
         let mut to_all = changed.is_none();
-        if is_targeted(others.len(), level) != announcer.is_some() {
-            // The cluster's size or level has changed. After a report to all nodes, it is clear what each one knows.
+        if is_targeted(others.len()) != announcer.is_some() {
+            // The cluster's size has changed. After a report to all nodes, it is clear what each one knows.
             announcer = announcer.is_none().then(Announcer::default);
             to_all = true;
         }
@@ -151,7 +150,7 @@ pub async fn run(node_state: Arc<NodeState>, peers: Arc<Peers>, node: impl Fn() 
             if let Some(announcer) = &mut announcer {
                 updates.iter().for_each(|(shard, hint)| announcer.changed((*shard, hint.queue), hint.ready, now_ms));
             } else {
-                let bytes = HintFrame::Work(updates).encode_at(level);
+                let bytes = HintFrame::Work(updates).encode();
                 others.iter().for_each(|&to| peers.send_hints(to, bytes.clone()));
             }
         }

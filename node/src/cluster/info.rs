@@ -1,7 +1,6 @@
 //! The cluster as this node sees it: its own figures, and what the other nodes reported.
 
 use super::cpu_load::CpuLoad;
-use crate::cluster::founding;
 use crate::cluster::hints::waiting;
 use crate::cluster::outlook::{all_moves, moves_led_here};
 use crate::model::hints::{Figures, ShardStatus};
@@ -16,6 +15,7 @@ use crate::shards::mailbox::reactor_of;
 use moso_base::clock::{Clock, day_of};
 use moso_base::process;
 use moso_proto::health::{NodeHealth, Status};
+use moso_proto::level::LEVEL;
 use moso_proto::object::Subject;
 use moso_proto::view::{Cluster, LimitView, NodeView, QueueView, Rejected, ShardView};
 use moso_queue::dispatch::usage::Usage;
@@ -132,6 +132,9 @@ impl ClusterInfo {
         health.lost_bodies = own.lost_bodies.load(Ordering::Relaxed);
         health.config_fails = own.config_fails.load(Ordering::Relaxed);
         health.is_stopping = own.is_stopping();
+        let pace = own.write_times.lock().pace(self.clock.mono_ms());
+        (health.write_best_ms, health.write_worst_ms) = (pace.best_ms, pace.worst_ms);
+        health.is_disk_slow = pace.is_always_slow();
         health.is_starved = own.starvation.is_starved(self.clock.mono_ms());
         health
     }
@@ -187,8 +190,6 @@ impl ClusterInfo {
                 continue;
             }
             let ready = hints.node_view().and_then(|view| view.ready);
-            // Nodes of older versions only report their ready indexes, which differ.
-            let told = ready.is_some();
             ready.unwrap_or_default().into_iter().for_each(|(queue, ready)| add(queue, ready));
             for shard in &hints.shards {
                 let number = shard.status.shard;
@@ -196,7 +197,6 @@ impl ClusterInfo {
                     continue;
                 }
                 statuses.insert(number, shard.status);
-                shard.queues.iter().filter(|_| !told).for_each(|hint| add(hint.queue, hint.ready));
             }
         }
         for (queue, waiting) in waiting(&node_state.meta, &node_state.dispatch, &self.peers) {
@@ -277,7 +277,7 @@ impl ClusterInfo {
         std::iter::once(meta_group).chain(shards).collect()
     }
 
-    /// Whether the node can serve: its certificate is valid, it knows the cluster's objects, a new cluster has its
+    /// Whether the node can serve: its certificate is valid, it knows the cluster's objects and
     /// feature level, and every shard has a leader.
     pub fn ready(&self) -> Result<(), String> {
         if let Some(refusal) = self.tls.as_ref().and_then(|tls| tls.validity().refusal(validity::now_ms())) {
@@ -289,9 +289,10 @@ impl ClusterInfo {
             let refusal: String = refusal.map(|reason| format!(": {reason}")).collect();
             return Err(format!("the meta group has not been formed yet{refusal}"));
         }
-        let nodes: Vec<_> = meta.nodes().keys().map(|&node| (node, self.peers.level_if_connected(node))).collect();
-        let waited = self.node_state.meta.known_for();
-        founding::check(meta.level(), &nodes, waited)?;
+        // The objects on disk are known before the first leader has logged the level.
+        if meta.level() < LEVEL {
+            return Err(format!("the meta group has not reached feature level {LEVEL} yet"));
+        }
         if self.leader(0) == 0 && self.node_state.health.outlook().health.leaderless.contains(&0) {
             return Err(
                 "this node cannot reach the leader of the meta group, so its queues and users may be outdated".into()

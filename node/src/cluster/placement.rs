@@ -45,14 +45,6 @@ pub async fn run(local_replicas: Arc<LocalReplicas>, router: Arc<Router>) -> Err
     let (mut table_version, mut hurry_until) = (None, Instant::now());
     loop {
         let view = node_state.meta.load_full();
-        if !router.peers.use_level(view.level()) {
-            let (level, known) = (view.level(), router.peers.own_level());
-            let reason = format!(
-                "the cluster uses features that this version does not support (feature level {level}; this version \
-                 supports up to {known}): start a newer version"
-            );
-            return Error::Config(vec![reason]);
-        }
         links.round(&local_replicas.config, &router, &view).await;
         let is_moving = view.shards().changing().next().is_some();
         if is_moving && table_version != view.shards_version() {
@@ -121,7 +113,7 @@ async fn announce(config: &Config, router: &Router, view: &MetaView) {
     }
     let name = config.node.to_string();
     let query = MetaQueryCall::Get { kind: kind::NODE.into(), name: name.clone() };
-    let Ok(Ok(found)) = tokio::time::timeout(INTERVAL, router.meta_query(&query)).await else { return };
+    let Some(Ok(found)) = router.while_led(0, INTERVAL, router.meta_query(&query)).await else { return };
     let Some((node, version)) =
         found.first().and_then(|o| Some((serde_json::from_str::<Node>(&o.json).ok()?, o.version)))
     else {
@@ -153,7 +145,7 @@ impl Tables {
             return;
         }
         let query = MetaQueryCall::Get { kind: kind::SHARDS.into(), name: SHARDS_NAME.into() };
-        let Ok(Ok(found)) = tokio::time::timeout(INTERVAL, router.meta_query(&query)).await else { return };
+        let Some(Ok(found)) = router.while_led(0, INTERVAL, router.meta_query(&query)).await else { return };
         // Otherwise this node has not heard of the newest table yet.
         if found.first().is_some_and(|table| view.shards_version() >= Some(table.version)) {
             for (shard, term) in led {

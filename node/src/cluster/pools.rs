@@ -4,10 +4,9 @@ use crate::cluster::router::Router;
 use crate::shards::calls::{MetaQueryCall, QueuesInUse};
 use moso_proto::object::kind;
 use moso_proto::pool::{Patterns, is_pool, name_of};
-use moso_proto::{Code, level, setting};
+use moso_proto::{Code, setting};
 use moso_queue::Fault;
 use moso_queue::base::limits::NAME_BYTES_MAX;
-use moso_queue::leader::admission::check;
 use moso_queue::meta::{MetaCommand, Object};
 use std::collections::BTreeSet;
 
@@ -27,7 +26,6 @@ impl Router {
         if !is_pool(name) || name.len() > NAME_BYTES_MAX || known(name) {
             return Ok(());
         }
-        check::level("submitting to several queues", level::PLANS, meta.level())?;
         // This node may not have heard of new queues yet.
         let objects = self.meta_query(&MetaQueryCall::List { kind: kind::QUEUE.into() }).await?;
         let names = objects.iter().filter(|object| !object.json.is_empty()).map(|object| object.name.as_str());
@@ -69,7 +67,7 @@ impl Router {
     pub async fn sweep_pools(&self, kept_ms: u64) -> Result<(), Fault> {
         let since_ms = self.node_state.clock.wall_ms().saturating_sub(kept_ms);
         let level = MetaQueryCall::Get { kind: kind::SETTING.into(), name: setting::FEATURE_LEVEL.name.into() };
-        // Below that level, shards did not note which queues were used.
+        // Before its upgrade, a shard may not have noted which queues were used.
         if self.meta_query(&level).await?.iter().any(|level| level.time_ms >= since_ms) {
             return Ok(());
         }

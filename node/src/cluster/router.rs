@@ -4,21 +4,22 @@
 mod heartbeats;
 mod results;
 
-use crate::model::lease::call;
+use crate::model::lease;
 use crate::model::rpc::{Call, decode_fault};
 use crate::net::peer::{CallError, Peers};
 use crate::node_state::NodeState;
 use crate::node_state::names::BEHIND_MAX;
-use crate::shards::calls::{MetaQueryCall, Propose, ProposeMeta, ProposeResult, Read, Write};
+use crate::shards::calls::{MetaQueryCall, Propose, ProposeAll, ProposeMeta, ProposeResult, Read, Write};
 use crate::shards::local::{COMMAND_TIMEOUT, LocalShards, QUERY_TIMEOUT};
 use crate::shards::query::{self, ShardCall};
 use bytes::Bytes;
+use moso_migrate::Migration;
 use moso_proto::Code;
 use moso_proto::object::kind;
 use moso_proto::pool::name_of;
 use moso_queue::Fault;
 use moso_queue::base::limits::NAME_BYTES_MAX;
-use moso_queue::dispatch::caps::{Capped, QuotaCall, ShardQuota};
+use moso_queue::dispatch::caps::{QuotaCall, ShardQuota};
 use moso_queue::meta::growth::{self, Growth};
 use moso_queue::meta::{MetaView, Object};
 use moso_queue::records::command::{Command, JobResult, Reply};
@@ -40,26 +41,23 @@ pub struct Router {
     pub node_state: Arc<NodeState>,
     pub local: Arc<LocalShards>,
     pub peers: Arc<Peers>,
+    pub migration: Arc<Migration>,
 }
 
 impl Router {
-    pub fn new(local: Arc<LocalShards>, peers: Arc<Peers>) -> Self {
-        Router { node_state: local.node_state.clone(), local, peers }
+    pub fn new(local: Arc<LocalShards>, peers: Arc<Peers>, migration: Arc<Migration>) -> Self {
+        Router { node_state: local.node_state.clone(), local, peers, migration }
     }
 
-    /// Calls another node, in the format of the cluster's feature level.
+    /// Calls another node.
     pub async fn send<C: Call>(&self, node: u32, shard: u16, call: &C) -> Result<C::Reply, Fault> {
-        let format = C::format_at(self.node_state.meta.load().level());
-        format.decode_reply(self.call(node, shard, format.kind, format.encode(call)).await?)
+        C::decode_reply(self.call(node, shard, C::KIND, call.encode()).await?)
     }
 
     pub async fn call(&self, node: u32, shard: u16, kind: u8, body: Bytes) -> Result<Bytes, Fault> {
-        // Longer for leases: jobs whose reply comes too late are lost until their leases expire.
-        let time =
-            if matches!(kind, call::LEASES | call::LEASE | call::OLD_LEASE) { COMMAND_TIMEOUT } else { CALL_TIMEOUT };
-        match Box::pin(self.peers.call(node, shard, kind, body, time)).await {
+        match Box::pin(self.peers.call(node, shard, kind, body, timeout_of(kind))).await {
             Ok(body) => Ok(body),
-            Err(CallError::Refused { status, body }) => Err(decode_fault(status, &body)),
+            Err(CallError::Refused { body, .. }) => Err(decode_fault(&body)),
             Err(CallError::Busy) => Err(Fault::busy(shard)),
             Err(CallError::Unreachable | CallError::Timeout) => Err(Fault::not_leader(shard)),
             Err(CallError::TooLarge) => Err(Fault::new(
@@ -149,21 +147,7 @@ impl Router {
         if leader == self.node_state.node {
             return self.local.quota(shard, call.clone()).await;
         }
-        match self.send(leader, shard, call).await {
-            Ok(quota) => quota,
-            // The leader runs an older version, which enforces caps from the cluster-wide usage.
-            Err(fault) if fault.code == Code::Internal => {
-                let hints = self.node_state.hints().get(&leader)?.load().usage.clone()?;
-                let leased = match &call.capped {
-                    Capped::Queue(id) => hints.queue_leased.get(id),
-                    Capped::User(name) | Capped::Starts(name) => hints.subjects.get(name).map(|used| &used.jobs),
-                    // There is no such cap while there are older nodes.
-                    _ => return None,
-                };
-                Some(ShardQuota { size: leased.copied().unwrap_or(0), free: 0 })
-            }
-            Err(_) => None,
-        }
+        self.send(leader, shard, call).await.ok()?
     }
 
     /// Runs a query at the shard's leader, and retries while the leadership changes.
@@ -205,6 +189,12 @@ impl Router {
         }
     }
 
+    /// Waits for a call to a shard, or to the meta group, for `least` and then for as long as its leader is reachable.
+    pub async fn while_led<T>(&self, shard: u16, least: Duration, call: impl Future<Output = T>) -> Option<T> {
+        let is_reachable = |node| node == self.node_state.node || self.peers.is_connected(node);
+        moso_base::patience::wait_while(least, || self.node_state.leader(shard).is_some_and(is_reachable), call).await
+    }
+
     fn meta_leader(&self) -> Result<u32, Fault> {
         match self.node_state.meta.leader() {
             0 => Err(Fault::not_leader(0)),
@@ -224,6 +214,12 @@ impl Router {
     /// Reads objects at the meta group's leader.
     pub async fn meta_query(&self, query: &MetaQueryCall) -> Result<Vec<Object>, Fault> {
         self.retry(0, QUERY_TIMEOUT, || self.meta_query_once(query)).await
+    }
+
+    /// Reads one object at the meta group's leader.
+    pub async fn object(&self, kind: &str, name: &str) -> Result<Option<Object>, Fault> {
+        let found = self.meta_query(&MetaQueryCall::Get { kind: kind.into(), name: name.into() }).await?;
+        Ok(found.into_iter().find(|object| !object.json.is_empty()))
     }
 
     /// What the meta group's leader says about added shards.
@@ -278,5 +274,23 @@ impl Router {
         } else {
             self.send(leader, 0, query).await
         }
+    }
+}
+
+/// A call that waits for a commit gets as long as the leader gives it. A repeat would be just as slow, and the jobs of a
+/// lease whose reply comes too late are lost until it expires. A dead leader is noticed sooner, by its connection.
+fn timeout_of(kind: u8) -> Duration {
+    let commits = [lease::KIND, Propose::KIND, ProposeAll::KIND, ProposeMeta::KIND, ProposeResult::KIND];
+    if commits.contains(&kind) { COMMAND_TIMEOUT } else { CALL_TIMEOUT }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_forwarded_command_is_not_repeated_while_its_leader_still_waits() {
+        let kinds = [Propose::KIND, ProposeMeta::KIND, MetaQueryCall::KIND];
+        assert_eq!(kinds.map(timeout_of), [COMMAND_TIMEOUT, COMMAND_TIMEOUT, CALL_TIMEOUT]);
     }
 }

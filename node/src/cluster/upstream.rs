@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
-/// Timeout for a shard's reply. The shard is asked again in the next round.
+/// Timeout for the reply of a shard without a leader. The shard is asked again in the next round.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between two checks for reopened tasks.
 const RESUME_PAUSE: Duration = Duration::from_secs(1);
@@ -63,7 +63,10 @@ pub async fn follow(router: Arc<Router>, kind: Kind) {
         let shards = join_all(slots.map(|slot| timeout(REPLY_TIMEOUT, dependencies(&router.local, slot.shard, kind))));
         let shards: Vec<_> = shards.await.into_iter().flatten().collect();
         let polls = follower.lock().polls(&shards);
-        join_all(polls.into_iter().map(|poll| timeout(REPLY_TIMEOUT, send(&router, &follower, poll)))).await;
+        join_all(
+            polls.into_iter().map(|poll| router.while_led(poll.shard, REPLY_TIMEOUT, send(&router, &follower, poll))),
+        )
+        .await;
         let pause = (start.elapsed() * kind.pause_factor()).clamp(PAUSE_MIN, PAUSE_MAX);
         sleep_until(router.node_state.clock.beat_after(pause)).await;
     }

@@ -7,7 +7,7 @@
 use super::router::Router;
 use crate::shards::calls::MetaQueryCall;
 use moso_proto::object::kind::PAST_USE;
-use moso_proto::{Code, level, setting};
+use moso_proto::{Code, setting};
 use moso_queue::Fault;
 use moso_queue::dispatch::past_usage::{DecayedUsage, EVERY, Weights};
 use moso_queue::meta::MetaCommand;
@@ -31,7 +31,7 @@ async fn look(router: &Router) -> Result<(), Fault> {
     let node_state = &router.node_state;
     let meta = node_state.meta.load_full();
     let hours = meta.setting(&setting::PAST_USE_HOURS);
-    if hours == 0 || meta.level() < level::GROWTH {
+    if hours == 0 || meta.version() == 0 {
         node_state.accounting.set_weights(Weights::new(BTreeMap::new(), &meta));
         return Ok(());
     }

@@ -4,19 +4,16 @@ use super::router::Router;
 use crate::shards::calls::FindFollowers;
 use crate::shards::query::{forget, on_reactor, outdated, sweep_batch_jobs};
 use futures::future::try_join_all;
-use moso_proto::{ShardId, level, setting};
+use moso_proto::{ShardId, setting};
 use moso_queue::Fault;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::command::{Command, Update};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 /// Longest time between two searches for what can be deleted.
 const SWEEP_MAX: Duration = Duration::from_secs(600);
-
-/// How long a call waits for a cluster that is about to raise its feature level.
-const LEVEL_WAIT: Duration = Duration::from_secs(3);
 
 /// Runs until the node stops. `upload_life`: how long a blob stays that no task needs.
 pub async fn clean_up(router: Arc<Router>, upload_life: Duration) {
@@ -26,13 +23,10 @@ pub async fn clean_up(router: Arc<Router>, upload_life: Duration) {
         // The archive must not know a task whose results are gone.
         let days = meta.setting(&setting::TASK_DAYS).max(meta.setting(&setting::ARCHIVE_DAYS) + 1);
         let leads_meta = router.node_state.meta.leader() == router.node_state.node;
-        if leads_meta
-            && meta.level() >= level::STEPS
-            && let Err(fault) = router.sweep_pools((days + 1) * DAY_MS).await
-        {
+        if leads_meta && let Err(fault) = router.sweep_pools((days + 1) * DAY_MS).await {
             tracing::debug!(reason = fault.message, "cannot delete unused pools; will retry");
         }
-        let led = router.node_state.led_here().map(|slot| slot.shard).filter(|_| meta.level() >= level::STEPS);
+        let led = router.node_state.led_here().map(|slot| slot.shard).filter(|_| meta.version() > 0);
         for shard in led.collect::<Vec<_>>() {
             let swept = async {
                 forget_old(&router, shard, days * DAY_MS).await?;
@@ -76,21 +70,5 @@ impl Router {
     /// Records what this node has read or done for a shard.
     pub async fn update(&self, shard: u16, update: Update) -> Result<(), Fault> {
         self.command_once(shard, Command::Update(Box::new(update)).to_bytes().into()).await.map(drop)
-    }
-
-    /// Whether tasks can have steps. A new cluster needs a moment to find out that all its nodes know them.
-    pub async fn has_steps(&self) -> bool {
-        let deadline = Instant::now() + LEVEL_WAIT;
-        loop {
-            let changed = self.node_state.meta.changed();
-            let meta = self.node_state.meta.load_full();
-            let knows = |&node: &u32| self.peers.level_if_connected(node) >= Some(level::STEPS);
-            if meta.level() >= level::STEPS {
-                return true;
-            }
-            if !meta.nodes().keys().all(knows) || tokio::time::timeout_at(deadline, changed).await.is_err() {
-                return false;
-            }
-        }
     }
 }

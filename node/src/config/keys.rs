@@ -40,7 +40,6 @@ const NUMBERS: &[Number] = &[
     number("reserve_mib", 1, 1 << 16, "MiB"),
     number("disk_low_mib", 1, 1 << 20, "MiB"),
     number("disk_stuck_ms", 100, 50_000, "ms"),
-    number("feature_level_max", 1, moso_proto::level::LEVEL as i64, "level"),
 ];
 
 const TEXTS: [&str; 18] = [
@@ -63,7 +62,7 @@ const TEXTS: [&str; 18] = [
     "token_issuers",
     "session_keys",
 ];
-const SWITCHES: [&str; 4] = ["listen_anywhere", "insecure", "join", "bootstrap_needs_all"];
+const SWITCHES: [&str; 2] = ["insecure", "join"];
 const MEMBERS: &str = "members";
 
 pub(super) fn is_text(key: &str) -> bool {
@@ -148,6 +147,9 @@ pub(super) fn known() -> impl Iterator<Item = &'static str> {
 
 /// The message for an unknown key. Perhaps only its unit is wrong.
 pub(super) fn unknown(key: &str) -> String {
+    if let Some(refusal) = super::retired::refusal(key) {
+        return refusal;
+    }
     let stem = |key: &str| key.rsplit_once('_').map_or_else(|| key.to_owned(), |(stem, _)| stem.to_owned());
     let same = |number: &&Number| stem(number.key) == stem(key) || stem(number.key) == key;
     match NUMBERS.iter().find(same) {

@@ -82,7 +82,6 @@ fn flags_go_before_environment_before_file() {
         ("MOSO_NODE_NODE", "1"),
         ("MOSO_NODE_SHARDS", "8"),
         ("MOSO_NODE_CLUSTER", "12"),
-        ("MOSO_NODE_LISTEN_ANYWHERE", "true"),
         ("MOSO_NODE_DATA", "/env"),
         ("MOSO_NODE_CONFIG", "ignored"),
         ("MOSO_NODE", "a program"),
@@ -117,7 +116,7 @@ fn mistakes_name_key_value_range_and_unit() {
     assert!(mistake("colour = 1").starts_with("colour: unknown key; valid keys are cluster, data,"));
     assert_eq!(mistake("cluster = 5"), "cluster = 5: must be a string in quotes");
     assert!(mistake("cluster = \"a b\"").starts_with("cluster = \"a b\": must be 1 to 64 letters"));
-    assert_eq!(mistake("listen_anywhere = 1"), "listen_anywhere = 1: must be true or false");
+    assert_eq!(mistake("join = 1"), "join = 1: must be true or false");
     assert_eq!(mistake("replicas = 2"), "replicas = 2: must be 1, 3 or 5");
     assert_eq!(mistake("replicas = 3"), "replicas = 3: must be at most the number of members, 2");
     assert!(mistake("heartbeat_ticks = 20").contains("must be less than election_ticks, 20 (ticks)"));
@@ -127,6 +126,22 @@ fn mistakes_name_key_value_range_and_unit() {
     assert!(mistake("insecure = true\napi = \"0.0.0.0:1\"").contains("use certificates instead"));
     assert!(read(&GOOD.replacen("node = 2", "node = 2\napi = \"0.0.0.0:1\"", 1), &[], &[]).is_ok());
     assert!(mistake("api = \"host:1\"").starts_with("api = \"host:1\": must be an IP address and a port"));
+}
+
+#[test]
+fn files_that_releases_wrote_load_without_their_retired_keys() {
+    let plain = read(GOOD, &[], &[]).unwrap();
+    let printed = "listen_anywhere = false\nbootstrap_needs_all = false\ndisk_stuck_ms = 3000\nfeature_level_max = 10";
+    for keys in ["bootstrap_needs_all = true", "listen_anywhere = true", printed] {
+        assert_eq!(read(&format!("{keys}\n{GOOD}"), &[], &[]).unwrap(), plain, "{keys}");
+    }
+    // The chart turns its values into variables.
+    assert_eq!(read(GOOD, &[], &[("MOSO_NODE_BOOTSTRAP_NEEDS_ALL", "true")]).unwrap(), plain);
+
+    for chosen in ["feature_level_max = 10", &printed.replace("= 10", "= 1")] {
+        assert!(mistake(chosen).ends_with("feature level: remove this key"), "{chosen}");
+    }
+    assert!(read(GOOD, &[], &[("MOSO_NODE_FEATURE_LEVEL_MAX", "10")]).unwrap_err()[0].ends_with("remove this key"));
 }
 
 #[test]

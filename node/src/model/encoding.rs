@@ -1,5 +1,4 @@
-//! The encoding of calls between nodes: MessagePack with field names. A node ignores fields that it does not know, and
-//! a new field only needs `#[serde(default)]`.
+//! The encoding of calls between nodes: MessagePack with field names.
 
 use bytes::Bytes;
 use moso_proto::Code;

@@ -41,7 +41,7 @@ pub struct NodeHints {
     pub shards: Vec<ShardHint>,
     /// Usage in the shards led by the sender.
     pub usage: Option<Usage>,
-    /// The sender's own figures: [`Figures`] in JSON, so that versions can add fields. Absent in most reports.
+    /// The sender's own figures: [`Figures`] in JSON. Absent in most reports.
     pub node: Option<String>,
     /// The sender should lead nothing: it is stopping, or its disk is full or hangs.
     pub draining: bool,
@@ -49,7 +49,7 @@ pub struct NodeHints {
     pub system_ms: u64,
 }
 
-/// What a node reports of itself. Older nodes send and read only the view.
+/// What a node reports of itself.
 #[derive(Serialize)]
 pub struct Figures {
     #[serde(flatten)]

@@ -1,61 +1,15 @@
-//! The call by which a node asks another node's shard for leases.
+//! The call by which a node asks another node's shards for leases.
 
-use super::{compat, encoding};
+use super::encoding;
 use bytes::Bytes;
 use moso_proto::v1::Lease;
-use moso_proto::{Code, level};
 use moso_queue::Fault;
 use moso_queue::dispatch::choice::SHARDS_MAX;
 use moso_queue::dispatch::query::{Findings, LeaseQuery, Part};
 use prost::Message as _;
 
-/// The kinds of the call in the current and in the old encoding.
-pub mod call {
-    pub const LEASE: u8 = 15;
-    /// For several shards of one node, from [`FILLED_LEASES`](moso_proto::level::FILLED_LEASES) on.
-    pub const LEASES: u8 = 16;
-    pub const OLD_LEASE: u8 = crate::model::compat::kind::LEASE;
-}
-
-/// The kind of call and its body.
-pub fn encode_query(query: LeaseQuery, level: u32) -> (u8, Bytes) {
-    if level >= level::SCHEDULER {
-        (call::LEASE, encoding::encode(&query))
-    } else {
-        (call::OLD_LEASE, compat::lease::encode(query))
-    }
-}
-
-pub fn decode_query(kind: u8, body: &[u8]) -> Result<LeaseQuery, Fault> {
-    if kind == call::LEASE { encoding::decode(body) } else { compat::lease::decode(body) }
-}
-
-/// The reply is protobuf, because the leases go on to the worker in that form and their bodies need not be copied.
-#[derive(prost::Message)]
-struct Reply {
-    #[prost(message, repeated, tag = "2")]
-    leases: Vec<Lease>,
-    /// [`Findings::passed`] in the old encoding.
-    #[prost(bytes = "bytes", optional, tag = "100")]
-    passed: Option<Bytes>,
-    #[prost(bytes = "bytes", optional, tag = "101")]
-    findings: Option<Bytes>,
-}
-
-pub fn encode_reply(kind: u8, leases: Vec<Lease>, findings: &Findings) -> Bytes {
-    let passed = findings.passed.as_ref().filter(|_| kind == call::OLD_LEASE).map(compat::lease::pack);
-    Reply { leases, passed, findings: (kind == call::LEASE).then(|| encoding::encode(findings)) }.encode_to_vec().into()
-}
-
-pub fn decode_reply(body: Bytes) -> Result<(Vec<Lease>, Findings), Fault> {
-    let unreadable =
-        |error| Fault::new(Code::Internal, format!("cannot decode a lease reply from another node: {error}"));
-    let Reply { leases, passed, findings } = Reply::decode(body).map_err(unreadable)?;
-    // The leases are valid even if the findings cannot be read.
-    let old =
-        || Findings { passed: passed.and_then(|passed| compat::lease::unpack(&passed).ok()), ..Findings::default() };
-    Ok((leases, findings.and_then(|findings| encoding::decode(&findings).ok()).unwrap_or_else(old)))
-}
+/// The kind of the call. It is not in the table of calls, because it addresses several shards.
+pub const KIND: u8 = 16;
 
 /// What one shard answers.
 pub type Answer = Result<(Vec<Lease>, Findings), Fault>;
@@ -72,6 +26,7 @@ pub fn decode_parts(body: &[u8]) -> Result<(LeaseQuery, Vec<Part>), Fault> {
     Ok((query, parts))
 }
 
+/// The reply is protobuf, because the leases go on to the worker in that form and their bodies need not be copied.
 #[derive(prost::Message)]
 struct Answers {
     #[prost(message, repeated, tag = "1")]
@@ -127,17 +82,14 @@ mod tests {
     }
 
     #[test]
-    fn a_query_and_its_reply_survive_both_encodings() {
+    fn a_query_and_its_findings_survive_their_encodings() {
         let offer =
             WorkerOffer { body_types: ["a".into()].into(), counts: [("gpu".into(), 2)].into(), ..Default::default() };
         let query = LeaseQuery { worker: "host:1".into(), machine: "host".into(), offer, ..LeaseQuery::default() };
         let passed = Some(Passed { needs: Default::default(), rank: 5, floor: Some(4) });
         let (leases, findings) = (vec![Lease::default()], Findings { passed, ..Findings::default() });
-        for level in [level::SCHEDULER - 1, level::SCHEDULER] {
-            let (kind, body) = encode_query(query.clone(), level);
-            assert_eq!(decode_query(kind, &body).unwrap(), query);
-            let reply = decode_reply(encode_reply(kind, leases.clone(), &findings)).unwrap();
-            assert_eq!((&reply.0, &reply.1), (&leases, &findings));
-        }
+        assert_eq!(decode_parts(&encode_parts(&query, &[])).unwrap().0, query);
+        let answers = vec![Ok((leases, findings))];
+        assert_eq!(decode_answers(encode_answers(answers.clone())), Ok(answers));
     }
 }

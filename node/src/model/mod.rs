@@ -1,7 +1,6 @@
 //! Data that calls and hints carry.
 
 pub mod calls;
-pub mod compat;
 pub mod encoding;
 pub mod hint_frame;
 pub mod hints;

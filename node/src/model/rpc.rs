@@ -1,69 +1,46 @@
-//! What a call between nodes consists of: a request type, its reply type, and the formats in which they are sent.
+//! What a call between nodes consists of: a request type, its reply type, and their encodings.
 //! The calls themselves are listed in `shards/calls/table.rs`.
 
-use super::compat;
 use super::encoding::{self, unreadable};
 use bytes::Bytes;
-use moso_proto::level;
 use moso_queue::Fault;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Debug;
 
-/// Status of a reply whose body is a [`Fault`] in the old encoding.
-const OLD_FAULT: u8 = 1;
 /// Status of a reply whose body is a [`Fault`].
-const FAULT: u8 = 2;
+const FAULT: u8 = 1;
 
 /// A request to another node.
 pub trait Call: Debug + Sized + Send + Sync + 'static {
     type Reply: Debug + Send + 'static;
 
-    const FORMAT: Format<Self>;
-    /// The format below [`level::SCHEDULER`]. `None`: the call is newer, and must not be sent at those levels.
-    const OLD_FORMAT: Option<Format<Self>>;
-
-    /// The format that every node of a cluster at this feature level can read.
-    fn format_at(level: u32) -> Format<Self> {
-        Self::OLD_FORMAT.filter(|_| level < level::SCHEDULER).unwrap_or(Self::FORMAT)
-    }
-}
-
-/// One way to send a call. A reply always has the format of its request.
-pub struct Format<C: Call> {
     /// The kind of call in the frame.
-    pub kind: u8,
-    /// The first bytes of the body, which distinguish old calls of the same kind.
-    pub prefix: &'static [u8],
-    pub request: Codec<C>,
-    pub reply: Codec<C::Reply>,
-}
+    const KIND: u8;
+    const REQUEST: Codec<Self>;
+    const REPLY: Codec<Self::Reply>;
 
-impl<C: Call> Format<C> {
-    pub fn encode(&self, call: &C) -> Bytes {
-        let body = (self.request.encode)(call);
-        if self.prefix.is_empty() { body } else { [self.prefix, &body].concat().into() }
+    fn encode(&self) -> Bytes {
+        (Self::REQUEST.encode)(self)
     }
 
-    /// `None`: the frame holds a different call, or has a different format.
-    pub fn decode(&self, kind: u8, body: &Bytes) -> Option<Result<C, Fault>> {
-        let matches = kind == self.kind && body.starts_with(self.prefix);
-        matches.then(|| (self.request.decode)(body.slice(self.prefix.len()..)))
+    fn decode(body: Bytes) -> Result<Self, Fault> {
+        (Self::REQUEST.decode)(body)
     }
 
-    pub fn encode_reply(&self, reply: &C::Reply) -> Bytes {
-        (self.reply.encode)(reply)
+    fn encode_reply(reply: &Self::Reply) -> Bytes {
+        (Self::REPLY.encode)(reply)
     }
 
-    pub fn decode_reply(&self, body: Bytes) -> Result<C::Reply, Fault> {
-        (self.reply.decode)(body)
+    fn decode_reply(body: Bytes) -> Result<Self::Reply, Fault> {
+        (Self::REPLY.decode)(body)
     }
 }
 
 /// Converts between a value and the body of a frame.
 pub struct Codec<T> {
-    pub encode: fn(&T) -> Bytes,
-    pub decode: fn(Bytes) -> Result<T, Fault>,
+    encode: fn(&T) -> Bytes,
+    decode: fn(Bytes) -> Result<T, Fault>,
 }
 
 /// MessagePack with field names.
@@ -81,18 +58,13 @@ pub const fn raw<T: Clone + From<Bytes> + Into<Bytes>>() -> Codec<T> {
     Codec { encode: |value| value.clone().into(), decode: |body| Ok(body.into()) }
 }
 
-/// The status and body with which a call of this kind is refused.
-pub fn encode_fault(kind: u8, fault: &Fault) -> (u8, Bytes) {
-    if compat::kind::is_old(kind) {
-        (OLD_FAULT, compat::layout::encode(fault))
-    } else {
-        (FAULT, encoding::encode(fault))
-    }
+/// The status and body with which a call is refused.
+pub fn encode_fault(fault: &Fault) -> (u8, Bytes) {
+    (FAULT, encoding::encode(fault))
 }
 
-pub fn decode_fault(status: u8, body: &[u8]) -> Fault {
-    let decoded = if status == OLD_FAULT { compat::layout::decode(body) } else { encoding::decode(body) };
-    decoded.unwrap_or_else(|unreadable| unreadable)
+pub fn decode_fault(body: &[u8]) -> Fault {
+    encoding::decode(body).unwrap_or_else(|unreadable| unreadable)
 }
 
 /// For `#[serde(with)]`: stores the messages of the public API in a field as byte strings.

@@ -25,6 +25,7 @@ pub fn start_duties(tasks: &mut Supervisor, config: &Config, router: &Arc<Router
     tasks.restarting("downstream tasks", router, |router| upstream::follow(router, upstream::Kind::Outputs));
     tasks.restarting("reopened tasks", router, upstream::resume_reopened);
     tasks.restarting("notifications", router, messages::run);
+    tasks.restarting("migration", router, crate::cluster::migration::run);
     tasks.restarting("cleanup", router, move |router| workflows::clean_up(router, upload_life));
     tasks.restarting("expiry of finished jobs", router, crate::cluster::deletion::expiry::run);
     tasks.restarting("shard health", router, crate::cluster::outlook::run);

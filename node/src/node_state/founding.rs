@@ -13,14 +13,13 @@ const REFUSED: &str = "REFUSED";
 #[derive(Default)]
 pub struct Founding {
     joins: bool,
-    needs_all: bool,
     refusal: OnceLock<String>,
 }
 
 impl Founding {
     pub fn new(config: &crate::config::Config) -> Self {
         let refusal = std::fs::read_to_string(config.data.join(REFUSED)).map(OnceLock::from).unwrap_or_default();
-        Founding { joins: config.join, needs_all: config.bootstrap_needs_all, refusal }
+        Founding { joins: config.join, refusal }
     }
 
     /// Records that a member knows this node with another data directory.
@@ -42,14 +41,13 @@ impl Founding {
 }
 
 impl NodeState {
-    /// Checks that this node may create a cluster now.
+    /// Checks that this node may create a cluster now. A majority is not enough: the absent member may be the only one
+    /// that still has the real cluster.
     pub fn check_founding(&self, peers: &Peers) -> Result<(), String> {
         if let Some(refusal) = self.setup().founding.refusal().cloned().or_else(|| peers.lost_data()) {
             return Err(refusal);
         }
-        for (&node, report) in
-            self.hints().iter().filter(|_| self.setup().founding.needs_all && !self.setup().founding.joins)
-        {
+        for (&node, report) in self.hints().iter().filter(|_| !self.setup().founding.joins) {
             let knows = report.load().node_health().and_then(|health| health.knows_cluster);
             if !peers.is_connected(node) || knows != Some(false) {
                 return Err(format!("a new cluster cannot be created until node {node} confirms that it has no data"));
@@ -60,8 +58,8 @@ impl NodeState {
 
     /// Refuses callers while this node would overlook shards, or deny tasks that exist.
     pub fn check_joined(&self) -> Result<(), Fault> {
-        let Founding { joins, needs_all, refusal } = &self.setup().founding;
-        if refusal.get().is_some() || (*joins || *needs_all) && self.meta.load().version() == 0 {
+        let Founding { joins, refusal } = &self.setup().founding;
+        if refusal.get().is_some() || self.meta.load().version() == 0 {
             let reason = match refusal.get() {
                 Some(refusal) => refusal,
                 None if *joins => "try another node",

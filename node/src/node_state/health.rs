@@ -4,6 +4,7 @@ use super::outlook::Outlook;
 use arc_swap::{ArcSwap, Guard};
 use moso_base::supervisor::FailingTasks;
 use moso_proto::health::{DegradedShard, DiskShortage, DiskUsage};
+use moso_shard::pace::WriteTimes;
 use moso_store::disk::Disk;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,6 +26,7 @@ pub struct HealthState {
     pub lost_bodies: AtomicU32,
     pub config_fails: AtomicBool,
     pub starvation: super::starvation::Starvation,
+    pub write_times: Arc<Mutex<WriteTimes>>,
 }
 
 impl HealthState {
@@ -45,6 +47,7 @@ impl HealthState {
             damaged_bodies,
             config_fails,
             starvation,
+            write_times: Arc::default(),
         }
     }
 

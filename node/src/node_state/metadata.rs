@@ -7,9 +7,8 @@ use moso_queue::meta::MetaView;
 use moso_shard::objects::Objects;
 use moso_store::state::StateStore;
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -17,7 +16,6 @@ use tokio::sync::futures::Notified;
 pub struct Metadata {
     view: ArcSwap<MetaView>,
     changed: Notify,
-    known_since: OnceLock<Instant>,
     leader: AtomicU32,
     voters: ArcSwap<Vec<u32>>,
     quorum_nodes: ArcSwap<BTreeSet<u32>>,
@@ -42,9 +40,6 @@ impl Metadata {
 
     /// Replaces the objects, and wakes those who wait for a [change](Self::changed).
     pub fn publish(&self, view: MetaView) {
-        if view.version() > 0 {
-            self.known_since.get_or_init(Instant::now);
-        }
         self.view.store(Arc::new(view));
         self.changed.notify_waiters();
     }
@@ -52,11 +47,6 @@ impl Metadata {
     /// Call this before you load the objects, so that you miss no change.
     pub fn changed(&self) -> Notified<'_> {
         self.changed.notified()
-    }
-
-    /// How long this node has had the objects of a cluster.
-    pub fn known_for(&self) -> Duration {
-        self.known_since.get().map(Instant::elapsed).unwrap_or_default()
     }
 
     /// The node that leads the meta group, or 0 if that is unknown.

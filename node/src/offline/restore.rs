@@ -5,6 +5,7 @@ use crate::shards::bootstrap;
 use crate::shards::group::META_RECORD;
 use crate::shards::machine::{figures, load_machine};
 use moso_base::error::{Error, Result};
+use moso_migrate::MissingUploads;
 use moso_proto::backup::{Backup, BackupFile, BackupShard, LIST, LIST_BYTES_MAX};
 use moso_queue::machine::MetaRecord;
 use moso_queue::meta::{MetaMachine, MetaView};
@@ -26,6 +27,7 @@ pub struct Restored {
     pub shards: usize,
     pub live_jobs: u64,
     pub ended_jobs: u64,
+    pub missing: Option<MissingUploads>,
 }
 
 /// Creates the data folder of a node in a new cluster from the backup in `dir`: the states of its shards, with the new
@@ -49,7 +51,7 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
     check_room(config, &parts)?;
     DataFolder::fill(&config.data, &config.cluster, config.node, id, |data| {
         let shared = SharedRocks::new(&SharedOptions::default())?;
-        let (mut states, mut level) = (Vec::new(), 0);
+        let mut states = Vec::new();
         for part in &parts {
             let members = match usize::from(part.shard).checked_sub(1) {
                 None => bootstrap::initial_meta_members(config),
@@ -58,8 +60,7 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
             let from = dir.join(Backup::folder(part.shard));
             let to = moso_store::replica_dir(data, part.shard, bootstrap::peer_of(config.node));
             copy_files(&from, &to, part)?;
-            let state = RestoredState { from: &from, to: &to, shared: &shared, level };
-            level = state.take_over(config, part, &backup, &members)?;
+            RestoredState { from: &from, to: &to, shared: &shared }.take_over(config, part, &backup, &members)?;
             tracing::info!(shard = part.shard, index = part.index, live = part.live_jobs, "restored");
             states.push((part.shard, part.index, hard_state(part)));
         }
@@ -71,7 +72,18 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
         shards: parts.len(),
         live_jobs: parts.iter().map(|part| part.live_jobs).sum(),
         ended_jobs: parts.iter().map(|part| part.ended_jobs).sum(),
+        missing: missing_uploads(dir)?,
     })
+}
+
+/// The uploads that an undamaged backup names but does not contain.
+///
+/// # Errors
+/// If its meta group cannot be read.
+pub fn missing_uploads(dir: &Path) -> Result<Option<MissingUploads>> {
+    let shared = SharedRocks::new(&SharedOptions::default())?;
+    let store = StateStore::open_read_only(&dir.join(Backup::folder(0)), 0, &shared)?;
+    Ok(moso_migrate::missing_uploads(&MetaMachine::load(store.records()?.into_iter())?))
 }
 
 /// Reads the manifest of a backup.
@@ -211,8 +223,6 @@ struct RestoredState<'a> {
     from: &'a Path,
     to: &'a Path,
     shared: &'a SharedRocks,
-    /// The backup's feature level, which the meta group tells. That is restored first.
-    level: u64,
 }
 
 impl RestoredState<'_> {
@@ -220,16 +230,15 @@ impl RestoredState<'_> {
         Error::Backup { path: self.from.to_owned(), reason }
     }
 
-    /// Opens a state, compares it with the manifest, and replaces its members. Returns the backup's feature level.
-    fn take_over(&self, config: &Config, part: &BackupShard, backup: &Backup, members: &ConfState) -> Result<u64> {
-        let (shard, mut level) = (part.shard, self.level);
+    /// Opens a state, compares it with the manifest, and replaces its members.
+    fn take_over(&self, config: &Config, part: &BackupShard, backup: &Backup, members: &ConfState) -> Result<()> {
+        let shard = part.shard;
         let applied = check_state(&StateStore::open(self.to, shard, self.shared)?, part, self.from)?;
         BodyFiles::import(self.to, &files(part), shard, self.shared)?;
         let store = StateStore::open(self.to, shard, self.shared)?;
         let mut batch = store.writer();
         if shard == 0 {
             let mut machine = MetaMachine::load(store.records()?.into_iter())?;
-            level = machine.setting(&moso_proto::setting::FEATURE_LEVEL);
             let founding = MetaView::new(&machine)?.growth().founding;
             if config.shards != founding {
                 return Err(self.refuse(format!(
@@ -249,18 +258,17 @@ impl RestoredState<'_> {
                     None => batch.delete_record(&key),
                 }
             }
-        } else if level >= moso_proto::level::STEPS.into() {
-            // Below that level, some replicas may be of a version that skips no numbers.
+        } else {
             load_machine(shard, &store)?.mark_restored().iter().for_each(|row| batch.change_row(row));
             // The numbers to skip grow with the logarithm of the state's age. A shard that was never used has no time,
             // and counted from 1970, two restores would skip nearly the same.
             let record = store.meta(META_RECORD)?.and_then(|bytes| MetaRecord::decode(bytes).ok()).unwrap_or_default();
-            if record.now_ms == 0 && level >= moso_proto::level::BACKUPS.into() {
+            if record.now_ms == 0 {
                 batch.put_meta(META_RECORD, &MetaRecord { now_ms: backup.time_ms, ..record }.encode());
             }
         }
         store.commit(batch, applied, Some(members))?;
-        store.flush().map(|()| level)
+        store.flush()
     }
 }
 

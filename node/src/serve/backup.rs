@@ -5,11 +5,12 @@
 //! and users by numbers that are never reused, so the meta group then knows them all. If it came first, it could lack a
 //! new queue, and give the queue's number to another one after the restore.
 
+use crate::cluster::router::Router;
 use crate::node_state::request::{self, ConfirmedState};
 use crate::serve::api::caller::caller;
 use crate::serve::identity::Guard;
 use crate::serve::status::status;
-use crate::shards::local::{LocalShards, QUERY_TIMEOUT, in_time};
+use crate::shards::local::{QUERY_TIMEOUT, in_time};
 use crate::shards::machine::{Figures, figures};
 use crate::shards::snapshot::outgoing::{Content, Outgoing};
 use moso_base::clock::Clock;
@@ -41,7 +42,7 @@ type Parts = mpsc::Sender<Result<v1::BackupPart, Status>>;
 
 /// Makes backups of the shards led here.
 pub struct BackupSource {
-    pub local: Arc<LocalShards>,
+    pub router: Arc<Router>,
     pub data: PathBuf,
     /// RocksDB's memory and threads.
     pub shared: Arc<SharedRocks>,
@@ -81,6 +82,8 @@ impl BackupsApi {
     /// Begins a snapshot, whose parts arrive at the receiver.
     async fn begin(&self, shard: u32) -> Result<mpsc::Receiver<Result<v1::BackupPart, Status>>, Fault> {
         let shard = self.source.led_here(shard)?;
+        // Before each shard, because what moves later would be in neither its snapshot nor the meta group's.
+        moso_migrate::check_complete(&*self.source.router).await?;
         let permit = self.permits.clone().try_acquire_owned().map_err(|_| Fault {
             retry_after_ms: 2_000,
             ..Fault::new(
@@ -88,7 +91,7 @@ impl BackupsApi {
                 format!("this node is already creating {BACKUPS_MAX} backup snapshots, which is the limit"),
             )
         })?;
-        let disk = self.source.local.node_state.health.disk();
+        let disk = self.source.router.node_state.health.disk();
         if let Some(why) = disk.refusal().filter(|_| disk.ledger.room(moso_store::disk::Draw::Cleanup) == 0) {
             return Err(Fault::new(Code::WrongState, why));
         }
@@ -110,8 +113,8 @@ impl BackupsApi {
                 Ok(bytes) => tracing::info!(shard, bytes, took = ?start.elapsed(), "sent a snapshot for a backup"),
                 Err(fault) => {
                     tracing::warn!(shard, error = %fault.message, "cannot send a snapshot for a backup");
-                    let fault = source.local.node_state.retry_if_damaged(shard, fault);
-                    let status = status(fault, &source.local.node_state.meta.load());
+                    let fault = source.router.node_state.retry_if_damaged(shard, fault);
+                    let status = status(fault, &source.router.node_state.meta.load());
                     let _ = tokio::time::timeout(TAKEN_WITHIN, send.send(Err(status))).await;
                 }
             }
@@ -140,7 +143,7 @@ impl Backups for BackupsApi {
         };
         match begun {
             Ok(parts) => Ok(Response::new(ReceiverStream::new(parts))),
-            Err(fault) => Err(status(fault, &self.source.local.node_state.meta.load())),
+            Err(fault) => Err(status(fault, &self.source.router.node_state.meta.load())),
         }
     }
 }
@@ -148,7 +151,7 @@ impl Backups for BackupsApi {
 impl BackupSource {
     /// The shard's number, if this node leads it. Otherwise the fault names the leader.
     fn led_here(&self, shard: u32) -> Result<u16, Fault> {
-        let node_state = &self.local.node_state;
+        let node_state = &self.router.node_state;
         let missing = || Fault::new(Code::NotFound, format!("there is no shard {shard}"));
         let number = u16::try_from(shard).map_err(|_| missing())?;
         let leader = node_state.leader(number).ok_or_else(missing)?;
@@ -162,13 +165,14 @@ impl BackupSource {
     /// and a reactor writes its state before it serves a read.
     async fn confirmed(&self, shard: u16) -> Result<Arc<StateStore>, Fault> {
         if shard > 0 {
-            return crate::shards::query::on_reactor(&self.local, shard, |snapshot| snapshot.store.clone()).await;
+            return crate::shards::query::on_reactor(&self.router.local, shard, |snapshot| snapshot.store.clone())
+                .await;
         }
         let (send, answer) = oneshot::channel();
         let query = Box::new(move |snapshot: Option<ConfirmedState<'_, Objects>>| {
             let _ = send.send(snapshot.map(|ConfirmedState { machine, store, .. }| (machine.version(), store.clone())));
         });
-        self.local.meta_request(request::Request::Query(query))?;
+        self.router.local.meta_request(request::Request::Query(query))?;
         match in_time(answer, QUERY_TIMEOUT, 0).await? {
             Some((0, _)) => Err(Fault::new(Code::Unavailable, "the cluster has not been created yet")),
             Some((_, store)) => Ok(store),
@@ -180,14 +184,8 @@ impl BackupSource {
     async fn run(&self, shard: u16, store: Arc<StateStore>, directory: Directory, send: &Parts) -> Result<u64, Fault> {
         let (shared, time_ms) = (self.shared.clone(), self.clock.wall_ms());
         let source = Arc::downgrade(&store);
-        let streams = self.local.node_state.meta.load().level() >= moso_proto::level::BODY_TRANSFERS;
         let made = on_disk(move || {
-            let dir = &directory.dir;
-            let mut outgoing = if streams {
-                Outgoing::create(&store, dir, &shared)?
-            } else {
-                Outgoing::self_contained(&store, shard, dir, &shared)?
-            };
+            let mut outgoing = Outgoing::create(&store, &directory.dir, &shared)?;
             // Otherwise the replica could not be closed meanwhile.
             drop(store);
             // A checkpoint links files without reading them, so the backup's checksums would be those of damaged bytes.
@@ -195,7 +193,7 @@ impl BackupSource {
             Ok((directory, Arc::new(outgoing), figures))
         });
         let (_directory, outgoing, figures) = made.await.map_err(|fault| Fault {
-            message: format!("on node {}, {}", self.local.node_state.node, fault.message),
+            message: format!("on node {}, {}", self.router.node_state.node, fault.message),
             ..fault
         })?;
         let figures = figures.map_err(|error| self.unreadable(source.upgrade(), error))?;
@@ -215,7 +213,7 @@ impl BackupSource {
             return error.into_fault();
         }
         let (node, error) =
-            (self.local.node_state.node, source.iter().fold(error, |error, source| source.noted(error)));
+            (self.router.node_state.node, source.iter().fold(error, |error, source| source.noted(error)));
         Fault::new(Code::Internal, format!("on node {node}, {error}: see `moso doctor`"))
     }
 
@@ -223,8 +221,8 @@ impl BackupSource {
         let Figures { digest, live_jobs, tasks, ended_jobs, objects } = figures;
         let file = |(name, bytes): &(String, u64)| v1::BackupFile { name: name.clone(), bytes: *bytes };
         v1::BackupHead {
-            cluster: self.local.node_state.setup().cluster.clone(),
-            shards: self.local.node_state.shards.known().into(),
+            cluster: self.router.node_state.setup().cluster.clone(),
+            shards: self.router.node_state.shards.known().into(),
             index: checkpoint.applied.index,
             term: checkpoint.applied.term,
             digest,

@@ -5,12 +5,11 @@ use crate::cluster::router::Router;
 use crate::node_state::NodeState;
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::identity::Guard;
-use crate::shards::calls::{Keep, MetaQueryCall};
+use crate::shards::calls::Keep;
 use bytes::Bytes;
 use moso_queue::Fault;
-use moso_queue::meta::{MetaCommand, MetaView, Object};
 use moso_queue::records::blob::Blob;
-use moso_uploads::{Chunk, ChunkReply, ChunkRequest, Chunks, Host};
+use moso_uploads::{Chunks, Host};
 use std::sync::Arc;
 
 pub struct ThisNode {
@@ -28,16 +27,8 @@ impl ThisNode {
 
 #[moso_async_impl::async_impl]
 impl Host for ThisNode {
-    fn view(&self) -> Arc<MetaView> {
-        self.node_state().meta.load_full()
-    }
-
     fn now_ms(&self) -> u64 {
         self.node_state().clock.wall_ms()
-    }
-
-    async fn has_steps(&self) -> bool {
-        self.router.has_steps().await
     }
 
     async fn blob(&self, name: &str) -> Result<Option<Blob>, Fault> {
@@ -58,34 +49,5 @@ impl Host for ThisNode {
 
     async fn delete_blob(&self, blob: Blob) -> Result<(), Fault> {
         self.router.delete_blob(blob).await
-    }
-
-    async fn object(&self, kind: &str, name: &str) -> Result<Option<Object>, Fault> {
-        let found = self.router.meta_query(&MetaQueryCall::Get { kind: kind.into(), name: name.into() }).await?;
-        Ok(found.into_iter().find(|object| !object.json.is_empty()))
-    }
-
-    async fn change(&self, command: MetaCommand) -> Result<(), Fault> {
-        self.router.meta_command(command.encode().into()).await.map(drop)
-    }
-
-    fn number(&self) -> u32 {
-        self.node_state().node
-    }
-
-    fn voters(&self) -> Vec<u32> {
-        self.node_state().meta.voters().to_vec()
-    }
-
-    fn others(&self) -> Vec<u32> {
-        self.router.peers.others()
-    }
-
-    async fn send_chunk(&self, node: u32, chunk: &Chunk) -> Result<bool, Fault> {
-        self.router.send(node, 0, chunk).await
-    }
-
-    async fn fetch_chunk(&self, node: u32, request: &ChunkRequest) -> Result<ChunkReply, Fault> {
-        self.router.send(node, 0, request).await.map(|part| (part.size, part.bytes.into()))
     }
 }

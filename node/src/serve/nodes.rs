@@ -4,7 +4,7 @@ mod answers;
 
 use crate::cluster::hints;
 use crate::model::hint_frame::HintFrame;
-use crate::model::lease::{self, call};
+use crate::model::lease;
 use crate::model::rpc::{Call as _, encode_fault};
 use crate::net::peer::{ANSWER_OK, PeerHandler};
 use crate::node_state::rejections::Rejections;
@@ -16,11 +16,11 @@ use crate::shards::mailbox::{Mailbox, reactor_of};
 use crate::shards::snapshot::receiver::Receiver;
 use answers::Incoming;
 use bytes::Bytes;
+use moso_migrate::Migration;
 use moso_proto::v1::OutputRequest;
 use moso_queue::Fault;
 use moso_queue::records::command::is_submission;
 use moso_shard::wire;
-use moso_uploads::Sandboxes;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const COPY_BYTES_MAX: usize = 32 << 10;
 pub struct Calls {
     pub local: Arc<LocalShards>,
     pub receiver: Arc<Receiver>,
-    pub sandboxes: Arc<Sandboxes>,
+    pub migration: Arc<Migration>,
     pub sessions: Arc<Sessions>,
 }
 
@@ -77,7 +77,7 @@ impl PeerHandler for Handler {
         Box::pin(async move {
             match calls.answer(shard, kind, body).await {
                 Ok(body) => (ANSWER_OK, body),
-                Err(fault) => encode_fault(kind, &fault),
+                Err(fault) => encode_fault(&fault),
             }
         })
     }
@@ -85,9 +85,9 @@ impl PeerHandler for Handler {
     /// Like in a shard's inbox, waiting submissions must not keep out heartbeats and results of running jobs.
     fn calls_percent(&self, kind: u8, body: &Bytes) -> usize {
         match kind {
-            _ if calls::is_proposal(kind) && is_submission(body) => 50,
-            call::LEASES | call::LEASE | call::OLD_LEASE => 70,
-            _ if calls::is_read_or_write(kind) || kind == OutputRequest::FORMAT.kind => 85,
+            calls::Propose::KIND if is_submission(body) => 50,
+            lease::KIND => 70,
+            _ if calls::is_read_or_write(kind) || kind == OutputRequest::KIND => 85,
             _ => 100,
         }
     }
@@ -95,14 +95,13 @@ impl PeerHandler for Handler {
     /// One thread reads all replication, so it leaves the work of clients to the threads that would have done it here.
     /// Heartbeats stay, so that they do not queue behind a flood of clients.
     fn runtime_for(&self, kind: u8) -> Option<&Handle> {
-        let is_lease = matches!(kind, call::LEASES | call::LEASE | call::OLD_LEASE);
-        let is_command = calls::is_proposal(kind) || kind == calls::ProposeAll::FORMAT.kind;
-        (is_lease || is_command || calls::is_read_or_write(kind)).then_some(&self.api)
+        let is_work = matches!(kind, lease::KIND | calls::Propose::KIND | calls::ProposeAll::KIND);
+        (is_work || calls::is_read_or_write(kind)).then_some(&self.api)
     }
 
     fn hints(&self, from: u32, body: Bytes) {
         let node_state = &self.calls.local.node_state;
-        match HintFrame::decode(&body).map(HintFrame::upgraded) {
+        match HintFrame::decode(&body) {
             Some(HintFrame::Hints(told)) => hints::receive(node_state, from, *told),
             Some(HintFrame::Work(updates)) => hints::receive_updates(node_state, from, &updates),
             Some(HintFrame::Signals(signals)) => signals.iter().for_each(|signal| {
@@ -111,14 +110,6 @@ impl PeerHandler for Handler {
             Some(HintFrame::Rejected(rows)) => self.rejections.heard(from, rows),
             Some(HintFrame::Live(jobs)) => node_state.accounting.live().heard(from, jobs),
             Some(HintFrame::Waiting(requests)) => node_state.dispatch.offers().heard(from, requests),
-            Some(
-                HintFrame::OldHints(_)
-                | HintFrame::OldWork(_)
-                | HintFrame::OldTurns(_)
-                | HintFrame::OldPlaces(_)
-                | HintFrame::SpanlessHints(_)
-                | HintFrame::SpanlessWork(_),
-            ) => {}
             Some(HintFrame::Places(seen)) => node_state.dispatch.places().heard(from, seen, node_state.clock.mono_ms()),
             Some(HintFrame::Probed(name)) => node_state.dispatch.places().probed(name, node_state.clock.mono_ms()),
             None => metrics::counter!("moso_hints_malformed_total").increment(1),
@@ -133,12 +124,7 @@ impl PeerHandler for Handler {
 impl Calls {
     async fn answer(&self, shard: u16, kind: u8, body: Bytes) -> Result<Bytes, Fault> {
         match kind {
-            call::LEASE | call::OLD_LEASE => {
-                let (query, facts) = (lease::decode_query(kind, &body)?, self.local.node_state.facts());
-                let (leases, findings) = self.local.lease(shard, query, &facts, true).await?;
-                Ok(lease::encode_reply(kind, leases, &findings))
-            }
-            call::LEASES => {
+            lease::KIND => {
                 let ((query, parts), facts) = (lease::decode_parts(&body)?, self.local.node_state.facts());
                 let asked =
                     parts.into_iter().map(|part| self.local.lease(part.shard, part.into_query(&query), &facts, true));
@@ -149,7 +135,7 @@ impl Calls {
                     answers.map(|answer| answer.unwrap_or_else(|| Err(Fault::not_leader(0)))).collect(),
                 ))
             }
-            _ => calls::decode(kind, &body, Incoming { node: self, shard })?.await,
+            _ => calls::decode(kind, body, Incoming { node: self, shard })?.await,
         }
     }
 }

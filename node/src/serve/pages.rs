@@ -20,7 +20,7 @@ use moso_proto::Code;
 use moso_proto::exclusion;
 use moso_queue::Fault;
 use moso_queue::dispatch::usage::Usage;
-use moso_queue::meta::stopping::{self, Views};
+use moso_queue::meta::stopping;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -116,22 +116,22 @@ pub fn refusal(fault: &Fault) -> Response {
 
 async fn ready(State(state): State<HttpState>, uri: axum::http::Uri) -> Response {
     let mut ready = state.info.ready();
-    // This is a query and not a path, so that a probe also works with older versions.
     if ready.is_ok() && uri.query() == Some("replicas=current") {
-        ready = judge(&state.info, |views, node| views.check_current(node)).await;
+        ready = judge(&state.info, stopping::check_current).await;
     }
     verdict(ready, "ready\n")
 }
 
 async fn safe_to_stop(State(state): State<HttpState>) -> Response {
-    verdict(judge(&state.info, |views, node| views.check_stop(node)).await, "safe to stop\n")
+    verdict(judge(&state.info, stopping::check_stop).await, "safe to stop\n")
 }
 
-async fn judge(info: &ClusterInfo, check: fn(Views<'_>, u32) -> Result<(), String>) -> Result<(), String> {
-    let (earlier, node) = (&info.status(), info.node_state.node);
-    // Leaders report every half second, so one view could still show a replica that has just failed.
-    tokio::time::sleep(stopping::INTERVAL).await;
-    check(Views { earlier, now: &info.status() }, node)
+async fn judge(
+    info: &ClusterInfo,
+    check: fn(&moso_proto::health::Status, u32) -> Result<(), String>,
+) -> Result<(), String> {
+    tokio::time::sleep(stopping::DELAY).await;
+    check(&info.status(), info.node_state.node)
 }
 
 fn verdict(checked: Result<(), String>, success: &'static str) -> Response {

@@ -25,7 +25,7 @@ use moso_queue::Command;
 use moso_queue::leader::duties::Facts;
 use moso_queue::leader::feeding::{self, InputQuery, InputReply};
 use moso_queue::leader::rights::Principal;
-use moso_queue::meta::Object;
+use moso_queue::meta::{MetaCommand, MetaView, Object};
 use moso_queue::records::command::{JobResult, Reply, ResultStatus, Update};
 use moso_queue::records::job::Used;
 use moso_queue::records::near::Transfer;
@@ -98,6 +98,14 @@ fn undelivered(machine: &Machine, now_ms: u64) -> Vec<Undelivered> {
 
 #[moso_async_impl::async_impl]
 impl Node for ThisNode {
+    fn number(&self) -> u32 {
+        self.node_state().node
+    }
+
+    fn view(&self) -> Arc<MetaView> {
+        self.node_state().meta.load_full()
+    }
+
     fn asks_callers(&self) -> bool {
         self.guard.asks()
     }
@@ -349,6 +357,14 @@ impl Node for ThisNode {
         let counters = &self.node_state().counters;
         Counters::add(if accepted { &counters.accepted } else { &counters.refused }, 1);
         Ok(accepted)
+    }
+
+    async fn object(&self, kind: &str, name: &str) -> Result<Option<Object>, Fault> {
+        self.router.object(kind, name).await
+    }
+
+    async fn change(&self, command: MetaCommand) -> Result<(), Fault> {
+        self.router.meta_command(command.encode().into()).await.map(drop)
     }
 
     async fn objects(&self, kind: &str) -> Result<Vec<Object>, Fault> {

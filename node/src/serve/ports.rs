@@ -199,7 +199,7 @@ fn panda_and_uploads(
         Arc::new(ThisNode { router: router.clone(), dispatcher: dispatcher.clone(), jobs, guard: guard.clone() });
     let uploads = Arc::new(Uploads::new(node.clone(), sandboxes.clone(), Duration::from_secs(config.panda_upload_s)));
     let service = PandaService::new(node, uploads.clone(), Duration::from_secs(config.panda_body_s), rucio);
-    (Arc::new(service.with_wrappers(&config.panda_wrappers)), uploads)
+    (Arc::new(service.with_wrappers(&config.panda_wrappers).with_foreign(&moso_panda_old::OldTasks)), uploads)
 }
 
 async fn serve_panda(incoming: Incoming, service: Arc<PandaService>, stopping: watch::Receiver<bool>) {

@@ -294,9 +294,7 @@ impl<K: Kind> Group<K> {
         if view.version() == 0 || !self.replica().leads() {
             return;
         }
-        let (mut wanted, outlook) = (K::members(self, &view, peers), node_state.health.outlook());
-        let is_damaged = |peer: &u64| outlook.health.damaged.contains(&(self.shard, node_of(*peer)));
-        wanted.damaged = wanted.voters.iter().copied().filter(is_damaged).collect();
+        let wanted = K::members(self, &view, peers);
         if self.core().serves() {
             self.publish_replication(&wanted, node_state, peers, now_ms);
         }

@@ -6,15 +6,18 @@
 //! fail because the disk is full are retried: see [`moso_store::disk`].
 
 use crate::net::runtime::Blocking;
+use crate::node_state::health::HealthState;
 use crate::shards::outbound::Outbound;
 use crossbeam::channel::{Receiver, Sender, bounded};
 use metrics::Histogram;
 use moso_base::clock::Clock;
 use moso_base::process::slowdown;
 use moso_shard::Append;
+use moso_shard::pace::WriteTimes;
 use moso_store::disk::Disk;
 use moso_store::log::{SegmentLog, ShardAppend};
 use parking_lot::Mutex;
+use std::io::Write;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::task::Waker;
@@ -64,6 +67,7 @@ struct Shared {
     persisted: Box<dyn Fn(u16, u64) -> Option<Waker> + Send + Sync>,
     clock: Clock,
     write_time: Histogram,
+    times: Arc<Mutex<WriteTimes>>,
     /// Locked from taking tasks until they are reported, which keeps them in order.
     tasks: Mutex<Receiver<Box<LogTask>>>,
     /// Bytes of entries in these tasks.
@@ -79,13 +83,14 @@ impl LogWriter {
         log: Arc<SegmentLog>,
         outbound: Outbound,
         persisted: impl Fn(u16, u64) -> Option<Waker> + Send + Sync + 'static,
-        disk: Arc<Disk>,
+        health: &HealthState,
         clock: Clock,
     ) -> std::io::Result<(Self, std::thread::JoinHandle<()>)> {
         let ((tasks, queued), (wake, woken)) = (bounded(QUEUE), bounded(1));
         let shared = Arc::new(Shared {
             log,
-            disk,
+            disk: health.disk().clone(),
+            times: health.write_times.clone(),
             outbound,
             persisted: Box::new(persisted),
             clock,
@@ -94,6 +99,7 @@ impl LogWriter {
             bytes: AtomicUsize::new(0),
             usual_us: AtomicU64::new(0),
         });
+        shared.try_disk();
         let writer = shared.clone();
         let thread = std::thread::Builder::new().name("log-writer".into()).spawn(move || {
             let _guard = moso_base::supervisor::EssentialThread("log writer");
@@ -158,6 +164,17 @@ impl LogWriter {
 }
 
 impl Shared {
+    /// Times one write, so that a node knows whether its disk is slow before it campaigns or is handed a leadership.
+    fn try_disk(&self) {
+        let path = self.disk.folder().join("write-test");
+        // If this fails, so will the log, which reports it.
+        let Ok(mut file) = std::fs::File::create(&path) else { return };
+        self.times.lock().begin(self.clock.mono_ms());
+        let _ = file.write_all(b"moso").and_then(|()| file.sync_data());
+        self.times.lock().end(self.clock.mono_ms());
+        let _ = std::fs::remove_file(path);
+    }
+
     /// Makes one write of the oldest tasks, and reports them. `false`: there are none.
     fn write_next(&self, queued: &Receiver<Box<LogTask>>, wake: &mut dyn FnMut(Waker)) -> bool {
         let (mut tasks, mut bytes) = (Vec::with_capacity(queued.len()), 0);
@@ -186,12 +203,16 @@ impl Shared {
     fn write(&self, tasks: &[LogTask]) {
         let start = self.clock.read();
         self.disk.pulse.begin(start.mono_ms);
+        if tasks.iter().any(|task| matches!(task, LogTask::Append { append, .. } if append.must_sync())) {
+            self.times.lock().begin(start.mono_ms);
+        }
         if let Err(error) = write(&self.log, tasks) {
             tracing::error!(%error, "cannot write the log; stopping the node because its data on disk may be incomplete");
             moso_store::presence::end_after(&error);
         }
         self.disk.pulse.end();
         let took_us = self.clock.mono_us() - start.mono_us;
+        self.times.lock().end(start.mono_ms + took_us / 1_000);
         self.write_time.record(took_us as f64 / 1e6);
         let usual = self.usual_us.load(Ordering::Relaxed);
         self.usual_us.store((usual * 15 + took_us / slowdown()) / 16, Ordering::Relaxed);

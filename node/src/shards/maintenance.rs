@@ -1,8 +1,9 @@
 //! Periodic work of a reactor besides Raft's own: flushing states, truncating the log, sending snapshots to followers,
-//! and returning leaderships to their preferred nodes.
+//! and moving leaderships.
 
 pub mod archive;
 pub mod compaction;
+mod leadership;
 mod retention;
 pub mod usage;
 
@@ -18,12 +19,12 @@ use moso_base::error::Error;
 use moso_proto::setting;
 use moso_proto::shards::node_of;
 use moso_queue::meta::MetaView;
-use moso_shard::Replica;
 use moso_shard::group::Progress;
 use moso_shard::jobs::Policy;
 use moso_shard::jobs::downtimes::Downtimes;
 use moso_shard::jobs::leases::ExpiryPolicy;
 use moso_shard::jobs::timeouts::TimeoutTable;
+use moso_shard::leadership::Leadership;
 use moso_store::SpaceReclaimer;
 use moso_store::disk::{Disk, Level};
 use moso_store::log::{OldEntries, SegmentLog};
@@ -36,13 +37,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 /// Interval for managing snapshots and reconciling members, ms. A leader whose shard is changing its replicas does that
 /// in every tick, because a move has about eight steps.
 const MAINTAIN_MS: u64 = 500;
-/// Interval at which a leader checks whether its preferred node could lead, ms.
-const BALANCE_MS: u64 = 5_000;
-/// Interval after the preferred node lagged too far behind, ms. Short, because under load it soon catches up for a
-/// moment.
-const BALANCE_RETRY_MS: u64 = 500;
-/// Interval at which the preferred node of a group without a leader campaigns, ms.
-const CAMPAIGN_MS: u64 = 500;
 /// Minimum bytes of log that justify a flush without first writing the latest changes.
 const FLUSH_WORTH_BYTES: u64 = 16 << 20;
 /// Interval for truncating the log between flushes, ms. Meanwhile other replicas catch up, and entries get old.
@@ -54,7 +48,6 @@ struct FlushTask {
     /// The flush includes this write.
     write: Option<StateWrite>,
     expiry: Option<archive::Expiry>,
-    meta: Arc<MetaView>,
 }
 
 /// Flushes states in the background, for the whole node.
@@ -78,7 +71,7 @@ impl Flusher {
             while let Ok(task) = inbox.recv() {
                 task.write.iter().for_each(StateWrite::attempt);
                 let flush = || {
-                    archive::trim(task.shard, &task.store, task.expiry.as_ref(), &task.meta)?;
+                    archive::trim(task.shard, &task.store, task.expiry.as_ref())?;
                     task.store.flush()?;
                     task.store.durable_applied()
                 };
@@ -118,8 +111,13 @@ struct GroupMaintenance {
     wants_flush: bool,
     truncate_at_ms: u64,
     maintain_at_ms: u64,
-    balance_at_ms: u64,
-    campaign_at_ms: u64,
+    leadership: Option<Leadership>,
+}
+
+impl GroupMaintenance {
+    fn new(now_ms: u64) -> Self {
+        GroupMaintenance { flushed_ms: now_ms, ..GroupMaintenance::default() }
+    }
 }
 
 pub struct Maintenance {
@@ -153,14 +151,17 @@ impl Maintenance {
         self.groups.remove(&shard);
     }
 
+    /// Called every tick for each group, also while the node stops. `yields`: other nodes should lead instead.
+    pub fn steer<K: Kind>(&mut self, group: &mut Group<K>, node_state: &NodeState, yields: bool, now_ms: u64) {
+        let entry = self.groups.entry(group.shard).or_insert_with(|| GroupMaintenance::new(now_ms));
+        let timers = entry.leadership.get_or_insert_with(|| Leadership::new(group.replica(), now_ms));
+        leadership::tick(timers, group, &self.peers, node_state, yields, now_ms);
+    }
+
     /// Called every tick for each group.
     pub fn tick<K: Kind>(&mut self, group: &mut Group<K>, node_state: &NodeState, now_ms: u64) -> Result<(), Error> {
         let shard = group.shard;
-        let entry = self.groups.entry(shard).or_insert_with(|| GroupMaintenance {
-            flushed_ms: now_ms,
-            balance_at_ms: now_ms + BALANCE_MS,
-            ..GroupMaintenance::default()
-        });
+        let entry = self.groups.entry(shard).or_insert_with(|| GroupMaintenance::new(now_ms));
         let budget = Budget::new(self.keep_bytes, node_state.setup().reactors);
         let position = entry.retention.count(group.raft.unflushed_bytes(), &self.flusher.applied_bytes);
         let is_truncation_due = now_ms >= entry.truncate_at_ms;
@@ -182,7 +183,6 @@ impl Maintenance {
                 store: group.store().clone(),
                 write: group.write_in_progress(),
                 expiry: K::expiry(group, node_state),
-                meta: node_state.meta.load_full(),
             };
             if self.flusher.tasks.try_send(task).is_ok() {
                 (entry.flushing, entry.flushed_ms, entry.wants_flush) = (true, now_ms, false);
@@ -193,18 +193,6 @@ impl Maintenance {
         if now_ms >= entry.maintain_at_ms || is_moving(group.replica(), &node_state.meta) {
             entry.maintain_at_ms = now_ms + MAINTAIN_MS;
             moves::step(group, &self.sender, &self.peers, node_state, now_ms)?;
-        }
-        if now_ms >= entry.balance_at_ms {
-            let done = balance(&self.peers, group, node_state);
-            entry.balance_at_ms = now_ms + if done { BALANCE_MS } else { BALANCE_RETRY_MS };
-        }
-        if K::preferred(group, node_state) == Some(node_state.node)
-            && !node_state.is_draining(node_state.node)
-            && !group.store().is_damaged()
-            && now_ms >= entry.campaign_at_ms
-            && campaign(&self.peers, group.replica(), node_state.node)
-        {
-            entry.campaign_at_ms = now_ms + CAMPAIGN_MS;
         }
         if group.store().is_damaged() || entry.durable > group.replica().applied_index() {
             // The state that was flushed is lost, or has been replaced.
@@ -257,58 +245,6 @@ impl Maintenance {
     }
 }
 
-/// Lets the preferred node of a group without a leader campaign as soon as it reaches a majority. A starting cluster
-/// thus gets its leaders on the right nodes long before election timeouts expire. The timeouts of the others keep
-/// running. Returns whether a majority was reachable.
-fn campaign(peers: &crate::net::peer::Peers, replica: &mut Replica, own: u32) -> bool {
-    if replica.leader().is_some() {
-        return false;
-    }
-    let voters = replica.conf_state().voters;
-    let up = voters.iter().filter(|&&peer| node_of(peer) == own || peers.is_connected(node_of(peer))).count();
-    let due = up > voters.len() / 2;
-    if due {
-        // Refused while entries are being written to disk. A later tick tries again.
-        let _ = replica.campaign();
-    }
-    due
-}
-
-/// Transfers the leadership to the group's preferred node once it is up and has the log. Returns `false` if it
-/// currently lags too far behind.
-fn balance<K: Kind>(peers: &crate::net::peer::Peers, group: &mut Group<K>, node_state: &NodeState) -> bool {
-    let Some(preferred) = K::preferred(group, node_state).filter(|_| K::RETURNS) else { return true };
-    let able = peers.is_up(preferred) && node_state.may_lead(preferred, group.shard);
-    if preferred == node_state.node || !group.core().serves() || !able {
-        return true;
-    }
-    let replica = group.replica();
-    let peer = replica.progress().into_iter().find(|p| node_of(p.peer) == preferred);
-    peer.is_none_or(|peer| replica.transfer_leader(peer.peer).is_ok())
-}
-
-/// Transfers the leadership to the replica that lags least, if one is close enough and not about to stop. Called when
-/// the node stops, the replica is damaged, or its disk is full or hangs. If the disk has hung for long and no replica took over, the
-/// leader steps down.
-pub fn give_away(replica: &mut Replica, node_state: &NodeState, now_ms: u64) {
-    if node_state.health.disk().must_not_lead(now_ms) && replica.step_down() {
-        tracing::error!(
-            shard = replica.shard(),
-            "the disk is not responding: this node is stepping down as the shard's leader"
-        );
-        return;
-    }
-    if replica.serving_term().is_none() || replica.is_transferring() {
-        return;
-    }
-    let voters = replica.conf_state().voters;
-    let able = |peer| voters.contains(&peer) && node_state.may_lead(node_of(peer), replica.shard());
-    let others = replica.progress().into_iter().filter(|p| p.peer != replica.peer() && p.active && able(p.peer));
-    if let Some(best) = others.min_by_key(|p| p.lag) {
-        let _ = replica.transfer_leader(best.peer);
-    }
-}
-
 /// The operator's timing settings.
 pub fn policy(meta: &MetaView) -> Policy {
     Policy {
@@ -318,6 +254,5 @@ pub fn policy(meta: &MetaView) -> Policy {
         },
         timeouts: Arc::new(TimeoutTable::new(meta.timeouts(), |name| meta.queue(name).map(|q| q.id))),
         downtimes: Arc::new(Downtimes::of(meta)),
-        level: meta.level(),
     }
 }

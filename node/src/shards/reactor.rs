@@ -202,9 +202,7 @@ impl Reactor {
                 if yields || group.replica().leader().is_none() {
                     self.clock.note_work(now);
                 }
-                if yields || group.store().is_damaged() {
-                    crate::shards::maintenance::give_away(group.replica(), &self.node_state, now);
-                }
+                self.maintenance.steer(group, &self.node_state, yields, now);
                 if !draining {
                     self.maintenance.tick(group, &self.node_state, now)?;
                 }

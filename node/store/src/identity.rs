@@ -15,10 +15,14 @@ use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::sync::{Mutex, PoisonError};
 
-/// Version of the data folder's format. Others are refused.
-pub const FOLDER_FORMAT: u32 = 4;
+/// Version of the data folder's format. Later ones are refused.
+pub const FOLDER_FORMAT: u32 = 5;
+/// The format of moso 0.1 to 0.5, whose files have the same fields.
+const FOLDER_FORMAT_MIN: u32 = 4;
 
-const IDENTITY: &str = "IDENTITY";
+pub const IDENTITY: &str = "IDENTITY";
+/// The installer's permit to use an empty folder. It is removed when the folder gets its identity.
+pub const FIRST_START: &str = "FIRST_START";
 const SEEN: &str = "SEEN";
 const REPLICAS: &str = "REPLICAS";
 const KNOWN_SHARDS: &str = "KNOWN_SHARDS";
@@ -99,11 +103,12 @@ pub struct DataFolder {
 }
 
 impl DataFolder {
-    /// Opens a node's data folder. Creates it if it is missing or empty.
+    /// Opens a node's data folder. An empty one is assigned to the node.
     ///
     /// # Errors
-    /// `Folder` if it belongs to another node, or is in use, incomplete, damaged or not writable; `NewerFormat`.
+    /// `Folder` if it belongs to another node, or is missing, in use, incomplete, damaged or not writable; `NewerFormat`.
     pub fn open(path: &Path, cluster: &str, node: u32) -> Result<DataFolder> {
+        DataFolder::check_exists(path)?;
         let lock = lock(path)?;
         let identity = match DataFolder::examine(path, cluster, node)? {
             Some(identity) => identity,
@@ -113,11 +118,30 @@ impl DataFolder {
         Ok(DataFolder { path: path.to_owned(), identity, _lock: lock })
     }
 
-    /// Checks that a node could start on an existing folder, which may be in use. `None`: it is empty.
+    /// A node never creates its folder: after a typo, or without its disk, it would start a second cluster.
     ///
     /// # Errors
-    /// `Folder` if it belongs to another node, or is incomplete or damaged; `NewerFormat`.
+    /// `Folder` if the path does not lead to a directory.
+    pub fn check_exists(path: &Path) -> Result<()> {
+        let reason = match fs::metadata(path) {
+            Ok(found) if found.is_dir() => return Ok(()),
+            Ok(_) => "is not a directory: correct `data`".to_owned(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                "does not exist: mount its disk, or correct `data`. Only if this node is new, create the directory, owned by \
+                 the node's account"
+                    .to_owned()
+            }
+            Err(error) => format!("cannot be read: {error}"),
+        };
+        Err(refuse(path, reason))
+    }
+
+    /// Checks that a node could start on a folder, which may be in use. `None`: it is empty.
+    ///
+    /// # Errors
+    /// `Folder` if it belongs to another node, or is missing, incomplete or damaged; `NewerFormat`.
     pub fn examine(path: &Path, cluster: &str, node: u32) -> Result<Option<Identity>> {
+        DataFolder::check_exists(path)?;
         match read_sealed::<Identity>(path, IDENTITY)? {
             Some(identity) if identity.cluster == cluster && identity.node == node => {
                 check_log(path).map(|()| Some(identity))
@@ -180,6 +204,7 @@ impl DataFolder {
         store: StoreId,
         fill: impl FnOnce(&Path) -> Result<()>,
     ) -> Result<DataFolder> {
+        make_folder(path).map_err(|error| refuse(path, format!("cannot be created: {error}")))?;
         let lock = lock(path)?;
         if let Some(Identity { cluster, node, .. }) = read_sealed::<Identity>(path, IDENTITY)? {
             let reason = format!("belongs to node {node} of cluster {cluster:?}: choose an empty or new directory");
@@ -196,6 +221,19 @@ impl DataFolder {
         // Once there is an identity, this file no longer matters.
         let _ = fs::remove_file(path.join(RESTORING));
         Ok(DataFolder { path: path.to_owned(), identity, _lock: lock })
+    }
+
+    /// Whether an earlier version of moso was the last to run on this folder.
+    pub fn is_outdated(&self) -> bool {
+        self.identity.format < FOLDER_FORMAT
+    }
+
+    /// Keeps earlier versions from opening the folder. Call this before changing its logs or states.
+    pub fn upgrade(&mut self) -> Result<()> {
+        if self.is_outdated() {
+            self.identity = assign(&self.path, &self.identity.cluster, self.identity.node, self.identity.store)?;
+        }
+        Ok(())
     }
 
     pub fn path(&self) -> &Path {
@@ -324,6 +362,8 @@ fn refuse(path: &Path, reason: String) -> Error {
 fn assign(path: &Path, cluster: &str, node: u32, store: StoreId) -> Result<Identity> {
     let identity = Identity { format: FOLDER_FORMAT, cluster: cluster.to_owned(), node, store };
     write_sealed(path, IDENTITY, &identity)?;
+    // Beside an identity, it permits nothing.
+    let _ = fs::remove_file(path.join(FIRST_START));
     Ok(identity)
 }
 
@@ -348,9 +388,7 @@ fn make_private(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Locks a folder, after creating it if needed.
 fn lock(path: &Path) -> Result<File> {
-    make_folder(path).map_err(|error| refuse(path, format!("cannot be created: {error}")))?;
     let file = OpenOptions::new().create(true).truncate(false).write(true).open(path.join(LOCK));
     let file = file.map_err(|error| refuse(path, format!("is not writable: {error}")))?;
     match file.try_lock() {
@@ -371,8 +409,8 @@ fn check_log(path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Without an identity, a folder may only contain the node's configuration, and what a crash during its creation
-/// leaves.
+/// Without an identity, a folder may only contain the node's configuration, the installer's permit, and what a crash
+/// during its creation leaves.
 fn check_empty(path: &Path) -> Result<()> {
     if path.join(RESTORING).exists() {
         let reason = "a restore into it was interrupted: delete everything in it and restore again";
@@ -383,7 +421,7 @@ fn check_empty(path: &Path) -> Result<()> {
     for entry in fs::read_dir(path).map_err(unreadable)? {
         let name = entry.map_err(unreadable)?.file_name();
         let name = name.to_string_lossy();
-        if ![LOCK, "lost+found", &making].contains(&&*name) && !name.ends_with(".toml") {
+        if ![LOCK, FIRST_START, "lost+found", &making].contains(&&*name) && !name.ends_with(".toml") {
             let reason =
                 format!("contains {name:?} but no {IDENTITY}: it is not a data directory, or files are missing");
             return Err(refuse(path, reason));
@@ -428,10 +466,10 @@ pub(super) fn read_sealed<T: DeserializeOwned>(folder: &Path, name: &str) -> Res
             found: format,
             known: FOLDER_FORMAT,
         }),
-        Some(format) if format < FOLDER_FORMAT => Err(refuse(
+        Some(format) if format < FOLDER_FORMAT_MIN => Err(refuse(
             folder,
             format!(
-                "{name} has format {format}, but this version reads only {FOLDER_FORMAT}: start the version that \
+                "{name} has format {format}, but this version reads only {FOLDER_FORMAT_MIN} to {FOLDER_FORMAT}: start the version that \
                  wrote it, or choose an empty directory"
             ),
         )),

@@ -14,7 +14,7 @@
 //!   shards/S-P/  state of shard S in its replica P: a RocksDB      state.rs
 //!   shards/S-P.I/  the same, if it is a snapshot from another node up to entry I
 //!   shards/damaged-S-P/  the state of a damaged replica            damaged.rs
-//!   sandboxes/   files uploaded by PanDA's clients                 moso-panda
+//!   sandboxes/   uploads on their way into a shard                  moso-uploads
 //!   outgoing/    snapshots being sent, and states being made; deleted at each start
 //! ```
 //!

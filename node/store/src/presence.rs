@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// What has failed, in the error.
 const CHECKING: &str = "checking the data directory";
-/// The exit code after that error. The unit does not restart the node then, because it would make an empty folder.
+/// The exit code after that error. The unit does not restart the node then, because systemd would make an empty folder.
 const EXIT_GONE: i32 = 3;
 
 /// Ends the process after an error of the disk, without any further write.

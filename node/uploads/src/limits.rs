@@ -12,8 +12,6 @@ pub const JOB_UPLOADS_MAX: usize = 4;
 pub const WAITING_MAX: usize = 256;
 /// Maximum time that an upload waits for its turn. A build job gives up after 300 s, and `prun` after 600 s.
 pub const WAIT_TIME: Duration = Duration::from_secs(120);
-/// Maximum size of a file's chunk in one call between nodes.
-pub const CHUNK_BYTES: usize = 1 << 20;
 /// Minimum speed of an upload. A slower one is aborted, because it occupies one of few slots. See [`UPLOAD_GRACE`].
 pub const UPLOAD_BYTES_PER_S: u64 = 32 << 10;
 /// How far an upload may fall behind [`UPLOAD_BYTES_PER_S`].

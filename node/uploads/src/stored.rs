@@ -1,16 +1,12 @@
 //! Files that the cluster keeps, by name. They are blobs of the data shards.
 
-mod compat;
-
-pub use compat::{hash_of, is_expired};
-
 use crate::disk::{Incoming, Sandboxes, on_disk};
-use crate::host::{Chunks, Hash, Host};
+use crate::host::{Chunks, Host};
 use crate::limits::{JOB_UPLOADS_MAX, UPLOADS_MAX, WAITING_MAX};
 use crate::slots::Slots;
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use moso_proto::{Code, level};
+use moso_proto::Code;
 use moso_queue::Fault;
 use moso_queue::base::limits::NAME_BYTES_MAX;
 use moso_queue::records::blob::{Blob, CHUNK_BYTES};
@@ -38,13 +34,7 @@ pub struct StoredFile {
     pub task: u64,
     /// The hash of an upload, or what a name without content stands for.
     pub note: String,
-    place: Place,
-}
-
-#[derive(Clone, Debug)]
-enum Place {
-    Blob(Blob),
-    Legacy(Option<Hash>),
+    blob: Blob,
 }
 
 pub enum Content {
@@ -72,31 +62,31 @@ impl<'a> Naming<'a> {
 impl From<Blob> for StoredFile {
     fn from(blob: Blob) -> Self {
         let (name, user, note) = (blob.name.to_string(), blob.owner.to_string(), blob.note.to_string());
-        StoredFile {
-            name,
-            user,
-            bytes: blob.bytes,
-            expires_ms: blob.expires_ms,
-            task: blob.task,
-            note,
-            place: Place::Blob(blob),
-        }
+        StoredFile { name, user, bytes: blob.bytes, expires_ms: blob.expires_ms, task: blob.task, note, blob }
     }
 }
 
 impl StoredFile {
     /// The shards whose tasks may have been submitted with it.
     pub fn shards(&self) -> &[u16] {
-        match &self.place {
-            Place::Blob(blob) => &blob.shards,
-            Place::Legacy(_) => &[],
-        }
+        &self.blob.shards
     }
 
     /// Whether it was submitted with a workflow that may still need it.
     pub fn is_submitted(&self) -> bool {
-        matches!(&self.place, Place::Blob(blob) if !blob.shards.is_empty())
+        !self.blob.shards.is_empty()
     }
+}
+
+/// A new value for [`Blob::content`].
+pub fn new_content(now_ms: u64) -> [u8; 16] {
+    let mut content = rand::random::<[u8; 16]>();
+    content[..6].copy_from_slice(&now_ms.to_be_bytes()[2..]);
+    content
+}
+
+fn is_name(name: &str) -> bool {
+    (1..=NAME_BYTES_MAX).contains(&name.len())
 }
 
 fn unreadable(error: io::Error) -> Fault {
@@ -124,45 +114,22 @@ impl Uploads {
         self.life.as_millis() as u64
     }
 
-    pub fn has_blobs(&self) -> bool {
-        self.host.view().level() >= level::STEPS
-    }
-
     pub async fn stored(&self, name: &str) -> Result<Option<StoredFile>, Fault> {
-        if name.is_empty() || name.len() > NAME_BYTES_MAX {
+        if !is_name(name) {
             return Ok(None);
         }
-        if self.has_blobs()
-            && let Some(blob) = self.host.blob(name).await?
-        {
-            return Ok(Some(blob.into()));
-        }
-        self.stored_legacy(name).await
-    }
-
-    /// Whether there is a blob of this name. A legacy upload becomes one, so that a task can keep it.
-    pub async fn has_blob(&self, name: &str) -> Result<bool, Fault> {
-        let Some(file) = self.stored(name).await? else { return Ok(false) };
-        if matches!(file.place, Place::Legacy(_)) {
-            let blob = self.new_blob(&Naming::new(name, &file.user, &file.note), file.bytes);
-            self.host.put_blob(blob, self.open(file, 0, u64::MAX).await?, false).await?;
-        }
-        Ok(true)
+        Ok(self.host.blob(name).await?.map(StoredFile::from))
     }
 
     fn new_blob(&self, naming: &Naming<'_>, bytes: u64) -> Blob {
         let (name, owner, note) = (naming.name.into(), naming.user.into(), naming.note.into());
-        let (mut content, now_ms) = (rand::random::<[u8; 16]>(), self.host.now_ms());
-        content[..6].copy_from_slice(&now_ms.to_be_bytes()[2..]);
-        let expires_ms = now_ms + self.life_ms();
+        let now_ms = self.host.now_ms();
+        let (content, expires_ms) = (new_content(now_ms), now_ms + self.life_ms());
         Blob { name, owner, content, bytes, expires_ms, shards: Vec::new(), task: naming.task, note }
     }
 
     /// Adds or replaces a file. When this returns, a majority has it on disk.
     pub async fn store(&self, naming: Naming<'_>, content: Content) -> Result<StoredFile, Fault> {
-        if !self.host.has_steps().await {
-            return self.store_legacy(naming, content).await;
-        }
         let (bytes, chunks) = match content {
             Content::None => (0, stream::empty().boxed()),
             Content::File(file) => (file.bytes, chunks_of(file.open()?, file.bytes)),
@@ -177,29 +144,19 @@ impl Uploads {
     }
 
     /// Keeps a file for a further while, and until a task has ended. `None`: there is no such file.
-    pub async fn renew(&self, name: &str, who: &str, task: Option<u64>) -> Result<Option<StoredFile>, Fault> {
-        let life_ms = self.life_ms();
-        match self.stored(name).await?.map(|file| file.place) {
-            None => Ok(None),
-            Some(Place::Blob(_)) => Ok(self.host.keep_blob(name, life_ms / 2, task).await?.map(StoredFile::from)),
-            Some(Place::Legacy(_)) => self.renew_legacy(name, who, task).await,
+    pub async fn renew(&self, name: &str, task: Option<u64>) -> Result<Option<StoredFile>, Fault> {
+        if !is_name(name) {
+            return Ok(None);
         }
+        Ok(self.host.keep_blob(name, self.life_ms() / 2, task).await?.map(StoredFile::from))
     }
 
     pub async fn remove(&self, file: StoredFile) -> Result<(), Fault> {
-        if let Place::Blob(blob) = file.place {
-            self.host.delete_blob(blob).await?;
-        }
-        // A blob may hide a legacy upload of its name.
-        self.remove_legacy(file.name).await
+        self.host.delete_blob(file.blob).await
     }
 
     /// Reads at most `bytes` bytes of a file, from the offset `at`.
-    pub async fn open(&self, file: StoredFile, at: u64, bytes: u64) -> Result<Chunks, Fault> {
-        let blob = match file.place {
-            Place::Blob(blob) => blob,
-            Place::Legacy(hash) => return self.open_legacy(hash, at, bytes).await,
-        };
+    pub fn open(&self, StoredFile { blob, .. }: StoredFile, at: u64, bytes: u64) -> Chunks {
         let (size, end) = (CHUNK_BYTES as u64, at.saturating_add(bytes).min(blob.bytes));
         let (node, numbers) = (self.host.clone(), if at < end { at / size..end.div_ceil(size) } else { 0..0 });
         let read = move |n: u64| {
@@ -210,6 +167,6 @@ impl Uploads {
                 Ok(chunk.slice(within(at)..within(end)))
             }
         };
-        Ok(stream::iter(numbers).map(read).buffered(2).boxed())
+        stream::iter(numbers).map(read).buffered(2).boxed()
     }
 }

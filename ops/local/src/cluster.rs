@@ -160,7 +160,10 @@ impl LocalCluster {
         let is_new = known.is_none();
         let mut ports = Ports::default();
         let record = match known {
-            Some(record) => matching(record, &options, &folder)?,
+            Some(record) => {
+                record.check_data(&folder)?;
+                matching(record, &options, &folder)?
+            }
             None => new_record(&options, &mut ports)?,
         };
         if !is_new || options.port.is_some() {

@@ -118,6 +118,20 @@ impl Record {
             .map_err(|error| LocalError::Options(format!("{} is damaged: {error}", path.display())))
     }
 
+    /// Refuses a cluster without any of its data directories, which would start empty and issue its IDs again. While one
+    /// is left, its node refuses those that have lost theirs.
+    pub fn check_data(&self, folder: &Path) -> Result<(), LocalError> {
+        if self.members.iter().any(|member| node_folder(folder, member.node).exists()) {
+            return Ok(());
+        }
+        Err(LocalError::Options(format!(
+            "the cluster's data directories, such as {}, are missing: put them back, or delete {} to start a new, empty \
+             cluster",
+            node_folder(folder, 1).display(),
+            Self::path(folder).display()
+        )))
+    }
+
     /// Writes the record and each node's configuration. The configuration lists the other nodes at the addresses that
     /// `hooks` give.
     pub fn write(&self, folder: &Path, hooks: &dyn Hooks, credentials: Option<&Credentials>) -> Result<(), LocalError> {

@@ -34,7 +34,7 @@ impl Problem {
 /// The problems of nodes and shards.
 pub fn problems(status: &Status) -> Vec<Problem> {
     let cluster = &status.cluster;
-    let now_ms = now_ms(status);
+    let now_ms = status.time_ms;
     let mut found: Vec<_> = cluster.nodes.iter().flat_map(|node| of_node(node, &status.of(node.id), now_ms)).collect();
     let authority = status.health.iter().filter_map(|health| health.authority_end_ms).min();
     found.extend(authority.and_then(|end_ms| ending("The CA certificate", end_ms, now_ms, RENEW)));
@@ -57,7 +57,12 @@ pub fn problems(status: &Status) -> Vec<Problem> {
     if lost > 0 {
         found.push(Problem {
             text: format!("{lost} of {} shards have no leader: their jobs are blocked.", cluster.shards.len()),
-            advice: "Start the nodes that are down: a shard needs a majority of its replicas.".into(),
+            advice: match cluster.nodes.iter().all(|node| node.up) {
+                true => "All nodes are up, so an election should end within seconds. If this lasts, check the nodes' \
+                         disks, load and connections to each other."
+                    .into(),
+                false => "Start the nodes that are down: a shard needs a majority of its replicas.".into(),
+            },
             urgent: true,
         });
     }
@@ -77,10 +82,6 @@ fn of_links(status: &Status) -> Vec<Problem> {
             .then(|| Problem::urgent(format!("Node {node} cannot connect to {}.", names.join(", ")), advice))
     };
     up.iter().filter_map(of).collect()
-}
-
-pub fn now_ms(status: &Status) -> u64 {
-    status.time_ms.unwrap_or_else(text::now_ms)
 }
 
 fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
@@ -103,7 +104,7 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
         (
             node.up && health.damaged_bodies > 0,
             "has damaged job bodies, and has found no sound copy yet",
-            "Start the nodes that are down, and check this node's disk.",
+            "It fetches them from other replicas, so start any nodes that are down. Check this node's disk.",
         ),
         (
             node.up && health.config_fails,
@@ -137,6 +138,14 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
         let what =
             format!("has lost {} damaged job bodies, whose jobs fail if they have yet to run", health.lost_bodies);
         found.push(problem(&what, "Its log has their IDs. Check its disk.", false));
+    }
+    if node.up && health.is_disk_slow && !node.disk_stuck {
+        let what = format!("has a slow disk: a write takes {} ms or more", health.write_best_ms);
+        found.push(problem(
+            &what,
+            "Check whether the disk is failing, throttled or shared with other programs.",
+            false,
+        ));
     }
     if node.up && health.is_starved {
         found.push(problem(
@@ -174,7 +183,7 @@ pub fn left(end_ms: u64, now_ms: u64) -> String {
 
 /// How long a node's certificate lasts; empty if that is not known.
 pub fn certificate(status: &Status, node: &NodeView) -> String {
-    status.of(node.id).certificate_end_ms.map(|end_ms| left(end_ms, now_ms(status))).unwrap_or_default()
+    status.of(node.id).certificate_end_ms.map(|end_ms| left(end_ms, status.time_ms)).unwrap_or_default()
 }
 
 /// The state of a node's clock; empty if it is not known.
@@ -209,6 +218,20 @@ mod tests {
     }
 
     #[test]
+    fn only_nodes_that_are_down_are_to_be_started() {
+        let found = |up| {
+            let nodes = vec![NodeView { id: 1, up, ..NodeView::default() }];
+            let mut health = NodeHealth::default();
+            (health.node, health.is_disk_slow, health.write_best_ms) = (1, true, 700);
+            let cluster = Cluster { nodes, shards: vec![Default::default()], ..Cluster::default() };
+            problems(&Status::new(cluster, 0, vec![health]))
+        };
+        assert!(found(false)[1].advice.starts_with("Start the nodes that are down"));
+        assert_eq!(found(true)[0].text, "Node 1 has a slow disk: a write takes 700 ms or more.");
+        assert!(found(true)[1].advice.starts_with("All nodes are up"));
+    }
+
+    #[test]
     fn ends_and_clocks_name_their_node() {
         let nodes = (1..=4).map(|id| NodeView { id, up: true, ..NodeView::default() }).collect();
         let health = [(1, 131, 40), (2, 110, 0), (3, 99, -3_600_000)].map(|(node, day, off_ms)| {
@@ -224,6 +247,6 @@ mod tests {
             ("Node 3 has a clock that is 1h behind.", false),
         ];
         assert_eq!(found, wanted.map(|(text, urgent)| (text.to_owned(), urgent)));
-        assert_eq!(certificate(&status, &status.cluster.nodes[3]), "", "an older node");
+        assert_eq!(certificate(&status, &status.cluster.nodes[3]), "", "a node that has not reported");
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// Somewhat more than a node spends on counting.
 const PATIENCE: Duration = Duration::from_secs(7);
 
-/// The rest of a queue is worth showing even during an outage or an upgrade, so a failure only makes this incomplete.
+/// The rest of a queue is worth showing even during an outage, so a failure only makes this incomplete.
 pub async fn count(client: &Client, queue: &str) -> KindCounts {
     let incomplete = match tokio::time::timeout(PATIENCE, client.count_kinds(queue)).await {
         Ok(Ok(counts)) => return counts,

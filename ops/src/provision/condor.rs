@@ -58,9 +58,9 @@ impl Condor {
     }
 
     /// `condor_q` may list the jobs of all users. `Owner` would not do, because a remote scheduler may know the user by
-    /// another name. Batch jobs from older versions have no `MosoUid`.
+    /// another name.
     fn own(&self) -> String {
-        format!("JobBatchName == \"{}\" && (isUndefined(MosoUid) || MosoUid == {})", self.0.name, getuid())
+        format!("JobBatchName == \"{}\" && MosoUid == {}", self.0.name, getuid())
     }
 }
 
@@ -156,7 +156,7 @@ mod tests {
         let condor = Condor::new(Request::default()).unwrap();
         assert!(condor.submit().input.contains(&format!("\n+MosoUid = {}\n", getuid())));
         for line in [condor.list().line(), condor.cancel(&["1.0".into()])[0].line(), condor.cancel_all()] {
-            assert!(line.contains(&format!("MosoUid == {})", getuid())), "{line}");
+            assert!(line.contains(&format!("&& MosoUid == {}", getuid())), "{line}");
         }
     }
 

@@ -2,7 +2,7 @@
 
 use super::folder::Folder;
 use anyhow::{Context as _, Result};
-use moso_client::{Client, Code, Secret};
+use moso_client::{Client, Secret};
 use std::time::{Duration, Instant};
 
 /// The name of the token's file in the provisioner's directory.
@@ -28,15 +28,10 @@ impl WorkerToken {
     }
 
     pub async fn request(&self, client: &Client, queues: &[String]) -> moso_client::Result<Secret> {
-        if let Some(owner) = &self.owner {
-            match client.owner_worker_token(queues.to_vec(), owner, self.lifetime).await {
-                Err(error) if error.code() == Some(Code::WrongState) => tracing::warn!(
-                    "the workers take only the jobs of {owner}, but their token is not restricted: {error}"
-                ),
-                issued => return issued,
-            }
+        match &self.owner {
+            Some(owner) => client.owner_worker_token(queues.to_vec(), owner, self.lifetime).await,
+            None => client.worker_token(queues.to_vec(), self.lifetime).await,
         }
-        client.worker_token(queues.to_vec(), self.lifetime).await
     }
 
     pub async fn renew_if_due(&mut self, client: &Client, queues: &[String], folder: &Folder) -> Result<()> {

@@ -7,6 +7,7 @@ pub mod install;
 pub mod join;
 pub mod node_file;
 pub mod remote;
+pub mod upgrade;
 
 pub use files::{ETC, Service};
 pub use install::check_as_node;

@@ -21,7 +21,6 @@ pub fn founding(cluster: &str, own: &Member, listen: &str, founding: &Founding<'
     format!(
         "# The reference lists all keys, and `moso doctor` checks this file.\n\
          cluster = \"{cluster}\"\nnode = {}\ndata = \"{}\"\n{history}shards = {shards}\nreplicas = {replicas}\n\
-         bootstrap_needs_all = true\n\
          api = \"{}\"\npeer = \"{}\"\nhttp = \"{}\"\n\
          tls_ca = \"{ETC}/ca.pem\"\ntls_cert = \"{ETC}/node.pem\"\ntls_key = \"{ETC}/node.key\"\n\
          token_keys = \"{ETC}/token-keys.json\"\nsession_keys = \"{ETC}/session-keys.json\"\n{}",
@@ -42,6 +41,7 @@ fn member_table(Member { node, api, peer, http, zone }: &Member) -> String {
 /// The configuration file of a further node: that of another node, with all the keys that the operator has added.
 pub fn joining(other: &str, own: &Member, members: &[Member]) -> Result<String> {
     let mut table: toml::Table = other.parse()?;
+    moso_node::config::retired::migrate(&mut table);
     table.insert("node".into(), i64::from(own.node).into());
     table.insert("join".into(), true.into());
     table.insert("members".into(), toml::Value::try_from(members)?);

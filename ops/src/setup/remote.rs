@@ -2,7 +2,7 @@
 
 use super::files::{Files, Service};
 use super::folder::{Folder, STARTED};
-use super::host;
+use super::{host, upgrade};
 use anyhow::{Context, Result, bail};
 use serde::Serialize;
 use std::io::Write;
@@ -15,6 +15,8 @@ const DEPLOYED: &str = ".hosts";
 /// ssh's exit code for its own errors, and a shell's for a command that it does not find.
 const SSH_FAILED: i32 = 255;
 const NOT_FOUND: i32 = 127;
+/// The remote command's exit code if the host would start a node of an incompatible version.
+const INCOMPATIBLE: i32 = 90;
 /// Without these, ssh waits for ever for a host that hangs. The operator's own options come first, and so count.
 const SSH_OPTIONS: &str = "-o ConnectTimeout=20 -o ServerAliveInterval=10 -o ServerAliveCountMax=3";
 /// Time limit for a host, with room for typing a password.
@@ -67,9 +69,13 @@ pub fn send_all(ssh: &str, targets: &[Target], options: &[&str]) -> Result<()> {
 fn send(ssh: &str, Target { host, folder }: &Target, options: &[&str]) -> Result<()> {
     let files = Files::read(folder)?;
     let has_run = if folder.join(STARTED).exists() { " --has-run" } else { "" };
+    let starts_node = files.service == Service::Node && options.contains(&"--start");
+    let versions = upgrade::INCOMPATIBLE.map(|start| format!("moso?{start}*")).join("|");
+    let check = format!("case $(\"$m\" --version) in {versions}) exit {INCOMPATIBLE};; esac; ");
+    let check = if starts_node { &*check } else { "" };
     // sudo has a PATH of its own, which lacks /usr/local/bin on RHEL.
     let remote = format!(
-        "sh -c 'm=$(command -v moso) || exit {NOT_FOUND}; s=; [ \"$(id -u)\" = 0 ] || s=\"sudo -n\"; \
+        "sh -c 'm=$(command -v moso) || exit {NOT_FOUND}; {check}s=; [ \"$(id -u)\" = 0 ] || s=\"sudo -n\"; \
              exec $s \"$m\" cluster install - {}{has_run}'",
         options.join(" ")
     );
@@ -86,9 +92,14 @@ fn send(ssh: &str, Target { host, folder }: &Target, options: &[&str]) -> Result
         Some(NOT_FOUND) => {
             bail!("moso is not installed on the remote host, or `{ssh}` is not installed on this machine")
         }
+        Some(INCOMPATIBLE) => bail!(
+            "the host has moso 0.5 or earlier, which forms no cluster with {}: install the new package there. All nodes \
+             of the earlier version must be stopped before any of the new one starts",
+            env!("CARGO_PKG_VERSION")
+        ),
         _ => bail!("the installation failed; see the output above"),
     }
-    if files.service == Service::Node && options.contains(&"--start") {
+    if starts_node {
         moso_local::ca::private(&folder.join(STARTED), "")?;
     }
     let mut hosts = deployed(folder);

@@ -4,7 +4,6 @@ use super::rules;
 use crate::format::parse;
 use anyhow::{Context, Result, anyhow, bail};
 use moso_client::Client;
-use moso_proto::level;
 use moso_proto::object::share_rules::{ShareRule, ShareRules};
 use moso_proto::object::{Share, Subject, User, kind};
 use serde::Serialize;
@@ -50,11 +49,7 @@ pub struct Row {
 /// Creates or updates the shares in a file, unless this is a dry run.
 pub async fn import(client: &Client, file: &Path, dry_run: bool) -> Result<Vec<Row>> {
     let cannot = || format!("cannot read {}", file.display());
-    let mut rows = read(&moso_proto::text::read(file).with_context(cannot)?).with_context(cannot)?;
-    if client.cluster().await?.feature_level < level::PLACEMENT {
-        // Older nodes know no rules.
-        rows.iter_mut().for_each(|row| row.by_hand.extend(row.rule.take().as_ref().map(rules::conditions)));
-    }
+    let rows = read(&moso_proto::text::read(file).with_context(cannot)?).with_context(cannot)?;
     for row in rows.iter().filter(|_| !dry_run) {
         client.put_object(kind::SHARE, &row.share, &Share { target: row.target }, None).await?;
         for name in &row.takes {

@@ -283,7 +283,7 @@ pub struct Span<'a> {
 }
 
 impl JobPage {
-    /// All that is kept of an attempt. Below feature level 8, only the job's log tells of earlier ones.
+    /// All that is kept of an attempt. Of those that version 0.2 has stored, only the job's log tells.
     fn kept(&self, attempt: &Attempt) -> Option<&moso_proto::v1::Attempt> {
         self.job.attempts.iter().find(|kept| kept.number == attempt.number)
     }

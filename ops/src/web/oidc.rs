@@ -218,7 +218,7 @@ impl Provider {
         let document = self.document().await?;
         let mut added = Vec::new();
         if let (None, Some(cluster), Some(supported)) = (&self.scope, cluster, &document.scopes_supported) {
-            // Older nodes do not list their providers.
+            // A login need not wait for a cluster that is down.
             let providers = tokio::time::timeout(TIMEOUT, cluster.login_providers()).await.ok().and_then(Result::ok);
             added = claim_scopes(supported, providers.iter().flatten().find(|provider| provider.issuer == self.issuer));
         }

@@ -37,8 +37,7 @@ struct Row {
 }
 
 async fn accounts(visit: &Visit<'_>) -> Result<Accounts, PageError> {
-    let level = visit.cluster().await?.feature_level;
-    let all = Accounts::new(visit.objects(kind::USER).await?, visit.objects(kind::ACCOUNT).await?, level);
+    let all = Accounts::new(visit.objects(kind::USER).await?, visit.objects(kind::ACCOUNT).await?);
     Ok(all.with_quotas(visit.objects(kind::QUOTA).await?))
 }
 

@@ -1,9 +1,9 @@
 //! Nodes whose clocks are wrong for a while.
 
-use crate::common::{Cluster, eventually, failure, now_ms, refusal, report, result, retry, set_level};
+use crate::common::{Cluster, eventually, failure, now_ms, refusal, report, result, retry};
 use crate::common::{program, run, take_one, task, until};
+use moso_client::Submission;
 use moso_client::v1::{AgainRequest, EndedRequest, Outcome, Selector, TaskSpec};
-use moso_client::{Code, Submission};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
 use moso_needs::needs;
 use std::sync::Arc;
@@ -155,29 +155,6 @@ async fn a_clock_that_was_behind_hides_no_job_and_adds_no_run_time_under_libfake
     assert_eq!(moso(format!("kill --task {waiting}")).await.code, Some(0));
     let retried = moso(format!("retry {waiting}")).await;
     assert!(retried.stdout.contains("5 run again"), "{retried:?}");
-    cluster.nodes.stop().await.unwrap();
-}
-
-#[needs(faketime)]
-#[tokio::test]
-async fn an_upgrade_sets_back_a_time_that_was_left_ahead_under_libfaketime() {
-    let (clocks, nodes) = Clocks::with_nodes(1).await;
-    set_level(&nodes, 1, Some(7));
-    let mut cluster = start(nodes).await;
-    let first = Submission::new(task("Q")).array(1);
-    let accepted = cluster.client.submit(first.clone()).await.unwrap();
-    clocks.set(1, 10 * DAY_S);
-    let submit = async |cluster: &Cluster| cluster.client.submit(Submission::new(task("Q")).array(1)).await;
-    let (code, message) =
-        refusal(eventually("a refusal", async || Some(submit(&cluster).await).filter(Result::is_err)).await);
-    assert!(code == Code::SubmissionExpired && message.contains("The time on node 1 is 20"), "{message}");
-
-    clocks.set(1, 0);
-    cluster.upgrade(1).await;
-    let task = eventually("a submission", async || submit(&cluster).await.ok()).await.task_id;
-    assert!(cluster.task(task).await.created_ms <= now_ms() + 1_000);
-    // The repeat may be recognised or refused, but makes no second task.
-    assert!(cluster.client.submit(first).await.ok().is_none_or(|reply| reply.task_id == accepted.task_id));
     cluster.nodes.stop().await.unwrap();
 }
 

@@ -1,6 +1,6 @@
 //! A node that cannot run says why, and stops before it changes anything.
 
-use crate::common::{Cluster, Run, eventually, program, run};
+use crate::common::{Cluster, Run, eventually, http, program, run, until};
 use moso_local::ca::Authority;
 use moso_local::{LocalCluster, LocalOptions};
 use serde_json::json;
@@ -47,7 +47,8 @@ async fn a_second_node_does_not_disturb_the_first() {
     let mut second = config(&cluster.nodes, 1);
     start(&second, &[]).await.refused(&["in use"]);
     // The same ports with another folder.
-    second["data"] = cluster.nodes.folder().join("other").display().to_string().into();
+    let other = tempfile::tempdir().unwrap();
+    second["data"] = other.path().display().to_string().into();
     start(&second, &[]).await.refused(&["127.0.0.1:"]);
     // The folder of another node.
     cluster.nodes.stop_node(3).await.unwrap();
@@ -57,6 +58,32 @@ async fn a_second_node_does_not_disturb_the_first() {
     cluster.nodes.check().unwrap();
     cluster.queue("Q").await;
     cluster.submit_one(crate::common::task("Q")).await;
+}
+
+#[tokio::test]
+async fn a_missing_data_directory_is_not_created() {
+    let nodes = LocalCluster::prepare(LocalOptions { nodes: 1, ..LocalOptions::default() }).unwrap();
+    let mistyped = nodes.folder().join("ndoe-1");
+    for (flags, code) in [(&["--check-config"][..], 2), (&[], 1)] {
+        let run = start(&with(&config(&nodes, 1), &[("data", &mistyped)]), flags).await;
+        run.refused(&["ndoe-1: does not exist", "mount its disk", "create the directory"]);
+        assert_eq!((run.code, mistyped.exists()), (Some(code), false));
+    }
+}
+
+#[tokio::test]
+async fn a_new_cluster_waits_for_every_member() {
+    let mut nodes = LocalCluster::prepare(LocalOptions { shards: 1, ..LocalOptions::default() }).unwrap();
+    [1, 2].into_iter().for_each(|node| nodes.start_node(node).unwrap());
+    until("two nodes have elected a leader", async || {
+        nodes.view(1).await.is_some_and(|view| view.shards[0].leader > 0)
+    })
+    .await;
+    let http = nodes.http_addrs().remove(0);
+    until("they wait for the third", async || http::get(&http, "/readyz").await.body.contains("node 3 confirms")).await;
+    assert!(nodes.view(1).await.unwrap().nodes.is_empty(), "no cluster was created");
+    nodes.restart(3).await.unwrap();
+    assert_eq!(nodes.view(1).await.unwrap().feature_level, moso_proto::level::LEVEL);
 }
 
 fn secure_node() -> LocalCluster {

@@ -3,7 +3,6 @@
 use super::backup::moso;
 use crate::common::load::Load;
 use crate::common::{self, Cluster, DEADLINE, Program, http, program, result, run, task, until};
-use moso_client::proto::level;
 use moso_client::proto::view::NodeView;
 use moso_client::schedules::ScheduleSpec;
 use moso_client::v1::{AgainRequest, JobSpec, Outcome, Selector, TaskSpec};
@@ -51,7 +50,6 @@ async fn a_node_whose_disk_is_low_refuses_submissions_and_lets_jobs_end() {
     let mut cluster = Cluster::start_with(options.clone()).await;
     cluster.queue("Q").await;
     cluster.submit_one(task("Q")).await;
-    cluster.has_level(level::SCHEDULES).await;
     let declare = async |client: &Client, name: &str| {
         client.put_schedule(ScheduleSpec::new(name, "0 0 1 1 *"), Submission::new(task("Q")).job("x")).await
     };
@@ -132,7 +130,6 @@ async fn a_nearly_full_node_with_the_only_replica_can_be_drained() {
     let options = LocalOptions { nodes: 1, shards: 1, hooks: low.clone(), ..LocalOptions::default() };
     let mut cluster = Cluster::start_with(options).await;
     cluster.queue("Q").await;
-    cluster.has_level(level::SCHEDULER).await;
 
     let bodies: Vec<Vec<u8>> = (0..160_u32).map(|job| job.to_be_bytes().repeat(2_500)).collect();
     for batch in bodies.chunks(40) {
@@ -254,7 +251,6 @@ async fn a_returning_node_makes_room_for_a_snapshot_whose_first_sender_dies() {
         LocalOptions { shards: 1, data: Some(folder.path().to_owned()), env: env(&sizes), ..LocalOptions::default() };
     let mut cluster = Cluster::start_with(options).await;
     cluster.queue("Q").await;
-    cluster.has_level(level::LEVEL).await;
     for mib in 0..34 {
         if mib == 26 {
             until("node 3 has the jobs", async || cluster.metric(3, "moso_log_body_bytes").await > 25e6).await;

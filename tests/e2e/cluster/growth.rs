@@ -4,7 +4,6 @@ use super::backup::{moso, restored};
 use crate::common::load::Load;
 use crate::common::{Cluster, Program, eventually, program, refusal, run, task, until};
 use moso_client::proto::id::{ShardId, name_shard};
-use moso_client::proto::level;
 use moso_client::proto::object::kind;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{EndedRequest, Selector, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
@@ -50,12 +49,11 @@ async fn with_unique_key(cluster: &Cluster, key: usize) -> SubmitReply {
     cluster.client.submit(Submission::new(spec).job("x")).await.unwrap()
 }
 
-/// Submissions as released clients make them, tasks with keys, and tasks with unique keys.
+/// Submissions with their own IDs, tasks with keys, and tasks with unique keys.
 struct Known(Vec<(Submission, SubmitReply)>, Vec<u64>, Vec<u64>);
 
 impl Known {
     async fn make(cluster: &Cluster) -> Known {
-        cluster.has_level(level::TYPED_JOBS).await;
         let mut known = Known(Vec::new(), Vec::new(), Vec::new());
         for key in 0..8 {
             let submission = Submission::new(task(QUEUE)).job("x");

@@ -1,8 +1,7 @@
 //! Nodes join and leave, and replicas move, under load. Nothing acknowledged is lost, and every job ends exactly once.
 
 use crate::common::load::Load;
-use crate::common::{Cluster, ReservedPort, eventually, http, set_level, task, until};
-use moso_client::proto::level::LEVEL;
+use crate::common::{Cluster, ReservedPort, eventually, http, task, until};
 use moso_client::proto::object::{Node, Setting, ShardTable, kind};
 use moso_client::proto::shards::node_of;
 use moso_client::v1::AuditRequest;
@@ -219,15 +218,9 @@ async fn run_waiting(cluster: &Cluster, bodies: BTreeMap<u64, Vec<u8>>) {
     assert!(*leased.lock().unwrap() == bodies, "a leased body differs from the one submitted");
 }
 
-async fn level(cluster: &Cluster) -> u32 {
-    cluster.client.cluster().await.unwrap().feature_level
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
-    // `tests/upgrade` starts from a real release, with all of its features.
-    let old_level = std::env::var("MOSO_RELEASED_LEVEL").map_or(1, |level| level.parse().unwrap());
-    let mut cluster = Cluster::start_older(old_level).await;
+async fn all_nodes_are_restarted_one_by_one_and_no_request_fails() {
+    let mut cluster = Cluster::start().await;
     // With the default options.
     cluster.client = Client::connect(cluster.nodes.addrs()).await.unwrap();
     let load = Load::start(&cluster).await;
@@ -236,36 +229,13 @@ async fn all_nodes_are_upgraded_one_by_one_and_no_request_fails() {
     for node in 1..=3 {
         waiting.extend(leave_waiting(&cluster, node).await);
         load.progress(JOBS).await;
-        assert_eq!(level(&cluster).await, old_level, "node {node} does not know more yet");
-        cluster.upgrade(node).await;
+        assert!(cluster.nodes.stop_node(node).await.unwrap(), "node {node} did not stop cleanly");
+        cluster.nodes.restart(node).await.unwrap();
     }
-    until("the cluster raises its level", async || level(&cluster).await == LEVEL).await;
-    waiting.extend(leave_waiting(&cluster, 4).await);
     load.progress(JOBS).await;
-    if std::env::var_os("MOSO_RELEASED").is_some() {
-        // After another restart, the bodies of both versions have to come from disk.
-        for node in 1..=3 {
-            cluster.upgrade(node).await;
-            load.progress(JOBS).await;
-        }
-    }
     run_waiting(&cluster, waiting).await;
 
     let lowered = cluster.client.put_object(kind::SETTING, "feature_level", &Setting { value: 1 }, None).await;
-    assert!(lowered.unwrap_err().to_string().contains("feature level is raised automatically"));
-    assert!(cluster.nodes.stop_node(3).await.unwrap(), "node 3 did not stop cleanly");
-    set_level(&cluster.nodes, 3, Some(1));
-    cluster.nodes.start_node(3).unwrap();
-    let ended = eventually("the old version stops", async || cluster.nodes.take_ended(3).unwrap()).await;
-    assert!(!ended.success(), "{ended}");
-    let said = cluster.nodes.log_tail(3);
-    // A release with an older format stops earlier, at its state.
-    let reason = if std::env::var_os("MOSO_RELEASED").is_some() && old_level < moso_proto::level::BODIES_IN_LOG {
-        "this version reads up to"
-    } else {
-        "moso-node: the cluster uses features that this version does not support"
-    };
-    assert!(said.contains(reason), "{said}");
-    load.progress(JOBS).await;
+    assert!(lowered.unwrap_err().to_string().contains("feature level follows from the version"));
     load.finish(&mut cluster).await;
 }

@@ -92,11 +92,12 @@ async fn a_replica_without_a_readable_state_votes_until_it_can_be_rebuilt() {
 
 #[tokio::test]
 async fn two_nodes_with_empty_disks_serve_nobody() {
-    let (mut cluster, bodies, _) = prepared("BOOTSTRAP_NEEDS_ALL", "true").await;
+    let (mut cluster, bodies, _) = prepared("SCRUB_S", "0").await;
     cluster.nodes.stop().await.unwrap();
     let nodes = &mut cluster.nodes;
     for node in [2, 3] {
         fs::rename(nodes.data(node), nodes.data(node).with_extension("unmounted")).unwrap();
+        fs::create_dir(nodes.data(node)).unwrap();
         nodes.start_node(node).unwrap();
     }
     let http = nodes.http_addrs().remove(1);
@@ -185,7 +186,6 @@ async fn a_job_whose_lease_meets_a_damaged_body_keeps_its_only_attempt() {
     let env = vec![("MOSO_NODE_SCRUB_S".to_owned(), "0".to_owned())];
     let mut cluster = Cluster::start_with(LocalOptions { shards: 1, env, ..LocalOptions::default() }).await;
     cluster.queue("Q").await;
-    cluster.has_level(moso_proto::level::SCHEDULER).await;
     prefer_node_2(&cluster).await;
     let body = b"body".repeat(5_000);
     let once = TaskSpec { retry: Some(RetryPolicy { max_attempts: 1, ..RetryPolicy::default() }), ..task("Q") };
@@ -277,7 +277,6 @@ async fn a_corrupted_retained_segment_loses_no_body() {
 async fn a_job_fails_for_its_body_only_if_no_replica_has_a_sound_copy() {
     let mut cluster = Cluster::start_with(LocalOptions { shards: 1, ..LocalOptions::default() }).await;
     cluster.queue("Q").await;
-    cluster.has_level(moso_proto::level::BODY_TRANSFERS).await;
     let bodies = [b"lost", b"on 3", b"fine"].map(|word| word.repeat(2_500));
     let jobs = bodies.iter().map(|body| JobSpec { body: body.clone().into(), ..JobSpec::default() });
     let first = cluster.submit(task("Q"), jobs.collect()).await.first_job_id;

@@ -42,12 +42,69 @@ async fn a_cluster_s_folder_is_private_and_written_once() {
 
     moso(folder, "cluster add-host grid d --offline").await.refused(&["--zone"]);
     moso(folder, "cluster add-host grid a --zone x --offline").await.refused(&["is already registered as node 1"]);
+    // As 0.5 wrote it. The last node is the model for a new one.
+    let model = folder.join("grid/hosts/fd00::3/node.toml");
+    let text = std::fs::read_to_string(&model).unwrap();
+    std::fs::write(&model, format!("bootstrap_needs_all = true\n{text}")).unwrap();
     moso(folder, "cluster add-host grid a --zone x --offline --replace --output json").await.json();
+    assert!(!std::fs::read_to_string(folder.join("grid/hosts/a/node.toml")).unwrap().contains("bootstrap_needs_all"));
     let config = moso(folder, "node --config grid/hosts/a/node.toml --print-config").await;
     let config: toml::Table = config.stdout.parse().unwrap();
     let members = config["members"].as_array().unwrap();
     assert_eq!(members.iter().map(|member| member["node"].as_integer().unwrap()).collect::<Vec<_>>(), [2, 3, 4]);
     assert_eq!((config["node"].as_integer(), config["join"].as_bool()), (Some(4), Some(true)));
+}
+
+/// Answers as a node of 0.5 does, if the caller has a token. Its first line is its port.
+const NODE_OF_0_5: &str = r#"
+import http.server, ssl
+class Node(http.server.BaseHTTPRequestHandler):
+    def do_GET(self):
+        assert self.path == "/v1/cluster" and self.headers["Authorization"].startswith("Bearer ")
+        self.send_response(200)
+        self.end_headers()
+        self.wfile.write(b'{"nodes": [{"id": 1, "up": true, "version": "0.5.0"}]}')
+        self.connection.unwrap()
+tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+tls.load_cert_chain("node.pem", "node.key")
+server = http.server.HTTPServer(("127.0.0.1", 0), Node)
+server.socket = tls.wrap_socket(server.socket, server_side=True)
+print(server.server_port, flush=True)
+server.serve_forever()
+"#;
+
+#[needs(python)]
+#[tokio::test]
+async fn a_deployment_starts_nothing_beside_0_5_and_shows_the_steps() {
+    let folder = tempfile::tempdir().unwrap();
+    let (folder, host) = (folder.path(), folder.path().join("grid/hosts/127.0.0.1"));
+    moso(folder, "cluster init grid --hosts 127.0.0.1 --output json").await.json();
+    let mut node = Program::start(Command::new("python3").args(["-c", NODE_OF_0_5]).current_dir(&host));
+    let config = std::fs::read_to_string(host.join("node.toml")).unwrap();
+    std::fs::write(host.join("node.toml"), config.replace(":7402", &format!(":{}", node.line().await.trim()))).unwrap();
+    // The host is this directory. Its program is that of 0.5, and notes what it installs.
+    let scripts = [
+        ("shell", "PATH=$PWD:$PATH exec sh -c \"$2\""),
+        ("sudo", "shift; exec \"$@\""),
+        ("moso", "if [ $1 = --version ]; then echo moso 0.5.0; else cat >installed; fi"),
+    ];
+    for (name, script) in scripts {
+        std::fs::write(folder.join(name), format!("#!/bin/sh\n{script}\n")).unwrap();
+        std::fs::set_permissions(folder.join(name), std::fs::Permissions::from_mode(0o755)).unwrap();
+    }
+    let (deploy, installed) = ("cluster deploy grid --ssh ./shell", folder.join("installed"));
+    let steps = ["node 1 runs 0.5.0", "stop all nodes once", "systemctl stop moso-node", "moso cluster deploy grid"];
+    moso(folder, deploy).await.refused(&steps);
+    assert!(!installed.exists());
+    let copied = moso(folder, &format!("{deploy} --no-start")).await;
+    assert!(copied.code == Some(0) && steps.iter().all(|step| copied.stderr.contains(step)), "{copied:?}");
+    std::fs::remove_file(&installed).unwrap();
+
+    // The node has stopped, but its package was forgotten.
+    node.signal(nix::sys::signal::Signal::SIGKILL);
+    node.end().await;
+    moso(folder, deploy).await.refused(&["the host has moso 0.5 or earlier", "install the new package"]);
+    assert!(!installed.exists());
 }
 
 #[tokio::test]

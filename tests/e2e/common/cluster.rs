@@ -11,7 +11,6 @@ use moso_client::{Client, ClientOptions, Session, SessionOptions, Submission};
 use moso_local::{LocalCluster, LocalOptions};
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
-use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::Duration;
 
@@ -54,27 +53,6 @@ impl Cluster {
         cluster
     }
 
-    /// Starts nodes of an older version: they know features up to this level.
-    pub async fn start_older(level: u32) -> Self {
-        let env = vec![("MOSO_PRESENT".to_owned(), super::program("moso-node").display().to_string())];
-        let options = LocalOptions { binary: by_version(), env, ..LocalOptions::default() };
-        let mut nodes = LocalCluster::prepare(options).unwrap();
-        (1..=nodes.nodes()).for_each(|node| set_level(&nodes, node, Some(level)));
-        nodes.start_nodes().await.unwrap();
-        let cluster = Self::of(nodes).await;
-        // A real release is ready before it has its level.
-        cluster.has_level(level).await;
-        assert_eq!(cluster.client.cluster().await.unwrap().feature_level, level);
-        cluster
-    }
-
-    /// Stops a node cleanly, and starts it as the present version.
-    pub async fn upgrade(&mut self, node: u32) {
-        assert!(self.nodes.stop_node(node).await.unwrap(), "node {node} did not stop cleanly");
-        set_level(&self.nodes, node, None);
-        self.nodes.restart(node).await.unwrap();
-    }
-
     /// Connects to nodes that are running.
     pub async fn of(nodes: LocalCluster) -> Self {
         let options = ClientOptions {
@@ -85,14 +63,6 @@ impl Cluster {
         };
         let client = Client::connect_with(nodes.addrs(), nodes.client_options(options)).await.unwrap();
         Cluster { nodes, client, shard_choice: Mutex::new(StdRng::seed_from_u64(1)) }
-    }
-
-    /// Waits until every node knows that the cluster has this feature level.
-    pub async fn has_level(&self, level: u32) {
-        for node in 1..=self.nodes.nodes() {
-            let knows = async || self.nodes.view(node).await.is_some_and(|view| view.feature_level >= level);
-            super::until("the node has the feature level", knows).await;
-        }
     }
 
     pub async fn queue(&self, name: &str) {
@@ -217,20 +187,6 @@ impl Cluster {
         let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         value.and_then(|value| value.trim().parse().ok()).unwrap_or(0.0)
     }
-}
-
-/// If `MOSO_RELEASED` names the `moso-node` of a release: a program that runs it for nodes whose level is limited.
-fn by_version() -> Option<PathBuf> {
-    std::env::var_os("MOSO_RELEASED").map(|_| Path::new(env!("CARGO_MANIFEST_DIR")).join("node-by-version"))
-}
-
-/// Lets a node that does not run know features up to this level only, as an older version does. `None`: all.
-pub fn set_level(nodes: &LocalCluster, node: u32, level: Option<u32>) {
-    const KEY: &str = "feature_level_max";
-    let config = std::fs::read_to_string(nodes.config(node)).unwrap();
-    let others = config.lines().filter(|line| !line.starts_with(KEY)).map(str::to_owned);
-    let lines: Vec<String> = level.map(|level| format!("{KEY} = {level}")).into_iter().chain(others).collect();
-    std::fs::write(nodes.config(node), lines.join("\n")).unwrap();
 }
 
 impl Drop for Cluster {

@@ -7,7 +7,7 @@ pub mod load;
 mod program;
 pub mod tunnel;
 
-pub use cluster::{Cluster, set_level};
+pub use cluster::Cluster;
 pub use program::{Program, Run, checkout, installed, oidc_provider, program, run};
 
 use moso_client::v1::{

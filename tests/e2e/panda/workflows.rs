@@ -1,14 +1,13 @@
-//! A client's task is one task for every API, through failures, changes and an upgrade.
+//! A client's task is one task for every API, through failures and changes.
 
 use super::files::{acquired, update};
+use super::panda_cluster;
 use super::tasks::{call, shown, submit, task};
-use super::{QUEUE, knows_the_queue, panda_cluster, pilots};
 use crate::cluster::backup::moso;
 use crate::common::{Cluster, http, until};
-use moso_client::proto::level;
 use moso_client::proto::object::{User, kind};
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{FindRequest, Hold, Kill, Release, Selector};
+use moso_client::v1::{Hold, Kill, Release, Selector};
 use serde_json::{Map, Value, json};
 use std::collections::BTreeMap;
 
@@ -122,45 +121,6 @@ async fn commands_of_one_api_act_on_the_whole_task_of_the_other() {
     storage.run_some(&cluster, 2 + 1).await;
     both_say(&cluster, &id, "done").await;
     assert_eq!(storage.content("whole."), files);
-}
-
-#[tokio::test]
-async fn tasks_in_any_step_go_on_through_an_upgrade() {
-    let (mut cluster, mut storage, files) =
-        (Cluster::start_older(level::STEPS - 1).await, Storage::default(), inputs(20));
-    cluster.queue_with(QUEUE, pilots()).await;
-    knows_the_queue(&cluster).await;
-    upload_sources(&cluster).await;
-    // One task is left with its merging, one with half of its work, and one with its build.
-    let (mut ids, mut held) = (Vec::new(), Vec::new());
-    for (name, jobs) in [("merges", 3), ("works", 2), ("builds", 0)] {
-        ids.push(accepted(&cluster, &with_steps(name, &files)).await);
-        storage.run_some(&cluster, jobs).await;
-        held.push(acquired(&cluster.nodes.panda_addrs()[0]).await);
-    }
-    for node in 1..=3 {
-        cluster.upgrade(node).await;
-        knows_the_queue(&cluster).await;
-    }
-    until("the level rises", async || cluster.client.find_tasks(FindRequest::default()).await.is_ok()).await;
-    knows_the_queue(&cluster).await;
-    let address = &cluster.nodes.panda_addrs()[0];
-    assert_eq!(submit(address, &with_steps("works", &files)).await["data"], 3, "the name is still known");
-    ids.push(accepted(&cluster, &with_steps("new", &files)).await);
-    for job in &held {
-        storage.run(address, job).await;
-    }
-    storage.run_some(&cluster, 1 + 3 + 4).await;
-    for (name, id) in ["merges.", "works.", "builds.", "new."].into_iter().zip(&ids) {
-        until("the task is done", async || shown(address, id).await.0 == "done").await;
-        assert_eq!(storage.content(name), files, "{name}");
-    }
-    let listed =
-        http::get(address, "/api/v1/task/get_tasks_modified_since?since=2020-01-01%2000:00:00&dn=ann").await.json();
-    assert_eq!(listed["data"].as_object().unwrap().len(), ids.len());
-    for id in ids {
-        assert_eq!(listed["data"][(id.as_u64().unwrap() % 10_000_000).to_string()]["jediTaskID"], id);
-    }
 }
 
 /// The state of each input file.

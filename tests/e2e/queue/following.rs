@@ -168,11 +168,8 @@ async fn a_task_lists_its_live_jobs_first_and_misses_none_that_is_retried() {
     assert_eq!(shown, expected);
 
     let request = ListRequest { selector: Some(selector), limit: 2, cursor: String::new() };
-    let cursor = eventually("the feature level allows complete lists", async || {
-        let live = cluster.client.list_jobs_with_repeats(request.clone()).await.unwrap();
-        Some(live.cursor).filter(|cursor| cursor.starts_with("complete"))
-    })
-    .await;
+    let cursor = cluster.client.list_jobs_with_repeats(request.clone()).await.unwrap().cursor;
+    assert!(cursor.starts_with("complete"), "{cursor}");
     assert_eq!(moso(&cluster, "retry fit --json").await.json()["changed"], 1);
     let rest = cluster.client.list_jobs_with_repeats(ListRequest { cursor, ..request }).await.unwrap();
     assert_eq!(rest.jobs[0].job_id, id + 1);

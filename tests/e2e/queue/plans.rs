@@ -1,18 +1,15 @@
 //! Tasks that wait for others, and tasks that let a few jobs run first.
 
 use crate::common::{
-    Cluster, Run, counts, failure, program, refusal, refused, report, result, retry, run, take, takes_nothing, task,
-    until,
+    Cluster, Run, counts, failure, program, refused, report, result, retry, run, take, takes_nothing, task, until,
 };
 use crate::workers::worker;
 use moso_client::proto::id::shard_of_submission;
-use moso_client::proto::level;
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{AgainRequest, ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskSpec};
-use moso_client::{Client, ClientOptions, Code, Submission};
+use moso_client::{Code, Submission};
 use moso_needs::needs;
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 async fn moso(cluster: &Cluster, line: &[&str]) -> Run {
     let mut command = tokio::process::Command::new(program("moso"));
@@ -324,34 +321,6 @@ async fn new_files_of_a_folder_extend_their_task() {
         "{followed:?}"
     );
     moso(&cluster, &["task", "extend", &id, "--count", "1"]).await.refused(&["read input files"]);
-}
-
-#[tokio::test]
-async fn tasks_get_more_jobs_once_all_nodes_are_upgraded() {
-    let mut cluster = Cluster::start_older(level::PLANS).await;
-    cluster.queue("Q").await;
-    let old = cluster.submit_array(task("Q"), 2).await.task_id;
-    let hasty = ClientOptions { retry_budget: Duration::from_millis(100), ..ClientOptions::default() };
-    let client = Client::connect_with(cluster.nodes.addrs(), cluster.nodes.client_options(hasty)).await.unwrap();
-    let one_more = |task_id| ExtendRequest { task_id, jobs: 1, ..ExtendRequest::default() };
-    for node in 1..=3 {
-        until("the cluster says what is missing", async || {
-            client.extend(one_more(old)).await.unwrap_err().to_string().contains("upgrade all nodes")
-        })
-        .await;
-        cluster.upgrade(node).await;
-    }
-    cluster.has_level(level::LEVEL).await;
-    let (code, told) = refusal(cluster.client.extend(one_more(old)).await);
-    assert!(code == Code::TooLarge && told.contains("submit a new task"), "{told}");
-    let new = cluster.submit_array(task("Q"), 2).await.task_id;
-    assert_eq!(cluster.client.extend(one_more(new)).await.unwrap().first_job_id, new + 3);
-    let mut session = cluster.session("wn1").await;
-    let leases = take(&mut session, "Q", 5).await;
-    report(&mut session, leases.iter().map(|lease| result(lease, Outcome::Finished)).collect()).await;
-    for task in [old, new] {
-        assert_eq!(cluster.ended_task(task).await.state, "done");
-    }
 }
 
 /// What a user does with broken code, by the command alone.

@@ -31,7 +31,6 @@ fn queues(explanation: &Explanation) -> Vec<(&str, bool, &str)> {
 #[tokio::test]
 async fn a_job_runs_where_a_worker_has_room_first() {
     let cluster = cluster().await;
-    // The client repeats this until the cluster has reached its feature level.
     let several = cluster.submit_array(task("cern*, bnl"), 30).await;
     let (id, job) = (several.task_id, several.first_job_id);
     until("all nodes know the pool", async || {

@@ -46,7 +46,6 @@ async fn no_interface_shows_a_private_field_to_another_user() {
     assert_shown(&Box::pin(grpc::read(&scene, &owner)).await, FIELDS);
     let mut replies = Box::pin(grpc::read(&scene, &other)).await;
     replies.extend(Box::pin(grpc::change(&scene, &other)).await);
-    // Below feature level 10, a worker may read any file whose name it knows.
     assert_hidden(&replies, &scene.file);
     assert_shown(&grpc::use_file(&scene, &owner).await, &["file"]);
     replies.extend(grpc::use_file(&scene, &token(&scene.cluster, "eve", &[], &["submitter"])).await);

@@ -2,14 +2,12 @@
 
 use super::{own, secure, user};
 use crate::common::{failure, refusal, report, result, retry, take_one};
-use moso_client::proto::level;
 use moso_client::v1::{AgainRequest, JobResult, Outcome, Selector, TaskSpec, TraceContext};
 use moso_client::{Code, Submission};
 
 #[tokio::test]
 async fn a_unique_key_is_private_and_held_until_its_task_ends() {
     let cluster = secure().await;
-    cluster.has_level(level::TYPED_JOBS).await;
     cluster.queue("Q").await;
     let anna = user(&cluster, "anna", &[], &["submitter"]).await;
     let bob = user(&cluster, "bob", &[], &["submitter"]).await;

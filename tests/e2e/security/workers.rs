@@ -159,7 +159,7 @@ async fn a_worker_reads_a_file_only_for_a_leased_job_that_needs_it() {
     let (job, end) = jobs.recv().await.unwrap();
     let (_, other) = submit().await;
     let _second = jobs.recv().await.unwrap();
-    assert!(reads(&one).await && reads(&other).await, "released workers name no lease");
+    assert!(reads(&one).await && reads(&other).await, "a handler need not name its lease");
     assert!(job.with_lease(reads(&one)).await && !job.with_lease(reads(&other)).await);
 
     end.send(JobOutcome::finished()).unwrap();

@@ -6,7 +6,6 @@ use futures::future::try_join_all;
 use moso_client::{
     Code, Context, JobError, JobHandle, JobKind, JobState, OutputError, Queue, TraceContext, TypedWorker,
 };
-use moso_proto::level;
 use serde::{Deserialize, Serialize};
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -47,7 +46,6 @@ pub async fn output<K: JobKind>(job: &JobHandle<K>) -> Result<K::Output, OutputE
 
 pub async fn single_node() -> (Cluster, Queue) {
     let cluster = Cluster::single().await;
-    cluster.has_level(level::TYPED_JOBS).await;
     let queue = cluster.client.queue("jobs");
     (cluster, queue)
 }
@@ -99,7 +97,6 @@ async fn a_failed_bulk_call_returns_the_jobs_that_it_has_enqueued() {
 #[tokio::test]
 async fn a_user_controls_a_job_by_its_id_once_an_operator_has_created_the_queue() {
     let cluster = secure().await;
-    cluster.has_level(level::TYPED_JOBS).await;
     let queue = user(&cluster, "ann", &[], &["submitter", "worker:jobs"]).await.queue("jobs");
     let error = queue.enqueue(Ping).await.unwrap_err();
     assert!(error.to_string().contains("ask an operator"), "{error}");

@@ -1,11 +1,10 @@
 //! Finding, retrying and deleting typed jobs.
 
 use super::enqueue::{Echo, echo, output, single_node};
-use crate::common::{Cluster, eventually, program, refusal, run, take_one, until};
+use crate::common::{Cluster, program, refusal, run, take_one, until};
 use crate::security::{secure, user};
 use futures::TryStreamExt;
 use moso_client::{Code, JobError, JobHandle, JobKind, JobState, Queue};
-use moso_proto::level;
 use serde::{Deserialize, Serialize};
 use std::time::{Duration, SystemTime};
 
@@ -74,20 +73,6 @@ async fn owners_group_retry_and_delete_their_failures_and_others_cannot() {
     assert_eq!(refusal(jobs[2].status().await).0, Code::NotFound);
     let counts = queue.counts().await.unwrap();
     assert_eq!((counts[0].waiting, counts[0].failed), (2, 0));
-}
-
-#[tokio::test]
-async fn failures_from_before_an_upgrade_are_indexed() {
-    let mut cluster = Cluster::start_older(level::BULK - 1).await;
-    let queue = cluster.client.queue("app");
-    fail(&queue, &["declined"; 9]).await;
-    assert_eq!(refusal(queue.jobs().of::<Invoice>().retry().await).0, Code::WrongState);
-    for node in 1..=cluster.nodes.nodes() {
-        cluster.upgrade(node).await;
-    }
-    let counts = eventually("the counts are complete", async || queue.counts().await.ok()).await;
-    assert_eq!(counts[0].failed, 9);
-    assert_eq!(queue.jobs().of::<Invoice>().retry().await.unwrap().jobs, 9);
 }
 
 #[tokio::test]

@@ -35,10 +35,10 @@ async fn the_output_of_hanging_jobs_is_shown_and_survives_a_kill() {
     let cluster = Cluster::start().await;
     cluster.queue("Q").await;
     let silent = cluster.submit_one(task("Q")).await;
-    let mut old_worker = cluster.session("old").await;
-    take_one(&mut old_worker, "Q").await;
+    let mut raw_session = cluster.session("raw").await;
+    take_one(&mut raw_session, "Q").await;
     let logs = async |id: u64| run(moso(&cluster).args(["logs", &id.to_string()])).await;
-    until("the old worker is named", async || logs(silent).await.stderr.contains("does not support it")).await;
+    until("the silent worker is named", async || logs(silent).await.stderr.contains("does not offer the output")).await;
 
     let reply = cluster.submit_array(shell("Q", "echo '<b>'epoch $MOSO_ARRAY_INDEX; exec sleep 600"), 2).await;
     let (job, _worker) = (reply.first_job_id, worker(&cluster, "Q", "2"));

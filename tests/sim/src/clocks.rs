@@ -12,16 +12,11 @@ const DAY: i64 = 24 * HOUR;
 const OFFSETS_MS: [i64; 9] =
     [2 * HOUR, DAY, 10 * DAY, 1_000 * DAY, -2 * HOUR, -DAY, -10 * DAY, -1_000 * DAY, 1 - EPOCH_MS as i64];
 
-/// Clocks are right for this long before an upgrade, ms.
-const BEFORE_UPGRADE_MS: u64 = 10_000;
-
 /// Schedules the next change of clocks.
 pub fn plan(env: &mut Env) {
-    let delay_ms = env.within((1_000, if env.plan.upgrades { 70_000 } else { 12_000 }));
-    let left_ms = env.plan.faulty_ms.saturating_sub(env.now_ms + BEFORE_UPGRADE_MS);
-    let is_last = env.plan.upgrades && delay_ms >= left_ms;
-    env.after(if is_last { left_ms } else { delay_ms }, move |world| {
-        if is_last || world.env.calm {
+    let delay_ms = env.within((1_000, 12_000));
+    env.after(delay_ms, move |world| {
+        if world.env.calm {
             set_all(world, 0, false);
             return Ok(());
         }
@@ -32,7 +27,7 @@ pub fn plan(env: &mut Env) {
 
 fn change(world: &mut World) -> Check {
     // A new shard needs a moment to record its level.
-    if world.watch.oracles.values().any(|oracle| oracle.machine().level() < world.env.plan.level) {
+    if world.watch.oracles.values().any(|oracle| oracle.machine().level() < level::LEVEL) {
         return Ok(());
     }
     let env = &mut world.env;
@@ -62,12 +57,6 @@ fn set_all(world: &mut World, offset_ms: i64, clients: bool) {
     world.env.note(format!("all wall clocks are off by {offset_ms} ms; those of clients too: {clients}"));
     world.nodes.iter_mut().for_each(|node| node.wall_offset_ms = offset_ms);
     world.env.id_offset_ms = if clients { offset_ms } else { 0 };
-}
-
-/// Restarts all nodes at the newest feature level. Shards have the time that wrong clocks have left at the older one.
-pub fn upgrade(world: &mut World) -> Check {
-    world.env.plan.level = level::LEVEL;
-    world.crash(&(0..world.nodes.len()).collect::<Vec<_>>())
 }
 
 /// Whether a task waits to be closed because a leap has skipped its expiry date, which has really passed.

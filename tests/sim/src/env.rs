@@ -26,6 +26,7 @@ impl Env {
             net: Network::new(plan.nodes),
             meta: Meta::new(plan.nodes, plan.shards, plan.replicas),
             plan,
+            reports: Default::default(),
             calm: false,
             id_offset_ms: 0,
             trace: Trace::new(verbose),

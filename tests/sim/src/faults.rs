@@ -72,8 +72,8 @@ pub const FAULTS: [Fault; 16] = [
     ("leader-transfer", |world| {
         let (shard, to) = (world.env.shard(), any(world));
         let leader = world.leader(shard);
-        let World { env, watch, nodes, .. } = world;
-        if leader.is_some_and(|leader| nodes[leader].transfer(env, watch, shard, to)) {
+        let World { env, nodes, .. } = world;
+        if leader.is_some_and(|leader| nodes[leader].transfer(env, shard, to)) {
             env.cover.count("transfers begun");
             env.note(format!("shard {shard} goes to {to}"));
         }

@@ -6,6 +6,7 @@ mod open;
 mod picking;
 mod reconcile;
 mod snapshots;
+pub mod steering;
 
 use super::calls::{Answer, Ask, Owed, answer};
 use super::log::{Disk, Key, LogWriter};
@@ -26,6 +27,7 @@ use moso_queue::records::command::Reply;
 use moso_shard::core::{Answer as CoreAnswer, Core, CoreOutput, Rejected};
 use moso_shard::group::{Log, Now, Progress};
 use moso_shard::jobs::{Jobs, LeaseTo};
+use moso_shard::leadership::Leadership;
 use moso_shard::limits::UNPERSISTED_MAX;
 use moso_shard::{Append, Error, Floors, Message, MessageType};
 use rand::Rng;
@@ -85,6 +87,7 @@ pub struct Group {
     observed: u64,
     /// Term for which the election jitter was drawn.
     jitter_term: Option<u64>,
+    leadership: Leadership,
     follower: Follower,
     /// When each peer was last heard from in the current term, true time.
     heard: BTreeMap<u64, u64>,
@@ -262,6 +265,7 @@ impl Group {
             self.follow_upstream(around)?;
         }
         self.raft.core().tick(around.mono_ms, around.wall_ms);
+        self.steer(around)?;
         self.reconcile(around);
         self.raft.tidy_snapshots(folders, around.mono_ms);
         self.send_snapshots(around, folders)?;
@@ -376,6 +380,9 @@ impl Group {
         turned.map_err(|error| Violation { invariant: "replica goes on", detail: error.to_string() })?;
         self.check_role(around)?;
         for message in sent.messages {
+            if message.get_msg_type() == MessageType::MsgTimeoutNow {
+                around.watch.disturbed_ms = around.env.now_ms;
+            }
             around.disk.check_promise(self.key(), &message)?;
             network::send(around.env, around.here.0, self.shard, &message)?;
         }

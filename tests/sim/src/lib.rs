@@ -7,6 +7,7 @@
 //! ```text
 //! plan.rs faults.rs      the plan of a seed: sizes, speeds, kinds of fault; what the faults do
 //! clocks.rs time.rs      clocks that are wrong by hours or years; shared times
+//! slow_disks.rs          disks that stay slow, and the checks that shards have leaders meanwhile
 //! env.rs network.rs      virtual time, randomness, scheduled events, links
 //! log.rs state.rs        disks: a crash loses unsynced writes and unflushed batches
 //! node.rs local.rs group.rs group/         the reactor's loop, a node's replicas, a shard's turn, snapshots
@@ -43,6 +44,7 @@ mod oracle;
 mod placement;
 mod plan;
 mod rules;
+mod slow_disks;
 mod state;
 mod stored;
 mod submitter;
@@ -87,6 +89,7 @@ struct Env {
     net: Network,
     /// The target members of the shards.
     meta: Meta,
+    reports: group::steering::Reports,
     /// Faults have ended, and clients behave.
     calm: bool,
     /// How wrong the clock is by which clients choose ids, ms.
@@ -135,10 +138,13 @@ impl Case {
             plan.add_workflows();
         }
         if self.seed % 5 == 4 {
-            plan.add_wrong_clocks(self.seed % 20 == 19);
+            plan.add_wrong_clocks();
         }
         plan.schedules = matches!(self.seed % 10, 3 | 4);
         plan.last_is_added = self.seed % 11 == 3 && plan.replicas >= 3;
+        if self.seed % 1_000 >= 900 {
+            plan.add_slow_disks();
+        }
         for what in &self.trims {
             trim::apply(&mut plan, what);
         }

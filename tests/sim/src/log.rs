@@ -3,6 +3,7 @@
 use super::violation::{Check, Violation};
 use super::{Env, network};
 use crate::ensure_that;
+use moso_shard::pace::WriteTimes;
 use moso_shard::{Append, BOOTSTRAP, Durable, Entry, HardState, LogReader, Message, MessageType, Position};
 use std::collections::BTreeMap;
 use std::io;
@@ -178,9 +179,18 @@ impl Disk {
 pub struct LogWriter {
     waiting: Vec<(Key, Append)>,
     writing: Vec<(Key, Append)>,
+    pub times: WriteTimes,
 }
 
 impl LogWriter {
+    /// The writer of a process that has just started, and has timed one write.
+    pub fn new(disk: &Disk, now_ms: u64) -> LogWriter {
+        let mut writer = LogWriter::default();
+        writer.times.begin(now_ms.saturating_sub(disk.slow_ms.map_or(0, |(least_ms, _)| least_ms)));
+        writer.times.end(now_ms);
+        writer
+    }
+
     /// Queues an append of the process `here`.
     pub fn hand(&mut self, env: &mut Env, disk: &Disk, here: (usize, u32), key: Key, append: Append) {
         self.waiting.push((key, append));
@@ -200,6 +210,9 @@ impl LogWriter {
             _ if env.calm => (0, 1),
             slow_ms => slow_ms.unwrap_or(env.plan.sync_ms),
         };
+        if must_sync {
+            self.times.begin(env.now_ms);
+        }
         let delay_ms = env.within(span);
         env.after_in(delay_ms, here, |node, env, _| node.synced(env));
     }
@@ -208,6 +221,7 @@ impl LogWriter {
     /// to report.
     pub fn synced(&mut self, env: &mut Env, disk: &mut Disk, here: (usize, u32)) -> Result<Vec<(Key, u64)>, Violation> {
         let tasks = std::mem::take(&mut self.writing);
+        self.times.end(env.now_ms);
         env.note(format!("node {}: {} appends are on disk", here.0, tasks.len()));
         for (key, append) in &tasks {
             disk.with(*key, |log| log.write(append))?;

@@ -97,6 +97,11 @@ impl Meta {
         &self.shard(shard).targets[0].members.voters
     }
 
+    /// The node that should lead a shard.
+    pub fn preferred(&self, shard: u16) -> Option<usize> {
+        self.table.replicas.get(usize::from(shard) - 1)?.first().map(|node| *node as usize - 1)
+    }
+
     /// The newest target.
     pub fn newest(&self, shard: u16) -> &TargetMembers {
         self.shard(shard).targets.last().expect("the bootstrap sets the first target")

@@ -149,8 +149,10 @@ impl Node {
         self.started_ms = env.now_ms;
         self.forget_views(env);
         let offset_ms = env.within((0, env.plan.tick_ms));
+        let writer = LogWriter::new(&self.disk, env.now_ms);
+        env.reports.tell(self.node, &writer.times, env.now_ms);
         self.process = Some(Process {
-            writer: LogWriter::default(),
+            writer,
             persisted: Vec::new(),
             inbox: VecDeque::new(),
             next_tick_ms: MONO_START_MS + offset_ms,
@@ -170,6 +172,7 @@ impl Node {
     pub fn crash(&mut self, env: &mut Env) -> Check {
         let Some(process) = self.process.take() else { return Ok(()) };
         self.paused_ms = None;
+        env.reports.forget(self.node);
         for local in self.replicas.values_mut() {
             local.group = None;
             local.folders.crash();
@@ -280,11 +283,10 @@ impl Node {
     }
 
     /// Transfers a shard's leadership to another node.
-    pub fn transfer(&mut self, env: &mut Env, watch: &mut Watch, shard: u16, to: usize) -> bool {
+    pub fn transfer(&mut self, env: &mut Env, shard: u16, to: usize) -> bool {
         let group = self.replicas.get_mut(&shard).and_then(|local| local.group.as_mut());
         let begun = group.is_some_and(|group| group.transfer(to));
         if begun {
-            watch.disturbed_ms = env.now_ms;
             self.wake(env);
         }
         begun
@@ -306,6 +308,7 @@ impl Node {
         }
         if manages {
             process.manage_ms = mono_ms + env.within((500, 1_500));
+            env.reports.tell(self.node, &process.writer.times, env.now_ms);
         }
         // A fast clock is early by less than this.
         let until_tick_ms = process.next_tick_ms.saturating_sub(mono_ms) + 1;

@@ -1,7 +1,7 @@
 //! The queues, shares and users that admission and the leaders' duties see.
 
 use moso_proto::object::{Node, ShardTable, kind};
-use moso_proto::{level, setting};
+use moso_proto::setting;
 use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply, MetaView};
 use std::sync::LazyLock;
 
@@ -33,8 +33,7 @@ fn view(ann: &str) -> MetaView {
     let node = Node { api: "h:1".into(), peer: "h:2".into(), http: "h:3".into(), zone: String::new(), drain: false };
     let shards = ShardTable { replicas: vec![vec![1]], ..ShardTable::default() };
     let commands = [
-        MetaCommand::Bootstrap { cluster: "sim".into(), nodes: vec![(1, node)], shards },
-        set(setting::FEATURE_LEVEL.name, level::LEVEL.into()),
+        MetaCommand::found("sim".into(), vec![(1, node)], shards),
         set(setting::BODY_BYTES_MAX.name, setting::BODY_BYTES_MAX.max),
         put(kind::SHARE, SHARE_NAMES[1], "{}"),
         put(kind::USER, "ann", ann),

@@ -75,7 +75,7 @@ impl Client for Operator {
     fn answer(&mut self, env: &mut Env, _: &Watch, id: u64, answer: Answer) -> Check {
         self.calls.answered(env, id, &answer);
         let fits = match &answer {
-            // Other jobs have run again in the meantime, or the shard does not know the feature level yet.
+            // Other jobs have run again in the meantime.
             Answer::Reply(Reply::Refused(refusal)) => refusal.code == Code::VersionMismatch,
             Answer::Reply(reply) => matches!(reply, Reply::Acted { .. }),
             _ => true,

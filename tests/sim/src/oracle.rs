@@ -192,13 +192,7 @@ impl Oracle {
         let known = |seq| self.ended.contains_key(&seq) || self.machine.job(seq).is_some();
         let unmade = (0..count).filter(|at| !known(first + u64::from(*at)));
         let lives = self.machine.task(step).is_some();
-        Some(ArchivedTask::new(
-            (self.machine.rounds(), self.machine.level()),
-            (ended, step),
-            lives,
-            jobs.collect(),
-            unmade,
-        ))
+        Some(ArchivedTask::new(self.machine.rounds(), (ended, step), lives, jobs.collect(), unmade))
     }
 
     /// Task and number of jobs of a committed submission.

@@ -5,8 +5,8 @@
 
 use super::faults::FAULTS;
 use super::time::{FAR_CODE, FAR_MS, Span};
+use moso_proto::JobState;
 use moso_proto::object::{Timeout, TimeoutAction, TimeoutSince, Timeouts};
-use moso_proto::{JobState, level};
 use moso_shard::jobs::Policy;
 use moso_shard::jobs::leases::ExpiryPolicy;
 use moso_shard::jobs::timeouts::TimeoutTable;
@@ -134,16 +134,14 @@ plan! { |rng|
     breaker_percent: u64 = one_of(rng, [20, 50, 100]),
     /// Timeouts of the states sent and activated, s.
     timeouts_s: Option<(u64, u64)> = rng.random_bool(0.3).then(|| (rng.random_range(5..=30), rng.random_range(20..=60))),
-    /// The cluster's feature level.
-    level: u32 = one_of(rng, [level::FIRST, level::LEVEL, level::LEVEL, level::LEVEL]),
     /// Whether there are tasks with steps, and blobs.
     workflows: bool = false,
+    /// Whether disks stay slow, instead of other faults.
+    slow_disks: bool = false,
     /// Whether there are periodic tasks.
     schedules: bool = false,
     /// Whether clocks are wrong by hours or years.
     wrong_clocks: bool = false,
-    /// Whether the cluster gets to the newest feature level only when the faults end.
-    upgrades: bool = false,
     /// Whether nodes create their replicas of the last shard only while they run, each at its own time.
     last_is_added: bool = false,
 }
@@ -151,17 +149,13 @@ plan! { |rng|
 impl Plan {
     /// They replace some of the plain tasks, so that a run takes no longer.
     pub fn add_workflows(&mut self) {
-        (self.workflows, self.level) = (true, level::LEVEL);
+        self.workflows = true;
         self.tasks_max /= 3;
     }
 
-    /// `upgrades`: they are wrong at a level that cannot set a shard's time back, and long enough to forget submissions.
-    pub fn add_wrong_clocks(&mut self, upgrades: bool) {
-        (self.wrong_clocks, self.upgrades, self.level) = (true, upgrades && !self.workflows, level::LEVEL);
+    pub fn add_wrong_clocks(&mut self) {
+        self.wrong_clocks = true;
         self.faults.retain(|fault| *fault != "wall-clock-jump");
-        if self.upgrades {
-            (self.level, self.faulty_ms) = (level::PACKS, 100_000);
-        }
     }
 
     /// Minimum time without a leader before a replica campaigns.
@@ -192,7 +186,6 @@ impl Plan {
             expiry: ExpiryPolicy { grace_ms: self.grace_ms, breaker_percent: self.breaker_percent },
             timeouts: Arc::new(TimeoutTable::new(&Timeouts { rows }, |_| None)),
             downtimes: Arc::default(),
-            level: self.level,
         }
     }
 }

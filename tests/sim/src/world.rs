@@ -60,6 +60,9 @@ impl World {
         if self.env.plan.wrong_clocks {
             clocks::plan(&mut self.env);
         }
+        if self.env.plan.slow_disks {
+            super::slow_disks::plan(self);
+        }
         while !self.over {
             let event = self.env.next().expect("clients never stop");
             event(self)?;
@@ -127,9 +130,6 @@ impl World {
         self.env.calm = true;
         self.env.note("calm".into());
         self.acked_before_calm = self.env.history.acked.len();
-        if self.env.plan.upgrades {
-            clocks::upgrade(self)?;
-        }
         mend_all(self);
         self.settle(self.env.now_ms)
     }

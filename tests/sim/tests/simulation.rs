@@ -112,6 +112,17 @@ fn fixed_seeds_4() {
 }
 
 #[test]
+fn shards_have_leaders_while_disks_are_slow() {
+    let coverage = run(900..940);
+    let kinds = ["OneSlow", "OneStalls", "AllSlow", "AllSlowFewLeft", "OneSlowFewLeft"];
+    let steps = ["early campaigns", "handed over", "shed by a slow node", "slow nodes probed"];
+    let kinds = kinds.map(|kind| format!("slow disks: {kind}"));
+    for what in kinds.into_iter().chain(steps.map(|step| format!("leaderships: {step}"))) {
+        assert!(coverage.of(&what) >= 2, "{what}: at least 2 are expected\n{coverage}");
+    }
+}
+
+#[test]
 fn seeds_that_once_found_a_bug() {
     // A leader's lease did not end before another leader was elected.
     run([7_001_177]);

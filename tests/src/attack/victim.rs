@@ -7,7 +7,7 @@ use moso_client::{Client, ClientOptions};
 use moso_local::{Credentials, LocalCluster, LocalOptions};
 use moso_store::StoreId;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The queue of the bystander's jobs, with the shortest lease that there is.
 pub const QUEUE: &str = "bystander";
@@ -48,16 +48,6 @@ impl Target {
 
     pub(super) fn forged(&self) -> &Forged {
         &self.secured().1
-    }
-
-    /// Waits until the cluster serves PanDA's programs.
-    async fn serves_panda(&self) -> Result<()> {
-        let began = Instant::now();
-        while self.client.cluster().await?.feature_level < moso_proto::level::PANDA {
-            ensure!(began.elapsed() < ANSWER * 3, "the cluster does not reach the level of PanDA's programs");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        Ok(())
     }
 
     /// # Errors
@@ -129,7 +119,6 @@ impl Victim {
             secure: cluster.credentials().map(forged).transpose()?,
             jobs: Vec::new(),
         };
-        target.serves_panda().await?;
         Ok((Victim { cluster }, target))
     }
 

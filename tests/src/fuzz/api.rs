@@ -68,7 +68,7 @@ pub(super) fn worker(data: &[u8]) {
     let results: Vec<_> = frame
         .results
         .into_iter()
-        .filter_map(|result| Some((result.job_id as u16 % 3, fault(frames::read(result, moso_proto::level::LEVEL))?)))
+        .filter_map(|result| Some((result.job_id as u16 % 3, fault(frames::read(result))?)))
         .collect();
     let read = results.len();
     let parts = frames::split(results);

@@ -18,40 +18,7 @@ use moso_store::disk::{Disk, Limits};
 use std::sync::{Arc, LazyLock};
 
 /// Kinds of bodies; the first byte of an input chooses one.
-pub(super) const BODIES: [&str; 32] = [
-    "lease",
-    "heartbeat",
-    "heartbeat_answer",
-    "fault",
-    "page",
-    "targets",
-    "object",
-    "reply",
-    "query",
-    "meta_query",
-    "hint",
-    "rightful_targets",
-    "sandbox_part",
-    "sandbox_wanted",
-    "sandbox_given",
-    "room",
-    "room_left",
-    "workers",
-    "again_reply",
-    "roll",
-    "lease_with_total",
-    "heartbeat_with_usage",
-    "class_counts",
-    "live_counts",
-    "ended",
-    "ends",
-    "snapshot_offer",
-    "snapshot_chunk",
-    "snapshot_done",
-    "exchange",
-    "lease_parts",
-    "lease_answers",
-];
+pub(super) const BODIES: [&str; 4] = ["exchange", "lease_parts", "lease_answers", "hint"];
 const SHARDS: u16 = 4;
 
 fn check_frame(frame: &Frame) {
@@ -135,7 +102,7 @@ static DISK: LazyLock<Arc<Disk>> = LazyLock::new(|| {
 /// A hint frame, and its effect on a node.
 pub(super) fn hints(data: &[u8]) {
     let node_state = node_state();
-    match HintFrame::decode(data).map(HintFrame::upgraded) {
+    match HintFrame::decode(data) {
         Some(HintFrame::Hints(told)) => {
             reached("hints");
             reached(told.shards.len().min(8));
@@ -179,6 +146,6 @@ pub(super) fn hints(data: &[u8]) {
             node_state.better_place_anywhere(&class, &moso_queue::dispatch::Place::new(1, ""));
         }
         Some(HintFrame::Probed(name)) => node_state.dispatch.places().probed(name, 0),
-        _ => reached("neither"),
+        None => reached("neither"),
     }
 }

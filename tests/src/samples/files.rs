@@ -4,7 +4,6 @@ use super::{Value, bytes_of, unknown};
 use moso_base::error::{Error, Result};
 use moso_node::config::{Cli, Config};
 use moso_proto::backup::Backup;
-use moso_proto::level::LEVEL;
 use moso_store::{DamagedReplicas, DataFolder};
 use serde_json::json;
 use std::path::Path;
@@ -43,9 +42,7 @@ pub(super) fn read(what: &str, bytes: &[u8]) -> std::result::Result<Value, Strin
     let text = match what {
         "identity" => open(dir.path(), bytes, None),
         "seen" => open(dir.path(), &bytes_of("file/identity"), Some(bytes)),
-        // The highest level that a node supports is that of its version: 2 for the first one.
-        "config" => read_config(dir.path(), bytes)
-            .map(|config| config.to_toml().replace(&format!("feature_level_max = {LEVEL}"), "feature_level_max = 2")),
+        "config" => read_config(dir.path(), bytes).map(|config| config.to_toml()),
         "damaged" => write(&dir.path().join("DAMAGED"), bytes)
             .and_then(|()| DamagedReplicas::load(dir.path()))
             .map(|damaged| format!("{:#?}\n", damaged.replicas())),

@@ -1,10 +1,8 @@
-//! A sample of everything that is stored or sent, as the newest version wrote it to `tests/formats`, and functions that
-//! read and write them. `tests/formats.rs` checks the folders of all versions, and the fuzz targets start from the
-//! newest one.
+//! A sample of everything that is stored or sent, from `tests/formats`, and functions that read and write them.
+//! `tests/formats.rs` checks the folders of all versions, and the fuzz targets start from the newest samples.
 
 mod api;
 mod calls;
-pub mod exchanges;
 pub(crate) mod files;
 pub(crate) mod meta;
 pub(crate) mod peers;
@@ -16,11 +14,12 @@ pub use api::MESSAGES;
 pub use records::submit_to;
 pub use segments::write_folder;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-/// Folders of a version that hold files exactly as its programs wrote them, instead of samples.
-const RAW: [&str; 4] = ["files", "history", "node", "objects"];
+/// The beginnings of the names of those folders of a version that hold files exactly as its programs wrote them, instead of samples.
+const RAW: [&str; 5] = ["cluster", "files", "history", "node", "objects"];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sample {
@@ -37,18 +36,16 @@ fn added() -> Vec<(&'static str, Vec<u8>)> {
     Vec::new()
 }
 
-/// All samples of this version.
+/// The newest sample of each name.
 pub fn all() -> &'static [Sample] {
     static ALL: LazyLock<Vec<Sample>> = LazyLock::new(|| {
-        let (_, newest) = versions().pop().expect("a version was released");
-        let mut samples = read_folder(&newest);
+        let written = versions().into_iter().flat_map(|(_, folder)| read_folder(&folder));
+        let mut samples: BTreeMap<_, _> = written.map(|sample| (sample.name.clone(), sample)).collect();
         for (name, bytes) in added() {
-            if samples.iter().all(|written| written.name != name) {
-                let text = read(name, &bytes).expect("what was just written can be read").text;
-                samples.push(Sample { name: name.to_owned(), bytes, text });
-            }
+            let text = read(name, &bytes).expect("what was just written can be read").text;
+            samples.insert(name.to_owned(), Sample { name: name.to_owned(), bytes, text });
         }
-        samples
+        samples.into_values().collect()
     });
     &ALL
 }
@@ -80,7 +77,8 @@ pub fn versions() -> Vec<(Vec<u32>, PathBuf)> {
     let version = |(name, path): (String, PathBuf)| {
         (numbers(&name).unwrap_or_else(|| panic!("{name} is not named as a version")), path)
     };
-    let mut versions: Vec<(Vec<u32>, PathBuf)> = list(&folder()).map(version).collect();
+    let mut versions: Vec<(Vec<u32>, PathBuf)> =
+        list(&folder()).filter(|(name, _)| name != "recorder").map(version).collect();
     versions.sort();
     versions
 }
@@ -88,7 +86,7 @@ pub fn versions() -> Vec<(Vec<u32>, PathBuf)> {
 /// The samples in the folder of a version, by name.
 pub fn read_folder(version: &Path) -> Vec<Sample> {
     let mut samples = Vec::new();
-    for (kind, folder) in list(version).filter(|(kind, _)| !RAW.contains(&kind.as_str())) {
+    for (kind, folder) in list(version).filter(|(kind, _)| !RAW.iter().any(|raw| kind.starts_with(raw))) {
         samples.extend(list(&folder).map(|(file, path)| {
             let content = std::fs::read_to_string(path).expect("a sample is text");
             parse(format!("{kind}/{}", file.trim_end_matches(".txt")), &content)

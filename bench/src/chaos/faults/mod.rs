@@ -60,6 +60,7 @@ pub(super) async fn make(kind: FaultKind, site: &mut Site, rng: &mut StdRng) -> 
         | FaultKind::NarrowLink => impair(kind, site, rng).await,
         FaultKind::ResetLinks => reset(site, rng).await,
         FaultKind::SlowSync => sync::slow(site, rng).await,
+        FaultKind::SlowDisk => sync::stay_slow(site, rng).await,
         FaultKind::SyncError => sync::error(site, rng).await,
         FaultKind::DiskFull => fill_disk(site, rng).await,
         FaultKind::ClockJump => jump(site, rng).await,

@@ -4,7 +4,6 @@
 //! A submission's ID must be within an hour of its shard's time, which may be only five clock steps. A node or a call
 //! can lag by more on a busy machine, so the clocks wait for old submissions, and submissions wait for late clocks.
 
-use super::await_steps;
 use super::clock::{Clocks, working_faketime};
 use anyhow::{Context, Result, anyhow, ensure};
 use moso_client::{Client, Submission};
@@ -80,7 +79,7 @@ impl Days {
     }
 
     /// Makes the cluster keep ended jobs for only one of these days, and removes the timeout of `sent`.
-    pub async fn configure(&self, operator: &Client, patience: Duration) -> Result<()> {
+    pub async fn configure(&self, operator: &Client) -> Result<()> {
         // Heartbeats keep their real interval, so the 30 minutes in which a worker must report that a job has started
         // would pass before its next heartbeat.
         let mut timeouts = Timeouts::default();
@@ -88,13 +87,12 @@ impl Days {
         operator.put_object(kind::TIMEOUTS, "default", &timeouts, None).await.context("cannot change the timeouts")?;
         let kept = Setting { value: ARCHIVE_DAYS.min };
         operator.put_object(kind::SETTING, ARCHIVE_DAYS.name, &kept, None).await.context("cannot set archive_days")?;
-        // A new cluster needs a moment to reach its feature level. If it does not, the next call says so.
-        let _ = await_steps(operator, patience).await;
-        // Shards take the clock's steps for jumps, which otherwise do not count towards retention periods. Older nodes
-        // lack the setting, and always delete by date.
-        if let Err(error) = operator.put_object(kind::SETTING, DELETE_BY_DATE.name, &Setting { value: 1 }, None).await {
-            eprintln!("cannot set delete_by_date, so ended jobs may not expire during this run: {error}");
-        }
+        // Shards take the clock's steps for jumps, which otherwise do not count towards retention periods.
+        let on = Setting { value: 1 };
+        operator
+            .put_object(kind::SETTING, DELETE_BY_DATE.name, &on, None)
+            .await
+            .context("cannot set delete_by_date")?;
         self.find_open_shards(operator).await
     }
 

@@ -297,18 +297,3 @@ pub fn bytes_in(folder: &Path) -> u64 {
     };
     entries.flatten().map(size).sum()
 }
-
-/// Waits until the node that the client asks knows that tasks can have steps. A new cluster needs a moment for that.
-pub async fn await_steps(client: &Client, wait: Duration) -> Result<()> {
-    let started = Instant::now();
-    loop {
-        match client.find_tasks(moso_client::v1::FindRequest::default()).await {
-            Err(error)
-                if (error.is_retryable() || error.code() == Some(Code::WrongState)) && started.elapsed() < wait =>
-            {
-                sleep(Duration::from_millis(100)).await
-            }
-            found => return found.map(drop).context("cannot confirm that the cluster supports multi-step tasks"),
-        }
-    }
-}

@@ -94,7 +94,7 @@ impl<'a> SoakRun<'a> {
             run.spawn(finish_all(run.clone(), index, self.queues.clone(), self.args.batch));
         }
         if let Some(days) = &days {
-            days.configure(&run.client, self.common.timeout).await?;
+            days.configure(&run.client).await?;
             for _ in 0..self.args.submitters {
                 run.spawn(submit_all(run.clone(), self.load.clone(), days.clone()));
             }

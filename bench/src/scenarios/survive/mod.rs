@@ -114,16 +114,13 @@ struct Trial<'a> {
 impl Trial<'_> {
     async fn run(mut self) -> Result<Report> {
         let began = self.began;
-        // The leases of an older node have no grace period, so the faults get jobs of their own.
+        let tasks = self.fill().await?;
         if self.args.upgrade_from.is_some() {
-            let tasks = self.fill().await?;
             say(began, "the nodes are upgraded one by one");
             self.nodes.cluster.set_binary(None)?;
             self.nodes.restart().await?;
             self.recover("upgrade".into()).await?;
-            self.finish(&tasks).await?;
         }
-        let tasks = self.fill().await?;
         for &fault in BTreeSet::from_iter(&self.args.faults) {
             self.nodes.disrupt(fault, self.args, &mut self.workers, |text| say(began, text)).await?;
             let ended = Instant::now();

@@ -14,7 +14,6 @@ pub const LISTED_USER: &str = "listed";
 const FILES: u32 = 20;
 /// Tasks on the first page of Tasks.
 const PAGE: u32 = 100;
-const ALIVE_TRIES: u32 = 600;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Call {
@@ -53,14 +52,7 @@ fn files(n: u64) -> Vec<String> {
 
 impl Caller {
     pub async fn open(client: Client, panda: &str, hook: &str) -> Result<Caller> {
-        let mut panda = Connection::open(panda).await?;
-        // This node may learn of the feature level a moment after the client's.
-        for _ in 0..ALIVE_TRIES {
-            match panda.call(Method::GET, "/api/v1/system/is_alive", Vec::new()).await {
-                Ok(_) => break,
-                Err(_) => tokio::time::sleep(std::time::Duration::from_millis(100)).await,
-            }
-        }
+        let panda = Connection::open(panda).await?;
         Ok(Caller { client, panda, hook: format!("{hook}/ended") })
     }
 

@@ -5,7 +5,7 @@
 
 use super::calls::{Call, Caller, LISTED_USER, QUEUE};
 use crate::args::{Common, Tasks};
-use crate::harness::cluster::{Target, await_steps};
+use crate::harness::cluster::Target;
 use crate::harness::hook::Hook;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
@@ -46,7 +46,6 @@ impl<'a> Site<'a> {
     pub async fn open(common: &Common, args: &'a Tasks, target: &Target, hook: &'a Hook) -> Result<Site<'a>> {
         let (client, panda, timeout) = (target.client().await?, target.panda_addresses().await, common.timeout);
         put_queue(&client, "").await?;
-        await_steps(&client, timeout).await?;
         let site = Site { args, timeout, hook, client, panda, known: 0, version: 0, made: 0.into(), hooked: 0.into() };
         let (mut caller, mut listed) = (site.caller(0).await?, Vec::new());
         for n in 0..LISTED {

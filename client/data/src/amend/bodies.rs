@@ -10,7 +10,6 @@ use crate::{bundle, check, placeholders, steps};
 use bytes::Bytes;
 use moso_client::v1::TaskView;
 use moso_client::{Client, Command, StagedCommand};
-use moso_proto::body_type::{WITH_ATTACHMENTS, WITH_ENVIRONMENT};
 use moso_proto::step::Role;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,18 +23,17 @@ pub(super) struct Bodies {
     pub files: Vec<String>,
 }
 
-impl Amendment {
-    /// Whether workers would ignore a part of this body under the step's current type.
-    pub(super) fn needs_new_type(&self, task: &TaskView, role: Role, body: &StagedCommand) -> bool {
-        match role {
-            Role::Work if task.body_type == Command::BODY_TYPE => *body != StagedCommand::from(body.command.clone()),
-            Role::Work => {
-                [WITH_ENVIRONMENT, WITH_ATTACHMENTS].contains(&body.body_type()) && task.body_type != body.body_type()
-            }
-            _ => self.is_here,
-        }
+/// Whether workers might ignore a part of this body under the step's current type.
+pub(super) fn needs_new_type(task: &TaskView, role: Role, body: &StagedCommand) -> bool {
+    match role {
+        Role::Work if task.body_type == Command::BODY_TYPE => *body != StagedCommand::from(body.command.clone()),
+        Role::Work => task.body_type != StagedCommand::BODY_TYPE,
+        // The task's view does not tell the types of its other steps.
+        _ => true,
     }
+}
 
+impl Amendment {
     pub(super) fn changes_environment(&self) -> bool {
         !self.env.is_empty() || self.cwd.is_some() || self.is_here
     }

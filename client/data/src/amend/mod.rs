@@ -242,7 +242,9 @@ impl Amendment {
             let change = StepChange { needs, ..self.change.clone() };
             let mut change = Some(change).filter(|_| self.only.is_none_or(|only| only == role));
             if let Some(body) = changed.remove(&role) {
-                let body_type = if self.needs_new_type(task, role, &body) { body.body_type() } else { "" }.to_owned();
+                let body_type =
+                    if bodies::needs_new_type(task, role, &body) { moso_client::StagedCommand::BODY_TYPE } else { "" }
+                        .to_owned();
                 let (body, again) = (body.encode(), role == Role::Build);
                 change = Some(StepChange { body, body_type, again, ..change.unwrap_or_default() });
             }

@@ -30,9 +30,7 @@ impl Correction {
             refuse!("task {id} was not submitted with a table or list, so there is none to correct");
         };
         if task.steps.is_empty() {
-            refuse!(
-                "cannot correct the table of task {id}, which was submitted to an older cluster: submit a new task"
-            );
+            refuse!("cannot correct the table of task {id}, which is stored without steps: submit a new task");
         }
         let old = manifest.jobs().await?.parameters;
         let new = aligned(&old, table)?;

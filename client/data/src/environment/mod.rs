@@ -33,7 +33,7 @@ pub(crate) fn inherit(body: &mut StagedCommand) {
     pack_if_large(body);
 }
 
-/// Small environments stay as they are, so that older workers can run them.
+/// Small environments stay as they are, because packing costs time and hides them from readers.
 fn pack_if_large(body: &mut StagedCommand) {
     if body.encode().len() <= LARGE_BYTES {
         return;

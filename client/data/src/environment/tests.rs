@@ -99,9 +99,7 @@ fn the_environment_of_a_large_software_stack_fits_into_a_body() {
     body.inherited = Some(["bin", "lib", "share", "include"].map(|kind| (kind.to_uppercase(), path(kind))).into());
     let plain = body.clone();
     pack_if_large(&mut body);
-    assert!(
-        plain.encode().len() > 120_000 && body.encode().len() < LARGE_BYTES && body.body_type() != plain.body_type()
-    );
+    assert!(plain.encode().len() > 120_000 && body.encode().len() < LARGE_BYTES);
     unpack(&mut body).unwrap();
     assert_eq!(body, plain);
 }

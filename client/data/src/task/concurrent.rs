@@ -20,7 +20,7 @@ pub(super) async fn warn(client: &Client, body: &StagedCommand, targets: &Target
         return;
     }
     let Ok((mut tasks, _)) = client.newest_tasks(Selector::default(), LISTED_MAX).await else { return };
-    tasks.retain(|task| task.ended_ms == 0 && task.body_type == body.body_type());
+    tasks.retain(|task| task.ended_ms == 0 && StagedCommand::is_body_type(&task.body_type));
     tasks.truncate(COMPARED_MAX);
     for task in tasks {
         if let Ok(Some(target)) = shared(client, &task, body, targets).await {

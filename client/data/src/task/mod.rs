@@ -12,7 +12,7 @@ use crate::steps::{self, Merge};
 use crate::{chain, storage, submission};
 use moso_client::v1::{self, Needs, Plan, RetryPolicy, StepSpec, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
 use moso_client::{Client, Command, StagedCommand, StagedKind, Submission};
-use moso_proto::{Requirement, level};
+use moso_proto::Requirement;
 use prepare::Files;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -278,7 +278,7 @@ impl FileTask {
     /// # Errors
     /// [`Error::Refused`] if there are no input files, if no queue sees them, if an awaited task is still writing them,
     /// if two jobs would write the same file, if an output would replace what it may not, or if a file's name
-    /// could run as a part of the command. A build, a merge, a key and following need a cluster without older nodes.
+    /// could run as a part of the command.
     pub async fn submit(mut self, client: &Client) -> Result<Submitted> {
         let parent = self.normalize(client)?;
         // Asked first, because the checks of the files may fail on what the first task has done to them.
@@ -288,7 +288,7 @@ impl FileTask {
             return Ok(Submitted { reply, ..Submitted::default() });
         }
         let (task, files) = self.assemble(client, parent).await?;
-        let reply = submission::send(client, task, files.near_queues).await?;
+        let reply = submission::send(client, task).await?;
         let (inputs, transfers) = (&files.jobs.inputs, files.transfers);
         Ok(Submitted {
             reply,
@@ -321,14 +321,9 @@ impl FileTask {
         let mut array = self.array.unwrap_or(1);
         if let Some(mut body) = self.staged(parent)? {
             files = self.store(client, &mut body, parent).await?;
-            // An older worker of the watch would drop these fields, which older nodes refuse.
-            if self.watch.is_some() && client.cluster().await?.feature_level < level::OWN_WORKERS {
-                (body.account, body.owner_digest) = (None, None);
-                body.script.take_if(|script| script.copy.is_none());
-            }
             task = self.with_steps(&body, &files);
             array = if self.has_manifest() { files.jobs.count } else { array };
-            (self.spec.body_type, self.spec.body) = (body.body_type().into(), body.encode());
+            (self.spec.body_type, self.spec.body) = (StagedCommand::BODY_TYPE.into(), body.encode());
             self.spec.needs = self.needs(&files.tags);
             let copies = self.watch.is_some() || files.jobs.inputs.iter().any(|input| !input.is_path());
             // What the owner has asked for includes the input.
@@ -400,7 +395,7 @@ impl FileTask {
     /// A submission with the files and the other steps of this work.
     fn with_steps(&self, work: &StagedCommand, files: &Files) -> TaskSubmission {
         let step = |body: StagedCommand, tags| StepSpec {
-            body_type: body.body_type().into(),
+            body_type: StagedCommand::BODY_TYPE.into(),
             body: body.encode(),
             needs: self.needs(tags),
             retry: self.spec.retry,
@@ -413,10 +408,9 @@ impl FileTask {
         tags.retain(|tag| matches!(Requirement::of_tag(tag), Requirement::Tag(_) | Requirement::Python(_)));
         let every_s = |every: Duration| u32::try_from(every.as_secs()).unwrap_or(u32::MAX);
         TaskSubmission {
-            watch: self.watch.map(|every| v1::Watch {
-                step: Some(steps::watching(work, tags, every_s(every))),
-                every_s: every_s(every),
-            }),
+            watch: self
+                .watch
+                .map(|every| v1::Watch { step: Some(steps::watching(tags, every_s(every))), every_s: every_s(every) }),
             close: steps::closing(datasets.map(Location::to_string).collect::<BTreeSet<_>>().into_iter()),
             near: files.near.clone(),
             files: work.manifest.iter().chain(&work.bundle).cloned().collect(),
@@ -447,6 +441,7 @@ fn bringing(task: &TaskSpec, dataset: &Location, site: &str) -> Submission {
         backoff_ceiling_ms: 600_000,
         ..RetryPolicy::default()
     };
-    let (name, body_type, body) = (format!("bring {dataset} to {site}"), body.body_type().into(), body.encode());
+    let (name, body_type, body) =
+        (format!("bring {dataset} to {site}"), StagedCommand::BODY_TYPE.into(), body.encode());
     Submission::new(TaskSpec { name, body, body_type, needs: None, retry: Some(retry), ..task.clone() }).array(1)
 }

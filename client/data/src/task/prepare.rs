@@ -35,8 +35,6 @@ pub(super) struct Files {
     pub merge_tags: BTreeSet<String>,
     pub transfers: Vec<(Location, String)>,
     pub near: Vec<v1::Near>,
-    /// Where the task runs in a cluster that knows no preferences.
-    pub near_queues: Option<String>,
 }
 
 impl FileTask {
@@ -220,7 +218,7 @@ impl FileTask {
         if let Some(storage) = &preference.bring_to {
             files.transfers = locality::transfers(datasets, storage).await?;
         }
-        (files.near, files.near_queues) = (locality::near_of(&preference), preference.as_pool(sites));
+        files.near = locality::near_of(&preference);
         Ok(())
     }
 

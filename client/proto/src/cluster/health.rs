@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// A certificate's end is announced from this long before, ms.
 pub const CERTIFICATE_WARNING_MS: u64 = 30 * 24 * 3_600_000;
 
-/// The state of one node. Older nodes report none of it.
+/// The state of one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -53,7 +53,7 @@ pub struct NodeHealth {
     pub disk: DiskShortage,
     /// What uses its disk.
     pub disk_usage: Option<DiskUsage>,
-    /// The shards that it leads, and whose replicas are all current. `None` from an older node.
+    /// The shards that it leads, and whose replicas are all current. `None` until it has reported.
     pub replicated_shards: Option<Vec<u16>>,
     /// The other shards that it leads.
     pub degraded_shards: Vec<DegradedShard>,
@@ -65,6 +65,12 @@ pub struct NodeHealth {
     pub config_fails: bool,
     /// Whether it is too short of CPU to serve its workers.
     pub is_starved: bool,
+    /// The average duration of its log writes in the best of the last ten seconds, ms; 0 if it has written little.
+    pub write_best_ms: u64,
+    /// The same in the worst of the last ten seconds in which it wrote. Both are rounded down to 50 ms.
+    pub write_worst_ms: u64,
+    /// Whether its log writes have been slow throughout these seconds.
+    pub is_disk_slow: bool,
     /// Whether it is shutting down.
     pub is_stopping: bool,
 }
@@ -144,15 +150,15 @@ pub struct Status {
     /// Nodes, shards and queues.
     #[serde(flatten)]
     pub cluster: Cluster,
-    /// The cluster's time when the node answered, Unix time in ms; `None` from an older node.
-    pub time_ms: Option<u64>,
-    /// An entry for each node; none from an older node.
+    /// The cluster's time when the node answered, Unix time in ms.
+    pub time_ms: u64,
+    /// An entry for each node.
     pub health: Vec<NodeHealth>,
     /// Number of shards with which the cluster was created.
     pub founding_shards: u16,
-    /// The shards that new tasks should go to; none from an older node.
+    /// The shards that new tasks should go to.
     pub open_shards: Vec<u16>,
-    /// The shards whose replicas are changing; none from an older node.
+    /// The shards whose replicas are changing.
     pub moves: Vec<Move>,
     /// When `moso backup create` last succeeded, Unix time in ms.
     pub last_backup_ms: Option<u64>,
@@ -161,7 +167,7 @@ pub struct Status {
 impl Status {
     /// Puts the parts together.
     pub fn new(cluster: Cluster, time_ms: u64, health: Vec<NodeHealth>) -> Self {
-        Status { founding_shards: last_shard(&cluster), cluster, time_ms: Some(time_ms), health, ..Status::default() }
+        Status { founding_shards: last_shard(&cluster), cluster, time_ms, health, ..Status::default() }
     }
 
     /// Reads a node's answer.
@@ -170,22 +176,19 @@ impl Status {
     /// If it is not the JSON of a cluster.
     pub fn from_json(json: &str) -> serde_json::Result<Self> {
         // In two passes, because serde cannot read maps with numbers as keys through `flatten`.
-        #[derive(Deserialize)]
+        #[derive(Default, Deserialize)]
+        #[serde(default)]
         struct Further {
-            time_ms: Option<u64>,
-            #[serde(default)]
+            time_ms: u64,
             health: Vec<NodeHealth>,
-            founding_shards: Option<u16>,
-            #[serde(default)]
+            founding_shards: u16,
             open_shards: Vec<u16>,
-            #[serde(default)]
             moves: Vec<Move>,
             last_backup_ms: Option<u64>,
         }
         let Further { time_ms, health, founding_shards, open_shards, moves, last_backup_ms } =
             serde_json::from_str(json)?;
         let cluster = serde_json::from_str(json)?;
-        let founding_shards = founding_shards.unwrap_or_else(|| last_shard(&cluster));
         Ok(Status { cluster, time_ms, health, founding_shards, open_shards, moves, last_backup_ms })
     }
 

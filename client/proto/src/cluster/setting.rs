@@ -1,7 +1,5 @@
 //! The settings that can be changed while the cluster runs.
 
-use crate::level;
-
 /// A setting's name, unit, range, default and meaning.
 #[derive(Clone, Copy, Debug)]
 pub struct Schema {
@@ -17,8 +15,6 @@ pub struct Schema {
     pub default: u64,
     /// Meaning.
     pub doc: &'static str,
-    /// Feature level from which it can be changed.
-    pub since: u32,
 }
 
 /// Part of the leases that go to the oldest job instead of the best one (PanDA's SLOPPY_DISPATCH_RATIO).
@@ -29,7 +25,6 @@ pub const SLOPPY_DISPATCH_PERCENT: Schema = Schema {
     max: 100,
     default: 11,
     doc: "percentage of leases that go to the oldest job regardless of share and priority, so that no job starves",
-    since: level::FIRST,
 };
 /// How long a job waits for another place than the one where it failed.
 pub const RETRY_ELSEWHERE_S: Schema = Schema {
@@ -39,7 +34,6 @@ pub const RETRY_ELSEWHERE_S: Schema = Schema {
     max: 86_400,
     default: 60,
     doc: "how long a retry waits for a different queue or machine, if none is starting similar jobs; 0: no wait",
-    since: level::PLACEMENT,
 };
 /// How long a job waits for a queue near its input.
 pub const NEAR_DATA_S: Schema = Schema {
@@ -49,7 +43,6 @@ pub const NEAR_DATA_S: Schema = Schema {
     max: 2_592_000,
     default: 1_800,
     doc: "how long a job waits for a queue near its input data, if none is starting similar jobs; 0: no wait",
-    since: level::PLACEMENT,
 };
 /// How long a job waits for a preferred queue that has no workers yet.
 pub const WORKER_ARRIVAL_S: Schema = Schema {
@@ -59,7 +52,6 @@ pub const WORKER_ARRIVAL_S: Schema = Schema {
     max: 86_400,
     default: 600,
     doc: "how long a job waits for workers to arrive at an open queue that it prefers; 0: no wait",
-    since: level::SCHEDULER,
 };
 /// Whether the cluster excludes queues and machines.
 pub const EXCLUDE_FAILING: Schema = Schema {
@@ -69,7 +61,6 @@ pub const EXCLUDE_FAILING: Schema = Schema {
     max: 1,
     default: 1,
     doc: "1: exclude queues and machines that fail jobs which succeed elsewhere; 0: only exclude manually",
-    since: level::PLACEMENT,
 };
 /// Interval between probes.
 pub const PROBE_EVERY_S: Schema = Schema {
@@ -79,7 +70,6 @@ pub const PROBE_EVERY_S: Schema = Schema {
     max: 86_400,
     default: 60,
     doc: "how often an automatically excluded queue or machine is sent one job as a test",
-    since: level::PLACEMENT,
 };
 /// Maximum size of the body of a job.
 pub const BODY_BYTES_MAX: Schema = Schema {
@@ -89,7 +79,6 @@ pub const BODY_BYTES_MAX: Schema = Schema {
     max: 1024 * 1024,
     default: 64 * 1024,
     doc: "maximum size of a job body",
-    since: level::FIRST,
 };
 /// How long ended jobs are kept.
 pub const ARCHIVE_DAYS: Schema = Schema {
@@ -99,7 +88,6 @@ pub const ARCHIVE_DAYS: Schema = Schema {
     max: 3650,
     default: 3,
     doc: "how long ended jobs are kept; they are deleted one day at a time",
-    since: level::FIRST,
 };
 /// How long successful jobs are kept, if that is shorter than [`ARCHIVE_DAYS`].
 pub const KEEP_FINISHED_S: Schema = Schema {
@@ -109,7 +97,6 @@ pub const KEEP_FINISHED_S: Schema = Schema {
     max: 3650 * 86_400,
     default: 0,
     doc: "delete successful jobs this long after their task has ended; 0: keep them for archive_days",
-    since: level::BULK,
 };
 
 /// Part of a shard's leases that may expire at the same time.
@@ -120,7 +107,6 @@ pub const EXPIRY_BREAKER_PERCENT: Schema = Schema {
     max: 100,
     default: 20,
     doc: "delay expiry by one lease period if over this percentage of a shard's workers go silent within 10 s",
-    since: level::FIRST,
 };
 /// Delay between the end of a lease and the next attempt.
 pub const LEASE_GRACE_MS: Schema = Schema {
@@ -130,7 +116,6 @@ pub const LEASE_GRACE_MS: Schema = Schema {
     max: 600_000,
     default: 5_000,
     doc: "delay between the end of a lease and the job's next attempt",
-    since: level::FIRST,
 };
 /// Maximum number of live jobs of one shard.
 pub const SHARD_JOBS_MAX: Schema = Schema {
@@ -140,7 +125,6 @@ pub const SHARD_JOBS_MAX: Schema = Schema {
     max: 100_000_000,
     default: 20_000_000,
     doc: "maximum number of live jobs in a shard; further submissions must be retried later",
-    since: level::FIRST,
 };
 
 /// Replicas of each shard.
@@ -151,7 +135,6 @@ pub const REPLICAS: Schema = Schema {
     max: 5,
     default: 0,
     doc: "replicas of each shard: 1, 3 or 5; 0: as many as when the cluster was created",
-    since: level::FIRST,
 };
 /// Whether replicas move between nodes automatically.
 pub const REBALANCE: Schema = Schema {
@@ -161,7 +144,6 @@ pub const REBALANCE: Schema = Schema {
     max: 1,
     default: 1,
     doc: "1: replicas and leaders are balanced across nodes automatically; 0: only on request",
-    since: level::FIRST,
 };
 /// Maximum number of shards that change their replicas at the same time.
 pub const MOVES_MAX: Schema = Schema {
@@ -171,19 +153,17 @@ pub const MOVES_MAX: Schema = Schema {
     max: 64,
     default: 2,
     doc: "maximum number of shards moving replicas at once; each move copies the shard's data to another node",
-    since: level::FIRST,
 };
 
-/// The cluster's feature level, which it raises by itself.
+/// The cluster's feature level, which the meta group's leader records.
 pub const FEATURE_LEVEL: Schema = Schema {
     name: "feature_level",
     unit: "level",
-    min: level::FIRST as u64,
+    min: 1,
     // Nodes must accept levels that they do not support, as the other nodes do. They stop afterwards.
     max: u32::MAX as u64,
-    default: level::FIRST as u64,
-    doc: "highest level that all nodes support; raised automatically after an upgrade, never lowered",
-    since: level::LEVELS,
+    default: 1,
+    doc: "version of the rules that the cluster follows; raised automatically by an upgrade, never lowered",
 };
 
 /// Number of scouts of PanDA's tasks.
@@ -194,7 +174,6 @@ pub const PANDA_SCOUTS: Schema = Schema {
     max: 100,
     default: 10,
     doc: "number of scout jobs that run first in a large PanDA task; 0: none",
-    since: level::PLACEMENT,
 };
 /// Default memory of PanDA's tasks.
 pub const PANDA_MEMORY_MIB: Schema = Schema {
@@ -204,7 +183,6 @@ pub const PANDA_MEMORY_MIB: Schema = Schema {
     max: 1_000_000,
     default: 2_000,
     doc: "default memory per core for a PanDA task, used until its scout jobs have run",
-    since: level::PLACEMENT,
 };
 /// Default number of attempts in PanDA's tasks.
 pub const PANDA_ATTEMPTS: Schema = Schema {
@@ -214,7 +192,6 @@ pub const PANDA_ATTEMPTS: Schema = Schema {
     max: 100,
     default: 3,
     doc: "default number of attempts per job for a PanDA task",
-    since: level::PLACEMENT,
 };
 /// Default limit on the input of a job in PanDA's tasks.
 pub const PANDA_INPUT_MIB: Schema = Schema {
@@ -224,7 +201,6 @@ pub const PANDA_INPUT_MIB: Schema = Schema {
     max: 100_000_000,
     default: 10_240,
     doc: "maximum input per job if a PanDA task does not specify files, events or size per job; 0: no limit",
-    since: level::PLACEMENT,
 };
 /// Speed of a core, by which the CPU time of PanDA's tasks becomes a run time.
 pub const PANDA_CORE_POWER: Schema = Schema {
@@ -234,7 +210,6 @@ pub const PANDA_CORE_POWER: Schema = Schema {
     max: 1_000,
     default: 10,
     doc: "speed of one core, used to convert a PanDA task's cpuTime into a run time",
-    since: level::PLACEMENT,
 };
 
 /// Maximum length of the audit log.
@@ -245,7 +220,6 @@ pub const AUDIT_ENTRIES_MAX: Schema = Schema {
     max: 100_000,
     default: 10_000,
     doc: "maximum number of entries in the audit log; the oldest are deleted first",
-    since: level::AUDIT,
 };
 /// How long entries of the audit log are kept.
 pub const AUDIT_DAYS: Schema = Schema {
@@ -255,7 +229,6 @@ pub const AUDIT_DAYS: Schema = Schema {
     max: 3650,
     default: 365,
     doc: "how long entries of the audit log are kept",
-    since: level::AUDIT,
 };
 
 /// How fast past use is forgotten.
@@ -266,7 +239,6 @@ pub const PAST_USE_HOURS: Schema = Schema {
     max: 8_760,
     default: 24,
     doc: "half-life of a user's past usage in fair-share scheduling; 0: ignore past usage",
-    since: level::GROWTH,
 };
 /// The weight of a GPU in shares, in fairness between users and in past usage.
 pub const CORES_PER_GPU: Schema = Schema {
@@ -276,7 +248,6 @@ pub const CORES_PER_GPU: Schema = Schema {
     max: 1_000,
     default: 8,
     doc: "in fair-share scheduling, each GPU counts as this many cores in addition to the job's own",
-    since: level::SCHEDULER,
 };
 
 /// How long a task with steps or files is remembered after its end.
@@ -287,7 +258,6 @@ pub const TASK_DAYS: Schema = Schema {
     max: 3650,
     default: 30,
     doc: "how long a task with steps or files keeps its files and results, and can be retried, after it ends",
-    since: level::STEPS,
 };
 /// Maximum number of one user's tasks with steps or files in a shard.
 pub const USER_TASKS_MAX: Schema = Schema {
@@ -297,7 +267,6 @@ pub const USER_TASKS_MAX: Schema = Schema {
     max: 100_000_000,
     default: 1_000_000,
     doc: "maximum number of tasks with steps or files (live or ended) per user in each shard",
-    since: level::STEPS,
 };
 /// Maximum size of one user's stored files in a shard.
 pub const USER_FILES_MIB: Schema = Schema {
@@ -307,7 +276,6 @@ pub const USER_FILES_MIB: Schema = Schema {
     max: 100_000_000,
     default: 20_480,
     doc: "maximum total size of uploads and file lists per user in each shard",
-    since: level::STEPS,
 };
 
 /// How long a task may be without a running job before its targets are notified.
@@ -318,7 +286,6 @@ pub const TASK_WAIT_S: Schema = Schema {
     max: 31_536_000,
     default: 86_400,
     doc: "how long a task can have no running jobs before a notification explains why it is waiting",
-    since: level::STEPS,
 };
 
 /// How long the jobs of a PanDA task wait for a transfer that does not advance.
@@ -329,7 +296,6 @@ pub const TRANSFER_WAIT_S: Schema = Schema {
     max: 2_592_000,
     default: 43_200,
     doc: "how long a PanDA task waits for a stalled transfer of its input or output",
-    since: level::PLACEMENT,
 };
 
 /// Whether what is kept for a time is deleted by the calendar, and so also by a wrong clock.
@@ -340,37 +306,45 @@ pub const DELETE_BY_DATE: Schema = Schema {
     max: 1,
     default: 0,
     doc: "1: downtime and clock jumps count towards retention periods",
-    since: level::CLOCKS,
 };
 
-/// All settings. [`ALL`] cannot grow, because its length is part of its type.
+/// All settings. Their order is part of the meta group's refusals, so new ones go last.
 pub fn all() -> impl Iterator<Item = &'static Schema> {
-    let of_panda = [&PANDA_SCOUTS, &PANDA_MEMORY_MIB, &PANDA_ATTEMPTS, &PANDA_INPUT_MIB, &PANDA_CORE_POWER];
-    let of_tasks = [&TASK_DAYS, &USER_TASKS_MAX, &USER_FILES_MIB, &TASK_WAIT_S, &DELETE_BY_DATE];
-    let of_placement = [&RETRY_ELSEWHERE_S, &NEAR_DATA_S, &TRANSFER_WAIT_S, &EXCLUDE_FAILING, &PROBE_EVERY_S];
-    ALL.iter().chain(of_panda).chain(of_tasks).chain(of_placement).chain([
-        &WORKER_ARRIVAL_S,
-        &CORES_PER_GPU,
-        &KEEP_FINISHED_S,
-    ])
+    [
+        SLOPPY_DISPATCH_PERCENT,
+        BODY_BYTES_MAX,
+        ARCHIVE_DAYS,
+        EXPIRY_BREAKER_PERCENT,
+        LEASE_GRACE_MS,
+        SHARD_JOBS_MAX,
+        REPLICAS,
+        REBALANCE,
+        MOVES_MAX,
+        FEATURE_LEVEL,
+        AUDIT_ENTRIES_MAX,
+        AUDIT_DAYS,
+        PAST_USE_HOURS,
+        PANDA_SCOUTS,
+        PANDA_MEMORY_MIB,
+        PANDA_ATTEMPTS,
+        PANDA_INPUT_MIB,
+        PANDA_CORE_POWER,
+        TASK_DAYS,
+        USER_TASKS_MAX,
+        USER_FILES_MIB,
+        TASK_WAIT_S,
+        DELETE_BY_DATE,
+        RETRY_ELSEWHERE_S,
+        NEAR_DATA_S,
+        TRANSFER_WAIT_S,
+        EXCLUDE_FAILING,
+        PROBE_EVERY_S,
+        WORKER_ARRIVAL_S,
+        CORES_PER_GPU,
+        KEEP_FINISHED_S,
+    ]
+    .iter()
 }
-
-/// The settings of version 0.2. See [`all`].
-pub const ALL: [Schema; 13] = [
-    SLOPPY_DISPATCH_PERCENT,
-    BODY_BYTES_MAX,
-    ARCHIVE_DAYS,
-    EXPIRY_BREAKER_PERCENT,
-    LEASE_GRACE_MS,
-    SHARD_JOBS_MAX,
-    REPLICAS,
-    REBALANCE,
-    MOVES_MAX,
-    FEATURE_LEVEL,
-    AUDIT_ENTRIES_MAX,
-    AUDIT_DAYS,
-    PAST_USE_HOURS,
-];
 
 /// The setting with this name.
 pub fn find(name: &str) -> Option<&'static Schema> {

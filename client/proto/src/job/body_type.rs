@@ -2,15 +2,11 @@
 
 /// A plain command.
 pub const COMMAND: &str = "command";
-/// A command with input or output files.
-pub const WITH_FILES: &str = "command with files";
-/// A command that may depend on another step or task.
-pub const IN_STEPS: &str = "command in steps";
-/// A command that runs in its submitter's environment.
-pub const WITH_ENVIRONMENT: &str = "command with environment";
-/// A command with a copy of its script, with resource limits, or with a compressed environment.
-pub const WITH_ATTACHMENTS: &str = "command with attachments";
+/// A command with files, steps or its submitter's environment.
+pub const STAGED: &str = "command with attachments";
+/// Further names that stored tasks have for [`STAGED`]. New tasks never get them.
+pub const STORED_STAGED: [&str; 3] = ["command with files", "command in steps", "command with environment"];
 
 /// All types that run as a process. Their leases name the job's owner, so that workers can keep users apart.
 pub const PROCESSES: &[&str] =
-    &[COMMAND, WITH_FILES, IN_STEPS, WITH_ENVIRONMENT, WITH_ATTACHMENTS, crate::call::PYTHON];
+    &[COMMAND, STAGED, STORED_STAGED[0], STORED_STAGED[1], STORED_STAGED[2], crate::call::PYTHON];

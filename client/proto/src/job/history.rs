@@ -22,7 +22,7 @@ pub fn day_folder(ms: u64) -> String {
     format!("{DAY_PREFIX}{}", &time.to_string()[..10])
 }
 
-/// The name of the file that has one shard's jobs, in a bucket or below feature level 8.
+/// The name of the file that has one shard's jobs, in a bucket or in a history that version 0.2 has written.
 pub fn shard_file(shard: u16) -> String {
     format!("shard-{shard}.{EXTENSION}")
 }
@@ -84,7 +84,7 @@ pub mod column {
     pub const ERROR_CODE: &str = "error_code";
     /// Text of the first error.
     pub const ERROR: &str = "error";
-    /// The body type, or `none`. Files that were written below feature level 10 lack this column.
+    /// The body type, or `none`. Files that versions up to 0.5 have written may lack this column.
     pub const KIND: &str = "kind";
     /// Of attempts: the host's part of the worker's name.
     pub const MACHINE: &str = "machine";

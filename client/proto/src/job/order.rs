@@ -2,8 +2,7 @@
 
 /// The order of a list.
 ///
-/// On the wire, it is a part of the cursor. A node that does not know an order then refuses it, whereas it would ignore
-/// an unknown field and return the wrong entries.
+/// On the wire, it is a part of the cursor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ListOrder {
@@ -12,8 +11,7 @@ pub enum ListOrder {
     ByShard,
     /// A single page with the newest entries.
     Newest,
-    /// Like `ByShard`, but misses no job of the selector's tasks that is retried meanwhile. Live jobs come twice. This
-    /// needs feature level 9.
+    /// Like `ByShard`, but misses no job of the selector's tasks that is retried meanwhile. Live jobs come twice.
     Complete,
 }
 

@@ -17,7 +17,7 @@ impl crate::v1::OutputStatus {
             Self::Open | Self::Complete => None,
             Self::NotHeld => Some("the job is just starting or ending"),
             Self::Unreachable => Some("its worker is not connected, or is a PanDA pilot"),
-            Self::Unsupported => Some("its worker or the cluster does not support it, and may need an upgrade"),
+            Self::Unsupported => Some("its worker does not offer the output of running jobs"),
         }
     }
 }

@@ -49,23 +49,6 @@ pub fn check(result: &crate::v1::JobResult) -> Result<(), (crate::Code, String)>
     }
 }
 
-/// Turns a request for a delayed retry into a failed attempt if the cluster's feature `level` does not support it. The
-/// task's backoff then applies, whereas a plain release would run the job again and again without a pause.
-#[cfg(feature = "messages")]
-pub fn fit_to_level(result: &mut crate::v1::JobResult, level: u32) {
-    use crate::{level::TYPED_JOBS, v1};
-
-    let Some(ms) = result.retry_after_ms.take_if(|_| level < TYPED_JOBS) else { return };
-    let text = format!(
-        "the job asked to run again after {ms} ms, which needs feature level {TYPED_JOBS}, but the cluster is only at \
-         level {level}: upgrade all nodes"
-    );
-    result.set_outcome(v1::Outcome::Failed);
-    result.no_retry = false;
-    result.errors.insert(0, v1::ErrorPair { source: "moso".into(), code: 1, text });
-    result.errors.truncate(ERRORS_MAX);
-}
-
 /// What errors of the same kind have in common: words with digits are replaced, because they name one file, host or
 /// job.
 #[doc(hidden)]

@@ -2,7 +2,6 @@
 
 pub use super::subject::{EVERY_GROUP, GROUP, LABEL};
 use super::{EVERYBODY, Subject, User, is_default};
-use crate::level;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -25,15 +24,7 @@ pub struct Account {
     pub exempt: Vec<String>,
 }
 
-impl Account {
-    /// The feature level that a cluster needs to store this account.
-    pub fn since(&self) -> u32 {
-        self.exempt.iter().filter_map(|field| Quota::since(field)).fold(level::PLACEMENT, u32::max)
-    }
-}
-
-/// Further limits of the [`User`] with the same name. Needs [`level::SCHEDULER`]. Unlike in a user or an [`Account`],
-/// readers ignore unknown fields, so adding one does not break older clients.
+/// Further limits of the [`User`] with the same name. Unlike in a user or an [`Account`], readers ignore unknown fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -41,7 +32,7 @@ pub struct Quota {
     /// GPUs of the jobs leased at once; 0: no limit.
     #[serde(skip_serializing_if = "is_default")]
     pub max_gpus: u64,
-    /// The queues in which the user may run workers for their own jobs; `*` means all. Needs [`level::OWN_WORKERS`].
+    /// The queues in which the user may run workers for their own jobs; `*` means all.
     #[serde(skip_serializing_if = "is_default")]
     pub own_workers: Vec<String>,
 }
@@ -49,15 +40,6 @@ pub struct Quota {
 impl Quota {
     /// The names of the fields.
     pub const FIELDS: &[&str] = &["max_gpus", "own_workers"];
-
-    /// The feature level from which nodes know one of the [fields](Self::FIELDS).
-    pub fn since(field: &str) -> Option<u32> {
-        match field {
-            "max_gpus" => Some(level::SCHEDULER),
-            "own_workers" => Some(level::OWN_WORKERS),
-            _ => None,
-        }
-    }
 }
 
 /// What holds for a user or a group.
@@ -141,8 +123,6 @@ pub struct Accounts {
     pub accounts: BTreeMap<String, Account>,
     /// Their quotas.
     pub quotas: BTreeMap<String, Quota>,
-    /// The cluster's feature level.
-    pub level: u32,
 }
 
 impl Accounts {
@@ -150,13 +130,11 @@ impl Accounts {
     pub fn new(
         users: impl IntoIterator<Item = (String, User)>,
         accounts: impl IntoIterator<Item = (String, Account)>,
-        level: u32,
     ) -> Self {
         Accounts {
             users: users.into_iter().collect(),
             accounts: accounts.into_iter().collect(),
             quotas: BTreeMap::new(),
-            level,
         }
     }
 
@@ -182,9 +160,7 @@ impl Accounts {
         let Account { max_cores, shares, usage_factor, exempt } = account.cloned().unwrap_or_default();
         let user = self.users.get(name).cloned().unwrap_or_default();
         let mut own = Limits { user, max_cores, max_gpus, own_workers, shares, usage_factor, inherited: Vec::new() };
-        // Older nodes take an object as a whole, and all nodes must agree on a cap.
-        let inherits = self.level >= level::PLACEMENT || !self.users.contains_key(name);
-        let Some(all) = parent_of(name).filter(|_| inherits).map(|parent| self.limits(parent)) else { return own };
+        let Some(all) = parent_of(name).map(|parent| self.limits(parent)) else { return own };
         let mut heir = Heir { exempt: &exempt, inherited: Vec::new() };
         heir.take("max_running", &mut own.user.max_running, all.user.max_running);
         heir.take("max_cores", &mut own.max_cores, all.max_cores);
@@ -229,19 +205,19 @@ impl Heir<'_> {
 mod tests {
     use super::*;
 
-    fn accounts(level: u32) -> Accounts {
+    fn accounts() -> Accounts {
         let all = User { max_running: 2, max_live: 9, tokens_from_s: 70, banned: true, ..User::default() };
         let own = User { max_live: 5, tokens_from_s: 10, ..User::default() };
         let free = Account { exempt: vec!["max_running".into(), "banned".into()], ..Account::default() };
         let cores = Account { max_cores: 8, ..Account::default() };
         let users = [("*", all), ("ann", own.clone()), ("bob", own.clone()), ("old", own)];
         let accounts = [("*", cores.clone()), ("ann", Account::default()), ("bob", free), (EVERY_GROUP, cores)];
-        Accounts::new(users.map(|(n, user)| (n.into(), user)), accounts.map(|(n, more)| (n.into(), more)), level)
+        Accounts::new(users.map(|(n, user)| (n.into(), user)), accounts.map(|(n, more)| (n.into(), more)))
     }
 
     #[test]
     fn fields_are_inherited_one_by_one() {
-        let accounts = accounts(level::PLACEMENT);
+        let accounts = accounts();
         for (name, expected) in [
             ("new", (2, 9, 8, 70, true)),
             ("ann", (2, 5, 8, 70, true)),
@@ -261,23 +237,16 @@ mod tests {
     }
 
     #[test]
-    fn a_cap_on_gpus_is_inherited_and_needs_its_feature_level() {
+    fn a_cap_on_gpus_is_inherited() {
         let exempt = Account { exempt: vec!["max_gpus".into()], ..Account::default() };
-        assert_eq!([Account::default().since(), exempt.since()], [level::PLACEMENT, level::SCHEDULER]);
         let quotas = [("*", 4), ("ann", 2), (EVERY_GROUP, 16)]
             .map(|(name, max_gpus)| (name.to_owned(), Quota { max_gpus, ..Quota::default() }));
-        let all = Accounts::new([], [("bob".to_owned(), exempt)], level::SCHEDULER).with_quotas(quotas);
+        let all = Accounts::new([], [("bob".to_owned(), exempt)]).with_quotas(quotas);
         assert_eq!(["new", "ann", "bob", "group:higgs"].map(|name| all.limits(name).max_gpus), [4, 2, 0, 16]);
     }
 
     #[test]
     fn readers_of_a_quota_ignore_unknown_fields() {
         assert_eq!(serde_json::from_str::<Quota>(r#"{"max_gpus":2,"later":1}"#).unwrap().max_gpus, 2);
-    }
-
-    #[test]
-    fn beside_older_nodes_an_object_holds_as_a_whole() {
-        let accounts = accounts(level::PLACEMENT - 1);
-        assert_eq!(["new", "old"].map(|name| accounts.limits(name).max_running), [2, 0]);
     }
 }

@@ -19,10 +19,9 @@ pub fn withhold(env: &mut BTreeMap<String, String>, owner: &str) {
     }
 }
 
-/// Older nodes do not name the owner. Their jobs keep the login, since it may well be their owner's.
 fn must_withhold(env: &BTreeMap<String, String>, owner: &str, saved_user: Option<&str>) -> bool {
     let has_chosen = env.contains_key(TOKEN) || env.get("MOSO_CERT").is_some_and(|file| !file.is_empty());
-    !has_chosen && !owner.is_empty() && saved_user.is_some_and(|user| user != owner)
+    !has_chosen && saved_user.is_some_and(|user| user != owner)
 }
 
 /// The user as whom a client without any settings acts under this account.

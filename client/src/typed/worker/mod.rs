@@ -24,7 +24,6 @@ use crate::worker::{Worker, WorkerHandle, WorkerReport};
 use context::Shared;
 use futures::future::BoxFuture;
 use handler::Handler;
-use moso_proto::{Code, level};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -268,7 +267,7 @@ impl<S: Send + Sync + 'static> TypedWorker<S> {
     /// which run again when their leases have expired.
     ///
     /// # Errors
-    /// [`Error::Refused`] if the worker has no handler or two for one kind, or if the cluster is below feature level 9.
+    /// [`Error::Refused`] if the worker has no handler or two for one kind.
     /// Otherwise the same as [`Worker::run`].
     pub async fn run(self) -> Result<WorkerReport> {
         self.setup.run().await
@@ -302,7 +301,7 @@ impl Setup {
         let options = Arc::new(options);
         let dispatch = move |job: Job| match handlers.get(job.body_type.as_str()) {
             Some(handler) => handler(job, options.clone()),
-            // The cluster cannot filter jobs that were submitted before it reached feature level 8.
+            // Jobs that versions up to 0.2 have stored lack the kind by which the cluster filters.
             None => Box::pin(async { JobOutcome::released() }),
         };
         // `main` does not run on one of the runtime's threads, so starting jobs from there would cost two more wake-ups.
@@ -313,17 +312,6 @@ impl Setup {
 }
 
 async fn prepare(client: &Client, queues: &[String]) -> Result<()> {
-    // Older nodes would ignore retry delays, and the oldest would also hand out other kinds and drop outputs.
-    let needed = level::TYPED_JOBS;
-    if client.pool().feature_level() < needed {
-        let now = client.status().await?.cluster.feature_level;
-        if now < needed {
-            let message = format!(
-                "a typed worker needs feature level {needed}, but the cluster is only at level {now}: upgrade all nodes"
-            );
-            return Err(Error::Refused { code: Code::WrongState, message });
-        }
-    }
     let queues: Vec<_> = queues.iter().map(|name| client.queue(name)).collect();
     futures::future::try_join_all(queues.iter().map(crate::Queue::ensure)).await?;
     Ok(())

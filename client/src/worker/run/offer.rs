@@ -48,7 +48,6 @@ impl Run {
             _ => (ahead, self.worker.machine, Duration::ZERO),
         };
         let asked = &self.worker.request;
-        // Nodes of older versions ignore the total.
         let offer = Resources { cores: asked.cores, memory_mib: asked.memory_mib, disk_mib: asked.disk_mib };
         let each = offer.least(left);
         LeaseRequest {

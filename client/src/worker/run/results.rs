@@ -5,7 +5,6 @@ use crate::limits::ERRORS_MAX;
 use crate::worker::handlers::Done;
 use crate::worker::job::Progress;
 use crate::worker::signal::Stop;
-use moso_proto::level;
 use moso_proto::pilot::error::WALL_TIME;
 use moso_proto::v1::{ErrorPair, JobResult, Outcome, ReleaseCause, ResultAck};
 use std::sync::atomic::Ordering;
@@ -13,8 +12,6 @@ use std::time::{Duration, Instant};
 
 /// PanDA's dispatcher error, which the cluster gives when a lease expires.
 const LOST_HEARTBEAT: i32 = 100;
-/// How often a worker checks the feature level while that is too low for its results.
-const LEVEL_REFRESH: Duration = Duration::from_secs(1);
 
 impl Run {
     pub(super) fn on_done(&mut self, (id, attempt, outcome): Done, now: Instant) {
@@ -36,9 +33,6 @@ impl Run {
         let started_ms = if outcome.is_bare { 0 } else { ended.started_ms };
         let mut result = outcome.into_result(id, attempt, started_ms);
         let is_postponed = result.retry_after_ms.is_some();
-        if is_postponed {
-            self.fit_to_level(&mut result, now);
-        }
         // The job was not killed, so another worker should run it.
         if result.outcome() == Outcome::Cancelled && matches!(ended.stop, Some(Stop::Fenced | Stop::Shutdown)) {
             result.set_outcome(Outcome::Released);
@@ -66,16 +60,6 @@ impl Run {
         match pause.is_zero() {
             true => self.push(result, now),
             false => self.withheld.push(result, now + pause),
-        }
-    }
-
-    /// Older nodes would drop a retry delay, and run the job again at once.
-    fn fit_to_level(&mut self, result: &mut JobResult, now: Instant) {
-        let known = self.worker.client.pool().feature_level();
-        if (level::FIRST..level::TYPED_JOBS).contains(&known) {
-            moso_proto::result::fit_to_level(result, known);
-            // The cluster may have been upgraded since the client last asked.
-            self.refresh_at = self.refresh_at.min(now + LEVEL_REFRESH);
         }
     }
 

@@ -7,8 +7,8 @@ use crate::http::{number, time};
 use crate::node::KnownWorker;
 use crate::service::{Call, PandaService};
 use futures::StreamExt as _;
+use moso_proto::JobId;
 use moso_proto::v1::{BatchJob, JobView, Lease};
-use moso_proto::{JobId, level};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
@@ -94,10 +94,6 @@ fn of_attempt(job: &JobView, attempt: u32) -> Option<&BatchJob> {
 }
 
 impl PandaService {
-    fn follows_batch_jobs(&self) -> bool {
-        self.view().level() >= level::PLACEMENT
-    }
-
     /// Notes who has asked for these jobs. If that fails, they run all the same, and only their leases guard them.
     pub async fn note_leases(&self, call: &Call, queue: &str, leases: &[Lease]) {
         let scheduler = call.args.loose_name("scheduler_id");
@@ -109,10 +105,7 @@ impl PandaService {
             computing_element: call.args.loose_name("computing_element"),
             ..BatchJob::default()
         };
-        if leases.is_empty()
-            || asker.harvester.is_empty() && asker.computing_element.is_empty()
-            || !self.follows_batch_jobs()
-        {
+        if leases.is_empty() || asker.harvester.is_empty() && asker.computing_element.is_empty() {
             return;
         }
         match tokio::time::timeout(NOTE_TIME, self.link(asker, leases)).await {
@@ -141,7 +134,7 @@ impl PandaService {
     pub async fn note_update(&self, (id, attempt): (JobId, u32), args: &Args) -> bool {
         let batch_id = args.loose_name("batch_id").trim().to_owned();
         let events = args.loose("n_events").and_then(|events| u64::try_from(events).ok()).unwrap_or(0);
-        if batch_id.is_empty() && events == 0 || !self.follows_batch_jobs() {
+        if batch_id.is_empty() && events == 0 {
             return true;
         }
         // Without a leader, the update itself waits for one.
@@ -170,9 +163,6 @@ impl PandaService {
         workers: Vec<Value>,
     ) -> Result<Vec<bool>, Fault> {
         let mut workers: Vec<_> = workers.into_iter().map(|worker| Reported::read(harvester, worker)).collect();
-        if !self.follows_batch_jobs() {
-            return Ok(workers.iter().map(Option::is_some).collect());
-        }
         let names: BTreeSet<String> = workers.iter().flatten().map(|worker| worker.name.clone()).collect();
         let before = self.node.batch_workers(names).await?;
         let mut changed: BTreeMap<String, BatchJob> = BTreeMap::new();

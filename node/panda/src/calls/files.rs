@@ -123,7 +123,7 @@ pub async fn upload(service: &PandaService, call: &Call, body: Body) -> Reply {
     let received = receive(service, &call.headers, body.into_data_stream(), false).await?;
     let Uploaded { name, file, checksum } = received;
     let (hash, sum) = (hex(&file.hash()), sum_name(&user, file.bytes, checksum));
-    // Its shard refuses a name that is taken too, but does not know legacy uploads.
+    // Its shard refuses a name that is taken too, but only after all the content has been stored.
     if service.uploads.stored(&name).await?.is_some_and(|old| old.note != hash && old.user != user) {
         return Err(Refusal::new(format!("ERROR : another user has already uploaded a different file named {name}")));
     }
@@ -165,7 +165,7 @@ pub async fn validate(service: &PandaService, call: &Call) -> Reply {
     let user = call.user()?;
     let name = service.uploads.stored(&sum_name(&user, size, checksum.into())).await?.map(|sum| sum.note);
     let (Some(name), Some(host)) = (name, host_without_port(&call.base)) else { return Ok(Done::says("NOTFOUND")) };
-    match service.uploads.renew(&name, &user, None).await?.filter(|file| file.bytes == size) {
+    match service.uploads.renew(&name, None).await?.filter(|file| file.bytes == size) {
         Some(_) => Ok(Done::says(format!("FOUND:{host}:{name}"))),
         None => Ok(Done::says("NOTFOUND")),
     }
@@ -181,7 +181,7 @@ fn host_without_port(base: &str) -> Option<&str> {
 /// `file_server/touch_cache_file`: keeps a file longer.
 pub async fn touch(service: &PandaService, call: &Call) -> Reply {
     let name = call.args.text("file_name")?;
-    if service.uploads.renew(name, &call.caller.user, None).await?.is_none() {
+    if service.uploads.renew(name, None).await?.is_none() {
         return Err(Refusal::new(format!("there is no file {name}")));
     }
     Ok(Done::default())
@@ -206,7 +206,7 @@ pub async fn download(service: &PandaService, name: &str) -> Response {
         // Whoever knows a name may fetch the file, so those that moso names itself must not be given out.
         let is_public = good_name(name.strip_prefix("jedilog/").unwrap_or(name)) && !names::is_own(name);
         let Some(file) = service.uploads.stored(name).await?.filter(|_| is_public) else { return Ok(None) };
-        Ok::<_, Fault>(Some((file.bytes, service.uploads.open(file, 0, u64::MAX).await?)))
+        Ok::<_, Fault>(Some((file.bytes, service.uploads.open(file, 0, u64::MAX))))
     };
     match opened.await {
         Ok(Some((size, content))) => {

@@ -9,7 +9,7 @@ use crate::limits::BULK_MAX;
 use crate::limits::RUCIO_TIME;
 use crate::service::{Call, PandaService};
 use crate::task::describe;
-use moso_proto::{Code, JobId, TaskId, level, pool, v1};
+use moso_proto::{Code, JobId, TaskId, pool, v1};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::{ATTEMPTS_MAX, PRIORITY_DEFAULT, PRIORITY_MAX, SUBMISSION_JOBS_MAX};
@@ -315,7 +315,6 @@ async fn reassign_one(service: &PandaService, call: &Call, job: &v1::JobView) ->
         let report = Report { errors, cpu_ms: job.cpu_ms, memory_peak_kib: job.memory_peak_kib, ..Report::default() };
         let (seq, attempt, report) = (id.seq(), job.attempt, Some(Box::new(report)));
         let result = JobResult { seq, attempt, outcome: Outcome::Released, report, then: Some(Then::Elsewhere) };
-        let result = JobResult { then: result.then.filter(|_| service.view().level() >= level::PLACEMENT), ..result };
         if !service.node.result(shard.0, result).await? && service.holds(id, attempt).await? {
             let message = format!(
                 "job {} was not reassigned and is still running at {}: try again, or kill it",

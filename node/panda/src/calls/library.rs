@@ -15,10 +15,9 @@ use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::Response;
 use moso_proto::JobId;
-use moso_proto::object::kind;
 use moso_proto::v1::Lease;
 use moso_queue::Fault;
-use moso_uploads::{Content, Naming, is_expired};
+use moso_uploads::{Content, Naming};
 use moso_uploads::{Hash, hex};
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
@@ -40,29 +39,17 @@ impl PandaService {
     /// Whether a task's library has been uploaded.
     pub async fn has_library(&self, task: u64, params: &Params) -> Result<bool, Fault> {
         let Some(name) = library(task, params) else { return Ok(false) };
-        if self.uploads.stored(&name).await?.is_some_and(|file| file.note == BUILT) {
-            return Ok(true);
-        }
-        if !self.view().may_have(kind::PANDA_FILE) {
-            return Ok(false);
-        }
-        let kept = self.object(kind::PANDA_FILE, &name).await?.unwrap_or_default();
-        // Users' uploads have no key.
-        let is_built = ["key", "sha256"].iter().all(|field| kept.map.contains_key(*field));
-        Ok(is_built && !is_expired(&kept.map, self.now_ms()))
+        Ok(self.uploads.stored(&name).await?.is_some_and(|file| file.note == BUILT))
     }
 
     /// Lets an attempt upload its task's library, with a key that nobody else gets to see.
     pub async fn let_upload(&self, lease: &Lease, body: &TaskBody, job: &mut Spec) -> Result<(), Fault> {
-        let name = library(body.task.unwrap_or(lease.task_id), &body.params).unwrap_or_default();
+        let name = library(body.facts().task.unwrap_or(lease.task_id), &body.params).unwrap_or_default();
         let key = hex(&rand::random::<Hash>());
         let arguments = format!("{} --key={key}", spec::text(job, "jobParameters"));
         job.insert("jobParameters".into(), arguments.into());
         let expires_ms = self.now_ms() + self.uploads.life_ms();
         let permit = json!({"key": sum(&key), "job": lease.job_id, "attempt": lease.attempt, "expires_ms": expires_ms});
-        if !self.uploads.has_blobs() {
-            return self.put(kind::PANDA_FILE, &name, permit.as_object().expect("it is one"), None, &body.user).await;
-        }
         let (name, note) = (permit_name(&name), permit.to_string());
         self.uploads
             .store(Naming { task: lease.task_id, ..Naming::new(&name, &body.user, &note) }, Content::None)
@@ -72,17 +59,15 @@ impl PandaService {
 
     async fn take_library(&self, name: &str, headers: &HeaderMap, body: Body) -> Result<(), Refusal> {
         let given = headers.get(header::AUTHORIZATION).and_then(|key| key.to_str().ok()?.strip_prefix("Bearer "));
-        let noted = if self.uploads.has_blobs() { self.uploads.stored(&permit_name(name)).await? } else { None };
-        let kept: Map<String, Value> = match &noted {
-            Some(noted) => serde_json::from_str(&noted.note).unwrap_or_default(),
-            None => self.object(kind::PANDA_FILE, name).await?.unwrap_or_default().map,
-        };
+        let not_running = || Refusal::new("only the running build job of a task may upload its library");
+        let noted = self.uploads.stored(&permit_name(name)).await?.ok_or_else(not_running)?;
+        let kept: Map<String, Value> = serde_json::from_str(&noted.note).unwrap_or_default();
         let [job, attempt] = ["job", "attempt"].map(|field| kept.get(field).and_then(Value::as_u64).unwrap_or(0));
         let is_key = kept.get("key").is_some_and(|key| given.is_some_and(|given| *key == sum(given)));
         let check_attempt = || async {
             match is_key && self.holds(JobId(job), u32::try_from(attempt).unwrap_or(0)).await? {
                 true => Ok(()),
-                false => Err(Refusal::new("only the running build job of a task may upload its library")),
+                false => Err(not_running()),
             }
         };
         check_attempt().await?;
@@ -90,16 +75,8 @@ impl PandaService {
         let file = files::receive_file(self, name, body.into_data_stream(), Instant::now(), false).await?.file;
         // The attempt may have ended while the upload waited or arrived.
         check_attempt().await?;
-        if let Some(noted) = noted {
-            let naming = Naming { task: noted.task, replaces_foreign: true, ..Naming::new(name, &noted.user, BUILT) };
-            return Ok(self.uploads.store(naming, Content::File(file)).await.map(drop)?);
-        }
-        let (size, hash) = (file.bytes, self.uploads.replicate(file).await?);
-        let set = |map: &mut Map<String, Value>| {
-            map.insert("sha256".into(), hex(&hash).into());
-            map.insert("size".into(), size.into());
-        };
-        Ok(self.change(kind::PANDA_FILE, name, "moso", set).await?)
+        let naming = Naming { task: noted.task, replaces_foreign: true, ..Naming::new(name, &noted.user, BUILT) };
+        Ok(self.uploads.store(naming, Content::File(file)).await.map(drop)?)
     }
 }
 

@@ -4,13 +4,11 @@
 //! lease, and an attempt that is over is refused like any other worker's. So a pilot may talk to a different node each
 //! time.
 
-use crate::compat::LegacyTask;
 use crate::http::args::Args;
 use crate::http::caller::clean_name;
 use crate::http::number;
 use crate::http::reply::{Done, Pairs, Refusal, Reply, envelope, status};
 use crate::job::body::{self, Body};
-use crate::job::compat::chain;
 use crate::job::input::turn;
 use crate::job::keys::{self, Leased};
 use crate::job::merge;
@@ -24,7 +22,7 @@ use crate::service::{Call, PandaService};
 use crate::task::feed::Purpose;
 use moso_proto::pilot::resized_type;
 use moso_proto::v1::{JobView, Lease};
-use moso_proto::{Code, JobId, JobState, TaskId, level};
+use moso_proto::{Code, JobId, JobState, TaskId};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
@@ -113,8 +111,8 @@ impl PandaService {
             wanted.offer.tags.push(STORAGE_CLOSED.into());
         }
         let parts = match wanted.task {
-            Some(id) => match LegacyTask::load(self, id).await? {
-                Some(task) => task.present().iter().map(|part| Some(part.task)).collect(),
+            Some(id) => match self.foreign_task(id).await? {
+                Some(task) => task.present().map(|part| Some(part.task)).collect(),
                 None => vec![Some(id)],
             },
             None => vec![None],
@@ -147,10 +145,7 @@ impl PandaService {
                     let errors = vec![("jobDispatcher".into(), 102, cut(&fault.message, TEXT_BYTES_MAX).into())];
                     self.decline(lease, Outcome::FailedForGood, Report { errors, ..Report::default() }).await;
                 }
-                Err(_) if view.level() >= moso_proto::level::OUTAGES => {
-                    self.decline(lease, Outcome::Declined, Report::default()).await
-                }
-                Err(_) => self.decline(lease, Outcome::Released, Report::default()).await,
+                Err(_) => self.decline(lease, Outcome::Declined, Report::default()).await,
             }
         }
         Ok(jobs)
@@ -169,13 +164,10 @@ impl PandaService {
         let foreign = || format!("a pilot cannot run a job with a body of type {:?}", lease.body_type);
         let mut body = body.ok_or_else(|| Fault::new(Code::Invalid, foreign()))?;
         if let Body::Task(task) = &mut body
-            && task.follows
+            && let Some(foreign) = self.foreign_of(task)
+            && !foreign.load_input(self, lease.job_id, lease.index, task).await?
         {
-            self.add_parents_input(lease.job_id, task).await?;
-            if task.inputs.as_ref().is_some_and(Vec::is_empty) {
-                return Ok(None);
-            }
-            chain::check_job(task, lease.index).map_err(|refusal| Fault::new(Code::Invalid, refusal.message))?;
+            return Ok(None);
         }
         self.load_files(lease.task_id, &mut body, vec![lease.index], Purpose::Inputs).await?;
         check_input(&body, lease)?;
@@ -203,10 +195,13 @@ impl PandaService {
         }
         match &body {
             Body::Task(task) if task.role == Role::Build => self.let_upload(lease, task, &mut spec).await?,
-            Body::Task(task) if task.role == Role::Merge && task.task.is_some() => {
-                self.add_legacy_inputs(lease, task, &mut spec).await?
-            }
             _ if let Some(unmerged) = unmerged => unmerged.add_to(&mut spec),
+            Body::Task(task)
+                if task.role == Role::Merge
+                    && let Some(foreign) = self.foreign_of(task) =>
+            {
+                foreign.add_unmerged(self, lease, task, &mut spec).await?
+            }
             _ => {}
         }
         if lease.wall_time_s > 0 && matches!(body, Body::Task(_)) {
@@ -269,9 +264,9 @@ impl PandaService {
                 let outcome = if again { Outcome::Failed } else { Outcome::FailedForGood };
                 let command = self.end(shard.0, id, attempt, outcome, args).await?;
                 if let Some((task, Role::Build)) = of_task
-                    && let Some(task) = LegacyTask::load(self, task).await?
+                    && let Some(task) = self.foreign_task(task).await?
                 {
-                    task.end_unbuilt(self).await?;
+                    task.keeper.end_unbuilt(self, &task).await?;
                 }
                 Ok(if killed && command == NO_COMMAND { KILL.into() } else { command })
             }
@@ -330,15 +325,11 @@ impl PandaService {
         };
         let failure = if finished && job.attempt == attempt { self.check_outputs(&job, args).await? } else { None };
         let (outcome, args) = failure.as_ref().map_or((outcome, args), |update| (Outcome::Failed, update));
-        let mut written = self.written_by(&job, outcome == Outcome::Finished, args).await?;
-        if !written.is_empty() && self.view().level() >= level::PANDA_SPLITTING {
-            self.keep_outputs(shard, id, attempt, &std::mem::take(&mut written)).await?;
+        let written = self.written_by(&job, outcome == Outcome::Finished, args).await?;
+        if !written.is_empty() {
+            self.keep_outputs(shard, id, attempt, &written).await?;
         }
-        let said = self.end_attempt(shard, id, attempt, outcome, args).await?;
-        if let Some(catalogue) = self.catalogue.as_ref().filter(|_| said != KILL) {
-            catalogue.add(written);
-        }
-        Ok(said)
+        self.end_attempt(shard, id, attempt, outcome, args).await
     }
 
     async fn end_attempt(
@@ -349,9 +340,7 @@ impl PandaService {
         outcome: Outcome,
         args: &Args,
     ) -> Result<String, Fault> {
-        // Older nodes could not read the size.
-        let disk_peak_kib = if self.view().level() >= level::PLACEMENT { report::disk_kib(args) } else { 0 };
-        let report = Some(Box::new(Report { disk_peak_kib, ..report::report(args) }));
+        let report = Some(Box::new(Report { disk_peak_kib: report::disk_kib(args), ..report::report(args) }));
         let result = JobResult { seq: id.seq(), attempt, outcome, report, then: None };
         let deadline = Instant::now() + LEADER_TIME;
         loop {
@@ -376,8 +365,8 @@ impl PandaService {
     /// failures.
     async fn client_task(&self, id: JobId) -> Result<Option<(u64, Role)>, Fault> {
         match self.node.job(id, true).await {
-            Ok(job) => Ok(match Body::read(&job.body) {
-                Some(Body::Task(task)) => Some((task.task.unwrap_or(job.task_id), task.role)),
+            Ok(job) => Ok(match self.decode(&job.body) {
+                Some(Body::Task(task)) => Some((task.facts().task.unwrap_or(job.task_id), task.role)),
                 _ => None,
             }),
             Err(fault) if fault.code == Code::NotFound => Ok(None),

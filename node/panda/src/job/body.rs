@@ -3,51 +3,23 @@
 //! A job without task has its specification as body. The jobs of a task share a body with the task's parameters, from
 //! which [`crate::job::generate`] makes each specification when it is needed.
 
+mod foreign;
+
+pub use foreign::{Facts, ForeignRules, MakeJob};
+
 use crate::job::params::TaskParams;
 use crate::job::params::{Params, input_items};
 use crate::job::spec::{Role, Spec, text};
 use crate::job::split_rule::SplitRule;
-use moso_proto::level;
 use moso_queue::records::plan::feed::{JobSlice, Largest};
-use moso_queue::records::workflow::slices::Slice;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 const FORMAT: u8 = 1;
-
-/// The rules by which a task's parameters become jobs.
-///
-/// Jobs are computed when they are needed, so a change of the rules would change the inputs, seeds and output names of
-/// a task that is half done. A task therefore keeps the rules under which it was accepted, also when it is retried or
-/// extended.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Rules {
-    /// The task was accepted below [`level::PRODUCTION`], where an older node may hand out its jobs.
-    #[default]
-    #[serde(rename = "released")]
-    V0_3,
-    /// The task was accepted below [`level::PANDA_SPLITTING`].
-    #[serde(rename = "current")]
-    V0_4,
-    #[serde(rename = "level10")]
-    V0_5,
-}
-
-impl Rules {
-    /// The rules for a task that is accepted at this feature level.
-    pub fn at_level(level: u32) -> Rules {
-        match level {
-            level::PANDA_SPLITTING.. => Rules::V0_5,
-            level::PRODUCTION => Rules::V0_4,
-            _ => Rules::V0_3,
-        }
-    }
-
-    pub fn is_v0_3(&self) -> bool {
-        *self == Rules::V0_3
-    }
-}
+/// The key and the value by which a stored body names the rules of this crate.
+const OWN_RULES: (&str, &str) = ("rules", "level10");
 
 /// How the [feed](moso_queue::records::plan::feed) of a task gets its files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -84,27 +56,19 @@ pub struct TaskBody {
     pub params: Map<String, Value>,
     pub user: String,
     pub site: String,
-    #[serde(default, skip_serializing_if = "Rules::is_v0_3")]
-    pub rules: Rules,
+    /// Set if the task was accepted under other rules than those of this crate.
+    #[serde(flatten, skip_deserializing, serialize_with = "write_rules")]
+    pub foreign: Option<Arc<dyn ForeignRules>>,
     /// The URL of one of PanDA's own wrappers, if the built-in one cannot run the jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wrapper: Option<String>,
     /// The processor type for which the task's library is compiled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub processor: Option<String>,
-    /// The client's task, if this moso task retries some of its jobs.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub task: Option<u64>,
-    /// The positions of these jobs in the client's task, as half-open ranges. Empty: all.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub positions: Vec<(u32, u32)>,
     /// The sandbox was uploaded to moso: a pilot fetches it from the node that it talks to.
     #[serde(default)]
     pub here: bool,
-    /// Attempts of these jobs before this moso task. They count for the names of files.
-    #[serde(default, skip_serializing_if = "is_zero")]
-    pub earlier: u32,
-    /// How the task is split into jobs. Tasks of version 0.1, and those with a source, have no rule.
+    /// How a step without input is split into jobs.
     #[serde(rename = "cut", default, skip_serializing_if = "Option::is_none")]
     pub split_rule: Option<SplitRule>,
     #[serde(default, skip_serializing_if = "Role::is_work")]
@@ -127,22 +91,16 @@ pub struct TaskBody {
     /// The tags for the containers and hardware that its sites must have.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub site_needs: Vec<String>,
-    /// Below feature level 10: the jobs read outputs of the task's parent, which are known when a pilot takes the job.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub follows: bool,
-    /// Those of one such job.
-    #[serde(skip)]
-    pub inputs: Option<Vec<Value>>,
-    /// The part of them that the job reads. `None`: all of them.
-    #[serde(skip)]
-    pub slice: Option<Slice>,
     /// Further streams of one job, such as `TRN_OUTPUT0` of a merge job: the name of each, and the names of its files.
     #[serde(skip)]
     pub streams: Vec<(String, Vec<String>)>,
 }
 
-pub fn is_zero(number: &u32) -> bool {
-    *number == 0
+fn write_rules<S: Serializer>(foreign: &Option<Arc<dyn ForeignRules>>, to: S) -> Result<S::Ok, S::Error> {
+    match foreign {
+        Some(rules) => to.collect_map(rules.fields()),
+        None => to.collect_map([OWN_RULES]),
+    }
 }
 
 impl TaskBody {
@@ -151,20 +109,12 @@ impl TaskBody {
         self.source.is_some() && self.role.is_work()
     }
 
-    /// The position in the client's task of the job at `index` of this moso task.
-    pub fn position(&self, index: u32) -> u32 {
-        let mut left = index;
-        for &(start, end) in &self.positions {
-            match left.checked_sub(end.saturating_sub(start)) {
-                Some(more) => left = more,
-                None => return start.saturating_add(left),
-            }
-        }
-        left
+    pub fn facts(&self) -> Facts {
+        self.foreign.as_ref().map(|rules| rules.facts()).unwrap_or_default()
     }
 }
 
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(rename_all = "lowercase")]
 #[allow(clippy::large_enum_variant, reason = "most bodies are those of tasks, so a box would only add an allocation")]
 pub enum Body {
@@ -173,7 +123,7 @@ pub enum Body {
     Task(TaskBody),
 }
 
-#[derive(Serialize, Deserialize)]
+#[derive(Serialize)]
 struct Stored {
     panda: u8,
     #[serde(flatten)]
@@ -185,10 +135,20 @@ impl Body {
         serde_json::to_vec(&Stored { panda: FORMAT, body: self }).expect("texts, numbers and lists are JSON")
     }
 
-    /// `None`: the job was not submitted as PanDA's.
-    pub fn read(bytes: &[u8]) -> Option<Body> {
-        let stored: Stored = serde_json::from_slice(bytes).ok()?;
-        (stored.panda == FORMAT).then_some(stored.body)
+    /// Returns `None` if the job was not submitted as PanDA's. The fields of a task that names other rules are first
+    /// passed to `decode`, which takes out those that belong to the rules.
+    pub fn read(bytes: &[u8], decode: impl FnOnce(&mut Params) -> Option<Arc<dyn ForeignRules>>) -> Option<Body> {
+        #[derive(Deserialize)]
+        struct Fields {
+            panda: u8,
+            job: Option<Spec>,
+            task: Option<Params>,
+        }
+        let stored = serde_json::from_slice::<Fields>(bytes).ok().filter(|stored| stored.panda == FORMAT)?;
+        let Some(mut fields) = stored.task else { return stored.job.map(Body::Job) };
+        let is_own = fields.get(OWN_RULES.0).is_some_and(|rules| rules == OWN_RULES.1);
+        let foreign = if is_own { None } else { Some(decode(&mut fields)?) };
+        Some(Body::Task(TaskBody { foreign, ..serde_json::from_value(fields.into()).ok()? }))
     }
 }
 
@@ -207,13 +167,21 @@ mod tests {
 
     #[test]
     fn bodies_are_read_back_and_those_of_other_programs_are_not() {
-        let task = TaskBody { user: "ann".into(), positions: vec![(3, 5), (9, 10)], ..TaskBody::default() };
-        assert_eq!([0, 1, 2].map(|index| task.position(index)), [3, 4, 9]);
-        for body in [Body::Task(task), Body::Job(Spec::new())] {
-            assert_eq!(Body::read(&body.clone().write()), Some(body));
+        let read = |bytes: &[u8]| Body::read(bytes, |_| None);
+        for body in [Body::Task(TaskBody { user: "ann".into(), ..TaskBody::default() }), Body::Job(Spec::new())] {
+            assert_eq!(read(&body.clone().write()), Some(body));
         }
-        assert_eq!(TaskBody::default().position(7), 7);
-        assert_eq!(Body::read(b"sh -c true"), None);
-        assert_eq!(Body::read(br#"{"panda": 2, "job": {}}"#), None);
+        assert_eq!(read(b"sh -c true"), None);
+        assert_eq!(read(br#"{"panda": 2, "job": {}}"#), None);
+        assert_eq!(read(br#"{"panda": 1, "task": {"params": {}, "user": "", "site": "", "rules": "other"}}"#), None);
+    }
+
+    #[test]
+    fn a_stored_body_keeps_its_bytes() {
+        let stored = concat!(
+            r#"{"panda":1,"task":{"params":{"nJobs":2},"user":"ann","site":"Q","rules":"level10","here":true,"#,
+            r#""cut":{"files":0,"events":1,"events_in":2},"parent":7}}"#
+        );
+        assert_eq!(Body::read(stored.as_bytes(), |_| None).unwrap().write(), stored.as_bytes());
     }
 }

@@ -3,12 +3,10 @@
 pub mod authorship;
 #[cfg(test)]
 mod effect_tests;
-mod released;
 #[cfg(test)]
 mod tests;
 
 use crate::http::reply::Refusal;
-use crate::job::body::Rules;
 use crate::job::input::rule::range_events;
 use crate::job::params::{self, Item, Params, Problem, Reasons, StepParams, TaskParams, is_set, quote};
 use crate::job::template;
@@ -63,9 +61,6 @@ const REFUSED: &[(&str, &str)] = &[
     ("eventRatio", "give the number of files with ratio or nFilesPerJob"),
 ];
 
-/// Parameters that only tasks from feature level 10 on obey.
-const NEWEST: &str = "ipConnectivity runUntilClosed respectLB orderByLB skipEmptyInput mergeRamCount minCpuEfficiency";
-
 /// Keys that say how the files of secondary inputs are divided among the jobs.
 const SECONDARY: &str = "nFilesPerJob ratio reusable attributes";
 
@@ -73,12 +68,12 @@ const SECONDARY: &str = "nFilesPerJob ratio reusable attributes";
 const COUNTS: &str = "nFiles nFilesPerJob nMaxFilesPerJob nJobs nEvents nEventsPerJob nEventsPerFile \
     nEventsPerInputFile nFilesPerMergeJob nMaxFilesPerMergeJob nEventsPerMergeJob";
 
-fn has(names: &str, name: &str) -> bool {
+pub fn has(names: &str, name: &str) -> bool {
     names.split(' ').any(|known| known == name)
 }
 
 /// Those of these keys that have a value.
-fn given<'a>(map: &'a Params, keys: &'a str) -> impl Iterator<Item = &'a str> {
+pub fn given<'a>(map: &'a Params, keys: &'a str) -> impl Iterator<Item = &'a str> {
     keys.split(' ').filter(|key| map.get(*key).is_some_and(is_set))
 }
 
@@ -107,14 +102,22 @@ fn report(
 }
 
 /// Refuses parameters that moso does not know or cannot obey. Returns the warnings to append to the reply.
-pub fn check(params: &Params, rules: Rules) -> Result<String, Refusal> {
+pub fn check(params: &Params) -> Result<String, Refusal> {
     let mut reasons = Reasons::default();
-    parse(params, rules, &mut reasons);
+    parse(params, &mut reasons);
     reasons.finish_with_warnings()
 }
 
 /// Parses the parameters, and collects all reasons to refuse them that depend on neither the cluster nor Rucio.
-pub fn parse<'a>(params: &'a Params, rules: Rules, reasons: &mut Reasons) -> TaskParams<'a> {
+pub fn parse<'a>(params: &'a Params, reasons: &mut Reasons) -> TaskParams<'a> {
+    let task = parse_keys(params, reasons);
+    params::command::check(params, &task, reasons);
+    check_values(params, &task, reasons);
+    task
+}
+
+/// The part of [`parse`] that finds unknown keys, and values of the wrong type.
+pub fn parse_keys<'a>(params: &'a Params, reasons: &mut Reasons) -> TaskParams<'a> {
     let task =
         TaskParams::read(params, &mut report(reasons, "", WITHOUT_EFFECT, |key| has("noAutoPause multiStepExec", key)));
     for (number, item) in (1..).zip(task.job_parameters).filter(|(_, item)| is_set(item)) {
@@ -131,14 +134,6 @@ pub fn parse<'a>(params: &'a Params, rules: Rules, reasons: &mut Reasons) -> Tas
     }
     check_log_and_steps(&task, reasons);
     warn_of_fractions(params, reasons);
-    params::command::check(params, &task, !rules.is_v0_3(), reasons);
-    for name in given(params, NEWEST).filter(|_| rules != Rules::V0_5) {
-        reasons.add(name, released::UPGRADE);
-    }
-    match rules {
-        Rules::V0_3 => released::check(params, &task, reasons),
-        Rules::V0_4 | Rules::V0_5 => current(params, &task, reasons),
-    }
     task
 }
 
@@ -175,7 +170,7 @@ fn check_log_and_steps(task: &TaskParams<'_>, reasons: &mut Reasons) {
     }
 }
 
-fn current(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
+fn check_values(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
     if let Some(rate) = task.scout_success_rate.filter(|rate| !(0..=10).contains(rate)) {
         reasons.add("scoutSuccessRate", wrong_value("0 to 10, in tenths of the scouts", &rate.into()));
     }
@@ -191,18 +186,6 @@ fn current(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
 /// Some features are refused, and advice about the placeholders that the client adds for them would mislead.
 pub fn has_usual_templates(params: &Params) -> bool {
     given(params, "segmentedWork loadXML").next().is_none()
-}
-
-/// Warns the owner if an output will not be attached to its `container`.
-pub fn container_note(task: &TaskParams<'_>, rules: Rules) -> Option<String> {
-    task.items().chain(task.log.map(Item::of)).find_map(|item| {
-        let container = item.other_container().filter(|_| rules.is_v0_3())?;
-        let (dataset, container) = (quote(&item.dataset), quote(container));
-        Some(format!(
-            "moso will not attach {dataset} to the container {container}, because the cluster is not fully upgraded: \
-             attach it yourself with Rucio"
-        ))
-    })
 }
 
 /// Parameters that go into a task's plan, which a retry cannot change. Earlier versions accepted new values for them,

@@ -4,7 +4,6 @@
 //! when a pilot takes it, because only then is it known which jobs have finished, and at which attempt.
 
 use crate::job::attempt;
-use crate::job::body::Rules;
 use crate::job::build;
 use crate::job::params::{Params, StepParams, TaskParams, outputs};
 use crate::job::report;
@@ -97,8 +96,8 @@ pub fn count(params: &Params, jobs: u32) -> u32 {
     jobs.div_ceil(share(params))
 }
 
-/// The parameters of the merge jobs.
-pub fn params(params: &Params, rules: Rules) -> Params {
+/// The parameters that give the merge jobs their arguments and outputs.
+pub fn command(params: &Params) -> Params {
     let task = TaskParams::of(params);
     let step = task.merge_spec.map(StepParams::of).unwrap_or_default();
     let arguments = match step.trans_path.is_empty() {
@@ -113,17 +112,20 @@ pub fn params(params: &Params, rules: Rules) -> Params {
     let arguments = json!({"type": "constant", "value": arguments});
     let mut own = build::common(params, "merge");
     own.insert("jobParameters".into(), outputs(params).map(hidden).chain([arguments]).collect());
-    if !rules.is_v0_3() {
-        own.extend(INHERITED.iter().filter_map(|&name| Some((name.to_owned(), params.get(name)?.clone()))));
-        own.insert("coreCount".into(), task.merge_core_count.max(1).into());
-        if task.merge_ram_count > 0 {
-            own.insert("ramCount".into(), task.merge_ram_count.into());
-            own.extend(params.get("ramUnit").map(|unit| ("ramUnit".to_owned(), unit.clone())));
-        }
-        if !step.trans_path.is_empty() {
-            own.insert("transPath".into(), step.trans_path.into());
-        }
+    own
+}
+
+/// The parameters of the merge jobs.
+pub fn params(params: &Params) -> Params {
+    let (task, mut own) = (TaskParams::of(params), command(params));
+    own.extend(INHERITED.iter().filter_map(|&name| Some((name.to_owned(), params.get(name)?.clone()))));
+    own.insert("coreCount".into(), task.merge_core_count.max(1).into());
+    if task.merge_ram_count > 0 {
+        own.insert("ramCount".into(), task.merge_ram_count.into());
+        own.extend(params.get("ramUnit").map(|unit| ("ramUnit".to_owned(), unit.clone())));
     }
+    let program = task.merge_spec.map(|step| StepParams::of(step).trans_path).filter(|path| !path.is_empty());
+    own.extend(program.map(|path| ("transPath".to_owned(), path.into())));
     own
 }
 

@@ -4,7 +4,6 @@ pub mod attempt;
 pub mod body;
 pub mod build;
 pub mod check;
-pub mod compat;
 pub mod fields;
 pub mod generate;
 pub mod input;

@@ -1,16 +1,15 @@
 //! What the jobs of a client's task need: from its parameters, its input, and the cluster's defaults.
 
-use crate::job::body::Rules;
 use crate::job::body::TaskBody;
-use crate::job::compat::secondary::Stream;
-use crate::job::compat::split::{self, JobInput, bytes_of};
 use crate::job::generate;
 use crate::job::input::rule::events_per_job;
-use crate::job::params::{CpuTimeUnit, TaskParams, name_of, primary};
-use moso_proto::v1::{InputSizes, Needs};
+use crate::job::params::{CpuTimeUnit, TaskParams, name_of};
+use crate::job::select::bytes_of;
+use moso_proto::v1::Needs;
 use moso_proto::{pilot, setting};
 use moso_queue::base::limits::WALL_TIME_S_MAX;
 use moso_queue::meta::MetaView;
+use moso_queue::records::plan::feed::Largest;
 use moso_queue::records::site_needs::SiteNeed;
 use serde_json::Value;
 
@@ -65,7 +64,7 @@ pub fn of(body: &TaskBody, defaults: &Defaults) -> Needs {
     let task = TaskParams::of(&body.params);
     let (cores, memory_mib) = (task.cores(), defaults.memory_mib(&task));
     // maxWalltime is only an upper bound, which each site lowers to its own, so it must not keep the job from any.
-    let is_bound = body.rules == Rules::V0_5 && task.max_walltime.is_some();
+    let is_bound = body.foreign.is_none() && task.max_walltime.is_some();
     Needs {
         cores,
         memory_mib,
@@ -79,7 +78,7 @@ pub fn of(body: &TaskBody, defaults: &Defaults) -> Needs {
 
 /// The tags for what the jobs require of a site.
 pub fn site_tags(body: &TaskBody, defaults: &Defaults) -> Vec<String> {
-    if body.rules != Rules::V0_5 {
+    if body.foreign.is_some() {
         return Vec::new();
     }
     let task = TaskParams::of(&body.params);
@@ -105,7 +104,7 @@ pub fn changed(before: &TaskBody, after: &TaskBody, defaults: &Defaults) -> Opti
         memory_mib: if is_said_now { new.memory_mib } else { changed(old.memory_mib, new.memory_mib) },
         disk_mib: match changed(old.disk_mib, new.disk_mib) {
             0 => 0,
-            mib => mib.saturating_add(inputs(after, 0).map_or(after.largest.input_mib, |inputs| inputs.largest_mib())),
+            mib => mib.saturating_add(largest(after).input_mib),
         },
         // A limit cannot be removed from a task, so a new maxWalltime must replace it.
         wall_time_s: if old.wall_time_s > 0 {
@@ -120,14 +119,17 @@ pub fn changed(before: &TaskBody, after: &TaskBody, defaults: &Defaults) -> Opti
     (needs != Needs::default()).then_some(needs)
 }
 
+fn largest(body: &TaskBody) -> Largest {
+    body.foreign.as_ref().map_or(body.largest, |rules| rules.largest(body))
+}
+
 /// The run time of the job with the most events, by PanDA's formula, s. 0: unknown.
 fn expected_s(body: &TaskBody, task: &TaskParams<'_>, defaults: &Defaults) -> u32 {
     let Some(cpu_time) = task.cpu_time else { return 0 };
     let events = match &body.split_rule {
-        Some(rule) if body.follows => rule.events,
-        Some(rule) => rule.events_max(&split::chosen(body).unwrap_or_default()),
+        Some(rule) => rule.job_without_input(0).events,
         None if body.is_fed() && body.largest.events == 0 => events_per_job(&body.params, task),
-        None => body.largest.events,
+        None => largest(body).events,
     };
     if events == 0 {
         return 0;
@@ -139,51 +141,13 @@ fn expected_s(body: &TaskBody, task: &TaskParams<'_>, defaults: &Defaults) -> u3
     (seconds.ceil() as u32).min(WALL_TIME_S_MAX)
 }
 
-/// The input that pilots copy for the jobs from position `first` on. `None`: no sizes are known, or the payload reads
-/// its files from where they are.
-pub fn inputs(body: &TaskBody, first: u32) -> Option<InputSizes> {
-    inputs_of(body, first, |_| true)
-}
-
-/// The disk that the largest of the selected jobs needs, with its input, MiB. `None`: as for [`inputs`].
-pub fn disk_mib_of(body: &TaskBody, is_selected: impl Fn(usize) -> bool) -> Option<u32> {
-    Some(inputs_of(body, 0, is_selected)?.largest_mib().saturating_add(generate::disk_mib(body)))
-}
-
 /// The disk that is added to the input of each job.
 pub fn output_bytes(body: &TaskBody) -> u64 {
     if generate::disk_mib(body) == 0 { OUTPUT_BYTES } else { 0 }
 }
 
-/// Jobs that are not selected count as having no input.
-fn inputs_of(body: &TaskBody, first: u32, is_selected: impl Fn(usize) -> bool) -> Option<InputSizes> {
-    let (params, rule) = (&body.params, body.split_rule.as_ref().filter(|_| !body.follows)?);
-    let files = split::chosen(body).ok()?;
-    let streams = Stream::all(body, &files).ok()?;
-    let is_copied = primary(params).is_some();
-    let secondary = streams.iter().flat_map(|stream| &stream.all);
-    files.iter().filter(|_| is_copied).chain(secondary).find_map(|file| bytes_of(file))?;
-    let sum = |files: &[&Value]| files.iter().filter_map(|file| bytes_of(file)).fold(0, u64::saturating_add);
-    let output = output_bytes(body);
-    let of_job = |(position, own): (u32, JobInput<'_>)| {
-        if !is_selected(position as usize) {
-            return 0;
-        }
-        let secondary = streams.iter().map(|stream| sum(&stream.files(position, &own)));
-        secondary.chain(is_copied.then(|| sum(own.files))).fold(output, u64::saturating_add)
-    };
-    let bytes = || (0..).zip(rule.job_inputs(&files)).skip(first as usize).map(of_job);
-    Some(if first == 0 { InputSizes::of(bytes) } else { InputSizes::of_added(first, bytes) })
-}
-
-/// Tells the owner about jobs that may have too much input for most pilots.
-pub fn note(body: &TaskBody, defaults: &Defaults) -> Option<String> {
-    size_note(inputs(body, 0)?.largest_mib(), defaults, || {
-        split::chosen(body).ok()?.into_iter().max_by_key(|file| bytes_of(file)).cloned()
-    })
-}
-
-/// Like [`note`], given the input of the largest job, and the largest file.
+/// Tells the owner about jobs that may have too much input for most pilots, given that of the largest job, and
+/// the largest file.
 pub fn size_note(largest_mib: u32, defaults: &Defaults, file: impl FnOnce() -> Option<Value>) -> Option<String> {
     let limit_mib = defaults.input_bytes >> 20;
     if limit_mib == 0 || u64::from(largest_mib) <= limit_mib + (OUTPUT_BYTES >> 20) {
@@ -206,9 +170,7 @@ mod tests {
     use serde_json::json;
 
     fn body(params: &Value) -> TaskBody {
-        let params = params.as_object().unwrap().clone();
-        let (rule, _) = split::plan(&params, Default::default(), true, Defaults::default().input_bytes).unwrap();
-        TaskBody { params, split_rule: Some(rule), ..TaskBody::default() }
+        crate::job::input::tests::accepted(params.as_object().unwrap().clone()).unwrap().0
     }
 
     #[test]
@@ -226,16 +188,5 @@ mod tests {
             params.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             assert_eq!(of(&body(&params), &Defaults::default()).expected_s, expected_s, "{more}");
         }
-    }
-
-    #[test]
-    fn secondary_input_counts_and_files_that_are_not_copied_do_not() {
-        let files = |gib: &[u64]| gib.iter().map(|gib| json!({"lfn": "f", "fsize": gib << 30})).collect::<Vec<_>>();
-        let input = |gib: &[u64]| json!({"param_type": "input", "dataset": "d", "files": files(gib), "reusable": true});
-        let both = json!({"workDiskCount": 9, "jobParameters": [input(&[2, 2, 2]), input(&[1, 5])]});
-        let sizes = InputSizes { usual_mib: 3 << 10, jobs: vec![1], mib: vec![7 << 10] };
-        assert_eq!(inputs(&body(&both), 0), Some(sizes));
-        assert_eq!(disk_mib_of(&body(&both), |job| job != 1), Some((3 << 10) + 9));
-        assert_eq!(inputs(&body(&json!({"pfnList": files(&[2])})), 0), None);
     }
 }

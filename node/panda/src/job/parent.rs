@@ -1,13 +1,9 @@
 //! Decides whether a new task follows its parent, which means that it reads the parent's outputs as they arrive.
 
 use crate::http::reply::Refusal;
-use crate::job::body::Rules;
 use crate::job::body::Source;
-use crate::job::params::{self, Item, Params, TaskParams, is_set, primary, scope_and_name};
+use crate::job::params::{self, Item, Params, TaskParams, primary, scope_and_name};
 use moso_queue::records::plan::feed::Trigger;
-
-/// Parameters for which older nodes must know all input files.
-const NEED_ALL_FILES: [&str; 5] = ["nFiles", "nEvents", "nEventsPerJob", "nGBPerJob", "goal"];
 
 /// The datasets that an input names.
 pub fn named(item: &Params) -> Vec<(String, String)> {
@@ -41,31 +37,26 @@ struct Written<'a> {
     /// The containers to which it adds them, if these have other names.
     containers: Vec<(String, String)>,
     id: String,
-    is_current: bool,
 }
 
 impl<'a> Written<'a> {
-    fn by(task: &'a Params, id: u64, rules: Rules) -> Self {
-        let (id, is_current) = (id.to_string(), !rules.is_v0_3());
-        let with_id = |name: &str| match is_current {
-            true => name.replace("$JEDITASKID", &id).replace("${TASKID}", &id),
-            false => name.to_owned(),
-        };
+    fn by(task: &'a Params, id: u64) -> Self {
+        let id = id.to_string();
+        let with_id = |name: &str| name.replace("$JEDITASKID", &id).replace("${TASKID}", &id);
         let (mut datasets, mut containers) = (Vec::new(), Vec::new());
         for item in params::outputs(task).chain(TaskParams::of(task).log) {
             datasets.extend(named(item).into_iter().map(|(scope, name)| ((scope, with_id(&name)), item)));
             let item = Item::of(item);
-            let container = item.other_container().filter(|_| is_current).map(scope_and_name);
+            let container = item.other_container().map(scope_and_name);
             containers.extend(container.map(|(scope, name)| (scope, with_id(name))));
         }
-        Written { datasets, containers, id, is_current }
+        Written { datasets, containers, id }
     }
 
     /// Whether an input with this name may get files from the task.
     fn feeds(&self, (scope, name): &(String, String)) -> bool {
         self.datasets.iter().map(|(set, _)| set).chain(&self.containers).any(|(own, written)| {
-            own == scope
-                && (names_part_of(name, written, &self.id) || self.is_current && may_result_from(name, written))
+            own == scope && (names_part_of(name, written, &self.id) || may_result_from(name, written))
         })
     }
 
@@ -77,8 +68,8 @@ impl<'a> Written<'a> {
 
 /// Refuses a task that reads outputs of a running ancestor other than its parent, because it would miss the later ones.
 /// If it `follows` its parent, its first input has only the parent's outputs, whoever else writes to those datasets.
-pub fn check_ancestor(params: &Params, follows: bool, ancestor: &Params, id: u64, rules: Rules) -> Result<(), Refusal> {
-    let written = Written::by(ancestor, id, rules);
+pub fn check_ancestor(params: &Params, follows: bool, ancestor: &Params, id: u64) -> Result<(), Refusal> {
+    let written = Written::by(ancestor, id);
     let inputs = unlisted(primary(params).filter(|_| !follows).into_iter().chain(params::input_items(params).1));
     let Some((_, name)) = inputs.iter().find(|set| written.feeds(set)) else { return Ok(()) };
     Err(Refusal::new(format!(
@@ -88,14 +79,14 @@ pub fn check_ancestor(params: &Params, follows: bool, ancestor: &Params, id: u64
 }
 
 /// Whether a task's first input has outputs of its parent.
-pub fn is_split_by_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Rules) -> bool {
-    let written = Written::by(parent, parent_id, rules);
+pub fn is_split_by_outputs(params: &Params, parent: &Params, parent_id: u64) -> bool {
+    let written = Written::by(parent, parent_id);
     unlisted(primary(params)).iter().any(|set| written.feeds(set))
 }
 
-/// Below feature level 10: whether a task reads outputs of its live parent. Refuses a task that would miss some.
-pub fn reads_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Rules) -> Result<bool, Refusal> {
-    let (written, first) = (Written::by(parent, parent_id, rules), unlisted(primary(params)));
+/// Whether a task reads outputs of its live parent. Refuses a task that would miss some.
+pub fn reads_outputs(params: &Params, parent: &Params, parent_id: u64) -> Result<bool, Refusal> {
+    let (written, first) = (Written::by(parent, parent_id), unlisted(primary(params)));
     let refuse =
         |why: &str| Err(Refusal::new(format!("until the parent task has ended, {why}: submit this task later")));
     if unlisted(params::input_items(params).1).iter().any(|set| written.feeds(set)) {
@@ -113,27 +104,22 @@ pub fn reads_outputs(params: &Params, parent: &Params, parent_id: u64, rules: Ru
     if written.items_in(&first).into_iter().any(|item| Item::of(item).value.starts_with("regex|")) {
         return refuse("outputs specified by a regular expression cannot be used as input");
     }
-    match needs_all_files(params, rules) {
+    match needs_all_files(params) {
         Some(name) => refuse(&format!("{name} cannot be used")),
         None => Ok(true),
     }
 }
 
 /// The parameter, if any, that cannot be applied to files as they arrive.
-fn needs_all_files(params: &Params, rules: Rules) -> Option<&'static str> {
-    let given = match rules {
-        Rules::V0_4 | Rules::V0_5 => {
-            TaskParams::of(params).goal.is_some_and(|percent| percent < 100.0).then_some("a goal below 100")
-        }
-        Rules::V0_3 => NEED_ALL_FILES.into_iter().find(|name| params.get(*name).is_some_and(is_set)),
-    };
+fn needs_all_files(params: &Params) -> Option<&'static str> {
+    let given = TaskParams::of(params).goal.is_some_and(|percent| percent < 100.0).then_some("a goal below 100");
     let has_offset = primary(params).is_some_and(|item| Item::of(item).offset > 0);
     given.or(has_offset.then_some("an offset"))
 }
 
-/// How a task of feature level 10 gets its input, whether or not its parent has ended. `None`: it lists all its files.
+/// How a task gets its input, whether or not its parent has ended. `None`: it lists all its files.
 pub fn source(params: &Params, parent: &Params, parent_id: u64) -> Option<(Source, Trigger)> {
-    let (written, task) = (Written::by(parent, parent_id, Rules::V0_5), TaskParams::of(params));
+    let (written, task) = (Written::by(parent, parent_id), TaskParams::of(params));
     let (first, others) = (unlisted(primary(params)), unlisted(params::input_items(params).1));
     let has_parents_counts = first.iter().any(|set| written.feeds(set));
     let is_exact = first.iter().all(|set| written.datasets.iter().any(|(own, _)| own == set))
@@ -156,6 +142,7 @@ pub fn source(params: &Params, parent: &Params, parent_id: u64) -> Option<(Sourc
 pub fn names_datasets(params: &Params) -> bool {
     !unlisted(params::items(params).filter(|item| params::is_input(item))).is_empty()
 }
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -177,9 +164,9 @@ mod tests {
             (json!({"jobParameters": [input("user.a.p_out.v2")]}), Ok(false)),
             (json!({"jobParameters": [input("user.a.p_out/,user.a.other/")]}), Err("consist only of")),
             (json!({"jobParameters": [input("user.a.other/"), input("user.a.p_out/")]}), Err("secondary")),
-            (json!({"jobParameters": [input("user.a.p_out/")], "nGBPerJob": 1}), Err("nGBPerJob")),
+            (json!({"jobParameters": [input("user.a.p_out/")], "goal": 90}), Err("a goal")),
         ] {
-            match (reads_outputs(params.as_object().unwrap(), parent.as_object().unwrap(), 17, Rules::V0_3), expected) {
+            match (reads_outputs(params.as_object().unwrap(), parent.as_object().unwrap(), 17), expected) {
                 (Err(refusal), Err(word)) => assert!(refusal.message.contains(word), "{}", refusal.message),
                 (found, expected) => assert_eq!(found.ok(), expected.ok(), "{params}"),
             }
@@ -198,7 +185,7 @@ mod tests {
             ("mc.run${MIDDLENAME}.hits", "mc.run.5.hits", None),
             ("mc.run${MIDDLENAME}.hits", "mc.run.5.raw", Some(false)),
         ] {
-            let found = reads_outputs(&task("input", read), &task("output", written), 17, Rules::V0_5);
+            let found = reads_outputs(&task("input", read), &task("output", written), 17);
             assert_eq!(found.ok(), follows, "{written} {read}");
         }
     }
@@ -212,7 +199,7 @@ mod tests {
                 [("mc:mc.all.v17/", None), ("mc.all.*", None), ("mc.all.v16/", Some(false)), ("mc.hits", Some(true))]
             {
                 let child = task(json!({"param_type": "input", "dataset": read}));
-                assert_eq!(reads_outputs(&child, &parent, 17, Rules::V0_5).ok(), follows, "{container} {read}");
+                assert_eq!(reads_outputs(&child, &parent, 17).ok(), follows, "{container} {read}");
             }
         }
     }
@@ -230,18 +217,17 @@ mod tests {
             (json!([input("mc.gen_tid16")]), false),
             (json!([{"param_type": "input", "dataset": "mc.gen_tid17", "files": ["a"]}]), false),
         ] {
-            let check =
-                |follows| check_ancestor(&task(items.clone()), follows, &task(json!([output])), 17, Rules::V0_5);
+            let check = |follows| check_ancestor(&task(items.clone()), follows, &task(json!([output])), 17);
             assert_eq!(check(false).is_err(), is_refused, "{items}");
             assert_eq!(check(true).is_err(), is_refused && items.get(1).is_some(), "{items}");
         }
     }
 
     #[test]
-    fn under_the_current_rules_a_partial_goal_needs_all_files() {
+    fn a_partial_goal_needs_all_files() {
         for (goal, expected) in [("100.0", None), ("90", Some("a goal below 100"))] {
             let params = json!({"nEvents": 9, "nEventsPerJob": 3, "nFiles": 2, "nGBPerJob": 1, "goal": goal});
-            assert_eq!(needs_all_files(params.as_object().unwrap(), Rules::V0_5), expected);
+            assert_eq!(needs_all_files(params.as_object().unwrap()), expected);
         }
     }
 }

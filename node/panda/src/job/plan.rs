@@ -1,8 +1,7 @@
 //! When the jobs of a client's task run, and what follows when one fails: PanDA's defaults for users' tasks.
 
-use crate::job::body::Rules;
 use crate::job::body::TaskBody;
-use crate::job::needs::{self, Defaults};
+use crate::job::needs::Defaults;
 use crate::job::params::{Params, TaskParams};
 use crate::job::spec::Role;
 use moso_proto::pilot::error::NO_MEMORY;
@@ -44,14 +43,14 @@ pub fn of(params: &Params, role: Role, untried: u32, defaults: &Defaults) -> Pla
     Plan { scouts, scout_quorum, rules: rules(&codes, Then::Memory(memory)), goal_permille, ..Plan::default() }
 }
 
-/// The plan of the work of a task with steps.
+/// The plan of a task's work.
 pub fn of_work(body: &TaskBody, jobs: u32, defaults: &Defaults) -> Plan {
     let task = TaskParams::of(&body.params);
     Plan {
         pause_permille: if task.no_auto_pause { 0 } else { PAUSE_PERMILLE },
         pause_after: PAUSE_AFTER,
         // A source adds the sizes with the jobs.
-        inputs: body.is_fed().then(Default::default).or_else(|| needs::inputs(body, 0)),
+        inputs: body.is_fed().then(Default::default),
         default_memory: task.requested_memory_mib().is_none(),
         ..of(&body.params, Role::Work, jobs, defaults)
     }
@@ -63,12 +62,9 @@ pub fn waste_limits(body: &TaskBody) -> Option<WasteLimits> {
     // Short jobs spend most of their time on starting and on copying files.
     let (cpu_percent, judged_from_s) =
         if task.min_cpu_efficiency > 0 { (task.min_cpu_efficiency, 0) } else { (10, 1_800) };
-    (body.rules == Rules::V0_5 && !task.no_auto_pause).then_some(WasteLimits {
-        core_mib: 4_096,
-        cpu_percent,
-        judged_from_s,
-    })
+    (!task.no_auto_pause).then_some(WasteLimits { core_mib: 4_096, cpu_percent, judged_from_s })
 }
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -49,7 +49,7 @@ impl Body {
 
     /// Whether an attempt that begins now gets a stamp.
     pub fn needs_stamp(&self, backup_ms: Option<u64>) -> bool {
-        self.is_restored(backup_ms) && matches!(self, Body::Task(task) if !task.rules.is_v0_3())
+        self.is_restored(backup_ms) && matches!(self, Body::Task(task) if !task.facts().keeps_attempt_numbers)
     }
 }
 
@@ -84,13 +84,13 @@ impl Generator<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::body::{Rules, TaskBody};
+    use crate::job::body::TaskBody;
     use serde_json::json;
 
-    fn body(name: &str, rules: Rules, backup_ms: Option<u64>) -> Body {
+    fn body(name: &str, backup_ms: Option<u64>) -> Body {
         let output = json!({"type": "template", "param_type": "output", "value": name, "dataset": "mc.out"});
         let params = json!({"jobParameters": [output, {"type": "constant", "value": "try=${ATTEMPTNR}"}]});
-        Body::Task(TaskBody { params: params.as_object().unwrap().clone(), rules, backup_ms, ..TaskBody::default() })
+        Body::Task(TaskBody { params: params.as_object().unwrap().clone(), backup_ms, ..TaskBody::default() })
     }
 
     #[test]
@@ -98,8 +98,7 @@ mod tests {
         for (then, now, needs) in
             [(None, None, false), (None, Some(5), true), (Some(5), Some(5), false), (Some(5), Some(9), true)]
         {
-            assert_eq!(body("a", Rules::V0_5, then).needs_stamp(now), needs);
-            assert!(!body("a", Rules::V0_3, then).needs_stamp(now));
+            assert_eq!(body("a", then).needs_stamp(now), needs);
         }
     }
 
@@ -113,7 +112,7 @@ mod tests {
             ("${SN}.root.1", 1_800_000_000_000, 2, "000001.root.1800000002"),
             ("a.${SN}", 1_800_000_060_000, 1, "a.000001.1800000061"),
         ] {
-            let body = body(template, Rules::V0_5, None);
+            let body = body(template, None);
             let job = JobView { leased_ms, attempt, ..JobView::default() };
             let running = body.generator().shown(7, 0, &job, "", Some(5));
             assert_eq!(running["jobParameters"], format!("{name} try={attempt}"));

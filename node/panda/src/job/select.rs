@@ -2,11 +2,8 @@
 
 use crate::http::reply::Refusal;
 use crate::job::attempt::without_attempt;
-use crate::job::body::{Rules, TaskBody};
-use crate::job::params::{Item, Params, TaskParams, inputs, name_of, primary};
+use crate::job::params::{Item, Params, TaskParams, name_of};
 use crate::job::spec;
-use crate::job::split_rule::SplitRule;
-use rand::seq::SliceRandom as _;
 use regex::RegexSet;
 use serde_json::Value;
 
@@ -20,7 +17,7 @@ pub const CANNOT_SKIP: &str = "jobs that share an input file may process the sam
 
 /// The number of events in a file. `NAME^EVENTS` in a list comes first. `each` is the task's number for all files, which
 /// replaces Rucio's if it `overrides`.
-pub(super) fn events_in(file: &Value, each: Option<u64>, overrides: bool) -> Option<u64> {
+pub fn events_in(file: &Value, each: Option<u64>, overrides: bool) -> Option<u64> {
     match file {
         Value::Object(file) => each.filter(|_| overrides).or_else(|| file.get("events")?.as_u64()).or(each),
         file => listed_events(file).or(each),
@@ -37,7 +34,7 @@ pub fn bytes_of(file: &Value) -> Option<u64> {
 }
 
 /// Regular expressions, separated by commas.
-fn patterns(item: &Params, name: &str) -> Result<Option<RegexSet>, Refusal> {
+pub fn patterns(item: &Params, name: &str) -> Result<Option<RegexSet>, Refusal> {
     let text = spec::text(item, name);
     if text.is_empty() {
         return Ok(None);
@@ -50,12 +47,11 @@ fn patterns(item: &Params, name: &str) -> Result<Option<RegexSet>, Refusal> {
 
 /// Tests whether a file passes an input's `include` and `exclude`. The result must not depend on which attempt of a job
 /// has written the file.
-pub fn filter(item: &Params, rules: Rules) -> Result<impl Fn(&Value) -> bool + use<>, Refusal> {
+pub fn filter(item: &Params) -> Result<impl Fn(&Value) -> bool + use<>, Refusal> {
     let (include, exclude) = (patterns(item, "include")?, patterns(item, "exclude")?);
     let matches = move |set: &Option<RegexSet>, file: &Value| {
         let (set, name) = (set.as_ref()?, name_of(file));
-        let original = without_attempt(&name).filter(|_| !rules.is_v0_3());
-        Some(set.is_match(&name) || original.is_some_and(|name| set.is_match(name)))
+        Some(set.is_match(&name) || without_attempt(&name).is_some_and(|name| set.is_match(name)))
     };
     Ok(move |file: &Value| matches(&include, file) != Some(false) && matches(&exclude, file) != Some(true))
 }
@@ -64,68 +60,12 @@ pub fn offset(item: &Params) -> usize {
     u32::try_from(Item::of(item).offset).unwrap_or(0) as usize
 }
 
-/// The files of an input that its parameters select.
-pub fn chosen_of<'a>(item: &Params, rules: Rules, files: Vec<&'a Value>) -> Result<Vec<&'a Value>, Refusal> {
-    let passes = filter(item, rules)?;
-    Ok(files.into_iter().filter(|file| passes(file)).skip(offset(item)).collect())
-}
-
-/// Like [`chosen_of`], but returns positions in the input's list: one group, or one for each dataset.
-pub fn chosen_groups(item: &Params, rules: Rules, by_dataset: bool) -> Result<Vec<Vec<usize>>, Refusal> {
-    let (files, passes, offset) = (Item::of(item).files, filter(item, rules)?, offset(item));
+/// The positions of the files that pass a filter and the input's offset: one group, or one for each dataset.
+pub fn chosen_groups(item: &Params, passes: impl Fn(&Value) -> bool, by_dataset: bool) -> Vec<Vec<usize>> {
+    let (files, offset) = (Item::of(item).files, offset(item));
     let passing: Vec<usize> = (0..files.len()).filter(|&at| passes(&files[at])).collect();
     let groups = passing.chunk_by(|&a, &b| !by_dataset || files[a].get("dataset") == files[b].get("dataset"));
-    Ok(groups.filter(|group| group.len() > offset).map(|group| group[offset..].to_vec()).collect())
-}
-
-/// The files of its primary input that a task uses, in order.
-pub fn chosen(body: &TaskBody) -> Result<Vec<&Value>, Refusal> {
-    select(&body.params, body.rules, body.split_rule.as_ref())
-}
-
-pub(super) fn select<'a>(
-    params: &'a Params,
-    rules: Rules,
-    rule: Option<&SplitRule>,
-) -> Result<Vec<&'a Value>, Refusal> {
-    let mut files = inputs(params);
-    if let Some(item) = primary(params) {
-        files = chosen_of(item, rules, files)?;
-    }
-    if files.is_empty() {
-        return Ok(files);
-    }
-    let (task, is_current) = (TaskParams::of(params), !rules.is_v0_3());
-    if let Some(max) = task.n_files {
-        files.truncate(usize::try_from(max).unwrap_or(usize::MAX));
-    }
-    if let Some(max) = rule.and_then(|rule| rule.total_events).or(task.n_events) {
-        let each = task.n_events_per_file.or(task.n_events_per_input_file.filter(|_| is_current));
-        let overrides = rule.map_or(is_current, |rule| rule.overrides_events);
-        let mut sum = 0_u64;
-        let enough = files.iter().position(|file| {
-            sum = sum.saturating_add(events_in(file, each, overrides).unwrap_or(0));
-            sum >= max
-        });
-        files.truncate(enough.map_or(files.len(), |last| last + 1));
-    }
-    Ok(files)
-}
-
-/// Shuffles the inputs that have `random`. This happens once, at submission, so that each job keeps its files. The files
-/// that `offset` skips stay where they are.
-pub fn shuffle(params: &mut Params, rng: &mut impl rand::Rng) -> Result<(), Refusal> {
-    let items = params.get_mut("jobParameters").and_then(Value::as_array_mut).into_iter().flatten();
-    for item in items.filter_map(Value::as_object_mut).filter(|item| Item::of(item).random) {
-        let groups = chosen_groups(item, Rules::V0_5, Item::of(item).expand)?;
-        let Some(files) = item.get_mut("files").and_then(Value::as_array_mut) else { continue };
-        for group in groups {
-            let mut taken: Vec<Value> = group.iter().map(|&at| files[at].take()).collect();
-            taken.shuffle(rng);
-            group.into_iter().zip(taken).for_each(|(at, file)| files[at] = file);
-        }
-    }
-    Ok(())
+    groups.filter(|group| group.len() > offset).map(|group| group[offset..].to_vec()).collect()
 }
 
 pub fn check_primary(input: &Item<'_>, listed: usize, chosen: usize) -> Result<(), Refusal> {
@@ -184,14 +124,10 @@ mod tests {
     #[test]
     fn patterns_match_the_outputs_of_later_attempts() {
         let files = ["a.root", "b.root.2", "c.root.002", "d.txt.2"].map(Value::from);
-        for (option, rules, expected) in [
-            ("include", Rules::V0_5, "a.root b.root.2"),
-            ("exclude", Rules::V0_5, "c.root.002 d.txt.2"),
-            ("include", Rules::V0_3, "a.root"),
-        ] {
+        for (option, expected) in [("include", "a.root b.root.2"), ("exclude", "c.root.002 d.txt.2")] {
             let item = Params::from_iter([(option.to_owned(), r"\.root$".into())]);
-            let chosen = chosen_of(&item, rules, files.iter().collect()).unwrap();
-            assert_eq!(chosen.into_iter().map(name_of).collect::<Vec<_>>().join(" "), expected);
+            let passes = filter(&item).unwrap();
+            assert_eq!(files.iter().filter(|file| passes(file)).map(name_of).collect::<Vec<_>>().join(" "), expected);
         }
     }
 }

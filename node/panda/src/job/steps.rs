@@ -3,21 +3,19 @@
 use crate::http::reply::Done;
 use crate::job::body::{Body, TaskBody};
 use crate::job::build;
-use crate::job::compat::split;
-use crate::job::compat::split::SplitRule;
 use crate::job::merge;
 use crate::job::needs::{self, Defaults};
 use crate::job::params::{Params, TaskParams};
 use crate::job::spec::{self, BODY_TYPE, Role};
+use crate::job::split_rule::SplitRule;
 use crate::job::template::{self, middle_name};
-use moso_proto::step;
 use moso_proto::{Requirement, v1};
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::NAME_BYTES_MAX;
 use moso_queue::leader::feeding::Turn;
 use moso_queue::meta::{MetaView, Traits};
 use moso_queue::records::plan::NameSeries;
-use moso_queue::records::plan::feed::Feed;
+use moso_queue::records::plan::feed::{Fed, Feed};
 use moso_uploads::{Hash, hex};
 use sha2::{Digest as _, Sha256};
 
@@ -26,28 +24,22 @@ impl TaskBody {
     pub fn of_step(self, role: Role) -> TaskBody {
         let mut params = match role {
             Role::Work => return self,
+            _ if let Some(rules) = self.foreign.clone() => return rules.step(self, role),
             Role::Build => build::params(&self.params).unwrap_or_default(),
-            Role::Merge => merge::params(&self.params, self.rules),
+            Role::Merge => merge::params(&self.params),
         };
         // A build may run before the task has any files, and a merge step looks up the first one if it is not at hand.
         let first = self.jobs.get(&0).and_then(|job| job.primary.first()).filter(|_| role == Role::Merge);
         let has_middle_name = !TaskParams::of(&self.params).add_nth_field_to_lfn.is_empty();
         let source = self.source.filter(|_| role == Role::Merge && has_middle_name && self.jobs.is_empty());
         if source.is_none() {
-            middle_name::hand_down(
-                &self,
-                || if self.is_fed() { first } else { split::chosen(&self).ok()?.first().copied() },
-                &mut params,
-            );
+            middle_name::hand_down(&self.params, || first, &mut params);
         }
-        if !self.rules.is_v0_3() {
-            template::hand_down_counters(&self.params, &mut params);
-        }
+        template::hand_down_counters(&self.params, &mut params);
         TaskBody {
             params,
             role,
             split_rule: Some(SplitRule::default()),
-            follows: false,
             wrapper: None,
             source,
             jobs: Default::default(),
@@ -70,21 +62,16 @@ pub fn key(name: &str) -> String {
 
 /// The encoded body. `short`: what stands for its parameters, if they are kept apart.
 pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
-    let TaskBody { user, site, positions, split_rule, .. } = body;
-    let (user, site, positions, split_rule) = (user.clone(), site.clone(), positions.clone(), split_rule.clone());
-    let params = short.unwrap_or(&body.params).clone();
-    let (wrapper, processor) = (body.wrapper.clone(), body.processor.clone());
     Body::Task(TaskBody {
-        params,
-        user,
-        site,
-        wrapper,
-        processor,
-        positions,
-        split_rule,
+        params: short.unwrap_or(&body.params).clone(),
+        user: body.user.clone(),
+        site: body.site.clone(),
+        foreign: body.foreign.clone(),
+        wrapper: body.wrapper.clone(),
+        processor: body.processor.clone(),
+        split_rule: body.split_rule.clone(),
         site_needs: body.site_needs.clone(),
         jobs: Default::default(),
-        inputs: None,
         streams: Vec::new(),
         ..*body
     })
@@ -92,15 +79,11 @@ pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
     .into()
 }
 
-pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>, plan: &v1::Plan) -> v1::TaskSpec {
+pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>) -> v1::TaskSpec {
     let task = TaskParams::of(&body.params);
     let (label, group) = (spec::label(&body.params), task.working_group.to_string());
     let defaults = Defaults::of(view);
     let mut needs = needs::of(body, &defaults);
-    // With older nodes, scouts teach only a task that names no memory.
-    if plan.scouts > 0 && !plan.default_memory && task.requested_memory_mib().is_none() {
-        needs.memory_mib = 0;
-    }
     let limit = Requirement::Limit(&task.framework).tag();
     if view.limit(&limit) > 0 || view.starts_per_min(&limit) > 0 {
         needs.tags.push(limit);
@@ -152,7 +135,7 @@ pub fn accepted(id: u64) -> Done {
 pub struct Prepared {
     /// Of its work.
     pub body: TaskBody,
-    /// 0 if it follows its parent.
+    /// 0 if its jobs will be created later.
     pub jobs: u32,
     /// Its parent, if its input depends on that.
     pub parent: Option<u64>,
@@ -162,7 +145,6 @@ pub struct Prepared {
     pub after: Vec<u64>,
     /// What its owner must be told about its inputs.
     pub notes: Vec<String>,
-    pub preference: moso_rucio::near::Preference,
     /// Set if it has a source.
     pub feed: Option<Feed>,
     /// What that has delivered at submission.
@@ -178,8 +160,11 @@ pub struct Prepared {
 /// name.
 pub const SUM: &str = "sum-";
 
-/// The steps of a new task whose jobs read slices.
-pub fn sliced_steps(work: &TaskBody) -> Vec<step::Role> {
-    let steps = [work.follows.then_some(step::Role::Work), merge::is_sliced(&work.params).then_some(step::Role::Merge)];
-    steps.into_iter().flatten().filter(|_| !work.rules.is_v0_3()).collect()
+/// The smaller jobs that a retry makes.
+pub struct Divided {
+    pub added: u32,
+    /// What the largest job that runs again needs.
+    pub disk_mib: Option<u32>,
+    pub near: Vec<v1::Near>,
+    pub fed: Option<Fed>,
 }

@@ -5,7 +5,7 @@ pub mod choice;
 pub mod container;
 pub mod placement;
 
-use crate::job::body::{Body, Rules, TaskBody};
+use crate::job::body::{Body, TaskBody};
 use crate::job::params::is_set;
 use crate::job::spec::{self, Spec};
 use architecture::Architecture;
@@ -44,7 +44,7 @@ pub fn complete(job: &mut Spec, body: &TaskBody, library: Option<&str>) {
 }
 
 /// Makes the built-in wrapper fail if it finds itself outside the job's image.
-fn require_image(job: &mut Spec, body: &TaskBody) {
+pub fn require_image(job: &mut Spec, body: &TaskBody) {
     if container::has_image(job) && is_built_in(body) {
         let arguments = format!("{} --requireImage", spec::text(job, "jobParameters"));
         job.insert("jobParameters".into(), arguments.into());
@@ -52,28 +52,23 @@ fn require_image(job: &mut Spec, body: &TaskBody) {
 }
 
 /// Keeps a leased job from running outside its image. It may have been moved since it was submitted, or its queue changed.
-///
-/// `cluster`: the rules for new tasks. While they are the released ones, an older node may serve the wrapper.
-pub fn guard_image(job: &mut Spec, body: &Body, queue: Queue<'_>, cluster: Rules) -> Result<(), String> {
+pub fn guard_image(job: &mut Spec, body: &Body, queue: Queue<'_>) -> Result<(), String> {
     match body {
-        _ if !container::has_image(job) => {}
-        // Queues did not have to declare containers for such a task, so only the wrapper can tell whether there is one.
-        Body::Task(task) if task.rules.is_v0_3() => {
-            if !cluster.is_v0_3() && !container::encloses_pilot(queue.data) {
-                require_image(job, task);
-            }
-        }
-        Body::Job(_) if cluster.is_v0_3() => {}
-        _ if container::is_supported(queue.data) => {}
-        _ => {
-            return Err(format!(
-                "the job has a container image, but the container_type of queue {} has no entry for pilot: retry it \
-                 at a queue that starts containers",
-                queue.name
-            ));
-        }
+        Body::Task(task) if let Some(rules) = &task.foreign => rules.guard_image(task, job, queue),
+        _ => check_queue(job, queue),
     }
-    Ok(())
+}
+
+/// Refuses a job with an image at a queue that starts no containers.
+pub fn check_queue(job: &Spec, queue: Queue<'_>) -> Result<(), String> {
+    if !container::has_image(job) || container::is_supported(queue.data) {
+        return Ok(());
+    }
+    Err(format!(
+        "the job has a container image, but the container_type of queue {} has no entry for pilot: retry it at a queue \
+         that starts containers",
+        queue.name
+    ))
 }
 
 #[cfg(test)]
@@ -86,7 +81,7 @@ mod tests {
 
     fn body(params: &Value) -> TaskBody {
         let (params, split_rule) = (params.as_object().unwrap().clone(), Some(Default::default()));
-        TaskBody { params, split_rule, rules: Rules::V0_5, ..TaskBody::default() }
+        TaskBody { params, split_rule, ..TaskBody::default() }
     }
 
     fn for_pilot(body: &TaskBody) -> Value {
@@ -105,9 +100,6 @@ mod tests {
         assert_eq!((&job["preprocess"], &job["containerOptions"]), (&step, &options));
         assert_eq!(job["cmtConfig"], "@el9");
         assert_eq!(for_pilot(&body.clone().of_step(Role::Merge))["containerOptions"], options);
-
-        let released = for_pilot(&TaskBody { rules: Rules::V0_3, ..body });
-        assert_eq!((&released["jobPars"], released.get("preprocess")), (&json!("-p true"), None));
     }
 
     #[test]
@@ -123,29 +115,22 @@ mod tests {
 
     #[test]
     fn a_leased_job_is_kept_from_running_outside_its_image() {
-        use Rules::{V0_3, V0_5};
         let image = json!({"container_name": "alpine"});
-        let task = |params: &Value, rules| Body::Task(TaskBody { rules, ..body(params) });
+        let task = |params: &Value| Body::Task(body(params));
         let single = Body::Job(image.as_object().unwrap().clone());
         // `None` is a refusal. A number says how often the wrapper is told to check.
-        for (body, types, cluster, expected) in [
-            (task(&json!({}), V0_5), "", V0_5, Some(0)),
-            (task(&image, V0_5), "", V0_5, None),
-            (task(&image, V0_5), "docker:wrapper", V0_5, None),
-            (task(&image, V0_5), "apptainer:pilot", V0_5, Some(1)),
-            (task(&image, V0_3), "", V0_3, Some(0)),
-            (task(&image, V0_3), "", V0_5, Some(1)),
-            (task(&image, V0_3), "docker:wrapper", V0_5, Some(0)),
-            (task(&image, V0_3), "docker:wrapper;apptainer:pilot", V0_5, Some(1)),
-            (task(&json!({"container_name": "alpine", "transPath": "own"}), V0_3), "", V0_5, Some(0)),
-            (single.clone(), "", V0_3, Some(0)),
-            (single.clone(), "", V0_5, None),
-            (single, "apptainer:pilot", V0_5, Some(0)),
+        for (body, types, expected) in [
+            (task(&json!({})), "", Some(0)),
+            (task(&image), "", None),
+            (task(&image), "docker:wrapper", None),
+            (task(&image), "apptainer:pilot", Some(1)),
+            (single.clone(), "", None),
+            (single, "apptainer:pilot", Some(0)),
         ] {
             let (data, mut job) = (json!({"container_type": types}), body.spec(7, 0, 1, ""));
-            let guarded = guard_image(&mut job, &body, Queue { name: "Q", data: data.as_object() }, cluster);
+            let guarded = guard_image(&mut job, &body, Queue { name: "Q", data: data.as_object() });
             let checks = guarded.ok().map(|()| spec::text(&job, "jobParameters").matches("--requireImage").count());
-            assert_eq!(checks, expected, "{body:?} at {types:?} under {cluster:?}");
+            assert_eq!(checks, expected, "{body:?} at {types:?}");
         }
     }
 }

@@ -1,7 +1,6 @@
 //! The input files of a task, which Rucio knows if the task does not list them.
 
 use crate::http::reply::Refusal;
-use crate::job::body::Rules;
 use crate::job::input::files::LUMI_BLOCK;
 use crate::job::params::primary;
 use crate::job::params::{Item, Params, is_input, items, name_of, scope_and_name};
@@ -70,7 +69,7 @@ impl From<moso_rucio::Error> for Refusal {
 }
 
 /// The input items of a task that name datasets.
-fn datasets(params: &mut Params) -> impl Iterator<Item = &mut Params> {
+pub fn datasets(params: &mut Params) -> impl Iterator<Item = &mut Params> {
     let items = params.get_mut("jobParameters").and_then(Value::as_array_mut);
     let items = items.into_iter().flatten().filter_map(Value::as_object_mut);
     items.filter(|item| is_input(item) && !Item::of(item).dataset.is_empty())
@@ -115,8 +114,8 @@ fn with_details(named: &[Value], found: &[Value]) -> Vec<Value> {
 
 /// Some programs register 0 events for each file because they do not count them. A 0 therefore means an empty file only
 /// if another file of the dataset has events.
-fn forget_uncounted(files: &mut [File], rules: Rules) {
-    if rules.is_v0_3() || files.iter().all(|file| file.events.unwrap_or(0) == 0) {
+fn forget_uncounted(files: &mut [File]) {
+    if files.iter().all(|file| file.events.unwrap_or(0) == 0) {
         files.iter_mut().for_each(|file| file.events = file.events.filter(|&events| events > 0));
     }
 }
@@ -174,7 +173,7 @@ impl Catalogue {
     async fn files_in(
         &self,
         names: &str,
-        (rules, wanted): (Rules, Wanted),
+        wanted: Wanted,
         listed: &mut Listed,
         mut earlier: Option<&mut Vec<String>>,
     ) -> Result<Vec<Value>, Refusal> {
@@ -194,7 +193,7 @@ impl Catalogue {
                 ));
                 found.clear();
             }
-            forget_uncounted(&mut found, rules);
+            forget_uncounted(&mut found);
             // Datasets can share files.
             found.retain(|file| seen.insert((file.scope.clone(), file.name.clone())));
             let sites = self.rucio.sites(&scope, &name).await?;
@@ -212,12 +211,6 @@ impl Catalogue {
             }
         }
         Ok(files)
-    }
-
-    /// Lists the files of the datasets that the task names, and looks up those that it lists only by name. `follows`:
-    /// the first input comes from the task's parent.
-    pub async fn list_inputs(&self, params: &mut Params, rules: Rules, follows: bool) -> Result<Listed, Refusal> {
-        self.list(params, rules, Wanted { primary: !follows, secondary: true, ..Wanted::default() }).await
     }
 
     /// Whether Rucio knows all the datasets that an input names.
@@ -245,8 +238,8 @@ impl Catalogue {
         Ok(!all.is_empty())
     }
 
-    /// Like [`list_inputs`](Self::list_inputs), for some of the inputs.
-    pub async fn list(&self, params: &mut Params, rules: Rules, wanted: Wanted) -> Result<Listed, Refusal> {
+    /// Lists the files of the datasets that the task names, and looks up those that it lists only by name.
+    pub async fn list(&self, params: &mut Params, wanted: Wanted) -> Result<Listed, Refusal> {
         let has_primary = primary(params).is_some_and(|item| !Item::of(item).dataset.is_empty());
         let (mut listed, mut earlier, mut lost, mut unknown) = (Listed::default(), Vec::new(), Vec::new(), Vec::new());
         for (number, item) in datasets(params).enumerate() {
@@ -258,9 +251,9 @@ impl Catalogue {
             }
             let Item { dataset, files: named, .. } = Item::of(item);
             let files = if !item.contains_key("files") {
-                self.files_in(&dataset, (rules, wanted), &mut listed, Some(&mut earlier)).await?
-            } else if !rules.is_v0_3() && !named.is_empty() && named.iter().all(Value::is_string) {
-                match self.files_in(&dataset, (rules, wanted), &mut listed, None).await {
+                self.files_in(&dataset, wanted, &mut listed, Some(&mut earlier)).await?
+            } else if !named.is_empty() && named.iter().all(Value::is_string) {
+                match self.files_in(&dataset, wanted, &mut listed, None).await {
                     Err(refusal) if refusal.is_retryable => return Err(refusal),
                     // A task that lists its files does not need a dataset that Rucio knows.
                     found => with_details(named, &found.unwrap_or_default()),
@@ -323,11 +316,11 @@ mod tests {
 
     #[test]
     fn a_file_is_known_to_be_empty_if_others_have_events() {
-        for (rules, other, expected) in [(Rules::V0_5, 5, Some(0)), (Rules::V0_5, 0, None), (Rules::V0_3, 5, None)] {
+        for (other, expected) in [(5, Some(0)), (0, None)] {
             let files = [0, other].map(|events| json!({"scope": "s", "name": "f", "events": events}));
             let mut files: Vec<File> = serde_json::from_value(files.into()).unwrap();
-            forget_uncounted(&mut files, rules);
-            assert_eq!(files[0].events, expected, "{rules:?} {other}");
+            forget_uncounted(&mut files);
+            assert_eq!(files[0].events, expected, "{other}");
         }
     }
 

@@ -1,11 +1,9 @@
 //! Outputs of jobs in Rucio.
 //!
-//! The leader of a job's shard registers its outputs. Below feature level 10, logs of failed attempts and outputs of jobs
-//! without a task only wait in the memory of the node that heard of them.
+//! The leader of a job's shard registers its outputs.
 
 use super::storages::ClosedStorages;
 use crate::http::reply::Refusal;
-use crate::job::body::Rules;
 use crate::job::leftovers::has_task_id;
 use crate::job::merge;
 use crate::job::params::{self, Item, Params, scope_and_name};
@@ -16,18 +14,13 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::time::Duration;
-use tokio::sync::watch;
 
-/// How often outputs are registered.
-const EVERY: Duration = Duration::from_secs(1);
 /// Time before a failed call to Rucio is retried.
 pub const PAUSE: Duration = Duration::from_secs(30);
 /// Maximum number of files that are registered in one call.
 pub const BATCH: usize = 1_000;
 /// Maximum number of created datasets that a node remembers.
 const MADE_MAX: usize = 10_000;
-/// Maximum number of files that wait for registration. Further ones are found at the end of their task.
-const WAITING_MAX: usize = 100_000;
 /// What to do about an output whose name is in use.
 pub const RENAME: &str = "submit the task with $JEDITASKID in the names of its outputs and log, or with an offset";
 
@@ -180,7 +173,6 @@ struct Group {
 pub struct Catalogue {
     pub rucio: Rucio,
     pub closed: ClosedStorages,
-    waiting: Mutex<Vec<Written>>,
     /// Datasets that are known to be in their containers, each with a site at which a rule keeps its files. A dataset
     /// can exist without these, if Rucio failed between the steps.
     made: Mutex<BTreeSet<Group>>,
@@ -188,18 +180,7 @@ pub struct Catalogue {
 
 impl Catalogue {
     pub fn new(rucio: Rucio) -> Catalogue {
-        Catalogue { rucio, closed: ClosedStorages::default(), waiting: Mutex::default(), made: Mutex::default() }
-    }
-
-    pub fn add(&self, written: Vec<Written>) {
-        let mut waiting = self.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner());
-        if waiting.len() < WAITING_MAX {
-            waiting.extend(written);
-        }
-    }
-
-    fn take(&self) -> Vec<Written> {
-        std::mem::take(&mut *self.waiting.lock().unwrap_or_else(|poisoned| poisoned.into_inner()))
+        Catalogue { rucio, closed: ClosedStorages::default(), made: Mutex::default() }
     }
 
     /// The record of each of these names that Rucio knows.
@@ -294,51 +275,19 @@ impl Catalogue {
     }
 
     /// Makes the containers for a new task's outputs, so that a user who may not write there learns it at once.
-    pub async fn make_containers(&self, params: &Params, rules: Rules) -> Result<(), Refusal> {
+    pub async fn make_containers(&self, params: &Params) -> Result<(), Refusal> {
         let log = params.get("log").and_then(Value::as_object);
         for item in params::outputs(params).chain(log) {
             let item = Item::of(item);
             let own = Some(&*item.dataset).filter(|dataset| dataset.ends_with('/'));
             // A name with placeholders is known only when the first file is registered.
-            let other = item.other_container().filter(|name| !rules.is_v0_3() && !name.contains('$'));
+            let other = item.other_container().filter(|name| !name.contains('$'));
             for container in [own, other] {
                 let Some((scope, name)) = container.map(scope_and_name) else { continue };
                 self.rucio.create(&scope, name, true).await?;
             }
         }
         Ok(())
-    }
-
-    /// Registers what jobs have written, until `stopping`.
-    pub async fn deliver(&self, mut stopping: watch::Receiver<bool>) {
-        let (mut is_last, mut wait) = (false, EVERY);
-        while !is_last {
-            tokio::select! {
-                () = tokio::time::sleep(wait) => wait = EVERY,
-                _ = stopping.wait_for(|stopping| *stopping) => is_last = true,
-            }
-            let mut written = self.take();
-            while !written.is_empty() {
-                let mut batch = written.split_off(written.len().saturating_sub(BATCH));
-                let register = async {
-                    if let Some(refusal) = self.drop_taken(&mut batch).await? {
-                        tracing::warn!(error = refusal.message, "cannot register an output in Rucio");
-                    }
-                    self.register(&batch).await
-                };
-                match register.await {
-                    Ok(()) => {}
-                    Err(error) if error.is_temporary() => {
-                        written.extend(batch);
-                        wait = PAUSE;
-                        tracing::warn!(%error, files = written.len(), "cannot register outputs in Rucio; will retry");
-                        break;
-                    }
-                    Err(error) => tracing::warn!(%error, "Rucio refused to register an output"),
-                }
-            }
-            self.add(written);
-        }
     }
 }
 

@@ -1,7 +1,7 @@
 //! Finds the wrapper and the queues for a task's software, container image and hardware.
 
 use crate::http::reply::Refusal;
-use crate::job::body::{Body, Rules, TaskBody};
+use crate::job::body::{Body, TaskBody};
 use crate::job::build;
 use crate::job::params::{self, Params, Reasons, TaskParams};
 use crate::job::spec::Spec;
@@ -33,26 +33,11 @@ impl PandaService {
     }
 
     /// `site`: the queue or pool that the task asks for.
-    pub(crate) fn environment(
-        &self,
-        params: &Params,
-        rules: Rules,
-        site: String,
-        reasons: &mut Reasons,
-    ) -> Environment {
+    pub(crate) fn environment(&self, params: &Params, site: String, reasons: &mut Reasons) -> Environment {
         let mut found = Environment { site, wrapper: None, processor: None, notes: Vec::new(), site_needs: Vec::new() };
-        if rules.is_v0_3() {
-            found.notes.extend(container::has_image(params).then(|| container::UNCHECKED.to_owned()));
-            return found;
-        }
         found.wrapper = choice::choose(&TaskParams::of(params), self.wrappers.as_deref(), reasons);
-        match self.able_queues(
-            params,
-            &found.site,
-            &mut found.processor,
-            (rules == Rules::V0_5).then_some(&mut found.site_needs),
-            &mut found.notes,
-        ) {
+        match self.able_queues(params, &found.site, &mut found.processor, Some(&mut found.site_needs), &mut found.notes)
+        {
             Ok(site) => found.site = site,
             Err(why) => reasons.push(why),
         }
@@ -70,7 +55,7 @@ impl PandaService {
     ) -> Result<Option<String>, Refusal> {
         let (view, was, asked) = (self.view(), TaskParams::of(&old.params), TaskParams::of(&new.params));
         let mut site = params::changed_queue(&view, &was, &asked).map_err(Refusal::new)?;
-        if new.rules.is_v0_3() {
+        if new.facts().runs_anywhere {
             return Ok(site);
         }
         let mut reasons = Reasons::default();
@@ -85,7 +70,7 @@ impl PandaService {
         if is_unbuilt && site.is_some() {
             new.processor = None;
         }
-        let tags = (new.rules == Rules::V0_5).then_some(&mut new.site_needs);
+        let tags = new.foreign.is_none().then_some(&mut new.site_needs);
         site.map(|site| self.able_queues(&new.params, &site, &mut new.processor, tags, &mut Vec::new()))
             .transpose()
             .map_err(Refusal::new)
@@ -93,7 +78,7 @@ impl PandaService {
 
     /// The part of `site` to which a task can be reassigned.
     pub(crate) fn reassignable(&self, body: Option<TaskBody>, site: String) -> Result<String, Refusal> {
-        let Some(mut body) = body.filter(|body| !body.rules.is_v0_3()) else { return Ok(site) };
+        let Some(mut body) = body.filter(|body| !body.facts().runs_anywhere) else { return Ok(site) };
         body.params.insert("site".into(), site.as_str().into());
         self.able_queues(&body.params, &site, &mut body.processor, None, &mut Vec::new()).map_err(Refusal::new)
     }
@@ -117,8 +102,7 @@ impl PandaService {
     pub(crate) fn guard_image(&self, body: &Body, job: &mut Spec, queue: &str) -> Result<(), Fault> {
         let view = self.view();
         let queue = Queue { name: queue, data: view.queue_data(queue) };
-        wrapper::guard_image(job, body, queue, Rules::at_level(view.level()))
-            .map_err(|why| Fault::new(Code::Invalid, why))
+        wrapper::guard_image(job, body, queue).map_err(|why| Fault::new(Code::Invalid, why))
     }
 }
 
@@ -131,7 +115,7 @@ mod tests {
     async fn a_retry_can_change_the_processor_type_only_if_nothing_was_built() {
         let api = crate::fake::Api::of(Default::default());
         let params = Params::from_iter([("buildSpec".to_owned(), json!({"jobParameters": "--bexec make"}))]);
-        let old = TaskBody { params, rules: Rules::V0_5, processor: Some("aarch64".into()), ..TaskBody::default() };
+        let old = TaskBody { params, processor: Some("aarch64".into()), ..TaskBody::default() };
         for (architecture, is_unbuilt, is_kept) in
             [("#x86_64", true, false), ("#x86_64", false, true), ("", true, true)]
         {

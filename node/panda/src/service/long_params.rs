@@ -1,6 +1,5 @@
 //! Parameters of tasks. Those with long lists of files are too large for a job's body: they are stored like uploads.
 
-use crate::http::reply::Refusal;
 use crate::job::body::Body;
 use crate::job::body::TaskBody;
 use crate::job::build;
@@ -8,25 +7,17 @@ use crate::job::params::{self, Params};
 use crate::limits::TASK_BYTES_MAX;
 use crate::service::PandaService;
 use futures::TryStreamExt as _;
-use moso_proto::{Code, level};
+use moso_proto::Code;
 use moso_queue::Fault;
 use moso_uploads::{Content, Naming};
-use moso_uploads::{Hash, hex, unhex};
-use serde_json::{Map, Value};
+use moso_uploads::{Hash, hex};
+use serde_json::Value;
 use std::sync::PoisonError;
 
-/// The only key of a reference to long parameters: a stored file's name, or for a legacy task the hash of its content.
-/// No task has a parameter of these names.
-const BLOB: &str = "$blob";
-const FILE: &str = "$file";
-
-/// The file that has the parameters, if they are long.
-pub fn file_of(short: &Params) -> Option<Hash> {
-    short.get(FILE).and_then(Value::as_str).and_then(unhex)
-}
-
+/// The key of a reference to long parameters, whose value is a stored file's name. No task has a parameter of this name.
+pub const BLOB: &str = "$blob";
 /// Begins the names of blobs with parameters. No upload can have such a name.
-const FOLDER: &str = "params/";
+pub const FOLDER: &str = "params/";
 
 impl PandaService {
     /// Returns the short form of the parameters: the parameters themselves, or a reference to a file with them.
@@ -50,30 +41,14 @@ impl PandaService {
     pub async fn files_of_task(&self, params: &Params, short: &Params) -> Result<Vec<String>, Fault> {
         let mut files = Vec::from_iter(short.get(BLOB).and_then(Value::as_str).map(str::to_owned));
         if let Some(name) = build::sources(params).or_else(|| params::sandbox(params)) {
-            files.extend(self.uploads.has_blob(&name).await?.then_some(name));
+            files.extend(self.uploads.stored(&name).await?.map(|file| file.name));
         }
         Ok(files)
     }
 
-    /// Like [`shorten`](Self::shorten), for a legacy task.
-    pub async fn shorten_to_file(&self, params: &Params) -> Result<Params, Refusal> {
-        let bytes = serde_json::to_vec(params).expect("texts, numbers and lists are JSON");
-        if bytes.len() <= TASK_BYTES_MAX {
-            return Ok(params.clone());
-        }
-        if self.view().level() < level::LONG_TASKS {
-            let text =
-                format!("upgrade all nodes before you submit task parameters of more than {TASK_BYTES_MAX} bytes");
-            return Err(Refusal::new(text));
-        }
-        let hash = self.uploads.replicate_bytes(bytes).await?;
-        Ok(Map::from_iter([(FILE.to_owned(), hex(&hash).into())]))
-    }
-
     /// The parameters for which [`PandaService::shorten`] returned this short form.
     pub async fn lengthen(&self, short: Params) -> Result<Params, Fault> {
-        let reference = [BLOB, FILE].iter().find_map(|key| short.get(*key)?.as_str());
-        let Some(name) = reference.map(str::to_owned) else { return Ok(short) };
+        let Some(name) = short.get(BLOB).and_then(Value::as_str).map(str::to_owned) else { return Ok(short) };
         let last = || self.last_params.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, params)) = last().as_ref().filter(|(known, _)| *known == name) {
             return Ok(params.clone());
@@ -81,20 +56,9 @@ impl PandaService {
         let damaged = |code, error: &dyn std::fmt::Display| {
             Fault::new(code, format!("cannot read the task's parameters: {error}"))
         };
-        let bytes = match file_of(&short) {
-            Some(hash) => {
-                self.uploads.read_replicated(&hash).await.map_err(|fault| damaged(Code::Unavailable, &fault.message))?
-            }
-            None => {
-                let file = self
-                    .uploads
-                    .stored(&name)
-                    .await?
-                    .filter(|_| name.starts_with(FOLDER))
-                    .ok_or_else(|| damaged(Code::NotFound, &"the parameter file no longer exists"))?;
-                self.uploads.open(file, 0, u64::MAX).await?.try_collect::<Vec<_>>().await?.concat()
-            }
-        };
+        let file = self.uploads.stored(&name).await?.filter(|_| name.starts_with(FOLDER));
+        let file = file.ok_or_else(|| damaged(Code::NotFound, &"the parameter file no longer exists"))?;
+        let bytes = self.uploads.open(file, 0, u64::MAX).try_collect::<Vec<_>>().await?.concat();
         let params: Params = serde_json::from_slice(&bytes).map_err(|error| damaged(Code::Internal, &error))?;
         *last() = Some((name, params.clone()));
         Ok(params)
@@ -103,7 +67,7 @@ impl PandaService {
     /// Reads the body of a job, but not the long lists of a task with a source.
     /// `None`: the job was not submitted as PanDA's.
     pub async fn body(&self, bytes: &[u8]) -> Result<Option<Body>, Fault> {
-        let mut body = Body::read(bytes);
+        let mut body = self.decode(bytes);
         if let Some(Body::Task(task)) = &mut body
             && !(task.is_fed() && task.params.len() > 1)
         {

@@ -1,6 +1,8 @@
 //! Reads requests: who calls, and with which arguments.
 
+pub mod claim;
 pub mod environment;
+pub mod foreign;
 pub mod long_params;
 pub mod queues;
 mod store;
@@ -18,7 +20,7 @@ use axum::extract::Request;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::response::Response;
-use moso_proto::{Code, level};
+use moso_proto::Code;
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::rights::start::Start;
@@ -35,10 +37,10 @@ pub const NOBODY: &str = "nobody";
 
 /// PanDA's API at one node: the state that all calls share.
 pub struct PandaService {
-    pub(crate) node: Arc<dyn Node>,
-    pub(crate) uploads: Arc<Uploads>,
+    pub node: Arc<dyn Node>,
+    pub uploads: Arc<Uploads>,
     /// Rucio, if the operator has named it.
-    pub(crate) catalogue: Option<Catalogue>,
+    pub catalogue: Option<Catalogue>,
     /// The long parameters that were read last, with the name of their file: pilots ask for jobs of the same tasks.
     pub(crate) last_params: Mutex<Option<(String, Params)>>,
     /// Clients poll lists of tasks, and counting the files of one reads its parameters and its jobs.
@@ -52,6 +54,8 @@ pub struct PandaService {
     bodies: body::Reader,
     /// The URL of the directory with PanDA's own wrappers, if the operator has named it.
     wrappers: Option<String>,
+    /// What continues the tasks that this crate has not accepted.
+    pub(crate) foreign: Option<&'static dyn foreign::Foreign>,
 }
 
 /// A call whose caller and arguments are known.
@@ -99,26 +103,27 @@ impl PandaService {
             file_counts: Mutex::default(),
             last_params: Mutex::new(None),
             wrappers: None,
+            foreign: None,
             sent: AtomicU64::new(0),
             counted: Default::default(),
         }
     }
 
-    pub(crate) fn view(&self) -> Arc<MetaView> {
+    pub fn view(&self) -> Arc<MetaView> {
         self.node.view()
     }
 
-    pub(crate) fn now_ms(&self) -> u64 {
+    pub fn now_ms(&self) -> u64 {
         self.node.now_ms()
     }
 
     /// Refuses what the caller may not start.
-    pub(crate) fn may_start(&self, call: &Call, start: Start<'_>) -> Result<(), Refusal> {
+    pub fn may_start(&self, call: &Call, start: Start<'_>) -> Result<(), Refusal> {
         start.check(&call.caller, &self.view(), self.now_ms()).map_err(|denied| denied.fault.into())
     }
 
     /// A new submission id, which begins with the time.
-    pub(crate) fn submission_id(&self) -> [u8; 16] {
+    pub fn submission_id(&self) -> [u8; 16] {
         let mut id: [u8; 16] = rand::random();
         id[..6].copy_from_slice(&self.now_ms().to_be_bytes()[2..]);
         id
@@ -144,7 +149,6 @@ impl PandaService {
     #[expect(clippy::result_large_err, reason = "the error is the response itself")]
     pub(crate) fn read_head(&self, head: Parts) -> Result<Call, Response> {
         let caller = self.caller(&head).map_err(|fault| unidentified(&fault, &head))?;
-        self.check_level()?;
         let args = match head.method {
             Method::GET | Method::HEAD => {
                 body::query(head.uri.query().unwrap_or_default()).map_err(BadBody::respond)?
@@ -157,13 +161,6 @@ impl PandaService {
         let scheme = if encrypted { "https" } else { "http" };
         let host = headers.get(header::HOST).and_then(|host| host.to_str().ok()).unwrap_or("localhost");
         Ok(Call { verb, caller, base: format!("{scheme}://{host}"), args, headers })
-    }
-
-    /// During an upgrade, refuses everything until all nodes can read what this one writes.
-    #[expect(clippy::result_large_err, reason = "the error is the response itself")]
-    fn check_level(&self) -> Result<(), Response> {
-        moso_queue::leader::admission::check::level("PanDA's API", level::PANDA, self.view().level())
-            .map_err(|fault| reply::refuse(&Fault { retry_after_ms: 1_000, ..fault }))
     }
 
     /// Identifies the caller. Anybody may ask whether the node is alive.

@@ -2,9 +2,7 @@
 
 use crate::http::reply::Refusal;
 use crate::job::body::TaskBody;
-use crate::job::compat::split;
 use crate::job::needs::{self, Defaults};
-use crate::rucio::inputs::Listed;
 use crate::service::PandaService;
 use moso_proto::object::QueueState;
 use moso_proto::queue_data::local_storage;
@@ -75,14 +73,6 @@ impl PandaService {
             true => Err(Refusal::temporary(format!("the queue {name} is draining"))),
             false => Ok(()),
         }
-    }
-
-    /// What the jobs of a task prefer, from the one at position `first` on.
-    pub fn prefer(&self, pool: &str, body: &TaskBody, listed: &Listed, first: u32, may_bring: bool) -> Preference {
-        let files = split::chosen(body).unwrap_or_default();
-        let jobs = body.split_rule.as_ref().map(|rule| rule.files_of_jobs(&files, usize::MAX)).unwrap_or_default();
-        let storages: Vec<&[String]> = files.iter().map(|file| listed.storages(file)).collect();
-        near::prefer(&self.sites(pool), jobs.get(first as usize..).unwrap_or_default(), &storages, may_bring)
     }
 }
 

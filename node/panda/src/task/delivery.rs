@@ -61,8 +61,7 @@ async fn drop_arrived(rucio: &Rucio, files: &mut Vec<Written>) -> Result<(), Err
     Ok(())
 }
 
-/// Names a missing copy and the state of its rule. Makes the rule if there is none, as when an older node has registered
-/// the file.
+/// Names a missing copy and the state of its rule. Makes the rule if there is none.
 async fn request_copy(rucio: &Rucio, Written { set, rse, copy_to, file, .. }: &Written) -> Result<String, Error> {
     let to = copy_to.as_deref().unwrap_or_default();
     let rules = rucio.rules(&set.scope, &set.name).await?;
@@ -103,7 +102,7 @@ impl PandaService {
                     let next = *checked..jobs.end.min(*checked + BATCH as u32);
                     let inputs = self.node.finished(due.task, *role, next).await?;
                     let has_destination = matches!(self.body_of(&inputs).await?,
-                        Body::Task(body) if destination::all(&body.params, body.rules).next().is_some());
+                        Body::Task(body) if !destination::all(&body).is_empty());
                     if !has_destination {
                         *checked = jobs.end;
                         break;

@@ -1,6 +1,5 @@
 //! A job as PanDA's clients see it: its specification, updated with what the shard and the pilot say.
 
-use crate::compat::LegacyTask;
 use crate::http::time;
 use crate::job::body::Body;
 use crate::job::fields;
@@ -238,7 +237,7 @@ fn files(spec: &Spec, report: &Map<String, Value>) -> Vec<Value> {
     rows.into_iter().map(Value::Object).collect()
 }
 
-/// A job's position in its step or plain task. Older nodes do not report it.
+/// A job's position in its step or plain task.
 pub fn index(view: &JobView) -> u32 {
     let in_task = || u32::try_from(view.job_id.saturating_sub(view.task_id + 1)).unwrap_or(u32::MAX);
     if view.step.is_empty() { in_task() } else { view.index }
@@ -274,16 +273,15 @@ impl PandaService {
     pub(super) async fn spec_of(&self, view: &JobView, base: &str) -> Result<Option<Spec>, Fault> {
         if let Some(mut body) = self.body_of_job(view, Purpose::Inputs).await? {
             if let Body::Task(task) = &mut body
-                && task.follows
+                && let Some(foreign) = self.foreign_of(task)
             {
                 // A job is described even if its input cannot be looked up now.
-                let _ = self.add_parents_input(view.job_id, task).await;
+                let _ = foreign.load_input(self, view.job_id, index(view), task).await;
             }
             let _ = self.add_unmerged(view.job_id, &mut body).await;
             return Ok(Some(body.generator().shown(view.task_id, index(view), view, base, self.backup_ms())));
         }
-        let Some(task) = LegacyTask::of_part(self, TaskId(view.task_id)).await? else { return Ok(None) };
-        let Some(body) = task.body(task.params(self).await?, view.task_id) else { return Ok(None) };
+        let Some(body) = self.body_of_part(view.task_id).await? else { return Ok(None) };
         Ok(Some(Body::Task(body).spec(view.task_id, index(view), view.attempt, base)))
     }
 }

@@ -15,7 +15,6 @@ mod transfer;
 mod turns;
 mod written;
 
-use crate::compat::LegacyTask;
 use crate::http::reply::Refusal;
 use crate::http::time;
 use crate::job::body::{Body, TaskBody};
@@ -23,6 +22,7 @@ use crate::job::params::{self, Params};
 use crate::job::progress::{BelowGoal, FileCounts, Progress, of_state};
 use crate::job::spec::Role;
 use crate::job::steps;
+use crate::service::foreign::ForeignTask;
 use crate::service::{Call, PandaService};
 use moso_proto::v1::{self, JobView, TaskView};
 use moso_proto::{Code, JobId, TaskId, setting, step};
@@ -77,7 +77,7 @@ pub fn partial_input_warning(parent: u64) -> String {
     )
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub struct ClientTask {
     pub id: u64,
     pub name: String,
@@ -96,10 +96,10 @@ pub struct ClientTask {
     form: Form,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 enum Form {
     Whole(Box<TaskView>),
-    Legacy(Box<LegacyTask>),
+    Foreign(Box<ForeignTask>),
 }
 
 impl From<TaskView> for ClientTask {
@@ -149,9 +149,9 @@ impl ClientTask {
             Err(fault) if fault.code == Code::NotFound => None,
             Err(fault) => return Err(fault),
         };
-        // A plain task may be a part of a legacy one, or belong to none.
+        // A plain task may be a part of a foreign one, or belong to none.
         let plain = view.filter(|view| view.body_type != crate::job::spec::BODY_TYPE).map(ClientTask::from);
-        Ok(LegacyTask::load(service, id).await?.map(ClientTask::from).or(plain))
+        Ok(service.foreign_task(id).await?.map(ClientTask::from).or(plain))
     }
 
     /// The user's newest task with this name.
@@ -159,11 +159,15 @@ impl ClientTask {
         let request = v1::FindRequest { owner: user.to_owned(), key: steps::key(name), ..v1::FindRequest::default() };
         match service.node.find_tasks(request).await?.tasks.pop() {
             Some(view) => Ok(Some(view.into())),
-            None => Ok(LegacyTask::named(service, user, name).await?.map(ClientTask::from)),
+            None => {
+                let named =
+                    service.foreign_tasks().await?.into_iter().filter(|task| task.name == name && task.user == user);
+                Ok(named.max_by_key(|task| task.created_ms).map(ClientTask::from))
+            }
         }
     }
 
-    /// The body of a step. `None`: the task is a legacy one, or was not submitted through PanDA's API.
+    /// The body of a step. `None`: the task is made of parts, or was not submitted through PanDA's API.
     pub async fn body_of(&self, service: &PandaService, role: step::Role) -> Result<Option<TaskBody>, Fault> {
         if !matches!(&self.form, Form::Whole(view) if view.steps.iter().any(|step| step.step == role.name())) {
             return Ok(None);

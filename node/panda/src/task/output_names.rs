@@ -3,7 +3,7 @@
 use super::ClientTask;
 use crate::http::reply::Refusal;
 use crate::job::body::Body;
-use crate::job::body::{Rules, TaskBody};
+use crate::job::body::TaskBody;
 use crate::job::generate::destination;
 use crate::job::input::names;
 use crate::job::params::{self, Item, TaskParams, scope_and_name};
@@ -45,7 +45,7 @@ impl PandaService {
             return Err(Refusal::new(format!("the output {scope}:{name} already exists in Rucio: {RENAME}")));
         }
         if task.is_none() && !series.is_empty() {
-            self.check_older_writers(work, series, jobs.end).await?;
+            self.check_foreign_writers(work, series, jobs.end).await?;
         }
         self.check_writers(task, work, series, jobs).await
     }
@@ -53,7 +53,7 @@ impl PandaService {
     /// Refuses to retry an ended task if another one has taken the names of its unfinished jobs in the meantime.
     pub(crate) async fn check_names_again(&self, task: &ClientTask) -> Result<(), Refusal> {
         let Some(catalogue) = &self.catalogue else { return Ok(()) };
-        let Some(mut work) = task.body_of(self, Role::Work).await?.filter(|work| work.rules == Rules::V0_5) else {
+        let Some(mut work) = task.body_of(self, Role::Work).await?.filter(|work| work.foreign.is_none()) else {
             return Ok(());
         };
         self.load_task_files(task.id, &mut work, vec![0], Purpose::Names).await?;
@@ -94,7 +94,7 @@ impl PandaService {
         series: &[NameSeries],
         jobs: Range<u32>,
     ) -> Result<(), Refusal> {
-        if series.is_empty() || work.rules != Rules::V0_5 {
+        if series.is_empty() || work.foreign.is_some() {
             return Ok(());
         }
         for other in self.node.writers(series.to_vec(), jobs.end).await? {
@@ -105,8 +105,8 @@ impl PandaService {
         Ok(())
     }
 
-    /// Tasks from below feature level 10 have reserved no names, so the owner's newest ones are read instead.
-    async fn check_older_writers(&self, work: &TaskBody, series: &[NameSeries], jobs: u32) -> Result<(), Refusal> {
+    /// Foreign tasks have reserved no names, so the owner's newest ones are read instead.
+    async fn check_foreign_writers(&self, work: &TaskBody, series: &[NameSeries], jobs: u32) -> Result<(), Refusal> {
         let mut live = self.node.live_tasks(&work.user).await?;
         live.retain(|task| task.body_type == BODY_TYPE && !task.steps.is_empty());
         live.truncate(TASKS_MAX);
@@ -115,7 +115,7 @@ impl PandaService {
             let body = other
                 .body_of(self, Role::Work)
                 .await?
-                .filter(|body| body.rules != Rules::V0_5 && !is_repeat(&other, work));
+                .filter(|body| body.foreign.is_some() && !is_repeat(&other, work));
             if body
                 .iter()
                 .flat_map(names::series)
@@ -131,9 +131,9 @@ impl PandaService {
     /// written to the same place.
     pub(crate) async fn prepare_outputs(&self, work: &TaskBody) -> Result<Option<u64>, Refusal> {
         let Some(catalogue) = &self.catalogue else { return Ok(None) };
-        let storages = destination::all(&work.params, work.rules).collect();
+        let storages = destination::all(work).into_iter().collect();
         catalogue.check_storages(storages).await?;
-        catalogue.make_containers(&work.params, work.rules).await?;
+        catalogue.make_containers(&work.params).await?;
         if self.backup_ms().is_none() {
             return Ok(None);
         }

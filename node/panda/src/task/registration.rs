@@ -74,7 +74,7 @@ pub(super) async fn register(catalogue: &Catalogue, files: &[Written], done: &mu
 
 fn has_varying_datasets(body: &Body) -> bool {
     matches!(body, Body::Task(body)
-        if !body.rules.is_v0_3() && Template::parse(&body.params, body.role).has_varying_datasets())
+        if !body.facts().has_constant_datasets && Template::parse(&body.params, body.role).has_varying_datasets())
 }
 
 /// The datasets to which the first `jobs` jobs of a step write their files of these types.
@@ -240,7 +240,7 @@ impl PandaService {
     }
 
     /// Specification and report of each of these finished jobs.
-    pub(crate) async fn specs_of(&self, inputs: &Inputs) -> Result<Vec<(Spec, Map<String, Value>)>, Fault> {
+    pub async fn specs_of(&self, inputs: &Inputs) -> Result<Vec<(Spec, Map<String, Value>)>, Fault> {
         let (mut body, positions) = (self.body_of(inputs).await?, inputs.jobs.iter().map(|job| job.index).collect());
         self.load_files(inputs.task_id, &mut body, positions, Purpose::Names).await?;
         let generator = body.generator();
@@ -255,8 +255,7 @@ impl PandaService {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::body::{Rules, TaskBody};
-    use crate::job::compat::split;
+    use crate::job::input::tests::accepted;
     use serde_json::json;
 
     #[tokio::test]
@@ -266,9 +265,8 @@ mod tests {
                 {"type": "template", "param_type": "input", "value": "${IN}", "dataset": "mc.in", "files": ["a.x", "b.x"]},
                 {"type": "template", "param_type": "output", "value": "${SN}.root", "dataset": dataset},
             ]});
-            let (params, rules) = (params.as_object().unwrap().clone(), Rules::V0_4);
-            let (rule, jobs) = split::plan(&params, rules, true, 0).unwrap();
-            let body = Body::Task(TaskBody { params, rules, split_rule: Some(rule), ..TaskBody::default() });
+            let (body, jobs, _) = accepted(params.as_object().unwrap().clone()).unwrap();
+            let body = Body::Task(body);
             let sets = datasets_of(&body, TaskId(7), jobs, &["output"]).await;
             assert_eq!(sets.into_iter().map(|set| set.name).collect::<Vec<_>>().join(" "), expected);
         }

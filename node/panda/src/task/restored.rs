@@ -4,7 +4,7 @@
 //! attempts.
 
 use crate::http::reply::Refusal;
-use crate::job::body::{Body, Rules};
+use crate::job::body::Body;
 use crate::job::leftovers::{Names, Replaced, Writer};
 use crate::job::progress::of_state;
 use crate::job::report;
@@ -37,12 +37,12 @@ async fn list(rucio: &Rucio, sets: BTreeSet<Dataset>) -> Result<Contents, Error>
 
 /// Whether the step's jobs are made from the outputs of other jobs, in the order in which those finish.
 fn is_split_late(body: &Body) -> bool {
-    matches!(body, Body::Task(body) if body.follows || body.role == Role::Merge)
+    matches!(body, Body::Task(body) if body.facts().follows || body.role == Role::Merge)
 }
 
 /// Whether a retry has moved files from some of the step's jobs to new ones.
 fn is_resplit(body: &Body) -> bool {
-    matches!(body, Body::Task(body) if body.split_rule.as_ref().is_some_and(|rule| rule.resplits() > 0))
+    matches!(body, Body::Task(body) if body.facts().is_resplit)
 }
 
 /// The names that the first `jobs` jobs of a step write, by the name of their dataset. `finished` has the indexes of
@@ -55,7 +55,7 @@ async fn names_of(
     may_lack_jobs: bool,
 ) -> BTreeMap<String, Names> {
     let (mut names, generator) = (BTreeMap::<String, Names>::new(), body.generator());
-    let is_reserved = matches!(body, Body::Task(step) if step.rules == Rules::V0_5 && !Template::parse(&step.params, step.role).names_need_input());
+    let is_reserved = matches!(body, Body::Task(step) if step.foreign.is_none() && !Template::parse(&step.params, step.role).names_need_input());
     for index in 0..jobs.max(1) {
         for file in spec::files(&generator.spec(task.0, index, 2, ""), &["output"]) {
             let entry = names.entry(Dataset::of(file, task.0).name);

@@ -4,10 +4,8 @@
 
 use super::turns::take_turns;
 use crate::http::reply::Refusal;
-use crate::job::body::{Body, Rules};
-use crate::job::compat::chain::Follower;
-use crate::job::merge::{self};
-use crate::job::needs::Defaults;
+use crate::job::body::Body;
+use crate::job::merge;
 use crate::service::PandaService;
 use moso_proto::TaskId;
 use moso_proto::step::Role;
@@ -48,29 +46,15 @@ impl PandaService {
         let Body::Task(body) = self.body_of(&self.node.finished(task, due.role, 0..0).await?).await? else {
             return Err(Refusal::new("the task has no PanDA parameters"));
         };
-        let follower = due.parent.map(|_| Follower::of(&body.params));
-        let (mut outputs, mut unmerged) = (Vec::new(), Vec::new());
-        let mut unread = due.from.output..due.outputs;
+        if let Some(foreign) = self.foreign_of(&body).filter(|_| due.parent.is_some()) {
+            return foreign.slice(self, task, &body, due).await;
+        }
+        let (mut unmerged, mut unread) = (Vec::new(), due.from.output..due.outputs);
         loop {
-            let page = match due.parent {
-                Some(parent) => self.node.final_outputs(TaskId(parent), unread.clone()).await?,
-                None => self.node.finished(task, Role::Work, unread.clone()).await?,
-            };
-            for job in self.specs_of(&page).await? {
-                match &follower {
-                    Some(follower) => outputs
-                        .push(follower.files(&job, Rules::V0_4)?.iter().map(|file| follower.size(file)).collect()),
-                    None => unmerged.push(merge::size(&job)),
-                }
-            }
+            let page = self.node.finished(task, Role::Work, unread.clone()).await?;
+            unmerged.extend(self.specs_of(&page).await?.iter().map(merge::size));
             unread.start += page.jobs.len() as u32;
-            let is_last = due.is_last && unread.is_empty();
-            let sliced = match &follower {
-                Some(follower) => {
-                    follower.limits(Defaults::of(&self.view()).input_bytes).slice(due.from, &outputs, is_last)
-                }
-                None => merge::slice(&body.params, due.from, &unmerged, is_last),
-            };
+            let sliced = merge::slice(&body.params, due.from, &unmerged, due.is_last && unread.is_empty());
             if unread.is_empty() || !sliced.slices.is_empty() {
                 return Ok(self.node.sliced(task, due.role, sliced).await?);
             }

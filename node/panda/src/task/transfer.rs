@@ -5,13 +5,12 @@
 
 use crate::http::reply::Refusal;
 use crate::job::body::Body;
-use crate::job::compat::split;
 use crate::job::input::files::description;
 use crate::node::Undelivered;
 use crate::rucio::inputs::file_name;
 use crate::service::PandaService;
 use moso_proto::step::Role;
-use moso_proto::{TaskId, level, setting};
+use moso_proto::{TaskId, setting};
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
 use moso_queue::records::near::Transfer;
@@ -138,7 +137,7 @@ impl PandaService {
                 .unwrap_or_else(|refusal| Transfer { note: refusal.message.into(), ..old.clone() }.into()),
         };
         let Progress { transfer: mut new, ahead } = progress;
-        let starts_ahead = view.level() >= level::PRODUCTION && new.waiting_without(&ahead).is_some();
+        let starts_ahead = new.waiting_without(&ahead).is_some();
         let has_advanced = starts_ahead || new.waits_from != old.waits_from || new.files > old.files;
         let wait_s = view.setting(&setting::TRANSFER_WAIT_S);
         if !has_advanced && due.idle.as_secs() >= wait_s {
@@ -198,8 +197,8 @@ impl PandaService {
         if body.is_fed() {
             return self.next_fed_files(due, transfer, files_max).await;
         }
-        let files = split::chosen(&body)?;
-        let jobs = body.split_rule.as_ref().map(|rule| rule.files_of_jobs(&files, usize::MAX)).unwrap_or_default();
+        let Some(rules) = &body.foreign else { return Ok(Default::default()) };
+        let (files, jobs) = rules.files_of_jobs(&body)?;
         let later = (0..).zip(jobs).skip(transfer.waits_from.unwrap_or(0) as usize);
         // A job that prefers another storage has its input there.
         let needed = |(job, own)| (job, if due.near.storages_at(job) == &*transfer.to { own } else { 0..0 });

@@ -8,6 +8,7 @@ use crate::rucio::outputs::{Dataset, Written};
 use crate::service::PandaService;
 use crate::task::describe;
 use crate::task::feed::Purpose;
+use futures::future::OptionFuture;
 use moso_proto::v1::{Inputs, JobView};
 use moso_proto::{Code, JobId, TaskId};
 use moso_queue::Fault;
@@ -81,7 +82,7 @@ impl PandaService {
             return Ok(None);
         }
         let body = self.body_of_job(job, Purpose::Names).await?;
-        let body = body.filter(|body| matches!(body, Body::Task(task) if !task.rules.is_v0_3()));
+        let body = body.filter(|body| matches!(body, Body::Task(task) if !task.facts().may_omit_outputs));
         let spec = body.map(|body| reported(&body, job, &report::files(update, job.job_id)));
         let registers = self.catalogue.is_some() && !self.endpoint(&job.queue).is_empty();
         Ok(spec.and_then(|spec| missing_output(&spec, update, registers)))
@@ -94,7 +95,7 @@ impl PandaService {
         }
         let Some(body) = self.body_of_job(job, Purpose::Names).await? else { return Ok(Vec::new()) };
         let task = match &body {
-            Body::Task(task) => task.task.unwrap_or(job.task_id),
+            Body::Task(task) => task.facts().task.unwrap_or(job.task_id),
             Body::Job(_) => job.task_id,
         };
         let report = &report::files_with_events(update, job.job_id);
@@ -109,13 +110,8 @@ impl PandaService {
         let tasks =
             async { tokio::join!(self.register_tasks(stopping.clone()), self.bring_inputs(stopping.clone())).0 };
         let Some(catalogue) = &self.catalogue else { return tasks.await };
-        let legacy = self.complete_tasks(catalogue, stopping.clone());
-        tokio::join!(
-            catalogue.deliver(stopping.clone()),
-            self.register_pending(catalogue, stopping.clone()),
-            tasks,
-            legacy
-        );
+        let foreign = OptionFuture::from(self.foreign.map(|foreign| foreign.complete_outputs(self, stopping.clone())));
+        tokio::join!(self.register_pending(catalogue, stopping.clone()), tasks, foreign);
     }
 }
 

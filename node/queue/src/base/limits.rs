@@ -82,11 +82,8 @@ pub const LIVE_JOBS_MAX: u64 = 1_000_000_000;
 /// Highest sequence number in a shard. Numbers are never reused.
 pub const SEQ_MAX: u64 = moso_proto::id::SEQ_MAX;
 
-/// Maximum number of a job's leases at a feature level, including those that were returned. Records of attempts have 31
-/// bits for it.
-pub fn leases_max(level: u32) -> u32 {
-    if level >= moso_proto::level::OUTAGES { 1_000_000_000 } else { ATTEMPTS_MAX }
-}
+/// Maximum number of a job's leases, including those that were returned. Records of attempts have 31 bits for it.
+pub const LEASES_MAX: u32 = 1_000_000_000;
 
 const _: () = {
     assert!(SUBMISSION_BYTES_MAX >= BODY_BYTES_HARD_MAX);

@@ -4,7 +4,6 @@ use super::caps::Capped;
 use super::facts::Facts;
 use super::ready::{ReadyClass, ReadyIndex};
 use super::usage::{Claimant, InUse};
-use moso_proto::level;
 use moso_proto::v1::Resources;
 use serde::{Deserialize, Serialize};
 use std::cmp::Reverse;
@@ -28,7 +27,7 @@ pub struct ClassHint {
     pub due_ms: u64,
     pub submitted_ms: u64,
     pub size: JobSize,
-    /// The time over which its tasks are due. Nodes send this and the next field from [`level::FILLED_LEASES`] on.
+    /// The time over which its tasks are due.
     #[serde(default)]
     pub span_ms: u64,
     /// Whether a cap or a counted resource applies. Such jobs come from one shard at a time, in their exact order.
@@ -72,12 +71,10 @@ impl QueueHint {
     ) -> (Self, Vec<Arc<ReadyClass>>) {
         let (ready, mut listed, mut unlisted) = (index.ready(queue), Vec::new(), None);
         let rank = |class: &ReadyClass| facts.rank(class.share, class.priority());
-        // Older nodes list no classes, and their jobs must not be at a disadvantage.
-        let max = if facts.meta.level() >= level::SCHEDULER { EXAMINED_MAX } else { 0 };
         if ready > 0 {
             index.each_level(queue, &|share| facts.order.rank(share), |classes| {
                 let mut level = classes.iter().filter(|class| class.jobs() > 0);
-                if listed.len() < max {
+                if listed.len() < EXAMINED_MAX {
                     listed.extend(level.cloned());
                 } else {
                     unlisted = level.next().map(|class| rank(class));

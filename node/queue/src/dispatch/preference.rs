@@ -11,7 +11,7 @@ use crate::meta::{MetaView, QueueEntry};
 use crate::records::class::ClassKey;
 use moso_proto::exclusion::State;
 use moso_proto::object::QueueState;
-use moso_proto::{level, setting};
+use moso_proto::setting;
 
 /// An idle worker asks again within this time, so it counts as present for at least as long, ms.
 const PRESENT_MS: u64 = 45_000;
@@ -127,7 +127,7 @@ impl Places<'_, '_> {
         // Only grave flaws justify this wait. A first attempt waits for nothing but a queue near its input.
         let is_retry = class.avoid != 0 && self.wait_ms(Why::Failed) > 0;
         let than = Flaws { is_suspect: than.is_suspect && is_retry, machine_fails: false, grade: 0, ..than };
-        if than == Flaws::default() || limit_ms == 0 || self.meta.level() < level::SCHEDULER {
+        if than == Flaws::default() || limit_ms == 0 {
             return None;
         }
         let awaited = self.candidates(class, here, than).filter(|queue| queue.id != here.id).filter_map(|queue| {

@@ -75,7 +75,7 @@ pub fn dismissal(own: Standing, unreached_ms: u64, shards: u32, others: &[Standi
 }
 
 /// Consecutive rounds with the same cause. A worker that keeps coming back has no other node. Asking it again would only
-/// add load, and would keep restarting the idle timeout of a worker of version 0.3.
+/// add load.
 #[derive(Debug, Default)]
 pub struct Episode {
     cause: Option<Cause>,

@@ -7,18 +7,17 @@ use moso_proto::object::{Node, ShardTable, kind};
 pub const SHARES: [&str; 7] = ["Analysis", "Analysis/Express", "Production", "Production/MC", "Test", "Open", "higgs"];
 
 /// A cluster with four shards, [`SHARES`] and these objects: kind, name and JSON.
-pub fn view(level: u32, objects: &[(&str, &str, &str)]) -> MetaView {
+pub fn view(objects: &[(&str, &str, &str)]) -> MetaView {
     let node = Node { api: "h:1".into(), peer: "h:2".into(), http: "h:3".into(), zone: String::new(), drain: false };
     let shards = ShardTable { replicas: vec![vec![1]; 4], ..ShardTable::default() };
-    let level = format!(r#"{{"value":{level}}}"#);
     let shares = SHARES.map(|share| (kind::SHARE, share, "{}"));
-    let all = [(kind::SETTING, "feature_level", level.as_str())].into_iter().chain(shares).chain(objects.to_vec());
+    let all = shares.into_iter().chain(objects.to_vec());
     let puts = all.map(|(kind, name, json)| {
         let (kind, name, json) = (kind.into(), name.into(), json.into());
         MetaCommand::Put { kind, name, json, expected_version: None, author: "op".into() }
     });
     let (mut machine, mut view) = (MetaMachine::new(), MetaView::default());
-    let bootstrap = MetaCommand::Bootstrap { cluster: "test".into(), nodes: vec![(1, node)], shards };
+    let bootstrap = MetaCommand::found("test".into(), vec![(1, node)], shards);
     for command in [bootstrap].into_iter().chain(puts) {
         let reply = machine.apply(1, &command.encode()).unwrap();
         assert!(matches!(reply, MetaReply::Ok(_)), "{reply:?}");

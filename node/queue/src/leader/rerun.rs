@@ -8,7 +8,7 @@ pub use call::{Amendment, Force, Priorities, RerunCall, RerunReply, StepPrioriti
 pub use plan::{Storage, Window};
 pub use redo::NoRedo;
 
-use crate::base::limits::{COMMAND_JOBS_MAX, leases_max};
+use crate::base::limits::{COMMAND_JOBS_MAX, LEASES_MAX};
 use crate::records::command::Rerun;
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Reason, Report, StepOf};
@@ -26,8 +26,6 @@ const BYTES_MAX: usize = 1024 * 1024;
 pub struct ArchivedTask {
     /// The value of [`Machine::rounds`](crate::Machine::rounds) before the archive was read.
     pub round: u64,
-    /// The feature level at which the command will be applied.
-    pub level: u32,
     pub task: EndedTask,
     /// Number of the step whose jobs these are, or of the plain task.
     pub step: u64,
@@ -53,7 +51,7 @@ impl ArchivedTask {
     /// `jobs`: the archive's records of the task's jobs. `unmade`: positions of array jobs that do not live and have no
     /// record there.
     pub fn new(
-        (round, level): (u64, u32),
+        round: u64,
         (task, step): (EndedTask, u64),
         lives: bool,
         mut jobs: BTreeMap<u32, EndedJob>,
@@ -69,7 +67,7 @@ impl ArchivedTask {
             Some((at, EndedJob { job, key: record.key_at(at, key), created_ms, ended_ms, worker, report, step: of }))
         }));
         let (finished, jobs) = jobs.into_iter().partition(|(_, job)| job.job.state == JobState::Finished);
-        ArchivedTask { round, level, task, step, lives, jobs, finished, unmade }
+        ArchivedTask { round, task, step, lives, jobs, finished, unmade }
     }
 
     /// The record of the step or plain task.
@@ -79,7 +77,7 @@ impl ArchivedTask {
 
     /// Chooses the wanted jobs, and those that were closed because of them. Those in `gone` cannot run.
     pub fn choose(&self, gone: &BTreeSet<u64>, wanted: impl Fn(&EndedJob) -> bool) -> Chosen {
-        let can_run = |job: &EndedJob| job.job.attempt < leases_max(self.level) && !gone.contains(&job.job.seq);
+        let can_run = |job: &EndedJob| job.job.attempt < LEASES_MAX && !gone.contains(&job.job.seq);
         let asked = self.jobs.iter().filter(|(_, job)| can_run(job) && wanted(job));
         let asked: BTreeSet<u32> = asked.map(|(&at, _)| at).collect();
         let Some(deps) = self.task.task.deps() else {

@@ -9,7 +9,7 @@ use crate::records::effect::{Change, Effects};
 use crate::records::job::{Job, Reason, Report, killed_state};
 use crate::records::plan::Stage;
 use crate::records::task::{RestEnd, Task};
-use moso_proto::{JobState, level};
+use moso_proto::JobState;
 use std::borrow::Cow;
 use std::collections::BTreeSet;
 
@@ -43,7 +43,7 @@ impl Machine {
                 Target::Rest(task) => match self.act_on_rest(task, action, effects) {
                     Ok(count) => {
                         tally.changed += u64::from(count);
-                        if count > 0 && self.level >= level::AGAIN {
+                        if count > 0 && self.level.logs_unmade_jobs() {
                             self.log_rest(task, action, actor, effects);
                         }
                     }
@@ -118,7 +118,7 @@ impl Machine {
                 self.log_change(seq, state, Reason::None, actor, "released", effects);
             }
             Action::Retry(attempts) => {
-                let last_attempt = job.last_attempt.saturating_add(*attempts).min(self.leases_max());
+                let last_attempt = job.last_attempt.saturating_add(*attempts).min(self.level.leases_max());
                 self.jobs.edit(seq).expect("just looked at").last_attempt = last_attempt;
                 if job.state == JobState::Defined && matches!(job.reason, Reason::BackOff | Reason::Postponed) {
                     self.make_ready(seq, 0, Reason::None, effects);
@@ -222,7 +222,7 @@ impl Machine {
             Action::Release if task.rest_state == JobState::Throttled => match task.closed(task.jobs - 1) {
                 Some(_) => self.set_rest_state(task_seq, JobState::Waiting, effects),
                 // The last job's input may have arrived before that of the others.
-                None if self.level >= level::PRODUCTION && task.awaits_input_from().is_some() => {
+                None if self.level.releases_await_input() && task.awaits_input_from().is_some() => {
                     self.set_rest_state(task_seq, JobState::Waiting, effects);
                 }
                 None => self.start_rest(task_seq, effects),
@@ -271,7 +271,7 @@ impl Machine {
         let task = self.tasks.edit(task_seq).expect("the caller holds a live task");
         let (count, old) = (task.rest_len(), task.rest_state);
         task.rest_state = new;
-        if old != new && self.level >= level::AGAIN {
+        if old != new && self.level.dates_unmade_jobs() {
             task.rest_end = Some(RestEnd { state: new, code: 0, time_ms: self.now_ms });
         }
         task.counts[old as usize] -= count;
@@ -373,7 +373,7 @@ impl Machine {
     ) -> Reply {
         for &(seq, state, changed_ms) in jobs {
             let waits = |task: &&Task| task.rest_state == state && task.rest_since_ms() == changed_ms;
-            if self.level >= level::AGAIN
+            if self.level.dates_unmade_jobs()
                 && let Some(task) = self.task_of(seq).filter(waits).map(|task| task.seq)
             {
                 self.materialise(task, seq, effects);

@@ -9,8 +9,8 @@ use crate::records::rows::{self, Row};
 use crate::records::setting::TaskSetting;
 use crate::records::workflow::{Workflow, fingerprint};
 use bytes::Bytes;
+use moso_proto::Code;
 use moso_proto::step::Role;
-use moso_proto::{Code, level};
 use std::sync::Arc;
 
 /// How many requests a build step remembers. A client repeats one only for a short time.
@@ -61,7 +61,7 @@ impl Machine {
         let is_wanted = amend.steps.iter().any(|change| change.again && change.role() == Role::Build);
         let Some(build) = self.steps(seq).and_then(|steps| steps.build).filter(|_| is_wanted) else { return };
         let (seq, can_grow) = (build.seq, build.has_succeeded() && build.spare() > 0);
-        if let Some(request) = amend.build_request.filter(|_| self.level >= level::TAGGED_FIELDS) {
+        if let Some(request) = amend.build_request.filter(|_| self.level.notes_build_requests()) {
             if build.has_build_request(request) {
                 return;
             }
@@ -125,7 +125,7 @@ impl Machine {
     /// `seq`: the number of a plain task, or of a workflow's work step.
     pub(super) fn set(&mut self, seq: u64, setting: TaskSetting, effects: &mut Effects) -> Reply {
         let Some(task) = self.tasks.edit_if(seq, |task| task.is_task()) else {
-            let text = format!("cannot change {}, because the task has ended", setting.feature().0);
+            let text = format!("cannot change {}, because the task has ended", setting.name());
             return Reply::Refused(Refusal::new(Code::WrongState, text));
         };
         self.task_bytes -= task.memory_bytes();
@@ -181,7 +181,7 @@ impl Machine {
             for job in jobs(self) {
                 // Caps and usage count what a running job has. Its next attempt follows the task.
                 let runs =
-                    self.level >= level::PLACEMENT && self.jobs.get(job).is_some_and(|job| job.state.is_leased());
+                    self.level.amends_next_attempt() && self.jobs.get(job).is_some_and(|job| job.state.is_leased());
                 self.reclass(job, |key| if runs { of_running.apply(key) } else { change.apply(key) }, effects);
             }
         }

@@ -5,7 +5,7 @@ use crate::machine::tables::Logged;
 use crate::records::command::Reply;
 use crate::records::effect::Effects;
 use crate::records::job::{Attempt, EndedJob, Job, Progress, Reason, Report, StepOf};
-use moso_proto::{JobState, level, pilot};
+use moso_proto::{JobState, pilot};
 use std::sync::Arc;
 
 impl Machine {
@@ -26,7 +26,7 @@ impl Machine {
     pub(super) fn log_progress(&mut self, all: Vec<Progress>) -> Reply {
         for later in all {
             let runs = |job: &&Job| job.state.is_leased() && job.attempt == later.attempt;
-            if let Some(job) = self.jobs.get(later.seq).filter(runs).filter(|_| self.level >= level::PLACEMENT) {
+            if let Some(job) = self.jobs.get(later.seq).filter(runs).filter(|_| self.level.keeps_attempts()) {
                 let mut progress = self.logged_progress(job).cloned().unwrap_or_default();
                 progress.update(later);
                 self.logged.insert(Logged { progress, lost_at: None });
@@ -43,7 +43,7 @@ impl Machine {
         report: &Report,
         effects: &mut Effects,
     ) {
-        if self.level < level::PLACEMENT {
+        if !self.level.keeps_attempts() {
             return;
         }
         let given_back = matches!(reason, Reason::Released | Reason::Unheld | Reason::Postponed);
@@ -67,7 +67,7 @@ impl Machine {
     pub(super) fn keep_late(&mut self, seq: u64, state: JobState, report: &Report, effects: &mut Effects) {
         let job = self.jobs.get(seq).expect("the caller holds a live job");
         let was_lost = self.logged_progress(job).is_some();
-        if self.level < level::PLACEMENT || !(was_lost || state == JobState::Finished) {
+        if !self.level.keeps_attempts() || !(was_lost || state == JobState::Finished) {
             return;
         }
         let reason = match state {
@@ -88,7 +88,7 @@ impl Machine {
     #[inline]
     pub(super) fn keep_last(&mut self, end: &mut EndedJob, was_leased: bool, effects: &mut Effects) {
         let is_plain = was_leased && end.job.leased_ms >= end.job.ready_ms && !self.logged.contains_key(&end.job.seq);
-        if is_plain || self.level < level::PLACEMENT {
+        if is_plain || !self.level.keeps_attempts() {
             return;
         }
         let progress = self.take_progress(&end.job);
@@ -107,11 +107,11 @@ impl Machine {
     pub(super) fn keep_earlier(&self, task: u64, end: EndedJob, effects: &mut Effects) {
         // The leader makes up a record for an array job that had none. The history must not gain a row from that.
         let may_be_made_up = end.job.attempt == 0 && self.tasks[&task].array;
-        if self.level >= level::BULK && !may_be_made_up {
+        if self.level.tracks_history() && !may_be_made_up {
             let record = effects.record_of(&end);
             effects.earlier_ends.push((end.job.seq, end.ended_ms, record));
         }
-        if self.level >= level::PLACEMENT && end.has_attempt() {
+        if self.level.keeps_attempts() && end.has_attempt() {
             keep(&Attempt::of(end), effects);
         }
     }

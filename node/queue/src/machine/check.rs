@@ -148,7 +148,7 @@ fn check_jobs(machine: &Machine) -> Result<(), String> {
         if job.state.is_leased() && (job.attempt == 0 || job.ttl_ms == 0) {
             return fail("it is leased, but its attempt number or lease duration is zero");
         }
-        if job.attempt > job.last_attempt || job.last_attempt > machine.leases_max() {
+        if job.attempt > job.last_attempt || job.last_attempt > machine.level.leases_max() {
             return fail("it had more attempts than allowed");
         }
         let reason_fits = match job.state {

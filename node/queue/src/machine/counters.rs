@@ -7,7 +7,6 @@ use crate::machine::tables::{Counters, QueueUse, Usage};
 use crate::meta::limits::{DAY_MS, OBJECTS_MAX};
 use crate::records::effect::Effects;
 use crate::records::rows::Row;
-use moso_proto::level;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -34,7 +33,7 @@ impl Machine {
     /// Notes that a task of this queue ends today, or that a job is moved there.
     pub(super) fn note_use(&mut self, queue: u32) {
         let used = QueueUse { queue, day: (self.now_ms / DAY_MS) as u32 };
-        if self.level < level::STEPS || self.queue_use.get(&queue) == Some(&used) {
+        if !self.level.notes_queue_use() || self.queue_use.get(&queue) == Some(&used) {
             return;
         }
         self.queue_use.insert(used);

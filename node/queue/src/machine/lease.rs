@@ -9,7 +9,7 @@ use crate::records::effect::Effects;
 use crate::records::job::{Job, Reason, Report};
 use crate::records::plan::Then;
 use crate::records::task::Task;
-use moso_proto::{JobState, level};
+use moso_proto::JobState;
 
 impl Machine {
     /// Leases jobs to a session. Leaves out jobs that are no longer ready, because the leader's index may be outdated.
@@ -69,8 +69,7 @@ impl Machine {
         let Some(task) = self.tasks.edit_if(task_seq, lacks_record) else { return false };
         let mut job = task.unmade(seq);
         task.take_unmade((seq - task.first()) as u32);
-        // Below this feature level, replicas record the present time.
-        let since_ms = if self.level >= level::AGAIN { job.changed_ms } else { u64::MAX };
+        let since_ms = if self.level.dates_unmade_jobs() { job.changed_ms } else { u64::MAX };
         job.changed_ms = since_ms.min(self.now_ms);
         self.classes.retain(job.class);
         self.unmade -= 1;
@@ -129,7 +128,9 @@ impl Machine {
             Some(Then::Stop) => (true, job),
             _ if !given_back && self.outgrew_estimate(&job, &report).is_some() => (for_good, self.not_counted(job)),
             Some(Then::Free) => (for_good, self.not_counted(job)),
-            _ if reason == Reason::LostHeartbeat && self.level >= level::PLANS => (for_good, self.not_counted(job)),
+            _ if reason == Reason::LostHeartbeat && self.level.spares_lost_attempts() => {
+                (for_good, self.not_counted(job))
+            }
             _ => (for_good, job),
         };
         if for_good || job.attempt >= job.last_attempt {
@@ -171,7 +172,7 @@ impl Machine {
             if outcome == Outcome::Failed
                 && job.home != 0
                 && job.last_attempt == last_attempt
-                && self.level >= level::SCHEDULER
+                && self.level.counts_failure_runs()
             {
                 self.weigh_retry(job.task, effects);
             }
@@ -183,7 +184,7 @@ impl Machine {
     fn not_counted(&mut self, mut job: Job) -> Job {
         let allowed = self.tasks[&job.task].retry.max_attempts;
         let most = allowed.saturating_mul(3).min(ATTEMPTS_MAX) + self.ignored_leases(job.seq);
-        if allowed > 1 && job.last_attempt < most.min(self.leases_max()) {
+        if allowed > 1 && job.last_attempt < most.min(self.level.leases_max()) {
             job.last_attempt += 1;
             self.jobs.edit(job.seq).expect("the caller holds a live job").last_attempt = job.last_attempt;
         }
@@ -203,7 +204,7 @@ impl Machine {
         let avoid = match then {
             Some(Then::Elsewhere) => key.queue,
             // The fault was the site's.
-            Some(Then::Free) if self.level >= level::PLACEMENT => key.queue,
+            Some(Then::Free) if self.level.avoids_faulty_queues() => key.queue,
             _ if given_back => key.avoid,
             _ => 0,
         };
@@ -211,7 +212,7 @@ impl Machine {
         let task = &self.tasks[&job.task];
         let of_task = &self.classes.get(task.class).key;
         let cores = if task.array { of_task.cores } else { key.cores };
-        let is_outdated = self.level >= level::PLACEMENT && (cores, &of_task.group) != (key.cores, &key.group);
+        let is_outdated = self.level.amends_next_attempt() && (cores, &of_task.group) != (key.cores, &key.group);
         let group = is_outdated.then(|| of_task.group.clone());
         if job.home == 0 && avoid == key.avoid && more.is_none() && !is_outdated {
             return;
@@ -244,7 +245,7 @@ impl Machine {
             let Some(job) = self.jobs.edit_if(seq, advances) else { continue };
             if state == JobState::Running {
                 // A worker that prepares nothing began at once, and reports it with its next heartbeat.
-                let at_once = self.level >= level::AGAIN && job.state == JobState::Sent;
+                let at_once = self.level.starts_with_lease() && job.state == JobState::Sent;
                 job.started_ms = if at_once { job.leased_ms } else { self.now_ms };
             }
             let reason = job.reason;

@@ -77,7 +77,7 @@ impl Machine {
             next_seq: self.next_seq,
             ended_jobs: self.ended_jobs,
             dedup_floor_ms: self.dedup_floor_ms,
-            level: self.level,
+            level: self.level.0,
             rounds: self.rounds,
         }
     }
@@ -111,7 +111,7 @@ impl Machine {
         machine.next_seq = record.next_seq.max(1);
         machine.ended_jobs = record.ended_jobs;
         machine.dedup_floor_ms = record.dedup_floor_ms;
-        (machine.level, machine.rounds) = (record.level, record.rounds);
+        (machine.level.0, machine.rounds) = (record.level, record.rounds);
         machine
     }
 

@@ -24,6 +24,7 @@ mod notices;
 mod plan;
 mod reclass;
 mod refusal;
+mod replay;
 mod results;
 mod schedules;
 mod setbacks;
@@ -53,6 +54,7 @@ use crate::records::time::Jumps;
 use crate::records::workflow::{Reopened, Workflow};
 use bytes::Bytes;
 use moso_proto::{JobState, ShardId};
+use replay::Level;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -70,7 +72,7 @@ pub struct Machine {
     pub(crate) ended_jobs: u64,
     pub(crate) dedup_floor_ms: u64,
     /// Feature level recorded in the log: all replicas change their behaviour with the same entry.
-    pub(crate) level: u32,
+    pub(crate) level: Level,
     pub(crate) rounds: u64,
     pub(crate) jobs: Slots,
     pub(crate) tasks: Tasks,
@@ -111,7 +113,7 @@ impl Machine {
             next_seq: 1,
             ended_jobs: 0,
             dedup_floor_ms: 0,
-            level: 0,
+            level: Level::default(),
             rounds: 0,
             jobs: Slots::default(),
             tasks: Tasks::default(),
@@ -195,7 +197,7 @@ impl Machine {
             Command::Extend(extend) => self.extend(*extend, effects),
             Command::Plan { task, step } => self.plan(task, step, effects),
             Command::Level(level) => {
-                self.level = self.level.max(level);
+                self.level.raise(level);
                 Reply::Done
             }
             Command::SubmitWorkflow(submit) => self.submit_workflow(*submit, effects),
@@ -221,7 +223,7 @@ impl Machine {
     }
     /// The feature level that commands have here.
     pub fn level(&self) -> u32 {
-        self.level
+        self.level.0
     }
     /// How often ended jobs have run again.
     pub fn rounds(&self) -> u64 {
@@ -322,7 +324,7 @@ impl Machine {
     /// applied index have the same digest.
     pub fn digest(&self) -> u64 {
         let mut sum = mix(self.next_seq ^ self.now_ms.rotate_left(20) ^ self.dedup_floor_ms);
-        sum = sum.wrapping_add(u64::from(self.level) << 56 | self.rounds);
+        sum = sum.wrapping_add(u64::from(self.level.0) << 56 | self.rounds);
         let mut buffer = Vec::with_capacity(256);
         for job in self.jobs.from(0) {
             buffer.clear();

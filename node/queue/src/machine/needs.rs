@@ -10,7 +10,7 @@ use crate::records::plan::needs::{Learned, More, lacked_memory, rounded};
 use crate::records::plan::{InputSizes, Rule, Then};
 use crate::records::task::Task;
 use bytes::Bytes;
-use moso_proto::{JobState, level};
+use moso_proto::JobState;
 use std::sync::Arc;
 
 impl Machine {
@@ -53,7 +53,7 @@ impl Machine {
         let told = Learned::told(&before, &self.classes.get(self.tasks[&seq].class).key);
         let plan = self.tasks.edit(seq).and_then(|task| task.plan.as_mut()).expect("just looked at");
         plan.progress.verdict = format!("{}{told}", plan.progress.verdict).into();
-        if self.level >= level::SCHEDULER {
+        if self.level.keeps_estimates() {
             plan.progress.estimate = learned.estimate(&before, has_own_limits).or(plan.progress.estimate);
         }
     }
@@ -69,7 +69,7 @@ impl Machine {
     }
 
     /// If an attempt lacked memory while it had only its scouts' estimate: the job's real limit, MiB; 0: none. Pilots
-    /// and older workers cannot tell the two apart, and kill a job that exceeds the estimate.
+    /// cannot tell the two apart, and kill a job that exceeds the estimate.
     pub(super) fn outgrew_estimate(&self, job: &Job, report: &Report) -> Option<u32> {
         self.tasks[&job.task].memory_limit_mib(&self.classes.get(job.class).key).filter(|_| lacked_memory(report))
     }
@@ -82,7 +82,7 @@ impl Machine {
         given_back: bool,
         report: &Report,
     ) -> Option<impl Fn(&mut ClassKey) + use<>> {
-        let (key, is_old) = (&self.classes.get(job.class).key, self.level < level::PLACEMENT);
+        let (key, is_old) = (&self.classes.get(job.class).key, !self.level.raises_needs());
         let ran_ms = job.ran_ms(self.now_ms);
         let outlasted = More::after_release(key, report, ran_ms).filter(|_| given_back);
         let more = outlasted.or_else(|| More::after(key, then, report, ran_ms)).filter(|_| !is_old);
@@ -102,7 +102,7 @@ impl Machine {
         let task = self.task(seq).or_else(of_ended);
         let plan = task.and_then(|task| task.plan.as_ref());
         let rules = plan.map_or(&[][..], |plan| &plan.policy.rules);
-        let is_new = self.level >= level::PLACEMENT;
+        let is_new = self.level.raises_needs();
         for (ended, _) in jobs.iter_mut().filter(|(ended, _)| is_new && ended.job.state == JobState::Failed) {
             let then = Rule::find(rules, &ended.report).or_else(|| More::by_default(&ended.report));
             let ran_ms = ended.job.ran_ms(ended.ended_ms);

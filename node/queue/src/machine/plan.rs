@@ -5,7 +5,7 @@ use crate::records::command::{Action, Reply, Target};
 use crate::records::effect::Effects;
 use crate::records::job::{Job, Reason, Report};
 use crate::records::plan::{Stage, Step};
-use moso_proto::{JobState, level};
+use moso_proto::JobState;
 use std::collections::BTreeSet;
 
 impl Machine {
@@ -25,7 +25,7 @@ impl Machine {
                 plan.progress.verdict = verdict;
                 let task = &self.tasks[&task_seq];
                 let waste = task.plan.as_ref().and_then(|plan| plan.waste(&self.classes.get(task.class).key));
-                match self.level >= level::PLACEMENT {
+                match self.level.learns_from_scouts() {
                     true => self.learn(task_seq, memory_mib, effects),
                     false => self.ask_for(task_seq, memory_mib, effects),
                 }
@@ -45,7 +45,7 @@ impl Machine {
                     |job: &&Job| matches!(job.state, JobState::Waiting | JobState::Throttled) && job.attempt == 0;
                 let jobs = self.jobs_of(task_seq).filter(|job| job.seq >= first);
                 let closed: Vec<u64> = jobs.filter(waits).map(|job| job.seq).collect();
-                if self.level >= level::PACKS {
+                if self.level.frees_spared_jobs() {
                     // Released jobs wait for the scouts again after a hold or a retry, and nothing else would end that
                     // wait.
                     let gated = self.gated(task_seq, Reason::Scouts);
@@ -191,7 +191,7 @@ impl Machine {
         }
     }
 
-    /// Below feature level 8: sets the memory of the task's waiting jobs, except where their owner has specified it.
+    /// Replays an old verdict of scouts: sets the memory of the task's waiting jobs, except where their owner has specified it.
     fn ask_for(&mut self, task_seq: u64, memory_mib: u32, effects: &mut Effects) {
         if memory_mib == 0 {
             return;

@@ -6,8 +6,8 @@ use crate::records::job::{Job, Reason};
 use crate::records::plan::Stage;
 use crate::records::task::Task;
 use crate::records::workflow::FINISH_CODE;
+use moso_proto::JobState;
 use moso_proto::step::Role;
-use moso_proto::{JobState, level};
 
 /// The code of kills that name none.
 const DEFAULT_KILL: u8 = 9;
@@ -100,7 +100,7 @@ impl Machine {
             _ if is_spared(&self.tasks[&job.task], action) => Some(ActRefusal::Same),
             Action::Finish(_) | Action::Hold(_) if job.state.is_leased() => {
                 let held = matches!(action, Action::Hold(_)) && job.reason == Reason::Held;
-                if self.level < level::AGAIN {
+                if !self.level.holds_leased_jobs() {
                     Some(ActRefusal::Leased)
                 } else {
                     same(held || job.reason == Reason::TaskDone)

@@ -6,7 +6,7 @@ use crate::records::effect::Effects;
 use crate::records::job::{Job, Reason, Report};
 use crate::records::plan::{Rule, Then};
 use crate::records::task::Task;
-use moso_proto::{Code, JobState, level};
+use moso_proto::{Code, JobState};
 
 impl Machine {
     pub(super) fn results(&mut self, session: u64, results: Vec<JobResult>, effects: &mut Effects) -> Reply {
@@ -57,9 +57,7 @@ impl Machine {
                 let rules = self.tasks[&task].plan.as_ref().map_or(&[][..], |plan| &plan.policy.rules);
                 let then = match (Rule::find(rules, &report), result.then) {
                     // The leader has fitted the task's rule to the workers that it knows.
-                    (Some(Then::Memory { .. }), Some(fitted @ Then::Memory { .. }))
-                        if self.level >= level::PLACEMENT =>
-                    {
+                    (Some(Then::Memory { .. }), Some(fitted @ Then::Memory { .. })) if self.level.raises_needs() => {
                         Some(fitted)
                     }
                     (own, common) => own.or(common),
@@ -71,7 +69,7 @@ impl Machine {
                 self.end_attempt(seq, Reason::Postponed, report, result.outcome, None, effects);
             }
             outcome if leased && outcome.gives_back() => {
-                let then = result.then.filter(|then| *then == Then::Elsewhere && self.level >= level::PLACEMENT);
+                let then = result.then.filter(|then| *then == Then::Elsewhere && self.level.avoids_faulty_queues());
                 self.end_attempt(seq, Reason::Released, report, outcome, then, effects);
             }
             // The attempt was already counted as lost, so a late failure changes nothing for the job.

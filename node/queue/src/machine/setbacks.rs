@@ -1,21 +1,16 @@
 //! Counts a job's returns and lost workers, which decide how long it waits and whether it is held.
 
 use super::Machine;
-use crate::base::limits::{self, NOT_STARTED_MAX, NOT_STARTED_MS_MIN, RETURN_WAIT_MS_MAX, RETURNS_LOGGED_MAX};
+use crate::base::limits::{NOT_STARTED_MAX, NOT_STARTED_MS_MIN, RETURN_WAIT_MS_MAX, RETURNS_LOGGED_MAX};
 use crate::machine::tables::{FailedStarts, Setbacks};
 use crate::records::command::{Action, Outcome};
 use crate::records::effect::Effects;
 use crate::records::job::{Job, Reason, Report};
-use moso_proto::{JobState, level};
+use moso_proto::JobState;
 
 impl Machine {
     pub fn setbacks(&self, seq: u64) -> Option<&Setbacks> {
         self.setbacks.get(&seq)
-    }
-
-    /// The highest attempt number that a job can have.
-    pub(crate) fn leases_max(&self) -> u32 {
-        limits::leases_max(self.level)
     }
 
     pub(super) fn ignored_leases(&self, seq: u64) -> u32 {
@@ -24,7 +19,7 @@ impl Machine {
 
     /// Allows another lease in place of one that is given back. Returns how long the job must wait, ms.
     pub(super) fn note_return(&mut self, seq: u64, outcome: Outcome, report: &Report) -> u64 {
-        let most = self.leases_max();
+        let most = self.level.leases_max();
         let job = self.jobs.edit(seq).expect("the caller holds a live job");
         job.last_attempt = (job.last_attempt + 1).min(most);
         let held_ms = self.now_ms.saturating_sub(job.leased_ms);
@@ -75,7 +70,7 @@ impl Machine {
         let (task, now_ms) = (job.task, self.now_ms);
         let others_run = self.others_run(job);
         let before = self.failed_starts.remove(&task);
-        if others_run || self.level < level::OUTAGES {
+        if others_run || !self.level.counts_setbacks() {
             return;
         }
         let (count, since_ms) =
@@ -116,9 +111,9 @@ impl Machine {
         }
     }
 
-    /// Creates the record if the job has none. `None`: older replicas could not store it.
+    /// Creates the record if the job has none. `None`: the shard's level has no such records.
     fn edit_setbacks(&mut self, seq: u64) -> Option<&mut Setbacks> {
-        if self.level >= level::OUTAGES && !self.setbacks.contains_key(&seq) {
+        if self.level.counts_setbacks() && !self.setbacks.contains_key(&seq) {
             self.setbacks.insert(Setbacks { seq, ..Setbacks::default() });
         }
         self.setbacks.edit(&seq)
@@ -133,10 +128,10 @@ mod tests {
     #[test]
     fn postponing_uses_no_attempts_and_leaves_a_bounded_log() {
         let (mut machine, mut effects) = (Machine::new(moso_proto::ShardId(1)), Effects::default());
-        (machine.level, machine.now_ms) = (level::TYPED_JOBS, 1_000);
+        (machine.level.0, machine.now_ms) = (moso_proto::level::LEVEL, 1_000);
         machine.apply_command(Command::Submit(Submit { array: 1, ..Submit::default() }.into()), &mut effects);
         let report = Some(Box::new(Report { cpu_ms: 1, ..Report::default() }));
-        for attempt in 1..=2 * limits::ATTEMPTS_MAX {
+        for attempt in 1..=2 * crate::base::limits::ATTEMPTS_MAX {
             effects.clear();
             machine.lease((7, "w"), 1_000, attempt, 0, &[2], &mut effects);
             let outcome = Outcome::Postponed { delay_ms: 0 };

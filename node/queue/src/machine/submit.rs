@@ -14,7 +14,7 @@ use crate::records::effect::Effects;
 use crate::records::job::{Job, Reason};
 use crate::records::task::Task;
 use crate::records::task::rest::room;
-use moso_proto::{Code, JobState, level};
+use moso_proto::{Code, JobState};
 
 /// Ends the refusals for which a clock may be to blame. The node adds what it knows about them.
 pub const CHECK_CLOCKS: &str = "check the clocks of the client and the nodes";
@@ -69,7 +69,7 @@ impl Machine {
 
     /// Makes the body type a part of the classes, so that only workers that understand it get the jobs.
     pub fn note_body_type(&self, submit: &mut Submit) {
-        if self.level < level::PLACEMENT {
+        if !self.level.classes_have_body_type() {
             return;
         }
         submit.class.body_type = if submit.body_type.is_empty() { ClassKey::UNTYPED } else { &submit.body_type }.into();
@@ -165,7 +165,7 @@ impl Machine {
 
     fn accept(&mut self, submit: Submit, deps: Dependencies, effects: &mut Effects) -> Reply {
         let jobs = submit.count();
-        let room = if submit.array > 0 && self.level >= level::GROWTH { room(self.next_seq, jobs) } else { 0 };
+        let room = if submit.array > 0 && self.level.reserves_numbers() { room(self.next_seq, jobs) } else { 0 };
         let seq = self.add_submitted(&submit, deps, room, effects);
         submit
             .plan
@@ -285,7 +285,7 @@ impl Machine {
     }
 
     pub(super) fn prune(&mut self, mut below_ms: u64) -> Reply {
-        if self.level >= level::CLOCKS {
+        if self.level.prunes_by_age() {
             // The floor rises only as far as it must, so that a wrong clock alone cannot lift it into the future.
             let old = submission_at(below_ms.min(self.before_ms(DEDUP_WINDOW_MS)).min(ID_TIME_MAX_MS));
             below_ms = self.known.last_below(old).map_or(0, |id| submission_time_ms(&id) + 1);

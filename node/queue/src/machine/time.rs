@@ -5,7 +5,6 @@ use crate::base::limits::{EXPIRY_DOUBT_MS, FRESH_ID_MS, JUMP_MS};
 use crate::records::effect::{Effects, Jump};
 use crate::records::task::Task;
 use crate::records::time::Jumps;
-use moso_proto::level;
 use moso_proto::step::Role;
 
 impl Machine {
@@ -35,7 +34,7 @@ impl Machine {
 
     #[inline]
     pub(super) fn set_time(&mut self, time_ms: u64, effects: &mut Effects) {
-        if time_ms.abs_diff(self.now_ms) <= JUMP_MS || self.level < level::CLOCKS {
+        if time_ms.abs_diff(self.now_ms) <= JUMP_MS || !self.level.notes_jumps() {
             self.now_ms = self.now_ms.max(time_ms);
         } else {
             self.jump(time_ms, effects);

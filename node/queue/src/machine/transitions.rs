@@ -95,7 +95,7 @@ impl Machine {
         task.counts[job.state as usize] -= 1;
         task.counts[state as usize] += 1;
         let created_ms = task.created_ms;
-        if let Some(plan) = task.plan.as_mut().filter(|_| self.level >= moso_proto::level::SCHEDULER) {
+        if let Some(plan) = task.plan.as_mut().filter(|_| self.level.counts_failure_runs()) {
             plan.count_end(state);
         }
         // A scout that somebody released may end before the others begin.
@@ -108,7 +108,7 @@ impl Machine {
                 if let Some(limits) = plan.policy.waste {
                     limits.count(&mut plan.progress.scout_cpu, key.cores, sample.run_ms, report.cpu_ms);
                 }
-                let is_scaled = self.level >= moso_proto::level::PLACEMENT;
+                let is_scaled = self.level.learns_from_scouts();
                 let sample = if is_scaled { sample.scaled(plan, usual, &key) } else { sample };
                 plan.progress.samples.push(sample);
             }

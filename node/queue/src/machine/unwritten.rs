@@ -215,7 +215,6 @@ impl Unwritten {
         Changes {
             meta: machine.meta_record(),
             history_mark: machine.history_mark(),
-            level: machine.level(),
             new_from: stored_below,
             era: machine.jumps().era(),
             jobs: Encoded::new(jobs, |seq, out| machine.encode_job(seq, out)),
@@ -231,8 +230,6 @@ impl Unwritten {
 pub struct Changes {
     pub meta: MetaRecord,
     pub history_mark: HistoryMark,
-    /// The shard's feature level.
-    pub level: u32,
     /// The store has never had a job with this number or a higher one.
     pub new_from: u64,
     /// The era at the end of the changes.

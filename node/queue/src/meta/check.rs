@@ -1,6 +1,7 @@
 //! Validates the names and contents of objects.
 
-use super::{RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, compat, limits};
+use super::replay::Level;
+use super::{RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, limits};
 use moso_proto::backup::LastBackup;
 use moso_proto::exclusion::{self, Exclusion};
 use moso_proto::object::account::{Account, Quota, fields_of};
@@ -8,7 +9,7 @@ use moso_proto::object::outages::{Downtime, Outages};
 use moso_proto::object::share_rules::{self, ShareRules};
 use moso_proto::object::{Node, ObjectError, Queue, Rules, Setting, ShardTable, Share, Timeouts, User, kind};
 use moso_proto::rules::FaultThen;
-use moso_proto::{id::SHARD_MAX, level, pool, setting};
+use moso_proto::{id::SHARD_MAX, pool, setting};
 use serde::{Serialize, de::DeserializeOwned};
 use std::collections::BTreeSet;
 
@@ -19,28 +20,23 @@ type Result<T> = std::result::Result<T, ObjectError>;
 /// # Errors
 /// [`ObjectError`]. Its text is written to the audit log, which all replicas must hold with equal bytes: never change
 /// the messages in this file.
-pub(super) fn canonical(object_kind: &str, name: &str, json: &str, level: u32) -> Result<String> {
+pub(super) fn canonical(object_kind: &str, name: &str, json: &str, level: Level) -> Result<String> {
     check_name(object_kind, name, level)?;
     match object_kind {
+        _ if !level.can_put(object_kind) => Err(ObjectError::Kind(object_kind.to_owned())),
         kind::QUEUE if pool::is_pool(name) => typed(object_kind, json, check_pool),
         kind::QUEUE => typed(object_kind, json, check_queue),
         kind::SHARE => typed(object_kind, json, check_share),
         kind::USER => typed(object_kind, json, |_: &User| Ok(())),
-        kind::ACCOUNT if level >= level::PLACEMENT => {
-            typed(object_kind, json, |value| check_account(name, value, level))
-        }
-        kind::QUOTA if level >= level::SCHEDULER => {
-            typed(object_kind, json, |_: &Quota| check_quota_fields(json, level))
-        }
-        kind::SHARE_RULES if level >= level::PLACEMENT => {
-            typed(object_kind, json, |rules| check_share_rules(name, rules))
-        }
+        kind::ACCOUNT => typed(object_kind, json, |value| check_account(name, value, level)),
+        kind::QUOTA => typed(object_kind, json, |_: &Quota| check_quota_fields(json, level)),
+        kind::SHARE_RULES => typed(object_kind, json, |rules| check_share_rules(name, rules)),
         kind::TIMEOUTS => typed(object_kind, json, check_timeouts),
         kind::RULES => typed(object_kind, json, check_rules),
         kind::SETTING => typed(object_kind, json, |value| check_setting(name, value)),
-        exclusion::KIND if level >= level::PLACEMENT => typed(object_kind, json, check_exclusion),
-        kind::OUTAGES if level >= level::OUTAGES => typed(object_kind, json, check_outages),
-        kind::BACKUP if level >= level::BACKUPS => typed(object_kind, json, |_: &LastBackup| {
+        exclusion::KIND => typed(object_kind, json, check_exclusion),
+        kind::OUTAGES => typed(object_kind, json, check_outages),
+        kind::BACKUP => typed(object_kind, json, |_: &LastBackup| {
             require(name == LastBackup::NAME, || format!("the only such object is named {}", LastBackup::NAME))
         }),
         kind::NODE => typed(object_kind, json, check_node),
@@ -84,14 +80,14 @@ pub(super) fn node_number(name: &str) -> Option<u32> {
     (number > 0 && number.to_string() == name).then_some(number)
 }
 
-fn check_name(object_kind: &str, name: &str, level: u32) -> Result<()> {
+fn check_name(object_kind: &str, name: &str, level: Level) -> Result<()> {
     let max = limits::NAME_BYTES_MAX;
     require((1..=max).contains(&name.len()), || format!("a name has 1 to {max} bytes, not {}", name.len()))?;
     // A zero byte ends the name in the keys of records.
     require(!name.chars().any(char::is_control), || "a name has no control characters".to_owned())?;
     match object_kind {
         kind::QUEUE => {
-            let special: &[u8] = if level >= level::PLANS { b"._:-*?,!" } else { b"._:-" };
+            let special: &[u8] = if level.has_pools() { b"._:-*?,!" } else { b"._:-" };
             let good = |c: u8| c.is_ascii_alphanumeric() || special.contains(&c);
             require(name.bytes().all(good), || {
                 format!("queue name {name:?}: only letters, digits and . _ : - are allowed")
@@ -102,7 +98,7 @@ fn check_name(object_kind: &str, name: &str, level: u32) -> Result<()> {
         kind::RULES => require(name == RULES_NAME, || format!("the retry rules are named {RULES_NAME:?}")),
         kind::SHARDS => require(name == SHARDS_NAME, || format!("the shard table is named {SHARDS_NAME:?}")),
         kind::SETTING => {
-            let names: Vec<_> = compat::settings(level).map(|s| s.name).collect();
+            let names = level.settings();
             require(names.contains(&name), || format!("no setting is named {name:?}; there are {}", names.join(", ")))
         }
         kind::NODE => require(node_number(name).is_some(), || {
@@ -156,19 +152,18 @@ fn check_share(share: &Share) -> Result<()> {
     })
 }
 
-fn check_account(name: &str, account: &Account, level: u32) -> Result<()> {
+fn check_account(name: &str, account: &Account, level: Level) -> Result<()> {
     let (factor, max) = (account.usage_factor, limits::USAGE_FACTOR_MAX);
     require((0.0..=max).contains(&factor), || format!("usage_factor is a number from 0 to {max}, not {factor}"))?;
-    let is_known =
-        |field: &str| fields_of(name).contains(&field) && Quota::since(field).is_none_or(|since| level >= since);
+    let is_known = |field: &str| fields_of(name).contains(&field) && level.has_limit(field);
     let unknown = account.exempt.iter().find(|field| !is_known(field));
     require(unknown.is_none(), || format!("exempt: {name} has no field {:?}", unknown.map_or("", |field| field)))
 }
 
 /// Readers ignore unknown fields, but a writer must learn that one would have no effect.
-fn check_quota_fields(json: &str, level: u32) -> Result<()> {
+fn check_quota_fields(json: &str, level: Level) -> Result<()> {
     let fields: serde_json::Map<String, serde_json::Value> = parse(kind::QUOTA, json)?;
-    match fields.keys().filter(|field| Quota::since(field).is_none_or(|since| level < since)).min() {
+    match fields.keys().filter(|field| !Quota::FIELDS.contains(&field.as_str()) || !level.has_limit(field)).min() {
         Some(field) => Err(range(format!("a quota has no field {field:?}"))),
         None => Ok(()),
     }

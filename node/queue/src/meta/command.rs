@@ -28,7 +28,7 @@ pub enum MetaCommand {
         expected_version: Option<u64>,
         author: String,
     },
-    /// Creates the cluster. Proposed by the first leader. Does nothing if the cluster exists.
+    /// Like `Found`, but records no level. Only in old logs.
     Bootstrap {
         cluster: String,
         /// Nodes in the order of their numbers.
@@ -51,9 +51,24 @@ pub enum MetaCommand {
     AddShards { nodes: Vec<Vec<u32>>, version: u64 },
     /// Makes the added shards usable, because all nodes that the cluster had at this version know that many.
     UseShards { shards: u16, version: u64 },
+    /// Creates the cluster at a level. Proposed by the first leader. Does nothing if the cluster exists.
+    Found {
+        cluster: String,
+        /// Nodes in the order of their numbers.
+        nodes: Vec<(u32, Node)>,
+        shards: ShardTable,
+        level: u32,
+    },
+    /// From here on, commands have the meaning of this level ([`moso_proto::level`]).
+    Level(u32),
 }
 
 impl MetaCommand {
+    /// Creates a cluster at this version's level.
+    pub fn found(cluster: String, nodes: Vec<(u32, Node)>, shards: ShardTable) -> Self {
+        MetaCommand::Found { cluster, nodes, shards, level: moso_proto::level::LEVEL }
+    }
+
     /// The node that this command removes from the cluster, if any.
     pub fn removed_node(&self) -> Option<u32> {
         match self {

@@ -3,7 +3,7 @@
 use super::{MetaCommand, MetaMachine, MetaReply, MetaView};
 use moso_proto::object::{Node, ShardTable};
 
-/// A cluster at the current feature level with this many nodes and these objects: kind, name and JSON.
+/// A cluster with this many nodes and these objects: kind, name and JSON.
 ///
 /// # Panics
 /// If an object is refused.
@@ -13,10 +13,8 @@ pub fn view(nodes: u32, objects: &[(&str, &str, &str)]) -> MetaView {
         (id, Node { api, peer, http, zone: String::new(), drain: false })
     };
     let shards = ShardTable { replicas: vec![vec![1]], ..ShardTable::default() };
-    let bootstrap = MetaCommand::Bootstrap { cluster: "test".into(), nodes: (1..=nodes).map(node).collect(), shards };
-    let level = format!(r#"{{"value":{}}}"#, moso_proto::level::LEVEL);
-    let level = [("setting", "feature_level", level.as_str())];
-    let puts = level.iter().chain(objects).map(|&(kind, name, json)| {
+    let bootstrap = MetaCommand::found("test".into(), (1..=nodes).map(node).collect(), shards);
+    let puts = objects.iter().map(|&(kind, name, json)| {
         let (kind, name, json) = (kind.into(), name.into(), json.into());
         MetaCommand::Put { kind, name, json, expected_version: None, author: "op".into() }
     });

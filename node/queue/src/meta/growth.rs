@@ -12,7 +12,7 @@
 use super::placement::{Layout, Plan};
 use super::{MetaCommand, MetaView};
 use moso_proto::id::SHARD_MAX;
-use moso_proto::{level, setting};
+use moso_proto::setting;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use super::growth_record::{Growth, KIND, NAME};
@@ -42,7 +42,7 @@ pub struct Report {
 pub fn next(view: &MetaView, reports: &BTreeMap<u32, Report>) -> Option<MetaCommand> {
     let known = view.nodes().keys().map(|node| reports.get(node).map_or(0, |report| report.known)).min()?;
     let (shards, version) = (view.shards().replicas.len(), view.shards_version()?);
-    if view.level() < level::MORE_SHARDS || known < view.growth().usable {
+    if known < view.growth().usable {
         return None;
     }
     if usize::from(view.growth().usable) < shards {

@@ -1,10 +1,11 @@
 //! Applies the meta group's commands: checks them, and gives objects their numbers.
 
+use super::replay::{self, Level};
 use super::state::{Counters, Key, MetaMachine};
 use super::{MetaCommand, MetaError, Object, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, check, limits};
 use moso_proto::object::{Node, ObjectError, Setting, ShardTable, Share, Timeouts, kind};
 use moso_proto::shards::{FOUNDING_INCARNATION, node_of};
-use moso_proto::{Code, level, setting};
+use moso_proto::{Code, setting};
 
 mod audited;
 mod growth;
@@ -65,11 +66,32 @@ impl MetaMachine {
             MetaCommand::Audit { events } => self.record_events(time_ms, events),
             MetaCommand::AddShards { nodes, version } => self.add_shards(time_ms, nodes, version),
             MetaCommand::UseShards { shards, version } => self.use_shards(time_ms, shards, version),
+            MetaCommand::Found { cluster, nodes, shards, level } => {
+                self.found(time_ms, cluster, &nodes, &shards, level)
+            }
+            MetaCommand::Level(level) => self.raise_level(time_ms, level),
         };
         Ok(match result {
             Ok(object) => MetaReply::Ok(object),
             Err(Refusal { code, message }) => MetaReply::Refused { code, message },
         })
+    }
+
+    /// The level that commands have here ([`moso_proto::level`]).
+    pub fn level(&self) -> u32 {
+        self.setting(&setting::FEATURE_LEVEL) as u32
+    }
+
+    fn rules(&self) -> Level {
+        Level(self.level())
+    }
+
+    /// Unlike a `Put`, this needs no room, because a cluster that cannot record its level could not serve.
+    fn raise_level(&mut self, time_ms: u64, level: u32) -> Result<Object, Refusal> {
+        self.check_ready(AUTHOR_MOSO)?;
+        let key = (kind::SETTING.to_owned(), setting::FEATURE_LEVEL.name.to_owned());
+        let json = check::to_json(&Setting { value: level.max(self.level()).into() });
+        Ok(self.record(time_ms, key, json, AUTHOR_MOSO.to_owned(), 0))
     }
 
     fn put(
@@ -85,8 +107,7 @@ impl MetaMachine {
         if json.len() > max {
             return Err(too_large("JSON of an object", max));
         }
-        let level = self.setting(&setting::FEATURE_LEVEL) as u32;
-        let json = check::canonical(&key.0, &key.1, json, level)?;
+        let json = check::canonical(&key.0, &key.1, json, self.rules())?;
         if json.len() > max {
             return Err(too_large("JSON of an object", max));
         }
@@ -107,9 +128,9 @@ impl MetaMachine {
 
     fn delete(&mut self, time_ms: u64, key: Key, expected: Option<u64>, author: String) -> Result<Object, Refusal> {
         self.check_ready(&author)?;
-        // Older replicas do not know this kind, and all must refuse with the same text.
-        let is_too_new = key.0 == kind::QUOTA && self.setting(&setting::FEATURE_LEVEL) < u64::from(level::SCHEDULER);
-        if is_too_new || (!kind::all().contains(&key.0.as_str()) && !kind::PANDA.contains(&key.0.as_str())) {
+        if !self.rules().can_delete(&key.0)
+            || (!kind::all().contains(&key.0.as_str()) && !kind::PANDA.contains(&key.0.as_str()))
+        {
             return Err(ObjectError::Kind(key.0).into());
         }
         let Some(object) = self.object(&key) else {
@@ -124,6 +145,22 @@ impl MetaMachine {
             self.edit_counters(|counters| counters.gone_nodes.push(id));
         }
         Ok(self.record(time_ms, key, String::new(), author, id))
+    }
+
+    fn found(
+        &mut self,
+        time_ms: u64,
+        cluster: String,
+        nodes: &[(u32, Node)],
+        shards: &ShardTable,
+        level: u32,
+    ) -> Result<Object, Refusal> {
+        let is_new = self.cluster().is_empty();
+        let table = self.bootstrap(time_ms, cluster, nodes, shards)?;
+        if is_new {
+            self.raise_level(time_ms, level)?;
+        }
+        Ok(table)
     }
 
     fn bootstrap(
@@ -197,17 +234,12 @@ impl MetaMachine {
 
     fn check_space(&self, key: &Key, json_bytes: usize) -> Result<(), Refusal> {
         let old = self.object(key);
-        let is_users =
-            !kind::all().contains(&key.0.as_str()) && self.setting(&setting::FEATURE_LEVEL) >= level::STEPS.into();
+        let is_users = !kind::all().contains(&key.0.as_str()) && self.rules().limits_users_objects();
         if is_users {
             self.check_room(key, json_bytes)?;
         }
-        // Tasks from before the upgrade must be able to end, however many there are.
-        let percent = if is_users && key.0 != kind::PANDA_TASK && old.is_none_or(|old| old.json.len() < json_bytes) {
-            limits::USERS_PERCENT
-        } else {
-            100
-        };
+        let grows = old.is_none_or(|old| old.json.len() < json_bytes);
+        let percent = if is_users && grows && !replay::may_fill_reserve(&key.0) { limits::USERS_PERCENT } else { 100 };
         let [objects_max, bytes_max] =
             [limits::OBJECTS_MAX, limits::JSON_BYTES_TOTAL_MAX].map(|max| max * percent / 100);
         if old.is_none() && self.objects() >= objects_max as u64 {
@@ -246,9 +278,11 @@ impl MetaMachine {
         let shards = now.replicas.len();
         if table.replicas.len() != shards {
             let asked = table.replicas.len();
-            let message = match self.setting(&setting::FEATURE_LEVEL) < level::MORE_SHARDS.into() {
-                true => format!("the cluster was made with {shards} shards; the number never changes (asked: {asked})"),
-                false => format!("the cluster has {shards} shards, not {asked}; it adds more by itself as nodes join"),
+            let message = match self.rules().adds_shards() {
+                false => {
+                    format!("the cluster was made with {shards} shards; the number never changes (asked: {asked})")
+                }
+                true => format!("the cluster has {shards} shards, not {asked}; it adds more by itself as nodes join"),
             };
             return Err(Refusal::new(Code::Invalid, message));
         }

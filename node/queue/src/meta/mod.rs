@@ -8,7 +8,6 @@
 pub mod audit;
 mod check;
 pub mod command;
-mod compat;
 pub mod example;
 pub mod growth;
 mod growth_record;
@@ -17,6 +16,7 @@ pub mod lost_body;
 pub mod machine;
 pub mod placement;
 pub mod repair;
+mod replay;
 mod site;
 pub mod state;
 pub mod stopping;

@@ -360,7 +360,7 @@ mod tests {
             let shards = ShardTable { replicas: (0..shards).map(place).collect(), ..ShardTable::default() };
             let up = nodes.iter().map(|(id, _)| *id).collect();
             let mut cluster = Cluster { machine: MetaMachine::new(), up };
-            cluster.apply(&MetaCommand::Bootstrap { cluster: "test".into(), nodes, shards });
+            cluster.apply(&MetaCommand::found("test".into(), nodes, shards));
             cluster
         }
 

@@ -1,7 +1,10 @@
 #![allow(clippy::unwrap_used)]
 
+mod levels;
+
 use super::*;
 use moso_proto::Code;
+use moso_proto::level::LEVEL;
 use moso_proto::object::{Node, Queue, QueueState, Setting, ShardTable, Share, Timeouts, User, kind};
 use moso_proto::{ShardId, setting};
 use std::collections::BTreeMap;
@@ -14,7 +17,8 @@ fn bootstrap() -> MetaCommand {
         zone: String::new(),
         drain: false,
     };
-    MetaCommand::Bootstrap {
+    MetaCommand::Found {
+        level: LEVEL,
         cluster: "test".to_owned(),
         nodes: (1..=3).map(|n| (n, node(n))).collect(),
         shards: ShardTable { replicas: vec![vec![1, 2, 3], vec![2, 3, 1]], ..ShardTable::default() },
@@ -73,11 +77,11 @@ fn replies_to_changes_of_queues() {
     let (paused, online) = (queue_json("paused"), queue_json("online"));
     let queue = |name: &str, json: &str, expected| put(kind::QUEUE, name, json, expected);
     check_replies(&[
-        (queue("CERN", r#"{"state":"paused"}"#, Some(0)), format!("queue/CERN v7 id1 {paused}")),
-        (queue("CERN", "{}", Some(0)), r#"version_mismatch: queue "CERN" has version 7, not version 0"#.to_owned()),
-        (queue("CERN", "{}", Some(7)), format!("queue/CERN v8 id1 {online}")),
+        (queue("CERN", r#"{"state":"paused"}"#, Some(0)), format!("queue/CERN v8 id1 {paused}")),
+        (queue("CERN", "{}", Some(0)), r#"version_mismatch: queue "CERN" has version 8, not version 0"#.to_owned()),
+        (queue("CERN", "{}", Some(8)), format!("queue/CERN v9 id1 {online}")),
         (queue("BNL", "{}", Some(3)), r#"version_mismatch: queue "BNL" does not exist, not version 3"#.to_owned()),
-        (queue("BNL", "{}", None), format!("queue/BNL v9 id2 {online}")),
+        (queue("BNL", "{}", None), format!("queue/BNL v10 id2 {online}")),
         (
             queue("a b", "{}", None),
             r#"invalid: queue name "a b": only letters, digits and . _ : - are allowed"#.to_owned(),
@@ -94,7 +98,7 @@ fn replies_to_changes_of_queues() {
 #[test]
 fn replies_to_changes_of_other_kinds() {
     check_replies(&[
-        (put(kind::SHARE, "User", r#"{"target":2.5}"#, None), r#"share/User v7 id2 {"target":2.5}"#.to_owned()),
+        (put(kind::SHARE, "User", r#"{"target":2.5}"#, None), r#"share/User v8 id2 {"target":2.5}"#.to_owned()),
         (
             put(kind::SHARE, "User", r#"{"target":-1}"#, None),
             "invalid: target of a share is a number from 0 to 1000000000, not -1".to_owned(),
@@ -105,11 +109,11 @@ fn replies_to_changes_of_other_kinds() {
         ),
         (
             put(kind::SETTING, "archive_days", r#"{"value":9}"#, None),
-            r#"setting/archive_days v8 id0 {"value":9}"#.to_owned(),
+            r#"setting/archive_days v9 id0 {"value":9}"#.to_owned(),
         ),
         (
             put(kind::SHARDS, "table", r#"{"replicas":[[1,2,3]]}"#, None),
-            "invalid: the cluster was made with 2 shards; the number never changes (asked: 1)".to_owned(),
+            "invalid: the cluster has 2 shards, not 1; it adds more by itself as nodes join".to_owned(),
         ),
         (put(kind::SHARDS, "table", r#"{"replicas":[[1,2],[4]]}"#, None), "invalid: there is no node 4".to_owned()),
         (
@@ -132,23 +136,23 @@ fn an_unknown_setting_is_answered_with_the_known_ones() {
     let unknown = put(kind::SETTING, "sloppy", r#"{"value":1}"#, None);
     let reply = line(&run(&mut ready(), 2_000, &unknown));
     assert!(reply.starts_with(r#"invalid: no setting is named "sloppy"; there are "#));
-    assert!(setting::all().all(|s| reply.contains(s.name) == (s.since <= moso_proto::level::PLACEMENT)));
+    assert!(reply.contains("sloppy_dispatch_percent, body_bytes_max"), "{reply}");
 }
 
 #[test]
 fn replies_to_deletes() {
     let online = queue_json("online");
     check_replies(&[
-        (put(kind::QUEUE, "CERN", "{}", None), format!("queue/CERN v7 id1 {online}")),
+        (put(kind::QUEUE, "CERN", "{}", None), format!("queue/CERN v8 id1 {online}")),
         (delete(kind::NODE, "1", None), "wrong_state: node 1 holds a replica of shard 1: drain it first".to_owned()),
         (delete(kind::SHARE, "Undefined", None), r#"wrong_state: jobs without a share are in "Undefined""#.to_owned()),
         (
             delete(kind::QUEUE, "CERN", Some(1)),
-            r#"version_mismatch: queue "CERN" has version 7, not version 1"#.to_owned(),
+            r#"version_mismatch: queue "CERN" has version 8, not version 1"#.to_owned(),
         ),
-        (delete(kind::QUEUE, "CERN", Some(7)), "queue/CERN v8 id1 ".to_owned()),
+        (delete(kind::QUEUE, "CERN", Some(8)), "queue/CERN v9 id1 ".to_owned()),
         (delete(kind::QUEUE, "CERN", None), r#"not_found: there is no queue named "CERN""#.to_owned()),
-        (put(kind::QUEUE, "CERN", "{}", Some(0)), format!("queue/CERN v9 id2 {online}")),
+        (put(kind::QUEUE, "CERN", "{}", Some(0)), format!("queue/CERN v10 id2 {online}")),
     ]);
 }
 
@@ -236,7 +240,7 @@ fn the_bootstrap_happens_once() {
     );
     let records = machine.encode_records();
     let mut other = bootstrap();
-    if let MetaCommand::Bootstrap { cluster, .. } = &mut other {
+    if let MetaCommand::Found { cluster, .. } = &mut other {
         "another".clone_into(cluster);
     }
     assert_eq!(run(&mut machine, 20, &other), first);
@@ -248,7 +252,7 @@ fn the_bootstrap_happens_once() {
 fn a_bootstrap_with_unknown_nodes_changes_nothing() {
     let mut machine = MetaMachine::new();
     let mut command = bootstrap();
-    if let MetaCommand::Bootstrap { shards, .. } = &mut command {
+    if let MetaCommand::Found { shards, .. } = &mut command {
         shards.replicas[1][2] = 9;
     }
     let reply = run(&mut machine, 10, &command);
@@ -288,7 +292,7 @@ fn the_history_is_newest_first_and_bounded() {
     assert_eq!(history[99].json, r#"{"value":52}"#);
     assert!(machine.get(kind::SETTING, "archive_days").is_none());
     // Only records of the counters, the objects, and the kept changes of this object and of the bootstrap remain.
-    assert_eq!(machine.encode_records().len(), 1 + 6 + limits::HISTORY_CHANGES_MAX + 6);
+    assert_eq!(machine.encode_records().len(), 1 + 7 + limits::HISTORY_CHANGES_MAX + 7);
 }
 
 /// Random changes of a few names, some of which are refused, so that objects are deleted and created again.
@@ -413,7 +417,7 @@ fn the_view_shows_typed_objects_and_defaults() {
         let User { max_running, banned, .. } = &view.user(name).user;
         (*max_running, *banned)
     };
-    assert_eq!((caps("ann"), caps("eve")), ((10_000, false), (0, true)));
+    assert_eq!((caps("ann"), caps("eve")), ((10_000, false), (10_000, true)));
     assert_eq!(view.setting(&setting::ARCHIVE_DAYS), 8);
     assert_eq!(view.setting(&setting::LEASE_GRACE_MS), setting::LEASE_GRACE_MS.default);
     assert_eq!(view.timeouts(), &Timeouts::default());
@@ -423,28 +427,26 @@ fn the_view_shows_typed_objects_and_defaults() {
     assert!(view.replicas(ShardId(3)).is_empty() && view.replicas(ShardId::META).is_empty());
 }
 
-/// A cluster of this level with these queues.
-fn with_queues(level: u32, names: &[&str]) -> MetaMachine {
+/// A cluster with these queues.
+fn with_queues(names: &[&str]) -> MetaMachine {
     let mut machine = ready();
-    run(&mut machine, 1, &put(kind::SETTING, setting::FEATURE_LEVEL.name, &format!("{{\"value\":{level}}}"), None));
     names.iter().for_each(|name| drop(run(&mut machine, 1, &put(kind::QUEUE, name, "{}", None))));
     machine
 }
 
 #[test]
 fn a_pool_has_the_queues_that_match_and_nothing_of_its_own() {
-    for (level, name, json, accepted) in [
-        (4, "CERN*", "{}", false),
-        (5, "CERN*", "{}", true),
-        (5, "!RAL*", "{}", true),
-        (5, "cern*", "{}", false),
-        (5, "CERN*, BNL", "{}", false),
-        (5, "CERN*", r#"{"max_running":7}"#, false),
+    for (name, json, accepted) in [
+        ("CERN*", "{}", true),
+        ("!RAL*", "{}", true),
+        ("cern*", "{}", false),
+        ("CERN*, BNL", "{}", false),
+        ("CERN*", r#"{"max_running":7}"#, false),
     ] {
-        let reply = run(&mut with_queues(level, &[]), 1, &put(kind::QUEUE, name, json, None));
-        assert_eq!(matches!(reply, MetaReply::Ok(_)), accepted, "{level} {name} {json}: {reply:?}");
+        let reply = run(&mut with_queues(&[]), 1, &put(kind::QUEUE, name, json, None));
+        assert_eq!(matches!(reply, MetaReply::Ok(_)), accepted, "{name} {json}: {reply:?}");
     }
-    let mut machine = with_queues(5, &["CERN", "BNL", "CERN*,BNL", "*", "RAL"]);
+    let mut machine = with_queues(&["CERN", "BNL", "CERN*,BNL", "*", "RAL"]);
     let mut view = MetaView::new(&machine).unwrap();
     assert_eq!(view.queues().map(|queue| &*queue.name).collect::<Vec<_>>(), ["BNL", "CERN", "RAL"]);
     let pool = view.queue(" cern*,bnl").unwrap();
@@ -478,7 +480,7 @@ fn a_deleted_queue_leaves_the_view_and_comes_back_under_a_new_number() {
 
 #[test]
 fn a_view_that_follows_shows_what_a_new_one_does() {
-    let mut machine = with_queues(5, &[]);
+    let mut machine = with_queues(&[]);
     let mut view = MetaView::default();
     let mut seed = 7u32;
     let mut draw = |below: u32| {
@@ -518,8 +520,6 @@ fn a_view_that_follows_shows_what_a_new_one_does() {
 #[test]
 fn jobs_get_the_share_of_their_owner_group_or_label() {
     let mut machine = ready();
-    let level = format!(r#"{{"value":{}}}"#, moso_proto::level::PLANS);
-    run(&mut machine, 1, &put(kind::SETTING, "feature_level", &level, None));
     for share in ["Physics", "Production", "Rest"] {
         run(&mut machine, 1, &put(kind::SHARE, share, r#"{"target":1}"#, None));
     }
@@ -549,25 +549,8 @@ fn jobs_get_the_share_of_their_owner_group_or_label() {
 }
 
 #[test]
-fn the_feature_level_rises_and_never_falls() {
-    let mut machine = ready();
-    let name = setting::FEATURE_LEVEL.name;
-    let level = |machine: &MetaMachine| MetaView::new(machine).unwrap().level();
-    assert_eq!(level(&machine), 1);
-    for (value, after) in [(2, 2), (1, 2), (7, 7), (7, 7), (3, 7)] {
-        run(&mut machine, 1, &put(kind::SETTING, name, &format!("{{\"value\":{value}}}"), None));
-        assert_eq!(level(&machine), after);
-    }
-    let refused = run(&mut machine, 1, &delete(kind::SETTING, name, None));
-    assert!(matches!(refused, MetaReply::Refused { code: Code::Invalid, .. }), "{refused:?}");
-    assert_eq!(level(&machine), 7);
-}
-
-#[test]
 fn a_kind_that_users_write_fills_only_its_own_room() {
     let mut machine = ready();
-    let level = format!(r#"{{"value": {}}}"#, moso_proto::level::STEPS);
-    run(&mut machine, 2_000, &put(kind::SETTING, setting::FEATURE_LEVEL.name, &level, None));
     let mut write = |kind, name: &str| line(&run(&mut machine, 2_000, &put(kind, name, "{}", None)));
     let refused =
         (0..).map(|n| write(kind::PANDA_HARVESTER, &format!("h{n}"))).position(|said| said.contains("maximum"));
@@ -578,22 +561,8 @@ fn a_kind_that_users_write_fills_only_its_own_room() {
 }
 
 #[test]
-fn gpu_caps_and_weights_are_unknown_below_their_level() {
-    use moso_proto::level::{PLACEMENT, SCHEDULER};
-    for (kind, name, json, refusal) in [
-        (kind::QUOTA, "ann", r#"{"max_gpus":2}"#, "quota"),
-        (kind::ACCOUNT, "ann", r#"{"exempt":["max_gpus"]}"#, "ann has no field"),
-        (kind::SETTING, "cores_per_gpu", r#"{"value":4}"#, "no setting is named"),
-    ] {
-        let error = check::canonical(kind, name, json, PLACEMENT).unwrap_err().to_string();
-        assert!(error.contains(refusal), "{error}");
-        assert_eq!(check::canonical(kind, name, json, SCHEDULER).unwrap(), json);
-    }
-}
-
-#[test]
 fn accounts_and_quotas_refuse_each_others_fields() {
     for (kind, json) in [(kind::ACCOUNT, r#"{"max_gpus":2}"#), (kind::QUOTA, r#"{"max_cores":2}"#)] {
-        assert!(check::canonical(kind, "ann", json, moso_proto::level::SCHEDULER).is_err(), "{kind}");
+        assert!(check::canonical(kind, "ann", json, replay::Level(LEVEL)).is_err(), "{kind}");
     }
 }

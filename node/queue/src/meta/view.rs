@@ -6,6 +6,7 @@ mod users;
 pub use users::Traits;
 
 use super::growth_record::{self, Growth};
+use super::replay::MOVED_KINDS;
 use super::{MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, Site, TIMEOUTS_NAME, check};
 use crate::records::class::Numbers;
 use moso_proto::exclusion::{self, Exclusion, State};
@@ -121,12 +122,9 @@ pub struct MetaView {
     growth: Arc<Growth>,
     debug: Arc<BTreeMap<u64, String>>,
     queue_data: Arc<BTreeMap<String, Map<String, Value>>>,
-    /// Which of [`LEGACY`] have objects.
-    legacy: [bool; 3],
+    /// Which of [`MOVED_KINDS`] have objects.
+    has_moved: [bool; 3],
 }
-
-/// The kinds of object that the data shards have taken over since [`level::STEPS`](moso_proto::level::STEPS).
-const LEGACY: [&str; 3] = [kind::PANDA_TASK, kind::PANDA_FILE, kind::NOTIFY];
 
 #[derive(Clone, Debug, PartialEq)]
 struct Named<T> {
@@ -210,7 +208,8 @@ impl MetaView {
     fn of(self, machine: &MetaMachine) -> MetaView {
         let pools = self.pools.clone().unwrap_or_else(|| Pools::new(&self.queues).into());
         let limits = Some(self.limits.clone().unwrap_or_else(|| AllLimits::new(&self).into()));
-        let (cluster, legacy) = (machine.cluster().to_owned(), LEGACY.map(|kind| machine.list(kind).next().is_some()));
+        let (cluster, has_moved) =
+            (machine.cluster().to_owned(), MOVED_KINDS.map(|kind| machine.list(kind).next().is_some()));
         let readers = self.readers.clone().or_else(|| Some(readers(&self.queues).into()));
         let growth = match machine.get(growth_record::KIND, growth_record::NAME) {
             Some(_) => self.growth.clone(),
@@ -227,7 +226,7 @@ impl MetaView {
             pools: Some(pools),
             readers,
             limits,
-            legacy,
+            has_moved,
             growth,
             ..self
         }
@@ -242,7 +241,9 @@ impl MetaView {
     /// Whether the meta group may have tasks, uploads or notifications, whichever `kind` names. Otherwise nobody needs to
     /// ask it for them.
     pub fn may_have(&self, kind: &str) -> bool {
-        self.level() < moso_proto::level::STEPS || LEGACY.iter().zip(self.legacy).any(|(of, any)| *of == kind && any)
+        // A view from before the level was logged may lack the last objects that an earlier release created.
+        self.level() < moso_proto::level::LEVEL
+            || MOVED_KINDS.iter().zip(self.has_moved).any(|(of, any)| *of == kind && any)
     }
 
     /// Updates an object; `None`: it was deleted.

@@ -35,11 +35,11 @@ pub enum Outcome {
     Cancelled,
     /// Failed, and not to be retried.
     FailedForGood,
-    /// Like `Released`, but the job waits if this keeps happening. From feature level 9 on.
+    /// Like `Released`, but the job waits if this keeps happening.
     Declined,
     /// Like `Declined`, because the worker could not start the job. If this keeps happening, the job is held.
     NotStarted,
-    /// The job has asked to run again after a delay. The attempt does not count. From feature level 9 on.
+    /// The job has asked to run again after a delay. The attempt does not count.
     Postponed {
         delay_ms: u32,
     },
@@ -80,7 +80,7 @@ pub enum Action {
     Priority(i32),
     /// Moves jobs to another queue; running ones follow once their attempt has failed.
     Move(u32),
-    /// Ends a hold, and no other wait. From feature level 10 on, as is the next one.
+    /// Ends a hold, and no other wait.
     ReleaseHeld,
     /// Sets the earliest start of single jobs, Unix ms.
     Reschedule(u64),
@@ -95,11 +95,11 @@ pub enum Target {
     /// This workflow as a whole, for the jobs that it gets later. It must come before the workflow's jobs.
     Whole(u64),
     /// The live jobs from the first number up to, but not including, the second. The leader found no record there, so
-    /// these are the array jobs that have got one since, mostly by being leased. From feature level 10 on.
+    /// these are the array jobs that have got one since, mostly by being leased.
     Range(u64, u64),
 }
 
-/// Reruns a task's ended jobs. Finished ones can run again from feature level 9 on.
+/// Reruns a task's ended jobs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Rerun {
     /// [`Machine::rounds`](crate::Machine::rounds) when the archive was read. If it has risen since, the jobs may have
@@ -208,15 +208,13 @@ pub enum Command {
         task: u64,
         step: Step,
     },
-    /// From here on, all replicas know this feature level ([`moso_proto::level`]), and commands have its meaning.
+    /// From here on, commands have the meaning of this level ([`moso_proto::level`]).
     Level(u32),
     SubmitWorkflow(Box<SubmitWorkflow>),
     Update(Box<Update>),
     Blobs(Box<BlobChange>),
-    /// From feature level 9 on.
     Schedule(Box<ScheduleCommand>),
-    /// Reruns jobs of several tasks, which were all read in the same round. The reply has a verdict for each task. From
-    /// feature level 10 on, as are the next two.
+    /// Reruns jobs of several tasks, which were all read in the same round. The reply has a verdict for each task.
     RerunAll {
         /// The jobs end again at this time or later, even if the shard's time stands still.
         not_before_ms: u64,

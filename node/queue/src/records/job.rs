@@ -60,7 +60,7 @@ pub enum Reason {
     StepFailed = 21,
     /// Waits until input has been copied to a storage.
     Transfer = 22,
-    /// Its last attempt asked for a delay. From feature level 9 on.
+    /// Its last attempt asked for a delay.
     Postponed = 23,
 }
 

@@ -3,12 +3,12 @@
 pub mod blob;
 pub mod class;
 pub mod command;
-mod compat;
 pub mod dependencies;
 pub mod effect;
 pub mod ended;
 pub mod failure;
 pub mod job;
+mod layout;
 pub mod near;
 pub mod notice;
 pub mod origin;

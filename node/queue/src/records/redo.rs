@@ -1,4 +1,4 @@
-//! What a workflow remembers when finished jobs run again. From feature level 9 on.
+//! What a workflow remembers when finished jobs run again.
 //!
 //! A step's outputs are numbered in the order in which their jobs *first* finished. A job that runs again keeps its
 //! number, so every batch still consists of the same jobs. The jobs that have read its earlier output are *stale* until

@@ -2,7 +2,6 @@
 
 use super::plan::{Plan, Rank};
 use super::task::Task;
-use moso_proto::level;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -14,11 +13,11 @@ pub enum TaskSetting {
 }
 
 impl TaskSetting {
-    /// Its name in error messages, and the feature level that it needs.
-    pub fn feature(&self) -> (&'static str, u32) {
+    /// Its name in error messages.
+    pub(crate) fn name(&self) -> &'static str {
         match self {
-            TaskSetting::MaxRunning(_) => ("the limit on running jobs", level::SCHEDULER),
-            TaskSetting::Rank(_) => ("the rank of a task", level::RANKS),
+            TaskSetting::MaxRunning(_) => "the limit on running jobs",
+            TaskSetting::Rank(_) => "the rank of a task",
         }
     }
 

@@ -1,5 +1,5 @@
 //! What a pilot's job requires of a site. Like other requirements these are tags, but dispatch compares them with the
-//! queue's data, because pilots do not describe their site. From feature level 10 on.
+//! queue's data, because pilots do not describe their site.
 
 use super::class::ClassKey;
 use crate::base::limits::TAGS_MAX;

@@ -35,9 +35,9 @@ pub struct Submit {
     pub expires_at_ms: u64,
     /// Whether jobs that depend on a failed one run anyway.
     pub run_dependents: bool,
-    /// Whether two attempts of a job may run at once. From feature level 9 on.
+    /// Whether two attempts of a job may run at once.
     pub allows_overlap: bool,
-    /// Maximum number of jobs that run at once; 0: no limit. From feature level 9 on.
+    /// Maximum number of jobs that run at once; 0: no limit.
     pub max_running: u32,
     /// If more jobs fail, the rest are closed; 0: no limit.
     pub max_failed: u32,
@@ -50,7 +50,6 @@ pub struct Submit {
     pub jobs: Vec<SubmitJob>,
     /// `None`: all jobs may run at once. The machine sets its stage.
     pub plan: Option<Box<Plan>>,
-    /// From feature level 9 on.
     pub origin: Option<Box<Origin>>,
 }
 

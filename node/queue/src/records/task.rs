@@ -44,7 +44,7 @@ pub struct Task {
     pub retry: RetryPolicy,
     /// Whether jobs that depend on a failed one run anyway.
     pub run_dependents: bool,
-    /// Whether two attempts of a job may run at once. From feature level 9 on.
+    /// Whether two attempts of a job may run at once.
     pub allows_overlap: bool,
     pub(crate) max_running: u32,
     /// If more jobs fail, the rest are closed; 0: no limit.

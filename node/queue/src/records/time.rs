@@ -16,7 +16,7 @@ const TIME_MAX: u64 = (1 << TIME_BITS) - 1;
 const ANY_ERA: u64 = 1 << 63;
 const ERA_MAX: u16 = u16::MAX >> 1;
 
-/// The jumps of a shard's time, from feature level [`CLOCKS`](moso_proto::level::CLOCKS) on.
+/// The jumps of a shard's time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Jumps {
     /// The times that were skipped, ascending. None is in the future.

@@ -1,9 +1,10 @@
 //! Decodes random and damaged bytes. That may fail, but must never panic, and what can be decoded can be applied.
 
 use crate::random::{run, steps, workflow_steps};
-use crate::store::{SHARD, Store};
+use crate::store::{SHARD, Store, empty_machine};
 use crate::strategies::any_command;
 use bytes::Bytes;
+use moso_proto::level::LEVEL;
 use moso_queue::base::codec::Get;
 use moso_queue::machine::MetaRecord;
 use moso_queue::machine::check;
@@ -125,8 +126,9 @@ proptest! {
     fn damaged_commands_keep_the_invariants(
         commands in vec((any_command(), vec(damage(), 0..3)), 1..40),
         times in vec(prop_oneof![0..30_000u64, any::<u64>()], 40),
+        level in prop_oneof![3 => Just(LEVEL), 1 => 0..LEVEL],
     ) {
-        let (mut machine, mut store) = (Machine::new(SHARD), Store::default());
+        let (mut machine, mut store) = (empty_machine(level), Store::default());
         for ((command, damages), time_ms) in commands.iter().zip(times) {
             let bytes = damaged(&command.to_bytes(), damages);
             read_as_all(&bytes);

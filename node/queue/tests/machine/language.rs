@@ -236,10 +236,12 @@ pub enum Command {
     Deliver,
     /// Loads the machine as from a backup.
     Restore,
-    /// level 4: raises the feature level
+    /// level 7: starts again with an empty shard of an earlier release
     Level {
         level: u32,
     },
+    /// Logs the present level.
+    Upgrade,
     /// prune below=10s
     Prune {
         #[arg(key)]
@@ -338,7 +340,7 @@ impl Command {
                 };
                 command::Command::Plan { task: *task, step }
             }
-            Command::Level { level } => command::Command::Level(*level),
+            Command::Upgrade => command::Command::Level(moso_proto::level::LEVEL),
             _ => return Err("not a command of the machine".into()),
         })
     }

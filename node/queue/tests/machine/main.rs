@@ -15,6 +15,7 @@ mod random;
 mod random_feeds;
 mod random_slices;
 mod random_workflows;
+mod replay;
 mod schedules;
 mod scripts;
 mod store;

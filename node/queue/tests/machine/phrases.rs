@@ -8,15 +8,16 @@
 //! task kill 1                    also finish, hold, release, retry, move to=2, priority to=7: with all its jobs
 //! task amend 1 step=build again=true retry=true memory=2000 queue=2 priority=7 body=new files="a,b" unwatch=true
 //!              outdated=2        the new body makes the first two jobs stale
-//! task limit 1 to=3              changes what `submit max_running=2` has set
+//! task limit 1 to=3              changes what `submit max_running=2` has set; also task rank 1 to=1
 //! task redo 1 job=2              runs a finished job of this step again, or without `job` the stale ones
 //! task remade 1 output=0 round=1 the parent remakes an output
-//! task parent 1 jobs=3 succeeded=true; task set_back 1
+//! task parent 1 jobs=3; task parent_ended 1 jobs=3 succeeded=false; task set_back 1
 //! task submit sliced=work        or merge: this step reads slices
 //! task sliced 1 step=merge at="0,15,30" examined=3 enough=true      slices between these events; an output has ten
 //! task registered 1 jobs="1,3,0" closed=true error=down refused=taken
 //! task notify 1 add="x,y" stop=true; task notified 1 to=x event=1 error=down
 //! task forget before=10s
+//! task erase                     an empty deletion of ended jobs
 //! task put name=a owner=ann content=1 bytes=300000 quota=1000000 upload=b chunk=0; task delete name=a
 //! task chunk name=a n=1
 //! ```
@@ -34,6 +35,7 @@ use moso_queue::records::command::{
     Action, Amend, Command, Extend, Input, MergeOptions, ParentOptions, Rerun, StepChange, Submit, SubmitWorkflow,
     Update, WorkflowOptions,
 };
+use moso_queue::records::retention::RetentionCommand;
 use moso_queue::records::workflow::slices::{Cursor, Slice, Sliced, Slicing};
 use moso_queue::records::workflow::{FINISH_CODE, Outputs, fingerprint};
 use std::error::Error;
@@ -113,10 +115,11 @@ impl Context<'_> {
                 update(Update::ArrivedAhead { task, jobs: vec![(fields.take("from", 0)?, fields.take("to", 0)?)] })
             }
             _ if let Some(setting) = crate::policy::parse_setting(verb, &mut fields)? => {
-                update(Update::set(task, setting, machine.level()))
+                update(Update::Set { task, setting })
             }
             "parent_ended" => {
-                let seen = Outputs { jobs: fields.take("jobs", 0)?, last_ms: 0, succeeded: Some(true) };
+                let succeeded = Some(fields.take("succeeded", true)?);
+                let seen = Outputs { jobs: fields.take("jobs", 0)?, last_ms: 0, succeeded };
                 update(Update::ParentEnded { round: machine.rounds(), task, seen })
             }
             "resume" => {
@@ -148,6 +151,9 @@ impl Context<'_> {
                 let state = machine.notices(task).and_then(|notices| notices.state).unwrap_or(TaskState::Done);
                 update(Update::Notified { task, address, event, state, is_final: error.is_empty(), error })
             }
+            "erase" => {
+                Command::Retention(Box::new(RetentionCommand::Delete { round: machine.rounds(), tasks: Vec::new() }))
+            }
             "forget" => store.forget(machine, fields.take("before", Time(u64::MAX))?.0),
             _ => Command::Blobs(Box::new(self.blobs(verb, &mut fields)?)),
         };
@@ -162,7 +168,7 @@ impl Context<'_> {
         let options = WorkflowOptions {
             key: fields.text("key"),
             unique_below: fields.maybe("unique_below")?,
-            note: "".into(),
+            note: fields.text("note"),
             files: fields.texts("files")?,
             notify: fields.texts("notify")?,
             merge: MergeOptions { batch: merge.unwrap_or(0), partial: fields.take("partial", false)? },
@@ -228,6 +234,7 @@ fn amend(fields: &mut Fields) -> Built<Amend> {
         body: fields.text("body").into_string().into(),
         queue: fields.take("queue", 0)?,
         priority: fields.maybe("priority")?,
+        cores: fields.take("cores", 0)?,
         memory_mib: fields.take("memory", 0)?,
         disk_mib: fields.take("disk", 0)?,
         again: fields.take("again", false)?,

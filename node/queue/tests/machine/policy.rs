@@ -37,6 +37,7 @@ pub fn parse(fields: &mut Fields) -> Result<Option<Box<Plan>>, Box<dyn Error>> {
 pub fn parse_setting(verb: &str, fields: &mut Fields) -> Result<Option<TaskSetting>, Box<dyn Error>> {
     Ok(match verb {
         "limit" => Some(TaskSetting::MaxRunning(fields.take("to", 0)?)),
+        "rank" => Some(TaskSetting::Rank(Rank::new(fields.take("to", 0)?).unwrap())),
         _ => None,
     })
 }

@@ -6,6 +6,7 @@ use moso_queue::records::class::ClassId;
 use moso_queue::records::command::{Reply, ResultStatus};
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{EndedJob, Job};
+use moso_queue::records::rows::Row;
 use moso_queue::records::task::Task;
 use moso_queue::{Effects, Machine, Reason};
 use std::collections::BTreeSet;
@@ -220,6 +221,10 @@ fn archive(effects: &Effects) -> String {
         if !numbers.is_empty() {
             writeln!(out, "{word} body of {numbers}").unwrap();
         }
+    }
+    let ranges = effects.rows.iter().filter(|row| matches!(row, Row::DeleteRange(_))).count();
+    if ranges > 0 {
+        writeln!(out, "delete {ranges} ranges of rows").unwrap();
     }
     if let Some(below) = effects.submissions_below {
         writeln!(out, "forget submissions before {}", time(moso_queue::machine::submission_time_ms(&below))).unwrap();

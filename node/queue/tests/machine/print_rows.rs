@@ -80,6 +80,9 @@ fn row(key: &[u8], value: &[u8]) -> String {
         4 => "counters".into(),
         5 => format!("use of queue {seq}"),
         7 => format!("progress of job {seq}"),
+        8 => format!("setbacks of job {seq}"),
+        9 => format!("failed starts of task {seq}"),
+        10 => format!("task {seq} was reopened"),
         0x10 => format!("ended job {seq}"),
         0x11 => format!("output {} of {}: job {}", seq as u32, rows::last_number(&key[..9]), rows::last_number(value)),
         0x12 => {

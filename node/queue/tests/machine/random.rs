@@ -5,9 +5,10 @@
 
 use crate::leader::{act_on_whole, update};
 use crate::random_workflows::{lease, registered};
-use crate::store::{SHARD, Store};
+use crate::store::{Store, empty_machine};
 use crate::strategies::{Op, op, workflow_op};
 use moso_proto::JobState;
+use moso_proto::level::LEVEL;
 use moso_queue::machine::check;
 use moso_queue::records::command::{
     Action, Amend, Command, EntryBuilder, JobResult, Outcome, Reply, Rerun, ResultStatus, Update,
@@ -161,11 +162,15 @@ fn check_each_command(machine: &mut Machine, store: &mut Store, commands: &[Comm
 
 /// Runs the steps. Returns the stored records, which other tests damage.
 pub fn run(steps: &[Step]) -> Store {
-    let (mut machine, mut loaded) = (Machine::new(SHARD), Machine::new(SHARD));
+    run_from(LEVEL, steps)
+}
+
+fn run_from(level: u32, steps: &[Step]) -> Store {
+    let (mut machine, mut loaded) = (empty_machine(level), empty_machine(level));
     let (mut store, mut loaded_store) = (Store::default(), Store::default());
     store.write(&machine, &Effects::default());
     loaded_store.write(&loaded, &Effects::default());
-    let (mut stepwise, mut stepwise_store) = (Machine::new(SHARD), Store::default());
+    let (mut stepwise, mut stepwise_store) = (empty_machine(level), Store::default());
     let (mut told, mut attempts, mut now_ms) = (Told::default(), BTreeMap::new(), 0);
     let mut earlier = Vec::new();
     for (passed, load, ops) in steps {
@@ -282,15 +287,14 @@ proptest! {
 proptest! {
     #![proptest_config(crate::cases(100))]
 
+    /// The log of an earlier release begins at a lower level, and may raise it.
     #[test]
-    fn plain_tasks_at_the_newest_level_go_on_the_same(steps in steps(80)) {
-        run(&[vec![(0, false, vec![Op::Plain(Command::Level(moso_proto::level::LEVEL))])], steps].concat());
+    fn old_logs_of_plain_tasks_go_on_the_same(level in 0..LEVEL, steps in steps(80)) {
+        run_from(level, &steps);
     }
 
-    /// Random commands seldom reach the level at which finished jobs can run again.
     #[test]
-    fn workflows_at_the_newest_level_go_on_the_same_and_end(steps in workflow_steps(80)) {
-        let level = (0, false, vec![Op::Plain(Command::Level(moso_proto::level::LEVEL))]);
-        check_end(run(&[vec![level], steps].concat()));
+    fn old_logs_of_workflows_go_on_the_same_and_end(level in 0..LEVEL, steps in workflow_steps(80)) {
+        check_end(run_from(level, &steps));
     }
 }

@@ -117,7 +117,7 @@ impl Child {
             finished: 0,
             proposals: Vec::new(),
         };
-        child.apply(&Command::Level(level::PANDA_SPLITTING));
+        child.apply(&Command::Level(level::LEVEL));
         child.apply(&Command::SubmitWorkflow(SubmitWorkflow { work, options, ..Default::default() }.into()));
         child
     }

@@ -77,7 +77,7 @@ impl Child {
         let context = Context { machine: &machine, store: &store, now_ms: START_MS, number: 1 };
         let submit = context.build("submit", 0, fields).unwrap();
         let mut child = Child { machine, store, outputs: 0, proposals: Vec::new(), slices: Vec::new(), events: 0 };
-        child.apply(&Command::Level(level::PRODUCTION));
+        child.apply(&Command::Level(level::LEVEL));
         child.apply(&submit);
         child
     }
@@ -110,8 +110,11 @@ impl Child {
         match op {
             Op::Parent(more, succeeded) => {
                 self.outputs += more;
-                let seen = Some(Outputs { jobs: self.outputs, last_ms: 0, succeeded });
-                Some(update(Update::Parent { task: TASK, seen }))
+                let seen = Outputs { jobs: self.outputs, last_ms: 0, succeeded };
+                Some(update(match succeeded {
+                    Some(_) => Update::ParentEnded { round: self.machine.rounds(), task: TASK, seen },
+                    None => Update::Parent { task: TASK, seen: Some(seen) },
+                }))
             }
             Op::Propose { events, slices_max, is_delayed } => {
                 let proposal = self.proposal(events, slices_max)?;

@@ -281,7 +281,8 @@ pub fn command() -> impl Strategy<Value = Command> {
         1 => (vec(blob(), 0..3), option::of(blob()), chunk, any::<u64>()).prop_map(|(remove, add, chunk, quota_bytes)| {
             Command::Blobs(Box::new(BlobChange { remove, add, chunk, quota_bytes, ..BlobChange::default() }))
         }),
-        1 => (task(), any_setting(), 9..11u32).prop_map(|(task, setting, level)| update(Update::set(task, setting, level))),
+        1 => (task(), any_setting()).prop_map(|(task, setting)| update(Update::Set { task, setting })),
+        1 => (task(), 0..3u32).prop_map(|(task, max_running)| update(Update::MaxRunning { task, max_running })),
         1 => (task(), 0..3u64, 0..9u32, any::<bool>()).prop_map(|(task, round, jobs, succeeded)| {
             update(Update::ParentEnded { round, task, seen: Outputs { jobs, last_ms: 0, succeeded: Some(succeeded) } })
         }),

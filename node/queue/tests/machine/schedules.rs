@@ -84,7 +84,7 @@ impl Shard {
 
     fn set_clock(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
-        self.apply(&Command::Level(level::SCHEDULES));
+        self.apply(&Command::Level(level::LEVEL));
     }
 
     fn decide(&mut self, locked: bool, array: u32) {

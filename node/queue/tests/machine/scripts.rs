@@ -8,16 +8,18 @@ use crate::language::{Command, Fields, submission};
 use crate::phrases::Context;
 use crate::store::{SHARD, Store};
 use crate::{print, print_rows};
+use moso_proto::level::LEVEL;
 use moso_queue::machine::check;
 use moso_queue::records::command::{self, EntryBuilder, Extend, JobResult, Outcome, Reply, Submit, Target};
 use moso_queue::{Effects, Machine};
 use std::collections::BTreeSet;
 use std::error::Error;
+use std::path::{Path, PathBuf};
 
 /// Start of the scripts' clock. Not 0, which means "never" in records.
 pub const START_MS: u64 = 1_000_000_000;
 
-struct Shard {
+pub struct Shard {
     machine: Machine,
     store: Store,
     now_ms: u64,
@@ -27,15 +29,16 @@ struct Shard {
     delayed: Option<command::Command>,
 }
 
-impl Default for Shard {
-    fn default() -> Self {
-        let (machine, mut store) = (Machine::new(SHARD), Store::default());
-        store.write(&machine, &Effects::default());
-        Shard { machine, store, now_ms: START_MS, submissions: 0, brief: false, delays: false, delayed: None }
-    }
-}
-
 impl Shard {
+    /// An empty shard whose leader has logged this level.
+    pub fn at(level: u32) -> Self {
+        let (machine, store) = (Machine::new(SHARD), Store::default());
+        let mut shard =
+            Shard { machine, store, now_ms: START_MS, submissions: 0, brief: false, delays: false, delayed: None };
+        shard.apply(&command::Command::Level(level)).unwrap();
+        shard
+    }
+
     fn apply(&mut self, command: &command::Command) -> Result<(Reply, Effects), Box<dyn Error>> {
         let mut entry = EntryBuilder::default();
         entry.push_command(command);
@@ -128,8 +131,12 @@ impl goldenscript::Runner for Shard {
             Command::Until { time } => {
                 while self.now_ms < time.0 {
                     self.now_ms = time.0.min(self.now_ms + moso_queue::base::limits::JUMP_MS);
-                    self.apply(&command::Command::Level(0))?;
+                    self.apply(&command::Command::Level(self.machine.level()))?;
                 }
+                String::new()
+            }
+            Command::Level { level } => {
+                *self = Shard::at(*level);
                 String::new()
             }
             Command::Show => print::show(&self.machine),
@@ -180,15 +187,20 @@ impl goldenscript::Runner for Shard {
     }
 }
 
-#[test]
-fn scripts() {
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts");
-    let mut paths: Vec<_> = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+/// The scripts in a folder of this package.
+pub fn paths(folder: &str) -> Vec<PathBuf> {
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
+    let mut paths: Vec<_> = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.retain(|path| path.extension().is_some_and(|e| e == "txt"));
     paths.sort();
-    assert!(!paths.is_empty(), "no scripts in {folder}");
-    for path in paths {
+    assert!(!paths.is_empty(), "no scripts in {}", folder.display());
+    paths
+}
+
+#[test]
+fn scripts() {
+    for path in paths("scripts") {
         println!("{}", path.display());
-        goldenscript::run(&mut Shard::default(), &path).unwrap();
+        goldenscript::run(&mut Shard::at(LEVEL), &path).unwrap();
     }
 }

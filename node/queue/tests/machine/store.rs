@@ -12,6 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub const SHARD: ShardId = ShardId(1);
 
+/// A shard that has applied nothing but this level.
+pub fn empty_machine(level: u32) -> Machine {
+    Machine::load(SHARD, MetaRecord { level, ..MetaRecord::default() })
+}
+
 /// Stored records by kind.
 #[derive(Clone, Default)]
 pub struct Store {
@@ -64,7 +69,7 @@ impl Store {
         for (seq, time, record) in &effects.ended_jobs {
             if record.is_empty() {
                 let may_end_alike = machine.job(*seq).is_some() && *time == machine.now_ms();
-                assert!(!may_end_alike || machine.level() < moso_proto::level::CLOCKS, "job {seq} is rerun as it ends");
+                assert!(!may_end_alike || machine.level() < 8, "job {seq} is rerun as it ends");
                 // Array jobs that were never made had no record.
                 drop(self.ended_jobs.remove(seq));
                 continue;
@@ -158,13 +163,7 @@ impl Store {
         let known = |at: &u32| self.ended_jobs.contains_key(&(first + u64::from(*at)));
         let lives = |at: &u32| machine.job(first + u64::from(*at)).is_some();
         let unmade = (0..count).filter(|at| !known(at) && !lives(at));
-        Some(ArchivedTask::new(
-            (machine.rounds(), machine.level()),
-            (ended, task),
-            live.is_some(),
-            jobs.collect(),
-            unmade,
-        ))
+        Some(ArchivedTask::new(machine.rounds(), (ended, task), live.is_some(), jobs.collect(), unmade))
     }
 
     /// More jobs for a task, with what a leader reads if it has ended.

@@ -25,7 +25,7 @@ use proptest::prelude::*;
 use proptest::sample::Index;
 use std::collections::BTreeSet;
 
-/// Job numbers in commands. Low, because the first tasks get these.
+/// Job numbers in commands. Low, because the first tasks get these. [`Op::command`] skips those that arrays reserve.
 pub const SEQS: std::ops::Range<u64> = 0..48;
 const SESSIONS: std::ops::Range<u64> = 0..4;
 const NOTHING: Command = Command::Prune { below_ms: 0 };
@@ -80,6 +80,34 @@ pub enum Op {
 impl Op {
     /// The command for this operation in the machine's current state.
     pub fn command(&self, machine: &Machine, store: &Store, earlier: &[Command]) -> Command {
+        let (mut op, used) = (self.clone(), used_numbers(machine, store));
+        for seq in op.numbers() {
+            *seq = used.iter().nth(*seq as usize).copied().unwrap_or(*seq);
+        }
+        op.build(machine, store, earlier)
+    }
+
+    /// The numbers of jobs and tasks that this names.
+    fn numbers(&mut self) -> Vec<&mut u64> {
+        match self {
+            Op::Result { seq, .. } | Op::Unheld(seq) | Op::Phase(seq, _) | Op::Extend { before: seq, .. } => vec![seq],
+            Op::Expire(jobs) | Op::TimeOut { jobs, .. } => jobs.iter_mut().collect(),
+            Op::Rerun { task, jobs } => jobs.iter_mut().chain([task]).collect(),
+            Op::Plain(Command::Lease { jobs, .. } | Command::Wake { jobs }) => jobs.iter_mut().collect(),
+            Op::Plain(Command::Results { results, .. }) => results.iter_mut().map(|result| &mut result.seq).collect(),
+            Op::Plain(Command::Plan { task, .. }) => vec![task],
+            Op::Plain(Command::Act { targets, .. }) => {
+                let numbers = targets.iter_mut().flat_map(|target| match target {
+                    Target::Job(seq) | Target::Rest(seq) | Target::Whole(seq) => vec![seq],
+                    Target::Range(start, end) => vec![start, end],
+                });
+                numbers.collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+
+    fn build(&self, machine: &Machine, store: &Store, earlier: &[Command]) -> Command {
         match self {
             Op::On(index, on) => on.command(index, machine, store).unwrap_or(NOTHING),
             Op::Late(index) => earlier.get(index.index(earlier.len().max(1))).cloned().unwrap_or(NOTHING),
@@ -147,6 +175,12 @@ impl Op {
             }
         }
     }
+}
+
+/// Zero, and the first numbers that tasks and jobs have got.
+fn used_numbers(machine: &Machine, store: &Store) -> BTreeSet<u64> {
+    let live = machine.tasks_from(0).flat_map(|task| task.seq..=task.seq + SEQS.end.min(task.jobs.into()));
+    live.chain(store.ended_tasks.keys().chain(store.ended_jobs.keys()).copied()).chain([0]).collect()
 }
 
 fn seqs() -> impl Strategy<Value = Vec<u64>> {
@@ -380,7 +414,6 @@ pub fn command() -> impl Strategy<Value = Command> {
         4 => (action(), vec(target(), 0..4), text())
             .prop_map(|(action, targets, actor)| Command::Act { action, targets, actor }),
         1 => (0..20_000u64).prop_map(|below_ms| Command::Prune { below_ms }),
-        // From level 6 on, arrays have so many numbers that few commands concern the jobs after them.
         1 => prop_oneof![9 => 0..6u32, 1 => 6..=level::LEVEL].prop_map(Command::Level),
         3 => (SEQS, step()).prop_map(|(task, step)| Command::Plan { task, step }),
         1 => rerun().prop_map(|rerun| Command::Rerun(Box::new(rerun))),

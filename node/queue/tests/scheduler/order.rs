@@ -120,7 +120,7 @@ fn workers_that_arrive_in_the_same_instant_all_get_old_tasks() {
 
 fn set_rank(cluster: &mut Cluster, task: usize, rank: i32) {
     let (shard, seq) = cluster.locate(task);
-    let update = Update::set(seq, TaskSetting::Rank(Rank::new(rank).unwrap()), moso_proto::level::LEVEL);
+    let update = Update::Set { task: seq, setting: TaskSetting::Rank(Rank::new(rank).unwrap()) };
     cluster.shards[shard].apply(&Command::Update(Box::new(update)), cluster.facts.wall_ms);
 }
 

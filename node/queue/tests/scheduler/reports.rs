@@ -30,7 +30,7 @@ impl Reports {
             let mut own = Usage::default();
             shards.iter().skip(from).step_by(nodes).for_each(|shard| own.add(&usage(&shard.machine, &facts.meta)));
             let peers: Vec<u32> = (0..nodes as u32).filter(|&peer| peer as usize != from).collect();
-            let (own, turn) = (Arc::new(own), rotation.turn(&peers, facts.meta.level(), true, facts.mono_ms));
+            let (own, turn) = (Arc::new(own), rotation.turn(&peers, true, facts.mono_ms));
             for to in turn.into_iter().map(|peer| peer as usize).chain([from]) {
                 self.heard[to][from] = own.clone();
                 self.sent.push((from, to));

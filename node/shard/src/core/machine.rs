@@ -28,6 +28,12 @@ pub trait Machine: Sized {
 
     fn state(&self) -> &Self::State;
 
+    /// The level that the applied entries have reached ([`moso_proto::level`]).
+    fn level(&self) -> u32;
+
+    /// The encoded command that raises the level. [`apply`](Machine::apply) must never refuse it.
+    fn level_command(level: u32) -> Vec<u8>;
+
     /// Replaces the state with a leader's snapshot. Unwritten changes are either included in it or were never
     /// committed.
     fn replace(&mut self, state: Self::State);
@@ -62,7 +68,7 @@ pub trait Machine: Sized {
         false
     }
 
-    /// This replica starts to serve as leader: all entries of earlier terms are applied.
+    /// This replica starts to serve as leader: all entries of earlier terms are applied, and so is the level.
     fn lead(&mut self, _now_ms: u64) {}
 
     /// The leadership is lost.

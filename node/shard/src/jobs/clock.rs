@@ -4,7 +4,6 @@
 //! runs on until something speaks for the clock.
 
 use crate::limits::{CLOCK_BEHIND_MS, CLOCK_MIN_MS};
-use moso_proto::level::CLOCKS;
 use moso_queue::Machine;
 use moso_queue::base::limits::JUMP_MS;
 use moso_queue::machine::submission_time_ms;
@@ -33,7 +32,7 @@ impl ShardClock {
     /// Lets time pass, and returns the shard's. A small lead over the clock is lost at half speed: if the time stood
     /// still, every job waiting for a time would be stuck.
     pub fn tick(&mut self, machine: &Machine, passed_ms: u64, wall_ms: u64) -> u64 {
-        let is_far = machine.level() >= CLOCKS && self.time_ms.saturating_sub(wall_ms) > JUMP_MS;
+        let is_far = self.time_ms.saturating_sub(wall_ms) > JUMP_MS;
         self.time_ms += if is_far { passed_ms } else { passed_ms / 2 };
         self.behind_ms = self.behind_ms.map(|behind_ms| behind_ms + passed_ms);
         self.follow(machine, wall_ms);
@@ -65,11 +64,11 @@ impl ShardClock {
 
     fn follow(&mut self, machine: &Machine, wall_ms: u64) {
         if self.time_ms.saturating_sub(wall_ms) <= JUMP_MS {
-            if machine.level() >= CLOCKS && wall_ms.saturating_sub(self.time_ms) > JUMP_MS {
+            if wall_ms.saturating_sub(self.time_ms) > JUMP_MS {
                 self.leap = Some(self.time_ms..wall_ms);
             }
             self.time_ms = self.time_ms.max(wall_ms);
-        } else if machine.level() >= CLOCKS && self.believes(machine, wall_ms) {
+        } else if self.believes(machine, wall_ms) {
             // Replicas ignore a smaller step back.
             let is_jump = self.stamped_ms.saturating_sub(wall_ms) > JUMP_MS;
             (self.time_ms, self.leap) = (if is_jump { wall_ms } else { wall_ms.max(self.stamped_ms) }, None);

@@ -5,7 +5,6 @@ use super::timeouts::TimedOut;
 use crate::core::Core;
 use crate::limits::{SWEEP_JOBS_MIN, SWEEP_PARTS};
 use crate::machine::Priority;
-use moso_proto::level::{AGAIN, CLOCKS};
 use moso_queue::base::limits::{COMMAND_JOBS_MAX, DEDUP_WINDOW_MS, JUMP_MS};
 use moso_queue::records::command::Command;
 
@@ -27,7 +26,7 @@ pub(super) fn tick<T>(core: &mut Core<Jobs, T>, now_ms: u64, wall_ms: u64) {
     }
     let time_ms = leading.clock.tick(jobs, passed_ms, wall_ms);
     // Nothing may be decided by the new time before the shard has noted that it jumped.
-    let jumps = jobs.level() >= CLOCKS && time_ms.abs_diff(jobs.now_ms()) > JUMP_MS;
+    let jumps = time_ms.abs_diff(jobs.now_ms()) > JUMP_MS;
     leading.tick_ms = now_ms;
     let second = now_ms >= leading.second_ms + 1_000;
     core.probe(now_ms);
@@ -84,18 +83,14 @@ impl<T> Core<Jobs, T> {
     }
 
     fn each_second(&mut self, now_ms: u64, wall_ms: u64) {
-        let Jobs { jobs, leading, policy, .. } = &mut self.machine;
+        let Jobs { jobs, leading, .. } = &mut self.machine;
         let Some(leading) = leading else { return };
         leading.second_ms = now_ms;
-        let level = Some(policy.level).filter(|&level| level >= AGAIN && level > jobs.level());
         leading.ready.tidy(jobs);
         let phases = std::mem::take(&mut leading.phases);
         let prune = now_ms >= leading.pruned_ms + 60_000;
         if prune {
             leading.pruned_ms = now_ms;
-        }
-        if let Some(level) = level {
-            self.propose(&Command::Level(level), None);
         }
         for jobs in phases.chunks(COMMAND_JOBS_MAX) {
             self.propose(&Command::Phase { jobs: jobs.to_vec() }, None);

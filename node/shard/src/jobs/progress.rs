@@ -5,7 +5,6 @@ use super::Jobs;
 use crate::core::Core;
 use crate::limits::{PROGRESS_EVERY_MS, PROGRESS_JOBS_MAX};
 use crate::machine::Priority;
-use moso_proto::level::PLACEMENT;
 use moso_queue::Job;
 use moso_queue::records::command::{Action, Command, Target, is_action};
 use moso_queue::records::job::Progress;
@@ -43,7 +42,7 @@ impl<T> Core<Jobs, T> {
     /// Logs what the workers of these jobs have said, if anything.
     pub fn log_progress(&mut self, seqs: impl IntoIterator<Item = u64>) {
         let jobs = &self.machine.jobs;
-        if jobs.level() < PLACEMENT || !self.serves() {
+        if !self.serves() {
             return;
         }
         let said: Vec<_> = seqs.into_iter().filter_map(|seq| jobs.jobs().progress(jobs.job(seq)?).cloned()).collect();

@@ -3,7 +3,6 @@
 
 use crate::limits::SWEEP_JOBS_MIN;
 use moso_proto::JobState;
-use moso_proto::level::AGAIN;
 use moso_proto::object::{Timeout, TimeoutAction, TimeoutSince, Timeouts};
 use moso_proto::state::STATES;
 use moso_queue::base::limits::COMMAND_JOBS_MAX;
@@ -80,7 +79,7 @@ impl TimeoutTable {
     /// Returns where to continue.
     pub fn check_arrays(&self, machine: &Machine, from: u64, now_ms: u64, late: &mut Vec<TimedOut>) -> u64 {
         let waits = [JobState::Defined, JobState::Throttled, JobState::Activated];
-        if machine.level() < AGAIN || waits.iter().all(|&state| self.rows[state as usize].is_empty()) {
+        if waits.iter().all(|&state| self.rows[state as usize].is_empty()) {
             return 0;
         }
         for (seen, task) in machine.tasks_from(from).enumerate() {

@@ -8,9 +8,6 @@ use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 use raft::{ProgressState, SnapshotStatus, StateRole};
 use std::collections::BTreeSet;
 
-/// Timeout for a follower's reply to a snapshot message, in election timeouts. The follower already has the data.
-const ANSWER_TIMEOUTS: u32 = 2;
-
 /// A restored snapshot whose log record is being written.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Restoring {
@@ -122,11 +119,13 @@ impl Replica {
                 snapshots.unstage(peer);
             }
         }
+        // The follower already has the data, and replies after one write.
+        let ticks_max = self.write_ticks_max();
         self.answer_ticks.retain(|peer, _| waiting.contains(peer));
         for peer in waiting {
             let ticks = self.answer_ticks.entry(peer).or_default();
             *ticks += 1;
-            if *ticks > ANSWER_TIMEOUTS * self.config.election_ticks {
+            if *ticks > ticks_max {
                 self.answer_ticks.remove(&peer);
                 self.raw.mut_store().snapshots.unstage(peer);
                 self.raw.report_snapshot(peer, SnapshotStatus::Failure);

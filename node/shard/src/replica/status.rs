@@ -71,12 +71,6 @@ impl Replica {
         self.raw.raft.prs().get(peer).map_or(0, |progress| progress.matched)
     }
 
-    /// Whether this leader is transferring its leadership. Another replica may lead at any moment, regardless of
-    /// leases.
-    pub fn is_transferring(&self) -> bool {
-        self.raw.raft.lead_transferee.is_some()
-    }
-
     pub fn term(&self) -> u64 {
         self.raw.raft.term
     }

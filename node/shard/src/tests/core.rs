@@ -2,6 +2,7 @@
 
 mod clocks;
 mod giving;
+mod levels;
 mod setbacks;
 mod writes;
 
@@ -14,7 +15,6 @@ use crate::limits::{BATCH_BYTES_MAX, ENTRY_BYTES_TARGET, LEASE_LOOK_MS, PHASES_M
 use crate::machine::Priority;
 use crate::{Append, ConfState, Message, MessageType, Position, Replica, ReplicaConfig, Role};
 use bytes::Bytes;
-use moso_proto::level::{AGAIN, FIRST};
 use moso_proto::object::{Timeout, TimeoutAction, TimeoutSince, Timeouts};
 use moso_proto::{JobState, ShardId};
 use moso_queue::base::limits::LEASE_JOBS_MAX;
@@ -35,17 +35,22 @@ fn result_of((seq, attempt): (u64, u32), outcome: Outcome) -> JobResult {
     JobResult { seq, attempt, outcome, report: None, then: None }
 }
 
-fn policy(rows: Vec<Timeout>, level: u32) -> Policy {
+fn policy(rows: Vec<Timeout>) -> Policy {
     Policy {
         expiry: ExpiryPolicy { grace_ms: 0, breaker_percent: 100 },
         timeouts: Arc::new(TimeoutTable::new(&Timeouts { rows }, |_| None)),
         downtimes: Arc::default(),
-        level,
     }
 }
 
 fn lease_to(session: u64, request: u32) -> LeaseTo<'static> {
     LeaseTo { session, worker: "w", ttl_ms: TTL_MS, request, queue: 0 }
+}
+
+fn open_replica(disk: Disk) -> (Replica, Reader) {
+    let (reader, durable) = (Reader::default(), disk.durable());
+    *reader.disk.lock().unwrap() = disk;
+    (Replica::open(ReplicaConfig::new(SHARD, 1), durable, Box::new(reader.clone())).unwrap(), reader)
 }
 
 /// A shard whose only replica, or the first of three, is simulated here.
@@ -73,11 +78,12 @@ impl One {
     }
 
     fn among(voters: &[u64]) -> One {
-        let reader = Reader::default();
-        *reader.disk.lock().unwrap() = Disk::new(voters);
-        let durable = reader.disk.lock().unwrap().durable();
-        let replica = Replica::open(ReplicaConfig::new(SHARD, 1), durable, Box::new(reader.clone())).unwrap();
-        let jobs = Jobs::new(Machine::new(ShardId(SHARD)), policy(Vec::new(), FIRST));
+        One::open(Disk::new(voters), Machine::new(ShardId(SHARD)))
+    }
+
+    fn open(disk: Disk, machine: Machine) -> One {
+        let (replica, reader) = open_replica(disk);
+        let jobs = Jobs::new(machine, policy(Vec::new()));
         One {
             core: Core::new(replica, jobs, Position::default(), 2_000),
             reader,
@@ -104,7 +110,8 @@ impl One {
             self.writes.extend(out.appends);
             self.answers.extend(out.answers);
             self.reads.extend(out.reads);
-            if !self.writes_at_once || self.writes.is_empty() {
+            let has_level_to_propose = !self.core.serves() && self.core.has_batches();
+            if !self.writes_at_once || self.writes.is_empty() && !has_level_to_propose {
                 return;
             }
             self.write();
@@ -243,7 +250,7 @@ fn jobs_time_out_whether_they_have_a_record_or_not() {
     let (label, queue) = Default::default();
     let (since, action) = (TimeoutSince::Change, TimeoutAction::Close);
     let row = Timeout { state: JobState::Activated, label, queue, limit_s: 10, since, action, code: 51 };
-    one.core.set_policy(policy(vec![row], AGAIN));
+    one.core.set_policy(policy(vec![row]));
     one.ticks(2_000);
     one.submit(2, 0);
     one.submit(0, 5_000);
@@ -504,6 +511,15 @@ fn reads_are_served_by_a_leader_alone() {
 /// The first of three replicas leads. The test plays the others.
 fn leader_of_three() -> One {
     let mut one = One::among(&[1, 2, 3]);
+    win_election(&mut one);
+    // The first entry of the term, and then the level.
+    acknowledge(&mut one);
+    acknowledge(&mut one);
+    assert!(one.core.serves());
+    one
+}
+
+fn win_election(one: &mut One) {
     one.core.replica().campaign().unwrap();
     one.turn();
     for kind in [MessageType::MsgRequestPreVoteResponse, MessageType::MsgRequestVoteResponse] {
@@ -514,9 +530,6 @@ fn leader_of_three() -> One {
         one.core.replica().step(vote).unwrap();
         one.turn();
     }
-    acknowledge(&mut one);
-    assert!(one.core.serves());
-    one
 }
 
 /// Replica 2 acknowledges everything that the leader has.

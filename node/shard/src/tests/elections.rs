@@ -162,6 +162,7 @@ fn a_transfer_moves_the_leadership_and_refuses_proposals_meanwhile() {
 #[test]
 fn a_transfer_to_a_silent_peer_is_refused_or_given_up() {
     let mut cluster = Cluster::led_by_1();
+    cluster.propose(1, "first");
     cluster.replica(1).transfer_leader(3).unwrap();
     cluster.cut.insert(3);
     cluster.tick(10);
@@ -169,6 +170,27 @@ fn a_transfer_to_a_silent_peer_is_refused_or_given_up() {
     cluster.propose(1, "again");
     cluster.tick(10);
     assert!(matches!(cluster.replica(1).transfer_leader(3), Err(Error::Busy { .. })));
+}
+
+#[test]
+fn a_leader_steps_down_if_its_heir_was_asked_to_campaign_but_stays_silent() {
+    let mut cluster = Cluster::led_by_1();
+    cluster.replica(1).transfer_leader(3).unwrap();
+    cluster.cut.insert(3);
+    cluster.tick(10);
+    assert_eq!(cluster.replica(1).role(), Role::Follower { term: 1, leader: None });
+}
+
+#[test]
+fn requests_for_pre_votes_that_cross_do_not_split_the_vote() {
+    for order in [[1, 2], [2, 1]] {
+        let mut cluster = Cluster::new(3);
+        cluster.cut.insert(3);
+        order.into_iter().for_each(|peer| cluster.replica(peer).campaign().unwrap());
+        order.into_iter().for_each(|peer| cluster.turn(peer));
+        cluster.settle();
+        assert_eq!(cluster.replica(1).serving_term(), Some(1));
+    }
 }
 
 #[test]
@@ -287,7 +309,7 @@ fn a_single_voter_sends_nothing_before_its_own_vote_is_on_disk() {
     let mut cluster = Cluster::new(1);
     cluster.elect(1);
     cluster.nodes.insert(2, open(config(2), Disk::default()).unwrap());
-    cluster.replica(1).reconcile(&Members { voters: [1].into(), learners: [2].into(), ..Members::default() });
+    cluster.replica(1).reconcile(&Members { voters: [1].into(), learners: [2].into() });
     cluster.settle();
     let term = cluster.replica(1).term();
     cluster.restart(1);

@@ -8,6 +8,7 @@ mod hostile;
 mod hung_disk;
 mod replication;
 mod restart;
+mod slow_disks;
 mod snapshots;
 mod spare;
 mod wire;

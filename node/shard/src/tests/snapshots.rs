@@ -3,7 +3,7 @@ use crate::members::{Members, Step};
 use crate::{BOOTSTRAP, Durable, Error, HardState, Message, MessageType, Position};
 
 /// Replica 3 is cut off while the others continue and truncate their logs.
-fn laggard() -> Cluster {
+pub fn laggard() -> Cluster {
     let mut cluster = Cluster::led_by_1();
     cluster.cut.insert(3);
     for command in ["a", "b", "c"] {
@@ -16,11 +16,7 @@ fn laggard() -> Cluster {
 }
 
 fn members(voters: &[u64], learners: &[u64]) -> Members {
-    Members {
-        voters: voters.iter().copied().collect(),
-        learners: learners.iter().copied().collect(),
-        ..Members::default()
-    }
+    Members { voters: voters.iter().copied().collect(), learners: learners.iter().copied().collect() }
 }
 
 #[test]

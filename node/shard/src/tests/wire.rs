@@ -125,7 +125,7 @@ proptest! {
     }
 }
 
-/// Rolling upgrades depend on these bytes.
+/// Node-by-node upgrades depend on these bytes.
 #[test]
 fn the_layout_is_fixed() {
     let entry = Entry { term: 0x0102, index: 7, data: "ab".into(), ..Entry::default() };

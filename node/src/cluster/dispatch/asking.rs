@@ -2,10 +2,9 @@
 
 use super::{Dispatcher, Leases};
 use crate::cluster::router::Router;
-use crate::model::lease::{call, decode_answers, decode_reply, encode_parts, encode_query};
+use crate::model::lease::{self, decode_answers, encode_parts};
 use crate::node_state::ShardSlot;
 use crate::shards::gather::{STRAGGLER_WAIT, gather};
-use moso_proto::level;
 use moso_queue::Fault;
 use moso_queue::dispatch::facts::Facts;
 use moso_queue::dispatch::query::{Findings, LeaseQuery, Part};
@@ -53,13 +52,9 @@ impl Dispatcher {
             return vec![owned(answer, session, &self.router)];
         }
         let (router, shards) = (self.router.clone(), parts.iter().map(|part| part.shard).collect::<Vec<_>>());
-        let (kind, body) = match facts.meta.level() {
-            level::FILLED_LEASES.. => (call::LEASES, encode_parts(query, &parts)),
-            older => encode_query(parts.remove(0).into_query(query), older),
-        };
+        let body = encode_parts(query, &parts);
         let call = async move {
-            let decode = |body| if kind == call::LEASES { decode_answers(body) } else { Ok(vec![decode_reply(body)]) };
-            let answers = router.call(node, first, kind, body).await.and_then(decode);
+            let answers = router.call(node, first, lease::KIND, body).await.and_then(decode_answers);
             let answers = answers.unwrap_or_else(|fault| vec![Err(fault); shards.len()]);
             if let Some(report) = router.node_state.hints().get(&node) {
                 for (shard, answer) in shards.into_iter().zip(&answers) {
@@ -74,6 +69,6 @@ impl Dispatcher {
     }
 }
 
-fn owned(answer: crate::model::lease::Answer, session: u64, router: &Arc<Router>) -> Answer {
+fn owned(answer: lease::Answer, session: u64, router: &Arc<Router>) -> Answer {
     answer.map(|(leases, findings)| (Leases { leases, session, router: Arc::downgrade(router) }, findings))
 }

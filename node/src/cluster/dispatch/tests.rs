@@ -29,11 +29,11 @@ pub(crate) async fn alone() -> (Arc<Router>, Arc<Inbox<Request>>) {
         node: 1,
         store: StoreId(1),
         seen: Arc::new(DataFolder::open(folder.path(), "test", 1).unwrap().seen().unwrap()),
-        level: 1,
         tls: None,
     };
     let listen = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    (Arc::new(Router::new(local, Arc::new(Peers::start(config, listen, Arc::new(Nobody))))), inbox)
+    let migration = Arc::new(moso_migrate::Migration::new(Default::default(), Default::default()));
+    (Arc::new(Router::new(local, Arc::new(Peers::start(config, listen, Arc::new(Nobody))), migration)), inbox)
 }
 
 /// Attempt 2 of job 5, leased to session 7.

@@ -3,7 +3,6 @@
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::successors;
 use crate::shards::calls::GetRank;
-use moso_proto::level;
 use moso_proto::step::Role;
 use moso_proto::v1::JobView;
 use moso_queue::ClassKey;
@@ -31,7 +30,7 @@ pub async fn passed_by(job: &JobView, dispatcher: &Dispatcher) -> Option<String>
             job.priority
         ));
     }
-    let (best, (shard, task)) = (best.filter(|_| facts.meta.level() >= level::RANKS)?, successors::locate(job.task_id));
+    let (best, (shard, task)) = (best?, successors::locate(job.task_id));
     let is_work = Role::named(&job.step) == Some(Role::Work);
     let rank = if is_work { dispatcher.router().query(shard, &GetRank { task }).await.ok()? } else { 0 };
     (best > rank)

@@ -223,16 +223,16 @@ impl Reports {
         to_all |= is_due && node_state.clock.is_idle();
         to_all |= changes_roles(&node_state.dispatch.updates().known.load(), &hints);
 
-        let (level, now_ms) = (node_state.meta.load().level(), node_state.clock.mono_ms());
+        let now_ms = node_state.clock.mono_ms();
         let mut to = if to_all {
             self.rotation.sent_to_all(now_ms);
             others.to_vec()
         } else {
-            self.rotation.turn(others, level, is_new, now_ms)
+            self.rotation.turn(others, is_new, now_ms)
         };
         if let Some(every_ms) = resting_interval_ms(others.len())
-            && is_targeted(others.len(), level)
-            && cycle_ms(others.len(), level) < every_ms
+            && is_targeted(others.len())
+            && cycle_ms(others.len()) < every_ms
         {
             let digest = digest(&hints, &self.vitals, &self.awaited);
             // An idle node repeats its reports in rounds.
@@ -249,7 +249,7 @@ impl Reports {
         hints.system_ms = node_state.system_ms();
         let frame = HintFrame::Hints(Box::new(hints));
         if !to.is_empty() {
-            let bytes = frame.encode_at(level);
+            let bytes = frame.encode();
             to.iter().for_each(|&to| peers.send_hints(to, bytes.clone()));
         }
         if let HintFrame::Hints(hints) = frame {

@@ -9,9 +9,9 @@ use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error::damaged_record;
 use moso_parquet::{Day, Layout, Row};
+use moso_proto::ShardId;
 use moso_proto::history::{ATTEMPTS, day_folder};
 use moso_proto::v1::JobView;
-use moso_proto::{ShardId, level};
 use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::job::{Attempt, EndedJob};
@@ -171,7 +171,7 @@ impl Writer {
         self
     }
 
-    /// Whether this node has the names of all queues, and the feature level.
+    /// Whether this node has the names of all queues.
     fn knows_objects(&self) -> bool {
         let (node_state, meta) = (&self.node_state, self.node_state.meta.load());
         meta.version() > 0 && !node_state.shards.iter().any(|slot| node_state.is_ahead_of(slot, &meta))
@@ -179,13 +179,10 @@ impl Writer {
 
     /// Reads on in the archive, and writes what is due.
     pub fn write(mut self, stores: Stores, is_last: bool, shutdown: &Shutdown) -> Writer {
-        let meta = self.node_state.meta.load_full();
         self.is_behind |= !self.unread_shards().is_empty();
         self.is_catching_up =
             self.knows_objects() && Table::ALL.map(|table| self.read(table, &stores, shutdown)).contains(&true);
         drop(stores);
-        // Older nodes may share the folder until the cluster has this level.
-        let layout = if meta.level() >= level::STEPS { Layout::Parts } else { Layout::Shards };
         let now_ms = self.node_state.clock.mono_ms();
         let has_read_all = self.unread_shards().is_empty();
         // Jobs from an archive may already have waited for a whole interval on the shard's previous leader.
@@ -198,7 +195,7 @@ impl Writer {
         {
             let mut days = BTreeSet::new();
             for ((day, table), mut rows) in std::mem::take(&mut self.waiting) {
-                match self.day(day)[table as usize].add(&mut rows, layout, &mut || shutdown.check()) {
+                match self.day(day)[table as usize].add(&mut rows, Layout::Parts, &mut || shutdown.check()) {
                     Ok(0) => {}
                     Ok(bytes) => {
                         metrics::counter!("moso_history_written_bytes_total").increment(bytes);
@@ -288,8 +285,8 @@ impl Writer {
 
     fn push_job(&mut self, shard: u16, record: Bytes, ended: &EndedJob, meta: &MetaView) {
         let mut view = views::ended_job(ShardId(shard), ended, meta);
-        set_kind(&mut view, meta);
-        if ended.has_attempt() && meta.level() >= level::PLACEMENT {
+        set_kind(&mut view);
+        if ended.has_attempt() {
             view.attempts = vec![views::attempts::last(&view, meta)];
         }
         push_rows(&mut self.waiting, &view);
@@ -299,7 +296,7 @@ impl Writer {
 
     fn push_attempt(&mut self, shard: u16, attempt: &Attempt, meta: &MetaView) {
         let mut view = views::attempts::job_after(ShardId(shard), attempt, meta);
-        set_kind(&mut view, meta);
+        set_kind(&mut view);
         if let Some(cpu_ms) = attempt.late_after_cpu_ms {
             // Rows never change, so this one has only what the row of the loss lacks.
             (view.ready_ms, view.leased_ms, view.started_ms) = (0, 0, 0);
@@ -324,7 +321,7 @@ impl Writer {
         &mut self.watched.push_mut((day, files)).1
     }
 
-    /// Somebody may delete a file, and an older node that was stalled may put its file in the place of a newer one.
+    /// Somebody may delete or replace a file.
     fn look_for_losses(&mut self) {
         for (day, files) in &mut self.watched {
             // If the folder fails, the next write says so.
@@ -345,11 +342,9 @@ impl Writer {
     }
 }
 
-/// Files get a column for kinds only once no older node has to merge them. From then on, all files have it.
-fn set_kind(view: &mut JobView, meta: &MetaView) {
-    if meta.level() < level::BULK {
-        view.body_type.clear();
-    } else if view.body_type.is_empty() {
+/// Gives every row a kind, so that all files have that column.
+fn set_kind(view: &mut JobView) {
+    if view.body_type.is_empty() {
         view.body_type = moso_queue::ClassKey::UNTYPED.into();
     }
 }

@@ -3,7 +3,6 @@
 //! A task's shard knows its targets and what is due ([`moso_queue::records::notice`]). The shard's leader sends that, and records
 //! what has arrived. If the leader fails in between, the next one sends the same notification again, with the same id.
 
-mod compat;
 mod stalls;
 
 use super::dispatch::Dispatcher;
@@ -16,12 +15,10 @@ use crate::shards::calls::ChangeNotices;
 use crate::shards::query::on_reactor;
 use futures::StreamExt as _;
 use moso_base::supervisor::propagate_panic;
-use moso_proto::object::kind::NOTIFY;
-use moso_proto::{Code, ShardId, TaskState, level, v1};
+use moso_proto::{Code, ShardId, TaskState, v1};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
-use moso_queue::leader::admission::check;
 use moso_queue::leader::rights::Principal;
 use moso_queue::records::command::Update;
 use moso_queue::records::notice::{Notices, Target};
@@ -50,21 +47,15 @@ type Backoffs = HashMap<String, (Instant, Duration)>;
 struct Due {
     task: u64,
     target: String,
-    record: Record,
+    /// The event that it tells of, and the task's state then.
+    event: (u32, TaskState),
     notification: Notification,
-}
-
-/// What to record once a notification has arrived.
-enum Record {
-    Event(u32, TaskState),
-    Legacy(compat::Notified),
 }
 
 /// Adds targets for notifications about a task, or removes all. Returns the task's targets.
 pub async fn notify(router: &Router, who: &Principal, request: v1::NotifyRequest) -> Result<v1::NotifyReply, Fault> {
     let (v1::NotifyRequest { task_id, targets, stop }, notifier) = (request, &router.node_state.setup().notifier);
     targets.iter().try_for_each(|target| notifier.check(target)).map_err(|why| Fault::new(Code::Forbidden, why))?;
-    check::level("a notification", level::PLANS, router.node_state.meta.load().level())?;
     if task_id == 0 {
         return Ok(v1::NotifyReply::default());
     }
@@ -74,9 +65,7 @@ pub async fn notify(router: &Router, who: &Principal, request: v1::NotifyRequest
         let text = format!("task {task_id} belongs to {}: only its owner can choose who is notified", task.owner);
         return Err(Fault::new(Code::Forbidden, text));
     }
-    if !router.has_steps().await || compat::has(router, task_id).await? {
-        return Ok(v1::NotifyReply { notices: compat::notify(router, task_id, stop, &targets).await? });
-    }
+    router.migration.notices_of(router, task_id).await?;
     let call = ChangeNotices { task: seq, stop, add: targets.into_iter().map(Into::into).collect() };
     let notices: Notices = router.write(shard, &call).await?;
     let notice = |Target { address, told, error }| {
@@ -113,8 +102,7 @@ impl Sender {
 
 /// Whether this node leads the shard that records the notification.
 fn leads(router: &Router, due: &Due) -> bool {
-    let shard = if matches!(due.record, Record::Legacy(_)) { 0 } else { locate(due.task).0 };
-    router.node_state.leader(shard) == Some(router.node_state.node)
+    router.node_state.leader(locate(due.task).0) == Some(router.node_state.node)
 }
 
 /// Runs until the node stops.
@@ -149,12 +137,6 @@ async fn poll(dispatcher: &Dispatcher, can_send: impl Fn(&str) -> bool) -> Vec<D
     let router = dispatcher.router();
     let node_state = &router.node_state;
     let mut due = Vec::new();
-    if node_state.meta.leader() == node_state.node && node_state.meta.load().may_have(NOTIFY) {
-        match compat::poll(router).await {
-            Ok(found) => due.extend(found.into_iter().filter(|due| can_send(&due.target))),
-            Err(fault) => tracing::warn!(reason = fault.message, "cannot check for pending notifications; will retry"),
-        }
-    }
     for shard in node_state.with_effects().collect::<Vec<_>>() {
         let all = on_reactor(&router.local, shard, |s| s.machine.due_notices().cloned().collect::<Vec<_>>()).await;
         let mut all = all.unwrap_or_default();
@@ -180,7 +162,7 @@ async fn due_of(dispatcher: &Dispatcher, shard: u16, notices: Notices) -> Vec<Du
     let due = |target: &Target| Due {
         task: ShardId(shard).id(notices.task),
         target: target.address.to_string(),
-        record: Record::Event(notices.events, state),
+        event: (notices.events, state),
         notification: notification(&router.node_state.setup().cluster, &view, notices.events - 1),
     };
     notices.due().filter(|_| view.state == state.name()).map(due).collect()
@@ -214,15 +196,9 @@ async fn send_one(router: &Router, due: Due) -> (String, bool) {
     if !error.is_empty() {
         tracing::warn!(task = due.task, error, tries_again = !is_final, "a notification could not be delivered");
     }
-    let noted = match due.record {
-        Record::Legacy(ref sent) => compat::record(router, &due, sent, is_final, &error).await,
-        Record::Event(event, state) => {
-            let ((shard, task), address, error) =
-                (locate(due.task), due.target.as_str().into(), cut(&error, TEXT_BYTES_MAX).into());
-            router.update(shard, Update::Notified { task, address, event, state, is_final, error }).await
-        }
-    };
-    if let Err(fault) = noted {
+    let ((shard, task), (event, state)) = (locate(due.task), due.event);
+    let (address, error) = (due.target.as_str().into(), cut(&error, TEXT_BYTES_MAX).into());
+    if let Err(fault) = router.update(shard, Update::Notified { task, address, event, state, is_final, error }).await {
         tracing::warn!(task = due.task, reason = fault.message, "a notification may be sent twice");
     }
     (due.target, !is_final)

@@ -3,7 +3,7 @@
 
 use crate::cluster::router::Router;
 use crate::shards::query::peek;
-use moso_proto::{level, setting};
+use moso_proto::setting;
 use moso_queue::records::command::Update;
 use std::collections::HashMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ impl Stalls {
     pub async fn look(&mut self, router: &Router) {
         let (meta, now) = (router.node_state.meta.load_full(), Instant::now());
         let wait = Duration::from_secs(meta.setting(&setting::TASK_WAIT_S));
-        if meta.level() < level::STEPS || self.looked.is_some_and(|looked| now < looked + wait / LOOKS) {
+        if self.looked.is_some_and(|looked| now < looked + wait / LOOKS) {
             return;
         }
         self.looked = Some(now);

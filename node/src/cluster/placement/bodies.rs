@@ -6,8 +6,8 @@ use crate::shards::calls::{BodyCopy, GetBody};
 use crate::shards::query::{on_disk, on_reactor};
 use bytes::Bytes;
 use moso_base::error::Error;
+use moso_proto::ShardId;
 use moso_proto::shards::node_of;
-use moso_proto::{ShardId, level};
 use moso_queue::Fault;
 use moso_queue::meta::lost_body::Search;
 use moso_store::state::{Defect, StateStore};
@@ -88,10 +88,6 @@ impl Body<'_> {
         }
         let meta = state.meta.load_full();
         let rebuild = || store.noted(Error::damaged(shard, "body", seq, "it is missing or unreadable"));
-        if meta.level() < level::BODY_TRANSFERS {
-            rebuild();
-            return Ok(true);
-        }
         let replicas = meta.shards().wanted(shard).into_iter().chain(meta.shards().leaving(shard).iter().copied());
         let (others, mut answers) =
             (replicas.map(node_of).filter(|node| *node != state.node).collect::<BTreeSet<_>>(), Vec::new());

@@ -1,11 +1,9 @@
-//! The work of the meta group's leader: it raises the feature level, adds shards, and moves replicas.
+//! The work of the meta group's leader: it adds shards and moves replicas.
 
-use super::write::{put, put_table};
+use super::write::put_table;
 use crate::cluster::router::Router;
 use crate::model::hints::ShardStatus;
 use crate::node_state::NodeState;
-use moso_proto::object::{Setting, kind};
-use moso_proto::{level, setting};
 use moso_queue::meta::MetaView;
 use moso_queue::meta::growth::{self, Report};
 use moso_queue::meta::placement::{self, Facts, Layout};
@@ -39,7 +37,6 @@ impl Controller {
         }
         let up = view.nodes().keys().filter(|&&node| node == node_state.node || self.router.peers.is_connected(node));
         self.up = up.map(|&node| (node, self.up.get(&node).copied().unwrap_or_else(Instant::now))).collect();
-        self.raise_level(view).await;
         if self.grow(node_state, view).await {
             return;
         }
@@ -77,18 +74,6 @@ impl Controller {
     fn steady(&self, node_state: &NodeState) -> impl Iterator<Item = u32> {
         let steady = self.up.iter().filter(|(_, since)| since.elapsed() >= UP_MIN).map(|(node, _)| *node);
         steady.filter(|&node| !node_state.is_draining(node))
-    }
-
-    /// Raises the cluster's feature level once every node supports a higher one.
-    async fn raise_level(&self, view: &MetaView) {
-        let known = |&node: &u32| self.router.peers.level_if_connected(node).unwrap_or(level::FIRST);
-        let all = view.nodes().keys().map(known).min().unwrap_or(level::FIRST);
-        if all <= view.level() {
-            return;
-        }
-        tracing::info!(from = view.level(), to = all, "all nodes support a higher feature level");
-        let json = serde_json::to_string(&Setting { value: u64::from(all) }).expect("a number is JSON");
-        put(&self.router, kind::SETTING, setting::FEATURE_LEVEL.name, json, None).await;
     }
 
     fn facts(&mut self, node_state: &NodeState, view: &MetaView, table_version: u64) -> Facts {

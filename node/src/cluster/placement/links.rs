@@ -58,7 +58,6 @@ impl Links {
     }
 }
 
-/// Nodes of older versions answer with an error.
 async fn ask_any(router: &Router) -> Option<(u64, Addresses)> {
     let connected = router.peers.others().into_iter().filter(|node| router.peers.is_connected(*node));
     let node = connected.choose(&mut rand::rng())?;

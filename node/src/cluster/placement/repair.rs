@@ -53,14 +53,6 @@ impl Repair {
                     "damaged or lost"
                 };
                 tracing::warn!(shard, "the replica on this node is {what}: {reason}");
-                // A leader of an older version would keep handing over to this node.
-                let is_preferred =
-                    table.replicas.get(usize::from(shard) - 1).and_then(|nodes| nodes.first()) == Some(&state.node);
-                if let Some(leader) =
-                    state.leader(shard).filter(|_| is_preferred && !table.leaving.contains_key(&shard))
-                {
-                    let _ = table.prefer(shard, leader);
-                }
             }
         }
         if table != *view.shards() {

@@ -5,7 +5,6 @@ use super::{CALL_TIMEOUT, Router};
 use crate::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
 use crate::shards::local::{HEARTBEAT_PATIENCE, HEARTBEAT_TIMEOUT};
 use futures::future::join_all;
-use moso_proto::level;
 use std::collections::BTreeMap;
 use tokio::time::{Instant, timeout_at};
 
@@ -33,8 +32,7 @@ impl Router {
     }
 
     async fn heartbeats_at(&self, node: u32, batch: HeartbeatBatch) -> Vec<(u16, HeartbeatAnswer)> {
-        let accepts_batches = self.node_state.meta.load().level() >= level::SCHEDULER;
-        if accepts_batches && node != self.node_state.node {
+        if node != self.node_state.node {
             let send = move |batch: HeartbeatBatch| async move {
                 let answers = self.send(node, 0, &batch).await.unwrap_or_default();
                 (batch, answers)
@@ -42,11 +40,7 @@ impl Router {
             return collect_answers(batch, send).await;
         }
         let shards: Vec<u16> = batch.shards.iter().map(|(shard, _)| *shard).collect();
-        let answers = if node == self.node_state.node {
-            self.local.heartbeats(batch, HEARTBEAT_TIMEOUT).await
-        } else {
-            join_all(batch.shards.into_iter().map(|(shard, call)| self.heartbeat(shard, call))).await
-        };
+        let answers = self.local.heartbeats(batch, HEARTBEAT_TIMEOUT).await;
         shards.into_iter().zip(answers).filter_map(|(shard, answer)| Some((shard, answer?))).collect()
     }
 }

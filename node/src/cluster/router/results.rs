@@ -4,7 +4,7 @@ use super::Router;
 use crate::shards::calls::ProposeAll;
 use bytes::Bytes;
 use futures::future::join_all;
-use moso_proto::{Code, level};
+use moso_proto::Code;
 use moso_queue::Fault;
 use moso_queue::records::command::Reply;
 use std::collections::BTreeMap;
@@ -23,9 +23,7 @@ impl Router {
     }
 
     async fn commands_at(&self, node: u32, all: ProposeAll) -> Vec<Result<Reply, Fault>> {
-        let shares_call = all.commands.len() > 1
-            && ![0, self.node_state.node].contains(&node)
-            && self.node_state.meta.load().level() >= level::FILLED_LEASES;
+        let shares_call = all.commands.len() > 1 && ![0, self.node_state.node].contains(&node);
         let replies = if shares_call { self.send(node, 0, &all).await.unwrap_or_default() } else { Vec::new() };
         let replies = replies.into_iter().map(Some).chain(std::iter::repeat(None));
         let each = all.commands.into_iter().zip(replies).map(|((shard, command), reply)| async move {

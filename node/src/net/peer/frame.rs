@@ -21,7 +21,6 @@ use moso_base::limits::{
     CLUSTER_NAME_BYTES_MAX, PEER_BATCH_MESSAGES_MAX, PEER_FRAME_BYTES_MAX, PEER_GROW_BYTES, PEER_HANDSHAKE_BYTES_MAX,
     PEER_READ_BYTES,
 };
-use moso_proto::level;
 use moso_store::{StoreId, crc};
 use std::io;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -53,7 +52,7 @@ pub struct Handshake {
     pub node: u32,
     pub store: StoreId,
     pub to: u32,
-    /// Highest feature level that the node supports.
+    /// The node's feature level. Nodes with different levels do not talk to each other.
     pub level: u32,
 }
 
@@ -167,8 +166,7 @@ impl Handshake {
         }
         let cluster = std::str::from_utf8(cluster).map_err(|_| "the cluster name is not valid UTF-8")?.to_owned();
         bytes.advance(length);
-        // Version 1 did not send it.
-        let level = bytes.try_get_u32_le().unwrap_or(level::FIRST);
+        let level = bytes.try_get_u32_le().map_err(|_| SHORT)?;
         Ok(Handshake { protocol, cluster, node, store, to, level })
     }
 }

@@ -1,13 +1,13 @@
 //! This node's connection to another one, and its queue of outgoing frames.
 
 use super::CallError;
-use super::frame::{BODY_BYTES_MAX, Frame, FrameReader, ReadError};
+use super::frame::{BODY_BYTES_MAX, Frame, FrameReader};
+use super::handshake::{self, Failure};
 use super::incoming::Incoming;
 use super::outgoing::{Outgoing, length};
 use super::shared::Shared;
-use crate::net::connect_any;
 use crate::net::tls::{ReadSide, WriteSide};
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use moso_base::limits::*;
 use parking_lot::{Mutex, MutexGuard};
 use std::collections::{HashMap, VecDeque};
@@ -17,8 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
-use tokio::io::{AsyncWrite, AsyncWriteExt};
-use tokio::net::lookup_host;
+use tokio::io::AsyncWrite;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -229,48 +228,27 @@ impl Link {
 
     /// `Err` has a reason if the other side is not the right node.
     async fn connect(&self) -> Result<(FrameReader<ReadSide>, WriteSide), Option<String>> {
-        let addresses = in_time(PEER_CONNECT_TIMEOUT, lookup_host(&self.address)).await.ok_or(None)?;
-        let stream = connect_any(addresses.map_err(|_| None)?).await.map_err(|_| None)?;
-        stream.set_nodelay(true).map_err(|_| None)?;
         let at = &self.address;
-        let silent = || Some(format!("{at} did not identify itself"));
-        let reached = in_time(PEER_HANDSHAKE_TIMEOUT, self.shared.reach(stream)).await.ok_or_else(silent)?;
-        let (shown, stream) = reached.map_err(|reason| Some(format!("{at}: {reason}")))?;
-        if let Some(shown) = shown.filter(|shown| *shown != self.node) {
-            return Err(Some(format!("{at} has the certificate of node {shown}, not of node {}", self.node)));
-        }
-        let (reader, mut writer) = stream.into_split();
-        let mut reader = FrameReader::new(reader);
-        let mut hello = BytesMut::new();
-        Frame::Hello(self.shared.handshake(self.node)).encode(&mut hello);
-        let exchange = async {
-            writer.write_all(&hello).await?;
-            writer.flush().await?;
-            reader.next().await
-        };
-        match in_time(PEER_HANDSHAKE_TIMEOUT, exchange).await.ok_or_else(silent)? {
-            Ok(Frame::Ack(handshake)) if handshake.node == self.node => {
+        match handshake::connect(&self.shared.own, self.node, at).await {
+            Ok((handshake, mut reader, writer)) => {
                 self.shared.check(&handshake).await.map_err(Some)?;
                 reader.trust();
                 Ok((reader, writer))
             }
-            Ok(Frame::Ack(handshake)) => Err(Some(format!(
-                "{at} identified itself as node {}, but node {} was expected",
-                handshake.node, self.node
-            ))),
-            Ok(Frame::Refused(text)) => {
+            Err(Failure::Silent) => Err(Some(format!("{at} did not identify itself"))),
+            Err(Failure::Stranger(reason)) => Err(Some(reason)),
+            Err(Failure::Refused(text)) => {
                 let reason = format!("{at} {}: {text:?}", super::shared::REFUSES);
                 if text.contains(moso_store::identity::LOST_ITS_DATA) {
                     self.shared.lost_data.get_or_init(|| reason.clone());
                 }
                 Err(Some(reason))
             }
-            Ok(_) => Err(Some(format!("{at} did not respond like a moso node"))),
-            Err(ReadError::Malformed(reason)) => {
+            Err(Failure::Malformed(reason)) => {
                 self.shared.counts.malformed();
                 Err(Some(format!("{at} sent {reason}")))
             }
-            Err(ReadError::Closed) => Err(None),
+            Err(Failure::Closed) => Err(None),
         }
     }
 
@@ -385,9 +363,4 @@ impl Drop for Forget<'_> {
     fn drop(&mut self) {
         self.link.calls.lock().remove(&self.id);
     }
-}
-
-/// `None` if it takes longer than `limit`.
-pub(super) async fn in_time<T>(limit: Duration, future: impl Future<Output = T>) -> Option<T> {
-    timeout(limit, future).await.ok()
 }

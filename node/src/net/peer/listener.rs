@@ -1,8 +1,8 @@
 //! Connections from other nodes.
 
-use super::frame::{BODY_BYTES_MAX, Frame, FrameReader, Handshake, ReadError};
+use super::frame::{BODY_BYTES_MAX, Frame, FrameReader};
+use super::handshake::{self, Failure};
 use super::incoming::Incoming;
-use super::link::in_time;
 use super::outgoing::empty;
 use super::shared::Shared;
 use super::{ANSWER_BUSY, ANSWER_TOO_LARGE};
@@ -37,10 +37,14 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
         let anonymous = Arc::new(AtomicBool::new(true));
         let (shared, known) = (shared.clone(), anonymous.clone());
         let connection = connections.spawn(async move {
-            let identified = handshake(&shared, stream).await;
+            let identified = identify(&shared, stream).await;
             known.store(false, Relaxed);
-            if let Some((from, reader, writer)) = identified {
-                serve(&shared, from, reader, writer).await;
+            match identified {
+                Ok((from, reader, writer)) => serve(&shared, from, reader, writer).await,
+                Err(Failure::Stranger(reason) | Failure::Refused(reason)) => shared.refused(reason),
+                Err(Failure::Silent) => shared.refused("an incoming connection did not identify itself".to_owned()),
+                Err(Failure::Malformed(_)) => shared.counts.malformed(),
+                Err(Failure::Closed) => {}
             }
         });
         unidentified.push_back((anonymous, connection));
@@ -61,62 +65,15 @@ fn make_room(shared: &Shared, unidentified: &mut VecDeque<(Arc<AtomicBool>, Abor
 
 type Identified = (u32, FrameReader<ReadSide>, WriteSide);
 
-/// Identifies a new connection. `None`: it is refused.
-async fn handshake(shared: &Shared, stream: TcpStream) -> Option<Identified> {
-    stream.set_nodelay(true).ok()?;
-    let (shown, stream) = match in_time(PEER_HANDSHAKE_TIMEOUT, shared.let_in(stream)).await {
-        Some(Ok(let_in)) => let_in,
-        Some(Err(reason)) => {
-            shared.refused(reason);
-            return None;
-        }
-        None => {
-            shared.refused("an incoming connection has no valid certificate".to_owned());
-            return None;
-        }
-    };
-    let (reader, mut writer) = stream.into_split();
-    let mut reader = FrameReader::new(reader);
-    let handshake = match in_time(PEER_HANDSHAKE_TIMEOUT, reader.next()).await {
-        Some(Ok(Frame::Hello(handshake))) => handshake,
-        Some(Ok(_) | Err(ReadError::Malformed(_))) => {
-            shared.counts.malformed();
-            return None;
-        }
-        Some(Err(ReadError::Closed)) => return None,
-        None => {
-            shared.refused("an incoming connection did not identify itself".to_owned());
-            return None;
-        }
-    };
-    let Handshake { node, .. } = handshake;
-    let checked = match shown {
-        Some(shown) if shown != node => {
-            Err(format!("the certificate belongs to node {shown}, but the handshake claims to be from node {node}"))
-        }
-        _ => shared.check(&handshake).await,
-    };
-    let mut out = BytesMut::new();
-    match &checked {
-        Ok(()) => Frame::Ack(shared.handshake(node)).encode(&mut out),
-        Err(reason) => Frame::Refused(reason.clone()).encode(&mut out),
+/// Checks who has opened a connection, and answers.
+async fn identify(shared: &Shared, stream: TcpStream) -> Result<Identified, Failure> {
+    let (other, mut reader, mut writer) = handshake::accept(&shared.own, stream).await?;
+    if let Err(reason) = shared.check(&other).await {
+        return Err(handshake::refuse(&mut writer, reason).await);
     }
-    let written = in_time(PEER_HANDSHAKE_TIMEOUT, async {
-        writer.write_all(&out).await?;
-        writer.flush().await
-    });
-    let written = written.await;
-    match checked {
-        Ok(()) => {
-            written?.ok()?;
-            reader.trust();
-            Some((node, reader, writer))
-        }
-        Err(reason) => {
-            shared.refused(reason);
-            None
-        }
-    }
+    handshake::acknowledge(&shared.own, &mut writer, other.node).await?;
+    reader.trust();
+    Ok((other.node, reader, writer))
 }
 
 async fn serve(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>, writer: WriteSide) {

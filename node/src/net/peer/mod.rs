@@ -8,9 +8,11 @@
 mod counts;
 #[doc(hidden)]
 pub mod frame;
+mod handshake;
 mod incoming;
 mod link;
 mod listener;
+mod older;
 mod outgoing;
 mod shared;
 
@@ -18,12 +20,15 @@ mod shared;
 mod tests;
 
 pub use counts::PeerCounts;
+pub use older::find_older_member;
 
 use crate::net::tls::Tls;
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use frame::{Handshake, PROTOCOL};
 use link::Link;
 use moso_base::supervisor::essential;
+use moso_proto::level::LEVEL;
 use moso_store::{Seen, StoreId};
 use parking_lot::Mutex;
 use shared::Shared;
@@ -51,10 +56,21 @@ pub struct PeerConfig {
     pub store: StoreId,
     /// The store ids of other nodes.
     pub seen: Arc<Seen>,
-    /// Highest feature level that this node supports.
-    pub level: u32,
     /// `None`: plain text without authentication.
     pub tls: Option<Arc<Tls>>,
+}
+
+impl PeerConfig {
+    fn handshake(&self, to: u32) -> Handshake {
+        Handshake {
+            protocol: PROTOCOL,
+            cluster: self.cluster.clone(),
+            node: self.node,
+            store: self.store,
+            to,
+            level: LEVEL,
+        }
+    }
 }
 
 /// A handler's reply to a call: status and body.
@@ -225,33 +241,6 @@ impl Peers {
     /// Whether messages to the node can be sent at once.
     pub fn is_connected(&self, node: u32) -> bool {
         self.links.load().get(&node).is_some_and(|link| link.is_connected())
-    }
-
-    /// Sets the cluster's feature level. Nodes that do not support it are refused. `false`: this node does not support
-    /// it either, and must stop.
-    #[must_use]
-    pub fn use_level(&self, level: u32) -> bool {
-        self.shared.level_used.fetch_max(level, Ordering::Relaxed);
-        level <= self.own_level()
-    }
-
-    /// Highest feature level that this node supports.
-    pub fn own_level(&self) -> u32 {
-        self.shared.own.level
-    }
-
-    /// Highest feature level that this node or a connected one supports; `None` for all others.
-    pub fn level_if_connected(&self, node: u32) -> Option<u32> {
-        if node == self.shared.own.node {
-            return Some(self.own_level());
-        }
-        self.level_of(node).filter(|_| self.is_connected(node))
-    }
-
-    /// Highest feature level that a node supports, as it said when it last connected; `None`: it has not connected
-    /// since this node started.
-    pub fn level_of(&self, node: u32) -> Option<u32> {
-        self.shared.level_of(node)
     }
 
     pub fn counts(&self) -> PeerCounts {

@@ -3,15 +3,13 @@
 use super::counts::Counters;
 use super::frame::{Handshake, PROTOCOL};
 use super::{PeerConfig, PeerHandler};
-use crate::net::tls::MaybeTlsStream;
 use arc_swap::ArcSwap;
 use moso_base::limits::{PEER_HEARD_WITHIN, PEER_REFUSALS_LOGGED_MAX};
-use moso_proto::level;
+use moso_proto::level::LEVEL;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
-use tokio::net::TcpStream;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -21,11 +19,8 @@ pub(super) struct Shared {
     /// Not part of `counts`, because any change of those makes the node send a report.
     pub(super) frames_received: AtomicU64,
     pub(super) own: PeerConfig,
-    pub(super) level_used: AtomicU32,
     /// A Raft message was queued since the last flush.
     pub(super) has_queued: AtomicBool,
-    /// Highest feature levels that the other nodes support.
-    levels: Mutex<BTreeMap<u32, u32>>,
     started: Instant,
     /// When each node was last heard from, ms since the start plus 1; 0: never.
     heard: ArcSwap<BTreeMap<u32, Arc<AtomicU64>>>,
@@ -48,31 +43,13 @@ impl Shared {
             counts: Counters::default(),
             frames_received: AtomicU64::new(0),
             own,
-            level_used: AtomicU32::new(level::FIRST),
             has_queued: AtomicBool::new(false),
-            levels: Mutex::default(),
             started: Instant::now(),
             heard: ArcSwap::default(),
             connections: Mutex::default(),
             arrivals: Mutex::default(),
             logged: Mutex::default(),
             lost_data: OnceLock::new(),
-        }
-    }
-
-    /// Authenticates an incoming connection. Also returns the node's number from its certificate; `None` without TLS.
-    pub(super) async fn let_in(&self, stream: TcpStream) -> Result<(Option<u32>, MaybeTlsStream), String> {
-        match &self.own.tls {
-            Some(tls) => tls.accept_peer(stream).await.map(|(node, stream)| (Some(node), stream)),
-            None => Ok((None, MaybeTlsStream::plain(stream))),
-        }
-    }
-
-    /// Like [`Shared::let_in`], for an outgoing connection.
-    pub(super) async fn reach(&self, stream: TcpStream) -> Result<(Option<u32>, MaybeTlsStream), String> {
-        match &self.own.tls {
-            Some(tls) => tls.connect_peer(stream).await.map(|(node, stream)| (Some(node), stream)),
-            None => Ok((None, MaybeTlsStream::plain(stream))),
         }
     }
 
@@ -108,11 +85,6 @@ impl Shared {
         self.heard.load().contains_key(&node)
     }
 
-    pub(super) fn handshake(&self, to: u32) -> Handshake {
-        let PeerConfig { ref cluster, node, store, level, .. } = self.own;
-        Handshake { protocol: PROTOCOL, cluster: cluster.clone(), node, store, to, level }
-    }
-
     /// Checks that the handshake comes from a node of this cluster, that it is for this node, and that the node still
     /// has the data folder with which it was first met.
     pub(super) async fn check(&self, handshake: &Handshake) -> Result<(), String> {
@@ -142,13 +114,13 @@ impl Shared {
         if !self.knows(*node) {
             return Err(format!("node {node} is not a member of the cluster, as far as node {} knows", own.node));
         }
-        let used = self.level_used.load(Relaxed);
-        if *level < used {
+        if *level != LEVEL {
             return Err(format!(
-                "node {node} supports feature levels up to {level}, but the cluster uses level {used}: start a newer version there"
+                "node {node} has feature level {level}, but node {} has level {LEVEL}, and different levels cannot run \
+                 together: stop all nodes with the lower level, and start the newer version of moso on them",
+                own.node
             ));
         }
-        self.levels.lock().insert(*node, *level);
         let (seen, node, store) = (own.seen.clone(), *node, *store);
         // The first contact with a node is recorded on disk.
         let met = tokio::task::spawn_blocking(move || seen.meet(node, store)).await;
@@ -156,11 +128,6 @@ impl Shared {
             Ok(met) => met.map_err(|error| error.to_string()),
             Err(_) => Err("the node is stopping".to_owned()),
         }
-    }
-
-    /// Highest feature level that a node supports; `None`: it has not connected since this node started.
-    pub(super) fn level_of(&self, node: u32) -> Option<u32> {
-        self.levels.lock().get(&node).copied()
     }
 
     /// Counts a refused connection. Logs each distinct reason once.

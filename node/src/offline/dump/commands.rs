@@ -127,6 +127,11 @@ fn meta(command: &MetaCommand) -> Value {
             let nodes: Vec<u32> = nodes.iter().map(|(node, _)| *node).collect();
             json!({ "bootstrap": cluster, "nodes": nodes, "shards": shards.replicas })
         }
+        MetaCommand::Found { cluster, nodes, shards, level } => {
+            let nodes: Vec<u32> = nodes.iter().map(|(node, _)| *node).collect();
+            json!({ "found": cluster, "nodes": nodes, "shards": shards.replicas, "level": level })
+        }
+        MetaCommand::Level(level) => json!({ "level": level }),
         MetaCommand::Change { event, kind, name, json, expected_version } => {
             json!({ "change": kind, "name": name, "object": json, "expected": expected_version, "by": event })
         }

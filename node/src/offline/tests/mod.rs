@@ -2,6 +2,7 @@
 
 mod dump;
 mod planted;
+mod released;
 
 use crate::offline::{Finding, verify};
 use crate::shards::bootstrap::peer_of;
@@ -67,6 +68,7 @@ fn entries() -> Vec<Entry> {
 /// Creates a node's folder in which shard 1 has applied the log up to `applied`.
 pub fn folder(dir: &Path, node: u32, applied: u64) -> PathBuf {
     let path = dir.join(format!("node-{node}"));
+    std::fs::create_dir_all(&path).unwrap();
     let _folder = DataFolder::open(&path, "grid", node).unwrap();
     let log = SegmentLog::open(&log_dir(&path), &LogOptions { segment_bytes: 16 << 10 }).unwrap();
     let hard_state = HardState { term: TERM, vote: peer_of(1), commit: ENTRIES, ..HardState::default() };

@@ -8,11 +8,11 @@ use crate::node_state::registry::{Member, WorkerPage};
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
 use crate::shards::calls::{ListWorkers, MetaQueryCall};
-use moso_proto::object::account::{Account, fields_of};
-use moso_proto::object::{Queue, User, kind};
+use moso_proto::object::account::fields_of;
+use moso_proto::object::{Queue, kind};
 use moso_proto::v1::{self, admin_server::Admin};
 use moso_proto::worker::machine_of;
-use moso_proto::{Code, level, setting};
+use moso_proto::{Code, setting};
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
 use moso_queue::meta::limits::{JSON_BYTES_MAX, TABLE_BYTES_MAX};
@@ -63,7 +63,9 @@ impl AdminApi {
         if kind == kind::SHARDS && expected_version.is_none() {
             return Err(invalid("a change to the shard table must specify the version that it replaces"));
         }
-        self.check_level(&kind, &name, &json)?;
+        if kind == kind::SETTING && name == setting::FEATURE_LEVEL.name {
+            return Err(invalid("cannot change this setting: the feature level follows from the version of the nodes"));
+        }
         let author = check::name("author", who.name_or(&author))?.to_owned();
         check::name("name", &name)?;
         let max = if kind == kind::SHARDS { TABLE_BYTES_MAX } else { JSON_BYTES_MAX };
@@ -83,12 +85,7 @@ impl AdminApi {
         }
         let action = if delete { "delete" } else { "put" };
         let event = self.guard.event(&author, action, format!("{kind} {name}"));
-        let command = match (self.router.node_state.meta.load().level() >= level::AUDIT, delete) {
-            (true, _) => MetaCommand::Change { event, kind, name, json: (!delete).then_some(json), expected_version },
-            // Nodes of an older version do not know `Change`.
-            (false, false) => MetaCommand::Put { kind, name, json, expected_version, author },
-            (false, true) => MetaCommand::Delete { kind, name, expected_version, author },
-        };
+        let command = MetaCommand::Change { event, kind, name, json: (!delete).then_some(json), expected_version };
         let result = self.router.meta_command(command.encode().into()).await;
         if let (Err(Fault { code: Code::Invalid, .. }), true, Some(version)) = (&result, is_table, expected_version) {
             self.check_table_version(version).await?;
@@ -96,7 +93,7 @@ impl AdminApi {
         result.map(object_view)
     }
 
-    /// The meta group cannot refuse malformed tags itself: all versions must apply the same log in the same way.
+    /// The meta group cannot refuse malformed tags itself: it must replay old entries as they were first applied.
     fn check_queue_tags(&self, name: &str, json: &str) -> Result<(), Fault> {
         // If the JSON is invalid, the meta group refuses it and says why.
         let Ok(queue) = serde_json::from_str::<Queue>(json) else { return Ok(()) };
@@ -131,38 +128,6 @@ impl AdminApi {
         repair::check_change(&old, &new, &health).map_err(|reason| Fault::new(Code::WrongState, reason))
     }
 
-    /// Refuses objects that nodes of an older version cannot read: they must not get into the log.
-    fn check_level(&self, kind: &str, name: &str, json: &str) -> Result<(), Fault> {
-        let since = match kind {
-            kind::SETTING if name == setting::FEATURE_LEVEL.name => {
-                return Err(invalid(
-                    "cannot change this setting: the feature level is raised automatically once all nodes support it",
-                ));
-            }
-            kind::SETTING => setting::find(name).map_or(level::FIRST, |schema| schema.since),
-            // If the JSON is invalid, the meta group refuses it and says why.
-            kind::USER => serde_json::from_str::<User>(json).map_or(level::FIRST, |user| user.since()),
-            moso_proto::exclusion::KIND => level::PLACEMENT,
-            kind::BACKUP => level::BACKUPS,
-            kind::OUTAGES => level::OUTAGES,
-            kind::PANDA_QUEUE => level::PANDA,
-            kind::RULES => level::PLANS,
-            kind::ACCOUNT => serde_json::from_str::<Account>(json).map_or(level::PLACEMENT, |account| account.since()),
-            kind::QUOTA => level::SCHEDULER,
-            kind::SHARE_RULES => level::PLACEMENT,
-            _ => level::FIRST,
-        };
-        let now = self.router.node_state.meta.load().level();
-        if since > now {
-            let message = format!(
-                "{kind} {name} needs feature level {since}, but the cluster is only at level {now}: upgrade \
-                 all nodes"
-            );
-            return Err(Fault::new(Code::Unavailable, message));
-        }
-        Ok(())
-    }
-
     async fn audited(&self, who: &Principal, request: v1::AuditRequest) -> Result<v1::AuditList, Fault> {
         if !who.operator {
             self.guard.tried(who, "read the audit log");
@@ -184,7 +149,7 @@ impl AdminApi {
         let queue = meta.queue(&queue).map(|queue| queue.id);
         let ask = async |node| {
             let call = ListWorkers { queue, limit };
-            // A node that does not reply, or runs an older version, is left out.
+            // A node that does not reply is left out.
             tokio::time::timeout(REPLY_TIMEOUT, self.router.send(node, 0, &call)).await.ok()?.ok()
         };
         let told = futures::future::join_all(self.router.peers.others().into_iter().map(ask)).await;

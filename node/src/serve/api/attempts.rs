@@ -35,13 +35,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attempts_start_where_the_old_cursor_did_and_refuse_cursors_of_jobs() {
+    fn attempts_start_at_their_time_and_refuse_cursors_of_jobs() {
         let from_ms = 1_800_000_000_000;
         let at =
             |cursor: &str| position(&v1::ListAttemptsRequest { cursor: cursor.into(), from_ms, ..Default::default() });
-        assert_eq!(at("").unwrap(), read_cursor(&format!("attempts.{from_ms}")).unwrap());
+        assert_eq!(at("").unwrap(), (1, From::attempts_since(from_ms)));
         assert_eq!(at("2.a.3.4.5"), Ok((2, From::Attempts { first_day: 3, day: 4, seq: 5 })));
-        for cursor in ["1.s", "2.l.7", "newest", "attempts.x"] {
+        for cursor in ["1.s", "2.l.7", "newest", "attempts.7"] {
             assert!(at(cursor).is_err(), "{cursor}");
         }
     }

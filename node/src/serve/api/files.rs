@@ -5,11 +5,9 @@ use super::jobs::JobsApi;
 use crate::cluster::router::Router;
 use crate::serve::gate::{Gate, share};
 use crate::serve::status::{busy, invalid, status_of};
-use crate::shards::calls::MetaQueryCall;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use moso_proto::call::VALUE_BYTES_MAX;
-use moso_proto::object::kind;
 use moso_proto::step::{Role, build_file};
 use moso_proto::v1::{self, files_server::Files};
 use moso_proto::{Code, JobState};
@@ -83,7 +81,6 @@ impl FilesApi {
         let mut rest = parts.peekable();
         if let Some(Ok(bytes)) = &first
             && bytes.len() <= SMALL_BYTES
-            && self.uploads.has_blobs()
             && let Ok(None) = timeout(SMALL_WAIT, Pin::new(&mut rest).peek()).await
         {
             return Ok((Content::Bytes(bytes.clone()), None));
@@ -128,7 +125,7 @@ impl FilesApi {
     ) -> Result<StoredFile, Fault> {
         let file = self.uploads.stored(&name).await?;
         file.filter(|file| names::is_own(&file.name) && owns(who, file)).ok_or_else(|| missing(&name))?;
-        self.uploads.renew(&name, &who.user, Some(task_id)).await?.ok_or_else(|| missing(&name))
+        self.uploads.renew(&name, Some(task_id)).await?.ok_or_else(|| missing(&name))
     }
 
     async fn delete(&self, who: &Principal, name: &str) -> Result<StoredFile, Fault> {
@@ -145,23 +142,14 @@ impl FilesApi {
 
     /// The files that are kept for a task.
     async fn of_task(&self, task: u64) -> Result<Vec<StoredFile>, Fault> {
-        let mut files = Vec::new();
-        if self.jobs.meta().may_have(kind::PANDA_FILE) {
-            for object in self.router.meta_query(&MetaQueryCall::List { kind: kind::PANDA_FILE.into() }).await? {
-                let file = StoredFile::legacy(&object.name, &serde_json::from_str(&object.json).unwrap_or_default());
-                files.extend((file.task == task).then_some(file));
-            }
-        }
-        if self.uploads.has_blobs() {
-            files.extend(self.router.blobs_of(task).await?.into_iter().map(StoredFile::from));
-            let mut names = match self.jobs.task(task).await {
-                Err(fault) if fault.code == Code::NotFound => Vec::new(),
-                view => view?.files,
-            };
-            names.retain(|name| files.iter().all(|file| file.name != *name));
-            for name in names {
-                files.extend(self.uploads.stored(&name).await?);
-            }
+        let mut files: Vec<_> = self.router.blobs_of(task).await?.into_iter().map(StoredFile::from).collect();
+        let mut names = match self.jobs.task(task).await {
+            Err(fault) if fault.code == Code::NotFound => Vec::new(),
+            view => view?.files,
+        };
+        names.retain(|name| files.iter().all(|file| file.name != *name));
+        for name in names {
+            files.extend(self.uploads.stored(&name).await?);
         }
         Ok(files)
     }
@@ -233,7 +221,7 @@ impl Files for FilesApi {
             if !owns(&who, &file) && !Box::pin(self.jobs.needs_file(&who, &file)).await? {
                 return Err(missing(&name));
             }
-            self.uploads.open(file, at, if bytes == 0 { u64::MAX } else { bytes }).await
+            Ok(self.uploads.open(file, at, if bytes == 0 { u64::MAX } else { bytes }))
         };
         let parts = opened.await.map_err(status_of)?.map(|part| match part {
             Ok(data) => Ok(v1::FileBytes { data, ..v1::FileBytes::default() }),

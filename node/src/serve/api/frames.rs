@@ -7,7 +7,7 @@ use crate::node_state::sessions::Push;
 use crate::node_state::sessions::reads::OutputReads;
 use crate::serve::status::invalid;
 use moso_base::limits::RESULTS_BYTES_MAX;
-use moso_proto::{Code, JobId, level, v1};
+use moso_proto::{Code, JobId, v1};
 use moso_queue::Fault;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
 use moso_queue::records::command::{JobResult, Outcome, Reply, ResultStatus};
@@ -119,11 +119,9 @@ pub fn measured(measures: Option<v1::Measures>) -> Result<Measured, Fault> {
     Ok(by_shard)
 }
 
-/// Checks and converts a worker's result. What nodes at the cluster's feature `level` could not read is left out.
-pub fn read(mut result: v1::JobResult, level: u32) -> Result<JobResult, Fault> {
+/// Checks and converts a worker's result.
+pub fn read(result: v1::JobResult) -> Result<JobResult, Fault> {
     moso_proto::result::check(&result).map_err(|(code, message)| Fault::new(code, message))?;
-    crate::model::compat::remade::postpone(&mut result, level);
-    moso_proto::result::fit_to_level(&mut result, level);
     let outcome = match (v1::Outcome::try_from(result.outcome), result.no_retry) {
         (Ok(v1::Outcome::Finished), _) => Outcome::Finished,
         (Ok(v1::Outcome::Failed), false) => Outcome::Failed,
@@ -132,7 +130,6 @@ pub fn read(mut result: v1::JobResult, level: u32) -> Result<JobResult, Fault> {
             _ if let Some(ms) = result.retry_after_ms => {
                 Outcome::Postponed { delay_ms: ms.try_into().unwrap_or(u32::MAX) }
             }
-            _ if level < level::OUTAGES => Outcome::Released,
             v1::ReleaseCause::Routine => Outcome::Released,
             v1::ReleaseCause::Declined => Outcome::Declined,
             v1::ReleaseCause::NotStarted => Outcome::NotStarted,
@@ -154,7 +151,7 @@ pub fn read(mut result: v1::JobResult, level: u32) -> Result<JobResult, Fault> {
         output,
         cpu_ms: result.cpu_ms,
         memory_peak_kib: result.memory_peak_kib,
-        disk_peak_kib: if level < level::PLACEMENT { 0 } else { result.disk_peak_kib },
+        disk_peak_kib: result.disk_peak_kib,
         started_ms: result.started_ms,
         details: result.details,
     };
@@ -245,35 +242,15 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_delay_is_checked_and_becomes_a_failure_in_an_older_cluster() {
-        let outcome = |outcome: v1::Outcome, ms, level| {
+    fn a_retry_delay_is_checked() {
+        let outcome = |outcome: v1::Outcome, ms| {
             let result = v1::JobResult { outcome: outcome as i32, retry_after_ms: Some(ms), ..Default::default() };
-            read(result, level).map(|result| result.outcome).map_err(|fault| fault.code)
+            read(result).map(|result| result.outcome).map_err(|fault| fault.code)
         };
-        let (max, now) = (moso_proto::result::RETRY_AFTER_MS_MAX, level::TYPED_JOBS);
-        assert_eq!(
-            outcome(v1::Outcome::Released, max, now),
-            Ok(Outcome::Postponed { delay_ms: max.try_into().unwrap() })
-        );
-        assert_eq!(outcome(v1::Outcome::Released, max + 1, now), Err(Code::Invalid));
-        assert_eq!(outcome(v1::Outcome::Finished, 5, now), Err(Code::Invalid));
-        assert_eq!(outcome(v1::Outcome::Released, 5, now - 1), Ok(Outcome::Failed));
-    }
-
-    #[test]
-    fn an_older_workers_job_waits_for_an_input_that_is_being_remade() {
-        let outcome = |code, text: &str, attempt, level| {
-            let errors = vec![v1::ErrorPair { source: "worker".into(), code, text: text.into() }];
-            let result = v1::JobResult { outcome: v1::Outcome::Failed.into(), attempt, errors, ..Default::default() };
-            read(result, level).unwrap().outcome
-        };
-        let quoted = format!("{} (wrong_state)", crate::model::compat::remade::refusal(7).message);
-        let (stage_in, now) = (moso_proto::pilot::error::STAGE_IN, level::REDO);
-        assert_eq!(outcome(stage_in, &quoted, 2, now), Outcome::Postponed { delay_ms: 2_000 });
-        assert_eq!(outcome(stage_in, &quoted, 500, now), Outcome::Postponed { delay_ms: 60_000 });
-        assert_eq!(outcome(stage_in, &quoted, 2, now - 1), Outcome::Failed);
-        assert_eq!(outcome(stage_in, "no such file", 2, now), Outcome::Failed);
-        assert_eq!(outcome(1, &quoted, 2, now), Outcome::Failed);
+        let max = moso_proto::result::RETRY_AFTER_MS_MAX;
+        assert_eq!(outcome(v1::Outcome::Released, max), Ok(Outcome::Postponed { delay_ms: max.try_into().unwrap() }));
+        assert_eq!(outcome(v1::Outcome::Released, max + 1), Err(Code::Invalid));
+        assert_eq!(outcome(v1::Outcome::Finished, 5), Err(Code::Invalid));
     }
 
     #[test]

@@ -6,7 +6,6 @@ mod amend;
 mod awaited;
 mod bodies;
 mod bulk;
-mod compat;
 mod downstream;
 mod ended;
 mod extend;
@@ -41,7 +40,7 @@ use moso_panda::PandaService;
 use moso_proto::id::shard_of_name;
 use moso_proto::object::kind;
 use moso_proto::v1;
-use moso_proto::{Code, JobId, ShardId, level};
+use moso_proto::{Code, JobId, ShardId};
 use moso_queue::Fault;
 use moso_queue::leader::rights::{Principal, redact};
 use moso_queue::meta::MetaView;
@@ -166,15 +165,8 @@ impl JobsApi {
     }
 
     async fn scope_of(&self, selection: &v1::Selection, of: Of, who: &Principal) -> Result<Scope, Fault> {
-        if !selection.is_plain() {
-            self.needs_bulk("selecting by kind or failure").await?;
-        }
         let mut scope = self.scope(&selection.selector.clone().unwrap_or_default(), of).await?;
         scope.narrow(selection, of, who).map(|()| scope)
-    }
-
-    async fn needs_bulk(&self, what: &str) -> Result<(), Fault> {
-        super::sites::meta_at_level(&self.router, level::BULK, what).await.map(drop)
     }
 
     async fn scope(&self, selector: &v1::Selector, of: Of) -> Result<Scope, Fault> {

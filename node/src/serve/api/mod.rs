@@ -3,7 +3,6 @@
 pub mod admin;
 mod attempts;
 pub mod caller;
-mod compat;
 pub mod datasets;
 pub mod delegations;
 pub mod files;

@@ -2,13 +2,12 @@
 
 use super::caller::caller;
 use super::jobs::JobsApi;
-use super::sites::meta_at_level;
 use crate::cluster::router::Router;
 use crate::node_state::sessions::{READ_TIMEOUT, Sessions};
 use futures::stream::{FuturesUnordered, StreamExt as _};
+use moso_proto::Code;
 use moso_proto::v1::live_output_server::LiveOutput;
 use moso_proto::v1::{OutputChunk, OutputRequest, OutputStatus};
-use moso_proto::{Code, level};
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
 use std::sync::Arc;
@@ -22,7 +21,6 @@ pub struct OutputApi {
 
 impl OutputApi {
     async fn read(&self, who: &Principal, mut request: OutputRequest) -> Result<OutputChunk, Fault> {
-        meta_at_level(&self.router, level::LIVE_OUTPUT, "reading the output of a running job").await?;
         let job = self.jobs.job(request.job_id, false).await?;
         if !who.may_read(&job.owner, &job.group) {
             // This is not audited, because the job's page asks on behalf of every visitor.

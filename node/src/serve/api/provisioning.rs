@@ -1,7 +1,6 @@
 //! The service for those who start and stop workers.
 
 use super::caller::caller;
-use super::sites::{meta_at_level, placement_meta};
 use super::{check, offer};
 use crate::cluster::router::Router;
 use crate::model::views;
@@ -10,9 +9,9 @@ use crate::node_state::registry::{StopCall, Stopped};
 use crate::node_state::sessions::Sessions;
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
+use moso_proto::Code;
 use moso_proto::v1::{self, provisioning_server::Provisioning, worker_tokens_server::WorkerTokens};
 use moso_proto::worker::TOKEN_LIFETIME_S_MAX;
-use moso_proto::{Code, level};
 use moso_queue::Fault;
 use moso_queue::leader::rights::{Binding, Principal};
 use std::sync::Arc;
@@ -45,7 +44,7 @@ impl ProvisioningApi {
             )));
         }
         let from = (who.user.to_string(), check::name("provisioner", &request.provisioner)?.to_owned());
-        let (meta, node_state) = (placement_meta(&self.router).await?, &self.router.node_state);
+        let (meta, node_state) = (self.router.node_state.meta.load_full(), &self.router.node_state);
         let note = Note { from, offer: offer.clone(), text: request.note };
         for &queue in queues.iter().filter(|_| !note.from.1.is_empty()) {
             node_state.dispatch.offers().keep_note(queue, note.clone(), node_state.clock.mono_ms());
@@ -72,10 +71,6 @@ impl ProvisioningApi {
         let owner = offer::permitted(&worker, who, &self.router, &self.guard).await?.1.owner;
         let is_personal = worker.queues.iter().any(|queue| !who.may_work(queue));
         let binding = (!owner.is_empty()).then(|| Binding { owner: owner.into(), is_personal });
-        match binding {
-            Some(_) => meta_at_level(&self.router, level::OWN_WORKERS, "a token for one owner's workers").await?,
-            None => meta_at_level(&self.router, level::OUTAGES, "a token for workers").await?,
-        };
         Ok(v1::WorkerToken { token: self.guard.worker_token(who, worker.queues, binding, lifetime_s)? })
     }
 
@@ -84,7 +79,6 @@ impl ProvisioningApi {
         if name.is_empty() {
             return Err(invalid("specify a worker or a machine"));
         }
-        placement_meta(&self.router).await?;
         let user = (!who.operator).then(|| who.user.to_string());
         let stop = StopCall { name, at_once: request.leave.is_some_and(|leave| leave.at_once), user };
         let ask = async |node| tokio::time::timeout(REPLY_TIMEOUT, self.router.send(node, 0, &stop)).await.ok()?.ok();

@@ -1,7 +1,6 @@
 //! Converts the API's selectors to filters for each shard, and reads and writes the cursors of lists.
 
 use super::check;
-use super::compat;
 use crate::serve::status::invalid;
 use crate::shards::calls::From;
 use moso_proto::{Code, JobId, JobState, TaskId, v1};
@@ -143,9 +142,6 @@ pub fn read_cursor(text: &str) -> Result<(u16, From), Fault> {
         return Ok((1, From::Start));
     }
     let bad = || invalid(format!("{text:?} is not a cursor returned by a previous request"));
-    if let Some(from) = compat::start_of_attempts(text) {
-        return Ok((1, from));
-    }
     let mut parts = text.split('.');
     let mut number = || parts.next().ok_or_else(bad);
     let shard = number()?.parse().map_err(|_| bad())?;

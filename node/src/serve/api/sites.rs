@@ -5,12 +5,11 @@ use super::check;
 use crate::cluster::router::Router;
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
+use moso_proto::Code;
 use moso_proto::object::kind;
 use moso_proto::v1::{self, sites_server::Sites};
-use moso_proto::{Code, level};
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
-use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::JSON_BYTES_MAX;
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
@@ -46,29 +45,14 @@ impl SitesApi {
                 return Err(Fault::new(Code::TooLarge, text));
             }
         }
-        let before = placement_meta(&self.router).await?;
+        let before = self.router.node_state.meta.load_full();
         let after = before.changed(changes.iter().map(|put| (&*put.kind, &*put.name, &*put.json))).map_err(invalid)?;
         Ok(v1::DryRunReply { consequences: self.router.dry_run(&before, &after).await? })
     }
 
     async fn find(&self, name: &str) -> Result<v1::JobIds, Fault> {
-        placement_meta(&self.router).await?;
         Ok(v1::JobIds { jobs: self.router.find_by_batch_job(check::name("name", name)?).await? })
     }
-}
-
-/// The cluster's objects, if all shards can answer questions about placement.
-pub(super) async fn placement_meta(router: &Router) -> Result<Arc<MetaView>, Fault> {
-    meta_at_level(router, level::PLACEMENT, "this").await
-}
-
-/// The cluster's objects, if it has the feature level that `what` needs.
-pub(super) async fn meta_at_level(router: &Router, needed: u32, what: &str) -> Result<Arc<MetaView>, Fault> {
-    // This waits for a new cluster to find its level.
-    router.has_steps().await;
-    let meta = router.node_state.meta.load_full();
-    super::check::level(what, needed, meta.level())?;
-    Ok(meta)
 }
 
 #[moso_async_impl::async_impl]

@@ -435,10 +435,9 @@ impl Session {
         }
         let mut ack = v1::ResultAck::default();
         let mut valid: Vec<(u16, JobResult)> = Vec::with_capacity(results.len());
-        let level = self.api.router.node_state.meta.load().level();
         for result in results {
             let (id, attempt) = (JobId(result.job_id), result.attempt);
-            match (id.shard().filter(|s| s.0 <= self.api.router.node_state.shards.known()), read(result, level)) {
+            match (id.shard().filter(|s| s.0 <= self.api.router.node_state.shards.known()), read(result)) {
                 (Some(shard), Ok(result)) => valid.push((shard.0, result)),
                 (None, _) => {
                     ack.refused.push(refusal(id.0, attempt, Code::NotFound, "no shard has a job with this ID"))

@@ -33,7 +33,7 @@ const FREE_TURNS_SAVED: Duration = Duration::from_secs(6);
 pub enum Use {
     /// gRPC: it is idle between calls.
     Calls,
-    /// HTTP/1: it is idle while no bytes are read or written.
+    /// HTTP/1: it is idle while no bytes are read or written, and the node is not working on a request.
     Pages,
 }
 
@@ -130,6 +130,7 @@ impl Connection {
     fn look(&self, now: Instant) -> Result<Instant, Reason> {
         let quiet_since = self.opened + Duration::from_millis(self.quiet_since_ms.load(Relaxed));
         let (reason, until) = match self.kind {
+            Use::Pages if self.calls.load(Relaxed) > 0 => return Ok(coalesce(now + CONNECTION_CHECK)),
             Use::Pages => (Reason::Idle, quiet_since + PAGE_CONNECTION_IDLE_MAX),
             Use::Calls if self.calls.load(Relaxed) > 0 => match self.untaken.lock().values().min() {
                 Some(&until) => (Reason::SlowReader, until),
@@ -370,6 +371,8 @@ mod tests {
         assert_eq!(after(&connection, 15 * SECOND), None, "Prometheus asks every 15 s");
         assert_eq!(after(&connection, PAGE_CONNECTION_IDLE_MAX - SECOND), None);
         assert_eq!(after(&connection, PAGE_CONNECTION_IDLE_MAX), Some(Reason::Idle));
+        connection.begin();
+        assert_eq!(after(&connection, 10 * PAGE_CONNECTION_IDLE_MAX), None, "the node is working on a request");
     }
 
     #[tokio::test]

@@ -1,14 +1,20 @@
 //! The HTTP/1 server of the pages and of PanDA's API.
 
+use crate::serve::gate::connection::Connection;
 use crate::serve::gate::incoming::Incoming;
-use axum::extract::ConnectInfo;
+use axum::body::Body;
+use axum::extract::{ConnectInfo, Request};
+use axum::middleware::{self, Next};
+use axum::response::Response;
 use axum::{Extension, Router};
+use http_body_util::BodyExt as _;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 
 /// Limits for the heads of requests.
@@ -32,6 +38,8 @@ pub async fn serve(mut incoming: Incoming, routes: Router, heads: Heads, mut sto
             () = async { drop(stopping.wait_for(|stopping| *stopping).await) } => break,
         };
         let routes = routes.clone().layer(Extension(ConnectInfo(guarded.connection().caller().clone())));
+        let state = guarded.connection().clone();
+        let routes = routes.layer(middleware::from_fn(move |request, next| answer(state.clone(), request, next)));
         let connection = server.serve_connection(TokioIo::new(guarded), TowerToHyperService::new(routes));
         let mut stopping = stopping.clone();
         connections.spawn(async move {
@@ -48,4 +56,22 @@ pub async fn serve(mut incoming: Incoming, routes: Router, heads: Heads, mut sto
     }
     drop(incoming);
     while connections.join_next().await.is_some() {}
+}
+
+/// Keeps the connection open while the handler works. Until it has the whole body, the client must keep sending.
+async fn answer(connection: Arc<Connection>, request: Request, next: Next) -> Response {
+    let (reading, body_dropped) = oneshot::channel::<()>();
+    let hold = move |error| {
+        let _dropped_with_the_body = &reading;
+        error
+    };
+    let mut response = pin!(next.run(request.map(|body| Body::new(body.map_err(hold)))));
+    tokio::select! {
+        response = &mut response => return response,
+        _ = body_dropped => {}
+    }
+    let call = connection.begin();
+    let response = response.await;
+    connection.end(call);
+    response
 }

@@ -2,7 +2,6 @@
 //! The node's own log has them at once.
 
 use crate::cluster::router::Router;
-use moso_proto::level;
 use moso_queue::meta::limits::AUDIT_EVENTS_MAX;
 use moso_queue::meta::{AuditEvent, MetaCommand};
 use parking_lot::Mutex;
@@ -75,10 +74,6 @@ pub async fn run(waiting: &mut mpsc::Receiver<AuditEvent>, router: Arc<Router>) 
             && let Ok(event) = waiting.try_recv()
         {
             events.push(event.cut());
-        }
-        // Nodes of an older version cannot read the command.
-        while router.node_state.meta.load().level() < level::AUDIT {
-            tokio::time::sleep(PAUSE).await;
         }
         let command = MetaCommand::Audit { events }.encode();
         while let Err(fault) = router.meta_command(command.clone().into()).await {

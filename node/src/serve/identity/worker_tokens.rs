@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 /// Only a token with exactly one of these headers is checked here, so no token can choose its algorithm.
 const HEADER: &str = r#"{"alg":"HS256","typ":"moso-worker"}"#;
-/// Older nodes would ignore the binding, but reject this header.
+/// The header of a token that is bound to one owner.
 const BOUND_HEADER: &str = r#"{"alg":"HS256","typ":"moso-owner-worker"}"#;
 
 #[derive(Serialize, Deserialize)]

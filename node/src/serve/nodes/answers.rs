@@ -3,12 +3,12 @@
 use super::Calls;
 use crate::model::calls::{HeartbeatBatch, HeartbeatCall};
 use crate::model::encoding::unreadable;
-use crate::model::rpc::{Call, Format};
+use crate::model::rpc::Call;
 use crate::node_state::registry::StopCall;
 use crate::shards::calls::GetBody;
 use crate::shards::calls::{
     GetNodes, GetOffers, KnownNodes, ListWorkers, MetaQueryCall, Propose, ProposeAll, ProposeMeta, ProposeResult,
-    Receive, SnapshotChunk, UploadPart,
+    Receive, SnapshotChunk,
 };
 use crate::shards::local::HEARTBEAT_PATIENCE;
 use crate::shards::query::ShardCall;
@@ -16,13 +16,13 @@ use crate::shards::snapshot::receiver::Receiver;
 use crate::shards::{bootstrap, query, snapshot};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
+use moso_migrate::ChunkRequest;
 use moso_proto::Code;
 use moso_proto::v1::OutputRequest;
 use moso_queue::Fault;
 use moso_queue::base::limits::RESULTS_MAX;
 use moso_queue::dispatch::caps::QuotaCall;
 use moso_queue::records::command::Command;
-use moso_uploads::{Chunk, ChunkRequest};
 use std::sync::atomic::Ordering;
 
 /// The addressee of a call.
@@ -34,8 +34,8 @@ pub(super) struct Incoming<'a> {
 type EncodedReply<'a> = BoxFuture<'a, Result<Bytes, Fault>>;
 
 impl<'a, C: Answer> Receive<C, EncodedReply<'a>> for Incoming<'a> {
-    fn receive(self, call: C, format: Format<C>) -> EncodedReply<'a> {
-        Box::pin(async move { call.answer(self.node, self.shard).await.map(|reply| format.encode_reply(&reply)) })
+    fn receive(self, call: C) -> EncodedReply<'a> {
+        Box::pin(async move { call.answer(self.node, self.shard).await.map(|reply| C::encode_reply(&reply)) })
     }
 }
 
@@ -145,16 +145,9 @@ impl Answer for GetBody {
     }
 }
 
-impl Answer for Chunk {
-    async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
-        node.sandboxes.take(self).await
-    }
-}
-
 impl Answer for ChunkRequest {
     async fn answer(self, node: &Calls, _: u16) -> Result<Self::Reply, Fault> {
-        let (size, bytes) = node.sandboxes.give(self).await?;
-        Ok(UploadPart { size, bytes: bytes.into() })
+        node.migration.read(self).await
     }
 }
 

@@ -42,6 +42,13 @@ pub enum ChangeBlob {
     Swap { old: Blob, new: Option<Blob> },
 }
 
+/// Like [`ChangeBlob`], for a file that the cluster has accepted before. So it is exempt from its owner's quota, and gives
+/// way to any blob of its name, which must be newer.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AdoptBlob {
+    pub change: ChangeBlob,
+}
+
 /// Why a blob must stay.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Keep {

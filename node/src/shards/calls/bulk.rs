@@ -1,4 +1,4 @@
-//! Calls that count, retry or delete the jobs of many tasks. Each does a bounded amount of work. All need feature level 10.
+//! Calls that count, retry or delete the jobs of many tasks. Each does a bounded amount of work.
 
 use moso_queue::leader::control::Account;
 use moso_queue::leader::control::Tally;

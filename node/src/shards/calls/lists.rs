@@ -67,9 +67,9 @@ pub enum From {
     Start,
     /// In a list of the attempts from `first_day` on: at this day and job.
     Attempts { first_day: u16, day: u16, seq: u64 },
-    /// Among all jobs of the filter's tasks: which task, and the position in it. From feature level 9 on.
+    /// Among all jobs of the filter's tasks: which task, and the position in it.
     InTask(u16, u64),
-    /// In the index of unsuccessful jobs or tasks, from this end time and number. From feature level 10 on.
+    /// In the index of unsuccessful jobs or tasks, from this end time and number.
     Indexed(u64, u64),
 }
 
@@ -105,9 +105,8 @@ pub struct ListNewest<V> {
     #[serde(skip)]
     pub of: PhantomData<V>,
     pub limit: usize,
-    /// Asks for only this many items of the page: those created last. Older nodes send the whole page instead.
-    #[serde(default)]
-    pub part: Option<usize>,
+    /// Asks for only this many items of the page: those created last.
+    pub part: usize,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -188,13 +187,6 @@ impl std::ops::AddAssign for Counts {
         self.gpus += more.gpus;
     }
 }
-
-/// Counts live jobs by class and state, in clusters that are too old for [`CountClasses`].
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct CountStates {}
-
-/// For each class: queue, resource type, label, and live jobs by state.
-pub type ClassCounts = Vec<(u32, String, String, Vec<(JobState, u32)>)>;
 
 /// Counts live jobs by what decides where they can run.
 #[derive(Clone, Debug, Serialize, Deserialize)]

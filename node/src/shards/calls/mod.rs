@@ -4,7 +4,6 @@
 mod blobs;
 mod bulk;
 mod commands;
-mod compat;
 mod jobs;
 mod lists;
 mod nodes;
@@ -21,5 +20,5 @@ pub use jobs::*;
 pub use lists::*;
 pub use nodes::*;
 pub use schedules::*;
-pub use table::{Read, Receive, Write, decode, is_proposal, is_read_or_write};
+pub use table::{Read, Receive, Write, decode, is_read_or_write};
 pub use tasks::*;

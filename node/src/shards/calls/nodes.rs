@@ -63,14 +63,6 @@ pub struct SnapshotChunk {
     pub bytes: Bytes,
 }
 
-/// A part of an uploaded file that is stored outside the shards.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct UploadPart {
-    /// Size of the whole file.
-    pub size: u64,
-    pub bytes: Bytes,
-}
-
 /// Asks any replica for its copy of a job's body.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetBody {

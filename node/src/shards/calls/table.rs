@@ -1,14 +1,13 @@
 //! The kind and the reply type of every call.
 
-use super::compat::OldFormat;
 use super::{blobs::*, bulk::*, commands::*, jobs::*, lists::*, nodes::*, schedules::*, tasks::*};
 use crate::model::calls::{HeartbeatAnswer, HeartbeatBatch, HeartbeatCall};
-use crate::model::compat::kind;
-use crate::model::rpc::{Call, Format, named, protobuf, raw};
+use crate::model::rpc::{Call, Codec, named, protobuf, raw};
 use crate::node_state::offers::Workers;
 use crate::node_state::registry::{StopCall, Stopped, WorkerPage};
 use crate::shards::snapshot;
 use bytes::Bytes;
+use moso_migrate::{ChunkRequest, UploadPart};
 use moso_proto::{Code, v1};
 use moso_queue::Fault;
 use moso_queue::dispatch::caps::{QuotaCall, ShardQuota};
@@ -20,7 +19,6 @@ use moso_queue::records::notice::Notices;
 use moso_queue::records::redo::Remade;
 use moso_queue::records::schedule::Schedule;
 use moso_queue::records::workflow::Outputs;
-use moso_uploads::{Chunk, ChunkRequest};
 use std::collections::BTreeSet;
 
 /// A call that changes nothing.
@@ -30,9 +28,9 @@ pub trait Read: Call {}
 /// another such change came in between, and may be repeated.
 pub trait Write: Call {}
 
-/// Takes a decoded call, and the format in which it must be answered.
+/// Takes a decoded call.
 pub trait Receive<C: Call, Output> {
-    fn receive(self, call: C, format: Format<C>) -> Output;
+    fn receive(self, call: C) -> Output;
 }
 
 macro_rules! codec {
@@ -50,35 +48,27 @@ macro_rules! calls {
             impl Call for $call {
                 type Reply = $reply;
 
-                const FORMAT: Format<Self> =
-                    Format { kind: $kind, prefix: &[], request: codec!($($codec)?), reply: codec!($($reply_codec)?) };
-                const OLD_FORMAT: Option<Format<Self>> = <Self as OldFormat>::OLD;
+                const KIND: u8 = $kind;
+                const REQUEST: Codec<Self> = codec!($($codec)?);
+                const REPLY: Codec<$reply> = codec!($($reply_codec)?);
             }
 
             $(impl $class for $call {})?
         )+
 
-        /// Decodes a call in either format, and passes it to `receiver`.
-        pub fn decode<R, Output>(kind: u8, body: &Bytes, receiver: R) -> Result<Output, Fault>
+        /// Decodes a call, and passes it to `receiver`.
+        pub fn decode<R, Output>(kind: u8, body: Bytes, receiver: R) -> Result<Output, Fault>
         where
             $(R: Receive<$call, Output>,)+
         {
-            let mut error = None;
-            $(
-                if let Some((call, format)) = decode_as::<$call>(kind, body, &mut error) {
-                    return Ok(Receive::<$call, Output>::receive(receiver, call, format));
-                }
-            )+
-            let unknown = || Fault::new(Code::Internal, format!("another node sent a request of unknown type {kind}"));
-            Err(error.unwrap_or_else(unknown))
+            match kind {
+                $($kind => Ok(Receive::<$call, Output>::receive(receiver, Call::decode(body)?)),)+
+                _ => Err(Fault::new(Code::Internal, format!("another node sent a request of unknown type {kind}"))),
+            }
         }
-
-        #[cfg(test)]
-        pub(super) const KINDS: &[u8] = &[$($kind),+];
     };
 }
 
-// Never reuse a released kind. The most frequent calls come first, because `decode` tries them in order.
 calls! {
     32: Propose as raw => Reply;
     33: HeartbeatCall => Option<HeartbeatAnswer>;
@@ -92,7 +82,6 @@ calls! {
     41: snapshot::Offer => Vec<u64>;
     42: SnapshotChunk => ();
     43: snapshot::Done => ();
-    44: Chunk => bool;
     45: ChunkRequest => UploadPart;
     46: v1::OutputRequest as protobuf => v1::OutputChunk as protobuf;
     47: HeartbeatBatch => Vec<Option<HeartbeatAnswer>>;
@@ -106,7 +95,6 @@ calls! {
     68 Read: List<v1::TaskView> => Page<v1::TaskView>;
     69 Read: FindTargets => Targets;
     70 Read: FindPermitted => RightfulTargets;
-    71 Read: CountStates => ClassCounts;
     72 Read: ListNewest<v1::JobView> => Page<v1::JobView>;
     73 Read: ListNewest<v1::TaskView> => Page<v1::TaskView>;
     74 Read: WouldAct => Reply;
@@ -160,21 +148,11 @@ calls! {
     200 Write: RetryTasks => Retried;
     201 Write: DeleteTasks => Deleted;
     202 Write: DeleteValues => ();
-}
-
-/// An error does not end the search, because some old calls differ only in a later field.
-fn decode_as<C: Call>(kind: u8, body: &Bytes, error: &mut Option<Fault>) -> Option<(C, Format<C>)> {
-    let format = if kind == C::FORMAT.kind { C::FORMAT } else { C::OLD_FORMAT? };
-    let call = format.decode(kind, body)?.map_err(|fault| *error = Some(fault)).ok()?;
-    Some((call, format))
-}
-
-/// Whether calls of this kind are [`Propose`].
-pub fn is_proposal(kind: u8) -> bool {
-    kind == Propose::FORMAT.kind || kind == kind::COMMAND
+    203 Write: AdoptBlob => ();
+    204 Write: AdoptNotices => ();
 }
 
 /// Whether calls of this kind are a [`Read`] or a [`Write`].
 pub fn is_read_or_write(kind: u8) -> bool {
-    matches!(kind, 64..|kind::QUERY| kind::META_QUERY)
+    kind >= 64
 }

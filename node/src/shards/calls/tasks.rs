@@ -6,6 +6,7 @@ pub use moso_queue::leader::upstream::Ended;
 
 use bytes::Bytes;
 use moso_proto::step::Role;
+use moso_queue::records::notice::Notices;
 use moso_queue::records::plan::NameSeries;
 use moso_queue::records::redo::Remade;
 use moso_queue::records::workflow::Outputs;
@@ -130,6 +131,12 @@ pub struct ChangeNotices {
     pub add: Vec<Box<str>>,
 }
 
+/// Gives a task these notifications, unless it has some.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct AdoptNotices {
+    pub notices: Notices,
+}
+
 /// Changes a task, and reruns some of its jobs.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct AmendTask {
@@ -144,7 +151,6 @@ pub struct ResumeTask {
     /// How far the parent has come now.
     pub parent: Outputs,
     /// The task's jobs that have read these outputs are marked as stale.
-    #[serde(default)]
     pub remade: Option<Remade>,
 }
 

@@ -16,7 +16,6 @@ use crate::node_state::{NodeState, ShardSlot};
 use crate::shards::maintenance::archive::Expiry;
 use crate::shards::snapshot::Loaded;
 use moso_base::error::Error;
-use moso_proto::level;
 use moso_queue::dispatch::caps::{Capped, QuotaCall, ShardQuota};
 use moso_queue::dispatch::pick::Recipient;
 use moso_queue::dispatch::quotas::ShardQuotas;
@@ -288,10 +287,6 @@ impl Group<JobShard> {
     }
 
     fn take(&mut self, request: Request, now: u64, cx: &Context<'_>) {
-        // Once the cluster has a level, no command may be applied as by an older version.
-        if matches!(request, Request::Command { .. }) && self.core().state().level() < level::LEVEL {
-            self.raft.core().record_level(cx.node_state.meta.load().level());
-        }
         match request {
             Request::Command { bytes, reply } if is_submission(&bytes) => {
                 let taker = self.taker(&bytes, cx);

@@ -2,7 +2,6 @@
 
 use crate::node_state::NodeState;
 use moso_base::clock::{date, off_text};
-use moso_proto::level::CLOCKS;
 use moso_queue::Machine;
 use moso_queue::base::limits::JUMP_MS;
 use moso_queue::records::effect::Jump;
@@ -36,10 +35,7 @@ impl Lead {
             return;
         }
         let (clock, off) = (date(wall_ms), off_text(-i64::try_from(lead_ms).unwrap_or(i64::MAX)));
-        let advice = match machine.level() < CLOCKS {
-            true => "if the clock is already correct, upgrade all nodes to reset the shard's time",
-            false => "if the clock is already correct, the next submission will reset the shard's time",
-        };
+        let advice = "if the clock is already correct, the next submission will reset the shard's time";
         tracing::warn!(shard, clock, "the clock of node {node} is {off} the shard's time: correct the clock; {advice}");
     }
 }

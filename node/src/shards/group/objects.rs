@@ -98,7 +98,7 @@ impl Kind for MetaGroup {
             && cx.node_state.check_founding(cx.outbound.peers()).is_ok()
         {
             // If this is refused, the next turn tries again.
-            let command = MetaCommand::Bootstrap { cluster, nodes, shards }.encode();
+            let command = MetaCommand::found(cluster, nodes, shards).encode();
             let _ = group.raft.core().command(&command, oneshot::channel().0);
         }
         Ok(())
@@ -112,7 +112,7 @@ impl Kind for MetaGroup {
     fn members(group: &Group<Self>, view: &MetaView, peers: &Peers) -> Members {
         let voters = group.membership(view, peers).wanted();
         let learners = view.nodes().keys().copied().filter(|node| !voters.contains(node)).map(peer_of).collect();
-        Members { voters: voters.into_iter().map(peer_of).collect(), learners, ..Members::default() }
+        Members { voters: voters.into_iter().map(peer_of).collect(), learners }
     }
 
     fn preferred(group: &Group<Self>, _node_state: &NodeState) -> Option<u32> {

@@ -4,7 +4,6 @@
 use super::attempts;
 use crate::node_state::NodeState;
 use bytes::Bytes;
-use moso_proto::level::{PLACEMENT, PLANS};
 use moso_proto::rules::Failure;
 use moso_queue::Machine;
 use moso_queue::meta::MetaView;
@@ -13,7 +12,7 @@ use moso_queue::records::plan::Then;
 
 /// Adds the retry decision to each failed attempt in an encoded command.
 pub fn add_to(command: Bytes, jobs: &Machine, node_state: &NodeState) -> Bytes {
-    if !has_results(&command) || jobs.level() < PLANS {
+    if !has_results(&command) {
         return command;
     }
     // A command that cannot be decoded is refused when it is applied.
@@ -22,9 +21,7 @@ pub fn add_to(command: Bytes, jobs: &Machine, node_state: &NodeState) -> Bytes {
     for result in results.iter_mut().filter(|result| result.outcome == Outcome::Failed) {
         result.then = then(result, jobs, &meta).or(result.then);
     }
-    if jobs.level() >= PLACEMENT {
-        attempts::observe(session, &mut results, jobs, node_state);
-    }
+    attempts::observe(session, &mut results, jobs, node_state);
     match results.iter().any(|result| result.then.is_some()) {
         true => Command::Results { session, results }.to_bytes().into(),
         false => command,
@@ -75,7 +72,7 @@ mod tests {
             jobs.apply(entry.finish(1), &mut Effects::default(), &mut Vec::new()).unwrap();
             jobs.job(2).map(|job| (job.state, job.attempt, job.last_attempt))
         };
-        run(Command::Level(PLANS).to_bytes().into());
+        run(Command::Level(moso_proto::level::LEVEL).to_bytes().into());
         run(Command::Submit(Box::new(submit)).to_bytes().into());
         // PanDA's error for a file that could not be stored, then one of the payload, then the first again.
         for (attempt, code, last) in [(1, 1137, Some(3)), (2, 1305, Some(3)), (3, -1137, Some(4)), (4, 1305, None)] {

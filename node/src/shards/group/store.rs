@@ -5,7 +5,7 @@ use crate::shards::state_writer::{Outcome, StateWrite, StateWriter};
 use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error::Error;
-use moso_proto::{ShardId, level};
+use moso_proto::ShardId;
 use moso_queue::machine::unwritten::Record;
 use moso_queue::records::retention::HistoryMark;
 use moso_shard::core::Write;
@@ -69,37 +69,21 @@ impl Records for Jobs {
     }
 
     fn history_mark(changes: &Self::Changes) -> Option<HistoryMark> {
-        (changes.level >= level::BULK).then_some(changes.history_mark)
+        Some(changes.history_mark)
     }
 
     fn put(write: &Write<Self>, batch: &mut StateBatch<'_>) {
-        let packs = write.changes.level >= level::PACKS;
-        if packs {
-            batch.put_packed(write.changes.ended_jobs(), write.changes.ended_tasks());
-        }
+        batch.put_packed(write.changes.ended_jobs(), write.changes.ended_tasks());
         write.changes.records(|record| match record {
-            Record::EndedJob(..) | Record::EndedTask(..) if packs => {}
-            Record::Body(seq, Some(body)) if write.changes.level >= level::BODIES_IN_LOG => {
-                batch.put_body_from(seq, body, &write.sources);
-            }
-            // Series have the same version of the store as pointers.
-            Record::Job(seq, Some(job))
-                if seq >= write.changes.new_from && write.changes.level >= level::BODIES_IN_LOG =>
-            {
-                batch.put_new_job(seq, job);
-            }
+            Record::EndedJob(..) | Record::EndedTask(..) => {}
+            Record::Body(seq, Some(body)) => batch.put_body_from(seq, body, &write.sources),
+            Record::Job(seq, Some(job)) if seq >= write.changes.new_from => batch.put_new_job(seq, job),
             record => put(batch, record, write.at),
         });
-        if write.changes.level >= level::PLANS {
-            put_order(batch, EndedKind::Job, &write.changes.order(false), write.at.index);
-            put_order(batch, EndedKind::Task, &write.changes.order(true), write.at.index);
-        }
-        if write.changes.level >= level::BULK {
-            batch.index(&write.changes);
-        }
-        if write.changes.level >= level::STEPS {
-            batch.allow_rows();
-        }
+        put_order(batch, EndedKind::Job, &write.changes.order(false), write.at.index);
+        put_order(batch, EndedKind::Task, &write.changes.order(true), write.at.index);
+        batch.index(&write.changes);
+        batch.allow_rows();
         batch.put_meta(META_RECORD, &write.changes.meta.encode());
     }
 }

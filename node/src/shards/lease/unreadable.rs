@@ -4,7 +4,6 @@ use crate::node_state::request::{Body, LeasedJob};
 use crate::shards::local::LocalShards;
 use bytes::Bytes;
 use moso_base::error::Error;
-use moso_proto::level;
 use moso_queue::records::command::{JobResult, Outcome};
 use moso_queue::records::job::Report;
 use moso_store::state::{Defect, StateStore};
@@ -22,9 +21,7 @@ impl LocalShards {
         jobs: &[LeasedJob],
         error: Error,
     ) -> Result<Vec<Option<Bytes>>, Error> {
-        if self.node_state.meta.load().level() < level::BODY_TRANSFERS
-            || store.is_damaged() && self.node_state.has_heir(shard)
-        {
+        if store.is_damaged() && self.node_state.has_heir(shard) {
             return Err(error);
         }
         let read = |job: &LeasedJob| match &job.body {

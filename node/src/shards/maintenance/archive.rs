@@ -8,7 +8,6 @@ use moso_base::supervisor::propagate_panic;
 use moso_proto::setting;
 use moso_queue::Machine;
 use moso_queue::base::limits::DAY_MS;
-use moso_queue::meta::MetaView;
 use moso_queue::records::failure::Rank;
 use moso_store::state::{Evicted, StateStore};
 use std::ops::Range;
@@ -42,17 +41,13 @@ fn with_grace(first_day: u16, history_before_ms: u64) -> u16 {
     day_of(history_before_ms).clamp(first_day.saturating_sub(HISTORY_GRACE_DAYS), first_day)
 }
 
-pub fn trim(shard: u16, store: &StateStore, expiry: Option<&Expiry>, meta: &MetaView) -> Result<(), Error> {
+pub fn trim(shard: u16, store: &StateStore, expiry: Option<&Expiry>) -> Result<(), Error> {
     if let Some(Expiry { day, spared }) = expiry {
         // A retry of a task must find all its failed jobs, however early they failed.
         let mut spared = [spared.clone(), store.jobs_of_tasks_across(u64::from(*day) * DAY_MS)?].concat();
         spared.sort_by_key(|jobs| jobs.start);
         spared.dedup_by_key(|jobs| jobs.start);
         store.drop_ended_before(*day, &spared)?;
-    }
-    // Version 0 means that the node does not know the feature level yet.
-    if meta.version() > 0 && meta.level() < moso_proto::level::BULK && !store.is_indexed()? {
-        return store.keep_newest_bodies(KEPT_BYTES_MAX / meta.setting(&setting::BODY_BYTES_MAX));
     }
     let mut evicted = Evicted::new();
     let result = store.evict_bodies(KEPT_BYTES_MAX, &mut evicted);

@@ -2,7 +2,7 @@
 //! with `VersionMismatch` if another one came in between. Every call may be repeated.
 
 use super::{ShardCall, ShardQuery, damaged, on_disk, on_reactor, store_of};
-use crate::shards::calls::DeleteValues;
+use crate::shards::calls::{AdoptBlob, DeleteValues};
 use crate::shards::calls::{BlobsOfTask, ChangeBlob, GetBlob, IsBlobKept, Keep, ReadChunk, TasksWithFile};
 use crate::shards::local::LocalShards;
 use bytes::Bytes;
@@ -36,7 +36,8 @@ pub async fn expired_blobs(local: &LocalShards, shard: u16, now_ms: u64) -> Resu
     on_disk(move || listed(&store, rows::blob_by_expiry(0, "")..rows::blob_by_expiry(now_ms, ""))).await
 }
 
-async fn change(local: &LocalShards, shard: u16, mut call: ChangeBlob) -> Result<Option<Blob>, Fault> {
+/// `adopts`: as described at [`AdoptBlob`].
+async fn change(local: &LocalShards, shard: u16, mut call: ChangeBlob, adopts: bool) -> Result<Option<Blob>, Fault> {
     let store = store_of(local, shard)?;
     // What jobs return is still stored on a nearly full disk, or the backlog could not drain.
     match &call {
@@ -51,13 +52,25 @@ async fn change(local: &LocalShards, shard: u16, mut call: ChangeBlob) -> Result
     if let ChangeBlob::Put { blob, .. } | ChangeBlob::Begin { upload: blob, .. } = &mut call {
         blob.expires_ms = blob.expires_ms.saturating_add(now_ms - wall_ms);
     }
-    let (reply, change) = on_disk(move || decide(&store, call, now_ms)).await?;
+    let decided = move || decide(&store, if adopts { giving_way(&store, call)? } else { call }, now_ms);
+    let (reply, change) = on_disk(decided).await?;
     if change != BlobChange::default() {
-        let quota_bytes = local.node_state.meta.load().setting(&setting::USER_FILES_MIB) << 20;
+        let quota_mib = local.node_state.meta.load().setting(&setting::USER_FILES_MIB);
+        let quota_bytes = if adopts { u64::MAX } else { quota_mib << 20 };
         let command = Command::Blobs(Box::new(BlobChange { rounds, quota_bytes, ..change }));
         local.command(shard, command.to_bytes().into()).await?;
     }
     Ok(reply)
+}
+
+/// Turns a `Put` whose name is taken into a call that only deletes its content.
+fn giving_way(store: &StateStore, call: ChangeBlob) -> Result<ChangeBlob, Fault> {
+    let ChangeBlob::Put { blob, upload, .. } = &call else { return Ok(call) };
+    let Some(known) = get(store, &blob.name)? else { return Ok(call) };
+    Ok(match upload.as_ref().map(|name| get(store, name)).transpose()?.flatten() {
+        Some(upload) => ChangeBlob::Swap { old: upload, new: None },
+        None => ChangeBlob::Swap { old: known.clone(), new: Some(known) },
+    })
 }
 
 /// The reply, and the change that must be made first.
@@ -141,7 +154,13 @@ fn kept(mut blob: Blob, keep: &Keep, now_ms: u64) -> Blob {
 
 impl ShardCall for ChangeBlob {
     async fn run(self, asked: ShardQuery<'_>) -> Result<Option<Blob>, Fault> {
-        change(asked.local, asked.shard, self).await
+        change(asked.local, asked.shard, self, false).await
+    }
+}
+
+impl ShardCall for AdoptBlob {
+    async fn run(self, asked: ShardQuery<'_>) -> Result<(), Fault> {
+        change(asked.local, asked.shard, self.change, true).await.map(drop)
     }
 }
 
@@ -203,5 +222,35 @@ impl ShardCall for DeleteValues {
         };
         let change = BlobChange { rounds, remove: on_disk(read).await?, ..BlobChange::default() };
         local.command(shard, Command::Blobs(Box::new(change)).to_bytes().into()).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use moso_queue::base::codec::encode_value;
+    use moso_shard::ConfState;
+    use moso_store::{Applied, SharedOptions, SharedRocks};
+
+    #[test]
+    fn an_adopted_file_never_replaces_a_blob_and_leaves_no_content_behind() {
+        let (dir, shared) = (tempfile::tempdir().unwrap(), SharedRocks::new(&SharedOptions::default()).unwrap());
+        let store = StateStore::open(&dir.path().join("state"), 1, &shared).unwrap();
+        let blob =
+            |name: &str, content| Blob { name: name.into(), content: [content; 16], bytes: 1, ..Blob::default() };
+        let mut batch = store.writer();
+        for known in [blob("taken", 1), blob("/upload", 2)] {
+            batch.change_row(&rows::Row::Put(rows::blob(&known.name), encode_value(&known).into()));
+        }
+        store.commit(batch, Applied { index: 1, term: 1 }, Some(&ConfState::default())).unwrap();
+        let adopt = |name, upload: Option<&str>| {
+            let (chunk, upload) = (upload.is_none().then(|| "x".into()), upload.map(str::to_owned));
+            let put = ChangeBlob::Put { blob: blob(name, 2), chunk, upload, replaces_foreign: false };
+            decide(&store, giving_way(&store, put).unwrap(), 0).unwrap().1
+        };
+        assert_eq!(adopt("free", None).add, Some(blob("free", 2)));
+        assert_eq!(adopt("taken", None), BlobChange::default());
+        let only_upload = BlobChange { remove: vec![blob("/upload", 2)], ..BlobChange::default() };
+        assert_eq!(adopt("taken", Some("/upload")), only_upload);
     }
 }

@@ -23,7 +23,6 @@ use std::sync::Arc;
 pub(super) struct Live {
     pub store: Arc<StateStore>,
     pub round: u64,
-    pub level: u32,
     pub now_ms: u64,
     /// When the time was last set back.
     pub era_ms: u64,
@@ -70,7 +69,6 @@ pub(super) async fn live(local: &LocalShards, shard: u16, step: u64, from: u32) 
         Live {
             store,
             round,
-            level: machine.level(),
             now_ms,
             era_ms: machine.jumps().era_start_ms(),
             oldest: node_state.oldest_day(machine).into(),
@@ -143,7 +141,7 @@ impl Live {
         let decode =
             |(at, record): (u32, _)| Ok((at, EndedJob::decode(step.first() + u64::from(at), record).map_err(damaged)?));
         let jobs = records.into_iter().map(decode).collect::<Result<_, Fault>>()?;
-        let task = ArchivedTask::new((self.round, self.level), (task, step.seq), lives, jobs, unmade.into_iter());
+        let task = ArchivedTask::new(self.round, (task, step.seq), lives, jobs, unmade.into_iter());
         Ok((task, rerun::Window { end: positions.end, now_ms: self.now_ms, era_ms: self.era_ms }))
     }
 }

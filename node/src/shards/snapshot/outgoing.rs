@@ -19,12 +19,6 @@ impl Outgoing {
         store.checkpoint_with_body_files(dir, shared).map(|(checkpoint, bodies)| Outgoing { checkpoint, bodies })
     }
 
-    /// Copies the bodies into tables, because older versions cannot restore a backup with body files.
-    pub fn self_contained(store: &StateStore, shard: u16, dir: &Path, shared: &SharedRocks) -> Result<Outgoing> {
-        let checkpoint = store.checkpoint(dir, shared)?;
-        Ok(Outgoing { checkpoint, bodies: BodyFiles::of(StateStore::open_snapshot(dir, shard, shared)?)? })
-    }
-
     /// Verifies every record, and compresses the body files. Returns the state.
     pub fn prepare_backup(&mut self) -> Result<&StateStore> {
         self.bodies.compress(&mut self.checkpoint.files).map(|()| self.bodies.state())

@@ -24,8 +24,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
-/// A snapshot that received nothing for this long may be replaced by another.
+/// A snapshot that received nothing for this long may be replaced by another of its shard, from a later leader.
 const IDLE: Duration = Duration::from_secs(10);
+/// After this long, it also gives its place to that of another shard. A sender on a slow link is heard from sooner.
+const DISPLACED: Duration = Duration::from_secs(30);
 /// A sender gives up after this long without progress.
 const ABANDONED: Duration = Duration::from_secs(60);
 
@@ -85,16 +87,18 @@ impl Receiver {
             return Err(Fault::new(Code::Invalid, "the snapshot has invalid file names or sizes"));
         }
         let mut all = self.incoming.lock();
-        drop_idle(&mut all, IDLE);
         if let Some(snapshot) = all.get(&shard) {
-            let mut snapshot = snapshot.lock();
+            // Waiting for a verification here would hold up the snapshots of all shards.
+            let in_use = || busy(format!("a snapshot of shard {shard} is being written or verified"));
+            let mut snapshot = snapshot.try_lock().ok_or_else(in_use)?;
             if snapshot.offer.id == offer.id {
                 snapshot.touched = Instant::now();
                 return Ok(snapshot.held());
             }
-            if !snapshot.prepared && snapshot.touched.elapsed() < IDLE {
-                return Err(busy(format!("another snapshot of shard {shard} is already being received")));
-            }
+        }
+        drop_idle(&mut all, |other| if other == shard { IDLE } else { DISPLACED });
+        if all.get(&shard).is_some_and(|snapshot| !snapshot.try_lock().is_some_and(|snapshot| snapshot.prepared)) {
+            return Err(busy(format!("another snapshot of shard {shard} is already being received")));
         }
         let arriving =
             all.iter().filter(|(other, snapshot)| **other != shard && !snapshot.try_lock().is_some_and(|c| c.prepared));
@@ -110,7 +114,7 @@ impl Receiver {
 
     /// Frees the space of the snapshots whose senders have gone.
     pub fn drop_abandoned(&self) {
-        self.incoming.try_lock().iter_mut().for_each(|all| drop_idle(all, ABANDONED));
+        self.incoming.try_lock().iter_mut().for_each(|all| drop_idle(all, |_| ABANDONED));
     }
 
     fn claim(&self, shard: u16, bytes: u64) -> Result<Claim, Fault> {
@@ -256,8 +260,9 @@ impl Receiver {
     }
 }
 
-fn drop_idle(all: &mut BTreeMap<u16, Arc<Mutex<Incoming>>>, time: Duration) {
-    all.retain(|_, snapshot| {
+fn drop_idle(all: &mut BTreeMap<u16, Arc<Mutex<Incoming>>>, limit: impl Fn(u16) -> Duration) {
+    all.retain(|shard, snapshot| {
+        let time = limit(*shard);
         let idle = snapshot.try_lock().filter(|snapshot| snapshot.touched.elapsed() >= time && !snapshot.prepared);
         idle.map(|snapshot| moso_store::remove_folder(&snapshot.part)).is_none()
     });
@@ -290,5 +295,37 @@ pub fn checksum(path: &Path) -> Result<u32, Error> {
             0 => return Ok(crc),
             read => crc = crc32c::crc32c_append(crc, &buffer[..read]),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::tests::{PEER, head, offer, receiver};
+    use super::*;
+
+    #[test]
+    fn a_slow_transfer_keeps_what_it_has_sent() {
+        let data = tempfile::tempdir().unwrap();
+        let (receiver, files) = (receiver(data.path()), [("a", 4)]);
+        let pause = |time| receiver.snapshot(1, 1).unwrap().lock().touched = Instant::now() - time;
+        receiver.offer(1, PEER, offer(1, &files)).unwrap();
+        receiver.chunk(1, head(1, 0, 0), b"abc").unwrap();
+        pause(IDLE);
+        receiver.offer(2, PEER, offer(2, &files)).unwrap();
+        pause(DISPLACED);
+        assert_eq!(receiver.offer(1, PEER, offer(1, &files)).unwrap(), [3]);
+        pause(IDLE);
+        assert_eq!(receiver.offer(1, PEER, offer(3, &files)).unwrap(), [0], "a later leader takes its place");
+    }
+
+    #[test]
+    fn an_offer_does_not_wait_for_a_verification() {
+        let data = tempfile::tempdir().unwrap();
+        let (receiver, files) = (receiver(data.path()), [("a", 4)]);
+        receiver.offer(1, PEER, offer(1, &files)).unwrap();
+        let snapshot = receiver.snapshot(1, 1).unwrap();
+        let _verifying = snapshot.lock();
+        assert_eq!(receiver.offer(1, PEER, offer(1, &files)).unwrap_err().code, Code::Busy);
+        receiver.offer(2, PEER, offer(2, &files)).unwrap();
     }
 }

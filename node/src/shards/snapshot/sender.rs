@@ -23,8 +23,10 @@ use tokio::time::Instant;
 
 /// Timeout for the reply to an offer or a chunk.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Timeout for the reply after the last chunk: the follower reads every record and loads the machine.
-const DONE_TIMEOUT: Duration = Duration::from_secs(900);
+/// Time that the follower has after the last chunk to read every record and load the machine, plus a second for each
+/// [`VERIFIED_BYTES_PER_S`].
+const VERIFY_TIME: Duration = Duration::from_secs(900);
+const VERIFIED_BYTES_PER_S: u64 = 1 << 20;
 /// First pause before a snapshot is offered again. It is short, because the receiver may be busy with a small one.
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 /// The pause doubles up to this.
@@ -155,7 +157,7 @@ impl Sender {
                     return Err(source.noted(damage));
                 }
             }
-            let patience = if self.peers.is_connected(node_of(peer)) { STUCK } else { DISCONNECTED };
+            let patience = patience(self.peers.is_connected(node_of(peer)), transfer.sent, offer.bytes());
             if since.elapsed() > patience || !is_passing(&error) {
                 return Err(Error::Read { what: "a snapshot's receiver", reason: reason(&error) });
             }
@@ -165,6 +167,20 @@ impl Sender {
         let at = Position { index: offer.index, term: offer.term };
         Ok((at, checkpoint.members.clone(), offer.bytes()))
     }
+}
+
+/// How long a transfer may go without sending more of its `bytes`. Giving up during the verification would only start
+/// the same work again.
+fn patience(is_connected: bool, sent: u64, bytes: u64) -> Duration {
+    match is_connected {
+        false => DISCONNECTED,
+        true if sent < bytes => STUCK,
+        true => verify_time(bytes),
+    }
+}
+
+fn verify_time(bytes: u64) -> Duration {
+    VERIFY_TIME + Duration::from_secs(bytes / VERIFIED_BYTES_PER_S)
 }
 
 /// RocksDB writes its options and an empty WAL again when it opens a state, and each file costs the receiver a sync.
@@ -183,8 +199,8 @@ fn gone(what: &'static str) -> Error {
 
 /// A refusal in the receiver's own words, which say what it lacks.
 fn reason(error: &CallError) -> String {
-    let CallError::Refused { status, body } = error else { return error.to_string() };
-    decode_fault(*status, body).message
+    let CallError::Refused { body, .. } = error else { return error.to_string() };
+    decode_fault(body).message
 }
 
 /// Whether a retry with the same snapshot may succeed.
@@ -192,8 +208,8 @@ fn is_passing(error: &CallError) -> bool {
     match error {
         CallError::Unreachable | CallError::Busy | CallError::Timeout => true,
         CallError::TooLarge => false,
-        CallError::Refused { status, body } => {
-            matches!(decode_fault(*status, body).code, Code::Busy | Code::NotLeader)
+        CallError::Refused { body, .. } => {
+            matches!(decode_fault(body).code, Code::Busy | Code::NotLeader)
         }
     }
 }
@@ -218,7 +234,7 @@ impl Transfer<'_> {
             checksums.push(self.file(file as u32, name, from).await?);
         }
         let done = Done { id: self.offer.id, checksums };
-        self.call(&done, DONE_TIMEOUT).await?;
+        self.call(&done, verify_time(self.offer.bytes())).await?;
         Ok(())
     }
 
@@ -260,9 +276,8 @@ impl Transfer<'_> {
     }
 
     async fn call<C: Call>(&self, call: &C, timeout: Duration) -> Result<C::Reply, CallError> {
-        let (node, format) = (node_of(self.offer.to), C::format_at(self.sender.node_state.meta.load().level()));
-        let reply = self.sender.peers.call(node, self.shard, format.kind, format.encode(call), timeout).await?;
-        format.decode_reply(reply).map_err(|_| CallError::Unreachable)
+        let reply = self.sender.peers.call(node_of(self.offer.to), self.shard, C::KIND, call.encode(), timeout).await?;
+        C::decode_reply(reply).map_err(|_| CallError::Unreachable)
     }
 }
 
@@ -273,9 +288,16 @@ mod tests {
     #[test]
     fn a_refusal_is_logged_in_the_receivers_words() {
         let fault = moso_queue::Fault::new(Code::Busy, "the disk has 7 bytes free");
-        let (status, body) = crate::model::rpc::encode_fault(Offer::FORMAT.kind, &fault);
+        let (status, body) = crate::model::rpc::encode_fault(&fault);
         assert_eq!(reason(&CallError::Refused { status, body }), "the disk has 7 bytes free");
         assert_eq!(reason(&CallError::TooLarge), "the message is too large");
+    }
+
+    #[test]
+    fn a_verification_gets_time_for_its_size() {
+        let bytes = 100 << 30;
+        assert_eq!([patience(true, bytes - 1, bytes), patience(false, bytes, bytes)], [STUCK, DISCONNECTED]);
+        assert!(patience(true, 1, 1) > STUCK && patience(true, bytes, bytes) > 100 * VERIFY_TIME);
     }
 
     #[test]

@@ -13,13 +13,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 const SHARD: u16 = 3;
-const PEER: u64 = 7 << 32 | 2;
+pub(super) const PEER: u64 = 7 << 32 | 2;
 
 fn shared() -> Arc<SharedRocks> {
     Arc::new(SharedRocks::new(&SharedOptions::default()).unwrap())
 }
 
-fn receiver(data: &Path) -> Receiver {
+pub(super) fn receiver(data: &Path) -> Receiver {
     Receiver::new(data.to_owned(), Vec::new(), shared(), disk(data))
 }
 
@@ -27,12 +27,12 @@ fn disk(data: &Path) -> Arc<Disk> {
     Arc::new(Disk::open(7, data, Limits { low: 4_096, reserve: 4_096 }, 3_000, 0).unwrap())
 }
 
-fn offer(id: u128, files: &[(&str, u64)]) -> Offer {
+pub(super) fn offer(id: u128, files: &[(&str, u64)]) -> Offer {
     let files = files.iter().map(|(name, bytes)| ((*name).to_owned(), *bytes)).collect();
     Offer { id, to: PEER, index: 9, term: 2, members: [vec![PEER], vec![], vec![], vec![]], auto_leave: false, files }
 }
 
-fn head(id: u128, file: u32, at: u64) -> ChunkHead {
+pub(super) fn head(id: u128, file: u32, at: u64) -> ChunkHead {
     ChunkHead { id, file, at }
 }
 

@@ -31,7 +31,7 @@ pub struct StateBatch<'a> {
     pub(super) deleted: BTreeSet<ArchiveKey>,
     pub(super) days: Days,
     pub(super) deletions: super::garbage::Deletions,
-    /// `None`: the shard's feature level does not allow indexes yet.
+    /// `None`: the batch does not come from a shard's machine.
     pub(super) indexed: Option<Vec<RecordChange>>,
     /// The numbers whose status log and attempts are deleted, each with its first day.
     pub(super) erased: Vec<(u64, u16)>,

@@ -35,20 +35,6 @@ impl StateStore {
         Ok(())
     }
 
-    /// Deletes all but the newest `most` kept bodies. This is the only limit for a store that has no index of their sizes.
-    pub fn keep_newest_bodies(&self, most: u64) -> Result<()> {
-        let mut iter = self.iter(HOT, &[keys::PREFIX_KEPT], &[keys::PREFIX_KEPT + 1], ReadOptions::default());
-        iter.seek_to_last();
-        for _ in 1..most {
-            if !iter.valid() {
-                break;
-            }
-            iter.prev();
-        }
-        iter.status().map_err(|error| self.read_error("kept body", 0, error))?;
-        iter.key().map_or(Ok(()), |oldest| self.drop_bodies(oldest, |_| false))
-    }
-
     fn drop_bodies(&self, end: &[u8], is_spared: impl Fn(u64) -> bool) -> Result<()> {
         let mut iter = self.iter(HOT, &[keys::PREFIX_KEPT], end, ReadOptions::default());
         iter.seek_to_first();

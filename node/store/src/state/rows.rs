@@ -1,5 +1,4 @@
-//! The machine's [rows](moso_queue::records::rows). They share the column family of the bodies, whose keys all begin with 0,
-//! because older nodes cannot open a snapshot that has a further one.
+//! The machine's [rows](moso_queue::records::rows). They share the column family of the bodies, whose keys all begin with 0.
 
 use super::{BODY, StateBatch, StateStore};
 use crate::keys;

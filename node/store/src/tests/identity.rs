@@ -11,10 +11,27 @@ fn refusal(path: &Path, cluster: &str, node: u32) -> String {
 fn a_folder_keeps_its_identity() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("deep/data");
+    assert!(refusal(&path, "grid", 1).contains("does not exist") && !dir.path().join("deep").exists());
+    [&path, &dir.path().join("other")].into_iter().for_each(|path| fs::create_dir_all(path).unwrap());
     let first = DataFolder::open(&path, "grid", 1).unwrap().identity().clone();
     assert_eq!(DataFolder::open(&path, "grid", 1).unwrap().identity(), &first);
     let other = DataFolder::open(&dir.path().join("other"), "grid", 1).unwrap();
     assert_ne!(other.identity().store, first.store);
+}
+
+#[test]
+fn a_folder_of_an_earlier_version_changes_only_when_it_is_upgraded() {
+    let dir = tempfile::tempdir().unwrap();
+    let content = format!(r#"{{"cluster":"grid","format":4,"node":1,"store":"{}"}}"#, StoreId(7));
+    let sealed = format!(r#"{{"crc32c":{},"content":{content}}}"#, crc32c::crc32c(content.as_bytes()));
+    fs::write(dir.path().join("IDENTITY"), &sealed).unwrap();
+    let mut folder = DataFolder::open(dir.path(), "grid", 1).unwrap();
+    assert!(folder.is_outdated());
+    assert_eq!(fs::read_to_string(dir.path().join("IDENTITY")).unwrap(), sealed);
+    folder.upgrade().unwrap();
+    drop(folder);
+    let folder = DataFolder::open(dir.path(), "grid", 1).unwrap();
+    assert_eq!((folder.is_outdated(), folder.identity().store), (false, StoreId(7)));
 }
 
 #[test]
@@ -52,7 +69,7 @@ fn a_file_in_the_way_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("file");
     fs::write(&path, "").unwrap();
-    assert!(refusal(&path, "grid", 1).contains("cannot be created"));
+    assert!(refusal(&path, "grid", 1).contains("is not a directory"));
     fs::create_dir(dir.path().join("LOCK")).unwrap();
     assert!(refusal(dir.path(), "grid", 1).contains("not writable"));
 }

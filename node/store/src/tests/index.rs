@@ -20,14 +20,17 @@ struct Shard {
     machine: Machine,
     unwritten: Unwritten,
     index: u64,
+    /// Early versions wrote none.
+    has_indexes: bool,
     _folder: tempfile::TempDir,
 }
 
 impl Shard {
-    fn new(level: u32) -> Shard {
+    fn new() -> Shard {
         let ((_folder, store), machine) = (open(), Machine::new(ShardId(1)));
-        let mut shard = Shard { store, unwritten: Unwritten::new(&machine), machine, index: 0, _folder };
-        shard.apply(Command::Level(level));
+        let mut shard =
+            Shard { store, unwritten: Unwritten::new(&machine), machine, index: 0, has_indexes: true, _folder };
+        shard.apply(Command::Level(level::LEVEL));
         shard
     }
 
@@ -48,7 +51,7 @@ impl Shard {
             Record::Kept(seq, _) => batch.keep_body(DAY, seq),
             _ => {}
         });
-        if changes.level >= level::BULK {
+        if self.has_indexes {
             batch.index(&changes);
         }
         commit(&self.store, batch, self.index);
@@ -110,7 +113,7 @@ impl Shard {
 
 #[test]
 fn successful_jobs_have_no_entries() {
-    let mut shard = Shard::new(level::LEVEL);
+    let mut shard = Shard::new();
     shard.add("ann", 5, JobState::Finished);
     assert!(shard.store.is_indexed().unwrap());
     assert_eq!(shard.store.first_keyed(vec![0xf0]..vec![0xf4], 1).unwrap(), []);
@@ -118,9 +121,10 @@ fn successful_jobs_have_no_entries() {
 
 #[test]
 fn older_records_are_indexed_while_jobs_end_and_are_deleted_on_both_sides_of_the_position() {
-    let mut shard = Shard::new(level::BULK - 1);
+    let mut shard = Shard { has_indexes: false, ..Shard::new() };
     let mut failed = shard.add("ann", 2_500, JobState::Failed);
-    shard.apply(Command::Level(level::BULK));
+    shard.has_indexes = true;
+    shard.apply(Command::Level(level::LEVEL));
     shard.write();
     assert!(!shard.store.is_indexed().unwrap());
     while shard.store.index_more().unwrap() {
@@ -134,7 +138,7 @@ fn older_records_are_indexed_while_jobs_end_and_are_deleted_on_both_sides_of_the
 
 #[test]
 fn failed_jobs_are_evicted_last_and_the_largest_owner_loses_the_oldest_first() {
-    let mut shard = Shard::new(level::LEVEL);
+    let mut shard = Shard::new();
     let (small, large) = (shard.add("ann", 3, JobState::Failed), shard.add("bob", 10, JobState::Failed));
     let (cancelled, mut evicted) = (shard.add("ann", 2, JobState::Cancelled), Evicted::new());
     shard.store.evict_bodies(7 * BODY_BYTES, &mut evicted).unwrap();
@@ -146,7 +150,7 @@ fn failed_jobs_are_evicted_last_and_the_largest_owner_loses_the_oldest_first() {
 
 #[test]
 fn an_expired_day_keeps_only_the_spared_jobs_of_a_pack() {
-    let mut shard = Shard::new(level::LEVEL);
+    let mut shard = Shard::new();
     let jobs = shard.add("ann", 20, JobState::Failed);
     let across = [1, 2, 9].map(|ms| shard.store.jobs_of_tasks_across(NOW_MS + ms).unwrap().pop());
     assert_eq!(across, [None, Some(jobs[0]..jobs[19] + 1), None]);
@@ -156,15 +160,5 @@ fn an_expired_day_keeps_only_the_spared_jobs_of_a_pack() {
         assert!(shard.store.scan_ended(EndedKind::Job, None, 99).unwrap().iter().map(|(_, seq, _)| seq).eq(&kept));
         assert_eq!(shard.with_body(&jobs), kept);
         shard.assert_failed(&kept);
-    }
-}
-
-#[test]
-fn a_store_without_indexes_limits_the_number_of_bodies() {
-    let mut shard = Shard::new(level::BULK - 1);
-    let jobs = shard.add("ann", 5, JobState::Failed);
-    for (most, first) in [(9, 0), (5, 0), (2, 3)] {
-        shard.store.keep_newest_bodies(most).unwrap();
-        assert_eq!(shard.with_body(&jobs), jobs[first..]);
     }
 }

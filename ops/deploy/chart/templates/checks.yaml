@@ -24,6 +24,17 @@
 {{- fail (printf "node.count is %d, but there are %d pods, whose nodes may hold replicas: remove the last ones with `moso cluster remove-node`, then also set node.shrinkTo=%d" $count (int $running.spec.replicas) $count) }}
 {{- end }}
 
+{{- /* A rolling update would stop at its first pod, which exits while the others run. The chart's label stands in for a tag that is no version. */}}
+{{- if and $running (dig "status" "replicas" 0 $running) }}
+{{- $before := (first $running.spec.template.spec.containers).image }}
+{{- $after := include "moso.image" $ }}
+{{- $incompatible := ":v?0\\.[1-5]\\.[^/]*$" }}
+{{- $chart := dig "metadata" "labels" "helm.sh/chart" "" $running | replace "moso-" ":" }}
+{{- if and (or (regexMatch $incompatible $before) (regexMatch $incompatible $chart)) (ne $before $after) (not (regexMatch $incompatible $after)) }}
+{{- fail (printf "the nodes run %s, and must all stop once to leave 0.5 or earlier: run `kubectl --namespace %s delete statefulset %s --cascade=foreground`, which keeps the volumes, then repeat this upgrade" $before .Release.Namespace $name) }}
+{{- end }}
+{{- end }}
+
 {{- with (lookup "v1" "Secret" .Release.Namespace (print $name "-nodes")).data }}
 {{- $files := . }}
 {{- range $number := untilStep 1 (add1 $count | int) 1 }}

@@ -7,7 +7,7 @@ spec:
   serviceName: {{ quote (include "moso.name" $) }}
   replicas: {{ int .Values.node.count }}
   ordinals: {start: 1}
-  # No node is ready before a majority runs, so none may wait for another. Upgrades still go one by one.
+  # No node of a new cluster is ready before all run, so none may wait for another. Restarts still go one by one.
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
   selector:
@@ -53,7 +53,8 @@ spec:
       containers:
         - name: node
           {{- include "moso.nodeContainer" . | nindent 10 }}
-          command: [moso, node]
+          # A node does not create its directory. A pod never starts without its volume, so this hides no missing disk.
+          command: [sh, -euc, 'mkdir -p -m 700 "$MOSO_NODE_DATA"; exec moso node']
           ports:
             - {name: api, containerPort: 7400}
             - {name: peer, containerPort: 7401}
@@ -73,7 +74,7 @@ spec:
           readinessProbe:
             # Upgrades and evictions wait for this, so no node stops while another one is catching up.
             httpGet: {path: "/readyz?replicas=current", port: https, scheme: HTTPS}
-            # Older images ignore the query. With Parallel, some releases ignore minReadySeconds.
+            # With Parallel, some releases ignore minReadySeconds.
             initialDelaySeconds: 10
             periodSeconds: 3
             timeoutSeconds: 5

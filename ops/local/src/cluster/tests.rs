@@ -114,6 +114,18 @@ async fn options_must_be_valid_and_match_the_folder() {
 }
 
 #[test]
+fn a_cluster_without_its_data_directories_does_not_start_anew() {
+    let folder = tempfile::tempdir().unwrap();
+    let options = LocalOptions { nodes: 1, ..options(folder.path(), "exit 1") };
+    let data = LocalCluster::prepare(options.clone()).unwrap().data(1);
+    std::fs::remove_dir(&data).unwrap();
+    let error = LocalCluster::prepare(options.clone()).err().unwrap().to_string();
+    assert!(error.contains("are missing") && !data.exists(), "{error}");
+    std::fs::remove_file(data.with_file_name("cluster.toml")).unwrap();
+    assert!(LocalCluster::prepare(options).unwrap().is_new() && data.is_dir());
+}
+
+#[test]
 fn a_missing_program_is_named() {
     let error = find_binary(Some(Path::new("/nowhere/moso-node"))).unwrap_err();
     assert!(error.to_string().contains("/nowhere/moso-node"));

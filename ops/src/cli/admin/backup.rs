@@ -9,7 +9,7 @@ use crate::format::text::fields;
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::Client;
-use moso_node::offline::restore::verify_states;
+use moso_node::offline::restore::{missing_uploads, verify_states};
 use moso_proto::backup::Backup as List;
 use std::path::PathBuf;
 
@@ -47,11 +47,14 @@ impl Backup {
                 folder::warn_if_open(dir);
                 let mut wrong = folder::verify(dir, &list);
                 if wrong.is_empty() {
-                    // Nodes of older versions copied damaged tables, and the checksums match those.
+                    // The checksums also match a table that was already damaged when it was copied.
                     wrong.extend(verify_states(dir, &list)?.iter().map(ToString::to_string));
                 }
                 if !wrong.is_empty() {
                     bail!("{} is damaged or incomplete:\n{}", dir.display(), wrong.join("\n"));
+                }
+                if let Some(missing) = missing_uploads(dir)? {
+                    tracing::warn!("{missing}");
                 }
                 out.show(&list, |list| {
                     let files: usize = list.parts.iter().map(|part| part.files.len()).sum();

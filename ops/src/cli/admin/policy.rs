@@ -194,7 +194,7 @@ impl Timeouts {
         out.show(&all, |_| render(&table) + &consequences.render())
     }
 
-    /// Changes, adds or removes a row. The rows are stored by precedence, because older nodes take the first that matches.
+    /// Changes, adds or removes a row. The rows are stored by precedence, so that they are shown in the order in which they apply.
     fn apply(&self, table: &mut types::Timeouts) -> Result<()> {
         *table = std::mem::take(table).in_force();
         match self {

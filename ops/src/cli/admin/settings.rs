@@ -69,10 +69,7 @@ fn check(schema: &Schema, value: u64) -> Result<()> {
 async fn try_out(client: &Client, out: &Output, schema: &Schema, value: u64) -> Result<()> {
     let Schema { name, unit, .. } = *schema;
     if name == setting::FEATURE_LEVEL.name {
-        bail!(
-            "the feature level cannot be set: the cluster raises it automatically once all nodes support the new \
-         level"
-        );
+        bail!("the feature level cannot be set: the cluster raises it automatically after an upgrade");
     }
     let now = client.find_object::<Setting>(SETTING, name).await?.map_or(schema.default, |(setting, _)| setting.value);
     let effect = if now == value { None } else { effect(&client.cluster().await?, name, (now, value)) };

@@ -10,7 +10,6 @@ use anyhow::Result;
 use clap::Subcommand;
 use import::Import;
 use moso_client::Client;
-use moso_proto::level;
 use moso_proto::object::share_rules::is_within;
 use moso_proto::object::{Share as Target, Subject, kind};
 use moso_proto::v1::LiveCount;
@@ -76,8 +75,7 @@ struct Row {
 async fn list(client: &Client, out: &Output) -> Result<()> {
     let targets: Targets = client.find_objects(kind::SHARE).await?;
     let cluster = client.cluster().await?;
-    // Older nodes do not count jobs by share.
-    let live = if cluster.feature_level < level::PLANS { Vec::new() } else { client.count_live(count()).await? };
+    let live = client.count_live(count()).await?;
     let groups = Some(Path::new(&cluster.history)).filter(|folder| folder.is_dir()).map(|folder| week().run(folder));
     let week =
         groups.transpose()?.map(|groups| groups.into_iter().map(|(mut group, sum)| (group.remove(0), sum.cpu_ms)));
@@ -85,7 +83,7 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
     let (rules, accounts) = (crate::shares::rules::read(client).await?, super::users::accounts(client).await?);
     let limits: Vec<_> = accounts.names().into_iter().map(|name| (name, accounts.limits(name))).collect();
     let row = |part: Part| {
-        let only_for = rules.restriction(&part.name).filter(|_| accounts.level >= level::PLACEMENT).map(|whole| {
+        let only_for = rules.restriction(&part.name).map(|whole| {
             let opens = |given: &String| is_within(&part.name, given) && is_within(given, whole);
             let entitled = limits.iter().filter(|(_, has)| has.shares.iter().chain([&has.share]).any(opens));
             entitled

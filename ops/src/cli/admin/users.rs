@@ -142,13 +142,12 @@ fn shares(limits: &Limits) -> String {
 
 /// The objects of all users and groups.
 pub async fn accounts(client: &Client) -> Result<Accounts> {
-    let (users, accounts, quotas, cluster) = tokio::try_join!(
+    let (users, accounts, quotas) = tokio::try_join!(
         client.find_objects(kind::USER),
         client.find_objects(kind::ACCOUNT),
-        client.find_objects(kind::QUOTA),
-        client.cluster()
+        client.find_objects(kind::QUOTA)
     )?;
-    Ok(Accounts::new(users, accounts, cluster.feature_level).with_quotas(quotas))
+    Ok(Accounts::new(users, accounts).with_quotas(quotas))
 }
 
 async fn live(client: &Client, selector: Selector) -> Result<LiveCount> {

@@ -20,7 +20,7 @@ use moso_proto::Requirement;
 use moso_proto::counts::{Counts, GPU};
 use moso_proto::object::{Queue, kind::QUEUE};
 use moso_proto::v1::{LeaseRequest, Resources};
-use moso_runner::{ALL_BODY_TYPES, END_MARGIN, Python, has_container_runtime};
+use moso_runner::{BODY_TYPES, END_MARGIN, Python, has_container_runtime};
 use std::io::Write as _;
 use std::path::PathBuf;
 use tokio::signal::unix::{SignalKind, signal};
@@ -192,7 +192,6 @@ impl Provision {
             self.extra
         ]);
         let queue: String = self.queues[0].chars().filter(|c| is_plain(*c)).take(NAME_CHARS_MAX / 2).collect();
-        // Without an owner, the name must stay the one by which older versions know their batch jobs.
         let kind = format!("{kind}{}", self.owner.as_deref().unwrap_or_default());
         format!("moso-{queue}-{:08x}", crc32c::crc32c(kind.as_bytes()))
     }
@@ -226,7 +225,7 @@ impl Provision {
             queues: self.queues.clone(),
             tags,
             owner: self.owner.clone().unwrap_or_default(),
-            body_types: ALL_BODY_TYPES.iter().copied().map(str::to_owned).collect(),
+            body_types: BODY_TYPES.iter().copied().map(str::to_owned).collect(),
             ..LeaseRequest::default()
         })
     }

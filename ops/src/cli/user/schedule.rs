@@ -153,7 +153,7 @@ async fn show(client: &Client, schedule: &ScheduleInfo, out: &Output) -> Result<
         Some(id) => client.task(id).await.ok().map(|task| task.state),
         None => None,
     };
-    // Older nodes do not name the author.
+    // The schedule may just have been removed.
     let author = client.schedule(&schedule.name).owner(&schedule.owner).author().await.ok();
     let mut value = json!(schedule);
     value["author"] = json!(author.as_ref().map(|found| &found.author));

@@ -75,8 +75,7 @@ impl Task {
         // The task itself is worth showing even if its jobs cannot be read.
         let progress = Progress::ask(client, &task).await.unwrap_or_else(|_| Progress::of(&task));
         let mut value = serde_json::json!(task);
-        // A cluster with older nodes has no ranks.
-        let rank = client.rank(task.task_id).await.unwrap_or(0);
+        let rank = client.rank(task.task_id).await?;
         if task.ended_ms == 0 {
             value["rank"] = rank.into();
             value["progress"] = serde_json::json!(progress);

@@ -46,8 +46,7 @@ pub async fn until_ended(client: &Client, id: u64, out: &Output) -> Result<()> {
     bar.finish_and_clear();
     let task = task?;
     out.show(&task, |task| format!("{}: {}", task.state, progress(task)))?;
-    // Nodes of older versions do not set `succeeded`.
-    if task.succeeded || task.state == TaskState::Done.name() {
+    if task.succeeded {
         files::show_notes(client, &task).await;
         return Ok(());
     }

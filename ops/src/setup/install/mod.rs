@@ -1,5 +1,6 @@
 //! Puts the files of a node, a worker or the web UI in place on this machine.
 
+mod data;
 mod etc;
 mod isolation;
 mod node;
@@ -35,18 +36,21 @@ pub fn install(files: &Files, options: &Options) -> Result<Installed> {
         bail!("only root can write to {ETC} and create accounts: run this with sudo");
     }
     let service = files.service;
+    let (config, text) = (Path::new(ETC).join(service.config()), &files.texts[service.config()]);
     if service == Service::Node {
-        node::check(&files.texts[service.config()], options.has_run, options.overwrite)?;
+        node::check(text, options.has_run, options.overwrite)?;
     }
     let plan = etc::Plan::new(Path::new(ETC), files, options.overwrite)?;
     let unit = system::unit(files)?;
     let account = system::account(service)?;
+    let is_new_node = service == Service::Node
+        && (options.overwrite || !node::is_installed(text) || data::is_unused(&config, &account));
     plan.apply(account.gid.as_raw(), || match service {
-        Service::Node => system::check_node(&account),
+        Service::Node => data::prepare(&config, &account, is_new_node, || system::check_node(&account)),
         _ => Ok(()),
     })?;
     let isolation = match service {
-        Service::Worker => isolation::decide(&Path::new(ETC).join(service.config()), &account)?,
+        Service::Worker => isolation::decide(&config, &account)?,
         _ => None,
     };
     let new_unit = unit.map(system::write_unit).transpose()?.unwrap_or(false);

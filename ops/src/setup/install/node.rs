@@ -4,6 +4,7 @@
 use crate::setup::files::{ETC, Service};
 use crate::setup::node_file;
 use anyhow::{Result, bail};
+use moso_node::config::first_start::PERMIT;
 use std::path::Path;
 use toml::Table;
 
@@ -20,8 +21,8 @@ pub fn check(config: &str, has_run: bool, overwrite: bool) -> Result<()> {
             bail!("{key} = {:?}: {why}", folder(&new, key));
         }
     }
-    let has_data =
-        |data: &str| std::fs::read_dir(data).into_iter().flatten().flatten().any(|one| one.file_name() != "lost+found");
+    let is_data = |one: std::fs::DirEntry| one.file_name() != "lost+found" && one.file_name() != PERMIT;
+    let has_data = |data: &str| std::fs::read_dir(data).into_iter().flatten().flatten().any(is_data);
     let (data, is) = (folder(&new, "data"), name(&new));
     // The operator may have chosen another folder on this machine.
     let has_any = has_data(&data) || before.as_ref().is_some_and(|before| has_data(&folder(before, "data")));
@@ -44,6 +45,14 @@ pub fn check(config: &str, has_run: bool, overwrite: bool) -> Result<()> {
         ),
         _ => Ok(()),
     }
+}
+
+/// Whether this machine has been set up as the node of `config`. In doubt, it has.
+pub fn is_installed(config: &str) -> bool {
+    let path = Path::new(ETC).join(Service::Node.config());
+    let name_in = |text: &str| text.parse().ok().map(|table| name(&table));
+    let before = moso_proto::text::read(&path).ok().and_then(|text| name_in(&text));
+    path.exists() && (before.is_none() || before == name_in(config))
 }
 
 fn name(config: &Table) -> String {

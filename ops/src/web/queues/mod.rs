@@ -21,7 +21,7 @@ use moso_proto::pool::{Patterns, is_pool};
 use moso_proto::v1::KindCounts;
 use moso_proto::v1::{CountRequest, Explanation, ListRequest, LiveCount, Selector, WorkerList, WorkersRequest};
 use moso_proto::view::QueueView;
-use moso_proto::{Code, JobState, exclusion};
+use moso_proto::{JobState, exclusion};
 use serde::Serialize;
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -195,11 +195,7 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
     let (failed, _) = visit.failed(&selector, DAY).await?;
     let exclusions: Vec<Decision> = decisions(visit).await?.into_iter().filter(|one| one.queue == name).collect();
     let is_excluded = exclusions.iter().any(|one| one.machine.is_empty() && one.excludes());
-    let outages = match visit.object(kind::OUTAGES, name).await {
-        // Older nodes do not know this kind of object.
-        Err(error) if error.code() == Some(Code::Invalid) => None,
-        found => found?,
-    };
+    let outages = visit.object(kind::OUTAGES, name).await?;
     Ok(QueuePage {
         verdict: if is_excluded {
             "This queue is excluded."

@@ -39,7 +39,6 @@ async fn the_data_directory_and_the_backup_have_the_state_that_it_wrote() {
 #[tokio::test]
 async fn its_work_goes_on_in_place_and_after_a_restore() {
     continue_work("v0.4", 1_798_834_670, async |cluster| {
-        cluster.has_level(moso_proto::level::LEVEL).await;
         typed_jobs_are_whole(&cluster).await;
         the_schedule_fires(&cluster).await;
         the_chain_keeps_its_jobs(&cluster).await;

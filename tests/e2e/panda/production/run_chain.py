@@ -74,11 +74,12 @@ def restore(grid: Grid, nodes: "dict[int, subprocess.Popen[str]]") -> None:
 
 def upgrade(grid: Grid, nodes: "dict[int, subprocess.Popen[str]]", programs: Path) -> None:
     grid.programs = programs
-    for node, process in nodes.items():
+    for process in nodes.values():
         process.terminate()
+    for process in nodes.values():
         process.wait()
-        nodes[node] = start_node(grid, node)
-        grid.wait_until_ready()
+    nodes |= {node: start_node(grid, node) for node in nodes}
+    grid.wait_until_ready()
 
 
 def say(text: str) -> None:

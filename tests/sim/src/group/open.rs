@@ -8,6 +8,7 @@ use crate::violation::Violation;
 use moso_shard::core::{Core, CoreOutput};
 use moso_shard::group::GroupConfig;
 use moso_shard::jobs::Jobs;
+use moso_shard::leadership::Leadership;
 use moso_shard::limits::ENTRY_BYTES_MAX;
 use moso_shard::{BOOTSTRAP, Durable, Replica, ReplicaConfig};
 use std::collections::BTreeMap;
@@ -38,6 +39,7 @@ impl Group {
         around.env.note(format!("node {} opens {key:x?}: applied {applied}, log to {last}", around.here.0));
         let replica = Replica::open(replica_config(around.env, key), durable, around.disk.reader(key));
         let replica = replica.map_err(|error| damaged(error.to_string()))?;
+        let leadership = Leadership::new(&replica, around.mono_ms);
         let plan = &around.env.plan;
         let core = Core::new(replica, Jobs::new(machine, plan.policy()), at, plan.election_ms());
         let config = GroupConfig {
@@ -57,6 +59,7 @@ impl Group {
             restoring: None,
             observed: applied,
             jitter_term: None,
+            leadership,
             follower: Default::default(),
             heard: BTreeMap::new(),
             gathering_ms: None,

@@ -35,10 +35,7 @@ impl Group {
                 around.env.cover.count("members: changes asked for");
                 self.note(around, format_args!("proposes, for target {version}: {:?}", change.changes));
             }
-            Some(Step::GiveAway(_)) => {
-                around.env.cover.count("members: leaderships given away");
-                around.watch.disturbed_ms = around.env.now_ms;
-            }
+            Some(Step::GiveAway(_)) => around.env.cover.count("members: leaderships given away"),
             Some(Step::Done) if around.env.meta.truth(shard).settled < version => {
                 around.env.after(delay_ms, move |world| placement::settled(world, shard, version));
             }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use moso_proto::id::{shard_of_submission, within_shard};
 use moso_proto::object::{self, ShardTable, kind};
-use moso_proto::{ShardId, level, setting};
+use moso_proto::{ShardId, level};
 use moso_queue::machine::MetaRecord;
 use moso_queue::meta::growth::{self, Led, Report};
 use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply, MetaView};
@@ -75,10 +75,8 @@ impl Cluster {
     pub fn new(shards: u16) -> Cluster {
         let (mut meta, now_ms) = (MetaMachine::new(), 1_800_000_000_000);
         let nodes = FOUNDERS.map(|node| (node, node_object())).to_vec();
-        let level = put(kind::SETTING, setting::FEATURE_LEVEL.name, format!(r#"{{"value":{}}}"#, level::LEVEL));
-        for command in [MetaCommand::Bootstrap { cluster: "sim".into(), nodes, shards: table(shards) }, level] {
-            meta.apply(now_ms, &command.encode()).expect("the command is whole");
-        }
+        let found = MetaCommand::found("sim".into(), nodes, table(shards));
+        meta.apply(now_ms, &found.encode()).expect("the command is whole");
         Cluster::of(meta, vec![Log::default(); shards.into()], now_ms)
     }
 

@@ -77,7 +77,7 @@ impl Run {
     fn submit(&mut self, node: u32) {
         let mut id: [u8; 16] = self.rng.random();
         id[..6].copy_from_slice(&self.cluster.now_ms.to_be_bytes()[2..]);
-        // Released clients know nothing of open shards.
+        // A client need not know which shards are open.
         if let Some(&shard) = self.open.choose(&mut self.rng).filter(|_| self.rng.random_bool(0.7)) {
             id = name_shard(id, ShardId(shard));
         }

@@ -168,7 +168,7 @@ impl Cluster {
         }
         let Cluster { groups, hosts, table, settled, .. } = self;
         let group = &mut groups[usize::from(shard)];
-        wanted.damaged = wanted
+        let damaged = wanted
             .voters
             .iter()
             .copied()
@@ -182,7 +182,7 @@ impl Cluster {
             }
         }
         let has_state = |id| replica(hosts, shard, id).is_some_and(|local| local.has_state);
-        match group.reconcile(&wanted, |id| is_up(hosts, shard, id), has_state) {
+        match group.reconcile(&wanted, &damaged, |id| is_up(hosts, shard, id), has_state) {
             Some(Step::Change(_)) => return true,
             Some(Step::GiveAway(heir)) => hosts[node_of(heir) as usize - 1].learn(table),
             Some(Step::Done) => drop(settled.insert(shard, view)),

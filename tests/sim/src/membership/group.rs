@@ -37,6 +37,7 @@ impl Group {
     pub fn reconcile(
         &mut self,
         wanted: &Members,
+        damaged: &std::collections::BTreeSet<u64>,
         is_up: impl Fn(u64) -> bool,
         has_state: impl Fn(u64) -> bool,
     ) -> Option<Step> {
@@ -44,7 +45,7 @@ impl Group {
         let others = self.members.voters.iter().chain(&self.members.learners).filter(|peer| **peer != leader);
         let progress =
             |&peer: &u64| PeerProgress { peer, matched: has_state(peer).into(), lag: 0, active: is_up(peer) };
-        let step = members::next(leader, &self.members, wanted, &others.map(progress).collect::<Vec<_>>());
+        let step = members::next(leader, &self.members, wanted, damaged, &others.map(progress).collect::<Vec<_>>());
         match &step {
             Step::Change(change) => self.apply(change),
             Step::GiveAway(heir) => self.leader = Some(*heir),

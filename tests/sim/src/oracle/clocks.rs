@@ -13,10 +13,9 @@ use moso_queue::records::command::{Command, Reply};
 /// Checks the time of an entry, which `machine` is about to apply.
 pub fn check_time(env: &mut Env, machine: &Machine, time_ms: u64) -> Check {
     let before_ms = machine.now_ms();
-    let jumps = machine.level() >= level::CLOCKS && time_ms.abs_diff(before_ms) > JUMP_MS;
+    let jumps = machine.level() == level::LEVEL && time_ms.abs_diff(before_ms) > JUMP_MS;
     ensure_that!("time goes back only by a jump", time_ms >= before_ms || jumps, "{time_ms} after {before_ms}");
     match (jumps, time_ms < before_ms) {
-        (true, true) if env.plan.upgrades => env.cover.count("clocks: set back after an upgrade"),
         (true, true) => env.cover.count("clocks: set back"),
         (true, false) => env.cover.count("clocks: leaps"),
         _ => {}
@@ -34,7 +33,7 @@ pub fn unexpired(env: &Env, machine: &Machine, command: &Command) -> Vec<(u64, u
 
 /// Checks a command that `machine` has applied.
 pub fn check(env: &Env, machine: &Machine, command: &Command, reply: &Reply, unexpired: &[(u64, u32)]) -> Check {
-    if !env.plan.wrong_clocks || env.plan.upgrades {
+    if !env.plan.wrong_clocks {
         return Ok(());
     }
     ensure_that!("L2 nothing is deleted early", machine.before_ms(FAR_MS) < EPOCH_MS, "{:?}", machine.jumps());

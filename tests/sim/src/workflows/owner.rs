@@ -33,7 +33,7 @@ pub fn decide(env: &mut Env, watch: &mut Watch, shard: u16) -> Vec<Command> {
     match env.within((0, 9)) {
         0 => {
             let setting = TaskSetting::MaxRunning(env.rng.random_range(0..4));
-            vec![Command::Update(Box::new(Update::set(seq, setting, oracle.machine().level())))]
+            vec![Command::Update(Box::new(Update::Set { task: seq, setting }))]
         }
         1..=3 => retry(env, oracle, &task),
         4..=5 => Vec::from_iter(extend(env, oracle, task)),
@@ -156,7 +156,7 @@ fn act(machine: &Machine, task: u64, action: Action) -> Vec<Command> {
     let targets = targets::find(machine, &filter, 0, usize::MAX, &mut |_| true);
     let act = Act { action, selection: Default::default(), actor: "owner".into(), dry_run: false };
     let page = RightfulTargets { targets, ..Default::default() };
-    act.commands(machine.shard(), machine.level(), &filter, page, &mut Tally::default()).0
+    act.commands(machine.shard(), &filter, page, &mut Tally::default()).0
 }
 
 /// Tells a watch to stop. One at a time, because each such command outdates the others.

@@ -8,7 +8,7 @@ use crate::objects::{QUEUE_NAMES, USUAL, WITH_BAN};
 use crate::submitter::pick;
 use crate::time::EPOCH_MS;
 use crate::watch::Watch;
-use moso_proto::{level, v1};
+use moso_proto::v1;
 use moso_queue::leader::admission::{Facts, Rejection};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::schedules::{self, Decision, Firing};
@@ -21,9 +21,6 @@ const SCHEDULES: [(&str, &str); 2] = [("fast", "* * * * * *"), ("slow", "*/5 * *
 
 pub fn decide(env: &mut Env, watch: &mut Watch, shard: u16) -> Vec<Command> {
     let machine = watch.oracle(shard).machine();
-    if machine.level() < level::SCHEDULES {
-        return Vec::new();
-    }
     // The node that decides need not have the clock of the node that stamps the entry.
     let wall_ms = if env.once_in(2) { env.client_wall_ms() } else { machine.now_ms() + env.within((0, 2_000)) };
     let meta: &MetaView = if !env.calm && env.once_in(8) { &WITH_BAN } else { &USUAL };

@@ -77,7 +77,7 @@ pub(super) fn fixed(name: &str) -> Refusal {
     reject(&format!("{name} cannot be changed, because it determined how the task was split"))
 }
 
-pub(super) fn reject(why: &str) -> Refusal {
+pub fn reject(why: &str) -> Refusal {
     refused(WRONG_STATE, format!("command rejected: {why}: submit a new task"))
 }
 
@@ -108,7 +108,8 @@ pub async fn changes(
     check_template(&new, task.jobs)?;
     // Writing back an outdated split rule would give files to two jobs, or to none.
     request.replaces = service.node.finished(TaskId(task.id), step::Role::Work, 0..0).await?.body;
-    if !matches!(Body::read(&request.replaces), Some(Body::Task(now)) if now.split_rule == old.split_rule) {
+    let is_same = |now: &TaskBody| now.split_rule == old.split_rule && now.foreign == old.foreign;
+    if !matches!(service.decode(&request.replaces), Some(Body::Task(now)) if is_same(&now)) {
         return Err(Refusal::new("the task was changed or extended by another request: try again"));
     }
     let (was, asked) = (TaskParams::of(&old.params), TaskParams::of(params));
@@ -158,20 +159,19 @@ fn renames_logs(old: &TaskBody, new: &Params) -> bool {
     let naming = |params: &Params| {
         TaskParams::of(params).log.map(Item::of).map(|log| (log.value.to_string(), log.dataset.to_string(), log.offset))
     };
-    !old.rules.is_v0_3() && naming(&old.params) != naming(new)
+    !old.facts().may_rename_logs && naming(&old.params) != naming(new)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::job::body::Rules;
     use serde_json::{Value, json};
 
     #[test]
     fn a_retry_cannot_rename_logs() {
         let task = |log: Value| Params::from_iter([("log".to_owned(), log)]);
         let params = task(json!({"value": "a", "dataset": "d"}));
-        let old = TaskBody { params, rules: Rules::V0_5, ..TaskBody::default() };
+        let old = TaskBody { params, ..TaskBody::default() };
         assert!(!renames_logs(&old, &task(json!({"value": "a", "dataset": "d", "destination": "BNL"}))));
         for new in [
             task(json!({"value": "b", "dataset": "d"})),
@@ -180,7 +180,6 @@ mod tests {
             Params::new(),
         ] {
             assert!(renames_logs(&old, &new), "{new:?}");
-            assert!(!renames_logs(&TaskBody { rules: Rules::V0_3, ..old.clone() }, &new));
         }
     }
 }

@@ -23,7 +23,7 @@ pub async fn change_attribute(service: &PandaService, call: &Call) -> Reply {
     let task = live(service, call).await?;
     let Some(old) = task.body(service).await? else {
         return Err(Refusal::new(
-            "the task was not submitted as a PanDA task, or was submitted before the cluster was upgraded",
+            "the task was not submitted as a PanDA task, or an earlier version of moso has accepted it",
         ));
     };
     let mut new = old.clone();

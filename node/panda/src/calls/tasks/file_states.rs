@@ -2,7 +2,7 @@
 
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::service::{Call, PandaService};
-use crate::task::files::{datasets_of, without_states};
+use crate::task::files::datasets_of;
 use crate::task::known;
 use moso_proto::v1::{Dataset, DatasetFile, DatasetKind};
 use serde_json::{Value, json};
@@ -16,7 +16,7 @@ pub async fn get_datasets_and_files(service: &PandaService, call: &Call) -> Repl
     if types.is_empty() || types.contains(&"input".into()) {
         let inputs = match &files {
             Some(files) => [files.primary().await?, files.secondary().await?],
-            None => without_states(&task.params(service).await?)?,
+            None => task.files_without_states(service).await?,
         };
         for input in &inputs {
             let datasets = files.as_ref().map_or_else(|| datasets_of(input), |files| files.input_datasets(input));
@@ -29,7 +29,7 @@ pub async fn get_datasets_and_files(service: &PandaService, call: &Call) -> Repl
         }
         let Some(files) = &files else {
             return Err(Refusal::new(
-                "cannot list the outputs of a task submitted before the cluster was upgraded: look them up in Rucio",
+                "cannot list the outputs of a task that an earlier version of moso has accepted: look them up in Rucio",
             ));
         };
         let written = if with_files { files.written(kind).await? } else { Vec::new() };

@@ -1,18 +1,15 @@
 //! Adds the input files that are new since a task was submitted: when the same command is given again, and by
 //! `task/reload_input`.
 
-use crate::calls::tasks::amend::{changes, check_template};
+use crate::calls::tasks::amend::changes;
 use crate::calls::tasks::steered;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::body::TaskBody;
-use crate::job::compat::split::{self, SplitRule};
 use crate::job::input::turn;
-use crate::job::needs;
 use crate::job::params::primary_mut;
 use crate::job::params::{self, Params, TaskParams, primary};
 use crate::node::Extension;
-use crate::rucio::inputs::{Listed, NAMED};
-use crate::service::queues::near_of;
+use crate::rucio::inputs::NAMED;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
 use moso_proto::{TaskId, v1};
@@ -35,7 +32,7 @@ fn identity(file: &Value) -> (Option<&str>, String) {
 }
 
 /// The input files of `params` that `other` lacks, each once.
-fn missing(params: &Params, other: &Params) -> Vec<Value> {
+pub fn missing(params: &Params, other: &Params) -> Vec<Value> {
     let mut known: BTreeSet<_> = params::inputs(other).into_iter().map(identity).collect();
     params::inputs(params).into_iter().filter(|file| known.insert(identity(file))).cloned().collect()
 }
@@ -46,7 +43,7 @@ fn counts_all(params: &Params) -> bool {
 }
 
 /// Replaces the list of input files.
-fn set_list(params: &mut Params, files: Vec<Value>) {
+pub fn set_list(params: &mut Params, files: Vec<Value>) {
     if counts_all(params) {
         params.insert("nFiles".into(), files.len().into());
     }
@@ -70,51 +67,14 @@ pub async fn add_files(
     call: &Call,
     task: &ClientTask,
     params: Params,
-    mut asked: Params,
+    asked: Params,
 ) -> Result<usize, Refusal> {
-    let Some(old) = task.body(service).await?.filter(|body| !body.follows) else { return Ok(0) };
-    if old.is_fed() {
-        return Box::pin(feed_again(service, call, task, &old, params, &asked)).await;
+    let Some((old, view)) = task.body(service).await?.zip(task.view()) else { return Ok(0) };
+    match service.foreign_of(&old) {
+        Some(foreign) => foreign.add_files(service, call, view, &old, params, asked).await,
+        None if old.is_fed() => Box::pin(feed_again(service, call, task, &old, params, &asked)).await,
+        None => Ok(0),
     }
-    let Some(mut rule) = old.split_rule.clone() else { return Ok(0) };
-    let mut body = TaskBody { params, ..old.clone() };
-    let listed = match &service.catalogue {
-        Some(catalogue) => catalogue.list_inputs(&mut asked, body.rules, false).await?,
-        None => Listed::default(),
-    };
-    let (before, new) = (split::chosen(&body)?.len(), missing(&asked, &body.params));
-    let all = params::inputs(&body.params).into_iter().cloned().chain(new).collect();
-    set_list(&mut body.params, all);
-    // The task's filters and limits hold for new files too.
-    let files = split::chosen(&body)?;
-    let added = files.len() - before;
-    if added == 0 || before == 0 {
-        return Ok(0);
-    }
-    // The new files must have the sizes or numbers of events that the rule needs.
-    SplitRule::of(&TaskParams::of(&body.params), body.rules, &files)?;
-    rule.added.push(before);
-    rule.keep_apart(&body.params, &files, before);
-    let jobs = rule.check(&body.params, body.rules, &files)?;
-    body.split_rule = Some(rule);
-    check_template(&body, jobs)?;
-    let inputs = needs::inputs(&body, task.jobs);
-    let pool = service.node.task(TaskId(task.id)).await?.queue;
-    let near = near_of(&service.prefer(&pool, &body, &listed, task.jobs, false));
-    let v1::AmendRequest { steps, files, .. } = changes(service, task, &old, body, true).await?;
-    let (submission_id, jobs) = (service.submission_id().to_vec().into(), jobs.saturating_sub(task.jobs));
-    let request = v1::ExtendRequest {
-        submission_id,
-        task_id: task.id,
-        jobs,
-        from: task.jobs,
-        files,
-        inputs,
-        near,
-        ..Default::default()
-    };
-    service.node.extend(&call.caller, request, Extension { steps, ..Extension::default() }).await?;
-    Ok(added)
 }
 
 /// [`add_files`] for a task with a source, which is opened for one more turn.
@@ -152,14 +112,6 @@ async fn feed_again(
     // If this fails, the shard's leader takes the turn.
     let _ = service.record_turn(TaskId(task.id), &mut token, turn, 0).await;
     Ok(added)
-}
-
-/// Where the files of the task's primary input are now. That is only a preference, so errors are ignored.
-pub async fn locate(service: &PandaService, body: &TaskBody) -> Listed {
-    let Some(catalogue) = &service.catalogue else { return Listed::default() };
-    let mut params = body.params.clone();
-    primary_mut(&mut params).map(|item| item.remove("files"));
-    catalogue.list_inputs(&mut params, body.rules, false).await.unwrap_or_default()
 }
 
 /// `task/reload_input`: asks Rucio again for the files of the task's datasets.

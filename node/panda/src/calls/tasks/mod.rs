@@ -1,6 +1,6 @@
 //! The calls of module `task`.
 
-mod amend;
+pub mod amend;
 mod ancestry;
 pub mod change;
 pub mod file_states;
@@ -9,7 +9,7 @@ pub mod growth;
 pub mod job_lists;
 mod prepare;
 pub mod repeat;
-mod resplit;
+pub mod resplit;
 pub mod retry;
 pub mod share;
 pub mod submit;
@@ -20,6 +20,7 @@ use crate::job::params::{self, Params};
 use crate::job::spec;
 use crate::job::wrapper::container;
 use crate::limits::BULK_MAX;
+use crate::service::foreign::Change;
 use crate::service::{Call, PandaService};
 use crate::task::{ClientTask, JOBS_MAX, known};
 use moso_proto::v1::act_request::Action;
@@ -89,14 +90,10 @@ async fn live(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal
     Err(refused(WRONG_STATE, format!("command rejected: the task has already ended (status: {})", progress.status)))
 }
 
-async fn note(service: &PandaService, call: &Call, task: &ClientTask, command: &str) -> Result<(), Fault> {
-    task.note(service, call, |task| task.command = command.to_owned()).await
-}
-
 /// `task/kill`: pilots of running jobs are told with their next update.
 pub async fn kill(service: &PandaService, call: &Call) -> Reply {
     let task = live(service, call).await?;
-    note(service, call, &task, "kill").await?;
+    task.note(service, call, Change::Command("kill")).await?;
     act(service, call, task.selected(), &[], Action::Kill(v1::Kill { code: KILL })).await?;
     Ok(registered("kill"))
 }
@@ -105,7 +102,7 @@ pub async fn kill(service: &PandaService, call: &Call) -> Reply {
 pub async fn finish(service: &PandaService, call: &Call) -> Reply {
     let soft = call.args.flag("soft")?;
     let task = live(service, call).await?;
-    note(service, call, &task, "finish").await?;
+    task.note(service, call, Change::Command("finish")).await?;
     let action = match soft {
         true => Action::Finish(v1::Finish { code: FINISH }),
         false => Action::Kill(v1::Kill { code: FINISH }),
@@ -119,7 +116,7 @@ pub async fn pause(service: &PandaService, call: &Call) -> Reply {
     let task = live(service, call).await?;
     let reason = "task paused".to_owned();
     act(service, call, task.selected(), &[], Action::Hold(v1::Hold { reason })).await?;
-    note(service, call, &task, "pause").await?;
+    task.note(service, call, Change::Command("pause")).await?;
     Ok(registered("pause"))
 }
 
@@ -155,7 +152,7 @@ pub async fn resume(service: &PandaService, call: &Call) -> Reply {
     let task = live(service, call).await?;
     let states = ["throttled", "defined", "sent", "starting", "running"];
     act(service, call, task.selected(), &states, Action::Release(v1::Release {})).await?;
-    note(service, call, &task, "").await?;
+    task.note(service, call, Change::Command("")).await?;
     Ok(registered("resume"))
 }
 
@@ -174,7 +171,7 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
     let task = live(service, call).await?;
     let site = service.reassignable(task.body(service).await?, site)?;
     act(service, call, task.selected(), &[], Action::Move(v1::Move { queue: site.clone() })).await?;
-    task.note(service, call, |task| task.site.clone_from(&site)).await?;
+    task.note(service, call, Change::Site(&site)).await?;
     Ok(registered("reassign"))
 }
 
@@ -192,7 +189,7 @@ pub async fn change_priority(service: &PandaService, call: &Call) -> Reply {
     let priority = i32::try_from(priority).map_err(|_| Refusal::new("Type error: 'priority' is out of range"))?;
     let task = steered(service, call).await?;
     act(service, call, task.selected(), &[], Action::Priority(v1::SetPriority { priority })).await?;
-    task.note(service, call, |task| task.priority = priority).await?;
+    task.note(service, call, Change::Priority(priority)).await?;
     Ok(registered("priority"))
 }
 
@@ -222,8 +219,8 @@ async fn full_row(service: &PandaService, task: &ClientTask) -> Result<Value, Fa
     let progress = task.progress(service).await?;
     let files = task.file_counts(service, &progress).await?;
     let (params, mut complaint) = (task.params(service).await?, task.complaint(service, &progress).await?);
-    if container::has_image(&params) && task.body(service).await?.is_none_or(|body| body.rules.is_v0_3()) {
-        complaint.get_or_insert_with(|| container::UNCHECKED.to_owned());
+    if complaint.is_none() && container::has_image(&params) {
+        complaint = task.foreign_rules(service).await?.and_then(|rules| rules.warning(&params));
     }
     let mut row = task.row(&progress, files, Some(params));
     let lines = complaint.into_iter().chain(task.input_warning());

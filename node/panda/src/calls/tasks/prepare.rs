@@ -3,22 +3,19 @@
 use crate::calls::tasks::ancestry::Ancestry;
 use crate::http::reply::Refusal;
 use crate::job::body::Source;
-use crate::job::body::{Rules, TaskBody};
+use crate::job::body::TaskBody;
 use crate::job::check;
-use crate::job::compat::chain::{self, Follower};
-use crate::job::compat::split::{self, SplitRule};
 use crate::job::generate::destination;
 use crate::job::input::{names, rule, turn};
-use crate::job::needs::{self, Defaults};
 use crate::job::params::{self, Params, Reasons, TaskParams, queue_in};
 use crate::job::parent;
 use crate::job::progress::of_state;
 use crate::job::select::CANNOT_SKIP;
 use crate::job::spec::Role;
+use crate::job::split_rule::SplitRule;
 use crate::job::steps::Prepared;
 use crate::job::template;
 use crate::limits::RUCIO_TIME;
-use crate::rucio::inputs::Listed;
 use crate::service::environment::Environment;
 use crate::service::{Call, PandaService};
 use crate::task::lost_writer_warning;
@@ -32,22 +29,16 @@ use std::collections::BTreeSet;
 /// The least number of jobs for which a growing task reserves IDs. A shard has IDs for a million such tasks.
 const RESERVED_JOBS: u32 = 1_000_000;
 
-pub async fn prepare(
-    service: &PandaService,
-    call: &Call,
-    params: Params,
-    user: &str,
-    rules: Rules,
-) -> Result<Prepared, Refusal> {
+pub async fn prepare(service: &PandaService, call: &Call, params: Params, user: &str) -> Result<Prepared, Refusal> {
     let mut reasons = Reasons::default();
-    let task = Box::pin(draft(service, call, params, (user, rules), &mut reasons)).await?;
+    let task = Box::pin(draft(service, call, params, user, &mut reasons)).await?;
     reasons.finish().map(|()| task)
 }
 
 /// Adds the remaining problems of parameters that are refused in any case. It changes nothing in Rucio.
 pub async fn problems(service: &PandaService, call: &Call, params: Params, reasons: &mut Reasons) {
     if check::has_usual_templates(&params) && call.caller.may_submit(&call.caller.user, "") {
-        let drafted = draft(service, call, params, ("", Rules::V0_5), reasons).await;
+        let drafted = draft(service, call, params, "", reasons).await;
         let _ = reasons.collect(drafted);
     }
 }
@@ -55,45 +46,28 @@ pub async fn problems(service: &PandaService, call: &Call, params: Params, reaso
 async fn draft(
     service: &PandaService,
     call: &Call,
-    mut params: Params,
-    (user, rules): (&str, Rules),
+    params: Params,
+    user: &str,
     reasons: &mut Reasons,
 ) -> Result<Prepared, Refusal> {
-    if !rules.is_v0_3() {
-        params = params::normalized(params);
-    }
-    let (ancestry, asked) = (Ancestry::of(service, call, &params, rules).await?, TaskParams::of(&params));
+    let params = params::normalized(params);
+    let (ancestry, asked) = (Ancestry::of(service, call, &params).await?, TaskParams::of(&params));
     let site = queue_in(&service.view(), &asked).map_err(Refusal::new)?;
-    let Environment { site, wrapper, processor, site_needs, mut notes } =
-        service.environment(&params, rules, site, reasons);
-    notes.extend(check::container_note(&asked, rules).into_iter().chain(ancestry.note.clone()));
+    let Environment { site, wrapper, processor, site_needs, mut notes } = service.environment(&params, site, reasons);
+    notes.extend(ancestry.note.clone());
     notes.extend(ancestry.incomplete_parent.map(partial_input_warning));
     let host = |url: &str| url.split("://").nth(1).unwrap_or_default().trim_end_matches('/').to_owned();
     let here = host(&asked.source_url) == host(&call.base);
     let after = ancestry.live_parent.iter().filter(|_| !asked.no_wait_parent).flat_map(ClientTask::selected).collect();
     let (user, parent, backup_ms) = (user.to_owned(), ancestry.parent, service.backup_ms());
-    let body = TaskBody {
-        params,
-        user,
-        site,
-        rules,
-        wrapper,
-        processor,
-        site_needs,
-        here,
-        parent,
-        backup_ms,
-        ..TaskBody::default()
-    };
+    let body =
+        TaskBody { params, user, site, wrapper, processor, site_needs, here, parent, backup_ms, ..TaskBody::default() };
     let mut task =
         Prepared { body, after, notes, incomplete_parent: ancestry.incomplete_parent, ..Prepared::default() };
-    match rules {
-        Rules::V0_5 => with_source(service, &mut task, &ancestry, reasons).await?,
-        Rules::V0_3 | Rules::V0_4 => with_stored_lists(service, &mut task, &ancestry, reasons).await?,
-    }
+    with_source(service, &mut task, &ancestry, reasons).await?;
     let to = task.turn.as_ref().and_then(|turn| turn.commit.transfer.as_ref()).map(|(to, _)| &**to);
     let brought = |to| format!("input is not at the task's sites: jobs will wait until Rucio has copied it to {to}");
-    task.notes.extend(to.or(task.preference.bring_to.as_deref()).map(brought));
+    task.notes.extend(to.map(brought));
     task.notes.extend(site_notes(service, &task.body).await);
     task.notes.extend(task.lost_writer.map(lost_writer_warning));
     Ok(task)
@@ -110,7 +84,7 @@ pub async fn site_notes(service: &PandaService, body: &TaskBody) -> Vec<String> 
         }
         _ => {}
     }
-    for storage in BTreeSet::from_iter(destination::all(&body.params, body.rules)) {
+    for storage in BTreeSet::from_iter(destination::all(body)) {
         if let Some(catalogue) = &service.catalogue
             && catalogue.closed.has(&catalogue.rucio, &storage).await
         {
@@ -256,41 +230,4 @@ fn child_notes(params: &Params, source: Source, trigger: Trigger, parent: &v1::T
         ),
     ];
     notes.into_iter().filter(|(holds, _)| *holds).map(|(_, text)| text.to_owned()).collect()
-}
-
-/// During an upgrade, a task keeps its lists of files in its parameters, where older nodes find them.
-async fn with_stored_lists(
-    service: &PandaService,
-    task: &mut Prepared,
-    ancestry: &Ancestry,
-    reasons: &mut Reasons,
-) -> Result<(), Refusal> {
-    let (body, has_steps, mut listed) = (&mut task.body, service.node.has_steps().await, Listed::default());
-    body.follows = ancestry.reads_parent && ancestry.live_parent.is_some();
-    let (params, rules, defaults) = (&mut body.params, body.rules, Defaults::of(&service.view()));
-    if let Some(catalogue) = &service.catalogue {
-        listed = catalogue.list_inputs(params, rules, body.follows).await?;
-    }
-    if !rules.is_v0_3() {
-        split::shuffle(params, &mut rand::rng())?;
-    }
-    let (split_rule, jobs) = match body.follows {
-        true if rules.is_v0_3() => (SplitRule::by_files(params), 0),
-        true => (chain::split_rule(params)?, 0),
-        false if ancestry.reads_parent => split::plan_child(params, rules, has_steps, defaults.input_bytes)?,
-        false => split::plan(params, rules, has_steps, defaults.input_bytes)?,
-    };
-    (body.split_rule, task.jobs, task.parent) = (Some(split_rule), jobs, ancestry.parent.filter(|_| body.follows));
-    reasons.extend(template::check(body, jobs));
-    if let Some(id) = task.parent.filter(|_| !rules.is_v0_3()) {
-        let parent = service.node.task(TaskId(id)).await?;
-        task.grows_to = Follower::of(&body.params).reserved_jobs((parent.parent == 0).then_some(parent.jobs));
-    }
-    task.preference = service.prefer(&body.site, body, &listed, 0, has_steps);
-    if !has_steps && let Some(queues) = task.preference.as_pool(&service.sites(&body.site)) {
-        body.site = queues;
-    }
-    task.notes.extend([listed.notes, split::notes(body), chain::notes(body)].concat());
-    task.notes.extend(needs::note(body, &defaults));
-    check_outputs(service, task, reasons).await
 }

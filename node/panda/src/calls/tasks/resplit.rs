@@ -3,24 +3,23 @@
 //! It takes two commands. The first adds the new jobs and takes their files from the old ones, and the second reruns
 //! those. Each file is in exactly one job at all times, so any later retry completes a call that was interrupted.
 
-use crate::calls::tasks::amend::{amend_and_count, changes, check_template, fixed, reject, with_own_rights};
-use crate::calls::tasks::growth::locate;
+use crate::calls::tasks::amend::{amend_and_count, changes, check_template, fixed, with_own_rights};
 use crate::calls::tasks::{WRONG_STATE, refused};
 use crate::http::reply::Refusal;
 use crate::job::body::TaskBody;
-use crate::job::compat::split::{self, RESPLITS_MAX};
 use crate::job::input::{rule, turn};
 use crate::job::needs;
 use crate::job::params::changed_queue;
 use crate::job::params::{Params, TaskParams};
 use crate::job::spec::Role;
+use crate::job::steps::Divided;
 use crate::job::{generate, select};
 use crate::node::Extension;
 use crate::service::queues::near_of;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
 use moso_proto::v1;
-use moso_queue::records::plan::feed::{Fed, JobSlice, List, SourceState};
+use moso_queue::records::plan::feed::{JobSlice, List, SourceState};
 use moso_rucio::near;
 
 /// The parameters that limit the size of retried jobs. They are not stored with the task's parameters, so that its
@@ -40,12 +39,8 @@ pub async fn retry(
     limits: &Params,
 ) -> Result<Option<u64>, Refusal> {
     let Some(name) = limits.keys().next() else { return Ok(None) };
-    let old = task.body(service).await?.filter(|body| !body.rules.is_v0_3() && !body.follows);
-    let old = old.ok_or_else(|| fixed(name))?;
-    let has_whole_files = match &old.split_rule {
-        Some(rule) => rule.files_per_job() > 0,
-        None => rule::of(&old, 0).limits.range_events.is_none(),
-    };
+    let old = task.body(service).await?.ok_or_else(|| fixed(name))?;
+    let has_whole_files = old.facts().is_divisible || old.is_fed() && rule::of(&old, 0).limits.range_events.is_none();
     if !has_whole_files {
         return Err(fixed(name));
     }
@@ -59,9 +54,9 @@ pub async fn retry(
     let pool =
         changed_queue(&service.view(), &TaskParams::of(&old.params), &TaskParams::of(params)).map_err(Refusal::new)?;
     let pool = pool.as_ref().unwrap_or(&task.site);
-    let divided = match body.is_fed() {
-        true => divide(service, task, &body, (&limits, &finished), pool).await?,
-        false => divide_stored(service, task, &mut body, (&limits, &finished), pool).await?,
+    let divided = match service.foreign_of(&body) {
+        Some(foreign) => foreign.divide(service, &mut body, &limits, &finished, pool).await?,
+        None => divide(service, task, &body, (&limits, &finished), pool).await?,
     };
     let Some(Divided { added, disk_mib, near, fed }) = divided else { return Ok(None) };
     check_template(&body, task.jobs + added)?;
@@ -93,15 +88,8 @@ pub async fn retry(
     Ok(Some(u64::from(added) + amend_and_count(service, call, task, params, change).await?))
 }
 
-struct Divided {
-    added: u32,
-    /// What the largest job that runs again needs.
-    disk_mib: Option<u32>,
-    near: Vec<v1::Near>,
-    fed: Option<Fed>,
-}
-
-fn files_max(limits: &TaskParams<'_>) -> u64 {
+/// The most files that the limits allow for a job.
+pub fn files_max(limits: &TaskParams<'_>) -> u64 {
     limits.n_files_per_job.into_iter().chain(limits.n_max_files_per_job).min().unwrap_or(u64::MAX)
 }
 
@@ -152,28 +140,4 @@ async fn divide(
     let disk_mib = (largest > 0).then(|| input_mib.saturating_add(generate::disk_mib(body)));
     let near = near_of(&near::prefer(&service.able_sites(pool, body), &added, &storages, false));
     Ok(Some(Divided { added: count, disk_mib, near, fed: Some(fed) }))
-}
-
-/// Like [`divide`], for a task from below feature level 10, whose body gets a new rule.
-async fn divide_stored(
-    service: &PandaService,
-    task: &ClientTask,
-    body: &mut TaskBody,
-    (limits, finished): (&TaskParams<'_>, &[bool]),
-    pool: &str,
-) -> Result<Option<Divided>, Refusal> {
-    let (files, is_unfinished) = (split::chosen(body)?, |position: usize| finished.get(position) != Some(&true));
-    let bytes_max = split::size_limit(limits.n_gb_per_job.0, &files)?.unwrap_or(u64::MAX);
-    let rule = body
-        .split_rule
-        .as_ref()
-        .and_then(|rule| rule.resplit(&files, is_unfinished, files_max(limits) as usize, bytes_max));
-    let Some(rule) = rule else { return Ok(None) };
-    if rule.resplits() > RESPLITS_MAX {
-        return Err(reject(&format!("the jobs of a task can be split at most {RESPLITS_MAX} times")));
-    }
-    let added = rule.check(&body.params, body.rules, &files)?.saturating_sub(task.jobs);
-    body.split_rule = Some(rule);
-    let near = near_of(&service.prefer(pool, body, &locate(service, body).await, task.jobs, false));
-    Ok(Some(Divided { added, disk_mib: needs::disk_mib_of(body, is_unfinished), near, fed: None }))
 }

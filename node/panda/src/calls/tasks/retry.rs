@@ -5,7 +5,6 @@ use crate::calls::tasks::prepare::site_notes;
 use crate::calls::tasks::resplit::{self, LIMITS};
 use crate::calls::tasks::{NO_PERMISSION, WRONG_STATE, act, refused, steered};
 use crate::http::reply::{Done, Refusal, Reply};
-use crate::job::body::Rules;
 use crate::job::body::TaskBody;
 use crate::job::check;
 use crate::job::params::Reasons;
@@ -40,7 +39,10 @@ pub async fn retry(service: &PandaService, call: &Call) -> Reply {
     if let Some(name) = SPLIT.iter().find(|name| new.contains_key(**name) && !LIMITS.contains(name)) {
         return Err(fixed(name));
     }
-    let mut warning = check::check(&new, task.body(service).await?.map(|body| body.rules).unwrap_or_default())?;
+    let mut warning = match task.foreign_rules(service).await? {
+        Some(rules) => rules.check_params(&new)?,
+        None => check::check(&new)?,
+    };
     if ["site", "includedSite", "excludedSite"].iter().any(|name| new.contains_key(*name)) {
         check_excluded(task.params(service).await?.into_iter().chain(new.clone()).collect())?;
     }
@@ -53,9 +55,9 @@ pub async fn retry(service: &PandaService, call: &Call) -> Reply {
     let mut done: Done = task.alone(service, retry_with(service, call, new)).await?;
     if is_changed
         && let Ok(Some(body)) = task.body_of(service, Role::Work).await
-        && body.rules == Rules::V0_5
+        && body.foreign.is_none()
     {
-        let notes = service.environment(&body.params, body.rules, body.site.clone(), &mut Reasons::default()).notes;
+        let notes = service.environment(&body.params, body.site.clone(), &mut Reasons::default()).notes;
         warning.extend(notes.into_iter().chain(site_notes(service, &body).await).map(|note| format!("\n{note}")));
     }
     done.message.push_str(&warning);

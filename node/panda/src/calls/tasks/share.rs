@@ -42,7 +42,7 @@ async fn change(service: &PandaService, call: &Call, task: &ClientTask, share: &
     let parts = task.selected();
     for &task_id in &parts {
         let view = service.node.task(TaskId(task_id)).await?;
-        // The build of a legacy task may have ended.
+        // The build of a task of several parts may have ended.
         if view.ended_ms > 0 && Some(&task_id) != parts.last() {
             continue;
         }

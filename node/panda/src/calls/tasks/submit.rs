@@ -2,11 +2,8 @@
 
 use super::prepare::{prepare, problems};
 use crate::calls::tasks::repeat::known;
-use crate::compat::{self, LegacyTask, claim};
 use crate::http::reply::{Done, Refusal, Reply};
-use crate::job::body::Rules;
 use crate::job::check;
-use crate::job::compat::split::SplitRule;
 use crate::job::merge;
 use crate::job::needs::Defaults;
 use crate::job::params::{self, Params, Reasons, TaskParams, queue_in};
@@ -15,12 +12,10 @@ use crate::job::progress::{BelowGoal, Progress};
 use crate::job::spec::{self, Role};
 use crate::job::steps::{self, Prepared, accepted};
 use crate::node::TaskExtras;
-use crate::service::queues::near_of;
-use crate::service::{Call, PandaService};
+use crate::service::{Call, PandaService, claim};
 use crate::task::{ClientTask, Note};
-use moso_proto::object::kind;
 use moso_proto::v1::act_request::Action;
-use moso_proto::{TaskId, v1};
+use moso_proto::{TaskId, step, v1};
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::NAME_BYTES_MAX;
 use moso_queue::leader::rights::start::{Start, Way};
@@ -28,19 +23,17 @@ use moso_queue::leader::rights::start::{Start, Way};
 /// `task/submit`.
 pub async fn submit(service: &PandaService, call: &Call) -> Reply {
     let params = call.args.json_object("task_parameters")?;
-    let has_steps = service.node.has_steps().await;
-    let rules = if has_steps { Rules::at_level(service.view().level()) } else { Rules::V0_3 };
-    let mut reasons = validate(service, &params, rules);
-    if reasons.has_refusals() && rules == Rules::V0_5 {
+    let mut reasons = validate(service, &params);
+    if reasons.has_refusals() {
         Box::pin(problems(service, call, params.clone(), &mut reasons)).await;
     }
     let warnings = reasons.finish_with_warnings()?;
-    let mut done = submit_valid(service, call, params, rules, has_steps).await?;
+    let mut done = submit_valid(service, call, params).await?;
     done.message.push_str(&warnings);
     Ok(done)
 }
 
-async fn submit_valid(service: &PandaService, call: &Call, params: Params, rules: Rules, has_steps: bool) -> Reply {
+async fn submit_valid(service: &PandaService, call: &Call, params: Params) -> Reply {
     let asked = TaskParams::of(&params);
     let (name, is_unique) = (asked.task_name.to_string(), asked.unique_task_name);
     let user = call.owner(Some(&asked.owner().into()))?;
@@ -48,36 +41,25 @@ async fn submit_valid(service: &PandaService, call: &Call, params: Params, rules
     let share = Some(&*asked.gshare).filter(|share| !share.is_empty());
     // The node checks this too, but only after Rucio has been asked to make the task's containers.
     service.may_start(call, Start { way: Way::Submit, owner, group, label, priority: None, share, queue: None })?;
-    if !has_steps {
-        let accept = async {
-            match LegacyTask::named(service, &user, &name).await?.filter(|_| is_unique) {
-                Some(task) => known(service, call, &task.into(), &params).await,
-                None => {
-                    compat::submit::submit(service, call, prepare(service, call, params.clone(), &user, rules).await?)
-                        .await
-                }
-            }
-        };
-        return claim::alone(service, &user, &name, accept).await;
-    }
     // The shard checks the name in any case. This spares Rucio the listing of a task that is known.
-    let asks_first = is_unique && (service.catalogue.is_some() || service.view().may_have(kind::PANDA_TASK));
+    let asks_first =
+        is_unique && (service.catalogue.is_some() || service.foreign.is_some_and(|foreign| foreign.has_tasks(service)));
     if asks_first && let Some(task) = ClientTask::named(service, &user, &name).await? {
-        return task.alone(service, again(service, call, &task, &params, rules)).await;
+        return task.alone(service, again(service, call, &task, &params)).await;
     }
-    let prepared = prepare(service, call, params.clone(), &user, rules).await?;
+    let prepared = prepare(service, call, params.clone(), &user).await?;
     let notes = prepared.notes.clone();
     let reply = submit_new(service, call, prepared, is_unique).await?;
     match reply.repeated && is_unique {
-        true => again(service, call, &service.node.task(TaskId(reply.task_id)).await?.into(), &params, rules).await,
+        true => again(service, call, &service.node.task(TaskId(reply.task_id)).await?.into(), &params).await,
         false => Ok(with_notes(accepted(reply.task_id), &notes)),
     }
 }
 
 /// The refusals and warnings that do not depend on the input files.
-fn validate(service: &PandaService, params: &Params, rules: Rules) -> Reasons {
+fn validate(service: &PandaService, params: &Params) -> Reasons {
     let (view, mut reasons) = (service.view(), Reasons::default());
-    let asked = check::parse(params, rules, &mut reasons);
+    let asked = check::parse(params, &mut reasons);
     if asked.task_name.is_empty() {
         reasons.push("the task parameter taskName is missing");
     }
@@ -86,21 +68,21 @@ fn validate(service: &PandaService, params: &Params, rules: Rules) -> Reasons {
         reasons.add("gshare", format!("there is no share {share}: name an existing one, or remove the parameter"));
     }
     let site = queue_in(&view, &asked).map_err(|why| reasons.push(why)).unwrap_or_default();
-    service.environment(params, rules, site, &mut reasons);
+    service.environment(params, site, &mut reasons);
     reasons
 }
 
 /// Continues an existing task, under the rules with which that was accepted.
 async fn repeat(service: &PandaService, call: &Call, task: &ClientTask, params: &Params) -> Reply {
-    if task.body(service).await?.is_some_and(|body| !body.rules.is_v0_3()) {
-        return known(service, call, task, &params::normalized(params.clone())).await;
-    }
-    check::check(params, Rules::V0_3)?;
-    known(service, call, task, params).await
+    let params = match task.foreign_rules(service).await? {
+        Some(rules) => rules.resubmitted(params)?,
+        None => params::normalized(params.clone()),
+    };
+    known(service, call, task, &params).await
 }
 
 /// A submission under the name of `task`. If that has ended with nothing to keep and has other steps, a new task gets the name.
-async fn again(service: &PandaService, call: &Call, task: &ClientTask, params: &Params, rules: Rules) -> Reply {
+async fn again(service: &PandaService, call: &Call, task: &ClientTask, params: &Params) -> Reply {
     let is_in_vain = |progress: Progress| progress.ended_ms > 0 && progress.finished == 0;
     if task.has_steps_for(params) || !is_in_vain(task.progress(service).await?) {
         return repeat(service, call, task, params).await;
@@ -109,7 +91,7 @@ async fn again(service: &PandaService, call: &Call, task: &ClientTask, params: &
         match ClientTask::named(service, &task.user, &TaskParams::of(params).task_name).await? {
             Some(newer) if newer.id != task.id => repeat(service, call, &newer, params).await,
             _ => {
-                let prepared = prepare(service, call, params.clone(), &task.user, rules).await?;
+                let prepared = prepare(service, call, params.clone(), &task.user).await?;
                 let notes = prepared.notes.clone();
                 Ok(with_notes(accepted(submit_new(service, call, prepared, false).await?.task_id), &notes))
             }
@@ -137,16 +119,13 @@ async fn submit_new(
     let step = |role: Role| {
         steps::roles(params).find(|&has| has == role)?;
         let plan = plan::of(params, role, 0, &defaults);
-        let v1::TaskSpec { body, needs, retry, label, .. } =
-            steps::spec(&view, &body.clone().of_step(role), None, &plan);
+        let v1::TaskSpec { body, needs, retry, label, .. } = steps::spec(&view, &body.clone().of_step(role), None);
         Some(v1::StepSpec { body, needs, retry, label, rules: plan.rules, ..v1::StepSpec::default() })
     };
     // The shard drops the scouts of a growing task if it gets too few jobs for them.
     let expected = if task.grows_to > 0 && body.is_fed() { u32::MAX } else { *jobs };
     let plan = v1::Plan { after: task.after.clone(), after_any: true, ..plan::of_work(body, expected, &defaults) };
-    let (submission_id, spec) =
-        (service.submission_id().to_vec().into(), steps::spec(&view, body, Some(&short), &plan));
-    let jobs_per_job = body.split_rule.as_ref().map_or(1, SplitRule::files_per_job);
+    let (submission_id, spec) = (service.submission_id().to_vec().into(), steps::spec(&view, body, Some(&short)));
 
     let name = asked.task_name.to_string();
     let submission = v1::TaskSubmission {
@@ -160,9 +139,8 @@ async fn submit_new(
             partial: true,
         }),
         grows_to: task.grows_to,
-        parent: task.parent.map(|task_id| v1::Parent { task_id, jobs_per_job, any_end: true }),
+        parent: task.parent.map(|task_id| v1::Parent { task_id, jobs_per_job: 1, any_end: true }),
         key: steps::key(&name),
-        near: near_of(&task.preference),
         files: service.files_of_task(params, &short).await?,
         ..v1::TaskSubmission::default()
     };
@@ -181,13 +159,11 @@ async fn submit_new(
         registers: service.catalogue.is_some(),
         shares_key: !is_unique,
         any_files: true,
-        sliced: steps::sliced_steps(body),
+        sliced: Vec::from_iter(merge::is_sliced(params).then_some(step::Role::Merge)),
         feed: task.feed.clone(),
-        names: if body.rules == Rules::V0_5 { task.names.clone() } else { Vec::new() },
+        names: task.names.clone(),
         waste: plan::waste_limits(body),
         waits_if_offline: true,
-        brings_to: task.preference.bring_to.clone().unwrap_or_default(),
-        brought: task.preference.brought.clone(),
     };
     let reply = service.node.submit_task(&call.caller, submission, extras).await?;
     if let Some((feed, turn)) = task.feed.as_mut().zip(task.turn.take()) {

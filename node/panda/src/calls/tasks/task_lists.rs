@@ -2,13 +2,12 @@
 
 use super::filter::{Filter, text};
 use super::full_row;
-use crate::compat::LegacyTask;
 use crate::http::reply::{Done, Reply};
 use crate::http::time;
 use crate::service::{Call, PandaService};
 use crate::task::ClientTask;
 use crate::task::files::ListCounter;
-use moso_proto::{level, v1};
+use moso_proto::v1;
 use serde_json::{Map, Value};
 
 /// Maximum number of tasks in a list.
@@ -53,22 +52,21 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     let first = args.opt_int("min_task_id")?.map_or(0, i64::unsigned_abs);
     let label = args.opt_text("prod_source_label")?;
     let is_wanted = |task: &ClientTask| task.id >= first && label.is_none_or(|label| task.label == label);
-    let mut legacy: Vec<ClientTask> = LegacyTask::all(service).await?.into_iter().map(ClientTask::from).collect();
-    legacy.retain(|task| (user.is_empty() || task.user == user) && task.changed_ms >= since);
-    legacy.sort_by_key(|task| std::cmp::Reverse(task.created_ms));
+    let mut foreign: Vec<ClientTask> = service.foreign_tasks().await?.into_iter().map(ClientTask::from).collect();
+    foreign.retain(|task| (user.is_empty() || task.user == user) && task.changed_ms >= since);
+    foreign.sort_by_key(|task| std::cmp::Reverse(task.created_ms));
     let limit = max as u32;
     let mut next = Some(v1::FindRequest { owner: user, since_ms: since, limit, ..v1::FindRequest::default() });
-    next = next.filter(|_| service.view().level() >= level::STEPS);
     let (late, early): (Vec<_>, Vec<_>) = Filter::all(&filters).into_iter().partition(Filter::needs_counts);
     let (mut rows, mut counter) = (Vec::new(), ListCounter::start());
-    while rows.len() < max && (next.is_some() || !legacy.is_empty()) {
+    while rows.len() < max && (next.is_some() || !foreign.is_empty()) {
         let tasks = match next.take() {
             Some(request) => {
                 let v1::TaskList { tasks, cursor } = service.node.find_tasks(request.clone()).await?;
                 next = (!cursor.is_empty()).then_some(v1::FindRequest { cursor, ..request });
                 tasks.into_iter().map(ClientTask::from).collect()
             }
-            None => legacy.drain(..legacy.len().min(max)).collect::<Vec<_>>(),
+            None => foreign.drain(..foreign.len().min(max)).collect::<Vec<_>>(),
         };
         for task in tasks.into_iter().filter(is_wanted) {
             if rows.len() == max {

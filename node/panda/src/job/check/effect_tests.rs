@@ -45,8 +45,8 @@ fn example() -> Value {
 
 /// Everything that the cluster, pilots and clients get from these parameters, except the stored map itself.
 fn outcome(params: &Value) -> String {
-    let (params, rules) = (params.as_object().unwrap(), Rules::V0_5);
-    assert_eq!(check(params, rules), Ok(String::new()));
+    let params = params.as_object().unwrap();
+    assert_eq!(check(params), Ok(String::new()));
     let (body, jobs, _) = match accepted(params::normalized(params.clone())) {
         Ok(accepted) => accepted,
         Err(refusal) => return refusal.message,
@@ -55,7 +55,7 @@ fn outcome(params: &Value) -> String {
     let plan = plan::of_work(&body, jobs, &Defaults::default());
     let step = |role| {
         let body = body.clone().of_step(role);
-        let mut spec = steps::spec(&view, &body, None, &plan);
+        let mut spec = steps::spec(&view, &body, None);
         spec.body.clear();
         (spec, generate::job(&body, 1, 0, "http://node"))
     };

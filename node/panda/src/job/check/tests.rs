@@ -1,8 +1,8 @@
 use super::*;
 use serde_json::json;
 
-fn refusal(params: &Value, rules: Rules) -> String {
-    check(params.as_object().unwrap(), rules).err().map(|refusal| refusal.message).unwrap_or_default()
+fn refusal(params: &Value) -> String {
+    check(params.as_object().unwrap()).err().map(|refusal| refusal.message).unwrap_or_default()
 }
 
 fn item(item: Value) -> Value {
@@ -31,14 +31,14 @@ fn what_does_not_parse_is_refused_by_name() {
         (item(json!({"value": "x", "attributes": "repeat,manytimes"})), "nosplit, repeat or both"),
         (item(json!({"param_type": "input", "dataset": "x", "ratio": 2})), "ratio of the first input"),
     ] {
-        let refused = refusal(&params, Rules::V0_5);
+        let refused = refusal(&params);
         assert!(refused.contains(words), "{params}: {refused}");
     }
 }
 
 #[test]
 fn a_count_with_a_fraction_causes_a_warning() {
-    let said = |params: Value| check(params.as_object().unwrap(), Rules::V0_5).unwrap();
+    let said = |params: Value| check(params.as_object().unwrap()).unwrap();
     assert!(said(json!({"nEventsPerJob": 2.5})).contains("nEventsPerJob is rounded down from 2.5 to 2"));
     assert!(said(json!({"nFiles": " 0.5"})).contains("nFiles has no effect"));
     assert_eq!(said(json!({"nEventsPerJob": 2.0, "nEvents": "1e3", "nGBPerJob": 2.5})), "");
@@ -49,7 +49,7 @@ fn values_are_accepted_as_clients_send_them() {
     let params = json!({"buildSpec": null, "mergeOutput": "False", "nGBPerJob": "MAX", "nJobs": "3", "nFiles": -1,
         "noEmail": true, "excludedSite": [], "site": "Q", "campaign": 2027, "nucleus": "", "disableAutoRetry": 1,
         "jobParameters": [{"value": "--givenPFN --writeInputToTxt IN:x"}]});
-    assert_eq!([Rules::V0_3, Rules::V0_5].map(|rules| refusal(&params, rules)), ["", ""]);
+    assert_eq!(refusal(&params), "");
     let task = TaskParams::of(params.as_object().unwrap());
     assert_eq!((task.n_jobs, task.n_files, &*task.campaign), (Some(3), None, "2027"));
     assert!(task.disable_auto_retry && !task.merge_output);
@@ -57,23 +57,21 @@ fn values_are_accepted_as_clients_send_them() {
 
 #[test]
 fn what_earlier_versions_ran_is_accepted_with_a_warning() {
-    for rules in [Rules::V0_3, Rules::V0_5] {
-        for (params, name) in [
-            (json!({"log": {"value": "log", "volatile": true}}), "volatile in log"),
-            (json!({"log": {"value": "log", "param_type": "logs"}}), "param_type in log"),
-            (json!({"mergeSpec": {"program": "x"}}), "program in mergeSpec"),
-            (json!({"buildSpec": {"site": "x"}}), "site in buildSpec"),
-            (json!({"buildSpec": {"transPath": "x"}}), "transPath in buildSpec"),
-            (json!({"multiStepExec": true}), "multiStepExec"),
-            (item(json!({"type": "const", "value": "x"})), "type in jobParameters (item 1)"),
-        ] {
-            let warnings = check(params.as_object().unwrap(), rules).unwrap();
-            assert!(warnings.contains(&format!("{name} has no effect")), "{params}: {warnings}");
-        }
-        let params = json!({"skipScout": "yes", "jobParameters": [null]});
-        assert_eq!(check(params.as_object().unwrap(), rules).unwrap(), "");
-        assert!(TaskParams::of(params.as_object().unwrap()).skip_scout);
+    for (params, name) in [
+        (json!({"log": {"value": "log", "volatile": true}}), "volatile in log"),
+        (json!({"log": {"value": "log", "param_type": "logs"}}), "param_type in log"),
+        (json!({"mergeSpec": {"program": "x"}}), "program in mergeSpec"),
+        (json!({"buildSpec": {"site": "x"}}), "site in buildSpec"),
+        (json!({"buildSpec": {"transPath": "x"}}), "transPath in buildSpec"),
+        (json!({"multiStepExec": true}), "multiStepExec"),
+        (item(json!({"type": "const", "value": "x"})), "type in jobParameters (item 1)"),
+    ] {
+        let warnings = check(params.as_object().unwrap()).unwrap();
+        assert!(warnings.contains(&format!("{name} has no effect")), "{params}: {warnings}");
     }
+    let params = json!({"skipScout": "yes", "jobParameters": [null]});
+    assert_eq!(check(params.as_object().unwrap()).unwrap(), "");
+    assert!(TaskParams::of(params.as_object().unwrap()).skip_scout);
 }
 
 #[tokio::test]
@@ -88,27 +86,9 @@ async fn the_reply_to_a_submission_has_the_warnings() {
 fn one_answer_has_all_reasons() {
     let params = json!({"nucleus": "X", "nJobs": "many", "newIdea": 1,
         "jobParameters": [{"value": "${IN_NOTHING}", "es_only": true}]});
-    let refused = refusal(&params, Rules::V0_5);
+    let refused = refusal(&params);
     for name in ["nucleus", "nJobs", "newIdea", "es_only", "IN_NOTHING"] {
         assert_eq!(refused.lines().filter(|line| line.contains(name)).count(), 1, "{name}: {refused}");
-    }
-}
-
-#[test]
-fn what_older_nodes_would_ignore_is_refused_under_the_released_rules() {
-    for (params, words) in [
-        (json!({"cloud": "WORLD"}), "upgraded"),
-        (json!({"mergeOutput": "True"}), "true or false"),
-        (json!({"buildSpec": {"archiveName": "x"}, "transPath": "x"}), "--noBuild"),
-        (json!({"buildSpec": {"jobParameters": "-r . --useRootCore"}}), "--useRootCore"),
-        (json!({"mergeOutput": true, "mergeSpec": {"transPath": "x"}}), "mergeSpec"),
-        (json!({"architecture": "#x86_64&nvidia"}), "--site"),
-        (json!({"processingType": "panda-client-2.2.0-jedi-athena-trf"}), "prun"),
-        (item(json!({"value": "--fileToSave=a:b"})), "--fileToSave"),
-        (item(json!({"value": "x", "random": true})), "upgraded"),
-    ] {
-        let refused = refusal(&params, Rules::V0_3);
-        assert!(refused.contains(words), "{params}: {refused}");
     }
 }
 
@@ -136,20 +116,6 @@ fn a_retry_keeps_the_planned_parameters_and_names_those_that_differ() {
     let mut same = map(json!({"goal": "90.0", "skipScout": false, "coreCount": 2}));
     assert_eq!(keep_planned(&old, &mut same), "");
     assert_eq!(same, map(json!({"goal": 90, "coreCount": 2})));
-}
-
-#[test]
-fn only_a_container_that_will_not_be_filled_causes_a_warning() {
-    for (container, rules, warns) in [
-        ("mc:mc.out/", Rules::V0_3, false),
-        ("mc.all/", Rules::V0_3, true),
-        ("mc.all/", Rules::V0_5, false),
-        ("data.all/", Rules::V0_5, false),
-    ] {
-        let params = item(json!({"param_type": "output", "dataset": "mc.out", "container": container}));
-        let note = container_note(&TaskParams::of(params.as_object().unwrap()), rules);
-        assert_eq!(note.is_some(), warns, "{container}: {note:?}");
-    }
 }
 
 /// The names in the first column of the tables under a heading of the manual.
@@ -185,13 +151,13 @@ fn maps_in_the_style_of_atlas_and_epic_are_accepted() {
     let directory = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/e2e/panda/production/maps");
     for name in ["generation", "simulation", "pileup", "merge", "derivation", "epic"] {
         let map = serde_json::from_slice(&std::fs::read(format!("{directory}/{name}.json")).unwrap()).unwrap();
-        assert_eq!(refusal(&map, Rules::V0_5), "", "{name}");
+        assert_eq!(refusal(&map), "", "{name}");
     }
 }
 
 #[test]
 fn a_refused_feature_gets_no_advice_about_its_placeholders() {
-    let said = refusal(&json!({"segmentedWork": true, "jobParameters": [{"value": "${SEGMENT_ID}"}]}), Rules::V0_5);
+    let said = refusal(&json!({"segmentedWork": true, "jobParameters": [{"value": "${SEGMENT_ID}"}]}));
     assert!(said.contains("iDDS") && !said.contains("SEGMENT_ID"), "{said}");
 }
 

@@ -1,23 +1,36 @@
 //! The arguments and files of a job, from its task's parsed template.
 
-use super::{Names, allow_missing, job_files, set_apart};
+use super::{COPIED, Names, allow_missing, destination, outline, set_apart, written};
 use crate::job::attempt;
 use crate::job::body::TaskBody;
 use crate::job::input::rule;
-use crate::job::params::{Item, Params, name_of, primary};
+use crate::job::params::{Item, Params, is_set, name_of, primary};
 use crate::job::spec::{self, Spec};
 use crate::job::template::{Input, Source, Template, Values, stream_name};
 use crate::job::wrapper;
 use serde_json::Value;
 
+/// Makes a job. `first_file` gives it its middle name.
+pub fn job(names: &Names<'_>, body: &TaskBody, first_file: Option<&Value>, attempt: u32, stamp: Option<u32>) -> Spec {
+    let mut job = outline(names, body);
+    complete(&mut job, names, body, first_file, attempt, stamp);
+    wrapper::complete(&mut job, body, names.library.as_deref());
+    job
+}
+
 /// Adds a job's files and arguments to its specification.
-pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attempt: u32, stamp: Option<u32>) {
-    let template = Template::of(names.params, names.asked, body.role);
-    // The outputs of a task that follows its parent are also named when the job's files are not at hand.
-    let first_file = names.job_input.files.first().copied().filter(|_| !body.follows);
+fn complete(
+    job: &mut Spec,
+    names: &Names<'_>,
+    body: &TaskBody,
+    first_file: Option<&Value>,
+    attempt: u32,
+    stamp: Option<u32>,
+) {
+    let template = Template::of(names.params, &names.asked, body.role);
     let mut values = Values {
         template: &template,
-        task: &names.task,
+        task: &names.task.to_string(),
         position: names.position,
         attempt: attempt.max(1),
         cores: names.asked.cores(),
@@ -25,23 +38,29 @@ pub(super) fn complete(job: &mut Spec, names: &Names<'_>, body: &TaskBody, attem
         library: names.library.as_deref().unwrap_or_default(),
         middle_name: template.middle_name.of(first_file),
         job_input: &names.job_input,
-        reads_whole_files: body.is_fed() && rule::events_per_job(names.params, names.asked) == 0,
+        reads_whole_files: body.is_fed() && rule::events_per_job(names.params, &names.asked) == 0,
         inputs: inputs(names, body),
         outputs: Vec::new(),
     };
-    let outputs = template.outputs.iter().map(|output| [values.fill(&output.name), values.fill(&output.dataset)]);
-    let mut files = job_files(names, outputs);
-    // The outputs come after the inputs.
-    for (file, output) in files.iter_mut().rev().zip(template.outputs.iter().rev()) {
+    let mut files = names.input_files();
+    for ((item, kind), output) in written(names.params).zip(&template.outputs) {
+        let name = [values.fill(&output.name), values.fill(&output.dataset)];
+        let mut file = names.output(kind, name, destination::of(item, names.params));
+        for (field, key) in COPIED {
+            if let Some(value) = item.get(key).filter(|value| is_set(value)) {
+                file[field] = value.clone();
+            }
+        }
         if let Some(container) = &output.container {
             file["container"] = values.fill(container).into();
         }
+        files.push(file);
     }
     job.insert("Files".into(), files.into());
 
     // The files get their final names first, because `${OUTPUT0}` stands for that name.
     let plain = output_names(job);
-    set_apart(job, body, names.asked);
+    set_apart(job, body, &names.asked);
     let first_attempt = output_names(job);
     let keeps_numbers = template.outputs.iter().any(|output| output.ends_with_placeholder());
     attempt::number_files(job, stamp.unwrap_or(attempt), keeps_numbers);

@@ -1,19 +1,15 @@
 //! The storage to which an output or log must go.
 
-use crate::job::body::Rules;
+use crate::job::body::TaskBody;
 use crate::job::params::{Item, Params};
 
 /// As a destination or token: the storage of the site at which the job runs.
 const LOCAL: &str = "local";
 
 /// The destination of an item of the task. `None`: the file stays at the job's site.
-pub fn of(item: &Params, task: &Params, rules: Rules) -> Option<String> {
+pub fn of(item: &Params, task: &Params) -> Option<String> {
     // This runs for each file of a lease, so it does not parse all of the task's parameters.
     let default = || task.get("destination")?.as_str();
-    if rules.is_v0_3() {
-        let own = ["destination", "destinationSE"].iter().find_map(|key| item.get(*key)?.as_str());
-        return own.or_else(default).filter(|storage| !storage.is_empty()).map(str::to_owned);
-    }
     let Item { token, destination, destination_se, .. } = Item::of(item);
     let by_token = token.split(',').find_map(|token| token.strip_prefix("dst:")?.split('/').next());
     let named = [by_token, Some(&*destination), Some(&*destination_se), (token == LOCAL).then_some(LOCAL), default()];
@@ -26,8 +22,16 @@ pub fn of(item: &Params, task: &Params, rules: Rules) -> Option<String> {
 }
 
 /// The destinations of a task's outputs and log, and its default.
-pub fn all(task: &Params, rules: Rules) -> impl Iterator<Item = String> {
-    super::written(task).filter_map(move |(item, _)| of(item, task, rules)).chain(of(&Params::new(), task, rules))
+pub fn all(body: &TaskBody) -> Vec<String> {
+    match &body.foreign {
+        Some(rules) => rules.destinations(&body.params),
+        None => all_by(&body.params, of),
+    }
+}
+
+/// Like [`all`], with this function in place of [`of`].
+pub fn all_by(task: &Params, of: fn(&Params, &Params) -> Option<String>) -> Vec<String> {
+    super::written(task).filter_map(|(item, _)| of(item, task)).chain(of(&Params::new(), task)).collect()
 }
 
 #[cfg(test)]
@@ -36,20 +40,18 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_token_overrides_the_destination_in_new_tasks_only() {
+    fn a_token_overrides_the_destination() {
         let task = json!({"destination": "TASK"});
-        for (item, current, released) in [
-            (json!({"token": "ATLASDATADISK"}), Some("TASK"), "TASK"),
-            (json!({"destinationSE": "OWN"}), Some("OWN"), "OWN"),
-            (json!({"token": "dst:FAR", "destination": "OWN"}), Some("FAR"), "OWN"),
-            (json!({"token": "DISK,dst:FAR/TAPE"}), Some("FAR"), "TASK"),
-            (json!({"token": "local"}), None, "TASK"),
-            (json!({"token": "local", "destination": "OWN"}), Some("OWN"), "OWN"),
-            (json!({"destination": "local"}), None, "local"),
+        for (item, expected) in [
+            (json!({"token": "ATLASDATADISK"}), Some("TASK")),
+            (json!({"destinationSE": "OWN"}), Some("OWN")),
+            (json!({"token": "dst:FAR", "destination": "OWN"}), Some("FAR")),
+            (json!({"token": "DISK,dst:FAR/TAPE"}), Some("FAR")),
+            (json!({"token": "local"}), None),
+            (json!({"token": "local", "destination": "OWN"}), Some("OWN")),
+            (json!({"destination": "local"}), None),
         ] {
-            let under = |rules| of(item.as_object().unwrap(), task.as_object().unwrap(), rules);
-            assert_eq!(under(Rules::V0_5).as_deref(), current, "{item}");
-            assert_eq!(under(Rules::V0_3).as_deref(), Some(released), "{item}");
+            assert_eq!(of(item.as_object().unwrap(), task.as_object().unwrap()).as_deref(), expected, "{item}");
         }
     }
 }

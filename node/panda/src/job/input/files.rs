@@ -2,7 +2,7 @@
 
 use super::rule::{declared_events, has_primary};
 use crate::http::reply::Refusal;
-use crate::job::body::{JobFiles, Rules, TaskBody};
+use crate::job::body::{JobFiles, TaskBody};
 use crate::job::merge::{self, Finished};
 use crate::job::params::{self, Item, Params, Reasons, TaskParams, name_of, quote};
 use crate::job::select::{self, LOST};
@@ -86,7 +86,7 @@ pub fn primary(body: &TaskBody, found: Found<'_>, rng: &mut impl Rng) -> Result<
     }
     let no_item = Params::new();
     let map = params::primary(&body.params).unwrap_or(&no_item);
-    let (item, passes) = (Item::of(map), select::filter(map, Rules::V0_5)?);
+    let (item, passes) = (Item::of(map), select::filter(map)?);
     select::check_splittable(&item)?;
     files.retain(|file| passes(file) && !(task.skip_empty_input && select::events_in(file, None, false) == Some(0)));
     drop_known(&mut files, known, (!map.is_empty() && !map.contains_key("files")).then_some(replaced));
@@ -121,7 +121,7 @@ pub fn secondary(params: &Params, rng: &mut impl Rng) -> Result<Vec<(u16, Vec<In
     let (mut supplies, mut reasons) = (Vec::new(), Reasons::default());
     for (input, map) in (0..=u16::MAX).zip(params::input_items(params).1) {
         let Item { dataset, files, expand, random, .. } = Item::of(map);
-        let groups = select::chosen_groups(map, Rules::V0_5, expand)?;
+        let groups = select::chosen_groups(map, select::filter(map)?, expand);
         reasons.extend(groups.is_empty().then(|| select::no_secondary_files(&dataset, files.len())));
         for mut group in groups {
             if random {

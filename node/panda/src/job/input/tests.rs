@@ -1,7 +1,7 @@
 use super::files::{self, Found};
 use super::{names, rule, turn};
 use crate::http::reply::Refusal;
-use crate::job::body::{Rules, Source, TaskBody};
+use crate::job::body::{Source, TaskBody};
 use crate::job::needs::Defaults;
 use crate::job::params::{self, Params, Reasons, TaskParams};
 use crate::job::select::LOST;
@@ -20,7 +20,7 @@ fn new_files(body: &TaskBody, files: Vec<&Value>, known: &[InputFile]) -> Result
 
 /// The body of a new task that lists its files, with those of all its jobs. Also returns their number, and the notes.
 pub fn accepted(params: Params) -> Result<(TaskBody, u32, Vec<String>), Refusal> {
-    let (mut body, defaults) = (TaskBody { params, rules: Rules::V0_5, ..TaskBody::default() }, Defaults::default());
+    let (mut body, defaults) = (TaskBody { params, ..TaskBody::default() }, Defaults::default());
     if !rule::has_input(&body.params) {
         let jobs =
             body.split_rule.insert(SplitRule::without_input(&TaskParams::of(&body.params))).jobs_without_input() as u32;

@@ -1,7 +1,7 @@
 use super::*;
 use crate::job::body::{Body, TaskBody};
-use crate::job::compat::split::SplitRule;
 use crate::job::spec::Role;
+use crate::job::split_rule::SplitRule;
 use moso_queue::records::workflow::slices::Cursor;
 
 fn object(value: Value) -> Params {
@@ -15,7 +15,7 @@ fn task(more: Value) -> TaskBody {
         object(json!({"transPath": "sim", "prodSourceLabel": "managed", "coreCount": 8, "mergeOutput": true,
         "jobParameters": [item("output", "h.${SN}.root")], "log": item("log", "${SN}.log")}));
     params.extend(object(more));
-    TaskBody { params, rules: Rules::V0_5, split_rule: Some(SplitRule::default()), ..TaskBody::default() }
+    TaskBody { params, split_rule: Some(SplitRule::default()), ..TaskBody::default() }
 }
 
 /// A job whose files each have 1 GiB and 10 events.
@@ -48,14 +48,12 @@ fn a_task_merges_with_its_own_program() {
 }
 
 #[test]
-fn the_wrapper_merges_the_same_files_under_both_rules() {
+fn the_wrapper_merges_the_unmerged_files() {
     let work = task(json!({"mergeSpec": {"jobParameters": "-r . ${TRN_OUTPUT:OUTPUT} ${TRN_LOG:LOG}"}}));
-    for rules in [Rules::V0_3, Rules::V0_5] {
-        let job = merge_job(&TaskBody { rules, ..work.clone() });
-        let expected = "-r . --merge \"{'h.000001.root': ['panda.um.h.000001.root', 'panda.um.h.000002.root']}\"";
-        assert_eq!(job["jobParameters"], expected);
-        assert_eq!((spec::count(&job, "coreCount"), spec::files(&job, &["input"]).count()), (1, 2));
-    }
+    let job = merge_job(&work);
+    let expected = "-r . --merge \"{'h.000001.root': ['panda.um.h.000001.root', 'panda.um.h.000002.root']}\"";
+    assert_eq!(job["jobParameters"], expected);
+    assert_eq!((spec::count(&job, "coreCount"), spec::files(&job, &["input"]).count()), (1, 2));
 }
 
 #[test]

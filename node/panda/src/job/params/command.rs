@@ -137,27 +137,18 @@ pub(super) fn restore(params: &mut Params) {
     restore_database(params);
 }
 
-/// Reports what jobs will not get as the user meant it. `restores`: the parameters will be normalized.
-pub fn check(params: &Params, task: &TaskParams<'_>, restores: bool, reasons: &mut Reasons) {
+/// Reports what jobs will not get as the user meant it.
+pub fn check(params: &Params, task: &TaskParams<'_>, reasons: &mut Reasons) {
     for counter in &COUNTERS {
         let word = format!("%{}", counter.typed);
         let instead =
             format!("use one base, and compute the other numbers in your command, as in $(( {word}:1 + 500 ))");
-        match counter.bases(params) {
-            Bases::Ambiguous if restores => {
-                reasons.add(&word, format!("the command line does not show which base belongs where: {instead}"));
-            }
-            Bases::Ambiguous | Bases::Lost(_) if !restores => {
-                let why = format!("all get the first base until every node has been upgraded: {instead}");
-                reasons.warn(&format!("{word} with another base"), why);
-            }
-            _ => {}
+        if matches!(counter.bases(params), Bases::Ambiguous) {
+            reasons.add(&word, format!("the command line does not show which base belongs where: {instead}"));
         }
-        if restores {
-            counter.warn_of_first_number(params, reasons);
-        }
+        counter.warn_of_first_number(params, reasons);
         let is_left = |item: Item<'_>| {
-            let value = if restores && fills_bare(task) { counter.fill_bare(&item.value).into() } else { item.value };
+            let value = if fills_bare(task) { counter.fill_bare(&item.value).into() } else { item.value };
             value.contains(&word) || value.contains(&format!("%25{}", counter.typed))
         };
         if task.items().any(is_left) {

@@ -1,7 +1,6 @@
 //! `${MIDDLENAME}`: fields of the name of a job's input, which `addNthFieldToLFN` puts into the names of its outputs.
 
 use super::fill::bare_dataset;
-use crate::job::body::TaskBody;
 use crate::job::params::{Item, Params, TaskParams, name_of, primary};
 use regex::Regex;
 use serde_json::Value;
@@ -56,9 +55,9 @@ impl MiddleName {
 
 /// Writes the middle name of the task's first job into the parameters of its build or merge step, which has no input of
 /// its own to take one from.
-pub fn hand_down<'a>(work: &TaskBody, first_file: impl FnOnce() -> Option<&'a Value>, step: &mut Params) {
-    let rule = MiddleName::parse(&TaskParams::of(&work.params), &work.params).unwrap_or_default();
-    if rule.fields.is_empty() || work.rules.is_v0_3() {
+pub fn hand_down<'a>(work: &Params, first_file: impl FnOnce() -> Option<&'a Value>, step: &mut Params) {
+    let rule = MiddleName::parse(&TaskParams::of(work), work).unwrap_or_default();
+    if rule.fields.is_empty() {
         return;
     }
     let name = rule.of(first_file());

@@ -1,7 +1,4 @@
 //! The templates of a task's arguments and output names. `docs/templates.md` describes the language.
-//!
-//! A task under [`Rules::V0_3`](crate::job::body::Rules::V0_3) keeps the smaller language that it was accepted
-//! with, which is in `generate/released.rs`.
 
 mod fill;
 mod formula;
@@ -11,7 +8,7 @@ mod validate;
 
 pub use fill::{Input, Values};
 pub use text::{SERIAL_DIGITS, Source, stream_name};
-pub use validate::{check, problems};
+pub use validate::{StepInput, check, check_with, problems};
 
 use crate::job::params::{self, Item, ParamType, Params, TaskParams};
 use crate::job::spec::Role;

@@ -1,5 +1,4 @@
-use super::check;
-use crate::job::body::{Body, Rules, TaskBody};
+use crate::job::body::{Body, TaskBody};
 use crate::job::input::tests::accepted;
 use crate::job::spec::{self, Role, Spec};
 use crate::job::{generate, keys};
@@ -178,27 +177,6 @@ fn names_that_jobs_could_share_are_refused() {
         let problems = accept(&task(&[output(name)], more)).err();
         assert_eq!(problems.map(|text| text.contains("same file")), is_refused.then_some(true), "{name}");
     }
-    let child = TaskBody { follows: true, ..accept(&task(&[output("${IN}.${SN}")], json!({}))).unwrap() };
-    assert!(check(&child, 0).concat().contains("parent task"));
-}
-
-#[test]
-fn a_released_task_keeps_its_arguments_names_and_seeds() {
-    let items = [
-        json!({"type": "template", "param_type": "pseudo_input", "value": "${SEQNUMBER}", "dataset": "seq_number", "offset": 500}),
-        constant("${SEQNUMBER} ${SEQNUMBER/M[100*#]} ${SN} ${IN/L/S} ${IN/F} ${FIRSTEVENT}"),
-        with(output("--out=E._${SN}.root"), json!({"offset": 1_000})),
-    ];
-    let stored = json!({"panda": 1, "task": {"params": task(&items, json!({"transHome": "Ath-23.6"})), "user": "ann",
-        "site": "Q", "here": false, "cut": {"files": 2, "events": 0, "events_in": 10}}});
-    let body = Body::read(stored.to_string().as_bytes()).unwrap();
-    let job = for_pilot(&body.spec(7, 1, 2, ""));
-    assert_eq!(job["jobPars"], "502 2 2 000002 c.3,d.4 c.3,d.4 21 --out=E._000002.root.2");
-    assert_eq!([&job["outFiles"], &job["homepackage"]], ["--out=E._000002.root.2", "Ath-23.6"]);
-    assert_eq!(serde_json::from_slice::<Value>(&body.write()).unwrap(), stored, "older nodes read what they wrote");
-
-    let shell = TaskBody { rules: Rules::V0_3, ..accept(&task(&[constant("${HOME}")], json!({}))).unwrap() };
-    assert_eq!(check(&shell, 2), ["the placeholder ${HOME} has no value in this task: remove it"]);
 }
 
 #[test]

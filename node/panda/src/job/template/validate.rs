@@ -3,11 +3,11 @@
 use super::text::{Counter, NumberForm, Part, Source};
 use super::{LOG, Output, REGEX, Template};
 use crate::job::body::TaskBody;
-use crate::job::compat::split;
 use crate::job::input;
 use crate::job::params::{Params, TaskParams, primary};
 use crate::job::spec::Role;
-use crate::job::{generate, merge, steps};
+use crate::job::{merge, steps};
+use serde_json::Value;
 use std::collections::BTreeSet;
 
 /// The problems that show before the task's input is listed and split.
@@ -34,57 +34,56 @@ pub fn problems(params: &Params) -> Vec<String> {
 
 /// All problems of all steps of a task whose work has this many jobs.
 pub fn check(work: &TaskBody, jobs: u32) -> Vec<String> {
-    let roles = || steps::roles(&work.params);
-    if work.rules.is_v0_3() {
-        return roles().find_map(|role| generate::released::problem(work.clone().of_step(role))).into_iter().collect();
+    if let Some(rules) = &work.foreign {
+        return rules.problems(work, jobs);
     }
+    let files = work.jobs.values().flat_map(|job| &job.primary).collect();
+    let events = match &work.split_rule {
+        Some(rule) => rule.events,
+        None => input::rule::events_per_job(&work.params, &TaskParams::of(&work.params)),
+    };
+    let knows_events = events > 0 || work.is_fed() && work.jobs.values().all(|job| job.slice.events.is_some());
+    let has_files = input::rule::has_primary(&work.params);
+    check_with(work, jobs, StepInput { files, has_files, shares_files: events > 0, knows_events })
+}
+
+/// What the check of templates must know about the primary input.
+pub struct StepInput<'a> {
+    /// The files that are known so far.
+    pub files: Vec<&'a Value>,
+    pub has_files: bool,
+    /// Several jobs may read the same file.
+    pub shares_files: bool,
+    /// The number of events of each job is known.
+    pub knows_events: bool,
+}
+
+/// Like [`check`], for this input.
+pub fn check_with(work: &TaskBody, jobs: u32, input: StepInput<'_>) -> Vec<String> {
+    let StepInput { files, has_files, shares_files, knows_events } = input;
+    let roles = || steps::roles(&work.params);
     let mut found = problems(&work.params);
     for role in roles().filter(|role| !role.is_work()) {
         let step = Template::parse(&work.clone().of_step(role).params, role);
         found.extend(step.problems.iter().map(|problem| format!("in the {} step, {problem}", role.name())));
     }
     let template = Template::parse(&work.params, Role::Work);
-    let files = match work.is_fed() {
-        true => work.jobs.values().flat_map(|job| &job.primary).collect(),
-        false => split::chosen(work).unwrap_or_default(),
-    };
-    let rule = work.split_rule.clone().unwrap_or_default();
     let middle = &template.middle_name;
 
     let mut parts = template.arguments.iter().chain(template.outputs.iter().flat_map(|output| &output.name));
-    let task = TaskParams::of(&work.params);
-    let (has_files, shares_files) = match work.is_fed() {
-        true => (input::rule::has_primary(&work.params), input::rule::events_per_job(&work.params, &task) > 0),
-        false => (!files.is_empty(), rule.events > 0),
-    };
-    let knows_events = || match work.follows {
-        _ if work.is_fed() => shares_files || work.jobs.values().all(|job| job.slice.events.is_some()),
-        true => task.n_events_per_job.or(task.n_events_per_file).or(task.n_events_per_input_file).is_some(),
-        false => rule.job_input(&files, 0).events > 0,
-    };
-    if parts.any(|part| matches!(part, Part::Number { counter: Counter::FirstEvent, .. })) && !knows_events() {
+    if parts.any(|part| matches!(part, Part::Number { counter: Counter::FirstEvent, .. })) && !knows_events {
         found.push("${FIRSTEVENT} needs the number of events of each job: set nEventsPerJob".to_owned());
     }
-    let has_many_merges = merge::is_asked(&work.params)
-        && (work.follows || merge::is_sliced(&work.params) || merge::count(&work.params, jobs) > 1);
+    let has_many_merges =
+        merge::is_asked(&work.params) && (merge::is_sliced(&work.params) || merge::count(&work.params, jobs) > 1);
     for output in template.outputs.iter().filter(|output| output.has_own_name()) {
-        let Output { pattern, name, dataset, container, stream } = output;
-        let needs_input = |part: &Part| match part {
-            Part::Number { counter, .. } => *counter != Counter::Position,
-            Part::MiddleName => middle.of_file,
-            part => matches!(part, Part::Files(..)),
-        };
+        let Output { pattern, name, stream, .. } = output;
         // The logs of the other steps are told apart by a word before the serial number.
         let steps_collide = stream == LOG && roles().count() > 1 && !pattern.contains("${SN");
-        let jobs_collide = (jobs > 1 || work.follows) && !differs_between_jobs(name, has_files, shares_files);
+        let jobs_collide = jobs > 1 && !differs_between_jobs(name, has_files, shares_files);
         // Merge jobs have no event numbers, so only their positions differ.
         let merges_collide = has_many_merges && !has_counter(name, Counter::Position);
-        if work.follows && name.iter().chain(dataset).chain(container.iter().flatten()).any(needs_input) {
-            found.push(format!(
-                "the name {pattern} depends on the job's input, which the parent task has not written yet: use ${{SN}} \
-                 instead, or submit this task after the parent has ended"
-            ));
-        } else if steps_collide || jobs_collide || merges_collide {
+        if steps_collide || jobs_collide || merges_collide {
             found.push(format!("several jobs would write the same file {pattern}: add ${{SN}} to its name"));
         }
     }

@@ -10,10 +10,6 @@ pub const STEPS: &str = "multiStepExec";
 /// The parts of that parameter that pilots understand.
 const PARTS: [&str; 4] = ["preprocess", "coprocess", "postprocess", "containerOptions"];
 
-/// The warning for a task that has an image and the released rules.
-pub const UNCHECKED: &str = "the task was submitted before the cluster was fully upgraded, so it is not limited to queues \
-    that start containers: check that its jobs run in their image, and not directly on the host";
-
 /// Whether a task's parameters or a job's specification name an image.
 pub fn has_image(fields: &Params) -> bool {
     fields.get("container_name").is_some_and(is_set)

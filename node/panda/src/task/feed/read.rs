@@ -80,7 +80,7 @@ impl PandaService {
                 self.body_of(&self.node.finished(TaskId(task), Role::Work, 0..0).await?).await?
         {
             self.load_task_files(task, &mut work, vec![0], Purpose::Inputs).await?;
-            middle_name::hand_down(&work, || work.jobs.get(&0)?.primary.first(), &mut step.params);
+            middle_name::hand_down(&work.params, || work.jobs.get(&0)?.primary.first(), &mut step.params);
         }
         Ok(())
     }

@@ -2,7 +2,7 @@
 
 use super::Purpose;
 use crate::http::reply::Refusal;
-use crate::job::body::{Rules, TaskBody};
+use crate::job::body::TaskBody;
 use crate::job::input::files::{self, Found};
 use crate::job::input::{rule, turn};
 use crate::job::needs::Defaults;
@@ -95,14 +95,13 @@ impl PandaService {
                     && rule::declared_events(&asked).is_none()
                     && rule::of(body, 0).limits.needs_counts(),
             };
-            gathered.listed = catalogue.list(&mut gathered.lists, Rules::V0_5, wanted).await?;
+            gathered.listed = catalogue.list(&mut gathered.lists, wanted).await?;
         }
         let has_nothing = awaits_parent && trigger == Trigger::ParentsEnd && params::inputs(&gathered.lists).is_empty();
         if needs_supplies && !has_nothing {
             if let Some(catalogue) = &self.catalogue {
-                let listed = catalogue
-                    .list(&mut gathered.lists, Rules::V0_5, Wanted { secondary: true, ..Wanted::default() })
-                    .await?;
+                let listed =
+                    catalogue.list(&mut gathered.lists, Wanted { secondary: true, ..Wanted::default() }).await?;
                 gathered.listed.notes.extend(listed.notes);
                 gathered.listed.replaced.extend(listed.replaced);
             }

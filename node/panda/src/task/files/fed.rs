@@ -1,7 +1,7 @@
 //! The input files of a task with a source, from the lists in its shard.
 
 use super::TaskFiles;
-use super::inputs::{Readers, Stage, named};
+use super::inputs::{Readers, Stage, named, stages};
 use crate::job::input::files::description;
 use crate::job::input::rule;
 use crate::job::params;
@@ -24,7 +24,10 @@ impl TaskFiles<'_> {
             return Ok(Vec::new());
         }
         let (task, length) = (self.view.task_id, state.feed.lists.files);
-        let (slices, stages) = (self.service.job_slices(task, (0..state.jobs).collect()).await?, self.stages().await?);
+        let (slices, stages) = (
+            self.service.job_slices(task, (0..state.jobs).collect()).await?,
+            stages(&*self.service.node, self.view).await?,
+        );
         let mut readers = vec![Readers::default(); length as usize];
         for (position, slice) in slices {
             let (stage, job) =

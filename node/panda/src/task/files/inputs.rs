@@ -1,28 +1,21 @@
 //! Input files, whose states follow from those of the jobs that read them.
 
-use super::{TaskFiles, file_of, invalid};
-use crate::job::body::TaskBody;
-use crate::job::compat::secondary::Stream;
-use crate::job::compat::split;
+use super::{TaskFiles, file_of};
 use crate::job::generate;
 use crate::job::params::{self, Params};
 use crate::job::progress::of_state;
-use crate::limits::BULK_MAX;
+use crate::node::Node;
 use crate::task::PAGE;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_proto::step::Role;
-use moso_proto::v1::{self, Dataset, DatasetFile, DatasetKind, JobView};
+use moso_proto::v1::{self, Dataset, DatasetFile, DatasetKind, JobView, TaskView};
 use moso_proto::{JobState, TaskId, pilot};
 use moso_queue::Fault;
 use serde_json::Value;
 use std::collections::HashMap;
 
-/// Number of jobs whose inputs are looked up concurrently. Each lookup holds a copy of the parent's parameters.
-const CONCURRENT_READS: usize = 4;
-
 /// How far a job is. Of the jobs that share a file, the one that is last in this order accounts for the file's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Stage {
+pub enum Stage {
     Finished,
     /// The job will be created once the parent task has written enough for it.
     Expected,
@@ -49,24 +42,24 @@ impl Stage {
 
 /// What the jobs that read a file have achieved.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Readers {
+pub struct Readers {
     decisive: Option<(Stage, u64)>,
     any_finished: bool,
 }
 
 impl Readers {
-    pub(super) fn add(&mut self, stage: Stage, job_id: u64) {
+    pub fn add(&mut self, stage: Stage, job_id: u64) {
         self.decisive = self.decisive.max(Some((stage, job_id)));
         self.any_finished |= stage == Stage::Finished;
     }
 
     /// Notes that some or all of the file's events have no job.
-    pub(super) fn add_missing(&mut self, stage: Stage) {
+    pub fn add_missing(&mut self, stage: Stage) {
         self.add(stage, self.decisive.map_or(0, |(_, job_id)| job_id));
     }
 
     /// Gives the file PanDA's name for its state.
-    pub(super) fn mark(self, file: DatasetFile) -> DatasetFile {
+    pub fn mark(self, file: DatasetFile) -> DatasetFile {
         let Some((stage, job_id)) = self.decisive else { return file };
         let state = match stage {
             Stage::Running | Stage::Expected => "running",
@@ -114,7 +107,7 @@ pub fn datasets_of(files: &[DatasetFile]) -> Vec<Dataset> {
 }
 
 /// Describes files of an input. Those without an `item` are from a list of paths or URLs.
-pub(super) fn named(item: Option<&Params>, files: &[&Value], kind: DatasetKind) -> Vec<DatasetFile> {
+pub fn named(item: Option<&Params>, files: &[&Value], kind: DatasetKind) -> Vec<DatasetFile> {
     let listed = |name| DatasetFile { name, dataset: "pfnList".into(), ..DatasetFile::default() };
     match item {
         None => files.iter().map(|file| listed(params::name_of(file))).collect(),
@@ -124,78 +117,31 @@ pub(super) fn named(item: Option<&Params>, files: &[&Value], kind: DatasetKind) 
     }
 }
 
-fn secondary(body: &TaskBody) -> Result<Vec<DatasetFile>, Fault> {
-    let streams = Stream::all(body, &[]).map_err(invalid)?;
-    Ok(streams.iter().flat_map(|stream| named(Some(stream.item), &stream.all, DatasetKind::Secondary)).collect())
-}
-
-/// The primary and the secondary input files of a legacy task.
-pub fn without_states(params: &Params) -> Result<[Vec<DatasetFile>; 2], Fault> {
-    let body = TaskBody { params: params.clone(), ..TaskBody::default() };
-    let files = split::chosen(&body).map_err(invalid)?;
-    Ok([named(params::primary(params), &files, DatasetKind::Input), secondary(&body)?])
-}
-
 impl TaskFiles<'_> {
     /// The files of the primary input, with their states.
     pub async fn primary(&self) -> Result<Vec<DatasetFile>, Fault> {
-        if let Some(state) = &self.feed {
-            return self.fed_primary(state).await;
+        match (&self.feed, self.service.foreign_of(&self.body)) {
+            (Some(state), _) => self.fed_primary(state).await,
+            (None, Some(foreign)) => foreign.primary_files(self.service, self.view, &self.body).await,
+            (None, None) => Ok(Vec::new()),
         }
-        if self.body.follows {
-            return self.of_parent().await;
-        }
-        let files = split::chosen(&self.body).map_err(invalid)?;
-        let mut readers = vec![Readers::default(); files.len()];
-        if let Some(rule) = self.body.split_rule.as_ref().filter(|_| !files.is_empty()) {
-            let jobs = self.stages().await?.into_iter().zip(self.view.first_job_id..);
-            for (own, (stage, job_id)) in rule.files_of_jobs(&files, self.view.jobs as usize).into_iter().zip(jobs) {
-                readers[own].iter_mut().for_each(|readers| readers.add(stage, job_id));
-            }
-        }
-        let files = named(params::primary(&self.body.params), &files, DatasetKind::Input);
-        Ok(files.into_iter().zip(readers).map(|(file, readers)| readers.mark(file)).collect())
     }
 
     /// The files of the secondary inputs. They have no states, because any number of jobs may read each.
     pub async fn secondary(&self) -> Result<Vec<DatasetFile>, Fault> {
-        match &self.feed {
-            Some(state) => self.fed_secondary(state).await,
-            None => secondary(&self.body),
+        match (&self.feed, self.service.foreign_of(&self.body)) {
+            (Some(state), _) => self.fed_secondary(state).await,
+            (None, Some(foreign)) => foreign.secondary_files(&self.body),
+            (None, None) => Ok(Vec::new()),
         }
-    }
-
-    /// The outputs of the parent task that have been given to jobs, and those that the task has left unread.
-    async fn of_parent(&self) -> Result<Vec<DatasetFile>, Fault> {
-        let (first, jobs) = (self.view.first_job_id, self.view.jobs);
-        if jobs as usize > BULK_MAX {
-            return Err(self.too_many(&format!("has {jobs} jobs")));
-        }
-        let reads = stream::iter(first..first + u64::from(jobs)).map(|job| self.service.parents_input(job, &self.body));
-        let read: Vec<_> = reads.buffered(CONCURRENT_READS).try_collect().await?;
-        let (stages, unread) = (self.stages().await?, self.without_jobs(&read).await?);
-        let given = read.iter().zip(stages).zip(first..).map(|((own, stage), job)| (&own.files, stage, Some(job)));
-        let missing = if self.may_get_jobs() { Stage::Expected } else { Stage::Cancelled };
-        let (mut files, mut places) = (Vec::new(), HashMap::new());
-        for (own, stage, job_id) in given.chain([(&unread, missing, None)]) {
-            for file in own.iter().filter_map(Value::as_object).map(|file| file_of(file, DatasetKind::Input)) {
-                let at = *places.entry((file.scope.clone(), file.name.clone())).or_insert(files.len());
-                if at == files.len() {
-                    files.push((file, Readers::default()));
-                }
-                match job_id {
-                    Some(job_id) => files[at].1.add(stage, job_id),
-                    None => files[at].1.add_missing(stage),
-                }
-            }
-        }
-        Ok(files.into_iter().map(|(file, readers)| readers.mark(file)).collect())
     }
 
     /// Like [`datasets_of`], but no dataset has ended while the parent task may add to it.
     pub fn input_datasets(&self, files: &[DatasetFile]) -> Vec<Dataset> {
+        let is_fed = self.feed.as_ref().map_or(self.body.facts().follows, |state| state.is_fed);
+        let may_get_jobs = is_fed && self.view.ended_ms == 0 && self.view.stopped_by.is_empty();
         let mut sets = datasets_of(files);
-        for set in sets.iter_mut().filter(|set| self.may_get_jobs() && set.finished + set.failed == set.files) {
+        for set in sets.iter_mut().filter(|set| may_get_jobs && set.finished + set.failed == set.files) {
             "running".clone_into(&mut set.state);
         }
         sets
@@ -203,47 +149,46 @@ impl TaskFiles<'_> {
 
     /// Whether each job of the work step has finished.
     pub async fn finished_jobs(&self) -> Result<Vec<bool>, Fault> {
-        Ok(self.stages().await?.into_iter().map(|stage| stage == Stage::Finished).collect())
+        Ok(stages(&*self.service.node, self.view).await?.into_iter().map(|stage| stage == Stage::Finished).collect())
     }
+}
 
-    /// How far each job of the work step is. Waiting jobs, of which there may be a million, are not read.
-    pub(super) async fn stages(&self) -> Result<Vec<Stage>, Fault> {
-        let (view, node) = (self.view, &self.service.node);
-        let finished = of_state(&view.counts, JobState::Finished.name());
-        if finished == view.jobs {
-            return Ok(vec![Stage::Finished; view.jobs as usize]);
-        }
-        let mut stages = vec![if view.ended_ms > 0 { Stage::Failed } else { Stage::Ready }; view.jobs as usize];
-        let mut set = |index: u32, stage: Stage| {
-            if let Some(known) = stages.get_mut(index as usize) {
-                *known = stage;
-            }
-        };
-        let states = JobState::ALL.into_iter().filter(|state| state.is_final() || state.is_leased());
-        let states = states.map(|state| state.to_string()).collect();
-        let selector = Some(v1::Selector { tasks: vec![view.task_id], states, ..v1::Selector::default() });
-        let (mut next, mut listed) = (Some(String::new()), 0);
-        while let Some(cursor) = next {
-            let page = node.list_jobs(v1::ListRequest { selector: selector.clone(), limit: PAGE, cursor }).await?;
-            for job in page.jobs.iter().filter(|job| job.step == Role::Work.name()) {
-                let stage = Stage::of(job);
-                set(job.index, stage);
-                listed += u32::from(stage == Stage::Finished);
-            }
-            next = Some(page.cursor).filter(|cursor| !cursor.is_empty());
-        }
-        // The task remembers its finished jobs for longer than the archive does.
-        let mut at = 0;
-        while listed < finished && at < finished {
-            let jobs = node.finished(TaskId(view.task_id), Role::Work, at..finished).await?.jobs;
-            if jobs.is_empty() {
-                break;
-            }
-            jobs.iter().for_each(|job| set(job.index, Stage::Finished));
-            at += jobs.len() as u32;
-        }
-        Ok(stages)
+/// How far each job of the work step is. Waiting jobs, of which there may be a million, are not read.
+pub async fn stages(node: &dyn Node, view: &TaskView) -> Result<Vec<Stage>, Fault> {
+    let finished = of_state(&view.counts, JobState::Finished.name());
+    if finished == view.jobs {
+        return Ok(vec![Stage::Finished; view.jobs as usize]);
     }
+    let mut stages = vec![if view.ended_ms > 0 { Stage::Failed } else { Stage::Ready }; view.jobs as usize];
+    let mut set = |index: u32, stage: Stage| {
+        if let Some(known) = stages.get_mut(index as usize) {
+            *known = stage;
+        }
+    };
+    let states = JobState::ALL.into_iter().filter(|state| state.is_final() || state.is_leased());
+    let states = states.map(|state| state.to_string()).collect();
+    let selector = Some(v1::Selector { tasks: vec![view.task_id], states, ..v1::Selector::default() });
+    let (mut next, mut listed) = (Some(String::new()), 0);
+    while let Some(cursor) = next {
+        let page = node.list_jobs(v1::ListRequest { selector: selector.clone(), limit: PAGE, cursor }).await?;
+        for job in page.jobs.iter().filter(|job| job.step == Role::Work.name()) {
+            let stage = Stage::of(job);
+            set(job.index, stage);
+            listed += u32::from(stage == Stage::Finished);
+        }
+        next = Some(page.cursor).filter(|cursor| !cursor.is_empty());
+    }
+    // The task remembers its finished jobs for longer than the archive does.
+    let mut at = 0;
+    while listed < finished && at < finished {
+        let jobs = node.finished(TaskId(view.task_id), Role::Work, at..finished).await?.jobs;
+        if jobs.is_empty() {
+            break;
+        }
+        jobs.iter().for_each(|job| set(job.index, Stage::Finished));
+        at += jobs.len() as u32;
+    }
+    Ok(stages)
 }
 
 #[cfg(test)]

@@ -4,7 +4,6 @@ use super::inputs::{Readers, Stage, named};
 use super::outputs::{file_type, is_variable, reported};
 use super::{file_of, invalid};
 use crate::job::body::Body;
-use crate::job::compat::split;
 use crate::job::spec::{self, Role, Spec};
 use crate::job::{merge, params, report};
 use crate::service::PandaService;
@@ -58,13 +57,8 @@ impl PandaService {
             && params::primary(&body.params).is_none()
         {
             // The specification lacks the files that the payload opens by their paths or URLs.
-            let own: Vec<_> = match &body.split_rule {
-                Some(rule) => rule
-                    .job_input(&split::chosen(&body).map_err(invalid)?, body.position(index(view)))
-                    .files
-                    .iter()
-                    .map(|&file| file.clone())
-                    .collect(),
+            let own: Vec<_> = match &body.foreign {
+                Some(rules) => rules.files_of_job(&body, index(view)).map_err(invalid)?,
                 None => body.jobs.into_values().flat_map(|job| job.primary).collect(),
             };
             files.extend(named(None, &Vec::from_iter(&own), DatasetKind::Input));

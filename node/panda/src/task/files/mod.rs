@@ -6,7 +6,6 @@
 
 mod counts;
 mod fed;
-mod followed;
 mod inputs;
 mod job;
 mod outputs;
@@ -25,7 +24,7 @@ use moso_queue::base::codec::cut;
 use moso_queue::leader::feeding::FeedState;
 
 pub use counts::ListCounter;
-pub use inputs::{datasets_of, without_states};
+pub use inputs::{Readers, Stage, datasets_of, named, stages};
 
 /// Number of input files in an overview.
 const SAMPLE_FILES: usize = 20;
@@ -46,7 +45,7 @@ pub struct TaskFiles<'a> {
 }
 
 impl ClientTask {
-    /// Returns `None` for a legacy task, and for one that was not submitted as a PanDA task.
+    /// Returns `None` for a task of several parts, and for one that was not submitted as a PanDA task.
     pub async fn files<'a>(&'a self, service: &'a PandaService) -> Result<Option<TaskFiles<'a>>, Fault> {
         let Form::Whole(view) = &self.form else { return Ok(None) };
         let Some(body) = self.body_of(service, Role::Work).await? else { return Ok(None) };
@@ -93,13 +92,13 @@ impl PandaService {
 
 fn no_datasets(task: u64) -> Fault {
     let text = format!(
-        "task {task} has no list of datasets, because its jobs were submitted individually or before the cluster was \
-         upgraded: `moso job ID` shows the files of a job"
+        "task {task} has no list of datasets, because its jobs were submitted individually or to an earlier version of \
+         moso: `moso job ID` shows the files of a job"
     );
     Fault::new(Code::WrongState, text)
 }
 
-fn invalid(refusal: Refusal) -> Fault {
+pub fn invalid(refusal: Refusal) -> Fault {
     Fault::new(Code::Invalid, refusal.message)
 }
 
@@ -127,7 +126,7 @@ fn command(task: u64, body: TaskBody) -> String {
 }
 
 /// A file of a job's specification, without a state.
-fn file_of(file: &Spec, kind: DatasetKind) -> DatasetFile {
+pub fn file_of(file: &Spec, kind: DatasetKind) -> DatasetFile {
     DatasetFile {
         name: spec::text(file, "lfn"),
         scope: spec::text(file, "scope"),

@@ -21,7 +21,7 @@ const MISSES_MAX: usize = 16_384;
 /// The window for grants, ms. Where nodes report in rotation, a report is half a cycle old on average.
 fn grant_window_ms(facts: &Facts) -> u64 {
     let peers = facts.meta.nodes().len().saturating_sub(1);
-    WINDOW_MS.max(WINDOW_MS / 2 + cycle_ms(peers, facts.meta.level()) / 2)
+    WINDOW_MS.max(WINDOW_MS / 2 + cycle_ms(peers) / 2)
 }
 
 /// A sum over the current window, the previous one, and the earlier ones with decaying weight.

@@ -28,8 +28,8 @@ use crate::base::hash::mix;
 use batch::{Budget, Turns};
 use fill::Filler;
 use ledger::{Doubt, MissKey};
+use moso_proto::setting;
 use moso_proto::v1::Resources;
-use moso_proto::{level, setting};
 use order::{Candidate, Draw};
 use std::cmp::Reverse;
 use std::iter::{repeat, repeat_n};
@@ -206,9 +206,8 @@ impl Search {
 
     fn choose(&mut self, demand: u64, new_demand: u64) -> Option<Turns> {
         let meta = &self.facts.meta;
-        let has_window = meta.level() >= level::FILLED_LEASES
-            && Capped::Queue(self.query.queue).cap(meta) == 0
-            && self.wide.as_ref().is_none_or(WideSearch::is_idle);
+        let has_window =
+            Capped::Queue(self.query.queue).cap(meta) == 0 && self.wide.as_ref().is_none_or(WideSearch::is_idle);
         // A surge may also be new workers that take long jobs, so it must not affect users' parts or capped jobs.
         let is_alike = |of: &Candidate| of.is_sibling(&self.candidates[0]) && of.is_listed && !of.hint.is_limited;
         let is_surge = has_window && new_demand >= SURGE_DEMAND && self.candidates.iter().all(is_alike);

@@ -16,9 +16,8 @@ impl Pool {
         let node =
             Node { api: "h:1".into(), peer: "h:2".into(), http: "h:3".into(), zone: String::new(), drain: false };
         let shards = ShardTable { replicas: vec![vec![1]], ..ShardTable::default() };
-        let bootstrap = MetaCommand::Bootstrap { cluster: "test".into(), nodes: vec![(1, node)], shards };
-        let level = (kind::SETTING, setting::FEATURE_LEVEL.name, r#"{"value":9}"#);
-        let common = [level, (kind::QUEUE, "HERE", "{}"), (kind::QUEUE, "*", "{}")];
+        let bootstrap = MetaCommand::found("test".into(), vec![(1, node)], shards);
+        let common = [(kind::QUEUE, "HERE", "{}"), (kind::QUEUE, "*", "{}")];
         let puts = common.iter().chain(objects).map(|&(kind, name, json)| {
             let (kind, name, json) = (kind.into(), name.into(), json.into());
             MetaCommand::Put { kind, name, json, expected_version: None, author: "moso".into() }

@@ -12,8 +12,6 @@ mod tests;
 pub use announcer::{Announcer, Source};
 pub use repeats::Repeats;
 
-use moso_proto::level;
-
 /// Interval between a node's full reports, ms.
 pub const REPORT_INTERVAL_MS: u64 = 100;
 /// The number of peers that receive a hint at a time. It covers a cluster of four nodes.
@@ -22,14 +20,14 @@ const FANOUT: usize = 3;
 /// health and the index up to which logs may be truncated, and nodes must ping each other about this often anyway.
 pub const CYCLE_MS_MAX: u64 = 1_800;
 
-/// Whether a node with this many peers chooses among them. Older nodes expect to receive every hint.
-pub fn is_targeted(peers: usize, level: u32) -> bool {
-    peers > FANOUT && level >= level::TARGETED_HINTS
+/// Whether a node with this many peers chooses among them.
+pub fn is_targeted(peers: usize) -> bool {
+    peers > FANOUT
 }
 
 /// The time in which a busy node reports to all of its peers, ms.
-pub fn cycle_ms(peers: usize, level: u32) -> u64 {
-    let intervals = if is_targeted(peers, level) { peers.div_ceil(FANOUT) } else { 1 };
+pub fn cycle_ms(peers: usize) -> u64 {
+    let intervals = if is_targeted(peers) { peers.div_ceil(FANOUT) } else { 1 };
     (intervals as u64 * REPORT_INTERVAL_MS).min(CYCLE_MS_MAX)
 }
 
@@ -49,12 +47,12 @@ impl Rotation {
     }
 
     /// The recipients of the current report, among the sorted `peers`. `is_new` means that it differs from the last one.
-    pub fn turn(&mut self, peers: &[u32], level: u32, is_new: bool, now_ms: u64) -> Vec<u32> {
+    pub fn turn(&mut self, peers: &[u32], is_new: bool, now_ms: u64) -> Vec<u32> {
         self.behind = if is_new { peers.len() } else { self.behind.min(peers.len()) };
         // A node that reports less often, because it is overloaded for example, makes up for the turns that it missed.
         let passed_ms = now_ms.saturating_sub(std::mem::replace(&mut self.last_ms, now_ms));
         let intervals = ((passed_ms + REPORT_INTERVAL_MS / 2) / REPORT_INTERVAL_MS).max(1);
-        let due = (peers.len() as u64 * intervals * REPORT_INTERVAL_MS).div_ceil(cycle_ms(peers.len(), level));
+        let due = (peers.len() as u64 * intervals * REPORT_INTERVAL_MS).div_ceil(cycle_ms(peers.len()));
         let (before, after) = peers.split_at(peers.partition_point(|&peer| peer <= self.last));
         let to: Vec<u32> = after.iter().chain(before).copied().take(self.behind.min(due as usize)).collect();
         self.behind -= to.len();

@@ -1,7 +1,6 @@
 use super::*;
 use std::collections::{BTreeMap, BTreeSet};
 
-const LEVEL: u32 = level::TARGETED_HINTS;
 const SOURCE: Source = (1, 7);
 
 /// The peers of node 1.
@@ -20,10 +19,10 @@ fn sorted(mut nodes: Vec<u32>) -> Vec<u32> {
 }
 
 #[test]
-fn small_clusters_and_older_nodes_receive_every_hint() {
-    for (nodes, level) in [(1, LEVEL), (3, LEVEL), (4, LEVEL), (27, LEVEL - 1)] {
-        assert!(!is_targeted(peers(nodes).len(), level));
-        assert_eq!(Rotation::new(1).turn(&peers(nodes), level, true, 100), peers(nodes));
+fn small_clusters_receive_every_hint() {
+    for nodes in [1, 3, 4] {
+        assert!(!is_targeted(peers(nodes).len()));
+        assert_eq!(Rotation::new(1).turn(&peers(nodes), true, 100), peers(nodes));
     }
 }
 
@@ -31,7 +30,7 @@ fn small_clusters_and_older_nodes_receive_every_hint() {
 fn reports_per_second_hardly_grow_from_3_to_27_nodes() {
     for (nodes, frames) in [(3, 20), (12, 30), (27, 30), (55, 30)] {
         let mut rotation = Rotation::new(1);
-        let sent = (1..=10).flat_map(|turn| rotation.turn(&peers(nodes), LEVEL, true, turn * 100)).count();
+        let sent = (1..=10).flat_map(|turn| rotation.turn(&peers(nodes), true, turn * 100)).count();
         assert_eq!(sent, frames, "{nodes} nodes");
     }
 }
@@ -40,10 +39,10 @@ fn reports_per_second_hardly_grow_from_3_to_27_nodes() {
 fn a_report_reaches_each_peer_once_within_a_cycle() {
     for (nodes, interval_ms) in [(5, 100), (27, 100), (27, 300), (200, 100)] {
         let (mut rotation, peers) = (Rotation::new(3), peers(nodes));
-        let turns = 1..=cycle_ms(peers.len(), LEVEL) / interval_ms;
-        let sent = turns.flat_map(|turn| rotation.turn(&peers, LEVEL, turn == 1, turn * interval_ms)).collect();
+        let turns = 1..=cycle_ms(peers.len()) / interval_ms;
+        let sent = turns.flat_map(|turn| rotation.turn(&peers, turn == 1, turn * interval_ms)).collect();
         assert_eq!(sorted(sent), peers);
-        assert!(rotation.turn(&peers, LEVEL, false, 2 * CYCLE_MS_MAX).is_empty());
+        assert!(rotation.turn(&peers, false, 2 * CYCLE_MS_MAX).is_empty());
     }
 }
 
@@ -52,11 +51,11 @@ fn an_unchanged_report_is_repeated_rarely_and_a_change_takes_one_cycle() {
     let (mut rotation, mut repeats, peers) = (Rotation::new(1), Repeats::default(), peers(27));
     repeats.sent(&peers, 1, 0);
     let mut now_ms = 0;
-    for (digest, duration_ms) in [(1, CYCLE_MS_MAX), (2, cycle_ms(peers.len(), LEVEL)), (2, CYCLE_MS_MAX)] {
+    for (digest, duration_ms) in [(1, CYCLE_MS_MAX), (2, cycle_ms(peers.len())), (2, CYCLE_MS_MAX)] {
         let mut sent = Vec::new();
         for _ in 0..duration_ms / REPORT_INTERVAL_MS {
             now_ms += REPORT_INTERVAL_MS;
-            let turn = rotation.turn(&peers, LEVEL, true, now_ms);
+            let turn = rotation.turn(&peers, true, now_ms);
             let to = repeats.recipients(&peers, &turn, digest, CYCLE_MS_MAX, now_ms);
             repeats.sent(&to, digest, now_ms);
             sent.extend(to);

@@ -13,7 +13,7 @@ use crate::records::plan::{
 use crate::records::task::RetryPolicy;
 use crate::{ClassKey, Fault};
 use moso_proto::pool::{NEAR_GROUPS_MAX, NEAR_RANGES_MAX, NEAR_STORAGES_MAX};
-use moso_proto::{Code, Requirement, level, v1};
+use moso_proto::{Code, Requirement, v1};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -150,32 +150,6 @@ pub fn submit(request: v1::SubmitRequest, queue: u32, share: u32, body_bytes_max
 
 pub fn no_task() -> Fault {
     invalid("the submission does not specify a task")
-}
-
-/// Refuses `what` while the cluster's feature level is below the `needed` one.
-///
-/// The codes are those that the releases returned. Clients retry the features of version 0.2 until the upgrade has
-/// finished, and report later ones at once.
-pub fn level(what: &str, needed: u32, now: u32) -> Result<(), Fault> {
-    if now >= needed {
-        return Ok(());
-    }
-    let text =
-        format!("{what} needs feature level {needed}, but the cluster is only at level {now}: upgrade all nodes");
-    Err(Fault::new(if needed < level::STEPS { Code::Unavailable } else { Code::WrongState }, text))
-}
-
-/// Refuses options that the cluster's older nodes could not apply.
-pub(super) fn option_levels(spec: &v1::TaskSpec, plan: Option<&Plan>, now: u32) -> Result<(), Fault> {
-    let options = [
-        (plan.is_some_and(|plan| plan.policy.scout_quorum.is_some()), "scout_quorum", level::PRODUCTION),
-        (plan.is_some(), "a task with dependencies, scouts, retry rules or other policies", level::PLANS),
-        (spec.allow_overlap, "allow_overlap", level::OUTAGES),
-        (!spec.unique_key.is_empty(), "a unique key", level::TYPED_JOBS),
-        (spec.trace_context.is_some(), "a trace context", level::TYPED_JOBS),
-        (spec.max_running > 0, "a limit on running jobs", level::SCHEDULER),
-    ];
-    options.into_iter().filter(|(is_used, ..)| *is_used).try_for_each(|(_, what, needed)| level(what, needed, now))
 }
 
 /// Converts a task or step. The caller sets the submission ID, the size of an array, and the plan.
@@ -318,13 +292,6 @@ pub fn input_sizes(sizes: v1::InputSizes) -> Result<InputSizes, Fault> {
         )));
     }
     Ok(InputSizes { usual_mib: sizes.usual_mib, larger: sizes.jobs.into_iter().zip(sizes.mib).collect() })
-}
-
-/// Leaves out the estimates that older nodes could not read, as these nodes do with a request themselves.
-pub fn without_estimates(request: &mut v1::SubmitRequest, plan: &mut v1::Plan) {
-    (plan.inputs, plan.default_memory) = (None, false);
-    let of_jobs = request.jobs.iter_mut().flat_map(|job| &mut job.needs);
-    request.task.iter_mut().flat_map(|task| &mut task.needs).chain(of_jobs).for_each(|needs| needs.expected_s = 0);
 }
 
 fn rule(rule: v1::RetryRule) -> Result<Rule, Fault> {

@@ -1,19 +1,17 @@
 //! Admission of more jobs for an existing task.
 
 use super::authorship;
-use super::check::{self, invalid};
+use super::check::invalid;
 use super::submission::{Facts, Rejection};
 use crate::Fault;
 use crate::leader::rights::Principal;
 use moso_proto::pilot::BODY_TYPE;
 use moso_proto::step::Role;
-use moso_proto::{Code, level, v1};
+use moso_proto::{Code, v1};
 use serde_json::{Map, Value};
 
 /// The key of a body that names its list of files.
 const LIST: &str = "list";
-/// Workers before version 0.5 drop these keys from a body. They do not decide what runs.
-const OPTIONAL: [&str; 3] = ["account", "owner_digest", "script"];
 
 /// A request to extend a task, and what it refers to.
 #[derive(Clone, Copy)]
@@ -32,7 +30,6 @@ impl Extension<'_> {
     /// # Errors
     /// The first check that fails.
     pub fn admit(&self, facts: Facts<'_>) -> Result<Principal, Rejection> {
-        check::level("adding jobs to a task", level::GROWTH, facts.meta.level())?;
         let who = self.extender(facts.who)?;
         // PanDA's API checks the new parameters itself, and derives the body and the files from them.
         if !self.by_panda {
@@ -86,10 +83,7 @@ impl Extension<'_> {
             serde_json::from_slice::<Map<String, Value>>(body).ok().map(|mut body| (body.remove(LIST), body))
         };
         match (read(replaces), read(body)) {
-            (Some((list, mut old)), Some((_, new))) => {
-                old.retain(|key, value| {
-                    new.contains_key(key) || !OPTIONAL.contains(&&**key) || value.get("copy").is_some()
-                });
+            (Some((list, old)), Some((_, new))) => {
                 let is_kept = |name: &String| files.contains(name) || list == Some(name.as_str().into());
                 old == new && self.task.files.iter().all(is_kept)
             }

@@ -27,10 +27,6 @@ pub struct TaskExtras {
     pub any_files: bool,
     /// It is accepted while its queue is offline, because PanDA's clients do not submit again by themselves.
     pub waits_if_offline: bool,
-    /// The storage to which input is brought; empty: none.
-    pub brings_to: String,
-    /// The positions of the jobs that wait for it, as half-open ranges.
-    pub brought: Vec<(u32, u32)>,
     /// The steps whose jobs read [slices](crate::records::workflow::slices).
     pub sliced: Vec<Role>,
     /// Set if its jobs come from a feed. The size of the array is then only the number of jobs that are known so far.
@@ -213,7 +209,7 @@ fn options(
         }),
         registers: extras.registers,
         quota: facts.meta.setting(&setting::USER_TASKS_MAX),
-        input: Input { near, brought_to: extras.brings_to.into(), brought: extras.brought },
+        input: Input { near, ..Input::default() },
         grows_to: task.grows_to,
     })
 }

@@ -10,7 +10,7 @@ use crate::records::command::Submit;
 use crate::records::plan::Plan;
 use moso_proto::object::{Subject, kind};
 use moso_proto::pool::is_pool;
-use moso_proto::{Code, level, setting, v1};
+use moso_proto::{Code, setting, v1};
 use std::collections::BTreeSet;
 
 /// What admission depends on besides the request.
@@ -120,7 +120,7 @@ pub(super) struct Authorized {
 /// Checks what depends on the caller and the cluster, and fills in the caller's defaults.
 pub(super) fn authorize(
     request: &mut v1::SubmitRequest,
-    mut plan: v1::Plan,
+    plan: v1::Plan,
     if_offline: IfOffline,
     facts: Facts<'_>,
 ) -> Result<Authorized, Rejection> {
@@ -130,12 +130,8 @@ pub(super) fn authorize(
                     job's input in its disk requirement";
         return Err(invalid(text).into());
     }
-    if meta.level() < level::PLACEMENT {
-        check::without_estimates(request, &mut plan);
-    }
     let plan = check::plan(plan)?;
     let spec = request.task.as_mut().ok_or_else(check::no_task)?;
-    check::option_levels(spec, plan.as_deref(), meta.level())?;
     let start = start_of(spec, &request.jobs, facts)?;
     check_limits(needs_of(spec, &request.jobs), meta)?;
     let queue = meta.queue(&spec.queue).ok_or_else(|| unknown(kind::QUEUE, &spec.queue))?;

@@ -8,7 +8,7 @@ use crate::records::command::{MergeOptions, ParentOptions, Submit};
 use crate::records::notice::TARGETS_MAX;
 use crate::records::workflow::WATCHED_JOBS;
 use moso_proto::object::kind;
-use moso_proto::{ShardId, level, setting, v1};
+use moso_proto::{ShardId, setting, v1};
 
 fn cluster() -> MetaView {
     let objects = [
@@ -18,7 +18,7 @@ fn cluster() -> MetaView {
         (kind::USER, "limit:db", r#"{"max_running":2}"#),
         (kind::SETTING, "shard_jobs_max", r#"{"value":1000}"#),
     ];
-    view(level::LEVEL, &objects)
+    view(&objects)
 }
 
 fn request(change: impl FnOnce(&mut v1::TaskSpec)) -> v1::SubmitRequest {
@@ -88,30 +88,19 @@ fn unique_keys_and_trace_contexts_are_checked() {
     assert_eq!([&*key.key, &*key.owner, &*key.queue, &*key.body_type], ["k", "anna", "Q", "resize"]);
     refused(task(None, |task| task.work = Some(keyed)), "cannot have a unique_key");
     refused(plain(request(|spec| spec.unique_key = "k".repeat(257))), "unique_key is 257 bytes");
+    assert!(plain(request(|spec| spec.trace_context = Some(trace()))).unwrap().origin.is_some());
     refused(plain(request(|spec| spec.trace_context = Some(Default::default()))), "traceparent");
 }
 
 #[test]
-fn options_need_their_feature_level() {
-    let at = |level, request: &v1::SubmitRequest, plan: &v1::Plan| {
-        let meta = &view(level, &[(kind::QUEUE, "Q", "{}")]);
-        admit(request.clone(), plan.clone(), Facts { who: &user("anna"), meta, now_ms: 0 })
-    };
-    for (level, request, scouts) in [
-        (level::PLANS, request(|_| ()), 1),
-        (level::OUTAGES, request(|spec| spec.allow_overlap = true), 0),
-        (level::SCHEDULER, request(|spec| spec.max_running = 1), 0),
-        (level::TYPED_JOBS, request(|spec| spec.unique_key = "k".into()), 0),
-        (level::TYPED_JOBS, request(|spec| spec.trace_context = Some(trace())), 0),
-    ] {
-        let plan = v1::Plan { scouts, ..Default::default() };
-        assert_eq!(at(level, &request, &plan).unwrap().plan.is_some(), scouts > 0);
-        refused(at(level - 1, &request, &plan), "upgrade");
-    }
+fn scouts_and_the_input_sizes_of_an_array_become_a_plan() {
+    let facts = Facts { who: &user("anna"), meta: &cluster(), now_ms: 0 };
+    let scouts = v1::Plan { scouts: 1, ..Default::default() };
     let sizes = v1::Plan { inputs: Some(Default::default()), ..Default::default() };
-    assert!(at(level::PLACEMENT, &request(|_| ()), &sizes).unwrap().plan.is_some());
-    assert!(at(level::PLACEMENT - 1, &request(|_| ()), &sizes).unwrap().plan.is_none());
-    refused(at(level::LEVEL, &list(&[None]), &sizes), "only for job arrays");
+    for (plan, is_kept) in [(v1::Plan::default(), false), (scouts, true), (sizes.clone(), true)] {
+        assert_eq!(admit(request(|_| ()), plan, facts).unwrap().plan.is_some(), is_kept);
+    }
+    refused(admit(list(&[None]), sizes, facts), "only for job arrays");
 }
 
 #[test]
@@ -136,7 +125,7 @@ fn task(upstream: Option<&Upstream>, change: impl FnOnce(&mut v1::TaskSubmission
 #[test]
 fn a_task_can_wait_for_an_offline_queue_but_not_enter_a_draining_one() {
     let submit = |json, waits_if_offline| {
-        let meta = &view(level::LEVEL, &[(kind::QUEUE, "Q", json)]);
+        let meta = &view(&[(kind::QUEUE, "Q", json)]);
         let task = v1::TaskSubmission { work: Some(request(|_| ())), ..Default::default() };
         let extras = TaskExtras { waits_if_offline, ..TaskExtras::default() };
         admit_task(task, extras, None, Facts { who: &user("anna"), meta, now_ms: 0 })
@@ -221,7 +210,6 @@ fn only_the_owner_extends_a_task_and_only_through_its_own_api() {
     let extension = Extension { request: &Default::default(), task, watch_job: None, by_panda: false };
     assert_eq!(&*extension.admit(facts).unwrap().user, "anna");
     refused(extension.admit(Facts { who: &user("bob"), ..facts }), "check: Role");
-    refused(extension.admit(Facts { meta: &view(level::GROWTH - 1, &[]), ..facts }), "upgrade all nodes");
     let request = &v1::ExtendRequest { body: vec![0; facts.body_bytes_max() + 1].into(), ..Default::default() };
     refused(Extension { request, ..extension }.admit(facts), "job body");
     let task = &v1::TaskView { body_type: moso_proto::pilot::BODY_TYPE.into(), ..task.clone() };

@@ -6,12 +6,12 @@ use crate::base::limits::{ATTEMPTS_MAX, COMMAND_JOBS_MAX, TEXT_BYTES_MAX};
 use crate::leader::admission::check::{self, invalid};
 use crate::leader::admission::{Facts, Rejection, unknown};
 use crate::leader::rights::Principal;
-use crate::leader::rights::start::{Way, check_priority, check_queue};
+use crate::leader::rights::start::{Way, check_queue};
 use crate::leader::select::{Filter, Right, RightfulTargets, Starter};
 use crate::records::command::{Action, Command};
 use moso_proto::object::kind;
 use moso_proto::v1::act_request::Action as Requested;
-use moso_proto::{Code, JobState, ShardId, level, v1};
+use moso_proto::{Code, JobState, ShardId, v1};
 
 /// An action whose request has been checked.
 #[derive(Clone, Debug)]
@@ -39,25 +39,9 @@ impl Act {
 
     /// `conditions` narrows the request's selector.
     pub fn within(request: v1::ActRequest, conditions: v1::Selection, facts: Facts<'_>) -> Result<Act, Rejection> {
-        let Facts { who, meta, .. } = facts;
-        let mut action = action(request.action.ok_or_else(|| invalid("no action was specified"))?, facts)?;
-        let mut selector = check_selector(request.selector, &conditions)?;
-        match action {
-            // Older nodes cannot check each job.
-            Action::Priority(priority) if meta.level() < level::PLACEMENT => {
-                check_priority(who, meta, &who.user, &selector.group, priority)?;
-            }
-            Action::Finish(_) if !selector.states.is_empty() => {
-                check::level("finishing jobs by their state", level::AGAIN, meta.level())?;
-            }
-            // Until all nodes are upgraded, running jobs are left alone.
-            Action::Finish(code) if meta.level() < level::AGAIN => {
-                let waiting = JobState::ALL.into_iter().filter(|state| !state.is_leased() && !state.is_final());
-                (action, selector.states) = (Action::Kill(code), waiting.map(|state| state.to_string()).collect());
-            }
-            _ => {}
-        }
-        let actor = check::name("actor", who.name_or(&request.actor))?.into();
+        let action = action(request.action.ok_or_else(|| invalid("no action was specified"))?, facts)?;
+        let selector = check_selector(request.selector, &conditions)?;
+        let actor = check::name("actor", facts.who.name_or(&request.actor))?.into();
         Ok(Act {
             action,
             selection: v1::Selection { selector: Some(selector), ..conditions },
@@ -66,7 +50,7 @@ impl Act {
         })
     }
 
-    pub fn permission(&self, who: &Principal, level: u32) -> Permission {
+    pub fn permission(&self, who: &Principal) -> Permission {
         let steer =
             |kill_code| if who.is_anyone() { Permission::Any } else { Permission::Steer(Right::new(who, kill_code)) };
         let (way, priority) = match self.action {
@@ -77,14 +61,13 @@ impl Act {
             Action::Move(_) => (Way::Move, None),
             Action::Priority(priority) => (Way::Change, Some(priority)),
         };
-        if level < level::PLACEMENT { steer(None) } else { Permission::Start(Starter::new(who, way, priority)) }
+        Permission::Start(Starter::new(who, way, priority))
     }
 
     /// Counts a page of a shard's targets. Returns the commands for them, and the number of their jobs.
     pub fn commands(
         &self,
         shard: ShardId,
-        level: u32,
         filter: &Filter,
         page: RightfulTargets,
         tally: &mut Tally,
@@ -98,7 +81,7 @@ impl Act {
         found.rests.retain(|&(_, jobs)| jobs > 0 || covers_later_jobs);
         // An action on waiting jobs alone spares those that start meanwhile.
         let covers_started_jobs = covers_later_jobs || filter.states.iter().any(|state| state.is_leased());
-        if !covers_started_jobs || level < level::JOB_RANGES {
+        if !covers_started_jobs {
             found.unrecorded.clear();
         }
         if page.forbidden > 0 {
@@ -162,7 +145,6 @@ fn action(requested: Requested, Facts { meta, now_ms, .. }: Facts<'_>) -> Result
         Requested::Retry(retry) => Action::Retry(check_attempts(retry.attempts)?),
         Requested::Priority(priority) => Action::Priority(check::priority(priority.priority)?),
         Requested::Move(v1::Move { queue }) => {
-            check::level("moving jobs", level::PLANS, meta.level())?;
             let queue = meta.queue(&queue).ok_or_else(|| unknown(kind::QUEUE, &queue))?;
             check_queue(queue, meta, now_ms)?;
             Action::Move(queue.id)

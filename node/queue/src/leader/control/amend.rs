@@ -1,7 +1,7 @@
 //! The rules for changing the command, requirements, group or files of a task.
 
 use super::TaskSummary;
-use super::retry::{self, check_redo_level};
+use super::retry;
 use super::tally::LISTED_MAX;
 use crate::base::limits::ATTEMPTS_MAX;
 use crate::leader::admission::check::{self, invalid};
@@ -16,7 +16,7 @@ use crate::records::workflow::fingerprint;
 use crate::{ClassKey, Fault};
 use moso_proto::object::kind;
 use moso_proto::step::Role;
-use moso_proto::{JobId, TaskId, level, pilot, setting, v1};
+use moso_proto::{JobId, TaskId, pilot, setting, v1};
 use std::collections::BTreeSet;
 
 /// What a change expects the body of a task's work to be. The shard knows that only for a task with steps.
@@ -40,8 +40,8 @@ pub(super) fn plan_amend(
         return Err(invalid(format!("task {} does not watch for files", task.id)));
     }
     let amend = Amend {
-        outdated: outdated(task, request, facts.meta)?,
-        body_types: body_types(task, &request.steps, facts.meta)?,
+        outdated: outdated(task, request)?,
+        body_types: body_types(task, &request.steps)?,
         replaces: replaced(task, &request.replaces),
         site_needs: site_needs(&request.steps),
         ends_watch,
@@ -59,7 +59,7 @@ pub(super) fn plan_amend(
 }
 
 /// The positions of the work jobs that run again even if they have finished.
-fn outdated(task: &TaskSummary, request: &v1::AmendRequest, meta: &MetaView) -> Result<Ranges, Fault> {
+fn outdated(task: &TaskSummary, request: &v1::AmendRequest) -> Result<Ranges, Fault> {
     let ids = &request.finished_jobs;
     if !request.finished && ids.is_empty() {
         return Ok(Ranges::default());
@@ -73,7 +73,6 @@ fn outdated(task: &TaskSummary, request: &v1::AmendRequest, meta: &MetaView) -> 
             ids.len()
         )));
     }
-    check_redo_level(meta.level())?;
     let work = task.id + 1..=task.id + u64::from(task.work_jobs);
     if let Some(id) = ids.iter().find(|id| !work.contains(id)) {
         return Err(invalid(format!("job {id} is not a work job of task {}", task.id)));
@@ -89,10 +88,9 @@ pub fn site_needs(changes: &[v1::StepChange]) -> Vec<(Role, Vec<String>)> {
     tags.filter(|(_, tags)| !tags.is_empty()).collect()
 }
 
-fn body_types(task: &TaskSummary, changes: &[v1::StepChange], meta: &MetaView) -> Result<Vec<(Role, Box<str>)>, Fault> {
+fn body_types(task: &TaskSummary, changes: &[v1::StepChange]) -> Result<Vec<(Role, Box<str>)>, Fault> {
     let mut body_types = Vec::new();
     for change in changes.iter().filter(|change| !change.body_type.is_empty()) {
-        check::level("changing a task's body type", level::BODY_TYPE_CHANGES, meta.level())?;
         // PanDA's tasks have their own rules of admission, and a unique key is unique only within a body type.
         let reason = if change.body.is_empty() {
             "the request has no new body"
@@ -176,9 +174,7 @@ fn regroup(task: &mut TaskSummary, changes: &mut Vec<v1::StepChange>, facts: Fac
 /// Checks and converts the change of a step, except for its queue and share.
 pub(super) fn step_change(task: &TaskSummary, change: &v1::StepChange, meta: &MetaView) -> Result<StepChange, Fault> {
     let (role, needs) = (role(task, change)?, change.needs.clone().unwrap_or_default());
-    let may_change = |tag: &String| {
-        task.body_type == pilot::BODY_TYPE && meta.level() >= level::PANDA_SPLITTING && SiteNeed::of_tag(tag).is_some()
-    };
+    let may_change = |tag: &String| task.body_type == pilot::BODY_TYPE && SiteNeed::of_tag(tag).is_some();
     if !needs.tags.iter().all(may_change) || change.again && role != Role::Build {
         return Err(invalid("the tags of a task cannot be changed, and `again` is valid only for the build step"));
     }

@@ -10,7 +10,7 @@ use crate::leader::rights::Principal;
 use crate::meta::MetaView;
 use crate::records::command::{Action, Amend};
 use moso_proto::step::Role;
-use moso_proto::{Code, JobId, JobState, TaskId, level, v1};
+use moso_proto::{Code, JobId, JobState, TaskId, v1};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// A request to retry jobs that has been checked.
@@ -40,19 +40,15 @@ impl Retry {
 
     /// `conditions` narrows the request's selector.
     pub fn within(request: v1::AgainRequest, conditions: v1::Selection, facts: Facts<'_>) -> Result<Retry, Fault> {
-        let Facts { who, meta, now_ms } = facts;
+        let Facts { who, now_ms, .. } = facts;
         let v1::AgainRequest { selector, error, from_ms, to_ms, attempts, dry_run, actor, asked_ago_ms, finished } =
             request;
         let (mut selector, attempts) = (check_selector(selector, &conditions)?, check_attempts(attempts)?);
         if selector.states.is_empty() && !conditions.failure.is_empty() {
             selector.states.push(JobState::Failed.to_string());
         }
-        check::level("retrying ended jobs", level::AGAIN, meta.level())?;
-        if finished {
-            if selector.jobs.is_empty() && selector.tasks.is_empty() {
-                return Err(invalid("to run finished jobs again, specify the tasks or jobs by their IDs"));
-            }
-            check_redo_level(meta.level())?;
+        if finished && selector.jobs.is_empty() && selector.tasks.is_empty() {
+            return Err(invalid("to run finished jobs again, specify the tasks or jobs by their IDs"));
         }
         let actor = check::name("actor", who.name_or(&actor))?;
         let any_state = selector.states.is_empty();
@@ -89,10 +85,6 @@ impl Retry {
         let is_workflow = matches!(selection, Selection::Task(task) if task.is_workflow);
         (is_workflow && !selector.tasks.is_empty() && is_unconditional).then(Amend::default)
     }
-}
-
-pub(super) fn check_redo_level(now: u32) -> Result<(), Fault> {
-    check::level("running finished jobs again", level::REDO, now)
 }
 
 /// The final states that a retry selects.

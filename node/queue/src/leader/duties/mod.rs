@@ -15,7 +15,6 @@ use crate::records::rows;
 use crate::records::workflow::{Outputs, Reopened, Steps};
 use crate::{ClassKey, Machine};
 use bytes::Bytes;
-use moso_proto::level;
 
 /// What the duties depend on besides the shard's state.
 #[derive(Clone, Copy)]
@@ -40,12 +39,12 @@ pub struct Following {
     pub parent: u64,
     pub seen: Outputs,
     may_grow: bool,
-    /// [`Machine::rounds`] before the parent is read. `None`: older replicas could not check it.
-    round: Option<u64>,
+    /// [`Machine::rounds`] before the parent is read.
+    round: u64,
 }
 
 pub fn due(machine: &Machine, facts: Facts<'_>) -> Due {
-    let round = (machine.level() >= level::PARENT_ROUNDS).then_some(machine.rounds());
+    let round = machine.rounds();
     let following = machine.due_workflows().filter_map(|steps| {
         let parent = steps.workflow.parent.as_ref().filter(|parent| parent.open)?;
         let may_grow = may_grow(machine, steps, facts);
@@ -72,10 +71,8 @@ impl Following {
     /// What to record, given the parent's current [`outputs`].
     pub fn update(&self, now: Option<Outputs>) -> Option<Update> {
         let grows = now.is_some_and(|now| now.jobs > self.seen.jobs);
-        let update = match (self.round, now) {
-            (Some(round), Some(seen)) if seen.succeeded.is_some() => {
-                Update::ParentEnded { round, task: self.task, seen }
-            }
+        let update = match now {
+            Some(seen) if seen.succeeded.is_some() => Update::ParentEnded { round: self.round, task: self.task, seen },
             _ => Update::Parent { task: self.task, seen: now },
         };
         (now != Some(self.seen) && (self.may_grow || !grows)).then_some(update)

@@ -26,14 +26,14 @@ fn seen(jobs: u32, succeeded: Option<bool>) -> Outputs {
 }
 
 /// A shard with one downstream task, which has a job for each of these outputs.
-fn shard(level: u32, outputs: Outputs, closes: bool) -> Machine {
+fn shard(outputs: Outputs, closes: bool) -> Machine {
     let mut machine = Machine::new(ShardId(1));
     let class = ClassKey { queue: 1, cores: 1, owner: "anna".into(), group: "top".into(), ..ClassKey::default() };
     let work = Submit { class, array: 1, ..Submit::default() };
     let parent = Some(ParentOptions { task: PARENT, batch: 1, any_end: false });
     let options = WorkflowOptions { parent, quota: 1, ..WorkflowOptions::default() };
     let submit = SubmitWorkflow { close: closes.then(|| work.clone()), work, options, ..Default::default() };
-    apply(&mut machine, Command::Level(level));
+    apply(&mut machine, Command::Level(level::LEVEL));
     apply(&mut machine, Command::SubmitWorkflow(Box::new(submit)));
     report(&mut machine, outputs);
     machine
@@ -56,7 +56,7 @@ fn record(machine: &Machine) -> EndedTask {
 
 /// The record of a downstream task whose only job has ended in this state.
 fn ended(state: JobState) -> EndedTask {
-    let mut ended = record(&shard(level::LEVEL, seen(1, Some(true)), false));
+    let mut ended = record(&shard(seen(1, Some(true)), false));
     ended.task.rest.clear();
     ended.task.counts.fill(0);
     (ended.task.counts[state as usize], ended.task.ended_ms) = (1, NOW_MS);
@@ -67,10 +67,10 @@ fn ended(state: JobState) -> EndedTask {
 fn bans_and_live_limits_stop_growth() {
     for name in ["anna", "group:top"] {
         let may_grow = |json, live, own_jobs| {
-            let meta = &view(level::LEVEL, &[(kind::USER, name, json)]);
+            let meta = &view(&[(kind::USER, name, json)]);
             let mut usage = Usage::default();
             usage.user_live.insert(name.into(), live);
-            due(&shard(level::LEVEL, seen(own_jobs, None), false), Facts { meta, usage: &usage }).following[0].may_grow
+            due(&shard(seen(own_jobs, None), false), Facts { meta, usage: &usage }).following[0].may_grow
         };
         let limit = r#"{"max_live":5}"#;
         assert!(may_grow("{}", 5, 1) && may_grow(limit, 4, 1) && !may_grow(limit, 5, 1));
@@ -81,13 +81,15 @@ fn bans_and_live_limits_stop_growth() {
 
 #[test]
 fn only_news_is_recorded_and_a_blocked_task_gets_no_more_jobs() {
-    let free = Following { task: TASK, parent: PARENT, seen: seen(1, None), may_grow: true, round: None };
-    assert_eq!(due_in(&shard(level::STEPS, free.seen, false)).following, [free]);
+    let free = Following { task: TASK, parent: PARENT, seen: seen(1, None), may_grow: true, round: 0 };
+    assert_eq!(due_in(&shard(free.seen, false)).following, [free]);
     let blocked = Following { may_grow: false, ..free };
     assert_eq!((free.update(Some(free.seen)), blocked.update(Some(seen(2, None)))), (None, None));
-    for (task, now) in [(free, Some(seen(2, None))), (blocked, Some(seen(1, Some(true)))), (blocked, None)] {
+    for (task, now) in [(free, Some(seen(2, None))), (blocked, None)] {
         assert_eq!(task.update(now), Some(Update::Parent { task: TASK, seen: now }));
     }
+    let ended = seen(1, Some(true));
+    assert_eq!(blocked.update(Some(ended)), Some(Update::ParentEnded { round: 0, task: TASK, seen: ended }));
 }
 
 #[test]
@@ -107,7 +109,7 @@ fn a_restored_or_deleted_parent_is_recognised() {
 
 #[test]
 fn a_task_that_saw_an_earlier_end_is_resumed() {
-    let (meta, mut machine) = (&MetaView::default(), shard(level::LEVEL, seen(1, Some(true)), true));
+    let (meta, mut machine) = (&MetaView::default(), shard(seen(1, Some(true)), true));
     assert_eq!(due_in(&machine), Due::default());
     assert!(resume(record(&machine), seen(1, Some(true)), 0, meta).is_none());
     let rerun = resume(record(&machine), seen(1, None), 0, meta).unwrap();
@@ -120,7 +122,7 @@ fn a_task_that_saw_an_earlier_end_is_resumed() {
 
 #[test]
 fn a_task_that_failed_only_for_lack_of_outputs_is_resumed() {
-    let (meta, mut machine) = (&MetaView::default(), shard(level::LEVEL, seen(0, Some(false)), false));
+    let (meta, mut machine) = (&MetaView::default(), shard(seen(0, Some(false)), false));
     let release = Command::Act { action: Action::Release, targets: vec![Target::Whole(TASK)], actor: "".into() };
     let failed = EndedTask::decode(TASK, apply(&mut machine, release).ended_tasks.remove(0).2).unwrap();
     assert_eq!(failed.state(), moso_proto::TaskState::Failed);
@@ -138,7 +140,7 @@ fn a_task_that_failed_only_for_lack_of_outputs_is_resumed() {
 
 #[test]
 fn resuming_undoes_an_earlier_end_that_was_still_being_committed() {
-    let mut machine = shard(level::LEVEL, seen(1, None), false);
+    let mut machine = shard(seen(1, None), false);
     let rerun = resume(record(&machine), seen(1, None), machine.rounds(), &MetaView::default()).unwrap();
     report(&mut machine, seen(1, Some(true)));
     assert!(due_in(&machine).following.is_empty());
@@ -148,7 +150,7 @@ fn resuming_undoes_an_earlier_end_that_was_still_being_committed() {
 
 #[test]
 fn an_end_that_was_read_before_the_task_was_resumed_is_ignored() {
-    let mut machine = shard(level::LEVEL, seen(1, None), false);
+    let mut machine = shard(seen(1, None), false);
     let end = |machine: &Machine, jobs| {
         Command::Update(due_in(machine).following[0].update(Some(seen(jobs, Some(true)))).unwrap().into())
     };
@@ -163,7 +165,7 @@ fn an_end_that_was_read_before_the_task_was_resumed_is_ignored() {
 
 #[test]
 fn stopped_failed_closed_and_banned_tasks_are_not_resumed() {
-    let live = record(&shard(level::LEVEL, seen(1, Some(true)), true));
+    let live = record(&shard(seen(1, Some(true)), true));
     let [mut stopped, mut closed, mut full] = [live.clone(), live.clone(), live.clone()];
     stopped.workflow.as_mut().unwrap().workflow.stop = Some(Stop::Finish);
     closed.workflow.as_mut().unwrap().others[0].0.jobs = 1;
@@ -175,7 +177,7 @@ fn stopped_failed_closed_and_banned_tasks_are_not_resumed() {
     for (case, record) in [stopped, closed, full, ended(JobState::Failed)].into_iter().enumerate() {
         assert!(resume(record, seen(2, None), 0, &MetaView::default()).is_none(), "case {case}");
     }
-    let banned = view(level::LEVEL, &[(kind::USER, "anna", r#"{"banned":true}"#)]);
+    let banned = view(&[(kind::USER, "anna", r#"{"banned":true}"#)]);
     assert!(resume(live, seen(2, None), 0, &banned).is_none());
 }
 
@@ -189,7 +191,7 @@ fn kill_and_retry(machine: &mut Machine) -> Effects {
 
 #[test]
 fn resuming_stays_due_across_a_restart_until_it_is_recorded() {
-    let mut machine = shard(level::SCHEDULER, seen(0, None), false);
+    let mut machine = shard(seen(0, None), false);
     let mut restarted = Machine::new(ShardId(1));
     for row in kill_and_retry(&mut machine).rows {
         if let Row::Put(key, value) = row
@@ -206,10 +208,6 @@ fn resuming_stays_due_across_a_restart_until_it_is_recorded() {
     let second = *due_in(&machine).reopened.first().expect("a late confirmation does not cover the next retry");
     apply(&mut machine, Command::Update(Box::new(Update::Resumed(second))));
     assert_eq!((second.task, due_in(&machine).reopened), (TASK, vec![]));
-
-    let mut older = shard(level::SCHEDULER - 1, seen(0, None), false);
-    kill_and_retry(&mut older);
-    assert_eq!(due_in(&older).reopened, []);
 }
 
 #[test]
@@ -219,18 +217,4 @@ fn old_tasks_are_deleted_unless_others_read_them() {
     assert_eq!(forget(vec![task.clone()], |seq| seq == TASK, NOW_MS + 1, 3), None);
     let ended = vec![(task.workflow.clone().unwrap().workflow, NOW_MS)];
     assert_eq!(forget(vec![task], |_| false, NOW_MS + 1, 3), Some(Update::Forget { round: 3, ended }));
-}
-
-#[test]
-fn an_end_that_was_read_before_an_upgrade_cannot_close_a_resumed_task() {
-    // Entries of version 0.4 must replay as they did.
-    for (level, stays_open) in [(level::FENCED_PARENT_ENDS, true), (level::PARENT_ROUNDS, false)] {
-        let mut machine = shard(level::STEPS, seen(1, None), false);
-        let late = due_in(&machine).following[0].update(Some(seen(1, Some(true)))).unwrap();
-        apply(&mut machine, Command::Level(level));
-        let rerun = resume(record(&machine), seen(1, None), machine.rounds(), &MetaView::default()).unwrap();
-        apply(&mut machine, Command::Rerun(Box::new(rerun)));
-        apply(&mut machine, Command::Update(Box::new(late)));
-        assert_eq!(machine.workflow_of(TASK).unwrap().follows(), stays_open);
-    }
 }

@@ -40,7 +40,7 @@ pub struct RerunCall {
     /// Also the stale jobs.
     #[serde(default)]
     pub stale: bool,
-    /// Also these jobs if they have finished. From feature level 9 on, as is that state in `states`.
+    /// Also these jobs if they have finished.
     #[serde(default)]
     pub finished: BTreeSet<u64>,
     /// Only those with this exit code or error code.
@@ -52,7 +52,7 @@ pub struct RerunCall {
     pub dry_run: bool,
     /// Position at which an array is continued.
     pub from: u32,
-    /// Only those that meet its [conditions](Filter::ended_job). From feature level 10 on.
+    /// Only those that meet its [conditions](Filter::ended_job).
     #[serde(default, skip_serializing_if = "is_default")]
     pub only: Filter,
 }
@@ -70,7 +70,7 @@ pub struct RerunReply {
     pub now_ms: u64,
     /// Position at which to continue; `None`: the task is done.
     pub next: Option<u32>,
-    /// In a dry run, what `jobs` had when they ended. Older nodes leave it empty.
+    /// In a dry run, what `jobs` had when they ended.
     pub priorities: Priorities,
     /// Finished jobs that cannot run again.
     #[serde(default)]

@@ -6,7 +6,7 @@ use crate::records::command::{Amend, Rerun};
 use crate::records::job::EndedJob;
 use crate::{Fault, Task};
 use bytes::Bytes;
-use moso_proto::{Code, level};
+use moso_proto::Code;
 use std::ops::Range;
 
 /// No read of the archive takes longer, ms.
@@ -81,10 +81,7 @@ impl ArchivedTask {
             .as_ref()
             .filter(|amendment| !self.has_applied(&amendment.amend))
             .map_or(Force::Never, |amendment| amendment.force);
-        let amend = amendment.map(|Amendment { amend, .. }| Amend {
-            build_request: amend.build_request.filter(|_| self.level >= level::TAGGED_FIELDS),
-            ..amend
-        });
+        let amend = amendment.map(|amendment| amendment.amend);
         if force == Force::IfLive && !self.lives {
             return Err(Fault::new(Code::WrongState, "the task has ended: it can only be changed as part of a retry"));
         }

@@ -6,8 +6,8 @@ use crate::records::job::EndedJob;
 use crate::records::redo::RANGES_MAX;
 use crate::records::rows;
 use bytes::Bytes;
+use moso_proto::JobState;
 use moso_proto::step::Role;
-use moso_proto::{JobState, level};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -18,7 +18,6 @@ const PAGE_ROWS: u32 = 10_000;
 /// Why the finished jobs of a task or step cannot run again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum NoRedo {
-    Level,
     NotArray,
     Catalogue,
     OtherStep,
@@ -28,7 +27,6 @@ pub enum NoRedo {
 impl NoRedo {
     pub fn text(self) -> &'static str {
         match self {
-            NoRedo::Level => "finished jobs can run again only once all nodes are upgraded",
             NoRedo::NotArray => "it had a command of its own, which was deleted when it finished: submit it again",
             NoRedo::Catalogue => "its outputs belong to a Rucio dataset and cannot be replaced: submit a new task",
             NoRedo::OtherStep => "only work and merge jobs can run again once finished: to rebuild, retry with --build",
@@ -55,7 +53,6 @@ impl ArchivedTask {
     fn obstacle(&self) -> Option<NoRedo> {
         let step = self.step();
         let obstacles = [
-            (self.level < level::REDO, NoRedo::Level),
             (!step.array, NoRedo::NotArray),
             (self.task.steps().is_some_and(|steps| !steps.workflow.can_redo()), NoRedo::Catalogue),
             (!matches!(step.role, None | Some(Role::Work | Role::Merge)), NoRedo::OtherStep),

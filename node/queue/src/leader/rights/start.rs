@@ -4,8 +4,8 @@ use super::Principal;
 use crate::Fault;
 use crate::base::limits::{PRIORITY_DEFAULT, PRIORITY_MAX};
 use crate::meta::{MetaView, QueueEntry};
+use moso_proto::Code;
 use moso_proto::object::{QueueState, Subject};
-use moso_proto::{Code, level};
 use serde::{Deserialize, Serialize};
 
 /// When a caller should try a closed queue again, ms.
@@ -141,8 +141,7 @@ fn forbidden(check: Check, text: String) -> Denied {
 /// # Errors
 /// If neither the caller, nor the owner, nor the group has a right to it.
 pub fn check_priority(who: &Principal, meta: &MetaView, owner: &str, group: &str, priority: i32) -> Result<(), Denied> {
-    // Below this feature level, operators cannot raise the maximum, so it is not enforced.
-    if who.operator || meta.level() < level::PLANS {
+    if who.operator {
         return Ok(());
     }
     let (most, user) = (max_priority(meta, owner, group).max(max_priority(meta, &who.user, "")), &who.user);
@@ -183,8 +182,6 @@ pub fn default_priority(who: &Principal, meta: &MetaView, owner: &str, group: &s
 /// The highest priority of a user's jobs in a group.
 pub fn max_priority(meta: &MetaView, user: &str, group: &str) -> i32 {
     let of = |name: &str| i32::try_from(meta.user(name).max_priority).unwrap_or(PRIORITY_MAX);
-    // Older nodes allow everybody the default.
-    let least = if meta.level() < level::PLACEMENT { PRIORITY_DEFAULT } else { 1 };
-    let own = Some(of(user)).filter(|most| *most >= least).unwrap_or(PRIORITY_DEFAULT);
+    let own = Some(of(user)).filter(|most| *most > 0).unwrap_or(PRIORITY_DEFAULT);
     if group.is_empty() { own } else { own.max(of(&Subject::Group(group).key())) }
 }

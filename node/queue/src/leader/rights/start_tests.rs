@@ -2,7 +2,6 @@ use super::Principal;
 use super::start::{Check, Start, Way, check_queue};
 use crate::leader::fixtures::{SHARES, user, view};
 use crate::meta::{MetaView, Traits};
-use moso_proto::level;
 use moso_proto::object::kind;
 
 fn start<'a>(owner: &'a str, group: &'a str) -> Start<'a> {
@@ -17,7 +16,7 @@ fn failed(start: Start<'_>, who: &Principal, meta: &MetaView) -> Option<Check> {
 fn a_priority_needs_the_right_of_the_user_or_the_group() {
     let users = [("*", 2_000), ("anna", 3_000), ("low", 500), ("group:higgs", 4_000)];
     let users = users.map(|(name, most)| (name, format!(r#"{{"max_priority":{most}}}"#)));
-    let meta = view(level::PLACEMENT, &users.each_ref().map(|(name, json)| (kind::USER, *name, json.as_str())));
+    let meta = view(&users.each_ref().map(|(name, json)| (kind::USER, *name, json.as_str())));
     for (owner, group, most) in [("anna", "", 3_000), ("bob", "", 2_000), ("low", "top", 500), ("low", "higgs", 4_000)]
     {
         let tried = [most, most + 1].map(|priority| Start { priority: Some(priority), ..start(owner, group) });
@@ -34,7 +33,7 @@ fn a_share_is_open_until_it_is_restricted_or_the_user_has_another() {
         (kind::USER, "group:higgs", r#"{"share":"Production/MC"}"#),
         (kind::ACCOUNT, "tom", r#"{"shares":["Test","Production"]}"#),
     ];
-    let meta = view(level::PLACEMENT, &objects);
+    let meta = view(&objects);
     for (owner, group, expected) in [
         ("bob", "", "Analysis Open higgs"),
         ("ann", "", "Analysis"),
@@ -45,8 +44,6 @@ fn a_share_is_open_until_it_is_restricted_or_the_user_has_another() {
             |share: &&str| failed(Start { share: Some(share), ..start(owner, group) }, &user(owner), &meta).is_none();
         assert_eq!(SHARES.into_iter().filter(may).collect::<Vec<_>>().join(" "), expected, "{owner} {group}");
     }
-    let test = Start { share: Some("Test"), ..start("ann", "") };
-    assert_eq!(failed(test, &user("ann"), &view(level::PLACEMENT - 1, &[])), None, "nobody could give the right");
 }
 
 #[test]
@@ -61,7 +58,7 @@ fn a_task_gets_the_first_share_that_it_may_use() {
         (kind::USER, "ann", r#"{"share":"Analysis/Express"}"#),
         (kind::USER, "*", r#"{"share":"Analysis"}"#),
     ];
-    let meta = view(level::PLACEMENT, &objects);
+    let meta = view(&objects);
     let simul = Traits { owner: "bob", group: "top", campaign: "MC23a", processing_type: "simul", ..Traits::default() };
     let panda = Traits { owner: "bob", body_type: "panda", ..Traits::default() };
     for (task, share) in [
@@ -80,7 +77,7 @@ fn a_task_gets_the_first_share_that_it_may_use() {
 #[test]
 fn a_ban_holds_whoever_asks_but_operators_can_move_the_jobs_away() {
     let banned = r#"{"banned":true}"#;
-    let meta = view(level::PLACEMENT, &[(kind::USER, "eve", banned), (kind::USER, "group:top", banned)]);
+    let meta = view(&[(kind::USER, "eve", banned), (kind::USER, "group:top", banned)]);
     let manager = |name| Principal { production: ["higgs".into()].into(), ..user(name) };
     let operator = Principal { operator: true, ..user("olga") };
     for (way, owner, group, who, expected) in [
@@ -104,7 +101,7 @@ fn a_closed_queue_gives_its_state_if_nobody_gave_a_reason() {
         (r#"{"state":"brokeroff"}"#, "it is draining"),
         (r#"{"state":"offline","reason":"power cut"}"#, "power cut"),
     ] {
-        let meta = view(level::PLACEMENT, &[(kind::QUEUE, "CERN", json)]);
+        let meta = view(&[(kind::QUEUE, "CERN", json)]);
         let denied = check_queue(meta.queue("CERN").unwrap(), &meta, 0).unwrap_err();
         assert_eq!(denied.fault.message, format!("queue CERN is not accepting jobs at the moment: {reason}"));
     }

@@ -75,7 +75,7 @@ impl Principal {
         self.works_for(queue, owner) || *self.user == *owner && belongs_to(worker, owner)
     }
 
-    /// Whether the caller may read for this job as its worker. Released workers name no lease, so any lease counts for them.
+    /// Whether the caller may read for this job as its worker. A handler need not name its lease, and then any counts.
     pub fn is_worker_of(&self, job: &JobView) -> bool {
         let is_held = |lease| lease == (job.job_id, job.attempt) && belongs_to(&job.worker, self.responsible());
         job.state.parse().is_ok_and(JobState::is_leased)

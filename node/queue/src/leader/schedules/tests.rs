@@ -3,8 +3,8 @@ use crate::leader::admission::Facts;
 use crate::leader::fixtures::{self, user};
 use crate::leader::rights::Principal;
 use crate::records::schedule::{Fired, TEMPLATE_BYTES_MAX};
+use moso_proto::ShardId;
 use moso_proto::object::kind;
-use moso_proto::{ShardId, level};
 
 fn midnight_ms(date: &str) -> u64 {
     format!("{date}T00:00:00Z").parse::<jiff::Timestamp>().unwrap().as_millisecond() as u64
@@ -92,7 +92,7 @@ fn invalid_declarations_are_refused_with_the_cause() {
 fn every_firing_is_admitted_by_the_current_objects() {
     let schedule = declare("@daily", |_| ()).unwrap();
     let fire = |queue, ann| {
-        let meta = &fixtures::view(level::LEVEL, &[(kind::QUEUE, queue, "{}"), (kind::USER, "ann", ann)]);
+        let meta = &fixtures::view(&[(kind::QUEUE, queue, "{}"), (kind::USER, "ann", ann)]);
         let who = &submitter(&schedule, meta).map_err(|fault| fault.message)?;
         let task = task_for(&schedule.key, &schedule.definition, 0, 9_000, [0; 16]).unwrap();
         admit_scheduled(task, Facts { who, meta, now_ms: 9_000 }).map_err(|why| format!("{why:?}"))

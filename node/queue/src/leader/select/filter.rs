@@ -27,7 +27,7 @@ pub struct Filter {
     pub group: String,
     pub share: Option<u32>,
     pub label: String,
-    /// The body type. From feature level 10 on, as are the further fields.
+    /// The body type.
     #[serde(default, skip_serializing_if = "is_default")]
     pub kind: String,
     /// Only ended jobs whose cause looks like this to the caller.

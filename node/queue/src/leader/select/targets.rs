@@ -28,7 +28,7 @@ pub struct Targets {
     pub missing: Vec<u64>,
     /// Start of the next page. `None`: this is the last one.
     pub next: Option<u64>,
-    /// How many of the jobs wait for their start time. Older nodes do not count them.
+    /// How many of the jobs wait for their start time.
     #[serde(default, skip_serializing_if = "is_default")]
     pub delayed: u64,
     /// Half-open ranges with the numbers of the selected jobs that have no record or do not exist yet. Such a job may get

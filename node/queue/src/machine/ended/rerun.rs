@@ -12,7 +12,7 @@ use crate::records::job::{EndedJob, Job, Reason};
 use crate::records::plan::Stage;
 use crate::records::rows::{self, Row};
 use bytes::Bytes;
-use moso_proto::{Code, JobState, level};
+use moso_proto::{Code, JobState};
 
 impl Machine {
     pub(in crate::machine) fn rerun(&mut self, rerun: Rerun, effects: &mut Effects) -> Reply {
@@ -106,7 +106,7 @@ impl Machine {
     }
 
     fn check_round(&self, round: u64) -> Result<(), Refusal> {
-        if self.level >= level::AGAIN && round == self.rounds {
+        if self.level.reruns_jobs() && round == self.rounds {
             return Ok(());
         }
         let message = "the request conflicted with a concurrent retry of other jobs: try again";
@@ -117,8 +117,9 @@ impl Machine {
     fn has_failed_scouts(&self, task: u64, jobs: &[(EndedJob, Bytes)]) -> bool {
         let step = &self.tasks[&task];
         let Some(plan) = step.plan.as_ref().filter(|plan| plan.progress.stage == Stage::Stopped) else { return false };
-        let is_back =
-            |scout: u64| jobs.iter().any(|(ended, _)| ended.job.seq == scout && ended.job.attempt < self.leases_max());
+        let is_back = |scout: u64| {
+            jobs.iter().any(|(ended, _)| ended.job.seq == scout && ended.job.attempt < self.level.leases_max())
+        };
         step.role.is_some()
             && !step.is_live()
             && step.outputs() == 0
@@ -213,12 +214,12 @@ impl Machine {
         // A job cannot be rerun once a job that depends on it has stopped waiting.
         let runs = |child: &u64| self.jobs.get(*child).is_some_and(|child| child.unmet == 0);
         let follows = !task.run_dependents && children.iter().any(runs);
-        if !has_ended || !may_run || follows || old.attempt >= self.leases_max() {
+        if !has_ended || !may_run || follows || old.attempt >= self.level.leases_max() {
             return false;
         }
         let attempts = if attempts == 0 { task.retry.max_attempts.max(1) } else { attempts };
         // The history tells a job's ends apart by their times, and a shard's time may stand still for some entries.
-        if ended_ms == self.now_ms && self.level >= level::CLOCKS {
+        if ended_ms == self.now_ms && self.level.separates_ends() {
             self.now_ms = self.now_ms.saturating_add(1);
         }
         let text = report.errors.first().map_or("", |(_, _, text)| text);
@@ -228,7 +229,7 @@ impl Machine {
         let mut job = Job::new(old.seq, task_seq, class, JobState::Waiting, self.now_ms);
         job.reason = Reason::Parents;
         (job.priority, job.attempt, job.session) = (old.priority, old.attempt, old.session);
-        job.last_attempt = old.attempt.saturating_add(attempts).min(self.leases_max());
+        job.last_attempt = old.attempt.saturating_add(attempts).min(self.level.leases_max());
         job.leased_ms = old.leased_ms.min(self.now_ms);
         self.note_redo(&mut job, old.state);
         self.jobs.insert(job);
@@ -257,7 +258,7 @@ impl Machine {
         let position = task.position(seq).expect("the job is the task's");
         let unmet = task.deps().map_or(0, |deps| deps.parents(position).filter(lives).count());
         // A job that was started early must not wait for its original start time now.
-        let has_run = self.level >= level::BULK && self.jobs.get(seq).is_some_and(|job| job.attempt > 0);
+        let has_run = self.level.reruns_at_once() && self.jobs.get(seq).is_some_and(|job| job.attempt > 0);
         let ready_ms = if has_run && task.role.is_none() { self.now_ms } else { task.not_before_ms.max(self.now_ms) };
         let job = self.jobs.edit(seq).expect("the caller holds a live job");
         (job.unmet, job.ready_ms) = (unmet as u32, ready_ms);

@@ -5,7 +5,7 @@ use crate::records::retention::{Deletion, HistoryMark, Retention, RetentionComma
 use crate::records::time::Position;
 use crate::{Effects, Refusal, Reply};
 use bytes::Bytes;
-use moso_proto::{Code, level};
+use moso_proto::Code;
 use std::ops::Range;
 
 impl Machine {
@@ -21,7 +21,7 @@ impl Machine {
     pub fn history_before_ms(&self) -> u64 {
         let mark = self.retention().history;
         match Position(mark.position) {
-            _ if mark.ended_jobs == self.ended_jobs || self.level < level::BULK => u64::MAX,
+            _ if mark.ended_jobs == self.ended_jobs || !self.level.tracks_history() => u64::MAX,
             position if position.era() == self.jumps().era() => position.time_ms(),
             position => position.time_ms().min(self.jumps().era_start_ms()),
         }
@@ -50,7 +50,7 @@ impl Machine {
                     let mut numbers = deletion.jobs.iter().map(|job| job.seq).chain([deletion.task]);
                     numbers.any(|seq| self.tasks.contains_key(&seq) || self.task_of(seq).is_some())
                 };
-                if self.level < level::BULK || round != self.rounds || tasks.iter().any(is_live) {
+                if !self.level.deletes_ended_jobs() || round != self.rounds || tasks.iter().any(is_live) {
                     let text = "the request conflicted with a concurrent retry or deletion: try again";
                     return Reply::Refused(Refusal::new(Code::VersionMismatch, text));
                 }

@@ -10,7 +10,7 @@ use crate::records::rows::{self, Row};
 use crate::records::task::Task;
 use crate::records::workflow::{Registration, Reopened, Workflow};
 use bytes::Bytes;
-use moso_proto::{Code, level};
+use moso_proto::Code;
 
 impl Machine {
     /// A live task as it would be archived.
@@ -79,7 +79,7 @@ impl Machine {
             self.notices.insert(notices);
         }
         self.add_workflow(workflow);
-        if self.level >= level::SCHEDULER {
+        if self.level.notes_reopened_tasks() {
             self.reopened.insert(Reopened { task: seq, round: self.rounds });
         }
         self.note_state(seq, None, effects);
@@ -106,7 +106,7 @@ impl Machine {
                 effects.rows.push(Row::DeleteRange(rows::slice(seq)..rows::slice(end)));
             }
             // Only the tasks of PanDA's API, which have a note, can have a feed.
-            if self.level >= level::PANDA_SPLITTING && !workflow.note.is_empty() {
+            if self.level.deletes_feeds() && !workflow.note.is_empty() {
                 let files = rows::input_file(seq, List::Primary, 0)..rows::input_file(end, List::Primary, 0);
                 effects.rows.extend([files, rows::job_slice(seq)..rows::job_slice(end)].map(Row::DeleteRange));
             }

@@ -23,7 +23,7 @@ use crate::records::setting::TaskSetting;
 use crate::records::task::Task;
 use crate::records::workflow::{Outputs, Registration, Reopened, Steps, Stop, Workflow};
 use moso_proto::step::Role;
-use moso_proto::{Code, JobState, level};
+use moso_proto::{Code, JobState};
 use std::sync::Arc;
 
 impl Machine {
@@ -292,12 +292,11 @@ impl Machine {
     }
 
     pub(super) fn update(&mut self, update: Update, effects: &mut Effects) -> Reply {
-        // As for a submission. A shard without a level would not store its rounds.
-        self.level = self.level.max(level::STEPS);
+        self.level.raise_for_steps();
         match update {
-            // A node prepared this before an upgrade, so the parent may have been reopened since.
+            // This has no round, so the parent may have been reopened since it was read.
             Update::Parent { seen: Some(Outputs { succeeded: Some(_), .. }), .. }
-                if self.level >= level::FENCED_PARENT_ENDS => {}
+                if self.level.fences_parent_ends() => {}
             Update::Parent { task, seen } => self.see_parent(task, seen),
             Update::ParentEnded { round, task, seen } if round == self.rounds => self.see_parent(task, Some(seen)),
             // The leader reads the parent again.
@@ -331,7 +330,7 @@ impl Machine {
             Update::MaxRunning { task, max_running } => {
                 return self.set(task, TaskSetting::MaxRunning(max_running), effects);
             }
-            Update::Set { task, setting } if self.level >= setting.feature().1 => {
+            Update::Set { task, setting } if self.level.can_set(&setting) => {
                 return self.set(task, setting, effects);
             }
             Update::Set { .. } => {

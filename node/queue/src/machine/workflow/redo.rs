@@ -12,7 +12,7 @@ use crate::records::task::Task;
 use crate::records::workflow::{Reopened, Stop, Workflow};
 use bytes::Bytes;
 use moso_proto::step::Role;
-use moso_proto::{Code, JobState, level};
+use moso_proto::{Code, JobState};
 
 /// No worker has this session, so a job with it accepts no late or repeated result of its last attempt.
 const NO_SESSION: u64 = 0;
@@ -63,7 +63,7 @@ impl Machine {
     /// Whether a finished job of a live task or step can run again.
     pub(crate) fn can_redo(&self, task: &Task, job: u64) -> bool {
         let is_unfinished = task.redo().zip(task.position(job)).is_some_and(|(redo, at)| redo.unfinished.contains(at));
-        self.level >= level::REDO
+        self.level.redoes_finished_jobs()
             && task.array
             && !is_unfinished
             && matches!(task.role, None | Some(Role::Work | Role::Merge))

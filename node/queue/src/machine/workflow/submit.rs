@@ -11,8 +11,8 @@ use crate::records::plan::Stage;
 use crate::records::rows::{self, Row};
 use crate::records::task::rest::{ROOM_MAX, room};
 use crate::records::workflow::{Batches, Merge, Parent, Registration, WATCHED_JOBS, Watch, Workflow, fingerprint};
+use moso_proto::Code;
 use moso_proto::step::Role;
-use moso_proto::{Code, level};
 
 /// [`Task::room`](crate::Task::room) of a build step, and the least of a merge step. A retry may add a job to either.
 const SMALL_ROOM: u8 = 10;
@@ -21,8 +21,7 @@ const WATCH_ROOM: u8 = 20;
 
 impl Machine {
     pub(crate) fn submit_workflow(&mut self, mut submit: SubmitWorkflow, effects: &mut Effects) -> Reply {
-        // Only a cluster with this level proposes the command, and the shard may not have recorded it yet.
-        self.level = self.level.max(level::STEPS);
+        self.level.raise_for_steps();
         let SubmitWorkflow { work, build, merge, watch, close, .. } = &mut submit;
         std::iter::once(work)
             .chain(build)

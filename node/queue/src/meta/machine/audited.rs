@@ -3,9 +3,9 @@
 use super::{Key, MetaMachine, Object, Refusal, check, limits};
 use crate::meta::AuditEvent;
 use crate::meta::audit::Kept;
+use moso_proto::Code;
 use moso_proto::object::{Setting, kind};
 use moso_proto::setting::{self, Schema};
-use moso_proto::{Code, level};
 
 /// Kind in the reply to [`MetaMachine::record_events`].
 const AUDIT_KIND: &str = "audit";
@@ -55,8 +55,7 @@ impl MetaMachine {
     fn add_audit(&mut self, time_ms: u64, event: AuditEvent) -> u64 {
         let most = self.setting(&setting::AUDIT_ENTRIES_MAX);
         let days = self.setting(&setting::AUDIT_DAYS);
-        let by_date =
-            self.setting(&setting::FEATURE_LEVEL) < level::CLOCKS.into() || self.setting(&setting::DELETE_BY_DATE) > 0;
+        let by_date = !self.rules().ages_by_running_time() || self.setting(&setting::DELETE_BY_DATE) > 0;
         self.push_audit(time_ms, event, Kept { entries: most as usize, days, by_date })
     }
 
@@ -87,7 +86,7 @@ mod tests {
         let node =
             Node { api: "h:1".into(), peer: "h:2".into(), http: "h:3".into(), zone: String::new(), drain: false };
         let shards = ShardTable { replicas: vec![vec![1]], ..ShardTable::default() };
-        apply(&mut machine, 1, MetaCommand::Bootstrap { cluster: "c".into(), nodes: vec![(1, node)], shards });
+        apply(&mut machine, 1, MetaCommand::found("c".into(), vec![(1, node)], shards));
         machine
     }
 

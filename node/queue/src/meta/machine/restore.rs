@@ -4,7 +4,6 @@ use super::{AUTHOR_MOSO, Key, MetaMachine, check, check_bootstrap, kind};
 use crate::meta::SHARDS_NAME;
 use crate::meta::growth::Growth;
 use moso_proto::object::{Node, ShardTable};
-use moso_proto::{level, setting};
 
 impl MetaMachine {
     /// Replaces the cluster's name, nodes and shard table with those of a new cluster, in which no node was ever
@@ -51,10 +50,7 @@ impl MetaMachine {
             record((kind::NODE.to_owned(), number.to_string()), check::to_json(node), *number);
         }
         record((kind::SHARDS.to_owned(), SHARDS_NAME.to_owned()), check::to_json(&table), 0);
-        // Below that level, some nodes may restore with a version that writes no such object.
-        if self.setting(&setting::FEATURE_LEVEL) >= level::MORE_SHARDS.into() {
-            self.record_growth(time_ms, &growth);
-        }
+        self.record_growth(time_ms, &growth);
         Ok(())
     }
 }
@@ -88,7 +84,7 @@ mod tests {
     fn old() -> MetaMachine {
         let mut machine = MetaMachine::new();
         let nodes = vec![node(1), node(2), node(4)];
-        run(&mut machine, MetaCommand::Bootstrap { cluster: "old".into(), nodes, shards: table(&[1]) });
+        run(&mut machine, MetaCommand::found("old".into(), nodes, table(&[1])));
         run(&mut machine, put(kind::NODE, "3", check::to_json(&node(3).1)));
         let delete = |kind: &str, name: &str| MetaCommand::Delete {
             kind: kind.into(),

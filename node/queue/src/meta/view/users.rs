@@ -2,7 +2,6 @@
 
 use super::MetaView;
 use crate::meta::{SHARE_UNDEFINED, USER_DEFAULT};
-use moso_proto::level;
 use moso_proto::object::Subject;
 use moso_proto::object::account::{Accounts, EVERY_GROUP, Limits};
 use moso_proto::object::share_rules::{ShareRules, is_within};
@@ -40,8 +39,7 @@ static NONE: std::sync::LazyLock<AllLimits> = std::sync::LazyLock::new(AllLimits
 impl AllLimits {
     pub(super) fn new(view: &MetaView) -> Self {
         let users = view.users().map(|entry| (entry.name.clone(), entry.user.clone()));
-        let all = Accounts::new(users, BTreeMap::clone(&view.accounts), view.level())
-            .with_quotas(BTreeMap::clone(&view.quotas));
+        let all = Accounts::new(users, BTreeMap::clone(&view.accounts)).with_quotas(BTreeMap::clone(&view.quotas));
         let by_name: BTreeMap<_, _> = all.names().into_iter().map(|name| (name.to_owned(), all.limits(name))).collect();
         let caps_live = by_name.values().any(|limits| limits.max_live > 0);
         let caps_running =
@@ -75,9 +73,9 @@ impl MetaView {
         all.by_name.get(name).unwrap_or(if Subject::of_key(name).is_group() { &all.group } else { &all.user })
     }
 
-    /// The name under which a group has its limits. `None`: the jobs have no group, or older nodes would not count them.
+    /// The name under which a group has its limits. `None`: the jobs have no group.
     pub fn group_name(&self, group: &str) -> Option<String> {
-        (!group.is_empty() && self.level() >= level::PLACEMENT).then(|| Subject::Group(group).key().into_owned())
+        (!group.is_empty()).then(|| Subject::Group(group).key().into_owned())
     }
 
     /// Whether this owner or this group may not start jobs.
@@ -140,8 +138,7 @@ impl MetaView {
     /// Why not.
     pub fn may_use_share(&self, share: &str, owner: &str, group: &str, label: &str) -> Result<(), String> {
         let of_group = || self.group_name(group).is_some_and(|name| self.has_right_to(share, &name));
-        // Below this level, operators cannot give rights to shares.
-        if self.level() < level::PLACEMENT || self.has_right_to(share, owner) || of_group() {
+        if self.has_right_to(share, owner) || of_group() {
             return Ok(());
         }
         if self.sharing.rules.restriction(share).is_some() {

@@ -14,8 +14,8 @@ use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_lis
 use crate::base::error::Error;
 use crate::base::tagged;
 use crate::records::blob::BlobChange;
-use crate::records::compat;
-use crate::records::compat::submit::{SUBMIT, SUBMIT_ORIGIN, SUBMIT_PLAN};
+use crate::records::layout;
+use crate::records::layout::submit::{SUBMIT, SUBMIT_ORIGIN, SUBMIT_PLAN};
 use crate::records::plan::Step;
 use bytes::Bytes;
 use moso_proto::JobState;
@@ -235,14 +235,14 @@ pub fn is_action(encoded: &[u8]) -> bool {
 }
 
 pub fn encode_submit(submit: &Submit, out: &mut Vec<u8>) {
-    compat::submit::encode(submit, out);
+    layout::submit::encode(submit, out);
     if let Some(plan) = submit.plan.as_deref() {
         tagged::encode(plan, out);
     }
 }
 
 fn get_submit(kind: u8, get: &mut Get) -> Result<Submit, Error> {
-    let mut submit = compat::submit::decode(kind, get)?;
+    let mut submit = layout::submit::decode(kind, get)?;
     if let Some(plan) = submit.plan.as_deref_mut() {
         tagged::decode(plan, get)?;
     }

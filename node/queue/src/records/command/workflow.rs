@@ -15,7 +15,6 @@ use crate::records::workflow::slices::Sliced;
 use crate::records::workflow::{Outputs, Reopened, Workflow};
 use bytes::Bytes;
 use moso_proto::TaskState;
-use moso_proto::level;
 use moso_proto::step::Role;
 use serde::{Deserialize, Serialize};
 
@@ -100,23 +99,23 @@ pub struct Amend {
     pub inputs: Option<InputSizes>,
     /// What the jobs of an extension prefer.
     pub near: Vec<Run>,
-    /// The steps whose new body has another type. From feature level 9 on.
+    /// The steps whose new body has another type.
     #[serde(default)]
     pub body_types: Vec<(Role, Box<str>)>,
-    /// Positions of the work jobs that become stale if this changes the work's body. From feature level 9 on.
+    /// Positions of the work jobs that become stale if this changes the work's body.
     #[serde(default)]
     pub outdated: Ranges,
     /// An extension is refused unless the task has ended with this many finished work jobs. That protects one that
-    /// hands the input of unfinished jobs to new ones from a concurrent retry. From feature level 9 on.
+    /// hands the input of unfinished jobs to new ones from a concurrent retry.
     #[serde(default)]
     pub if_ended_with: Option<u32>,
-    /// Identifies a request for another build, so that a repeat adds none. From feature level 10 on.
+    /// Identifies a request for another build, so that a repeat adds none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub build_request: Option<u64>,
-    /// For an extension of a task with a feed, the command that takes the place of adding jobs. From feature level 10 on.
+    /// For an extension of a task with a feed, the command that takes the place of adding jobs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fed: Option<Box<Fed>>,
-    /// The steps that get other [requirements for sites](crate::records::site_needs). From feature level 10 on.
+    /// The steps that get other [requirements for sites](crate::records::site_needs).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub site_needs: Vec<(Role, Vec<String>)>,
 }
@@ -210,41 +209,29 @@ pub enum Update {
     Arrived { task: u64, waits_from: Option<u32>, files: u32, note: Box<str> },
     /// Records or forgets what is known of the batch jobs in which pilots run.
     BatchJobs(crate::records::rows::batch::Change),
-    /// Sets [`Task::max_running`](crate::Task::max_running) of a live task. From feature level 9 on.
+    /// Sets [`Task::max_running`](crate::Task::max_running) of a live task. Only in old logs: see [`Update::Set`].
     MaxRunning { task: u64, max_running: u32 },
-    /// The downstream tasks of a reopened task were resumed. From feature level 9 on.
+    /// The downstream tasks of a reopened task were resumed.
     Resumed(Reopened),
     /// Like `Parent`, for a parent that has ended. It is ignored if the round has changed since the parent was read,
-    /// because the parent may have been reopened, and the task resumed. From feature level 9 on.
+    /// because the parent may have been reopened, and the task resumed.
     ParentEnded { round: u64, task: u64, seen: Outputs },
     /// Marks the jobs that have read these outputs of the task's parent as stale. `ended` is the task's encoded archive
-    /// record if it has ended. From feature level 9 on.
+    /// record if it has ended.
     Stale { round: u64, task: u64, ended: Option<Bytes>, remade: Remade },
-    /// Adds jobs to a step that reads slices. From feature level 9 on.
+    /// Adds jobs to a step that reads slices.
     Sliced { task: u64, role: Role, sliced: Sliced },
     /// The input of the jobs at these positions has arrived, although earlier jobs still wait for theirs. The ranges
-    /// are half-open and ascending. From feature level 9 on.
+    /// are half-open and ascending.
     ArrivedAhead { task: u64, jobs: Vec<(u32, u32)> },
-    /// Changes a setting of a live task. From feature level 10 on.
+    /// Changes a setting of a live task.
     Set { task: u64, setting: TaskSetting },
-    /// Appends to the input of a task. From feature level 10 on.
+    /// Appends to the input of a task.
     Fed { task: u64, fed: Box<Fed> },
-    /// Stores the files of an attempt, if it is the latest of a live job. From feature level 10 on.
+    /// Stores the files of an attempt, if it is the latest of a live job.
     PendingOutputs(PendingOutputs),
-    /// Deletes what was stored for these jobs and attempts. From feature level 10 on.
+    /// Deletes what was stored for these jobs and attempts.
     SettledOutputs(Vec<(u64, u32)>),
-}
-
-impl Update {
-    /// The change of a setting, in the form that all nodes know at this feature level.
-    pub fn set(task: u64, setting: TaskSetting, level: u32) -> Update {
-        match setting {
-            TaskSetting::MaxRunning(max_running) if level < level::TAGGED_FIELDS => {
-                Update::MaxRunning { task, max_running }
-            }
-            setting => Update::Set { task, setting },
-        }
-    }
 }
 
 /// How a task has ended.

@@ -1,4 +1,4 @@
-//! The input files of a task, and the slices of them that its jobs read. From feature level 10 on.
+//! The input files of a task, and the slices of them that its jobs read.
 //!
 //! A *source* appends files to the task's lists: a listing, a parent task or an open dataset. Files and slices are rows,
 //! so they take no memory, and a job reads only its own. The task's outputs are the rows of its finished jobs.

@@ -1,4 +1,4 @@
-//! The names of output files that a task has reserved. From feature level 10 on.
+//! The names of output files that a task has reserved.
 
 use serde::{Deserialize, Serialize};
 

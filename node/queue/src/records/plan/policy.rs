@@ -14,7 +14,7 @@ pub struct TaskPolicy {
     pub after_any: bool,
     /// Number of scouts; 0: all jobs may run at once.
     pub scouts: u32,
-    /// Number of scouts that must finish; `None`: half of them. From feature level 9 on.
+    /// Number of scouts that must finish; `None`: half of them.
     pub scout_quorum: Option<NonZeroU8>,
     pub rules: Vec<Rule>,
     /// The remaining jobs are closed once this fraction of all jobs has finished, in thousandths; 0: never.
@@ -24,7 +24,7 @@ pub struct TaskPolicy {
     pub inputs: Option<InputSizes>,
     /// The owner has not chosen the memory of the task's class, so scouts may change it.
     pub default_memory: bool,
-    /// The names of its outputs that another task could also have. From feature level 10 on, as are the next fields.
+    /// The names of its outputs that another task could also have.
     pub names: Box<[NameSeries]>,
     pub waste: Option<WasteLimits>,
     pub rank: Rank,

@@ -12,11 +12,11 @@ use crate::records::workflow::slices::Slicing;
 pub struct TaskProgress {
     pub stage: Stage,
     pub samples: Vec<Sample>,
-    /// Jobs that have failed since one finished. Counted only if the task can be paused, from feature level 9 on.
+    /// Jobs that have failed since one finished. Counted only if the task can be paused.
     pub failed_in_a_row: u32,
     /// Likewise, failed attempts whose job went back to a pool.
     pub retried_in_a_row: u32,
-    /// Set if scouts have given jobs less memory than they could use before. From feature level 9 on.
+    /// Set if scouts have given jobs less memory than they could use before.
     pub estimate: Option<MemoryEstimate>,
     /// What led to this stage, for people.
     pub verdict: Box<str>,
@@ -27,13 +27,13 @@ pub struct TaskProgress {
     pub near: Option<Box<Near>>,
     /// Set once finished jobs of a step, or those whose outputs it reads, have run again.
     pub redo: Option<Box<Redo>>,
-    /// Set if the jobs of a step read slices instead of batches. From feature level 9 on.
+    /// Set if the jobs of a step read slices instead of batches.
     pub slicing: Option<Box<Slicing>>,
     /// Finished and failed jobs that cannot cause a pause, because they ended before the task was last released.
     pub uncounted: (u32, u32),
-    /// For a build step, the last few requests for another build, oldest first. From feature level 10 on.
+    /// For a build step, the last few requests for another build, oldest first.
     pub build_requests: Vec<u64>,
-    /// Set if the step's jobs read slices of its own lists of files. From feature level 10 on, as is the next field.
+    /// Set if the step's jobs read slices of its own lists of files.
     pub feed: Option<Box<Feed>>,
     pub scout_cpu: CpuUse,
 }

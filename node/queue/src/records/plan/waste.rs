@@ -1,4 +1,4 @@
-//! Recognises scouts that have succeeded, but show that the task would waste resources. From feature level 10 on.
+//! Recognises scouts that have succeeded, but show that the task would waste resources.
 
 use serde::{Deserialize, Serialize};
 

@@ -4,8 +4,8 @@ use super::Task;
 use crate::base::codec::Get;
 use crate::base::error::Error;
 use crate::base::tagged;
-use crate::records::compat;
 use crate::records::dependencies::Dependencies;
+use crate::records::layout;
 use crate::records::plan::Stage;
 use bytes::Bytes;
 use moso_proto::JobState;
@@ -13,7 +13,7 @@ use moso_proto::JobState;
 impl Task {
     /// Encodes the record, without dependencies. Only final states are counted; the others follow from the jobs.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        compat::task::encode(self, out);
+        layout::task::encode(self, out);
         if let Some(plan) = self.plan.as_deref() {
             tagged::encode(plan, out);
         }
@@ -36,7 +36,7 @@ impl Task {
     /// Decodes a record. Its dependencies, if it has any, are left empty.
     pub fn decode(seq: u64, bytes: Bytes) -> Result<Self, Error> {
         let mut get = Get::new(bytes, "task record");
-        let mut task = compat::task::decode(seq, &mut get)?;
+        let mut task = layout::task::decode(seq, &mut get)?;
         if let Some(plan) = task.plan.as_deref_mut() {
             tagged::decode(plan, &mut get)?;
         }

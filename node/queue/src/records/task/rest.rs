@@ -57,7 +57,7 @@ impl Task {
     }
 
     /// Since when the array jobs without a record have been in their state. Holds were not recorded before feature
-    /// level [`AGAIN`](moso_proto::level::AGAIN), and count as if they began in the far future.
+    /// level 4, and count as if they began in the far future.
     pub fn rest_since_ms(&self) -> u64 {
         match (self.rest_end, self.rest_state) {
             (Some(change), _) => change.time_ms,

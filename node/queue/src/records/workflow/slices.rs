@@ -1,4 +1,4 @@
-//! Steps whose jobs read *slices* of other jobs' outputs: so many files, bytes or events. From feature level 9 on.
+//! Steps whose jobs read *slices* of other jobs' outputs: so many files, bytes or events.
 //!
 //! Unlike [`Batches`](super::Batches), slices depend on what the jobs have reported, which the machine does not
 //! interpret. The shard's leader reads the reports and proposes the next slices. The machine accepts them only if they

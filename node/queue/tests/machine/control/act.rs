@@ -1,9 +1,9 @@
 use super::cluster::{Cluster, TASK, user, whole};
 use crate::store::SHARD;
+use moso_proto::JobState;
 use moso_proto::step::Role::Work;
 use moso_proto::v1::act_request::Action as Requested;
 use moso_proto::v1::{self};
-use moso_proto::{JobState, level};
 use moso_queue::leader::control::Tally;
 use moso_queue::leader::control::act::{Act, Permission};
 use moso_queue::leader::select::{Filter, RightfulTargets, targets};
@@ -26,8 +26,7 @@ fn only_actions_that_may_start_jobs_need_the_right_to_submit() {
     ] {
         let act = act(&cluster, requested);
         assert_eq!((&act.action, act.can_repeat(&Filter::default())), (&action, can_repeat));
-        assert_eq!(matches!(act.permission(&user("ann"), level::LEVEL), Permission::Start(_)), starts, "{action:?}");
-        assert!(matches!(act.permission(&user("ann"), level::PLACEMENT - 1), Permission::Steer(_)));
+        assert_eq!(matches!(act.permission(&user("ann")), Permission::Start(_)), starts, "{action:?}");
     }
 }
 
@@ -38,8 +37,7 @@ fn holding_jobs_by_their_state_does_not_hold_the_later_ones() {
         let filter = Filter { states: states.to_vec(), ..Filter::default() };
         let targets = targets::find(&cluster.machine(), &filter, 0, 100, &mut |_| true);
         let page = RightfulTargets { targets, ..Default::default() };
-        let (commands, jobs) =
-            act(&cluster, requested).commands(SHARD, level::LEVEL, &filter, page, &mut Tally::default());
+        let (commands, jobs) = act(&cluster, requested).commands(SHARD, &filter, page, &mut Tally::default());
         assert_eq!((commands.len(), jobs), (1, 2));
         cluster.apply(&commands[0]);
         cluster.machine().workflow_of(TASK).unwrap().held

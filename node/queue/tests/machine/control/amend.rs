@@ -1,6 +1,7 @@
 use super::cluster::{Cluster, TASK, user};
 use crate::store::SHARD;
 use moso_proto::Code;
+use moso_proto::level::LEVEL;
 use moso_proto::step::Role::{Build, Merge, Work};
 use moso_proto::v1::{AmendRequest, StepChange};
 use moso_queue::leader::rerun::Storage;
@@ -128,11 +129,11 @@ fn a_manager_may_steer_a_task_but_not_supply_its_code() {
 #[test]
 fn a_repeated_request_builds_once() {
     let rebuild = request(StepChange { step: "build".into(), again: true, ..Default::default() });
-    // A shard that has not recorded the level must behave as version 0.4 did.
+    // Entries of level 9 must replay as they did.
     for (level, retry, exit_code, builds) in [
-        (10, true, 0, [1, 0, 1, 0]),
-        (10, false, 0, [1, 0, 1, 0]),
-        (10, true, 1, [1, 0, 1, 0]),
+        (LEVEL, true, 0, [1, 0, 1, 0]),
+        (LEVEL, false, 0, [1, 0, 1, 0]),
+        (LEVEL, true, 1, [1, 0, 1, 0]),
         (9, true, 0, [1, 1, 1, 1]),
     ] {
         let cluster = Cluster::at_level(level, "array=1 build=true");

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, user};
 use crate::language::submission;
 use crate::store::{SHARD, Store};
-use moso_proto::{JobState, level};
+use moso_proto::JobState;
 use moso_queue::leader::control::batch::RetryBatch;
 use moso_queue::leader::control::delete::DeleteBatch;
 use moso_queue::leader::control::{Host, Skipped, Tally};
@@ -114,7 +114,7 @@ impl Cluster {
 
 #[test]
 fn one_command_retries_the_callers_jobs_of_a_kind_and_each_only_once() {
-    let cluster = Cluster::empty(level::LEVEL);
+    let cluster = Cluster::empty();
     let tasks = [("ann", "mail"), ("ann", "mail"), ("ann", "audit"), ("bob", "mail")];
     let jobs = tasks.map(|(owner, kind)| cluster.add(list(owner, kind, 1), &[Outcome::FailedForGood]));
     let call = RerunCall { only: Filter { kind: "mail".into(), ..Filter::default() }, ..cluster.failed() };
@@ -127,7 +127,7 @@ fn one_command_retries_the_callers_jobs_of_a_kind_and_each_only_once() {
 
 #[test]
 fn of_two_failed_jobs_with_one_key_only_one_is_retried() {
-    let cluster = Cluster::empty(level::LEVEL);
+    let cluster = Cluster::empty();
     for key in ["a", "a", "b"] {
         let origin = Origin::new(Some(UniqueKey { key: key.into(), ..UniqueKey::default() }), None);
         cluster.add(Submit { origin, ..list("ann", "mail", 1) }, &[Outcome::FailedForGood]);
@@ -139,7 +139,7 @@ fn of_two_failed_jobs_with_one_key_only_one_is_retried() {
 #[test]
 fn a_deletion_spares_what_is_foreign_or_needed() {
     use Skipped::*;
-    let (cluster, mixed) = (Cluster::empty(level::LEVEL), [Outcome::FailedForGood, Outcome::Finished]);
+    let (cluster, mixed) = (Cluster::empty(), [Outcome::FailedForGood, Outcome::Finished]);
     let deleted = cluster.add(list("ann", "mail", 2), &mixed);
     cluster.add(list("bob", "mail", 2), &mixed);
     cluster.add(list("ann", "mail", 3), &mixed);
@@ -168,7 +168,7 @@ fn a_deletion_spares_what_is_foreign_or_needed() {
 #[test]
 fn the_later_of_a_concurrent_retry_and_deletion_is_refused() {
     for first in [0, 1] {
-        let cluster = Cluster::empty(level::LEVEL);
+        let cluster = Cluster::empty();
         let job = cluster.add(list("ann", "mail", 1), &[Outcome::FailedForGood]);
         let (store, machine) = (cluster.store.borrow().clone(), cluster.machine());
         let commands = [
@@ -183,7 +183,7 @@ fn the_later_of_a_concurrent_retry_and_deletion_is_refused() {
 
 #[test]
 fn counts_tell_retries_from_delays_which_a_release_of_held_jobs_does_not_end() {
-    let cluster = Cluster::empty(level::LEVEL);
+    let cluster = Cluster::empty();
     let first = cluster.add(list("ann", "mail", 4), &[Outcome::Failed]);
     let act = |action, jobs: std::ops::Range<u64>| {
         cluster.apply(&Command::Act {

@@ -60,12 +60,16 @@ impl Cluster {
     }
 
     pub fn at_level(level: u32, fields: &str) -> Cluster {
-        let cluster = Cluster::empty(level);
+        let cluster = Cluster::empty_at(level);
         cluster.script("submit", fields);
         cluster
     }
 
-    pub fn empty(level: u32) -> Cluster {
+    pub fn empty() -> Cluster {
+        Cluster::empty_at(level::LEVEL)
+    }
+
+    fn empty_at(level: u32) -> Cluster {
         let (mut store, charged, resumed) = <(Store, _, _)>::default();
         store.write(&Machine::new(SHARD), &Effects::default());
         let cluster = Cluster { store: store.into(), meta: Arc::default(), charged, resumed }.with_user("ann", "{}");

@@ -3,7 +3,7 @@
 use super::cluster::{Cluster, TASK};
 use crate::scripts::START_MS;
 use crate::store::SHARD;
-use moso_proto::{JobState, level};
+use moso_proto::JobState;
 use moso_queue::base::limits::COMMAND_JOBS_MAX;
 use moso_queue::leader::control::Tally;
 use moso_queue::leader::control::act::Act;
@@ -24,7 +24,7 @@ fn submission(number: u8) -> [u8; 16] {
 }
 
 fn plain_array() -> Cluster {
-    let cluster = Cluster::empty(level::LEVEL);
+    let cluster = Cluster::empty();
     let class = ClassKey { queue: 1, cores: 1, owner: "ann".into(), ..ClassKey::default() };
     cluster.apply(&Command::Submit(Submit { submission: submission(8), class, array: 5, ..Submit::default() }.into()));
     cluster
@@ -58,7 +58,7 @@ fn page(cluster: &Cluster, filter: &Filter, action: &Action, from: u64, limit: u
     assert!(targets.targets().len() <= limit + COMMAND_JOBS_MAX - PAGE_TARGETS, "{targets:?}");
     let (next, page) = (targets.next, RightfulTargets { targets, ..Default::default() });
     let act = Act { action: action.clone(), selection: Default::default(), actor: "ann".into(), dry_run: false };
-    (act.commands(SHARD, machine.level(), filter, page, &mut Tally::default()).0, next)
+    (act.commands(SHARD, filter, page, &mut Tally::default()).0, next)
 }
 
 fn select(cluster: &Cluster, filter: &Filter, action: &Action) -> Command {
@@ -179,14 +179,5 @@ fn each_job_is_changed_once_whatever_the_size_of_the_pages() {
                 "{action:?}, limit {limit}: {jobs:?}"
             );
         }
-    }
-}
-
-#[test]
-fn ranges_are_not_logged_until_all_nodes_can_read_them() {
-    for (level, has_ranges) in [(level::JOB_RANGES - 1, false), (level::JOB_RANGES, true)] {
-        let kill = select(&Cluster::at_level(level, "array=5"), &the_task(), &Action::Kill(9));
-        let Command::Act { targets, .. } = kill else { panic!("{kill:?}") };
-        assert_eq!(targets.iter().any(|target| matches!(target, Target::Range(..))), has_ranges);
     }
 }

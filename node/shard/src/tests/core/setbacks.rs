@@ -2,13 +2,11 @@
 
 use super::*;
 use crate::jobs::downtimes::Downtimes;
-use moso_proto::level::{OUTAGES, PLACEMENT};
 use moso_queue::base::limits::{ATTEMPTS_MAX, NOT_STARTED_MAX};
 use moso_queue::records::job::Report;
 
-fn with_job(level: u32) -> (One, u64) {
+fn with_job() -> (One, u64) {
     let mut one = One::new();
-    one.command(&Command::Level(level));
     let seq = one.submit(1, 0);
     (one, seq)
 }
@@ -31,19 +29,15 @@ fn act(one: &mut One, action: Action, seq: u64) {
 
 #[test]
 fn a_job_that_is_declined_again_and_again_waits_longer_each_time() {
-    let (mut one, _) = with_job(OUTAGES);
+    let (mut one, _) = with_job();
     assert_eq!([(); 10].map(|()| give_back(&mut one, Outcome::Declined)), [0, 0, 0, 1, 2, 4, 8, 16, 30, 30]);
     let next = [Outcome::Released, Outcome::Declined, Outcome::Failed, Outcome::Declined];
     assert_eq!(next.map(|outcome| give_back(&mut one, outcome)), [0, 30, 0, 0]);
-
-    let (mut old, seq) = with_job(PLACEMENT);
-    assert_eq!([(); 10].map(|()| give_back(&mut old, Outcome::Declined)), [0; 10]);
-    assert_eq!(old.core.state().setbacks(seq), None);
 }
 
 #[test]
 fn returns_use_up_neither_attempts_nor_the_allowance_for_lost_workers() {
-    let (mut one, seq) = with_job(OUTAGES);
+    let (mut one, seq) = with_job();
     for _ in 0..ATTEMPTS_MAX + 1 {
         give_back(&mut one, Outcome::Released);
     }
@@ -57,7 +51,7 @@ fn returns_use_up_neither_attempts_nor_the_allowance_for_lost_workers() {
 
 #[test]
 fn a_job_that_no_worker_can_start_is_held_with_the_reason() {
-    let (mut one, seq) = with_job(OUTAGES);
+    let (mut one, seq) = with_job();
     let waited_s: u64 = (0..NOT_STARTED_MAX).map(|_| give_back(&mut one, Outcome::NotStarted)).sum();
     assert_eq!((one.state(seq), waited_s / 60), (Some(JobState::Throttled), 21));
     assert_eq!(&*one.core.state().setbacks(seq).unwrap().obstacle, "no space");
@@ -72,7 +66,6 @@ fn a_job_that_no_worker_can_start_is_held_with_the_reason() {
 fn a_large_task_is_held_as_a_whole_after_twenty_minutes_unless_one_of_its_jobs_runs() {
     for (one_runs, held) in [(false, 10_000), (true, 0)] {
         let mut one = One::new();
-        one.command(&Command::Level(OUTAGES));
         let task = one.submit(0, 10_000) - 1;
         one.ticks(1_000);
         if one_runs {
@@ -94,12 +87,12 @@ fn a_large_task_is_held_as_a_whole_after_twenty_minutes_unless_one_of_its_jobs_r
 #[test]
 fn silent_jobs_keep_their_leases_until_one_lease_after_a_downtime() {
     for (queue, starts_in_ms, is_kept) in [(QUEUE, 0, true), (QUEUE + 1, 0, false), (QUEUE, 30_000, false)] {
-        let (mut one, seq) = with_job(OUTAGES);
+        let (mut one, seq) = with_job();
         let killed = one.submit(1, 0);
         let (label, name, since, action) = (String::new(), String::new(), TimeoutSince::Change, TimeoutAction::Fail);
         let timeout = Timeout { state: JobState::Sent, label, queue: name, limit_s: 5, since, action, code: 102 };
         let downtimes = Downtimes([(queue, vec![0..1, one.wall + starts_in_ms..one.wall + 60_000])].into()).into();
-        one.core.set_policy(Policy { downtimes, ..policy(vec![timeout], OUTAGES) });
+        one.core.set_policy(Policy { downtimes, ..policy(vec![timeout]) });
         one.lease(5, 2);
         act(&mut one, Action::Kill(9), killed);
         one.ticks(60_000 + u64::from(TTL_MS) - 100);
@@ -111,7 +104,7 @@ fn silent_jobs_keep_their_leases_until_one_lease_after_a_downtime() {
 
 #[test]
 fn the_time_in_which_nodes_are_starved_does_not_count_towards_a_lease() {
-    let (mut one, seq) = with_job(OUTAGES);
+    let (mut one, seq) = with_job();
     one.lease(5, 1);
     one.core.set_starved(true);
     one.ticks(5 * u64::from(TTL_MS));

@@ -112,7 +112,7 @@ pub(super) fn start_as(
     let (events, receiver) = mpsc::unbounded_channel();
     let recorder = Arc::new(Recorder { events, begun: Semaphore::new(0) });
     let peers: BTreeMap<_, _> = peers.iter().map(|(node, address)| (*node, address.to_string())).collect();
-    let config = PeerConfig { cluster: cluster.to_owned(), node, store, seen, level: 2, tls: None };
+    let config = PeerConfig { cluster: cluster.to_owned(), node, store, seen, tls: None };
     let started = Peers::start(config, listen, recorder.clone());
     started.set(&peers);
     TestNode { peers: started, recorder, events: Mutex::new(receiver), _folder: folder }

@@ -64,22 +64,15 @@ async fn every_changed_or_missing_byte_is_noticed() {
 }
 
 #[tokio::test]
-async fn handshakes_of_other_versions_are_read() {
+async fn handshakes_of_later_versions_are_read() {
     let mut own = BytesMut::new();
     Frame::Hello(handshake()).encode(&mut own);
-    let later = [&own[..], b"more"].concat();
-    // The first version did not send its level.
-    let first = own[..own.len() - 4].to_vec();
-    for (mut bytes, level) in [(later, 3), (first, 1)] {
-        let length = bytes.len() - 8;
-        bytes[..4].copy_from_slice(&(length as u32).to_le_bytes());
-        let crc = crc32c::crc32c(&bytes[8..]);
-        bytes[4..8].copy_from_slice(&crc.to_le_bytes());
-        assert_eq!(
-            FrameReader::new(&bytes[..]).next().await.unwrap(),
-            Frame::Hello(Handshake { level, ..handshake() })
-        );
-    }
+    let mut bytes = [&own[..], b"more"].concat();
+    let length = bytes.len() - 8;
+    bytes[..4].copy_from_slice(&(length as u32).to_le_bytes());
+    let crc = crc32c::crc32c(&bytes[8..]);
+    bytes[4..8].copy_from_slice(&crc.to_le_bytes());
+    assert_eq!(FrameReader::new(&bytes[..]).next().await.unwrap(), Frame::Hello(handshake()));
 }
 
 #[tokio::test]

@@ -2,6 +2,7 @@ use super::cluster::*;
 use crate::net::peer::frame::{Frame, FrameReader, Handshake, PROTOCOL};
 use bytes::{Bytes, BytesMut};
 use moso_base::limits::{PEER_FRAME_BYTES_MAX, PEER_UNIDENTIFIED_MAX};
+use moso_proto::level::LEVEL;
 use moso_store::StoreId;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -15,7 +16,7 @@ fn hello(node: u32) -> Handshake {
         node,
         store: StoreId(100 + u128::from(node)),
         to: 1,
-        level: 2,
+        level: LEVEL,
     }
 }
 
@@ -105,12 +106,12 @@ async fn bytes_of_strangers_close_only_their_own_connection() {
 #[tokio::test]
 async fn those_who_are_not_expected_are_told_why() {
     let (one, three, address) = node().await;
-    assert!(one.peers.use_level(2));
     let wrong = [
         (Handshake { cluster: "other".to_owned(), ..hello(2) }, "belongs to cluster \"other\""),
         (Handshake { protocol: 9, ..hello(2) }, "uses protocol version 9"),
         (Handshake { to: 4, ..hello(2) }, "wants to reach node 4, but this is node 1"),
-        (Handshake { level: 1, ..hello(2) }, "the cluster uses level 2: start a newer version there"),
+        (Handshake { level: LEVEL - 1, ..hello(2) }, "different levels cannot run together: stop all nodes"),
+        (Handshake { level: LEVEL + 1, ..hello(2) }, "different levels cannot run together: stop all nodes"),
         (hello(4), "node 4 is not a member"),
         (hello(1), "node 1 is not a member"),
         (Handshake { store: StoreId(1), ..hello(3) }, "but previously had"),
@@ -122,7 +123,7 @@ async fn those_who_are_not_expected_are_told_why() {
             other => panic!("{other:?}"),
         }
     }
-    assert_eq!(one.peers.counts().refused, 7);
+    assert_eq!(one.peers.counts().refused, 8);
     assert_eq!(one.peers.counts().malformed, 0);
     still_talk(&one, &three).await;
 }

@@ -1,5 +1,6 @@
 mod cluster;
 mod frames;
 mod hostile;
+mod older;
 mod queue;
 mod talk;

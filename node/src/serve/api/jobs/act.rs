@@ -6,7 +6,7 @@ use crate::serve::api::selector::Of;
 use crate::shards::calls::{FindPermitted, FindStartable, FindTargets, WouldAct};
 use bytes::Bytes;
 use moso_proto::object::kind;
-use moso_proto::{Code, ShardId, level, v1};
+use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::control::act::{Act, Permission};
 use moso_queue::leader::control::{Skipped, Tally};
@@ -72,7 +72,7 @@ impl JobsApi {
             filter.waiting_before_ms = token.began_ms(shard).filter(|_| act.action == Action::Release);
             let mut next = token.live_from(shard);
             while let Some(from) = next {
-                let permission = act.permission(who, self.meta().level());
+                let permission = act.permission(who);
                 let Startable { rightful, denied } = self.targets(shard, filter.clone(), from, permission).await?;
                 for (reason, jobs, example) in denied.into_iter().filter(|(_, jobs, _)| *jobs > 0) {
                     tally.deny(self.count_denied(who, reason), jobs, ShardId(shard).id(example));
@@ -111,12 +111,7 @@ impl JobsApi {
         act: &Act,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
-        let (commands, jobs) = act.commands(ShardId(shard), self.meta().level(), filter, page, tally);
-        if act.dry_run && self.meta().level() < level::AGAIN {
-            // Older nodes cannot try an action.
-            tally.changed += jobs;
-            return Ok(());
-        }
+        let (commands, jobs) = act.commands(ShardId(shard), filter, page, tally);
         let (before, mut repeated) = (tally.changed, false);
         for command in commands {
             let command: Bytes = command.to_bytes().into();

@@ -3,7 +3,6 @@
 use super::JobsApi;
 use super::bulk::Token;
 use crate::serve::api::check;
-use crate::serve::api::sites::meta_at_level;
 use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::leader::control::act::Act;
@@ -20,7 +19,6 @@ impl JobsApi {
         request_id: Option<u64>,
         by_panda: bool,
     ) -> Result<v1::AgainReply, Fault> {
-        self.needs_steps().await?;
         let task = self.task(request.task_id).await?;
         let (actor, verb) = (who.name_or(&request.actor).to_owned(), if request.retry { "retry" } else { "change" });
         // Even if the client has no ID, this node may have to repeat its own call to the shard.
@@ -52,12 +50,10 @@ impl JobsApi {
         setting: TaskSetting,
         actor: &str,
     ) -> Result<v1::TaskView, Fault> {
-        let (name, needed) = setting.feature();
-        let level = meta_at_level(&self.router, needed, name).await?.level();
         let (task, (shard, seq)) = (self.task_for(who, id).await?, self.job_shard(id)?);
         self.control(who).check_owner(&(&task).into())?;
         let (actor, outcome) = (check::name("actor", who.name_or(actor))?, setting.to_string());
-        let command = Command::Update(Box::new(Update::set(seq, setting, level)));
+        let command = Command::Update(Box::new(Update::Set { task: seq, setting }));
         if let Reply::Refused(refusal) = self.router.command(shard, command.to_bytes().into()).await? {
             return Err(refusal.into());
         }

@@ -21,7 +21,6 @@ impl JobsApi {
         who: &Principal,
         request: v1::AwaitRequest,
     ) -> Result<v1::JobEnds, Fault> {
-        self.needs_steps().await?;
         let v1::AwaitRequest { first, jobs, wait_ms } = request;
         let count: u64 = jobs.iter().copied().map(u64::from).sum();
         if first.len() != jobs.len() || jobs.contains(&0) || !(1..=AWAITED_MAX as u64).contains(&count) {

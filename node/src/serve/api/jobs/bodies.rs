@@ -18,7 +18,6 @@ impl JobsApi {
         who: &Principal,
         v1::StepBodyRequest { task_id, step }: v1::StepBodyRequest,
     ) -> Result<v1::StepBody, Fault> {
-        self.needs_steps().await?;
         let task = self.task(task_id).await?;
         if !who.may_read(&task.owner, &task.group) {
             let text =

@@ -1,15 +1,13 @@
 //! Finds the tasks that depend on others. They may be in any shard.
 
 use super::JobsApi;
-use crate::serve::api::sites::meta_at_level;
 use crate::shards::calls::FindDownstream;
 use futures::future::try_join_all;
-use moso_proto::{Code, level, v1};
+use moso_proto::{Code, v1};
 use moso_queue::Fault;
 
 impl JobsApi {
     pub(crate) async fn downstream_of(&self, tasks: Vec<u64>) -> Result<v1::TaskIds, Fault> {
-        meta_at_level(&self.router, level::SCHEDULER, "finding downstream tasks").await?;
         check_count("the request names", &tasks)?;
         let call = FindDownstream { upstream: tasks.into_iter().collect() };
         let queries = self.router.node_state.shards.iter().map(|slot| self.router.query(slot.shard, &call));

@@ -5,9 +5,8 @@ use crate::serve::status::invalid;
 use crate::shards::calls::{Ends, ListEnded, Read, View};
 use crate::shards::query::ShardCall;
 use futures::future::join_all;
-use moso_proto::{level, v1};
+use moso_proto::v1;
 use moso_queue::Fault;
-use moso_queue::leader::admission::check;
 use moso_queue::leader::rights::{Principal, redact, redact_task};
 use moso_queue::records::time::Position;
 use std::marker::PhantomData;
@@ -47,11 +46,9 @@ impl JobsApi {
 
     pub(super) async fn ended(&self, who: &Principal, request: v1::EndedRequest) -> Result<v1::EndedList, Fault> {
         let v1::EndedRequest { tasks, from_ms, cursor, limit } = request;
-        check::level("listing ended jobs", level::PLANS, self.meta().level())?;
         let shards = usize::from(self.shards());
         let mut positions = match cursor.as_str() {
-            "" if self.meta().level() >= level::CLOCKS => vec![(Position::at(from_ms).0, 0); shards],
-            "" => vec![(from_ms, 0); shards],
+            "" => vec![(Position::at(from_ms).0, 0); shards],
             cursor => self.positions(cursor).await?,
         };
         let limit = if limit == 0 { PAGE } else { limit.min(PAGE_MAX) } as usize;

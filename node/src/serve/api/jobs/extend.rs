@@ -5,7 +5,7 @@ use crate::cluster::router::unknown;
 use crate::serve::api::{check, fingerprint};
 use crate::shards::calls::ExtendTask;
 use moso_proto::object::kind;
-use moso_proto::{Code, JobId, ShardId, level, v1};
+use moso_proto::{Code, JobId, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::admission::extension::Extension;
 use moso_queue::leader::control::TaskSummary;
@@ -39,9 +39,6 @@ impl JobsApi {
         let by_watch = watch_job.map(|job| (JobId(job.job_id).seq(), request.watch_attempt));
         let v1::ExtendRequest { task_id, jobs, from, body, files, replaces, near, .. } = request;
         let near = check::near(near, jobs)?;
-        if !near.is_empty() {
-            self.needs_steps().await?;
-        }
         let queue = meta.queue(&view.queue).ok_or_else(|| unknown(kind::QUEUE, &view.queue))?;
         let (control, mut summary) = (self.control(who), TaskSummary::from(&view));
         let moso_panda::Extension { steps, if_ended_with, fed } = of_panda.clone().unwrap_or_default();
@@ -72,8 +69,7 @@ impl JobsApi {
             fed: fed.map(Box::new),
             ..Amend::default()
         };
-        amend.inputs =
-            request.inputs.filter(|_| meta.level() >= level::PLACEMENT).map(check::input_sizes).transpose()?;
+        amend.inputs = request.inputs.map(check::input_sizes).transpose()?;
         let amend = (amend != Amend::default()).then(|| Box::new(amend));
         let extend = Extend { submission, content, task, from, jobs, body, amend, ..Extend::default() };
         let command = Command::Extend(Box::new(extend)).to_bytes();

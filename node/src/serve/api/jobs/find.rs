@@ -18,7 +18,6 @@ type Cursor = BTreeMap<u16, (u64, u64)>;
 
 impl JobsApi {
     pub(crate) async fn find(&self, request: v1::FindRequest) -> Result<v1::TaskList, Fault> {
-        self.needs_steps().await?;
         let v1::FindRequest { owner, key, since_ms, limit, cursor } = request;
         [("owner", &owner), ("key", &key)]
             .into_iter()

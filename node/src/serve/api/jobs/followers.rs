@@ -1,7 +1,6 @@
 //! Lets the downstream tasks of a task read on when it runs again after its end.
 
 use super::JobsApi;
-use moso_proto::level;
 use moso_queue::Fault;
 use moso_queue::leader::upstream::resume;
 
@@ -9,9 +8,6 @@ impl JobsApi {
     /// Resumes the whole chain before the call returns, so that a caller who then waits for its last task does not see
     /// that task's earlier end. The leaders of the shards make up for whatever fails here.
     pub(super) async fn resume_followers(&self, task: u64) {
-        if self.meta().level() < level::SCHEDULER {
-            return self.resume_unrecorded(task).await;
-        }
         let mut parents = vec![task];
         while let Some(parent) = parents.pop() {
             parents.extend(next_parents(parent, resume::readers_of(&*self.router, parent).await));

@@ -16,7 +16,6 @@ impl JobsApi {
         who: &Principal,
         request: v1::InputsRequest,
     ) -> Result<v1::Inputs, Fault> {
-        self.needs_steps().await?;
         if !who.is_anyone() {
             let job = self.job(request.job_id, false).await?;
             if !who.may_read_inputs(&job) {

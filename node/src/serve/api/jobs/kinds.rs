@@ -26,7 +26,6 @@ const COUNT_TIME: Duration = Duration::from_secs(5);
 
 impl JobsApi {
     pub(super) async fn kinds(&self, v1::KindsRequest { queue }: v1::KindsRequest) -> Result<v1::KindCounts, Fault> {
-        self.needs_bulk("counting jobs by kind").await?;
         let scope = self.scope(&v1::Selector { queue, ..v1::Selector::default() }, Of::Jobs).await?;
         let calls = scope.filters.into_iter().map(|(shard, filter)| (shard, CountKinds { filter, from: 0 })).collect();
         let mut all = KindCounts::new();
@@ -50,7 +49,6 @@ impl JobsApi {
     }
 
     pub(super) async fn failures(&self, who: &Principal, selection: v1::Selection) -> Result<v1::FailureGroups, Fault> {
-        self.needs_bulk("grouping failures").await?;
         let scope = self.scope_of(&selection, Of::Jobs, who).await?;
         if scope.by_id || selection.selector.iter().flat_map(|selector| &selector.states).any(|state| state != "failed")
         {

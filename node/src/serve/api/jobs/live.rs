@@ -5,9 +5,8 @@ use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
 use crate::shards::calls::{By, CountLive, Counts, Group};
 use futures::{StreamExt as _, stream};
-use moso_proto::{level, setting, v1};
+use moso_proto::{setting, v1};
 use moso_queue::Fault;
-use moso_queue::leader::admission::check;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -27,7 +26,6 @@ impl JobsApi {
         }
         let scope = self.scope(&selector, Of::Jobs).await?;
         let meta = self.meta();
-        check::level("counting live jobs", level::PLANS, meta.level())?;
         let ask = async |(shard, filter)| self.router.query(shard, &CountLive { filter, by }).await;
         let mut answers = stream::iter(scope.filters).map(ask).buffer_unordered(SHARDS);
         let mut groups: BTreeMap<Group, Counts> = BTreeMap::new();
@@ -40,8 +38,6 @@ impl JobsApi {
         groups.sort_by_key(|(_, Counts { waiting, ready, running, .. })| Reverse(waiting + ready + running));
         let counts = groups.into_iter().take(ROWS_MAX).map(|((queue, share, owner), counts)| {
             let Counts { waiting, ready, running, cores, gpus } = counts;
-            // Below this level, only the shards that this node leads would be counted.
-            let gpus = if meta.level() < level::SCHEDULER { 0 } else { gpus };
             let gpu_cores = gpus.saturating_mul(meta.setting(&setting::CORES_PER_GPU));
             let queue = meta.queue_by_id(queue).map(|queue| queue.name.clone()).unwrap_or_default();
             let share = meta.share_by_id(share).map(|share| share.name.clone()).unwrap_or_default();

@@ -2,10 +2,8 @@
 
 use super::JobsApi;
 use crate::serve::api::caller::caller;
-use crate::serve::api::sites::meta_at_level;
 use crate::serve::status::invalid;
 use crate::shards::calls::GetRank;
-use moso_proto::level;
 use moso_proto::v1::{self, ranks_server::Ranks};
 use moso_queue::records::plan::Rank;
 use moso_queue::records::setting::TaskSetting;
@@ -24,7 +22,6 @@ impl Ranks for JobsApi {
     async fn get_rank(&self, request: Request<v1::TaskRequest>) -> Result<Response<v1::TaskRank>, Status> {
         caller(&request)?;
         let rank = async {
-            meta_at_level(&self.router, level::RANKS, "the rank of a task").await?;
             let (shard, task) = self.job_shard(request.into_inner().task_id)?;
             self.router.query(shard, &GetRank { task }).await
         };

@@ -4,7 +4,7 @@ use super::bulk::Token;
 use super::{JobsApi, PAGE_MAX};
 use crate::serve::api::selector::Of;
 use crate::shards::calls::FindBackingOff;
-use moso_proto::{Code, JobState, ShardId, level, v1};
+use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::control::act::Act;
 use moso_queue::leader::control::retry::{LiveJobs, Retry, Selection, Selections};
@@ -43,9 +43,6 @@ impl JobsApi {
             return Ok(());
         }
         let scope = self.scope_of(&retry.act.selection, Of::Jobs, who).await?;
-        if !scope.by_id && self.meta().level() < level::BULK {
-            return self.retry_listed(who, retry, tally).await;
-        }
         for (shard, filter) in scope.filters {
             let retry = Retry { call: token.call_for(shard, &retry.call, &filter), ..retry.clone() };
             if !filter.by_id {
@@ -65,13 +62,6 @@ impl JobsApi {
         token: &Token,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
-        if self.meta().level() < level::BACKOFF_QUERY {
-            let selector = v1::Selector {
-                states: vec![JobState::Defined.to_string()],
-                ..act.selection.selector.clone().unwrap_or_default()
-            };
-            return self.end_backoffs_of(who, act, &self.list_backing_off(selector).await?, tally).await;
-        }
         for (shard, filter) in self.scope_of(&act.selection, Of::Jobs, who).await?.filters {
             let (filter, mut next) = (Filter { waiting_before_ms: token.began_ms(shard), ..filter }, Some(0));
             while let Some(from) = next {

@@ -9,7 +9,7 @@ use crate::serve::status::invalid;
 use moso_proto::id::{shard_of_submission, shard_of_unique_key};
 use moso_proto::object::kind;
 use moso_proto::pool::is_pool;
-use moso_proto::{Code, ShardId, level, v1};
+use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::admission::{Prerequisites, admit, check, undefined_limit};
 use moso_queue::leader::rights::Principal;
@@ -50,10 +50,6 @@ impl JobsApi {
         plan: v1::Plan,
         convert: fn(&mut Vec<u8>),
     ) -> Result<v1::SubmitReply, Fault> {
-        // In the first moments of a new cluster, an array would get no spare numbers, and newer options would fail.
-        if self.meta().level() < level::STEPS {
-            Box::pin(self.router.has_steps()).await;
-        }
         let _reserved = self.reserve(request.encoded_len())?;
         let shard = match request.task.as_ref().filter(|spec| !spec.unique_key.is_empty()) {
             Some(spec) => shard_of_unique_key(&spec.queue, &spec.unique_key, self.router.node_state.shards.founding()),

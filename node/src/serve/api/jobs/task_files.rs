@@ -3,7 +3,7 @@
 use super::JobsApi;
 use crate::shards::calls::TasksWithFile;
 use moso_proto::step::build_file;
-use moso_proto::{Code, JobState, ShardId, level, v1};
+use moso_proto::{Code, JobState, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::rights::{Principal, Queues, redact_task};
 use moso_uploads::StoredFile;
@@ -29,10 +29,6 @@ impl JobsApi {
         if file.name == build_file(file.task) {
             return self.runs_one_of(who, vec![file.task]).await;
         }
-        // Older nodes cannot tell which tasks have a file, so its random name must protect it.
-        if self.meta().level() < level::OWN_WORKERS {
-            return Ok(who.worker != Queues::None);
-        }
         let mut tasks = Vec::new();
         for &shard in file.shards() {
             let call = TasksWithFile { name: file.name.clone(), limit: TASKS_MAX };
@@ -49,7 +45,7 @@ impl JobsApi {
         if is_unlisted && (self.runs(who, of_owner).await? || self.is_named_by_job(who, &file.name).await?) {
             return Ok(true);
         }
-        // A job reads the manifest of its task's parent if that task's workers were too old to report their outputs.
+        // A job reads the manifest of its task's parent if that task's workers did not report their outputs.
         for id in self.downstream_of(tasks.clone()).await?.task_ids {
             if found(self.task(id).await)?.is_some_and(|task| tasks.contains(&task.parent))
                 && self.runs_one_of(who, vec![id]).await?

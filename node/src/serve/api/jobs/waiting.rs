@@ -37,7 +37,6 @@ impl WaitingJobs for JobsApi {
 
 impl JobsApi {
     async fn submit_with_key(&self, who: &Principal, request: v1::SubmitRequest) -> Result<v1::SubmitReply, Fault> {
-        self.needs_bulk("a key that is unique until its job starts").await?;
         if request.task.as_ref().is_none_or(|task| task.unique_key.is_empty()) {
             return Err(invalid("this kind of submission needs a unique_key"));
         }
@@ -45,7 +44,6 @@ impl JobsApi {
     }
 
     async fn holder_of_key(&self, who: &Principal, request: v1::KeyRequest) -> Result<v1::SubmitReply, Fault> {
-        self.needs_bulk("finding a job by its key").await?;
         let key = UniqueKey {
             key: check::name("key", &request.key)?.into(),
             owner: check::name("owner", if request.owner.is_empty() { &who.user } else { &request.owner })?.into(),
@@ -70,7 +68,6 @@ impl JobsApi {
     }
 
     async fn set_start(&self, who: &Principal, request: v1::RescheduleRequest) -> Result<v1::ActReply, Fault> {
-        self.needs_bulk("rescheduling a job").await?;
         let selection = v1::Selector { jobs: vec![request.job_id], ..v1::Selector::default() }.into();
         let actor = check::name("actor", who.name_or(&request.actor))?.into();
         self.act_at_once(who, &Act { action: Action::Reschedule(request.start_ms), selection, actor, dry_run: false })

@@ -1,11 +1,10 @@
 //! Gathers the facts for the admission of a task with steps, and takes it to its shard.
 
 use super::JobsApi;
-use crate::serve::api::sites::meta_at_level;
 use crate::serve::api::{check, fingerprint};
 use crate::shards::calls::{Keep, SubmitUnique};
 use moso_proto::step::Role;
-use moso_proto::{Code, ShardId, level, v1};
+use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::admission::{AdmittedTask, TaskExtras, Upstream, admit_task, capacity, step_needs};
 use moso_queue::leader::rights::Principal;
@@ -17,17 +16,12 @@ use prost::Message as _;
 const CHAIN_TASKS_MAX: usize = 16;
 
 impl JobsApi {
-    pub(super) async fn needs_steps(&self) -> Result<(), Fault> {
-        meta_at_level(&self.router, level::STEPS, "a task with steps").await.map(drop)
-    }
-
     pub(crate) async fn submit_workflow(
         &self,
         who: &Principal,
         task: v1::TaskSubmission,
         extras: TaskExtras,
     ) -> Result<v1::SubmitReply, Fault> {
-        self.needs_steps().await?;
         let _reserved = self.reserve(task.encoded_len())?;
         let content = fingerprint::content(&task.encode_to_vec());
         let work = task.work.as_ref().ok_or_else(check::no_task)?;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use moso_base::limits::QUESTION_BYTES;
 use moso_proto::result::OUTPUT_BYTES_MAX;
 use moso_proto::v1::{JobView, LostOutput};
-use moso_proto::{Code, JobId, level};
+use moso_proto::{Code, JobId};
 use moso_queue::Fault;
 use moso_queue::records::rows::batch::Key;
 use std::sync::Arc;
@@ -22,9 +22,6 @@ impl Session {
         if output.len() > OUTPUT_BYTES_MAX {
             let text = format!("the output has {} bytes, but at most {OUTPUT_BYTES_MAX} are allowed", output.len());
             return Err(Fault::new(Code::TooLarge, text));
-        }
-        if self.api.router.node_state.meta.load().level() < level::LIVE_OUTPUT {
-            return Ok(());
         }
         let Ok(memory) = self.api.gate.hold(QUESTION_BYTES, share::LISTS) else { return Ok(()) };
         // A slice would keep the whole frame in memory.

@@ -1,15 +1,13 @@
 //! Counts a shard's live jobs by what decides where they can run, and by the timeouts that would end them.
 
 use crate::node_state::request::ConfirmedState;
-use crate::shards::calls::{
-    ClassCounts, Classes, CountClasses, CountClassesIn, CountLate, CountStates, EncodedClass, LateJobs, QueuesInUse,
-};
+use crate::shards::calls::{Classes, CountClasses, CountClassesIn, CountLate, EncodedClass, LateJobs, QueuesInUse};
 use crate::shards::query::{ShardCall, ShardQuery, peek};
 use moso_proto::JobState;
 use moso_queue::dispatch::caps::Capped;
 use moso_queue::leader::select::STEP_JOBS;
 use moso_queue::meta::MetaView;
-use moso_queue::{ClassKey, Fault, Machine};
+use moso_queue::{ClassKey, Fault};
 use moso_shard::jobs::timeouts::TimeoutTable;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,21 +26,6 @@ fn count(state: &ConfirmedState<'_>, meta: &MetaView, queues: Option<&BTreeSet<u
         startable.states(id, class).for_each(|(state, jobs)| *sums.entry(state).or_default() += jobs);
     }
     all.into_iter().map(|(key, states)| (EncodedClass(key), states.into_iter().collect())).collect()
-}
-
-fn counts(machine: &Machine) -> ClassCounts {
-    let count = |class: &moso_queue::Class| {
-        let states = JobState::ALL.into_iter().map(|state| (state, class.counts[state as usize]));
-        let key = &class.key;
-        (key.queue, key.resource_type.to_string(), key.label.to_string(), states.filter(|s| s.1 > 0).collect())
-    };
-    machine.classes().iter().map(|(_, class)| count(class)).collect()
-}
-
-impl ShardCall for CountStates {
-    async fn run(self, asked: ShardQuery<'_>) -> Result<ClassCounts, Fault> {
-        peek(asked.local, asked.shard, |s| counts(s.machine)).await
-    }
 }
 
 impl ShardCall for CountClasses {

@@ -14,8 +14,7 @@ use std::ops::Range;
 
 impl Archive {
     pub(super) fn has_index_for(&self, filter: &Filter) -> Result<bool, Fault> {
-        let is_allowed = filter.is_indexed() && self.meta.level() >= moso_proto::level::BULK;
-        Ok(is_allowed && self.store.is_indexed().map_err(Error::into_fault)?)
+        Ok(filter.is_indexed() && self.store.is_indexed().map_err(Error::into_fault)?)
     }
 
     /// Returns up to `limit` matching items, and the keys that are left if the search has not reached their end.

@@ -111,10 +111,7 @@ impl ShardCall for List<v1::JobView> {
             return asked.with_last_errors(page).await;
         }
         let after = self.ended_after();
-        // Older leaders page through the whole archive, with a day in the cursor, and the next page may be theirs.
-        let is_older = archive.meta.level() < moso_proto::level::STEPS
-            || after.is_some_and(|(nth, _)| usize::from(nth) >= self.filter.tasks.len());
-        if self.filter.by_id && (!is_older || self.filter.tasks.is_empty()) {
+        if self.filter.by_id {
             return asked.ended_of_tasks(self.filter, after, self.limit).await;
         }
         written(asked.local, asked.shard).await?;

@@ -26,11 +26,11 @@ type ReadLive<V> = fn(&Machine, &Filter, usize, usize, &MetaView) -> (usize, Vec
 impl ShardQuery<'_> {
     async fn newest<V: View>(
         &self,
-        ListNewest { filter, limit, part, .. }: ListNewest<V>,
+        ListNewest { filter, limit, part: size, .. }: ListNewest<V>,
         live: ReadLive<V>,
         ended: MatchingView<V>,
     ) -> Result<Page<V>, Fault> {
-        let (live_filter, meta, size) = (filter.clone(), self.meta.clone(), part.unwrap_or(limit));
+        let (live_filter, meta) = (filter.clone(), self.meta.clone());
         let live = on_reactor(self.local, self.shard, move |s| {
             let found =
                 live_filter.may_match_live(s.machine).then(|| live(s.machine, &live_filter, limit, size, &meta));

@@ -1,6 +1,6 @@
 //! Reads and changes whom to tell about a task.
 
-use crate::shards::calls::ChangeNotices;
+use crate::shards::calls::{AdoptNotices, ChangeNotices};
 use crate::shards::local::LocalShards;
 use crate::shards::query::{ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, store_of, window};
 use moso_base::error::Error;
@@ -30,28 +30,42 @@ pub(super) async fn add_to(ended: &mut EndedTask, local: &LocalShards, shard: u1
     Ok(())
 }
 
-/// Adds targets, after removing all if `stop`. Returns the targets.
-async fn change(local: &LocalShards, shard: u16, task: u64, stop: bool, add: Vec<Box<str>>) -> Result<Notices, Fault> {
-    if stop || !add.is_empty() {
-        let store = store_of(local, shard)?;
-        let (round, lives) =
-            on_reactor(local, shard, move |s| (s.machine.rounds(), s.machine.task(task).is_some())).await?;
-        let ended = match lives {
-            true => None,
-            false => {
-                let ended = on_disk(move || window::ended_task(&store, task)).await?;
-                let ended = ended.ok_or_else(|| not_found("task", ShardId(shard).id(task)))?;
-                Some(EndedAs { state: ended.state(), is_workflow: ended.workflow.is_some() })
-            }
-        };
-        let update = Update::Notify { round, task, stored: read(local, shard, task).await?, ended, stop, add };
-        local.command(shard, Command::Update(Box::new(update)).to_bytes().into()).await?;
-    }
-    Ok(read(local, shard, task).await?.unwrap_or_default())
+/// Adds targets, after removing all if `stop`. `initial` stands in for the task's notifications if it has none.
+async fn change(
+    local: &LocalShards,
+    shard: u16,
+    ChangeNotices { task, stop, add }: ChangeNotices,
+    initial: Option<Notices>,
+) -> Result<(), Fault> {
+    let store = store_of(local, shard)?;
+    let (round, lives) =
+        on_reactor(local, shard, move |s| (s.machine.rounds(), s.machine.task(task).is_some())).await?;
+    let ended = match lives {
+        true => None,
+        false => {
+            let ended = on_disk(move || window::ended_task(&store, task)).await?;
+            let ended = ended.ok_or_else(|| not_found("task", ShardId(shard).id(task)))?;
+            Some(EndedAs { state: ended.state(), is_workflow: ended.workflow.is_some() })
+        }
+    };
+    let stored = read(local, shard, task).await?.or(initial);
+    let update = Update::Notify { round, task, stored, ended, stop, add };
+    local.command(shard, Command::Update(Box::new(update)).to_bytes().into()).await.map(drop)
 }
 
 impl ShardCall for ChangeNotices {
-    async fn run(self, asked: ShardQuery<'_>) -> Result<Notices, Fault> {
-        change(asked.local, asked.shard, self.task, self.stop, self.add).await
+    async fn run(self, ShardQuery { local, shard, .. }: ShardQuery<'_>) -> Result<Notices, Fault> {
+        let task = self.task;
+        if self.stop || !self.add.is_empty() {
+            change(local, shard, self, None).await?;
+        }
+        Ok(read(local, shard, task).await?.unwrap_or_default())
+    }
+}
+
+impl ShardCall for AdoptNotices {
+    async fn run(self, ShardQuery { local, shard, .. }: ShardQuery<'_>) -> Result<(), Fault> {
+        let nothing = ChangeNotices { task: self.notices.task, stop: false, add: Vec::new() };
+        change(local, shard, nothing, Some(self.notices)).await
     }
 }

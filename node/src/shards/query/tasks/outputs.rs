@@ -1,6 +1,5 @@
 //! The finished jobs of a workflow, for the jobs that read their outputs.
 
-use crate::model::compat::remade;
 use crate::model::views;
 use crate::shards::calls::{Batch, GetFinished, GetInputBatch, GetOutputs};
 use crate::shards::query::{STEP_BYTES, ShardCall, ShardQuery, damaged, not_found, on_disk, on_reactor, window};
@@ -132,7 +131,7 @@ fn finished_job(store: &StateStore, task: u64, step: u64, n: u32) -> Result<Ende
         rows::last_number(&store.keyed(&rows::finished(step, n)).map_err(Error::into_fault)?.ok_or_else(missing)?);
     let id = task - TaskId(task).seq() + seq;
     let Some(record) = store.keyed(&rows::ended_job(seq)).map_err(Error::into_fault)? else {
-        return Err(remade::refusal(id));
+        return Err(Fault::new(Code::WrongState, format!("job {id} is remaking an input: try again once it finishes")));
     };
     let ended = EndedJob::decode(seq, record).map_err(damaged)?;
     if ended.job.state != JobState::Finished {

@@ -26,7 +26,6 @@ const PAUSE: Duration = Duration::from_secs(3);
 pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup> {
     make_empty(dir)?;
     let view = client.cluster().await?;
-    let is_recorded = view.feature_level >= moso_proto::level::BACKUPS;
     let mut shards = view.shards.iter().map(|shard| shard.shard).max().unwrap_or(0);
     let mut cluster: Option<String> = None;
     let mut parts = Vec::new();
@@ -59,12 +58,10 @@ pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup>
     let backup = Backup { format: FORMAT, cluster, shards, time_ms: text::now_ms(), parts };
     folder::write(dir, &backup)?;
     folder::warn_if_open(dir);
-    if is_recorded {
-        let mut record = LastBackup::default();
-        record.bytes = backup.parts.iter().map(BackupShard::bytes).sum();
-        if let Err(error) = client.put_object(kind::BACKUP, LastBackup::NAME, &record, None).await {
-            tracing::warn!("the backup is complete, but the cluster could not record when it was taken: {error}");
-        }
+    let mut record = LastBackup::default();
+    record.bytes = backup.parts.iter().map(BackupShard::bytes).sum();
+    if let Err(error) = client.put_object(kind::BACKUP, LastBackup::NAME, &record, None).await {
+        tracing::warn!("the backup is complete, but the cluster could not record when it was taken: {error}");
     }
     Ok(backup)
 }

@@ -111,7 +111,7 @@ pub async fn check(client: &Client, report: &mut Report) {
         let versions = versions.into_iter().collect::<Vec<_>>().join(", ");
         report.warning(
             format!("The nodes are running different versions: {versions}."),
-            "New features become available once all nodes are upgraded.",
+            "Finish the upgrade: restart the remaining nodes with the new version, one at a time.",
         );
     }
     super::sites::check(client, report).await;
@@ -128,8 +128,7 @@ pub async fn check(client: &Client, report: &mut Report) {
 }
 
 fn own_clock(status: &Status, took: Duration, report: &mut Report) {
-    let Some(time_ms) = status.time_ms else { return };
-    let off_ms = text::now_ms() as i64 - time_ms as i64;
+    let off_ms = text::now_ms() as i64 - status.time_ms as i64;
     if off_ms.unsigned_abs() > health::CLOCK_OFF_MS + took.as_millis() as u64 {
         let text = format!("This machine's clock is {}, compared with the cluster's.", health::offset(off_ms));
         report.warning(text, "Check time synchronization (NTP) on this machine and on the nodes.");

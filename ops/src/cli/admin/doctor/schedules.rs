@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 pub async fn check(client: &Client, report: &mut Report) {
     let mut by_author = BTreeMap::<String, Vec<String>>::new();
-    // The other checks report a cluster that does not answer, or has older nodes.
+    // The other checks report a cluster that does not answer.
     for schedule in client.schedule_authors().await.unwrap_or_default() {
         if schedule.operator && !schedule.author.is_empty() {
             by_author.entry(schedule.author).or_default().push(format!("{} of {}", schedule.name, schedule.owner));

@@ -1,4 +1,4 @@
-//! Names the queues whose data keep PanDA tasks away. Below feature level 10, these fields were stored and ignored.
+//! Names the queues whose data keep PanDA tasks away.
 
 use super::report::Report;
 use moso_client::Client;
@@ -13,13 +13,13 @@ pub async fn check(client: &Client, report: &mut Report) {
     let queues = client.find_objects::<Value>(kind::PANDA_QUEUE).await.unwrap_or_default();
     if let Some(names) = names(&queues, has_zero_share) {
         report.warning(
-            format!("The fairsharepolicy of {names} has a share of 0%. PanDA tasks accepted from feature level 10 on obey it."),
+            format!("The fairsharepolicy of {names} has a share of 0%. PanDA tasks obey it."),
             "If it is outdated, change it with `moso queue set QUEUE fairsharepolicy=...`.",
         );
     }
     if let Some(names) = names(&queues, has_core_power) {
         report.ok(format!(
-            "The corepower of {names} scales the expected run time of PanDA tasks accepted from feature level 10 on, so \
+            "The corepower of {names} scales the expected run time of PanDA tasks, so \
              a slow site gets fewer long jobs."
         ));
     }

@@ -3,7 +3,7 @@
 use super::{cluster, machine};
 use anyhow::{Context, Result, anyhow};
 use moso_client::Discovery;
-use moso_node::stopping::{INTERVAL, Views};
+use moso_node::stopping::{DELAY, check_stop};
 use std::path::Path;
 
 /// Checks the given node, or else the one that `config` describes. Returns its number.
@@ -28,7 +28,6 @@ pub async fn check(node: Option<u32>, config: &Path, login: &Discovery) -> Resul
 
 async fn ask_cluster(node: u32, login: &Discovery) -> Result<Result<(), String>> {
     let client = cluster::connect(login).await?;
-    let earlier = &client.status().await?;
-    tokio::time::sleep(INTERVAL).await;
-    Ok(Views { earlier, now: &client.status().await? }.check_stop(node))
+    tokio::time::sleep(DELAY).await;
+    Ok(check_stop(&client.status().await?, node))
 }

@@ -116,11 +116,7 @@ async fn update(client: &Client, name: &str, change: impl Fn(&mut Outages) -> Re
 }
 
 pub async fn read(client: &Client, name: &str) -> Result<Option<Outages>> {
-    match client.find_object(OUTAGES, name).await {
-        // Older nodes do not know this kind of object.
-        Err(error) if error.code() == Some(Code::Invalid) => Ok(None),
-        found => Ok(found?.map(|(outages, _)| outages)),
-    }
+    Ok(client.find_object(OUTAGES, name).await?.map(|(outages, _)| outages))
 }
 
 #[cfg(test)]

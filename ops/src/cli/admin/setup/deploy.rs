@@ -2,8 +2,8 @@
 
 use crate::cli::output::Output;
 use crate::setup::folder::{self, Folder};
-use crate::setup::host;
 use crate::setup::remote::{self, Target, everywhere};
+use crate::setup::{host, upgrade};
 use anyhow::{Result, bail};
 use clap::Args;
 use std::path::PathBuf;
@@ -46,7 +46,7 @@ impl Ssh {
 }
 
 impl Deploy {
-    pub fn run(self, out: &Output) -> Result<()> {
+    pub async fn run(self, out: &Output) -> Result<()> {
         let folder = Folder::open(&self.folder)?;
         let targets = self.targets(&folder)?;
         for (host, config) in folder.nodes()? {
@@ -59,6 +59,12 @@ impl Deploy {
                     config.node
                 );
             }
+        }
+        if let Some(steps) = upgrade::steps(&folder).await? {
+            if !self.no_start {
+                bail!("{steps}\n\nNothing was changed. To copy the files without starting anything, use --no-start");
+            }
+            eprintln!("moso: {steps}");
         }
         let options = [(!self.no_start).then_some("--start"), self.overwrite.then_some("--overwrite")];
         self.ssh.send_all(&targets, &options.into_iter().flatten().collect::<Vec<_>>())?;

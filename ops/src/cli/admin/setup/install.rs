@@ -44,7 +44,14 @@ impl Install {
             let done = isolation.iter().fold(done, |done, isolation| format!("{done}\n{isolation}"));
             let next = match files.service {
                 _ if needs_restart => {
-                    format!("the settings have changed: restart {name} if it was running, one machine at a time")
+                    let restart =
+                        format!("the settings have changed: restart {name} if it was running, one machine at a time");
+                    match files.service {
+                        Service::Node => {
+                            format!("{restart}. If the nodes run 0.5 or earlier, stop them all before you start any")
+                        }
+                        _ => restart,
+                    }
                 }
                 _ if started => format!("{name} is running"),
                 _ if is_update => return done,

@@ -17,6 +17,8 @@ pub enum Setup {
     /// Write the files of a new cluster: certificates, configuration and a systemd unit for each host, and tokens.
     Init(init::Init),
     /// Copy a cluster's files to its hosts by ssh, and start its nodes.
+    ///
+    /// To upgrade from 0.5 or earlier, install the new package on all hosts, stop all nodes, and then run this command.
     Deploy(deploy::Deploy),
     /// Install the files of a node, a worker or the web UI on this machine, as root. `deploy` does this on each host.
     Install(install::Install),
@@ -32,7 +34,7 @@ impl Setup {
     pub async fn run(self, cluster: &Discovery, out: &Output) -> Result<()> {
         match self {
             Setup::Init(init) => init.run(out),
-            Setup::Deploy(deploy) => deploy.run(out),
+            Setup::Deploy(deploy) => deploy.run(out).await,
             Setup::Install(install) => install.run(out),
             Setup::AddHost(add) => add.run(cluster, out).await,
             Setup::ReplaceHost(replace) => replace.run(cluster, out).await,

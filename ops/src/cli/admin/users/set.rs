@@ -4,13 +4,13 @@ use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table};
 use crate::fields;
 use crate::format::limits::{jobs_of, obstacles};
-use anyhow::{Result, bail};
+use anyhow::Result;
 use futures::TryStreamExt as _;
 use moso_client::Client;
+use moso_proto::TaskState;
 use moso_proto::object::account::{Account, Accounts, EVERY_GROUP, Quota, fields_of, parent_of};
 use moso_proto::object::{EVERYBODY, Subject, User, kind};
 use moso_proto::v1::{CountRequest, LiveCount, Selector};
-use moso_proto::{TaskState, level};
 use serde::Serialize;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -86,15 +86,9 @@ async fn changed(client: &Client, all: &Accounts, name: &str, fields: &[(String,
     for share in account.shares.iter().filter(|_| fields.iter().any(|(field, _)| field == "shares")) {
         client.require_object::<Value>(kind::SHARE, share).await?;
     }
-    if all.level < level::PLACEMENT && fields.iter().any(|(field, _)| OF_ACCOUNT.contains(&field.as_str())) {
-        bail!("{} can only be set once all nodes are upgraded", OF_ACCOUNT.join(", "));
-    }
     let old_quota = all.quotas.get(name).cloned().unwrap_or_default();
     let quota = quota_with(&old_quota, fields)?;
     if quota != old_quota {
-        if let Some((field, _)) = fields.iter().find(|(field, _)| Quota::since(field) > Some(all.level)) {
-            bail!("{field} can only be set once all nodes are upgraded");
-        }
         for queue in quota.own_workers.iter().filter(|queue| *queue != "*" && !old_quota.own_workers.contains(queue)) {
             client.require_object::<Value>(kind::QUEUE, queue).await?;
         }
@@ -121,7 +115,7 @@ pub async fn set(client: &Client, name: &str, fields: &[(String, String)]) -> Re
     let all = super::accounts(client).await?;
     let then = changed(client, &all, name, fields).await?;
     // This comes first, so that a new user is at no moment free of a ban of everybody.
-    if all.level >= level::PLACEMENT && all.accounts.get(name) != then.accounts.get(name) {
+    if all.accounts.get(name) != then.accounts.get(name) {
         let change = |account: &mut Account| account_with(account, name, fields, &all).map(|new| *account = new);
         client.change_or_create_object(kind::ACCOUNT, name, change).await?;
     }
@@ -201,7 +195,7 @@ mod tests {
     #[test]
     fn zero_exempts_from_a_cap_and_nothing_inherits_it() {
         let everybody = (EVERYBODY.to_owned(), User { max_running: 5, ..User::default() });
-        let (mut all, mut account) = (Accounts::new([everybody], [], level::PLACEMENT), Account::default());
+        let (mut all, mut account) = (Accounts::new([everybody], []), Account::default());
         for (word, expected) in
             [("banned=false", 5), ("max_running=0", 0), ("max_cores=4", 0), ("max_running=", 5), ("max_running=7", 7)]
         {

@@ -1,4 +1,3 @@
-use crate::job::body::Rules;
 use crate::job::input::tests::accepted;
 use crate::job::{check, generate, params, spec};
 use serde_json::{Value, json};
@@ -12,14 +11,14 @@ fn seed(offset: i64) -> Value {
     json!({"param_type": "pseudo_input", "dataset": "seq_number", "value": "${SEQNUMBER}", "offset": offset})
 }
 
-fn reply(task: &Value, rules: Rules) -> String {
-    check::check(task.as_object().unwrap(), rules).unwrap_or_else(|refusal| refusal.message)
+fn reply(task: &Value) -> String {
+    check::check(task.as_object().unwrap()).unwrap_or_else(|refusal| refusal.message)
 }
 
 fn second_job(task: &Value) -> String {
-    let (params, rules) = (params::normalized(task.as_object().unwrap().clone()), Rules::V0_5);
+    let params = params::normalized(task.as_object().unwrap().clone());
     assert_eq!(params::normalized(params.clone()), params, "stored parameters can be submitted again");
-    check::check(&params, rules).unwrap();
+    check::check(&params).unwrap();
     spec::text(&generate::job(&accepted(params).unwrap().0, 7, 1, ""), "jobParameters")
 }
 
@@ -36,13 +35,13 @@ fn each_number_counts_from_its_own_base() {
     ] {
         let task = task("run", line, &items);
         assert_eq!(second_job(&task), expected, "{line}");
-        assert!(reply(&task, Rules::V0_5).trim().lines().all(|said| said.contains("starts at")), "{line}");
+        assert!(reply(&task).trim().lines().all(|said| said.contains("starts at")), "{line}");
     }
 }
 
 #[test]
 fn the_reply_names_the_first_number_if_the_user_has_typed_a_base() {
-    let said = |line, item| reply(&task("run", line, &[item]), Rules::V0_5);
+    let said = |line, item| reply(&task("run", line, &[item]));
     assert_eq!(
         said("%RNDM:100", seed(100)),
         "\nthe placeholder %RNDM:100 starts at 101: as in PanDA, the first job gets the base plus 1"
@@ -56,10 +55,8 @@ fn the_reply_names_the_first_number_if_the_user_has_typed_a_base() {
 
 #[test]
 fn bases_that_cannot_be_restored_are_reported() {
-    let said = |line, rules| reply(&task("run", line, &[seed(1), seed(1)]), rules);
-    assert!(said("%RNDM:1 %RNDM:5 %RNDM:9", Rules::V0_5).contains("cannot accept the placeholder %RNDM"));
-    assert!(said("%RNDM:1 %RNDM:5", Rules::V0_3).contains("has no effect"));
-    assert_eq!(said("%RNDM:1 %RNDM:1", Rules::V0_3), "");
+    let said = |line| reply(&task("run", line, &[seed(1), seed(1)]));
+    assert!(said("%RNDM:1 %RNDM:5 %RNDM:9").contains("cannot accept the placeholder %RNDM"));
 }
 
 #[test]
@@ -71,7 +68,7 @@ fn a_number_without_a_base_is_filled_in_or_causes_a_warning() {
     ] {
         let task = task(kind, "", &[json!({"type": "constant", "value": value})]);
         assert_eq!(second_job(&task), expected);
-        assert_eq!(reply(&task, Rules::V0_5).contains("write %RNDM:0"), value == expected, "{value}");
+        assert_eq!(reply(&task).contains("write %RNDM:0"), value == expected, "{value}");
     }
 }
 
@@ -82,5 +79,5 @@ fn every_job_gets_the_named_database_release() {
     for line in ["--trf \"x db=%DB:ddo.1:a\"", "--dbRelease ddo.1:a --noBuild"] {
         assert_eq!(second_job(&task("run", line, &input("ddo.1"))), "--dbrFile=a");
     }
-    assert!(reply(&task("run", "", &input("DBR_LATEST")), Rules::V0_5).contains("replace LATEST"));
+    assert!(reply(&task("run", "", &input("DBR_LATEST"))).contains("replace LATEST"));
 }

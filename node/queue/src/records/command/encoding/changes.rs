@@ -4,9 +4,9 @@ use crate::base::codec::{Get, Put, decode_value, encode_value, get_list, put_lis
 use crate::base::error::Error;
 use crate::base::tagged;
 use crate::records::command::{Amend, Extend, Rerun};
-use crate::records::compat;
 use crate::records::ended::EndedTask;
 use crate::records::job::EndedJob;
+use crate::records::layout;
 use crate::records::ranges::Ranges;
 use bytes::Bytes;
 
@@ -105,7 +105,7 @@ pub(super) fn put_record(out: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) {
 /// An amendment ends its command, so a command without one has no bytes for it.
 fn put_amend(out: &mut Vec<u8>, amend: Option<&Amend>) {
     if let Some(amend) = amend {
-        compat::amend::encode(amend, out);
+        layout::amend::encode(amend, out);
         tagged::encode(amend, out);
     }
 }
@@ -114,7 +114,7 @@ fn get_amend(get: &mut Get) -> Result<Option<Box<Amend>>, Error> {
     if get.left() == 0 {
         return Ok(None);
     }
-    let mut amend = compat::amend::decode(get)?;
+    let mut amend = layout::amend::decode(get)?;
     tagged::decode(&mut amend, get)?;
     Ok(Some(Box::new(amend)))
 }

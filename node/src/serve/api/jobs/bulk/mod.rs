@@ -50,7 +50,6 @@ impl JobsApi {
         who: Principal,
         request: v1::BulkRequest,
     ) -> Result<ReceiverStream<Progress>, Fault> {
-        self.needs_bulk("this action").await?;
         let (token, (send, progress)) = (request.token.clone(), mpsc::channel(4));
         let bulk = self.check_bulk(&who, request).await?;
         if token.is_empty() {

@@ -5,7 +5,7 @@ use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
 use crate::shards::calls::{GetTime, RerunCall};
 use bytes::Bytes;
-use moso_proto::{level, v1};
+use moso_proto::v1;
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::select::Filter;
@@ -67,9 +67,6 @@ impl JobsApi {
         selection: &v1::Selection,
     ) -> Result<Token, Fault> {
         let shards = self.scope_of(selection, Of::Jobs, who).await?.filters.into_keys();
-        if self.meta().level() < level::BULK {
-            return Ok(Token::default());
-        }
         let ask = async |shard| match tokio::time::timeout(TIME_WAIT, self.router.query(shard, &GetTime {})).await {
             Ok(Ok(now_ms)) => (shard, now_ms + 1),
             _ => (shard, self.clock.wall_ms()),

@@ -24,8 +24,7 @@ pub struct Merge<T> {
 type Unfinished = BTreeMap<u16, usize>;
 
 impl<T> Merge<T> {
-    /// Returns the page, or the first error. `read(shard, count)` must return either the first `count` rows of the
-    /// shard, or all that it can contribute to the page.
+    /// Returns the page, or the first error. `read(shard, count)` must return the first `count` rows of the shard.
     pub async fn page<F>(self, read: impl Fn(u16, usize) -> F) -> Result<Vec<T>, Fault>
     where
         F: Future<Output = Result<Vec<T>, Fault>>,
@@ -50,9 +49,6 @@ impl<T> Merge<T> {
                 rows.extend(reply.into_iter().map(|row| (shard, row)));
                 if sent == count {
                     unfinished.insert(shard, sent);
-                } else if sent > count {
-                    // Older nodes send whole pages, which must not pile up in memory.
-                    self.sort_and_trim(&mut rows, &unfinished);
                 }
             }
             self.sort_and_trim(&mut rows, &unfinished);
@@ -103,12 +99,10 @@ mod tests {
         Merge { shards: (0..shards as u16).collect(), at_once: 8, limit, order: |a, b| a.0.cmp(&b.0) }
     }
 
-    /// Compares a page with the merge of whole pages, and returns how many calls and rows it took. The first `older`
-    /// shards always send a whole page.
-    async fn cost(shards: &[Vec<Row>], limit: usize, older: u16) -> (usize, usize) {
+    /// Compares a page with the merge of whole pages, and returns how many calls and rows it took.
+    async fn cost(shards: &[Vec<Row>], limit: usize) -> (usize, usize) {
         let (calls, fetched) = (Cell::new(0), Cell::new(0));
         let read = |shard: u16, count: usize| {
-            let count = if shard < older { limit } else { count };
             let rows: Vec<Row> = shards[usize::from(shard)].iter().take(count).copied().collect();
             calls.set(calls.get() + 1);
             fetched.set(fetched.get() + rows.len());
@@ -118,7 +112,7 @@ mod tests {
         let mut expected = shards.concat();
         expected.sort_by_key(|row| row.0);
         expected.truncate(limit);
-        assert_eq!(page, expected, "{} shards, {older} older, limit {limit}", shards.len());
+        assert_eq!(page, expected, "{} shards, limit {limit}", shards.len());
         (calls.get(), fetched.get())
     }
 
@@ -133,9 +127,8 @@ mod tests {
                 let rows = (0..run).map(|job| (task / 3, task * run + job));
                 shards[rng.random_range(0..busy)].extend(rows);
             }
-            let (_, fetched) = cost(&shards, limit, 0).await;
+            let (_, fetched) = cost(&shards, limit).await;
             assert!(fetched <= 10 * limit + 4 * count, "seed {seed}: {fetched} rows for {limit} from {count} shards");
-            cost(&shards, limit, rng.random_range(1..=count as u16)).await;
         }
     }
 
@@ -143,12 +136,11 @@ mod tests {
     async fn only_shards_that_run_out_are_asked_again() {
         let mut shards: Vec<Vec<Row>> =
             (1..=64).map(|shard| (0..100).map(|nth| (nth * 64 + shard, 0)).collect()).collect();
-        assert_eq!(cost(&shards, 100, 0).await, (64, 64 * 6));
+        assert_eq!(cost(&shards, 100).await, (64, 64 * 6));
         shards[7] = (0..100).map(|nth| (0, nth)).collect();
-        assert_eq!(cost(&shards, 100, 0).await, (65, 64 * 6 + 100));
-        assert_eq!(cost(&shards, 100, 64).await, (64, 64 * 100));
-        assert_eq!(cost(&shards[..1], 100, 0).await, (1, 100));
-        assert_eq!(cost(&[], 100, 0).await, (0, 0));
+        assert_eq!(cost(&shards, 100).await, (65, 64 * 6 + 100));
+        assert_eq!(cost(&shards[..1], 100).await, (1, 100));
+        assert_eq!(cost(&[], 100).await, (0, 0));
     }
 
     #[tokio::test]

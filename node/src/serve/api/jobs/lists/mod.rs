@@ -9,12 +9,10 @@ use super::{JobsApi, PAGE, PAGE_MAX, task_files};
 use crate::serve::api::caller::caller;
 use crate::serve::api::selector::{Of, read_cursor, write_cursor};
 use crate::serve::gate::call::Call;
-use crate::serve::status::invalid;
 use crate::shards::calls::{From, List, ListNewest, Page, Read, View};
 use crate::shards::query::ShardCall;
-use moso_proto::{ListOrder, level, v1};
+use moso_proto::{ListOrder, v1};
 use moso_queue::Fault;
-use moso_queue::leader::admission::check;
 use moso_queue::leader::rights::{Principal, redact};
 use moso_store::keys::EndedKind;
 use partial::{Deadline, Missing};
@@ -95,15 +93,10 @@ impl JobsApi {
         if order == ListOrder::Newest && scope.filters.values().all(|filter| filter.jobs.is_empty()) {
             return newest::list::<V>(&self.router, scope, limit).await;
         }
-        let is_complete = order == ListOrder::Complete && self.meta().level() >= level::ORDERED_LISTS;
+        let is_complete = order == ListOrder::Complete;
         let prefix = if is_complete { order.first_cursor() } else { "" };
         let cursor_at = |shard: u16, from: From| format!("{prefix}{}", write_cursor(shard, from));
         let (mut shard, mut from) = read_cursor(cursor)?;
-        if matches!(from, From::Attempts { .. }) {
-            // Released clients recognise a cluster without attempts by this code.
-            check::level("the history of attempts", level::PLACEMENT, self.meta().level())
-                .map_err(|fault| invalid(fault.message))?;
-        }
         let mut items = Vec::new();
         let mut bytes = 0;
         while let Some((&next, filter)) = scope.filters.range(shard..).next() {

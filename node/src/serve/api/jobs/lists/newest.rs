@@ -7,7 +7,6 @@ use crate::serve::api::selector::write_cursor;
 use crate::shards::calls::From;
 use crate::shards::calls::{ListNewest, Page, Read, View};
 use crate::shards::query::ShardCall;
-use moso_proto::level;
 use moso_queue::Fault;
 use std::cmp::Reverse;
 use std::marker::PhantomData;
@@ -22,15 +21,14 @@ where
 {
     let stopped_early = &AtomicBool::new(false);
     let read = |shard: u16, count: usize| {
-        let call = ListNewest::<V> { filter: scope.filters[&shard].clone(), of: PhantomData, limit, part: Some(count) };
+        let call = ListNewest::<V> { filter: scope.filters[&shard].clone(), of: PhantomData, limit, part: count };
         async move {
             let page = router.query(shard, &call).await?;
             stopped_early.fetch_or(page.next.is_some(), Ordering::Relaxed);
             Ok(page.items)
         }
     };
-    let has_index = router.node_state.meta.load().level() >= level::BULK;
-    let by_end = has_index && scope.filters.values().all(|filter| filter.is_indexed() && filter.wants_only_ended());
+    let by_end = scope.filters.values().all(|filter| filter.is_indexed() && filter.wants_only_ended());
     let newest = merge(scope.filters.keys().copied().collect(), limit, by_end, read).await?;
     // A full page says by itself that there may be more.
     let is_incomplete = newest.len() < limit && stopped_early.load(Ordering::Relaxed);

@@ -6,11 +6,10 @@ use super::lists::merge::Merge;
 use super::{JobsApi, PAGE};
 use crate::serve::api::caller::caller;
 use crate::serve::api::check;
-use crate::serve::api::sites::meta_at_level;
 use crate::serve::status::invalid;
 use crate::shards::calls::{GetSchedule, ListSchedules};
 use moso_proto::v1::{self, schedules_server::Schedules};
-use moso_proto::{Code, ShardId, level};
+use moso_proto::{Code, ShardId};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::rights::start::{Start, Way};
 use moso_queue::leader::schedules;
@@ -65,10 +64,6 @@ impl Schedules for JobsApi {
 }
 
 impl JobsApi {
-    async fn needs_schedules(&self) -> Result<(), Fault> {
-        meta_at_level(&self.router, level::SCHEDULES, "a schedule").await.map(drop)
-    }
-
     fn shard_of_schedule(&self, key: &ScheduleKey) -> ShardId {
         self.shard_of_key(&key.owner, &key.name)
     }
@@ -82,7 +77,6 @@ impl JobsApi {
     }
 
     pub(in crate::serve) async fn schedule(&self, who: &Principal, owner: &str, name: &str) -> Result<Schedule, Fault> {
-        self.needs_schedules().await?;
         let owner = check::name("owner", if owner.is_empty() { &who.user } else { owner })?;
         let call = GetSchedule { key: ScheduleKey::new(owner, check::name("name", name)?) };
         let found = self.router.query(self.shard_of_schedule(&call.key).0, &call).await?;
@@ -90,7 +84,6 @@ impl JobsApi {
     }
 
     async fn declare_schedule(&self, who: &Principal, spec: v1::ScheduleSpec) -> Result<Schedule, Fault> {
-        self.needs_schedules().await?;
         let _reserved = self.reserve(spec.encoded_len())?;
         let now_ms = self.clock.wall_ms();
         let (key, definition) = schedules::define(spec, who, now_ms)?;
@@ -153,7 +146,6 @@ impl JobsApi {
         &self,
         request: v1::ListSchedulesRequest,
     ) -> Result<(Vec<Schedule>, String), Fault> {
-        self.needs_schedules().await?;
         let owner = check::name("owner", &request.owner)?;
         let from = match request.cursor.as_str() {
             "" => ScheduleKey::new(owner, ""),
