@@ -65,6 +65,7 @@ fn declared(path: &str) -> Option<Admission> {
         "/moso.v1.Sites/DryRun" => Admission::List,
         "/moso.v1.Sites/FindByBatchJob" => Admission::Small,
         "/moso.v1.Delegations/IssueOwnerToken" => Admission::Small,
+        "/moso.v1.Delegations/GetServedOwner" => Admission::Small,
         "/moso.v1.Delegations/GetScheduleAuthor" => Admission::Small,
         "/moso.v1.Delegations/ListScheduleAuthors" => Admission::List,
         "/moso.v1.Ranks/SetRank" => Admission::Small,

@@ -3183,6 +3183,10 @@ pub struct LeaseRequest {
         ::prost::alloc::string::String,
         u32,
     >,
+    /// The worker runs its jobs' code without a sandbox, so they can read its credentials. It then gets only the jobs of the user
+    /// to whom those belong. The request is refused if they serve several users, or if `owner` is somebody else.
+    #[prost(bool, tag = "20")]
+    pub exposes_credentials: bool,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Ending {
@@ -11372,6 +11376,24 @@ pub struct OwnerTokenRequest {
     #[prost(string, tag = "2")]
     pub owner: ::prost::alloc::string::String,
 }
+/// As in `LeaseRequest`.
+/// @limit queues 10000
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServedOwnerRequest {
+    #[prost(string, repeated, tag = "1")]
+    pub queues: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    #[prost(string, tag = "2")]
+    pub owner: ::prost::alloc::string::String,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ServedOwner {
+    /// empty: everybody, because the cluster has no authentication or the worker needs a sandbox
+    #[prost(string, tag = "1")]
+    pub owner: ::prost::alloc::string::String,
+    /// the credentials serve several users, so the worker must not expose them
+    #[prost(bool, tag = "2")]
+    pub needs_sandbox: bool,
+}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduleAuthor {
     #[prost(string, tag = "1")]
@@ -11525,6 +11547,29 @@ pub mod delegations_client {
                 .insert(GrpcMethod::new("moso.v1.Delegations", "IssueOwnerToken"));
             self.inner.unary(req, path, codec).await
         }
+        /// Whose jobs a worker with the caller's credentials gets if it sets `LeaseRequest.exposes_credentials`.
+        /// @admission small
+        pub async fn get_served_owner(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ServedOwnerRequest>,
+        ) -> std::result::Result<tonic::Response<super::ServedOwner>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Bounded::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/moso.v1.Delegations/GetServedOwner",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("moso.v1.Delegations", "GetServedOwner"));
+            self.inner.unary(req, path, codec).await
+        }
         /// @admission small
         pub async fn get_schedule_author(
             &mut self,
@@ -11595,6 +11640,12 @@ pub mod delegations_server {
             &self,
             request: tonic::Request<super::OwnerTokenRequest>,
         ) -> std::result::Result<tonic::Response<super::WorkerToken>, tonic::Status>;
+        /// Whose jobs a worker with the caller's credentials gets if it sets `LeaseRequest.exposes_credentials`.
+        /// @admission small
+        async fn get_served_owner(
+            &self,
+            request: tonic::Request<super::ServedOwnerRequest>,
+        ) -> std::result::Result<tonic::Response<super::ServedOwner>, tonic::Status>;
         /// @admission small
         async fn get_schedule_author(
             &self,
@@ -11714,6 +11765,51 @@ pub mod delegations_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = IssueOwnerTokenSvc(inner);
+                        let codec = crate::codec::Bounded::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/moso.v1.Delegations/GetServedOwner" => {
+                    #[allow(non_camel_case_types)]
+                    struct GetServedOwnerSvc<T: Delegations>(pub Arc<T>);
+                    impl<
+                        T: Delegations,
+                    > tonic::server::UnaryService<super::ServedOwnerRequest>
+                    for GetServedOwnerSvc<T> {
+                        type Response = super::ServedOwner;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ServedOwnerRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Delegations>::get_served_owner(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = GetServedOwnerSvc(inner);
                         let codec = crate::codec::Bounded::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

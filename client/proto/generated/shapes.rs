@@ -175,6 +175,12 @@ impl Shape for v1::SelectionPage {
         List { path: &[1, 1, 4], max: 1000, name: "states" },
     ];
 }
+impl Shape for v1::ServedOwner {}
+impl Shape for v1::ServedOwnerRequest {
+    const LISTS: &'static [List] = &[
+        List { path: &[1], max: 10000, name: "queues" },
+    ];
+}
 impl Shape for v1::StepBody {}
 impl Shape for v1::StepBodyRequest {}
 impl Shape for v1::StopWorkersRequest {}

@@ -7,7 +7,10 @@ use crate::net::pool::Node;
 use moso_proto::v1::delegations_client::DelegationsClient;
 use moso_proto::v1::provisioning_client::ProvisioningClient;
 use moso_proto::v1::worker_tokens_client::WorkerTokensClient;
-use moso_proto::v1::{Demand, DemandRequest, Leave, OwnerTokenRequest, StopWorkersRequest, WorkerTokenRequest};
+use moso_proto::v1::{
+    Demand, DemandRequest, Leave, OwnerTokenRequest, ServedOwner, ServedOwnerRequest, StopWorkersRequest,
+    WorkerTokenRequest,
+};
 use moso_proto::{MESSAGE_BYTES_MAX, Secret};
 use std::time::Duration;
 
@@ -60,6 +63,18 @@ impl Client {
         let lifetime_s = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
         let request = OwnerTokenRequest { token: Some(WorkerTokenRequest { queues, lifetime_s }), owner: owner.into() };
         Ok(Secret::new(self.call(None, request, ask).await?.token))
+    }
+
+    /// Whose jobs a worker with this client's credentials may run from these queues without a sandbox. `owner` is the user
+    /// that it asks for, or empty.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error). It is refused if the caller may not take these jobs, or if the credentials are not those
+    /// of `owner`.
+    pub async fn served_owner(&self, queues: Vec<String>, owner: &str) -> Result<ServedOwner> {
+        let ask =
+            |node: Node, call| async move { DelegationsClient::new(node.channel.clone()).get_served_owner(call).await };
+        self.call(None, ServedOwnerRequest { queues, owner: owner.into() }, ask).await
     }
 
     async fn ask_to_leave(&self, name: &str, at_once: bool) -> Result<Vec<String>> {

@@ -2,6 +2,7 @@
 
 use super::caller::caller;
 use super::jobs::JobsApi;
+use super::offer;
 use super::provisioning::ProvisioningApi;
 use crate::serve::status::invalid;
 use moso_proto::v1::{self, delegations_server::Delegations};
@@ -23,6 +24,14 @@ impl Delegations for DelegationsApi {
             return self.jobs.answer(Err(invalid("specify the owner whose jobs the workers may take")));
         }
         self.jobs.answer(self.provisioning.token(&who, token.unwrap_or_default(), owner).await)
+    }
+
+    async fn get_served_owner(&self, request: Request<v1::ServedOwnerRequest>) -> Answer<v1::ServedOwner> {
+        let (who, v1::ServedOwnerRequest { queues, owner }) = (caller(&request)?, request.into_inner());
+        let needs_sandbox = who.holder().is_none() && owner.is_empty();
+        let worker = v1::LeaseRequest { queues, owner, exposes_credentials: !needs_sandbox, ..Default::default() };
+        let permitted = offer::permitted(&worker, &who, &self.provisioning.router, &self.provisioning.guard).await;
+        self.jobs.answer(permitted.map(|(_, offer)| v1::ServedOwner { owner: offer.owner.into(), needs_sandbox }))
     }
 
     async fn get_schedule_author(&self, request: Request<v1::ScheduleKey>) -> Answer<v1::ScheduleAuthor> {

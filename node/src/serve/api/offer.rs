@@ -63,7 +63,10 @@ pub async fn permitted(
 ) -> Result<(Vec<u32>, WorkerOffer), Fault> {
     let (names, mut offer) = (&request.queues, offer(request)?);
     let mut meta = router.node_state.meta.load_full();
-    offer.owner = who.served_owner(names, &request.owner, &meta).map_err(|why| guard.forbid(who, "queue", why))?.into();
+    let wanted = if request.exposes_credentials { who.exposed_to(&request.owner) } else { Ok(&*request.owner) };
+    // A caller who may not have these jobs at all is told that, and not advised to isolate them.
+    let served = who.served_owner(names, wanted.clone().unwrap_or(&request.owner), &meta);
+    offer.owner = served.and_then(|owner| wanted.map(|_| owner)).map_err(|why| guard.forbid(who, "queue", why))?.into();
     if names.iter().any(|name| meta.queue(name).is_none()) {
         meta = router.meta_with(&names.iter().map(|name| (kind::QUEUE, name.as_str())).collect::<Vec<_>>()).await?;
     }

@@ -208,6 +208,7 @@ pub async fn change(scene: &Scene, token: &str) -> Replies {
     );
     let token = Some(message!(WorkerTokenRequest { queues: vec!["Q".into()], lifetime_s: 60 }));
     call!(by, DelegationsClient.issue_owner_token(message!(OwnerTokenRequest { token, owner: owner() })));
+    call!(by, DelegationsClient.get_served_owner(message!(ServedOwnerRequest { queues: vec!["Q".into()] })));
     call!(by, WorkerTokensClient.issue(message!(WorkerTokenRequest { queues: vec!["Q".into()], lifetime_s: 60 })));
     by.replies
 }

@@ -56,6 +56,32 @@ impl Principal {
         Ok(served)
     }
 
+    /// The user whose jobs gain nothing by reading the caller's credentials. `None`: these are a site's, for several users.
+    pub fn holder(&self) -> Option<&str> {
+        match &self.binding {
+            Some(binding) => Some(&binding.owner),
+            None => (self.submitter || self.operator).then_some(&self.user),
+        }
+    }
+
+    /// Narrows `wanted` for a worker whose jobs can read its credentials.
+    ///
+    /// # Errors
+    /// If such jobs would gain rights that their owner lacks.
+    pub fn exposed_to<'a>(&'a self, wanted: &'a str) -> Result<&'a str, String> {
+        let reason = match self.holder() {
+            _ if self.is_anyone() => return Ok(wanted),
+            Some(holder) if wanted.is_empty() || wanted == holder => return Ok(holder),
+            Some(holder) => format!("which belong to {holder}"),
+            None => "which serve several users".to_owned(),
+        };
+        let owner = if wanted.is_empty() { "their owner" } else { wanted };
+        Err(format!(
+            "without a sandbox, the jobs of {owner} could read this worker's credentials, {reason}: start it with the \
+             credentials of {owner}, or with --isolate, or, if all users trust each other, with --no-isolate"
+        ))
+    }
+
     fn only_owner(&self, queue: &str, meta: &MetaView) -> Option<&str> {
         match &self.binding {
             Some(Binding { owner, is_personal }) => {
@@ -124,6 +150,24 @@ mod tests {
         }
         let queue = meta.queue("Q").unwrap().id;
         assert!(meta.is_own_worker("ann:wn:1", "ann", queue) && !meta.is_own_worker("anna:wn:1", "ann", queue));
+    }
+
+    #[test]
+    fn credentials_are_exposed_only_to_the_jobs_of_their_holder() {
+        let site = Principal { user: "site".into(), worker: super::super::Queues::All, ..Principal::default() };
+        let ann = Principal { user: "ann".into(), submitter: true, ..site.clone() };
+        let olga = Principal { user: "olga".into(), operator: true, ..Principal::default() };
+        let issued_for_ann = Principal { binding: bound(false).binding, ..Principal::sponsored("olga", &["Q".into()]) };
+        for (who, served) in [
+            (ann, [Some("ann"), Some("ann"), None]),
+            (issued_for_ann, [Some("ann"), Some("ann"), None]),
+            (olga, [Some("olga"), None, None]),
+            (site, [None; 3]),
+            (Principal::sponsored("ann", &["Q".into()]), [None; 3]),
+            (Principal::anyone(), [Some(""), Some("ann"), Some("site")]),
+        ] {
+            assert_eq!(["", "ann", "site"].map(|wanted| who.exposed_to(wanted).ok()), served, "{who:?}");
+        }
     }
 
     #[test]
