@@ -111,7 +111,7 @@ impl Fitting {
             Mismatch::ResourceType => format!("accepts jobs of resource type {}", class.resource_type),
             Mismatch::Tags => self.lacking_tags(class),
             Mismatch::Label => format!("accepts jobs with the label {}", class.label),
-            Mismatch::Owner => format!("accepts jobs owned by {}", class.owner),
+            Mismatch::Owner => return self.of_others(name, class, run_s),
             Mismatch::Site => return lacking_feature(queue, class),
             Mismatch::Policy => return format!("the fairsharepolicy of {name} gives such jobs a share of 0%"),
             Mismatch::Storage => return format!("the storage of {name} is closed for writing in Rucio"),
@@ -129,6 +129,17 @@ impl Fitting {
             ""
         };
         format!("no worker at {name} {needs}{others}")
+    }
+
+    fn of_others(&self, queue: &str, class: &ClassKey, run_s: u32) -> String {
+        let others = self.offers.iter().filter(|offer| offer.mismatch_for(class, run_s) == Some(Mismatch::Owner));
+        let others = Vec::from_iter(others.map(|offer| &*offer.owner).collect::<std::collections::BTreeSet<_>>());
+        format!(
+            "the suitable workers at {queue} run only the jobs of {}, not those of {}: start your own with `moso worker \
+             --queue {queue}`, or ask an operator for one with --isolate",
+            others.join(", "),
+            class.owner
+        )
     }
 
     fn lacking_count(&self, class: &ClassKey) -> String {
