@@ -36,10 +36,10 @@ fn command(cluster: &Cluster, options: &str) -> tokio::process::Command {
     command
 }
 
-/// A worker for the queue `Q` of a cluster with TLS. It has no other rights.
+/// A worker for the queue `Q` of a cluster with TLS. It has no other rights, and needs no bubblewrap.
 fn with_token(cluster: &Cluster, options: &str) -> tokio::process::Command {
     let mut command = command(cluster, options);
-    command.arg("--ca").arg(&cluster.nodes.credentials().unwrap().ca);
+    command.args(["--no-isolate", "--ca"]).arg(&cluster.nodes.credentials().unwrap().ca);
     command.env("MOSO_TOKEN", token(cluster, "site", &[], &["worker:Q"]));
     command
 }

@@ -154,7 +154,7 @@ test_upgrade() {
     done
     check "the feature level is above $level" has_level_over "$level"
     offline "$moso" --connect 127.0.0.11:7400 --ca "$work/ca/ca.pem" --token-file "$work/worker.token" \
-        worker --queue LOAD --slots 8 >"$work/new-worker.log" 2>&1 &
+        worker --queue LOAD --slots 8 --no-isolate >"$work/new-worker.log" 2>&1 &
     submit_jobs 100
     check "every job has finished" soon all_finished
     check "every job ran once" diff <(sort "$work/accepted") <(sort "$work/ran")

@@ -82,6 +82,7 @@ class Queue:
             "worker",
             "--queue",
             self.name,
+            *([] if "--isolate" in options else ["--no-isolate"]),
             *(options or ["--slots=2"]),
         ]
         self.workers.append(subprocess.Popen(command, env={**os.environ, **variables}, cwd=self.cluster.folder))

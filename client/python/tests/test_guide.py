@@ -42,6 +42,7 @@ def site(queue: Queue, shared: Path) -> Iterator[Path]:
         "PATH": f"{site}/bin:{sys.base_prefix}/bin:{os.environ['PATH']}",
         "MOSO_CA": str(shutil.copyfile(os.environ["MOSO_CA"], site / "ca.pem")),
         "MOSO_TOKEN": queue.cluster.worker.read_text().strip(),
+        "MOSO_NO_ISOLATE": "true",
     }
     command = [str(UNPRIVILEGED), str(PROGRAM), "worker", "--queue", queue.name, "--slots=2", f"--python={site}/bin/python"]
     with subprocess.Popen(command, cwd=site, env=variables) as worker:

@@ -3,8 +3,8 @@
 use crate::container::Runtime;
 use crate::process::Process;
 use crate::python::Python;
-use crate::sandbox::{Access, Sandboxes};
-use moso_client::Command;
+use crate::sandbox::{Access, Sandboxes, needs_freezing};
+use moso_client::{Client, Command, Token};
 use std::env;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -33,6 +33,20 @@ const APPARMOR_SWITCH: &str = "/proc/sys/kernel/apparmor_restrict_unprivileged_u
 const SSH_INCLUDES: &str = "/etc/ssh/ssh_config.d";
 /// A program on a busy shared file system is slow to start.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// What a runner that needs a sandbox and cannot create one could do instead.
+pub(crate) const ALTERNATIVES: &str = "This worker's credentials serve several users, and a job outside a sandbox could \
+    read them. To run only one user's jobs, start the worker with that user's credentials or a token that is bound to \
+    them. If all users trust each other, add --no-isolate (MOSO_NO_ISOLATE=true)";
+
+/// Whether a runner isolates its jobs.
+pub(crate) enum Policy {
+    /// Only if its credentials serve several users. Otherwise it takes the jobs of their holder alone.
+    ByCredentials,
+    Isolate(Isolation),
+    /// Never, and it takes everybody's jobs.
+    Trust,
+}
 
 /// Keeps jobs from seeing each other's files, processes and variables, and the runner's credentials. It requires
 /// bubblewrap. Jobs can read the system's directories, and see other files only if these are [bound](Self::bind).
@@ -66,7 +80,8 @@ impl Isolation {
         self
     }
 
-    /// Like [`bind`](Self::bind), but jobs can only read.
+    /// Like [`bind`](Self::bind), but jobs can only read. A job does not see what is mounted below the directory after its
+    /// start.
     pub fn bind_read_only(mut self, path: impl Into<PathBuf>) -> Self {
         self.binds.push((path.into(), Access::Read));
         self
@@ -78,10 +93,19 @@ impl Isolation {
         self
     }
 
-    /// Hides the directory that contains a token or key. The home directory, and the files that the standard variables
-    /// of moso, S3 and Rucio name, are hidden anyway.
+    /// Hides the directory that contains a token or key. The home directory, the credentials of the runner's client, and
+    /// the files that the standard variables of moso, S3 and Rucio name, are hidden anyway.
     pub fn hide_credential(mut self, file: impl Into<PathBuf>) -> Self {
         self.credentials.push(file.into());
+        self
+    }
+
+    pub(crate) fn hide_credentials_of(mut self, client: &Client) -> Self {
+        let options = client.options();
+        if let Some(Token::File(file)) = &options.token {
+            self.credentials.push(file.clone());
+        }
+        self.credentials.extend(options.tls.iter().filter_map(|tls| Some(tls.identity.as_ref()?.1.clone())));
         self
     }
 
@@ -97,16 +121,21 @@ impl Isolation {
     pub(crate) async fn prepare(&self, scratch: &Path, private: Vec<PathBuf>) -> Result<Sandboxes, String> {
         let sandboxes = self.sandboxes(scratch, private).map_err(|why| format!("cannot isolate jobs: {why}"))?;
         probe(&sandboxes, scratch, &Command::new(["/bin/sh", "-c", ":"])).await.map_err(|why| {
-if std::fs::read_to_string(APPARMOR_SWITCH).is_ok_and(|value| value.trim() == "1") {
-                return format!(
-                    "cannot isolate jobs: {why}; AppArmor restricts user namespaces on this machine: install the profile \
-                     for bubblewrap from the manual's page on isolation"
-                );
-}
-format!( "cannot isolate jobs: {why}; isolation requires bubblewrap 0.4 or later and permission to create user \
-                 namespaces, which most containers lack"
-            )
+            let advice = match std::fs::read_to_string(APPARMOR_SWITCH).is_ok_and(|value| value.trim() == "1") {
+                true => {
+                    "AppArmor restricts user namespaces on this machine: install the profile for bubblewrap from the \
+                     manual's page on isolation"
+                }
+                false => {
+                    "isolation requires bubblewrap 0.4 or later and permission to create user namespaces, which most \
+                     containers lack"
+                }
+            };
+            format!("cannot isolate jobs: {why}; {advice}")
         })?;
+        if rustix::process::geteuid().is_root() {
+            tracing::warn!("isolated jobs can read root's files in /etc: run the worker under a dedicated account");
+        }
         Ok(sandboxes)
     }
 
@@ -128,12 +157,13 @@ format!( "cannot isolate jobs: {why}; isolation requires bubblewrap 0.4 or later
             sandboxes.view.add(Path::new(SSH_INCLUDES), Access::Hidden)?;
         }
         let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        for (path, _) in self.binds.iter().filter(|(_, access)| *access == Access::Read) {
+        for (path, _) in self.binds.iter().filter(|(path, access)| needs_freezing(path, *access)) {
             if let Some(tree) = automounted(&mounts, &path.canonicalize().unwrap_or_else(|_| path.clone())) {
-                tracing::warn!(
-                    "{tree} is automounted, and what is mounted there during a job is not read-only for it: mount it \
-                     read-only, or bind its subdirectories instead"
-                );
+                return Err(format!(
+                    "{} cannot be read-only, because file systems are mounted on demand at {tree}: bind each \
+                     automounted directory itself",
+                    path.display()
+                ));
             }
         }
         Ok(sandboxes)
@@ -160,10 +190,14 @@ format!( "cannot isolate jobs: {why}; isolation requires bubblewrap 0.4 or later
     }
 }
 
-/// A mount point of autofs at or below a directory.
+/// A mount point of autofs whose file systems would not be in a sandbox that binds a directory. Binding a direct mount
+/// point mounts it.
 fn automounted(mounts: &str, directory: &Path) -> Option<String> {
     let mut points = mounts.lines().filter_map(|line| match line.split(' ').collect::<Vec<_>>()[..] {
-        [_, point, "autofs", ..] => Some(point.replace("\\040", " ")),
+        [_, point, "autofs", options, ..] => {
+            let (point, is_direct) = (point.replace("\\040", " "), options.split(',').any(|option| option == "direct"));
+            (!is_direct || Path::new(&point) != directory).then_some(point)
+        }
         _ => None,
     });
     points.find(|point| Path::new(point).starts_with(directory))
@@ -212,7 +246,7 @@ async fn share_python(sandboxes: &mut Sandboxes, python: &Python, scratch: &Path
         let list = command("import sys; print('', sys.prefix, sys.base_prefix, sys.executable, sep='\\n')");
         for path in output_of(Process::new(&list)).await?.lines().rev().take(3).map(Path::new) {
             if sandboxes.view.check(path, Access::Write).is_err() {
-                sandboxes.bind(path, Access::Read)?;
+                sandboxes.view.add(path, Access::Read)?;
             }
         }
         probe(sandboxes, scratch, &command("import cloudpickle")).await
@@ -244,7 +278,7 @@ mod tests {
 
     #[test]
     fn automounted_trees_are_found_below_a_bind() {
-        let mounts = "/dev/sda / ext4 rw 0 0\nauto.sw /site/my\\040sw autofs rw 0 0";
+        let mounts = "/dev/sda / ext4 rw 0 0\nauto.sw /site/my\\040sw autofs rw,indirect 0 0\nsystemd-1 /data autofs rw,direct 0 0";
         let found = ["/site", "/site/my sw/gcc", "/data"].map(|path| automounted(mounts, Path::new(path)));
         assert_eq!(found, [Some("/site/my sw".into()), None, None]);
     }

@@ -26,7 +26,8 @@
 //! # }
 //! ```
 //!
-//! A program with a [`Worker`](moso_client::Worker) of its own can run single commands with [`Process`]:
+//! A program with a [`Worker`](moso_client::Worker) of its own can run single commands with [`Process`]. That has no
+//! sandbox, so the worker should [offer](moso_client::Worker::offer) `exposes_credentials`, to get only its own user's jobs.
 //!
 //! ```
 //! # #[tokio::main]

@@ -4,7 +4,7 @@ use crate::cache::TaskCache;
 use crate::container::Runtime;
 use crate::host::{Event, Host, Listener, Stopping};
 use crate::images::Images;
-use crate::isolation::{self, Isolation};
+use crate::isolation::{self, Isolation, Policy};
 use crate::job;
 use crate::machine::allocation::Allocation;
 use crate::machine::gpus::{self, Gpus};
@@ -100,6 +100,11 @@ impl RunnerHandle {
 }
 
 /// Leases commands and runs them as processes. See the [crate's example](crate).
+///
+/// A job outside a sandbox can read the runner's credentials. With a user's or an operator's own credentials, or a token
+/// that is bound to one owner, the runner therefore takes only that user's jobs. With a site's credentials, which have
+/// only the worker role, it [isolates](Self::isolate) its jobs, and fails if it cannot. A cluster without authentication
+/// has neither rule.
 #[must_use = "nothing happens until the runner is run"]
 pub struct Runner {
     client: Client,
@@ -114,7 +119,7 @@ pub struct Runner {
     ends_at: Option<Instant>,
     cut_off_timeout: Option<Duration>,
     guard: Option<Command>,
-    isolation: Option<Isolation>,
+    policy: Policy,
     pythons: Vec<String>,
     listener: Listener,
 }
@@ -135,7 +140,7 @@ impl Runner {
             ends_at: None,
             cut_off_timeout: None,
             guard: None,
-            isolation: None,
+            policy: Policy::ByCredentials,
             pythons: Vec::new(),
             listener: Arc::new(|_| {}),
         }
@@ -239,15 +244,25 @@ impl Runner {
         self
     }
 
-    /// Takes only this user's jobs.
+    /// Takes only this user's jobs. The credentials must be that user's, unless you also call
+    /// [`isolate`](Self::isolate) or [`no_isolate`](Self::no_isolate).
     pub fn owner(mut self, user: impl Into<String>) -> Self {
         self.offer.owner = user.into();
         self
     }
 
-    /// Runs each job in a sandbox. [`run`](Self::run) then fails if this machine cannot create one.
+    /// Runs each job in a sandbox, and takes the jobs of all users whom the credentials may serve. [`run`](Self::run) then
+    /// fails if this machine cannot create a sandbox.
     pub fn isolate(mut self, isolation: Isolation) -> Self {
-        self.isolation = Some(isolation);
+        self.policy = Policy::Isolate(isolation);
+        self
+    }
+
+    /// Runs the jobs of all users whom the credentials may serve, without a sandbox. Each job can then read the runner's
+    /// credentials and the other jobs' files and variables, so this is for users who trust each other. It replaces an
+    /// earlier [`isolate`](Self::isolate).
+    pub fn no_isolate(mut self) -> Self {
+        self.policy = Policy::Trust;
         self
     }
 
@@ -314,16 +329,36 @@ impl Runner {
         let folder = folder.map_err(failed("cannot find the working directory"))?;
         let disk_mib = free_mib(&folder)?;
         let mut stopping = self.stopping.subscribe();
-        let queues = tokio::select! {
-            queues = read_queues(&self.client, &self.queues, self.cut_off_timeout) => queues?,
+        let (client, names, patience) = (&self.client, &self.queues, self.cut_off_timeout);
+        // Only a cluster without authentication accepts plain text.
+        let asks = matches!(self.policy, Policy::ByCredentials) && client.options().tls.is_some();
+        let owner = &self.offer.owner;
+        let start = async {
+            let queues = read_queues(client, names, patience).await?;
+            let ask = || client.served_owner(names.clone(), owner);
+            Ok::<_, Error>((queues, if asks { Some(when_up(patience, ask).await?) } else { None }))
+        };
+        let (queues, served) = tokio::select! {
+            started = Box::pin(start) => started?,
             _ = stopping.wait_for(|stopping| *stopping > Stopping::No) => return Ok(WorkerReport::default()),
+        };
+        let needs_sandbox = served.as_ref().is_some_and(|served| served.needs_sandbox);
+        if let Some(served) = served.filter(|_| !needs_sandbox) {
+            // The cluster checks this in every request, because the credentials may be replaced while the runner runs.
+            (self.offer.owner, self.offer.exposes_credentials) = (served.owner, true);
+        }
+        let isolation = match &self.policy {
+            Policy::Isolate(settings) => Some(settings.clone()),
+            _ => needs_sandbox.then(Isolation::new),
         };
         let temporary = chosen.map_or_else(|| safe(std::env::temp_dir()), |_| folder.clone());
         let mut pythons = Python::find(&self.pythons).await.map_err(Error::Invalid)?;
         let (mut runtime, mut sandboxes) = (Runtime::find_supported().await, None);
-        if let Some(settings) = &self.isolation {
+        if let Some(settings) = isolation.map(|settings| settings.hide_credentials_of(&self.client)) {
             let private = queues.values().filter_map(log_directory).chain([folder.clone()]).collect();
-            let sandboxes = sandboxes.insert(settings.prepare(&temporary, private).await.map_err(Error::Invalid)?);
+            let advise = |why| if needs_sandbox { format!("{why}. {}", isolation::ALTERNATIVES) } else { why };
+            let prepared = settings.prepare(&temporary, private).await;
+            let sandboxes = sandboxes.insert(prepared.map_err(advise).map_err(Error::Invalid)?);
             let shared = isolation::share_pythons(sandboxes, pythons, !self.pythons.is_empty(), &temporary).await;
             pythons = shared.map_err(Error::Invalid)?;
             if let Some(found) = &runtime
@@ -414,25 +449,33 @@ impl Runner {
     }
 }
 
-/// The settings of those queues that exist. Waits for a cluster that does not answer, up to `patience`.
+/// The settings of those queues that exist.
 async fn read_queues(
     client: &Client,
     names: &[String],
     patience: Option<Duration>,
 ) -> Result<BTreeMap<String, Queue>, Error> {
-    let (mut queues, started) = (BTreeMap::new(), Instant::now());
+    let mut queues = BTreeMap::new();
     for name in names {
-        let found = loop {
-            match client.find_object::<Queue>(QUEUE, name).await {
-                Err(error) if error.is_retryable() && patience.is_none_or(|most| started.elapsed() < most) => {
-                    tokio::time::sleep(Duration::from_millis(200)).await;
-                }
-                found => break found?,
-            }
-        };
+        let found = when_up(patience, || client.find_object::<Queue>(QUEUE, name)).await?;
         queues.extend(found.map(|(queue, _)| (name.clone(), queue)));
     }
     Ok(queues)
+}
+
+/// Repeats a call while the cluster does not answer, up to `patience`.
+async fn when_up<T, F>(patience: Option<Duration>, call: impl Fn() -> F) -> moso_client::Result<T>
+where
+    F: Future<Output = moso_client::Result<T>>,
+{
+    let started = Instant::now();
+    loop {
+        match call().await {
+            Err(error) if error.is_retryable() && patience.is_none_or(|most| started.elapsed() < most) => {}
+            result => return result,
+        }
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
 }
 
 fn log_directory(queue: &Queue) -> Option<PathBuf> {

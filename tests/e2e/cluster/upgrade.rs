@@ -56,7 +56,7 @@ impl Release {
 
     fn worker(&self, queue: &str, slots: usize) -> Child {
         let mut worker = self.moso("site", &format!("worker --queue {queue} --slots {slots}"));
-        worker.stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap()
+        worker.env("MOSO_NO_ISOLATE", "true").stdin(Stdio::null()).stdout(Stdio::null()).spawn().unwrap()
     }
 
     /// Submits jobs that note their start in the queue's file, and then wait while that is locked. Returns the task if

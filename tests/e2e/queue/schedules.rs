@@ -50,7 +50,7 @@ async fn a_schedule_survives_its_leader_and_runs_no_period_twice() {
     assert_eq!(run(&mut moso(&cluster, &ann, "schedule remove tick")).await.json()["paused"], true);
     assert_eq!(client.schedules(None).await.unwrap(), []);
     let site = token(&cluster, "site", &[], &["worker:Q"]);
-    let _worker = Program::start(&mut moso(&cluster, &site, "worker --queue Q --slots 4"));
+    let _worker = Program::start(&mut moso(&cluster, &site, "worker --queue Q --slots 4 --no-isolate"));
     for id in tasks.iter().map(|task| task.task_id) {
         assert!(cluster.ended_task(id).await.succeeded);
         assert_eq!(std::fs::read_to_string(home.path().join(format!("logs/{id}.0.out"))).unwrap(), "tick\n");

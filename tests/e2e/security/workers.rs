@@ -65,7 +65,7 @@ async fn a_token_for_workers_reads_only_the_files_of_the_tasks_that_it_runs() {
     let submit = "submit|--queue=Q|--send=source|--build=cp source made|--|cat|made";
     let submitted = run(&mut moso(token(&cluster, "anna", &[], &["submitter"]), submit)).await.json();
     let id = submitted["task_id"].as_u64().unwrap();
-    let _worker = Program::start(&mut moso(issue("Q").await, "worker|--queue=Q"));
+    let _worker = Program::start(&mut moso(issue("Q").await, "worker|--queue=Q|--no-isolate"));
     let ended = cluster.ended_task(id).await;
     assert!(ended.state == "done" && !ended.files.is_empty(), "{ended:?}");
 
@@ -79,7 +79,7 @@ async fn a_token_for_workers_reads_only_the_files_of_the_tasks_that_it_runs() {
 }
 
 #[tokio::test]
-async fn a_worker_can_serve_one_owner_and_lends_its_login_to_no_other() {
+async fn a_worker_serves_the_user_who_is_logged_in_and_lends_its_login_to_no_other() {
     let (cluster, home) = (Cluster::start_with(one_secure_node()).await, tempfile::tempdir().unwrap());
     cluster.queue("Q").await;
     let moso = |arguments: &[&str]| {
@@ -105,11 +105,13 @@ async fn a_worker_can_serve_one_owner_and_lends_its_login_to_no_other() {
         assert!(plan["submit"] == batch_jobs && plan["input"].as_str().unwrap().contains(owner), "{plan}");
     }
 
-    let _restricted = Program::start(&mut moso(&["worker", "--queue=Q", "--slots=2", "--owner=anna"]));
+    let _restricted = Program::start(&mut moso(&["worker", "--queue=Q", "--slots=2"]));
     assert_eq!(cluster.ended_task(annas.task_id).await.state, "done");
     assert_eq!(cluster.job(bobs.first_job_id).await.attempt, 0);
+    let verdict = run(&mut moso(&["explain", &bobs.first_job_id.to_string()])).await.stdout;
+    assert!(verdict.contains("run only the jobs of anna, not those of bob"), "{verdict}");
 
-    let _shared = Program::start(&mut moso(&["worker", "--queue=Q"]));
+    let _shared = Program::start(&mut moso(&["worker", "--queue=Q", "--no-isolate"]));
     cluster.ended_task(bobs.task_id).await;
     let job = cluster.job(bobs.first_job_id).await;
     assert!(job.state == "failed" && format!("{job:?}").contains("another user's login"), "{job:?}");

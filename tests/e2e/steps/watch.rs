@@ -104,7 +104,7 @@ async fn a_worker_that_may_not_submit_builds_watches_and_merges_for_the_owner() 
     };
     let task = submit().await;
     assert_eq!(submit().await, task);
-    let _worker = Program::start(&mut moso("pilot", "worker:Q", "worker --queue Q"));
+    let _worker = Program::start(&mut moso("pilot", "worker:Q", "worker --queue Q --no-isolate"));
     site.write("in/01.txt", "1\n");
     until("both files are done", async || site.finished(task).await == 2).await;
     let unwatch = format!("task unwatch {task} --output json");

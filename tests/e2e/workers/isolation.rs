@@ -2,10 +2,13 @@
 
 use super::{command, shell, waits_in};
 use crate::common::{Cluster, Program, program, retry, run, until};
+use crate::security::token;
 use moso_client::v1::TaskSpec;
+use moso_local::LocalOptions;
 use moso_needs::needs;
 use std::fs;
 use std::path::PathBuf;
+use std::time::Duration;
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -139,9 +142,114 @@ async fn a_worker_that_cannot_isolate_refuses_to_start() {
     let (cluster, directory) = (Cluster::single().await, tempfile::tempdir().unwrap());
     cluster.queue("Q").await;
     let start = async |options| run(command(&cluster, options).env("PATH", directory.path())).await;
-    start("--bind /usr").await.refused(&["add --isolate"]);
+    start("--bind /usr --no-isolate").await.refused(&["cannot be combined"]);
+    start("--bind /usr").await.refused(&["install the package bubblewrap"]);
     start("--isolate").await.refused(&["install the package bubblewrap"]);
     std::os::unix::fs::symlink("/bin/false", directory.path().join("bwrap")).unwrap();
     start("--isolate").await.refused(&["cannot isolate jobs", "user namespaces"]);
     start("--isolate --bind .").await.refused(&["must not see"]);
+}
+
+/// A cluster with authentication, and a directory for a worker and its token.
+struct Secure {
+    cluster: Cluster,
+    directory: TempDir,
+}
+
+impl Secure {
+    async fn start() -> Secure {
+        let options = LocalOptions { nodes: 1, shards: 1, secure: true, ..LocalOptions::default() };
+        let cluster = Cluster::start_with(options).await;
+        cluster.queue("Q").await;
+        Secure { cluster, directory: tempfile::tempdir().unwrap() }
+    }
+
+    fn worker(&self, token: &str, options: &str) -> Command {
+        fs::write(self.directory.path().join("token"), token).unwrap();
+        let mut worker = command(&self.cluster, &format!("--token-file token {options}"));
+        worker.arg("--ca").arg(&self.cluster.nodes.credentials().unwrap().ca).current_dir(&self.directory);
+        worker
+    }
+
+    async fn submit(&self, owner: &str, script: &str) -> u64 {
+        self.cluster.submit_array(TaskSpec { owner: owner.into(), ..shell("Q", script) }, 1).await.first_job_id
+    }
+}
+
+#[tokio::test]
+async fn a_worker_without_a_sandbox_serves_only_the_holder_of_its_credentials() {
+    let site = Secure::start().await;
+    let (cluster, bobs) = (&site.cluster, site.submit("bob", "true").await);
+    let [shared, olga] =
+        [("site", "worker:Q"), ("olga", "operator")].map(|(user, role)| token(cluster, user, &[], &[role]));
+    for (token, options, words) in [
+        (&shared, "", ["install the package bubblewrap", "--no-isolate"]),
+        (&shared, "--owner ann", ["the jobs of ann could read", "serve several users"]),
+        (&olga, "--owner ann", ["the jobs of ann could read", "belong to olga"]),
+    ] {
+        run(site.worker(token, options).env("PATH", site.directory.path()).env("MOSO_ISOLATE", "false"))
+            .await
+            .refused(&words);
+    }
+
+    let bound = cluster.client.owner_worker_token(vec!["Q".into()], "ann", Duration::from_hours(1)).await.unwrap();
+    for (token, owner) in [(&*olga, "olga"), (bound.reveal(), "ann")] {
+        let _worker = Program::start(&mut site.worker(token, ""));
+        cluster.job_in(site.submit(owner, "true").await, "finished").await;
+    }
+    assert_eq!(cluster.job(bobs).await.attempt, 0);
+
+    let _worker = Program::start(site.worker(&shared, "").env("MOSO_NO_ISOLATE", "true"));
+    cluster.job_in(bobs, "finished").await;
+}
+
+#[tokio::test]
+async fn a_worker_without_a_sandbox_ends_when_its_token_becomes_a_sites() {
+    let mut site = Secure::start().await;
+    let worker = Program::start(&mut site.worker(&token(&site.cluster, "olga", &[], &["operator"]), ""));
+    site.cluster.job_in(site.submit("olga", "true").await, "finished").await;
+    fs::write(site.directory.path().join("token"), token(&site.cluster, "site", &[], &["worker:Q"])).unwrap();
+    // A session keeps the credentials with which it began, and the client looks at the file only once a second.
+    let mut ended = Box::pin(worker.end());
+    let ended = loop {
+        site.cluster.kill_and_restart(1).await;
+        if let Ok(ended) = tokio::time::timeout(Duration::from_secs(2), &mut ended).await {
+            break ended;
+        }
+    };
+    ended.refused(&["serve several users"]);
+}
+
+#[needs(bubblewrap)]
+#[tokio::test]
+async fn a_worker_with_a_sites_token_isolates_by_default() {
+    let site = Secure::start().await;
+    let mut worker = site.worker(&token(&site.cluster, "site", &[], &["worker:Q"]), "");
+    let _worker = Program::start(worker.env("AWS_SECRET_ACCESS_KEY", "PRIVATE").env("RUCIO_ACCOUNT", "PRIVATE"));
+    let file = site.directory.path().join("token");
+    let script = format!("test -e {} && echo token; env | grep PRIVATE; echo done > ~/made; cat made", file.display());
+    for owner in ["ann", "bob"] {
+        assert_eq!(site.cluster.job_in(site.submit(owner, &script).await, "finished").await.output, "done\n");
+    }
+}
+
+#[needs(bubblewrap)]
+#[tokio::test]
+async fn a_file_system_that_is_mounted_below_a_read_only_bind_during_a_job_is_not_writable() {
+    let (cluster, tree) = (Cluster::single().await, tempfile::tempdir().unwrap());
+    cluster.queue("Q").await;
+    let at = |name: &str| tree.path().join(name);
+    ["software/late", "shared", "scratch"].iter().for_each(|name| fs::create_dir_all(at(name)).unwrap());
+    // The worker gets a mount namespace whose mounts propagate, as they do under systemd.
+    let automount = r#"mount --make-rshared / || exit
+        ( (until test -e ../shared/began-1; do kill -0 $$ || exit; sleep 0.02; done
+         mount -t tmpfs none ../software/late && touch ../shared/go) & )
+        exec "$@""#;
+    let inner = command(&cluster, "--bind ../shared --bind ../software:ro");
+    let mut worker = Command::new("unshare");
+    worker.args(["--user", "--map-root-user", "--mount", "sh", "-c", automount, "sh"]).current_dir(at("scratch"));
+    let _worker = Program::start(worker.arg(inner.as_std().get_program()).args(inner.as_std().get_args()));
+    let script = format!("{}; ! touch {} 2> /dev/null", waits_in(&at("shared")), at("software/late/x").display());
+    let job = cluster.submit_array(TaskSpec { retry: retry(1, 0), ..shell("Q", &script) }, 1).await.first_job_id;
+    cluster.job_in(job, "finished").await;
 }

@@ -105,7 +105,7 @@ async fn a_worker_works_through_a_tunnel_and_only_its_own_user_stops_it() {
     command.args(["--json", "--connect", &crate::common::nowhere().to_string(), "--ca"]);
     command.arg(&cluster.nodes.credentials().unwrap().ca).env("MOSO_TOKEN", token(&cluster, "ann", &[], &["worker:Q"]));
     command.args(["worker", "--queue=Q", "--node-name=far", &format!("--via={}", tunnel.local_addr().unwrap())]);
-    let worker = Program::start(&mut command);
+    let worker = Program::start(command.arg("--no-isolate"));
     let relay = tokio::spawn(async move {
         loop {
             let (mut from, mut to) = (tunnel.accept().await.unwrap().0, TcpStream::connect(&node).await.unwrap());

@@ -1,7 +1,8 @@
 //! Keeps jobs from using another user's saved login by accident.
 //!
 //! A job runs under the worker's account, so a client in the job would find what `moso login` or `moso up` has saved
-//! there. Only isolation keeps a job from reading those files on purpose.
+//! there. That is another user's only if the worker was told to trust all users, or was given other credentials than the
+//! account's. Only isolation keeps a job from reading those files on purpose.
 
 use moso_client::Discovery;
 use std::collections::BTreeMap;

@@ -16,6 +16,8 @@ use std::time::{Duration, Instant};
 /// Maximum wait for killed processes. One that takes longer is stuck in the kernel, and will never run again.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const EXIT_POLL: Duration = Duration::from_millis(5);
+/// How the messages of the programs that set up a sandbox begin.
+const LAUNCHERS: [&str; 3] = ["bwrap: ", "mount: ", "unshare: "];
 /// Words in those messages of `bwrap` that are about the job's command, and not about this machine.
 const JOB_ERRORS: [&str; 4] = ["execvp", "chdir", "setenv", "number of arguments"];
 
@@ -87,15 +89,18 @@ impl Sandboxed {
 
     /// Fails if `bwrap` has exited with this message instead of starting the command.
     pub fn check_started(&self, output: &[u8]) -> io::Result<()> {
-        let Some(message) = output.strip_prefix(b"bwrap: ").filter(|_| self.reported("exit-code").is_none()) else {
+        let is_of_launcher = LAUNCHERS.iter().any(|name| output.starts_with(name.as_bytes()));
+        if !is_of_launcher || self.reported("exit-code").is_some() {
             return Ok(());
-        };
-        let message = String::from_utf8_lossy(message.trim_ascii());
-        if JOB_ERRORS.iter().any(|word| message.contains(word)) {
+        }
+        let message = String::from_utf8_lossy(output.trim_ascii());
+        if let Some(message) = message.strip_prefix("bwrap: ")
+            && JOB_ERRORS.iter().any(|word| message.contains(word))
+        {
             let hint = "jobs on this worker are isolated, and see only the directories that it shares with --bind";
             return Err(io::Error::other(format!("{message} ({hint})")));
         }
         // This kind counts as a shortage, so the job loses no attempt.
-        Err(io::Error::new(ErrorKind::WouldBlock, format!("bwrap: {message}")))
+        Err(io::Error::new(ErrorKind::WouldBlock, message.into_owned()))
     }
 }

@@ -14,6 +14,19 @@ use std::process::Command;
 const COMMON: &str = "--unshare-user --unshare-pid --unshare-ipc --new-session --cap-drop ALL --proc /proc --dev /dev";
 /// Prefixes of the entries of `/dev` that jobs need for GPUs, fast networks and container images.
 const DEVICES: [&str; 6] = ["nvidia", "dri", "kfd", "dxg", "infiniband", "fuse"];
+/// `bwrap` cannot stop the propagation of mounts, so these arguments of `unshare` do it for the directories before `--`.
+/// The others, such as `/cvmfs`, still receive mounts. Each program replaces the previous one, so `bwrap` remains the job's
+/// first process.
+const FREEZE: [&str; 8] = [
+    "--user",
+    "--map-root-user",
+    "--mount",
+    "--propagation=unchanged",
+    "/bin/sh",
+    "-c",
+    r#"until [ "$1" = -- ]; do mount -n --rbind --make-rprivate "$1" "$1" || exit; shift; done; shift; exec "$@""#,
+    "sh",
+];
 
 /// The files that `bwrap` must inherit.
 pub struct Launch {
@@ -50,8 +63,15 @@ impl Sandbox<'_> {
         let in_memory = |name: &str| memfd_create(name, MemfdFlags::CLOEXEC).map(File::from);
         let launch = Launch { options: in_memory("options")?, status: in_memory("status")? };
         options.add("--json-status-fd", &[&launch.status.as_raw_fd().to_string()])?;
-        launch.options.write_all_at(&options.0, 0)?;
         let mut outer = Command::new(&self.shared.program);
+        if !self.view.frozen().is_empty() {
+            outer = Command::new("/usr/bin/unshare");
+            outer.args(FREEZE).args(self.view.frozen()).arg("--").arg(&self.shared.program);
+            // The job would otherwise seem to be root, as `unshare` does.
+            options.add("--uid", &[&rustix::process::getuid().as_raw().to_string()])?;
+            options.add("--gid", &[&rustix::process::getgid().as_raw().to_string()])?;
+        }
+        launch.options.write_all_at(&options.0, 0)?;
         // The job can read this environment in /proc/1, and its own variables, such as LD_PRELOAD, must not affect bwrap.
         outer.env_clear().args(["--args", &launch.options.as_raw_fd().to_string(), "--"]).args(argv);
         Ok((outer, launch))

@@ -37,6 +37,16 @@ const SYSTEM: [&str; 16] = [
 /// Each job gets a directory of its own in place of these.
 const TEMPORARY: [&str; 2] = ["/tmp", "/var/tmp"];
 
+/// Whether a bound directory must be [frozen](View::freeze). CernVM-FS is mounted on demand, and is never writable.
+pub fn needs_freezing(path: &Path, access: Access) -> bool {
+    access == Access::Read && !path.starts_with("/cvmfs")
+}
+
+fn bind(view: &mut View, path: &Path, access: Access) -> Result<(), String> {
+    view.add(path, access)?;
+    if needs_freezing(path, access) { view.freeze(path) } else { Ok(()) }
+}
+
 /// What the sandboxes of a worker have in common.
 #[derive(Debug)]
 pub struct Sandboxes {
@@ -75,7 +85,7 @@ impl Sandboxes {
         let parent: PathBuf = whole.iter().take_while(|name| !name.to_string_lossy().contains(USER)).collect();
         parent.metadata().map_err(failed)?;
         if parent == whole {
-            return self.view.add(&whole, access);
+            return bind(&mut self.view, &whole, access);
         }
         let pattern = whole.iter().skip(parent.iter().count()).collect::<PathBuf>().to_string_lossy().into_owned();
         self.personal.push(Personal { parent, pattern, access });
@@ -101,7 +111,7 @@ impl Sandboxes {
             // The user may have created the link, to get at another directory.
             if real != real_parent.join(rest) {
                 tracing::warn!("{} is not bound, because it leads through a symbolic link", path.display());
-            } else if let Err(why) = view.add(&path, *access) {
+            } else if let Err(why) = bind(&mut view, &path, *access) {
                 tracing::warn!("{} is not bound: {why}", path.display());
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! One description gives both the sandbox's mounts and the checks on paths that the worker opens for the job.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, ErrorKind};
 use std::path::{Component, Path, PathBuf};
 
@@ -25,6 +25,7 @@ pub struct View {
     places: BTreeMap<PathBuf, Access>,
     /// The links through which the places were named, such as `/bin`.
     links: BTreeMap<PathBuf, PathBuf>,
+    frozen: BTreeSet<PathBuf>,
 }
 
 impl View {
@@ -43,6 +44,16 @@ impl View {
         self.places.insert(real, access);
         self.links.extend(links);
         Ok(())
+    }
+
+    /// Keeps what is mounted below a path during a job out of the sandbox. It would arrive there as writable.
+    pub fn freeze(&mut self, path: &Path) -> Result<(), String> {
+        self.frozen.insert(resolve(path).map_err(|error| format!("cannot resolve {}: {error}", path.display()))?.0);
+        Ok(())
+    }
+
+    pub fn frozen(&self) -> &BTreeSet<PathBuf> {
+        &self.frozen
     }
 
     fn access(&self, real: &Path) -> Access {

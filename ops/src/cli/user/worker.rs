@@ -83,7 +83,8 @@ pub struct WorkerArgs {
     /// Take only jobs with this label, such as user, managed, test or unified.
     #[arg(long, default_value = "", hide_default_value = true)]
     label: String,
-    /// Take only this user's jobs, so that nobody else's code runs under the worker's account.
+    /// Take only this user's jobs. Unless you add --isolate or --no-isolate, the worker's credentials must be this
+    /// user's, which is also the default.
     #[arg(long, value_name = "USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     owner: Option<String>,
     /// Tag that this machine offers; may be repeated.
@@ -130,12 +131,14 @@ impl WorkerArgs {
             isolation.check(&self.scratch.unwrap_or_else(std::env::temp_dir)).await.map_err(anyhow::Error::msg)?;
             return out.show(&json!({ "can_isolate": true }), |_| "this machine can isolate jobs".to_owned());
         }
+        let trusts_all = self.isolation.no_isolate;
         let ends_at = self.time_limit.map(|time| Instant::now() + time);
         let patience = self.or_default(self.cut_off_timeout).into_iter().chain(self.time_limit).min();
         let client = connect::client_when_up(cluster, patience).await?;
         let ending = Ending { drain_timeout: self.drain_timeout, is_in_allocation: self.allocation.is_some() };
         let runner = ends_at.into_iter().fold(self.runner(&client), Runner::ends_at);
         let runner = isolation.into_iter().fold(runner, Runner::isolate);
+        let runner = if trusts_all { runner.no_isolate() } else { runner };
         let signals = tokio::spawn(ending.on_signals(runner.handle())?);
         moso_runner::hide_environment()?;
         let report = runner.run().await;

@@ -81,7 +81,8 @@ impl Scene {
         cluster.queue_with("Q", Queue { tags, lease_ttl_ms: LONG_MS, ..Queue::default() }).await;
         cluster.queue("R").await;
         cluster.queue("LIVE").await;
-        let worker = Program::start(moso(&cluster).args(["worker", "--queue=LIVE"]).current_dir(logs.path()));
+        let worker =
+            Program::start(moso(&cluster).args(["worker", "--queue=LIVE", "--no-isolate"]).current_dir(logs.path()));
         let (ann, mut session) = (user(&cluster, "ann", &[GROUP], &["submitter"]).await, cluster.session("wn").await);
 
         let file = ann.put_file(marked("file").into()).await.unwrap().name;
