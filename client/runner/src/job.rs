@@ -273,7 +273,6 @@ impl Host {
         let gpus =
             self.gpus.take(counts::get(&job.counts, GPU)).ok_or_else(|| io::Error::other("too few GPUs are free"))?;
         self.interpreters.make_room(gpus.devices()).await;
-        stage.notes().extend(gpus.note().map(Into::into));
         let mut command = stage.command.clone();
         let scratch = sandbox.map(|sandbox| &*sandbox.scratch).or(scratch);
         command.cwd = command.cwd.or_else(|| Some(sandbox?.scratch.to_string_lossy().into_owned()));

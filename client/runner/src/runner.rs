@@ -379,8 +379,7 @@ impl Runner {
             None => gpus::find().await,
         };
         let gpus = self.limits.gpus(found, is_in_allocation);
-        let worker =
-            self.worker(&folder, self.limits.offers(Resources { disk_mib, ..this_machine() }, allowed), gpus.len());
+        let worker = self.worker(&folder, self.limits.offers(Resources { disk_mib, ..this_machine() }, allowed), &gpus);
         let mut cgroups = Cgroups::prepare();
         let guard = self.guard.map_or_else(Guard::start, Guard::start_program);
         let guard = guard.map_err(failed(
@@ -423,7 +422,7 @@ impl Runner {
     }
 
     /// The worker that leases the jobs, with what each of them may use and what all may.
-    fn worker(&self, folder: &Path, (each, all): (Resources, Resources), gpus: usize) -> Worker {
+    fn worker(&self, folder: &Path, (each, all): (Resources, Resources), gpus: &[String]) -> Worker {
         let (Resources { cores, memory_mib, disk_mib }, body_types) =
             (each, BODY_TYPES.iter().copied().map(str::to_owned).collect());
         let offer = LeaseRequest { cores, memory_mib, disk_mib, body_types, ..self.offer.clone() };
@@ -431,8 +430,8 @@ impl Runner {
         let mut worker =
             self.queues.iter().fold(self.worker.clone(), Worker::queue).name(name).machine(all).offer(offer);
         worker = worker.slots(open_files::reserve_for(self.limits.slots.unwrap_or(all.cores)) as usize);
-        if gpus > 0 {
-            worker = worker.count(GPU, gpus as u32);
+        if !gpus.is_empty() {
+            worker = worker.count(GPU, gpus.len() as u32).combinable(GPU, gpus::whole_cards(gpus));
         }
         if self.limits.disk_mib.is_none() {
             let folder = folder.to_owned();

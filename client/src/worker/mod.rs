@@ -97,6 +97,7 @@ pub struct Worker {
     slots: Option<usize>,
     machine: Resources,
     counts: Counts,
+    combinable: Counts,
     lifetime: Lifetime,
     outage_grace: Duration,
     enforces_timeouts: bool,
@@ -120,6 +121,7 @@ impl Worker {
             slots: None,
             machine: Resources::default(),
             counts: Counts::new(),
+            combinable: Counts::new(),
             lifetime: Lifetime::default(),
             outage_grace: Duration::ZERO,
             enforces_timeouts: false,
@@ -158,6 +160,13 @@ impl Worker {
     /// part in [`Job::counts`].
     pub fn count(mut self, name: impl Into<String>, count: u32) -> Self {
         self.counts.insert(name.into(), count);
+        self
+    }
+
+    /// Only so many of a [`count`](Self::count) can serve one job together. The rest is for jobs that need one.
+    #[doc(hidden)]
+    pub fn combinable(mut self, name: impl Into<String>, count: u32) -> Self {
+        self.combinable.insert(name.into(), count);
         self
     }
 

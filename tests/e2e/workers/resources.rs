@@ -115,3 +115,20 @@ async fn a_job_with_an_image_waits_for_a_worker_with_apptainer() {
     let called = output(&cluster, job).await;
     assert!(called.contains("[--nv]") && called.ends_with(&format!("[{}][train][a b]", image.display())), "{called}");
 }
+
+#[tokio::test]
+async fn mig_instances_serve_only_jobs_that_need_one_gpu() {
+    let (cluster, folder) = (cluster().await, tempfile::tempdir().unwrap());
+    let worker = |devices| Program::start(command(&cluster, "--cores 4").env("CUDA_VISIBLE_DEVICES", devices));
+    let pair = cluster.submit_array(counted("gpu=2", "echo $CUDA_VISIBLE_DEVICES"), 1).await.first_job_id;
+    // Each of these ends only if the other runs at the same time.
+    let both = "touch $CUDA_VISIBLE_DEVICES; until [ -e MIG-a -a -e MIG-b ]; do sleep 0.05; done";
+    let singles = cluster.submit_array(counted("gpu=1", &format!("cd {}; {both}", folder.path().display())), 2).await;
+    let _instances = worker("MIG-a,MIG-b");
+    assert_eq!(cluster.ended_task(singles.task_id).await.state, "done");
+    assert_eq!(cluster.job(pair).await.attempt, 0);
+
+    let _mixed = worker("MIG-c,GPU-d,GPU-e");
+    assert_eq!(output(&cluster, pair).await, "GPU-d,GPU-e\n");
+    assert_eq!(cluster.job(pair).await.attempt, 1);
+}

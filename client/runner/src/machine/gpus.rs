@@ -121,6 +121,11 @@ fn is_instance(id: &str) -> bool {
     id.starts_with("MIG-")
 }
 
+/// The most GPUs that one job can get. A CUDA process sees only one MIG instance, so instances are never combined.
+pub fn whole_cards(ids: &[String]) -> u32 {
+    ids.iter().filter(|id| !is_instance(id)).count() as u32
+}
+
 /// The GPUs of a worker.
 pub struct Gpus {
     ids: Vec<String>,
@@ -151,9 +156,10 @@ impl Gpus {
     /// `None`: too few are free.
     pub fn take(&self, count: u32) -> Option<Taken<'_>> {
         let mut free = self.free.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut own = Vec::from_iter(free.iter().copied());
-        // A CUDA process sees only one MIG instance, so whole cards are kept for the jobs that need several GPUs.
-        own.sort_by_key(|&at| is_instance(&self.ids[at]) == (count > 1));
+        let is_whole = |at: &usize| !is_instance(&self.ids[*at]);
+        let mut own: Vec<_> = free.iter().copied().filter(|at| count == 1 || is_whole(at)).collect();
+        // Whole cards are kept for the jobs that need several GPUs.
+        own.sort_by_key(is_whole);
         let own = own.get(..count as usize)?.to_vec();
         free.retain(|at| !own.contains(at));
         Some(Taken { all: self, own })
@@ -164,11 +170,6 @@ impl Taken<'_> {
     /// The positions of the devices among all of the worker's.
     pub fn devices(&self) -> &[usize] {
         &self.own
-    }
-
-    /// What the job's owner must know about these devices.
-    pub fn note(&self) -> Option<&'static str> {
-        (self.own.len() > 1 && self.own.iter().any(|&at| is_instance(&self.all.ids[at]))).then_some("the job got MIG instances, of which each CUDA process can use only one: ask for one GPU, or use whole cards")
     }
 
     /// The variables that show a job its own devices, and no others.
@@ -271,10 +272,10 @@ mod tests {
     }
 
     #[test]
-    fn jobs_with_several_gpus_get_whole_cards_or_a_note() {
+    fn jobs_with_several_gpus_get_only_whole_cards() {
         let gpus = Gpus::new(list("GPU-0,MIG-1,MIG-2,MIG-3,GPU-4"));
-        let [single, pair, rest] = [1, 2, 2].map(|count| gpus.take(count).unwrap());
+        let [single, pair] = [1, 2].map(|count| gpus.take(count).unwrap());
         assert_eq!((single.devices(), pair.devices()), (&[1][..], &[0, 4][..]));
-        assert_eq!([single, pair, rest].map(|taken| taken.note().is_some()), [false, false, true]);
+        assert!(gpus.take(2).is_none() && gpus.take(1).is_some());
     }
 }

@@ -31,9 +31,21 @@ impl Run {
         Some((slots, left))
     }
 
+    /// What to offer of the counts that are `free`. Running jobs may have any of them, so all count against those that
+    /// can be combined.
+    fn to_offer(&self, mut free: Counts) -> Counts {
+        for (name, combinable) in &self.worker.combinable {
+            if let Some(left) = free.get_mut(name) {
+                let used = counts::get(&self.worker.counts, name).saturating_sub(*left);
+                *left = combinable.saturating_sub(used).max(1).min(*left);
+            }
+        }
+        free
+    }
+
     /// Says whether a job with these needs could start now.
     pub(super) fn has_room(&self) -> impl Fn(&Resources, &Counts) -> bool + use<> {
-        let (free, counts) = (self.free(), self.held.leave_of(&self.worker.counts));
+        let (free, counts) = (self.free(), self.to_offer(self.held.leave_of(&self.worker.counts)));
         move |needs, named| free.is_some_and(|(_, left)| left.fits(needs)) && counts::room(&counts, named) > 0
     }
 
@@ -64,8 +76,8 @@ impl Run {
                 .chain((asked.remaining_s > 0).then_some(asked.remaining_s))
                 .min()
                 .unwrap_or(0),
-            counts: if ahead == 0 { self.held.leave_of(all) } else { all.clone() },
-            capacity_counts: all.clone(),
+            counts: self.to_offer(if ahead == 0 { self.held.leave_of(all) } else { all.clone() }),
+            capacity_counts: self.to_offer(all.clone()),
             ..asked.clone()
         }
     }
