@@ -2,7 +2,7 @@
 #
 #   docker compose up --detach --wait
 #   docker compose run --rm moso submit --queue default --wait -- echo hello
-#   docker compose logs pages          # their address, with its key
+#   docker compose run --rm --entrypoint cat moso /etc/moso/operator.token     # to log in at https://127.0.0.1:7480
 name: moso
 
 x-container: &container

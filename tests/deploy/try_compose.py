@@ -115,8 +115,8 @@ def moso(*arguments: str) -> str:
 
 
 def page(path: str) -> str:
-    key = until("the pages print their key", lambda: re.findall(r"key=(\w+)", (LOGS / "pages").read_text()))[-1]
-    status, text = get(started["pages"].sandbox.address, 7480, path, key)
+    token = once("moso", "cat", "/etc/moso/operator.token").stdout.strip()
+    status, text = get(started["pages"].sandbox.address, 7480, path, token)
     return text if status == 200 else ""
 
 
@@ -185,7 +185,8 @@ def main() -> None:
     step("up: a job finishes, and the pages show it and its history")
     up()
     moso("submit", "--queue", "default", "--name", "first", "--wait", "--", "echo", "hello")
-    assert "first" in page("/tasks?json")
+    until("the pages show the task", lambda: "first" in page("/tasks?json"))
+    assert "key=" not in (LOGS / "pages").read_text()
     until("the history has the job", lambda: "default" in page("/history?json&by=queue"))
 
     step("Prometheus finds all that the alerts and the board ask for")

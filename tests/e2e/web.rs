@@ -13,6 +13,7 @@ const NASTY: &str = "<script>alert('me')</script>";
 pub struct Site {
     _program: Program,
     pub address: String,
+    /// The access key, or the token of the cluster's creator if the cluster has tokens.
     pub key: String,
 }
 
@@ -32,7 +33,12 @@ impl Site {
     }
 
     pub async fn start_with(cluster: &Cluster, more: &[&str]) -> Site {
-        Site::new(Program::start(moso(cluster).args(["web", "--listen", "127.0.0.1:0"]).args(more))).await
+        let mut program = Program::start(moso(cluster).args(["web", "--listen", "127.0.0.1:0"]).args(more));
+        let Some(credentials) = cluster.nodes.credentials() else { return Site::new(program).await };
+        let line = program.line().await;
+        let address = line.trim().split_once("://").unwrap().1.strip_suffix('/').expect("no key is printed");
+        let key = std::fs::read_to_string(&credentials.token).unwrap().trim().to_owned();
+        Site { address: address.to_owned(), key, _program: program }
     }
 
     pub async fn new(mut program: Program) -> Site {
@@ -167,6 +173,34 @@ async fn people_see_what_they_change_and_may_only_what_their_token_allows() {
     for (path, code) in [("/errors", 200), ("/history?by=error_code", 200), ("/history?by=error", 403)] {
         assert_eq!(site.ask("GET", path, &[&anna], "").await.code, code, "{path}: texts are for the jobs' owners");
     }
+}
+
+/// Becomes its arguments, with a terminal as standard output. A child passes on the first line.
+const ON_TERMINAL: &str = r#"
+import os, sys
+screen, terminal = os.openpty()
+if os.fork() == 0:
+    os.close(terminal)
+    print(open(screen).readline(), end="", flush=True)
+else:
+    os.set_inheritable(screen, True)
+    os.dup2(terminal, 1)
+    os.execv(sys.argv[1], sys.argv[1:])
+"#;
+
+#[moso_needs::needs(python)]
+#[tokio::test]
+async fn only_a_terminal_gets_an_access_key() {
+    let (cluster, history) = (secure().await, "/history?by=error");
+    let (mut python, moso) = (Command::new("python3"), moso(&cluster).into_std());
+    python.args(["-c", ON_TERMINAL]).arg(moso.get_program()).args(moso.get_args());
+    let personal = Site::new(Program::start(python.args(["web", "--listen", "127.0.0.1:0"]))).await;
+    assert_eq!(personal.page(history).await.code, 200);
+
+    let service = Site::start(&cluster).await;
+    assert_eq!(service.page_as("/queues", "").await.code, 401);
+    let admitted = service.ask("POST", "/", &[], &format!("key={}", service.key)).await;
+    assert_eq!((admitted.code, service.page("/queues").await.code), (303, 200));
 }
 
 #[tokio::test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 #[derive(Clone, Debug, Args)]
 pub struct Pages {
-    /// The address that `moso web` prints, with its key
+    /// The address that `moso web` prints, with its key or a token after `/?key=`
     pub address: String,
     /// Number of concurrent readers, each viewing a page that refreshes automatically
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=10_000))]

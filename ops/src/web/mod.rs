@@ -123,7 +123,7 @@ impl Site {
         self
     }
 
-    /// The address with the key. Whoever has it may do what this process may do.
+    /// The address, with the key if there is one. Whoever has the key may do what this process may do.
     pub fn address(&self) -> String {
         self.shared.authenticator.address()
     }

@@ -1,5 +1,5 @@
-//! Who may see the pages: whoever has the key that `moso web` prints, with the rights of this process, and everybody
-//! with a token that the cluster accepts. Browsers keep the key or the token in cookies.
+//! Who may see the pages: whoever has the key that `moso web` prints on a terminal, with the rights of this process,
+//! and everybody with a token that the cluster accepts. Browsers keep the key or the token in cookies.
 
 use super::filter::address;
 use super::oidc::{self, Provider, Started, TokenKind};
@@ -16,6 +16,7 @@ use rand::Rng;
 use reqwest::Url;
 use serde::Serialize;
 use std::collections::HashMap;
+use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
@@ -37,20 +38,23 @@ pub struct Authenticator {
     sessions: Sessions,
     /// This process's own client, which acts for visitors who have the key.
     own: Client,
-    key: String,
+    key: Option<String>,
     /// A client for each token, and when a node last accepted the token.
     visitors: Mutex<HashMap<String, (Client, Instant)>>,
 }
 
 impl Authenticator {
     pub fn new(url: String, port: u16, own: Client, provider: Option<Provider>) -> Self {
-        let key = format!("{:032x}", rand::rng().random::<u128>());
+        // Output that goes elsewhere than to a terminal ends up in logs, whose readers must not get this process's
+        // rights. A cluster without TLS has no tokens to log in with, and gives those rights to every caller.
+        let needs_key = std::io::stdout().is_terminal() || own.options().tls.is_none();
+        let key = needs_key.then(|| format!("{:032x}", rand::rng().random::<u128>()));
         let provider = provider.map(Arc::new);
         Authenticator { url, port, provider, sessions: Sessions::default(), own, key, visitors: Mutex::default() }
     }
 
     pub fn address(&self) -> String {
-        format!("{}/?key={}", self.url, self.key)
+        self.key.as_ref().map_or_else(|| format!("{}/", self.url), |key| format!("{}/?key={key}", self.url))
     }
 
     /// A cookie's name. It has the port, because browsers share cookies between the ports of a host.
@@ -66,7 +70,7 @@ impl Authenticator {
 
     /// Whether the secret is the key that this process printed.
     pub fn is_own(&self, secret: &str) -> bool {
-        secret == self.key
+        self.key.as_deref() == Some(secret)
     }
 
     /// The client that acts for the caller, and their secret, or else the page on which they can log in.

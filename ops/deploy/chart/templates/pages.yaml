@@ -6,7 +6,7 @@ kind: Deployment
 metadata:
   {{- include "moso.metadata" (list . "pages" $name) | nindent 2 }}
 spec:
-  # The key and the logins are in its memory.
+  # The logins are in its memory.
   replicas: 1
   selector:
     matchLabels:
