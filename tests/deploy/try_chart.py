@@ -52,6 +52,11 @@ def at_home(*arguments: str) -> str:
     return done.stdout
 
 
+def init() -> None:
+    hosts = ",".join(map(host, NODES))
+    at_home("cluster", "init", "atlas", f"--hosts={hosts}", "--shards=6", "--web=localhost", "--history=/shared/history")
+
+
 def moso(*arguments: str, pod: str = "atlas-1") -> str:
     """What the shell function of the chart's notes does."""
     command = ["sh", "-c", WITH_TOKEN, "-", *arguments]
@@ -143,10 +148,10 @@ def the_api_server_accepts_all_values_and_the_longest_name() -> None:
 
 
 def hosts_that_do_not_fit_the_pods_are_refused() -> None:
-    at_home("cluster", "init", "other", "--hosts", ",".join(host(pod, "default") for pod in NODES))
+    at_home("cluster", "init", "other", "--hosts", ",".join(host(pod, "default") for pod in NODES), "--no-history")
     apply_secrets("other")
     install(refused="but Kubernetes calls it atlas-1.atlas.moso.svc")
-    at_home("cluster", "init", "atlas", "--hosts", ",".join(map(host, NODES)), "--shards", "6", "--web", "localhost")
+    init()
     apply_secrets()
     install("node.count=4", refused="no host for the pod atlas-4")
     install("node.count=2", refused="also has a host for the pod atlas-3")
@@ -291,7 +296,7 @@ def a_backup_is_restored() -> None:
     uninstall()
     kubectl("delete", "pvc", "--selector", "app.kubernetes.io/instance=atlas")
     (HOME / "atlas").rename(HOME / "before")
-    at_home("cluster", "init", "atlas", "--hosts", ",".join(map(host, NODES)), "--shards", "6", "--web", "localhost")
+    init()
     apply_secrets()
     install("node.restoreFrom=/shared/monday")
     until("the nodes are ready", rolled_out)

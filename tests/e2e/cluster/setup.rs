@@ -28,16 +28,22 @@ async fn three_machines_are_set_up_by_the_guide() {
 async fn a_cluster_s_folder_is_private_and_written_once() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path();
-    for (options, reason) in
-        [("a,b,A", "twice"), ("a,root@b", "--ssh"), ("a:7400", "--port"), ("a,b --zones x", "each host")]
-    {
+    for (options, reason) in [
+        ("a,b,A", "twice"),
+        ("a,root@b", "--ssh"),
+        ("a:7400", "--port"),
+        ("a,b --zones x", "each host"),
+        ("a", "--history DIR, or keep none with --no-history"),
+        ("a --history /srv/history --no-history", "cannot be used with"),
+    ] {
         moso(folder, &format!("cluster init grid --hosts {options}")).await.refused(&[reason]);
         assert!(!folder.join("grid").exists(), "{options}");
     }
-    let made = moso(folder, "cluster init grid --hosts a,10.0.0.2,fd00::3 --zones x,y,z --output json").await.json();
+    let made =
+        moso(folder, "cluster init grid --hosts a,10.0.0.2,fd00::3 --zones x,y,z --no-history --json").await.json();
     assert_eq!(made["hosts"][2]["folder"], "grid/hosts/fd00::3");
     assert_eq!(folder.join("grid").metadata().unwrap().permissions().mode() & 0o777, 0o700);
-    moso(folder, "cluster init grid --hosts b").await.refused(&["not empty"]);
+    moso(folder, "cluster init grid --hosts b --no-history").await.refused(&["not empty"]);
     moso(folder, "cluster install grid/ca").await.refused(&["must not be copied to other machines"]);
 
     moso(folder, "cluster add-host grid d --offline").await.refused(&["--zone"]);
@@ -78,7 +84,7 @@ server.serve_forever()
 async fn a_deployment_starts_nothing_beside_0_5_and_shows_the_steps() {
     let folder = tempfile::tempdir().unwrap();
     let (folder, host) = (folder.path(), folder.path().join("grid/hosts/127.0.0.1"));
-    moso(folder, "cluster init grid --hosts 127.0.0.1 --output json").await.json();
+    moso(folder, "cluster init grid --hosts 127.0.0.1 --no-history --output json").await.json();
     let mut node = Program::start(Command::new("python3").args(["-c", NODE_OF_0_5]).current_dir(&host));
     let config = std::fs::read_to_string(host.join("node.toml")).unwrap();
     std::fs::write(host.join("node.toml"), config.replace(":7402", &format!(":{}", node.line().await.trim()))).unwrap();

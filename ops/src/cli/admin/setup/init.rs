@@ -32,9 +32,12 @@ pub struct Init {
     /// Number of shards to begin with. The cluster adds more as nodes join.
     #[arg(long, default_value_t = Config::default().shards, value_parser = value_parser!(u16).range(1..=4_095))]
     shards: u16,
-    /// Directory for the history of ended jobs, shared by all hosts. Without it, no history is kept.
+    /// Directory for the history of ended jobs, shared by all hosts. Either this or --no-history is required.
     #[arg(long, value_parser = shared_folder, value_name = "DIR")]
     history: Option<String>,
+    /// Keep no history: ended jobs leave no record once the cluster has deleted them.
+    #[arg(long, conflicts_with = "history")]
+    no_history: bool,
     /// Port for users and workers. The next two ports are used for traffic between nodes and for monitoring.
     #[arg(long, default_value_t = 7400, value_parser = value_parser!(u16).range(1..=65_533))]
     port: u16,
@@ -67,6 +70,11 @@ fn shared_folder(text: &str) -> Result<String, String> {
 impl Init {
     pub fn run(self, out: &Output) -> Result<()> {
         let members = self.members()?;
+        if self.history.is_none() && !self.no_history {
+            let choices = "the cluster deletes ended jobs after some days, and only the history keeps a record of them: \
+                           specify a directory that all hosts share with --history DIR, or keep none with --no-history";
+            return Err(Usage(choices.into()).into());
+        }
         let folder = Folder::create(self.folder.as_deref().unwrap_or(self.name.as_ref()), &self.name)?;
         if let Err(error) = self.write(&folder, &members) {
             // It was empty, and half a folder would stand in the way of the next try.
