@@ -136,9 +136,7 @@ def start_prometheus() -> None:
     """With ops/deploy/prometheus.yml, in which only the hosts and the intervals are changed."""
     folder, cluster = FOLDER / "prometheus", FOLDER / "volumes/authority/moso"
     folder.mkdir()
-    token = ["token", "create", "--ca-dir", "/authority/moso/ca", "--user", "prometheus"]
-    (folder / "moso.token").write_text(once("setup", "moso", *token).stdout)
-    moso("user", "set", "prometheus", "banned=true")
+    shutil.copy(cluster / "prometheus.token", folder / "moso.token")
     shutil.copy(cluster / "ca/ca.pem", folder / "moso-ca.pem")
     shutil.copy(REPOSITORY / "ops/alerts.yml", folder)
     text = re.sub(r"moso(\d)\.example", r"node\1", (REPOSITORY / "ops/deploy/prometheus.yml").read_text())

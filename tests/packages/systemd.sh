@@ -192,7 +192,7 @@ start_job() {
 
 test_worker_unit() {
     local job other stop before unit=moso-worker@SITE-A
-    give_access 1 worker worker '--slots 2'
+    give_access 1 worker worker '--slots 2 --no-isolate'
     check "a worker starts" on 1 "systemctl enable --now $unit"
     check "jobs write to shared folders, may start containers, and cannot read the node's files" \
         operator submit --queue SITE-A --max-attempts 1 --wait -- sh -ec '

@@ -8,6 +8,7 @@ use std::path::Path;
 const FILE_BYTES_MAX: u64 = 1 << 20;
 /// Where they are installed.
 pub const ETC: &str = "/etc/moso";
+pub const WORKER_TOKEN: &str = "worker.token";
 
 /// What a machine does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,18 +3,21 @@
 //! ```text
 //! ca/              the authority, as `moso ca init` creates it
 //! operator.token   for the person who runs the cluster
+//! prometheus.token for monitoring
 //! hosts/HOST/      the files of a node
 //! worker/, web/    those of all workers, and of the pages
+//! worker/.tokens/  a token for each worker machine
 //! ```
 //!
 //! The nodes' `node.toml` are the only record of the cluster, so operators may edit them.
 
-use super::files::{ETC, Service};
+use super::files::{ETC, Service, WORKER_TOKEN};
 use super::host;
 use anyhow::{Context, Result, bail};
 use moso_local::ca::{self, Authority, all_roles};
 use moso_node::config::{Cli, Config, Member};
 use moso_proto::grant::{Grants, Role, is_name};
+use moso_proto::token::Claims;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,6 +28,9 @@ const OPERATOR: &str = "operator";
 pub const STARTED: &str = ".started";
 /// In the authority's folder: `ca.pem` as it was copied last.
 const COPIED: &str = ".copied.pem";
+/// In the workers' folder: the tokens that only one machine gets, by its name.
+const HOST_TOKENS: &str = ".tokens";
+const DAY: Duration = Duration::from_secs(24 * 3600);
 const WEB_PORT: u16 = 7480;
 
 pub struct Folder {
@@ -102,10 +108,22 @@ impl Folder {
     }
 
     pub fn write_workers(&self, members: &[Member]) -> Result<()> {
-        let more = "# Further options of `moso worker`, such as --cores 16 --memory 32G.\nMOSO_WORKER_OPTIONS=\n\
-                    # Makes the installation test whether the machine can isolate jobs, and set MOSO_ISOLATE accordingly.\n\
-                    MOSO_ISOLATE_IF_POSSIBLE=true\n";
+        let more = "# Further options of `moso worker`, such as --cores 16 --memory 32G.\nMOSO_WORKER_OPTIONS=\n";
         write_environment(&self.of_workers(), Service::Worker, members, more)
+    }
+
+    /// Writes a token with which the workers on `host` can take jobs from these queues only.
+    pub fn allow_queues(&self, host: &str, queues: &[String]) -> Result<()> {
+        // It lasts as long as the cluster's other tokens, with which it is renewed.
+        let other = claims_in(&self.operator_token());
+        let lifetime = other.map_or(365 * DAY, |claims| Duration::from_secs(claims.exp.saturating_sub(claims.iat)));
+        let grants = Grants { user: "worker".into(), groups: Vec::new(), roles: vec![Role::Worker(queues.to_vec())] };
+        ca::private_folder(&self.of_workers().join(HOST_TOKENS))?;
+        self.write_token(&host_token(&self.of_workers(), host), grants, lifetime)
+    }
+
+    fn write_token(&self, path: &Path, grants: Grants, lifetime: Duration) -> Result<()> {
+        Ok(ca::private(path, &format!("{}\n", self.authority.token(grants, lifetime)?))?)
     }
 
     pub fn write_web(&self, host: &str, members: &[Member], history: Option<&str>, days: u32) -> Result<()> {
@@ -178,18 +196,21 @@ impl Folder {
             self.copy_to_node(&self.of_host(&host), config.node)?;
         }
         copy(&self.authority.ca(), &self.path.join("ca").join(COPIED))?;
-        let lifetime = Duration::from_secs(24 * 3600) * days;
-        let token = |path: PathBuf, first: Grants| -> Result<()> {
-            // The operator may have put a token with other rights there.
-            let grants = moso_proto::text::read(&path).ok().and_then(|token| grants_of(&token)).unwrap_or(first);
-            Ok(ca::private(&path, &format!("{}\n", self.authority.token(grants, lifetime)?))?)
-        };
+        // The operator may have put a token with other rights there.
+        let token =
+            |path: PathBuf, first: Grants| self.write_token(&path, grants_in(&path).unwrap_or(first), DAY * days);
         let grants = |user: &str, roles| Grants { user: user.to_owned(), groups: Vec::new(), roles };
         let operator = std::env::var("USER").ok().filter(|user| is_name(user));
         token(self.operator_token(), grants(operator.as_deref().unwrap_or(OPERATOR), all_roles()))?;
+        token(self.path.join("prometheus.token"), grants("prometheus", Vec::new()))?;
         if self.of_workers().is_dir() {
             copy(&self.authority.ca(), &self.of_workers().join("ca.pem"))?;
-            token(self.of_workers().join("worker.token"), grants("worker", vec![Role::Worker(vec!["*".into()])]))?;
+            let of_hosts = std::fs::read_dir(self.of_workers().join(HOST_TOKENS)).into_iter().flatten().flatten();
+            let paths: Vec<_> =
+                of_hosts.map(|entry| entry.path()).chain([self.of_workers().join(WORKER_TOKEN)]).collect();
+            for (path, grants) in paths.iter().filter_map(|path| Some((path, grants_in(path)?))) {
+                self.write_token(path, grants, DAY * days)?;
+            }
         }
         if self.of_web().is_dir() {
             let own = self.path.join("ca");
@@ -219,12 +240,21 @@ fn copy(from: &Path, to: &Path) -> Result<()> {
     Ok(ca::private(to, &text)?)
 }
 
-/// The rights in one of the cluster's own tokens. It is not verified: whoever can change it can read the authority's key.
-fn grants_of(token: &str) -> Option<Grants> {
+/// The file of the token that `host` gets instead of the one that all `workers` share.
+pub fn host_token(workers: &Path, host: &str) -> PathBuf {
+    workers.join(HOST_TOKENS).join(host)
+}
+
+/// Reads one of the cluster's own tokens. It is not verified: whoever can change it can read the authority's key.
+fn claims_in(path: &Path) -> Option<Claims> {
     use base64::Engine as _;
-    let json = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let claims: moso_proto::token::Claims = serde_json::from_slice(&json).ok()?;
-    Some(Grants { user: claims.sub, groups: claims.groups, roles: claims.roles })
+    let token = moso_proto::text::read(path).ok()?;
+    serde_json::from_slice(&base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?)
+        .ok()
+}
+
+fn grants_in(path: &Path) -> Option<Grants> {
+    claims_in(path).map(|claims| Grants { user: claims.sub, groups: claims.groups, roles: claims.roles })
 }
 
 fn addresses(members: &[Member]) -> String {

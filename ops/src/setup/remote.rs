@@ -1,7 +1,7 @@
 //! Runs `moso cluster install` on other machines through a remote shell.
 
-use super::files::{Files, Service};
-use super::folder::{Folder, STARTED};
+use super::files::{Files, Service, WORKER_TOKEN};
+use super::folder::{Folder, STARTED, host_token};
 use super::{host, upgrade};
 use anyhow::{Context, Result, bail};
 use serde::Serialize;
@@ -21,6 +21,9 @@ const INCOMPATIBLE: i32 = 90;
 const SSH_OPTIONS: &str = "-o ConnectTimeout=20 -o ServerAliveInterval=10 -o ServerAliveCountMax=3";
 /// Time limit for a host, with room for typing a password.
 const PATIENCE: Duration = Duration::from_secs(300);
+
+/// An option that only the installation of a worker gets.
+pub const NO_ISOLATE: &str = "--no-isolate";
 
 /// A folder, and the host that gets it.
 #[derive(Debug, Serialize)]
@@ -67,7 +70,12 @@ pub fn send_all(ssh: &str, targets: &[Target], options: &[&str]) -> Result<()> {
 
 /// The files travel on standard input, so that no key is left in a home folder or seen among the arguments.
 fn send(ssh: &str, Target { host, folder }: &Target, options: &[&str]) -> Result<()> {
-    let files = Files::read(folder)?;
+    let (mut files, mut options, token) = (Files::read(folder)?, options.to_vec(), host_token(folder, host));
+    if files.service != Service::Worker {
+        options.retain(|option| *option != NO_ISOLATE);
+    } else if token.exists() {
+        files.texts.insert(WORKER_TOKEN.into(), moso_proto::text::read(&token)?);
+    }
     let has_run = if folder.join(STARTED).exists() { " --has-run" } else { "" };
     let starts_node = files.service == Service::Node && options.contains(&"--start");
     let versions = upgrade::INCOMPATIBLE.map(|start| format!("moso?{start}*")).join("|");

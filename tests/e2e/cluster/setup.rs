@@ -15,13 +15,29 @@ async fn moso(folder: &Path, line: &str) -> Run {
     run(command.args(line.split(' '))).await
 }
 
+async fn follow_guide(part: &str) {
+    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/guide/run"));
+    let run = Program::start(script.arg(program("moso")).arg(part)).end_within(Duration::from_secs(900)).await;
+    assert!(run.code == Some(0) && run.stdout.ends_with("the guide works\n"), "{}{}", run.stdout, run.stderr);
+}
+
 /// Its four unoptimised nodes have 64 shards, and must answer within the timeouts of the CLI.
-#[needs(cores, curl, ip, python, root)]
+#[needs(bubblewrap, cores, curl, ip, python, root)]
 #[tokio::test]
 async fn three_machines_are_set_up_by_the_guide() {
-    let mut script = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/guide/run"));
-    let run = Program::start(script.arg(program("moso"))).end_within(Duration::from_secs(900)).await;
-    assert!(run.code == Some(0) && run.stdout.ends_with("the guide works\n"), "{}{}", run.stdout, run.stderr);
+    follow_guide("").await;
+}
+
+#[needs(bubblewrap, ip, root)]
+#[tokio::test]
+async fn two_users_of_an_installed_worker_cannot_reach_each_other() {
+    follow_guide("shared-worker.sh").await;
+}
+
+#[needs(bubblewrap, ip, root)]
+#[tokio::test]
+async fn the_installer_stops_without_user_namespaces() {
+    follow_guide("no-namespaces.sh").await;
 }
 
 #[tokio::test]

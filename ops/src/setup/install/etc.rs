@@ -63,6 +63,11 @@ impl Plan {
         self.is_update
     }
 
+    /// What a file will contain. `None`: it is left as it is.
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.changes.iter().find(|change| change.name == name).map(|change| change.text.as_str())
+    }
+
     pub fn changed(&self) -> Vec<&str> {
         let changed = self.changes.iter().filter(|change| change.before.as_ref() != Some(&change.text));
         changed.map(|change| change.name.as_str()).collect()

@@ -8,7 +8,7 @@ mod system;
 
 pub use system::check_as_node;
 
-use super::files::{ETC, Files, Service};
+use super::files::{ETC, Files, Service, WORKER_TOKEN};
 use anyhow::{Result, bail};
 use std::path::Path;
 
@@ -17,6 +17,7 @@ pub struct Options {
     pub start: bool,
     pub overwrite: bool,
     pub has_run: bool,
+    pub no_isolate: bool,
 }
 
 pub struct Installed {
@@ -27,8 +28,8 @@ pub struct Installed {
     pub is_update: bool,
     pub started: bool,
     pub needs_restart: bool,
-    /// Says whether a worker will isolate its jobs, if that was decided now.
-    pub isolation: Option<String>,
+    /// Says whether a worker will isolate its jobs.
+    pub isolation: Option<&'static str>,
 }
 
 pub fn install(files: &Files, options: &Options) -> Result<Installed> {
@@ -37,10 +38,27 @@ pub fn install(files: &Files, options: &Options) -> Result<Installed> {
     }
     let service = files.service;
     let (config, text) = (Path::new(ETC).join(service.config()), &files.texts[service.config()]);
+    if options.no_isolate && service != Service::Worker {
+        bail!("--no-isolate applies only to the files of a worker");
+    }
     if service == Service::Node {
         node::check(text, options.has_run, options.overwrite)?;
     }
     let plan = etc::Plan::new(Path::new(ETC), files, options.overwrite)?;
+    let (mut isolation, mut settled) = (None, None);
+    if service == Service::Worker {
+        let planned =
+            plan.text(service.config()).map_or_else(|| moso_proto::text::read(&config), |text| Ok(text.into()))?;
+        let (settings, token) = (isolation::settle(&planned, options.no_isolate), Path::new(ETC).join(WORKER_TOKEN));
+        if settings.contains(&*token.to_string_lossy()) && plan.text(WORKER_TOKEN).is_none() && !token.exists() {
+            bail!(
+                "the worker has no token: create one for its queues with `moso token create --ca-dir CLUSTER/ca --user \
+                 worker --role worker:QUEUE --days 365 --file CLUSTER/worker/{WORKER_TOKEN}`"
+            );
+        }
+        isolation = Some(isolation::check(&settings)?);
+        settled = Some(settings).filter(|settings| *settings != planned);
+    }
     let unit = system::unit(files)?;
     let account = system::account(service)?;
     let is_new_node = service == Service::Node
@@ -49,17 +67,20 @@ pub fn install(files: &Files, options: &Options) -> Result<Installed> {
         Service::Node => data::prepare(&config, &account, is_new_node, || system::check_node(&account)),
         _ => Ok(()),
     })?;
-    let isolation = match service {
-        Service::Worker => isolation::decide(&config, &account)?,
-        _ => None,
-    };
+    // This counts as a change on this machine, which later installations keep.
+    if let Some(settings) = &settled {
+        etc::write(&config.canonicalize()?, settings, 0o640, Some(account.gid.as_raw()))?;
+    }
     let new_unit = unit.map(system::write_unit).transpose()?.unwrap_or(false);
     let name = service.unit().0.trim_end_matches(".service");
     let started = options.start && service != Service::Worker;
     if started {
         system::start(name)?;
     }
-    let changed = plan.changed().iter().map(ToString::to_string).collect();
-    let needs_restart = plan.replaces(service.config()) || new_unit && plan.is_update();
+    let mut changed: Vec<_> = plan.changed().iter().map(ToString::to_string).collect();
+    if settled.is_some() && !plan.changed().contains(&service.config()) {
+        changed.push(service.config().to_owned());
+    }
+    let needs_restart = plan.replaces(service.config()) || (new_unit || settled.is_some()) && plan.is_update();
     Ok(Installed { name, changed, is_update: plan.is_update(), started, needs_restart, isolation })
 }

@@ -1,11 +1,14 @@
 //! `moso cluster deploy`: runs `moso cluster install` on other machines.
 
+use crate::cli::exit::Usage;
 use crate::cli::output::Output;
+use crate::setup::files::WORKER_TOKEN;
 use crate::setup::folder::{self, Folder};
 use crate::setup::remote::{self, Target, everywhere};
 use crate::setup::{host, upgrade};
 use anyhow::{Result, bail};
 use clap::Args;
+use moso_proto::grant::is_name;
 use std::path::PathBuf;
 
 #[derive(Debug, Args)]
@@ -18,6 +21,13 @@ pub struct Deploy {
     /// Machines to install the worker files on. Start workers there with `systemctl enable --now moso-worker@QUEUE`.
     #[arg(long, value_delimiter = ',', value_parser = host::parse, value_name = "HOST,…")]
     workers: Vec<String>,
+    /// Queues from which these machines may take jobs. Each machine gets a token for them, which later deployments keep.
+    #[arg(long = "queue", short, value_delimiter = ',', requires = "workers", value_parser = queue_name, value_name = "QUEUE,…")]
+    queues: Vec<String>,
+    /// Let these machines run all users' jobs without a sandbox, so that they can read each other's files and the
+    /// worker's token. Later deployments keep this choice.
+    #[arg(long, requires = "workers")]
+    no_isolate: bool,
     /// Machine to run the web UI on.
     #[arg(long, value_parser = host::parse, value_name = "HOST")]
     web: Option<String>,
@@ -37,6 +47,10 @@ pub struct Ssh {
     /// Remote shell command, such as 'ssh -l root -p 2222'. The remote account must be root or have passwordless sudo.
     #[arg(long, default_value = "ssh", value_name = "COMMAND")]
     ssh: String,
+}
+
+fn queue_name(text: &str) -> Result<String, &'static str> {
+    is_name(text).then(|| text.to_owned()).ok_or("expected printable characters without spaces")
 }
 
 impl Ssh {
@@ -66,9 +80,26 @@ impl Deploy {
             }
             eprintln!("moso: {steps}");
         }
-        let options = [(!self.no_start).then_some("--start"), self.overwrite.then_some("--overwrite")];
+        self.issue_tokens(&folder)?;
+        let options = [
+            (!self.no_start).then_some("--start"),
+            self.overwrite.then_some("--overwrite"),
+            self.no_isolate.then_some(remote::NO_ISOLATE),
+        ];
         self.ssh.send_all(&targets, &options.into_iter().flatten().collect::<Vec<_>>())?;
         out.show(&targets, |_| "All files are installed. Run `moso doctor` to check the cluster.".to_owned())
+    }
+
+    fn issue_tokens(&self, folder: &Folder) -> Result<()> {
+        let workers = folder.of_workers();
+        for host in &self.workers {
+            if !self.queues.is_empty() {
+                folder.allow_queues(host, &self.queues)?;
+            } else if !folder::host_token(&workers, host).exists() && !workers.join(WORKER_TOKEN).exists() {
+                return Err(Usage(format!("specify the queues from which {host} may take jobs with --queue")).into());
+            }
+        }
+        Ok(())
     }
 
     fn targets(&self, folder: &Folder) -> Result<Vec<Target>> {

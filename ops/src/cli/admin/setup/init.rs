@@ -139,7 +139,7 @@ impl Init {
              Install moso on each host, then start the nodes and log in:\n\n    moso cluster deploy {path}\n    \
              moso login {} --ca {ca} --token-file {token}\n\n\
              Without ssh, copy {path}/hosts/HOST to each host, and run `moso cluster install FOLDER --start` there as root.\n\
-             Do the same with {path}/worker on worker machines, and with {path}/web on the web UI's machine.\n\n\
+             To add workers, run `moso cluster deploy {path} --workers HOST --queue QUEUE`.\n\n\
              When logging in, users should check that the CA fingerprint matches this one:\n{fingerprint}",
             self.name,
             text::shell_word(&members[0].api)

@@ -19,6 +19,10 @@ pub struct Install {
     /// unexpectedly empty or non-empty data directory.
     #[arg(long)]
     overwrite: bool,
+    /// Let the worker run all users' jobs without a sandbox, so that they can read each other's files and its token.
+    /// Later installations keep this choice.
+    #[arg(long)]
+    no_isolate: bool,
     /// Require existing data, because this node has been started before.
     #[arg(long, hide = true)]
     has_run: bool,
@@ -33,7 +37,12 @@ impl Install {
             )?,
             _ => Files::read(&self.folder)?,
         };
-        let options = Options { start: self.start, overwrite: self.overwrite, has_run: self.has_run };
+        let options = Options {
+            start: self.start,
+            overwrite: self.overwrite,
+            has_run: self.has_run,
+            no_isolate: self.no_isolate,
+        };
         let Installed { name, changed, is_update, started, needs_restart, isolation } = install(&files, &options)?;
         let result = json!({ "folder": ETC, "changed": changed, "started": started, "isolation": isolation });
         out.show(&result, |_| {
