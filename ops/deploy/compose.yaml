@@ -46,6 +46,7 @@ services:
     user: "0:0"
     cap_add: [CHOWN, DAC_OVERRIDE]
     network_mode: none
+    environment: {USER: operator}
     entrypoint: [sh, -euc]
     command:
       - |
@@ -70,7 +71,8 @@ services:
           done
         }
         for node in node1 node2 node3; do give $$node hosts/$$node/*; done
-        give worker worker/ca.pem worker/worker.token
+        moso token create --ca-dir ca --user operator --days 365 --file submitter.token >/dev/null
+        give worker worker/ca.pem submitter.token
         give operator operator.token web/ca.pem web/web.key web/web.pem
         chown 10001:10001 /history
     volumes:
@@ -78,7 +80,7 @@ services:
       - node1-keys:/keys/node1
       - node2-keys:/keys/node2
       - node3-keys:/keys/node3
-      - worker-keys:/keys/worker
+      - worker-login:/keys/worker
       - operator-keys:/keys/operator
       - history:/history
 
@@ -94,18 +96,19 @@ services:
 
   queue:
     <<: *operator
-    entrypoint: [sh, -c, "moso queue show default >/dev/null 2>&1 || moso queue create default"]
+    entrypoint: [sh, -c, "moso queue create default --if-missing && moso user set operator 'own_workers=*'"]
     depends_on: &cluster
       node1: {condition: service_healthy}
       node2: {condition: service_healthy}
       node3: {condition: service_healthy}
 
+  # A container cannot isolate jobs, so this worker has the token of one user, and gets only that user's jobs.
   worker:
     <<: *container
     command: [worker, --queue, default, "--drain-timeout=${MOSO_DRAIN:-1h}"]
-    environment: {<<: *client, MOSO_TOKEN_FILE: /etc/moso/worker.token, HOME: /var/lib/moso, TMPDIR: /var/lib/moso}
+    environment: {<<: *client, MOSO_TOKEN_FILE: /etc/moso/submitter.token, HOME: /var/lib/moso, TMPDIR: /var/lib/moso}
     working_dir: /var/lib/moso
-    volumes: [worker-keys:/etc/moso:ro, worker-scratch:/var/lib/moso]
+    volumes: [worker-login:/etc/moso:ro, worker-scratch:/var/lib/moso]
     restart: unless-stopped
     # Running jobs may end first. In the extra minute, the worker returns unfinished jobs to the queue.
     stop_grace_period: ${MOSO_DRAIN:-1h}1m
@@ -140,5 +143,5 @@ volumes:
   node3-data:
   node3-keys:
   operator-keys:
-  worker-keys:
+  worker-login:
   worker-scratch:

@@ -26,6 +26,8 @@ node:
 worker:
   count: 2
   queues: [CERN, "1"]
+  owner: anna
+  isolation: none
   args: [--slots, 8]
   image: registry.example.org/analysis:1
   drainSeconds: 1209600

@@ -32,7 +32,7 @@ CHART = FOLDER / "chart"
 # The operator's own machine.
 HOME = FOLDER / "home"
 NODES = ["atlas-1", "atlas-2", "atlas-3"]
-VALUES = "image.repository=moso,worker.count=1,pages.enabled=true,sharedClaim=shared"
+VALUES = "image.repository=moso,worker.count=1,worker.owner=operator,pages.enabled=true,sharedClaim=shared"
 WITH_TOKEN = 'MOSO_TOKEN=$(cat) exec moso "$@"'
 
 image = prepare(lambda name: kubelet.names.get(name))
@@ -55,6 +55,7 @@ def at_home(*arguments: str) -> str:
 def init() -> None:
     hosts = ",".join(map(host, NODES))
     at_home("cluster", "init", "atlas", f"--hosts={hosts}", "--shards=6", "--web=localhost", "--history=/shared/history")
+    at_home("token", "create", "--ca-dir=atlas/ca", "--user=operator", "--file=atlas/worker/worker.token")
 
 
 def moso(*arguments: str, pod: str = "atlas-1") -> str:
@@ -150,7 +151,8 @@ def the_api_server_accepts_all_values_and_the_longest_name() -> None:
 def hosts_that_do_not_fit_the_pods_are_refused() -> None:
     at_home("cluster", "init", "other", "--hosts", ",".join(host(pod, "default") for pod in NODES), "--no-history")
     apply_secrets("other")
-    install(refused="but Kubernetes calls it atlas-1.atlas.moso.svc")
+    install(refused="the workers have no token")
+    install("worker.count=0", refused="but Kubernetes calls it atlas-1.atlas.moso.svc")
     init()
     apply_secrets()
     install("node.count=4", refused="no host for the pod atlas-4")
@@ -162,6 +164,7 @@ def a_job_finishes_and_the_pages_show_it() -> None:
     helm("install", "atlas", str(CHART), f"--set={VALUES}", "--wait", f"--timeout={PATIENCE}s")
     assert len({running()[pod].spec["nodeName"] for pod in NODES}) == 3
     assert all(running()[pod].probe("livenessProbe") for pod in NODES)
+    moso("user", "set", "operator", "own_workers=*")
     moso("queue", "create", "default")
     job("first")
     address, token = ready("pages").sandbox.address, (HOME / "atlas/operator.token").read_text().strip()

@@ -159,8 +159,8 @@ def check_metrics() -> None:
     expressions = [target["expr"] for panel in panels for target in panel["targets"]]
     expressions = [text.replace("$job", "moso").replace("$__rate_interval", "1m") for text in expressions]
     rules = (REPOSITORY / "ops/alerts.yml").read_text()
-    # This cluster has had no move and no backup.
-    for expression in [*sorted(set(re.findall(r"moso_(?!move_|backup_)\w+\{.*?\}", rules))), *expressions]:
+    # This cluster has had no move and no backup, and its disks are not filling.
+    for expression in [*sorted(set(re.findall(r"moso_(?!move_|backup_|disk_full_in_)\w+\{.*?\}", rules))), *expressions]:
         until(f"Prometheus has {expression}", partial(query, expression))
     assert {rule["health"] for rule in ask("rules")["groups"][0]["rules"]} == {"ok"}
     # The queue and the pool have no worker, but only the queue can be known to starve while a job runs.
@@ -187,6 +187,11 @@ def main() -> None:
     assert "key=" not in (LOGS / "pages").read_text()
     until("the history has the job", lambda: "default" in page("/history?json&by=queue"))
 
+    step("the worker's token allows no jobs of other users")
+    worker = started["worker"]
+    refused = worker.sandbox.execute(worker.container, ["moso", "worker", "--queue", "default", "--owner", "ann"])
+    assert refused.returncode != 0 and "operator" in refused.stderr, refused.stderr
+
     step("Prometheus finds all that the alerts and the board ask for")
     start_prometheus()
     check_metrics()
@@ -201,7 +206,6 @@ def main() -> None:
     until("the pages have a new certificate", lambda: certificate(started["pages"].sandbox.address, 7480) != before)
 
     step("the worker lets its job end")
-    worker = started["worker"]
     worker.sandbox.execute(worker.container, ["sh", "-c", "(sleep 3; touch /tmp/end) >/dev/null 2>&1 &"])
     stop("worker")
     assert "2 finished, 1 failed, 0 cancelled, 0 released, 0 lost" in (LOGS / "worker").read_text()

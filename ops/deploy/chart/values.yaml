@@ -62,6 +62,11 @@ worker:
   count: 0
   # They take jobs once an operator has created these.
   queues: [default]
+  # Workers need one of the next two values. This one lets them run only this user's jobs, with this user's token.
+  owner: ""
+  # To serve all users. sandbox: each job runs in bubblewrap, which `image` must contain. The pod gets a user namespace
+  # and no seccomp or AppArmor profile. none: jobs can read each other's files and the worker's token.
+  isolation: ""
   # Further options of `moso worker`, such as [--tag, gpu].
   args: []
   # A whole name of an image with `moso`, `sh` and the jobs' programs. Default: that of the nodes.

@@ -80,6 +80,12 @@ securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
+  {{- if eq (toString $own.isolation) "sandbox" }}
+  # bubblewrap creates namespaces and mounts /proc, which the default profiles and masks prevent.
+  procMount: Unmasked
+  seccompProfile: {type: Unconfined}
+  appArmorProfile: {type: Unconfined}
+  {{- end }}
 {{- $resources := deepCopy ($own.resources | default dict) }}
 {{- if and $own.scratchGiB (not (contains "ephemeral-storage" (toJson $resources))) }}
 {{- $requests := set ($resources.requests | default dict) "ephemeral-storage" (printf "%dGi" (int $own.scratchGiB)) }}

@@ -18,6 +18,13 @@
 {{- end }}
 {{- end }}
 
+{{- if and .Values.worker.count (not .Values.worker.owner) (not .Values.worker.isolation) }}
+{{- fail "jobs that share a worker can read each other's files and its token: set worker.owner=USER to serve one user, worker.isolation=sandbox to isolate jobs, or worker.isolation=none if all users trust each other" }}
+{{- end }}
+{{- if and .Values.worker.count (eq (toString .Values.worker.isolation) "sandbox") (not .Values.worker.image) }}
+{{- fail "worker.isolation=sandbox needs a worker.image that contains bubblewrap" }}
+{{- end }}
+
 {{- /* The rest needs the API server, so `helm template` leaves it out. */}}
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- if and $running (lt $count (int (dig "spec" "replicas" 0 $running))) (ne $count (int .Values.node.shrinkTo)) }}
@@ -37,6 +44,9 @@
 
 {{- with (lookup "v1" "Secret" .Release.Namespace (print $name "-nodes")).data }}
 {{- $files := . }}
+{{- if and $.Values.worker.count (not (lookup "v1" "Secret" $.Release.Namespace (print $name "-worker"))) }}
+{{- fail (printf "the workers have no token: write one to %s/worker/worker.token with `moso token create`, and apply the Secrets again" $name) }}
+{{- end }}
 {{- range $number := untilStep 1 (add1 $count | int) 1 }}
 {{- $pod := printf "%s-%d" $name $number }}
 {{- $host := get $files (print $pod ".host") | b64dec }}

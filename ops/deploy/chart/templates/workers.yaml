@@ -17,6 +17,9 @@ spec:
       {{- include "moso.podMetadata" $worker | nindent 6 }}
     spec:
       {{- include "moso.pod" $worker | nindent 6 }}
+      {{- if eq (toString .Values.worker.isolation) "sandbox" }}
+      hostUsers: false
+      {{- end }}
       # After SIGTERM a worker takes no more jobs, and ends with its last one. In the extra minute, it returns
       # unfinished jobs to their queues.
       terminationGracePeriodSeconds: {{ add .Values.worker.drainSeconds 60 }}
@@ -36,6 +39,12 @@ spec:
           args:
             {{- range .Values.worker.queues }}
             - {{ include "moso.word" (print "--queue=" .) }}
+            {{- end }}
+            {{- with .Values.worker.owner }}
+            - {{ include "moso.word" (print "--owner=" .) }}
+            {{- end }}
+            {{- with .Values.worker.isolation }}
+            - {{ ternary "--isolate" "--no-isolate" (eq . "sandbox") }}
             {{- end }}
             # Otherwise it would offer all that is free on the machine.
             - --disk={{ int .Values.worker.scratchGiB }}GiB
