@@ -1,7 +1,6 @@
 //! The provisioner's folder, with the workers' credentials and logs.
 
 use anyhow::{Context as _, Result};
-use moso_client::Token;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
@@ -15,20 +14,17 @@ const TAIL_BYTES: u64 = 4_096;
 
 pub struct Folder {
     pub path: PathBuf,
-    /// The names of files, and where their content comes from.
-    pub files: Vec<(&'static str, Token)>,
+    /// The names of files, and the files of which they are copies.
+    pub files: Vec<(&'static str, PathBuf)>,
 }
 
 impl Folder {
-    /// Creates the folder, and copies the credentials that have changed, for example because a login was renewed.
+    /// Creates the folder, and copies the credentials that have changed, for example because a token was renewed.
     pub fn refresh(&self) -> Result<()> {
         let created = DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
         created.with_context(|| format!("cannot create {}", self.path.display()))?;
-        self.files.iter().try_for_each(|(name, from)| match from {
-            Token::Text(secret) => self.write(name, secret.reveal().as_bytes(), 0o600),
-            Token::File(path) => {
-                self.write(name, &fs::read(path).with_context(|| format!("cannot read {}", path.display()))?, 0o600)
-            }
+        self.files.iter().try_for_each(|(name, from)| {
+            self.write(name, &fs::read(from).with_context(|| format!("cannot read {}", from.display()))?, 0o600)
         })
     }
 

@@ -23,7 +23,7 @@ pub struct Provisioner<'a> {
     pub client: &'a Client,
     pub system: &'a dyn BatchSystem,
     pub folder: Folder,
-    /// `None`: the workers get a copy of existing credentials, or need none.
+    /// `None`: the workers get a copy of `--worker-token-file`, or need none.
     pub token: Option<WorkerToken>,
     pub planner: Planner,
     /// The queues, tags and label of its workers.

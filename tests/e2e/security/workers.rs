@@ -98,12 +98,26 @@ async fn a_worker_serves_the_user_who_is_logged_in_and_lends_its_login_to_no_oth
     };
     let (bobs, annas) = (submit("bob").await, submit("anna").await);
 
-    for (owner, batch_jobs) in [("--owner=anna", 1), ("--owner=carl", 0)] {
-        let mut provision = moso(&["--json", "provision", "slurm", "--queue=Q", "--time=1h", "--dry-run", owner]);
+    let provision = async |options: &[&str]| {
+        let mut provision = moso(&["--json", "provision", "slurm", "--queue=Q", "--time=1h"]);
         // The test must not find a real Slurm.
-        let plan = run(provision.env("PATH", home.path())).await.json();
-        assert!(plan["submit"] == batch_jobs && plan["input"].as_str().unwrap().contains(owner), "{plan}");
+        run(provision.args(options).env("PATH", home.path()).env("XDG_STATE_HOME", home.path())).await
+    };
+    std::fs::write(home.path().join("site"), token(&cluster, "site", &[], &["worker:Q"])).unwrap();
+    for (option, argument, batch_jobs) in [
+        ("--cores=1", "--owner=anna", 1),
+        ("--owner=carl", "--owner=carl", 0),
+        ("--bind=/data", "--bind=/data", 2),
+        ("--no-isolate", "--no-isolate", 2),
+        ("--token-file=site", "--isolate", 2),
+    ] {
+        let plan = provision(&["--dry-run", option]).await.json();
+        assert!(plan["submit"] == batch_jobs && plan["input"].as_str().unwrap().contains(argument), "{plan}");
     }
+    // The cluster issues no token for so long, and the user's own is no substitute.
+    let mut long = moso(&["provision", "slurm", "--queue=Q", "--time=100d", "--folder=state"]);
+    run(long.env("PATH", home.path())).await.refused(&["issued no token", "--worker-token-file"]);
+    assert!(!home.path().join("state").exists());
 
     let _restricted = Program::start(&mut moso(&["worker", "--queue=Q", "--slots=2"]));
     assert_eq!(cluster.ended_task(annas.task_id).await.state, "done");

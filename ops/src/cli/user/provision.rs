@@ -14,7 +14,7 @@ use crate::provision::slurm::Slurm;
 use crate::provision::token::{self, WorkerToken};
 use anyhow::{Context as _, Result, anyhow};
 use clap::{Args, ValueEnum, value_parser};
-use moso_client::{Client, Discovery, Token, is_loopback};
+use moso_client::{Client, Discovery, is_loopback};
 use moso_overview::names;
 use moso_proto::Requirement;
 use moso_proto::counts::{Counts, GPU};
@@ -78,9 +78,23 @@ pub struct Provision {
     /// Tag that the workers offer; may be repeated.
     #[arg(long = "tag")]
     tags: Vec<String>,
-    /// Start workers only for this user's jobs, and let them take no others.
+    /// Start workers only for this user's jobs, and let them take no others. Default: yourself, unless you use --isolate
+    /// or --no-isolate, or have only the worker role.
     #[arg(long, value_name = "USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     owner: Option<String>,
+    /// Serve all users, and run each job in a sandbox, as with `moso worker --isolate`. This is the default with --bind or
+    /// --pass-env, and if you have only the worker role.
+    #[arg(long)]
+    isolate: bool,
+    /// Directory that isolated jobs may use, as with `moso worker --bind`; may be repeated.
+    #[arg(long = "bind", value_name = "DIR[:ro]")]
+    binds: Vec<String>,
+    /// Variable of the worker that isolated jobs inherit; may be repeated.
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pass_env: Vec<String>,
+    /// Serve all users without a sandbox. Their jobs can then read each other's files, and all of yours.
+    #[arg(long, conflicts_with_all = ["isolate", "binds", "pass_env"])]
+    no_isolate: bool,
     /// Assume that the workers have Apptainer (for example, loaded by --setup), even if this machine does not.
     #[arg(long)]
     containers: bool,
@@ -106,7 +120,7 @@ pub struct Provision {
     /// Path of `moso` on the workers' machines. Default: this program, which HTCondor copies there.
     #[arg(long, value_name = "PATH")]
     program: Option<String>,
-    /// File containing the workers' token. Their jobs can read it. Default: the cluster issues a token that outlasts
+    /// File containing the workers' token. Default: the cluster issues a token that outlasts
     /// the batch jobs and only allows running jobs from these queues.
     #[arg(long, value_name = "FILE")]
     worker_token_file: Option<PathBuf>,
@@ -149,6 +163,7 @@ impl Provision {
             self.resources.extract_if(.., |(name, _)| name == GPU).fold(self.gpus, |most, (_, count)| most.max(count));
         let view = client.cluster().await?;
         let name = self.name.clone().unwrap_or_else(|| self.default_name(&view.cluster));
+        self.choose_users(client).await?;
         let pythons = Python::find(&self.pythons).await.map_err(Usage)?;
         let (request, folder, token) = self.request(name.clone(), &pythons, cluster, client).await?;
         let policy = |system| Policy {
@@ -177,6 +192,26 @@ impl Provision {
         if self.dry_run { dry_run(&mut provisioner, out).await } else { until_stopped(&mut provisioner).await }
     }
 
+    /// The options of `moso worker` that decide about sandboxes.
+    fn isolation(&self) -> Vec<String> {
+        let flags = [(self.isolate, "--isolate"), (self.no_isolate, "--no-isolate")];
+        let flags = flags.into_iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag.to_owned());
+        let binds = self.binds.iter().map(|path| format!("--bind={path}"));
+        flags.chain(binds).chain(self.pass_env.iter().map(|name| format!("--pass-env={name}"))).collect()
+    }
+
+    /// Jobs run under the caller's account, so unless an option says otherwise, only theirs run without a sandbox.
+    async fn choose_users(&mut self, client: &Client) -> Result<()> {
+        let is_chosen = self.owner.is_some() || !self.isolation().is_empty();
+        if is_chosen || self.worker_token_file.is_some() || client.options().tls.is_none() {
+            return Ok(());
+        }
+        let served = client.served_owner(self.queues.clone(), "").await?;
+        self.isolate = served.needs_sandbox;
+        self.owner = Some(served.owner).filter(|owner| !owner.is_empty());
+        Ok(())
+    }
+
     /// Provisioners for other kinds of worker get other names, and so do not count each other's batch jobs.
     fn default_name(&self, cluster: &str) -> String {
         let kind = serde_json::json!([
@@ -192,7 +227,7 @@ impl Provision {
             self.extra
         ]);
         let queue: String = self.queues[0].chars().filter(|c| is_plain(*c)).take(NAME_CHARS_MAX / 2).collect();
-        let kind = format!("{kind}{}", self.owner.as_deref().unwrap_or_default());
+        let kind = format!("{kind}{}{}", self.owner.as_deref().unwrap_or_default(), self.isolation().concat());
         format!("moso-{queue}-{:08x}", crc32c::crc32c(kind.as_bytes()))
     }
 
@@ -251,25 +286,21 @@ impl Provision {
         arguments.extend(self.queues.iter().map(|queue| format!("--queue={queue}")));
         arguments.extend(self.pythons.iter().map(|program| format!("--python={program}")));
         arguments.extend(self.owner.iter().map(|owner| format!("--owner={owner}")));
+        arguments.extend(self.isolation());
         arguments.extend(self.tags.iter().map(|tag| format!("--tag={tag}")));
         arguments.extend(self.resources.iter().map(|(name, count)| format!("--resource={name}={count}")));
         arguments.extend(Some(self.resources().disk_mib).filter(|mib| *mib > 0).map(|mib| format!("--disk={mib}M")));
         arguments.extend([format!("--time-limit={}s", self.time), format!("--idle-timeout={}s", self.idle_timeout)]);
-        let (ca, identity) = settings.tls.map(|tls| (tls.ca, tls.identity)).unzip();
-        let (identity, token) =
-            (identity.flatten(), self.worker_token_file.clone().map(Token::File).or(settings.token));
-        let needs_token = self.worker_token_file.is_none() && ca.is_some() && (token.is_some() || identity.is_some());
-        let issued = if needs_token { self.worker_token(client).await? } else { None };
-        let (cert, key) = identity.filter(|_| token.is_none() && issued.is_none()).unzip();
-        let token = token.filter(|_| issued.is_none());
-        let files = [("--ca", "ca.pem", ca), ("--cert", "cert.pem", cert), ("--key", "key.pem", key)];
-        let files = files.into_iter().map(|(option, name, path)| (option, name, path.map(Token::File))).chain([(
-            "--token-file",
-            token::FILE,
-            token,
-        )]);
+        let has_credentials =
+            settings.tls.as_ref().is_some_and(|tls| settings.token.is_some() || tls.identity.is_some());
+        let needs_token = has_credentials && self.worker_token_file.is_none();
+        let issued = if needs_token { Some(self.worker_token(client).await?) } else { None };
+        let files = [
+            ("--ca", "ca.pem", settings.tls.map(|tls| tls.ca)),
+            ("--token-file", token::FILE, self.worker_token_file.clone()),
+        ];
         let (mut options, files): (Vec<_>, _) =
-            files.filter_map(|(option, name, from)| Some(((option, name), (name, from?)))).unzip();
+            files.into_iter().filter_map(|(option, name, from)| Some(((option, name), (name, from?)))).unzip();
         options.extend(issued.as_ref().map(|_| ("--token-file", token::FILE)));
         let folder = Folder { path: self.folder_for(&name)?, files };
         let request = Request {
@@ -291,26 +322,14 @@ impl Provision {
         Ok((request, folder, issued))
     }
 
-    /// `None`, with a warning, if the cluster refuses to issue one.
-    async fn worker_token(&self, client: &Client) -> Result<Option<WorkerToken>> {
+    /// Fails if the cluster refuses to issue one: the caller's own credentials never go to a worker.
+    async fn worker_token(&self, client: &Client) -> Result<WorkerToken> {
         let token = WorkerToken::new(self.time, self.owner.clone());
-        if self.dry_run {
-            return Ok(Some(token));
+        if !self.dry_run {
+            let issued = token.request(client, &self.queues).await;
+            issued.context("the cluster issued no token for the workers, and there is no --worker-token-file")?;
         }
-        match token.request(client, &self.queues).await {
-            Err(moso_client::Error::Refused { message, .. }) => {
-                // A user who may not run these workers at all must not leave a copy of their credentials behind.
-                let owner = self.owner.clone().unwrap_or_default();
-                let worker = Some(LeaseRequest { queues: self.queues.clone(), owner, ..LeaseRequest::default() });
-                client.demand(moso_proto::v1::DemandRequest { worker, ..Default::default() }).await?;
-                say(format!(
-                    "the cluster did not issue a worker token ({message}), so the workers get your credentials. Jobs \
-                     can read them, and may be lost when the credentials expire; use --worker-token-file to avoid this"
-                ));
-                Ok(None)
-            }
-            issued => Ok(issued.map(|_| Some(token))?),
-        }
+        Ok(token)
     }
 
     fn folder_for(&self, name: &str) -> Result<PathBuf> {
@@ -354,6 +373,9 @@ async fn until_stopped(provisioner: &mut Provisioner<'_>) -> Result<()> {
     provisioner.refresh_credentials().await?;
     let name = &provisioner.planner.policy.name;
     log(&format!("batch jobs are named {name}, and their logs go to {}", provisioner.folder.path.display()));
+    if !provisioner.worker.owner.is_empty() {
+        log(&format!("the workers run only the jobs of {}", provisioner.worker.owner));
+    }
     tokio::select! {
         error = provisioner.run() => return Err(error.into()),
         _ = terminate.recv() => {}
