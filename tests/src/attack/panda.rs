@@ -56,7 +56,12 @@ pub(super) const GROUPS: &[Group] = &[
         must: "413, or cut off once the body is too large",
         attacks: &[
             ("chunked_without_end", Play(4, |_| endless(UPDATE, "", ""))),
-            ("multipart_without_end", Play(4, |_| endless(UPLOAD, FORM, &format!("{FILE}\"jobO.x.tar.gz\"\r\n\r\n")))),
+            (
+                "multipart_without_end",
+                Play(4, |_| {
+                    endless(UPLOAD, FORM, &format!("{FILE}\"jobO.0123456789abcdef0123456789abcdef.tar.gz\"\r\n\r\n"))
+                }),
+            ),
         ],
     },
     Group {

@@ -19,6 +19,9 @@ use tokio::time::{Instant, timeout_at};
 
 /// Maximum length of a file's name, bytes.
 const NAME_BYTES_MAX: usize = 100;
+const UUID_DIGITS: usize = 32;
+/// Begins the names of Harvester's logs.
+const LOGS: &str = "jedilog/";
 
 /// Whether a file may have this name: no folders, no hidden files.
 fn good_name(name: &str) -> bool {
@@ -27,6 +30,11 @@ fn good_name(name: &str) -> bool {
         && !name.starts_with('.')
         && !name.starts_with(SUM)
         && name.chars().all(good)
+}
+
+/// Whether a name contains a UUID, or as many hexadecimal digits.
+fn is_hard_to_guess(name: &str) -> bool {
+    name.replace('-', "").split(|c: char| !c.is_ascii_hexdigit()).any(|digits| digits.len() >= UUID_DIGITS)
 }
 
 fn bytes_max(name: &str, is_log: bool) -> u64 {
@@ -77,6 +85,12 @@ async fn receive(
             if names::is_own(&name) {
                 return Err(Refusal::new(format!(
                     "ERROR : file names like {name} are reserved by moso: choose another name"
+                )));
+            }
+            if !is_log && service.node.asks_callers() && !is_hard_to_guess(&name) {
+                return Err(Refusal::new(format!(
+                    "ERROR : anybody who guesses the name {name} could download the file: put a random UUID into the \
+                     name, as prun does"
                 )));
             }
             return receive_file(service, &name, field, began, is_log).await;
@@ -137,7 +151,16 @@ pub async fn upload_log(service: &PandaService, call: &Call, body: Body) -> Repl
     let user = call.user().unwrap_or_else(|_| NOBODY.to_owned());
     let _permit = admit(service, &call.headers).await?;
     let received = receive(service, &call.headers, body.into_data_stream(), true).await?;
-    let name = format!("jedilog/{}", received.name);
+    // A pilot's log names its job's uploads. Harvester numbers its logs, and uploads each of them repeatedly.
+    let alias = format!("{SUM}log-{}", &hex(&Hash::from(Sha256::digest(&received.name)))[..UUID_DIGITS]);
+    let name = match service.uploads.stored(&alias).await? {
+        Some(known) => known.note,
+        None => format!("{LOGS}{}/{}", &hex(&rand::random::<Hash>())[..UUID_DIGITS], received.name),
+    };
+    service
+        .uploads
+        .store(Naming { replaces_foreign: true, ..Naming::new(&alias, &user, &name) }, Content::None)
+        .await?;
     service
         .uploads
         .store(Naming { replaces_foreign: true, ..Naming::new(&name, &user, "") }, Content::File(received.file))
@@ -204,7 +227,7 @@ pub async fn delete(service: &PandaService, call: &Call) -> Reply {
 pub async fn download(service: &PandaService, name: &str) -> Response {
     let opened = async {
         // Whoever knows a name may fetch the file, so those that moso names itself must not be given out.
-        let is_public = good_name(name.strip_prefix("jedilog/").unwrap_or(name)) && !names::is_own(name);
+        let is_public = name.starts_with(LOGS) || good_name(name) && !names::is_own(name);
         let Some(file) = service.uploads.stored(name).await?.filter(|_| is_public) else { return Ok(None) };
         Ok::<_, Fault>(Some((file.bytes, service.uploads.open(file, 0, u64::MAX))))
     };
@@ -237,6 +260,12 @@ mod tests {
         );
         assert_ne!(sum_name("a", 1, 2), sum_name("a", 12, 0));
         assert!(sum_name("a", 1, 2).len() < 100);
+    }
+
+    #[test]
+    fn a_name_needs_a_uuid() {
+        let names = ["jobO.80c7f028-db3f-4a5e-9c1b-0123456789ab.tar.gz", "jobO.80c7f028-db3f.tar.gz", "code.tar.gz"];
+        assert_eq!(names.map(is_hard_to_guess), [true, false, false]);
     }
 
     #[test]

@@ -8,7 +8,7 @@ use crate::job::spec::{BODY_TYPE, Spec};
 use crate::service::{Call, PandaService};
 use crate::task::feed::Purpose;
 use moso_proto::v1::{Attempt, ErrorPair, JobView};
-use moso_proto::{Code, JobId, TaskId};
+use moso_proto::{Code, JobId};
 use moso_queue::Fault;
 use moso_queue::leader::rights::redact;
 use serde_json::{Map, Value, json};
@@ -251,21 +251,15 @@ impl PandaService {
             Err(fault) if fault.code == Code::NotFound => return Ok(Value::Null),
             Err(fault) => return Err(fault),
         };
-        if !call.caller.may_read(&view.owner, &view.group) && !self.is_public(&view).await? {
+        // Arguments, errors and output name the task's uploads, which anybody can download by name.
+        let is_pilot = view.body_type == BODY_TYPE && call.caller.is_worker_of(&view);
+        if !call.caller.may_read(&view.owner, &view.group) && !is_pilot {
             redact(&mut view);
             return Ok(row(&view, None, None));
         }
         let spec = self.spec_of(&view, &call.base).await?;
         let debug = self.debug_of(id).await;
         Ok(row(&view, spec, debug))
-    }
-
-    /// As in PanDA, everybody may read the jobs of pilots. An ended job does not record its type, but its task does.
-    async fn is_public(&self, view: &JobView) -> Result<bool, Fault> {
-        match self.node.task(TaskId(view.task_id)).await {
-            Err(fault) if fault.code == Code::NotFound => Ok(false),
-            task => Ok(task?.body_type == BODY_TYPE),
-        }
     }
 
     /// The specification of a job, from its body while that exists, then from its task's parameters. The specification

@@ -27,6 +27,7 @@ use crate::service::{Call, PandaService};
 use moso_proto::v1::{self, JobView, TaskView};
 use moso_proto::{Code, JobId, TaskId, setting, step};
 use moso_queue::Fault;
+use moso_queue::leader::rights::redact;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -212,14 +213,22 @@ impl ClientTask {
     }
 
     /// Why the task waits, or why jobs of it failed: the errors of one of them, and the end of its output.
-    pub async fn complaint(&self, service: &PandaService, progress: &Progress) -> Result<Option<String>, Fault> {
+    pub async fn complaint(
+        &self,
+        service: &PandaService,
+        call: &Call,
+        progress: &Progress,
+    ) -> Result<Option<String>, Fault> {
         if let Some(error) = self.registration_error() {
             return Ok(Some(format!("the jobs have ended, but not all outputs are registered yet: {error}")));
         }
         let has_failures = progress.status != "done" && (progress.ended_ms > 0 || progress.failed > 0);
         for task in self.selected().into_iter().filter(|_| has_failures) {
             let Some(job) = service.jobs_of(vec![task], Some("failed"), 1).await?.pop() else { continue };
-            let job = service.node.job(JobId(job.job_id), false).await?;
+            let mut job = service.node.job(JobId(job.job_id), false).await?;
+            if !self.may_read(call) {
+                redact(&mut job);
+            }
             let what = match self.role_of(&job) {
                 Role::Work => "job",
                 Role::Build => "the build, job",
@@ -248,10 +257,16 @@ impl ClientTask {
         note.incomplete_parent.map(partial_input_warning).or(note.lost_writer.map(lost_writer_warning))
     }
 
-    /// Everybody may see PanDA's tasks, but others show their jobs' output only to those who may read it.
+    /// Everybody may see the states of PanDA's tasks, but of others only if they may read them.
     pub fn is_visible(&self, call: &Call) -> bool {
         let is_pandas = !matches!(&self.form, Form::Whole(view) if view.body_type != crate::job::spec::BODY_TYPE);
-        is_pandas || call.caller.may_read(&self.user, &self.group)
+        is_pandas || self.may_read(call)
+    }
+
+    /// Whether the caller may see its parameters, and what its jobs run and report. These name its uploads and its
+    /// library, which anybody can download by name.
+    pub fn may_read(&self, call: &Call) -> bool {
+        call.caller.may_read(&self.user, &self.group)
     }
 
     /// Whether it can go on with these parameters. It cannot gain a step, and only a build that has finished can be left out.

@@ -112,18 +112,22 @@ async fn worker_figures(replay: &mut Replay<'_>, exchange: &Exchange) {
     assert_eq!(reply, expected, "{}", exchange.title);
 }
 
-/// Every node serves the uploaded log. A later upload replaces it.
+/// Every node serves the uploaded log, under a name that nobody can guess. A later upload replaces it.
 async fn log(replay: &mut Replay<'_>, exchange: &Exchange) {
     let file = exchange.body.as_ref().unwrap()["file"].clone();
     let (name, bytes) = (file["filename"].as_str().unwrap(), file["bytes"].as_u64().unwrap() as usize);
+    let mut first_path = None;
     for text in ["x", "y"] {
         let (address, content) = (replay.next(), text.repeat(bytes));
         let reply = http::upload(&address, &exchange.path, name, content.as_bytes(), "").await;
-        let url = format!("http://{address}/cache/jedilog/{name}");
+        let secret = reply.json()["data"].as_str().unwrap().rsplit('/').nth(1).unwrap().to_owned();
+        let path = first_path.get_or_insert(format!("/cache/jedilog/{secret}/{name}"));
+        assert_eq!(http::get(&address, &format!("/cache/jedilog/{name}")).await.code, 404);
+        let url = format!("http://{address}{path}");
         let expected = json!({"success": true, "message": url, "data": url});
         assert_eq!((reply.code, reply.json()), (exchange.code, expected), "{}", exchange.title);
         for address in replay.cluster.nodes.panda_addrs() {
-            let found = http::get(&address, &format!("/cache/jedilog/{name}")).await;
+            let found = http::get(&address, path).await;
             assert_eq!(found, Reply { code: 200, body: content.clone() }, "{}", exchange.title);
         }
     }

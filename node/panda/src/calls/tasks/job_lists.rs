@@ -1,5 +1,6 @@
 //! The calls that list the jobs of a task. A list is complete, is refused as too long, or says what it lacks.
 
+use super::readable;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::report;
 use crate::job::spec::Role;
@@ -10,6 +11,7 @@ use crate::task::{ClientTask, JOBS_MAX, describe, known};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_proto::{Code, JobId};
 use moso_queue::Fault;
+use moso_queue::leader::rights::redact;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -58,6 +60,10 @@ pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply 
     let message = missing(views.len(), expected);
     views.retain(|view| ranges.iter().any(|ids| ids.contains(&view.job_id)));
     views.sort_by_key(|view| view.job_id);
+    if !task.may_read(call) {
+        views.iter_mut().for_each(redact);
+        return Ok(Done { message, data: views.iter().map(|view| describe::row(view, None, None)).collect() });
+    }
     let mut bodies = task.bodies(service).await?;
     for ((_, step), body) in &mut bodies {
         let positions = views.iter().filter(|view| view.step == *step).map(|view| view.index).collect();
@@ -78,7 +84,7 @@ pub async fn get_job_descriptions(service: &PandaService, call: &Call) -> Reply 
 
 /// `job/get_metadata_for_analysis_jobs`: the metadata of the task's finished jobs, by job ID.
 pub async fn get_metadata(service: &PandaService, call: &Call) -> Reply {
-    let task = known(service, call).await?;
+    let task = readable(service, call).await?;
     let views = task.jobs(service, Some("finished"), DESCRIBED_JOBS_MAX + 1).await?;
     check_length(views.len(), "finished jobs")?;
     let _permit = admit(service, views.len())?;

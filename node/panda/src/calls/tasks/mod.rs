@@ -76,6 +76,15 @@ pub async fn steered(service: &PandaService, call: &Call) -> Result<ClientTask, 
     Err(refused(NO_PERMISSION, NOT_YOURS))
 }
 
+/// The task that the call names, if the caller may read its parameters and its jobs' reports.
+async fn readable(service: &PandaService, call: &Call) -> Result<ClientTask, Refusal> {
+    let task = known(service, call).await?;
+    if task.may_read(call) {
+        return Ok(task);
+    }
+    Err(refused(NO_PERMISSION, "Permission denied: not the task owner or a member of its working group"))
+}
+
 fn registered(command: &str) -> Done {
     Done { message: format!("command={command} was registered. will be executed within 5 min"), data: 0.into() }
 }
@@ -211,29 +220,28 @@ pub async fn get_status(service: &PandaService, call: &Call) -> Reply {
 /// `task/get_detailed_info`.
 pub async fn get_detailed_info(service: &PandaService, call: &Call) -> Reply {
     let task = known(service, call).await?;
-    Ok(Done::with(full_row(service, &task).await?))
+    Ok(Done::with(full_row(service, call, &task).await?.0))
 }
 
-/// The task as clients show it, with its parameters and why its jobs failed.
-async fn full_row(service: &PandaService, task: &ClientTask) -> Result<Value, Fault> {
+/// The task as the caller may see it, with why its jobs failed. Also returns its parameters, which may be private.
+async fn full_row(service: &PandaService, call: &Call, task: &ClientTask) -> Result<(Value, Params), Fault> {
     let progress = task.progress(service).await?;
     let files = task.file_counts(service, &progress).await?;
-    let (params, mut complaint) = (task.params(service).await?, task.complaint(service, &progress).await?);
+    let (params, mut complaint) = (task.params(service).await?, task.complaint(service, call, &progress).await?);
     if complaint.is_none() && container::has_image(&params) {
         complaint = task.foreign_rules(service).await?.and_then(|rules| rules.warning(&params));
     }
-    let mut row = task.row(&progress, files, Some(params));
+    let mut row = task.row(&progress, files, task.may_read(call).then(|| params.clone()));
     let lines = complaint.into_iter().chain(task.input_warning());
     row["errorDialog"] = lines.reduce(|first, second| format!("{first}\n{second}")).into();
-    Ok(row)
+    Ok((row, params))
 }
 
 /// `task/get_details`.
 pub async fn get_details(service: &PandaService, call: &Call) -> Reply {
     let with_params = call.args.flag("include_parameters")?;
     let task = known(service, call).await?;
-    let mut row = full_row(service, &task).await?;
-    let params = row["taskParams"].as_object().cloned().unwrap_or_default();
+    let (mut row, params) = full_row(service, call, &task).await?;
     if !with_params {
         row["taskParams"] = Value::Null;
     }
@@ -258,6 +266,6 @@ pub async fn get_details(service: &PandaService, call: &Call) -> Reply {
 
 /// `task/get_task_parameters`.
 pub async fn get_task_parameters(service: &PandaService, call: &Call) -> Reply {
-    let task = known(service, call).await?;
+    let task = readable(service, call).await?;
     Ok(Done::with(task.params(service).await?))
 }

@@ -45,7 +45,7 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     if let Some(id) = filters.get("jediTaskID").and_then(crate::http::args::whole) {
         let task = ClientTask::load(service, id.unsigned_abs()).await?.filter(|task| task.is_visible(call));
         let Some(task) = task else { return Ok(Done::with(Vec::<Value>::new())) };
-        return Ok(Done::with(vec![full_row(service, &task).await?]));
+        return Ok(Done::with(vec![full_row(service, call, &task).await?.0]));
     }
     let named = filters.get("userName").and_then(Value::as_str).or(args.opt_text("dn")?);
     let user = named.unwrap_or(&call.caller.user).to_owned();
