@@ -30,6 +30,9 @@ pub struct Issuer {
     /// Prefix for each user's name, to keep users of several issuers apart.
     #[serde(default)]
     pub user_prefix: String,
+    /// Whether a name means the same person at other issuers that have the same prefix, and that say so too.
+    #[serde(default)]
+    pub shares_users: bool,
     #[serde(default = "wlcg_groups")]
     pub groups_claim: String,
     /// Renames the issuer's groups. Groups that are not listed keep their names.

@@ -97,6 +97,29 @@ fn tokens_of_another_issuer_are_checked_as_the_own_ones() {
 }
 
 #[test]
+fn issuers_share_user_names_only_if_both_say_so() {
+    let folder = tempfile::tempdir().unwrap();
+    let (key, file) = (issuer(folder.path(), json!({})), folder.path().join("issuers.json"));
+    let entry = serde_json::from_slice::<Value>(&std::fs::read(&file).unwrap()).unwrap()[0].take();
+    let with = |settings: [(&str, bool); 2]| {
+        let mut entries = [entry.clone(), entry.clone()];
+        entries[1]["issuer"] = "https://cms.example/".into();
+        for (entry, (prefix, shares)) in entries.iter_mut().zip(settings) {
+            (entry["user_prefix"], entry["shares_users"]) = (prefix.into(), shares.into());
+        }
+        std::fs::write(&file, json!(entries).to_string()).unwrap();
+        read(folder.path())
+    };
+    for refused in [[("", false), ("", false)], [("a:", false), ("a:", false)], [("", true), ("", false)]] {
+        assert!(with(refused).unwrap_err().contains("shares_users"), "{refused:?}");
+    }
+    with([("", true), ("", true)]).unwrap();
+    let tokens = with([("", false), ("cms:", false)]).unwrap();
+    let is_accepted = |user| tokens.check(&key.sign_any(&claims(json!({ "sub": user }))).unwrap(), now_s()).is_ok();
+    assert_eq!(["ann", "cms:ann"].map(is_accepted), [true, false]);
+}
+
+#[test]
 fn groups_are_read_in_the_forms_that_providers_use() {
     let folder = tempfile::tempdir().unwrap();
     let settings = json!({

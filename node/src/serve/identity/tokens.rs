@@ -114,6 +114,7 @@ impl Tokens {
                 return Err(format!("token_issuers: the issuer {name:?} is listed twice"));
             }
         }
+        check_shared_users(trusted.values().map(|trusted| &trusted.issuer))?;
         Ok(Tokens { cluster: cluster.to_owned(), own, issuers: trusted, providers })
     }
 
@@ -168,8 +169,33 @@ impl Tokens {
         let keys = &keys.find(&claimed_key(token)?)?;
         let expected = Expected { issuer: &issuer.issuer, audience: &issuer.audience, algorithms, keys };
         let claims: Foreign = verify_at(token, &expected, now_s)?;
-        sound(issuer.granted(&claims)?)
+        let granted = issuer.granted(&claims)?;
+        // Users can often choose their names, and so could imitate a longer prefix.
+        let mut prefixes = self.issuers.values().map(|other| &other.issuer.user_prefix);
+        match prefixes.find(|other| other.len() > issuer.user_prefix.len() && granted.grants.user.starts_with(*other)) {
+            Some(prefix) => {
+                Err(TokenError::Claims(format!("names that begin with {prefix:?} belong to another issuer")))
+            }
+            None => sound(granted),
+        }
     }
+}
+
+/// Refuses issuers whose users could act as each other, unless that is intended.
+fn check_shared_users<'a>(issuers: impl Iterator<Item = &'a Issuer>) -> Result<(), String> {
+    let mut by_prefix = BTreeMap::new();
+    for issuer in issuers {
+        if let Some(other) = by_prefix.insert(&issuer.user_prefix, issuer)
+            && !(issuer.shares_users && other.shares_users)
+        {
+            return Err(format!(
+                "token_issuers: a user of {} could act as the user of {} who has the same name: give them different \
+                 values of user_prefix, or set shares_users to true for both if a name means the same person",
+                issuer.issuer, other.issuer
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Refuses names that would need escaping in logs and jobs.
