@@ -42,7 +42,7 @@ class Executor(concurrent.futures.Executor):
     Args:
         max_workers: At most so many calls are in the cluster at once, and the others wait in this process. Default: no limit.
         client: The cluster. Default: that of `moso up`, `moso login` or the variables `MOSO_…`.
-        here: Use this process's interpreter, working directory and environment variables, except likely secrets. The workers
+        here: Use this process's interpreter, working directory and environment variables, except obvious secrets. The workers
             must see the same files. Default: `$MOSO_HERE`, or false.
         env: Environment variables for the calls.
         cwd: Their working folder. Default: this process's, or a temporary one on a worker that lacks it.

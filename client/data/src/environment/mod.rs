@@ -54,9 +54,15 @@ fn pack_if_large(body: &mut StagedCommand) {
 /// Moves a body's compressed variables to its [inherited](StagedCommand::inherited) ones.
 ///
 /// # Errors
-/// If they are damaged.
+/// If they are damaged, or were hidden from whoever has read the body.
 pub fn unpack(body: &mut StagedCommand) -> Result<()> {
     let Some(text) = body.packed_variables.take() else { return Ok(()) };
+    if text == moso_proto::body_type::HIDDEN_VARIABLES {
+        return Err(Error::Invalid(
+            "the job's body was copied from another user's job, whose variables are hidden: submit it with your own"
+                .into(),
+        ));
+    }
     let damaged = |error| Error::Damaged(format!("the job's variables are damaged: {error}"));
     body.inherited
         .get_or_insert_default()
@@ -70,7 +76,7 @@ pub fn unpack(body: &mut StagedCommand) -> Result<()> {
 pub struct Environment {
     /// The variables that jobs inherit.
     pub variables: BTreeMap<String, String>,
-    /// The names of likely secrets. They are left out, because a job's variables are stored and backed up.
+    /// The names of unmistakable secrets. They are left out, because a job's variables are stored and backed up.
     pub secrets: Vec<String>,
     /// The names of variables that are left out because they are not UTF-8.
     pub not_utf8: Vec<String>,
@@ -95,7 +101,7 @@ impl Environment {
             }
             match raw_name.to_str().and(value.to_str()) {
                 None => environment.not_utf8.push(name),
-                Some(value) if secrets::is_likely(&name, value) => {
+                Some(value) if secrets::is_secret(&name, value) => {
                     hidden.push(value.to_owned());
                     environment.secrets.push(name);
                 }

@@ -1,17 +1,17 @@
-//! Guesses whether an environment variable holds a secret. In doubt it says yes: the user is told, and can pass the
-//! variable explicitly.
+//! Recognises variables that unmistakably hold a secret, which should not reach the cluster's disks and backups. In doubt
+//! it says no: a job may need the variable, and only its owner, operators and its worker can read it.
 
 use super::names::matches;
 
 /// Words of a name that always indicate a secret.
-const SECRET_WORDS: &str = "*PASSWORD *PASSWD *PASSPHRASE *SECRET SECRET* *TOKEN *APIKEY *ACCESSKEY SSHPASS";
-/// Words that also occur in ordinary settings, such as `MAX_TOKENS=512` or `X509_USER_KEY=/home/ann/key.pem`.
-const AMBIGUOUS_WORDS: &str =
-    "KEY KEYS TOKENS PASS PWD PW PAT AUTH AUTHORIZATION CREDENTIAL* CREDS COOKIE JWT DSN WEBHOOK";
+const SECRET_WORDS: &str = "*PASSWORD *PASSWD *PASSPHRASE *SECRET SECRET* *TOKEN SSHPASS";
+/// The same for the last words of a name, which are written together or apart.
+const SECRET_ENDINGS: &str = "*APIKEY *ACCESSKEY";
 /// Names that at most say where a secret is, or how it is used.
-const HARMLESS_NAMES: &str = "*_FILE *_PATH *_DIR *_TYPE *_HOST BASH_FUNC_* GIT_CONFIG_KEY_*";
+const HARMLESS_NAMES: &str = "*_FILE *_PATH *_DIR *_TYPE *_HOST BASH_FUNC_*";
 /// The API keys of widely used services.
-const KNOWN_KEYS: &str = "ghp_* gho_* ghs_* ghu_* github_pat_* glpat-* sk-* sk_live_* xox* hf_* pypi-* AKIA* ASIA*";
+const KNOWN_KEYS: &str =
+    "ghp_* gho_* ghs_* ghu_* github_pat_* glpat-* sk-* sk_live_* xox* hf_* pypi-* AKIA* ASIA* AGE-SECRET-KEY-*";
 /// Parts of private keys, connection strings and HTTP headers, in lower case.
 const SECRET_TEXTS: [&str; 10] = [
     "private key-----",
@@ -28,8 +28,8 @@ const SECRET_TEXTS: [&str; 10] = [
 /// Generated keys have at least this many bytes.
 const KEY_BYTES_MIN: usize = 20;
 
-pub(super) fn is_likely(name: &str, value: &str) -> bool {
-    !value.is_empty() && (has_secret_name(&name.to_ascii_uppercase(), value) || has_secret_value(value))
+pub(super) fn is_secret(name: &str, value: &str) -> bool {
+    !value.is_empty() && (has_secret_name(&name.to_ascii_uppercase()) || has_secret_value(value))
 }
 
 /// Whether a value contains a secret that is too distinctive to be there by chance, unlike a word or a directory.
@@ -37,12 +37,10 @@ pub(super) fn is_copied_in(secret: &str, value: &str) -> bool {
     secret.len() >= KEY_BYTES_MIN && !secret.starts_with('/') && value.contains(secret)
 }
 
-fn has_secret_name(name: &str, value: &str) -> bool {
-    let has = |words| name.split(|c: char| !c.is_ascii_alphabetic()).any(|word| matches(words, word));
-    // Base64 may start with a slash, but has no dots.
-    let is_file = value.starts_with('/') && value.contains('.');
-    let is_setting = is_file || value.parse::<u16>().is_ok() || value.parse::<bool>().is_ok();
-    !matches(HARMLESS_NAMES, name) && (has(SECRET_WORDS) || has(AMBIGUOUS_WORDS) && !is_setting)
+fn has_secret_name(name: &str) -> bool {
+    let words: Vec<_> = name.split(|c: char| !c.is_ascii_alphabetic()).collect();
+    !matches(HARMLESS_NAMES, name)
+        && (words.iter().any(|word| matches(SECRET_WORDS, word)) || matches(SECRET_ENDINGS, &words.concat()))
 }
 
 fn has_secret_value(value: &str) -> bool {

@@ -15,6 +15,9 @@ fn ordinary_variables_are_inherited_unchanged() {
         "BASH_FUNC_get_token%%=() { cat file\n}",
         "TOKENIZERS_PARALLELISM=false",
         "MAX_TOKENS=512",
+        "N_TOKENS=100000",
+        "SORT_KEY=pt",
+        "TRIGGER_PASS=loose",
         "TEMP=300",
         "GIT_AUTHOR_NAME=Ann",
         "BEARER_TOKEN_FILE=/home/ann/token",
@@ -52,7 +55,8 @@ fn secrets_are_named_but_not_shown() {
     for assignment in [
         "AWS_SECRET_ACCESS_KEY=/ab+cd",
         "PGPASSWORD=1234",
-        "db_pass=hunter2",
+        "db_password=hunter2",
+        "IDENTITY=AGE-SECRET-KEY-1QQQQQQQQQQQQ",
         "GITHUB_TOKEN2=xyz",
         "OPENAI_API_KEY=xyz",
         "DATABASE=postgres://ann:hunter2@db/runs",
@@ -68,6 +72,13 @@ fn secrets_are_named_but_not_shown() {
         assert!(environment.variables.is_empty() && warning.contains(name) && !warning.contains(value), "{assignment}");
         assert!(environment.warnings(&[(name.into(), value.into())].into()).is_empty());
     }
+}
+
+#[test]
+fn a_body_whose_variables_are_hidden_does_not_run() {
+    let mut body = StagedCommand::default();
+    body.packed_variables = Some(moso_proto::body_type::HIDDEN_VARIABLES.into());
+    assert!(unpack(&mut body).unwrap_err().to_string().contains("another user's job"));
 }
 
 #[test]

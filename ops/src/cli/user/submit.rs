@@ -119,7 +119,7 @@ pub struct Submit {
     #[command(flatten)]
     steps: StepArgs,
     /// Run the command as in your shell: in the current directory, which the workers must be able to access, and with
-    /// your environment variables, except likely secrets and those that describe this machine. Set MOSO_HERE=1 to make
+    /// your environment variables, except obvious secrets and those that describe this machine. Set MOSO_HERE=1 to make
     /// this your default.
     #[arg(long, overrides_with = "no_here", conflicts_with = "body_file")]
     here: bool,
