@@ -8,8 +8,14 @@ use moso_tests::samples::{self, Sample, bytes_of};
 
 /// Types, variants and fields that were renamed since a release: the name in its samples, and today's name. These names
 /// are not in the bytes.
-const RENAMED: &[(&str, &str)] =
-    &[("Again", "Rerun"), ("AuditWord", "AuditEvent"), ("word", "event"), ("words", "events"), ("legacy", "has_moved")];
+const RENAMED: &[(&str, &str)] = &[
+    ("false", "NotNeeded"),
+    ("Again", "Rerun"),
+    ("AuditWord", "AuditEvent"),
+    ("word", "event"),
+    ("words", "events"),
+    ("legacy", "has_moved"),
+];
 
 /// The meta group's view is derived from its bytes and the program's defaults. These are the intended changes since a
 /// release: lines of its samples, and today's. Leading spaces are not compared.

@@ -9097,6 +9097,9 @@ pub struct ScheduleView {
     pub task: ::core::option::Option<TaskSubmission>,
     #[prost(uint64, tag = "21")]
     pub expires_after_ms: u64,
+    /// The task needs an operator's rights, which end at this time unless the schedule is declared again. 0: it needs none.
+    #[prost(uint64, tag = "22")]
+    pub rights_until_ms: u64,
 }
 /// What happens to a period that begins while the schedule's previous task is still live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

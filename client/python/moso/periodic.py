@@ -57,6 +57,10 @@ class Schedule:
         """Continues with the next period. Periods that passed during the pause get no task."""
         self._schedules.resume((self.owner, self.name))
 
+    def renew(self) -> None:
+        """Declares the schedule again with your present rights. One that needs an operator's rights expires without this."""
+        self._schedules.renew((self.owner, self.name))
+
     def remove(self) -> None:
         """Removes the schedule. Tasks that were already submitted continue."""
         self._schedules.remove((self.owner, self.name))

@@ -69,6 +69,10 @@ impl Schedules {
         self.0.get().ask(py, |client| async move { Ok(to_string(&handle(&client, key).resume().await?)?) })
     }
 
+    fn renew(&self, py: Python<'_>, key: (String, String)) -> PyResult<String> {
+        self.0.get().ask(py, |client| async move { Ok(to_string(&handle(&client, key).renew().await?)?) })
+    }
+
     fn remove(&self, py: Python<'_>, key: (String, String)) -> PyResult<String> {
         self.0.get().ask(py, |client| async move { Ok(to_string(&handle(&client, key).remove().await?)?) })
     }

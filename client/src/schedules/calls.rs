@@ -147,10 +147,7 @@ impl ScheduleHandle {
     pub async fn run_now(&self) -> Result<SubmitReply> {
         let (client, view) = (&self.client, self.view().await?);
         let (name, last) = (&view.name, view.last_task_id);
-        let mut template = view.task.clone().ok_or_else(|| Error::Refused {
-            code: Code::Forbidden,
-            message: format!("you may not run the schedule {name:?}: it belongs to {}", view.owner),
-        })?;
+        let mut template = template(&view, "run")?;
         if view.overlap() == OverlapPolicy::Skip
             && last > 0
             && client.task(last).await.is_ok_and(|task| task.ended_ms == 0)
@@ -160,8 +157,6 @@ impl ScheduleHandle {
         }
         let (mut work, plan) = (template.work.take().unwrap_or_default(), template.plan.take());
         let task = work.task.get_or_insert_default();
-        // Otherwise an operator would run the owner's code under their own name.
-        task.owner.clone_from(&view.owner);
         task.name = format!("{}-manual", if task.name.is_empty() { name } else { &task.name });
         if view.expires_after_ms > 0 {
             let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
@@ -172,6 +167,19 @@ impl ScheduleHandle {
         }
         let plain = Submission::new(work.task.unwrap_or_default()).plan(plan.unwrap_or_default());
         client.submit(if work.jobs.is_empty() { plain.array(work.array) } else { plain.jobs(work.jobs) }).await
+    }
+
+    /// Declares the schedule again as it is, with the caller's present rights. The caller becomes its author.
+    ///
+    /// # Errors
+    /// As for [`info`](Self::info), and [`Code::Forbidden`] if the caller may not submit its task.
+    pub async fn renew(&self) -> Result<ScheduleInfo> {
+        let view = self.view().await?;
+        let task = Some(template(&view, "renew")?);
+        let ScheduleView { name, cron, time_zone, overlap, missed, expires_after_ms, .. } = view;
+        let spec = moso_proto::v1::ScheduleSpec { name, cron, time_zone, overlap, missed, task, expires_after_ms };
+        let put = |node: Node, call| async move { stub(&node).put_schedule(call).await };
+        Ok(self.client.call(None, spec, put).await?.into())
     }
 
     /// Stops submitting tasks. Tasks that were already submitted continue.
@@ -204,6 +212,16 @@ impl ScheduleHandle {
         let pause = |node: Node, call| async move { stub(&node).pause_schedule(call).await };
         Ok(self.client.call(None, PauseScheduleRequest { owner, name, paused }, pause).await?.into())
     }
+}
+
+/// The schedule's task, in the name of its owner. Otherwise an operator would run the owner's code under their own name.
+fn template(view: &ScheduleView, verb: &str) -> Result<TaskSubmission> {
+    let mut template = view.task.clone().ok_or_else(|| Error::Refused {
+        code: Code::Forbidden,
+        message: format!("you may not {verb} the schedule {:?}: it belongs to {}", view.name, view.owner),
+    })?;
+    template.work.get_or_insert_default().task.get_or_insert_default().owner.clone_from(&view.owner);
+    Ok(template)
 }
 
 /// Empty with TLS, because the cluster then knows the caller.

@@ -49,6 +49,9 @@ pub struct ScheduleInfo {
     pub last_error: Option<String>,
     /// When that submission failed.
     pub last_error_ms: Option<u64>,
+    /// When the operator's rights end that its task needs, unless it is [renewed](super::ScheduleHandle::renew). `None`: it
+    /// needs none.
+    pub rights_until_ms: Option<u64>,
     /// The body type (or kind) of the jobs. `None` in lists, and if the caller may not read the owner's jobs.
     pub body_type: Option<String>,
     /// The body of the first job, under the same conditions.
@@ -91,13 +94,14 @@ impl From<ScheduleView> for ScheduleInfo {
             missed_periods: view.missed_periods,
             last_error: has_error.then_some(view.last_error),
             last_error_ms: has_error.then_some(view.last_error_ms),
+            rights_until_ms: Some(view.rights_until_ms).filter(|ms| *ms > 0),
             body_type,
             body,
         }
     }
 }
 
-/// The user who last declared a schedule. Its tasks are submitted with the rights that they had then.
+/// The user who last declared a schedule. Its tasks are submitted on their behalf.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct ScheduleAuthor {
@@ -107,7 +111,7 @@ pub struct ScheduleAuthor {
     pub name: String,
     /// Empty in a cluster without authentication.
     pub author: String,
-    /// Whether the author was an operator, to whom limits on priorities and shares do not apply.
+    /// Whether its task needs the author's [rights as an operator](ScheduleInfo::rights_until_ms).
     pub operator: bool,
 }
 

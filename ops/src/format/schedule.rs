@@ -7,9 +7,20 @@ use moso_client::{Command, StagedCommand};
 pub fn state(schedule: &ScheduleInfo) -> &'static str {
     match (schedule.paused, &schedule.last_error) {
         (true, _) => "paused",
+        _ if has_expired(schedule) => "expired",
         (false, Some(_)) => "failing",
         (false, None) => "active",
     }
+}
+
+pub fn has_expired(schedule: &ScheduleInfo) -> bool {
+    schedule.rights_until_ms.is_some_and(|until_ms| until_ms <= text::now_ms())
+}
+
+/// The operator's rights that the schedule needs.
+pub fn rights(schedule: &ScheduleInfo) -> Option<String> {
+    let until = text::time(schedule.rights_until_ms?);
+    Some(if has_expired(schedule) { "operator (expired)".to_owned() } else { format!("operator (until {until})") })
 }
 
 /// The next period, or 0 if there is none.
@@ -33,7 +44,7 @@ pub fn details(schedule: &ScheduleInfo, last_state: Option<&str>, author: Option
         ("owner", &schedule.owner),
         ("group", &schedule.group),
         ("author", &author.map_or("", |found| &found.author)),
-        ("rights", &author.map_or("", |found| if found.operator { "operator" } else { "submitter" })),
+        ("rights", &rights(schedule).unwrap_or_default()),
         ("cron", &schedule.cron),
         ("time zone", &schedule.time_zone),
         ("overlap", &if schedule.overlap == Overlap::Skip { "skip" } else { "allow" }),
@@ -76,5 +87,7 @@ mod tests {
         for part in ["failing", "sh -c 'echo a'", "17 (done), for 1970", "no such queue"] {
             assert!(shown.contains(part), "{part} in {shown}");
         }
+        schedule.rights_until_ms = Some(3_000);
+        assert_eq!((state(&schedule), rights(&schedule).as_deref()), ("expired", Some("operator (expired)")));
     }
 }

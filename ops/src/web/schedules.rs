@@ -1,7 +1,7 @@
 //! The list of schedules.
 
 use super::{PageError, PageRequest, Visit, show};
-use crate::format::schedule::{next_ms, state};
+use crate::format::schedule::{has_expired, next_ms, rights, state};
 use askama::Template;
 use moso_client::schedules::ScheduleInfo;
 use serde::Serialize;

@@ -27,7 +27,11 @@ async fn a_token_for_workers_allows_only_working_for_its_queues() {
     forbidden(anna.worker_token(vec!["S".into()], HOUR).await);
     assert_eq!(anna.worker_token(vec!["Q".into()], HOUR * 24 * 91).await.unwrap_err().code(), Some(Code::Invalid));
     forbidden(user(&cluster, "pilot", &[], &["worker:Q"]).await.worker_token(vec!["Q".into()], HOUR * 2).await);
-    let issued = options(&cluster, Some(anna.worker_token(vec!["Q".into()], HOUR * 48).await.unwrap().reveal().into()));
+    // Only the right to run her own jobs outlasts her login.
+    forbidden(anna.worker_token(vec!["Q".into()], HOUR * 2).await);
+    forbidden(anna.owner_worker_token(vec!["Q".into()], "bob", HOUR * 2).await);
+    anna.owner_worker_token(vec!["Q".into()], "anna", HOUR * 48).await.unwrap();
+    let issued = options(&cluster, Some(anna.worker_token(vec!["Q".into()], HOUR / 2).await.unwrap().reveal().into()));
     let worker = Client::connect_with(cluster.nodes.addrs(), issued.clone()).await.unwrap();
     let hers = || Submission::new(TaskSpec { owner: "anna".into(), ..task("Q") }).job("secret");
     let job = anna.submit(hers()).await.unwrap().first_job_id;
@@ -53,7 +57,7 @@ async fn a_token_for_workers_reads_only_the_files_of_the_tasks_that_it_runs() {
         cluster.queue(queue).await;
     }
     let anna = user(&cluster, "anna", &[], &["submitter", "worker:Q,R"]).await;
-    let issue = async |queue: &str| anna.worker_token(vec![queue.into()], HOUR).await.unwrap().reveal().to_owned();
+    let issue = async |queue: &str| anna.worker_token(vec![queue.into()], HOUR / 2).await.unwrap().reveal().to_owned();
     let moso = |token: String, line: &str| {
         let mut moso = tokio::process::Command::new(program("moso"));
         moso.env("MOSO_CA", &cluster.nodes.credentials().unwrap().ca).env("MOSO_TOKEN", token);
@@ -192,12 +196,11 @@ async fn offboarding_ends_the_schedules_and_worker_tokens_of_a_person() {
         let template = Submission::new(TaskSpec { owner: owner.into(), ..task("Q") }).array(1);
         olga.put_schedule(ScheduleSpec::new("leap", "0 0 29 2 *"), template).await.unwrap();
     }
-    let issued = olga.owner_worker_token(vec!["Q".into()], "ann", HOUR).await.unwrap().reveal().to_owned();
+    let issued = olga.owner_worker_token(vec!["Q".into()], "ann", HOUR / 2).await.unwrap().reveal().to_owned();
     let worker = Client::connect_with(cluster.nodes.addrs(), options(&cluster, Some(issued))).await.unwrap();
     let moso = async |line: &str| run(crate::web::moso(&cluster).args(line.split(' '))).await;
     let shown = moso("--json schedule show leap --owner ann").await.json();
     assert!(shown["author"] == "olga" && shown["operator_rights"] == true, "{shown}");
-    assert!(moso("doctor").await.stdout.contains("operator rights of olga: leap of ann"));
 
     moso("--json user offboard olga").await.json();
     let left = cluster.client.schedules(None).await.unwrap();

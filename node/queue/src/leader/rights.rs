@@ -4,9 +4,11 @@ mod redact;
 pub mod start;
 #[cfg(test)]
 mod start_tests;
+mod variables;
 mod workers;
 
 pub use redact::{redact, redact_task};
+pub use variables::hide_variables;
 pub use workers::Binding;
 
 use moso_proto::grant::{Grants, Role};
@@ -73,6 +75,8 @@ pub struct Principal {
     pub issued_s: u64,
     /// When the caller's credentials expire, Unix s; 0: with the connection.
     pub expires_s: u64,
+    /// When the certificate expires by which the caller is known, Unix s; 0: there is none.
+    pub certified_until_s: u64,
     /// The user who has asked a node for this worker's token.
     pub sponsor: Option<Arc<str>>,
     /// Restricts [`worker`](Self::worker) to the jobs of one owner.
@@ -113,6 +117,11 @@ impl Principal {
     /// The user to whom the caller's sessions belong, and whose lock and revocations apply.
     pub fn responsible(&self) -> &str {
         self.sponsor.as_deref().unwrap_or(&self.user)
+    }
+
+    /// Until when the caller's token or certificate proves their roles, Unix s.
+    pub fn roles_until_s(&self) -> u64 {
+        self.expires_s.max(self.certified_until_s)
     }
 
     /// Whether the caller is not authenticated.

@@ -38,9 +38,20 @@ impl ScheduleKey {
 pub struct Author {
     /// Empty in a cluster without authentication.
     pub user: Arc<str>,
-    pub operator: bool,
+    pub operator: Operator,
     /// When their token was issued, Unix s. `None`: they did not use a token.
     pub token_issued_s: Option<u64>,
+}
+
+/// Whether a schedule submits with an operator's rights. The first two variants are encoded like `false` and `true`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub enum Operator {
+    #[default]
+    NotNeeded,
+    /// Nothing says how long the author is one, so this counts only in a cluster without authentication.
+    Undated,
+    /// The task needs these rights, and the author's credentials prove them until this time.
+    Until(u64),
 }
 
 /// The part of a schedule that its owner declares.
@@ -87,6 +98,18 @@ pub struct Schedule {
     pub missed_periods: u64,
     /// When and why the last submission failed.
     pub error: Option<(u64, Box<str>)>,
+}
+
+impl Schedule {
+    /// When the operator's rights end that its task needs. `None`: it is not known to need any.
+    pub fn operator_until_ms(&self) -> Option<u64> {
+        let Author { user, operator, .. } = &self.definition.author;
+        match *operator {
+            Operator::Until(time_ms) => Some(time_ms),
+            Operator::Undated if !user.is_empty() && *user != self.key.owner => Some(self.version.created_ms),
+            Operator::Undated | Operator::NotNeeded => None,
+        }
+    }
 }
 
 impl Stored for Schedule {
@@ -176,6 +199,13 @@ pub enum Verdict {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_stored_flag_is_read_as_rights_without_a_date() {
+        for (flag, operator) in [(false, Operator::NotNeeded), (true, Operator::Undated)] {
+            assert_eq!(postcard::from_bytes::<Operator>(&[u8::from(flag)]).unwrap(), operator);
+        }
+    }
 
     #[test]
     fn fired_ranges_are_bounded_and_keep_the_gap_of_a_leap() {

@@ -1,5 +1,6 @@
 //! A connection, in plain text or with TLS.
 
+use moso_proto::certificate::Certificate;
 use moso_proto::grant::Named;
 use std::io;
 use std::net::SocketAddr;
@@ -18,6 +19,8 @@ pub struct Caller {
     pub address: Option<SocketAddr>,
     /// The names in the client's verified certificate; `Err` if they are not valid moso names.
     pub certificate: Option<Result<Arc<Named>, Arc<str>>>,
+    /// When that certificate expires, Unix s; 0: there is none.
+    pub certified_until_s: u64,
 }
 
 pub struct MaybeTlsStream {
@@ -48,7 +51,7 @@ impl Stream for TlsStream<TcpStream> {
 
 impl MaybeTlsStream {
     pub fn plain(stream: TcpStream) -> Self {
-        let caller = Caller { address: stream.peer_addr().ok(), certificate: None };
+        let caller = Caller { address: stream.peer_addr().ok(), certificate: None, certified_until_s: 0 };
         MaybeTlsStream { stream: Box::new(stream), caller }
     }
 
@@ -57,7 +60,9 @@ impl MaybeTlsStream {
         let certificate = session.peer_certificates().map(|chain| {
             crate::net::tls::certificate::named(chain).map(Arc::new).map_err(|reason| Arc::from(reason.as_str()))
         });
-        let caller = Caller { address: tcp.peer_addr().ok(), certificate };
+        let first = session.peer_certificates().and_then(|chain| Certificate::read(chain.first()?).ok());
+        let certified_until_s = first.map_or(0, |first| first.end_ms / 1_000);
+        let caller = Caller { address: tcp.peer_addr().ok(), certificate, certified_until_s };
         MaybeTlsStream { stream: Box::new(stream), caller }
     }
 

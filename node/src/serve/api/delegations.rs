@@ -51,11 +51,12 @@ impl Delegations for DelegationsApi {
     }
 }
 
-fn author(Schedule { key, definition, .. }: Schedule) -> v1::ScheduleAuthor {
+fn author(schedule: Schedule) -> v1::ScheduleAuthor {
+    let Schedule { key, definition, .. } = &schedule;
     v1::ScheduleAuthor {
         owner: key.owner.to_string(),
         name: key.name.to_string(),
         author: definition.author.user.to_string(),
-        operator: definition.author.operator,
+        operator: schedule.operator_until_ms().is_some(),
     }
 }

@@ -157,6 +157,7 @@ impl JobsApi {
             }
             redact(&mut job);
         }
+        who.redact_body(&job.owner, &mut job.body);
         Ok(job)
     }
 

@@ -322,7 +322,7 @@ mod tests {
     use super::*;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
 
-    const NOBODY: Caller = Caller { address: None, certificate: None };
+    const NOBODY: Caller = Caller { address: None, certificate: None, certified_until_s: 0 };
     const SECOND: Duration = Duration::from_secs(1);
 
     fn connection(kind: Use) -> Arc<Connection> {

@@ -225,7 +225,10 @@ impl Guard {
                 return Err(self.unauthenticated("other cluster", "the certificate is for another cluster"));
             }
             (None, Some(Ok(named))) => match &named.subject {
-                Subject::User(grants) => Arc::new(Principal::granted(grants)),
+                Subject::User(grants) => {
+                    let certified_until_s = caller.map_or(0, |caller| caller.certified_until_s);
+                    Arc::new(Principal { certified_until_s, ..Principal::granted(grants) })
+                }
                 Subject::Node(_) => {
                     return Err(self.unauthenticated(
                         "a node's certificate cannot be used to authenticate as a user",
@@ -375,12 +378,14 @@ impl Guard {
             return Err(self.forbid(who, "worker", "a provisioned worker's token cannot be used to get another token"));
         }
         let now_s = self.clock.wall_ms() / 1_000;
-        // Jobs can read the tokens of their workers and pilots, and must not be able to prolong them.
-        if !(who.submitter || who.operator) && (1..now_s + u64::from(lifetime_s)).contains(&who.expires_s) {
-            let left_s = who.expires_s.saturating_sub(now_s);
+        // The right to take other users' jobs ends with the credentials that prove it. Jobs can read the tokens of their
+        // workers and pilots, and must not be able to prolong them.
+        let is_for_own_jobs = binding.as_ref().is_some_and(|bound| bound.owner == who.user);
+        let left_s = who.roles_until_s().saturating_sub(now_s);
+        if !(is_for_own_jobs && (who.submitter || who.operator)) && left_s < u64::from(lifetime_s) {
             let text = format!(
-                "your token expires in {left_s} s, and only submitters and operators can get a token that \
-                     lasts longer"
+                "your credentials expire in {left_s} s, but the workers' token would be valid for {lifetime_s} s: use \
+                 credentials that last longer, or run only your own jobs as a submitter"
             );
             return Err(self.forbid(who, "worker", text));
         }

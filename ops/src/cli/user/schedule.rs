@@ -48,6 +48,8 @@ pub enum Schedule {
     Pause(Named),
     /// Continue with the next period.
     Resume(Named),
+    /// Declare the schedule again with your present rights. One that needs an operator's rights expires without this.
+    Renew(Named),
     /// Remove a schedule. Tasks that it has already submitted continue.
     #[command(alias = "delete")]
     Remove(Named),
@@ -109,12 +111,16 @@ impl Schedule {
             Schedule::Create(create) => create.run(client).await?,
             Schedule::Pause(named) => ("paused", named.handle(client).pause().await?),
             Schedule::Resume(named) => ("resumed", named.handle(client).resume().await?),
+            Schedule::Renew(named) => ("renewed", named.handle(client).renew().await?),
             Schedule::Remove(named) => {
                 let mut removed = named.handle(client).remove().await?;
-                removed.next_ms.clear();
+                (removed.next_ms, removed.rights_until_ms) = Default::default();
                 ("removed", removed)
             }
         };
+        if let Some(rights) = format::rights(&schedule) {
+            say(format!("the schedule needs the rights of an {rights}: `moso schedule renew` extends them"));
+        }
         let next = schedule.next_ms.first().map(|ms| format!("; its next run is at {}", text::time(*ms)));
         out.show(&schedule, |_| format!("{done} schedule {}{}", schedule.name, next.unwrap_or_default()))
     }

@@ -32,7 +32,7 @@ pub fn decide(env: &mut Env, watch: &mut Watch, shard: u16) -> Vec<Command> {
 }
 
 fn admit(firing: &Firing, meta: &MetaView, now_ms: u64) -> Result<Command, Fault> {
-    let who = &schedules::submitter(&firing.schedule, meta)?;
+    let who = &schedules::submitter(&firing.schedule, meta, now_ms)?;
     schedules::admit_scheduled(firing.task()?, Facts { who, meta, now_ms }).map_err(|why| match why {
         Rejection::Unfit(fault) => fault,
         Rejection::Denied(denied) => denied.fault,

@@ -16,9 +16,9 @@ pub use view::view;
 use crate::base::hash::fingerprint;
 use crate::base::limits::{JUMP_MS, START_DOUBT_MS};
 use crate::records::rows::Stored as _;
-use crate::records::schedule::{Advance, Change, Schedule, ScheduleCommand, ScheduleKey, Verdict};
+use crate::records::schedule::{Advance, Change, Operator, Schedule, ScheduleCommand, ScheduleKey, Verdict};
 use crate::{Command, Fault, Machine};
-use moso_proto::v1;
+use moso_proto::{Code, v1};
 
 /// A schedule that skips missed periods still submits a task this late, ms. That covers failovers and restarts.
 const LATE_MAX_MS: u64 = 300_000;
@@ -118,11 +118,20 @@ impl Firing {
 
     /// The command that creates the task and advances the schedule, or records why the task was not admitted.
     pub fn command(&self, admitted: Result<Command, Fault>) -> Command {
+        let Schedule { key, definition, .. } = &self.schedule;
+        let has_lost_rights = definition.author.operator == Operator::Undated && *definition.author.user == *key.owner;
         let verdict = match admitted {
             Ok(submission) => Verdict::Submit(submission.to_bytes().into()),
+            Err(fault) if has_lost_rights && fault.code == Code::Forbidden => {
+                let advice = template::renewal(key);
+                failure(&Fault::new(
+                    fault.code,
+                    format!("{}. If it needs an operator's rights, {advice}", fault.message),
+                ))
+            }
             Err(fault) => failure(&fault),
         };
-        command(self.schedule.key.clone(), Change::Advance(self.advance, verdict))
+        command(key.clone(), Change::Advance(self.advance, verdict))
     }
 }
 

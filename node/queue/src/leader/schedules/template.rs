@@ -5,7 +5,7 @@ use crate::base::limits::NAME_BYTES_MAX;
 use crate::leader::admission::{Facts, Rejection, TaskExtras, admit, admit_task, check};
 use crate::leader::rights::Principal;
 use crate::meta::MetaView;
-use crate::records::schedule::{Author, Definition, Schedule, ScheduleKey, TEMPLATE_BYTES_MAX};
+use crate::records::schedule::{Author, Definition, Operator, Schedule, ScheduleKey, TEMPLATE_BYTES_MAX};
 use crate::{Command, Fault};
 use moso_proto::{Code, v1};
 use prost::Message as _;
@@ -36,13 +36,18 @@ pub fn define(spec: v1::ScheduleSpec, who: &Principal, now_ms: u64) -> Result<(S
     let task = work.task.as_ref().ok_or_else(check::no_task)?;
     check_template(template, work, task)?;
     let token_issued_s = (who.expires_s > 0).then_some(who.issued_s);
+    let operator = match who.operator {
+        false => Operator::NotNeeded,
+        true if who.is_anyone() => Operator::Undated,
+        true => Operator::Until(who.roles_until_s().saturating_mul(1_000)),
+    };
     let definition = Definition {
         cron: cron.into(),
         time_zone: calendar.zone_name().into(),
         allows_overlap: overlap == v1::OverlapPolicy::Allow,
         skips_missed: missed == v1::MissedPolicy::Skip,
         expires_after_ms: spec.expires_after_ms,
-        author: Author { user: who.user.clone(), operator: who.operator, token_issued_s },
+        author: Author { user: who.user.clone(), operator, token_issued_s },
         template: template.encode_to_vec().into(),
         group: task.group.as_str().into(),
         queue: task.queue.as_str().into(),
@@ -100,7 +105,8 @@ pub fn task_for(
 }
 
 /// The caller on whose behalf a schedule submits. It outlasts the expiry of their token, but not a lock or revocation.
-pub fn submitter(schedule: &Schedule, meta: &MetaView) -> Result<Principal, Fault> {
+/// An operator's rights end with their credentials, because nothing else tells the cluster that the role was withdrawn.
+pub fn submitter(schedule: &Schedule, meta: &MetaView, now_ms: u64) -> Result<Principal, Fault> {
     let Definition { author, group, .. } = &schedule.definition;
     let users = [&author.user, &schedule.key.owner];
     if let Some(user) = users.into_iter().find(|user| !user.is_empty() && meta.user(user).locked) {
@@ -114,9 +120,20 @@ pub fn submitter(schedule: &Schedule, meta: &MetaView) -> Result<Principal, Faul
         let text = format!("the token with which user {user} declared the schedule was revoked: declare it again");
         return Err(Fault::new(Code::Forbidden, text));
     }
-    // Roles and groups come from credentials, so they could be checked only when the schedule was declared.
+    let until_ms = schedule.operator_until_ms();
+    if until_ms.is_some_and(|until_ms| until_ms <= now_ms) {
+        let text =
+            format!("the task needs the operator rights of {user}, which have expired: {}", renewal(&schedule.key));
+        return Err(Fault::new(Code::Forbidden, text));
+    }
+    let operator = until_ms.is_some() || user.is_empty() && author.operator == Operator::Undated;
+    // Groups come from credentials, so they could be checked only when the schedule was declared.
     let groups = [(**group).into()].into();
-    Ok(Principal { user, groups, submitter: true, operator: author.operator, ..Principal::default() })
+    Ok(Principal { user, groups, submitter: true, operator, ..Principal::default() })
+}
+
+pub(super) fn renewal(ScheduleKey { owner, name }: &ScheduleKey) -> String {
+    format!("ask an operator to run `moso schedule renew {name} --owner {owner}`")
 }
 
 /// Admits a schedule's task, as a plain task if it needs no more.

@@ -2,7 +2,7 @@ use super::*;
 use crate::leader::admission::Facts;
 use crate::leader::fixtures::{self, user};
 use crate::leader::rights::Principal;
-use crate::records::schedule::{Fired, TEMPLATE_BYTES_MAX};
+use crate::records::schedule::{Fired, Operator, TEMPLATE_BYTES_MAX};
 use moso_proto::ShardId;
 use moso_proto::object::kind;
 
@@ -93,7 +93,7 @@ fn every_firing_is_admitted_by_the_current_objects() {
     let schedule = declare("@daily", |_| ()).unwrap();
     let fire = |queue, ann| {
         let meta = &fixtures::view(&[(kind::QUEUE, queue, "{}"), (kind::USER, "ann", ann)]);
-        let who = &submitter(&schedule, meta).map_err(|fault| fault.message)?;
+        let who = &submitter(&schedule, meta, 9_000).map_err(|fault| fault.message)?;
         let task = task_for(&schedule.key, &schedule.definition, 0, 9_000, [0; 16]).unwrap();
         admit_scheduled(task, Facts { who, meta, now_ms: 9_000 }).map_err(|why| format!("{why:?}"))
     };
@@ -103,6 +103,40 @@ fn every_firing_is_admitted_by_the_current_objects() {
     assert!(fire("q", r#"{"locked":true}"#).unwrap_err().contains("locked"));
     assert!(fire("q", r#"{"banned":true}"#).unwrap_err().contains("banned"));
     assert!(fire("q", r#"{"tokens_from_s":6}"#).unwrap_err().contains("revoked"));
+}
+
+#[test]
+fn an_operators_rights_end_with_their_credentials() {
+    let meta = &fixtures::view(&[]);
+    for (author, operator, now_ms, is_operator) in [
+        ("olga", Operator::Until(6_000), 5_999, Some(true)),
+        ("olga", Operator::Until(6_000), 6_000, None),
+        ("ann", Operator::NotNeeded, 9_000, Some(false)),
+        ("ann", Operator::Undated, 9_000, Some(false)),
+        ("olga", Operator::Undated, 9_000, None),
+        ("", Operator::Undated, 9_000, Some(true)),
+    ] {
+        let mut schedule = declare("@daily", |_| ()).unwrap();
+        (schedule.definition.author.user, schedule.definition.author.operator) = (author.into(), operator);
+        let who = submitter(&schedule, meta, now_ms);
+        assert_eq!(who.as_ref().ok().map(|who| who.operator), is_operator, "{author} {operator:?}");
+        assert!(who.err().is_none_or(|fault| fault.message.contains("moso schedule renew nightly --owner ann")));
+    }
+}
+
+#[test]
+fn the_group_does_not_see_the_variables_of_any_step() {
+    let body = bytes::Bytes::from(r#"{"argv":["a"],"inherited":{"A":"SECRET"}}"#);
+    let step = Some(v1::StepSpec { body: body.clone(), ..Default::default() });
+    let schedule = declare("@daily", |task| {
+        let work = task.work.as_mut().unwrap();
+        work.task.as_mut().unwrap().body = body.clone();
+        work.jobs = vec![v1::JobSpec { body, ..Default::default() }];
+        (task.build, task.merge) = (step.clone(), Some(v1::Merge { step, ..Default::default() }));
+    });
+    let schedule = schedule.unwrap();
+    let secrets = |who| format!("{:?}", view(&schedule, ShardId(1), &user(who), 0, 1)).matches("SECRET").count();
+    assert_eq!(["ann", "bob"].map(secrets), [4, 0]);
 }
 
 #[test]

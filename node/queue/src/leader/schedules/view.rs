@@ -3,6 +3,7 @@
 use super::calendar::Calendar;
 use crate::leader::rights::Principal;
 use crate::records::schedule::Schedule;
+use bytes::Bytes;
 use moso_proto::{ShardId, v1};
 use prost::Message as _;
 
@@ -15,6 +16,7 @@ pub fn view(schedule: &Schedule, shard: ShardId, who: &Principal, now_ms: u64, p
     let next_ms = next.take(periods).collect();
     let is_shown = who.may_read(&key.owner, &definition.group) && !definition.template.is_empty();
     let mut task = is_shown.then(|| v1::TaskSubmission::decode(definition.template.clone()).ok()).flatten();
+    task.iter_mut().flat_map(bodies).for_each(|body| who.redact_body(&key.owner, body));
     let mut error = schedule.error.clone();
     // The address of a webhook is often a secret, and an error may quote it or the name of a file.
     if !who.may_steer(&key.owner, &definition.group) {
@@ -46,5 +48,15 @@ pub fn view(schedule: &Schedule, shard: ShardId, who: &Principal, now_ms: u64, p
         last_error_ms,
         task,
         expires_after_ms: definition.expires_after_ms,
+        rights_until_ms: schedule.operator_until_ms().unwrap_or(0),
     }
+}
+
+fn bodies(task: &mut v1::TaskSubmission) -> impl Iterator<Item = &mut Bytes> {
+    let work = task.work.iter_mut().flat_map(|work| {
+        let own = work.jobs.iter_mut().map(|job| &mut job.body);
+        work.task.iter_mut().map(|task| &mut task.body).chain(own)
+    });
+    let steps = [task.build.as_mut(), task.merge.as_mut().and_then(|merge| merge.step.as_mut()), task.close.as_mut()];
+    work.chain(steps.into_iter().flatten().map(|step| &mut step.body))
 }

@@ -25,7 +25,8 @@ impl JobsApi {
             return Err(self.guard.forbid(who, "body of a job", text));
         }
         let no_jobs = Batch { task: task_id, role: Some(role(&task, &step)?), jobs: 0..0, slice: None };
-        let v1::Inputs { body_type, body, .. } = self.finished(no_jobs).await?;
+        let v1::Inputs { body_type, mut body, .. } = self.finished(no_jobs).await?;
+        who.redact_body(&task.owner, &mut body);
         Ok(v1::StepBody { body_type, body })
     }
 }

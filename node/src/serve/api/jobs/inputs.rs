@@ -5,7 +5,7 @@ use crate::shards::calls::{Batch, GetFinished, GetInputBatch};
 use moso_proto::pilot;
 use moso_proto::v1;
 use moso_queue::Fault;
-use moso_queue::leader::rights::Principal;
+use moso_queue::leader::rights::{Principal, hide_variables};
 use moso_queue::records::workflow::slices::Slice;
 use std::sync::Weak;
 
@@ -16,6 +16,8 @@ impl JobsApi {
         who: &Principal,
         request: v1::InputsRequest,
     ) -> Result<v1::Inputs, Fault> {
+        // The task whose variables the caller may see. The inputs may be those of another owner's task.
+        let mut open_task = None;
         if !who.is_anyone() {
             let job = self.job(request.job_id, false).await?;
             if !who.may_read_inputs(&job) {
@@ -26,8 +28,12 @@ impl JobsApi {
                 );
                 return Err(self.guard.forbid(who, "body of a job", text));
             }
+            open_task = (who.may_supply_code(&job.owner) || who.is_worker_of(&job)).then_some(job.task_id);
         }
         let mut inputs = self.inputs(request).await?.0;
+        if !who.operator && open_task != Some(inputs.task_id) {
+            hide_variables(&mut inputs.body);
+        }
         if let Some(panda) = self.panda.get().and_then(Weak::upgrade).filter(|_| inputs.body_type == pilot::BODY_TYPE) {
             Box::pin(panda.name_outputs(&mut inputs)).await?;
         }

@@ -4,7 +4,6 @@ mod cluster;
 mod machine;
 mod reach;
 mod report;
-mod schedules;
 mod sites;
 mod stopping;
 mod units;

@@ -86,11 +86,21 @@ impl JobsApi {
         if let Some(why) = self.router.node_state.space_refusal(shard.0) {
             return Err(Fault::new(Code::Busy, why));
         }
-        let who = schedules::submitter(&firing.schedule, &meta)?;
+        let who = schedules::submitter(&firing.schedule, &meta, self.clock.wall_ms())?;
         let command = self.admit_scheduled(&who, key, firing.task()?).await?;
         self.check_shard_capacity(shard, &meta)?;
         self.charge(&who, &meta, (&key.owner, &definition.group), definition.jobs)?;
         Ok(command)
+    }
+
+    /// Whether a task that was admitted for an operator would be refused if they were only a submitter.
+    pub(super) async fn needs_operator(&self, who: &Principal, key: &ScheduleKey, task: v1::TaskSubmission) -> bool {
+        let (submitter, files) = (Principal { operator: false, submitter: true, ..who.clone() }, task.files.clone());
+        if schedules::admit_scheduled(task, self.facts(&submitter, &self.meta())).is_err() {
+            return true;
+        }
+        let kept = self.keep_files(files, self.shard_of_schedule(key), Some(&*key.owner)).await;
+        kept.is_err_and(|fault| !fault.code.is_retryable())
     }
 
     /// The part of admission that does not depend on the current load.

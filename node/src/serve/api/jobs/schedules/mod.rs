@@ -13,7 +13,7 @@ use moso_proto::{Code, ShardId};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::rights::start::{Start, Way};
 use moso_queue::leader::schedules;
-use moso_queue::records::schedule::{Change, Schedule, ScheduleKey};
+use moso_queue::records::schedule::{Change, Operator, Schedule, ScheduleKey};
 use moso_queue::{Fault, Reply};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
@@ -86,9 +86,14 @@ impl JobsApi {
     async fn declare_schedule(&self, who: &Principal, spec: v1::ScheduleSpec) -> Result<Schedule, Fault> {
         let _reserved = self.reserve(spec.encoded_len())?;
         let now_ms = self.clock.wall_ms();
-        let (key, definition) = schedules::define(spec, who, now_ms)?;
+        let (key, mut definition) = schedules::define(spec, who, now_ms)?;
         // This task is never submitted. Admitting it checks the caller's rights and the template, and keeps the files.
-        self.admit_scheduled(who, &key, schedules::task_for(&key, &definition, now_ms, now_ms, [0; 16])?).await?;
+        let task = schedules::task_for(&key, &definition, now_ms, now_ms, [0; 16])?;
+        self.admit_scheduled(who, &key, task.clone()).await?;
+        // Without these rights, the schedule outlasts its author's credentials.
+        if matches!(definition.author.operator, Operator::Until(_)) && !self.needs_operator(who, &key, task).await {
+            definition.author.operator = Operator::NotNeeded;
+        }
         match self.change_schedule(who, &key, "put", Change::Put(definition.clone())).await {
             Ok(()) => self.schedule(who, &key.owner, &key.name).await,
             // A service that declares its schedules at every start must be able to restart while a disk is nearly full.
@@ -118,7 +123,7 @@ impl JobsApi {
         if change == Change::Resume {
             let start = Start { way: Way::Release, owner, group, label: "", priority: None, share: None, queue: None };
             self.may_start(who, &self.meta(), &start, 0)?;
-            schedules::submitter(&schedule, &self.meta())?;
+            schedules::submitter(&schedule, &self.meta(), self.clock.wall_ms())?;
         }
         self.change_schedule(who, &schedule.key, verb, change).await?;
         Ok(schedule)
