@@ -74,7 +74,7 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send
         .map_err(Error::io("the operation was interrupted"))?
 }
 
-/// A temporary folder in which `*/*.parquet` and `*/_attempts/*.parquet` have each row of a history once,
+/// A temporary folder in which `*/*.parquet` and `*/_attempts/*` have each row of a history once,
 /// whatever nodes do meanwhile. It has copies
 /// of the files that may change or go, and links to the others.
 #[derive(Debug)]
@@ -121,7 +121,8 @@ impl Snapshot {
             days.iter().any(|day| Listing::of(&day.join(below)).is_ok_and(|listing| !listing.files.is_empty()))
         };
         let read = |below: &str| {
-            let files = self.folder().join("*").join(below).join("*.parquet").to_string_lossy().replace('\'', "''");
+            let names = if below == ATTEMPTS { "*" } else { "*.parquet" };
+            let files = self.folder().join("*").join(below).join(names).to_string_lossy().replace('\'', "''");
             format!("SELECT * FROM read_parquet('{files}', union_by_name = true)")
         };
         let jobs = match has("") {

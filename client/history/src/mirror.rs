@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 use crate::files;
 use moso_data::Location;
 use moso_data::storage::s3::{Bucket, Object};
-use moso_proto::history::{ATTEMPTS, DAY_PREFIX, EXTENSION, day_folder};
+use moso_proto::history::{ATTEMPTS, ATTEMPTS_EXTENSION, DAY_PREFIX, EXTENSION, day_folder};
 use std::collections::BTreeMap;
 use std::path::Path;
 use tempfile::TempDir;
@@ -42,7 +42,8 @@ impl Remote {
         let named = |object: Object| Some((object.key.splitn(depth + 1, '/').nth(depth)?.to_owned(), object));
         let is_wanted = |name: &str| match name.split('/').collect::<Vec<_>>()[..] {
             [day, file] | [day, ATTEMPTS, file] => {
-                day.starts_with(DAY_PREFIX) && file.rsplit_once('.').is_some_and(|(_, end)| end == EXTENSION)
+                day.starts_with(DAY_PREFIX)
+                    && file.rsplit_once('.').is_some_and(|(_, end)| [EXTENSION, ATTEMPTS_EXTENSION].contains(&end))
             }
             _ => name == start,
         };

@@ -135,10 +135,11 @@ impl Day {
 
     /// An error for which [`is_gone`] holds says that another writer got in the way.
     fn add_file(&mut self, rows: &mut Vec<Row>, layout: Layout, pace: Pace) -> io::Result<u64> {
-        self.update(&Listing::of(&self.path)?)?;
+        let listing = Listing::of(&self.path)?;
+        self.update(&listing)?;
         self.keep_missing(rows, pace)?;
         let Some(first) = rows.first() else { return Ok(0) };
-        let whole = (layout == Layout::Shards).then(|| Entry::of_shard(first.shard()));
+        let whole = (layout == Layout::Shards).then(|| listing.of_shard(&self.path, first.shard()));
         let stamp_of_whole = |day: &Day| day.files.get(whole.as_ref()?)?.stamp;
         let before = (rows.len(), stamp_of_whole(self));
         let earlier = whole.as_ref().filter(|_| before.1.is_some()).map(|whole| self.path.join(&whole.name));
@@ -161,7 +162,8 @@ impl Day {
         }
         let known = Known { stamp: whole.is_some().then(|| stamp(&written)), bounds: None };
         let number = listing.next_number();
-        let entry = whole.unwrap_or_else(|| Entry { kind: Kind::Part(number), name: part_name(number, &draft.tag) });
+        let entry = whole
+            .unwrap_or_else(|| Entry { kind: Kind::Part(number), name: part_name(&self.path, number, &draft.tag) });
         draft.publish(&entry.name)?;
         self.files.insert(entry, known);
         Ok(written.len())

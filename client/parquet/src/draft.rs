@@ -8,7 +8,7 @@
 use crate::access;
 use crate::error::at;
 use crate::file::Writer;
-use crate::listing::{Listing, folders, is_gone};
+use crate::listing::{Listing, folders, is_gone, rename_attempts};
 use crate::row::Table;
 use std::hash::{BuildHasher as _, RandomState};
 use std::io;
@@ -85,11 +85,12 @@ pub(crate) fn remove<'a>(day: &Path, names: impl IntoIterator<Item = &'a String>
     })
 }
 
-/// Removes the files that this node had not finished when it was killed.
+/// Removes the files that this node had not finished when it was killed, and renames those of earlier versions.
 ///
 /// # Errors
 /// If the folder cannot be read or changed.
-pub fn remove_unfinished(folder: &Path, node: u32) -> io::Result<()> {
+pub fn tidy(folder: &Path, node: u32) -> io::Result<()> {
+    rename_attempts(folder)?;
     let own = format!(".unfinished-{node}");
     for day in folders(folder, 0).map_err(at(folder))? {
         remove(&day, Listing::once(&day)?.drafts.iter().filter(|name| name.ends_with(&own)))?;

@@ -9,7 +9,7 @@
 //!   merging-5be0c1d4.parquet         no Parquet: parts are being replaced
 //!   .5be0c1d4.unfinished-2           node 2 writes this file
 //!   .5be0c1d4.claim                  this file is about to get its name
-//!   _attempts/                       the same kinds of files, with a row for each attempt
+//!   _attempts/                       the same kinds of files, with a row for each attempt, named `*.attempts`
 //! ```
 //!
 //! **The files are the only record of what is written.** A job's id, its attempt and the time of the end name a row, and a writer
@@ -36,7 +36,7 @@ mod runs;
 
 pub use access::prepare;
 pub use day::{Day, Layout, Loss};
-pub use draft::remove_unfinished;
+pub use draft::tidy;
 pub use file::{Pace, Reader};
 pub use listing::{Entry, Kind, Listing, days, folders, read_day};
 pub use merge::{finish_merge, merge};

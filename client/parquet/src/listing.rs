@@ -1,7 +1,8 @@
 //! The names of a day's files, and which of them count.
 
 use crate::error::at;
-use moso_proto::history::{self, DAY_PREFIX, EXTENSION, day_folder, shard_file};
+use crate::row::Table;
+use moso_proto::history::{self, DAY_PREFIX, EXTENSION, day_folder};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -43,16 +44,16 @@ fn is_tag(text: &str) -> bool {
     text.len() == 8 && text.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-pub(crate) fn part_name(number: u64, tag: &str) -> String {
-    format!("part-{number:06}-{tag}.{EXTENSION}")
+pub(crate) fn part_name(day: &Path, number: u64, tag: &str) -> String {
+    format!("part-{number:06}-{tag}.{}", Table::of(day).extension())
 }
 
-pub(crate) fn merged_name(first: u64, last: u64) -> String {
-    format!("merged-{first:06}-{last:06}.{EXTENSION}")
+pub(crate) fn merged_name(day: &Path, first: u64, last: u64) -> String {
+    format!("merged-{first:06}-{last:06}.{}", Table::of(day).extension())
 }
 
-pub(crate) fn marker_name(tag: &str) -> String {
-    format!("{MARKER_PREFIX}{tag}.{EXTENSION}")
+pub(crate) fn marker_name(day: &Path, tag: &str) -> String {
+    format!("{MARKER_PREFIX}{tag}.{}", Table::of(day).extension())
 }
 
 /// A file with rows.
@@ -63,12 +64,6 @@ pub struct Entry {
     pub kind: Kind,
     /// Its name in the day's folder.
     pub name: String,
-}
-
-impl Entry {
-    pub(crate) fn of_shard(shard: u16) -> Entry {
-        Entry { kind: Kind::Shard(shard), name: shard_file(shard) }
-    }
 }
 
 /// What is in a day's folder.
@@ -107,14 +102,15 @@ impl Listing {
             Err(error) if is_gone(&error) || error.kind() == io::ErrorKind::NotADirectory => Vec::new(),
             names => names.map_err(at(day))?,
         };
-        let mut listing = Listing::default();
+        let (mut listing, own) = (Listing::default(), Table::of(day).extension());
+        let is_parquet = |end: &str| end == own || end == EXTENSION;
         for name in names {
             match name.rsplit_once('.') {
-                Some((stem, EXTENSION)) if stem.strip_prefix(MARKER_PREFIX).is_some_and(is_tag) => {
+                Some((stem, end)) if is_parquet(end) && stem.strip_prefix(MARKER_PREFIX).is_some_and(is_tag) => {
                     listing.markers.push(name);
                 }
                 // Such as the `._` files of macOS.
-                Some((stem, EXTENSION)) if !stem.starts_with('.') => {
+                Some((stem, end)) if is_parquet(end) && !stem.starts_with('.') => {
                     listing.files.push(Entry { kind: Kind::of(stem).unwrap_or(Kind::Foreign), name });
                 }
                 Some((_, end)) if name.starts_with('.') && (end == "claim" || end.starts_with("unfinished-")) => {
@@ -142,6 +138,12 @@ impl Listing {
     /// The parts that are not merged, with their numbers.
     pub(crate) fn parts(&self) -> impl Iterator<Item = (u64, &str)> {
         self.files.iter().filter_map(|file| if let Kind::Part(n) = file.kind { Some((n, &*file.name)) } else { None })
+    }
+
+    /// The file of a shard. One that exists keeps its name, because a bucket cannot rename it.
+    pub(crate) fn of_shard(&self, day: &Path, shard: u16) -> Entry {
+        let new = || Entry { kind: Kind::Shard(shard), name: format!("shard-{shard}.{}", Table::of(day).extension()) };
+        self.files.iter().find(|file| file.kind == Kind::Shard(shard)).cloned().unwrap_or_else(new)
     }
 
     pub(crate) fn next_number(&self) -> u64 {
@@ -199,6 +201,24 @@ pub fn days(folder: &Path, from_ms: u64) -> io::Result<Vec<PathBuf>> {
 /// If the folder cannot be read.
 pub fn folders(folder: &Path, from_ms: u64) -> io::Result<Vec<PathBuf>> {
     Ok(days(folder, from_ms)?.into_iter().flat_map(|day| [day.clone(), day.join(history::ATTEMPTS)]).collect())
+}
+
+/// Gives the files of attempts that versions up to 0.5 have written their own extension. Other nodes may do so too.
+pub(crate) fn rename_attempts(folder: &Path) -> io::Result<()> {
+    for day in days(folder, 0).map_err(at(folder))? {
+        let attempts = day.join(history::ATTEMPTS);
+        let Listing { files, replaced, markers, .. } = Listing::once(&attempts)?;
+        let own = files.into_iter().filter(|file| file.kind != Kind::Foreign).map(|file| file.name);
+        // A marker must be seen before the files whose rows it guards.
+        for name in markers.into_iter().chain(replaced).chain(own).filter(|name| name.ends_with(EXTENSION)) {
+            let path = attempts.join(name);
+            match std::fs::rename(&path, path.with_extension(history::ATTEMPTS_EXTENSION)) {
+                Err(error) if is_gone(&error) => {}
+                renamed => renamed.map_err(at(&path))?,
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Calls `read` with a day's files. If it fails and one of them has gone meanwhile, it is called again with those that

@@ -31,11 +31,11 @@ pub fn merge(day: &Path, node: u32, pace: Pace) -> io::Result<usize> {
     if !now.parts().take_while(|(number, _)| *number <= last).eq(parts.iter().copied()) {
         return Ok(0);
     }
-    let marker = day.join(marker_name(&draft.tag));
+    let marker = day.join(marker_name(day, &draft.tag));
     let marked = access::create_file(&marker)?.write_all(MARKER_TEXT.as_bytes()).map_err(at(&marker));
     let published = marked.and_then(|()| access::sync(day)).and_then(|()| {
         std::thread::sleep(LISTING);
-        draft.publish(&merged_name(first, last))
+        draft.publish(&merged_name(day, first, last))
     });
     finish_merge(day)?;
     published?;

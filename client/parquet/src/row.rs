@@ -1,6 +1,6 @@
 //! The columns of the history, and the values that a job has in them.
 
-use moso_proto::history::{ATTEMPTS, column};
+use moso_proto::history::{ATTEMPTS, ATTEMPTS_EXTENSION, EXTENSION, column};
 use moso_proto::id::SEQ_BITS;
 use moso_proto::v1::JobView;
 use parquet::data_type::ByteArray;
@@ -29,6 +29,10 @@ impl Table {
     /// The table of the files in a folder.
     pub fn of(folder: &Path) -> Table {
         if folder.ends_with(ATTEMPTS) { Table::Attempts } else { Table::Jobs }
+    }
+
+    pub fn extension(self) -> &'static str {
+        if self == Table::Jobs { EXTENSION } else { ATTEMPTS_EXTENSION }
     }
 
     pub fn columns(self) -> &'static [(&'static str, Column)] {

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use moso_parquet::{Day, Layout, Listing, Reader, Row, finish_merge, merge, prepare, read_day, remove_unfinished};
+use moso_parquet::{Day, Layout, Listing, Reader, Row, finish_merge, merge, prepare, read_day, tidy};
 use moso_proto::ShardId;
 use moso_proto::v1::JobView;
 use std::fs::Permissions;
@@ -249,7 +249,7 @@ fn files_that_are_damaged_deleted_or_replaced_are_reported() {
     for name in [".shard-1.unfinished-1", ".0123abcd.unfinished-1", ".0123abcd.unfinished-11"] {
         std::fs::write(path.join(name), "").unwrap();
     }
-    remove_unfinished(folder.path(), 1).unwrap();
+    tidy(folder.path(), 1).unwrap();
     assert_eq!(Listing::of(&path).unwrap().drafts(), [".0123abcd.unfinished-11"]);
 }
 
@@ -264,6 +264,21 @@ fn a_released_file_keeps_its_rows_when_more_are_added() {
     Day::new(path.clone(), 1).add(&mut both, Layout::Shards, &mut || Ok(())).unwrap();
     assert_eq!(names(&path), ["shard-1.parquet"]);
     assert!(!old.is_empty() && by_listing(&path) == sorted([rows(0..1), old].concat()));
+}
+
+#[test]
+fn a_search_for_parquet_files_finds_no_attempts() {
+    let (folder, path) = folder();
+    let attempts = path.join("_attempts");
+    add(&mut Day::new(attempts.clone(), 1), 0..2);
+    // As version 0.5 has named it.
+    let first = attempts.join(&names(&attempts)[0]);
+    std::fs::rename(&first, first.with_extension("parquet")).unwrap();
+    add(&mut Day::new(attempts.clone(), 1), 1..3);
+    assert_eq!(by_listing(&attempts).len(), 3);
+    tidy(folder.path(), 1).unwrap();
+    assert!(names(&attempts).iter().all(|name| name.ends_with(".attempts")), "{:?}", names(&attempts));
+    assert_eq!(by_listing(&attempts).len(), 3);
 }
 
 #[test]

@@ -13,18 +13,16 @@ const DATE_MS_MAX: u64 = 253_402_300_799_000;
 pub const DAY_PREFIX: &str = "day=";
 /// The folder in a day's folder that has its attempts. Readers of whole folders, such as pandas, skip names like this.
 pub const ATTEMPTS: &str = "_attempts";
-/// Extension of the files.
+/// Extension of the files of jobs.
 pub const EXTENSION: &str = "parquet";
+/// Extension of the files of attempts. They are Parquet too, but a recursive search for the files of jobs must not find
+/// them. Versions up to 0.5 gave them [`EXTENSION`].
+pub const ATTEMPTS_EXTENSION: &str = "attempts";
 
 /// The name of the folder for the jobs that ended on the day of this Unix time. Names sort as their days do.
 pub fn day_folder(ms: u64) -> String {
     let time = humantime::format_rfc3339_seconds(UNIX_EPOCH + Duration::from_millis(ms.min(DATE_MS_MAX)));
     format!("{DAY_PREFIX}{}", &time.to_string()[..10])
-}
-
-/// The name of the file that has one shard's jobs, in a bucket or in a history that version 0.2 has written.
-pub fn shard_file(shard: u16) -> String {
-    format!("shard-{shard}.{EXTENSION}")
 }
 
 /// The names of the columns. Times are UTC timestamps in ms, and null if the job never got that far. A row of

@@ -126,7 +126,7 @@ impl Writer {
     pub fn collect(mut self, shutdown: &Shutdown) -> Writer {
         if !std::mem::replace(&mut self.is_prepared, true) {
             let prepared = moso_parquet::prepare(&self.folder);
-            if let Err(error) = prepared.and(moso_parquet::remove_unfinished(&self.folder, self.node_state.node)) {
+            if let Err(error) = prepared.and(moso_parquet::tidy(&self.folder, self.node_state.node)) {
                 tracing::warn!(%error, "cannot prepare the history directory");
             }
         }
