@@ -30,7 +30,7 @@ pub enum Command {
 /// The directory must be empty or missing.
 /// Run this on every node of a new cluster, with the same backup, before you start any of them. The new cluster
 /// may differ from the original in its name, nodes, addresses and replicas, but `shards` must have the value that the
-/// original was created with. Do not skip a node: it would create its own empty shards.
+/// original was created with.
 #[derive(Debug, Args)]
 pub struct Restore {
     /// Backup directory, as created by `moso backup create`.

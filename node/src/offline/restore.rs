@@ -65,6 +65,8 @@ pub fn restore(config: &Config, dir: &Path) -> Result<Restored> {
             states.push((part.shard, part.index, hard_state(part)));
         }
         sync_folder(&data.join("shards"))?;
+        let others = config.members.iter().map(|member| member.node).filter(|&node| node != config.node);
+        moso_store::Seen::expect_restored(data, others)?;
         begin_log(config, data, &states)
     })?;
     Ok(Restored {

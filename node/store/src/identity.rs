@@ -48,9 +48,16 @@ impl StoreId {
         StoreId(Self::RESTORED << 88 | u128::from(backup) << 56 | u128::from(rand::random::<u64>() >> 8))
     }
 
+    /// Stands for any restored directory, until its node has connected.
+    const ANY_RESTORED: StoreId = StoreId(Self::RESTORED << 88);
+
+    fn is_restored(self) -> bool {
+        self.0 >> 88 == Self::RESTORED
+    }
+
     /// Whether both directories were restored, but from different backups.
     pub fn has_other_backup_than(self, other: StoreId) -> bool {
-        [self, other].iter().all(|id| id.0 >> 88 == Self::RESTORED) && self.0 >> 56 != other.0 >> 56
+        self.is_restored() && other.is_restored() && self.0 >> 56 != other.0 >> 56
     }
 }
 
@@ -326,6 +333,12 @@ struct SeenFile {
 }
 
 impl Seen {
+    /// Has a restored folder refuse these nodes unless theirs were restored too. Their shards would be empty.
+    pub fn expect_restored(folder: &Path, nodes: impl Iterator<Item = u32>) -> Result<()> {
+        let stores = nodes.map(|node| (node, StoreId::ANY_RESTORED)).collect();
+        write_sealed(folder, SEEN, &SeenFile { format: FOLDER_FORMAT, stores })
+    }
+
     /// Checks that `node` still has the data folder with which it first connected. The first time, this writes to the
     /// disk, which takes a few milliseconds.
     ///
@@ -336,14 +349,21 @@ impl Seen {
         let mut stores = self.stores.lock().unwrap_or_else(PoisonError::into_inner);
         match stores.get(&node) {
             Some(known) if *known == store => Ok(()),
-            Some(known) => {
+            Some(&StoreId::ANY_RESTORED) if !store.is_restored() => {
+                let reason = format!(
+                    "node {node} was not restored from the cluster's backup: stop it, empty its data directory, and run \
+                     `moso-node restore` there"
+                );
+                Err(refuse(&self.folder, reason))
+            }
+            Some(known) if *known != StoreId::ANY_RESTORED => {
                 let reason = format!(
                     "node {node} has store ID {store}, but previously had {known}: {LOST_ITS_DATA} and must rejoin \
                      with a new node number"
                 );
                 Err(refuse(&self.folder, reason))
             }
-            None => {
+            _ => {
                 let mut file = SeenFile { format: FOLDER_FORMAT, stores: stores.clone() };
                 file.stores.insert(node, store);
                 write_sealed(&self.folder, SEEN, &file)?;

@@ -161,6 +161,18 @@ fn states_without_their_log_are_refused() {
 }
 
 #[test]
+fn a_restored_node_refuses_a_member_until_that_is_restored_too() {
+    let dir = tempfile::tempdir().unwrap();
+    let [own, first, again] = [7; 3].map(StoreId::restored_from);
+    let fill = |data: &Path| crate::Seen::expect_restored(data, [2].into_iter());
+    let seen = DataFolder::fill(dir.path(), "grid", 1, own, fill).unwrap().seen().unwrap();
+    assert!(seen.meet(2, StoreId(5)).unwrap_err().to_string().contains("node 2 was not restored"));
+    seen.meet(2, first).unwrap();
+    assert!(seen.meet(2, again).unwrap_err().to_string().contains("new node number"));
+    seen.meet(3, StoreId(5)).expect("a node that joins later is not restored");
+}
+
+#[test]
 fn directories_from_different_backups_are_told_apart() {
     let [one, same, other] = [7, 7, 8].map(StoreId::restored_from);
     assert!(one != same && !one.has_other_backup_than(same) && one.has_other_backup_than(other));
