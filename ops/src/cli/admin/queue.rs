@@ -55,7 +55,7 @@ pub enum Queue {
     },
     /// Change fields: state, reason, until_ms, lease_ttl_ms, heartbeat_ms, max_running, max_memory_mib,
     /// max_wall_time_s, tags; or those that pilots read, such as corecount, maxrss, catchall or astorages.read_lan.
-    /// Durations may be written as 10m or 2h, sizes as 16G.
+    /// Durations may be written as 10m or 2h, sizes as 16G. `tags+=TAG` adds a tag, and `tags-=TAG` removes one.
     Set {
         #[command(flatten)]
         target: Target,

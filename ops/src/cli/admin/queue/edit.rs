@@ -22,14 +22,26 @@ fn queue_fields() -> Vec<String> {
 /// `any`: fields that moso does not know are allowed in the data for pilots.
 pub fn set(site: &Site, assignments: &[(String, String)], any: bool) -> Result<Site> {
     let (mut site, own) = (site.clone(), queue_fields());
+    let (of_tags, others): (Vec<_>, Vec<_>) = assignments.iter().partition(|(key, _)| key == "tags+" || key == "tags-");
     let (of_queue, of_data): (Vec<_>, Vec<_>) =
-        assignments.iter().partition(|(key, _)| own.contains(&key.to_lowercase()));
+        others.into_iter().partition(|(key, _)| own.contains(&key.to_lowercase()));
     let of_queue: Vec<_> = of_queue.into_iter().map(|(key, text)| readable(key, text)).collect::<Result<_>>()?;
     // The end and the reason of the old state are not those of the new one.
     if of_queue.iter().any(|(key, _)| key == "state") {
         (site.queue.until_ms, site.queue.reason) = (0, String::new());
     }
     site.queue = assign(&site.queue, &of_queue)?;
+    for (key, text) in of_tags {
+        for tag in text.split(',').filter(|tag| !tag.is_empty()) {
+            let tags = &mut site.queue.tags;
+            match (key == "tags+", tags.iter().position(|known| known == tag)) {
+                (true, None) => tags.push(tag.to_owned()),
+                (true, Some(_)) => {}
+                (false, Some(at)) => drop(tags.remove(at)),
+                (false, None) => return Err(Usage(format!("queue {} has no tag {tag:?}", site.name)).into()),
+            }
+        }
+    }
     for (key, text) in of_data {
         let (field, value) = data_value(&site, key, text, any).map_err(Usage)?;
         if let Some(imported) = &mut site.imported {
@@ -163,6 +175,13 @@ mod tests {
 
     fn with(site: &Site, line: &str) -> Result<Site> {
         set(site, &line.split(' ').map(|word| input::assignment(word).unwrap()).collect::<Vec<_>>(), false)
+    }
+
+    #[test]
+    fn a_tag_is_added_or_removed_without_the_others() {
+        let site = with(&Site::new("Q"), "tags=gpu,big").unwrap();
+        assert_eq!(with(&site, "tags+=logs:file:/logs,gpu tags-=big").unwrap().queue.tags, ["gpu", "logs:file:/logs"]);
+        assert!(with(&site, "tags-=small").unwrap_err().to_string().contains("no tag"));
     }
 
     #[test]
