@@ -34,12 +34,22 @@ const CHANGED: &[(&str, &str)] = &[
     ("(\n2199023255553,\n2,\nfalse,\n),", "ParentOptions {\ntask: 2199023255553,\nbatch: 2,\nany_end: false,\n},"),
 ];
 
+/// The same for messages of the API, whose Rust types can change while their encoding does not.
+const CHANGED_MESSAGES: &[(&str, &str)] = &[
+    ("Release(\nRelease,", "Release(\nRelease {\nnow: false,"),
+    ("backoff_initial_ms: 1000,", "backoff_initial_ms: Some(\n1000,"),
+];
+
 /// Returns whether a sample's text is [part](is_part) of what is read now, apart from the differences in [`CHANGED`].
 fn is_read_as(name: &str, old: &str, new: &str) -> bool {
     if name.starts_with("file/config") {
         let retired = ["listen_anywhere ", "bootstrap_needs_all ", "feature_level_max "];
         let kept: Vec<_> = old.lines().filter(|line| !retired.iter().any(|key| line.starts_with(key))).collect();
         return is_part(&kept.join("\n"), new);
+    }
+    if name.starts_with("api/") {
+        let [old, new] = [old, new].map(|text| text.lines().map(str::trim_start).collect::<Vec<_>>().join("\n"));
+        return is_part(&CHANGED_MESSAGES.iter().fold(old, |text, (from, to)| text.replace(from, to)), &new);
     }
     let (old, new) = (&*flatten_plans(old), &*flatten_plans(new));
     if !name.starts_with("meta/records") && !name.starts_with("command/submit_workflow") {
@@ -268,6 +278,6 @@ fn unknown_fields_of_messages_are_ignored() {
     for Sample { name, bytes, text } in samples::all().iter().filter(|sample| sample.name.starts_with("api/")) {
         // Field 1000, four bytes long.
         let bytes = [bytes.as_slice(), &[0xc2, 0x3e, 4, 1, 2, 3, 4]].concat();
-        assert!(is_part(text, &samples::read(name, &bytes).unwrap().text), "{name}");
+        assert!(is_read_as(name, text, &samples::read(name, &bytes).unwrap().text), "{name}");
     }
 }

@@ -95,7 +95,8 @@ impl Site {
 
     /// Submits a task, and returns its id.
     pub async fn submit(&self, line: &str, argv: &[&str]) -> u64 {
-        let line: Vec<&str> = line.split_whitespace().chain(["--output", "json", "--"]).collect();
+        let at_once = (!line.contains("--retry-wait")).then_some("--retry-wait=0s");
+        let line: Vec<&str> = line.split_whitespace().chain(at_once).chain(["--output", "json", "--"]).collect();
         self.moso(&[&["submit"], &line[..], argv].concat()).await.json()["task_id"].as_u64().unwrap()
     }
 

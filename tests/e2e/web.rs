@@ -119,10 +119,7 @@ async fn pages_show_what_happens_and_text_stays_text() {
     let plan = Plan { after: vec![task], ..Plan::default() };
     let next = cluster.client.submit(Submission::new(common::task("Q")).array(1).plan(plan)).await.unwrap().task_id;
     let page = site.page(&format!("/task/{next}")).await;
-    assert!(
-        page.body.contains(&format!("it waits for task {task} (running). Click Release to start it now")),
-        "{page:?}"
-    );
+    assert!(page.body.contains(&format!("it waits for task {task} (running). Click Start to run it now")), "{page:?}");
     let json = site.page("/jobs?json&q=state:failed").await.json();
     assert_eq!(json["jobs"].as_array().unwrap().len(), 2, "{json}");
     // Nodes tell each other of their queues after a moment.

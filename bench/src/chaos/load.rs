@@ -179,7 +179,7 @@ impl Load {
 }
 
 pub(super) fn endless() -> RetryPolicy {
-    RetryPolicy { max_attempts: ATTEMPTS, ..RetryPolicy::default() }
+    RetryPolicy::without_delay(ATTEMPTS)
 }
 
 /// The submission named by a job's body, if the body is intact.

@@ -124,6 +124,7 @@ pub fn task(queue: &str) -> TaskSpec {
         label: LABEL.to_owned(),
         priority: 1_000,
         body_type: "bench".to_owned(),
+        retry: Some(moso_client::v1::RetryPolicy::without_delay(0)),
         ..TaskSpec::default()
     }
 }

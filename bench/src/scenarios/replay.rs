@@ -195,7 +195,7 @@ fn task_of(workload: &Workload, bodies: &Bodies, mark: Mark) -> TaskSpec {
         owner: format!("user-{:03}", record.user),
         group: format!("group-{:02}", record.group),
         needs: Some(Needs { cores: 1, wall_time_s: record.wall_s, ..Needs::default() }),
-        retry: Some(RetryPolicy { max_attempts: ATTEMPTS, ..RetryPolicy::default() }),
+        retry: Some(RetryPolicy::without_delay(ATTEMPTS)),
         body: bodies.make(mark, 1).pop().unwrap_or_default(),
         ..task(&workload.sites[usize::from(record.site)])
     }

@@ -100,8 +100,8 @@ pub struct TaskOptions {
 
     /// Attempts per job, including the first.
     pub max_attempts: u32,
-    /// Delay before the first retry.
-    pub retry_wait: Duration,
+    /// Delay before the first retry. Default: one second.
+    pub retry_wait: Option<Duration>,
     /// What to do when an attempt fails; see [`policy::rule`](crate::policy::rule).
     #[serde(skip)]
     pub retry_on: Vec<RetryRule>,

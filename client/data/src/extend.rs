@@ -280,11 +280,10 @@ impl Extension {
             files: body.manifest.into_iter().chain(body.bundle).filter(|_| !is_plain).collect(),
             ..added
         };
-        let reply = self.client.extend(request).await?;
         if is_plain {
             self.client.keep_file(&manifest, self.task).await?;
         }
-        Ok(reply)
+        Ok(self.client.extend(request).await?)
     }
 
     /// The task, and its command and manifest if it has files.

@@ -94,7 +94,7 @@ pub(crate) fn watching(tags: Vec<String>, every_s: u32) -> StepSpec {
     let body = StagedCommand::default().with_kind(StagedKind::Watch { unchanged_s: every_s });
     let retry = RetryPolicy {
         max_attempts: 1_000,
-        backoff_initial_ms: 2_000,
+        backoff_initial_ms: Some(2_000),
         backoff_ceiling_ms: 600_000,
         ..Default::default()
     };

@@ -28,6 +28,7 @@ fn declared(path: &str) -> Option<Admission> {
         "/moso.v1.Admin/Cluster" => Admission::Discovery,
         "/moso.v1.Admin/ListWorkers" => Admission::List,
         "/moso.v1.Backups/Backup" => Admission::Small,
+        "/moso.v1.Backups/ReadUploads" => Admission::Small,
         "/moso.v1.Datasets/ListDatasets" => Admission::List,
         "/moso.v1.Datasets/ListDatasetFiles" => Admission::List,
         "/moso.v1.Datasets/ListJobFiles" => Admission::List,

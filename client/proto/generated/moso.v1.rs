@@ -33,9 +33,9 @@ pub struct RetryPolicy {
     /// default 3, including the first
     #[prost(uint32, tag = "1")]
     pub max_attempts: u32,
-    /// wait before the second attempt; default 0
-    #[prost(uint32, tag = "2")]
-    pub backoff_initial_ms: u32,
+    /// wait before the second attempt; default 1,000; 0: retries never wait
+    #[prost(uint32, optional, tag = "2")]
+    pub backoff_initial_ms: ::core::option::Option<u32>,
     /// each further wait is this much longer; default 2
     #[prost(double, tag = "3")]
     pub backoff_factor: f64,
@@ -44,6 +44,7 @@ pub struct RetryPolicy {
     pub backoff_ceiling_ms: u32,
 }
 /// What all jobs of a task have in common.
+/// @limit files 1000
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskSpec {
     #[prost(string, tag = "1")]
@@ -104,6 +105,10 @@ pub struct TaskSpec {
     /// Passed to the workers of the task's jobs. Like every field, it must be the same when a submission is repeated.
     #[prost(message, optional, tag = "21")]
     pub trace_context: ::core::option::Option<TraceContext>,
+    /// Stored files of the caller that the jobs read, at most 256. Once the submission is acknowledged, they are kept until the
+    /// task has ended. Not for tasks with steps or for schedules, which list their files themselves.
+    #[prost(string, repeated, tag = "24")]
+    pub files: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The submitter's position in a distributed trace, as the two headers of W3C Trace Context.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -318,6 +323,7 @@ pub struct NumberedSubmission {
 /// @limit submissions 4096
 /// @limit submissions.request.jobs 100000
 /// @limit submissions.request.task.needs.tags 320000
+/// @limit submissions.request.task.files 320000 files
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SubmitFrame {
     #[prost(message, repeated, tag = "1")]
@@ -821,8 +827,13 @@ pub struct Hold {
     #[prost(string, tag = "1")]
     pub reason: ::prost::alloc::string::String,
 }
+/// Ends holds and pauses. A job that was held while it waited goes back to waiting.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Release {}
+pub struct Release {
+    /// Also ends every wait for a start time, a retry, other tasks, scouts or an input transfer.
+    #[prost(bool, tag = "1")]
+    pub now: bool,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Retry {
     #[prost(uint32, tag = "1")]
@@ -889,6 +900,9 @@ pub struct ActReply {
     /// Part of the action was repeated after a failure, so the counts may omit jobs that the first attempt changed.
     #[prost(bool, tag = "4")]
     pub interrupted: bool,
+    /// Of a release without `now`: the selected jobs that still wait, and that `now` would start.
+    #[prost(uint64, tag = "5")]
+    pub waiting: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AgainRequest {
@@ -934,6 +948,9 @@ pub struct AgainReply {
     /// as in ActReply
     #[prost(bool, tag = "5")]
     pub interrupted: bool,
+    /// as in ActReply, if this is the result of a bulk release
+    #[prost(uint64, tag = "6")]
+    pub waiting: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4851,6 +4868,29 @@ pub mod admin_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UploadRowsRequest {
+    #[prost(uint32, tag = "1")]
+    pub shard: u32,
+    /// the first key
+    #[prost(bytes = "bytes", tag = "2")]
+    pub from: ::prost::bytes::Bytes,
+    /// keys are less than this one
+    #[prost(bytes = "bytes", tag = "3")]
+    pub to: ::prost::bytes::Bytes,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct UploadRows {
+    #[prost(message, repeated, tag = "1")]
+    pub rows: ::prost::alloc::vec::Vec<UploadRow>,
+}
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UploadRow {
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupRequest {
     #[prost(uint32, tag = "1")]
@@ -5045,6 +5085,29 @@ pub mod backups_client {
             req.extensions_mut().insert(GrpcMethod::new("moso.v1.Backups", "Backup"));
             self.inner.server_streaming(req, path, codec).await
         }
+        /// Some of the stored records of a shard's uploaded files, with which a backup is completed. Only the shard's leader answers.
+        /// @admission small
+        pub async fn read_uploads(
+            &mut self,
+            request: impl tonic::IntoRequest<super::UploadRowsRequest>,
+        ) -> std::result::Result<tonic::Response<super::UploadRows>, tonic::Status> {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = crate::codec::Bounded::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/moso.v1.Backups/ReadUploads",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("moso.v1.Backups", "ReadUploads"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -5075,6 +5138,12 @@ pub mod backups_server {
             &self,
             request: tonic::Request<super::BackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::BackupStream>, tonic::Status>;
+        /// Some of the stored records of a shard's uploaded files, with which a backup is completed. Only the shard's leader answers.
+        /// @admission small
+        async fn read_uploads(
+            &self,
+            request: tonic::Request<super::UploadRowsRequest>,
+        ) -> std::result::Result<tonic::Response<super::UploadRows>, tonic::Status>;
     }
     /// Copies of a cluster's state. The module `backup` describes what is made of them.
     #[derive(Debug)]
@@ -5195,6 +5264,51 @@ pub mod backups_server {
                                 max_encoding_message_size,
                             );
                         let res = grpc.server_streaming(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/moso.v1.Backups/ReadUploads" => {
+                    #[allow(non_camel_case_types)]
+                    struct ReadUploadsSvc<T: Backups>(pub Arc<T>);
+                    impl<
+                        T: Backups,
+                    > tonic::server::UnaryService<super::UploadRowsRequest>
+                    for ReadUploadsSvc<T> {
+                        type Response = super::UploadRows;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::UploadRowsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Backups>::read_uploads(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ReadUploadsSvc(inner);
+                        let codec = crate::codec::Bounded::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
                         Ok(res)
                     };
                     Box::pin(fut)
@@ -9839,9 +9953,6 @@ pub struct BulkRequest {
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub failure: ::prost::alloc::string::String,
-    /// of a release: leave jobs alone that wait for another reason
-    #[prost(bool, tag = "6")]
-    pub only_held: bool,
     /// stands for the moment at which the action began
     #[prost(bytes = "bytes", tag = "7")]
     pub token: ::prost::bytes::Bytes,
@@ -9887,9 +9998,6 @@ pub struct BulkProgress {
     /// in the last message; only a retry lists jobs
     #[prost(message, optional, tag = "3")]
     pub result: ::core::option::Option<AgainReply>,
-    /// with the result of a release: jobs whose start time had not come
-    #[prost(uint64, tag = "4")]
-    pub started_early: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct KeyRequest {

@@ -132,6 +132,7 @@ impl Shape for v1::PauseScheduleRequest {}
 impl Shape for v1::PlanRequest {
     const LISTS: &'static [List] = &[
         List { path: &[1, 2, 8, 6], max: 1000, name: "tags" },
+        List { path: &[1, 2, 24], max: 1000, name: "files" },
         List { path: &[1, 3], max: 10000, name: "jobs" },
         List { path: &[1, 3, 3, 6], max: 320000, name: "tags of jobs" },
         List { path: &[2, 4], max: 1000, name: "rules" },
@@ -147,6 +148,7 @@ impl Shape for v1::ScheduleList {}
 impl Shape for v1::ScheduleSpec {
     const LISTS: &'static [List] = &[
         List { path: &[6, 1, 2, 8, 6], max: 1000, name: "tags" },
+        List { path: &[6, 1, 2, 24], max: 1000, name: "files" },
         List { path: &[6, 1, 3], max: 1000, name: "jobs" },
         List { path: &[6, 1, 3, 3, 6], max: 1000, name: "tags of jobs" },
         List { path: &[6, 2, 4], max: 1000, name: "rules" },
@@ -190,6 +192,7 @@ impl Shape for v1::SubmitFrame {
     const LISTS: &'static [List] = &[
         List { path: &[1], max: 4096, name: "submissions" },
         List { path: &[1, 2, 2, 8, 6], max: 320000, name: "tags" },
+        List { path: &[1, 2, 2, 24], max: 320000, name: "files" },
         List { path: &[1, 2, 3], max: 100000, name: "jobs" },
         List { path: &[1, 2, 3, 3, 6], max: 320000, name: "tags of jobs" },
     ];
@@ -198,6 +201,7 @@ impl Shape for v1::SubmitReply {}
 impl Shape for v1::SubmitRequest {
     const LISTS: &'static [List] = &[
         List { path: &[2, 8, 6], max: 1000, name: "tags" },
+        List { path: &[2, 24], max: 1000, name: "files" },
         List { path: &[3], max: 10000, name: "jobs" },
         List { path: &[3, 3, 6], max: 320000, name: "tags of jobs" },
     ];
@@ -209,6 +213,7 @@ impl Shape for v1::TaskRequest {}
 impl Shape for v1::TaskSubmission {
     const LISTS: &'static [List] = &[
         List { path: &[1, 2, 8, 6], max: 1000, name: "tags" },
+        List { path: &[1, 2, 24], max: 1000, name: "files" },
         List { path: &[1, 3], max: 1000, name: "jobs" },
         List { path: &[1, 3, 3, 6], max: 1000, name: "tags of jobs" },
         List { path: &[2, 4], max: 1000, name: "rules" },
@@ -227,6 +232,8 @@ impl Shape for v1::TaskSubmission {
     ];
 }
 impl Shape for v1::TaskView {}
+impl Shape for v1::UploadRows {}
+impl Shape for v1::UploadRowsRequest {}
 impl Shape for v1::WorkerFrame {
     const LISTS: &'static [List] = &[
         List { path: &[2], max: 10000, name: "results" },

@@ -72,7 +72,7 @@ pub async fn options(client: &Client, json: &str) -> Result<TaskOptions> {
     options.memory_mib = parsed("memory", given.memory.as_deref(), parse::mebibytes)?;
     options.disk_mib = parsed("disk", given.disk.as_deref(), parse::mebibytes)?;
     options.wall_time_s = parsed("wall_time", given.wall_time.as_deref(), parse::seconds)?;
-    options.retry_wait = parsed("retry_wait", given.retry_wait.as_deref(), parse::duration)?;
+    options.retry_wait = parsed("retry_wait", given.retry_wait.as_deref(), |text| parse::duration(text).map(Some))?;
     options.not_before_ms = parsed("not_before", given.not_before.as_deref(), parse::moment)?;
     options.expires_at_ms = parsed("expires", given.expires.as_deref(), |text| parse::moment(text).map(Some))?;
     options.pause_permille = parsed("pause_on", given.pause_on.as_deref(), policy::permille)?;

@@ -23,6 +23,8 @@ const ARGUMENTS_INLINE_BYTES: usize = 32 << 10;
 /// Limits of one task, below those of a submission.
 const TASK_JOBS_MAX: usize = 10_000;
 const TASK_BYTES_MAX: usize = 2 << 20;
+/// Files of functions. Large arguments add at most 64.
+const TASK_FUNCTIONS_MAX: usize = 128;
 /// Maximum number of functions that are remembered.
 const FUNCTIONS_MAX: usize = 10_000;
 /// After this time a function is stored again, because the cluster deletes files after some days.
@@ -63,6 +65,11 @@ impl Calls {
     /// # Errors
     /// See [`Error`](crate::Error). An outage is waited out for 45 minutes.
     pub async fn submit(&mut self, name: &str, calls: &[(Bytes, Bytes)]) -> Result<Sent> {
+        // The cluster keeps a file for several tasks only if they are in one shard.
+        if self.shard.is_some_and(|shard| !self.client.pool().is_open(shard)) {
+            self.functions.clear();
+        }
+        let mut names = BTreeSet::new();
         let (mut bodies, mut bytes, mut last) = (Vec::new(), 0, None::<(&Bytes, Data)>);
         for (at, (function, arguments)) in calls.iter().enumerate().take(TASK_JOBS_MAX) {
             let data = match last.filter(|(before, _)| is_same(before, function)) {
@@ -72,19 +79,23 @@ impl Calls {
                 }
             };
             bytes += data.encoded_len() + arguments.len().min(ARGUMENTS_INLINE_BYTES) + 16;
-            if bytes > TASK_BYTES_MAX {
+            if bytes > TASK_BYTES_MAX || names.len() == TASK_FUNCTIONS_MAX {
                 break;
+            }
+            if !data.file.is_empty() && !names.contains(&data.file) {
+                names.insert(data.file.clone());
             }
             bodies.push(Call { function: Some(data.clone()), arguments: Some(inline(arguments)), ..Call::default() });
             last = Some((function, data));
         }
         let files = self.store_arguments(&mut bodies).await?;
         let jobs = bodies.iter().map(|call| JobSpec { body: call.encode_to_vec().into(), ..JobSpec::default() });
-        let submission = Submission::new(TaskSpec { name: name.to_owned(), ..self.task.clone() }).jobs(jobs.collect());
+        let names = names.into_iter().chain(files.iter().map(|(_, name)| name.clone())).collect();
+        let task = TaskSpec { name: name.to_owned(), files: names, ..self.task.clone() };
+        let submission = Submission::new(task).jobs(jobs.collect());
         let submission = submission.starting_with_id(self.client.pool().submission_id(self.shard));
         let reply = patiently(|| self.client.submit(submission.clone())).await?;
         self.shard = shard_of_task(reply.task_id);
-        self.keep(&bodies, reply.task_id).await;
         let files = files.into_iter().map(|(at, name)| (reply.first_job_id + at as u64, name)).collect();
         Ok(Sent { task: reply.task_id, jobs: reply.first_job_id..reply.first_job_id + u64::from(reply.jobs), files })
     }
@@ -123,21 +134,6 @@ impl Calls {
             calls[*at].arguments = Some(Data { file: file.clone(), ..Data::default() });
         }
         Ok(files)
-    }
-
-    /// Has the task keep its files, in case it waits for longer than the cluster keeps others.
-    async fn keep(&self, calls: &[Call], task: u64) {
-        let all = calls.iter().flat_map(|call| [&call.function, &call.arguments]).flatten();
-        let names: BTreeSet<String> = all.filter(|data| !data.file.is_empty()).map(|data| data.file.clone()).collect();
-        let keep = |name: String| async move {
-            // The task is submitted, so this must not look like a failed submission.
-            if let Err(error) = self.client.keep_file(&name, task).await {
-                tracing::warn!(
-                    "cannot attach file {name} to task {task}, so it may expire if the task waits for days: {error}"
-                );
-            }
-        };
-        stream::iter(names).for_each_concurrent(UPLOADS, keep).await;
     }
 }
 

@@ -6,7 +6,8 @@ use crate::net::retry::Failure;
 use crate::net::stubs::backups;
 use bytes::Bytes;
 use moso_proto::backup::check_files;
-use moso_proto::v1::{BackupHead, BackupPart, BackupRequest, backup_part::Part};
+use moso_proto::v1::{BackupHead, BackupPart, BackupRequest, UploadRow, UploadRowsRequest, backup_part::Part};
+use std::ops::Range;
 use std::time::Duration;
 use tonic::Streaming;
 
@@ -32,6 +33,16 @@ impl Client {
         let files = head.files.iter().map(|file| (&*file.name, file.bytes));
         check_files(files).map_err(|error| defect(shard, &error))?;
         Ok(ShardCopy { shard, stream, head, file: 0, at: 0 })
+    }
+
+    /// Reads the first stored records of a shard's uploads that have these keys. Empty: there are none.
+    ///
+    /// # Errors
+    /// See [`Error`].
+    pub async fn upload_rows(&self, shard: u16, keys: Range<Vec<u8>>) -> Result<Vec<UploadRow>> {
+        let request = UploadRowsRequest { shard: shard.into(), from: keys.start.into(), to: keys.end.into() };
+        let read = |node, call| async move { backups(&node).read_uploads(call).await };
+        Ok(self.call(Some(shard), request, read).await?.rows)
     }
 }
 

@@ -198,6 +198,11 @@ impl Pool {
         self.lock().shards
     }
 
+    /// Whether new tasks can be sent to this shard.
+    pub fn is_open(&self, shard: u16) -> bool {
+        self.lock().open.contains(&shard)
+    }
+
     /// A new submission id that leads to this shard as long as that is open, or else to any open one.
     pub fn submission_id(&self, shard: Option<u16>) -> [u8; 16] {
         let open = &self.lock().open;

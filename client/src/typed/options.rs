@@ -152,7 +152,7 @@ impl JobOptions {
         };
         Ok(RetryPolicy {
             max_attempts: self.max_attempts,
-            backoff_initial_ms: millis(initial)?,
+            backoff_initial_ms: Some(millis(initial)?),
             backoff_ceiling_ms: millis(max)?,
             ..RetryPolicy::default()
         })

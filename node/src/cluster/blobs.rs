@@ -3,7 +3,7 @@
 use super::router::Router;
 use super::successors::{locate, read};
 use crate::shards::calls::{AdoptBlob, BlobsOfTask, ChangeBlob, GetBlob, IsBlobKept, Keep, ReadChunk};
-use crate::shards::calls::{DeleteValues, StoredValue};
+use crate::shards::calls::{DeleteValues, HasEarlierTask, StoredValue};
 use crate::shards::query::{expired_blobs, kept_since_ms};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
@@ -20,6 +20,8 @@ use std::time::Duration;
 
 /// An unfinished upload is deleted after this long, ms. The shard has refused its chunks for an hour by then.
 const UPLOAD_LIFE_MS: u64 = 2 * DEDUP_WINDOW_MS + CLOCK_AHEAD_MAX_MS;
+/// How far the clock that has dated a blob may be ahead of the time of a task's shard, ms.
+const SKEW_MS: u64 = 10_000;
 /// Replicas drop a day of the archive within this time, ms.
 const DROP_DELAY_MS: u64 = 600_000;
 /// Maximum number of values that one command deletes. More would keep conflicting with uploads.
@@ -226,9 +228,20 @@ impl Router {
         }
         match read(self, locate(blob.task)).await {
             Ok(task) if task.ended_ms == 0 || !task.steps.is_empty() => Ok(Some(u64::MAX)),
-            Ok(task) => Ok(is_value(&blob.name).then(|| self.archive_end_ms(task.ended_ms).max(now_ms + DAY_MS))),
-            Err(fault) if fault.code == Code::NotFound => Ok(None),
-            Err(fault) => Err(fault),
+            Ok(task) if is_value(&blob.name) => Ok(Some(self.archive_end_ms(task.ended_ms).max(now_ms + DAY_MS))),
+            Err(fault) if fault.code != Code::NotFound => Err(fault),
+            task => Ok(self.may_be_shared(blob, task.ok().map(|task| task.owner)).await?.then_some(u64::MAX)),
         }
+    }
+
+    /// A blob names only the last task that it was kept for. Any task of the same `owner` that came to that shard between the
+    /// upload and that task may need it too. An operator's file belongs to the tasks of others, so its own owner says nothing.
+    async fn may_be_shared(&self, blob: &Blob, owner: Option<String>) -> Result<bool, Fault> {
+        let (shard, before) = locate(blob.task);
+        if is_value(&blob.name) || !(1..=self.node_state.shards.known()).contains(&shard) {
+            return Ok(false);
+        }
+        let from_ms = blob.stored_ms().saturating_sub(SKEW_MS);
+        self.query(shard, &HasEarlierTask { owner, from_ms, before }).await
     }
 }

@@ -46,7 +46,7 @@ fn waits_for(task: &v1::TaskView, others: &[(u64, Result<v1::TaskView, Fault>)])
         return format!("it waits for {}", named(&live));
     }
     let retry = if again.is_empty() { again } else { format!("`moso retry{again}` reruns the unfinished jobs, or ") };
-    format!("{}: {retry}`moso release --task {}` starts this task anyway", named(&ended), task.task_id)
+    format!("{}: {retry}`moso release --now --task {}` starts this task anyway", named(&ended), task.task_id)
 }
 
 fn named(tasks: &[String]) -> String {
@@ -69,7 +69,7 @@ mod tests {
         let forgotten = || (6, Err(Fault::new(Code::NotFound, "")));
         let task = view(18, TaskState::Pending);
         let any = v1::TaskView { after_any: true, ..task.clone() };
-        let release = "`moso release --task 18` starts this task anyway";
+        let release = "`moso release --now --task 18` starts this task anyway";
         for (task, others, text) in [
             (&task, vec![other(17, TaskState::Running)], "it waits for task 17 (running)".to_owned()),
             (

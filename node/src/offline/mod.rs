@@ -4,6 +4,7 @@
 //! folder.rs   a stopped node's folder    verify.rs  verifies folders; verify/ the log and the replicas
 //! finding.rs  what is wrong              dump.rs    prints a folder; dump/ entries and records
 //! recover.rs  makes a backup from the folders of surviving nodes
+//! uploads.rs  adds uploads to a backup, and checks that its tasks have theirs
 //! replay.rs   applies the log to a replica's state in memory
 //! ```
 
@@ -13,6 +14,7 @@ mod folder;
 pub mod recover;
 mod replay;
 pub mod restore;
+pub mod uploads;
 mod verify;
 
 #[cfg(test)]

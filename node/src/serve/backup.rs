@@ -4,6 +4,9 @@
 //! two tasks may be as far apart in time as the backup took. The meta group comes last: jobs refer to queues, shares
 //! and users by numbers that are never reused, so the meta group then knows them all. If it came first, it could lack a
 //! new queue, and give the queue's number to another one after the restore.
+//!
+//! An upload is in the shard that its name chooses, which may be copied before that of its task. So the operator's program
+//! then reads the uploads that have changed since, and adds them to the copies.
 
 use crate::cluster::router::Router;
 use crate::node_state::request::{self, ConfirmedState};
@@ -18,6 +21,7 @@ use moso_base::error::Error;
 use moso_proto::Code;
 use moso_proto::v1::{self, backup_part::Part, backups_server::Backups};
 use moso_queue::Fault;
+use moso_queue::records::rows;
 use moso_shard::objects::Objects;
 use moso_store::SharedRocks;
 use moso_store::state::{Checkpoint, StateStore};
@@ -33,6 +37,9 @@ use tonic::{Request, Response, Status};
 const BACKUPS_MAX: usize = 2;
 /// Maximum bytes in a part.
 const PART_BYTES: usize = 1 << 20;
+/// Maximum numbers of uploads' descriptions and of their chunks in a reply. Either is at most about 2 MiB.
+const DESCRIPTIONS_MAX: usize = 1_000;
+const CHUNKS_MAX: usize = 8;
 /// Maximum parts queued for the network, so that the disk is read while others are sent.
 const PARTS_WAITING: usize = 2;
 /// Clients that do not take a part within this time are disconnected.
@@ -146,9 +153,36 @@ impl Backups for BackupsApi {
             Err(fault) => Err(status(fault, &self.source.router.node_state.meta.load())),
         }
     }
+
+    async fn read_uploads(&self, request: Request<v1::UploadRowsRequest>) -> Result<Response<v1::UploadRows>, Status> {
+        let who = caller(&request)?;
+        let rows = match who.operator {
+            true => self.source.upload_rows(request.into_inner()).await,
+            false => Err(self.source.guard.forbid(&who, "not an operator", "only operators may back up the cluster")),
+        };
+        rows.map(Response::new).map_err(|fault| status(fault, &self.source.router.node_state.meta.load()))
+    }
 }
 
 impl BackupSource {
+    async fn upload_rows(&self, request: v1::UploadRowsRequest) -> Result<v1::UploadRows, Fault> {
+        let (shard, keys) = (self.led_here(request.shard)?, request.from.to_vec()..request.to.to_vec());
+        let kinds = [(rows::all_blobs(), DESCRIPTIONS_MAX), (rows::all_chunks(), CHUNKS_MAX)];
+        let Some((_, limit)) = kinds.into_iter().find(|(all, _)| all.start <= keys.start && keys.end <= all.end) else {
+            return Err(Fault::new(
+                Code::Invalid,
+                "the keys must be those of uploads' descriptions or of their chunks",
+            ));
+        };
+        let store = self.confirmed(shard).await?;
+        let found = on_disk(move || store.first_keyed(keys, limit)).await?;
+        let mut pace = Pace { start: Instant::now(), bytes: 0, bytes_per_s: self.mib_per_s.max(1) << 20 };
+        pace.sent(found.iter().map(|(_, value)| value.len() as u64).sum()).await;
+        Ok(v1::UploadRows {
+            rows: found.into_iter().map(|(key, value)| v1::UploadRow { key: key.into(), value }).collect(),
+        })
+    }
+
     /// The shard's number, if this node leads it. Otherwise the fault names the leader.
     fn led_here(&self, shard: u32) -> Result<u16, Fault> {
         let node_state = &self.router.node_state;

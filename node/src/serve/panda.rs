@@ -276,7 +276,7 @@ impl Node for ThisNode {
     }
 
     async fn act(&self, caller: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
-        self.jobs.act_request(caller, request).await
+        self.jobs.act_for_panda(caller, request).await
     }
 
     async fn job(&self, id: JobId, with_body: bool) -> Result<v1::JobView, Fault> {

@@ -55,7 +55,7 @@ const EXAMPLES: &[&str] = &[
     "kill --queue CERN --state ready --dry-run",
     "hold sim --reason calibration",
     "release sim",
-    "release --queue app --held",
+    "release --now --task fit",
     "move sim --to BNL",
     "retry sim",
     "retry sim --memory 8G",

@@ -2,10 +2,10 @@
 
 use super::{PageError, PageRequest, Visit, show};
 use askama::Template;
+use moso_proto::v1::DeleteRequest;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::bulk_request::Action as Bulk;
 use moso_proto::v1::{ActReply, ActRequest, AgainRequest, Hold, Release, Selector, SetPriority};
-use moso_proto::v1::{BulkRequest, DeleteRequest};
 use serde::Serialize;
 
 const INPUTS_ACCEPTED: &str = "Input files have changed since the submission. Their current contents will be used.";
@@ -25,7 +25,6 @@ pub struct Acted {
     /// `false`: the page shows what would happen.
     done: bool,
     reply: ActReply,
-    started_early: u64,
     /// What a retry does about changed input files, or what follows from a rerun.
     #[serde(skip_serializing_if = "str::is_empty")]
     note: &'static str,
@@ -55,15 +54,7 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
     let (name, value) = (ask.field("action"), ask.field("value"));
     let (done, selection) = (ask.field("confirm") == "yes", filter.selection());
     let (line, dry_run) = (filter.to_string(), !done);
-    let page = Acted {
-        line,
-        action: name.into(),
-        value: value.into(),
-        done,
-        reply: ActReply::default(),
-        started_early: 0,
-        note,
-    };
+    let page = Acted { line, action: name.into(), value: value.into(), done, reply: ActReply::default(), note };
     let noted = |other| if note.is_empty() { other } else { note };
     let request = match name {
         "retry" if selection.is_plain() => {
@@ -87,17 +78,17 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
         }
     };
     // The action must be completed even if the browser or a proxy stops waiting for it.
-    let (client, request) = (client.clone(), BulkRequest { only_held: ask.field("held") == "yes", ..request });
+    let client = client.clone();
     let last = tokio::spawn(async move { client.bulk(request, drop).await }).await.map_err(anyhow::Error::new)??;
     let note = noted(if name == "rerun" { REMADE } else { "" });
-    Ok(Acted { reply: last.result.unwrap_or_default().into(), started_early: last.started_early, note, ..page })
+    Ok(Acted { reply: last.result.unwrap_or_default().into(), note, ..page })
 }
 
 fn action(name: &str, value: &str) -> Result<Action, PageError> {
     Ok(match name {
         "kill" => Action::Kill(moso_proto::v1::Kill::default()),
         "hold" => Action::Hold(Hold { reason: value.to_owned() }),
-        "release" => Action::Release(Release {}),
+        "release" | "start" => Action::Release(Release { now: name == "start" }),
         "priority" => {
             let priority = if value.is_empty() { Ok(1_000) } else { value.parse() };
             let range = "the priority must be a whole number from -10000 to 10000";
@@ -105,7 +96,7 @@ fn action(name: &str, value: &str) -> Result<Action, PageError> {
         }
         _ => {
             return Err(PageError::bad_request(
-                "the action must be kill, hold, release, retry, rerun, priority or delete",
+                "the action must be kill, hold, release, start, retry, rerun, priority or delete",
             ));
         }
     })

@@ -20,7 +20,8 @@ pub fn of_task(task: &TaskView) -> Vec<&'static str> {
     // A task can wait or be stopped while none of its jobs shows that, for example before it has any.
     let of_whole = match task.state.as_str() {
         "failed" | "aborted" | "finished" => Some(Failed),
-        "pending" | "paused" => Some(Waiting),
+        "paused" => Some(Throttled),
+        "pending" => Some(Waiting),
         _ => (task.parent > 0).then_some(Waiting),
     };
     offered(task.ended_ms == 0, |state| {
@@ -37,7 +38,8 @@ fn offered(is_live: bool, has: impl Fn(JobState) -> bool) -> Vec<&'static str> {
         ("retry", has_any(&[Failed, Cancelled, Closed, Defined])),
         ("rerun", !is_live && has(Finished)),
         ("hold", is_live),
-        ("release", is_live && has_any(&[Throttled, Waiting, Defined])),
+        ("release", is_live && has(Throttled)),
+        ("start", is_live && has_any(&[Waiting, Defined])),
         ("priority", is_live),
         ("kill", is_live),
     ];
@@ -60,6 +62,7 @@ mod tests {
             of_task(&TaskView { state: state.into(), ended_ms, counts, ..TaskView::default() })
         };
         assert!(!task("done", 1).contains(&"retry") && task("aborted", 1).contains(&"retry"));
-        assert!(!task("running", 0).contains(&"release") && task("pending", 0).contains(&"release"));
+        let releases = |state| ["release", "start"].map(|action| task(state, 0).contains(&action));
+        assert_eq!(["running", "paused", "pending"].map(releases), [[false, false], [true, false], [false, true]]);
     }
 }

@@ -1,11 +1,13 @@
 //! A backup that `create` or `verify` accepts can be restored.
 
-use super::backup::moso;
+use super::backup::{moso, restored_with};
 use crate::common::{Cluster, task};
-use moso_client::v1::JobSpec;
+use moso_client::Submission;
+use moso_client::v1::{JobSpec, SubmitRequest, TaskSpec, TaskSubmission};
 use moso_local::LocalOptions;
 use moso_proto::backup::{Backup, LIST};
 use rand::{RngCore as _, SeedableRng as _};
+use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -56,4 +58,64 @@ async fn a_damaged_table_is_neither_backed_up_nor_verified() {
     damage(&cluster.nodes.data(1).join("shards/1-4294967297"));
     cluster.nodes.restart(1).await.unwrap();
     backup("create", &folder.path().join("new")).await.refused(&["damaged", "moso doctor"]);
+}
+
+/// Uploads a file, and submits a plain task or one with steps that needs it. Returns the task and the file.
+async fn submit_with_file(cluster: &Cluster, content: Vec<u8>, is_plain: bool) -> (u64, String, Vec<u8>) {
+    let name = cluster.client.put_file(content.clone().into()).await.unwrap().name;
+    let files = vec![name.clone()];
+    let reply = if is_plain {
+        cluster.client.submit(Submission::new(TaskSpec { files, ..task("Q") }).array(1)).await
+    } else {
+        let work = Some(SubmitRequest { task: Some(task("Q")), array: 1, ..SubmitRequest::default() });
+        cluster.client.submit_task(TaskSubmission { work, files, ..TaskSubmission::default() }).await
+    };
+    (reply.unwrap().task_id, name, content)
+}
+
+#[tokio::test]
+async fn a_backup_has_the_uploads_of_tasks_that_are_submitted_meanwhile() {
+    let options = || LocalOptions { nodes: 1, shards: 4, ..LocalOptions::default() };
+    let cluster = Cluster::start_with(options()).await;
+    cluster.queue("Q").await;
+    let unknown = TaskSpec { files: vec!["unknown.moso".into()], ..task("Q") };
+    let refusal = cluster.client.submit(Submission::new(unknown).array(1)).await.unwrap_err().to_string();
+    assert!(refusal.contains("no file named"), "{refusal}");
+    let (address, folder) = (cluster.nodes.addrs().remove(0), tempfile::tempdir().unwrap());
+    let backup = async |verb: &str, dir: &Path| moso(&address, &["backup", verb, dir.to_str().unwrap()]).await;
+    let [empty, full] = ["empty", "full"].map(|name| folder.path().join(name));
+    backup("create", &empty).await.json();
+
+    let (mut tasks, is_done) = (Vec::new(), Cell::new(false));
+    while tasks.len() < 60 {
+        tasks.push(submit_with_file(&cluster, vec![1], false).await);
+    }
+    let submit = async {
+        for n in (0..400).take_while(|_| !is_done.get()) {
+            // Some have several chunks.
+            let content = vec![n as u8; if n % 7 == 0 { 300_000 } else { 10 }];
+            tasks.push(submit_with_file(&cluster, content, n % 2 == 0).await);
+        }
+    };
+    let create = async {
+        backup("create", &full).await.json();
+        is_done.set(true);
+    };
+    tokio::join!(submit, create);
+    backup("verify", &full).await.json();
+    let copy = restored_with(&full, options()).await;
+    for (task, name, content) in tasks {
+        if copy.client.task(task).await.is_ok() {
+            assert!(copy.client.files_of(task).await.unwrap().iter().any(|file| file.name == name), "task {task}");
+            assert!(copy.client.get_file(&name, 0, 0).await.unwrap() == content, "task {task}");
+        }
+    }
+
+    // Shard 1 from before the uploads.
+    let [old, mut manifest] = [&empty, &full].map(|dir| Backup::parse(&fs::read(dir.join(LIST)).unwrap()).unwrap());
+    manifest.parts[1] = old.parts[1].clone();
+    fs::remove_dir_all(full.join("shard-1")).unwrap();
+    fs::rename(empty.join("shard-1"), full.join("shard-1")).unwrap();
+    fs::write(full.join(LIST), manifest.seal()).unwrap();
+    backup("verify", &full).await.refused(&["lacks uploaded files", "task "]);
 }

@@ -82,12 +82,13 @@ pub fn task(queue: &str) -> TaskSpec {
         owner: "ann".into(),
         priority: 1_000,
         body_type: "test".into(),
+        retry: retry(0, 0),
         ..TaskSpec::default()
     }
 }
 
 pub fn retry(max_attempts: u32, backoff_initial_ms: u32) -> Option<RetryPolicy> {
-    Some(RetryPolicy { max_attempts, backoff_initial_ms, ..RetryPolicy::default() })
+    Some(RetryPolicy { max_attempts, backoff_initial_ms: Some(backoff_initial_ms), ..RetryPolicy::default() })
 }
 
 /// A job that depends on others in its submission.

@@ -3,6 +3,7 @@
 use super::{QUEUE, panda_cluster, panda_cluster_with};
 use crate::common::http::{self, raw};
 use crate::common::{Cluster, eventually, until};
+use moso_client::v1::{Selector, TaskSpec, act_request::Action};
 use moso_local::LocalOptions;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -136,4 +137,26 @@ async fn slow_uploads_do_not_hold_up_a_small_file() {
     };
     let (replies, ()) = tokio::join!(futures::future::join_all(sandboxes), small);
     assert!(replies.iter().all(|reply| reply.json()["success"] == true), "{replies:?}");
+}
+
+#[tokio::test]
+async fn a_file_stays_until_all_plain_tasks_that_share_it_have_ended() {
+    let env = vec![("MOSO_NODE_PANDA_UPLOAD_S".to_owned(), "6".to_owned())];
+    let cluster = panda_cluster_with(LocalOptions { nodes: 1, shards: 1, env, ..LocalOptions::default() }).await;
+    let upload = async || cluster.client.put_file("code".into()).await.unwrap();
+    let (shared, mut tasks) = (upload().await.name, Vec::new());
+    for _ in 0..2 {
+        let spec = TaskSpec { files: vec![shared.clone()], ..crate::common::task(QUEUE) };
+        tasks.push(cluster.submit_array(spec, 1).await.task_id);
+    }
+    let kill = async |task| {
+        cluster.act(Selector { tasks: vec![task], ..Selector::default() }, Action::Kill(Default::default())).await
+    };
+    let is_gone = async |name: &str| cluster.client.get_file(name, 0, 0).await.is_err();
+    kill(tasks[1]).await;
+    let later = upload().await.name;
+    until("a later file has expired", async || is_gone(&later).await).await;
+    assert!(!is_gone(&shared).await);
+    kill(tasks[0]).await;
+    until("the shared file has expired", async || is_gone(&shared).await).await;
 }

@@ -110,7 +110,7 @@ async fn commands_of_one_api_act_on_the_whole_task_of_the_other() {
     let task = || Selector { tasks: vec![id.as_u64().unwrap()], ..Selector::default() };
     assert_eq!(cluster.act(task(), Action::Hold(Hold::default())).await.changed, 4);
     both_say(&cluster, &id, "paused").await;
-    cluster.act(task(), Action::Release(Release {})).await;
+    cluster.act(task(), Action::Release(Release::default())).await;
     storage.run_some(&cluster, 2).await;
     assert_eq!(cluster.act(task(), Action::Kill(Kill::default())).await.changed, 2);
     both_say(&cluster, &id, "aborted").await;

@@ -55,7 +55,7 @@ async fn each_site_gets_its_own_jobs_of_a_large_array() {
         workers.push(worker);
     }
     let mut worker = cluster.session("w").await;
-    cluster.act(whole(id), Action::Release(Release {})).await;
+    cluster.act(whole(id), Action::Release(Release::default())).await;
     // More than the leader has in its index at a time.
     let leases = take(&mut worker, "B", 2_500).await;
     assert!(leases.iter().all(|lease| (500_000..1_000_000).contains(&lease.index)));

@@ -108,7 +108,7 @@ async fn a_queue_says_how_many_jobs_are_ready() {
     cluster.queue("Q").await;
     let task = cluster.submit_array(task("Q"), 5_000).await.task_id;
     let all = Selector { tasks: vec![task], ..Selector::default() };
-    for (action, expected) in [(None, 5_000), (Some(hold()), 0), (Some(Action::Release(Release {})), 5_000)] {
+    for (action, expected) in [(None, 5_000), (Some(hold()), 0), (Some(Action::Release(Release::default())), 5_000)] {
         if let Some(action) = action {
             cluster.act(all.clone(), action).await;
         }
@@ -142,7 +142,7 @@ async fn explain_says_why_a_job_does_not_run() {
         ("hold", &*format!("it is held: looks wrong; run `moso release --job {id}` to release it"))
     );
     assert!(held.verdict.contains("held"), "{}", held.verdict);
-    cluster.act(job(id), Action::Release(Release {})).await;
+    cluster.act(job(id), Action::Release(Release::default())).await;
 
     let paused = Queue { state: QueueState::Paused, reason: "power cut".into(), ..Queue::default() };
     cluster.queue_with("Q", paused).await;

@@ -132,7 +132,7 @@ async fn a_successor_waits_until_the_failed_task_was_retried() {
     report(&mut session, vec![failure(&lease, 7, "no disk")]).await;
     let told = format!(
         "task {first} ended as failed: `moso retry {first}` reruns the unfinished jobs, or \
-         `moso release --task {next}` starts this task anyway"
+         `moso release --now --task {next}` starts this task anyway"
     );
     assert_eq!(cluster.task(next).await.verdict, told);
     assert_eq!(cluster.client.explain(next + 1).await.unwrap().verdict, told);
@@ -161,7 +161,10 @@ async fn people_start_end_and_move_tasks_that_wait() {
     for _ in 0..3 {
         chain.push(submit(&cluster, 1, after(*chain.last().unwrap())).await);
     }
-    assert_eq!(cluster.act(of(chain[1]), Action::Release(Release {})).await.changed, 1);
+    let left = cluster.act(of(chain[1]), Action::Release(Release::default())).await;
+    assert_eq!((left.changed, left.waiting), (0, 1));
+    moso(&cluster, &["release", &chain[1].to_string()]).await.refused(&["--now"]);
+    assert_eq!(cluster.act(of(chain[1]), Action::Release(Release { now: true })).await.changed, 1);
     assert_eq!(cluster.job(chain[1] + 1).await.state, "activated");
     let pending = moso(&cluster, &["--output", "json", "tasks", "--state", "pending"]).await.json();
     assert_eq!(pending.as_array().unwrap().len(), 2, "{pending}");
@@ -229,7 +232,7 @@ async fn failures_pause_a_task_and_its_goal_ends_it() {
     takes_nothing(&mut session, "Q").await;
 
     let released = moso(&cluster, &["release", "--task", &id.to_string()]).await;
-    assert!(released.stdout.contains("16 jobs match, 15 changed"), "{released:?}");
+    assert!(released.stdout.contains("15 jobs match, 15 changed"), "{released:?}");
     // Together with the earlier ones, too many would have failed.
     report(&mut session, vec![bad(&leases[4])]).await;
     let leases = take(&mut session, "Q", 11).await;

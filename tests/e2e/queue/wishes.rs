@@ -120,7 +120,7 @@ async fn own(client: &Client, wish: Wish) -> Vec<(Wish, u64)> {
         Wish::HoldAndRelease => {
             act(client, task, Action::Hold(Hold { reason: "wait".into() })).await;
             tokio::time::sleep(PAUSE).await;
-            act(client, task, Action::Release(Release {})).await;
+            act(client, task, Action::Release(Release::default())).await;
         }
         Wish::RunAgain => {
             ended(client, task).await;

@@ -87,10 +87,10 @@ async fn commands_select_by_kind_and_release_only_held_jobs() {
         ("jobs --kind invoice --by-failure", "declined"),
         ("delete --kind invoice --dry-run", "2 would be deleted"),
         ("delete --queue jobs --state failed", "2 deleted"),
-        ("hold --kind echo", "release --held"),
-        ("release --queue jobs --held", "1 changed"),
-        ("release --queue jobs --held", "0 changed"),
-        ("release --queue jobs --dry-run", "would start before their time"),
+        ("hold --kind echo", "1 changed"),
+        ("release --queue jobs", "1 changed"),
+        ("release --queue jobs --held", "add --now"),
+        ("release --queue jobs --now --dry-run", "1 would change"),
     ] {
         let printed = moso(&cluster, line).await;
         assert!(printed.contains(expected), "{line}: {printed}");

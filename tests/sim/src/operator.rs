@@ -32,7 +32,9 @@ impl Operator {
             Action::Kill(_) => "operators: kill",
             Action::Finish(_) => "operators: finish",
             Action::Hold(_) => "operators: hold",
-            Action::Release | Action::ReleaseHeld | Action::Reschedule(_) => "operators: release",
+            Action::Release | Action::ReleaseHeld | Action::Resume | Action::StartNow | Action::Reschedule(_) => {
+                "operators: release"
+            }
             Action::Retry(_) => "operators: retry",
             Action::Priority(_) => "operators: priority",
             Action::Move(_) => "operators: move",

@@ -86,10 +86,12 @@ fn acted(action: &Action, from: Option<JobState>, to: JobState) -> bool {
         Action::Kill(_) if leased => to == Cancelled,
         Action::Kill(_) | Action::Finish(_) => !leased && matches!(to, Cancelled | Closed),
         Action::Hold(_) => matches!(from, None | Some(Waiting | Defined | Activated)) && to == Throttled,
-        Action::Release => {
+        Action::Release | Action::StartNow => {
             matches!(from, None | Some(Waiting | Throttled | Defined)) && matches!(to, Waiting | Defined | Activated)
         }
-        Action::ReleaseHeld => matches!(from, None | Some(Throttled)) && matches!(to, Waiting | Defined | Activated),
+        Action::ReleaseHeld | Action::Resume => {
+            matches!(from, None | Some(Throttled)) && matches!(to, Waiting | Defined | Activated)
+        }
         Action::Reschedule(_) => matches!(from, None | Some(Defined | Activated)) && matches!(to, Defined | Activated),
         Action::Retry(_) => matches!((from, to), (Some(Defined), Activated)),
         Action::Priority(_) | Action::Move(_) => false,

@@ -291,7 +291,7 @@ fn draw_task(env: &mut Env) -> v1::TaskSpec {
         body_type: "text".into(),
         retry: Some(v1::RetryPolicy {
             max_attempts: env.rng.random_range(1..=6),
-            backoff_initial_ms: *pick(env, &[0, 0, 200, 2_000]),
+            backoff_initial_ms: Some(*pick(env, &[0, 0, 200, 2_000])),
             backoff_factor: 2.0,
             backoff_ceiling_ms: 8_000,
         }),

@@ -14,7 +14,7 @@ use rand::{RngCore, SeedableRng, rngs::SmallRng};
 use std::time::Instant;
 
 const SESSION: &str = "/moso.v1.Workers/Session";
-const METHODS: [&str; 44] = [
+const METHODS: [&str; 45] = [
     "Jobs/Submit",
     "Jobs/SubmitStream",
     "Jobs/Extend",
@@ -59,6 +59,7 @@ const METHODS: [&str; 44] = [
     "Sites/DryRun",
     "Sites/FindByBatchJob",
     "Backups/Backup",
+    "Backups/ReadUploads",
 ];
 const GRPC: &str = "application/grpc";
 

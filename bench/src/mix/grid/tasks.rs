@@ -85,6 +85,7 @@ impl TaskPlan {
             priority: self.priority,
             needs: Some(Needs { cores: self.cores, memory_mib: self.memory_mib, ..Needs::default() }),
             body_type: "bench".to_owned(),
+            retry: Some(moso_client::v1::RetryPolicy::without_delay(0)),
             ..TaskSpec::default()
         };
         if self.is_array {

@@ -152,7 +152,7 @@ impl Service {
             body_type: kind.clone(),
             queue: queue.name().to_owned(),
             priority: 1_000,
-            retry: Some(RetryPolicy { max_attempts: 10, backoff_initial_ms: 1_000, ..RetryPolicy::default() }),
+            retry: Some(RetryPolicy { max_attempts: 10, ..RetryPolicy::default() }),
             unique_key: key.unwrap_or_default(),
             not_before_ms: if job.delay_ms > 0 {
                 unix_ms() + days.ahead().as_millis() as u64 + job.delay_ms

@@ -176,13 +176,16 @@ impl TaskOptions {
     }
 
     fn retry_policy(&self) -> Result<Option<RetryPolicy>> {
-        let wait_ms = u32::try_from(self.retry_wait.as_millis())
+        let wait_ms = self
+            .retry_wait
+            .map(|wait| u32::try_from(wait.as_millis()))
+            .transpose()
             .map_err(|_| Error::Invalid("the wait before a retry must be at most 49 days".into()))?;
         let retry = RetryPolicy {
             max_attempts: self.max_attempts,
             backoff_initial_ms: wait_ms,
             // The cluster's default would shorten a longer wait.
-            backoff_ceiling_ms: if wait_ms > RETRY_WAIT_MS_MAX { wait_ms } else { 0 },
+            backoff_ceiling_ms: wait_ms.filter(|&ms| ms > RETRY_WAIT_MS_MAX).unwrap_or(0),
             ..RetryPolicy::default()
         };
         Ok((retry != RetryPolicy::default()).then_some(retry))

@@ -437,7 +437,7 @@ fn bringing(task: &TaskSpec, dataset: &Location, site: &str) -> Submission {
     let body = StagedCommand::default().with_kind(StagedKind::Transfer { dataset: &dataset.to_string(), site });
     let retry = RetryPolicy {
         max_attempts: storage::rucio::ARRIVAL_CHECKS_MAX,
-        backoff_initial_ms: 5_000,
+        backoff_initial_ms: Some(5_000),
         backoff_ceiling_ms: 600_000,
         ..RetryPolicy::default()
     };

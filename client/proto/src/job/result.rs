@@ -11,6 +11,13 @@ pub const ERROR_TEXT_BYTES_MAX: usize = 1024;
 /// Longest delay that a job can request before it runs again, ms: 30 days. It stays in the nodes' memory meanwhile.
 pub const RETRY_AFTER_MS_MAX: u64 = 30 * 24 * 3_600_000;
 
+impl crate::v1::RetryPolicy {
+    /// Each attempt follows the last at once. 0 stands for the default number of attempts.
+    pub fn without_delay(max_attempts: u32) -> Self {
+        Self { max_attempts, backoff_initial_ms: Some(0), ..Self::default() }
+    }
+}
+
 /// Checks whether a node can store a result.
 ///
 /// # Errors

@@ -38,13 +38,13 @@ impl From<ListRequest> for SelectionPage {
 }
 
 impl From<AgainReply> for ActReply {
-    fn from(AgainReply { matched, changed, refused, interrupted, .. }: AgainReply) -> Self {
-        ActReply { matched, changed, refused, interrupted }
+    fn from(AgainReply { matched, changed, refused, interrupted, waiting, .. }: AgainReply) -> Self {
+        ActReply { matched, changed, refused, interrupted, waiting }
     }
 }
 
 impl From<ActReply> for AgainReply {
-    fn from(ActReply { matched, changed, refused, interrupted }: ActReply) -> Self {
-        AgainReply { matched, changed, refused, interrupted, jobs: Vec::new() }
+    fn from(ActReply { matched, changed, refused, interrupted, waiting }: ActReply) -> Self {
+        AgainReply { matched, changed, refused, interrupted, waiting, jobs: Vec::new() }
     }
 }

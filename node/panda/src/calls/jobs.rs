@@ -62,7 +62,7 @@ impl Common {
             processing_type: self.processing_type.clone(),
             label: self.label.clone(),
             priority: PRIORITY_DEFAULT,
-            retry: Some(v1::RetryPolicy { max_attempts: self.attempts, ..v1::RetryPolicy::default() }),
+            retry: Some(v1::RetryPolicy::without_delay(self.attempts)),
             body_type: BODY_TYPE.into(),
             ..v1::TaskSpec::default()
         }

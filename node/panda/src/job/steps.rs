@@ -98,7 +98,7 @@ pub fn spec(view: &MetaView, body: &TaskBody, short: Option<&Params>) -> v1::Tas
         group,
         priority: task.priority(),
         needs: Some(needs),
-        retry: Some(v1::RetryPolicy { max_attempts: task.attempts(defaults.attempts), ..v1::RetryPolicy::default() }),
+        retry: Some(v1::RetryPolicy::without_delay(task.attempts(defaults.attempts))),
         body_type: BODY_TYPE.into(),
         body: encode(body, short),
         label,

@@ -178,7 +178,7 @@ fn transfer_verdict(work: &Task, id: u64) -> Option<String> {
     }
     let note = if note.is_empty() { "waiting for Rucio" } else { note };
     Some(format!(
-        "its input is being transferred to {to}: {note}. Run `moso release --task {id}` to continue without it"
+        "its input is being transferred to {to}: {note}. Run `moso release --now --task {id}` to continue without it"
     ))
 }
 
@@ -225,7 +225,7 @@ fn parent_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         _ if steps.work.has_enough_input() => return None,
         Some(false) if parent.open && !parent.any_end => format!(
             "task {other} did not succeed: run `moso retry {other}` to rerun its unfinished jobs, or run `moso \
-             release --task {id}` to continue with the existing outputs"
+             release --now --task {id}` to continue with the existing outputs"
         ),
         // The parent may not have been looked at yet, so a count of 0 could be wrong.
         None if parent.open && seen.jobs == 0 => {

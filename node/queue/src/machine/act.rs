@@ -1,5 +1,7 @@
 //! Actions of operators, wake-ups and time-outs.
 
+mod release;
+
 use super::Machine;
 use super::refusal::{Tally, is_forced, rest_refusal, with_code};
 use crate::base::limits::ATTEMPTS_MAX;
@@ -16,8 +18,11 @@ use std::collections::BTreeSet;
 impl Machine {
     pub(super) fn act(&mut self, action: &Action, targets: &[Target], actor: &str, effects: &mut Effects) -> Reply {
         let targets = &*self.without_ranges(targets);
-        if *action == Action::ReleaseHeld {
-            return self.act(&Action::Release, &self.held_among(targets), actor, effects);
+        match action {
+            Action::ReleaseHeld => return self.act(&Action::Release, &self.held_among(targets), actor, effects),
+            Action::Resume => return self.resume(targets, actor, effects),
+            Action::StartNow => return self.start_now(targets, actor, effects),
+            _ => {}
         }
         let mut tally = Tally::default();
         let action = &with_code(action);
@@ -101,7 +106,7 @@ impl Machine {
                 self.log_change(seq, JobState::Throttled, Reason::Held, actor, text, effects);
             }
             Action::Reschedule(start_ms) => self.reschedule(&job, *start_ms, actor, effects),
-            Action::Release | Action::ReleaseHeld => {
+            Action::Release | Action::ReleaseHeld | Action::Resume | Action::StartNow => {
                 self.setbacks.edit(&seq).into_iter().for_each(Setbacks::forget_returns);
                 match job.state {
                     state if state.is_leased() => {
@@ -241,7 +246,7 @@ impl Machine {
                 );
             }
             Action::Reschedule(_) => return Ok(0),
-            Action::Release | Action::ReleaseHeld => {
+            Action::Release | Action::ReleaseHeld | Action::Resume | Action::StartNow => {
                 let task = self.tasks.edit(task_seq).expect("just looked at");
                 task.not_before_ms = task.not_before_ms.min(self.now_ms);
                 self.set_rest_state(task_seq, JobState::Activated, effects);
@@ -297,7 +302,7 @@ impl Machine {
                 self.log_change(task, state, reason, actor, &format!("kill code {code}"), effects);
             }
             Action::Hold(text) => self.log_change(task, JobState::Throttled, Reason::Held, actor, text, effects),
-            Action::Release | Action::ReleaseHeld => {
+            Action::Release | Action::ReleaseHeld | Action::Resume | Action::StartNow => {
                 self.log_change(task, self.tasks[&task].rest_state, Reason::None, actor, "released", effects);
             }
             Action::Move(_) => {

@@ -23,18 +23,32 @@ impl Machine {
         if remove == add.as_slice() {
             (remove, add) = Default::default();
         }
-        for old in &remove {
+        self.replace_blobs(&remove, add.as_ref(), effects);
+        effects.rows.extend(chunk.map(|(content, n, bytes)| Row::Put(rows::chunk(&content, n), bytes)));
+        Reply::Done
+    }
+
+    /// Changes a state in a backup, outside the log and regardless of quotas. Returns the rows to write, apart from the
+    /// new blob's chunks.
+    pub fn add_backed_up_blob(&mut self, remove: &[Blob], add: &Blob) -> Vec<Row> {
+        let mut effects = Effects::default();
+        self.replace_blobs(remove, Some(add), &mut effects);
+        self.usage.take_marks(&mut effects);
+        self.counters.take_marks(&mut effects);
+        effects.rows
+    }
+
+    fn replace_blobs(&mut self, remove: &[Blob], add: Option<&Blob>, effects: &mut Effects) {
+        for old in remove {
             self.file_blob(old, false, effects);
-            if old.bytes > 0 && add.as_ref().is_none_or(|new| new.content != old.content) {
+            if old.bytes > 0 && add.is_none_or(|new| new.content != old.content) {
                 effects.rows.push(match old.chunks() {
                     1 => Row::Delete(rows::chunk(&old.content, 0)),
                     chunks => Row::DeleteRange(rows::chunk(&old.content, 0)..rows::chunk(&old.content, chunks)),
                 });
             }
         }
-        add.iter().for_each(|new| self.file_blob(new, true, effects));
-        effects.rows.extend(chunk.map(|(content, n, bytes)| Row::Put(rows::chunk(&content, n), bytes)));
-        Reply::Done
+        add.into_iter().for_each(|new| self.file_blob(new, true, effects));
     }
 
     fn check_blobs(&self, BlobChange { rounds, remove, add, chunk, quota_bytes }: &BlobChange) -> Result<(), Refusal> {

@@ -263,6 +263,10 @@ impl Machine {
     pub fn tasks_from(&self, seq: u64) -> impl Iterator<Item = &Task> {
         self.tasks.range(seq..).map(|(_, t)| &**t)
     }
+    /// Live tasks and steps with lower numbers, the newest first.
+    pub fn tasks_before(&self, seq: u64) -> impl Iterator<Item = &Task> {
+        self.tasks.range(..seq).rev().map(|(_, t)| &**t)
+    }
     /// Live tasks, the newest first.
     pub fn newest_tasks(&self) -> impl Iterator<Item = &Task> {
         self.tasks.values().rev().map(|t| &**t)

@@ -55,8 +55,11 @@ impl Machine {
     /// What [`Command::Act`](crate::Command::Act) would reply.
     pub fn would_act(&self, action: &Action, targets: &[Target]) -> Reply {
         let targets = &*self.without_ranges(targets);
-        if *action == Action::ReleaseHeld {
-            return self.would_act(&Action::Release, &self.held_among(targets));
+        match action {
+            Action::ReleaseHeld => return self.would_act(&Action::Release, &self.held_among(targets)),
+            Action::Resume => return self.would_resume(targets),
+            Action::StartNow => return self.would_act(&Action::Release, targets),
+            _ => {}
         }
         let (action, mut tally) = (&with_code(action), Tally::default());
         for target in targets {
@@ -112,7 +115,7 @@ impl Machine {
             }
             Action::Hold(_) => same(job.state == JobState::Throttled),
             Action::Reschedule(_) => job.state.is_leased().then_some(ActRefusal::Leased),
-            Action::Release | Action::ReleaseHeld => {
+            Action::Release | Action::ReleaseHeld | Action::Resume | Action::StartNow => {
                 let held = if job.state.is_leased() { job.reason == Reason::Held } else { waits(job) };
                 (!held).then_some(ActRefusal::NotHeld)
             }
@@ -124,7 +127,7 @@ impl Machine {
 }
 
 /// Whether a release changes a job without a lease. A job that waits for other jobs of its task keeps waiting.
-fn waits(job: &Job) -> bool {
+pub(super) fn waits(job: &Job) -> bool {
     let by_plan = job.state == JobState::Waiting && job.unmet == 0 && job.reason != Reason::EarlierStep;
     matches!(job.state, JobState::Defined | JobState::Throttled) || by_plan
 }

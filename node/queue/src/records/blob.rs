@@ -38,6 +38,11 @@ impl Blob {
         self.bytes.div_ceil(CHUNK_BYTES as u64) as u32
     }
 
+    /// When its upload began, Unix ms.
+    pub fn stored_ms(&self) -> u64 {
+        self.content[..6].iter().fold(0, |ms, &byte| ms << 8 | u64::from(byte))
+    }
+
     pub(crate) fn counted_bytes(&self) -> u64 {
         self.bytes.max(COUNTED_BYTES_MIN)
     }

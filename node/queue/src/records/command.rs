@@ -16,6 +16,7 @@ use bytes::Bytes;
 use moso_proto::{Code, JobState};
 use serde::{Deserialize, Serialize};
 
+pub use super::layout::submit::set_backoff;
 pub use super::submit::{Submit, SubmitJob};
 pub use encoding::{encode_submit, has_results, is_action, is_chunk, is_submission, set_content, unless_waiting};
 pub use entry::{EntryBuilder, read_entry};
@@ -73,7 +74,7 @@ pub enum Action {
     Finish(u8),
     /// Keeps jobs from being leased, running ones once their attempt has failed.
     Hold(Box<str>),
-    /// Ends a hold, and a wait for a retry or start time.
+    /// Ends a hold, or else the job's current wait. PanDA's calls work like this.
     Release,
     /// Adds attempts. Jobs that wait for a retry become ready at once.
     Retry(u32),
@@ -84,6 +85,10 @@ pub enum Action {
     ReleaseHeld,
     /// Sets the earliest start of single jobs, Unix ms.
     Reschedule(u64),
+    /// Like `ReleaseHeld`, but also ends the pause of a task whose remaining jobs are all running.
+    Resume,
+    /// Ends a hold, and every wait that `Release` can end.
+    StartNow,
 }
 
 /// What an action applies to.

@@ -155,6 +155,16 @@ pub fn by_blob(name: &str, seq: u64) -> Vec<u8> {
     with(named(0x22, &[name]), &seq.to_be_bytes())
 }
 
+/// All keys of [`by_blob`].
+pub fn all_by_blob() -> Range<Vec<u8>> {
+    vec![0x22]..vec![0x23]
+}
+
+/// The name in a key of [`by_blob`].
+pub fn kept_name(key: &[u8]) -> &str {
+    key.get(1..key.len().saturating_sub(9)).and_then(|name| str::from_utf8(name).ok()).unwrap_or_default()
+}
+
 pub fn by_parent(parent: u64, seq: u64) -> Vec<u8> {
     with(numbered(0x23, parent), &seq.to_be_bytes())
 }
@@ -171,6 +181,16 @@ pub fn end_of(key: &[u8]) -> (u64, u64) {
 
 pub fn blob(name: &str) -> Vec<u8> {
     with(vec![0x30], name.as_bytes())
+}
+
+/// All keys of [`blob`].
+pub fn all_blobs() -> Range<Vec<u8>> {
+    vec![0x30]..vec![0x31]
+}
+
+/// All keys of [`chunk`].
+pub fn all_chunks() -> Range<Vec<u8>> {
+    vec![0x33]..vec![0x34]
 }
 
 pub fn blob_by_expiry(expires_ms: u64, name: &str) -> Vec<u8> {

@@ -11,7 +11,7 @@ use moso_proto::JobState;
 use moso_proto::level::LEVEL;
 use moso_queue::machine::check;
 use moso_queue::records::command::{
-    Action, Amend, Command, EntryBuilder, JobResult, Outcome, Reply, Rerun, ResultStatus, Update,
+    Action, Amend, Command, EntryBuilder, JobResult, Outcome, Reply, Rerun, ResultStatus, Target, Update,
 };
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{EndedJob, Job};
@@ -105,6 +105,8 @@ fn check_fence(machine: &Machine, command: &Command, reply: &Reply) {
 fn check_dry_run(machine: &Machine, command: &Command, reply: &Reply) {
     if let Command::Act { action, targets, .. } = command
         && targets.len() == 1
+        // The end of one job can close a later one in the same range.
+        && !matches!((action, targets[0]), (Action::Kill(_) | Action::Finish(_), Target::Range(..)))
     {
         assert_eq!(machine.would_act(action, targets), *reply, "{command:?}");
     }

@@ -12,6 +12,16 @@ pub fn encode(submit: &Submit) -> Vec<u8> {
     bytes
 }
 
+/// Like [`encode`], for a submission that names no wait between attempts. The default is not part of the fingerprint, so
+/// a repeat is recognised whichever version accepted the submission.
+pub fn encode_with_default_backoff(submit: &mut Submit) -> Vec<u8> {
+    let wait_ms = std::mem::take(&mut submit.retry.backoff_initial_ms);
+    let mut bytes = encode(submit);
+    moso_queue::records::command::set_backoff(&mut bytes, submit, wait_ms);
+    submit.retry.backoff_initial_ms = wait_ms;
+    bytes
+}
+
 pub fn content(bytes: &[u8]) -> u64 {
     u64::from(moso_store::crc::of(bytes)) << 32 | bytes.len() as u64 & 0xffff_ffff
 }
@@ -27,5 +37,15 @@ mod tests {
         assert_eq!(first, encode(&one));
         one.jobs[0].body = bytes::Bytes::from_static(b"x");
         assert_ne!(first[17..25], encode(&one)[17..25]);
+    }
+
+    #[test]
+    fn the_default_backoff_is_in_the_command_but_not_in_its_fingerprint() {
+        let mut submit = Submit { name: "fit".into(), array: 2, ..Submit::default() };
+        submit.class.owner = "ann".into();
+        let without = encode(&submit);
+        submit.retry.backoff_initial_ms = 1_000;
+        let (defaulted, named) = (encode_with_default_backoff(&mut submit), encode(&submit));
+        assert_eq!((&defaulted[..25], &defaulted[25..]), (&without[..25], &named[25..]));
     }
 }

@@ -27,6 +27,15 @@ pub struct IsBlobKept {
     pub name: String,
 }
 
+/// Asks whether an owner has a live plain task that was created from this Unix time on, and before the one with this number.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct HasEarlierTask {
+    /// `None`: anybody.
+    pub owner: Option<String>,
+    pub from_ms: u64,
+    pub before: u64,
+}
+
 /// The reply is the blob after the change.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum ChangeBlob {

@@ -136,6 +136,7 @@ calls! {
     110 Read: GetSchedule => Option<Schedule>;
     111 Read: ListSchedules => Vec<Schedule>;
     120 Read: GetRemade => Option<Remade>;
+    135 Read: HasEarlierTask => bool;
 
     192 Write: RerunCall => RerunReply;
     193 Write: ExtendTask => Reply;

@@ -2,7 +2,7 @@
 //! with `VersionMismatch` if another one came in between. Every call may be repeated.
 
 use super::{ShardCall, ShardQuery, damaged, on_disk, on_reactor, store_of};
-use crate::shards::calls::{AdoptBlob, DeleteValues};
+use crate::shards::calls::{AdoptBlob, DeleteValues, HasEarlierTask};
 use crate::shards::calls::{BlobsOfTask, ChangeBlob, GetBlob, IsBlobKept, Keep, ReadChunk, TasksWithFile};
 use crate::shards::local::LocalShards;
 use bytes::Bytes;
@@ -195,6 +195,18 @@ impl ShardCall for IsBlobKept {
             return Ok(true);
         }
         asked.read_store(move |store| Ok(!store.first_keyed(keys, 1).map_err(Error::into_fault)?.is_empty())).await
+    }
+}
+
+impl ShardCall for HasEarlierTask {
+    async fn run(self, asked: ShardQuery<'_>) -> Result<bool, Fault> {
+        on_reactor(asked.local, asked.shard, move |s| {
+            let mut tasks = s.machine.tasks_before(self.before).take_while(|task| task.created_ms >= self.from_ms);
+            let is_owned =
+                |class| self.owner.as_deref().is_none_or(|owner| *s.machine.classes().get(class).key.owner == *owner);
+            tasks.any(|task| task.role.is_none() && is_owned(task.class))
+        })
+        .await
     }
 }
 

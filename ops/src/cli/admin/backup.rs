@@ -10,13 +10,17 @@ use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::Client;
 use moso_node::offline::restore::{missing_uploads, verify_states};
+use moso_node::offline::uploads::lacking_uploads;
 use moso_proto::backup::Backup as List;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+/// Maximum number of tasks that an error names.
+const NAMED_MAX: usize = 20;
 
 #[derive(Debug, Subcommand)]
 pub enum Backup {
     /// Back up the running cluster. Shards are copied at different times, and the cluster's configuration last. Each
-    /// task is consistent with its jobs, and every queue, share and user that they refer to is included.
+    /// task is consistent with its jobs, and every upload, queue, share and user that they refer to is included.
     Create {
         /// New or empty directory.
         dir: PathBuf,
@@ -55,6 +59,8 @@ impl Backup {
                 }
                 if let Some(missing) = missing_uploads(dir)? {
                     tracing::warn!("{missing}");
+                } else {
+                    check_uploads(dir, &list)?;
                 }
                 out.show(&list, |list| {
                     let files: usize = list.parts.iter().map(|part| part.files.len()).sum();
@@ -71,6 +77,20 @@ impl Backup {
             other => other.run(out),
         }
     }
+}
+
+fn check_uploads(dir: &Path, list: &List) -> Result<()> {
+    let lacking = Vec::from_iter(lacking_uploads(dir, list)?);
+    if !lacking.is_empty() {
+        bail!(
+            "{} can be restored, but it lacks uploaded files of {} tasks or schedules, whose jobs would fail: {}. Make a \
+             new backup",
+            dir.display(),
+            lacking.len(),
+            lacking[..lacking.len().min(NAMED_MAX)].join(", ")
+        );
+    }
+    Ok(())
 }
 
 fn bytes(list: &List) -> u64 {

@@ -18,7 +18,7 @@ use moso_data::Amendment;
 use moso_proto::JobState;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{self, ActRefusal, ActReply, ActRequest, AgainRequest, Selector};
-use moso_proto::v1::{BulkProgress, BulkRequest, DeleteRequest, Selection, bulk_request};
+use moso_proto::v1::{BulkRequest, DeleteRequest, Selection, bulk_request};
 use std::time::Duration;
 
 #[derive(Debug, Args)]
@@ -62,15 +62,17 @@ pub enum Act {
         #[arg(long, default_value = "", hide_default_value = true)]
         reason: String,
     },
-    /// Release held or waiting jobs.
+    /// Release held jobs, and resume paused tasks.
     ///
-    /// This includes jobs that are waiting for a start time, for other tasks or for their task's scout jobs, unless you
-    /// pass --held.
+    /// A job that was held while it waited goes back to waiting.
     Release {
         #[command(flatten)]
         target: Target,
-        /// Release only held jobs, so that none starts before its time.
+        /// Also start jobs that are waiting for a start time, a retry, other tasks, scout jobs or an input transfer.
         #[arg(long)]
+        now: bool,
+        /// The default.
+        #[arg(long, hide = true, conflicts_with = "now")]
         held: bool,
     },
     /// Move jobs to another queue.
@@ -155,7 +157,7 @@ impl Act {
     }
 
     pub async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let (target, action, only_held) = match self {
+        let (target, action) = match self {
             Act::Retry(retry) => return retry.run(client, out).await,
             Act::Kill { target, code, soft, followers } => {
                 let mut kill = Kill::default();
@@ -176,10 +178,10 @@ impl Act {
                     .await
                     .map(drop);
             }
-            Act::Hold { target, reason } => (target, Action::Hold(v1::Hold { reason }), false),
-            Act::Release { target, held } => (target, Action::Release(v1::Release {}), held),
-            Act::Move { target, to } => (target, Action::Move(v1::Move { queue: to }), false),
-            Act::Priority { target, priority } => (target, Action::Priority(v1::SetPriority { priority }), false),
+            Act::Hold { target, reason } => (target, Action::Hold(v1::Hold { reason })),
+            Act::Release { target, now, held: _ } => (target, Action::Release(v1::Release { now })),
+            Act::Move { target, to } => (target, Action::Move(v1::Move { queue: to })),
+            Act::Priority { target, priority } => (target, Action::Priority(v1::SetPriority { priority })),
         };
         let (selection, holds) =
             (target.selection(client).await?, matches!(action, Action::Hold(_)) && !target.dry_run);
@@ -188,18 +190,9 @@ impl Act {
             dry_run: target.dry_run,
             ..Default::default()
         });
-        let done =
-            target.run(BulkRequest { only_held, ..selection.clone().bulk(action) }, selection, client, out).await?;
-        if holds && done.changed > 0 && !out.is_json() {
-            let later = if target.filter.queue.is_none() {
-                ""
-            } else {
-                "; `moso queue pause` also stops jobs that arrive later"
-            };
-            say(format!("to undo this without starting delayed jobs early, use `moso release --held`{later}"));
-        } else if let jobs @ 1.. = done.started_early {
-            let start = if target.dry_run { "would start" } else { "now start" };
-            say(format!("delayed jobs ({jobs}) {start} before their time: --held releases only held jobs"));
+        let changed = target.run(selection.clone().bulk(action), selection, client, out).await?;
+        if holds && changed > 0 && target.filter.queue.is_some() && !out.is_json() {
+            say("jobs that arrive later are not held: `moso queue pause` stops those too");
         }
         Ok(())
     }
@@ -281,28 +274,36 @@ impl Target {
         Ok(selection)
     }
 
-    async fn run(
-        &self,
-        request: BulkRequest,
-        selection: Selection,
-        client: &Client,
-        out: &Output,
-    ) -> Result<BulkProgress> {
+    /// Returns the number of jobs that have changed.
+    async fn run(&self, request: BulkRequest, selection: Selection, client: &Client, out: &Output) -> Result<u64> {
         let changed = match (&request.action, self.dry_run) {
             (Some(bulk_request::Action::Delete(_)), true) => "would be deleted",
             (Some(bulk_request::Action::Delete(_)), false) => "deleted",
             (_, true) => "would change",
             (_, false) => "changed",
         };
-        let mut done = follow(self.dry_run, async |progress| Ok(client.bulk(request, progress).await?)).await?;
-        let reply = ActReply::from(done.result.take().unwrap_or_default());
+        let done = follow(self.dry_run, async |progress| Ok(client.bulk(request, progress).await?)).await?;
+        let reply = ActReply::from(done.result.unwrap_or_default());
+        let selector = selection.selector.unwrap_or_default();
         if reply.changed == 0 {
-            Target::check_kinds(client, &selection.selector.unwrap_or_default()).await?;
+            Target::check_kinds(client, &selector).await?;
         }
         out.show(&reply, |reply| {
             format!("{} jobs match, {} {changed}\n{}", reply.matched, reply.changed, refused(&reply.refused))
         })?;
-        check(reply.changed, &reply.refused, reply.interrupted).map(|()| done)
+        if reply.waiting > 0 {
+            let waiting = format!(
+                "jobs that wait for a start time, a retry, other tasks, scouts or their input ({}) keep waiting: add \
+                 --now to start them",
+                reply.waiting
+            );
+            // Whoever names jobs that are not held expects them to start.
+            if reply.changed == 0 && !(selector.tasks.is_empty() && selector.jobs.is_empty()) {
+                bail!(waiting);
+            }
+            say(waiting);
+        }
+        check(reply.changed, &reply.refused, reply.interrupted).map(|()| reply.changed)
     }
 }
 

@@ -102,7 +102,7 @@ pub struct Submit {
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..), value_name = "N")]
     max_attempts: Option<u32>,
     /// Delay before the first retry. It doubles with each retry, up to one hour. A delay longer than one hour stays
-    /// constant.
+    /// constant. Default: 1s. With 0s, retries never wait.
     #[arg(long, value_parser = input::duration, value_name = "TIME")]
     retry_wait: Option<Duration>,
     /// Keep jobs running while their worker is cut off from the cluster, although another attempt may start elsewhere.
@@ -233,7 +233,7 @@ impl Submit {
         options.not_before_ms = self.not_before.unwrap_or(0);
         options.expires_at_ms = self.expires;
         options.max_attempts = self.max_attempts.unwrap_or(0);
-        options.retry_wait = self.retry_wait.unwrap_or_default();
+        options.retry_wait = self.retry_wait;
         options.allow_overlap = self.allow_overlap;
         options.max_failed = self.max_failed;
         self.steps.add_to(&mut options);
@@ -288,8 +288,8 @@ mod tests {
             let retry = task(&format!("--retry-wait {text} -- true")).unwrap().retry.unwrap();
             (retry.backoff_initial_ms, retry.backoff_ceiling_ms)
         };
-        assert_eq!(wait("6h"), (21_600_000, 21_600_000));
-        assert_eq!(wait("10m"), (600_000, 0));
+        assert_eq!(wait("6h"), (Some(21_600_000), 21_600_000));
+        assert_eq!([wait("10m"), wait("0s")], [(Some(600_000), 0), (Some(0), 0)]);
         assert!(task("--retry-wait 50d -- true").is_err());
     }
 

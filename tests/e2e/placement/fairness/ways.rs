@@ -226,7 +226,7 @@ impl<'a> Owner<'a> {
             }
             RetryChanged => return amend(more_memory, true).await,
             Attempts => return act(Action::Retry(v1::Retry { attempts: 2 })).await,
-            Release => return act(Action::Release(v1::Release {})).await,
+            Release => return act(Action::Release(v1::Release::default())).await,
             Move => return act(Action::Move(v1::Move { queue: format!("{}_TO", self.name) })).await,
             Priority => return act(Action::Priority(v1::SetPriority { priority: PRIORITY + 1 })).await,
             ChangeNeeds => return amend(more_memory, false).await,

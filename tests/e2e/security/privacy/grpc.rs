@@ -144,6 +144,8 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
     call!(by, ProvisioningClient.demand(message!(DemandRequest { worker })));
     let without_content = async |reply| first(reply).await.map(drop);
     call!(by, BackupsClient.backup(message!(BackupRequest { shard: 1 })), without_content);
+    let (from, to) = (vec![0x30].into(), vec![0x30, 0].into());
+    call!(by, BackupsClient.read_uploads(message!(UploadRowsRequest { shard: 1, from, to })));
     by.replies
 }
 

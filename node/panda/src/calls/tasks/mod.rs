@@ -152,7 +152,7 @@ pub async fn avalanche(service: &PandaService, call: &Call) -> Reply {
     if status != "scouting" {
         return Err(refused(WRONG_STATE, format!("command rejected: the task is {status}, not scouting")));
     }
-    act(service, call, task.selected(), &["waiting"], Action::Release(v1::Release {})).await?;
+    act(service, call, task.selected(), &["waiting"], Action::Release(v1::Release::default())).await?;
     Ok(registered("avalanche"))
 }
 
@@ -160,7 +160,7 @@ pub async fn avalanche(service: &PandaService, call: &Call) -> Reply {
 pub async fn resume(service: &PandaService, call: &Call) -> Reply {
     let task = live(service, call).await?;
     let states = ["throttled", "defined", "sent", "starting", "running"];
-    act(service, call, task.selected(), &states, Action::Release(v1::Release {})).await?;
+    act(service, call, task.selected(), &states, Action::Release(v1::Release::default())).await?;
     task.note(service, call, Change::Command("")).await?;
     Ok(registered("resume"))
 }

@@ -124,7 +124,7 @@ async fn retry_with(service: &PandaService, call: &Call, mut new: Params) -> Rep
         let old = task.params(service).await?;
         let params = old.clone().into_iter().chain(new).collect();
         let jobs = rerun(service, call, &task, &old, params).await?;
-        let held = act(service, call, task.selected(), &["throttled"], Action::Release(v1::Release {})).await?;
+        let held = act(service, call, task.selected(), &["throttled"], Action::Release(v1::Release::default())).await?;
         return Ok(said(if jobs > 0 { jobs } else { held }));
     }
     if progress.ended_ms == 0 {

@@ -20,6 +20,9 @@ use std::sync::Arc;
 /// Maximum size of the storages' names in one command, which must fit an entry of the log beside the bodies.
 const NEAR_BYTES_MAX: usize = 2 << 20;
 
+/// The wait before the second attempt of jobs that name none. Without one, a passing fault would use up all attempts.
+const BACKOFF_DEFAULT_MS: u32 = 1_000;
+
 /// The label of jobs that name none.
 pub const LABEL_DEFAULT: &str = "managed";
 
@@ -121,7 +124,7 @@ fn retry(policy: &v1::RetryPolicy) -> Result<RetryPolicy, Fault> {
     }
     Ok(RetryPolicy {
         max_attempts: if policy.max_attempts == 0 { base.max_attempts } else { policy.max_attempts },
-        backoff_initial_ms: policy.backoff_initial_ms,
+        backoff_initial_ms: policy.backoff_initial_ms.unwrap_or(BACKOFF_DEFAULT_MS),
         backoff_factor_milli: (factor * 1_000.0) as u32,
         backoff_ceiling_ms: if policy.backoff_ceiling_ms == 0 {
             base.backoff_ceiling_ms
@@ -160,6 +163,9 @@ pub(super) fn task(
     share: u32,
     body_bytes_max: usize,
 ) -> Result<Submit, Fault> {
+    if !spec.files.is_empty() {
+        return Err(invalid("the files of a task with steps or of a schedule belong in `TaskSubmission.files`"));
+    }
     let label = if spec.label.is_empty() { LABEL_DEFAULT } else { name("label", &spec.label)? };
     let base = ClassKey {
         queue,
@@ -332,6 +338,12 @@ pub(super) fn counts(jobs: &[v1::JobSpec], array: u32) -> Result<(), Fault> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn retries_wait_unless_the_submission_says_otherwise() {
+        let wait = |policy| super::retry(&policy).unwrap().backoff_initial_ms;
+        assert_eq!([v1::RetryPolicy::default(), v1::RetryPolicy::without_delay(0)].map(wait), [1_000, 0]);
+    }
 
     fn request() -> v1::SubmitRequest {
         v1::SubmitRequest {

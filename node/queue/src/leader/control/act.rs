@@ -56,7 +56,9 @@ impl Act {
         let (way, priority) = match self.action {
             Action::Kill(code) | Action::Finish(code) => return steer(Some(code)),
             Action::Hold(_) => return steer(None),
-            Action::Release | Action::ReleaseHeld | Action::Reschedule(_) => (Way::Release, None),
+            Action::Release | Action::ReleaseHeld | Action::Resume | Action::StartNow | Action::Reschedule(_) => {
+                (Way::Release, None)
+            }
             Action::Retry(_) => (Way::Retry, None),
             Action::Move(_) => (Way::Move, None),
             Action::Priority(priority) => (Way::Change, Some(priority)),
@@ -75,7 +77,7 @@ impl Act {
         let mut found = page.targets;
         // An action on jobs in certain states leaves those alone that the task gets later, but a release of held jobs
         // also ends the task's hold.
-        let releases = matches!(self.action, Action::Release | Action::ReleaseHeld)
+        let releases = matches!(self.action, Action::Release | Action::ReleaseHeld | Action::Resume | Action::StartNow)
             && filter.states.contains(&JobState::Throttled);
         let covers_later_jobs = filter.states.is_empty() || releases;
         found.rests.retain(|&(_, jobs)| jobs > 0 || covers_later_jobs);
@@ -93,9 +95,7 @@ impl Act {
         let jobs = found.jobs.len() as u64 + found.rests.iter().map(|&(_, jobs)| u64::from(jobs)).sum::<u64>();
         tally.matched += jobs;
         tally.foreign += page.foreign;
-        if self.action == Action::Release {
-            tally.started_early += found.delayed;
-        }
+        tally.waiting += found.waiting;
         let command = |targets: &[_]| Command::Act {
             action: self.action.clone(),
             targets: targets.to_vec(),
@@ -106,7 +106,7 @@ impl Act {
 
     /// Whether applying a command twice is harmless, and its jobs were not selected by states, which change meanwhile.
     pub fn can_repeat(&self, filter: &Filter) -> bool {
-        filter.states.is_empty() && !matches!(self.action, Action::Release | Action::Retry(_))
+        filter.states.is_empty() && !matches!(self.action, Action::Release | Action::StartNow | Action::Retry(_))
     }
 }
 
@@ -140,7 +140,8 @@ fn action(requested: Requested, Facts { meta, now_ms, .. }: Facts<'_>) -> Result
             return Err(Fault::new(Code::TooLarge, format!("the reason is longer than {TEXT_BYTES_MAX} bytes")).into());
         }
         Requested::Hold(hold) => Action::Hold(hold.reason.into()),
-        Requested::Release(_) => Action::Release,
+        Requested::Release(v1::Release { now: true }) => Action::StartNow,
+        Requested::Release(v1::Release { now: false }) => Action::Resume,
         Requested::Retry(retry) if retry.attempts == 0 => Action::Retry(3),
         Requested::Retry(retry) => Action::Retry(check_attempts(retry.attempts)?),
         Requested::Priority(priority) => Action::Priority(check::priority(priority.priority)?),

@@ -87,8 +87,9 @@ pub struct Tally {
     pub skipped: BTreeMap<Skipped, (u64, u64)>,
     /// The IDs of the first jobs that a retry has selected.
     pub retried: Vec<u64>,
-    /// Released jobs whose start time had not come.
-    pub started_early: u64,
+    /// Jobs that a release has left waiting.
+    #[serde(skip)]
+    pub waiting: u64,
     /// A copy of `changed` that can be read while the request runs.
     #[serde(skip)]
     pub progress: Arc<AtomicU64>,
@@ -188,7 +189,7 @@ impl Tally {
         refused.sort_by(|a, b| a.reason.cmp(&b.reason));
         // A workflow without live jobs counts as one.
         let matched = self.matched.max(self.changed);
-        v1::ActReply { matched, changed: self.changed, interrupted: self.interrupted, refused }
+        v1::ActReply { matched, changed: self.changed, interrupted: self.interrupted, refused, waiting: self.waiting }
     }
 
     pub fn retry_reply(self) -> v1::AgainReply {

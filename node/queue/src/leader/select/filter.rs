@@ -33,6 +33,7 @@ pub struct Filter {
     /// Only ended jobs whose cause looks like this to the caller.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure: Option<Box<(String, Caller)>>,
+    /// Only jobs that are held. A search for targets also counts those that wait.
     #[serde(default, skip_serializing_if = "is_default")]
     pub only_held: bool,
     /// Leaves out jobs that have begun to wait at this time or later, which an earlier attempt of the action may have caused.
@@ -118,9 +119,9 @@ impl Filter {
     }
 
     fn wait(&self, state: JobState, is_held: bool, since_ms: u64) -> bool {
-        let is_new = matches!(state, JobState::Defined | JobState::Waiting)
-            && self.waiting_before_ms.is_some_and(|ms| since_ms >= ms);
-        self.state(state) && (is_held || !self.only_held) && !is_new
+        let waits = matches!(state, JobState::Defined | JobState::Waiting);
+        let is_new = waits && self.waiting_before_ms.is_some_and(|ms| since_ms >= ms);
+        self.state(state) && (is_held || waits || !self.only_held) && !is_new
     }
 
     pub fn state(&self, state: JobState) -> bool {
@@ -128,7 +129,7 @@ impl Filter {
     }
 
     pub fn job(&self, machine: &Machine, job: &Job) -> bool {
-        self.wait(job.state, job.is_held(), job.changed_ms)
+        self.wait(job.state, job.is_held() || self.only_held && machine.is_held_by_pause(job), job.changed_ms)
             && self.class(&machine.classes().get(job.class).key, job.home)
     }
 

@@ -28,9 +28,9 @@ pub struct Targets {
     pub missing: Vec<u64>,
     /// Start of the next page. `None`: this is the last one.
     pub next: Option<u64>,
-    /// How many of the jobs wait for their start time.
+    /// If only held jobs are selected: those that wait once they are released, and those that match but are not held.
     #[serde(default, skip_serializing_if = "is_default")]
-    pub delayed: u64,
+    pub waiting: u64,
     /// Half-open ranges with the numbers of the selected jobs that have no record or do not exist yet. Such a job may get
     /// a record before the action is applied, and then no longer belongs to its array's rest.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -80,13 +80,17 @@ pub fn find(
     limit: usize,
     may: &mut dyn FnMut(Asked<'_>) -> bool,
 ) -> Targets {
-    let found = search(machine, filter, from, limit, may);
-    let is_delayed = |seq: u64| match machine.job(seq) {
-        Some(job) => job.state == JobState::Defined && job.reason != Reason::BackOff,
-        None => machine.task(seq).or(machine.task_of(seq)).is_some_and(|task| task.rest_state == JobState::Defined),
-    };
-    let all = found.jobs.iter().map(|&seq| (seq, 1)).chain(found.rests.iter().copied());
-    Targets { delayed: all.filter(|&(seq, _)| is_delayed(seq)).map(|(_, jobs)| u64::from(jobs)).sum(), ..found }
+    let mut found = search(machine, filter, from, limit, may);
+    if filter.only_held {
+        found.waiting = found.targets().into_iter().map(|target| u64::from(machine.left_waiting(target))).sum();
+        let is_rest_held = |task: Option<&Task>| task.is_some_and(|task| task.rest_state == JobState::Throttled);
+        found.rests.retain(|&(seq, jobs)| jobs == 0 || is_rest_held(machine.task(seq)));
+        found.jobs.retain(|&seq| match machine.job(seq) {
+            Some(job) => !matches!(job.state, JobState::Defined | JobState::Waiting),
+            None => is_rest_held(machine.task_of(seq)),
+        });
+    }
+    found
 }
 
 fn search(

@@ -18,12 +18,12 @@ impl Machine {
                 new.held = false;
             }
             Action::Hold(_) => new.held = true,
-            Action::Release if new.held => new.held = false,
-            Action::Release => {
+            Action::Release | Action::StartNow if new.held => new.held = false,
+            Action::Release | Action::StartNow => {
                 let stalled = new.parent.iter_mut().filter(|parent| parent.seen.succeeded == Some(false));
                 stalled.for_each(|parent| parent.any_end = true);
             }
-            Action::ReleaseHeld => new.held = false,
+            Action::ReleaseHeld | Action::Resume => new.held = false,
             Action::Retry(_) | Action::Priority(_) | Action::Move(_) | Action::Reschedule(_) => {}
         }
         (new != *old).then_some(new)

@@ -29,6 +29,16 @@ pub fn encode(submit: &Submit, out: &mut Vec<u8>) {
     }
 }
 
+/// Replaces the wait before the second attempt in the encoding of `submit`.
+pub fn set_backoff(encoded: &mut Vec<u8>, submit: &Submit, wait_ms: u32) {
+    let end = encoded.len();
+    submit.class.encode(encoded);
+    // The kind, the ID and the fingerprint; the name; the class; the priority and the number of attempts.
+    let at = 25 + (2 + submit.name.len()) + (encoded.len() - end) + 8;
+    encoded.truncate(end);
+    encoded[at..at + 4].copy_from_slice(&wait_ms.to_le_bytes());
+}
+
 pub fn decode(kind: u8, get: &mut Get) -> Result<Submit, Error> {
     let submit = Submit::decode(get)?;
     match kind {

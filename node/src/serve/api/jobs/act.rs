@@ -20,6 +20,15 @@ impl JobsApi {
         self.act_at_once(who, &self.check_act(who, request, v1::Selection::default()).await?).await
     }
 
+    /// PanDA's calls select jobs by their state, and release them from that state alone.
+    pub(crate) async fn act_for_panda(&self, who: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
+        let mut act = self.check_act(who, request, v1::Selection::default()).await?;
+        if act.action == Action::Resume {
+            act.action = Action::Release;
+        }
+        self.act_at_once(who, &act).await
+    }
+
     pub(super) async fn check_act(
         &self,
         who: &Principal,
@@ -68,8 +77,9 @@ impl JobsApi {
         tally: &mut Tally,
     ) -> Result<(), Fault> {
         for (shard, mut filter) in self.scope_of(&act.selection, Of::Jobs, who).await?.filters {
-            filter.only_held = act.action == Action::ReleaseHeld;
-            filter.waiting_before_ms = token.began_ms(shard).filter(|_| act.action == Action::Release);
+            filter.only_held = act.action == Action::Resume;
+            let ends_waits = matches!(act.action, Action::Release | Action::StartNow);
+            filter.waiting_before_ms = token.began_ms(shard).filter(|_| ends_waits);
             let mut next = token.live_from(shard);
             while let Some(from) = next {
                 let permission = act.permission(who);
@@ -143,7 +153,7 @@ fn verb(action: &Action) -> &'static str {
         Action::Kill(_) => "kill",
         Action::Finish(_) => "finish",
         Action::Hold(_) => "hold",
-        Action::Release | Action::ReleaseHeld => "release",
+        Action::Release | Action::ReleaseHeld | Action::Resume | Action::StartNow => "release",
         Action::Reschedule(_) => "reschedule",
         Action::Retry(_) => "retry",
         Action::Priority(_) => "priority",

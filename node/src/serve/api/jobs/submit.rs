@@ -46,7 +46,7 @@ impl JobsApi {
     pub(super) async fn submit_as(
         &self,
         who: &Principal,
-        request: v1::SubmitRequest,
+        mut request: v1::SubmitRequest,
         plan: v1::Plan,
         convert: fn(&mut Vec<u8>),
     ) -> Result<v1::SubmitReply, Fault> {
@@ -56,13 +56,25 @@ impl JobsApi {
             None => self.shard_of_submission(&request.submission_id).await?,
         };
         let meta = self.fetch_prerequisites(who, &request, Vec::new()).await?;
-        let submit = admit(request, plan, self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
+        let files = request.task.as_mut().map(|spec| std::mem::take(&mut spec.files)).unwrap_or_default();
+        let names_backoff = request.task.as_ref().and_then(|spec| spec.retry?.backoff_initial_ms).is_some();
+        let mut submit = admit(request, plan, self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
         self.check_dependencies(&submit).await?;
         self.check_shard_capacity(shard, &meta)?;
+        if !files.is_empty() {
+            Box::pin(self.check_files(who, &files)).await?;
+        }
         self.charge(who, &meta, (&submit.class.owner, &submit.class.group), submit.count())?;
-        let mut command = fingerprint::encode(&submit);
+        let mut command = if names_backoff {
+            fingerprint::encode(&submit)
+        } else {
+            fingerprint::encode_with_default_backoff(&mut submit)
+        };
         convert(&mut command);
-        let reply = self.router.submit(shard.0, command.into()).await?;
+        let reply = match files.is_empty() {
+            true => self.router.submit(shard.0, command.into()).await?,
+            false => Box::pin(self.submit_with_files(shard, command.into(), files)).await?,
+        };
         if matches!(reply, Reply::Duplicate { .. }) {
             self.refund(&meta, (&submit.class.owner, &submit.class.group), submit.count());
         }

@@ -1,15 +1,23 @@
-//! Keeps a task's files from other users, and from workers that do not work for the task.
+//! Attaches files to plain tasks. Keeps a task's files from other users, and from workers that do not work for the task.
 
 use super::JobsApi;
-use crate::shards::calls::TasksWithFile;
+use crate::serve::api::check;
+use crate::shards::calls::{Keep, TasksWithFile};
+use bytes::Bytes;
+use futures::future::try_join_all;
 use moso_proto::step::build_file;
 use moso_proto::{Code, JobState, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::rights::{Principal, Queues, redact_task};
-use moso_uploads::StoredFile;
+use moso_queue::records::command::Reply;
+use moso_uploads::{StoredFile, names};
 
 /// Maximum number of a file's tasks that are compared. Only the file of a schedule has more.
 const TASKS_MAX: usize = 1_000;
+/// Maximum number of files of a plain task. Each costs a write to the log before the submission is acknowledged.
+const FILES_MAX: usize = 256;
+/// Files that are attached at a time. More would keep conflicting with each other.
+const FILES_AT_ONCE: usize = 8;
 
 fn found<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
     match result {
@@ -19,6 +27,49 @@ fn found<T>(result: Result<T, Fault>) -> Result<Option<T>, Fault> {
 }
 
 impl JobsApi {
+    /// Refuses a submission whose files are missing, and keeps them from expiring before they are attached.
+    pub(super) async fn check_files(&self, who: &Principal, files: &[String]) -> Result<(), Fault> {
+        if files.len() > FILES_MAX {
+            let text = format!("too many files: {} (the maximum is {FILES_MAX})", files.len());
+            return Err(Fault::new(Code::TooLarge, text));
+        }
+        let owner = (!who.operator).then(|| who.user.to_string());
+        let keep = Keep { owner, for_ms: self.upload_life_ms / 2, ..Keep::default() };
+        for name in files {
+            check::name("a file's name", name)?;
+            if !names::is_own(name) || self.router.keep_blob(name, keep.clone()).await?.is_none() {
+                return Err(Fault::new(Code::NotFound, format!("you have no file named {name:?}: upload it again")));
+            }
+        }
+        Ok(())
+    }
+
+    /// Submits a plain task, and attaches its files even if the caller goes away. After a failure, a repeat of the
+    /// submission attaches them.
+    pub(super) async fn submit_with_files(
+        &self,
+        shard: ShardId,
+        command: Bytes,
+        files: Vec<String>,
+    ) -> Result<Reply, Fault> {
+        let (router, for_ms) = (self.router.clone(), self.upload_life_ms / 2);
+        let submit = tokio::spawn(async move {
+            let reply = router.submit(shard.0, command).await?;
+            if let Reply::Submitted { task, .. } = reply {
+                let keep = Keep { for_ms, task: Some(shard.id(task)), ..Keep::default() };
+                for names in files.chunks(FILES_AT_ONCE) {
+                    let kept: Vec<_> = names.iter().map(|name| router.keep_blob(name, keep.clone())).collect();
+                    // Any other code would tell the caller that there is no task.
+                    try_join_all(kept).await.map_err(|fault| {
+                        Fault::new(Code::Timeout, format!("the task's files are not attached yet: {}", fault.message))
+                    })?;
+                }
+            }
+            Ok::<_, Fault>(reply)
+        });
+        submit.await.map_err(|_| Fault::new(Code::Timeout, "the node stopped during the submission: repeat it"))?
+    }
+
     /// Whether the caller may learn the names of a task's files as a worker.
     pub(in crate::serve) async fn may_see_files(&self, who: &Principal, task: u64) -> Result<bool, Fault> {
         Ok(who.operator || self.runs_one_of(who, vec![task]).await?)

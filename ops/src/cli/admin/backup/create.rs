@@ -5,14 +5,16 @@ use crate::cli::exit::Usage;
 use crate::cli::output::Output;
 use crate::format::text;
 use anyhow::{Context, Result, bail};
-use moso_client::v1::BackupHead;
+use moso_client::v1::{BackupHead, UploadRow};
 use moso_client::{Client, Error, ShardCopy};
 use moso_local::private;
+use moso_node::offline::uploads::OpenCopy;
 use moso_proto::backup::LastBackup;
 use moso_proto::backup::{Backup, BackupFile, BackupShard, FORMAT};
 use moso_proto::object::kind;
 use std::fs::OpenOptions;
 use std::io::Write;
+use std::ops::Range;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 use std::time::Duration;
@@ -28,10 +30,16 @@ pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup>
     let view = client.cluster().await?;
     let mut shards = view.shards.iter().map(|shard| shard.shard).max().unwrap_or(0);
     let mut cluster: Option<String> = None;
-    let mut parts = Vec::new();
+    let mut parts: Vec<BackupShard> = Vec::new();
     loop {
         // Shard 0, with the objects, comes last, so that it knows every queue, share and user that the jobs refer to.
         let shard = Some(parts.len() as u16 + 1).filter(|shard| *shard <= shards).unwrap_or(0);
+        for part in parts.iter_mut().filter(|_| shard == 0) {
+            let shard = part.shard;
+            add_uploads(client, dir, part)
+                .await
+                .with_context(|| format!("cannot back up the uploads of shard {shard}"))?;
+        }
         let (head, part) = take(client, dir, shard).await?;
         let name = head.cluster;
         if cluster.get_or_insert_with(|| name.clone()) != &name {
@@ -64,6 +72,33 @@ pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup>
         tracing::warn!("the backup is complete, but the cluster could not record when it was taken: {error}");
     }
     Ok(backup)
+}
+
+/// Adds the uploads that were stored or attached to a task after their shard was copied.
+async fn add_uploads(client: &Client, dir: &Path, part: &mut BackupShard) -> Result<()> {
+    let (mut copy, mut keys) = (OpenCopy::open(dir, part)?, OpenCopy::descriptions());
+    while let Some(descriptions) = next_rows(client, part.shard, &mut keys).await? {
+        for description in descriptions {
+            let Some(change) = copy.compare(&description.value)? else { continue };
+            let (mut keys, mut missing) = change.missing_chunks();
+            while missing > 0
+                && let Some(chunks) = next_rows(client, part.shard, &mut keys).await?
+            {
+                missing = missing.saturating_sub(chunks.len() as u32);
+                chunks.into_iter().try_for_each(|chunk| copy.add_chunk(chunk.key.into(), chunk.value))?;
+            }
+            if missing == 0 { copy.apply(&change)? } else { copy.abandon(&change)? }
+        }
+    }
+    Ok(copy.close(part)?)
+}
+
+/// Reads the first rows with these keys, and removes theirs from the range.
+async fn next_rows(client: &Client, shard: u16, keys: &mut Range<Vec<u8>>) -> Result<Option<Vec<UploadRow>>> {
+    let rows = client.upload_rows(shard, keys.clone()).await?;
+    let Some(last) = rows.last() else { return Ok(None) };
+    keys.start = [&last.key[..], &[0]].concat();
+    Ok(Some(rows))
 }
 
 fn make_empty(dir: &Path) -> Result<()> {

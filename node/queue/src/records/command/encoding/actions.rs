@@ -33,6 +33,8 @@ impl Action {
                 out.put_u32(*queue);
             }
             Action::ReleaseHeld => out.put_u8(8),
+            Action::Resume => out.put_u8(10),
+            Action::StartNow => out.put_u8(11),
             Action::Reschedule(start_ms) => {
                 out.put_u8(9);
                 out.put_u64(*start_ms);
@@ -51,6 +53,8 @@ impl Action {
             7 => Action::Move(get.u32()?),
             8 => Action::ReleaseHeld,
             9 => Action::Reschedule(get.u64()?),
+            10 => Action::Resume,
+            11 => Action::StartNow,
             _ => return Err(get.damaged()),
         })
     }

@@ -16,7 +16,6 @@ use moso_queue::leader::control::act::Act;
 use moso_queue::leader::control::retry::Retry;
 use moso_queue::leader::control::{Tally, delete};
 use moso_queue::leader::rights::Principal;
-use moso_queue::records::command::Action;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -68,7 +67,7 @@ impl JobsApi {
 
     async fn check_bulk(&self, who: &Principal, request: v1::BulkRequest) -> Result<Bulk, Fault> {
         let conditions = v1::Selection { selector: None, kind: request.kind, failure: request.failure };
-        let mut bulk = match request.action.ok_or_else(|| invalid("no action was specified"))? {
+        Ok(match request.action.ok_or_else(|| invalid("no action was specified"))? {
             Requested::Act(_) if !conditions.failure.is_empty() => {
                 return Err(invalid("failed jobs have ended, so they can only be retried or deleted"));
             }
@@ -80,14 +79,7 @@ impl JobsApi {
                 let (selection, call) = delete::check_request(request, conditions, who)?;
                 Bulk::Delete(selection, call.into())
             }
-        };
-        if request.only_held {
-            let Bulk::Act(Act { action: action @ Action::Release, .. }) = &mut bulk else {
-                return Err(invalid("only_held applies only to a release"));
-            };
-            *action = Action::ReleaseHeld;
-        }
-        Ok(bulk)
+        })
     }
 
     async fn report(&self, who: &Principal, bulk: &Bulk, token: &Token, send: mpsc::Sender<Progress>) {
@@ -117,11 +109,7 @@ impl JobsApi {
             }
         }
         let last = match result.and(tally.check()) {
-            Ok(()) => Ok(v1::BulkProgress {
-                started_early: tally.started_early,
-                result: Some(tally.retry_reply()),
-                ..progress()
-            }),
+            Ok(()) => Ok(v1::BulkProgress { result: Some(tally.retry_reply()), ..progress() }),
             Err(fault) => {
                 let _ = send.send_timeout(Ok(progress()), SLOW_MAX).await;
                 Err(status(fault, &self.meta()))
