@@ -9987,6 +9987,9 @@ pub struct DeleteRequest {
     pub dry_run: bool,
     #[prost(string, tag = "6")]
     pub actor: ::prost::alloc::string::String,
+    /// also delete jobs that cannot be written to the history, which may then never list them
+    #[prost(bool, tag = "7")]
+    pub force: bool,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct BulkProgress {

@@ -55,6 +55,9 @@ class JobQuery:
         """Cancels the jobs that have not ended."""
         return dict(json.loads(self._queue.cancel_jobs(self._conditions)))
 
-    def delete(self) -> dict[str, Any]:
-        """Deletes the jobs that have ended, with their payloads and outputs."""
-        return dict(json.loads(self._queue.delete_jobs(self._conditions)))
+    def delete(self, *, force: bool = False) -> dict[str, Any]:
+        """Deletes the jobs that have ended, with their payloads and outputs.
+
+        `force` also deletes jobs that cannot be written to the history. They may then be missing from it for good.
+        """
+        return dict(json.loads(self._queue.delete_jobs(self._conditions, force)))

@@ -108,9 +108,12 @@ class JobHandle:
             raise LookupError(f"the payload of job {self.id} is no longer stored")
         return json.loads(payload)
 
-    def delete(self) -> None:
-        """Deletes a job that has ended, with its payload and output."""
-        self._queue.delete(self.kind, self.id)
+    def delete(self, *, force: bool = False) -> None:
+        """Deletes a job that has ended, with its payload and output.
+
+        `force` deletes it even if it cannot be written to the history. It may then be missing from it for good.
+        """
+        self._queue.delete(self.kind, self.id, force)
 
 
 class QueueWorker(ThreadedWorker[_native.TypedJob]):

@@ -198,8 +198,12 @@ impl Queue {
         self.ask(py, |queue| async move { Ok(queue.job_as::<Json>(&kind, id).await?.retry().await?) })
     }
 
-    fn delete(&self, py: Python<'_>, kind: String, id: u64) -> PyResult<()> {
-        self.ask(py, |queue| async move { Ok(queue.job_as::<Json>(&kind, id).await?.delete().await?) })
+    fn delete(&self, py: Python<'_>, kind: String, id: u64, force: bool) -> PyResult<()> {
+        self.ask(py, |queue| async move {
+            let job = queue.job_as::<Json>(&kind, id).await?;
+            let deleted = if force { job.force_delete().await } else { job.delete().await };
+            Ok(deleted?)
+        })
     }
 
     fn payload(&self, py: Python<'_>, kind: String, id: u64) -> PyResult<Option<String>> {
@@ -249,8 +253,12 @@ impl Queue {
         self.ask(py, |queue| async move { Ok(serde_json::to_string(&select(&queue, &conditions)?.cancel().await?)?) })
     }
 
-    fn delete_jobs(&self, py: Python<'_>, conditions: String) -> PyResult<String> {
-        self.ask(py, |queue| async move { Ok(serde_json::to_string(&select(&queue, &conditions)?.delete().await?)?) })
+    fn delete_jobs(&self, py: Python<'_>, conditions: String, force: bool) -> PyResult<String> {
+        self.ask(py, |queue| async move {
+            let jobs = select(&queue, &conditions)?;
+            let changed = if force { jobs.force_delete().await } else { jobs.delete().await };
+            Ok(serde_json::to_string(&changed?)?)
+        })
     }
 
     fn cancel(&self, py: Python<'_>, kind: String, id: u64) -> PyResult<()> {

@@ -174,8 +174,22 @@ impl<K: JobKind> JobHandle<K> {
     /// # Errors
     /// [`Code::WrongState`] with the reason if the job cannot be deleted.
     pub async fn delete(&self) -> Result<()> {
+        self.send_deletion(false).await
+    }
+
+    /// Like [`delete`](Self::delete), even if the job cannot be written to the cluster's history. It may then be missing
+    /// from it for good.
+    ///
+    /// # Errors
+    /// The same as for `delete`.
+    pub async fn force_delete(&self) -> Result<()> {
+        self.send_deletion(true).await
+    }
+
+    async fn send_deletion(&self, force: bool) -> Result<()> {
+        let request = moso_proto::v1::DeleteRequest { force, ..Default::default() };
         let selection = Selection { selector: self.selector(), ..Selection::default() };
-        let done = self.client.bulk(selection.bulk(bulk_request::Action::Delete(Default::default())), drop).await?;
+        let done = self.client.bulk(selection.bulk(bulk_request::Action::Delete(request)), drop).await?;
         self.check_refusals("delete", &done.result.unwrap_or_default().refused)
     }
 

@@ -154,6 +154,15 @@ impl JobQuery {
         self.act(Action::Delete(Default::default())).await
     }
 
+    /// Like [`delete`](Self::delete), but also deletes jobs that cannot be written to the cluster's history. They may
+    /// then be missing from it for good.
+    ///
+    /// # Errors
+    /// See [`Client::bulk`](crate::Client::bulk).
+    pub async fn force_delete(&self) -> Result<Changed> {
+        self.act(Action::Delete(v1::DeleteRequest { force: true, ..Default::default() })).await
+    }
+
     async fn act(&self, action: Action) -> Result<Changed> {
         let reply = self.queue.client.bulk(self.selection()?.bulk(action), drop).await?.result.unwrap_or_default();
         let skipped = reply.refused.into_iter().map(|refusal| (refusal.reason, refusal.jobs)).collect();

@@ -143,6 +143,19 @@ pub struct Move {
     pub is_stuck: bool,
 }
 
+/// A user whose unsuccessful jobs have filled most of [their quota](crate::setting::USER_FAILED_MIB).
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct FailedPayloads {
+    /// The owner of the jobs.
+    pub owner: String,
+    /// The size of their payloads.
+    pub bytes: u64,
+    /// The size from which the owner's submissions are refused.
+    pub limit_bytes: u64,
+}
+
 /// The cluster with the health of its nodes. As JSON, it is a [`Cluster`] with further keys.
 #[derive(Clone, Debug, Default, Serialize)]
 #[non_exhaustive]
@@ -162,6 +175,8 @@ pub struct Status {
     pub moves: Vec<Move>,
     /// When `moso backup create` last succeeded, Unix time in ms.
     pub last_backup_ms: Option<u64>,
+    /// The users who are near their quota or over it.
+    pub failed_payloads: Vec<FailedPayloads>,
 }
 
 impl Status {
@@ -185,11 +200,12 @@ impl Status {
             open_shards: Vec<u16>,
             moves: Vec<Move>,
             last_backup_ms: Option<u64>,
+            failed_payloads: Vec<FailedPayloads>,
         }
-        let Further { time_ms, health, founding_shards, open_shards, moves, last_backup_ms } =
+        let Further { time_ms, health, founding_shards, open_shards, moves, last_backup_ms, failed_payloads } =
             serde_json::from_str(json)?;
         let cluster = serde_json::from_str(json)?;
-        Ok(Status { cluster, time_ms, health, founding_shards, open_shards, moves, last_backup_ms })
+        Ok(Status { cluster, time_ms, health, founding_shards, open_shards, moves, last_backup_ms, failed_payloads })
     }
 
     /// The health of a node, with nothing set if it has not reported any.

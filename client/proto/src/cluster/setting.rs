@@ -80,14 +80,23 @@ pub const BODY_BYTES_MAX: Schema = Schema {
     default: 64 * 1024,
     doc: "maximum size of a job body",
 };
-/// How long ended jobs are kept.
+/// How long successful jobs are kept.
 pub const ARCHIVE_DAYS: Schema = Schema {
     name: "archive_days",
     unit: "days",
     min: 1,
     max: 3650,
     default: 3,
-    doc: "how long ended jobs are kept; they are deleted one day at a time",
+    doc: "how long successful jobs are kept, and others too if this is set and failed_days is not",
+};
+/// How long unsuccessful jobs are kept, if that is longer than [`ARCHIVE_DAYS`].
+pub const FAILED_DAYS: Schema = Schema {
+    name: "failed_days",
+    unit: "days",
+    min: 0,
+    max: 3650,
+    default: 0,
+    doc: "how long unsuccessful jobs are kept and can be retried; 0: archive_days if that is set, or else task_days",
 };
 /// How long successful jobs are kept, if that is shorter than [`ARCHIVE_DAYS`].
 pub const KEEP_FINISHED_S: Schema = Schema {
@@ -277,6 +286,15 @@ pub const USER_FILES_MIB: Schema = Schema {
     default: 20_480,
     doc: "maximum total size of uploads and file lists per user in each shard",
 };
+/// Maximum size of the payloads that are kept for one user's unsuccessful jobs.
+pub const USER_FAILED_MIB: Schema = Schema {
+    name: "user_failed_mib",
+    unit: "MiB",
+    min: 1,
+    max: 100_000_000,
+    default: 20_480,
+    doc: "a user's submissions are refused while the payloads of their unsuccessful jobs exceed this size",
+};
 
 /// How long a task may be without a running job before its targets are notified.
 pub const TASK_WAIT_S: Schema = Schema {
@@ -342,11 +360,34 @@ pub fn all() -> impl Iterator<Item = &'static Schema> {
         WORKER_ARRIVAL_S,
         CORES_PER_GPU,
         KEEP_FINISHED_S,
+        FAILED_DAYS,
+        USER_FAILED_MIB,
     ]
     .iter()
+}
+
+/// For how many days unsuccessful jobs are kept. `set` returns the value of a setting that an operator has set.
+pub fn failed_days(set: impl Fn(&Schema) -> Option<u64>) -> u64 {
+    let chosen = set(&FAILED_DAYS).filter(|days| *days > 0).or(set(&ARCHIVE_DAYS)).or(set(&TASK_DAYS));
+    chosen.unwrap_or(TASK_DAYS.default).max(set(&ARCHIVE_DAYS).unwrap_or(ARCHIVE_DAYS.default))
 }
 
 /// The setting with this name.
 pub fn find(name: &str) -> Option<&'static Schema> {
     all().find(|s| s.name == name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unsuccessful_jobs_are_kept_for_a_month_unless_an_operator_says_otherwise() {
+        let days = |set: &[(&str, u64)]| failed_days(|schema| Some(set.iter().find(|one| one.0 == schema.name)?.1));
+        assert_eq!(days(&[]), 30);
+        assert_eq!(days(&[("archive_days", 3), ("task_days", 90), ("failed_days", 0)]), 3);
+        assert_eq!(days(&[("archive_days", 1), ("failed_days", 14)]), 14);
+        assert_eq!(days(&[("archive_days", 60), ("failed_days", 14)]), 60);
+        assert_eq!(days(&[("task_days", 1)]), 3);
+    }
 }

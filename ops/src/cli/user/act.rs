@@ -98,6 +98,10 @@ pub enum Act {
         target: Target,
         #[command(flatten)]
         ended: Ended,
+        /// Also delete jobs that cannot be written to the history. They may then be missing from it for good, and so
+        /// from usage reports.
+        #[arg(long)]
+        force: bool,
     },
     /// Change the priority of jobs.
     Priority {
@@ -168,11 +172,17 @@ impl Act {
                     .await
                     .map(drop);
             }
-            Act::Delete { target, ended } => {
+            Act::Delete { target, ended, force } => {
                 target.filter.refuse_empty_names()?;
                 let (selection, [from_ms, to_ms]) = (target.selection(client).await?, ended.times_ms());
-                let request =
-                    DeleteRequest { error: ended.error, from_ms, to_ms, dry_run: target.dry_run, ..Default::default() };
+                let request = DeleteRequest {
+                    error: ended.error,
+                    from_ms,
+                    to_ms,
+                    dry_run: target.dry_run,
+                    force,
+                    ..Default::default()
+                };
                 return target
                     .run(selection.clone().bulk(bulk_request::Action::Delete(request)), selection, client, out)
                     .await

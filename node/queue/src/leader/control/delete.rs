@@ -19,7 +19,7 @@ pub fn check_request(
     conditions: v1::Selection,
     who: &Principal,
 ) -> Result<(v1::Selection, RerunCall), Fault> {
-    let v1::DeleteRequest { selector, error, from_ms, to_ms, dry_run, actor } = request;
+    let v1::DeleteRequest { selector, error, from_ms, to_ms, dry_run, actor, force } = request;
     let selector = check_selector(selector, &conditions)?;
     let mut states = Vec::new();
     for name in &selector.states {
@@ -39,7 +39,7 @@ pub fn check_request(
     }
     let ended_ms = from_ms..if to_ms == 0 { u64::MAX } else { to_ms };
     let actor = check::name("actor", who.name_or(&actor))?.into();
-    let call = RerunCall { states, error, ended_ms, actor, dry_run, ..RerunCall::default() };
+    let call = RerunCall { states, error, ended_ms, actor, dry_run, overrides_history: force, ..RerunCall::default() };
     Ok((v1::Selection { selector: Some(selector), ..conditions }, call))
 }
 

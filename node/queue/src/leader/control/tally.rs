@@ -70,7 +70,10 @@ impl Skipped {
             Skipped::PartOfTask => {
                 "arrays and tasks with steps or dependencies can only be deleted as a whole: select all jobs of its task"
             }
-            Skipped::NotInHistory => "the history does not have it yet: see `moso doctor`, and try again later",
+            Skipped::NotInHistory => {
+                "the history does not have it yet: see `moso doctor`, or force the deletion (--force), after which no \
+                 record of the job may remain"
+            }
         }
     }
 }

@@ -55,6 +55,9 @@ pub struct RerunCall {
     /// Only those that meet its [conditions](Filter::ended_job).
     #[serde(default, skip_serializing_if = "is_default")]
     pub only: Filter,
+    /// In a deletion: also the jobs that cannot be written to the history.
+    #[serde(default)]
+    pub overrides_history: bool,
 }
 
 /// What one step has done.

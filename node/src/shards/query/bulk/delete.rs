@@ -17,6 +17,7 @@ use moso_queue::leader::control::delete::{DeleteBatch, Whole};
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::rows;
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 use std::time::Instant;
 use tokio::sync::oneshot;
 
@@ -25,18 +26,22 @@ impl ShardCall for DeleteTasks {
         let _turn = window::turn(local, shard).await;
         let (live, node_state) = (window::round(local, shard).await?, local.node_state.clone());
         let mut batch = DeleteBatch::new(ShardId(shard), self.caller.0.clone(), self.call.clone(), live.round);
-        let awaits_history = self.awaits_history;
+        let (awaits_history, overrides_history) = (self.awaits_history, self.call.overrides_history);
+        // A history that works gets its rows even from a forced deletion.
+        let skips_history = overrides_history && (!awaits_history || node_state.ends().fails.load(Ordering::Relaxed));
         let gather = peek(local, shard, move |s| {
             batch.needed =
                 s.machine.due_notices().map(|notices| notices.task).chain(self.needed.iter().copied()).collect();
-            batch.history_before_ms = node_state.history_before_ms(s.machine).min(s.machine.now_ms() + 1);
+            if !skips_history {
+                batch.history_before_ms = node_state.history_before_ms(s.machine).min(s.machine.now_ms() + 1);
+            }
             let tasks = self.tasks.iter().filter_map(|candidate| s.machine.task(candidate.task));
             (tasks.map(|task| (task.seq, s.machine.record_of(task))).collect(), batch, self)
         });
         let (live_tasks, mut batch, call) = gather.await?;
         let (reply, mut batch) = on_disk(move || Ok((call.plan(&live, live_tasks, &mut batch)?, batch))).await?;
-        if awaits_history && batch.tally.skipped.contains_key(&Skipped::NotInHistory) && local.node_state.ends().hurry()
-        {
+        let lacks_jobs = batch.tally.skipped.contains_key(&Skipped::NotInHistory);
+        if awaits_history && lacks_jobs && (local.node_state.ends().hurry() || overrides_history) {
             return Ok(Deleted::default());
         }
         if let Some(command) = batch.take_command() {
