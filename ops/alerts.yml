@@ -168,11 +168,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The history of {{ $labels.instance }} is over an hour behind, which delays the deletion of ended jobs."
-      - alert: MosoPayloadsEvicted
-        expr: increase(moso_evicted_payloads_total{job="moso",state!="finished"}[1h]) > 0
+      - alert: MosoPayloadQuotaNearlyFull
+        expr: max by (job) (moso_failed_payload_quota_ratio{job="moso"}) > 0.8
+        for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has evicted payloads of {{ $labels.state }} jobs, which can no longer be retried."
+          summary: "A user's unsuccessful jobs fill {{ $value | humanizePercentage }} of their quota: see `moso doctor`."
       - alert: MosoBackgroundTaskFails
         expr: moso_background_task_failing{job="moso"} == 1
         labels: {severity: warning}

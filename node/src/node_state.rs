@@ -51,7 +51,7 @@ use moso_queue::dispatch::ready::Popped;
 use moso_queue::dispatch::usage::Usage;
 use moso_queue::dispatch::view::ShardView;
 use moso_store::disk::Disk;
-use moso_store::state::StateStore;
+use moso_store::state::{Expiry, StateStore};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -101,6 +101,8 @@ pub struct ShardSlot {
     pub change: Mutex<outlook::ChangeProgress>,
     /// Orders the retries and deletions that this leader prepares.
     pub archive_turn: tokio::sync::Mutex<()>,
+    /// The days that this node's replica may delete, as of its last flush. The task that deletes them takes it.
+    pub expiry: Mutex<Option<Expiry>>,
 }
 
 impl ShardSlot {
@@ -127,6 +129,7 @@ impl ShardSlot {
             ended: Default::default(),
             named: Default::default(),
             archive_turn: Default::default(),
+            expiry: Default::default(),
             change: Default::default(),
         }
     }

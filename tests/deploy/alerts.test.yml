@@ -110,8 +110,7 @@ tests:
       - {series: 'moso_history_failing{job="moso",instance="a"}', values: 1x20}
       - {series: 'moso_history_failing{job="moso",instance="b"}', values: 1x10 0x9}
       - {series: 'moso_history_lag_seconds{job="moso",instance="a"}', values: 3000+60x20}
-      - {series: 'moso_evicted_payloads_total{job="moso",instance="a",state="failed"}', values: 0x10 5x9}
-      - {series: 'moso_evicted_payloads_total{job="moso",instance="a",state="finished"}', values: 0+9x20}
+      - {series: 'moso_failed_payload_quota_ratio{job="moso",instance="a"}', values: 0.5x10 0.9x9}
     alert_rule_test:
       - {alertname: MosoReplicasMissing, eval_time: 10m, exp_alerts: []}
       - {alertname: MosoReplicaBehind, eval_time: 5m, exp_alerts: []}
@@ -138,12 +137,12 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: moso, instance: a}
             exp_annotations: {summary: "The history of a is over an hour behind, which delays the deletion of ended jobs."}
-      - {alertname: MosoPayloadsEvicted, eval_time: 5m, exp_alerts: []}
-      - alertname: MosoPayloadsEvicted
+      - {alertname: MosoPayloadQuotaNearlyFull, eval_time: 5m, exp_alerts: []}
+      - alertname: MosoPayloadQuotaNearlyFull
         eval_time: 20m
         exp_alerts:
-          - exp_labels: {severity: warning, job: moso, instance: a, state: failed}
-            exp_annotations: {summary: "a has evicted payloads of failed jobs, which can no longer be retried."}
+          - exp_labels: {severity: warning, job: moso}
+            exp_annotations: {summary: "A user's unsuccessful jobs fill 90% of their quota: see `moso doctor`."}
       - {alertname: MosoHistoryFails, eval_time: 10m, exp_alerts: []}
       - alertname: MosoHistoryFails
         eval_time: 20m

@@ -57,9 +57,6 @@ pub const LOG_WRITE_BYTES_MAX: usize = 512 * MIB;
 pub const CONF_MEMBERS_MAX: usize = MEMBERS_MAX;
 /// Maximum bodies read at once: more than the jobs in one lease.
 pub const BODIES_READ_MAX: usize = 4_096;
-/// Maximum bytes of bodies that a shard keeps for jobs that ended without success, counting each at the maximum body
-/// size.
-pub const KEPT_BYTES_MAX: u64 = 4 * 1024 * MIB as u64;
 /// Maximum rows of the status log or the archive read at once. Callers read page by page.
 pub const ROWS_READ_MAX: usize = 10_000;
 

@@ -146,7 +146,8 @@ impl ClusterInfo {
     }
 
     pub fn figures(&self) -> Figures {
-        Figures { view: self.own(), health: self.own_health() }
+        let failed_bytes = self.node_state.health.own_failed_bytes.lock().clone();
+        Figures { view: self.own(), health: self.own_health(), failed_bytes }
     }
 
     pub fn status(&self) -> Status {
@@ -165,6 +166,7 @@ impl ClusterInfo {
         let mut status = Status::new(self.view(), self.clock.wall_ms(), health.collect());
         status.founding_shards = self.node_state.shards.founding();
         (status.moves, status.last_backup_ms) = (all_moves(&self.node_state, &status.health), meta.last_backup_ms());
+        status.failed_payloads = self.node_state.health.failed_payloads.load().to_vec();
         status.open_shards =
             open_shards(&meta, &status, &self.node_state.health.outlook(), day_of(self.clock.wall_ms()));
         status

@@ -1,5 +1,6 @@
 //! Deletes the old workflows of the shards led here, and the blobs and pools that nobody needs.
 
+use super::deletion::needed;
 use super::router::Router;
 use crate::shards::calls::FindFollowers;
 use crate::shards::query::{forget, on_reactor, outdated, sweep_batch_jobs};
@@ -21,7 +22,7 @@ pub async fn clean_up(router: Arc<Router>, upload_life: Duration) {
         sleep(SWEEP_MAX.min(upload_life / 4).mul_f64(rand::random_range(0.5..1.0))).await;
         let meta = router.node_state.meta.load_full();
         // The archive must not know a task whose results are gone.
-        let days = meta.setting(&setting::TASK_DAYS).max(meta.setting(&setting::ARCHIVE_DAYS) + 1);
+        let days = meta.setting(&setting::TASK_DAYS).max(meta.failed_days() + 1);
         let leads_meta = router.node_state.meta.leader() == router.node_state.node;
         if leads_meta && let Err(fault) = router.sweep_pools((days + 1) * DAY_MS).await {
             tracing::debug!(reason = fault.message, "cannot delete unused pools; will retry");
@@ -50,7 +51,9 @@ async fn forget_old(router: &Router, shard: u16, kept_ms: u64) -> Result<(), Fau
     while let old @ [.., last] = &outdated(&router.local, shard, kept_ms, after).await?[..] {
         after = *last;
         let followers = router.followers(old.iter().map(|&(_, seq)| ShardId(shard).id(seq)).collect()).await?;
-        let has_downstream = |seq: u64| followers.iter().any(|(parent, _)| *parent == ShardId(shard).id(seq));
+        let mut upstream = needed(router).await?;
+        upstream.extend(followers.into_iter().map(|(parent, _)| parent));
+        let has_downstream = |seq: u64| upstream.contains(&ShardId(shard).id(seq));
         forget(&router.local, shard, kept_ms, old.iter().map(|&(_, seq)| seq).collect(), has_downstream).await?;
     }
     Ok(())

@@ -55,6 +55,8 @@ pub struct Figures {
     #[serde(flatten)]
     pub view: NodeView,
     pub health: NodeHealth,
+    /// By owner: the size of the payloads of unsuccessful jobs in the shards that the node leads. Small ones are left out.
+    pub failed_bytes: Vec<(String, u64)>,
 }
 
 /// The part of [`Figures`] on which other nodes base their decisions. The rest is only displayed.
@@ -64,15 +66,22 @@ pub struct Vitals {
     pub sessions: u64,
     pub disk_low: bool,
     pub damaged_replicas: Vec<u16>,
+    pub failed_bytes: Vec<(String, u64)>,
     pub health: NodeHealth,
 }
 
 impl From<Figures> for Vitals {
-    fn from(Figures { view, mut health }: Figures) -> Self {
+    fn from(Figures { view, mut health, failed_bytes }: Figures) -> Self {
         // This varies from one reading to the next, and nodes compare their clocks by `NodeHints::system_ms`.
         health.clock_off_ms = None;
         health.disk_usage = None;
-        Vitals { sessions: view.sessions, disk_low: view.disk_low, damaged_replicas: view.damaged_replicas, health }
+        Vitals {
+            sessions: view.sessions,
+            disk_low: view.disk_low,
+            damaged_replicas: view.damaged_replicas,
+            failed_bytes,
+            health,
+        }
     }
 }
 

@@ -28,6 +28,8 @@ pub fn start_duties(tasks: &mut Supervisor, config: &Config, router: &Arc<Router
     tasks.restarting("migration", router, crate::cluster::migration::run);
     tasks.restarting("cleanup", router, move |router| workflows::clean_up(router, upload_life));
     tasks.restarting("expiry of finished jobs", router, crate::cluster::deletion::expiry::run);
+    tasks.restarting("expiry of old days", router, crate::cluster::deletion::days::run);
+    tasks.restarting("kept payloads", router, crate::cluster::deletion::quota::run);
     tasks.restarting("shard health", router, crate::cluster::outlook::run);
     tasks.restarting("damaged bodies", router, crate::cluster::placement::bodies::run);
     tasks.restarting("exclusions", router, exclusions::run);

@@ -5,6 +5,7 @@ use moso_base::clock::{OFF_MS, date, day_of, off_text};
 use moso_proto::setting;
 use moso_queue::Machine;
 use moso_queue::meta::limits::DAY_MS;
+use moso_store::state::Expiry;
 use std::collections::BTreeMap;
 
 /// A node's clock is no longer considered after this long without a report, ms.
@@ -117,10 +118,25 @@ impl NodeState {
         format!("The time on node {} is {}{}", self.node, date(self.clock.wall_ms()), wrong.collect::<String>())
     }
 
-    /// The shard's archive has this day and all later ones.
-    pub fn oldest_day(&self, machine: &Machine) -> u16 {
+    /// Which days the shard's archive must keep. `None`: this node does not know the settings yet.
+    pub fn expiry(&self, machine: &Machine) -> Option<Expiry> {
         let meta = self.meta.load();
-        let span_ms = meta.setting(&setting::ARCHIVE_DAYS) * DAY_MS;
+        let first_day = |days: u64| {
+            // Readers rely on the days before the shard's own time.
+            let by_age = day_of(self.kept_since_ms(machine, days * DAY_MS)).min(self.day_before(machine, days));
+            by_age.min(day_of(self.history_before_ms(machine)))
+        };
+        let [successful, unsuccessful] = [meta.setting(&setting::ARCHIVE_DAYS), meta.failed_days()].map(first_day);
+        (meta.version() > 0).then_some(Expiry { successful, unsuccessful })
+    }
+
+    /// The shard's archive has all of this day and of the later ones.
+    pub fn oldest_day(&self, machine: &Machine) -> u16 {
+        self.day_before(machine, self.meta.load().setting(&setting::ARCHIVE_DAYS))
+    }
+
+    fn day_before(&self, machine: &Machine, days: u64) -> u16 {
+        let (meta, span_ms) = (self.meta.load(), days * DAY_MS);
         day_of(match meta.setting(&setting::DELETE_BY_DATE) {
             0 => machine.before_ms(span_ms),
             _ => machine.now_ms().saturating_sub(span_ms),

@@ -3,7 +3,7 @@
 use super::outlook::Outlook;
 use arc_swap::{ArcSwap, Guard};
 use moso_base::supervisor::FailingTasks;
-use moso_proto::health::{DegradedShard, DiskShortage, DiskUsage};
+use moso_proto::health::{DegradedShard, DiskShortage, DiskUsage, FailedPayloads};
 use moso_shard::pace::WriteTimes;
 use moso_store::disk::Disk;
 use parking_lot::Mutex;
@@ -20,6 +20,10 @@ pub struct HealthState {
     outlook: ArcSwap<Outlook>,
     is_stopping: AtomicBool,
     pub disk_usage: Mutex<Option<DiskUsage>>,
+    /// For the owners that have the most: the size of their unsuccessful jobs' payloads in the shards led here.
+    pub own_failed_bytes: Mutex<Vec<(String, u64)>>,
+    /// The owners whose payloads in all shards are near their quota or over it.
+    pub failed_payloads: ArcSwap<Vec<FailedPayloads>>,
     /// The shards led here whose replicas have been examined. `None`: all of them are current.
     pub replication: Mutex<BTreeMap<u16, Option<DegradedShard>>>,
     pub damaged_bodies: AtomicU32,
@@ -42,6 +46,8 @@ impl HealthState {
             outlook,
             is_stopping,
             disk_usage,
+            own_failed_bytes: Mutex::default(),
+            failed_payloads: ArcSwap::default(),
             replication,
             lost_bodies,
             damaged_bodies,

@@ -250,8 +250,10 @@ mod tests {
 
     #[test]
     fn vitals_are_read_from_the_figures_of_any_version() {
-        let (report, mut figures) =
-            (NodeReport::default(), Figures { view: Default::default(), health: Default::default() });
+        let (report, mut figures) = (
+            NodeReport::default(),
+            Figures { view: Default::default(), health: Default::default(), failed_bytes: Vec::new() },
+        );
         (figures.view.sessions, figures.view.damaged_replicas, figures.health.unreached_shards) = (5, vec![2], 3);
         for (json, unreached) in [(serde_json::to_string(&figures), 3), (serde_json::to_string(&figures.view), 0)] {
             report.set_vitals(&json.unwrap());

@@ -19,7 +19,6 @@ use crate::net::peer::Peers;
 use crate::node_state::request::{ConfirmedState, Query, Requested};
 use crate::node_state::{Counters, NodeState};
 use crate::shards::log_writer::{LogTask, LogWriter};
-use crate::shards::maintenance::archive::Expiry;
 use crate::shards::outbound::Outbound;
 use crate::shards::snapshot::{Loaded, Prepared};
 use crate::shards::state_writer::{StateWrite, StateWriter};
@@ -86,17 +85,12 @@ pub trait Kind: Send + Sized + 'static {
     fn needs_flush(group: &Group<Self>, age_ms: u64, keep_bytes: u64) -> bool;
 
     /// Called when a flush has been asked for.
-    fn flush_begun(_group: &mut Group<Self>) {}
+    fn flush_begun(_group: &mut Group<Self>, _node_state: &NodeState) {}
 
     /// Indexes up to which the log may be truncated even if replicas still need it. `by_bytes` follows from the size of
     /// the log.
     fn floors(by_bytes: Floors, _durable: u64) -> Floors {
         by_bytes
-    }
-
-    /// What the next flush removes from the archive.
-    fn expiry(_group: &Group<Self>, _node_state: &NodeState) -> Option<Expiry> {
-        None
     }
 
     /// The state in a snapshot. `None`: it belongs to the other kind of group.

@@ -47,7 +47,6 @@ struct FlushTask {
     store: Arc<StateStore>,
     /// The flush includes this write.
     write: Option<StateWrite>,
-    expiry: Option<archive::Expiry>,
 }
 
 /// Flushes states in the background, for the whole node.
@@ -71,7 +70,6 @@ impl Flusher {
             while let Ok(task) = inbox.recv() {
                 task.write.iter().for_each(StateWrite::attempt);
                 let flush = || {
-                    archive::trim(task.shard, &task.store, task.expiry.as_ref())?;
                     task.store.flush()?;
                     task.store.durable_applied()
                 };
@@ -178,16 +176,11 @@ impl Maintenance {
             if group.raft.flushable_bytes() < FLUSH_WORTH_BYTES && group.write_state(false)? == Progress::Stalled {
                 return Ok(());
             }
-            let task = FlushTask {
-                shard,
-                store: group.store().clone(),
-                write: group.write_in_progress(),
-                expiry: K::expiry(group, node_state),
-            };
+            let task = FlushTask { shard, store: group.store().clone(), write: group.write_in_progress() };
             if self.flusher.tasks.try_send(task).is_ok() {
                 (entry.flushing, entry.flushed_ms, entry.wants_flush) = (true, now_ms, false);
                 entry.retention.flush_begun(group.raft.begin_flush(), position);
-                K::flush_begun(group);
+                K::flush_begun(group, node_state);
             }
         }
         if now_ms >= entry.maintain_at_ms || is_moving(group.replica(), &node_state.meta) {

@@ -18,6 +18,7 @@
 //!        day u16 | FF … FF or FF … FE | time u64 | n u32   numbers of jobs or tasks that ended then, in order
 //!        day u16 | FF … FD | seq u64 | n u32       attempt of a job (`moso_queue::records::job::Attempt`)
 //!        day u16 | FF … FC | seq u64 | ms u32      end of a job that ran again, at this time of the day
+//!        day u16 | FF … FE | 0 | 0                 empty: the day is thinned (`state/expiry.rs`)
 //! arch   day u16 | kind u8 | seq u64               kind 0: ended job, 1: ended task
 //!        day u16 | kind u8 | seq u64 | 00          a pack of them that ends with this one (`state/packs.rs`)
 //! ```

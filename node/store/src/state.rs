@@ -34,13 +34,15 @@ mod rows;
 mod salvage;
 mod scan;
 mod series;
+mod spared;
 
 pub use archive::HistoryRow;
 pub use batch::StateBatch;
 pub use bodies::{BodyFiles, Defect, split_body_file};
 pub use checkpoint::Checkpoint;
 pub use damage::{damage_mark, is_marked_damaged};
-pub use index::{Evicted, Found, IndexKey, LAST_KEY, Total};
+pub use expiry::Expiry;
+pub use index::{Found, IndexKey, LAST_KEY, Total};
 pub use packs::Direction;
 pub use series::Series;
 
@@ -110,8 +112,10 @@ struct Known {
     /// Submissions with smaller ids are deleted. Each deletion begins where the last one ended, because nested range
     /// tombstones take RocksDB quadratic time.
     dedup_below: [u8; 16],
-    /// All days before this one were empty when last checked.
+    /// All days before this one were empty or thinned when last checked.
     dropped_before: u16,
+    /// While the spared tasks are being searched: the records of the tasks that have entered or left the archive.
+    moved_tasks: Option<Vec<(u64, Bytes)>>,
     /// The store is known to have indexes, which may be incomplete.
     has_indexes: bool,
 }
@@ -285,6 +289,11 @@ impl StateStore {
             writes.put_cf(hot, keys::CONF_STATE, bytes);
         }
         writes.put_cf(hot, keys::APPLIED, value::encode_position(&keys::APPLIED, applied.index, applied.term));
+        if let Some(moved) = &mut known.moved_tasks {
+            let added = batch.indexed.iter().flatten().map(|change| (&change.key, &change.record));
+            let tasks = added.chain(&deleted).filter(|(key, _)| key.1 == keys::EndedKind::Task);
+            moved.extend(tasks.filter(|(_, record)| !record.is_empty()).map(|(key, record)| (key.2, record.clone())));
+        }
         let is_indexed = batch.indexed.is_some();
         if let Some(changes) = batch.indexed.take() {
             self.update_indexes(changes, deleted, known.has_indexes, writes)?;

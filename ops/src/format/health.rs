@@ -40,11 +40,12 @@ pub fn problems(status: &Status) -> Vec<Problem> {
     found.extend(authority.and_then(|end_ms| ending("The CA certificate", end_ms, now_ms, RENEW)));
     found.extend(of_links(status));
     let disks = cluster.nodes.iter().flat_map(|node| storage::of_disk(node, &status.of(node.id)));
-    found.extend(disks.chain(storage::of_replicas(status)).map(|(text, advice, urgent)| Problem {
-        text,
-        advice: advice.into(),
-        urgent,
-    }));
+    found.extend(
+        disks
+            .chain(storage::of_replicas(status))
+            .chain(storage::of_failed_payloads(status))
+            .map(|(text, advice, urgent)| Problem { text, advice: advice.into(), urgent }),
+    );
     for one in status.moves.iter().filter(|one| one.is_stuck || one.age_s >= MOVE_SLOW_S) {
         let age = text::span_ms(one.age_s.saturating_mul(1_000));
         found.push(Problem {
@@ -120,7 +121,8 @@ fn of_node(node: &NodeView, health: &NodeHealth, now_ms: u64) -> Vec<Problem> {
         (
             node.up && health.history_fails,
             "cannot write the job history",
-            "See the node's log for the cause, and fix it before archived jobs expire (archive_days).",
+            "See the node's log for the cause. Ended jobs stay on the disks until the history has them, unless you \
+             remove them with `moso delete --force`.",
         ),
     ];
     let problem = |what: &str, advice: &str, urgent| Problem {
@@ -215,6 +217,19 @@ mod tests {
         let found = problems(&Status::new(Cluster { nodes, ..Cluster::default() }, 0, vec![health]));
         let found: Vec<_> = found.iter().map(|problem| (problem.text.as_str(), problem.urgent)).collect();
         assert_eq!(found, [(r#"Node 2 has a failing background task, "notifications"."#, true)]);
+    }
+
+    #[test]
+    fn an_owner_is_named_before_the_quota_of_payloads_is_full() {
+        let mut status = Status::default();
+        for (owner, mib) in [("ann", 9), ("bob", 10)] {
+            let mut kept = moso_proto::health::FailedPayloads::default();
+            (kept.owner, kept.bytes, kept.limit_bytes) = (owner.into(), mib << 20, 10 << 20);
+            status.failed_payloads.push(kept);
+        }
+        let [ann, bob] = &problems(&status)[..] else { panic!("expected two problems") };
+        assert!(!ann.urgent && ann.text.contains("user ann") && ann.text.contains("will be refused"), "{ann:?}");
+        assert!(bob.urgent && bob.text.contains("are refused"), "{bob:?}");
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Describes the disks of nodes, and the replicas that do not keep up.
 
 use super::text::{bytes, span_ms};
-use moso_proto::health::{DiskUsage, NodeHealth, Status};
+use moso_proto::health::{DiskUsage, FailedPayloads, NodeHealth, Status};
 use moso_proto::view::NodeView;
 use std::collections::BTreeMap;
 
@@ -69,6 +69,22 @@ pub fn of_disk(node: &NodeView, health: &NodeHealth) -> Vec<Finding> {
         ));
     }
     found
+}
+
+pub fn of_failed_payloads(status: &Status) -> Vec<Finding> {
+    let advice = "Retry these jobs, remove them with `moso delete`, or raise the setting user_failed_mib.";
+    let finding = |kept: &FailedPayloads| {
+        let is_full = kept.bytes >= kept.limit_bytes;
+        let text = format!(
+            "The failed and cancelled jobs of user {} keep {} of payloads. From {} on, the user's submissions {} refused.",
+            kept.owner,
+            bytes(kept.bytes),
+            bytes(kept.limit_bytes),
+            if is_full { "are" } else { "will be" }
+        );
+        (text, advice, is_full)
+    };
+    status.failed_payloads.iter().map(finding).collect()
 }
 
 pub fn of_replicas(status: &Status) -> Vec<Finding> {

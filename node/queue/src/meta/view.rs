@@ -488,6 +488,11 @@ impl MetaView {
         self.settings.get(schema.name).copied().unwrap_or(schema.default)
     }
 
+    /// See [`setting::failed_days`].
+    pub fn failed_days(&self) -> u64 {
+        setting::failed_days(|schema| self.settings.get(schema.name).copied())
+    }
+
     /// The cluster's feature level ([`moso_proto::level`]).
     pub fn level(&self) -> u32 {
         self.setting(&setting::FEATURE_LEVEL) as u32

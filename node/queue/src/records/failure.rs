@@ -66,22 +66,12 @@ impl Cause {
     }
 }
 
-/// How a kept body's job or array has ended. Bodies are evicted in this order.
+/// How a kept body's job or array has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Rank {
     Finished,
     Cancelled,
     Failed,
-}
-
-impl Rank {
-    pub fn name(self) -> &'static str {
-        match self {
-            Rank::Finished => "finished",
-            Rank::Cancelled => "cancelled",
-            Rank::Failed => "failed",
-        }
-    }
 }
 
 /// The rows of one record in the indexes.

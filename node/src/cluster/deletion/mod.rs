@@ -1,6 +1,8 @@
 //! Deletes ended jobs. That involves other shards, which have their downstream tasks and their stored outputs.
 
+pub mod days;
 pub mod expiry;
+pub mod quota;
 
 use super::router::Router;
 use crate::shards::calls::{Candidate, DeleteTasks, FindNeeded, RerunCall};
@@ -19,6 +21,12 @@ const NEEDED_LIFE: Duration = Duration::from_secs(1);
 /// How long one request waits for the history in all, and how often it checks.
 const HISTORY_WAIT: Duration = Duration::from_secs(60);
 const HISTORY_PAUSE: Duration = Duration::from_millis(200);
+
+/// The IDs of the tasks on which live tasks depend. It fails if any shard has no leader.
+pub async fn needed(router: &Router) -> Result<BTreeSet<u64>, Fault> {
+    let all = try_join_all(router.node_state.shards.iter().map(|slot| router.query(slot.shard, &FindNeeded {})));
+    Ok(all.await?.into_iter().flatten().collect())
+}
 
 pub struct Deleter<'a> {
     router: &'a Router,
@@ -79,9 +87,7 @@ impl<'a> Deleter<'a> {
     async fn needed_among(&mut self, shard: ShardId, request: &DeleteTasks) -> Result<BTreeSet<u64>, Fault> {
         let router = self.router;
         if self.needed.as_ref().is_none_or(|(_, at)| at.elapsed() >= NEEDED_LIFE) {
-            let all =
-                try_join_all(router.node_state.shards.iter().map(|slot| router.query(slot.shard, &FindNeeded {})));
-            self.needed = Some((all.await?.into_iter().flatten().collect(), Instant::now()));
+            self.needed = Some((needed(router).await?, Instant::now()));
         }
         let tasks: Vec<u64> = request.tasks.iter().map(|candidate| candidate.task).collect();
         let mut parents = BTreeSet::new();

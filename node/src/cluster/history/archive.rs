@@ -54,8 +54,12 @@ impl Unread {
     pub fn next_page(&mut self, table: Table, stores: &Stores) -> Result<Option<(u16, Page)>> {
         for (&shard, store) in stores {
             if self.whole.contains(&shard) {
-                let days = store.ended_days(0..=u16::MAX)?;
-                days.into_iter().for_each(|day| include(&mut self.places, (day, shard), 0..u64::MAX));
+                for day in store.ended_days(0..=u16::MAX)? {
+                    // A day is thinned only once the history has it.
+                    if !store.is_thinned(day)? {
+                        include(&mut self.places, (day, shard), 0..u64::MAX);
+                    }
+                }
                 self.whole.remove(&shard);
             }
         }

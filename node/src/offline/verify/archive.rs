@@ -21,7 +21,7 @@ struct Archive {
     /// For each ended task whose jobs must all have records: the number after its last job, the number of ended jobs,
     /// and the day of submission.
     tasks: Vec<(u64, u64, u64, u64)>,
-    /// The oldest day with tasks. Of earlier days, only the jobs of live tasks were kept.
+    /// The oldest day with tasks that has not been thinned. Of earlier days, only some jobs were kept.
     oldest: Option<u16>,
     /// Numbers of records under a wrong key.
     misplaced: BTreeSet<u64>,
@@ -62,9 +62,13 @@ pub fn verify(store: &StateStore, machine: &Machine, report: &mut Report<'_>, ar
 
 fn read(store: &StateStore, machine: &Machine, shard: u16) -> Result<Archive> {
     let mut archive = Archive { partly_deleted: machine.retention().partly_deleted, ..Archive::default() };
-    let mut first_day = None;
+    let (mut first_day, mut last_thinned) = (None, None);
+    for day in store.ended_days(0..=u16::MAX)? {
+        last_thinned = store.has_begun_thinning(day)?.then_some(day).or(last_thinned);
+    }
     store.for_each_ended(|day, kind, seq, bytes| {
-        first_day.get_or_insert(day);
+        let whole_day = Some(day).filter(|day| Some(*day) > last_thinned);
+        first_day = first_day.or(whole_day);
         let bytes = Bytes::copy_from_slice(bytes);
         let damaged = |error: moso_queue::Error| damaged_record(shard, seq, &error);
 
@@ -74,7 +78,7 @@ fn read(store: &StateStore, machine: &Machine, shard: u16) -> Result<Archive> {
                 EndedJob::decode(seq, bytes).map_err(damaged)?.ended_ms
             }
             EndedKind::Task => {
-                archive.oldest.get_or_insert(day);
+                archive.oldest = archive.oldest.or(whole_day);
                 let task = EndedTask::decode(seq, bytes).map_err(damaged)?.task;
                 archive.tasks.extend(expected(&task, task.created_ms));
                 task.ended_ms

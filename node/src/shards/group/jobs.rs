@@ -13,7 +13,6 @@ use crate::node_state::names::Named;
 use crate::node_state::request::{CommandReply, JobRequest, LeaseReply, Request};
 use crate::node_state::shards::Shards;
 use crate::node_state::{NodeState, ShardSlot};
-use crate::shards::maintenance::archive::Expiry;
 use crate::shards::snapshot::Loaded;
 use moso_base::error::Error;
 use moso_queue::dispatch::caps::{Capped, QuotaCall, ShardQuota};
@@ -223,12 +222,11 @@ impl Kind for JobShard {
         bytes >= most.min(keep_bytes) || bytes > 0 && age_ms >= FLUSH_MS
     }
 
-    fn flush_begun(group: &mut Group<Self>) {
+    fn flush_begun(group: &mut Group<Self>, node_state: &NodeState) {
         group.kind.flushed_turnover = group.turnover();
-    }
-
-    fn expiry(group: &Group<Self>, node_state: &NodeState) -> Option<Expiry> {
-        Expiry::due(group.core().state(), group.store().dropped_before(), node_state)
+        if let Some(slot) = node_state.shard(group.shard) {
+            *slot.expiry.lock() = node_state.expiry(group.core().state());
+        }
     }
 
     fn loaded(machine: Loaded) -> Option<Machine> {

@@ -26,7 +26,7 @@ pub(super) struct Live {
     pub now_ms: u64,
     /// When the time was last set back.
     pub era_ms: u64,
-    /// The first day that the archive is sure to have.
+    /// The first day of which the archive is sure to have everything.
     oldest: u64,
     step: u64,
     from: u32,
@@ -127,11 +127,17 @@ impl Live {
             self.store.ended_within(seq(positions.start)..seq(positions.end), days).map_err(Error::into_fault)?;
         let records: BTreeMap<u32, Bytes> =
             records.into_iter().map(|(job, record)| ((job - step.first()) as u32, record)).collect();
-        // If the archive has dropped a day of a plain task, it is unknown which of its jobs had a record.
-        let is_whole = step.role.is_some() || u64::from(day_of(step.created_ms)) >= self.oldest;
         let has_none = |at: &u32| !records.contains_key(at) && !self.jobs.contains(&seq(*at));
-        let unmade =
-            positions.clone().filter(|&at| is_whole && has_none(&at) && step.rest_end_of(at).is_some()).collect();
+        let mut unmade: Vec<u32> =
+            positions.clone().filter(|&at| has_none(&at) && step.rest_end_of(at).is_some()).collect();
+        // A plain task keeps its records while it has unsuccessful jobs. If it was successful for a time, it may have
+        // lost some, and then it is unknown which of its jobs had one.
+        if step.role.is_none() && u64::from(day_of(step.created_ms)) < self.oldest {
+            let recorded = records.values().filter(|record| !EndedJob::is_success(record)).count();
+            if unmade.len() + recorded > (step.ended() - step.finished()) as usize {
+                unmade.clear();
+            }
+        }
         Ok(Window { step: (step.clone(), key.clone()), task, lives, positions, records, unmade })
     }
 

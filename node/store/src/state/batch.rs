@@ -160,7 +160,7 @@ impl StateBatch<'_> {
         }
     }
 
-    /// Keeps the body of a job or array that ended on this day until it expires or is evicted.
+    /// Keeps the body of a job or array that ended on this day until it expires.
     pub fn keep_body(&mut self, day: u16, seq: u64) {
         self.put(self.hot, &keys::kept_key(day, seq), &[]);
     }

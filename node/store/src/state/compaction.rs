@@ -21,7 +21,7 @@ impl StateStore {
         [HOT, BODY, HIST, ARCH].into_iter().map(of_family).fold(Debt::default(), Debt::merge)
     }
 
-    /// The day that was last passed to [`drop_ended_before`](Self::drop_ended_before), or 0.
+    /// The day before which the archive was last thinned or dropped, or 0.
     pub fn dropped_before(&self) -> u16 {
         self.known.lock().dropped_before
     }

@@ -2,12 +2,12 @@
 
 use super::packs::{commit, open};
 use crate::keys::EndedKind;
-use crate::state::{Direction, Evicted, LAST_KEY, StateStore};
+use crate::state::{Direction, LAST_KEY, StateStore};
 use moso_proto::{JobState, ShardId, level};
 use moso_queue::machine::unwritten::{Record, Unwritten};
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::command::{Action, EntryBuilder, JobResult, Outcome, Submit, SubmitJob, Target};
-use moso_queue::records::failure::{Rank, Subject};
+use moso_queue::records::failure::Subject;
 use moso_queue::records::retention::{DeletedJob, Deletion, RetentionCommand};
 use moso_queue::{ClassKey, Command, Effects, Machine};
 
@@ -48,6 +48,8 @@ impl Shard {
         changes.records(|record| match record {
             Record::Body(seq, Some(body)) => batch.put_body(seq, body),
             Record::Body(seq, None) => batch.delete_body(seq),
+            Record::Task(seq, Some(task)) => batch.put_task(seq, task),
+            Record::Task(seq, None) => batch.delete_task(seq),
             Record::Kept(seq, _) => batch.keep_body(DAY, seq),
             _ => {}
         });
@@ -59,6 +61,12 @@ impl Shard {
 
     /// Adds a task whose jobs all end in this state, and returns their numbers.
     fn add(&mut self, owner: &str, jobs: usize, state: JobState) -> Vec<u64> {
+        let jobs = self.add_unwritten(owner, jobs, state);
+        self.write();
+        jobs
+    }
+
+    fn add_unwritten(&mut self, owner: &str, jobs: usize, state: JobState) -> Vec<u64> {
         let job = SubmitJob { body: vec![7; BODY_BYTES as usize].into(), ..SubmitJob::default() };
         let submission = (u128::from(NOW_MS) << 80 | u128::from(self.index)).to_be_bytes();
         let class = ClassKey { queue: 1, owner: owner.into(), ..ClassKey::default() };
@@ -86,7 +94,6 @@ impl Shard {
                 jobs.iter().map(|&seq| JobResult { seq, attempt: 1, outcome, report: None, then: None }).collect();
             self.apply(Command::Results { session: 1, results });
         }
-        self.write();
         jobs
     }
 
@@ -104,6 +111,10 @@ impl Shard {
         assert!(found(Direction::Up, usize::MAX).iter().map(|((_, seq), _)| seq).eq(jobs));
         assert!(found(Direction::Down, 3).iter().map(|((_, seq), _)| seq).eq(jobs.iter().rev().take(3)));
         assert_eq!(self.store.kept_bytes().unwrap(), BODY_BYTES * jobs.len() as u64);
+    }
+
+    fn archived(&self, kind: EndedKind) -> Vec<u64> {
+        self.store.scan_ended(kind, None, usize::MAX).unwrap().into_iter().map(|(_, seq, _)| seq).collect()
     }
 
     fn with_body(&self, jobs: &[u64]) -> Vec<u64> {
@@ -137,23 +148,78 @@ fn older_records_are_indexed_while_jobs_end_and_are_deleted_on_both_sides_of_the
 }
 
 #[test]
-fn failed_jobs_are_evicted_last_and_the_largest_owner_loses_the_oldest_first() {
+fn the_bodies_of_unsuccessful_jobs_are_counted_by_owner() {
     let mut shard = Shard::new();
-    let (small, large) = (shard.add("ann", 3, JobState::Failed), shard.add("bob", 10, JobState::Failed));
-    let (cancelled, mut evicted) = (shard.add("ann", 2, JobState::Cancelled), Evicted::new());
-    shard.store.evict_bodies(7 * BODY_BYTES, &mut evicted).unwrap();
-    assert_eq!(evicted, [((Rank::Cancelled, "ann".into()), 2), ((Rank::Failed, "bob".into()), 6)].into());
-    assert_eq!(shard.with_body(&[&small[..], &large, &cancelled].concat()), [&small, &large[6..]].concat());
-    shard.delete(large[0]);
-    assert_eq!(shard.store.kept_bytes().unwrap(), 7 * BODY_BYTES);
+    shard.add("ann", 3, JobState::Failed);
+    shard.add("ann", 2, JobState::Cancelled);
+    shard.add("eve", 2, JobState::Finished);
+    let failed = shard.add("bob", 10, JobState::Failed);
+    shard.delete(failed[0]);
+    let mut by_owner = Default::default();
+    shard.store.add_failed_bytes(&mut by_owner).unwrap();
+    assert_eq!(by_owner, [("ann".to_owned(), 5 * BODY_BYTES), ("bob".to_owned(), 9 * BODY_BYTES)].into());
+}
+
+#[test]
+fn unsuccessful_jobs_outlive_the_others_and_stay_while_they_are_awaited() {
+    let mut shard = Shard::new();
+    // More than are thinned at once.
+    let mut failed = Vec::new();
+    for _ in 0..300 {
+        shard.add_unwritten("ann", 2, JobState::Finished);
+        failed.extend(shard.add_unwritten("ann", 1, JobState::Failed));
+    }
+    let awaited = shard.add("ann", 3, JobState::Failed);
+    failed.extend(&awaited);
+    shard.add("ann", 1, JobState::Finished);
+    let mut batch = shard.store.writer();
+    (1..shard.machine.next_seq()).for_each(|seq| batch.put_history(DAY, crate::keys::ATTEMPTS, seq, 0, b"attempt"));
+    batch.put_order(DAY, EndedKind::Job, NOW_MS, 1, &failed[0].to_be_bytes());
+    commit(&shard.store, batch, shard.index);
+    assert!(!shard.store.is_thinned(DAY).unwrap());
+
+    assert!(shard.store.expire_successful_before(DAY + 1).unwrap());
+    assert!(shard.store.is_thinned(DAY).unwrap());
+    assert_eq!((shard.archived(EndedKind::Job), shard.with_body(&failed)), (failed.clone(), failed.clone()));
+    shard.assert_failed(&failed);
+    let tasks = shard.archived(EndedKind::Task);
+    assert!(tasks.iter().map(|task| task + 1).eq(failed[..=300].iter().copied()));
+    let attempts = shard.store.first_attempts(DAY, 0..u64::MAX, usize::MAX).unwrap();
+    assert_eq!(attempts.len(), failed.len() + tasks.len());
+
+    shard.store.expire_all_before(DAY + 1, &[awaited[0] - 1]).unwrap();
+    assert_eq!((shard.archived(EndedKind::Job), shard.with_body(&failed)), (awaited.clone(), awaited.clone()));
+    shard.assert_failed(&awaited);
+    shard.store.expire_all_before(DAY + 1, &[]).unwrap();
+    shard.assert_failed(&[]);
+    assert!(shard.store.days_before(u16::MAX).unwrap().is_empty());
+}
+
+#[test]
+fn a_task_keeps_all_its_jobs_while_it_is_live_or_unsuccessful() {
+    let mut shard = Shard::new();
+    let class = ClassKey { queue: 1, ..ClassKey::default() };
+    let submission = (u128::from(NOW_MS) << 80).to_be_bytes();
+    shard.apply(Command::Submit(Submit { submission, class, array: 2, ..Submit::default() }.into()));
+    for (seq, outcome, day) in [(2, Outcome::Finished, DAY), (3, Outcome::FailedForGood, DAY + 2)] {
+        shard.index += u64::from(day - DAY) * DAY_MS;
+        let worker = "w".into();
+        shard.apply(Command::Lease { session: 1, worker, ttl_ms: 1, request: day.into(), queue: 0, jobs: vec![seq] });
+        let results = vec![JobResult { seq, attempt: 1, outcome, report: None, then: None }];
+        shard.apply(Command::Results { session: 1, results });
+        shard.write();
+        shard.store.expire_all_before(DAY + 1, &[]).unwrap();
+        shard.store.expire_successful_before(day + 1).unwrap();
+        assert_eq!(shard.archived(EndedKind::Job), Vec::from_iter(2..=seq));
+    }
+    shard.store.expire_all_before(DAY + 3, &[]).unwrap();
+    assert!(shard.archived(EndedKind::Job).is_empty());
 }
 
 #[test]
 fn an_expired_day_keeps_only_the_spared_jobs_of_a_pack() {
     let mut shard = Shard::new();
     let jobs = shard.add("ann", 20, JobState::Failed);
-    let across = [1, 2, 9].map(|ms| shard.store.jobs_of_tasks_across(NOW_MS + ms).unwrap().pop());
-    assert_eq!(across, [None, Some(jobs[0]..jobs[19] + 1), None]);
     for spared in [&[jobs[3]..jobs[5], jobs[9]..jobs[10]][..], &[]] {
         shard.store.drop_ended_before(DAY + 1, spared).unwrap();
         let kept: Vec<u64> = spared.iter().cloned().flatten().collect();

@@ -71,8 +71,14 @@ async fn try_out(client: &Client, out: &Output, schema: &Schema, value: u64) -> 
     if name == setting::FEATURE_LEVEL.name {
         bail!("the feature level cannot be set: the cluster raises it automatically after an upgrade");
     }
-    let now = client.find_object::<Setting>(SETTING, name).await?.map_or(schema.default, |(setting, _)| setting.value);
-    let effect = if now == value { None } else { effect(&client.cluster().await?, name, (now, value)) };
+    let set = client.find_objects::<Setting>(SETTING).await?;
+    let before = |schema: &Schema| set.iter().find(|(name, _)| name == schema.name).map(|(_, setting)| setting.value);
+    let after = |schema: &Schema| if schema.name == name { Some(value) } else { before(schema) };
+    let now = before(schema).unwrap_or(schema.default);
+    let own = if now == value { None } else { effect(&client.cluster().await?, name, (now, value)) };
+    // Three settings decide this period, and even a higher value of one may shorten it.
+    let failed = deleted("unsuccessful jobs that ended", (setting::failed_days(before), setting::failed_days(after)));
+    let effect = own.into_iter().chain(failed).reduce(|own, failed| format!("{own}; {failed}"));
     let all = json!({"dry_run": true, "name": name, "from": now, "to": value, "consequence": effect});
     out.show(&all, |_| {
         let (now, then, effect) = (format!("{now} {unit}"), format!("{value} {unit}"), effect.unwrap_or_default());
@@ -82,17 +88,20 @@ async fn try_out(client: &Client, out: &Output, schema: &Schema, value: u64) -> 
     })
 }
 
+/// What a change of a number of days deletes.
+fn deleted(what: &str, (now, value): (u64, u64)) -> Option<String> {
+    let time = text::time(text::now_ms().saturating_sub(value * 86_400_000));
+    (value < now).then(|| format!("{what} before about {time} would be deleted permanently"))
+}
+
 /// What another value does to what exists now. `None`: nothing that can be known beforehand.
 fn effect(cluster: &Cluster, name: &str, (now, value): (u64, u64)) -> Option<String> {
-    let deleted = |what: &str| {
-        let time = text::time(text::now_ms().saturating_sub(value * 86_400_000));
-        (value < now).then(|| format!("{what} before about {time} would be deleted permanently"))
-    };
+    let deleted = |what: &str| deleted(what, (now, value));
     let shards = |is: &dyn Fn(&ShardView) -> bool| {
         format!("{} of {} shards", cluster.shards.iter().filter(|shard| is(shard)).count(), cluster.shards.len())
     };
     match name {
-        "archive_days" => deleted("jobs that ended"),
+        "archive_days" => deleted("successful jobs that ended"),
         "task_days" => deleted("tasks with steps or files that ended"),
         "audit_days" => deleted("audit log entries written"),
         "audit_entries_max" => {
@@ -109,7 +118,7 @@ fn effect(cluster: &Cluster, name: &str, (now, value): (u64, u64)) -> Option<Str
             "{} would change their number of replicas",
             shards(&|shard| shard.replicas.len() as u64 != value)
         )),
-        "body_bytes_max" | "user_tasks_max" | "user_files_mib" => {
+        "body_bytes_max" | "user_tasks_max" | "user_files_mib" | "user_failed_mib" => {
             Some("applies only to new submissions and uploads".to_owned())
         }
         _ => None,

@@ -47,9 +47,7 @@ impl Skipped {
             Skipped::DependencyFailed => {
                 "a job that it depends on has failed: retry that job, and this one will be retried too"
             }
-            Skipped::BodyDeleted => {
-                "its command is no longer stored: it has expired, or was evicted to stay within the limit on kept payloads"
-            }
+            Skipped::BodyDeleted => "its command is no longer stored: submit it again",
             Skipped::CannotRedo(reason) => reason.text(),
             Skipped::Refused(ActRefusal::Ended) => "it has ended",
             Skipped::Refused(ActRefusal::Leased) => "it is leased to a worker",

@@ -6,7 +6,6 @@ use crate::records::time::Position;
 use crate::{Effects, Refusal, Reply};
 use bytes::Bytes;
 use moso_proto::Code;
-use std::ops::Range;
 
 impl Machine {
     pub fn retention(&self) -> Retention {
@@ -25,14 +24,6 @@ impl Machine {
             position if position.era() == self.jumps().era() => position.time_ms(),
             position => position.time_ms().min(self.jumps().era_start_ms()),
         }
-    }
-
-    /// The numbers of the jobs of live tasks that may have records from before this time, in ascending order. A workflow
-    /// has its own copies of those.
-    pub fn needed_jobs(&self, before_ms: u64) -> Vec<Range<u64>> {
-        let old = self.tasks_from(0).take_while(|task| task.created_ms < before_ms || self.jumps().era() > 0);
-        let begun = old.filter(|task| task.role.is_none() && task.ended() > 0);
-        begun.map(|task| task.first()..task.first() + u64::from(task.jobs)).collect()
     }
 
     /// The IDs of the tasks whose outputs live workflows read.

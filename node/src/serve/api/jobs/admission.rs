@@ -100,6 +100,12 @@ impl JobsApi {
         })
     }
 
+    /// Refuses a new task if the payloads of its owner's unsuccessful jobs fill their quota.
+    pub(super) fn check_failed_payloads(&self, owner: &str, meta: &MetaView) -> Result<(), Fault> {
+        capacity::check_failed(owner, &self.router.node_state.health.failed_payloads.load(), meta)
+            .inspect_err(|_| self.guard.rejections().count("failed payloads", owner))
+    }
+
     /// Refuses jobs for a shard that is full.
     pub(super) fn check_shard_capacity(&self, shard: ShardId, meta: &MetaView) -> Result<(), Fault> {
         capacity::check(shard, self.live_in(shard), meta)

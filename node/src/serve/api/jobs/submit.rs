@@ -61,6 +61,7 @@ impl JobsApi {
         let mut submit = admit(request, plan, self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
         self.check_dependencies(&submit).await?;
         self.check_shard_capacity(shard, &meta)?;
+        self.check_failed_payloads(&submit.class.owner, &meta)?;
         if !files.is_empty() {
             Box::pin(self.check_files(who, &files)).await?;
         }

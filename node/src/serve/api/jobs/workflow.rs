@@ -40,6 +40,7 @@ impl JobsApi {
         self.check_dependencies(submit.build.as_ref().unwrap_or(&submit.work)).await?;
         let (shard, class) = (self.shard_for(&id, &submit).await?, &submit.work.class);
         self.check_shard_capacity(shard, &meta).map_err(|full| capacity::with_key_advice(full, &submit.options.key))?;
+        self.check_failed_payloads(&class.owner, &meta)?;
         self.charge(who, &meta, (&class.owner, &class.group), initial_jobs)?;
         let files = submit.options.files.drain(..).map(String::from).collect();
         submit.options.files = self.keep_files(files, shard, (!any_files).then_some(&*class.owner)).await?;

@@ -14,15 +14,13 @@
 
 mod backfill;
 mod edits;
-mod eviction;
 mod search;
 
-pub use eviction::Evicted;
 pub use search::Found;
 
 use super::batch::ArchiveKey;
 use super::batch::RecordChange;
-use super::expiry::DROPPED_AT_ONCE;
+use super::expiry::{DROPPED_AT_ONCE, is_spared};
 use super::{StateBatch, StateStore};
 use crate::keys::EndedKind;
 use bytes::Bytes;
@@ -32,7 +30,7 @@ use moso_base::error::{Result, damaged_record};
 use moso_queue::base::codec::{decode_value, encode_value};
 use moso_queue::machine::unwritten::Changes;
 use moso_queue::records::ended::EndedTask;
-use moso_queue::records::failure::Indexed;
+use moso_queue::records::failure::{Indexed, Rank};
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::rows::end_of;
 use parking_lot::MutexGuard;
@@ -40,6 +38,8 @@ use rocksdb::WriteBatch;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
 
 const UNSUCCESSFUL: u8 = 0xf0;
 const KEPT: u8 = 0xf2;
@@ -112,16 +112,32 @@ impl StateStore {
         Ok(())
     }
 
-    pub(super) fn expire_indexes(&self, before_ms: u64, is_spared: impl Fn(u64) -> bool) -> Result<()> {
+    /// The size of all kept bodies.
+    pub fn kept_bytes(&self) -> Result<u64> {
+        Ok(self.total(&[KEPT])?.bytes)
+    }
+
+    /// Adds the size of the bodies that are kept for each owner's unsuccessful jobs.
+    pub fn add_failed_bytes(&self, by_owner: &mut BTreeMap<String, u64>) -> Result<()> {
+        for (key, total) in self.totals(KEPT)? {
+            let (rank, owner): (Rank, Arc<str>) = self.decoded(&key[1..])?;
+            if rank != Rank::Finished {
+                *by_owner.entry(owner.to_string()).or_default() += total.bytes;
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn expire_indexes(&self, times_ms: Range<u64>, spared: &[Range<u64>]) -> Result<()> {
         for (group, _) in [self.totals(UNSUCCESSFUL)?, self.totals(KEPT)?].concat() {
-            let mut from = (0, 0);
+            let mut from = (times_ms.start, 0);
             loop {
                 let rows =
-                    self.first_keyed(entry_key(&group, from)..entry_key(&group, (before_ms, 0)), DROPPED_AT_ONCE)?;
+                    self.first_keyed(entry_key(&group, from)..entry_key(&group, (times_ms.end, 0)), DROPPED_AT_ONCE)?;
                 let Some((time_ms, seq)) = rows.last().map(|(key, _)| end_of(key)) else { break };
                 from = (time_ms, seq + 1);
                 let (known, mut edits, mut writes) = (self.known.lock(), Edits::new(self), WriteBatch::default());
-                for at in rows.iter().map(|(key, _)| end_of(key)).filter(|(_, seq)| !is_spared(*seq)) {
+                for at in rows.iter().map(|(key, _)| end_of(key)).filter(|(_, seq)| !is_spared(spared, *seq)) {
                     edits.remove(&group, at)?;
                 }
                 edits.write(&mut writes);

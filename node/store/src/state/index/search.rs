@@ -1,12 +1,9 @@
 //! Reads the index of unsuccessful jobs and tasks.
 
 use super::{IndexKey, Total, UNSUCCESSFUL, entry_key, total_key};
-use crate::keys::EndedKind;
 use crate::state::{Direction, StateStore};
-use moso_base::clock::day_of;
-use moso_base::error::{Result, damaged_record};
-use moso_queue::records::ended::EndedTask;
-use moso_queue::records::failure::{Entry, Group, Subject};
+use moso_base::error::Result;
+use moso_queue::records::failure::{Entry, Group};
 use moso_queue::records::rows::end_of;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,27 +21,6 @@ impl StateStore {
         }
         groups.sort_by_key(|(_, total)| Reverse(total.newest_ms));
         Ok(groups)
-    }
-
-    /// The jobs of the unsuccessful plain tasks that were live at this time and have ended since.
-    pub fn jobs_of_tasks_across(&self, time_ms: u64) -> Result<Vec<Range<u64>>> {
-        let groups = self.unsuccessful_groups(|group| matches!(group.of, Subject::Task { is_single: false, .. }))?;
-        let (mut jobs, mut from) = (Vec::new(), Some((time_ms, 0)));
-        while let Some(first) = from.take() {
-            for ((ended_ms, seq), _) in self.unsuccessful(&groups, first..super::LAST_KEY, Direction::Up, 1_000)? {
-                from = Some((ended_ms, seq + 1));
-                let Some((_, record)) = self.ended(EndedKind::Task, seq, day_of(ended_ms)..=day_of(ended_ms))? else {
-                    continue;
-                };
-                let task = EndedTask::decode(seq, record)
-                    .map_err(|error| self.noted(damaged_record(self.shard, seq, &error)))?
-                    .task;
-                if task.role.is_none() && task.created_ms < time_ms {
-                    jobs.push(task.first()..task.first() + u64::from(task.jobs));
-                }
-            }
-        }
-        Ok(jobs)
     }
 
     /// The first or last `limit` entries of these groups within `keys`.

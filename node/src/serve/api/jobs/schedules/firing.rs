@@ -89,6 +89,7 @@ impl JobsApi {
         let who = schedules::submitter(&firing.schedule, &meta, self.clock.wall_ms())?;
         let command = self.admit_scheduled(&who, key, firing.task()?).await?;
         self.check_shard_capacity(shard, &meta)?;
+        self.check_failed_payloads(&key.owner, &meta)?;
         self.charge(&who, &meta, (&key.owner, &definition.group), definition.jobs)?;
         Ok(command)
     }
