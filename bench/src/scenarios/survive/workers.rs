@@ -61,6 +61,8 @@ impl Workers {
         let start = |number| {
             let mut command = access.command(program);
             command.args(["worker", "--queue", queue, "--label", LABEL, "--slots", &args.slots.to_string()]);
+            // The jobs share a lock file with this process, which is the cluster's only user.
+            command.env("MOSO_NO_ISOLATE", "true");
             command.arg(format!("--node-name=machine-{number}")).stdout(Stdio::null()).stderr(Stdio::null());
             command.spawn().with_context(|| format!("cannot start {}", program.display()))
         };
