@@ -3181,7 +3181,7 @@ pub struct LeaseRequest {
     /// what the worker offers while it runs no jobs. It keeps room for jobs that fit only this
     #[prost(message, optional, tag = "15")]
     pub capacity: ::core::option::Option<Resources>,
-    /// The types of body that the worker can run. Empty: any, but PanDA's jobs only if they were sent to its queue by name.
+    /// The types of body that the worker can run. Empty: any but commands, Python calls and PanDA's jobs.
     #[prost(string, repeated, tag = "16")]
     pub body_types: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// running jobs whose end is known, so that short jobs can fill the time until then

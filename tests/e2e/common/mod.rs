@@ -11,9 +11,11 @@ pub use cluster::Cluster;
 pub use program::{Program, Run, checkout, installed, oidc_provider, program, run};
 
 use moso_client::v1::{
-    ErrorPair, Heartbeat, JobResult, JobSpec, JobView, Lease, Measures, Outcome, RetryPolicy, TaskSpec, TaskView,
+    ErrorPair, Heartbeat, JobResult, JobSpec, JobView, Lease, LeaseRequest, Measures, Outcome, RetryPolicy, TaskSpec,
+    TaskView,
 };
 use moso_client::{Code, Error, Session, Turn};
+use moso_proto::{body_type, pilot};
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::LazyLock;
@@ -131,13 +133,25 @@ pub async fn heartbeat(session: &mut Session, leases: &[Lease], measures: &Measu
     .await;
 }
 
-/// Leases exactly this many jobs.
+/// A request for moso's own body types, or for all the others. No single request can get both.
+fn request(queue: &str, jobs: usize, wait: Duration, own_types: bool) -> LeaseRequest {
+    let own = body_type::PROCESSES.iter().chain([&pilot::BODY_TYPE]).filter(|_| own_types);
+    LeaseRequest {
+        queues: vec![queue.into()],
+        max_jobs: jobs as u32,
+        wait_ms: wait.as_millis() as u32,
+        body_types: own.map(|name| (*name).to_owned()).collect(),
+        ..LeaseRequest::default()
+    }
+}
+
+/// Leases exactly this many jobs, of any body type.
 pub async fn take(session: &mut Session, queue: &str, jobs: usize) -> Vec<Lease> {
-    let mut leases = Vec::new();
+    let (mut leases, mut own_types) = (Vec::new(), false);
     let started = Instant::now();
     while leases.len() < jobs {
-        let left = (jobs - leases.len()) as u32;
-        match session.lease(&[queue], left, Duration::from_secs(5)).await {
+        match session.lease_with(request(queue, jobs - leases.len(), Duration::from_millis(300), own_types)).await {
+            Ok(more) if more.is_empty() => own_types = !own_types,
             Ok(more) => leases.extend(more),
             // The node does not know the new queue yet.
             Err(error) => assert!(error.is_retryable(), "{error}"),
@@ -156,8 +170,10 @@ pub async fn take_one(session: &mut Session, queue: &str) -> Lease {
 pub fn takes_nothing(session: &mut Session, queue: &str) -> impl Future<Output = ()> {
     let at = std::panic::Location::caller();
     async move {
-        let leases = session.lease(&[queue], 1, NOTHING).await;
-        assert!(leases.as_ref().is_ok_and(Vec::is_empty), "{at}: {leases:?}");
+        for (wait, own_types) in [(Duration::ZERO, true), (NOTHING, false)] {
+            let leases = session.lease_with(request(queue, 1, wait, own_types)).await;
+            assert!(leases.as_ref().is_ok_and(Vec::is_empty), "{at}: {leases:?}");
+        }
     }
 }
 

@@ -7,6 +7,7 @@ use moso_client::v1::workers_client::WorkersClient;
 use moso_client::v1::{
     Heartbeat, HeartbeatReply, Hello, JobResult, Lease, LeaseReply, LeaseRequest, NodeFrame, ResultAck, WorkerFrame,
 };
+use moso_proto::body_type::PROCESSES;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::version::TLS12;
@@ -135,6 +136,7 @@ impl Worker {
             max_jobs: 1,
             task_id,
             wait_ms,
+            body_types: [PROCESSES, &["panda", "test", "none"]].concat().into_iter().map(Into::into).collect(),
             ..LeaseRequest::default()
         };
         self.out.send(WorkerFrame { lease: Some(lease), ..WorkerFrame::default() }).await.unwrap();

@@ -5,7 +5,7 @@ use crate::records::class::ClassKey;
 use crate::records::site_needs::{STORAGE_CLOSED, SiteNeed};
 use moso_proto::counts::{self, Counts};
 use moso_proto::v1::Resources;
-use moso_proto::{Requirement, pilot};
+use moso_proto::{Requirement, body_type, pilot};
 
 /// What a worker offers. Zero or empty: unknown, and not checked.
 #[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
@@ -157,13 +157,21 @@ impl WorkerOffer {
         limits
     }
 
-    /// Like [`mismatch`](Self::mismatch), for a worker of this queue.
+    /// Whether the worker can run the bodies of this class. One that names no types takes all but moso's own, which it would
+    /// report as finished without having run them.
+    pub fn can_run(&self, class: &ClassKey) -> bool {
+        match &*self.body_types {
+            [] => !is_for_pilots(class) && !body_type::PROCESSES.contains(&&*class.body_type),
+            named => class.body_type.is_empty() || named.iter().any(|known| **known == *class.body_type),
+        }
+    }
+
+    /// Like [`mismatch`](Self::mismatch), for a worker of this queue, which must also be able to run the body.
     pub fn mismatch_at(&self, queue: &QueueEntry, class: &ClassKey) -> Option<Mismatch> {
-        let (is_own, is_for_pilots) = (class.queue == queue.id, is_for_pilots(class));
-        // Few programs can run a pilot's job, so one that names no types gets those only that were sent to it.
-        if is_for_pilots && !is_own && self.body_types.is_empty() {
+        if !self.can_run(class) {
             return Some(Mismatch::Body);
         }
+        let (is_own, is_for_pilots) = (class.queue == queue.id, is_for_pilots(class));
         let (site, run_s) = (&queue.site, queue.site.run_s(class));
         let limited = || (is_for_pilots || !is_own).then(|| self.limits_at(queue, class).mismatch_for(class, run_s))?;
         self.mismatch_for(class, run_s).or_else(limited).or_else(|| match () {
@@ -175,7 +183,7 @@ impl WorkerOffer {
         })
     }
 
-    /// Applies all filters in PanDA's order. `None`: the worker fits.
+    /// Compares the offer with what the class needs, in PanDA's order. `None`: it fits.
     pub fn mismatch(&self, class: &ClassKey) -> Option<Mismatch> {
         self.mismatch_for(class, class.run_s())
     }
@@ -184,10 +192,7 @@ impl WorkerOffer {
     pub fn mismatch_for(&self, class: &ClassKey, run_s: u32) -> Option<Mismatch> {
         let is_for_site = |tag| is_for_pilots(class) && SiteNeed::of_tag(tag).is_some();
         let over = |offer: u32, need: u32| offer != 0 && need > offer;
-        let is_unknown = self.body_types.is_empty() || class.body_type.is_empty();
-        if !is_unknown && !self.body_types.iter().any(|known| **known == *class.body_type) {
-            Some(Mismatch::Body)
-        } else if over(self.cores, class.cores) {
+        if over(self.cores, class.cores) {
             Some(Mismatch::Cores)
         } else if over(self.memory_mib, class.memory_mib) {
             Some(Mismatch::Memory)
@@ -272,7 +277,10 @@ mod tests {
         assert!(!runs(&["panda"], "command", 1) && !runs(&["command"], "panda", 1));
         assert!(!runs(&["panda"], ClassKey::UNTYPED, 1));
         assert!(runs(&["panda"], "", 1), "older versions stored no type in the class");
-        assert!(runs(&[], "command", 2) && runs(&[], "panda", 1) && !runs(&[], "panda", 2));
+        assert!(runs(&[], "resize", 1) && runs(&[], ClassKey::UNTYPED, 2));
+        for own in body_type::PROCESSES.iter().chain([&pilot::BODY_TYPE]) {
+            assert!(runs(&[own], own, 1) && !runs(&[], own, 1) && !runs(&[], own, 2), "{own}");
+        }
     }
 
     #[test]

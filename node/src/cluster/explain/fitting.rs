@@ -3,7 +3,7 @@
 use crate::node_state::dispatch::Accounting;
 use crate::node_state::offers::Workers;
 use moso_proto::call::python_of;
-use moso_proto::{Requirement, counts, pilot};
+use moso_proto::{Requirement, body_type, counts, pilot};
 use moso_queue::ClassKey;
 use moso_queue::dispatch::filter::{Mismatch, WorkerOffer};
 use moso_queue::dispatch::pick::offer_at;
@@ -14,6 +14,7 @@ use moso_queue::records::site_needs::SiteNeed;
 /// The workers that asked for work recently.
 pub(super) struct Fitting {
     pub waiting: u64,
+    /// Of those that can run the body.
     offers: Vec<WorkerOffer>,
     /// Time since a fitting worker asked, ms; or else the last condition that any worker fails. `None`: there are no
     /// workers.
@@ -45,26 +46,23 @@ impl Fitting {
         // The resources that the operator declared for the queue's workers.
         let (declared, run_s) = (WorkerOffer::declared(queue, class), queue.site.run_s(class));
         if seen.is_empty() && (declared.mismatch_for(class, run_s).is_some() || queue.site.refuses(class, queue.id)) {
-            let body_types = class.kind_of_work().map(|_| pilot::BODY_TYPE.into()).into_iter().collect();
+            let body_types = [(*class.body_type).into()].into();
             seen = vec![(WorkerOffer { body_types, ..declared }, 0)];
         }
         for (offer, _) in &mut seen {
             let limits = offer.limits_at(queue, class);
-            if offer.mismatch_at(queue, class) != Some(Mismatch::Body) && limits.mismatch_for(class, run_s).is_some() {
+            if offer.can_run(class) && limits.mismatch_for(class, run_s).is_some() {
                 *offer = WorkerOffer { body_types: offer.body_types.clone(), ..limits };
             }
         }
-        let mismatch = |(offer, _): &(WorkerOffer, u64)| match offer.mismatch_for(class, run_s) {
-            None => offer.mismatch_at(queue, class),
-            found => found,
-        };
+        let mismatch = |(offer, _): &(WorkerOffer, u64)| offer.mismatch_at(queue, class);
         let latest = seen.iter().filter(|offer| mismatch(offer).is_none()).map(|(_, age_ms)| *age_ms).min();
         let failed = || seen.iter().filter_map(mismatch).max_by_key(|filter| *filter as u8);
         Fitting {
             waiting: workers.iter().map(|workers| workers.waiting).sum(),
             coming,
             best: latest.ok_or_else(failed),
-            offers: seen.into_iter().map(|(offer, _)| offer).collect(),
+            offers: seen.into_iter().map(|(offer, _)| offer).filter(|offer| offer.can_run(class)).collect(),
         }
     }
 
@@ -92,6 +90,9 @@ impl Fitting {
         let needs = match failed {
             Mismatch::Body if *class.body_type == *pilot::BODY_TYPE => {
                 "is a pilot, which PanDA jobs require".to_owned()
+            }
+            Mismatch::Body if body_type::PROCESSES.contains(&&*class.body_type) => {
+                format!("runs commands or Python calls; start one with `moso worker --queue {name}`")
             }
             Mismatch::Body => format!("supports the job body type {:?}", class.body_type),
             Mismatch::Cores => format!("offers {} cores; the largest has {}", class.cores, most(|o| o.cores)),
