@@ -3,7 +3,7 @@
 use moso_proto::Code;
 use std::time::Duration;
 
-/// Begins the reason of an attempt that has reached its deadline. [`Error`] is released, so that cannot be a variant.
+/// Begins the reason of an attempt that has reached its deadline.
 pub(crate) const NO_ANSWER: &str = "no answer within";
 
 /// Result of a call.
@@ -56,6 +56,13 @@ pub enum Error {
         /// The reason.
         reason: String,
     },
+    /// The worker's supervisor: a handler [did not stop](crate::Worker::stop_timeout), and is still running. The program
+    /// should exit and be restarted.
+    #[error("{message}")]
+    Stuck {
+        /// Names the job.
+        message: String,
+    },
 }
 
 impl Error {
@@ -64,7 +71,7 @@ impl Error {
         match self {
             Error::Refused { code, .. } | Error::Unavailable { code, .. } => Some(*code),
             Error::Defect { .. } => Some(Code::Internal),
-            Error::Unreachable { .. } | Error::Disconnected { .. } => None,
+            Error::Unreachable { .. } | Error::Disconnected { .. } | Error::Stuck { .. } => None,
         }
     }
 
@@ -78,13 +85,14 @@ impl Error {
 
     /// Whether the same call may succeed later.
     pub fn is_retryable(&self) -> bool {
-        !matches!(self, Error::Refused { .. } | Error::Defect { .. })
+        !matches!(self, Error::Refused { .. } | Error::Defect { .. } | Error::Stuck { .. })
     }
 
     pub(crate) fn with_note(mut self, note: &str) -> Self {
         let (Error::Refused { message: text, .. }
         | Error::Unavailable { message: text, .. }
         | Error::Defect { message: text, .. }
+        | Error::Stuck { message: text }
         | Error::Unreachable { reason: text, .. }
         | Error::Disconnected { reason: text, .. }) = &mut self;
         *text = format!("{text}; {note}");

@@ -40,7 +40,7 @@ pub struct SessionOptions {
 pub struct Turn {
     /// Results of jobs that have ended. The session keeps each one until the node has acknowledged it.
     pub results: Vec<JobResult>,
-    /// Leases that the worker holds. If `seq` is 0, the session numbers the heartbeat.
+    /// Leases that the worker holds, including those whose results are not acknowledged. If `seq` is 0, the session numbers the heartbeat.
     pub heartbeat: Option<Heartbeat>,
     /// Whether the heartbeat lists every lease that the session received and has not reported a result for. Leases
     /// whose answer was lost then return to their queues at once, rather than when they expire. Worth doing while
@@ -246,6 +246,8 @@ impl Session {
     /// Asks for up to `max_jobs` jobs from the queues, in order of preference, and waits for the answer. It is empty if
     /// there were none within `wait` (at most [`LEASE_WAIT_MAX`]). Other frames are kept for [`next`](Self::next).
     ///
+    /// To get commands, Python calls or PanDA's jobs, name their body types in [`lease_with`](Self::lease_with).
+    ///
     /// # Errors
     /// The same as [`next`](Self::next), and if the node refuses the request.
     pub async fn lease(&mut self, queues: &[&str], max_jobs: u32, wait: Duration) -> Result<Vec<Lease>> {
@@ -320,6 +322,11 @@ impl Session {
         let closed = async { while self.wire.next().await.is_ok() {} };
         let _ = tokio::time::timeout(CLOSE_TIMEOUT, closed).await;
         Ok(())
+    }
+
+    /// The results that were sent, but not acknowledged.
+    pub(crate) fn unacked_results(&self) -> impl Iterator<Item = &JobResult> {
+        self.unacked.values()
     }
 
     /// Has the next turn say this, even if it is empty.

@@ -72,7 +72,11 @@ impl World {
         let plan = Plan { after: vec![waiting], ..Plan::default() };
         let later = Submission::new(command("EXAMPLE", "ann", "merge")).array(1).plan(plan);
         let later = cluster.client.submit(later).await.unwrap().task_id;
-        let worker = Worker::new(&cluster.client).queue("EXAMPLE").slots(4).name("wn001.example.org");
+        let worker = Worker::new(&cluster.client)
+            .queue("EXAMPLE")
+            .body_type(Command::BODY_TYPE)
+            .slots(4)
+            .name("wn001.example.org");
         tokio::spawn(worker.run(run));
         cluster.ended_task(mixed.task_id).await;
         // A worker that vanishes with a job.

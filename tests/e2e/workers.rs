@@ -1,5 +1,6 @@
 //! Workers: commands, killed workers, draining.
 
+mod alike;
 mod isolation;
 mod lifetime;
 pub mod outages;

@@ -124,15 +124,21 @@ class TypedJob:
 
 class Worker(Generic[_J]):
     def __init__(
-        self: Worker[Job], client: Client, queues: list[str], slots: int, offer: tuple[str, list[str]], outage_grace: str | None
-    ) -> None: ...
+        self: Worker[Job],
+        client: Client,
+        queues: list[str],
+        slots: int,
+        offer: tuple[str, list[str]],
+        times: tuple[str | None, str | None],
+    ) -> None:
+        """`times`: the outage grace and the stop timeout."""
     @staticmethod
     def typed(
         client: Client,
         queue: str,
         slots: int,
         offer: tuple[list[str], list[str]],
-        outage_grace: str | None,
+        times: tuple[str | None, str | None],
         shutdown_timeout: str | None,
     ) -> Worker[TypedJob]:
         """`offer`: the kinds and the tags."""

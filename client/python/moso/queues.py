@@ -292,6 +292,7 @@ class Queue:
         tags: Sequence[str] = (),
         outage_grace: Duration | None = None,
         shutdown_timeout: Duration | None = None,
+        stop_timeout: Duration | None = None,
     ) -> QueueWorker:
         """Creates a worker. Add handlers with `@worker.handle(kind)`, and then call `worker.run()`.
 
@@ -300,10 +301,11 @@ class Queue:
             tags: Tags that this worker offers.
             outage_grace: How long jobs keep running while the cluster does not answer. The default is one hour.
             shutdown_timeout: How long a shutdown waits before it tells running jobs to stop. The default is 25 seconds.
+            stop_timeout: How long a job may ignore `must_stop` before the worker ends with an error. The default is 30 seconds.
         """
         if slots < 1:
             raise ValueError(f"slots must be at least 1, not {slots}")
-        times = _optional(outage_grace), _optional(shutdown_timeout)
+        times = (_optional(outage_grace), _optional(stop_timeout)), _optional(shutdown_timeout)
 
         def connect(kinds: list[str]) -> _native.Worker[_native.TypedJob]:
             if not kinds:

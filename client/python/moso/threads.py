@@ -41,7 +41,7 @@ class RunningJob:
 
     @property
     def is_confirmed(self) -> bool:
-        """Whether only this worker can hold the job. With `outage_grace`, check it before steps that must run once."""
+        """Whether only this worker can hold the job. It is false in an outage, so check it before steps that must run once."""
         return self._leased.is_confirmed()
 
     def set_progress(self, done: int, total: int = 0, message: str = "") -> None:
@@ -64,7 +64,8 @@ class ThreadedWorker(abc.ABC, Generic[J]):
     def run(self) -> dict[str, int]:
         """Runs jobs until `stop`, Ctrl-C or SIGTERM. A second Ctrl-C gives the running ones back.
 
-        Returns the numbers of jobs that have finished and failed.
+        Returns the numbers of jobs that have finished and failed. Raises `moso.Error` if a job ignores `must_stop` for
+        longer than `stop_timeout`. The program should then exit, because nothing else stops that job's thread.
         """
         running = self._running = self._connect()
         if self._stops is not None:

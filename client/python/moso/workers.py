@@ -58,6 +58,7 @@ def worker(
     body_type: str = "data",
     tags: Sequence[str] = (),
     outage_grace: str | float | timedelta | None = None,
+    stop_timeout: str | float | timedelta | None = None,
     client: Client | None = None,
 ) -> Callable[[Callable[[Job], object]], Worker]:
     """Makes a `Worker` of a function that gets a `Job`, such as those of `submit_jobs`.
@@ -69,14 +70,15 @@ def worker(
         slots: So many jobs run at once, each in a thread.
         body_type: It takes only jobs of this type.
         tags: What this machine offers.
-        outage_grace: How long jobs run on while the cluster does not answer, such as "1h". By default they must stop.
+        outage_grace: How long jobs keep running while the cluster does not answer. The default is one hour.
+        stop_timeout: How long a job may ignore `must_stop` before the worker ends with an error. The default is 30 seconds.
     """
     if slots < 1:
         raise ValueError(f"slots must be at least 1, not {slots}")
     queues, offered = ([words] if isinstance(words, str) else list(words) for words in (queue, tags))
-    grace = None if outage_grace is None else duration(outage_grace)
+    grace, patience = (None if time is None else duration(time) for time in (outage_grace, stop_timeout))
 
     def connect() -> _native.Worker[_native.Job]:
-        return _native.Worker(native(client), queues, slots, (body_type, offered), grace)
+        return _native.Worker(native(client), queues, slots, (body_type, offered), (grace, patience))
 
     return lambda function: Worker(function, connect, slots)

@@ -5,16 +5,19 @@ use crate::error::Failure;
 use crate::handler::{self, TypedJob};
 use crate::queue::duration;
 use crate::runtime::{self, Local, Running, wait};
-use crate::spec::parsed;
 use moso_client::v1::LeaseRequest;
 use moso_client::{JobOutcome, WorkerHandle, WorkerReport};
-use moso_overview::parse;
-use moso_proto::pilot::error::{STAGE_OUT, WALL_TIME};
+use moso_proto::pilot::error::STAGE_OUT;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use std::io::Write as _;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use tokio::sync::{Mutex, mpsc, oneshot};
+
+/// How long Python may take to raise the error about a stuck handler.
+const RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The numbers of jobs that have finished and failed.
 type Report = moso_client::Result<(u64, u64)>;
@@ -38,12 +41,7 @@ impl From<TypedJob> for Leased {
 #[pyclass(frozen, module = "moso._native")]
 pub struct Job {
     job: moso_client::Job,
-    began: Instant,
     answer: std::sync::Mutex<Option<oneshot::Sender<Answer>>>,
-}
-
-fn is_late(job: &moso_client::Job, began: Instant) -> bool {
-    job.wall_time.is_some_and(|time| began.elapsed() > time)
 }
 
 #[pymethods]
@@ -54,7 +52,7 @@ impl Job {
     }
 
     fn must_stop(&self) -> bool {
-        self.job.stop().is_some() || is_late(&self.job, self.began)
+        self.job.stop().is_some()
     }
 
     fn is_confirmed(&self) -> bool {
@@ -74,18 +72,21 @@ impl Job {
 }
 
 async fn run(client: moso_client::Client, job: moso_client::Job, threads: mpsc::UnboundedSender<Leased>) -> JobOutcome {
-    let ((answer, answered), began) = (oneshot::channel(), Instant::now());
-    let _ = threads.send(Leased::Plain(Job { job: job.clone(), began, answer: Some(answer).into() }));
+    let (answer, answered) = oneshot::channel();
+    let _ = threads.send(Leased::Plain(Job { job: job.clone(), answer: Some(answer).into() }));
     let Ok((value, error)) = answered.await else { return JobOutcome::released() };
     // A function that returns early because it must stop has not done its work.
     if job.stop().is_some() {
         return JobOutcome::cancelled();
-    } else if is_late(&job, began) {
-        return JobOutcome::failed("worker", WALL_TIME, "exceeded its wall time");
     }
     let outcome = error.map_or_else(JobOutcome::finished, |text| JobOutcome::failed("exe", 1, text).exit_code(1));
     let Some(value) = value else { return outcome };
-    match client.store_value(&job, value.into()).await {
+    let stored = tokio::select! {
+        biased;
+        stored = client.store_value(&job, value.into()) => stored,
+        _ = job.stopped_at_once() => return JobOutcome::cancelled(),
+    };
+    match stored {
         Ok(value) => outcome.value(value),
         Err(error) => {
             JobOutcome::failed("worker", STAGE_OUT, format!("cannot store the return value: {error}")).no_retry()
@@ -93,10 +94,30 @@ async fn run(client: moso_client::Client, job: moso_client::Job, threads: mpsc::
     }
 }
 
+/// The outage grace and the stop timeout, unless they have their defaults.
+#[derive(FromPyObject)]
+struct Times(Option<String>, Option<String>);
+
+impl Times {
+    fn parse(self) -> Result<[Option<Duration>; 2], Failure> {
+        let parse = |name, text: Option<String>| text.map(|text| duration(name, &text)).transpose();
+        Ok([parse("outage_grace", self.0)?, parse("stop_timeout", self.1)?])
+    }
+}
+
+/// Applies what both kinds of worker have in common.
+fn configure(worker: moso_client::Worker, [outage_grace, stop_timeout]: [Option<Duration>; 2]) -> moso_client::Worker {
+    // A thread cannot be interrupted, so a cancelled job keeps its slot and its lease until its function returns.
+    let worker = worker.cancel_grace(Duration::MAX);
+    let worker = outage_grace.into_iter().fold(worker, moso_client::Worker::outage_grace);
+    stop_timeout.into_iter().fold(worker, moso_client::Worker::stop_timeout)
+}
+
 struct Work {
     handle: WorkerHandle,
     jobs: Arc<Mutex<mpsc::UnboundedReceiver<Leased>>>,
     ended: Arc<Mutex<mpsc::Receiver<Report>>>,
+    is_joined: Arc<AtomicBool>,
     _running: Running,
 }
 
@@ -111,11 +132,21 @@ impl Worker {
         run: impl Future<Output = moso_client::Result<WorkerReport>> + Send + 'static,
     ) -> PyResult<Self> {
         let (end, ended) = mpsc::channel(1);
+        let is_joined = Arc::<AtomicBool>::default();
+        let joined = is_joined.clone();
         let running = runtime::spawn(py, async move {
-            let _ = end.send(run.await.map(|report| (report.finished, report.failed))).await;
+            let report = run.await.map(|report| (report.finished, report.failed));
+            let _ = end.send(report.clone()).await;
+            let Err(error @ moso_client::Error::Stuck { .. }) = report else { return };
+            // While a handler holds the GIL, no Python code runs that could end the process.
+            tokio::time::sleep(RAISE_TIMEOUT).await;
+            if !joined.load(Ordering::Relaxed) {
+                let _ = writeln!(std::io::stderr(), "moso: exiting, because a handler holds the GIL: {error}");
+                std::process::exit(1);
+            }
         })?;
         let (jobs, ended) = (Arc::new(jobs.into()), Arc::new(ended.into()));
-        Ok(Worker(Local::new(Work { handle, jobs, ended, _running: running })))
+        Ok(Worker(Local::new(Work { handle, jobs, ended, is_joined, _running: running })))
     }
 }
 
@@ -128,14 +159,13 @@ impl Worker {
         queues: Vec<String>,
         slots: usize,
         offer: (String, Vec<String>),
-        outage_grace: Option<String>,
+        times: Times,
     ) -> PyResult<Self> {
         let (client, (body_type, tags)) = (client.get(py)?, offer);
-        let grace = parsed("outage_grace", outage_grace.as_deref(), parse::duration)?;
         let offer = LeaseRequest { body_types: vec![body_type], tags, ..LeaseRequest::default() };
         let (threads, jobs) = mpsc::unbounded_channel();
         let worker = queues.into_iter().fold(moso_client::Worker::new(&client), moso_client::Worker::queue);
-        let worker = worker.slots(slots).offer(offer).outage_grace(grace);
+        let worker = configure(worker.slots(slots).offer(offer), times.parse()?);
         Worker::start(py, worker.handle(), jobs, worker.run(move |job| run(client.clone(), job, threads.clone())))
     }
 
@@ -146,12 +176,13 @@ impl Worker {
         queue: String,
         slots: usize,
         offer: (Vec<String>, Vec<String>),
-        outage_grace: Option<String>,
+        times: Times,
         shutdown_timeout: Option<String>,
     ) -> PyResult<Self> {
         let ((kinds, tags), (threads, jobs)) = (offer, mpsc::unbounded_channel());
-        // A thread cannot be interrupted, so a cancelled job keeps its slot until its function returns.
-        let mut worker = client.get(py)?.queue(queue).worker().slots(slots).cancel_grace(Duration::MAX);
+        let times = times.parse()?;
+        let mut worker =
+            client.get(py)?.queue(queue).worker().slots(slots).configure(|worker| configure(worker, times));
         for kind in kinds {
             let threads = threads.clone();
             worker =
@@ -159,9 +190,6 @@ impl Worker {
         }
         for tag in tags {
             worker = worker.tag(tag);
-        }
-        if let Some(time) = outage_grace {
-            worker = worker.outage_grace(duration("outage_grace", &time)?);
         }
         if let Some(time) = shutdown_timeout {
             worker = worker.shutdown_timeout(duration("shutdown_timeout", &time)?);
@@ -179,10 +207,12 @@ impl Worker {
     }
 
     fn join(&self, py: Python<'_>) -> PyResult<(u64, u64)> {
-        let ended = self.0.get()?.ended.clone();
-        wait(
-            py,
-            async move { Ok(ended.lock().await.recv().await.ok_or(Failure::Other("the worker has stopped".into()))??) },
-        )
+        let work = self.0.get()?;
+        let ended = work.ended.clone();
+        let report = wait(py, async move {
+            Ok(ended.lock().await.recv().await.ok_or(Failure::Other("the worker has stopped".into()))??)
+        });
+        work.is_joined.store(true, Ordering::Relaxed);
+        report
     }
 }

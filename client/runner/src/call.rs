@@ -16,7 +16,7 @@ use crate::python::setup::Setup;
 use crate::shortage::cannot_start;
 use bytes::Bytes;
 use moso_client::v1::Outcome;
-use moso_client::{Code, Command, Job, JobOutcome, Stop};
+use moso_client::{Command, Job, JobOutcome, Stop};
 use moso_data::LogStore;
 use moso_proto::counts::{self, GPU};
 use moso_proto::pilot::error::{NOT_RUN, STAGE_IN, STAGE_OUT};
@@ -48,13 +48,12 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
             if error.is_retryable() {
                 return JobOutcome::released().error("worker", STAGE_IN, text);
             }
-            let failure = JobOutcome::failed("worker", STAGE_IN, text);
-            if error.code() == Some(Code::Invalid) { failure.no_retry() } else { failure }
+            JobOutcome::failed("worker", STAGE_IN, text)
         })?,
         _ = job.stopped() => return Ok(JobOutcome::cancelled()),
     };
     let line_end = function.iter().position(|&byte| byte == b'\n');
-    let setup = function.slice(..line_end.ok_or_else(|| not_run("the job is not a Python function call").no_retry())?);
+    let setup = function.slice(..line_end.ok_or_else(|| not_run("the job is not a Python function call"))?);
     let gpus = host.gpus.take(counts::get(&job.counts, GPU)).ok_or_else(|| not_run("too few GPUs are free"))?;
     let (owner, queue, counts) = (job.owner.clone(), job.queue.clone(), job.counts.clone());
     let purpose = Purpose { owner, queue, needs: job.needs, counts, gpus: gpus.devices().to_vec(), setup };

@@ -65,7 +65,7 @@ fn naming_account(outcome: JobOutcome) -> JobOutcome {
 
 async fn run_body(job: &Job, host: &Host) -> Attempt {
     let staged = StagedCommand::decode(&job.body_type, &job.body)
-        .map_err(|error| JobOutcome::failed("worker", NOT_RUN, error.to_string()).no_retry())?;
+        .map_err(|error| JobOutcome::failed("worker", NOT_RUN, error.to_string()))?;
     match staged.kind() {
         StagedKind::Close { dataset, others } => Box::pin(close(job, [&[dataset.to_owned()], others].concat())).await,
         StagedKind::Watch { unchanged_s } => Box::pin(look(job, host, unchanged_s)).await,

@@ -34,6 +34,8 @@ use tokio::sync::watch;
 
 /// How long before the end of its time a runner stops its jobs: they get ten seconds, and then it reports them.
 pub const END_MARGIN: Duration = Duration::from_secs(20);
+/// How long a job may take to stop. That includes storing its log and deleting its files.
+const STOP_TIMEOUT: Duration = Duration::from_secs(600);
 /// The types of body that a runner can run.
 pub const BODY_TYPES: &[&str] = moso_proto::body_type::PROCESSES;
 
@@ -129,7 +131,12 @@ impl Runner {
     pub fn new(client: &Client) -> Self {
         Runner {
             client: client.clone(),
-            worker: Worker::new(client).prefetch_cautiously(),
+            // A job's wall time counts only while its process runs, and a job that must stop ends its processes itself.
+            worker: Worker::new(client)
+                .prefetch_cautiously()
+                .leave_timeouts_to_handler()
+                .cancel_grace(Duration::MAX)
+                .stop_timeout(STOP_TIMEOUT),
             stopping: watch::Sender::new(Stopping::No),
             queues: Vec::new(),
             limits: Limits::default(),
@@ -226,7 +233,7 @@ impl Runner {
     }
 
     /// Suspends jobs for up to this long while the cluster does not confirm their leases, instead of killing them. Jobs
-    /// that may run only once or allow overlap go on, but publish nothing. Default: zero. See [`Worker::outage_grace`].
+    /// that may run only once or allow overlap go on, but publish nothing. Default: one hour. See [`Worker::outage_grace`].
     pub fn outage_grace(mut self, time: Duration) -> Self {
         self.worker = self.worker.outage_grace(time);
         self

@@ -1,12 +1,16 @@
 //! Gives up on a handler that does not stop when it is told to.
 
-use super::job::Job;
+use super::signal::Signal;
 use std::time::Duration;
 
 /// Runs `work` until it completes, or until `grace` has passed since the job was told to stop at once.
-pub(crate) async fn unless_stopped<T>(job: &Job, grace: Duration, work: impl Future<Output = T> + Unpin) -> Option<T> {
+pub(crate) async fn unless_stopped<T>(
+    signal: &Signal,
+    grace: Duration,
+    work: impl Future<Output = T> + Unpin,
+) -> Option<T> {
     let overdue = async {
-        job.stopped_at_once().await;
+        signal.wait_for(|state| state.at_once()).await;
         tokio::time::sleep(grace).await;
     };
     tokio::select! {

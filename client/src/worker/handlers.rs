@@ -5,16 +5,20 @@ use super::job::Job;
 use super::lifetime::Leaving;
 use super::outcome::JobOutcome;
 use futures::FutureExt as _;
-use futures::future::BoxFuture;
 use std::any::Any;
+use std::io::Write as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 
 /// The worker's error code for a handler that panicked.
 const PANICKED: i32 = 1;
+
+/// How long after a worker has ended its handlers may still block the threads of their runtime.
+const BLOCKED_MAX: Duration = Duration::from_secs(10);
 
 /// A job, its attempt, and what its handler returned.
 pub(super) type Done = (u64, u32, JobOutcome);
@@ -28,12 +32,28 @@ pub(super) enum Call {
 pub(super) struct Handlers {
     calls: UnboundedSender<Call>,
     pub done: UnboundedReceiver<Vec<Done>>,
+    /// Shared by the function that starts the jobs and by their tasks.
+    alive: Weak<()>,
 }
 
 impl Handlers {
     pub fn call(&self, call: Call) {
         // This fails only if the worker was dropped, which also ends the main loop.
         let _ = self.calls.send(call);
+    }
+
+    /// Drops the handlers' tasks. If that fails, one of them blocks a thread of its runtime, which can then not shut down.
+    /// The program could neither exit nor be restarted, while the job runs again elsewhere. So this ends the process.
+    pub fn abandon(self, why: String) {
+        let alive = self.alive;
+        tokio::spawn(async move {
+            tokio::time::sleep(BLOCKED_MAX).await;
+            if alive.strong_count() > 0 {
+                // The program may have no logger, and will never see the error.
+                let _ = writeln!(std::io::stderr(), "moso: exiting, because an async handler blocks its thread: {why}");
+                std::process::exit(1);
+            }
+        });
     }
 }
 
@@ -47,15 +67,16 @@ where
     Fut: Future<Output = JobOutcome> + Send + 'static,
 {
     let ((calls, mut called), (report, done)) = (unbounded_channel(), unbounded_channel());
+    let token = Arc::new(());
+    let alive = Arc::downgrade(&token);
     let serving = async move {
         let mut tasks = JoinSet::new();
         loop {
             tokio::select! {
                 call = called.recv() => match call {
-                    Some(Call::Start(jobs)) => jobs.into_iter().for_each(|job| match cancel_grace {
-                        Some(grace) => start(&|job| cancellable(&handler, job, grace), job, &mut tasks),
-                        None => start(&handler, job, &mut tasks),
-                    }),
+                    Some(Call::Start(jobs)) => {
+                        jobs.into_iter().for_each(|job| start(&handler, job, cancel_grace, token.clone(), &mut tasks));
+                    }
                     Some(Call::Leave(why)) => on_leave(why),
                     None => return,
                 },
@@ -67,31 +88,36 @@ where
             }
         }
     };
-    (Handlers { calls, done }, serving)
+    (Handlers { calls, done, alive }, serving)
 }
 
-fn start<Fut>(handler: &impl Fn(Job) -> Fut, job: Job, tasks: &mut JoinSet<Done>)
-where
+fn start<Fut>(
+    handler: &impl Fn(Job) -> Fut,
+    job: Job,
+    cancel_grace: Option<Duration>,
+    token: Arc<()>,
+    tasks: &mut JoinSet<Done>,
+) where
     Fut: Future<Output = JobOutcome> + Send + 'static,
 {
-    let (id, attempt) = (job.id, job.attempt);
+    let (id, attempt, cancel) = (job.id, job.attempt, cancel_grace.map(|grace| (job.stop.clone(), grace)));
     let run = catch_unwind(AssertUnwindSafe(|| handler(job)));
     tasks.spawn(async move {
+        let _token = token;
         let outcome = match run {
-            Ok(run) => AssertUnwindSafe(run).catch_unwind().await,
+            Ok(run) => {
+                let run = pin!(AssertUnwindSafe(run).catch_unwind());
+                match &cancel {
+                    Some((signal, grace)) => {
+                        unless_stopped(signal, *grace, run).await.unwrap_or_else(|| Ok(JobOutcome::cancelled()))
+                    }
+                    None => run.await,
+                }
+            }
             Err(panic) => Err(panic),
         };
         (id, attempt, outcome.unwrap_or_else(|panic| JobOutcome::failed("worker", PANICKED, panic_message(&*panic))))
     });
-}
-
-fn cancellable<F, Fut>(handler: &F, job: Job, grace: Duration) -> BoxFuture<'static, JobOutcome>
-where
-    F: Fn(Job) -> Fut,
-    Fut: Future<Output = JobOutcome> + Send + 'static,
-{
-    let run = handler(job.clone());
-    Box::pin(async move { unless_stopped(&job, grace, pin!(run)).await.unwrap_or_else(JobOutcome::cancelled) })
 }
 
 pub(crate) fn panic_message(panic: &(dyn Any + Send)) -> String {

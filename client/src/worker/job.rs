@@ -74,8 +74,7 @@ pub struct Job {
     pub body_type: String,
     /// Describes the work.
     pub body: Bytes,
-    /// Longest run time, which the closure must enforce unless [the worker does](crate::Worker::enforce_timeouts).
-    /// `None`: no limit.
+    /// Longest run time, after which the job is [told to stop](Self::is_timed_out). `None`: no limit.
     pub wall_time: Option<Duration>,
     /// What the job may use, according to its submitter. 0: not stated.
     pub needs: Resources,
@@ -83,7 +82,7 @@ pub struct Job {
     pub counts: Counts,
     /// The owner of a command or a [Python call](moso_proto::call::PYTHON); otherwise empty.
     pub owner: Box<str>,
-    stop: Arc<Signal>,
+    pub(crate) stop: Arc<Signal>,
     progress: Arc<Progress>,
     confirmation: Arc<Confirmation>,
     grace: Duration,
@@ -131,18 +130,12 @@ impl Job {
     /// Waits until the job must stop, and returns the reason. [`Stop::SoftKilled`] may be followed by another reason;
     /// [`stop`](Self::stop) returns the latest.
     pub async fn stopped(&self) -> Stop {
-        self.stopped_unless(|_| false).await
+        self.stop.wait_for(|state| state.stop.or(state.at_once())).await
     }
 
     /// Waits until the job must stop at once. Like [`stopped`](Self::stopped), but ignores [`Stop::SoftKilled`].
     pub async fn stopped_at_once(&self) -> Stop {
-        self.stopped_unless(|stop| stop == Stop::SoftKilled).await
-    }
-
-    async fn stopped_unless(&self, ignored: impl Fn(Stop) -> bool) -> Stop {
-        self.stop
-            .wait_for(|state| state.stop.filter(|stop| !ignored(*stop)).or(state.is_closed.then_some(Stop::Shutdown)))
-            .await
+        self.stop.wait_for(|state| state.at_once()).await
     }
 
     /// Runs a future whose calls present this job's lease. The cluster then gives it only the files and inputs of this job,
@@ -162,13 +155,14 @@ impl Job {
         state.stop.is_some() || state.is_closed
     }
 
-    /// Whether the job got [`Stop::Killed`] because the worker [enforced its timeout](crate::Worker::enforce_timeouts).
+    /// Whether the job got [`Stop::Killed`] because it exceeded its [wall time](Self::wall_time). The attempt then fails,
+    /// whatever the closure returns.
     pub fn is_timed_out(&self) -> bool {
         self.stop.state().is_timed_out
     }
 
     /// Whether the lease is confirmed, so that no other worker can have the job. A heartbeat confirms it for three
-    /// quarters of its duration. With a [grace period](crate::Worker::outage_grace), a job that is not told to
+    /// quarters of its duration. During the [grace period](crate::Worker::outage_grace), a job that is not told to
     /// [stop](Self::stop) may still be unconfirmed.
     pub fn is_confirmed(&self) -> bool {
         Instant::now() < self.confirmation.until() && !matches!(self.stop(), Some(Stop::Lost | Stop::Fenced))

@@ -3,6 +3,7 @@
 pub(crate) mod cancel;
 mod confirmation;
 mod control;
+pub(crate) mod defaults;
 mod doubt;
 pub(crate) mod handlers;
 pub(crate) mod held;
@@ -65,6 +66,8 @@ pub struct WorkerReport {
 /// another node when one fails or does not confirm its heartbeats.
 /// Results, heartbeats and requests for jobs share a frame where possible.
 ///
+/// A closure that has not returned a [second](Self::cancel_grace) after it was told to stop is dropped.
+///
 /// Closures run on the caller's runtime. Heartbeats do not: the workers of a process share one thread, which also
 /// takes over the connections of their clients. A closure that blocks therefore delays other jobs, but loses no lease.
 ///
@@ -101,7 +104,10 @@ pub struct Worker {
     lifetime: Lifetime,
     outage_grace: Duration,
     enforces_timeouts: bool,
-    cancel_grace: Option<Duration>,
+    pub(crate) cancel_grace: Duration,
+    /// The handler applies `cancel_grace` itself.
+    pub(crate) cancels_itself: bool,
+    stop_timeout: Duration,
     shutdown_timeout: Option<Duration>,
     allocation: Option<Allocation>,
     on_leave: Arc<dyn Fn(Leaving) + Send + Sync>,
@@ -123,9 +129,11 @@ impl Worker {
             counts: Counts::new(),
             combinable: Counts::new(),
             lifetime: Lifetime::default(),
-            outage_grace: Duration::ZERO,
-            enforces_timeouts: false,
-            cancel_grace: None,
+            outage_grace: defaults::OUTAGE_GRACE,
+            enforces_timeouts: true,
+            cancel_grace: defaults::CANCEL_GRACE,
+            cancels_itself: false,
+            stop_timeout: defaults::STOP_TIMEOUT,
             shutdown_timeout: None,
             allocation: None,
             on_leave: Arc::new(|_| {}),
@@ -139,6 +147,13 @@ impl Worker {
     /// Adds a queue to lease jobs from, in order of preference.
     pub fn queue(mut self, queue: impl Into<String>) -> Self {
         self.request.queues.push(queue.into());
+        self
+    }
+
+    /// Adds a type of body that the closure can run. A worker that names none takes every type except moso's own:
+    /// [commands, Python calls](moso_proto::body_type::PROCESSES) and [PanDA's jobs](moso_proto::pilot::BODY_TYPE).
+    pub fn body_type(mut self, name: impl Into<String>) -> Self {
+        self.request.body_types.push(name.into());
         self
     }
 
@@ -197,8 +212,8 @@ impl Worker {
     }
 
     /// Lets jobs run on for this long when the cluster does not confirm their leases, before they get
-    /// [`Stop::Fenced`](crate::Stop::Fenced). Default: zero. A lease allows up to a week, but nothing if the job is
-    /// under a named limit.
+    /// [`Stop::Fenced`](crate::Stop::Fenced). Default: one hour. A lease allows up to a week, but nothing if the job
+    /// is under a named limit.
     ///
     /// If the whole cluster was down, the jobs keep their leases. If only this worker was cut off, they may run elsewhere
     /// meanwhile, so a closure should await [`Job::confirmed`] before it does what must not happen twice.
@@ -207,18 +222,42 @@ impl Worker {
         self
     }
 
-    /// Sends [`Stop::Killed`](crate::Stop::Killed) to a job that exceeds its [wall time](Job::wall_time). That attempt
-    /// then fails, whatever the closure returns. By default, the wall time is left to the closure.
+    /// Selects the default: a job that exceeds its [wall time](Job::wall_time) [times out](Job::is_timed_out).
     pub fn enforce_timeouts(mut self) -> Self {
         self.enforces_timeouts = true;
         self
     }
 
-    /// Drops a job's future if it is still running this long after it was told to [stop at once](Job::stopped_at_once),
-    /// as if it had returned [`JobOutcome::cancelled`]. By default, the worker waits for the future.
-    pub fn cancel_grace(mut self, time: Duration) -> Self {
-        self.cancel_grace = Some(time);
+    /// Leaves the [wall time](Job::wall_time) to a closure that counts it differently, for example without staging.
+    pub fn leave_timeouts_to_handler(mut self) -> Self {
+        self.enforces_timeouts = false;
         self
+    }
+
+    /// Drops a job's future if it is still running this long after it was told to [stop at once](Job::stopped_at_once),
+    /// as if it had returned [`JobOutcome::cancelled`]. Default: 1 s.
+    ///
+    /// Pass [`Duration::MAX`] if dropping the future would not stop the work, for example because a thread does it.
+    pub fn cancel_grace(mut self, time: Duration) -> Self {
+        self.cancel_grace = time;
+        self
+    }
+
+    /// How long a handler that cannot be [dropped](Self::cancel_grace) may run on after it was told to stop at once.
+    /// Default: 30 s.
+    ///
+    /// After that, the worker takes no more jobs but keeps the lease, so that no other attempt starts. If the handler is
+    /// still running when the other jobs have ended, the worker ends the attempt and [`run`](Self::run) returns
+    /// [`Error::Stuck`]. The program should then exit, which is the only way to stop the handler.
+    pub fn stop_timeout(mut self, time: Duration) -> Self {
+        self.stop_timeout = time;
+        self
+    }
+
+    /// The time after which a job that was told to stop at once counts as stuck.
+    fn stuck_after(&self) -> Duration {
+        // Middleware is dropped after a second grace period. `Duration::MAX` drops nothing, so there is no wait for it.
+        self.stop_timeout.saturating_add(self.cancel_grace.checked_mul(2).unwrap_or_default())
     }
 
     /// [Aborts](WorkerHandle::abort) this long after [`WorkerHandle::drain`]. After an abort, the worker also gives up
@@ -285,7 +324,10 @@ impl Worker {
 
     /// What the worker offers to each job or wants (cores, memory, tags, label, …). Only jobs that fit are leased. The
     /// request's queues, number of jobs, wait, total and counts are ignored; the worker sets them.
-    pub fn offer(mut self, offer: LeaseRequest) -> Self {
+    pub fn offer(mut self, mut offer: LeaseRequest) -> Self {
+        if offer.body_types.is_empty() {
+            offer.body_types = self.request.body_types;
+        }
         self.request = LeaseRequest { queues: self.request.queues, request_id: 0, max_jobs: 0, wait_ms: 0, ..offer };
         self
     }
@@ -308,6 +350,9 @@ impl Worker {
     /// [`Error::Refused`] if the cluster rejects the worker, for example because a queue does not exist; running jobs
     /// end and are reported first. [`Error::Unreachable`] if no node answers at the start, or during an abort. In
     /// between, the worker waits for the cluster to come back, up to its [`cut_off_timeout`](Self::cut_off_timeout).
+    ///
+    /// [`Error::Stuck`] if a handler [does not stop](Self::stop_timeout). A runtime cannot shut down while a future blocks
+    /// one of its threads, so if that is still the case 10 s later, the worker exits the process with code 1.
     pub async fn run<F, Fut>(self, handler: F) -> Result<WorkerReport>
     where
         F: Fn(Job) -> Fut,
@@ -318,7 +363,8 @@ impl Worker {
         }
         let (thread, on_leave) = (thread::shared()?, self.on_leave.clone());
         self.client.pool().move_to(&thread);
-        let (handlers, serving) = handlers::serve(handler, self.cancel_grace, move |why| on_leave(why));
+        let cancel_grace = (!self.cancels_itself).then_some(self.cancel_grace);
+        let (handlers, serving) = handlers::serve(handler, cancel_grace, move |why| on_leave(why));
         let main_loop = async move {
             let session = self.first_session().await?;
             Run::new(self, session, handlers).until_drained().await

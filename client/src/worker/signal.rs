@@ -28,6 +28,11 @@ pub(crate) struct State {
 }
 
 impl State {
+    /// Why the job must stop without delay, if it must.
+    pub fn at_once(self) -> Option<Stop> {
+        self.stop.filter(|stop| *stop != Stop::SoftKilled).or(self.is_closed.then_some(Stop::Shutdown))
+    }
+
     /// Only a soft kill can be followed by another reason, and any reason by the loss of the lease, because then no
     /// result may be sent.
     fn raise(&mut self, stop: Stop) -> bool {

@@ -6,6 +6,7 @@ use moso_client::v1::{
 };
 use moso_client::{Client, Code, Error, Job, JobOutcome, Phase, Result, Stop, Worker, WorkerHandle, WorkerReport};
 use std::future::Future;
+use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
@@ -466,7 +467,7 @@ async fn a_job_with_a_grace_period_sees_its_lease_unconfirmed_and_confirmed_agai
     let mut node = Node::start().await;
     let client = Client::connect([node.address.clone()]).await.unwrap();
     let (started, mut jobs) = mpsc::unbounded_channel();
-    let worker = Worker::new(&client).queue("q").outage_grace(std::time::Duration::MAX);
+    let worker = Worker::new(&client).queue("q");
     let _running = tokio::spawn(worker.run(move |job| {
         started.send(job).unwrap();
         std::future::pending()
@@ -497,7 +498,7 @@ async fn a_lease_whose_reply_was_held_up_is_returned_without_starting() {
     let request = peer.recv_when(|frame| frame.lease.is_some()).await;
     let mut reply = leases_for(&request, vec![lease(1, 100, 25), lease(2, LONG_MS, LONG_MS)]);
     reply.lease.as_mut().unwrap().waited_ms = Some(0);
-    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+    tokio::time::sleep(Duration::from_millis(100)).await;
     peer.send(reply).await;
     let mut results = Vec::new();
     while results.len() < 2 {
@@ -506,4 +507,54 @@ async fn a_lease_whose_reply_was_held_up_is_returned_without_starting() {
     let ends: Vec<_> = results.iter().map(|result| (result.job_id, result.outcome(), result.started_ms > 0)).collect();
     assert_eq!(ends, [(1, Outcome::Released, false), (2, Outcome::Finished, true)]);
     running.task.abort();
+}
+
+#[tokio::test]
+async fn heartbeats_list_a_result_until_it_is_acknowledged() {
+    let mut node = Node::start().await;
+    let running = start(&node, 1, |_| async { JobOutcome::finished() }).await;
+    let mut peer = node.accept().await;
+    peer.give(vec![lease(1, LONG_MS, 20)]).await;
+    peer.recv_when(|frame| !frame.results.is_empty()).await;
+    for _ in 0..10 {
+        assert_eq!(peer.recv_when(|frame| frame.heartbeat.is_some()).await.heartbeat.unwrap().jobs, [1]);
+    }
+    running.task.abort();
+}
+
+#[tokio::test]
+async fn a_worker_drains_while_a_handler_ignores_a_kill_and_ends_unless_it_returns() {
+    for returns in [false, true] {
+        let mut node = Node::start().await;
+        let client = Client::connect([node.address.clone()]).await.unwrap();
+        let worker = Worker::new(&client).queue("q").slots(3).cancel_grace(Duration::MAX).stop_timeout(Duration::ZERO);
+        let (end, ending) = tokio::sync::watch::channel(0);
+        let task = tokio::spawn(worker.run(move |job| {
+            let mut ending = ending.clone();
+            async move { ending.wait_for(|id| *id == job.id).await.map(|_| JobOutcome::finished()).unwrap() }
+        }));
+        let mut peer = node.accept().await;
+        peer.give(vec![lease(1, LONG_MS, 20), lease(2, LONG_MS, 20)]).await;
+        peer.recv_when(|frame| frame.lease.is_some()).await;
+        let kill = JobCommand { job_id: 1, attempt: 1, command: CommandKind::Tobekilled.into() };
+        peer.send(NodeFrame { commands: vec![kill], ..NodeFrame::default() }).await;
+        let recall = peer.recv_when(|frame| frame.lease.as_ref().is_some_and(|asked| asked.max_jobs == 0)).await;
+        peer.send(leases_for(&recall, Vec::new())).await;
+        for _ in 0..5 {
+            let frame = peer.recv().await;
+            assert!(frame.results.is_empty() && frame.lease.is_none(), "{frame:?}");
+            assert!(frame.heartbeat.is_none_or(|beat| beat.jobs.contains(&1)));
+        }
+        if returns {
+            end.send_replace(1);
+            peer.recv_when(|frame| frame.lease.as_ref().is_some_and(|asked| asked.max_jobs == 2)).await;
+            task.abort();
+        } else {
+            end.send_replace(2);
+            let results = peer.accept_until_drained().await;
+            let ends: Vec<_> = results.iter().map(|result| (result.job_id, result.outcome())).collect();
+            assert_eq!(ends, [(2, Outcome::Finished), (1, Outcome::Cancelled)]);
+            assert!(matches!(within(task).await.unwrap(), Err(Error::Stuck { .. })));
+        }
+    }
 }

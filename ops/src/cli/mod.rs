@@ -255,7 +255,13 @@ pub fn run(mut args: Args) -> Result<()> {
         worker.prepare();
     }
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    runtime.context("cannot start the async runtime")?.block_on(run_async(args))
+    let runtime = runtime.context("cannot start the async runtime")?;
+    let result = runtime.block_on(run_async(args));
+    if matches!(result.as_ref().err().and_then(crate::error::cluster_error), Some(moso_client::Error::Stuck { .. })) {
+        // Dropping the runtime would wait for the thread that is stuck.
+        runtime.shutdown_background();
+    }
+    result
 }
 
 async fn run_async(mut args: Args) -> Result<()> {

@@ -1,7 +1,7 @@
 //! Which jobs a worker gets: those that it can run, and wide ones in their turn.
 
 use crate::common::{self, Cluster, until};
-use moso_client::v1::{LeaseRequest, Needs, Resources, TaskSpec};
+use moso_client::v1::{Needs, Resources, TaskSpec};
 use moso_client::{Job, JobOutcome, Worker};
 use moso_local::LocalOptions;
 use std::sync::Arc;
@@ -39,8 +39,7 @@ async fn a_worker_leaves_the_jobs_whose_body_it_cannot_run() {
     let cluster = cluster().await;
     let other = cluster.submit_one(TaskSpec { body_type: "other".into(), priority: 1_001, ..common::task("Q") }).await;
     let own = cluster.submit_array(TaskSpec { body_type: "own".into(), ..common::task("Q") }, 5).await.task_id;
-    let offer = LeaseRequest { body_types: vec!["own".into()], ..LeaseRequest::default() };
-    let worker = Worker::new(&cluster.client).queue("Q").offer(offer);
+    let worker = Worker::new(&cluster.client).queue("Q").body_type("own");
     let working = tokio::spawn(worker.run(|_| async { JobOutcome::finished() }));
     cluster.ended_task(own).await;
     assert_eq!(cluster.job(other).await.attempt, 0);

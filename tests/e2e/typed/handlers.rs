@@ -1,6 +1,6 @@
 //! Typed workers: results, timeouts, kills and shutdown.
 
-use crate::common::{Cluster, refusal, task, until};
+use crate::common::{Cluster, refusal, retry, task, until};
 use moso_client::v1::TaskSpec;
 use moso_client::{Context, JobError, JobKind, Queue, TypedWorker, Worker};
 use serde::{Deserialize, Serialize};
@@ -73,9 +73,9 @@ async fn a_worker_reports_the_results_of_its_own_kinds() {
 
     let unhandled = queue.enqueue(Block).await.unwrap();
     tokio::spawn(worker.slots(2).queue("other").run());
-    let invalid = TaskSpec { body_type: "step".into(), body: "\"Fly\"".into(), ..task("Q") };
+    let invalid = TaskSpec { body_type: "step".into(), body: "\"Fly\"".into(), retry: retry(2, 0), ..task("Q") };
     let invalid = cluster.submit_array(invalid, 1).await.first_job_id;
-    assert_fails(&cluster, invalid, 1, "unknown variant `Fly`").await;
+    assert_fails(&cluster, invalid, 2, "unknown variant `Fly`").await;
     assert_fails(&cluster, queue.enqueue(Step::Panic).max_attempts(1).await.unwrap().id(), 1, "out of ink").await;
 
     // A long run of failures must not cost the queue its only worker.
@@ -105,7 +105,7 @@ async fn a_timeout_ends_async_blocking_and_raw_handlers() {
         queue.enqueue(Block).timeout(TIMEOUT).max_attempts(1).await.unwrap().id(),
         cluster.client.queue("raw").enqueue(Block).timeout(TIMEOUT).max_attempts(1).await.unwrap().id(),
     ];
-    let raw = Worker::new(&cluster.client).queue("raw").enforce_timeouts().cancel_grace(MOMENT);
+    let raw = Worker::new(&cluster.client).queue("raw").cancel_grace(MOMENT);
     tokio::spawn(raw.run(|_| std::future::pending()));
     for job in jobs {
         assert_fails(&cluster, job, 1, "timed out").await;

@@ -33,11 +33,8 @@ impl JobKind for Find {
     type Output = Option<u32>;
 }
 
-#[needs(python)]
-#[tokio::test]
-async fn a_python_worker_serves_a_rust_producer() {
-    let cluster = Cluster::single().await;
-    // Linking the package's files is much faster than building and installing its wheel.
+/// A directory from which Python imports the package. That is much faster than building and installing its wheel.
+pub fn with_package() -> tempfile::TempDir {
     let directory = tempfile::tempdir().unwrap();
     let package = directory.path().join("moso");
     std::fs::create_dir(&package).unwrap();
@@ -45,6 +42,13 @@ async fn a_python_worker_serves_a_rust_producer() {
         symlink(file.path(), package.join(file.file_name())).unwrap();
     }
     symlink(program("libmoso_python.so"), package.join("_native.so")).unwrap();
+    directory
+}
+
+#[needs(python)]
+#[tokio::test]
+async fn a_python_worker_serves_a_rust_producer() {
+    let (cluster, directory) = (Cluster::single().await, with_package());
     let mut python = Command::new("python3");
     let worker = Program::start(python.args(["-B", "-c", WORKER, &cluster.nodes.addrs()[0]]).current_dir(&directory));
 

@@ -34,6 +34,8 @@ impl Bystander {
         let (finish, finished) = watch::channel(false);
         let (lost, begun) = (Arc::<AtomicU64>::default(), Arc::<Mutex<Vec<(u64, u32)>>>::default());
         let worker = Worker::new(client).queue(queue).slots(jobs).node(NodeRef::Address(node.into()));
+        // A grace period would hide that an attack keeps heartbeats from being answered.
+        let worker = worker.outage_grace(Duration::ZERO);
         let (handle, stopped, leases) = (worker.handle(), lost.clone(), begun.clone());
         let worker = tokio::spawn(worker.run(move |job: Job| {
             leases.lock().unwrap_or_else(PoisonError::into_inner).push((job.id, job.attempt));

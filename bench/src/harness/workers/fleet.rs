@@ -9,16 +9,13 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-/// As in `moso worker`.
-const OUTAGE_GRACE: Duration = Duration::from_secs(3_600);
-
 /// A worker on a machine of its own. It should have the client to itself.
 pub fn worker(client: &Client, number: u32, slots: u32) -> Worker {
-    labelled_worker(client).name(format!("machine-{number}:1")).slots(slots as usize).outage_grace(OUTAGE_GRACE)
+    labelled_worker(client).name(format!("machine-{number}:1")).slots(slots as usize)
 }
 
 /// Each worker has connections of its own.

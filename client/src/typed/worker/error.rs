@@ -46,17 +46,9 @@ impl JobError {
         Self::permanent_with_code(RETURNED_ERROR, with_causes(&*error.into()))
     }
 
-    pub(super) fn undecodable(kind: &str, error: &serde_json::Error, is_permanent: bool) -> Self {
-        let advice = if is_permanent {
-            "; to retry such jobs during a deployment, use `TypedWorker::retry_undecodable`"
-        } else {
-            ""
-        };
-        JobError(Repr::Failed {
-            code: INVALID_PAYLOAD,
-            message: format!("cannot decode the payload of `{kind}`: {error}{advice}"),
-            is_permanent,
-        })
+    pub(super) fn undecodable(kind: &str, error: &serde_json::Error) -> Self {
+        let message = format!("cannot decode the payload of `{kind}`: {error}");
+        JobError(Repr::Failed { code: INVALID_PAYLOAD, message, is_permanent: false })
     }
 
     pub(super) fn permanent_with_code(code: i32, message: String) -> Self {

@@ -3,6 +3,7 @@
 use super::context::{Context, Shared, cancelled};
 use super::error::{INVALID_OUTPUT, JobError};
 use super::middleware::{Middleware, around};
+use super::threads::Threads;
 use crate::typed::json::{self, NULL};
 use crate::typed::kind::JobKind;
 use crate::typed::trace::JobTrace;
@@ -22,6 +23,9 @@ use std::time::{Duration, Instant};
 /// The start time of a shorter job adds nothing to its end time, given that they come from different clocks.
 const START_WORTH_RECORDING: Duration = Duration::from_millis(10);
 
+/// An upload can be dropped even if its handler could not, and must not count as a stuck handler.
+const UPLOAD_GRACE_MAX: Duration = Duration::from_secs(10);
+
 /// A handler with its types erased.
 pub(super) type Handler = Box<dyn Fn(Job, Arc<Options>) -> BoxFuture<'static, JobOutcome> + Send + Sync>;
 
@@ -31,7 +35,7 @@ pub(super) struct Options {
     /// The time that a handler gets to return after a cancellation.
     pub cancel_grace: Duration,
     pub middleware: Vec<Middleware>,
-    pub retries_undecodable: bool,
+    pub threads: Threads,
 }
 
 /// A handler's output as JSON. `None` stands for `null`, which is not stored.
@@ -46,15 +50,15 @@ where
 {
     let handler = Arc::new(handler);
     Box::new(move |job, options| {
-        let (grace, retries) = (options.cancel_grace, options.retries_undecodable);
+        let grace = options.cancel_grace;
         let (handler, trace) = (handler.clone(), JobTrace::new(&job.body_type, &job));
         let ctx = Context { job: Arc::new(job), shared: shared.clone() };
         Box::pin(trace.scope(async move {
             let started = Instant::now();
             let own = ctx.clone();
-            let run = move || async move { encode::<K>(handler(payload(&own, retries)?, own).await?) };
+            let run = move || async move { encode::<K>(handler(payload(&own)?, own).await?) };
             let output = match &options.middleware[..] {
-                [] => unless_stopped(&ctx.job, grace, pin!(run())).await,
+                [] => unless_stopped(&ctx.job.stop, grace, pin!(run())).await,
                 all => within(all, &ctx.job, grace, Box::pin(run())).await,
             };
             conclude(&ctx, output.unwrap_or_else(|| Err(cancelled())), started, grace).await
@@ -70,23 +74,24 @@ where
 {
     let handler = Arc::new(handler);
     Box::new(move |job, options| {
-        let (grace, retries) = (options.cancel_grace, options.retries_undecodable);
+        let grace = options.cancel_grace;
         let (handler, trace) = (handler.clone(), JobTrace::new(&job.body_type, &job));
         let ctx = Context { job: Arc::new(job), shared: shared.clone() };
         let run = {
             let (ctx, trace) = (ctx.clone(), trace.clone());
-            move || trace.sync_scope(|| encode::<K>(handler(payload(&ctx, retries)?, ctx)?))
+            move || trace.sync_scope(|| encode::<K>(handler(payload(&ctx)?, ctx)?))
         };
         Box::pin(trace.scope(async move {
             let started = Instant::now();
             let (is_running, ended) = tokio::sync::oneshot::channel::<()>();
+            let own = options.clone();
             let run = async move {
-                match tokio::task::spawn_blocking(move || {
+                let thread = own.threads.spawn(move || {
                     let _is_running = is_running;
                     run()
-                })
-                .await
-                {
+                });
+                let thread = thread.map_err(|error| format!("cannot start a thread for the handler: {error}"))?;
+                match thread.await {
                     Ok(output) => output,
                     Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
                     // The runtime is shutting down.
@@ -112,14 +117,14 @@ async fn within(
     run: BoxFuture<'static, Encoded>,
 ) -> Option<Encoded> {
     let own = job.clone();
-    let run = async move { unless_stopped(&own, grace, pin!(run)).await.ok_or_else(cancelled)? };
-    unless_stopped(job, grace.saturating_mul(2), pin!(around(all, job, Box::pin(run)))).await
+    let run = async move { unless_stopped(&own.stop, grace, pin!(run)).await.ok_or_else(cancelled)? };
+    unless_stopped(&job.stop, grace.saturating_mul(2), pin!(around(all, job, Box::pin(run)))).await
 }
 
 /// Decodes the payload, unless the job was cancelled while it waited for a thread.
-fn payload<K: JobKind, S>(ctx: &Context<S>, retries: bool) -> Result<K, JobError> {
+fn payload<K: JobKind, S>(ctx: &Context<S>) -> Result<K, JobError> {
     ctx.check_cancelled()?;
-    serde_json::from_slice(&ctx.job.body).map_err(|error| JobError::undecodable(ctx.kind(), &error, !retries))
+    serde_json::from_slice(&ctx.job.body).map_err(|error| JobError::undecodable(ctx.kind(), &error))
 }
 
 fn encode<K: JobKind>(output: K::Output) -> Encoded {
@@ -159,7 +164,7 @@ async fn conclude<S>(ctx: &Context<S>, output: Encoded, started: Instant, grace:
 
 async fn upload<S>(ctx: &Context<S>, bytes: Bytes, grace: Duration) -> Result<Data, JobError> {
     let store = pin!(ctx.client().store_value(&ctx.job, bytes));
-    unless_stopped(&ctx.job, grace, store).await.ok_or_else(cancelled)?.map_err(|error| {
+    unless_stopped(&ctx.job.stop, grace.min(UPLOAD_GRACE_MAX), store).await.ok_or_else(cancelled)?.map_err(|error| {
         let message = format!("cannot store the output: {error}");
         match error.code() {
             Some(Code::TooLarge) => JobError::permanent_with_code(INVALID_OUTPUT, message),

@@ -8,6 +8,7 @@ mod signals;
 mod test_job;
 #[cfg(test)]
 mod tests;
+mod threads;
 
 pub use context::Context;
 pub use error::JobError;
@@ -30,12 +31,8 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tracing::Instrument as _;
 
-/// The same as for `moso worker`.
-const OUTAGE_GRACE: Duration = Duration::from_secs(3_600);
 /// Leaves time to return the jobs before Kubernetes kills the process, 30 s after SIGTERM.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
-/// Enough for a short cleanup, and less than the time between fencing a job and the end of the shortest lease.
-const CANCEL_GRACE: Duration = Duration::from_secs(1);
 
 impl Queue {
     /// Starts building a worker for this queue.
@@ -44,14 +41,12 @@ impl Queue {
             .queue(&*self.name)
             .slots(std::thread::available_parallelism().map_or(1, usize::from))
             .prefetch_cautiously()
-            .enforce_timeouts()
-            .outage_grace(OUTAGE_GRACE)
             .shutdown_timeout(SHUTDOWN_TIMEOUT);
         let setup = Setup {
             client: self.client.clone(),
             worker,
             handlers: BTreeMap::new(),
-            options: handler::Options { cancel_grace: CANCEL_GRACE, ..Default::default() },
+            options: handler::Options::default(),
             shutdown_triggers: Vec::new(),
             handles_signals: false,
             error: None,
@@ -136,10 +131,10 @@ impl<S: Send + Sync + 'static> TypedWorker<S> {
         self.register(kind, handler)
     }
 
-    /// Adds a handler that computes or blocks, and therefore runs on tokio's blocking thread pool.
+    /// Adds a handler that computes or blocks, and therefore runs on a thread of its own.
     ///
     /// A thread cannot be interrupted, so the handler should call [`Context::check_cancelled`] regularly. It keeps its
-    /// slot until it returns, and [`run`](Self::run) waits for it even after the shutdown timeout.
+    /// slot and its lease until it returns. If it [ignores a cancellation](Self::stop_timeout), the worker ends.
     pub fn handle_blocking<K, F>(self, handler: F) -> Self
     where
         K: JobKind,
@@ -175,10 +170,9 @@ impl<S: Send + Sync + 'static> TypedWorker<S> {
         self
     }
 
-    /// Treats a payload that cannot be decoded as an ordinary failure, so that its job is retried while it has attempts
-    /// left. Rolling deployments need this, because old workers get new payloads. By default, such a job fails at once.
-    pub fn retry_undecodable(mut self) -> Self {
-        self.setup.options.retries_undecodable = true;
+    /// Selects the default: a job whose payload cannot be decoded is retried while it has attempts left, because in a
+    /// rolling deployment a newer worker may understand it.
+    pub fn retry_undecodable(self) -> Self {
         self
     }
 
@@ -223,9 +217,14 @@ impl<S: Send + Sync + 'static> TypedWorker<S> {
     }
 
     /// Sets how long an async handler may clean up after a cancellation before it is dropped. The default is 1 s.
-    pub fn cancel_grace(mut self, time: Duration) -> Self {
-        self.setup.options.cancel_grace = time;
-        self
+    pub fn cancel_grace(self, time: Duration) -> Self {
+        self.configure(|worker| worker.cancel_grace(time))
+    }
+
+    /// Sets how long a blocking handler may run on after a cancellation, before the worker drains and
+    /// [ends with an error](Worker::stop_timeout). The default is 30 s.
+    pub fn stop_timeout(self, time: Duration) -> Self {
+        self.configure(|worker| worker.stop_timeout(time))
     }
 
     /// Sets how long a shutdown waits for running jobs. After that they are cancelled, and return to their queues
@@ -298,7 +297,8 @@ impl Setup {
             prepared = prepare(&client, &request.queues) => prepared?,
             () = handle.stopping() => return Ok(WorkerReport::default()),
         }
-        let options = Arc::new(options);
+        worker.cancels_itself = true;
+        let options = Arc::new(handler::Options { cancel_grace: worker.cancel_grace, ..options });
         let dispatch = move |job: Job| match handlers.get(job.body_type.as_str()) {
             Some(handler) => handler(job, options.clone()),
             // Jobs that versions up to 0.2 have stored lack the kind by which the cluster filters.

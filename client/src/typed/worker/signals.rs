@@ -16,7 +16,6 @@ pub(super) fn listen(worker: WorkerHandle) -> io::Result<impl Future<Output = ()
         worker.drain();
         signals.next().await;
         worker.abort();
-        // Otherwise Ctrl-C could never end a process in which a blocking handler hangs.
         if signals.next().await.is_some() {
             std::process::exit(INTERRUPTED);
         }

@@ -67,7 +67,7 @@ async fn results_become_outcomes() {
         ("1", "cannot load: disk full", false),
         ("2", "no image: cannot load: disk full", false),
         ("3", "cannot load: disk full", true),
-        ("true", "cannot decode the payload of `case`: invalid type: boolean", true),
+        ("true", "cannot decode the payload of `case`: invalid type: boolean", false),
     ] {
         let result = run(body).await;
         assert_eq!((result.outcome(), result.no_retry), (Outcome::Failed, is_permanent));
@@ -136,7 +136,7 @@ async fn middleware_nests_in_order_keeps_the_output_and_sees_undecodable_payload
     let test = TestJob::new();
     for (body, last) in [("7", "ok"), ("true", "failed")] {
         let log = std::sync::Arc::new(std::sync::Mutex::new(Vec::new()));
-        let mut worker = test.queue().queue().worker().retry_undecodable().state(log.clone());
+        let mut worker = test.queue().queue().worker().state(log.clone());
         for name in ["outer", "inner"] {
             worker = worker.middleware(move |ctx, next| async move {
                 ctx.state().lock().unwrap().push(name);
@@ -179,7 +179,8 @@ async fn middleware_sees_panics_and_cancellations() {
             std::future::pending().await
         };
         let setup = worker.handle(handler).setup;
-        let _ = start_with(&setup.handlers[Case::NAME], &test, body, setup.options).await;
+        let options = Options { cancel_grace: GRACE, ..setup.options };
+        let _ = start_with(&setup.handlers[Case::NAME], &test, body, options).await;
         assert!(seen.try_recv().unwrap().contains(expected));
     }
 }

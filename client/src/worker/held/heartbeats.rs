@@ -16,14 +16,19 @@ pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 const PROGRESS_INTERVAL_PER_JOB: Duration = Duration::from_millis(1);
 
 impl Held {
-    /// The shortest interval that a lease asks for; `None`: there are no jobs.
+    /// The shortest interval that a lease asks for; `None`: there are no jobs or results.
     pub fn heartbeat_interval(&self) -> Option<Duration> {
-        self.entries.values().map(|entry| entry.heartbeat).min()
+        self.entries.values().map(|entry| entry.heartbeat).chain(self.ended.map(|(heartbeat, _)| heartbeat)).min()
     }
 
-    /// The duration of the shortest lease; `None`: there are no jobs.
+    /// The duration of the shortest lease; `None`: there are no jobs or results.
     pub fn shortest_ttl(&self) -> Option<Duration> {
-        self.entries.values().map(|entry| entry.ttl).min()
+        self.entries.values().map(|entry| entry.ttl).chain(self.ended.map(|(_, ttl)| ttl)).min()
+    }
+
+    /// All results are acknowledged, so the leases of their jobs need no more heartbeats.
+    pub fn forget_ended(&mut self) {
+        self.ended = None;
     }
 
     /// The next heartbeat. It includes every lease except those known to be lost.
@@ -88,7 +93,7 @@ impl Held {
             // The node sent this unasked, because these leases have just ended. If it meant an earlier attempt, the
             // current one expires and is retried.
             for entry in reply.lost.iter().filter_map(|id| self.entries.get(id)) {
-                entry.stop.send(Stop::Lost);
+                self.has_told |= entry.stop.send(Stop::Lost);
             }
             return;
         }
@@ -101,7 +106,7 @@ impl Held {
             if let Some(entry) = self.entries.get(id)
                 && entry.since <= reply.seq
             {
-                entry.stop.send(Stop::Lost);
+                self.has_told |= entry.stop.send(Stop::Lost);
             }
         }
         let mut unknown: Vec<u64> = reply.unknown.clone();

@@ -11,7 +11,7 @@ use crate::worker::signal::{self, Stop};
 use crate::worker::suspects;
 use moso_proto::counts::{self, Counts};
 use moso_proto::v1::{Ending, Lease, Resources};
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64};
 use std::time::{Duration, Instant};
@@ -42,6 +42,8 @@ struct Entry {
     deadline: Option<Instant>,
     /// The timeout from which the deadline follows.
     timeout_s: u32,
+    /// When the job was found to have been told to stop at once.
+    told_at: Option<Instant>,
     stop: signal::Sender,
     progress: Arc<Progress>,
 }
@@ -88,6 +90,14 @@ pub(crate) struct Held {
     fence: Option<Instant>,
     /// No job times out before this time.
     next_deadline: Option<Instant>,
+    /// A job was told to stop since the last look for stuck ones.
+    has_told: bool,
+    /// No further job becomes stuck before this time.
+    stuck_at: Option<Instant>,
+    /// The attempts of the jobs that have not stopped in time.
+    stuck: BTreeMap<u64, u32>,
+    /// The shortest heartbeat interval and lease among the ended jobs, until all results are acknowledged.
+    ended: Option<(Duration, Duration)>,
     /// The worker's grace period. A lease may allow less.
     grace: Duration,
     grace_end: Option<Instant>,
@@ -194,6 +204,7 @@ impl Held {
             started_ms: now_ms,
             deadline: None,
             timeout_s: 0,
+            told_at: None,
             stop,
             progress: progress.clone(),
         };
@@ -219,6 +230,9 @@ impl Held {
         }
         let entry = self.entries.remove(&id)?;
         self.suspects.remove(&id);
+        self.stuck.remove(&id);
+        let (heartbeat, ttl) = self.ended.unwrap_or((entry.heartbeat, entry.ttl));
+        self.ended = Some((heartbeat.min(entry.heartbeat), ttl.min(entry.ttl)));
         if self.entries.is_empty() {
             (self.fence, self.is_in_outage) = (None, false);
         }

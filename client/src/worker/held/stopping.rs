@@ -3,6 +3,7 @@
 use super::Held;
 use crate::worker::signal::Stop;
 use moso_proto::v1::{CommandKind, JobCommand};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 impl Held {
@@ -29,6 +30,7 @@ impl Held {
         for (&job, entry) in &mut self.entries {
             if entry.deadline.take_if(|deadline| *deadline <= now).is_some() {
                 entry.stop.time_out();
+                self.has_told = true;
                 if entry.stop.state().is_timed_out {
                     tracing::warn!(job, attempt = entry.attempt, "the job timed out after {} s", entry.timeout_s);
                 }
@@ -70,6 +72,7 @@ impl Held {
                 fenced += 1;
             }
         }
+        self.has_told |= fenced > 0;
         // If all are fenced, check within a second whether a job was confirmed again.
         self.fence = next.or_else(|| (!self.is_empty()).then(|| now + Duration::from_secs(1)));
         fenced
@@ -85,14 +88,40 @@ impl Held {
         if let Some(entry) = self.entries.get(&command.job_id)
             && entry.attempt == command.attempt
         {
-            entry.stop.send(stop);
+            self.has_told |= entry.stop.send(stop);
         }
     }
 
     /// Stops every job.
     pub fn stop_all(&mut self) {
         for entry in self.entries.values() {
-            entry.stop.send(Stop::Shutdown);
+            self.has_told |= entry.stop.send(Stop::Shutdown);
         }
+    }
+
+    /// When to call [`find_stuck`](Self::find_stuck) next, unless a job is told to stop before.
+    pub fn stuck_at(&self, now: Instant) -> Option<Instant> {
+        if self.has_told { Some(now) } else { self.stuck_at }
+    }
+
+    /// Notes the jobs that still run `limit` after they were told to stop at once. Returns those that are new.
+    pub fn find_stuck(&mut self, limit: Duration, now: Instant) -> Vec<u64> {
+        let mut new = Vec::new();
+        if self.stuck_at(now).is_none_or(|at| at > now) {
+            return new;
+        }
+        (self.has_told, self.stuck_at) = (false, None);
+        for (&id, entry) in self.entries.iter_mut().filter(|(_, entry)| entry.stop.state().at_once().is_some()) {
+            match entry.told_at.get_or_insert(now).checked_add(limit) {
+                Some(at) if at <= now => new.extend(self.stuck.insert(id, entry.attempt).is_none().then_some(id)),
+                at => self.stuck_at = self.stuck_at.into_iter().chain(at).min(),
+            }
+        }
+        new
+    }
+
+    /// The attempts of the stuck jobs.
+    pub fn stuck(&self) -> &BTreeMap<u64, u32> {
+        &self.stuck
     }
 }

@@ -163,3 +163,27 @@ fn a_lost_lease_overrides_other_reasons_and_leaves_the_heartbeat() {
     assert_eq!(held.remove(1, 2).unwrap().stop, Some(Stop::Lost));
     assert_eq!(held.fence_at(), None);
 }
+
+#[test]
+fn a_job_is_stuck_some_time_after_any_stop_but_a_soft_kill() {
+    let (s, t0) = (Duration::from_secs, Instant::now());
+    let kill = |command: CommandKind| JobCommand { job_id: 1, attempt: 1, command: command.into() };
+    let stops: [(&dyn Fn(&mut Held), bool); 6] = [
+        (&|held| held.command(&kill(CommandKind::Softkill)), false),
+        (&|held| held.command(&kill(CommandKind::Tobekilled)), true),
+        (&|held| held.time_out(t0 + s(1)), true),
+        (&|held| assert_eq!(held.fence(t0 + TTL), 1), true),
+        (&|held| held.answered(&HeartbeatReply { lost: vec![1], ..reply(0) }), true),
+        (&Held::stop_all, true),
+    ];
+    for (stop, is_stuck) in stops {
+        let mut held = Held::default();
+        take(&mut held, lease(1, 1), t0);
+        held.set_deadline(1, t0, s(1));
+        stop(&mut held);
+        let found = [100, 129, 130, 131].map(|at| held.find_stuck(s(30), t0 + s(at)).len());
+        assert_eq!(found, [0, 0, usize::from(is_stuck), 0]);
+        held.remove(1, 1);
+        assert!(held.stuck().is_empty());
+    }
+}

@@ -34,7 +34,7 @@ impl Run {
             self.heartbeat_at = now;
         }
         let has_new = !reply.leases.is_empty();
-        let was_idle = self.held.is_empty() && !self.session.settles();
+        let was_idle = !self.beats();
         if has_new && reply.leases.iter().all(|lease| self.held.conflicts_with(lease, self.slots())) {
             self.lease_after = now + suspects::DECLINE_PAUSE;
         }

@@ -78,8 +78,7 @@ impl Run {
             self.worker.handle().abort();
         }
         let is_cut_off = self.connecting.is_some() || self.session.unacked() > 0 || self.held.is_in_outage();
-        let has_results = !self.results.is_empty() || !self.withheld.is_empty() || self.session.unacked() > 0;
-        let has_work_to_save = self.control() < Control::Abort && (has_results || !self.held.is_empty());
+        let has_work_to_save = self.control() < Control::Abort && (self.has_results() || !self.held.is_empty());
         self.worker.lifetime.grace_end = self.held.grace_end().filter(|_| has_work_to_save);
         // One that is cut off must say so, and not end as if there were no work.
         let has_node = self.connecting.is_none() || now < self.disconnected_at + MOVE_MAX;

@@ -5,6 +5,7 @@ mod link;
 mod offer;
 mod output;
 mod results;
+mod stuck;
 mod turn;
 
 use crate::error::{Error, Result};
@@ -99,6 +100,8 @@ pub(super) struct Run {
     reconnect_backoff: Backoff,
     /// Why the cluster rejected the worker.
     failure: Option<Error>,
+    /// Says which handlers the worker has given up on.
+    stuck: Option<String>,
     /// Why the last attempt to reach a node has failed.
     unreached: Option<Error>,
     /// The worker waits no longer for the cluster to record its results.
@@ -119,7 +122,15 @@ impl Run {
     }
 
     fn is_draining(&self) -> bool {
-        self.failure.is_some() || self.control() != Control::Run
+        self.failure.is_some()
+            || self.stuck.is_some()
+            || !self.held.stuck().is_empty()
+            || self.control() != Control::Run
+    }
+
+    /// Whether the cluster has yet to acknowledge the result of a job that has ended.
+    fn has_results(&self) -> bool {
+        !self.results.is_empty() || !self.withheld.is_empty() || self.session.unacked() > 0
     }
 
     /// How many jobs to prefetch now. Free slots come first if there are more of them.
@@ -166,6 +177,7 @@ impl Run {
             again_backoff: Backoff::new(),
             reconnect_backoff: Backoff::new(),
             failure: None,
+            stuck: None,
             unreached: None,
             has_given_up: false,
             is_time_up: false,
@@ -210,12 +222,17 @@ impl Run {
             self.start_delayed(now);
             self.start_prefetched(now);
             self.hand_over(now);
+            self.watch_stuck(now);
         }
         if self.connecting.is_none()
             && !self.has_given_up
             && let Err(error) = self.session.close().await
         {
             tracing::debug!(%error, "cannot notify the node that the session is ending");
+        }
+        if let Some(message) = self.stuck {
+            self.handlers.abandon(message.clone());
+            return Err(Error::Stuck { message });
         }
         match self.failure {
             Some(failure) => Err(failure),

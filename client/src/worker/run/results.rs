@@ -15,7 +15,8 @@ const LOST_HEARTBEAT: i32 = 100;
 
 impl Run {
     pub(super) fn on_done(&mut self, (id, attempt, outcome): Done, now: Instant) {
-        let ended = self.held.remove(id, attempt).expect("a job is held until its task has ended");
+        // A stuck handler may return after the worker has given up on it.
+        let Some(ended) = self.held.remove(id, attempt) else { return };
         let took = Duration::from_millis(unix_ms().saturating_sub(ended.started_ms));
         let outcome = if ended.is_timed_out { outcome.timed_out() } else { outcome };
         let outcome = self.save_output(id, attempt, &ended, outcome);
@@ -87,6 +88,9 @@ impl Run {
                 "a result was refused: {}",
                 refusal.message
             );
+        }
+        if !self.has_results() {
+            self.held.forget_ended();
         }
         self.report.refused += ack.refused.len() as u64;
         if ack.retry.is_empty() {

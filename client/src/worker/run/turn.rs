@@ -3,7 +3,7 @@
 use super::{HEARTBEAT_IDLE, RECALL_TIMEOUT, Run};
 use crate::limits::{FRAME_RESULTS_MAX, UNACKED_MAX};
 use crate::session::Turn;
-use moso_proto::v1::LeaseRequest;
+use moso_proto::v1::{Heartbeat, LeaseRequest};
 use rand::Rng;
 use std::time::{Duration, Instant};
 
@@ -17,6 +17,8 @@ const ROOM_MIN: usize = 4;
 const ROOM_WAIT: Duration = Duration::from_millis(10);
 /// A long sleep for when something else always wakes the loop.
 const IDLE: Duration = Duration::from_secs(3600);
+/// A node refuses a heartbeat with more jobs.
+const HEARTBEAT_JOBS_MAX: usize = 100_000;
 /// Random deviation from the heartbeat interval, so that workers do not send at the same time.
 const JITTER: f64 = 0.1;
 
@@ -29,6 +31,7 @@ impl Run {
             .fence_at()
             .into_iter()
             .chain(self.held.next_deadline())
+            .chain(self.held.stuck_at(now))
             .chain(self.abort_at)
             .chain(self.prefetch.deadline())
             .chain(self.withheld.deadline())
@@ -87,8 +90,8 @@ impl Run {
     }
 
     /// Whether heartbeats are needed.
-    fn beats(&self) -> bool {
-        !self.held.is_empty() || self.session.settles()
+    pub(super) fn beats(&self) -> bool {
+        !self.held.is_empty() || self.has_results() || self.session.settles()
     }
 
     pub(super) async fn send_turn(&mut self, now: Instant) {
@@ -127,7 +130,7 @@ impl Run {
     fn turn(&mut self, now: Instant) -> Turn {
         let mut turn = Turn::default();
         if self.beats() && self.heartbeat_at <= now {
-            turn.heartbeat = Some(self.held.heartbeat(now));
+            turn.heartbeat = Some(self.heartbeat(now));
             self.session.measure(self.held.measures());
             self.held.shortest_ttl().into_iter().for_each(|ttl| self.doubt.sent(ttl, now));
             turn.complete = true;
@@ -153,18 +156,22 @@ impl Run {
         if self.results.is_empty() {
             self.results_since = None;
         }
-        if let Some(beat) = &mut turn.heartbeat {
-            // These jobs have ended, but are not reported yet. If such a job was leased again, the newer attempt
-            // counts.
-            for result in
-                self.results.iter().chain(self.withheld.iter()).filter(|result| !self.held.holds(result.job_id))
-            {
-                beat.jobs.push(result.job_id);
-                beat.attempts.push(result.attempt);
-                beat.phases.push(0);
-            }
-        }
         turn
+    }
+
+    /// Lists the held jobs, and those whose results are not acknowledged: if their leases expired, they would run again.
+    fn heartbeat(&mut self, now: Instant) -> Heartbeat {
+        let mut beat = self.held.heartbeat(now);
+        let room =
+            HEARTBEAT_JOBS_MAX.saturating_sub(beat.jobs.len() + self.results.len() + self.withheld.iter().count());
+        let results = self.results.iter().chain(self.withheld.iter()).chain(self.session.unacked_results().take(room));
+        // If such a job was leased again, the newer attempt counts.
+        for result in results.filter(|result| !self.held.holds(result.job_id)) {
+            beat.jobs.push(result.job_id);
+            beat.attempts.push(result.attempt);
+            beat.phases.push(0);
+        }
+        beat
     }
 
     pub(super) fn schedule_heartbeat(&mut self, now: Instant) {

@@ -376,7 +376,8 @@ impl Session {
         if jobs.len() > BEATS_MAX {
             return Err(Fault::new(Code::TooLarge, format!("at most {BEATS_MAX} jobs are allowed in one heartbeat")));
         }
-        self.seen.holds(jobs.len());
+        // Phase 0 is that of a job that has ended, or has yet to start.
+        self.seen.holds(jobs.len() - phases.iter().filter(|phase| **phase == 0).count());
         let mut reply = v1::HeartbeatReply { seq, ..v1::HeartbeatReply::default() };
         let mut by_shard: BTreeMap<u16, Vec<(u64, u32, u8)>> = BTreeMap::new();
         for (at, (&job, &attempt)) in jobs.iter().zip(&attempts).enumerate() {

@@ -74,8 +74,9 @@ pub struct WorkerArgs {
     #[arg(long, value_parser = input::timeout, value_name = "TIME")]
     cut_off_timeout: Option<Duration>,
     /// How long to keep jobs suspended while the cluster is unreachable before killing them; 0 kills them immediately.
-    #[arg(long, value_parser = outage_grace, value_name = "TIME", default_value = "1h")]
-    outage_grace: Duration,
+    /// Default: 1h.
+    #[arg(long, value_parser = outage_grace, value_name = "TIME")]
+    outage_grace: Option<Duration>,
     /// How long running jobs may continue after SIGTERM before they are requeued. Default: 0 in a batch job, otherwise
     /// no limit.
     #[arg(long, value_parser = input::timeout, value_name = "TIME")]
@@ -164,7 +165,8 @@ impl WorkerArgs {
         // This path stays valid when an upgrade replaces the program's file.
         let mut guard = Command::new("/proc/self/exe");
         guard.arg(GUARD);
-        let mut runner = Runner::new(client).guard_program(guard).on_event(print).outage_grace(self.outage_grace);
+        let mut runner = Runner::new(client).guard_program(guard).on_event(print);
+        runner = self.outage_grace.into_iter().fold(runner, Runner::outage_grace);
         runner = self.or_default(self.idle_timeout).into_iter().fold(runner, Runner::idle_timeout);
         let cut_off =
             if self.cut_off_timeout.is_some() { Runner::cut_off_timeout } else { Runner::patient_cut_off_timeout };
