@@ -1,13 +1,16 @@
 //! Tasks weeks after their end, and while the meta group has no leader.
 
-use crate::common::{Cluster, http, report, result, run, take_one, task, until};
-use moso_client::Code;
+use crate::common::{Cluster, http, report, result, retry, run, take_one, task, until};
 use moso_client::proto::object::{Setting, ShardTable, kind};
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{FindRequest, Hold, Kill, Outcome, Parent, Selector, SubmitRequest, TaskSubmission};
+use moso_client::v1::{
+    FindRequest, Hold, Kill, Outcome, Parent, Plan, Selector, SubmitRequest, TaskSpec, TaskSubmission,
+};
+use moso_client::{Code, Submission};
 use moso_local::LocalOptions;
 use moso_needs::needs;
 use serde_json::json;
+use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::process::Command;
 
@@ -23,12 +26,15 @@ async fn submit(cluster: &Cluster, queue: &str, parent: Option<u64>) -> (u64, St
     (cluster.client.submit_task(task).await.unwrap().task_id, file)
 }
 
-#[needs(faketime)]
-#[tokio::test]
-async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
-    let folder = tempfile::tempdir().unwrap();
-    let (clock, later) = (folder.path().join("clock"), folder.path().join("later"));
-    std::fs::write(&clock, "+0\n").unwrap();
+fn set_clock(folder: &Path, days: u32) {
+    std::fs::write(folder.join("later"), format!("+{days}d\n")).unwrap();
+    std::fs::rename(folder.join("later"), folder.join("clock")).unwrap();
+}
+
+/// A node that deletes by the date of a clock in this folder.
+async fn start_with_clock(folder: &Path) -> Cluster {
+    let clock = folder.join("clock");
+    set_clock(folder, 0);
     let library = run(Command::new("faketime").args(["-m", "-f", "+0", "printenv", "LD_PRELOAD"])).await.stdout;
     let env = [
         ("LD_PRELOAD", library.trim()),
@@ -40,9 +46,60 @@ async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
         ("MOSO_NODE_LOG_KEEP_MIB", "1"),
     ];
     let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
-    let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, env, ..LocalOptions::default() }).await;
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, env, ..LocalOptions::default() }).await;
     cluster.queue("Q").await;
+    cluster.queue("OTHER").await;
     cluster.set("delete_by_date", 1).await;
+    cluster.set("body_bytes_max", 1 << 20).await;
+    cluster
+}
+
+/// Causes flushes, after which old days expire, until only so many jobs are left in this state.
+async fn expire_until(cluster: &Cluster, state: &str, jobs: usize) {
+    until("the day has expired", async || {
+        cluster.client.submit(Submission::new(task("OTHER")).job(vec![7; 600_000])).await.unwrap();
+        cluster.list(Selector { states: vec![state.into()], ..Selector::default() }, 10).await.len() == jobs
+    })
+    .await;
+}
+
+#[needs(faketime)]
+#[tokio::test]
+async fn unsuccessful_jobs_stay_for_a_month_and_while_a_task_waits_under_libfaketime() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_clock(folder.path()).await;
+    let (mut session, once) = (cluster.session("w").await, || TaskSpec { retry: retry(1, 0), ..task("Q") });
+    let mut run_one = async |outcome| {
+        let lease = take_one(&mut session, "Q").await;
+        report(&mut session, vec![result(&lease, outcome)]).await;
+    };
+    let array = cluster.submit_array(once(), 3).await.task_id;
+    run_one(Outcome::Finished).await;
+    run_one(Outcome::Failed).await;
+    cluster.act(Selector { tasks: vec![array], ..Selector::default() }, Action::Kill(Kill::default())).await;
+    for outcome in [Outcome::Finished, Outcome::Failed] {
+        cluster.submit_one(once()).await;
+        run_one(outcome).await;
+    }
+    let plan = Plan { after: vec![array], ..Plan::default() };
+    cluster.client.submit(Submission::new(task("OTHER")).array(1).plan(plan)).await.unwrap();
+
+    set_clock(folder.path(), 5);
+    expire_until(&cluster, "finished", 1).await;
+    let queue = cluster.client.queue("Q");
+    assert_eq!(queue.counts().await.unwrap().iter().map(|kind| kind.failed).sum::<u64>(), 2);
+
+    set_clock(folder.path(), 40);
+    expire_until(&cluster, "failed", 1).await;
+    assert_eq!(queue.jobs().retry().await.unwrap().jobs, 2, "the failed job, and the one that never started");
+    cluster.nodes.stop().await.unwrap();
+}
+
+#[needs(faketime)]
+#[tokio::test]
+async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
+    let folder = tempfile::tempdir().unwrap();
+    let mut cluster = start_with_clock(folder.path()).await;
     let only = |task| Selector { tasks: vec![task], ..Selector::default() };
     let (parent, kept) = submit(&cluster, "Q", None).await;
     let mut session = cluster.session("w").await;
@@ -54,8 +111,7 @@ async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
     cluster.act(only(follower), Action::Hold(Hold::default())).await;
     cluster.act(only(lone), Action::Kill(Kill::default())).await;
 
-    std::fs::write(&later, "+40d\n").unwrap();
-    std::fs::rename(&later, &clock).unwrap();
+    set_clock(folder.path(), 40);
     let is_gone = |error: Option<moso_client::Error>| error.is_some_and(|error| error.code() == Some(Code::NotFound));
     until("the task's file is deleted", async || is_gone(cluster.client.get_file(&unneeded, 0, 0).await.err())).await;
     until("its pool is deleted", async || is_gone(cluster.client.get_object(kind::QUEUE, "?").await.err())).await;
@@ -68,17 +124,7 @@ async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
     assert_eq!(cluster.client.get_file(&kept, 0, 0).await.unwrap(), "list");
 
     // A flush drops the parent's day from the archive. A selector must still find the parent, and spare it.
-    cluster.set("body_bytes_max", 1 << 20).await;
-    cluster.queue("OTHER").await;
-    until("the day is dropped", async || {
-        cluster
-            .client
-            .submit(moso_client::Submission::new(crate::common::task("OTHER")).job(vec![7; 600_000]))
-            .await
-            .unwrap();
-        cluster.list(Selector { states: vec!["finished".into()], ..Selector::default() }, 10).await.is_empty()
-    })
-    .await;
+    expire_until(&cluster, "finished", 0).await;
     let deleted = cluster.client.queue("Q").jobs().delete().await.unwrap();
     assert!(deleted.jobs == 0 && deleted.skipped.keys().any(|why| why.contains("reads its outputs")), "{deleted:?}");
     cluster.nodes.stop().await.unwrap();

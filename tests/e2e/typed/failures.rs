@@ -167,3 +167,47 @@ async fn an_owner_at_the_limit_of_live_jobs_does_not_hold_up_the_retries_of_othe
     let _retry = tokio::task::JoinSet::from_iter([async move { jobs.retry().await }]);
     until("Bob's jobs are retried", async || queue.counts().await.unwrap()[0].waiting >= 13).await;
 }
+
+#[tokio::test]
+async fn a_full_quota_of_payloads_stops_only_the_submissions_of_its_owner() {
+    let cluster = secure().await;
+    cluster.queue("app").await;
+    cluster.set("user_failed_mib", 1).await;
+    let queue = user(&cluster, "ann", &[], &["submitter"]).await.queue("app");
+    // Different keys spread the jobs over the shards.
+    for key in 0..20 {
+        queue.enqueue(Echo("a".repeat(60_000))).unique_key(key).await.unwrap();
+    }
+    assert_eq!(queue.jobs().cancel().await.unwrap().jobs, 20);
+    let submit = async || queue.enqueue(Echo(String::new())).await.map(drop);
+    until("the submission is refused", async || {
+        submit().await.is_err_and(|error| error.to_string().contains("user_failed_mib"))
+    })
+    .await;
+    until("the status names the owner", async || {
+        cluster.client.status().await.unwrap().failed_payloads.iter().any(|kept| kept.owner == "ann")
+    })
+    .await;
+    user(&cluster, "bob", &[], &["submitter"]).await.queue("app").enqueue(Echo(String::new())).await.unwrap();
+    assert_eq!(queue.jobs().state(JobState::Cancelled).retry().await.unwrap().jobs, 20);
+    until("the quota is free", async || submit().await.is_ok()).await;
+}
+
+#[tokio::test]
+async fn only_a_forced_deletion_takes_jobs_that_the_history_cannot() {
+    let folder = tempfile::tempdir().unwrap();
+    let history = folder.path().join("history");
+    std::fs::create_dir(&history).unwrap();
+    let env = [("MOSO_NODE_HISTORY".to_owned(), history.to_str().unwrap().to_owned())].into();
+    let cluster =
+        Cluster::start_with(moso_local::LocalOptions { nodes: 1, shards: 1, env, ..Default::default() }).await;
+    until("a file has replaced the directory", async || {
+        std::fs::remove_dir_all(&history).and_then(|()| std::fs::write(&history, "")).is_ok()
+    })
+    .await;
+    let queue = cluster.client.queue("app");
+    let jobs = fail(&queue, &["declined"; 2]).await;
+    assert!(refusal(jobs[0].delete().await).1.contains("--force"));
+    jobs[0].force_delete().await.unwrap();
+    assert!(moso(&cluster, "delete --queue app --force").await.contains("1 deleted"));
+}

@@ -126,7 +126,7 @@ fn missing(found: usize, expected: usize) -> String {
     match expected.saturating_sub(found) {
         0 => String::new(),
         missing => format!(
-            "{missing} of {expected} jobs are not listed: ended jobs are kept only for the period set by archive_days"
+            "{missing} of {expected} jobs are not listed: ended jobs are kept only for the period set by archive_days or failed_days"
         ),
     }
 }

@@ -165,9 +165,8 @@ impl Follower {
     }
 }
 
-/// Whether a task that ended in this state satisfies a dependency. `None`: the task has left the archive. There were
-/// days in which to find it finished, so it most likely did not finish, and its successors would lack its output. So
-/// they wait for a user's decision, unless any final state suffices.
+/// Whether a task that ended in this state satisfies a dependency. `None`: the task was deleted just as the wait began.
+/// Its successors may lack its output, so they wait for a user's decision, unless any final state suffices.
 fn is_met(any: bool, state: Option<TaskState>) -> bool {
     any || state == Some(TaskState::Done)
 }
