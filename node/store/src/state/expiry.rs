@@ -1,7 +1,7 @@
 //! Deletes the old days of the archive and the status log. Each replica does this by itself, and repeats it after a crash.
 //!
-//! A day is first *thinned* to what the unsuccessful jobs need, and is dropped some weeks later. Both steps cost in
-//! proportion to the rows that stay.
+//! A day is first *thinned* to what the unsuccessful jobs need, and is dropped some weeks later. Both steps write only
+//! the rows that stay.
 
 use super::{ARCH, HIST, HOT, StateStore};
 use crate::keys::{self, EndedKind};
@@ -43,8 +43,8 @@ pub(super) fn is_spared(spared: &[Range<u64>], seq: u64) -> bool {
 }
 
 impl StateStore {
-    /// Deletes what has ended before `day`, except for the `awaited` tasks, and for the jobs of the tasks that are live
-    /// or have ended later without success.
+    /// Deletes what has ended before `day`, except for the jobs of live tasks, and of the unsuccessful tasks that are
+    /// `awaited` or have ended later.
     ///
     /// # Errors
     /// `NoSpace`: try again; `Damaged`, `Read`, `Fatal`.

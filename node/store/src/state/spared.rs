@@ -22,8 +22,8 @@ fn needs_of(ended: &EndedTask) -> Range<u64> {
 }
 
 impl StateStore {
-    /// The numbers, in ascending order, that these tasks need: the `awaited` ones, the live ones, and those that have
-    /// ended without success since `from_ms`. `with_jobs` adds all unsuccessful jobs since then.
+    /// The numbers, in ascending order, that these tasks need: the live ones, and the unsuccessful ones that are
+    /// `awaited` or have ended since `from_ms`. `with_jobs` adds all unsuccessful jobs since then.
     pub(super) fn spared(&self, from_ms: u64, with_jobs: bool, awaited: &[u64]) -> Result<Vec<Range<u64>>> {
         // A task that ends or is retried during the search may be in neither of the places when they are read.
         self.known.lock().moved_tasks = Some(Vec::new());
@@ -54,7 +54,10 @@ impl StateStore {
         })?;
         for &seq in awaited {
             if let Some((_, record)) = self.ended(EndedKind::Task, seq, 0..=u16::MAX)? {
-                spared.extend(self.decoded_task(seq, record)?.parts().map(|(step, _)| numbers(step)));
+                let task = self.decoded_task(seq, record)?;
+                if task.indexed().unsuccessful.is_some() {
+                    spared.extend(task.parts().map(|(step, _)| numbers(step)));
+                }
             }
         }
         let has_several = |of: Subject| matches!(of, Subject::Task { is_single: false, .. });
