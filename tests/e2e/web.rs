@@ -41,6 +41,13 @@ impl Site {
         Site { address: address.to_owned(), key, _program: program }
     }
 
+    /// A personal web UI, which has an access key. It needs Python.
+    pub async fn on_terminal(cluster: &Cluster) -> Site {
+        let (mut python, moso) = (Command::new("python3"), moso(cluster).into_std());
+        python.args(["-c", ON_TERMINAL]).arg(moso.get_program()).args(moso.get_args());
+        Site::new(Program::start(python.args(["web", "--listen", "127.0.0.1:0"]))).await
+    }
+
     pub async fn new(mut program: Program) -> Site {
         let line = program.line().await;
         let (address, key) = line.trim().split_once("://").unwrap().1.split_once("/?key=").unwrap();
@@ -188,11 +195,8 @@ else:
 #[moso_needs::needs(python)]
 #[tokio::test]
 async fn only_a_terminal_gets_an_access_key() {
-    let (cluster, history) = (secure().await, "/history?by=error");
-    let (mut python, moso) = (Command::new("python3"), moso(&cluster).into_std());
-    python.args(["-c", ON_TERMINAL]).arg(moso.get_program()).args(moso.get_args());
-    let personal = Site::new(Program::start(python.args(["web", "--listen", "127.0.0.1:0"]))).await;
-    assert_eq!(personal.page(history).await.code, 200);
+    let cluster = secure().await;
+    assert_eq!(Site::on_terminal(&cluster).await.page("/history?by=error").await.code, 200);
 
     let service = Site::start(&cluster).await;
     assert_eq!(service.page_as("/queues", "").await.code, 401);

@@ -305,10 +305,20 @@ impl Visit<'_> {
         self.replies.get_for(STEADY, (&self.secret, "payload", job.job_id, job.ended_ms), payload).await
     }
 
-    /// How a job was submitted.
-    pub async fn submitted_job(&self, id: u64) -> Result<JobView, Error> {
+    /// How a task's first job was submitted.
+    pub async fn submitted_job(&self, task: &TaskView) -> Result<JobView, Error> {
         // Only a job's owner may read its body, and the audit log records other attempts.
-        let job = async { if self.own { self.client.job_with_body(id).await } else { self.client.job(id).await } };
+        let (id, is_owner) = (task.first_job_id, self.client.user().is_some_and(|user| user == task.owner));
+        let job = async {
+            if !self.own && !is_owner {
+                return self.client.job(id).await;
+            }
+            match self.client.job_with_body(id).await {
+                // The cluster may know the visitor by another name than their token shows.
+                Err(error) if error.code() == Some(moso_client::Code::Forbidden) => self.client.job(id).await,
+                job => job,
+            }
+        };
         self.replies.get_for(FIXED, (&self.secret, "submitted", id), job).await
     }
 

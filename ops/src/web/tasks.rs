@@ -199,7 +199,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
     let request = ListRequest::first_page(well, ListOrder::Newest, SAMPLE);
     let sample = visit.sample(&task, request).await?;
     // A follower begins without jobs.
-    let first = if task.jobs > 0 { visit.submitted_job(task.first_job_id).await? } else { JobView::default() };
+    let first = if task.jobs > 0 { visit.submitted_job(&task).await? } else { JobView::default() };
     let finished = || sample.jobs.iter().filter(|job| job.ended_ms > 0);
     let ran_ms = |job: &JobView| job.ended_ms.saturating_sub(job.started_ms.max(job.leased_ms));
     let run_ms: Vec<u64> = finished().map(ran_ms).collect();

@@ -36,6 +36,7 @@ fn assert_shown(replies: &Replies, fields: &[&str]) {
     }
 }
 
+#[moso_needs::needs(python)]
 #[tokio::test]
 async fn no_interface_shows_a_private_field_to_another_user() {
     let scene = Box::pin(Scene::create()).await;
@@ -60,9 +61,10 @@ async fn no_interface_shows_a_private_field_to_another_user() {
 
     let history = async || run(moso(&scene.cluster).args(["history", "--by", "error"])).await.stdout;
     until("the history has the errors", async || history().await.contains(MARKER)).await;
-    let site = Site::start(&scene.cluster).await;
+    let site = Site::on_terminal(&scene.cluster).await;
     // The holder of the key goes first, so that the server's caches are full of private data.
     assert_shown(&http::pages(&scene, &site, &site.key).await, &["argument", "key", "error", "output", "log"]);
+    assert_shown(&http::pages(&scene, &site, &owner).await, &["argument"]);
     let pages = [http::pages(&scene, &site, &other).await, http::forms(&scene, &site, &other).await].concat();
     assert_hidden(&pages, MARKER);
     assert_hidden(&pages, &scene.file);
