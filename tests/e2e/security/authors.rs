@@ -1,7 +1,7 @@
 //! Rights follow the author of the code, and the lease of a job.
 
 use super::{HOUR, forbidden, own, raw, token, user};
-use crate::common::{Cluster, report, result, retry, take_one};
+use crate::common::{Cluster, report, result, retry, take_one, until};
 use moso_client::schedules::ScheduleSpec;
 use moso_client::v1::{
     AmendRequest, Merge, Needs, Outcome, StepChange, StepSpec, SubmitRequest, TaskSpec, TaskSubmission,
@@ -107,14 +107,18 @@ async fn only_those_who_may_read_a_panda_task_learn_the_name_of_its_upload() {
     let stranger = token(&cluster, "eve", &["top"], &["submitter", "worker:R"]);
     let pilot = token(&cluster, "pilot", &[], &["worker:Q"]);
     let task = json!({"taskName": "t", "site": "Q", "workingGroup": "higgs", "noInput": true, "maxAttempt": 1,
-        "transPath": "run", "jobParameters": [{"type": "constant", "value": format!("-a {NAME}")}]});
+        "prodSourceLabel": "user", "transPath": "run", "jobParameters": [{"type": "constant", "value": format!("-a {NAME}")}]});
     let id = post(&anna, "task/submit", json!({"task_parameters": task})).await["data"].as_u64().unwrap();
     let sees = async |who: &str, path: &str| {
         raw::get(ca, address, &format!("/api/v1/{path}"), Some(who)).await.body.contains(NAME)
     };
     let job = format!("job/get_description?job_ids={}", id + 1);
     assert!(!sees(&pilot, &job).await);
-    assert!(post(&pilot, "pilot/acquire_jobs", json!({"site_name": "Q"})).await.to_string().contains(NAME));
+    let wanted = json!({"site_name": "Q", "prod_source_label": "user"});
+    until("the pilot gets the job", async || {
+        post(&pilot, "pilot/acquire_jobs", wanted.clone()).await.to_string().contains(NAME)
+    })
+    .await;
     assert!(sees(&pilot, &job).await);
     let failure = json!({"job_id": id + 1, "job_status": "failed", "pilot_error_code": 1305, "pilot_error_diag": NAME});
     post(&pilot, "pilot/update_job", failure).await;
