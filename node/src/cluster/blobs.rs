@@ -7,9 +7,9 @@ use crate::shards::calls::{DeleteValues, HasEarlierTask, StoredValue};
 use crate::shards::query::{expired_blobs, kept_since_ms};
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
-use moso_proto::Code;
 use moso_proto::id::shard_of_name;
-use moso_proto::setting;
+use moso_proto::v1::StateCount;
+use moso_proto::{Code, JobState, setting};
 use moso_queue::Fault;
 use moso_queue::base::limits::DAY_MS;
 use moso_queue::base::limits::{CLOCK_AHEAD_MAX_MS, DEDUP_WINDOW_MS};
@@ -216,18 +216,20 @@ impl Router {
         Ok(())
     }
 
-    /// When a job that ended at this time leaves the archive.
+    /// When a successful task that ended at this time leaves the archive.
     fn archive_end_ms(&self, ended_ms: u64) -> u64 {
         (ended_ms / DAY_MS + self.node_state.meta.load().setting(&setting::ARCHIVE_DAYS) + 1) * DAY_MS + DROP_DELAY_MS
     }
 
-    /// A task needs its blobs while it is live or is a workflow, and its jobs' values for as long as it is kept.
+    /// A task needs its blobs while it is live, is a workflow or can be retried, and its jobs' values for as long as it is kept.
     async fn needed_until_ms(&self, blob: &Blob, now_ms: u64) -> Result<Option<u64>, Fault> {
         if blob.task == 0 {
             return Ok(None);
         }
+        let is_unsuccessful = |count: &StateCount| count.jobs > 0 && count.state != JobState::Finished.name();
         match read(self, locate(blob.task)).await {
             Ok(task) if task.ended_ms == 0 || !task.steps.is_empty() => Ok(Some(u64::MAX)),
+            Ok(task) if task.counts.iter().any(is_unsuccessful) => Ok(Some(u64::MAX)),
             Ok(task) if is_value(&blob.name) => Ok(Some(self.archive_end_ms(task.ended_ms).max(now_ms + DAY_MS))),
             Err(fault) if fault.code != Code::NotFound => Err(fault),
             task => Ok(self.may_be_shared(blob, task.ok().map(|task| task.owner)).await?.then_some(u64::MAX)),

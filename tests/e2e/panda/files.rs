@@ -140,7 +140,7 @@ async fn slow_uploads_do_not_hold_up_a_small_file() {
 }
 
 #[tokio::test]
-async fn a_file_stays_until_all_plain_tasks_that_share_it_have_ended() {
+async fn a_file_stays_while_a_plain_task_that_shares_it_is_live_or_can_be_retried() {
     let env = vec![("MOSO_NODE_PANDA_UPLOAD_S".to_owned(), "6".to_owned())];
     let cluster = panda_cluster_with(LocalOptions { nodes: 1, shards: 1, env, ..LocalOptions::default() }).await;
     let upload = async || cluster.client.put_file("code".into()).await.unwrap();
@@ -153,10 +153,17 @@ async fn a_file_stays_until_all_plain_tasks_that_share_it_have_ended() {
         cluster.act(Selector { tasks: vec![task], ..Selector::default() }, Action::Kill(Default::default())).await
     };
     let is_gone = async |name: &str| cluster.client.get_file(name, 0, 0).await.is_err();
+    let delete_ended = async || assert_eq!(cluster.client.queue(QUEUE).jobs().delete().await.unwrap().jobs, 1);
+    let assert_kept = async || {
+        let later = upload().await.name;
+        until("a later file has expired", async || is_gone(&later).await).await;
+        assert!(!is_gone(&shared).await);
+    };
     kill(tasks[1]).await;
-    let later = upload().await.name;
-    until("a later file has expired", async || is_gone(&later).await).await;
-    assert!(!is_gone(&shared).await);
+    delete_ended().await;
+    assert_kept().await;
     kill(tasks[0]).await;
+    assert_kept().await;
+    delete_ended().await;
     until("the shared file has expired", async || is_gone(&shared).await).await;
 }

@@ -73,21 +73,29 @@ async fn unsuccessful_jobs_stay_for_a_month_and_while_a_task_waits_under_libfake
         let lease = take_one(&mut session, "Q").await;
         report(&mut session, vec![result(&lease, outcome)]).await;
     };
-    let array = cluster.submit_array(once(), 3).await.task_id;
+    let upload = async || cluster.client.put_file("code".into()).await.unwrap().name;
+    let (own, shared) = (upload().await, upload().await);
+    let array = cluster.submit_array(TaskSpec { files: vec![own.clone()], ..once() }, 3).await.task_id;
     run_one(Outcome::Finished).await;
     run_one(Outcome::Failed).await;
     cluster.act(Selector { tasks: vec![array], ..Selector::default() }, Action::Kill(Kill::default())).await;
-    for outcome in [Outcome::Finished, Outcome::Failed] {
-        cluster.submit_one(once()).await;
+    for outcome in [Outcome::Failed, Outcome::Finished] {
+        cluster.submit_one(TaskSpec { files: vec![shared.clone()], ..once() }).await;
         run_one(outcome).await;
     }
     let plan = Plan { after: vec![array], ..Plan::default() };
     cluster.client.submit(Submission::new(task("OTHER")).array(1).plan(plan)).await.unwrap();
 
+    // Files are examined in the order of their expiry, so this one comes last.
+    let unneeded = upload().await;
     set_clock(folder.path(), 5);
     expire_until(&cluster, "finished", 1).await;
     let queue = cluster.client.queue("Q");
     assert_eq!(queue.counts().await.unwrap().iter().map(|kind| kind.failed).sum::<u64>(), 2);
+    until("the unneeded file is deleted", async || cluster.client.get_file(&unneeded, 0, 0).await.is_err()).await;
+    for file in [&own, &shared] {
+        assert_eq!(cluster.client.get_file(file, 0, 0).await.unwrap(), "code", "a retry needs it");
+    }
 
     set_clock(folder.path(), 40);
     expire_until(&cluster, "failed", 1).await;

@@ -27,7 +27,8 @@ pub struct IsBlobKept {
     pub name: String,
 }
 
-/// Asks whether an owner has a live plain task that was created from this Unix time on, and before the one with this number.
+/// Asks whether an owner has a live or unsuccessful plain task that was created from this Unix time on, and before the one
+/// with this number.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct HasEarlierTask {
     /// `None`: anybody.

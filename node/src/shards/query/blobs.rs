@@ -200,13 +200,18 @@ impl ShardCall for IsBlobKept {
 
 impl ShardCall for HasEarlierTask {
     async fn run(self, asked: ShardQuery<'_>) -> Result<bool, Fault> {
-        on_reactor(asked.local, asked.shard, move |s| {
-            let mut tasks = s.machine.tasks_before(self.before).take_while(|task| task.created_ms >= self.from_ms);
-            let is_owned =
-                |class| self.owner.as_deref().is_none_or(|owner| *s.machine.classes().get(class).key.owner == *owner);
-            tasks.any(|task| task.role.is_none() && is_owned(task.class))
-        })
-        .await
+        let HasEarlierTask { owner, from_ms, before } = self;
+        let is_owner = move |user: &str| owner.as_deref().is_none_or(|owner| owner == user);
+        let owns = is_owner.clone();
+        let is_live = on_reactor(asked.local, asked.shard, move |s| {
+            let mut tasks = s.machine.tasks_before(before).take_while(|task| task.created_ms >= from_ms);
+            tasks.any(|task| task.role.is_none() && owns(&s.machine.classes().get(task.class).key.owner))
+        });
+        if is_live.await? {
+            return Ok(true);
+        }
+        let in_archive = move |store: &StateStore| store.may_have_unsuccessful_task(from_ms, before, is_owner);
+        asked.read_store(move |store| in_archive(store).map_err(Error::into_fault)).await
     }
 }
 

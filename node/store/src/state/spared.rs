@@ -11,6 +11,10 @@ use moso_queue::records::failure::Subject;
 use moso_queue::records::task::Task;
 use std::ops::Range;
 
+/// How many ended tasks are read at once, and at most, to find one that shares a file.
+const TASKS_AT_ONCE: usize = 32;
+const TASKS_MAX: usize = 10_000;
+
 /// The numbers of a task or step and of its jobs.
 fn numbers(task: &Task) -> Range<u64> {
     task.seq..task.first() + u64::from(task.jobs)
@@ -76,6 +80,34 @@ impl StateStore {
             }
         }
         Ok(spared)
+    }
+
+    /// Whether an unsuccessful plain task of such an owner was created from this time on, and before the one with this
+    /// number. Also `true` if there are too many tasks to tell, which ends when their days are thinned.
+    pub fn may_have_unsuccessful_task(
+        &self,
+        from_ms: u64,
+        before: u64,
+        is_owner: impl Fn(&str) -> bool,
+    ) -> Result<bool> {
+        let mut examined = 0;
+        'days: for day in self.stored_days(day_of(from_ms)..=u16::MAX)? {
+            let mut end = Some(before);
+            while let Some(numbers) = end.take().map(|end| 0..end) {
+                for (seq, record) in self.of_day((day, EndedKind::Task), numbers, Direction::Down, TASKS_AT_ONCE)? {
+                    let ended = self.decoded_task(seq, record)?;
+                    if ended.task.created_ms < from_ms {
+                        continue 'days;
+                    }
+                    (end, examined) = (Some(seq), examined + 1);
+                    let is_wanted = ended.workflow.is_none() && is_owner(&ended.key.owner);
+                    if examined > TASKS_MAX || is_wanted && ended.indexed().unsuccessful.is_some() {
+                        return Ok(true);
+                    }
+                }
+            }
+        }
+        Ok(false)
     }
 
     fn decoded_task(&self, seq: u64, record: Bytes) -> Result<EndedTask> {
