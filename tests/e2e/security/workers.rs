@@ -108,15 +108,20 @@ async fn a_worker_serves_the_user_who_is_logged_in_and_lends_its_login_to_no_oth
         run(provision.args(options).env("PATH", home.path()).env("XDG_STATE_HOME", home.path())).await
     };
     std::fs::write(home.path().join("site"), token(&cluster, "site", &[], &["worker:Q"])).unwrap();
-    for (option, argument, batch_jobs) in [
+    for (options, arguments, batch_jobs) in [
         ("--cores=1", "--owner=anna", 1),
-        ("--owner=carl", "--owner=carl", 0),
+        ("--owner=anna", "--owner=anna", 1),
+        ("--owner=carl", "--owner=carl --isolate", 0),
+        ("--owner=carl --no-isolate", "--owner=carl --no-isolate", 0),
         ("--bind=/data", "--bind=/data", 2),
         ("--no-isolate", "--no-isolate", 2),
         ("--token-file=site", "--isolate", 2),
+        ("--token-file=site --owner=anna", "--owner=anna --isolate", 1),
     ] {
-        let plan = provision(&["--dry-run", option]).await.json();
-        assert!(plan["submit"] == batch_jobs && plan["input"].as_str().unwrap().contains(argument), "{plan}");
+        let plan = provision(&Vec::from_iter(options.split(' ').chain(["--dry-run"]))).await.json();
+        let script = plan["input"].as_str().unwrap();
+        assert!(plan["submit"] == batch_jobs && arguments.split(' ').all(|word| script.contains(word)), "{plan}");
+        assert_eq!(script.contains("--isolate"), arguments.contains("--isolate"), "{plan}");
     }
     // The cluster issues no token for so long, and the user's own is no substitute.
     let mut long = moso(&["provision", "slurm", "--queue=Q", "--time=100d", "--folder=state"]);

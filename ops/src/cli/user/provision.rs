@@ -83,7 +83,7 @@ pub struct Provision {
     #[arg(long, value_name = "USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     owner: Option<String>,
     /// Serve all users, and run each job in a sandbox, as with `moso worker --isolate`. This is the default with --bind or
-    /// --pass-env, and if you have only the worker role.
+    /// --pass-env, if --owner is another user, and if you have only the worker role.
     #[arg(long)]
     isolate: bool,
     /// Directory that isolated jobs may use, as with `moso worker --bind`; may be repeated.
@@ -202,13 +202,14 @@ impl Provision {
 
     /// Jobs run under the caller's account, so unless an option says otherwise, only theirs run without a sandbox.
     async fn choose_users(&mut self, client: &Client) -> Result<()> {
-        let is_chosen = self.owner.is_some() || !self.isolation().is_empty();
-        if is_chosen || self.worker_token_file.is_some() || client.options().tls.is_none() {
+        if !self.isolation().is_empty() || self.worker_token_file.is_some() || client.options().tls.is_none() {
             return Ok(());
         }
-        let served = client.served_owner(self.queues.clone(), "").await?;
-        self.isolate = served.needs_sandbox;
-        self.owner = Some(served.owner).filter(|owner| !owner.is_empty());
+        let caller = client.served_owner(self.queues.clone(), "").await?;
+        let own = Some(caller.owner).filter(|owner| !owner.is_empty());
+        self.owner = self.owner.take().or_else(|| own.clone());
+        // A token that is bound to another user does not keep their jobs from reading the caller's saved login.
+        self.isolate = caller.needs_sandbox || self.owner != own;
         Ok(())
     }
 
