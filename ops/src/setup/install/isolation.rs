@@ -31,11 +31,17 @@ pub fn check(settings: &str) -> Result<&'static str> {
         value.unwrap_or_default().trim_matches(['"', '\''])
     };
     let has_option = |name| value("MOSO_WORKER_OPTIONS").split([' ', '=']).any(|word| word == name);
-    if value("MOSO_NO_ISOLATE") == "true" || has_option("--no-isolate") {
-        return Ok("jobs are not isolated: they can read each other's files and the worker's token");
-    }
     let wants_sandbox =
         ["--isolate", "--bind", "--pass-env"].into_iter().any(has_option) || value("MOSO_ISOLATE") == "true";
+    if value("MOSO_NO_ISOLATE") == "true" || has_option("--no-isolate") {
+        if wants_sandbox {
+            bail!(
+                "the worker would not start, because --no-isolate (MOSO_NO_ISOLATE) cannot be combined with --isolate \
+                 (MOSO_ISOLATE), --bind or --pass-env: remove one of them from worker.env. Nothing was changed"
+            );
+        }
+        return Ok("jobs are not isolated: they can read each other's files and the worker's token");
+    }
     if has_option("--owner") && !wants_sandbox {
         return Ok("the worker runs the jobs of one user, and starts only with that user's own token");
     }
@@ -75,6 +81,14 @@ mod tests {
         }
         for consent in ["MOSO_NO_ISOLATE=true", "MOSO_WORKER_OPTIONS=\"--slots 2 --no-isolate\""] {
             assert!(check(consent).unwrap().contains("not isolated"));
+        }
+    }
+
+    #[test]
+    fn settings_that_both_ask_for_and_forgo_isolation_are_refused() {
+        let with_bind = settle("MOSO_WORKER_OPTIONS=--bind /data\n", true);
+        for settings in [&*with_bind, "MOSO_ISOLATE=true\nMOSO_WORKER_OPTIONS=--no-isolate"] {
+            assert!(check(settings).unwrap_err().to_string().contains("cannot be combined"), "{settings}");
         }
     }
 }
