@@ -115,6 +115,7 @@ pub async fn check(client: &Client, report: &mut Report) {
         );
     }
     super::sites::check(client, report).await;
+    super::schedules::check(client, report).await;
     let single = cluster.shards.iter().filter(|shard| shard.shard != 0 && shard.replicas.len() == 1).count();
     if single > 0 && cluster.nodes.len() >= 3 {
         report.warning(format!("{single} shards have only one replica."), "Run `moso settings set replicas 3`.");

@@ -4,6 +4,7 @@ mod cluster;
 mod machine;
 mod reach;
 mod report;
+mod schedules;
 mod sites;
 mod stopping;
 mod units;
