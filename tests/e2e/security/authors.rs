@@ -120,7 +120,8 @@ async fn only_those_who_may_read_a_panda_task_learn_the_name_of_its_upload() {
     })
     .await;
     assert!(sees(&pilot, &job).await);
-    let failure = json!({"job_id": id + 1, "job_status": "failed", "pilot_error_code": 1305, "pilot_error_diag": NAME});
+    let failure = json!({"job_id": id + 1, "attempt_nr": 1, "job_status": "failed", "pilot_error_code": 1305,
+        "pilot_error_diag": NAME});
     post(&pilot, "pilot/update_job", failure).await;
     cluster.ended_task(id).await;
     let of_task = ["get_task_parameters", "get_details", "get_detailed_info", "get_job_descriptions"];
