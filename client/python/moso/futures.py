@@ -203,7 +203,9 @@ class Futures:
     def collect_ended(self, ends: list[_native.End]) -> None:
         # First, so that slow callbacks do not hold up the next calls.
         futures = {future.job: future for future in self.forget([end[0] for end in ends])}
-        files = [future._file for future in futures.values() if future._file]
+        # A call that has failed can be retried, and then needs its arguments.
+        finished = [futures[job] for job, _, failure in ends if failure is None and job in futures]
+        files = [future._file for future in finished if future._file]
         for end in values.fetch(self.client, ends, deletes=True):
             if future := futures.pop(end[0], None):
                 self.collect(future, end)

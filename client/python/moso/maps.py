@@ -31,7 +31,7 @@ class Sink(Protocol):
     def send(self, jobs: list[bytes], is_last: bool) -> Iterator[tuple[int, int]]:
         """Submits jobs with these arguments, and yields the ranges of their numbers."""
 
-    def has_read(self, job: int) -> None: ...
+    def has_read(self, job: int, failed: bool) -> None: ...
 
     def cancel(self, kills: bool) -> None:
         """Cancels the jobs that have not begun. `kills` the others too."""
@@ -56,11 +56,12 @@ class Plain:
             jobs = jobs[end - first :]
             yield first, end
 
-    def has_read(self, job: int) -> None:
+    def has_read(self, job: int, failed: bool) -> None:
         if self.tasks and job == self.tasks[0][1]:
             self.tasks.popleft()
-        if job in self.files:
-            self.used.append(self.files.pop(job))
+        # A call that has failed can be retried, and then needs its arguments.
+        if (file := self.files.pop(job, None)) and not failed:
+            self.used.append(file)
         if len(self.used) >= values.READS:
             self.delete()
 
@@ -92,7 +93,7 @@ class Named:
     def send(self, jobs: list[bytes], is_last: bool) -> Iterator[tuple[int, int]]:
         yield self.task.extend(jobs, self.digest.value(), is_last)
 
-    def has_read(self, job: int) -> None:
+    def has_read(self, job: int, failed: bool) -> None:
         pass
 
     def cancel(self, kills: bool) -> None:
@@ -175,13 +176,13 @@ class Feeder:
         while not self.is_done and (ahead is None or self.unread_jobs < ahead):
             self.feed(ahead and ahead - self.unread_jobs)
 
-    def has_read(self, job: int) -> None:
+    def has_read(self, job: int, failed: bool) -> None:
         self.unread_jobs -= 1
         if rest := self.unread[0][1:]:
             self.unread[0] = rest
         else:
             self.unread.popleft()
-        self.sink.has_read(job)
+        self.sink.has_read(job, failed)
 
 
 def chunks(calls: Iterator[tuple[Any, ...]], size: int) -> Iterator[list[tuple[Any, ...]]]:
@@ -235,7 +236,7 @@ class Results:
         try:
             while feeder.unread or not feeder.is_done:
                 for end in values.fetch(self.client, self.next_ends(deadline, warner), not self.is_named):
-                    feeder.has_read(end[0])
+                    feeder.has_read(end[0], failed=end[2] is not None)
                     if self.is_cancelled and values.is_cancelled(end):
                         raise concurrent.futures.CancelledError
                     returned = deque(values.unpickled(end))

@@ -278,3 +278,16 @@ print(type(run) is Run, run.scale(), pool.submit(Run.scale, run).result())
 def test_a_class_that_comes_back_leaves_the_original_alone(queue: Queue) -> None:
     queue.start_worker()
     assert printed(CLASS, queue.name) == "True 3 3\n"
+
+
+def test_a_failed_call_keeps_its_large_arguments_for_a_retry(queue: Queue, pool: moso.Executor, tmp_path: Path) -> None:
+    def store(data: bytes) -> None:
+        (tmp_path / "late" / str(len(data))).write_bytes(data)
+
+    with pytest.raises(FileNotFoundError):
+        pool.submit(store, os.urandom(100_000)).result()
+    with pytest.raises(FileNotFoundError):
+        list(pool.map(store, [os.urandom(200_000)]))
+    (tmp_path / "late").mkdir()
+    queue.cluster.run("retry", "--queue", queue.name, "--state", "failed")
+    until(lambda: sorted(os.listdir(tmp_path / "late")) == ["100000", "200000"])
