@@ -114,7 +114,8 @@ impl Isolation {
     /// # Errors
     /// If the settings would expose credentials, or if this machine cannot isolate jobs.
     pub async fn check(&self, scratch: &Path) -> Result<(), String> {
-        self.prepare(scratch, Vec::new()).await.map(drop)
+        let scratch = scratch.canonicalize().map_err(|error| format!("cannot use {}: {error}", scratch.display()))?;
+        self.prepare(&scratch, Vec::new()).await.map(drop)
     }
 
     /// `private`: further directories in which the worker keeps the files of jobs.

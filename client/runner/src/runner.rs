@@ -332,7 +332,10 @@ impl Runner {
         let allowed = enforced.least(self.allocation.as_ref().map(|found| found.resources).unwrap_or_default());
         let safe = |directory| if allowed.memory_mib > 0 { scratch::on_disk(directory) } else { directory };
         let chosen = self.folder.take().or_else(|| self.allocation.as_ref()?.scratch.clone().map(safe));
-        let folder = std::path::absolute(chosen.as_deref().unwrap_or(Path::new(".")));
+        // A sandbox lacks the directories through which `..` would lead.
+        let folder = chosen.as_deref().unwrap_or(Path::new("."));
+        let climbs = folder.components().any(|part| part == std::path::Component::ParentDir);
+        let folder = if climbs { folder.canonicalize() } else { std::path::absolute(folder) };
         let folder = folder.map_err(failed("cannot find the working directory"))?;
         let disk_mib = free_mib(&folder)?;
         let mut stopping = self.stopping.subscribe();

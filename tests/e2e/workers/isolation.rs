@@ -29,7 +29,10 @@ impl Site {
             .for_each(|name| fs::create_dir_all(at(name)).unwrap());
         ["etc/keys/token", "user/sent"].iter().for_each(|name| fs::write(at(name), "PRIVATE\n").unwrap());
         fs::write(at("etc/aws/config"), "# PRIVATE\n").unwrap();
-        let mut worker = command(&cluster, "--slots 8 --isolate --bind ../shared --bind ../etc:ro --pass-env SITE");
+        let mut worker = command(
+            &cluster,
+            "--slots 8 --scratch ../user/../scratch --bind ../shared --bind ../etc:ro --pass-env SITE",
+        );
         worker.current_dir(at("scratch")).env("BEARER_TOKEN_FILE", at("etc/keys/token"));
         worker.env("AWS_CONFIG_FILE", at("etc/aws/config"));
         Site { worker: Program::start(worker.env("PASSWORD", "PRIVATE").env("SITE", "CERN")), cluster, tree }
