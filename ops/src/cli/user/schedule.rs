@@ -48,7 +48,7 @@ pub enum Schedule {
     Pause(Named),
     /// Continue with the next period.
     Resume(Named),
-    /// Declare the schedule again with your present rights. One that needs an operator's rights expires without this.
+    /// Create the schedule again with your present rights. One that needs an operator's rights expires without this.
     Renew(Named),
     /// Remove a schedule. Tasks that it has already submitted continue.
     #[command(alias = "delete")]

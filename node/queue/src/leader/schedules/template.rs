@@ -112,12 +112,15 @@ pub fn submitter(schedule: &Schedule, meta: &MetaView, now_ms: u64) -> Result<Pr
     if let Some(user) = users.into_iter().find(|user| !user.is_empty() && meta.user(user).locked) {
         return Err(Fault::new(
             Code::Forbidden,
-            format!("user {user} is locked out: unlock them, or declare the schedule again"),
+            format!("user {user} is locked out: unlock them, or create the schedule again as another user"),
         ));
     }
     let user = author.user.clone();
     if author.token_issued_s.is_some_and(|issued_s| issued_s < meta.user(&user).tokens_from_s) {
-        let text = format!("the token with which user {user} declared the schedule was revoked: declare it again");
+        let text = format!(
+            "the token with which user {user} created the schedule was revoked: run `moso schedule renew {}`",
+            schedule.key.name
+        );
         return Err(Fault::new(Code::Forbidden, text));
     }
     let until_ms = schedule.operator_until_ms();

@@ -46,7 +46,7 @@ pub async fn run(client: &Client, name: &str, dry_run: bool, out: &Output) -> Re
             vec![format!("user {name} {is} locked out, and every token of theirs and their workers {is} revoked")];
         lines.extend(removed.iter().map(|own| format!("schedule {} {is} removed", own.name)));
         lines.extend(paused.iter().map(|other| {
-            format!("schedule {} {is} paused: its owner {} must declare it again", other.name, other.owner)
+            format!("schedule {} {is} paused: its owner {} must renew and resume it", other.name, other.owner)
         }));
         lines.join("\n")
     })?;
