@@ -19,6 +19,7 @@ pub use names::is_machine_specific;
 
 use crate::error::{Error, IoContext as _, Result};
 use moso_client::{StagedCommand, UnixAccount};
+use moso_proto::body_type::HIDDEN_VARIABLES;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::sync::{Mutex, PoisonError};
@@ -56,13 +57,13 @@ fn pack_if_large(body: &mut StagedCommand) {
 /// # Errors
 /// If they are damaged, or were hidden from whoever has read the body.
 pub fn unpack(body: &mut StagedCommand) -> Result<()> {
-    let Some(text) = body.packed_variables.take() else { return Ok(()) };
-    if text == moso_proto::body_type::HIDDEN_VARIABLES {
+    if body.command.env.values().chain(&body.packed_variables).any(|text| text == HIDDEN_VARIABLES) {
         return Err(Error::Invalid(
             "the job's body was copied from another user's job, whose variables are hidden: submit it with your own"
                 .into(),
         ));
     }
+    let Some(text) = body.packed_variables.take() else { return Ok(()) };
     let damaged = |error| Error::Damaged(format!("the job's variables are damaged: {error}"));
     body.inherited
         .get_or_insert_default()

@@ -76,9 +76,12 @@ fn secrets_are_named_but_not_shown() {
 
 #[test]
 fn a_body_whose_variables_are_hidden_does_not_run() {
-    let mut body = StagedCommand::default();
-    body.packed_variables = Some(moso_proto::body_type::HIDDEN_VARIABLES.into());
-    assert!(unpack(&mut body).unwrap_err().to_string().contains("another user's job"));
+    let (mut inherits, mut sets) = (StagedCommand::default(), StagedCommand::default());
+    inherits.packed_variables = Some(moso_proto::body_type::HIDDEN_VARIABLES.into());
+    sets.command.env.insert("A".into(), moso_proto::body_type::HIDDEN_VARIABLES.into());
+    for mut body in [inherits, sets] {
+        assert!(unpack(&mut body).unwrap_err().to_string().contains("another user's job"));
+    }
 }
 
 #[test]

@@ -82,9 +82,9 @@ impl<'a> Stage<'a> {
         site: Option<&'a str>,
         view: Option<View>,
     ) -> std::result::Result<Self, JobOutcome> {
-        let (mut command, image) = (std::mem::take(&mut staged.command), staged.image.take());
         moso_data::environment::unpack(&mut staged)
             .map_err(|error| JobOutcome::failed("worker", NOT_RUN, error.to_string()))?;
+        let (mut command, image) = (std::mem::take(&mut staged.command), staged.image.take());
         let (inherits, umask) = (staged.inherited.is_some(), Umask::of(staged.account.take()));
         for (name, value) in staged.inherited.take().into_iter().flatten() {
             // A sandbox that lacks the submitter's home directory provides another.

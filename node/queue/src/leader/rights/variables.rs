@@ -1,5 +1,4 @@
-//! Keeps the environment that a job has inherited from its submitter's shell from the rest of its group. No list of
-//! names can tell which variables are secrets.
+//! Keeps a job's variables from the rest of its group. No list of names can tell which variables are secrets.
 
 use super::Principal;
 use bytes::Bytes;
@@ -11,7 +10,7 @@ use serde_json::{Map, Value};
 type Object = Map<String, Value>;
 
 impl Principal {
-    /// Removes the inherited variables from a body of this owner, unless the caller may see them.
+    /// Removes the variables from a body of this owner, unless the caller may see them.
     ///
     /// Whoever may store a body in the owner's name sees all of it, so no change of a task can lose the variables.
     pub fn redact_body(&self, owner: &str, body: &mut Bytes) {
@@ -21,7 +20,7 @@ impl Principal {
     }
 }
 
-/// Removes the inherited variables from a command or a Python call, and leaves other bodies alone.
+/// Removes the variables from a command or a Python call, and leaves other bodies alone.
 ///
 /// The content decides, because the type that an ended job has recorded may not be that of its task's present body.
 pub fn hide_variables(body: &mut Bytes) {
@@ -33,12 +32,15 @@ pub fn hide_variables(body: &mut Bytes) {
 fn hide_in_command(body: &[u8]) -> Option<Vec<u8>> {
     let mut command: Object = serde_json::from_slice(body).ok()?;
     command.get("argv")?;
-    *command.get_mut("inherited")? = Object::new().into();
-    // Workers refuse this, so a copy of the body does not run without the variables.
-    command.insert("packed_variables".into(), HIDDEN_VARIABLES.into());
-    // Submitters are told to pass secrets with `--env`.
-    let explicit = command.get_mut("env").and_then(Value::as_object_mut);
-    explicit.into_iter().flat_map(Object::values_mut).for_each(|value| *value = HIDDEN_VARIABLES.into());
+    // Workers refuse this marker, so a copy of the body does not run without the variables.
+    let explicit = command.get_mut("env").and_then(Value::as_object_mut).into_iter().flat_map(Object::values_mut);
+    let hidden = explicit.map(|value| *value = HIDDEN_VARIABLES.into()).count();
+    if let Some(inherited) = command.get_mut("inherited") {
+        *inherited = Object::new().into();
+        command.insert("packed_variables".into(), HIDDEN_VARIABLES.into());
+    } else if hidden == 0 {
+        return None;
+    }
     serde_json::to_vec(&command).ok()
 }
 
@@ -47,7 +49,7 @@ fn hide_in_call(body: &Bytes) -> Option<Vec<u8>> {
     let mut call = Call::decode(body.clone()).ok()?;
     let function = call.function.as_mut()?;
     let setup: Object = serde_json::from_slice(function.bytes.split(|byte| *byte == b'\n').next()?).ok()?;
-    setup.get("inherits")?.as_bool().filter(|inherits| *inherits)?;
+    setup.get("env")?.as_object().filter(|variables| !variables.is_empty())?;
     function.bytes = HIDDEN_VARIABLES.into();
     Some(call.encode_to_vec())
 }
@@ -71,12 +73,13 @@ mod tests {
     }
 
     #[test]
-    fn only_the_owner_and_operators_see_inherited_variables() {
+    fn only_the_owner_and_operators_see_variables() {
         let manager = Principal { production: ["higgs".into()].into(), ..user("carol") };
         for body in [
             r#"{"argv":["kept"],"env":{"A":"SECRET"},"inherited":{"SECRET":"SECRET"}}"#.into(),
             r#"{"argv":["kept"],"inherited":{},"packed_variables":"SECRET"}"#.into(),
-            call(r#"{"env": {"A": "SECRET"}, "inherits": true}"#),
+            r#"{"argv":["kept"],"env":{"A":"SECRET"}}"#.into(),
+            call(r#"{"env": {"A": "SECRET"}}"#),
         ] {
             for who in [user("ann"), Principal { operator: true, ..user("olga") }, Principal::anyone()] {
                 assert_eq!(seen_by(&who, body.clone()), body);
@@ -90,8 +93,8 @@ mod tests {
 
     #[test]
     fn other_bodies_are_shown_unchanged() {
-        let others = [r#"{"argv": ["a"], "env": {"MASS": "100"}}"#, r#"{"inherited": 7}"#, "text", ""];
-        for body in others.map(Bytes::from).into_iter().chain([call(r#"{"inherits": false}"#)]) {
+        let others = [r#"{"argv": ["a"], "env": {}}"#, r#"{"inherited": 7}"#, "text", ""];
+        for body in others.map(Bytes::from).into_iter().chain([call(r#"{"env": {}}"#)]) {
             assert_eq!(seen_by(&user("bob"), body.clone()), body);
         }
     }
