@@ -168,7 +168,8 @@ fn a_lost_lease_overrides_other_reasons_and_leaves_the_heartbeat() {
 fn a_job_is_stuck_some_time_after_any_stop_but_a_soft_kill() {
     let (s, t0) = (Duration::from_secs, Instant::now());
     let kill = |command: CommandKind| JobCommand { job_id: 1, attempt: 1, command: command.into() };
-    let stops: [(&dyn Fn(&mut Held), bool); 6] = [
+    type Stopper<'a> = &'a dyn Fn(&mut Held);
+    let stops: [(Stopper<'_>, bool); 6] = [
         (&|held| held.command(&kill(CommandKind::Softkill)), false),
         (&|held| held.command(&kill(CommandKind::Tobekilled)), true),
         (&|held| held.time_out(t0 + s(1)), true),

@@ -47,7 +47,7 @@ struct Task {
 
 type Recipients = Arc<Mutex<Vec<String>>>;
 
-/// Starts a mail relay, and returns its URL. Unlike a web hook's port, the relay's is not stored in the sample.
+/// Starts a mail relay, and returns its URL. Unlike a webhook's port, the relay's is not stored in the sample.
 async fn relay(recipients: Recipients) -> String {
     async fn serve(stream: TcpStream, recipients: Recipients) -> std::io::Result<()> {
         let (read, mut write) = stream.into_split();
