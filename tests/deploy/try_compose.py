@@ -159,8 +159,8 @@ def check_metrics() -> None:
     expressions = [target["expr"] for panel in panels for target in panel["targets"]]
     expressions = [text.replace("$job", "moso").replace("$__rate_interval", "1m") for text in expressions]
     rules = (REPOSITORY / "ops/alerts.yml").read_text()
-    # This cluster has had no move and no backup, and its disks are not filling.
-    for expression in [*sorted(set(re.findall(r"moso_(?!move_|backup_|disk_full_in_)\w+\{.*?\}", rules))), *expressions]:
+    # This cluster has had no move, backup or exclusion, and its disks are not filling.
+    for expression in [*sorted(set(re.findall(r"moso_(?!move_|backup_|disk_full_in_|queue_excluded)\w+\{.*?\}", rules))), *expressions]:
         until(f"Prometheus has {expression}", partial(query, expression))
     assert {rule["health"] for rule in ask("rules")["groups"][0]["rules"]} == {"ok"}
     # The queue and the pool have no worker, but only the queue can be known to starve while a job runs.
