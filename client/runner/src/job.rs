@@ -19,7 +19,7 @@ use moso_data::outputs::Outputs;
 use moso_data::overwrite::ClosedStream;
 use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
-use moso_proto::call::PYTHON;
+use moso_proto::call::is_python;
 use moso_proto::counts::{self, GPU};
 use moso_proto::object::Queue;
 use moso_proto::pilot::error::{NOT_RUN, STAGE_IN, STAGE_OUT};
@@ -36,7 +36,7 @@ const WITHHELD: Duration = Duration::from_secs(1);
 const PULL_TIMEOUT: Duration = Duration::from_secs(3_600);
 
 pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
-    let ended = match job.body_type == PYTHON {
+    let ended = match is_python(&job.body_type) {
         true => call::run(&job, &host).await,
         false => job.with_lease(Box::pin(run_body(&job, &host))).await,
     };

@@ -220,6 +220,16 @@ mod tests {
     }
 
     #[test]
+    fn new_bodies_have_no_type_that_a_worker_of_0_5_leases() {
+        let leased =
+            ["with files", "in steps", "with environment", "with attachments"].map(|end| format!("command {end}"));
+        for stored in leased.iter().map(String::as_str).chain(["python call"]) {
+            assert!(![StagedCommand::BODY_TYPE, moso_proto::call::PYTHON].contains(&stored));
+            assert!(body_type::PROCESSES.contains(&stored), "{stored}");
+        }
+    }
+
+    #[test]
     fn each_kind_replaces_the_previous_one_and_survives_encoding() {
         let (mut body, others) = (StagedCommand::from(Command::new(["true"])), ["b".to_owned()]);
         for kind in [

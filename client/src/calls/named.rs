@@ -6,6 +6,7 @@ use crate::error::{Error, Result};
 use crate::net::pool::new_id;
 use bytes::Bytes;
 use moso_proto::Code;
+use moso_proto::call::is_python;
 use moso_proto::v1::{
     ArgumentList, Call, Data, ExtendRequest, FindRequest, ListHead, SubmitRequest, TaskSpec, TaskSubmission, TaskView,
 };
@@ -34,7 +35,8 @@ impl NamedMap {
         let found = patiently(|| client.find_tasks(request.clone())).await?.tasks.pop();
         let body = match &found {
             Some(task) => {
-                Self::body_of(client, task).await?.filter(|_| task.body_type == spec.body_type).ok_or_else(|| {
+                let fits = task.body_type == spec.body_type || is_python(&task.body_type) && is_python(&spec.body_type);
+                Self::body_of(client, task).await?.filter(|_| fits).ok_or_else(|| {
                     conflict(format!(
                         "task {} already uses the name {:?} and cannot be resumed by this map() call: choose \
                          another name",
