@@ -19,7 +19,7 @@ pub struct FaultRule {
     /// Exit codes or error codes; empty: any.
     #[serde(default)]
     pub codes: Vec<i32>,
-    /// Part of the job that reported the error, such as `pilot` or `exe`; empty: any.
+    /// Part of the job that reported the error, such as `pilot` or `exe`, in any letter case; empty: any.
     #[serde(default)]
     pub source: String,
     /// Part of the error's text, in any letter case; empty: any.
@@ -28,7 +28,7 @@ pub struct FaultRule {
     /// The queue where it ran, in which `*` stands for any characters; empty: any.
     #[serde(default)]
     pub queue: String,
-    /// The job's label; empty: any.
+    /// The job's label, in any letter case; empty: any.
     #[serde(default)]
     pub label: String,
     /// What follows.
@@ -123,16 +123,18 @@ impl Rules {
 
 impl FaultRule {
     fn matches(&self, failure: &Failure<'_>) -> bool {
+        // No name begins or ends with a space, so a rule that kept one would never match.
+        let (own_source, label, queue) = (self.source.trim(), self.label.trim(), self.queue.trim());
         let coded = |code: i32| self.codes.is_empty() || self.codes.contains(&code);
         let error = |&(source, code, text): &(&str, i32, &str)| {
             // A pilot negates the code of an error that another attempt may avoid.
             let code = if source == "pilot" { code.saturating_abs() } else { code };
             let said = || self.text.is_empty() || text.to_lowercase().contains(&self.text.to_lowercase());
-            (self.source.is_empty() || self.source == source) && coded(code) && said()
+            (own_source.is_empty() || own_source.eq_ignore_ascii_case(source)) && coded(code) && said()
         };
-        let exit = self.source.is_empty() && self.text.is_empty() && coded(failure.exit_code);
-        (self.label.is_empty() || self.label == failure.label)
-            && (self.queue.is_empty() || fits(&self.queue, failure.queue))
+        let exit = own_source.is_empty() && self.text.is_empty() && coded(failure.exit_code);
+        (label.is_empty() || label.eq_ignore_ascii_case(failure.label))
+            && (queue.is_empty() || fits(queue, failure.queue))
             && (exit || failure.errors.iter().any(error))
     }
 }
@@ -178,6 +180,15 @@ mod tests {
         ] {
             assert_eq!(rules.judge(&failure), (then, rows), "{failure:?}");
         }
+    }
+
+    #[test]
+    fn a_rule_matches_however_its_names_were_typed() {
+        let typed =
+            r#"{"rows": [{"name": "a", "source": " Pilot", "label": "User ", "queue": " Q* ", "then": "free"}]}"#;
+        let rules: Rules = serde_json::from_str(typed).unwrap();
+        let failure = Failure { queue: "Q1", label: "user", exit_code: 0, errors: vec![("pilot", 1, "")] };
+        assert_eq!(rules.judge(&failure).0, Some(FaultThen::Free));
     }
 
     #[test]
