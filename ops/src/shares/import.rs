@@ -4,6 +4,7 @@ use super::rules;
 use crate::format::parse;
 use anyhow::{Context, Result, anyhow, bail};
 use moso_client::Client;
+use moso_data::parameters::csv::Table;
 use moso_proto::object::share_rules::{ShareRule, ShareRules};
 use moso_proto::object::{Share, Subject, User, kind};
 use serde::Serialize;
@@ -72,41 +73,24 @@ pub async fn import(client: &Client, file: &Path, dry_run: bool) -> Result<Vec<R
     Ok(rows)
 }
 
-/// The header's position and its separator. A title may stand above it.
-fn header(text: &str) -> Option<(usize, u8)> {
-    let mut at = 0;
-    for line in text.split_inclusive('\n') {
-        for separator in *b",;\t|" {
-            let cells = line.split(char::from(separator)).map(|cell| cell.trim().trim_matches('"').to_lowercase());
-            let cells: Vec<String> = cells.collect();
-            if ["name", "value", "parent"].iter().all(|wanted| cells.iter().any(|cell| cell == wanted)) {
-                return Some((at, separator));
-            }
-        }
-        at += line.len();
-    }
-    None
-}
-
 fn read(text: &str) -> Result<Vec<Row>> {
-    let (at, separator) = header(text).context("cannot find a header line with the columns NAME, VALUE and PARENT")?;
-    let mut lines = csv::ReaderBuilder::new();
-    let mut lines = lines.delimiter(separator).flexible(true).trim(csv::Trim::All).from_reader(&text.as_bytes()[at..]);
-    let columns: Vec<String> = lines.headers()?.iter().map(str::to_lowercase).collect();
+    let table = Table::new(text)?;
+    let columns: Vec<String> = table.names().map(str::to_lowercase).collect();
     let mut found: Vec<HashMap<&str, String>> = Vec::new();
-    for line in lines.records() {
-        let line = line?;
-        // An unquoted 12,5 or 1,000 would move the cells after it into other columns.
-        if separator == b',' && is_split_number(&columns, &line) {
-            let text = line.iter().collect::<Vec<_>>().join(&char::from(separator).to_string());
-            bail!(
-                "the line {text:?} has more cells than the header: write numbers such as 12.5 and 1000 without a comma"
-            );
+    let rows = table.rows().collect::<Result<Vec<_>, _>>()?;
+    if ["name", "value", "parent"].iter().any(|wanted| columns.iter().filter(|column| column == wanted).count() != 1) {
+        bail!("line {}: the first row must name each of the columns NAME, VALUE and PARENT once", table.line());
+    }
+    for (line, values) in rows {
+        let row: HashMap<_, _> = columns.iter().map(String::as_str).zip(values).collect();
+        let name = &row["name"];
+        if name.is_empty() {
+            bail!("line {line}: the share has no name: give it one, or delete the line");
         }
-        let cells = columns.iter().map(String::as_str).zip(line.iter().map(str::to_owned));
-        found.extend(
-            Some(cells.collect::<HashMap<_, _>>()).filter(|row| row.get("name").is_some_and(|n| !n.is_empty())),
-        );
+        if found.iter().any(|other| other["name"].eq_ignore_ascii_case(name)) {
+            bail!("line {line}: share {name} already has a row: rename or delete one of them");
+        }
+        found.push(row);
     }
     if found.is_empty() {
         bail!("there are no shares below the header");
@@ -126,25 +110,23 @@ fn read(text: &str) -> Result<Vec<Row>> {
             );
         }
     }
-    found.iter().map(|row| share(row, &known, separator)).collect()
-}
-
-/// Whether a line is longer than the header, and has digits in the cell after its value.
-fn is_split_number(columns: &[String], line: &csv::StringRecord) -> bool {
-    let after = columns.iter().position(|column| column == "value").and_then(|at| line.get(at + 1));
-    line.len() > columns.len() && after.is_some_and(|cell| cell.trim_end_matches('%').parse::<u64>().is_ok())
+    found.iter().map(|row| share(row, &known, !table.is_comma_separated())).collect()
 }
 
 /// Spreadsheets that write 12,5 separate their cells with something else than commas.
-fn target(value: &str, separator: u8) -> Result<f64, String> {
-    let with_point = (separator != b',').then(|| parse::target(&value.replace(',', ".")).ok()).flatten();
+fn target(value: &str, decimal_comma: bool) -> Result<f64, String> {
+    let with_point = decimal_comma.then(|| parse::target(&value.replace(',', ".")).ok()).flatten();
     with_point.map_or_else(|| parse::target(value), Ok)
 }
 
-fn share(row: &HashMap<&str, String>, known: &HashMap<String, &HashMap<&str, String>>, separator: u8) -> Result<Row> {
+fn share(
+    row: &HashMap<&str, String>,
+    known: &HashMap<String, &HashMap<&str, String>>,
+    decimal_comma: bool,
+) -> Result<Row> {
     let name = &*row["name"];
     let value = row.get("value").map_or("", |value| value);
-    let target = target(value, separator).map_err(|why| anyhow!("invalid value for share {name}: {why}"))?;
+    let target = target(value, decimal_comma).map_err(|why| anyhow!("invalid value for share {name}: {why}"))?;
     let above = std::iter::successors(Some(row), |row| known.get(&row.get("parent")?.to_lowercase()).copied());
     let mut path: Vec<String> = above.take(DEPTH_MAX + 1).map(|row| row["name"].replace('/', "-")).collect();
     if path.len() > DEPTH_MAX {
@@ -217,7 +199,7 @@ mod tests {
             ]
         );
         let spreadsheet =
-            format!("Shares of 2026\r\n\r\n{}", clean.replace(',', ";").replace("12.5", "12,5").replace('\n', "\r\n"));
+            format!(";;\r\n\r\n{}", clean.replace(',', ";").replace("12.5", "12,5").replace('\n', "\r\n"));
         assert_eq!(read(&spreadsheet).unwrap(), rows);
         assert_eq!(read(&clean.to_lowercase().replacen(',', "\t", 0).replace(',', "\t")).unwrap().len(), rows.len());
         for (text, why) in [
@@ -227,8 +209,12 @@ mod tests {
             ("name;value;parent\nx;1,000;\n", "write 1000 or 1"),
             ("name;value;parent\nx;1.000;\n", "write 1000 or 1"),
             ("name,value,parent\nx,\"1,5\",\n", "is ambiguous"),
-            ("name,value,parent\nx,1,5,\n", "more cells"),
-            ("name,parent,value\nx,,1,000\n", "more cells"),
+            ("name,value,parent\nx,1,5,\n", "line 2: the row has 4 cells"),
+            ("name,parent,value\nx,,1,000\n", "line 2: the row has 4 cells"),
+            ("Shares of 2026\nname,value,parent\nx,1,\n", "line 1: this may be a title"),
+            ("name,value,parent\nx,1,\nTotal,1,\n", "line 3: this may be a row of totals"),
+            ("name,value,parent\nx,1,\n,1,\n", "line 3: the share has no name"),
+            ("name,value,parent\nx,1,\nX,2,\n", "line 3: share X already has a row"),
             ("name,value,parent\nx,1,y\ny,1,x\n", "cycle"),
             ("name,value,parent\nx,1,root\ny,1,X\nz,1,x.\n", "share z has an undefined parent \"x.\""),
             ("name,value,parent\n\n", "no shares"),

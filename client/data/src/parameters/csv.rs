@@ -1,12 +1,15 @@
-//! Parameters from a table as spreadsheets save it.
+//! Tables as spreadsheets save them. No row with a value is ever skipped: an ambiguous table is refused.
 
-use super::{Parameters, in_line};
+use super::in_line;
 use crate::error::{Error, Result};
 
-/// In the order in which they are preferred. A table with semicolons often has decimal commas too.
-const SEPARATORS: [u8; 4] = *b"\t;,|";
-/// The names of the columns must be among so many rows that are not empty.
-const HEAD_ROWS: usize = 10;
+const SEPARATORS: [u8; 4] = *b",;\t|";
+/// The separator of a table with one column. Text does not contain it.
+const NO_SEPARATOR: u8 = 0;
+/// Labels of a row of totals, in lower case.
+const TOTALS: [&str; 5] = ["total", "totals", "subtotal", "grand total", "sum"];
+/// Usual values in a column of numbers, which are not mistaken for its unit.
+const NOT_NUMBERS: [&str; 9] = ["", "none", "null", "na", "nan", "inf", "auto", "default", "all"];
 
 struct Record<'a> {
     /// From 1.
@@ -24,7 +27,20 @@ impl Record<'_> {
     }
 
     fn is_comment(&self) -> bool {
-        self.raw.starts_with("# ")
+        self.cells[0].starts_with('#')
+    }
+
+    /// Whether there is a cell for each name in the header, and none beyond its end.
+    fn fits(&self, header: &Record<'_>) -> bool {
+        (header.width()..=header.cells.len()).contains(&self.cells.len())
+    }
+
+    /// The separators that occur outside quotes.
+    fn separators(&self) -> impl Iterator<Item = u8> {
+        // A single quotation mark, as in `5" disk`, encloses nothing.
+        let step = if self.raw.matches('"').count() % 2 == 1 { 1 } else { 2 };
+        let occurs = move |mark: &u8| self.raw.split('"').step_by(step).any(|part| part.as_bytes().contains(mark));
+        SEPARATORS.into_iter().filter(occurs)
     }
 
     /// The parser reads anything, and would take the following rows into a cell whose quote is not closed.
@@ -86,95 +102,189 @@ fn records(text: &str, separator: u8) -> impl Iterator<Item = Record<'_>> {
     all.filter(|record| record.width() > 0)
 }
 
-/// The separator, and how many rows come before the names: the first row with several cells that the next ones agree
-/// with.
-fn layout(text: &str) -> (u8, usize) {
-    let declared = text.trim_start_matches('"').strip_prefix("sep=").and_then(|rest| rest.bytes().next());
-    let declared = declared.filter(u8::is_ascii);
-    let of = |separator: u8| {
-        let head: Vec<Record<'_>> = records(text, separator).take(2 * HEAD_ROWS).collect();
-        let mut rows = head.iter().enumerate().take(HEAD_ROWS).skip(declared.iter().count());
-        let (at, names) = rows.find(|(_, row)| row.width() > 1 && !row.is_comment())?;
-        let others = head[at..].iter().filter(|row| row.cells.len() != names.cells.len()).count();
-        // A row that has no separator at all may be the name of the only column, whose values have some.
-        let is_title = |row: &Record<'_>| row.cells.len() > 1 || row.is_comment() || row.raw.contains([' ', '=']);
-        let is_table = head[..at].iter().all(is_title)
-            || head.get(at + 1).is_some() && names.cells.iter().all(|cell| is_name(cell));
-        // Bars are more often a part of values, such as commands.
-        let is_table = is_table && (separator != b'|' || head[..at].iter().all(|row| row.raw.contains('|')));
-        // NumPy writes the names as a comment.
-        let is_commented = at > 0 && head[at - 1].is_comment() && head[at - 1].width() == names.width();
-        let at = at - usize::from(is_commented && !names.cells.iter().all(|cell| is_name(cell)));
-        is_table.then_some(((others > 0, at), (separator, at)))
-    };
-    let tried = SEPARATORS.into_iter().filter(|_| declared.is_none()).chain(declared);
-    let best = tried.filter_map(of).min_by_key(|(doubts, _)| *doubts).map(|(_, layout)| layout);
-    best.unwrap_or_else(|| {
-        // One column, which empty ones may follow.
-        let first = text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default();
-        let separator = declared.or(SEPARATORS.into_iter().find(|separator| first.as_bytes().contains(separator)));
-        let separator = separator.unwrap_or(b'\0');
-        let skipped = declared.iter().count();
-        (separator, skipped + records(text, separator).skip(skipped).take_while(Record::is_comment).count())
-    })
+/// A table in CSV format. Its first row that is not empty is the header, which also shows the separator: a comma,
+/// semicolon, tab or vertical bar. Empty rows and columns without a name are left out.
+///
+/// A row that may be a title, a comment, units, totals or a second header is an error. If the text begins with a line
+/// such as `sep=,`, that is the separator, and every row below the header is data.
+pub struct Table<'a> {
+    text: &'a str,
+    separator: u8,
+    is_declared: bool,
+    header: Record<'a>,
 }
 
-fn is_name(cell: &str) -> bool {
-    cell.is_empty() || cell.starts_with(char::is_alphabetic)
-}
-
-pub fn read(text: &str) -> Result<Parameters> {
-    let (separator, before) = layout(text);
-    let mut rows = records(text, separator);
-    for title in rows.by_ref().take(before).filter(|row| !row.is_comment() && !row.raw.contains("sep=")) {
-        if title.cells.len() > 1 && !title.cells[0].contains(' ') {
-            return Err(in_line(
-                title.line,
-                &"only the first column has a name: name the other columns, or delete the line if it is a title",
-            ));
+impl<'a> Table<'a> {
+    /// Reads the header.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if there is none, or if it is unclear which line it is or what separates its cells.
+    pub fn new(text: &'a str) -> Result<Self> {
+        let declared = declared_separator(text);
+        let separator = declared.map_or_else(|| header_separator(text), Ok)?;
+        let header = records(text, separator).find(|row| declared.is_none() || row.line > 1);
+        let header = header.ok_or_else(|| Error::Invalid("the file is empty".into()))?;
+        header.check_quotes()?;
+        let table = Table { text, separator, is_declared: declared.is_some(), header };
+        if !table.is_declared {
+            table.check_header()?;
         }
-        tracing::warn!("skipping line {}, which looks like a title: {:?}", title.line, title.cells[0]);
+        Ok(table)
     }
-    let head = rows.next().ok_or_else(|| Error::Invalid("the file is empty".into()))?;
-    head.check_quotes()?;
-    let named: Vec<usize> = (0..head.cells.len()).filter(|&at| !head.cells[at].is_empty()).collect();
-    let table = Parameters::new(named.iter().map(|&at| &head.cells[at]));
-    let (mut table, mut has_commas) = (table.map_err(|error| in_line(head.line, &error))?, false);
-    for row in rows {
-        row.check_quotes()?;
-        if row.cells.len() != head.cells.len() && (row.width() > head.width() || row.cells.len() < head.width()) {
-            let (own, all, mark) = (row.cells.len(), head.width(), char::from(separator));
+
+    /// The line of the header, from 1.
+    pub fn line(&self) -> usize {
+        self.header.line
+    }
+
+    /// The names of the columns.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.header.cells.iter().map(String::as_str).filter(|name| !name.is_empty())
+    }
+
+    /// Whether commas separate the cells.
+    pub fn is_comma_separated(&self) -> bool {
+        self.separator == b','
+    }
+
+    /// Each row's line and its values, one for each name, or [`Error::Invalid`] with the line and the remedy.
+    pub fn rows(&self) -> impl Iterator<Item = Result<(usize, Vec<String>)>> {
+        let mut rows = self.body().peekable();
+        std::iter::from_fn(move || {
+            let row = rows.next()?;
+            Some(self.check(&row, rows.peek().is_none()).map(|()| {
+                let named = row.cells.into_iter().zip(&self.header.cells).filter(|(_, name)| !name.is_empty());
+                (row.line, named.map(|(value, _)| value).collect())
+            }))
+        })
+    }
+
+    fn body(&self) -> impl Iterator<Item = Record<'a>> {
+        let header = self.header.line;
+        records(self.text, self.separator).filter(move |row| row.line > header)
+    }
+
+    /// Refuses a table whose second row may be the real header, or a part of it.
+    fn check_header(&self) -> Result<()> {
+        let (header, Some(next)) = (&self.header, self.body().next()) else { return Ok(()) };
+        let has_number = next.cells.iter().any(|cell| is_number(cell));
+        // NumPy writes the header as a comment, but has numbers below it.
+        if header.is_comment() && !has_number {
+            return Err(self.ambiguous(header, "this may be a comment rather than the header"));
+        }
+        if next.width() > header.width() && (header.width() == 1 || !has_number) {
+            let why = format!("this may be a title, because line {} has values in columns without a name", next.line);
+            return Err(self.ambiguous(header, &why));
+        }
+        let is_unit = |at: &usize| {
+            let below = || self.body().skip(1).map(|row| row.cells.get(*at).is_some_and(|cell| is_number(cell)));
+            !is_one_of(&next.cells[*at], &NOT_NUMBERS) && below().nth(1).is_some() && below().all(|is| is)
+        };
+        if !has_number && let Some(at) = (0..next.cells.len()).find(is_unit) {
             let why = format!(
-                "the row has {own} cells, but the header on line {} has {all} columns: separate cells with \
-                 {mark:?}, and quote values \
-                 that contain the separator",
-                head.line
+                "{:?} stands above a column of numbers, so this may be a row of units, or the header below a title",
+                next.cells[at]
             );
-            return Err(in_line(row.line, &why));
+            return Err(in_line(next.line, &format!("{why}: keep a single header, or {}", self.literally(&next))));
         }
-        let values: Vec<&String> = named.iter().map(|&at| &row.cells[at]).collect();
-        if values.iter().all(|value| value.is_empty()) {
-            continue;
-        }
-        if named.len() > 1 && named.iter().all(|&at| row.cells[at] == head.cells[at]) {
-            tracing::warn!("skipping line {}, which repeats the column names", row.line);
-            continue;
-        }
-        if ["total", "grand total", "sum"]
-            .iter()
-            .any(|word| row.cells[0].trim_end_matches(':').eq_ignore_ascii_case(word))
-        {
-            tracing::warn!("line {} looks like a totals row; a job will be created for it anyway", row.line);
-        }
-        if let Some(value) = values.iter().find(|value| !has_commas && is_number_with_comma(value)) {
-            tracing::warn!("line {}: {value} is passed to jobs unchanged, including the comma", row.line);
-            has_commas = true;
-        }
-        table.push(&values).map_err(|error| in_line(row.line, &error))?;
+        Ok(())
     }
-    Ok(table)
+
+    fn check(&self, row: &Record<'_>, is_last: bool) -> Result<()> {
+        row.check_quotes()?;
+        if !self.is_declared {
+            self.check_is_data(row, is_last)?;
+        }
+        if row.fits(&self.header) {
+            return Ok(());
+        }
+        let why = format!(
+            "the row has {} cells, but the header on line {} has {} columns: separate cells with {:?}, quote values \
+             that contain it, and delete any title or note",
+            row.cells.len(),
+            self.header.line,
+            self.header.width(),
+            char::from(self.separator)
+        );
+        Err(in_line(row.line, &why))
+    }
+
+    fn check_is_data(&self, row: &Record<'_>, is_last: bool) -> Result<()> {
+        let named = || row.cells.iter().zip(&self.header.cells).filter(|(_, name)| !name.is_empty());
+        let label = row.cells.iter().find(|cell| !cell.is_empty()).map_or("", |cell| cell.trim_end_matches(':'));
+        let why = if row.is_comment() {
+            "this may be a comment"
+        } else if self.separator == NO_SEPARATOR && row.separators().next().is_some() && !is_number_with_comma(label) {
+            let why = format!("this may be a title, because it has one cell and line {} may have several", row.line);
+            let remedy = format!("delete it, quote the values, or {}", self.literally(row));
+            return Err(in_line(self.header.line, &format!("{why}: {remedy}")));
+        } else if named().all(|(value, _)| value.is_empty()) {
+            "this row has values only in columns without a name"
+        } else if named().all(|(value, name)| value.eq_ignore_ascii_case(name)) {
+            "this row repeats the header"
+        // Further up, `sum` is more often the name of an operation.
+        } else if is_one_of(label, &TOTALS) && (is_last || !label.eq_ignore_ascii_case("sum")) {
+            "this may be a row of totals"
+        } else {
+            return Ok(());
+        };
+        Err(self.ambiguous(row, why))
+    }
+
+    fn ambiguous(&self, row: &Record<'_>, why: &str) -> Error {
+        in_line(row.line, &format!("{why}: delete the line, or {}", self.literally(row)))
+    }
+
+    /// How to have a row accepted as it is.
+    fn literally(&self, row: &Record<'_>) -> String {
+        let unused = || SEPARATORS.into_iter().find(|mark| row.separators().all(|used| used != *mark));
+        let separator = Some(self.separator).filter(|mark| *mark != NO_SEPARATOR).or_else(unused);
+        format!("add {} as the first line to use every row as it is", declaration(separator.unwrap_or(b',')))
+    }
 }
 
-fn is_number_with_comma(value: &str) -> bool {
+/// The separator in a first line such as `sep=;`, which Excel knows too.
+fn declared_separator(text: &str) -> Option<u8> {
+    match text.lines().next()?.trim_start_matches('"').strip_prefix("sep=")? {
+        rest if rest.starts_with("\\t") => Some(b'\t'),
+        rest => rest.bytes().next().filter(u8::is_ascii),
+    }
+}
+
+fn declaration(separator: u8) -> String {
+    format!("`sep={}`", separator.escape_ascii())
+}
+
+/// The separator in the header. If that has several, it is the only one with which all rows fit.
+fn header_separator(text: &str) -> Result<u8> {
+    let has_value =
+        |row: &Record<'_>| row.raw.bytes().any(|byte| !b" \"\r\n".contains(&byte) && !SEPARATORS.contains(&byte));
+    let Some(header) = records(text, NO_SEPARATOR).find(has_value) else { return Ok(b',') };
+    let mut found: Vec<u8> = header.separators().collect();
+    if found.len() < 2 {
+        return Ok(found.pop().unwrap_or(NO_SEPARATOR));
+    }
+    let all_fit = |separator: &u8| {
+        let mut rows = records(text, *separator);
+        rows.next().is_some_and(|header| rows.all(|row| row.fits(&header)))
+    };
+    if let [only] = found.iter().copied().filter(all_fit).collect::<Vec<_>>()[..] {
+        return Ok(only);
+    }
+    let choices = found.into_iter().map(declaration).collect::<Vec<_>>().join(" or ");
+    let why = format!("the header has several separators: add {choices} as the first line, or delete a title");
+    Err(in_line(header.line, &why))
+}
+
+fn is_one_of(cell: &str, words: &[&str]) -> bool {
+    words.iter().any(|word| cell.eq_ignore_ascii_case(word))
+}
+
+/// Whether a cell begins like a number, in any spelling.
+fn is_number(cell: &str) -> bool {
+    cell.trim_start_matches(['+', '-', '.']).starts_with(|c: char| c.is_ascii_digit())
+}
+
+pub(super) fn is_number_with_comma(value: &str) -> bool {
     value.contains(',') && value.replace(['.', ' '], "").replace(',', ".").parse::<f64>().is_ok()
 }

@@ -31,7 +31,7 @@ impl<'de> Visitor<'de> for Object<'de> {
 }
 
 pub fn read(text: &str) -> Result<Parameters> {
-    let not_json = |error| Error::Invalid(format!("invalid JSON: {error}"));
+    let not_json = |error| not_json(text, &error);
     let entries = serde_json::Deserializer::from_str(text).into_iter::<&RawValue>();
     let entries = match entries.collect::<std::result::Result<Vec<_>, _>>().map_err(not_json)? {
         one if one.len() == 1 && one[0].get().starts_with('[') => {
@@ -67,6 +67,20 @@ pub fn read(text: &str) -> Result<Parameters> {
         table.push(&values).map_err(|error| failed(&error))?;
     }
     Ok(table)
+}
+
+/// The parser gives only a position, so this shows what stands there.
+fn not_json(text: &str, error: &serde_json::Error) -> Error {
+    let line = text.lines().nth(error.line().saturating_sub(1)).unwrap_or_default();
+    let found: String = line.get(error.column().saturating_sub(1)..).unwrap_or_default().chars().take(20).collect();
+    let remedy = match found.chars().next() {
+        Some('/' | '#') => ": JSON has no comments, so delete it",
+        Some('N' | 'I' | 'T' | 'F' | '\'') => {
+            ": write null, true or false, or put the value in double quotes, as in \"NaN\""
+        }
+        _ => "",
+    };
+    Error::Invalid(format!("invalid JSON: {error}, at {found:?}{remedy}"))
 }
 
 /// Whether this looks like a whole table by columns or under a key, rather than like one job.

@@ -1,6 +1,6 @@
 //! A table with a row of values for each job, from a list, a spreadsheet, JSON or a range.
 
-mod csv;
+pub mod csv;
 mod json;
 mod range;
 
@@ -117,12 +117,23 @@ impl Parameters {
     }
 
     /// A job for each row of a table whose first row names the columns. Commas, semicolons, tabs or bars separate them.
-    /// Empty rows, a title above the names and columns without a name are left out.
+    /// Empty rows and columns without a name are left out. See [`csv::Table`] for what is refused as ambiguous.
     ///
     /// # Errors
     /// [`Error::Invalid`], naming the line that does not fit the table.
     pub fn from_csv(text: &str) -> Result<Self> {
-        csv::read(text)?.with_rows()
+        let csv = csv::Table::new(text)?;
+        let mut table = Parameters::new(csv.names()).map_err(|error| in_line(csv.line(), &error))?;
+        let mut has_commas = false;
+        for row in csv.rows() {
+            let (line, values) = row?;
+            if let Some(value) = values.iter().find(|value| !has_commas && csv::is_number_with_comma(value)) {
+                tracing::warn!("line {line}: {value} is passed to jobs unchanged, including the comma");
+                has_commas = true;
+            }
+            table.push(&values).map_err(|error| in_line(line, &error))?;
+        }
+        table.with_rows()
     }
 
     /// A job for each entry of a JSON array, or for each line of JSON. The keys of objects name the columns; any other
@@ -285,12 +296,7 @@ fn text_of(path: &Path) -> Result<String> {
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
         return Err(in_file(path, &"this is a workbook or an archive: save the sheet as CSV in UTF-8"));
     }
-    let text = moso_proto::text::decode(&bytes).map_err(|why| in_file(path, &why))?;
-    // Single letters with a NUL after each look like UTF-16.
-    if bytes.contains(&0) && bytes[0] < 0xfe && !text.contains('\n') {
-        return Err(in_file(path, &"it contains NUL characters: separate the values with newlines"));
-    }
-    Ok(text)
+    moso_proto::text::decode(&bytes).map_err(|why| in_file(path, &why))
 }
 
 fn in_file(path: &Path, why: &impl ToString) -> Error {

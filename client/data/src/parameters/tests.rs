@@ -19,12 +19,9 @@ fn a_table_is_the_same_however_it_was_saved() {
         "sep=|\nname|rate\na, b|007\nc|1e-3\n",
         "\"name\",\"rate\"\n\"a, b\",\"007\"\n\"c\",\"1e-3\"\n",
         "\n;;\nname;rate;;\na, b;007;;\n;;;\n\nc;1e-3;;\n;;;\n",
-        "Runs of May, June;\n;\nname;rate\na, b;007\nc;1e-3\n",
-        "Runs\nname,rate\n\"a, b\",007\nc,1e-3\n",
-        "# made by hand, in May\nname,rate\n\"a, b\",007\nc,1e-3\n",
+        "sep=\\t\nname\trate\na, b\t007\nc\t1e-3\n",
         ",name,rate\n0,\"a, b\",007\n1,c,1e-3\n",
         "name ; rate\n a, b ; \"007\"\nc ; 1e-3 \n",
-        "name,rate\n\"a, b\",007\nname,rate\nc,1e-3\n",
     ] {
         assert_eq!(shown(Parameters::from_csv(text)), "name|rate / a, b|007 / c|1e-3", "{text:?}");
     }
@@ -35,11 +32,12 @@ fn values_stay_as_they_are() {
     let of = |text| shown(Parameters::from_csv(text));
     assert_eq!(of("a,b\n\" x \",\"say \"\"hi\"\"\nagain\"\n5\" disk,\n"), "a|b /  x |say \"hi\"\nagain / 5\" disk|");
     assert_eq!(of("Größe (m);x-y\n0,5;-1\n"), "Größe_m|x_y / 0,5|-1");
-    assert_eq!(of("mass, GeV;width, MeV\n172,5;1,3\n"), "mass_GeV|width_MeV / 172,5|1,3");
-    assert_eq!(of("cut expr\na>1 || b<2\na>2 || b<3\n"), "cut_expr / a>1 || b<2 / a>2 || b<3");
+    assert_eq!(of("sample;mass, GeV\ntt;172\n"), "sample|mass_GeV / tt|172");
+    assert_eq!(of("depth\nNone\n5\n10\n"), "depth / None / 5 / 10");
+    assert_eq!(of("op\nsum\nmean\n"), "op / sum / mean");
     assert_eq!(of("# mass,width\n1,2\n"), "mass|width / 1|2");
     assert_eq!(of("a,b,\n1,2,a note\n"), "a|b / 1|2");
-    assert_eq!(of("rate\n0,5\n1,5\n"), "rate / 0,5 / 1,5");
+    assert_eq!(of("top mass\n172,5\n173,5\n"), "top_mass / 172,5 / 173,5");
     assert_eq!(of("one\na b\n\"c,d\"\n"), "one / a b / c,d");
     assert_eq!(shown(Parameters::from_lines(" a  b\n\n \n#c\n")), "line /  a  b / #c");
 }
@@ -53,7 +51,7 @@ fn a_table_that_cannot_be_trusted_is_refused_with_its_line() {
         ("a,b\n1,\"2\n3,\"4\"\n", "line 2: a quotation mark"),
         ("a,b\n1,\"2", "line 2: a quotation mark"),
         ("a, b, c\n1, \"x, y\"\n", "line 2: there is a space"),
-        ("sample,,\nA,x,y\nB,u,v\n", "line 1: only the first column"),
+        ("a,b\n1,5,\n", "line 2: the row has 3 cells"),
         ("1,2\n3,4\n", "must contain the column names"),
         ("a b,a-b\n1,2\n", "already uses the placeholder {a_b}"),
         ("a,b\n", "no job"),
@@ -65,6 +63,29 @@ fn a_table_that_cannot_be_trusted_is_refused_with_its_line() {
     assert!(
         shown(Parameters::from_lines(&format!("a\n{}", "x".repeat(70_000)))).starts_with("line 2: a job has 70000")
     );
+}
+
+#[test]
+fn an_ambiguous_table_is_refused_and_the_remedy_keeps_every_row() {
+    for (text, why, rows) in [
+        ("decay mode\nee;mm\ntt;ee\n", "line 1: this may be a title", 2),
+        ("author\nSmith, John\nDoe, Jane\n", "line 1: this may be a title", 2),
+        ("Runs of May;\n;\nname;rate\na;1\n", "line 1: this may be a title", 2),
+        ("# by hand, in May\nname,rate\na,1\n", "line 1: this may be a comment", 2),
+        ("Masses\nmass\n1\n2\n", "line 2: \"mass\" stands above", 3),
+        ("name,mass\n,GeV\na,1\nb,2\n", "line 2: \"GeV\" stands above", 3),
+        ("x,y\ny,z\nx,y\nx,z\n", "line 3: this row repeats the header", 3),
+        ("\"x\"\t\"y\"\n1\t2\n\"X\"\t\"Y\"\n", "line 3: this row repeats the header", 2),
+        ("name,n\na,1\n#b,2\n", "line 3: this may be a comment", 2),
+        ("name;n\na;1\n\nTotal:;1\n", "line 4: this may be a row of totals", 2),
+        (",a,b\n0,1,2\n1,,\n", "line 3: this row has values only", 2),
+        ("mass, GeV;width, MeV\n172,5;1,3\n", "line 1: the header has several separators", 1),
+    ] {
+        let refusal = shown(Parameters::from_csv(text));
+        assert!(refusal.starts_with(why), "{text:?}: {refusal}");
+        let remedy = refusal.split('`').nth(1).unwrap();
+        assert_eq!(Parameters::from_csv(&format!("{remedy}\n{text}")).unwrap().len(), rows, "{text:?}");
+    }
 }
 
 #[test]
@@ -84,6 +105,8 @@ fn json_keeps_the_spelling_of_numbers() {
         (r#"[{"a": 1}, {"a": 2, "a": 3}]"#, "entry 2: this object's keys"),
         (r#"{"a": [1, 2]}"#, "an object for each job"),
         ("[1,\n2,]", "line 2"),
+        ("[1, NaN]", "as in \"NaN\""),
+        ("// masses\n[1]", "no comments"),
         (r#"["\u0000"]"#, "NUL"),
         ("[]", "no job"),
     ] {
