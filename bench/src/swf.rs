@@ -9,12 +9,12 @@ use anyhow::{Context, Result, bail};
 use flate2::read::MultiGzDecoder;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
-use std::io::{BufRead, BufReader, Read};
+use std::io::Read;
 use std::path::Path;
 
 const FIELDS: usize = 18;
-/// Maximum length of a line: far more than 18 numbers or a comment need.
-const LINE_BYTES_MAX: u64 = 64 * 1024;
+/// Maximum size of an unpacked trace, bytes, because it is decoded in memory.
+const BYTES_MAX: u64 = 2 << 30;
 /// Maximum number of jobs in a trace, because all are held in memory.
 const RECORDS_MAX: usize = 20_000_000;
 const BROKEN_SHOWN: usize = 5;
@@ -37,29 +37,17 @@ pub fn read_file(path: &Path) -> Result<Trace> {
     let file = File::open(path).with_context(|| format!("cannot open {}", path.display()))?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let packed = path.extension().is_some_and(|e| e.eq_ignore_ascii_case("gz"));
-    let trace =
-        if packed { read(&name, BufReader::new(MultiGzDecoder::new(file))) } else { read(&name, BufReader::new(file)) };
+    let trace = if packed { read(&name, MultiGzDecoder::new(file)) } else { read(&name, file) };
     trace.with_context(|| path.display().to_string())
 }
 
-pub fn read(name: &str, mut from: impl BufRead) -> Result<Trace> {
-    let mut builder = Builder::default();
-    let mut line = Vec::new();
-    for number in 1u64.. {
-        line.clear();
-        let mut limited = from.by_ref().take(LINE_BYTES_MAX);
-        let bytes = limited.read_until(b'\n', &mut line)? as u64;
-        if bytes == 0 {
-            break;
-        }
-        if bytes == LINE_BYTES_MAX {
-            bail!("line {number} is longer than {LINE_BYTES_MAX} bytes: this is not a valid trace file");
-        }
-        if number == 1 && (line.starts_with(&[0xff, 0xfe]) || line.starts_with(&[0xfe, 0xff])) {
-            bail!("the file is UTF-16 text; save it as UTF-8");
-        }
-        // Editors on Windows put a byte-order mark before the first line.
-        builder.add(number, String::from_utf8_lossy(&line).trim_start_matches('\u{feff}').trim())?;
+pub fn read(name: &str, from: impl Read) -> Result<Trace> {
+    let (mut builder, mut bytes) = (Builder::default(), Vec::new());
+    if from.take(BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > BYTES_MAX {
+        bail!("the trace is larger than the maximum of {} GiB: shorten the file", BYTES_MAX >> 30);
+    }
+    for (number, line) in (1..).zip(moso_proto::text::decode(&bytes)?.lines()) {
+        builder.add(number, line.trim())?;
     }
     builder.finish(name)
 }
@@ -240,8 +228,8 @@ mod tests {
             let Trace { workload, broken } = read("t", text.as_bytes()).expect(&text);
             assert_eq!((workload.records.len(), workload.records[0].run_s, broken.lines), (jobs, 83, 0), "{text}");
         }
-        let error = read("t", &b"\xff\xfe1\0 \0"[..]).expect_err("UTF-16").to_string();
-        assert!(error.contains("UTF-16"), "{error}");
+        let error = read("t", &b"; Z\xfcrich"[..]).expect_err("Latin-1").to_string();
+        assert!(error.contains("not UTF-8 (line 1)"), "{error}");
     }
 
     #[test]
@@ -277,7 +265,7 @@ mod tests {
     fn no_trace_is_an_error() {
         assert!(read("t", &b""[..]).is_err());
         assert!(read("t", HEAD.as_bytes()).is_err());
-        let long = vec![b'1'; LINE_BYTES_MAX as usize + 1];
+        let long = vec![b'1'; 100_000];
         assert!(read("t", &long[..]).is_err());
         assert!(read("t", &[0xff, 0xfe, b'\n'][..]).is_err());
         assert!(read("t", JOB.replace(" 7 ", " -7 ").as_bytes()).is_err());

@@ -77,7 +77,7 @@ impl Connector {
 }
 
 fn pem(path: &Path) -> Result<Vec<u8>> {
-    Ok(text::pem(&std::fs::read(path).with_context(|| format!("cannot read {}", path.display()))?))
+    std::fs::read(path).and_then(|bytes| text::pem(&bytes)).with_context(|| format!("cannot read {}", path.display()))
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {

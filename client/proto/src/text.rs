@@ -9,19 +9,25 @@ const BYTE_ORDER_MARK: char = '\u{feff}';
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum NotText {
-    /// An encoding of one byte for each letter, such as Windows-1252. Which one cannot be known.
-    #[error("the file is not UTF-8 (line {line}): save it as UTF-8")]
+    /// Damaged text, or an encoding such as Windows-1252. Which one cannot be known.
+    #[error("the file is not {encoding} (line {line}): save it as UTF-8")]
     #[non_exhaustive]
-    NotUtf8 {
+    Malformed {
+        /// UTF-8, or what the byte order mark declares.
+        encoding: &'static str,
         /// The first line with other bytes, from 1.
         line: usize,
     },
-    /// UTF-32, or UTF-16 that is cut or has other text appended.
-    #[error("the file has a UTF-16 byte order mark but is not valid UTF-16: save it as UTF-8")]
-    NotUtf16,
+    /// Binary data, UTF-32, or UTF-16 without a byte order mark.
+    #[error("the file contains NUL characters (line {line}): save it as UTF-8, and separate lines with newlines")]
+    #[non_exhaustive]
+    Nul {
+        /// The first line with one, from 1.
+        line: usize,
+    },
 }
 
-/// Decodes UTF-8 or UTF-16, with or without a byte order mark. All lines of the result end with `\n` alone.
+/// Decodes UTF-8, or UTF-16 with a byte order mark. All lines of the result end with `\n` alone.
 ///
 /// ```
 /// assert_eq!(moso_proto::text::decode(b"\xef\xbb\xbfnode = 1\r\n").unwrap(), "node = 1\n");
@@ -30,13 +36,14 @@ pub enum NotText {
 /// # Errors
 /// If the bytes have another encoding.
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
-    let text = match bytes {
-        [0xff, 0xfe, ..] => wide(bytes, u16::from_le_bytes)?,
-        [0xfe, 0xff, ..] => wide(bytes, u16::from_be_bytes)?,
-        [1..=0x7f, 0, 1..=0x7f, 0, ..] => wide(bytes, u16::from_le_bytes)?,
-        [0, 1..=0x7f, 0, 1..=0x7f, ..] => wide(bytes, u16::from_be_bytes)?,
-        _ => narrow(bytes)?,
-    };
+    let (text, encoding, is_malformed) = encoding_rs::UTF_8.decode(bytes);
+    let line_of = |wrong: char| text.split(wrong).next().unwrap_or_default().split('\n').count();
+    if is_malformed {
+        return Err(NotText::Malformed { encoding: encoding.name(), line: line_of(char::REPLACEMENT_CHARACTER) });
+    }
+    if text.contains('\0') {
+        return Err(NotText::Nul { line: line_of('\0') });
+    }
     // A carriage return alone ends lines only in files that have no other line ends.
     let text = if text.contains('\n') { text.replace("\r\n", "\n") } else { text.replace('\r', "\n") };
     // Files that were joined have a mark at the start of each part.
@@ -51,27 +58,15 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
     decode(&std::fs::read(path)?).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
-/// The bytes of a PEM file as a PEM parser expects them. The text around its sections may have any encoding, and lines
-/// may be indented, as they are when copied from a mail or a YAML file.
-pub fn pem(bytes: &[u8]) -> Vec<u8> {
-    let text = decode(bytes).or_else(|_| decode(String::from_utf8_lossy(bytes).as_bytes())).unwrap_or_default();
-    text.lines().flat_map(|line| line.trim().bytes().chain([b'\n'])).collect()
-}
-
-fn narrow(bytes: &[u8]) -> Result<String, NotText> {
-    str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-        let before = &bytes[..error.valid_up_to()];
-        NotText::NotUtf8 { line: before.split(|byte| *byte == b'\n').count() }
-    })
-}
-
-fn wide(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, NotText> {
-    let (pairs, odd) = bytes.as_chunks();
-    let units: Vec<u16> = pairs.iter().copied().map(unit).collect();
-    if !odd.is_empty() || units.contains(&0) {
-        return Err(NotText::NotUtf16);
-    }
-    String::from_utf16(&units).map_err(|_| NotText::NotUtf16)
+/// The bytes of a PEM file as a PEM parser expects them. Lines may be indented, as they are when copied from a mail or a
+/// YAML file.
+///
+/// # Errors
+/// `InvalidData` if the bytes cannot be [decoded](decode).
+pub fn pem(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let invalid = |why| format!("expected PEM format, not DER or PKCS #12, but {why}");
+    let text = decode(bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, invalid(why)))?;
+    Ok(text.lines().flat_map(|line| line.trim().bytes().chain([b'\n'])).collect())
 }
 
 #[cfg(test)]
@@ -86,11 +81,12 @@ mod tests {
     fn every_way_to_save_a_text_gives_the_same_text() {
         let plain = "name = \"müon 𝜇\"\n\nnode = 1\n";
         for ends in ["\n", "\r\n", "\r"] {
-            for mark in ["", "\u{feff}"] {
-                let text = format!("{mark}{}", plain.replace('\n', ends));
-                for bytes in [utf16(&text, u16::to_le_bytes), utf16(&text, u16::to_be_bytes), text.into_bytes()] {
-                    assert_eq!(decode(&bytes).as_deref(), Ok(plain), "{bytes:?}");
-                }
+            let text = plain.replace('\n', ends);
+            let marked = format!("\u{feff}{text}");
+            for bytes in
+                [utf16(&marked, u16::to_le_bytes), utf16(&marked, u16::to_be_bytes), marked.into(), text.into()]
+            {
+                assert_eq!(decode(&bytes).as_deref(), Ok(plain), "{bytes:?}");
             }
         }
         assert_eq!(decode("\u{feff}a\r\n\u{feff}b\rc\n".as_bytes()).as_deref(), Ok("a\nb\rc\n"));
@@ -99,14 +95,16 @@ mod tests {
 
     #[test]
     fn other_encodings_are_refused() {
-        assert_eq!(decode(b"a\nm\xfcon\n"), Err(NotText::NotUtf8 { line: 2 }));
-        assert_eq!(decode(b"\xff\xfea\0b"), Err(NotText::NotUtf16));
-        assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(NotText::NotUtf16));
+        assert_eq!(decode(b"a\nm\xfcon\n"), Err(NotText::Malformed { encoding: "UTF-8", line: 2 }));
+        assert_eq!(decode(b"\xff\xfea\0b"), Err(NotText::Malformed { encoding: "UTF-16LE", line: 1 }));
+        assert_eq!(decode(b"\xff\xfe\0\0a\0\0\0"), Err(NotText::Nul { line: 1 }));
+        assert_eq!(decode(&utf16("a\nb\n", u16::to_le_bytes)), Err(NotText::Nul { line: 1 }));
     }
 
     #[test]
-    fn a_pem_file_may_have_any_text_around_its_sections() {
-        let saved = b"\xef\xbb\xbf-----BEGIN A-----\r\n  AAAA \r\n-----END A-----\r\nZ\xfcrich";
-        assert!(pem(saved).starts_with(b"-----BEGIN A-----\nAAAA\n-----END A-----\nZ"));
+    fn a_pem_file_may_be_indented_but_must_be_text() {
+        let saved = b"\xef\xbb\xbf-----BEGIN A-----\r\n  AAAA \r\n-----END A-----";
+        assert_eq!(pem(saved).unwrap(), b"-----BEGIN A-----\nAAAA\n-----END A-----\n");
+        assert!(pem(b"\x30\x82\x01").unwrap_err().to_string().contains("not DER"));
     }
 }

@@ -19,7 +19,7 @@ impl Settings {
         let mut file = Ini::new();
         // A password may have `#` or `;`.
         file.set_inline_comment_symbols(Some(&[]));
-        let mut sections = file.read(text.trim_start_matches('\u{feff}').to_owned()).unwrap_or_default();
+        let mut sections = file.read(text.to_owned()).unwrap_or_default();
         let pair = |(key, value): (String, Option<String>)| Some((key.trim_start_matches("rucio_").into(), value?));
         Settings(sections.remove("client").into_iter().flatten().filter_map(pair).collect())
     }
@@ -88,8 +88,7 @@ mod tests {
 
     #[test]
     fn a_file_is_read_as_python_reads_it() {
-        let text =
-            "\u{feff}[client]\r\nRucio_Host: https://h:443\r\n; account = x\r\npassword = a#b;c=d\r\n[x]\nvo = 1";
+        let text = "[client]\r\nRucio_Host: https://h:443\r\n; account = x\r\npassword = a#b;c=d\r\n[x]\nvo = 1";
         let found = Settings::read(text);
         let values = ["host", "account", "password", "vo"].map(|name| found.find(name));
         assert_eq!(values, [Some("https://h:443"), None, Some("a#b;c=d"), None]);

@@ -47,7 +47,7 @@ fn authorities(settings: &Settings) -> Result<Vec<CertificateDer<'static>>> {
 /// The certificates in a file, or in the files of a folder.
 fn certificates(path: &Path) -> std::io::Result<Vec<CertificateDer<'static>>> {
     if !path.is_dir() {
-        return Ok(CertificateDer::pem_slice_iter(&pem(&std::fs::read(path)?)).flatten().collect());
+        return Ok(CertificateDer::pem_slice_iter(&pem(&std::fs::read(path)?)?).flatten().collect());
     }
     // Lists of revoked certificates, such as `1a2b.r0`, are large.
     let is_certificate = |file: &PathBuf| {
@@ -70,8 +70,9 @@ pub(crate) fn load((certificate, key): &Identity) -> std::result::Result<Certifi
         return Err(format!("the certificate {shown} has expired: renew it"));
     }
     let key = std::fs::read(key)
+        .and_then(|bytes| pem(&bytes))
         .map_err(rustls::pki_types::pem::Error::Io)
-        .and_then(|bytes| PrivateKeyDer::from_pem_slice(&pem(&bytes)))
+        .and_then(|bytes| PrivateKeyDer::from_pem_slice(&bytes))
         .map_err(|error| format!("cannot read an unencrypted private key from {key_file}: {error}"))?;
     let key = ring::sign::any_supported_type(&key)
         .map_err(|_| format!("the key in {key_file} must be RSA (at least 2,048 bits), ECDSA or Ed25519"))?;

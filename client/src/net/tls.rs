@@ -52,8 +52,6 @@ pub enum Token {
     File(PathBuf),
 }
 
-const BYTE_ORDER_MARK: &str = "\u{feff}";
-
 /// A file's modification time and length, and its inode with the time of its last change: copies may keep the former.
 type Stamp = Option<(SystemTime, u64, (u64, i64, i64))>;
 
@@ -194,7 +192,7 @@ fn read(path: &Path, bytes_max: u64) -> std::io::Result<Vec<u8>> {
 }
 
 fn read_pem(path: &Path) -> Result<Vec<u8>> {
-    Ok(text::pem(&read(path, PEM_FILE_BYTES_MAX).map_err(|error| wrong(path, error))?))
+    read(path, PEM_FILE_BYTES_MAX).and_then(|bytes| text::pem(&bytes)).map_err(|error| wrong(path, error))
 }
 
 pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
@@ -297,16 +295,13 @@ fn header(token: &Token) -> Result<MetadataValue<Ascii>> {
 
 /// The token itself, without what editors put around it.
 pub(crate) fn token_text(token: &Token) -> Result<String> {
-    let (what, text) = match token {
-        Token::Text(secret) => ("the token".to_owned(), Ok(secret.reveal().to_owned())),
-        Token::File(path) => {
-            let bytes = read(path, TOKEN_FILE_BYTES_MAX).map_err(|error| error.to_string());
-            let text = bytes.and_then(|bytes| text::decode(&bytes).map_err(|error| error.to_string()));
-            (format!("token file {}", path.display()), text)
-        }
+    let (what, bytes) = match token {
+        Token::Text(secret) => ("the token".to_owned(), Ok(secret.reveal().as_bytes().to_vec())),
+        Token::File(path) => (format!("token file {}", path.display()), read(path, TOKEN_FILE_BYTES_MAX)),
     };
     let wrong = |why: &str| Error::invalid(format!("{what}: {why}"));
-    match text.map_err(|why| wrong(&why))?.trim_start_matches(BYTE_ORDER_MARK).trim() {
+    let bytes = bytes.map_err(|error| wrong(&error.to_string()))?;
+    match text::decode(&bytes).map_err(|why| wrong(&why.to_string()))?.trim() {
         // A file is also empty for a moment while it is rewritten.
         "" if matches!(token, Token::File(_)) => Err(wrong("it is empty")),
         text if text.bytes().all(|byte| (b' '..=b'~').contains(&byte)) => Ok(text.to_owned()),

@@ -33,7 +33,7 @@ pub struct Pair {
 impl Pair {
     fn acceptor(&self) -> Result<TlsAcceptor> {
         let named = |file: &Path| file.display().to_string();
-        let read = |file: &Path| std::fs::read(file).map(|bytes| text::pem(&bytes)).with_context(|| named(file));
+        let read = |file: &Path| std::fs::read(file).and_then(|bytes| text::pem(&bytes)).with_context(|| named(file));
         let chain: Result<_, _> = CertificateDer::pem_slice_iter(&read(&self.cert)?).collect();
         let chain = chain.with_context(|| named(&self.cert))?;
         let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?).with_context(|| named(&self.key))?;

@@ -169,7 +169,7 @@ pub(crate) fn read(key: &str, path: &Path) -> Result<Vec<u8>, String> {
 }
 
 pub(crate) fn read_pem(key: &str, path: &Path) -> Result<Vec<u8>, String> {
-    Ok(moso_proto::text::pem(&read_bytes(key, path)?))
+    moso_proto::text::pem(&read_bytes(key, path)?).map_err(|error| wrong(key, path, error))
 }
 
 /// Reads a file, unless it is too large.

@@ -43,7 +43,7 @@ impl Settings {
             let usual = || variables.get("HOME").map(|home| format!("{home}/.aws/{name}"));
             sections(&settings.find(setting).map(str::to_owned).or_else(usual).unwrap_or_default())
         };
-        let (mut config, mut keys) = (file("config_file", "config"), file("shared_credentials_file", "credentials"));
+        let (mut config, mut keys) = (file("config_file", "config")?, file("shared_credentials_file", "credentials")?);
         let profile = settings.find("profile").or(settings.find("default_profile")).unwrap_or("default");
         let quoted = ["", "\"", "'"].map(|quote| format!("profile {quote}{profile}{quote}"));
         let general = quoted.iter().find_map(|name| config.remove(name)).or_else(|| config.remove(profile));
@@ -188,15 +188,17 @@ impl Settings {
     }
 }
 
-fn sections(file: &str) -> BTreeMap<String, Settings> {
+/// A file that cannot be opened has none, because jobs often run with the `HOME` of another user.
+fn sections(file: &str) -> Result<BTreeMap<String, Settings>> {
     let mut ini = Ini::new_cs();
     ini.set_multiline(true);
     ini.set_inline_comment_symbols(Some(&[]));
-    let text = std::fs::read(file).ok().and_then(|bytes| crate::text::decode_text(&bytes).ok()).unwrap_or_default();
+    let text = moso_proto::text::decode(&std::fs::read(file).unwrap_or_default());
+    let text = text.map_err(|why| Error::Refused(format!("{file}: {why}")))?;
     let settings = |pairs: std::collections::HashMap<String, Option<String>>| {
         Settings::of(pairs.into_iter().filter_map(|(name, value)| Some((name, value?))))
     };
-    ini.read(text).into_iter().flatten().map(|(name, pairs)| (name, settings(pairs))).collect()
+    Ok(ini.read(text).into_iter().flatten().map(|(name, pairs)| (name, settings(pairs))).collect())
 }
 
 /// What a `credential_process` prints.
