@@ -7719,6 +7719,9 @@ pub struct TaskSubmission {
     /// `Extend` can bring the work to at least this many jobs, at most 10,000,000
     #[prost(uint32, tag = "12")]
     pub grows_to: u32,
+    /// The task can still be extended, and its finished jobs can run again, although it has a closing job. That job runs once.
+    #[prost(bool, tag = "13")]
+    pub close_leaves_open: bool,
 }
 /// A step beside the work. It has the task's owner, share, priority and body type, unless it names others.
 /// @limit rules 1000 rules of a step

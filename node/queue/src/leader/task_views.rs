@@ -165,7 +165,7 @@ fn stale_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         None => ("jobs", "the command or table was changed".to_owned()),
     };
     let (stale, verb) = (step.stale(), if step.stale() == 1 { "is" } else { "are" });
-    let remedy = if steps.workflow.can_redo() { format!("run `moso retry {id}`") } else { "submit it again".into() };
+    let remedy = if steps.can_redo() { format!("run `moso retry {id}`") } else { "submit it again".into() };
     Some(format!("{stale} of its {kind} {verb} stale, because {cause}: {remedy}"))
 }
 

@@ -92,7 +92,7 @@ impl Machine {
             );
         }
         let steps = self.steps(task.seq).or(ended.and_then(|ended| ended.steps()));
-        if steps.and_then(|steps| steps.close).is_some_and(|close| close.jobs > 0) {
+        if steps.is_some_and(|steps| steps.is_sealed()) {
             return refuse(
                 Code::WrongState,
                 format!("task {id} cannot be extended because its output datasets are being closed: submit a new task"),

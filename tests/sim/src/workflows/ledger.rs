@@ -316,7 +316,9 @@ pub fn check_followers(ledgers: &BTreeMap<u16, &Ledger>) -> Check {
             continue;
         };
         let parent = &ledgers[&shard.0].tasks[&id.seq()];
-        if follower.has_succeeded && follower.numbers.can_redo() && follower.forgotten_ms.is_none() {
+        let Workflow { registration, close, note, .. } = &follower.numbers;
+        let can_redo = registration.is_none() && close.is_none() && note.is_empty();
+        if follower.has_succeeded && can_redo && follower.forgotten_ms.is_none() {
             let last = if parent.numbers.merge.is_some() { Role::Merge } else { Role::Work };
             follower.check_fresh(Role::Work, &parent.remade[last as usize])?;
         }

@@ -102,7 +102,10 @@ pub fn admit_task(
     let mut build = check_step(task.build)?;
     let mut merge = check_step(task.merge.map(|merge| merge.step.unwrap_or_default()))?;
     let watch = check_step(task.watch.map(|watch| watch.step.unwrap_or_default()))?;
-    let close = check_step(task.close)?;
+    let mut close = check_step(task.close)?;
+    if let Some(close) = close.as_mut().filter(|_| task.close_leaves_open) {
+        close.plan.get_or_insert_default().policy.leaves_open = true;
+    }
     // The build runs first, so it is the step that waits for other tasks.
     if let (Some(build), Some(plan)) = (&mut build, &mut work.plan) {
         let own = build.plan.get_or_insert_default();
@@ -130,6 +133,9 @@ fn check_shape(
 ) -> Result<(), Fault> {
     if task.grows_to > ARRAY_JOBS_MAX {
         return Err(invalid(format!("a task can grow to at most {ARRAY_JOBS_MAX} jobs, not {}", task.grows_to)));
+    }
+    if task.close_leaves_open && task.close.is_none() {
+        return Err(invalid("close_leaves_open requires a closing step"));
     }
     if !work.jobs.is_empty() {
         return Err(invalid("the main step of a multi-step task must be an array, not a list of jobs"));

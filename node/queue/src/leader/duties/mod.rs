@@ -125,8 +125,7 @@ pub fn resume(record: EndedTask, parent_now: Outputs, round: u64, meta: &MetaVie
     // Reopening a task that was stopped or has failed would be a retry that its owner did not ask for.
     let has_failed = steps.has_ended() && !steps.has_succeeded() && !steps.had_nothing_to_read();
     let has_given_up = steps.workflow.stop.is_some() || has_failed;
-    let cannot_grow =
-        steps.close.is_some_and(|close| close.jobs > 0) || steps.workflow.is_full() || steps.work.has_enough_input();
+    let cannot_grow = steps.is_sealed() || steps.workflow.is_full() || steps.work.has_enough_input();
     if !may_miss_outputs || has_given_up || cannot_grow || meta.is_banned(&record.key.owner, &record.key.group) {
         return None;
     }

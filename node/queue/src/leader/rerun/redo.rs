@@ -54,7 +54,7 @@ impl ArchivedTask {
         let step = self.step();
         let obstacles = [
             (!step.array, NoRedo::NotArray),
-            (self.task.steps().is_some_and(|steps| !steps.workflow.can_redo()), NoRedo::Catalogue),
+            (self.task.steps().is_some_and(|steps| !steps.can_redo()), NoRedo::Catalogue),
             (!matches!(step.role, None | Some(Role::Work | Role::Merge)), NoRedo::OtherStep),
             (step.redo().is_some_and(|redo| redo.unfinished.iter().len() >= RANGES_MAX), NoRedo::TooMany),
         ];

@@ -9,7 +9,7 @@ use crate::records::job::{EndedJob, Job};
 use crate::records::ranges::Ranges;
 use crate::records::redo::{RANGES_MAX, Remade};
 use crate::records::task::Task;
-use crate::records::workflow::{Reopened, Stop, Workflow};
+use crate::records::workflow::{Reopened, Stop};
 use bytes::Bytes;
 use moso_proto::step::Role;
 use moso_proto::{Code, JobState};
@@ -67,7 +67,7 @@ impl Machine {
             && task.array
             && !is_unfinished
             && matches!(task.role, None | Some(Role::Work | Role::Merge))
-            && self.workflow_of(task.seq).is_none_or(Workflow::can_redo)
+            && self.steps(task.seq).is_none_or(|steps| steps.can_redo())
     }
 
     /// Updates the step of a job that has just come back from the state `was`.

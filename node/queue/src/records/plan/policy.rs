@@ -28,12 +28,14 @@ pub struct TaskPolicy {
     pub names: Box<[NameSeries]>,
     pub waste: Option<WasteLimits>,
     pub rank: Rank,
+    /// Of a closing step: it seals no outputs, so the task can still grow and redo its jobs.
+    pub leaves_open: bool,
 }
 
 // The tags are shared with `TaskProgress`.
 tagged_fields!(TaskPolicy {
     fixed: [after, after_any, scouts, scout_quorum, rules, goal, pause, inputs, default_memory],
-    tagged: [4 => names, 5 => waste, 6 => rank],
+    tagged: [4 => names, 5 => waste, 6 => rank, 9 => leaves_open],
 });
 
 /// When a task is paused.

@@ -191,12 +191,6 @@ impl Workflow {
         Role::ALL.iter().copied().filter_map(|role| self.batches(role)).any(Batches::is_full)
     }
 
-    /// Whether its finished jobs can run again. Files in a catalogue cannot be replaced, and that is where the outputs
-    /// of a task with a closing step, or of a task from PanDA's API, are.
-    pub fn can_redo(&self) -> bool {
-        self.registration.is_none() && self.close.is_none() && self.note.is_empty()
-    }
-
     pub fn follows(&self) -> bool {
         self.parent.as_ref().is_some_and(|parent| parent.open)
     }

@@ -94,7 +94,23 @@ impl<'a> Steps<'a> {
 
     /// Whether stale jobs keep a step from succeeding. If they cannot run again, they are only shown.
     fn must_redo(&self, step: &Task) -> bool {
-        step.redo().is_some_and(|redo| !redo.stale.is_empty()) && self.workflow.can_redo()
+        step.redo().is_some_and(|redo| !redo.stale.is_empty()) && self.can_redo()
+    }
+
+    /// Whether its finished jobs can run again. Files in a catalogue cannot be replaced, and that is where the outputs
+    /// of a task with a sealing step, or of a task from PanDA's API, are.
+    pub fn can_redo(&self) -> bool {
+        self.workflow.registration.is_none() && self.sealing().is_none() && self.workflow.note.is_empty()
+    }
+
+    /// The closing step, unless the task can change after it.
+    fn sealing(&self) -> Option<&'a Task> {
+        self.close.filter(|close| close.plan.as_ref().is_none_or(|plan| !plan.policy.leaves_open))
+    }
+
+    /// Whether its datasets are being closed, so that it can get no more jobs.
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.sealing().is_some_and(|close| close.jobs > 0)
     }
 
     /// Finished jobs of a step whose outputs others may read. It never falls.
