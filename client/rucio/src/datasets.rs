@@ -23,6 +23,14 @@ pub struct File {
     #[serde(default, rename = "did_type", alias = "type")]
     kind: String,
     is_open: Option<bool>,
+    /// The number of files that a dataset had when it was closed.
+    pub(crate) length: Option<u64>,
+}
+
+impl File {
+    pub(crate) fn is_closed_dataset(&self) -> bool {
+        self.kind == "DATASET" && self.is_open == Some(false)
+    }
 }
 
 /// How much of a dataset a site has.
@@ -64,16 +72,6 @@ pub struct Attachment {
 }
 
 impl Rucio {
-    /// The files of a dataset, or of all in a container.
-    pub async fn files(&self, scope: &str, name: &str) -> Result<Vec<File>> {
-        self.get(&["dids", scope, name, "files"], &[]).await
-    }
-
-    /// Like [`files`](Self::files), with their luminosity blocks. This costs the server more.
-    pub async fn files_in_detail(&self, scope: &str, name: &str) -> Result<Vec<File>> {
-        self.get(&["dids", scope, name, "files"], &[("long", "True")]).await
-    }
-
     /// The records of those names that a scope has, whether as files, datasets or containers.
     pub async fn known(&self, scope: &str, names: &[String]) -> Result<Vec<File>> {
         let dids: Vec<Value> = names.iter().map(|name| json!({ "scope": scope, "name": name })).collect();
@@ -84,7 +82,7 @@ impl Rucio {
         }
     }
 
-    async fn record(&self, scope: &str, name: &str) -> Result<Option<File>> {
+    pub(crate) async fn record(&self, scope: &str, name: &str) -> Result<Option<File>> {
         match self.get(&["dids", scope, name, "meta"], &[]).await {
             Err(error) if error.is_missing() => Ok(None),
             found => Ok(found?.pop()),
@@ -108,11 +106,6 @@ impl Rucio {
         }
         sets.sort();
         Ok(sets)
-    }
-
-    /// The names of datasets and containers that match a pattern with `*`.
-    pub async fn find(&self, scope: &str, pattern: &str) -> Result<Vec<String>> {
-        self.get(&["dids", scope, "dids", "search"], &[("type", "collection"), ("name", pattern)]).await
     }
 
     /// The sites that have files of a dataset. Rucio counts none for a container.

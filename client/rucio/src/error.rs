@@ -31,6 +31,9 @@ pub enum Error {
     Silent(#[from] reqwest::Error),
     #[error("unexpected response from Rucio to {0}: {1}")]
     Odd(String, String),
+    /// Behind a proxy, an answer that breaks off can look as if it had ended.
+    #[error("Rucio's answer broke off: {0}")]
+    Incomplete(String),
 }
 
 pub type Result<T> = std::result::Result<T, Error>;
@@ -55,6 +58,7 @@ impl Error {
                     || ["Blocked", "Temporary"].iter().any(|part| class.contains(part))
             }
             Error::Silent(error) => is_outage(error),
+            Error::Incomplete(_) => true,
             Error::Settings(_) | Error::Odd(..) => false,
         }
     }
@@ -101,7 +105,7 @@ pub fn is_outage(error: &reqwest::Error) -> bool {
         && !std::iter::successors(Some(error as Cause<'_>), inner).any(is_refusal)
 }
 
-/// What the server writes if it fails, also in the middle of an answer.
+/// What the server writes if it fails, in some versions also in the middle of an answer.
 #[derive(Deserialize)]
 struct Failure {
     #[serde(rename = "ExceptionClass")]
@@ -124,7 +128,10 @@ pub(crate) fn read_lines<T: DeserializeOwned>(call: &str, text: &str) -> Result<
         if serde_json::from_str::<Failure>(line).is_ok() {
             return Err(refused(call, StatusCode::SERVICE_UNAVAILABLE, line));
         }
-        serde_json::from_str(line).map_err(|error| Error::Odd(call.to_owned(), error.to_string()))
+        serde_json::from_str(line).map_err(|error| match error.is_eof() {
+            true => Error::Incomplete(format!("the last line of {call} is cut")),
+            false => Error::Odd(call.to_owned(), error.to_string()),
+        })
     };
     text.lines().filter(|line| !line.is_empty()).map(read).collect()
 }
@@ -146,6 +153,7 @@ mod tests {
         assert_eq!(read_lines::<serde_json::Value>("x", whole).unwrap().len(), 1);
         let half = format!("{whole}\n{}\n", r#"{"ExceptionClass": "DatabaseException", "ExceptionMessage": "busy"}"#);
         assert!(read_lines::<serde_json::Value>("x", &half).unwrap_err().is_temporary());
+        assert!(read_lines::<serde_json::Value>("x", &whole[..12]).unwrap_err().is_temporary());
     }
 
     #[test]

@@ -6,6 +6,7 @@
 pub mod credentials;
 mod datasets;
 mod error;
+mod listing;
 mod login;
 pub mod near;
 mod replicas;

@@ -135,20 +135,32 @@ fn entry(file: File, set: &str) -> Value {
     entry
 }
 
-/// The datasets that a user names, each once: separated by commas, some by a pattern or by their container.
-async fn sets(rucio: &Rucio, names: &str) -> Result<Vec<(String, String)>, Refusal> {
-    let mut sets = Vec::new();
+/// A dataset or container, and the datasets that it stands for.
+type Named = ((String, String), Vec<(String, String)>);
+
+/// What a user names: separated by commas, some by a pattern.
+async fn named(rucio: &Rucio, names: &str) -> Result<Vec<Named>, Refusal> {
+    let mut all = Vec::new();
     for named in names.split(',').filter(|name| !name.trim().is_empty()) {
         let (scope, name) = scope_and_name(named);
         let mut found = if name.contains('*') { rucio.find(&scope, name).await? } else { vec![name.to_owned()] };
         found.sort();
         for name in found {
-            sets.extend(rucio.sets_in(&scope, &name).await?);
+            let sets = rucio.sets_in(&scope, &name).await?;
+            all.push(((scope.clone(), name), sets));
         }
     }
+    Ok(all)
+}
+
+/// The datasets among these, each once.
+fn sets_of(named: &[Named]) -> Vec<(String, String)> {
     let mut seen = BTreeSet::new();
-    sets.retain(|set| seen.insert(set.clone()));
-    Ok(sets)
+    named.iter().flat_map(|(_, sets)| sets).filter(|set| seen.insert(*set)).cloned().collect()
+}
+
+async fn sets(rucio: &Rucio, names: &str) -> Result<Vec<(String, String)>, Refusal> {
+    Ok(sets_of(&named(rucio, names).await?))
 }
 
 /// Takes out the files that a later attempt of their job has written again, as PanDA does. Returns their names.
@@ -178,11 +190,18 @@ impl Catalogue {
         mut earlier: Option<&mut Vec<String>>,
     ) -> Result<Vec<Value>, Refusal> {
         let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
-        for (scope, name) in sets(&self.rucio, names).await? {
+        let (named, mut containers, mut counts) = (named(&self.rucio, names).await?, Vec::new(), BTreeMap::new());
+        for (own, sets) in &named {
+            if !sets.contains(own) {
+                containers.push((own, sets, self.rucio.length(&own.0, &own.1).await?));
+            }
+        }
+        for (scope, name) in sets_of(&named) {
             let mut found = match wanted.in_detail {
                 true => self.rucio.files_in_detail(&scope, &name).await?,
                 false => self.rucio.files(&scope, &name).await?,
             };
+            counts.insert((scope.clone(), name.clone()), found.len());
             found.sort_by(|one, other| one.name.cmp(&other.name));
             if let Some(earlier) = &mut earlier {
                 earlier.extend(take_earlier_attempts(&mut found));
@@ -209,6 +228,11 @@ impl Catalogue {
                 }
                 files.push(entry);
             }
+        }
+        // The list of a container's datasets may have broken off too.
+        for ((scope, name), sets, length) in containers {
+            let count: usize = sets.iter().filter_map(|set| counts.get(set)).sum();
+            self.rucio.check_length(scope, name, length, count).await?;
         }
         Ok(files)
     }

@@ -126,8 +126,11 @@ mod tests {
     async fn in_0_3_no_file_is_known_to_be_empty_and_no_listed_one_is_looked_up() {
         let files = [("a", 0), ("b", 5)].map(|(name, events)| json!({"scope": "mc", "name": name, "events": events}));
         let lines = format!("{}\n{}\n", files[0], files[1]);
-        let answer =
-            async move |uri: Uri, _: String| if uri.path().ends_with("/files") { lines } else { String::new() };
+        let answer = async move |uri: Uri, _: String| match uri.path().rsplit('/').next() {
+            Some("files") => lines,
+            Some("status") => json!({"length": 2}).to_string(),
+            _ => String::new(),
+        };
         let (api, rucio) = (Api::of(Default::default()), rucio(axum::Router::new().fallback(answer)).await);
         let service =
             PandaService::new(api.node.clone(), api.service.uploads.clone(), Duration::from_secs(60), Some(rucio));
