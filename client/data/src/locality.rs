@@ -90,7 +90,8 @@ pub(crate) async fn prefer(
     }
     let of_file = |at: usize| whole.as_deref().unwrap_or_else(|| &each[at]);
     let storages: Vec<&[String]> = std::iter::repeat_n(&[][..], start).chain((0..files.len()).map(of_file)).collect();
-    Ok(near::prefer(sites, ranges, &storages, may_bring))
+    let closed = Patience::brief().retry(rucio::closed).await?;
+    Ok(near::prefer(&near::usable(sites, &closed), ranges, &storages, may_bring))
 }
 
 /// Those of the datasets that a storage lacks files of, each with that storage.

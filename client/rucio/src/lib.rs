@@ -17,7 +17,7 @@ mod transfers;
 
 pub use datasets::{Attachment, File, Replica, Site};
 pub use error::{Error, Result, is_outage};
-pub use replicas::{Address, FileName, Protocol, Replicas};
+pub use replicas::{Address, Closed, FileName, Protocol, Replicas};
 pub use rules::Rule;
 pub use settings::Settings;
 pub use transfers::Arrival;

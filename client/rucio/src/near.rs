@@ -1,5 +1,6 @@
 //! Which storages the jobs of a task prefer, and where input must be brought, for tasks of every API.
 
+use crate::Closed;
 use moso_proto::object::Queue;
 use moso_proto::pool::{self, NEAR_GROUPS_MAX, NEAR_RANGES_MAX, NEAR_STORAGES_MAX, Patterns};
 use std::cmp::Reverse;
@@ -45,6 +46,18 @@ impl Site {
 pub fn in_pool(sites: impl Iterator<Item = Site>, name: &str) -> Vec<Site> {
     let patterns = pool::is_pool(name).then(|| Patterns::new(&pool::name_of(name)));
     sites.filter(|site| patterns.as_ref().map_or(site.queue == name, |pool| pool.have(&site.queue))).collect()
+}
+
+/// The sites as new jobs should see them: no job prefers a storage that cannot be read, and no input is brought to one that
+/// takes no files. If no storage can be read, the jobs must wait anyway, and so the sites stay as they are.
+pub fn usable(sites: &[Site], closed: &Closed) -> Vec<Site> {
+    let usable = |mut site: Site| {
+        site.storages.retain(|storage| !closed.for_reading.contains(storage));
+        site.is_open &= site.storages.first().is_none_or(|storage| !closed.for_writing.contains(storage));
+        site
+    };
+    let usable: Vec<Site> = sites.iter().cloned().map(usable).collect();
+    if usable.iter().all(|site| site.storages.is_empty()) { sites.to_vec() } else { usable }
 }
 
 /// Maximum number of files on their way to a storage: the lowest that one of its queues names.
@@ -223,6 +236,14 @@ mod tests {
         let found = preference(&sites, &["A", "B", "TAPE"], 1, true);
         assert_eq!(text(&found), "1:A 1:B 1:C to C");
         assert_eq!(text(&preference(&sites[..2], &["TAPE"], 1, true)), "");
+    }
+
+    #[test]
+    fn closed_storages_are_avoided() {
+        let sites = [site("A", &[], true), site("B", &[], true), site("C", &[], true)];
+        let closed = Closed { for_reading: ["A".to_owned()].into(), for_writing: ["B".to_owned()].into() };
+        assert_eq!(text(&preference(&usable(&sites, &closed), &["A B", "B", "A TAPE"], 1, true)), "2:B 1:C to C");
+        assert_eq!(text(&preference(&usable(&sites[..1], &closed), &["TAPE"], 1, true)), "1:A to A");
     }
 
     #[test]

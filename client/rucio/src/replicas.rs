@@ -50,20 +50,29 @@ pub struct Protocol {
     domains: Value,
 }
 
+/// The storages that Rucio's operators have closed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Closed {
+    pub for_reading: BTreeSet<String>,
+    pub for_writing: BTreeSet<String>,
+}
+
 pub(crate) fn dids(names: &[FileName]) -> Value {
     names.iter().map(|(scope, name)| json!({ "scope": scope, "name": name })).collect()
 }
 
 impl Rucio {
-    /// The storages that take no files at the moment.
-    pub async fn closed_for_writing(&self) -> Result<BTreeSet<String>> {
+    /// The storages that are closed at the moment.
+    pub async fn closed(&self) -> Result<Closed> {
         let all: Vec<Value> = self.get(&["rses", ""], &[]).await?;
-        Ok(all
-            .iter()
-            .filter(|rse| rse["availability_write"] == false)
-            .filter_map(|rse| rse["rse"].as_str())
-            .map(str::to_owned)
-            .collect())
+        let without = |right: &str| {
+            all.iter()
+                .filter(|rse| rse[right] == false)
+                .filter_map(|rse| rse["rse"].as_str())
+                .map(str::to_owned)
+                .collect()
+        };
+        Ok(Closed { for_reading: without("availability_read"), for_writing: without("availability_write") })
     }
 
     /// The state of each copy of these files, or of the files in these datasets, by storage.

@@ -72,7 +72,9 @@ impl KnownPlaces {
     }
 
     pub fn asked(&self, place: &Place, offer: &WorkerOffer, at_ms: u64) {
-        let asker = Asker { machine: place.machine.clone(), offer: offer.clone(), at_ms, from: 0 };
+        // Closed destinations are the same everywhere, and too many to be told to other nodes with each asker.
+        let offer = WorkerOffer { unwritable: None, ..offer.clone() };
+        let asker = Asker { machine: place.machine.clone(), offer, at_ms, from: 0 };
         if self.askers.write().note(place.queue, asker) {
             self.has_news.store(true, Ordering::Relaxed);
         }

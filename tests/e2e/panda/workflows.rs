@@ -197,7 +197,7 @@ async fn failures_pause_a_task_that_obeys_the_limit_of_its_framework() {
     let more = json!({"nJobs": 150, "maxAttempt": 1, "skipScout": true, "framework": "geant4"});
     let id = submit(address, &task("user.ann.fails/", more)).await["data"].clone();
     let first = cluster.job(id.as_u64().unwrap() + 1).await;
-    assert_eq!(first.needs.unwrap().tags, ["limit:geant4", "panda:work=others"]);
+    assert_eq!(first.needs.unwrap().tags, ["limit:geant4", "panda:processing=", "panda:work=others"]);
     for _ in 0..100 {
         update(address, &acquired(address).await, json!({"job_status": "failed", "pilot_error_code": 1_305})).await;
     }

@@ -30,7 +30,6 @@ use moso_queue::dispatch::filter::WorkerOffer;
 use moso_queue::leader::rights::{Principal, Queues};
 use moso_queue::records::command::{JobResult, Outcome};
 use moso_queue::records::job::Report;
-use moso_queue::records::site_needs::STORAGE_CLOSED;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -107,9 +106,7 @@ impl PandaService {
         if !call.caller.may_work(&wanted.site) {
             return Err(Fault::new(Code::Forbidden, "no production/pilot role in VOMS FQANs or non pilot owner"));
         }
-        if self.is_storage_closed(&queue.name).await {
-            wanted.offer.tags.push(STORAGE_CLOSED.into());
-        }
+        self.restrict_to_open_storages(queue, &mut wanted.offer).await;
         let parts = match wanted.task {
             Some(id) => match self.foreign_task(id).await? {
                 Some(task) => task.present().map(|part| Some(part.task)).collect(),

@@ -1,13 +1,14 @@
 //! What the jobs of a client's task need: from its parameters, its input, and the cluster's defaults.
 
 use crate::job::body::TaskBody;
-use crate::job::generate;
+use crate::job::generate::{self, destination};
 use crate::job::input::rule::events_per_job;
 use crate::job::params::{CpuTimeUnit, TaskParams, name_of};
 use crate::job::select::bytes_of;
 use moso_proto::v1::Needs;
 use moso_proto::{pilot, setting};
-use moso_queue::base::limits::WALL_TIME_S_MAX;
+use moso_queue::base::codec::cut;
+use moso_queue::base::limits::{NAME_BYTES_MAX, WALL_TIME_S_MAX};
 use moso_queue::meta::MetaView;
 use moso_queue::records::plan::feed::Largest;
 use moso_queue::records::site_needs::SiteNeed;
@@ -17,6 +18,10 @@ use serde_json::Value;
 const OUTPUT_BYTES: u64 = 512 << 20;
 /// The part of its cores that a job uses if the task does not say, percent: PanDA's default.
 const CPU_EFFICIENCY: f64 = 90.0;
+/// The time that a job needs besides its events if the task does not say, s: PanDA's defaults, in general and for a user's
+/// own command.
+const BASE_S: u32 = 600;
+const COMMAND_BASE_S: u32 = 60;
 
 /// What holds for a task that does not say otherwise.
 #[derive(Clone, Copy, Debug)]
@@ -89,8 +94,13 @@ pub fn site_tags(body: &TaskBody, defaults: &Defaults) -> Vec<String> {
         _ => "others",
     };
     let network = Some(&*task.ip_connectivity.0).filter(|text| !text.is_empty()).map(SiteNeed::Network);
-    let own = [Some(SiteNeed::Work(work)), network, task.cpu_time.map(|_| SiteNeed::CorePower(defaults.core_power))];
-    own.iter().flatten().map(SiteNeed::to_string).chain(body.site_needs.iter().cloned()).collect()
+    let speed =
+        task.cpu_time.map(|_| [SiteNeed::CorePower(defaults.core_power), SiteNeed::BaseTime(base_s(body, &task))]);
+    let destinations = destination::used(&body.params);
+    let own = [SiteNeed::Work(work), SiteNeed::Processing(&task.processing_type)].into_iter().chain(network);
+    let own = own.chain(speed.into_iter().flatten()).chain(destinations.iter().map(|to| SiteNeed::Destination(to)));
+    let tag = |need: SiteNeed<'_>| cut(&need.to_string(), NAME_BYTES_MAX).replace(char::is_control, "");
+    own.map(tag).chain(body.site_needs.iter().cloned()).collect()
 }
 
 /// The needs that new parameters change. For the others, what scouts and earlier attempts have shown still holds.
@@ -123,9 +133,26 @@ fn largest(body: &TaskBody) -> Largest {
     body.foreign.as_ref().map_or(body.largest, |rules| rules.largest(body))
 }
 
+/// The part of a job's run time that does not depend on the speed of its cores, s.
+fn base_s(body: &TaskBody, task: &TaskParams<'_>) -> u32 {
+    let is_command =
+        task.trans_path.is_empty() && !task.processing_type.split('-').any(|part| matches!(part, "athena" | "cont"));
+    let default = match is_command {
+        // Its stored estimate has no such part.
+        _ if body.foreign.is_some() => 0,
+        true => COMMAND_BASE_S,
+        false => BASE_S,
+    };
+    task.base_walltime.0.map_or(default, |seconds| (seconds.ceil() as u32).min(WALL_TIME_S_MAX))
+}
+
 /// The run time of the job with the most events, by PanDA's formula, s. 0: unknown.
 fn expected_s(body: &TaskBody, task: &TaskParams<'_>, defaults: &Defaults) -> u32 {
     let Some(cpu_time) = task.cpu_time else { return 0 };
+    let efficiency = task.cpu_efficiency.0.unwrap_or(CPU_EFFICIENCY) / 100.0;
+    if efficiency == 0.0 {
+        return base_s(body, task);
+    }
     let events = match &body.split_rule {
         Some(rule) => rule.job_without_input(0).events,
         None if body.is_fed() && body.largest.events == 0 => events_per_job(&body.params, task),
@@ -135,9 +162,8 @@ fn expected_s(body: &TaskBody, task: &TaskParams<'_>, defaults: &Defaults) -> u3
         return 0;
     }
     let unit = if task.cpu_time_unit == CpuTimeUnit::Milliseconds { 0.001 } else { 1.0 };
-    let efficiency = task.cpu_efficiency.unwrap_or(CPU_EFFICIENCY) / 100.0;
     let power = f64::from(task.cores()) * f64::from(defaults.core_power) * efficiency;
-    let seconds = cpu_time * unit * events as f64 / power + task.base_walltime.unwrap_or(0.0);
+    let seconds = cpu_time * unit * events as f64 / power + f64::from(base_s(body, task));
     (seconds.ceil() as u32).min(WALL_TIME_S_MAX)
 }
 
@@ -167,6 +193,7 @@ pub fn size_note(largest_mib: u32, defaults: &Defaults, file: impl FnOnce() -> O
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::job::spec::Role;
     use serde_json::json;
 
     fn body(params: &Value) -> TaskBody {
@@ -177,16 +204,32 @@ mod tests {
     fn run_time_is_computed_as_in_panda() {
         // Expected: 90 HS06 s for each of 1,000 events, on cores of 10 HS06 that are used to 90 %.
         for (more, expected_s) in [
-            (json!({}), 10_000),
+            (json!({}), 10_060),
+            (json!({"transPath": "run"}), 10_600),
+            (json!({"processingType": "panda-client-2-jedi-athena"}), 10_600),
+            (json!({"baseWalltime": 0}), 10_000),
+            (json!({"cpuEfficiency": 0, "baseWalltime": 500}), 500),
             (json!({"coreCount": 4, "baseWalltime": 600}), 3_100),
-            (json!({"cpuEfficiency": "50", "cpuTimeUnit": "mHS06sPerEventFixed"}), 18),
+            (json!({"cpuEfficiency": "50", "cpuTimeUnit": "mHS06sPerEventFixed"}), 78),
             (json!({"cpuTime": 0, "baseWalltime": 600}), 0),
             (json!({"pfnList": ["a"], "nEvents": null, "nEventsPerJob": null}), 0),
-            (json!({"pfnList": ["a^10", "b^80"], "nFilesPerJob": 2, "nEvents": null, "nEventsPerJob": null}), 900),
+            (json!({"pfnList": ["a^10", "b^80"], "nFilesPerJob": 2, "nEvents": null, "nEventsPerJob": null}), 960),
         ] {
             let mut params = json!({"cpuTime": 90, "nEvents": 2_500, "nEventsPerJob": 1_000});
             params.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
             assert_eq!(of(&body(&params), &Defaults::default()).expected_s, expected_s, "{more}");
+        }
+    }
+
+    #[test]
+    fn each_step_names_the_destinations_that_it_writes_to() {
+        let output = json!({"param_type": "output", "value": "out.${SN}", "dataset": "mc.out", "destination": "FAR"});
+        let log = json!({"value": "log.${SN}", "dataset": "mc.log"});
+        let params = json!({"nJobs": 2, "destination": "HOME", "log": log, "jobParameters": [output], "mergeOutput": true,
+            "mergeSpec": {"jobParameters": "-r ."}, "buildSpec": {"archiveName": "a", "jobParameters": "-i ${IN}"}});
+        for (role, expected) in [(Role::Build, "HOME"), (Role::Work, "FAR HOME"), (Role::Merge, "FAR HOME")] {
+            let tags = site_tags(&body(&params).of_step(role), &Defaults::default());
+            assert_eq!(Vec::from_iter(tags.iter().filter_map(|tag| tag.strip_prefix("panda:to="))).join(" "), expected);
         }
     }
 }

@@ -2,4 +2,4 @@
 
 pub mod inputs;
 pub mod outputs;
-mod storages;
+pub(crate) mod storages;

@@ -3,12 +3,14 @@
 use crate::http::reply::Refusal;
 use crate::job::body::TaskBody;
 use crate::job::needs::{self, Defaults};
+use crate::rucio::storages::Known;
 use crate::service::PandaService;
 use moso_proto::object::QueueState;
 use moso_proto::queue_data::local_storage;
 use moso_proto::v1;
+use moso_queue::dispatch::filter::WorkerOffer;
 use moso_queue::meta::{MetaView, QueueEntry};
-use moso_queue::records::site_needs::SiteNeed;
+use moso_queue::records::site_needs::{STORAGE_CLOSED, STORAGE_UNREADABLE, SiteNeed};
 use moso_rucio::near::{self, Preference, Site};
 use serde_json::Value;
 
@@ -35,11 +37,24 @@ impl PandaService {
         named.or_else(own).unwrap_or_default().to_owned()
     }
 
-    /// Whether Rucio takes no files at the queue's storage for outputs.
-    pub async fn is_storage_closed(&self, queue: &str) -> bool {
-        let Some(catalogue) = &self.catalogue else { return false };
-        let storage = self.endpoint(queue);
-        !storage.is_empty() && catalogue.closed.has(&catalogue.rucio, &storage).await
+    /// The storages that Rucio has closed.
+    pub(crate) async fn closed_storages(&self) -> Known {
+        match &self.catalogue {
+            Some(catalogue) => catalogue.closed.get(&catalogue.rucio).await,
+            None => Known::default(),
+        }
+    }
+
+    /// Adds to a pilot's offer which storages its jobs could not use.
+    pub async fn restrict_to_open_storages(&self, queue: &QueueEntry, offer: &mut WorkerOffer) {
+        let Known { closed, unwritable } = self.closed_storages().await;
+        if unwritable.is_some() && closed.for_writing.contains(&self.endpoint(&queue.name)) {
+            offer.tags.push(STORAGE_CLOSED.into());
+        }
+        if queue.storages().next().is_some() && queue.storages().all(|storage| closed.for_reading.contains(storage)) {
+            offer.tags.push(STORAGE_UNREADABLE.into());
+        }
+        offer.unwritable = unwritable;
     }
 
     /// The queues of a pool, or a single queue, with the storages that they read from.
@@ -61,6 +76,12 @@ impl PandaService {
             view.queue(name).is_some_and(|queue| queue.site.features.lacks(needs(), name == pool).is_none())
         };
         self.sites(pool).into_iter().filter(|site| is_able(site.queue())).collect()
+    }
+
+    /// The [`able_sites`](Self::able_sites) as new jobs may prefer them.
+    pub async fn usable_sites(&self, pool: &str, body: &TaskBody) -> Vec<Site> {
+        let closed = self.closed_storages().await.closed;
+        near::usable(&self.able_sites(pool, body), &closed)
     }
 
     /// A draining queue runs the jobs that it has, so a new task must not create any there.

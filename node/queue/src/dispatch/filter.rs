@@ -2,7 +2,7 @@
 
 use crate::meta::QueueEntry;
 use crate::records::class::ClassKey;
-use crate::records::site_needs::{STORAGE_CLOSED, SiteNeed};
+use crate::records::site_needs::{STORAGE_CLOSED, STORAGE_UNREADABLE, SiteNeed};
 use moso_proto::counts::{self, Counts};
 use moso_proto::v1::Resources;
 use moso_proto::{Requirement, body_type, pilot};
@@ -29,6 +29,8 @@ pub struct WorkerOffer {
     pub counts: Counts,
     /// The same while the worker runs no jobs.
     pub capacity_counts: Counts,
+    /// The storages anywhere to which a pilot cannot write at the moment, separated by commas.
+    pub unwritable: Option<std::sync::Arc<str>>,
 }
 
 /// The first filter that rejects a class.
@@ -51,12 +53,16 @@ pub enum Mismatch {
     Owner,
     /// The queue is kept for jobs that need more memory or time.
     TooSmall,
-    /// The site lacks containers, hardware or network access.
+    /// The site lacks containers, hardware or network access, or does not allow the type of processing.
     Site,
     /// The site's policy gives no share to such jobs.
     Policy,
     /// The site's storage takes no files.
     Storage,
+    /// None of the site's storages can be read.
+    Unreadable,
+    /// A storage to which the outputs must go takes no files.
+    Destination,
 }
 
 fn is_for_pilots(class: &ClassKey) -> bool {
@@ -178,8 +184,25 @@ impl WorkerOffer {
             () if !is_for_pilots => None,
             () if !is_own && site.is_too_small(class) => Some(Mismatch::TooSmall),
             () if site.features.lacks(class.site_needs(), is_own).is_some() => Some(Mismatch::Site),
-            () if !is_own && site.policy.forbids(class) => Some(Mismatch::Policy),
-            () => (self.offers(STORAGE_CLOSED) && class.kind_of_work().is_some()).then_some(Mismatch::Storage),
+            () if site.policy.forbids(class, is_own) => Some(Mismatch::Policy),
+            () => self.closed_for(class),
+        })
+    }
+
+    /// Which closed storage keeps the jobs from this pilot.
+    pub fn closed_for(&self, class: &ClassKey) -> Option<Mismatch> {
+        let mut own = [(STORAGE_CLOSED, Mismatch::Storage), (STORAGE_UNREADABLE, Mismatch::Unreadable)].into_iter();
+        let own = own.find(|(tag, _)| self.offers(tag) && class.kind_of_work().is_some()).map(|(_, why)| why);
+        own.or_else(|| self.closed_destination(class).map(|_| Mismatch::Destination))
+    }
+
+    /// The first destination of the jobs' outputs that takes no files.
+    pub fn closed_destination<'a>(&self, class: &'a ClassKey) -> Option<&'a str> {
+        let closed = self.unwritable.as_deref()?;
+        class.site_needs().find_map(|need| match need {
+            // There may be hundreds of names, and a search is much faster than splitting them.
+            SiteNeed::Destination(to) if closed.contains(to) && closed.split(',').any(|one| one == to) => Some(to),
+            _ => None,
         })
     }
 
@@ -321,6 +344,10 @@ mod tests {
             (evgen, 0, policy, "group=AP_*:0", None),
             (evgen, 0, policy, "gshare=MC:0", Some(Policy)),
             (evgen, 0, policy, "priority<400:0", None),
+            (SiteNeed::Processing("a"), 0, "catchall", "x,allowed_processing=b|a", None),
+            (SiteNeed::Processing(""), 0, "catchall", "allowed_processing=b|a", Some(Site)),
+            (SiteNeed::Processing("a"), 0, "catchall", "excluded_processing=b|a,x=1", Some(Site)),
+            (SiteNeed::Processing("a"), 0, "catchall", "excluded_processing=ab", None),
             // A task from before the upgrade.
             (SiteNeed::CorePower(10), 0, policy, "type=any:0%", None),
         ] {
@@ -340,6 +367,25 @@ mod tests {
             assert_eq!(pilot.mismatch_at(&queue, &class), expected, "{need} {value}");
             let closed = WorkerOffer { tags: vec![STORAGE_CLOSED.into()], ..pilot.clone() };
             assert_eq!(closed.mismatch_at(&queue, &class), expected.or((need == evgen).then_some(Mismatch::Storage)));
+        }
+    }
+
+    #[test]
+    fn jobs_wait_while_a_storage_that_they_need_is_closed() {
+        let queue = QueueEntry { id: 1, ..QueueEntry::default() };
+        // The queue is named, so its network does not matter.
+        let needs = [SiteNeed::Network("full"), SiteNeed::Destination("HOME"), SiteNeed::Work("evgen")];
+        let tags = needs.map(|need| need.to_string().into()).into();
+        let class = ClassKey { queue: 1, tags, body_type: "panda".into(), ..ClassKey::default() };
+        for (tag, unwritable, expected) in [
+            (None, None, None),
+            (None, Some("A,HOME_TAPE"), None),
+            (None, Some("A,HOME,HOME_TAPE"), Some(Mismatch::Destination)),
+            (Some(STORAGE_UNREADABLE), None, Some(Mismatch::Unreadable)),
+        ] {
+            let (tags, unwritable) = (Vec::from_iter(tag.map(Box::from)), unwritable.map(Into::into));
+            let pilot = WorkerOffer { body_types: ["panda".into()].into(), tags, unwritable, ..WorkerOffer::default() };
+            assert_eq!(pilot.mismatch_at(&queue, &class), expected, "{pilot:?}");
         }
     }
 

@@ -36,19 +36,26 @@ impl Site {
 
     /// Whether no pilot of this queue can get the jobs, because of what the site lacks or forbids.
     pub fn refuses(&self, class: &ClassKey, queue: u32) -> bool {
-        self.features.lacks(class.site_needs(), class.queue == queue).is_some()
-            || class.queue != queue && self.policy.forbids(class)
+        let is_named = class.queue == queue;
+        self.features.lacks(class.site_needs(), is_named).is_some() || self.policy.forbids(class, is_named)
     }
 
     /// How long the jobs will probably run on its cores, s; 0: unknown.
     pub fn run_s(&self, class: &ClassKey) -> u32 {
-        let assumed =
-            class.site_needs().find_map(|need| if let SiteNeed::CorePower(power) = need { Some(power) } else { None });
-        let Some(assumed) = assumed.filter(|_| self.core_power_milli > 0 && class.expected_s > 0) else {
+        if self.core_power_milli == 0 || class.expected_s == 0 {
             return class.run_s();
-        };
-        let scaled =
-            (u64::from(class.expected_s) * u64::from(assumed)).saturating_mul(1_000).div_ceil(self.core_power_milli);
+        }
+        let (mut assumed, mut base_s) = (None, 0);
+        for need in class.site_needs() {
+            match need {
+                SiteNeed::CorePower(power) => assumed = Some(u64::from(power)),
+                SiteNeed::BaseTime(seconds) => base_s = seconds.min(class.expected_s),
+                _ => {}
+            }
+        }
+        let Some(assumed) = assumed else { return class.run_s() };
+        let work = (u64::from(class.expected_s - base_s) * assumed).saturating_mul(1_000);
+        let scaled = work.div_ceil(self.core_power_milli).saturating_add(base_s.into());
         scaled.min(if class.wall_time_s > 0 { class.wall_time_s } else { u32::MAX }.into()) as u32
     }
 
@@ -100,6 +107,14 @@ mod tests {
             [(1, 3_000, 0), (8, 24_000, 600), (8, 16_000, 0), (1, 3_000, 599)].map(is_left),
             [false, false, true, true]
         );
+    }
+
+    #[test]
+    fn the_speed_of_cores_does_not_scale_the_base_time() {
+        let tags = [SiteNeed::BaseTime(3_600), SiteNeed::CorePower(10)].map(|need| need.to_string().into()).into();
+        let class = ClassKey { expected_s: 4_600, tags, body_type: "panda".into(), ..ClassKey::default() };
+        let run_s = |power: u32| Site::new(json!({ "corepower": power }).as_object().unwrap(), &[]).run_s(&class);
+        assert_eq!([0, 5, 20].map(run_s), [4_600, 5_600, 4_100]);
     }
 
     #[test]

@@ -8,6 +8,8 @@ use std::fmt;
 
 /// The tag in the offer of a pilot whose site's storage takes no files at the moment.
 pub const STORAGE_CLOSED: &str = "panda:storage-closed";
+/// The tag in the offer of a pilot whose site has no storage that can be read at the moment.
+pub const STORAGE_UNREADABLE: &str = "panda:storage-unreadable";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SiteNeed<'a> {
@@ -25,6 +27,12 @@ pub enum SiteNeed<'a> {
     Work(&'a str),
     /// The expected run time holds for cores of this many HS06.
     CorePower(u32),
+    /// So many seconds of the expected run time do not depend on the cores.
+    BaseTime(u32),
+    /// It allows this `processingType`.
+    Processing(&'a str),
+    /// This storage takes the outputs.
+    Destination(&'a str),
 }
 
 impl<'a> SiteNeed<'a> {
@@ -38,6 +46,9 @@ impl<'a> SiteNeed<'a> {
             ("network", network) => SiteNeed::Network(network),
             ("work", kind) => SiteNeed::Work(kind),
             ("corepower", power) => SiteNeed::CorePower(power.parse().ok()?),
+            ("basetime", seconds) => SiteNeed::BaseTime(seconds.parse().ok()?),
+            ("processing", kind) => SiteNeed::Processing(kind),
+            ("to", storage) => SiteNeed::Destination(storage),
             _ => return None,
         })
     }
@@ -54,6 +65,9 @@ impl fmt::Display for SiteNeed<'_> {
             SiteNeed::Network(network) => write!(out, "panda:network={network}"),
             SiteNeed::Work(kind) => write!(out, "panda:work={kind}"),
             SiteNeed::CorePower(power) => write!(out, "panda:corepower={power}"),
+            SiteNeed::BaseTime(seconds) => write!(out, "panda:basetime={seconds}"),
+            SiteNeed::Processing(kind) => write!(out, "panda:processing={kind}"),
+            SiteNeed::Destination(storage) => write!(out, "panda:to={storage}"),
         }
     }
 }

@@ -8,7 +8,6 @@ use moso_queue::ClassKey;
 use moso_queue::dispatch::filter::{Mismatch, WorkerOffer};
 use moso_queue::dispatch::pick::offer_at;
 use moso_queue::meta::QueueEntry;
-use moso_queue::records::site_needs::STORAGE_CLOSED;
 use moso_queue::records::site_needs::SiteNeed;
 
 /// The workers that asked for work recently.
@@ -29,8 +28,8 @@ impl Fitting {
         let seen = seen.filter_map(|(offer, age_ms)| Some((offer_at(queue, offer.clone(), now_ms)?, *age_ms)));
         let mut seen: Vec<(WorkerOffer, u64)> = seen.collect();
         // A closed storage concerns all pilots, so earlier requests say nothing.
-        let closed = seen.iter().filter(|(offer, _)| offer.tags.iter().any(|tag| **tag == *STORAGE_CLOSED));
-        if let Some(closed_ms) = closed.map(|(_, age_ms)| *age_ms).min().filter(|_| class.kind_of_work().is_some()) {
+        let closed = seen.iter().filter(|(offer, _)| offer.closed_for(class).is_some());
+        if let Some(closed_ms) = closed.map(|(_, age_ms)| *age_ms).min() {
             seen.retain(|(_, age_ms)| *age_ms <= closed_ms);
         }
         let (coming, unfit) = provisioned(workers, queue, class, now_ms);
@@ -116,6 +115,11 @@ impl Fitting {
             Mismatch::Site => return lacking_feature(queue, class),
             Mismatch::Policy => return format!("the fairsharepolicy of {name} gives such jobs a share of 0%"),
             Mismatch::Storage => return format!("the storage of {name} is closed for writing in Rucio"),
+            Mismatch::Unreadable => return format!("the storage of {name} is closed for reading in Rucio"),
+            Mismatch::Destination => {
+                let storage = self.offers.iter().find_map(|offer| offer.closed_destination(class)).unwrap_or_default();
+                return format!("the destination {storage} is closed for writing in Rucio");
+            }
             Mismatch::TooSmall => "accepts pool jobs that need less than the queue's minrss or mintime".to_owned(),
         };
         let has_enough = |offer: &WorkerOffer| match failed {
@@ -173,6 +177,12 @@ fn lacking_feature(queue: &QueueEntry, class: &ClassKey) -> String {
         Some(SiteNeed::Network(network)) => ("wnconnectivity", format!("the connectivity {network}")),
         Some(SiteNeed::Cpu(cpu) | SiteNeed::OnlyCpu(cpu)) => ("architectures", format!("the processor {cpu}")),
         Some(SiteNeed::Gpu(vendor)) => ("architectures", format!("a GPU (vendor {vendor})")),
+        Some(SiteNeed::Processing(kind)) => {
+            return format!(
+                "the allowed_processing or excluded_processing of {} rules out the processingType {kind:?}",
+                queue.name
+            );
+        }
         _ => ("container_type", "a pilot that starts containers".to_owned()),
     };
     format!("the job needs {need}, which the {field} field of {} does not offer", queue.name)

@@ -51,6 +51,7 @@ fn offer(request: &v1::LeaseRequest) -> Result<WorkerOffer, Fault> {
         owner: check::name("owner", &request.owner)?.into(),
         counts: named(&request.counts)?.clone(),
         capacity_counts: named(all)?.clone(),
+        unwritable: None,
     })
 }
 

@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -98,8 +99,9 @@ def open_dataset(grid: Grid) -> None:
 def changing_site(grid: Grid) -> None:
     """The task also needs a dataset that does not exist yet, and its scouts use too much memory."""
     parent = Task(grid, "first", nJobs=1)
+    grid.moso("queue", "set", "Q_CERN", "catchall=excluded_processing=deriv")
     grid.moso("queue", "drain", "Q_CERN")
-    task = Task(grid, "networked", "mc.missing", parent, ipConnectivity="http")
+    task = Task(grid, "derived", "mc.missing", parent, processingType="deriv")
     parent.run(1)
     task.reaches("pending", "is draining")
     grid.moso("queue", "set", "Q_CERN", "state=online")
@@ -108,13 +110,14 @@ def changing_site(grid: Grid) -> None:
     assert task.call("task/retry", task_id=task.id)["success"]
     task.reaches("scouting")
     assert not task.ask()
-    assert "wnconnectivity" in json.dumps(grid.moso("explain", task.id + 1))
-    grid.moso("queue", "set", "Q_CERN", "wnconnectivity=full#IPv4")
+    assert "excluded_processing" in json.dumps(grid.moso("explain", task.id + 1))
+    grid.moso("queue", "set", "Q_CERN", "catchall=allowed_processing=deriv")
     task.run(5, max_pss=12_000_000)
     task.reaches("paused", "MiB of memory")
     assert task.call("task/retry", task_id=task.id)["success"]
     task.run(7)
     task.reaches("done")
+    grid.moso("queue", "set", "Q_CERN", "catchall=")
 
 
 def paired_inputs_grow(grid: Grid) -> None:
@@ -140,9 +143,30 @@ def names_taken_after_a_kill(grid: Grid) -> None:
     assert "another task has written" in killed.call("task/retry", task_id=killed.id)["message"]
 
 
+def closed_storages(grid: Grid) -> None:
+    other = Task(grid, "near", nJobs=1)
+    other.run(1)
+    task = Task(grid, "far", nJobs=1, destination="BNL")
+
+    def explains(cause: str) -> bool:
+        other.ask()
+        return cause in json.dumps(grid.moso("explain", task.id + 1))
+
+    for storage, right, cause in [("BNL", "write", "destination BNL is closed"), ("CERN", "read", "closed for reading")]:
+        grid.rucio.update_rse(storage, {f"availability_{right}": False})
+        wait_for(cause, partial(explains, cause))
+        assert not task.ask()
+    grid.rucio.update_rse("BNL", {"availability_write": True})
+    grid.rucio.update_rse("CERN", {"availability_read": True})
+    (job,) = wait_for("the job is handed out", task.ask)["jobs"]
+    assert job["ddmEndPointOut"] == "BNL"
+    task.call("task/kill", task_id=task.id)
+
+
 def check(grid: Grid) -> None:
     native_reader(grid, children_of_a_killed_parent(grid))
     open_dataset(grid)
     paired_inputs_grow(grid)
     names_taken_after_a_kill(grid)
     changing_site(grid)
+    closed_storages(grid)

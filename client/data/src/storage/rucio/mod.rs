@@ -77,6 +77,11 @@ pub(crate) async fn whole(dataset: &Location) -> Result<Option<Vec<String>>> {
     Ok(near::whole(&server().await?.sites_of_all(scope, name).await.map_err(failure)?))
 }
 
+/// The storages that cannot be read or written at the moment.
+pub(crate) async fn closed() -> Result<moso_rucio::Closed> {
+    server().await?.closed().await.map_err(failure)
+}
+
 /// The storages that have each of these files. None for a file that is not in Rucio.
 pub(crate) async fn storages(files: &[Input]) -> Result<Vec<Vec<String>>> {
     let name = |file: &Input| match file.is_in_rucio().then(|| file.path.parse()) {

@@ -24,7 +24,6 @@ use moso_proto::{TaskId, v1};
 use moso_queue::base::limits::ARRAY_JOBS_MAX;
 use moso_queue::leader::feeding::{FeedState, ParentState, TURN_PAUSE_S};
 use moso_queue::records::plan::feed::{Feed, SourceState, Trigger};
-use std::collections::BTreeSet;
 
 /// The least number of jobs for which a growing task reserves IDs. A shard has IDs for a million such tasks.
 const RESERVED_JOBS: u32 = 1_000_000;
@@ -79,17 +78,17 @@ pub async fn site_notes(service: &PandaService, body: &TaskBody) -> Vec<String> 
     match service.sites(&body.site).iter().map(|site| site.is_open).max() {
         Some(false) => notes.push("none of the task's sites is open at the moment: its jobs will wait".to_owned()),
         Some(true) if service.able_sites(&body.site, body).is_empty() => {
-            notes
-                .push("no site of the task offers its ipConnectivity in wnconnectivity: its jobs will wait".to_owned());
+            notes.push(
+                "no site of the task both offers its ipConnectivity and allows its processingType: its jobs will wait"
+                    .to_owned(),
+            );
         }
         _ => {}
     }
-    for storage in BTreeSet::from_iter(destination::all(body)) {
-        if let Some(catalogue) = &service.catalogue
-            && catalogue.closed.has(&catalogue.rucio, &storage).await
-        {
-            notes.push(format!("the destination {storage} is closed for writing in Rucio, so jobs may fail: pause the task until it is open"));
-        }
+    let closed = service.closed_storages().await.closed;
+    for storage in destination::used(&body.params).intersection(&closed.for_writing) {
+        notes
+            .push(format!("the destination {storage} is closed for writing in Rucio: jobs will wait until it is open"));
     }
     notes
 }

@@ -138,6 +138,6 @@ async fn divide(
     let input_mib =
         u32::try_from(largest.saturating_add(needs::output_bytes(body)).div_ceil(1 << 20)).unwrap_or(u32::MAX);
     let disk_mib = (largest > 0).then(|| input_mib.saturating_add(generate::disk_mib(body)));
-    let near = near_of(&near::prefer(&service.able_sites(pool, body), &added, &storages, false));
+    let near = near_of(&near::prefer(&service.usable_sites(pool, body).await, &added, &storages, false));
     Ok(Some(Divided { added: count, disk_mib, near, fed: Some(fed) }))
 }

@@ -2,6 +2,7 @@
 
 use crate::job::body::TaskBody;
 use crate::job::params::{Item, Params};
+use std::collections::BTreeSet;
 
 /// As a destination or token: the storage of the site at which the job runs.
 const LOCAL: &str = "local";
@@ -19,6 +20,11 @@ pub fn of(item: &Params, task: &Params) -> Option<String> {
         .find(|storage| !storage.is_empty())
         .filter(|storage| *storage != LOCAL)
         .map(str::to_owned)
+}
+
+/// The destinations to which the jobs of a step write.
+pub fn used(step: &Params) -> BTreeSet<String> {
+    super::written(step).filter_map(|(item, _)| of(item, step)).collect()
 }
 
 /// The destinations of a task's outputs and log, and its default.

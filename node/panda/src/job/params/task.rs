@@ -1,8 +1,8 @@
 //! The parameters of a task that have an effect. `docs/parameters.md` describes each of them.
 
 use super::value::{
-    Amount, Connectivity, Count, CpuTimeUnit, DiskUnit, Gigabytes, MemoryUnit, Names, Present, Text, Walltime,
-    parameters,
+    Amount, AmountOrZero, Connectivity, Count, CpuTimeUnit, DiskUnit, Gigabytes, MemoryUnit, Names, Present, Text,
+    Walltime, parameters,
 };
 use super::{Item, Params};
 use moso_proto::pilot::MEMORY_MIB;
@@ -103,8 +103,8 @@ parameters! {
         "workDiskUnit" => work_disk_unit: DiskUnit,
         "outDiskUnit" => out_disk_unit: DiskUnit,
         "cpuTime" => cpu_time: Amount,
-        "cpuEfficiency" => cpu_efficiency: Amount,
-        "baseWalltime" => base_walltime: Amount,
+        "cpuEfficiency" => cpu_efficiency: AmountOrZero,
+        "baseWalltime" => base_walltime: AmountOrZero,
         "cpuTimeUnit" => cpu_time_unit: CpuTimeUnit,
 
         // Scouts, retries and the end.

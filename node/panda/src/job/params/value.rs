@@ -137,9 +137,19 @@ impl Parse<'_> for Walltime {
 
 impl Parse<'_> for Amount {
     fn parse(value: &Value) -> Parsed<Self> {
+        Ok(AmountOrZero::parse(value)?.0.filter(|number| *number > 0.0))
+    }
+}
+
+/// Like [`Amount`], for a parameter whose default is not 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct AmountOrZero(pub Option<f64>);
+
+impl Parse<'_> for AmountOrZero {
+    fn parse(value: &Value) -> Parsed<Self> {
         let number = value.as_f64().or_else(|| value.as_str()?.trim().parse().ok());
         let number = number.filter(|number| number.is_finite()).ok_or("a number")?;
-        Ok((number > 0.0).then_some(number))
+        Ok(AmountOrZero((number >= 0.0).then_some(number)))
     }
 }
 

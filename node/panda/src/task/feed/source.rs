@@ -48,7 +48,8 @@ impl PandaService {
         let gathered = self.gather(task, body, lists, state).await?;
         // New jobs are compared with the first one.
         self.load_task_files(task, body, Vec::from_iter(0..state.jobs.min(1)), Purpose::Names).await?;
-        let (sites, defaults) = (self.able_sites(&body.site, body), Defaults::of(&self.view()));
+        let sites = self.usable_sites(&body.site, body).await;
+        let defaults = Defaults::of(&self.view());
         let may_bring = self.catalogue.is_some() && state.jobs == 0 && gathered.is_last;
         let (mut own, state) = (body.clone(), state.clone());
         // A long list takes seconds, and on a small machine this thread also answers heartbeats.

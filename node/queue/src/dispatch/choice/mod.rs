@@ -421,5 +421,6 @@ fn kind_of(offer: &WorkerOffer) -> u64 {
     let counts = offer.capacity_counts.iter().map(|(name, count)| (name.as_str(), *count));
     let parts = names.map(|name| (&**name, 0)).chain(counts);
     let words = parts.flat_map(|(name, count)| name.bytes().map(u32::from).chain([count]));
-    words.fold(offer.remaining_s.leading_zeros().into(), |hash, word| mix(hash ^ u64::from(word)))
+    let closed = offer.unwritable.as_ref().map_or(0, |names| crate::base::hash::fingerprint(0, names.as_bytes()));
+    words.fold(closed ^ u64::from(offer.remaining_s.leading_zeros()), |hash, word| mix(hash ^ u64::from(word)))
 }

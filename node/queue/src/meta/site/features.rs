@@ -1,4 +1,4 @@
-//! A site's containers, hardware and network, and whether they meet a job's requirements.
+//! A site's containers, hardware, network and types of processing, and whether they meet a job's requirements.
 
 use crate::records::site_needs::SiteNeed;
 use serde_json::{Map, Value, json};
@@ -12,13 +12,24 @@ pub struct Features {
     /// The `architectures`, in CRIC's format.
     hardware: Vec<Value>,
     network: String,
+    /// Lists of `processingType`, separated by `|`. Empty: not set.
+    allowed: String,
+    excluded: String,
 }
 
 impl Features {
     pub fn new(data: &Map<String, Value>) -> Features {
         let text = |name: &str| data.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
         let hardware = data.get("architectures").and_then(Value::as_array).cloned().unwrap_or_default();
+        let words = text("catchall");
+        // As in PanDA, `params` overrides `catchall`.
+        let option = |name: &str| match data.get("params").and_then(|params| params.get(name)) {
+            Some(value) => value.as_str(),
+            None => words.split(',').find_map(|word| word.trim().strip_prefix(name)?.strip_prefix('=')),
+        };
         Features {
+            allowed: option("allowed_processing").unwrap_or_default().to_owned(),
+            excluded: option("excluded_processing").unwrap_or_default().to_owned(),
             container_type: text("container_type"),
             hardware,
             network: text("wnconnectivity").to_ascii_lowercase(),
@@ -50,7 +61,7 @@ impl Features {
     }
 
     /// The first requirement that it does not meet. `is_named`: the jobs were sent to this very site, by somebody who may
-    /// know its hardware if the operator has not described it.
+    /// know its network, and its hardware if the operator has not described it.
     pub fn lacks<'a>(&self, needs: impl Iterator<Item = SiteNeed<'a>> + Clone, is_named: bool) -> Option<SiteNeed<'a>> {
         needs.clone().find(|need| !match *need {
             SiteNeed::Cpu(_) | SiteNeed::Gpu(_) if is_named && !self.describes_hardware() => true,
@@ -58,9 +69,15 @@ impl Features {
             SiteNeed::Gpu(vendor) => self.of_type("gpu").any(|gpu| offers(gpu, "vendor", vendor)),
             SiteNeed::OnlyCpu(cpu) => self.processor().is_some_and(|own| own.eq_ignore_ascii_case(cpu)),
             SiteNeed::Containers => self.has_containers_by("pilot"),
-            SiteNeed::Network(network) => self.has_network(network),
-            SiteNeed::Work(_) | SiteNeed::CorePower(_) => true,
+            SiteNeed::Network(network) => is_named || self.has_network(network),
+            SiteNeed::Processing(kind) => self.allows(kind),
+            SiteNeed::Work(_) | SiteNeed::CorePower(_) | SiteNeed::BaseTime(_) | SiteNeed::Destination(_) => true,
         })
+    }
+
+    fn allows(&self, kind: &str) -> bool {
+        let is_in = |list: &str| list.split('|').any(|own| own == kind);
+        (self.allowed.is_empty() || is_in(&self.allowed)) && (self.excluded.is_empty() || !is_in(&self.excluded))
     }
 
     fn has_cpu(&self, wanted: &str) -> bool {
