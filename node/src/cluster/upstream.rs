@@ -101,7 +101,7 @@ async fn send(router: &Router, follower: &Mutex<Follower>, poll: Poll) -> Result
     let news = follower.lock().receive(poll, response);
     let deliveries = news.into_iter().map(|(shard, news)| async move {
         match news {
-            News::Met(waits) => router.local.request(shard, Request::Own(JobRequest::Met(waits))),
+            News::Seen(waits) => router.local.request(shard, Request::Own(JobRequest::Met(waits))),
             News::Update(update) => router.update(shard, *update).await,
         }
     });

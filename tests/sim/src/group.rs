@@ -278,8 +278,8 @@ impl Group {
     fn follow_upstream(&mut self, around: &mut Around<'_>) -> Check {
         let dependencies = Dependencies { shard: self.shard, waits: self.raft.core().waits(), readers: Vec::new() };
         for news in crate::workflows::follow(&mut self.follower, dependencies, around.watch) {
-            let News::Met(waits) = news else { continue };
-            for wait in &waits {
+            let News::Seen(waits) = news else { continue };
+            for wait in waits.iter().filter(|wait| wait.is_met) {
                 let end = around.watch.end_of(wait.after);
                 let is_met = end == Some(TaskState::Done) || wait.any && end.is_some();
                 ensure_that!("a task starts after those that it waits for", is_met, "{wait:?} after {end:?}");

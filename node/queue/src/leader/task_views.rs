@@ -37,8 +37,9 @@ fn counts(task: &Task) -> Vec<v1::StateCount> {
 
 /// The tasks that must end first, and whether any end will do.
 fn after(task: &Task) -> (Vec<u64>, bool) {
-    let waits = task.plan.as_ref().filter(|_| task.is_pending()).map(|plan| plan.policy.after.clone());
-    (waits.unwrap_or_default(), task.plan.as_ref().is_some_and(|plan| plan.policy.after_any))
+    let plan = task.plan.iter().filter(|_| task.is_pending());
+    let waits = plan.flat_map(|plan| plan.policy.after.iter().filter(|other| !plan.progress.met.contains(other)));
+    (waits.copied().collect(), task.plan.as_ref().is_some_and(|plan| plan.policy.after_any))
 }
 
 fn plain(shard: ShardId, task: &Task, class: &ClassKey, meta: &MetaView) -> v1::TaskView {

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 impl Machine {
     pub(super) fn plan(&mut self, task_seq: u64, step: Step, effects: &mut Effects) -> Reply {
-        let stage = if matches!(step, Step::Met(_)) { Stage::After } else { Stage::Scouts };
+        let stage = if matches!(step, Step::Met(_) | Step::Seen(_)) { Stage::After } else { Stage::Scouts };
         // In any other stage, the task's plan has been decided in the meantime.
         let task = self.tasks.edit_if(task_seq, |task| task.stage() == Some(stage));
         let Some(plan) = task.and_then(|task| task.plan.as_mut()) else { return Reply::Done };
@@ -18,6 +18,13 @@ impl Machine {
             Step::Met(tasks) => {
                 plan.policy.after.retain(|task| !tasks.contains(task));
                 if plan.policy.after.is_empty() {
+                    self.open(task_seq, effects);
+                }
+            }
+            Step::Seen(tasks) => {
+                plan.progress.met = plan.policy.after.iter().copied().filter(|task| tasks.contains(task)).collect();
+                if plan.progress.met.len() == plan.policy.after.len() {
+                    (plan.policy.after, plan.progress.met) = Default::default();
                     self.open(task_seq, effects);
                 }
             }

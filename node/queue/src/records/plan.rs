@@ -82,8 +82,10 @@ pub enum Then {
 /// A decision of the shard's leader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// These tasks have ended as wanted.
+    /// These tasks have ended as wanted, and are no longer awaited. Only stored entries have this step.
     Met(Vec<u64>),
+    /// Of all the awaited tasks, exactly these are now in a state that satisfies the dependency.
+    Seen(Vec<u64>),
     /// All jobs may run, with this much memory unless the owner said how much; 0: unknown.
     Go { memory_mib: u32, verdict: Box<str> },
     /// The jobs after the scouts are closed.
@@ -328,8 +330,8 @@ impl Then {
 impl Step {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Step::Met(tasks) => {
-                out.put_u8(1);
+            Step::Met(tasks) | Step::Seen(tasks) => {
+                out.put_u8(if matches!(self, Step::Met(_)) { 1 } else { 4 });
                 out.put_u32(tasks.len() as u32);
                 tasks.iter().for_each(|&task| out.put_u64(task));
             }
@@ -350,6 +352,7 @@ impl Step {
             1 => Step::Met((0..get.count(8)?).map(|_| get.u64()).collect::<Result<_, _>>()?),
             2 => Step::Go { memory_mib: get.u32()?, verdict: get.str()? },
             3 => Step::Stop { verdict: get.str()? },
+            4 => Step::Seen((0..get.count(8)?).map(|_| get.u64()).collect::<Result<_, _>>()?),
             _ => return Err(get.damaged()),
         })
     }

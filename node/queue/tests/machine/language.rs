@@ -334,6 +334,7 @@ impl Command {
             Command::Plan { step, task, after, memory } => {
                 let step = match step.as_str() {
                     "met" => Step::Met(after.clone()),
+                    "seen" => Step::Seen(after.clone()),
                     "go" => Step::Go { memory_mib: *memory, verdict: "good".into() },
                     "stop" => Step::Stop { verdict: "bad".into() },
                     other => return Err(format!("no step {other}").into()),

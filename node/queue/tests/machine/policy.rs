@@ -80,6 +80,9 @@ pub fn print(task: &Task, out: &mut String) {
         if !plan.policy.after.is_empty() {
             write!(out, " {}", list(&plan.policy.after)).unwrap();
         }
+        if !plan.progress.met.is_empty() {
+            write!(out, " (met {})", list(&plan.progress.met.to_vec())).unwrap();
+        }
         if !plan.progress.verdict.is_empty() {
             write!(out, " {:?}", plan.progress.verdict).unwrap();
         }

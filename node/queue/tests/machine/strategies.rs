@@ -279,6 +279,7 @@ pub fn then() -> impl Strategy<Value = Then> {
 fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         vec(1..3u64, 1..3).prop_map(Step::Met),
+        vec(1..3u64, 0..3).prop_map(Step::Seen),
         (0..3u32, text()).prop_map(|(memory_mib, verdict)| Step::Go { memory_mib, verdict }),
         text().prop_map(|verdict| Step::Stop { verdict }),
     ]

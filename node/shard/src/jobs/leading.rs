@@ -155,18 +155,21 @@ impl Leading {
         let mut waits = Vec::with_capacity(self.pending.len());
         self.pending.retain(|&seq| {
             let Some(task) = machine.task(seq).filter(|task| task.is_pending()) else { return false };
-            let plan =
-                task.plan.iter().flat_map(|plan| plan.policy.after.iter().map(|&after| (after, plan.policy.after_any)));
-            waits.extend(plan.map(|(after, any)| Wait { after, task: seq, any }));
+            let Some(plan) = &task.plan else { return false };
+            let (all, any, met) = (&plan.policy.after, plan.policy.after_any, &plan.progress.met);
+            let of = all.len() as u32;
+            waits.extend(all.iter().map(|&after| Wait { after, task: seq, any, is_met: met.contains(&after), of }));
             true
         });
         self.waits.insert(Arc::new(waits)).clone()
     }
 
-    /// Records satisfied dependencies, which are proposed with the next tick.
+    /// Records all dependencies of some tasks as they were last seen. That is proposed with the next tick.
     pub fn met(&mut self, waits: impl IntoIterator<Item = Wait>) {
         self.waits = None;
-        waits.into_iter().for_each(|wait| self.met.entry(wait.task).or_default().push(wait.after));
+        let mut seen = BTreeMap::<u64, Vec<u64>>::new();
+        waits.into_iter().for_each(|wait| seen.entry(wait.task).or_default().extend(wait.is_met.then_some(wait.after)));
+        self.met.extend(seen);
     }
 
     /// The next plan steps for tasks whose scouts allow a verdict, and for tasks with satisfied dependencies.
@@ -175,7 +178,7 @@ impl Leading {
             .into_iter()
             .filter_map(|seq| Some((seq, machine.task(seq)?.judge_scouts(|job| machine.job(job).is_some())?)));
         let met = std::iter::from_fn(|| self.met.pop_first()).take(COMMAND_JOBS_MAX);
-        judged.chain(met.map(|(task, ended)| (task, Step::Met(ended)))).collect()
+        judged.chain(met.map(|(task, ended)| (task, Step::Seen(ended)))).collect()
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -23,6 +23,10 @@ pub struct Wait {
     pub task: u64,
     /// Whether any final state of the awaited task satisfies the dependency.
     pub any: bool,
+    /// Whether the dependency was satisfied when the awaited task was last seen.
+    pub is_met: bool,
+    /// Number of all dependencies of the waiting task.
+    pub of: u32,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -67,7 +71,8 @@ pub struct Poll {
 /// What the shard of downstream tasks must record.
 #[derive(Debug, PartialEq)]
 pub enum News {
-    Met(Vec<Wait>),
+    /// All dependencies of some tasks, as they were seen in one round. Each task has one that differs from its record.
+    Seen(Vec<Wait>),
     Update(Box<Update>),
 }
 
@@ -78,12 +83,21 @@ pub struct Follower {
     waits: BTreeMap<u16, BTreeMap<u64, Vec<(u16, Wait)>>>,
     /// A task that has failed may be awaited for days. Its end is cached until jobs of its shard are rerun.
     ended: BTreeMap<u16, Ended>,
+    /// The dependencies that this round has seen of tasks that have more, by shard and number, and whether any has changed.
+    partial: BTreeMap<(u16, u64), (Vec<Wait>, bool)>,
+    /// A task with several dependencies lacks one in this round, because its cached end had become invalid.
+    is_incomplete: bool,
 }
 
 impl Follower {
     /// Begins a round. Its polls may be sent concurrently.
     pub fn polls(&mut self, shards: &[Dependencies]) -> Vec<Poll> {
         self.index_waits(shards);
+        self.partial.clear();
+        // Otherwise the caches of two shards could become invalid in turns, and no round would see both.
+        if std::mem::take(&mut self.is_incomplete) {
+            self.ended.clear();
+        }
         let mut polls = Vec::new();
         for (&shard, waits) in &self.waits {
             let cached = &self.ended.entry(shard).or_default().tasks;
@@ -117,7 +131,7 @@ impl Follower {
     pub fn receive(&mut self, poll: Poll, response: Response) -> Vec<(u16, News)> {
         match response {
             Response::Ends(ended) => {
-                self.met(&poll, ended).into_iter().map(|(shard, met)| (shard, News::Met(met))).collect()
+                self.seen(&poll, ended).into_iter().map(|(shard, seen)| (shard, News::Seen(seen))).collect()
             }
             Response::Outputs(outputs) => {
                 let readers = poll.readers.into_iter().zip(outputs);
@@ -128,21 +142,35 @@ impl Follower {
         }
     }
 
-    fn met(&mut self, poll: &Poll, ended: Ended) -> BTreeMap<u16, Vec<Wait>> {
+    fn seen(&mut self, poll: &Poll, ended: Ended) -> BTreeMap<u16, Vec<Wait>> {
         let cached = self.ended.entry(poll.shard).or_default();
         if cached.rounds == ended.rounds {
             cached.tasks.extend(ended.tasks);
         } else {
             *cached = ended;
         }
-        let mut met: BTreeMap<u16, Vec<Wait>> = BTreeMap::new();
-        for (task, &state) in poll.awaited.iter().filter_map(|task| cached.tasks.get_key_value(task)) {
-            let waits = self.waits.get(&poll.shard).and_then(|waits| waits.get(task)).into_iter().flatten();
-            for (shard, wait) in waits.filter(|(_, wait)| is_met(wait.any, state)) {
-                met.entry(*shard).or_default().push(*wait);
+        let asked = if let Query::Ends(asked) = &poll.query { &asked[..] } else { &[] };
+        let mut news: BTreeMap<u16, Vec<Wait>> = BTreeMap::new();
+        for task in &poll.awaited {
+            let end = cached.tasks.get(task);
+            let is_known = end.is_some() || asked.binary_search(task).is_ok();
+            for &(shard, wait) in self.waits.get(&poll.shard).and_then(|waits| waits.get(task)).into_iter().flatten() {
+                let now = Wait { is_met: end.is_some_and(|&state| is_met(wait, state)), ..wait };
+                if !is_known {
+                    self.is_incomplete |= wait.of > 1;
+                } else if wait.of > 1 {
+                    let (seen, has_changed) = self.partial.entry((shard, wait.task)).or_default();
+                    seen.push(now);
+                    *has_changed |= now != wait;
+                    if *has_changed && seen.len() == wait.of as usize {
+                        news.entry(shard).or_default().append(seen);
+                    }
+                } else if now.is_met {
+                    news.entry(shard).or_default().push(now);
+                }
             }
         }
-        met
+        news
     }
 
     fn index_waits(&mut self, shards: &[Dependencies]) {
@@ -165,8 +193,8 @@ impl Follower {
     }
 }
 
-/// Whether a task that ended in this state satisfies a dependency. `None`: the task was deleted just as the wait began.
-/// Its successors may lack its output, so they wait for a user's decision, unless any final state suffices.
-fn is_met(any: bool, state: Option<TaskState>) -> bool {
-    any || state == Some(TaskState::Done)
+/// Whether a task that ended in this state satisfies a dependency. `None`: the task has expired after its success, or was
+/// deleted just as the wait began. Then its successors may lack its output, so they wait for a user's decision.
+fn is_met(wait: Wait, state: Option<TaskState>) -> bool {
+    wait.any || state.map_or(wait.is_met, |state| state == TaskState::Done)
 }

@@ -8,7 +8,7 @@ use std::num::NonZeroU8;
 /// The machine removes a condition once it is met or no longer applies.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TaskPolicy {
-    /// Ids of the tasks that must end first, without those that have.
+    /// Ids of the tasks that must end first. Empty once all of them have.
     pub after: Vec<u64>,
     /// Whether those tasks may end in any state. Otherwise all their jobs must finish.
     pub after_any: bool,
@@ -30,12 +30,14 @@ pub struct TaskPolicy {
     pub rank: Rank,
     /// Of a closing step: it seals no outputs, so the task can still grow and redo its jobs.
     pub leaves_open: bool,
+    /// Stands for what a task with a key was submitted to run, whatever was changed later; 0: unknown.
+    pub command_digest: u64,
 }
 
 // The tags are shared with `TaskProgress`.
 tagged_fields!(TaskPolicy {
     fixed: [after, after_any, scouts, scout_quorum, rules, goal, pause, inputs, default_memory],
-    tagged: [4 => names, 5 => waste, 6 => rank, 9 => leaves_open],
+    tagged: [4 => names, 5 => waste, 6 => rank, 9 => leaves_open, 11 => command_digest],
 });
 
 /// When a task is paused.

@@ -36,6 +36,8 @@ pub struct TaskProgress {
     /// Set if the step's jobs read slices of its own lists of files.
     pub feed: Option<Box<Feed>>,
     pub scout_cpu: CpuUse,
+    /// The awaited tasks that satisfied the dependency when they were last seen. They still do once they have expired.
+    pub met: Box<[u64]>,
 }
 
 // The tags are shared with `TaskPolicy`.
@@ -53,7 +55,7 @@ tagged_fields!(TaskProgress {
         slicing,
         uncounted
     ],
-    tagged: [1 => build_requests, 2 => feed, 3 => scout_cpu],
+    tagged: [1 => build_requests, 2 => feed, 3 => scout_cpu, 10 => met],
 });
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
