@@ -1,13 +1,13 @@
-//! `last` or a name instead of an id. `last` is the task that this user submitted last from this machine.
+//! `last` or a name instead of an id. `last` is the task that this shell submitted last.
+
+mod shells;
 
 use super::exit::Usage;
 use super::output::say;
 use anyhow::Result;
 use moso_client::Client;
-use moso_client::local::{private_file, read_private, write_private};
 use moso_client::v1::{SubmitReply, TaskView};
 use moso_overview::names::{self, not_found};
-use serde::{Deserialize, Serialize};
 use std::ops::RangeInclusive;
 
 /// What `last` is parsed as, until it is known which cluster is meant. No job has this id.
@@ -33,7 +33,10 @@ impl From<u64> for Named {
 impl Named {
     /// The task to look at. Of several with a name, that is the user's newest, or else anybody's.
     pub async fn to_read(&self, client: &Client) -> Result<u64> {
-        let Named::Name(name) = self else { return Ok(self.to_change(client).await?[0]) };
+        let name = match self {
+            Named::Ids(ids) => return task(client, *ids.start(), false),
+            Named::Name(name) => name,
+        };
         let mut found = own(client, name).await?;
         if found.is_empty() {
             found = names::named(client, "", name).await?;
@@ -48,7 +51,7 @@ impl Named {
     /// The tasks to act on. A name must leave no doubt about which of the user's own is meant.
     pub async fn to_change(&self, client: &Client) -> Result<Vec<u64>> {
         let name = match self {
-            Named::Ids(ids) => return ids.clone().map(|id| task(client, id)).collect(),
+            Named::Ids(ids) => return ids.clone().map(|id| task(client, id, true)).collect(),
             Named::Name(name) => name,
         };
         let found = own(client, name).await?;
@@ -93,36 +96,33 @@ fn unknown(name: &str) -> moso_client::Error {
     ))
 }
 
-#[derive(Serialize, Deserialize)]
-struct Last {
-    /// Addresses of the cluster, because other clusters use the same ids.
-    addresses: Vec<String>,
-    task: u64,
-    job: u64,
-}
-
 pub fn remember(client: &Client, reply: &SubmitReply) {
     let job = reply.first_job_id + u64::from(reply.jobs.max(1)) - 1;
-    let last = Last { addresses: client.addresses(), task: reply.task_id, job };
-    if let Err(error) = write_private(&private_file("last"), &last) {
-        tracing::debug!(%error, "cannot save the task ID, so `last` will not refer to this task");
+    if let Err(error) = shells::remember(client.addresses(), reply.task_id, job) {
+        say(format!("cannot save the task ID, so `last` will not refer to this task: {error}"));
     }
 }
 
-fn find(client: &Client) -> Result<Last> {
-    let known = client.addresses();
-    let found = read_private(&private_file("last"))?.and_then(|text| serde_json::from_slice::<Last>(&text).ok());
-    let found = found.filter(|last| last.addresses.iter().any(|address| known.contains(address)));
-    found.ok_or_else(|| {
-        Usage("you have not submitted a task to this cluster from this machine: specify an ID".into()).into()
-    })
+/// `changes`: the task is to be acted on, so it must be this shell's. Otherwise another shell's will do.
+fn find(client: &Client, changes: bool) -> Result<shells::Last> {
+    let why = match shells::find(&client.addresses())? {
+        Some((last, is_own)) if is_own || !changes => return Ok(last),
+        Some((last, _)) => format!("your last task, {}, was submitted from another shell: specify its ID", last.task),
+        None => "you have not submitted a task to this cluster from this machine: specify an ID".into(),
+    };
+    Err(Usage(why).into())
 }
 
-/// The job with this id; the last one of the task if that has several.
+/// The job to look at; the last one of the task if that has several.
 pub fn job(client: &Client, id: u64) -> Result<u64> {
-    if id == LAST { Ok(find(client)?.job) } else { Ok(id) }
+    job_for(client, id, false)
 }
 
-fn task(client: &Client, id: u64) -> Result<u64> {
-    if id == LAST { Ok(find(client)?.task) } else { Ok(id) }
+/// Like [`job`]. `changes`: it is to be acted on.
+pub fn job_for(client: &Client, id: u64, changes: bool) -> Result<u64> {
+    if id == LAST { Ok(find(client, changes)?.job) } else { Ok(id) }
+}
+
+fn task(client: &Client, id: u64, changes: bool) -> Result<u64> {
+    if id == LAST { Ok(find(client, changes)?.task) } else { Ok(id) }
 }

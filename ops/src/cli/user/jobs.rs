@@ -37,7 +37,7 @@ const TASKS_CHECKED: u32 = 1_000;
 
 #[derive(Debug, Args)]
 pub struct Job {
-    /// Job ID, TASK:INDEX such as scan:3, or `last` for the last job that you submitted from this machine.
+    /// Job ID, TASK:INDEX such as scan:3, or `last` for the last job that you submitted from this shell.
     #[arg(value_parser = array_index::parse)]
     id: last::Named,
     /// Also print the job's body (its command or other payload).
@@ -136,7 +136,7 @@ pub struct Filter {
     /// Job IDs, separated by commas, or ranges such as 5-9, or `last`.
     #[arg(long = "job", value_delimiter = ',', value_parser = input::ids, value_name = "ID")]
     pub jobs: Vec<RangeInclusive<u64>>,
-    /// Comma-separated task IDs, names or ID ranges, or `last` for the last task that you submitted from this machine.
+    /// Comma-separated task IDs, names or ID ranges, or `last` for the last task that you submitted from this shell.
     #[arg(long = "task", value_delimiter = ',', value_parser = input::tasks, value_name = "TASK")]
     pub tasks: Vec<last::Named>,
     /// Job states, separated by commas, such as ready, held, running, finished or failed.
@@ -184,7 +184,7 @@ impl Filter {
     /// `changes`: the jobs are to be acted on, so a name must leave no doubt.
     pub async fn selection(&self, client: &Client, changes: bool) -> Result<Selection> {
         let mut jobs: Vec<u64> =
-            self.jobs.iter().cloned().flatten().map(|id| last::job(client, id)).collect::<Result<_>>()?;
+            self.jobs.iter().cloned().flatten().map(|id| last::job_for(client, id, changes)).collect::<Result<_>>()?;
         let (mut tasks, mut has_indices) = (Vec::new(), false);
         for named in &self.tasks {
             if let Some(found) = array_index::jobs(client, named, changes).await? {
@@ -194,6 +194,9 @@ impl Filter {
             }
             match named {
                 last::Named::Name(_) if !changes => tasks.push(named.to_read(client).await?),
+                last::Named::Ids(ids) if !changes && *ids.start() == last::LAST => {
+                    tasks.push(named.to_read(client).await?)
+                }
                 _ => tasks.extend(named.to_change(client).await?),
             }
         }
@@ -375,7 +378,7 @@ impl Explain {
         };
         let explanation = match client.explain(id).await {
             Err(error) if error.code() == Some(Code::NotFound) => {
-                let task = if matches!(self.id, last::Named::Name(_)) { id } else { self.id.one(client).await? };
+                let task = if matches!(self.id, last::Named::Name(_)) { id } else { self.id.to_read(client).await? };
                 let Ok(task) = client.task(task).await else { return Err(error.into()) };
                 if task.jobs == 0 && task.steps.iter().all(|step| step.jobs == 0) {
                     let verdict = awaited_outputs(&task).unwrap_or(task.verdict);

@@ -30,7 +30,7 @@ const BACKLOG_PAUSE: Duration = Duration::from_millis(50);
 #[derive(Debug, Args)]
 pub struct Logs {
     /// Job ID, TASK:INDEX such as scan:3, task ID, the name of a task or schedule, or `last` for the last job that you
-    /// submitted from this machine.
+    /// submitted from this shell.
     #[arg(value_name = "JOB|TASK", value_parser = input::task)]
     target: Named,
     /// Take the argument as a task, so that `last` means all jobs of your last task.

@@ -9,7 +9,7 @@ use moso_proto::v1::NotifyRequest;
 
 #[derive(Debug, Args)]
 pub struct Notify {
-    /// Task ID or name, or `last` for the last task that you submitted from this machine.
+    /// Task ID or name, or `last` for the last task that you submitted from this shell.
     #[arg(value_parser = input::task)]
     task: last::Named,
     /// Webhooks (https://…) and email addresses to add as recipients.

@@ -24,7 +24,7 @@ use std::collections::BTreeMap;
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub struct Task {
-    /// Task ID or name, or `last` for the last task that you submitted from this machine.
+    /// Task ID or name, or `last` for the last task that you submitted from this shell.
     #[arg(value_parser = input::task, required = true, value_name = "TASK")]
     id: Option<last::Named>,
     #[command(subcommand)]

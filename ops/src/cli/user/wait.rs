@@ -22,7 +22,7 @@ const ESTIMATE_EVERY: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Args)]
 pub struct Wait {
-    /// Task ID or name, or `last` for the last task that you submitted from this machine.
+    /// Task ID or name, or `last` for the last task that you submitted from this shell.
     #[arg(value_parser = input::task)]
     task: last::Named,
 }
