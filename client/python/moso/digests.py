@@ -52,12 +52,12 @@ class Digest:
     def add(self, arguments: object) -> None:
         self.hash.update(self.of(arguments))
 
-    def modules(self, arguments: object) -> dict[str, str]:
-        """The digests of the user's modules that the function and these arguments need. It does not change `value`."""
+    def modules(self, arguments: object) -> dict[str, object]:
+        """A snapshot of the user's modules that the function and these arguments need. It does not change `value`."""
         other = Digest("", {})
         other.sources = self.sources
         other.add(arguments)
-        return {name: code.hex() for name, (code, _) in self.sources.read.items() if code}
+        return self.sources.snapshot()
 
     def difference(self, before: bytes) -> str:
         """Says what an earlier `value` was made of, if it is not this one."""

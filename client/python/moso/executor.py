@@ -87,7 +87,9 @@ class Executor(concurrent.futures.Executor):
         """Runs `fn(*args, **kwargs)` as a job. Cancelling the future kills it, and the future's `job` is the job ID."""
         work = self._open_work()
         try:
-            function, arguments = self._setup.of_function(fn), pickles.of_call(args, kwargs)
+            imports: pickles.Imports = {}
+            arguments = pickles.of_call(args, kwargs, imports=imports)
+            function = self._setup.of_function(fn, imports=imports)
         except Exception as error:
             failed: concurrent.futures.Future[T] = concurrent.futures.Future()
             failed.set_exception(error)

@@ -1,4 +1,4 @@
-"""Warns when a call has run with other code than this process has. The worker's `provenance.py` writes the reports."""
+"""Warns when a call has run with other packages than this process has. The worker's `provenance.py` writes the reports."""
 
 from __future__ import annotations
 
@@ -40,12 +40,6 @@ def check_report(job: int, value: bytes) -> None:
         log.warning(
             "moso: job %d ran with other package versions than this process has, so its results may differ: %s has %s. %s",
             *(job, report["python"], ", ".join(different), REMEDY),
-        )
-    if edited := [name for name in report["edited"] if is_new("module", name, report["executor"])]:
-        log.warning(
-            "moso: job %d and possibly later jobs of its named map ran with modules that had changed since the map was "
-            "submitted: %s. To compute all results with the same code, run the map under a new name",
-            *(job, ", ".join(edited)),
         )
 
 

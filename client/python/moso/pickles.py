@@ -8,7 +8,7 @@ import pickle
 import sys
 import weakref
 from collections import ChainMap, Counter
-from types import CodeType
+from types import CodeType, FunctionType, ModuleType
 from typing import Any, ClassVar
 
 import cloudpickle
@@ -28,6 +28,8 @@ _named_classes: weakref.WeakValueDictionary[str, type] = weakref.WeakValueDictio
 CLASS_MAKERS = ("_make_skeleton_class", "_make_skeleton_enum")
 # A shorter pickle has no class by value.
 CLASS_BYTES_MIN = 64
+# What a pickle makes its reader import: the names of modules, and by their code the functions that travel by value.
+Imports = dict[object, "FunctionType | None"]
 
 
 class Classes:
@@ -80,6 +82,7 @@ def _of_code(code: CodeType) -> object:
 class _Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
     dispatch_table: ClassVar[Any] = ChainMap({CodeType: _of_code}, *cloudpickle.Pickler.dispatch_table.maps)
     classes: Classes | None = None
+    imports: Imports
 
     def reducer_override(self, value: object) -> Any:
         if _is_shared_array(value):
@@ -88,12 +91,20 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc, unused-ignore]
             return numpy.asarray, (numpy.array(value),), False, None, None, numpy.ndarray.setflags
         reduce = super().reducer_override
         reduced = lazy_annotations.reduce(value, reduce) if HAS_LAZY_ANNOTATIONS else reduce(value)
+        if issubclass(type(value), (FunctionType, type, ModuleType)):
+            self.note_import(value, travels=reduced is not NotImplemented)
         if reduced is not NotImplemented and isinstance(value, type):
             _sent_classes[id(value)] = value
             make, arguments, *rest = reduced
             if self.classes and make.__name__ in CLASS_MAKERS:
                 return make, (*arguments[:-2], self.classes.name(value), arguments[-1]), *rest
         return reduced
+
+    def note_import(self, value: Any, travels: bool) -> None:
+        if not travels:
+            self.imports[value.__name__ if isinstance(value, ModuleType) else value.__module__] = None
+        elif isinstance(value, FunctionType):
+            self.imports[value.__code__] = value
 
 
 class _Unpickler(pickle.Unpickler):
@@ -112,17 +123,19 @@ def loads(pickled: bytes | memoryview) -> Any:
     return _Unpickler(io.BytesIO(pickled)).load() if len(pickled) >= CLASS_BYTES_MIN else pickle.loads(pickled)
 
 
-def dumps(value: object, classes: Classes | None = None) -> bytes:
+def dumps(value: object, classes: Classes | None = None, imports: Imports | None = None) -> bytes:
     pickler = _Pickler(file := io.BytesIO(), PROTOCOL)
-    pickler.classes = classes
+    pickler.classes, pickler.imports = classes, {} if imports is None else imports
     pickler.dump(value)
     return file.getvalue()
 
 
-def of_call(positional: tuple[Any, ...], named: dict[str, Any], classes: Classes | None = None) -> bytes:
+def of_call(
+    positional: tuple[Any, ...], named: dict[str, Any], classes: Classes | None = None, imports: Imports | None = None
+) -> bytes:
     if not named and PLAIN.issuperset(map(type, positional)):
         return pickle.dumps((positional, named), PROTOCOL)
-    return dumps((positional, named), classes)
+    return dumps((positional, named), classes, imports)
 
 
 def name_of(function: object) -> str:

@@ -1,19 +1,43 @@
-"""The user's own modules, which workers import from the files as they are then."""
+"""The user's own modules, which calls get as they were at their submission."""
 
 from __future__ import annotations
 
 import ast
+import base64
 import contextlib
+import functools
 import hashlib
 import importlib.machinery
 import importlib.util
+import json
+import os
+import site
 import sys
+import zlib
 from collections.abc import Iterable, Iterator
 from importlib.machinery import ModuleSpec
-
-from .surroundings import is_own, spec_of
+from types import ModuleType
 
 IMPORTERS = ("import_module", "__import__")
+# Maximum size of the compressed copies of all modules, which travel with each function.
+COPIES_BYTES_MAX = 48 << 10
+
+
+def spec_of(module: object) -> object:
+    # Lazy modules would load at the first look at an attribute.
+    return object.__getattribute__(module, "__dict__").get("__spec__") if issubclass(type(module), ModuleType) else None
+
+
+@functools.cache
+def installed_folders() -> tuple[str, ...]:
+    folders = (os.path.dirname(os.__file__), *site.getsitepackages(), site.getusersitepackages())
+    return tuple(f"{folder}/" for folder in folders)
+
+
+def is_own(spec: object) -> bool:
+    """Whether this specifies a module that the user may edit."""
+    file = getattr(spec, "origin", None)
+    return isinstance(file, str) and file.endswith(".py") and not file.startswith(installed_folders())
 
 
 def find(name: str) -> ModuleSpec | None:
@@ -61,6 +85,16 @@ class Sources:
         # By name: the digest of its code, and what it imports.
         self.read: dict[str, tuple[bytes, set[str]]] = {}
         self.digests: dict[frozenset[str], bytes] = {}
+        # The content of the own ones, with a character for each byte.
+        self.texts: dict[str, str] = {}
+
+    def snapshot(self) -> dict[str, object]:
+        """The own modules that were read, as the worker's `provenance.py` expects them."""
+        digests = {name: code.hex() for name, (code, _) in self.read.copy().items() if code}
+        if not digests:
+            return {}
+        copies = base64.b64encode(zlib.compress(json.dumps(self.texts.copy(), sort_keys=True).encode())).decode()
+        return {"modules": digests, **({"copies": copies} if len(copies) <= COPIES_BYTES_MAX else {})}
 
     def digest(self, names: Iterable[str]) -> bytes:
         """Of the own ones among these modules, and among all that those import. Comments and layout do not count."""
@@ -81,6 +115,7 @@ class Sources:
             if spec and spec.origin and is_own(spec):
                 with contextlib.suppress(OSError, SyntaxError, ValueError), open(spec.origin, "rb") as file:
                     tree = ast.parse(code := file.read())
+                    self.texts[name] = code.decode("latin-1")
                     code = ast.dump(tree).encode()
                     more.update(imports(tree, name if spec.submodule_search_locations else package))
             self.read[name] = (code and hashlib.sha256(code).digest(), more)

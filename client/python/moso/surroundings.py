@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import functools
 import json
 import os
 import shutil
 import site
 import sys
 from collections.abc import Callable, Mapping
-from types import ModuleType
 
 from . import _native
 from .options import Path
-from .pickles import PYTHON, Classes, dumps
+from .pickles import PYTHON, Classes, Imports, dumps
+from .sources import Sources, is_own, spec_of
 
 
 class Setup:
@@ -36,6 +35,8 @@ class Setup:
         # How many modules there were, and the user's own among them with their specifications, which a reload replaces.
         self.modules: tuple[int, dict[str, object]] = (0, {})
         self.executor = b""
+        # Where modules are found, the modules that calls have needed so far, and the imports that have led to them.
+        self.needed: tuple[object, Sources, set[object]] = (None, Sources(), set())
 
     def folder(self) -> str:
         return self.cwd or os.getcwd()
@@ -50,17 +51,32 @@ class Setup:
             modules = sys.modules.copy()
             self.modules = (len(modules), {name: spec for name, module in modules.items() if is_own(spec := spec_of(module))})
 
-    def head(self) -> bytes:
+    def sources(self, places: object, imports: Imports) -> Sources:
+        """Those of earlier calls stay, because a worker starts another interpreter whenever the setup differs."""
+        if self.needed[0] != places:
+            self.needed = (places, Sources(), set())
+        _, sources, known = self.needed
+        for key in imports.keys() - known:
+            from .digests import modules
+
+            function = imports[key]
+            sources.digest(modules(function, []) if function else [str(key)])
+            known.add(key)
+        return sources
+
+    def head(self, imports: Imports) -> bytes:
         """It follows changes of the working folder and of the module path."""
         self.follow_reloads()
-        now = (self.folder(), list(sys.path), self.executor)
+        places = (self.folder(), list(sys.path), self.executor)
+        sources = self.sources(places, imports)
+        now = (places, len(sources.read))
         before, head = self.last
         if before != now:
-            head = self.encode({}, self.executor)
+            head = self.encode(sources.snapshot(), self.executor)
             self.last = (now, head)
         return head
 
-    def encode(self, modules: dict[str, str], executor: bytes) -> bytes:
+    def encode(self, modules: dict[str, object], executor: bytes) -> bytes:
         setup = {
             **({"python": PYTHON} if self.interpreter is None else {"interpreter": self.interpreter, "version": PYTHON}),
             "env": {**self.inherited, **self.env},
@@ -69,17 +85,24 @@ class Setup:
             "cwd": self.folder(),
             "needs_cwd": self.here or self.cwd is not None,
             "path": own_folders(),
-            "modules": modules,
+            "modules": {},
+            **modules,
         }
         return b"%b\n%b\n" % (json.dumps(setup, sort_keys=True).encode(), executor)
 
     def of_function(
-        self, function: Callable[..., object], classes: Classes | None = None, modules: dict[str, str] | None = None
+        self,
+        function: Callable[..., object],
+        classes: Classes | None = None,
+        modules: dict[str, object] | None = None,
+        imports: Imports | None = None,
     ) -> bytes:
-        """`modules` has the digests of the user's modules, which workers compare with the files that they import."""
+        """`modules` is a named map's snapshot of the user's modules, and `imports` has those of the arguments."""
         if not callable(function):
             raise TypeError(f"{type(function).__name__!r} object is not callable")
-        return (self.encode(modules, new_name()) if modules else self.head()) + dumps(function, classes)
+        imports = {} if imports is None else imports
+        pickled = dumps(function, classes, imports)
+        return (self.encode(modules, new_name()) if modules else self.head(imports)) + pickled
 
 
 def new_name() -> bytes:
@@ -117,20 +140,3 @@ def own_folders() -> list[str]:
     folders = (os.path.abspath(folder) for folder in sys.path if isinstance(folder, str))
     own = (folder for folder in folders if folder not in installed and not f"{folder}/".startswith(f"{library}/"))
     return list(dict.fromkeys(folder for folder in own if os.path.exists(folder)))
-
-
-def spec_of(module: object) -> object:
-    # Lazy modules would load at the first look at an attribute.
-    return object.__getattribute__(module, "__dict__").get("__spec__") if issubclass(type(module), ModuleType) else None
-
-
-@functools.cache
-def installed_folders() -> tuple[str, ...]:
-    folders = (os.path.dirname(os.__file__), *site.getsitepackages(), site.getusersitepackages())
-    return tuple(f"{folder}/" for folder in folders)
-
-
-def is_own(spec: object) -> bool:
-    """Whether this specifies a module that the user may edit."""
-    file = getattr(spec, "origin", None)
-    return isinstance(file, str) and file.endswith(".py") and not file.startswith(installed_folders())

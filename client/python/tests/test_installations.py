@@ -92,7 +92,7 @@ print(*values if sys.argv[2:] else ())
 """
 
 
-def test_readers_of_a_named_map_learn_that_a_module_was_edited(queue: Queue, tmp_path: Path) -> None:
+def test_a_named_map_runs_its_modules_as_they_were_submitted(queue: Queue, tmp_path: Path) -> None:
     def write(fit: int, comment: str = "") -> None:
         for name, text in {"model": f"FIT = {fit}", "runs": f"class Run: n = {fit}", "commented": f"CUT = 0 {comment}"}.items():
             (tmp_path / f"{name}.py").write_text(text)
@@ -104,4 +104,41 @@ def test_readers_of_a_named_map_learn_that_a_module_was_edited(queue: Queue, tmp
     assert moso.task("edited").wait()
     write(1)
     output = printed(EDITED, queue.name, "read", cwd=tmp_path, stderr=subprocess.STDOUT)
-    assert output.count("changed since the map was submitted: model, runs.") == 1 and "22 22" in output
+    assert "1 1" in output and "22" not in output.split()
+
+
+WAITING = """
+import sys
+sys.dont_write_bytecode = True
+import moso, pathlib, own, time
+moso.sources.COPIES_BYTES_MAX = int(sys.argv[2])
+def lazy():
+    import later
+    return later.N
+pool = moso.Executor(queue=sys.argv[1], max_attempts=1)
+gate = pool.submit(own.wait)
+while not pathlib.Path("started").exists():
+    time.sleep(0.01)
+calls = [pool.submit(lazy), pool.submit(own.number)]
+pathlib.Path("later.py").write_text("N = 22")
+pathlib.Path("go").touch()
+print(*(call.exception() or call.result() for call in calls))
+"""
+OWN = """
+import pathlib, time
+def number():
+    import later
+    return later.N
+def wait():
+    pathlib.Path("started").touch()
+    while not pathlib.Path("go").exists():
+        time.sleep(0.01)
+"""
+
+
+@pytest.mark.parametrize(("limit", "expected"), [(10_000, "1 1\n"), (0, "later.py has changed since the call was submitted")])
+def test_an_edit_does_not_reach_waiting_calls(queue: Queue, tmp_path: Path, limit: int, expected: str) -> None:
+    (tmp_path / "own.py").write_text(OWN)
+    (tmp_path / "later.py").write_text("N = 1")
+    queue.start_worker("--slots=1")
+    assert expected in printed(WAITING, queue.name, str(limit), cwd=tmp_path)

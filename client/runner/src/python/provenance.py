@@ -1,4 +1,4 @@
-"""Finds out which code the calls of an interpreter have imported, so that the caller can compare it with its own.
+"""Gives calls the user's modules as they were submitted, and finds out which packages they have imported.
 
 A report follows the pickle in a value, where readers that do not know it ignore it. It is JSON, followed by its length in four
 bytes (little-endian) and the letter R. A pickle itself ends with a full stop.
@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import importlib.machinery
 import json
 import os
 import sys
@@ -66,11 +67,25 @@ def digest_of(path: str) -> str:
         return hashlib.sha256(ast.dump(ast.parse(file.read())).encode()).hexdigest()
 
 
+class CopyLoader(importlib.machinery.SourceFileLoader):
+    """Loads a module from its copy, under the name of its file."""
+
+    source: bytes
+
+    def get_code(self, fullname: str) -> Any:
+        return compile(self.source, self.path, "exec", dont_inherit=True)
+
+
 class Provenance:
-    def __init__(self, expected: dict[str, str]) -> None:
-        """`expected` has the digests that the user's modules had when a named map was submitted."""
+    def __init__(self, expected: dict[str, str], copies: str | None) -> None:
+        """`expected` has the digests that the user's modules had at the submission, and `copies` their text if it was small."""
         self.expected = expected
-        self.edited: set[str] = set()
+        self.copies: dict[str, str] = {}
+        if copies:
+            import base64
+            import zlib
+
+            self.copies = json.loads(zlib.decompress(base64.b64decode(copies)))
         self.modules = set(sys.modules)
         self.packages: dict[str, str] = {}
         # The executors that have been told of all these packages.
@@ -78,19 +93,28 @@ class Provenance:
         if expected:
             sys.meta_path.insert(0, self)
 
-    def find_spec(self, name: str, path: Any = None, target: Any = None) -> None:
-        """Checks a file at the time of its import, because it may be edited again while the call runs."""
+    def find_spec(self, name: str, path: Any = None, target: Any = None) -> Any:
+        """Without a copy, the file is checked at the time of its import, because it may be edited while the call runs."""
         if name not in self.expected:
-            return
+            return None
         finders = [finder for finder in sys.meta_path[sys.meta_path.index(self) + 1 :] if hasattr(finder, "find_spec")]
         spec = next(filter(None, (finder.find_spec(name, path, target) for finder in finders)), None)
+        if not spec or not isinstance(spec.loader, importlib.machinery.SourceFileLoader):
+            return None
+        if name in self.copies:
+            spec.loader = CopyLoader(name, spec.origin)
+            spec.loader.source = self.copies[name].encode("latin-1")
+            return spec
         # The import itself reports a file that cannot be read.
         with contextlib.suppress(OSError, SyntaxError, ValueError):
-            if spec and spec.origin and digest_of(spec.origin) != self.expected[name]:
-                self.edited.add(name)
+            if digest_of(spec.origin) != self.expected[name]:
+                # Not an ImportError, which the importer might take for a missing optional module.
+                advice = "restore it, or reload it and submit the call again"
+                raise RuntimeError(f"{spec.origin} has changed since the call was submitted, and the call has no copy: {advice}")
+        return None
 
     def report(self, executor: bytes) -> bytes:
-        """Every value names the edited modules, but an executor is told of the packages only when there are new ones."""
+        """An executor is told of the packages only when there are new ones."""
         if len(sys.modules) != len(self.modules):
             known, self.modules = self.modules, set(sys.modules)
             for name in self.modules - known:
@@ -99,8 +123,8 @@ class Provenance:
                     self.informed.clear()
         packages = {} if executor in self.informed else self.packages
         self.informed.add(executor)
-        if not packages and not self.edited:
+        if not packages:
             return b""
-        fields = {"python": sys.executable, "executor": executor.decode(), "packages": packages, "edited": sorted(self.edited)}
+        fields = {"python": sys.executable, "executor": executor.decode(), "packages": packages}
         report = json.dumps(fields).encode()
         return report + len(report).to_bytes(4, "little") + b"R"

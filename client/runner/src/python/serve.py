@@ -236,7 +236,7 @@ class Surroundings:
         self.scratch, self.umask = os.getcwd(), os.umask(0o077)
         self.executors: set[bytes] = set()
         sys.path[:0] = [folder for folder in setup["path"] if folder not in sys.path]
-        self.provenance = provenance.Provenance(setup["modules"]) if "modules" in setup else None
+        self.provenance = provenance.Provenance(setup["modules"], setup.get("copies")) if "modules" in setup else None
 
     def is_outdated_for(self, executor: bytes) -> bool:
         """Whether a module has changed since the start. It is checked at an executor's first call."""
