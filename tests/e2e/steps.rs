@@ -207,7 +207,20 @@ async fn a_repeat_with_the_same_key_submits_nothing() {
     assert!(second.stderr.contains("nothing new was submitted") && !first.stderr.contains("nothing new"), "{second:?}");
     assert_eq!(site.read("all"), "0\n1\n");
     let mine = site.task("--task-key plain -- true", &[]).await;
-    assert_eq!(site.task("--task-key plain -- false", &[]).await, mine);
+    assert_eq!(site.task("--task-key plain --priority 5 -- true", &[]).await, mine);
+    site.run("submit --queue Q --task-key plain -- false", &[]).await.refused(&[&mine.to_string(), "another command"]);
+    // Without the client's look for the key, as in a race.
+    let submit = async |body: &'static str| {
+        let task = Some(moso_client::v1::TaskSpec { body: body.into(), ..crate::common::task("Q") });
+        let work = Some(moso_client::v1::SubmitRequest { task, array: 1, ..Default::default() });
+        site.cluster
+            .client
+            .submit_task(moso_client::v1::TaskSubmission { work, key: "raw".into(), ..Default::default() })
+            .await
+    };
+    let (one, other) = tokio::join!(submit("one"), submit("other"));
+    assert!(one.is_ok() != other.is_ok(), "{one:?} {other:?}");
+    assert_eq!(one.and(other).unwrap_err().code(), Some(moso_client::Code::Conflict));
     assert_ne!(site.task("--task-key plain --owner other -- true", &[]).await, mine);
 }
 

@@ -14,8 +14,8 @@ use moso_proto::step::Role;
 #[non_exhaustive]
 pub struct Merge {
     pub(crate) command: Command,
-    location: String,
-    jobs_per_job: u32,
+    pub(crate) location: String,
+    pub(crate) jobs_per_job: u32,
 }
 
 impl Merge {

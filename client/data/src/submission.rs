@@ -4,9 +4,11 @@ use crate::error::Result;
 use moso_client::v1::{FindRequest, SubmitReply, TaskSubmission};
 use moso_client::{Client, Submission};
 
-/// The task that an owner has submitted with this key. An empty owner is the caller.
-pub(crate) async fn with_key(client: &Client, owner: &str, key: &str) -> Result<Option<SubmitReply>> {
-    let request = FindRequest { owner: owner.into(), key: key.into(), limit: 1, ..FindRequest::default() };
+/// The task that an owner has submitted with this key. An empty owner is the caller. The cluster refuses a task
+/// that was submitted with another digest.
+pub(crate) async fn with_key(client: &Client, owner: &str, key: &str, digest: u64) -> Result<Option<SubmitReply>> {
+    let (owner, key) = (owner.into(), key.into());
+    let request = FindRequest { owner, key, command_digest: digest, limit: 1, ..FindRequest::default() };
     let first = client.find_tasks(request).await?.tasks.pop();
     Ok(first.map(|task| SubmitReply {
         task_id: task.task_id,

@@ -7722,6 +7722,10 @@ pub struct TaskSubmission {
     /// The task can still be extended, and its finished jobs can run again, although it has a closing job. That job runs once.
     #[prost(bool, tag = "13")]
     pub close_leaves_open: bool,
+    /// Stands for what the task runs. A submission whose key belongs to a task with another digest is refused as a conflict.
+    /// 0: the digest of the steps' bodies and the number of jobs.
+    #[prost(fixed64, tag = "20")]
+    pub command_digest: u64,
 }
 /// A step beside the work. It has the task's owner, share, priority and body type, unless it names others.
 /// @limit rules 1000 rules of a step
@@ -7925,6 +7929,9 @@ pub struct FindRequest {
     /// from the previous page
     #[prost(string, tag = "5")]
     pub cursor: ::prost::alloc::string::String,
+    /// with a key: refused as a submission with this digest would be; 0: any task is found
+    #[prost(fixed64, tag = "6")]
+    pub command_digest: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TaskIds {

@@ -296,9 +296,10 @@ def submit(
         output: Where the jobs write. `{output}` in the command stands for a job's file.
         merge: A command that merges `{inputs}` into `{output}`, and where that is.
         here: Run the command in this process's directory and environment. Default: only if `MOSO_HERE=1` is set.
-        copy_script: Run a copy of the command's script as it is now.
+        copy_script: Fix the command's script as it is now even in a schedule, or without `here`.
         pass_limits: Give the jobs this process's soft limits on the stack, open files, core files and locked memory.
         key: Makes a repeat harmless: your task with this key is returned, if the cluster remembers one.
+            The same key with another command is refused.
     """
     _at_most_one(count=count, array=array, input=input)
     _at_most_one(count=count, parameters=parameters, each_line=each_line, input=input)

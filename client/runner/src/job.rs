@@ -205,6 +205,10 @@ impl Host {
         if ended_with_worker(&ended, ran, self.stopping.clone()).await {
             return Ok(with_usage(JobOutcome::released(), &ended));
         }
+        if job.stop().is_none() && stage.may_have_run_other_script().await {
+            let why = "the script was edited while the job was reading it, so the job starts again";
+            return Ok(with_usage(JobOutcome::released().error("worker", 0, why), &ended));
+        }
         if let Some(sandbox) = sandbox.as_ref().filter(|_| ended.exit_code == 0 && closed.is_ok()) {
             closed = Box::pin(stage.check_results(&sandbox.view)).await;
         }
@@ -244,6 +248,8 @@ impl Host {
         let outcome = outcome(ended).disk_peak(disk_kib);
         if outcome.outcome() != Outcome::Finished {
             let outcome = stage.notes().iter().fold(outcome, |outcome, note| outcome.error("worker", 0, note));
+            let outcome =
+                stage.script_advice(job).into_iter().fold(outcome, |outcome, text| outcome.error("worker", 0, text));
             // A full disk ends the job by SIGPIPE, which alone would not tell why.
             let told = closed.err().map(|error| error.to_string());
             return Ok(told.into_iter().fold(outcome, |outcome, why| outcome.error("worker", STAGE_OUT, why)));
@@ -304,28 +310,34 @@ impl Host {
             process = process.wall_time(time);
         }
         let Some(store) = self.queues.get(&job.queue).and_then(LogStore::of_queue) else {
-            return run_leased(process, job).await;
+            return run_leased(process, job, stage).await;
         };
         match Log::create(&store, job, &self.cache).await {
             Ok((log, file)) => {
-                let ended = run_leased(process.log(file), job).await;
+                let ended = run_leased(process.log(file), job, stage).await;
                 log.finish(job).await;
                 ended
             }
             Err(error) => {
                 tracing::warn!("job {} is running without a log file: {error}", job.id);
-                run_leased(process, job).await
+                run_leased(process, job, stage).await
             }
         }
     }
 }
 
-async fn run_leased(process: Process<'_>, job: &Job) -> io::Result<Ended> {
+async fn run_leased(process: Process<'_>, job: &Job, stage: &Stage<'_>) -> io::Result<Ended> {
     let suspension = Suspension::default();
+    let stopped = async {
+        tokio::select! {
+            stop = job.stopped() => stop,
+            () = stage.script_replaced() => Stop::Killed,
+        }
+    };
     tokio::select! {
         biased;
         never = suspend_when_unconfirmed(job, &suspension) => match never {},
-        ended = process.suspended_by(suspension.clone()).run(job.stopped()) => ended,
+        ended = process.suspended_by(suspension.clone()).run(stopped) => ended,
     }
 }
 

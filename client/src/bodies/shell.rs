@@ -43,7 +43,7 @@ pub struct Script {
     pub position: usize,
     /// Stands for its content.
     pub digest: u64,
-    /// Its content, compressed with gzip and encoded as Base64, if the jobs run a copy.
+    /// Its content, compressed with gzip and encoded as Base64, unless it is too large for a body.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub copy: Option<String>,
 }

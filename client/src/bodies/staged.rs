@@ -91,6 +91,9 @@ pub struct StagedCommand {
     /// The script that the command runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub script: Option<Script>,
+    /// The script was written for an array of Slurm, so it gets its index as `SLURM_ARRAY_TASK_ID` too.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_slurm_array: bool,
 }
 
 /// What a [`StagedCommand`] tells its worker to do.

@@ -13,6 +13,9 @@ use moso_proto::v1::{
 use prost::Message as _;
 use std::ops::Range;
 
+/// The same for all named maps, which compare their function and arguments themselves.
+const COMMAND_DIGEST: u64 = 1;
+
 /// The calls of one function, which another process can continue.
 pub struct NamedMap {
     client: Client,
@@ -106,7 +109,14 @@ impl NamedMap {
                 let task = Some(TaskSpec { body, ..self.spec.clone() });
                 let work = Some(SubmitRequest { submission_id, task, array: jobs, ..SubmitRequest::default() });
                 let (key, grows_to) = (self.spec.name.clone(), self.grows_to);
-                let task = TaskSubmission { work, key, files, grows_to, ..TaskSubmission::default() };
+                let task = TaskSubmission {
+                    work,
+                    key,
+                    files,
+                    grows_to,
+                    command_digest: COMMAND_DIGEST,
+                    ..TaskSubmission::default()
+                };
                 let reply = patiently(|| client.submit_task(task.clone())).await?;
                 // A repeat of this very submission is answered like one of its key.
                 if reply.repeated && !client.task(reply.task_id).await?.files.contains(&call.list) {

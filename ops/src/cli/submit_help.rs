@@ -9,7 +9,6 @@ Common options:
   -q, --queue QUEUE      Queue to submit to (default: $MOSO_QUEUE)
       --name NAME        Name by which other commands find the task
       --here             Run in your current directory and environment
-      --copy-script      Run a copy of the script as it is now, like sbatch
       --array N|RANGE    Run N jobs, or one for each {index} in 1-100%10
       --parameters FILE  Run a job for each row of a table
       --input FILES      Run a job for each {input} file

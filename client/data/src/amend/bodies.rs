@@ -1,7 +1,7 @@
 //! Makes the new bodies of a task's steps, and checks them as at a submission.
 
 use super::{Amendment, results};
-use crate::environment::{self, script};
+use crate::environment;
 use crate::error::{Result, blocking, refuse};
 use crate::manifest::Manifest;
 use crate::split::Jobs;
@@ -38,8 +38,16 @@ impl Amendment {
         !self.env.is_empty() || self.cwd.is_some() || self.is_here
     }
 
-    pub(super) async fn bodies(&self, client: &Client, task: &TaskView, manifest: Option<Bytes>) -> Result<Bodies> {
+    pub(super) async fn bodies(
+        &self,
+        client: &Client,
+        task: &TaskView,
+        manifest: Option<Bytes>,
+        retry: bool,
+    ) -> Result<Bodies> {
+        let is_edited = retry && self.finds_edited_script(client, task).await;
         if manifest.is_none()
+            && !is_edited
             && self.sent.is_empty()
             && self.commands.is_empty()
             && !self.changes_environment()
@@ -57,7 +65,7 @@ impl Amendment {
         if !commands.is_empty() || self.cwd.is_some() || self.parameters.is_some() {
             bodies.changed = self.checked(client, task, &mut work, commands).await?;
         }
-        self.renew_script(&mut work)?;
+        self.renew_script(task, &mut work, is_edited)?;
         if (&work.manifest, &work.bundle) != (&before.manifest, &before.bundle) && !task.steps.is_empty() {
             bodies.files = work.manifest.iter().chain(&work.bundle).cloned().collect();
         }
@@ -100,17 +108,6 @@ impl Amendment {
                 refuse!("task {id} was extended or changed while this change was being made: try again");
             }
             work.manifest = Some(client.put_file(manifest).await?.name);
-        }
-        Ok(())
-    }
-
-    /// A new command gets a new copy of its script, and files that are sent take the place of the copy.
-    fn renew_script(&self, work: &mut StagedCommand) -> Result<()> {
-        let copies = work.script.as_ref().is_some_and(|script| script.copy.is_some());
-        if !self.sent.is_empty() || script::position(&work.command.argv).is_none() {
-            work.script = None;
-        } else if work.script.is_some() && (self.commands.contains_key(&Role::Work) || !copies) {
-            work.script = script::record(&work.command, copies)?;
         }
         Ok(())
     }

@@ -80,7 +80,7 @@ async fn object(at: usize, input: Input) -> Result<Option<(usize, Input)>> {
 }
 
 /// Whether a file is in a directory, both as its path is written and after following symbolic links.
-fn is_under(path: &Path, root: &Path) -> bool {
+pub(super) fn is_under(path: &Path, root: &Path) -> bool {
     path.strip_prefix(root).is_ok_and(|rest| rest.components().all(|part| part != Component::ParentDir))
         && matches!((path.canonicalize(), root.canonicalize()), (Ok(path), Ok(root)) if path.starts_with(&root))
 }

@@ -3,6 +3,7 @@
 mod bodies;
 mod inputs;
 mod results;
+mod scripts;
 mod table;
 
 use crate::error::{Error, Result};
@@ -155,7 +156,7 @@ impl Amendment {
         self.ask(client, task, false, 0).await
     }
 
-    /// Changes a task, and runs its jobs again that ended without success. These read their input files as they are now.
+    /// Changes a task, and runs its jobs again that ended without success. These get their script and input files as they are now.
     /// `attempts`: 0 for as many as at first.
     ///
     /// # Errors
@@ -164,7 +165,7 @@ impl Amendment {
         self.ask(client, task, true, attempts).await
     }
 
-    /// Whether input files of a task's unsuccessful jobs have changed. Only [`retry`](Self::retry) can run these jobs then.
+    /// Whether a task's script, or input files of its unsuccessful jobs, have changed. Only [`retry`](Self::retry) accepts that.
     ///
     /// # Errors
     /// If a call of the cluster fails.
@@ -177,7 +178,9 @@ impl Amendment {
     /// # Errors
     /// If a call of the cluster fails.
     pub async fn finds_changed_inputs(&self, client: &Client, task: u64) -> Result<bool> {
-        Ok(inputs::manifest(client, &client.task(task).await?, self.input_roots.clone()).await?.is_some())
+        let task = client.task(task).await?;
+        Ok(self.finds_edited_script(client, &task).await
+            || inputs::manifest(client, &task, self.input_roots.clone()).await?.is_some())
     }
 
     async fn ask(&self, client: &Client, task: u64, retry: bool, attempts: u32) -> Result<AgainReply> {
@@ -234,7 +237,7 @@ impl Amendment {
             }),
             None => None,
         };
-        let bodies::Bodies { mut changed, replaces, files } = self.bodies(client, task, manifest).await?;
+        let bodies::Bodies { mut changed, replaces, files } = self.bodies(client, task, manifest, retry).await?;
         let mut steps = Vec::new();
         for role in Role::ALL.iter().copied().filter(|role| steps::has(task, *role)) {
             // The jobs of a watch or a closing step need next to nothing, whatever the others need.

@@ -35,12 +35,18 @@ pub(crate) fn inherit(body: &mut StagedCommand) {
 }
 
 /// Small environments stay as they are, because packing costs time and hides them from readers.
-fn pack_if_large(body: &mut StagedCommand) {
+pub(crate) fn pack_if_large(body: &mut StagedCommand) {
     if body.encode().len() <= LARGE_BYTES {
         return;
     }
-    let variables = body.inherited.replace(BTreeMap::new()).unwrap_or_default();
-    body.packed_variables = Some(packed::pack(&serde_json::to_vec(&variables).expect("strings are always JSON")));
+    let variables = body.inherited.as_mut().map(std::mem::take).unwrap_or_default();
+    if !variables.is_empty() {
+        body.packed_variables = Some(packed::pack(&serde_json::to_vec(&variables).expect("strings are always JSON")));
+    }
+    // Jobs can do without the copy for as long as the file stays as it is.
+    if body.encode().len() > LARGE_BYTES {
+        body.script.iter_mut().for_each(|script| script.copy = None);
+    }
     if let bytes @ LARGE_BYTES.. = body.encode().len()
         && let Some((largest, _)) = variables.iter().max_by_key(|(_, value)| value.len())
     {

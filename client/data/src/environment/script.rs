@@ -1,4 +1,4 @@
-//! The script that a command runs: its copy, or a digest by which a worker notices that it has changed.
+//! The script that a command runs: its digest, and the copy that jobs run once the file has changed.
 
 use super::packed;
 use crate::error::{Error, IoContext as _, Result};
@@ -6,21 +6,26 @@ use crate::stamp;
 use moso_client::{Command, Script};
 use std::fs::{self, File};
 use std::io::Read as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
 
-/// Programs whose first operand is a script, without their version numbers.
-const INTERPRETERS: [&str; 14] =
-    ["sh", "bash", "dash", "zsh", "ksh", "csh", "tcsh", "python", "pypy", "perl", "ruby", "Rscript", "julia", "node"];
+/// Programs whose first operand is a script, without their version numbers. Shells read it while it runs.
+const SHELLS: [&str; 7] = ["sh", "bash", "dash", "zsh", "ksh", "csh", "tcsh"];
+const INTERPRETERS: [&str; 7] = ["python", "pypy", "perl", "ruby", "Rscript", "julia", "node"];
 /// Larger files are not taken for scripts, because every job reads its script once more.
 const BYTES_MAX: u64 = 1 << 20;
 /// Maximum size of a compressed copy. It must leave room in a body of 64 KiB.
 const COPY_BYTES_MAX: usize = 48 << 10;
 
+/// The name of a program, without its directory and version.
+fn program(word: &str) -> &str {
+    word.rsplit('/').next().unwrap_or(word).trim_end_matches(|c: char| c.is_ascii_digit() || c == '.')
+}
+
 /// The position of the word that may name a script.
 pub(crate) fn position(argv: &[String]) -> Option<usize> {
-    let name = argv.first()?.rsplit('/').next()?.trim_end_matches(|c: char| c.is_ascii_digit() || c == '.');
-    if !INTERPRETERS.contains(&name) {
+    let name = program(argv.first()?);
+    if !SHELLS.contains(&name) && !INTERPRETERS.contains(&name) {
         return argv[0].contains('/').then_some(0);
     }
     let mut words = argv.iter().enumerate().skip(1);
@@ -36,48 +41,90 @@ pub(crate) fn position(argv: &[String]) -> Option<usize> {
     }
 }
 
-fn read(command: &Command, position: usize) -> Option<Vec<u8>> {
-    let path = Path::new(command.cwd.as_deref().unwrap_or(".")).join(command.argv.get(position)?);
-    path.metadata().ok().filter(|found| found.is_file() && found.len() <= BYTES_MAX)?;
-    let mut content = Vec::new();
-    File::open(path).ok()?.take(BYTES_MAX).read_to_end(&mut content).ok()?;
-    (!content.starts_with(b"\x7fELF")).then_some(content)
+/// The file that the word at this position names.
+pub fn path(command: &Command, position: usize) -> Option<PathBuf> {
+    Some(Path::new(command.cwd.as_deref().unwrap_or(".")).join(command.argv.get(position)?))
 }
 
-fn digest(content: &[u8]) -> u64 {
-    stamp::digest(&[content.escape_ascii().to_string()])
+/// A script as it is on this machine now.
+pub struct Found {
+    position: usize,
+    content: Vec<u8>,
+    metadata: fs::Metadata,
 }
 
-/// Describes the script of a command, and warns if it has directives for a batch system.
-pub(crate) fn record(command: &Command, copies: bool) -> Result<Option<Script>> {
-    let Some((at, content)) = position(&command.argv).and_then(|at| Some((at, read(command, at)?))) else {
-        let text = "cannot find a script to copy: the command must be like `./job.sh` or `python job.py`, and name a \
-                    readable script of at most 1 MiB";
-        return if copies { Err(Error::Invalid(text.into())) } else { Ok(None) };
-    };
-    let name = &command.argv[at];
-    if content.split(|byte| *byte == b'\n').any(|line| line.starts_with(b"#SBATCH")) {
-        tracing::warn!(
-            "moso ignores the #SBATCH lines of {name:?}: pass options such as --array, --cores, --mem and --time to \
-             `moso submit`, and read $MOSO_ARRAY_INDEX instead of $SLURM_ARRAY_TASK_ID"
-        );
+impl Found {
+    /// `None`: the word at this position names no readable script.
+    pub fn at(command: &Command, position: usize) -> Option<Found> {
+        let path = path(command, position)?;
+        let metadata = path.metadata().ok().filter(|found| found.is_file() && found.len() <= BYTES_MAX)?;
+        let mut content = Vec::new();
+        File::open(path).ok()?.take(BYTES_MAX).read_to_end(&mut content).ok()?;
+        (content.starts_with(b"#!") || !content.contains(&0)).then_some(Found { position, content, metadata })
     }
-    let mut script = Script::default();
-    (script.position, script.digest, script.copy) = (at, digest(&content), copies.then(|| packed::pack(&content)));
-    match script.copy.as_ref().map_or(0, String::len) {
-        ..=COPY_BYTES_MAX => Ok(Some(script)),
-        bytes => Err(Error::Invalid(format!(
-            "the copy of {name:?} takes {bytes} bytes, but the limit is {COPY_BYTES_MAX}: use --send"
-        ))),
+
+    pub(crate) fn of(command: &Command) -> Option<Found> {
+        Found::at(command, position(&command.argv)?)
+    }
+
+    /// The value of [`Script::digest`].
+    pub fn digest(&self) -> u64 {
+        stamp::digest(&[self.content.escape_ascii().to_string()])
+    }
+
+    /// Whether the command can start this file. A copy needs neither a `#!` line nor the permission.
+    pub fn can_start(&self) -> bool {
+        self.position > 0 || self.content.starts_with(b"#!") && self.metadata.mode() & 0o111 != 0
+    }
+
+    /// Whether a command that has opened this file earlier goes on reading the `later` one.
+    pub fn is_still_read_as(&self, later: &Found, command: &Command) -> bool {
+        self.metadata.ino() == later.metadata.ino() && self.is_run_by(command, &SHELLS)
+    }
+
+    fn is_run_by(&self, command: &Command, programs: &[&str]) -> bool {
+        let line: &[String] = if self.position == 0 { &interpreter(&self.content) } else { &command.argv[..1] };
+        line.iter().flat_map(|words| words.split(' ')).any(|word| programs.contains(&program(word)))
+    }
+
+    pub(crate) fn is_own(&self) -> bool {
+        self.metadata.uid() == moso_client::UnixAccount::current().uid
+    }
+
+    /// What a body keeps of it.
+    pub(crate) fn record(&self, command: &Command) -> Script {
+        let fits = |copy: &String| copy.len() + command.encode().len() <= COPY_BYTES_MAX;
+        let mut script = Script::default();
+        (script.position, script.digest) = (self.position, self.digest());
+        script.copy = Some(packed::pack(&self.content)).filter(fits);
+        script
+    }
+
+    /// Whether the script asks Slurm for an array. That is refused unless its task `has_array`.
+    pub(crate) fn check_directives(&self, command: &Command, has_array: bool) -> Result<bool> {
+        let (name, text) = (&command.argv[self.position], String::from_utf8_lossy(&self.content));
+        // sbatch reads no further than the first command.
+        let head = text.lines().map(str::trim).take_while(|line| line.is_empty() || line.starts_with('#'));
+        let lines = head.filter_map(|line| line.strip_prefix("#SBATCH")?.split('#').next());
+        let words: Vec<&str> = lines.flat_map(str::split_whitespace).collect();
+        let is_array = words.iter().any(|word| word.starts_with("--array") || word.starts_with("-a"));
+        if is_array && !has_array {
+            return Err(Error::Invalid(format!(
+                "{name:?} asks for an array in an #SBATCH line, but would run only once: pass the same range to `moso \
+                 submit --array`"
+            )));
+        } else if !words.is_empty() {
+            tracing::warn!(
+                "moso ignores the #SBATCH lines of {name:?}: pass options such as --cores, --mem and --time to `moso submit`"
+            );
+        }
+        Ok(is_array)
     }
 }
 
-/// A note for the job's owner, if the command is about to run another version of its script.
-pub fn change_note(command: &Command, script: &Script) -> Option<String> {
-    (digest(&read(command, script.position)?) != script.digest).then(|| {
-        let name = &command.argv[script.position];
-        format!("{name:?} has changed since the submission, and the new version ran: --copy-script prevents this")
-    })
+/// The digest of the script that a command would run on this machine.
+pub(crate) fn digest_of(command: &Command) -> Option<u64> {
+    Found::of(command).map(|found| found.digest())
 }
 
 /// Writes the copy of a script to an empty directory, and makes the command run that.
@@ -85,6 +132,7 @@ pub fn change_note(command: &Command, script: &Script) -> Option<String> {
 /// # Errors
 /// If the copy is damaged, or cannot be written.
 pub fn use_copy(command: &mut Command, script: &Script, directory: &Path) -> Result<()> {
+    let original = self::path(command, script.position);
     let Some((word, copy)) = command.argv.get_mut(script.position).zip(script.copy.as_ref()) else { return Ok(()) };
     let path = directory.join(Path::new(word).file_name().unwrap_or("script".as_ref()));
     let content = packed::unpack(copy)?;
@@ -97,6 +145,14 @@ pub fn use_copy(command: &mut Command, script: &Script, directory: &Path) -> Res
     // The copy may be on a noexec file system, or still be open in another job that is just being started.
     if script.position == 0 {
         command.argv.splice(..0, interpreter(&content));
+    }
+    // Python imports from the directory of its script.
+    if command.argv.iter().take(2).any(|word| program(word).starts_with("py"))
+        && let Some(directory) = original.and_then(|path| Some(path.canonicalize().ok()?.parent()?.to_owned()))
+    {
+        let others = command.env.remove("PYTHONPATH").filter(|others| !others.is_empty());
+        let all = std::iter::once(directory.to_string_lossy().into_owned()).chain(others);
+        command.env.insert("PYTHONPATH".into(), Vec::from_iter(all).join(":"));
     }
     Ok(())
 }
@@ -131,14 +187,31 @@ mod tests {
     fn a_copy_keeps_the_content_and_a_change_is_noticed() {
         let [home, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let mut command = Command { cwd: home.path().to_str().map(Into::into), ..Command::new(["./job.sh", "a"]) };
-        assert!(record(&command, true).is_err() && record(&command, false).unwrap().is_none());
+        assert!(Found::of(&command).is_none());
         fs::write(home.path().join("job.sh"), "#! /usr/bin/env bash\necho 1").unwrap();
-        let script = record(&command, true).unwrap().unwrap();
-        assert_eq!(change_note(&command, &script), None);
+        let found = Found::of(&command).unwrap();
+        let script = found.record(&command);
         fs::write(home.path().join("job.sh"), "echo 2").unwrap();
-        assert!(change_note(&command, &script).is_some());
+        let later = Found::of(&command).unwrap();
+        assert!(later.digest() != script.digest && found.is_still_read_as(&later, &command));
         use_copy(&mut command, &script, scratch.path()).unwrap();
         assert_eq!(command.argv[..2], ["/usr/bin/env", "bash"]);
         assert!(fs::read_to_string(&command.argv[2]).unwrap().ends_with("echo 1"));
+    }
+
+    #[test]
+    fn an_array_of_slurm_needs_an_array_of_jobs() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let command = Command::new(["sh", file.path().to_str().unwrap()]);
+        for (text, is_array) in [
+            ("#!/bin/sh\n\n#SBATCH --mem=1G --array=1-5\n", true),
+            ("#SBATCH -a 1-5\n", true),
+            ("#SBATCH --account=a # no --array\n##SBATCH --array=1-5\n", false),
+            ("sbatch <<END\n#SBATCH --array=1-5\nEND\n", false),
+        ] {
+            fs::write(&file, text).unwrap();
+            let check = |has_array| Found::of(&command).unwrap().check_directives(&command, has_array).ok();
+            assert_eq!((check(true), check(false)), (Some(is_array), (!is_array).then_some(false)), "{text}");
+        }
     }
 }

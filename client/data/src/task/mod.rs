@@ -1,6 +1,7 @@
 //! Submits a task with the files that it sends along, reads and writes.
 
 mod concurrent;
+mod key;
 mod periodic;
 mod prepare;
 
@@ -48,6 +49,7 @@ pub struct FileTask {
     image: Option<String>,
     is_here: bool,
     copies_script: bool,
+    is_periodic: bool,
     passes_limits: bool,
     build: Option<Command>,
     merge: Option<Merge>,
@@ -98,6 +100,7 @@ impl FileTask {
             image: None,
             is_here: false,
             copies_script: false,
+            is_periodic: false,
             passes_limits: false,
             build: None,
             merge: None,
@@ -230,7 +233,8 @@ impl FileTask {
         self
     }
 
-    /// Runs a copy of the command's script as it is now, so that later changes to the file do not affect the jobs.
+    /// Fixes the command's script as it is now even in a [schedule](Self::schedule), and if the jobs run in another
+    /// directory. Other tasks always run their script as it was at the submission.
     pub fn copy_script(mut self, copies: bool) -> Self {
         self.copies_script = copies;
         self
@@ -262,6 +266,7 @@ impl FileTask {
     }
 
     /// Makes a repeat harmless: while the cluster remembers a task of the same owner with this key, it is returned.
+    /// The submission is refused if that task has another command, script, inputs or outputs.
     pub fn key(mut self, key: impl Into<String>) -> Self {
         self.key = Some(key.into());
         self
@@ -281,14 +286,15 @@ impl FileTask {
     /// could run as a part of the command.
     pub async fn submit(mut self, client: &Client) -> Result<Submitted> {
         let parent = self.normalize(client)?;
+        let command_digest = if self.key.is_some() { self.command_digest()? } else { 0 };
         // Asked first, because the checks of the files may fail on what the first task has done to them.
         if let Some(key) = &self.key
-            && let Some(reply) = submission::with_key(client, &self.spec.owner, key).await?
+            && let Some(reply) = submission::with_key(client, &self.spec.owner, key, command_digest).await?
         {
             return Ok(Submitted { reply, ..Submitted::default() });
         }
         let (task, files) = self.assemble(client, parent).await?;
-        let reply = submission::send(client, task).await?;
+        let reply = submission::send(client, TaskSubmission { command_digest, ..task }).await?;
         let (inputs, transfers) = (&files.jobs.inputs, files.transfers);
         Ok(Submitted {
             reply,

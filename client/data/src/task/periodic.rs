@@ -10,13 +10,14 @@ use std::path::Path;
 
 impl FileTask {
     /// Creates or replaces a schedule that submits this task periodically. Files that are [sent](Self::send) are
-    /// uploaded once, now. Each run replaces the [outputs](Self::output) of the previous one.
+    /// uploaded once, now, whereas each run reads the command's script anew. Each run replaces the [outputs](Self::output) of the previous one.
     ///
     /// # Errors
     /// As for [`submit`](Self::submit), and [`Error::Invalid`] if the task has inputs, a key, a dependency or a fixed
     /// time, or if two runs could get in each other's way when they write their files.
     pub async fn schedule(mut self, client: &Client, spec: ScheduleSpec) -> Result<ScheduleInfo> {
         self.make_repeatable(spec.overlap)?;
+        self.is_periodic = true;
         self.normalize(client)?;
         let (task, _) = self.assemble(client, None).await?;
         Ok(client.put_task_schedule(spec, task).await?)

@@ -59,14 +59,34 @@ impl FileTask {
         if self.passes_limits {
             body.limits = limits::current();
         }
-        // Otherwise the jobs read another file than the one that is here.
-        let runs_own_file = self.sent.is_empty() && (self.is_here || body.command.cwd.is_some());
-        body.script =
-            script::record(&body.command, self.copies_script)?.filter(|_| self.copies_script || runs_own_file);
+        self.add_script(&mut body)?;
         if self.is_here {
             self.inherit(&mut body)?;
         }
-        Ok((is_staged || body.fills || body.fills_cwd).then_some(body))
+        if self.copies_script && body.script.as_ref().is_none_or(|script| script.copy.is_none()) {
+            let text = "cannot copy the script: the command must be like `./job.sh` or `python job.py`, and name a \
+                        readable script that is at most 36 KiB when compressed. Use --send for others";
+            return Err(Error::Invalid(text.into()));
+        }
+        let has_script = body.script.is_some() || body.is_slurm_array;
+        Ok((is_staged || body.fills || body.fills_cwd || has_script).then_some(body))
+    }
+
+    /// Makes the jobs run the command's script as it is now, if the command means the same file for them as here.
+    fn add_script(&self, body: &mut StagedCommand) -> Result<()> {
+        let Some(found) = script::Found::of(&body.command) else { return Ok(()) };
+        let has_array = self.array.is_some() || self.parameters.is_some() || !self.inputs.is_empty();
+        body.is_slurm_array = found.check_directives(&body.command, has_array)?;
+        let recorded = found.record(&body.command);
+        let shares_files = self.is_here || body.command.cwd.is_some();
+        let is_same_file = match Path::new(&body.command.argv[recorded.position]).is_absolute() {
+            // Other files may belong to the software of a site or an image.
+            true => found.is_own() || shares_files && self.image.is_none(),
+            false => shares_files && self.sent.is_empty() && self.build.is_none(),
+        };
+        // Each run of a schedule is a new submission, so it reads the file, as with cron.
+        body.script = Some(recorded).filter(|_| self.copies_script || is_same_file && !self.is_periodic);
+        Ok(())
     }
 
     /// Gives the jobs this process's environment and, unless they have another, its working directory.

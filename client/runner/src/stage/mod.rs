@@ -8,6 +8,7 @@ mod access;
 mod disk;
 mod inputs;
 mod outputs;
+mod script;
 mod shell;
 mod streams;
 
@@ -65,6 +66,7 @@ pub struct Stage<'a> {
     folders: Vec<PathBuf>,
     inputs: Inputs,
     parameters: Row,
+    script: script::Source,
     streams: Option<streams::Wanted>,
     outputs: Vec<Output>,
     /// The folder of a build, which is its result.
@@ -110,6 +112,7 @@ impl<'a> Stage<'a> {
             folders,
             inputs,
             parameters,
+            script: script::Source::default(),
             streams,
             outputs,
             built,
@@ -145,8 +148,7 @@ impl<'a> Stage<'a> {
             error => failed(error),
         };
         let has_files = staged.manifest.is_some() || staged.reads_outputs;
-        let has_copy = staged.script.as_ref().is_some_and(|script| script.copy.is_some());
-        if has_files || has_copy || staged.bundle.is_some() || staged.kind() == StagedKind::Build || staged.uses_build {
+        if has_files || staged.bundle.is_some() || staged.kind() == StagedKind::Build || staged.uses_build {
             Box::pin(stage.stage_in(job, &staged)).await.map_err(failed)?;
         }
         // Checked again later. A job whose result could not be kept need not run.
@@ -160,9 +162,7 @@ impl<'a> Stage<'a> {
             (values.inputs, values.parameters, values.index) = (&stage.inputs.files, &stage.parameters, job.index);
             *cwd = values.fill_directory(cwd).map_err(refused)?;
         }
-        if let Some(script) = staged.script.clone() {
-            stage.prepare_script(script).await.map_err(failed)?;
-        }
+        stage.prepare_script(job, &staged).await.map_err(refused)?;
         Ok(stage)
     }
 

@@ -1,16 +1,15 @@
-//! Gives a job the directory, script and limits of its submitter's shell.
+//! Gives a job the directory and limits of its submitter's shell.
 
-use super::{Stage, blocking, create};
+use super::Stage;
 use crate::process::account;
 use crate::sandbox::Access;
-use moso_client::{Command, JobOutcome, Script};
-use moso_data::Result;
-use moso_data::environment::{limits, script};
+use moso_client::JobOutcome;
+use moso_data::environment::limits;
 use std::path::Path;
 
 impl Stage<'_> {
     /// Returns the job if this worker cannot use its submitter's directory, because another one may.
-    pub(super) async fn check_directory(&self, has_placeholders: bool) -> std::result::Result<(), JobOutcome> {
+    pub(super) async fn check_directory(&self, has_placeholders: bool) -> Result<(), JobOutcome> {
         let Some(cwd) = self.command.cwd.as_deref().filter(|_| self.inherits) else { return Ok(()) };
         let is_common = |path: &&Path| !has_placeholders || !path.to_string_lossy().contains('{');
         let directory = Path::new(cwd).ancestors().find(is_common).unwrap_or(Path::new("/"));
@@ -36,26 +35,11 @@ impl Stage<'_> {
         self.command.env.get("HOME").is_none_or(|home| !directory.starts_with(home))
     }
 
-    /// Makes the command run the copy of its script, or else notes whether the script has changed.
-    pub(super) async fn prepare_script(&mut self, recorded: Script) -> Result<()> {
-        if let Some(own) = self.folders.first().filter(|_| recorded.copy.is_some()) {
-            return script::use_copy(&mut self.command, &recorded, &create(own.join("script"))?);
-        }
-        let command = Command { cwd: self.command.cwd.clone(), ..Command::new(&self.command.argv) };
-        let word = command.argv.get(recorded.position).map_or("", String::as_str);
-        let path = Path::new(command.cwd.as_deref().unwrap_or(".")).join(word);
-        if self.view.as_ref().is_none_or(|view| view.check(&path, Access::Read).is_ok()) {
-            let note = blocking(move || Ok(script::change_note(&command, &recorded))).await?;
-            self.notes().extend(note);
-        }
-        Ok(())
-    }
-
     /// The limit on the stack must be set before the program starts, so the worker cannot do that from outside.
     pub(super) fn prepare_limits(
         &mut self,
         wanted: &std::collections::BTreeMap<String, Option<u64>>,
-    ) -> std::result::Result<(), JobOutcome> {
+    ) -> Result<(), JobOutcome> {
         let (options, notes) = limits::prlimit_options(wanted);
         if options.is_empty() {
             return Ok(());

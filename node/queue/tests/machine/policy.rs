@@ -81,7 +81,7 @@ pub fn print(task: &Task, out: &mut String) {
             write!(out, " {}", list(&plan.policy.after)).unwrap();
         }
         if !plan.progress.met.is_empty() {
-            write!(out, " (met {})", list(&plan.progress.met.to_vec())).unwrap();
+            write!(out, " (met {})", list(&plan.progress.met)).unwrap();
         }
         if !plan.progress.verdict.is_empty() {
             write!(out, " {:?}", plan.progress.verdict).unwrap();

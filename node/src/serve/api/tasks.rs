@@ -54,6 +54,11 @@ impl Tasks for JobsApi {
         if request.owner.is_empty() && !request.key.is_empty() {
             request.owner = who.user.to_string();
         }
+        if request.command_digest != 0 && !who.may_read(&request.owner, "") {
+            // The answer would confirm a guess at the command.
+            let text = format!("user {} may not compare the commands of {}", who.user, request.owner);
+            return self.answer(Err(moso_queue::Fault::new(moso_proto::Code::Forbidden, text)));
+        }
         self.answer(self.find(request).await.map(|list| task_files::list_for(&who, list)))
     }
 }

@@ -33,6 +33,8 @@ pub struct FindCall {
     pub owner: String,
     /// Only the newest task with this key; empty: all.
     pub key: String,
+    /// The task with the key is refused unless it was submitted with this digest.
+    pub command_digest: Option<u64>,
     pub since_ms: u64,
     /// Only those after this one in the list, by [`Found::ended_ms`] and number.
     pub after: (u64, u64),

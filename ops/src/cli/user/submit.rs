@@ -38,7 +38,7 @@ pub struct Submit {
     #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
     /// Key that prevents duplicate submissions. If the cluster still has a task that you submitted with this key, that
-    /// task is shown and nothing is submitted.
+    /// task is shown and nothing is submitted. The same key with another command is refused.
     // `--key` names the key of a certificate in every command.
     #[arg(long, value_name = "KEY")]
     task_key: Option<String>,
@@ -126,7 +126,8 @@ pub struct Submit {
     /// Run the command in the worker's directory and environment, whatever MOSO_HERE says, and without warnings.
     #[arg(long)]
     no_here: bool,
-    /// Run a copy of the command's script as it is now, like sbatch. Otherwise each job reads the file when it starts.
+    /// Fix the command's script as it is now even in a schedule, or without --here. With --here, a task always runs its
+    /// script as it was at the submission.
     #[arg(long, conflicts_with_all = ["body_file", "send"])]
     copy_script: bool,
     /// Give the jobs your soft limits (ulimit) on the stack, open files, core files and locked memory.

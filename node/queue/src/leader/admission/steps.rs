@@ -3,6 +3,7 @@
 use super::check::{self, invalid, too_large};
 use super::submission::{Authorized, Facts, IfOffline, Rejection, authorize, check_limits};
 use crate::Fault;
+use crate::base::hash::fingerprint;
 use crate::base::limits::ARRAY_JOBS_MAX;
 use crate::records::command::{Input, MergeOptions, ParentOptions, Submit, SubmitWorkflow, WorkflowOptions};
 use crate::records::notice::TARGETS_MAX;
@@ -94,6 +95,7 @@ pub fn admit_task(
     check_limits(step_needs(&task).into_iter(), facts.meta)?;
     let TaskExtras { sliced, feed, names, waste, .. } = extras.clone();
     let options = options(&mut task, request.array, extras, facts)?;
+    let jobs = request.array;
     let submission = check::submission_id(&request.submission_id)?;
     let spec = request.task.ok_or_else(check::no_task)?;
     let work = check::task(spec.clone(), Vec::new(), queue, share, facts.body_bytes_max())?;
@@ -119,6 +121,15 @@ pub fn admit_task(
     if feed.is_some() || waste.is_some() || !names.is_empty() {
         let plan = work.plan.get_or_insert_default();
         (plan.progress.feed, plan.policy.names, plan.policy.waste) = (feed.map(Box::new), names.into(), waste);
+    }
+    // PanDA's API, whose tasks have a note, has its own rules for a name that is taken.
+    if !options.key.is_empty() && options.note.is_empty() {
+        let steps = [Some(&work), build.as_ref(), merge.as_ref()];
+        let digest = match task.command_digest {
+            0 => steps.into_iter().flatten().fold(jobs.into(), |digest, step| fingerprint(digest, &step.body)),
+            given => given,
+        };
+        work.plan.get_or_insert_default().policy.command_digest = digest;
     }
     let command = SubmitWorkflow { work, build, merge, watch, close, options };
     Ok(AdmittedTask { command, initial_jobs: counts.initial })

@@ -35,10 +35,13 @@ fn hide_in_command(body: &[u8]) -> Option<Vec<u8>> {
     // Workers refuse this marker, so a copy of the body does not run without the variables.
     let explicit = command.get_mut("env").and_then(Value::as_object_mut).into_iter().flat_map(Object::values_mut);
     let hidden = explicit.map(|value| *value = HIDDEN_VARIABLES.into()).count();
+    // The script's file may be private.
+    let copy = command.get_mut("script").and_then(|script| script.get_mut("copy"));
+    let has_copy = copy.map(|copy| *copy = HIDDEN_VARIABLES.into()).is_some();
     if let Some(inherited) = command.get_mut("inherited") {
         *inherited = Object::new().into();
         command.insert("packed_variables".into(), HIDDEN_VARIABLES.into());
-    } else if hidden == 0 {
+    } else if hidden == 0 && !has_copy {
         return None;
     }
     serde_json::to_vec(&command).ok()
@@ -79,6 +82,7 @@ mod tests {
             r#"{"argv":["kept"],"env":{"A":"SECRET"},"inherited":{"SECRET":"SECRET"}}"#.into(),
             r#"{"argv":["kept"],"inherited":{},"packed_variables":"SECRET"}"#.into(),
             r#"{"argv":["kept"],"env":{"A":"SECRET"}}"#.into(),
+            r#"{"argv":["kept"],"script":{"copy":"SECRET"}}"#.into(),
             call(r#"{"env": {"A": "SECRET"}}"#),
         ] {
             for who in [user("ann"), Principal { operator: true, ..user("olga") }, Principal::anyone()] {

@@ -18,7 +18,8 @@ type Cursor = BTreeMap<u16, (u64, u64)>;
 
 impl JobsApi {
     pub(crate) async fn find(&self, request: v1::FindRequest) -> Result<v1::TaskList, Fault> {
-        let v1::FindRequest { owner, key, since_ms, limit, cursor } = request;
+        let v1::FindRequest { owner, key, since_ms, limit, cursor, command_digest } = request;
+        let command_digest = Some(command_digest).filter(|digest| *digest != 0 && !key.is_empty());
         [("owner", &owner), ("key", &key)]
             .into_iter()
             .try_for_each(|(field, name)| check::name(field, name).map(drop))?;
@@ -27,7 +28,10 @@ impl JobsApi {
         let keyed = self.shard_of_key(&owner, &key).0;
         let read = |shard: u16, count: usize| {
             let after = cursor.get(&shard).copied().unwrap_or((u64::MAX, u64::MAX));
-            self.find_in(shard, FindCall { owner: owner.clone(), key: key.clone(), since_ms, after, limit: count })
+            self.find_in(
+                shard,
+                FindCall { owner: owner.clone(), key: key.clone(), command_digest, since_ms, after, limit: count },
+            )
         };
         let shards: Vec<u16> = if key.is_empty() { (1..=self.shards()).collect() } else { vec![keyed] };
         let merge = Merge::<(Found, u16)> { at_once: shards.len(), shards, limit, order: |a, b| b.cmp(a) };

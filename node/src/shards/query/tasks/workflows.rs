@@ -8,7 +8,7 @@ use crate::shards::calls::{
 use crate::shards::local::LocalShards;
 use crate::shards::query::{ShardCall, ShardQuery, damaged, on_disk, on_reactor, store_of, wrong_command};
 use moso_base::error::Error;
-use moso_proto::v1;
+use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::duties;
 use moso_queue::records::command::{Command, Reply, SubmitWorkflow};
@@ -45,7 +45,32 @@ fn ended(store: &StateStore, seq: u64) -> Result<Option<EndedTask>, Fault> {
 }
 
 impl ShardQuery<'_> {
-    async fn submit_unique(&self, mut submit: Box<SubmitWorkflow>) -> Result<Reply, Fault> {
+    async fn submit_unique(&self, submit: Box<SubmitWorkflow>) -> Result<Reply, Fault> {
+        let digest = submit.work.plan.as_ref().map_or(0, |plan| plan.policy.command_digest);
+        let reply = self.find_or_submit(submit).await?;
+        // A task's digest never changes, so this also holds for one that has won a race for the key.
+        if let Reply::Submitted { task, repeated: true, .. } = reply {
+            self.check_command(task, digest).await?;
+        }
+        Ok(reply)
+    }
+
+    /// Refuses to let a task stand in for a submission of another command. A digest of 0 is unknown.
+    async fn check_command(&self, task: u64, digest: u64) -> Result<(), Fault> {
+        let record = if digest == 0 { None } else { self.workflow(task).await? };
+        let own = record.as_ref().and_then(|record| record.task.plan.as_ref()).map(|plan| plan.policy.command_digest);
+        if own.is_none_or(|own| own == 0 || own == digest) {
+            return Ok(());
+        }
+        let id = ShardId(self.shard).id(task);
+        let text = format!(
+            "this key belongs to task {id}, which was submitted with another command, script or files: choose another \
+             key, or change that task with `moso retry {id}`"
+        );
+        Err(Fault::new(Code::Conflict, text))
+    }
+
+    async fn find_or_submit(&self, mut submit: Box<SubmitWorkflow>) -> Result<Reply, Fault> {
         let store = store_of(self.local, self.shard)?;
         let below = on_reactor(self.local, self.shard, |s| s.machine.next_seq()).await?;
         let (owner, key) = (submit.work.class.owner.clone(), submit.options.key.clone());
@@ -78,7 +103,7 @@ impl ShardQuery<'_> {
     }
 
     async fn find(&self, call: FindCall) -> Result<Vec<Found>, Fault> {
-        let FindCall { owner, key, since_ms, after, limit } = call;
+        let FindCall { owner, key, command_digest, since_ms, after, limit } = call;
         let (store, of, lists_live) =
             (store_of(self.local, self.shard)?, owner.clone(), key.is_empty() && after.0 == u64::MAX);
         let mut found: Vec<Found> = on_reactor(self.local, self.shard, move |s| {
@@ -87,14 +112,12 @@ impl ShardQuery<'_> {
             live.filter_map(found).collect()
         })
         .await?;
+        if !key.is_empty() {
+            let Some(seq) = on_disk(move || with_key(&store, &owner, &key)).await? else { return Ok(Vec::new()) };
+            self.check_command(seq, command_digest.unwrap_or(0)).await?;
+            return Ok(vec![Found { ended_ms: 0, created_ms: 0, seq }]);
+        }
         on_disk(move || {
-            if !key.is_empty() {
-                return Ok(Vec::from_iter(with_key(&store, &owner, &key)?.map(|seq| Found {
-                    ended_ms: 0,
-                    created_ms: 0,
-                    seq,
-                })));
-            }
             let keys = rows::by_end(&owner, since_ms, 0)..rows::by_end(&owner, after.0, after.1);
             let ended = store.last_keyed(keys, limit - found.len()).map_err(Error::into_fault)?;
             let ended = ended.iter().map(|(key, _)| rows::end_of(key));
