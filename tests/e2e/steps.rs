@@ -1,5 +1,6 @@
 //! Tasks with a build, a merge, a parent or a key, judged by the content of the files that they end with.
 
+mod incomplete;
 mod numbers;
 mod old;
 mod redo;

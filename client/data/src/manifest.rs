@@ -6,7 +6,7 @@
 use crate::error::{Error, Result};
 use crate::location::Input;
 use crate::parameters::{Parameters, Row};
-use crate::split::{Events, Jobs, SplitRule};
+use crate::split::{Events, Jobs, Pieces, SplitRule};
 use crate::streams::Streams;
 use crate::target::{Target, Targets};
 use bytes::Bytes;
@@ -19,7 +19,7 @@ use moso_proto::step::build_file;
 use serde::{Deserialize, Serialize};
 use std::io::{Read as _, Write as _};
 use std::sync::Arc;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, OnceCell};
 
 /// Maximum number of files in a part, unless a single job has more. A part takes about 50 KiB.
 const PART_FILES_MAX: usize = 10_000;
@@ -52,6 +52,9 @@ struct Head {
     columns: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     rows: Vec<(u32, u64, u64)>,
+    /// Where the [`Pieces`] begin and end, if a retry has cut jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pieces: Option<(u64, u64)>,
 }
 
 /// Where a task has found its files, to look there again for new ones.
@@ -114,6 +117,11 @@ pub(crate) fn write(jobs: &Jobs, targets: Targets, source: Option<Source>) -> By
         first += fit;
     }
     let (source, rows) = (source.filter(Source::fits), pack_rows(&jobs.parameters, &mut body));
+    let pieces = (jobs.pieces != Pieces::default()).then(|| {
+        let at = body.len() as u64;
+        pack(&jobs.pieces, &mut body);
+        (at, body.len() as u64)
+    });
     let head = Head {
         moso_files: jobs.inputs.len() as u64,
         parts,
@@ -123,6 +131,7 @@ pub(crate) fn write(jobs: &Jobs, targets: Targets, source: Option<Source>) -> By
         stamps,
         columns: jobs.parameters.names().to_vec(),
         rows,
+        pieces,
     };
     let mut file = serde_json::to_vec(&head).expect(IN_MEMORY);
     file.push(b'\n');
@@ -156,6 +165,7 @@ pub struct Manifest {
     /// The part that was read last, with its number. Most jobs of a worker are in the same part.
     last: Mutex<Option<(usize, Part)>>,
     last_rows: Mutex<Option<(usize, Rows)>>,
+    pieces: OnceCell<Pieces>,
 }
 
 impl Manifest {
@@ -167,8 +177,8 @@ impl Manifest {
         let begin = client.get_file(name, 0, HEAD_BYTES).await?;
         let (head, start) =
             read_head(&begin).ok_or_else(|| Error::Damaged(format!("the upload {name} is not a valid file list")))?;
-        let (last, last_rows) = Default::default();
-        Ok(Manifest { client: client.clone(), name: name.to_owned(), head, start, last, last_rows })
+        let (last, last_rows, pieces) = Default::default();
+        Ok(Manifest { client: client.clone(), name: name.to_owned(), head, start, last, last_rows, pieces })
     }
 
     /// The manifest of a task: the longest, if the task was extended. `None`: the cluster keeps none for it.
@@ -231,6 +241,23 @@ impl Manifest {
         self.part_of(index).await.map(|(part, at)| part.1.get(at).copied())
     }
 
+    /// For a job that a retry has cut out of a larger one: the position of that job, and the number of its files that
+    /// come before this job's. `None`: it is no such piece.
+    ///
+    /// # Errors
+    /// If the manifest cannot be read.
+    pub async fn origin(&self, index: u32) -> Result<Option<(u32, u32)>> {
+        Ok(self.pieces().await?.origins.get(&index).copied())
+    }
+
+    async fn pieces(&self) -> Result<&Pieces> {
+        let read = || async {
+            let Some((at, end)) = self.head.pieces else { return Ok(Pieces::default()) };
+            unpack(&self.client.get_file(&self.name, self.start.saturating_add(at), end.saturating_sub(at)).await?)
+        };
+        self.pieces.get_or_try_init(read).await
+    }
+
     /// Where the jobs' standard output and standard error go.
     pub fn streams(&self) -> &Streams {
         &self.head.targets.streams
@@ -289,7 +316,7 @@ impl Manifest {
 
     /// All jobs that read files, and the parameters of others.
     pub(crate) async fn jobs(&self) -> Result<Jobs> {
-        let mut jobs = Jobs::default();
+        let mut jobs = Jobs { pieces: self.pieces().await?.clone(), ..Jobs::default() };
         for number in 0..self.head.parts.len() {
             let part = self.part(number).await?;
             part.0.iter().enumerate().for_each(|(at, files)| jobs.push(files, part.1.get(at).copied()));

@@ -96,6 +96,9 @@ pub struct Source {
     /// numbered as their inputs come, so this is what keeps the order of the chain's input files.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub origin: Option<u32>,
+    /// If a retry has cut that job into pieces: the number of its files before those of the piece.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub offset: Option<u32>,
     /// The position of the job that has merged everything, if they stem from one. An extended task merges again, and
     /// what stems from the later merge takes the place of what stems from the earlier.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -183,7 +186,7 @@ fn join(mut written: Vec<(u64, Outputs)>) -> Result<Outputs> {
             (file.bytes, file.modified_ns, file.version) = (None, None, None);
         }
     }
-    written.sort_by_key(|(_, outputs)| outputs.source.origin);
+    written.sort_by_key(|(_, outputs)| (outputs.source.origin, outputs.source.offset));
     let mut writers = HashMap::new();
     for (job, path) in written.iter().flat_map(|(job, of)| of.files.iter().map(move |file| (job, &file.path))) {
         if let Some(other) = writers.insert(path, job) {
@@ -211,7 +214,7 @@ mod tests {
             job,
             Outputs::new(
                 vec![Output::new(&path.parse().unwrap(), Some(job))],
-                Source { origin: Some(origin), version: None },
+                Source { origin: Some(origin), ..Source::default() },
             ),
         )
     }

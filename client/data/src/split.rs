@@ -5,6 +5,7 @@ use crate::location::Input;
 use crate::parameters::{JOBS_MAX, Parameters};
 use moso_proto::split::{Portion, Rule};
 use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 /// Maximum number of files of a job, whose names must fit on a command line.
@@ -121,6 +122,15 @@ fn samples(inputs: &[Input]) -> impl Iterator<Item = (usize, &[Input])> {
     samples.scan(0, |end, files| Some((std::mem::replace(end, *end + files.len()), files)))
 }
 
+/// How a retry has cut jobs into pieces, which are further jobs with the same files.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Pieces {
+    /// The positions of the jobs that were cut. They write nothing.
+    pub replaced: BTreeSet<u32>,
+    /// For each piece, the first job that had its files, and the number of files before them in that job.
+    pub origins: BTreeMap<u32, (u32, u32)>,
+}
+
 /// The jobs of a task with their input files.
 #[derive(Debug, Default)]
 pub(crate) struct Jobs {
@@ -133,6 +143,7 @@ pub(crate) struct Jobs {
     pub parameters: Parameters,
     /// The files that the task sends along or has its parameters from. Like inputs, they are never replaced.
     pub sources: Vec<Input>,
+    pub pieces: Pieces,
     pub count: u32,
 }
 
@@ -151,7 +162,7 @@ impl Jobs {
         rule.check_events(&inputs)?;
         for (start, files) in samples(&inputs) {
             let start = self.inputs.len() + start;
-            let before = self.events.last().map_or(0, |last| last.first.saturating_add(last.count) - 1);
+            let before = self.last_event();
             for job in rule.portions(files) {
                 if self.ranges.len() == JOBS_MAX {
                     refuse!("the task has more than {JOBS_MAX} jobs: increase the files, size or events per job");
@@ -163,6 +174,32 @@ impl Jobs {
         self.inputs.append(&mut inputs);
         self.count = self.ranges.len() as u32;
         Ok(())
+    }
+
+    /// Pieces repeat the events of earlier jobs.
+    fn last_event(&self) -> u64 {
+        let last = self.events.iter().enumerate().rfind(|(at, _)| !self.pieces.origins.contains_key(&(*at as u32)));
+        last.map_or(0, |(_, last)| last.first.saturating_add(last.count) - 1)
+    }
+
+    /// Adds a job for some of the files of the job at `index`, which it replaces together with other pieces.
+    pub fn push_piece(&mut self, index: u32, files: Range<usize>) {
+        let all = self.files(index);
+        // Files are in one job only if each has the same number of events.
+        let events = self.events.get(index as usize).map(|whole| {
+            let each = whole.count / all.len() as u64;
+            Events { count: each * files.len() as u64, skip: 0, first: whole.first + each * files.start as u64 }
+        });
+        let (origin, before) = self.pieces.origins.get(&index).copied().unwrap_or((index, 0));
+        let inputs = all[files.clone()].to_vec();
+        self.pieces.origins.insert(self.count, (origin, before + files.start as u32));
+        self.pieces.replaced.insert(index);
+        self.push(&inputs, events);
+    }
+
+    /// The positions, from `first` on, of the jobs that may write.
+    pub fn writers(&self, first: u32) -> impl Iterator<Item = u32> + Send {
+        (first..self.count).filter(|index| !self.pieces.replaced.contains(index))
     }
 
     /// Adds a job that reads these files.

@@ -1,8 +1,10 @@
 //! How far a task is with its files, and its outputs.
 
 mod indices;
+mod missing;
 
 pub use indices::Indices;
+pub use missing::{Missing, MissingInput};
 
 use crate::copy::{Copies, Fetched, Reported, copy_all};
 use crate::error::{Error, Result, refuse};
@@ -15,7 +17,7 @@ use crate::steps;
 use crate::streams::Names;
 use crate::target::{Target, Targets};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use moso_client::v1::{JobView, Selector, TaskView};
+use moso_client::v1::{JobView, Positions, Selector, TaskView};
 use moso_client::{Client, StagedCommand};
 use moso_proto::step::Role;
 use moso_proto::{JobState, pilot};
@@ -44,10 +46,12 @@ pub enum FileState {
     Failed,
     /// A file of its job could not be read, or has changed.
     Missing,
+    /// The task goes on without it, and is [incomplete](crate::Missing).
+    Excluded,
 }
 
 impl FileState {
-    const ALL: [FileState; 5] = [Self::Waiting, Self::Running, Self::Done, Self::Failed, Self::Missing];
+    const ALL: [FileState; 6] = [Self::Waiting, Self::Running, Self::Done, Self::Failed, Self::Missing, Self::Excluded];
 
     /// How far it is from being done.
     fn distance(self) -> usize {
@@ -62,6 +66,7 @@ impl FileState {
             Self::Done => "done",
             Self::Failed => "failed",
             Self::Missing => "missing",
+            Self::Excluded => "excluded",
         }
     }
 }
@@ -209,6 +214,11 @@ fn place(task: &TaskView, job: &JobView) -> Option<(Role, u32)> {
     Some((Role::named(&job.step)?, index))
 }
 
+/// Whether these ascending ranges have the position.
+fn has(ranges: &[Positions], index: u32) -> bool {
+    ranges.get(ranges.partition_point(|range| range.end <= index)).is_some_and(|range| range.start <= index)
+}
+
 async fn read_by(client: &Client, job: u64) -> Result<Vec<Input>> {
     let outputs = Outputs::read_by(client, job).await?.files.into_iter();
     Ok(outputs.map(|output| Input::new(output.path, output.bytes.unwrap_or(0))).collect())
@@ -287,13 +297,13 @@ impl TaskFiles {
     pub async fn files(&self) -> Result<Vec<FileStatus>> {
         let Jobs { inputs, ranges, .. } = self.jobs().await?;
         let mut jobs = vec![None; inputs.len()];
-        for (index, files) in (0..).zip(ranges) {
+        for (index, files) in (0..).zip(ranges).filter(|(index, _)| !has(&self.task.replaced, *index)) {
             // Of several jobs that share a file, the one that has come least far stands for all.
             let own = Some((self.state(index).distance(), index));
             jobs[files].iter_mut().for_each(|job| *job = own.max(*job));
         }
         let status = |((_, index), input)| FileStatus { input, state: self.state(index), job: self.id(index) };
-        Ok(jobs.into_iter().flatten().zip(inputs).map(status).collect())
+        Ok(jobs.into_iter().zip(inputs).filter_map(|(job, input)| Some((job?, input))).map(status).collect())
     }
 
     /// Whether the task's jobs have parameters.
@@ -329,6 +339,8 @@ impl TaskFiles {
         for (index, files) in (0..).zip(ranges.into_iter().chain((0..parameters.len()).map(|row| row..row + 1))) {
             let id = self.id(index);
             let reason = match (self.state(index), self.records.get(&index), &waiting) {
+                _ if has(&self.task.replaced, index) => continue,
+                (FileState::Excluded, ..) => "excluded".to_owned(),
                 (FileState::Running, Some(job), _) if !job.waits.is_empty() => job.waits.clone(),
                 (FileState::Done | FileState::Running, ..) => continue,
                 (FileState::Waiting | FileState::Missing, Some(job), _) if job.ended_ms == 0 && job.attempt > 0 => {
@@ -455,6 +467,9 @@ impl TaskFiles {
     }
 
     fn state(&self, index: u32) -> FileState {
+        if has(&self.task.excluded, index) {
+            return FileState::Excluded;
+        }
         let Some(job) = self.records.get(&index) else {
             return if self.task.ended_ms > 0 { FileState::Failed } else { FileState::Waiting };
         };

@@ -94,7 +94,7 @@ impl Target {
 
     /// The names of the outputs of all jobs from `first` on.
     pub(crate) fn names<'a>(&'a self, jobs: &'a Jobs, first: u32) -> impl Iterator<Item = String> + Send + 'a {
-        (first..jobs.count).map(|index| self.name_with(index, jobs.files(index), &jobs.parameters.row(index)))
+        jobs.writers(first).map(|index| self.name_with(index, jobs.files(index), &jobs.parameters.row(index)))
     }
 
     /// Refuses a word in braces that has no value, such as a mistyped one. `row`: the parameters of any job.
@@ -143,7 +143,7 @@ impl Target {
         let mut taken = HashMap::new();
         // If names differ only by the job's number, two jobs show it.
         let compared = if jobs.differ() { usize::MAX } else { 2 };
-        for (index, name) in self.names(jobs, 0).take(compared).enumerate() {
+        for (index, name) in jobs.writers(0).zip(self.names(jobs, 0)).take(compared) {
             if matches!(&*name, "" | "." | "..") || name.contains('/') {
                 let example = if jobs.inputs.is_empty() { "{index}" } else { "{name}" };
                 refuse!(

@@ -266,6 +266,8 @@ pub struct MoreMemory {
 }
 /// @limit files 1000
 /// @limit near 10000 ranges of preferred storages
+/// @limit dropped.replaced 10000 ranges of replaced jobs
+/// @limit dropped.excluded 10000 ranges of excluded jobs
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExtendRequest {
     /// as in SubmitRequest: a repeat adds nothing
@@ -300,6 +302,32 @@ pub struct ExtendRequest {
     /// of the new jobs
     #[prost(message, repeated, tag = "11")]
     pub near: ::prost::alloc::vec::Vec<Near>,
+    /// Only for a task with steps that has ended. `jobs` may then be 0. The new jobs are closed, so that a retry can start them
+    /// together with the other unsuccessful ones.
+    #[prost(message, optional, tag = "12")]
+    pub dropped: ::core::option::Option<DroppedJobs>,
+}
+/// The unsuccessful work jobs that a task goes on without. No retry runs them, and the task succeeds once all others have
+/// finished. These lists take the place of the task's present ones, and may include the jobs that the request adds.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct DroppedJobs {
+    /// refused with the code `conflict` unless the task last ended at this time
+    #[prost(uint64, tag = "1")]
+    pub ended_ms: u64,
+    /// other jobs have their input; this cannot be undone
+    #[prost(message, repeated, tag = "2")]
+    pub replaced: ::prost::alloc::vec::Vec<Positions>,
+    /// their input is missing from the result
+    #[prost(message, repeated, tag = "3")]
+    pub excluded: ::prost::alloc::vec::Vec<Positions>,
+}
+/// Consecutive jobs of a step, counted from 0. `end` is not among them.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Positions {
+    #[prost(uint32, tag = "1")]
+    pub start: u32,
+    #[prost(uint32, tag = "2")]
+    pub end: u32,
 }
 /// Consecutive jobs of an array, and the storages that have their input. These jobs prefer the queues of their pool that read from
 /// one. A list of at most 2,000 covers the jobs from the first on, with at most 128 different sets of storages.
@@ -726,7 +754,7 @@ pub struct TaskView {
     /// it suffices that those tasks end
     #[prost(bool, tag = "18")]
     pub after_any: bool,
-    /// all its jobs have finished, or as many as its goal
+    /// all its jobs have finished, apart from replaced and excluded ones, or as many as its goal
     #[prost(bool, tag = "19")]
     pub succeeded: bool,
     /// as in TaskSpec
@@ -758,6 +786,14 @@ pub struct TaskView {
     /// the pause between two jobs of its watch; 0: it has none, or that was told to stop
     #[prost(uint32, tag = "26")]
     pub watch_every_s: u32,
+    /// it has excluded jobs, or reads the outputs of an incomplete task. It is then never `done`
+    #[prost(bool, tag = "31")]
+    pub incomplete: bool,
+    /// as in DroppedJobs, like the next
+    #[prost(message, repeated, tag = "32")]
+    pub replaced: ::prost::alloc::vec::Vec<Positions>,
+    #[prost(message, repeated, tag = "33")]
+    pub excluded: ::prost::alloc::vec::Vec<Positions>,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -10197,7 +10233,7 @@ pub mod selections_client {
                 .insert(GrpcMethod::new("moso.v1.Selections", "CountKinds"));
             self.inner.unary(req, path, codec).await
         }
-        /// Groups the selected failed jobs by their error. The selection must not have IDs or states.
+        /// Groups the selected failed jobs by their error. The selection must not have job IDs or other states.
         /// @admission list
         pub async fn group_failures(
             &mut self,
@@ -10282,7 +10318,7 @@ pub mod selections_server {
             &self,
             request: tonic::Request<super::KindsRequest>,
         ) -> std::result::Result<tonic::Response<super::KindCounts>, tonic::Status>;
-        /// Groups the selected failed jobs by their error. The selection must not have IDs or states.
+        /// Groups the selected failed jobs by their error. The selection must not have job IDs or other states.
         /// @admission list
         async fn group_failures(
             &self,

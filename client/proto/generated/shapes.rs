@@ -71,6 +71,8 @@ impl Shape for v1::ExtendRequest {
         List { path: &[6], max: 1000, name: "files" },
         List { path: &[11], max: 10000, name: "ranges of preferred storages" },
         List { path: &[11, 2], max: 320000, name: "storages" },
+        List { path: &[12, 2], max: 10000, name: "ranges of replaced jobs" },
+        List { path: &[12, 3], max: 10000, name: "ranges of excluded jobs" },
     ];
 }
 impl Shape for v1::FailureGroups {}

@@ -68,6 +68,8 @@ class Task:
                 if progress:
                     display.show(*self._client.progress(self.id))
                 if view["ended_ms"]:
+                    if view["incomplete"]:
+                        logging.getLogger("moso").warning("moso: task %d is incomplete: task.missing() lists what it lacks", self.id)
                     return bool(view["succeeded"])
                 if deadline is not None and time.monotonic() >= deadline:
                     raise TimeoutError(f"task {self.id} has not ended after {timeout} s: it is {view['state']}")
@@ -92,6 +94,11 @@ class Task:
     def errors(self) -> list[dict[str, Any]]:
         """The unsuccessful `jobs`, each with its `error` and the end of its `output`."""
         return list(self.jobs(*UNSUCCESSFUL))
+
+    def missing(self) -> list[dict[str, Any]]:
+        """The input that was excluded from it or from a task upstream, each with its `file`, `job` and `task`."""
+        inputs: list[dict[str, Any]] = json.loads(self._client.missing(self.id))
+        return inputs
 
     def logs(self, *, follow: bool = False) -> Iterator[tuple[int, str]]:
         """The lines that its jobs have printed, each with the job's ID. Gaps are reported to the logger `moso`.
@@ -129,6 +136,10 @@ class Task:
         memory: str | int | None = None,
         disk: str | int | None = None,
         wall_time: Duration | None = None,
+        files_per_job: int | None = None,
+        exclude: Path | Iterable[Path] = (),
+        exclude_failed: bool = False,
+        include_excluded: bool = False,
     ) -> int:
         """Retries the unsuccessful jobs, and returns how many were retried. The keywords of `submit` change the task first.
 
@@ -136,10 +147,26 @@ class Task:
             finished: Run finished jobs again too.
             jobs: Only the jobs at these positions in the task, counted from 0. Cannot be combined with a change.
             parameters: The whole table, corrected. Finished jobs whose rows have changed run again too.
+            files_per_job: Replace the unsuccessful jobs by jobs with at most this many input files.
+            exclude: Go on without these input files. The task is then incomplete, and `missing` lists them.
+            exclude_failed: Go on without all unsuccessful jobs, and merge what exists.
+            include_excluded: Also run the jobs that were excluded.
         """
         _at_most_one(parameters=parameters, each_line=each_line)
         needs: Options = {"cores": cores, "memory": memory, "disk": disk, "wall_time": wall_time}
-        changes = encode(needs, argv=command, parameters=_table(parameters, each_line), send=send, env=env, cwd=cwd, here=here)
+        changes = encode(
+            needs,
+            argv=command,
+            parameters=_table(parameters, each_line),
+            send=send,
+            env=env,
+            cwd=cwd,
+            here=here,
+            files_per_job=files_per_job,
+            exclude=words(exclude),
+            exclude_failed=exclude_failed,
+            include_excluded=include_excluded,
+        )
         ids = None if jobs is None else self._job_ids(list(jobs))
         return 0 if ids == [] else self._count("retry", *self._client.retry(self.id, ids or [], finished, changes))
 

@@ -149,6 +149,13 @@ impl Client {
         self.ask(py, |client| async move { Ok(client.set_rank(id, rank).await?) })
     }
 
+    fn missing(&self, py: Python<'_>, id: u64) -> PyResult<String> {
+        self.ask(py, |client| async move {
+            let missing = moso_data::Missing::of(&client, &client.task(id).await?, usize::MAX).await?;
+            Ok(serde_json::to_string(&missing.inputs)?)
+        })
+    }
+
     fn unwatch(&self, py: Python<'_>, id: u64) -> PyResult<()> {
         self.ask(py, |client| async move {
             moso_data::Extension::new(&client, id).unwatch().await?;

@@ -24,6 +24,10 @@ struct Changes {
     memory: Option<String>,
     disk: Option<String>,
     wall_time: Option<String>,
+    files_per_job: Option<u32>,
+    exclude: Vec<String>,
+    exclude_failed: bool,
+    include_excluded: bool,
 }
 
 impl Changes {
@@ -45,6 +49,9 @@ impl Changes {
             amendment = amendment.cwd(parsed("cwd", Some(&cwd), parse::directory)?);
         }
         amendment = self.env.into_iter().fold(amendment, |amendment, (name, value)| amendment.env(name, value));
+        amendment = amendment.exclude_failed(self.exclude_failed).include_excluded(self.include_excluded);
+        amendment = self.files_per_job.into_iter().fold(amendment, Amendment::files_per_job);
+        amendment = self.exclude.into_iter().fold(amendment, Amendment::exclude);
         amendment = self.send.into_iter().fold(amendment, Amendment::send);
         Ok((amendment != Amendment::default()).then_some(amendment))
     }

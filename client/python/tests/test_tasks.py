@@ -37,6 +37,28 @@ def test_a_task_over_files_is_followed_mended_and_found_again(
     assert rows[0]["queue"] == queue.name
 
 
+def test_a_bad_file_is_found_and_the_rest_is_merged(queue: Queue, tmp_path: Path) -> None:
+    (tmp_path / "in").mkdir()
+    for name in "abc":
+        (tmp_path / "in" / name).write_text(name)
+    queue.start_worker()
+    task = moso.submit(
+        "! grep -q b {inputs} && cat {inputs} > {output}",
+        input=tmp_path / "in",
+        files_per_job=3,
+        output=tmp_path / "out",
+        merge=("cat {inputs} > {output}", tmp_path / "all"),
+        queue=queue.name,
+        max_attempts=1,
+    )
+    assert not task.wait()
+    assert task.retry(files_per_job=1) == 3 and not task.wait()
+    task.retry(exclude=tmp_path / "in" / "b")
+    assert task.wait() and task.state == "finished"
+    assert [row["file"] for row in task.missing()] == [str(tmp_path / "in" / "b")]
+    assert (tmp_path / "all").read_text() == "ac"
+
+
 def test_the_output_of_a_running_call_is_followed(queue: Queue, pool: moso.Executor, tmp_path: Path) -> None:
     def train(go: Path) -> None:
         import time

@@ -139,7 +139,7 @@ impl Leaders for Router {
     async fn outputs(&self, task: u64) -> Result<Outputs, Fault> {
         let (shard, task) = locate(task);
         let call = GetOutputs { seen: vec![(task, Outputs::default())] };
-        Ok(self.query(shard, &call).await?.pop().flatten().unwrap_or_default())
+        Ok(self.query(shard, &call).await?.pop().flatten().unwrap_or_default().outputs)
     }
 
     async fn resume(&self, task: u64, parent: Outputs, remade: Option<Remade>) -> Result<(), Fault> {

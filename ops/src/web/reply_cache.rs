@@ -5,7 +5,7 @@ use crate::format::panda;
 use crate::format::payload::Payload;
 use moso_client::schedules::ScheduleInfo;
 use moso_client::{Client, Error};
-use moso_data::JobFiles;
+use moso_data::{JobFiles, Missing};
 use moso_overview::names;
 use moso_overview::progress::Progress;
 use moso_overview::waits::{self, Wait};
@@ -331,6 +331,15 @@ impl Visit<'_> {
         let ids: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
         let files = async { Ok(JobFiles::of_jobs(&self.client, task, jobs).await.unwrap_or_default()) };
         self.replies.get_for(FIXED, (&self.secret, "files of", ids, &task.files), files).await
+    }
+
+    /// The first inputs that an incomplete task lacks. Only its owner is shown them.
+    pub async fn missing(&self, task: &TaskView, limit: usize) -> Missing {
+        if !task.incomplete || !self.own && self.client.user().is_some_and(|user| user != task.owner) {
+            return Missing::default();
+        }
+        let question = (&self.secret, "missing", task.task_id, task.ended_ms);
+        self.replies.get_for(STEADY, question, Missing::of(&self.client, task, limit)).await.unwrap_or_default()
     }
 
     /// The datasets of a PanDA task. If they cannot be listed, the note says why.

@@ -9,7 +9,7 @@ use crate::format::panda::{DatasetRow, FileRow};
 use crate::format::{job as jobs, task as tasks, text};
 use askama::Template;
 use moso_client::StagedCommand;
-use moso_data::JobFiles;
+use moso_data::{JobFiles, Missing};
 use moso_history::DAY;
 use moso_overview::progress::Progress;
 use moso_proto::ListOrder;
@@ -100,6 +100,7 @@ pub struct TaskPage {
     command: String,
     /// Those of jobs without success first.
     files: Vec<WorkJob>,
+    missing: Missing,
     #[serde(skip_serializing_if = "Option::is_none")]
     panda: Option<PandaFiles>,
     /// The tasks before and after it.
@@ -164,7 +165,9 @@ async fn work_jobs(visit: &Visit<'_>, task: &TaskView) -> Result<Vec<WorkJob>, P
     }
     let listed: Vec<u64> = found.iter().map(|job| job.job_id).collect();
     found.extend(list(&[]).await?.jobs.into_iter().filter(|job| !listed.contains(&job.job_id)));
-    found.retain(|job| Role::named(&job.step) == Some(Role::Work));
+    // Other jobs have the files of a replaced one.
+    let is_replaced = |job: &JobView| task.replaced.iter().any(|range| range.range().contains(&job.index));
+    found.retain(|job| Role::named(&job.step) == Some(Role::Work) && !is_replaced(job));
     found.truncate(FILES as usize);
     let files = visit.files_of(task, &found).await?;
     let job = |(job, files): (&JobView, _)| WorkJob {
@@ -222,6 +225,7 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
         panda,
         progress,
         files: files?,
+        missing: visit.missing(&task, FILES as usize).await,
         graph,
         failures: visit.verbatim(by_error(&*failed, &selector, ERRORS)).await,
         places: places(&sample.jobs),

@@ -2,6 +2,7 @@
 
 mod bodies;
 mod inputs;
+mod pieces;
 mod results;
 mod scripts;
 mod table;
@@ -47,6 +48,7 @@ pub struct Amendment {
     parameters: Option<Parameters>,
     includes_finished: bool,
     overwrites: bool,
+    cut: pieces::Cut,
 }
 
 impl Amendment {
@@ -131,6 +133,32 @@ impl Amendment {
         self
     }
 
+    /// Makes a [retry](Self::retry) of an ended task replace its unsuccessful jobs by jobs with at most this many files.
+    pub fn files_per_job(mut self, files: u32) -> Self {
+        self.cut.files_per_job = Some(files);
+        self
+    }
+
+    /// Makes a retry of an ended task go on without this input file of an unsuccessful job, given by its location or
+    /// its name. The task is then [incomplete](crate::Missing).
+    pub fn exclude(mut self, file: impl Into<String>) -> Self {
+        self.cut.excluded_files.push(file.into());
+        self
+    }
+
+    /// Makes a retry of an ended task go on without all unsuccessful jobs, and merge what exists. The task is then
+    /// [incomplete](crate::Missing).
+    pub fn exclude_failed(mut self, excludes: bool) -> Self {
+        self.cut.excludes_failed = excludes;
+        self
+    }
+
+    /// Makes a retry of an ended task run the jobs that were excluded before.
+    pub fn include_excluded(mut self, includes: bool) -> Self {
+        self.cut.includes_excluded = includes;
+        self
+    }
+
     /// Makes a retry look for changed input files only in these directories, and never in S3. A service that acts for
     /// other people needs this, because it accesses files with its own identity.
     pub fn inputs_under(mut self, roots: Vec<PathBuf>) -> Self {
@@ -153,6 +181,9 @@ impl Amendment {
     /// # Errors
     /// If the task has no such step, if a file's name could run as a part of a new command, or if the cluster refuses.
     pub async fn apply(&self, client: &Client, task: u64) -> Result<AgainReply> {
+        if self.cut != pieces::Cut::default() {
+            return Err(Error::Invalid("jobs can be split or excluded only as part of a retry".into()));
+        }
         self.ask(client, task, false, 0).await
     }
 
@@ -162,6 +193,7 @@ impl Amendment {
     /// # Errors
     /// The same as [`apply`](Self::apply).
     pub async fn retry(&self, client: &Client, task: u64, attempts: u32) -> Result<AgainReply> {
+        Box::pin(self.cut.apply(client, task)).await?;
         self.ask(client, task, true, attempts).await
     }
 

@@ -232,7 +232,8 @@ pub(crate) fn is_same_folder(one: &Location, other: &Location) -> bool {
 /// Refuses the outputs of the jobs from `first` on if they would destroy anything, as far as that can be known now. No
 /// input may be the output of an earlier job either, or a task that follows a folder would read its own results.
 pub(crate) async fn check_outputs(target: &Target, jobs: &Arc<Jobs>, first: u32, writer: Writer) -> Result<()> {
-    check_names(&target.folder, target.names(jobs, 0).collect(), first as usize, jobs, writer).await
+    let known = jobs.writers(0).take_while(|index| *index < first).count();
+    check_names(&target.folder, target.names(jobs, 0).collect(), known, jobs, writer).await
 }
 
 /// Like [`check_outputs`], for these names in a folder. Those before `first` are not new.

@@ -19,7 +19,7 @@ pub(crate) fn check_stream_names(targets: &Targets, jobs: &Jobs, first: u32, wri
     let (mut taken, mut new) = (HashMap::new(), Vec::new());
     let may_be_taken = targets.of_streams().iter().filter_map(Target::local_folder).any(Path::exists);
     let local: Vec<&Target> = targets.of_work().filter(|target| target.local_folder().is_some()).collect();
-    for index in 0..jobs.count {
+    for index in jobs.writers(0) {
         let parameters = jobs.parameters.row(index);
         let ids = unused_ids(index);
         let [stdout, stderr] =

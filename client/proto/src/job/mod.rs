@@ -6,6 +6,8 @@ pub mod counts;
 pub mod history;
 pub mod order;
 pub mod output;
+#[cfg(feature = "messages")]
+mod positions;
 pub mod progress;
 pub mod reason;
 pub mod requirements;

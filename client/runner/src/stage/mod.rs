@@ -258,15 +258,17 @@ impl<'a> Stage<'a> {
         self.view.iter_mut().try_for_each(|view| view.add(&own, Access::Write)).map_err(Error::Refused)?;
         self.unpack(job, staged, &own).await?;
         let mut targets: Vec<_> = Target::of_merge(staged)?.into_iter().map(|target| (None, target)).collect();
-        let (mut inputs, mut streams) = (Vec::new(), None);
+        let (mut inputs, mut streams, mut origin) = (Vec::new(), None, None);
         if let Some(name) = &staged.manifest {
             let manifest = self.cache.manifest(name).await?;
             targets.extend(manifest.output().map(|target| (None, target.clone())));
             targets.extend(manifest.extra_outputs().map(|(label, target)| (Some(label.to_owned()), target.clone())));
             (inputs, self.parameters) = (manifest.job(job.index).await?, manifest.parameters(job.index).await?);
+            origin = manifest.origin(job.index).await?;
             streams = Some(manifest.streams().clone()).filter(|streams| !streams.is_empty());
         }
         self.inputs = Inputs::listed(inputs, staged.digest.is_some());
+        (self.inputs.source.origin, self.inputs.source.offset) = origin.unzip();
         if staged.reads_outputs {
             self.inputs = Inputs::written(Outputs::read_by(&self.cache.client, job.id).await?);
         }

@@ -78,7 +78,8 @@ impl ArchivedTask {
     /// Chooses the wanted jobs, and those that were closed because of them. Those in `gone` cannot run.
     pub fn choose(&self, gone: &BTreeSet<u64>, wanted: impl Fn(&EndedJob) -> bool) -> Chosen {
         let can_run = |job: &EndedJob| job.job.attempt < LEASES_MAX && !gone.contains(&job.job.seq);
-        let asked = self.jobs.iter().filter(|(_, job)| can_run(job) && wanted(job));
+        let step = self.step();
+        let asked = self.jobs.iter().filter(|(at, job)| !step.is_dropped(**at) && can_run(job) && wanted(job));
         let asked: BTreeSet<u32> = asked.map(|(&at, _)| at).collect();
         let Some(deps) = self.task.task.deps() else {
             return Chosen { jobs: asked.into_iter().collect(), blocked: Vec::new() };

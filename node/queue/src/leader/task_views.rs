@@ -5,6 +5,7 @@ use crate::records::ended::EndedTask;
 use crate::records::near::Transfer;
 use crate::records::plan::Stage;
 use crate::records::plan::feed::{SourceState, Trigger};
+use crate::records::ranges::Ranges;
 use crate::records::task::Task;
 use crate::records::workflow::{Steps, Stop, WatchEnd};
 use crate::{ClassKey, Machine};
@@ -33,6 +34,10 @@ pub fn ended_task(shard: ShardId, ended: &EndedTask, meta: &MetaView) -> v1::Tas
 fn counts(task: &Task) -> Vec<v1::StateCount> {
     let count = |state: &JobState| v1::StateCount { state: state.name().into(), jobs: task.counts[*state as usize] };
     JobState::ALL.iter().filter(|&&state| task.counts[state as usize] > 0).map(count).collect()
+}
+
+fn positions(jobs: &Ranges) -> Vec<v1::Positions> {
+    jobs.iter().map(|range| v1::Positions { start: range.start, end: range.end }).collect()
 }
 
 /// The tasks that must end first, and whether any end will do.
@@ -95,6 +100,9 @@ fn with_steps(view: v1::TaskView, shard: ShardId, steps: Option<Steps<'_>>) -> v
         files: workflow.files.iter().map(ToString::to_string).collect(),
         parent: workflow.parent.as_ref().map_or(0, |parent| parent.task),
         stopped_by: stopped_by.into(),
+        incomplete: steps.work.is_incomplete(),
+        replaced: steps.work.dropped().map(|jobs| positions(&jobs.replaced)).unwrap_or_default(),
+        excluded: steps.work.dropped().map(|jobs| positions(&jobs.excluded)).unwrap_or_default(),
         note: workflow.note.to_string(),
         watch_every_s: workflow
             .watch
@@ -142,6 +150,7 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
         }
         _ if workflow.watch.is_some() && !steps.has_seen_all() && !steps.work.is_paused() => watch_verdict(steps, id),
         _ if steps.has_ended() && steps.watch.is_some() && steps.work.jobs == 0 => "it has found no files".to_owned(),
+        _ if let Some(verdict) = ended_verdict(steps, id) => verdict,
         _ if steps.has_ended() && steps.unmerged() > 0 && steps.work.plan.as_ref()?.progress.verdict.is_empty() => {
             format!(
                 "the outputs of {} jobs are not merged: run `moso retry {id}` to complete the task",
@@ -168,6 +177,34 @@ fn stale_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
     let (stale, verb) = (step.stale(), if step.stale() == 1 { "is" } else { "are" });
     let remedy = if steps.can_redo() { format!("run `moso retry {id}`") } else { "submit it again".into() };
     Some(format!("{stale} of its {kind} {verb} stale, because {cause}: {remedy}"))
+}
+
+/// How an ended task can get a merged result, or what its result lacks.
+fn ended_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
+    let (work, parent) = (steps.work, steps.workflow.parent.as_ref());
+    // PanDA's tasks, which have a note, are split by `pbook retry`.
+    if !steps.has_ended() || !steps.workflow.note.is_empty() || work.stage() == Some(Stage::Stopped) {
+        return None;
+    }
+    let (unsuccessful, unmerged) = (work.needed().saturating_sub(work.finished()), steps.unmerged());
+    if unsuccessful > 0 && unmerged > 0 {
+        let split = if parent.is_none() { "`--files-per-job 1` to find a bad input file, or " } else { "" };
+        return Some(format!(
+            "the outputs of {unmerged} jobs are not merged, because {unsuccessful} did not succeed: run `moso retry \
+             {id}`, and add {split}`--exclude-failed` to merge what exists"
+        ));
+    }
+    let dropped = work.dropped().map(|jobs| (jobs.replaced.count(), jobs.excluded.count()));
+    Some(match dropped.unwrap_or_default() {
+        _ if !steps.has_succeeded() => return None,
+        (_, excluded @ 1..) => format!(
+            "it is incomplete, because the input of {excluded} of its jobs was excluded: see `moso data ls {id} --state \
+             excluded`"
+        ),
+        _ if work.is_incomplete() => format!("it is incomplete, because task {} is", parent?.task),
+        (replaced @ 1.., _) => format!("smaller jobs have done the work of {replaced} of its jobs"),
+        _ => return None,
+    })
 }
 
 /// How far the input that is brought has come, or why the jobs went on without it.
@@ -224,6 +261,10 @@ fn parent_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
             )
         }
         _ if steps.work.has_enough_input() => return None,
+        Some(false) if parent.open && !parent.any_end && seen.jobs == 0 => format!(
+            "task {other} did not succeed, and has no outputs yet: run `moso retry {other}`, or see `moso task {other}` \
+             for other ways to complete it"
+        ),
         Some(false) if parent.open && !parent.any_end => format!(
             "task {other} did not succeed: run `moso retry {other}` to rerun its unfinished jobs, or run `moso \
              release --now --task {id}` to continue with the existing outputs"

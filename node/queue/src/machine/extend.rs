@@ -34,8 +34,12 @@ impl Machine {
         if !body.is_empty() {
             self.replace_body(task, body, effects);
         }
+        let dropping = amend.as_mut().and_then(|amend| amend.dropping.take());
         let first = if is_watched {
             self.add_batches(task, jobs, effects)
+        } else if dropping.is_some() {
+            let first = task + 1 + u64::from(self.tasks[&task].jobs);
+            if jobs > 0 { self.grow(task, jobs, false, effects) } else { first }
         } else {
             // A step whose jobs have all ended is still in memory.
             let reopens = reopens || !self.tasks[&task].is_live();
@@ -57,6 +61,7 @@ impl Machine {
         };
         amend.iter().for_each(|amend| self.prefer(task, (first - task - 1) as u32, &amend.near, effects));
         amend.into_iter().for_each(|amend| self.amend(task, *amend, "moso", effects));
+        dropping.into_iter().for_each(|dropping| self.drop_jobs(task, dropping.jobs, effects));
         self.remember(submission, Known { task: first - 1, jobs, content });
         Reply::Submitted { task: first - 1, jobs, repeated: false }
     }
@@ -81,9 +86,12 @@ impl Machine {
         let workflow = self.workflow_of(task.seq).or(ended.and_then(|ended| Some(&ended.workflow.as_ref()?.workflow)));
         let fed = extend.amend.as_ref().and_then(|amend| amend.fed.as_ref());
         fed.map_or(Ok(()), |fed| fed.check(task))?;
+        let dropping = extend.amend.as_ref().and_then(|amend| amend.dropping.as_ref());
+        let only_drops = dropping.is_some() && extend.jobs == 0;
         if task.seq != extend.task
             || workflow.is_some_and(|workflow| {
-                workflow.seq != task.seq || fed.is_none() && (workflow.parent.is_some() || task.feed().is_some())
+                workflow.seq != task.seq
+                    || fed.is_none() && !only_drops && (workflow.parent.is_some() || task.feed().is_some())
             })
         {
             return refuse(
@@ -110,7 +118,8 @@ impl Machine {
             let text = format!("task {id} has {} jobs, not {}: somebody else has extended it", task.jobs, extend.from);
             return refuse(Code::Conflict, text);
         }
-        if extend.jobs == 0 || extend.jobs > task.spare() {
+        dropping.map_or(Ok(()), |dropping| dropping.check(task, extend.jobs, id))?;
+        if extend.jobs == 0 && !only_drops || extend.jobs > task.spare() {
             let text = format!(
                 "task {id} can be extended by at most {} jobs, but {} were requested: submit a new task",
                 task.spare(),

@@ -4,6 +4,7 @@ pub mod blob;
 pub mod class;
 pub mod command;
 pub mod dependencies;
+pub mod dropped;
 pub mod effect;
 pub mod ended;
 pub mod failure;

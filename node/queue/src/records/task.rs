@@ -198,10 +198,12 @@ impl Task {
         (next.0 != Stage::Paused || !self.too_many_failed()).then_some(next)
     }
 
-    /// Whether the task has succeeded: all its jobs have finished, or enough for its plan's goal.
+    /// Whether the task has succeeded: all jobs that it needs have finished, or enough for its plan's goal.
     pub fn has_succeeded(&self) -> bool {
         let finished = self.counts[JobState::Finished as usize];
-        finished == self.jobs || self.plan.as_ref().is_some_and(|plan| plan.is_reached(self.jobs, finished))
+        finished == self.jobs
+            || finished > 0 && finished == self.needed()
+            || self.plan.as_ref().is_some_and(|plan| plan.is_reached(self.jobs, finished))
     }
 
     /// Reopens the plan of an ended task that a user reruns or extends: a reached goal or a verdict no longer stops it.

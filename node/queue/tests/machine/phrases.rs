@@ -8,10 +8,11 @@
 //! task kill 1                    also finish, hold, release, retry, move to=2, priority to=7: with all its jobs
 //! task amend 1 step=build again=true retry=true memory=2000 queue=2 priority=7 body=new files="a,b" unwatch=true
 //!              outdated=2        the new body makes the first two jobs stale
+//! task drop 1 jobs=2 replaced="0" excluded="3"    positions; ended_ms=5 names another end than the last
 //! task limit 1 to=3              changes what `submit max_running=2` has set; also task rank 1 to=1
 //! task redo 1 job=2              runs a finished job of this step again, or without `job` the stale ones
 //! task remade 1 output=0 round=1 the parent remakes an output
-//! task parent 1 jobs=3; task parent_ended 1 jobs=3 succeeded=false; task set_back 1
+//! task parent 1 jobs=3; task parent_ended 1 jobs=3 succeeded=false incomplete=true; task set_back 1
 //! task submit sliced=work        or merge: this step reads slices
 //! task sliced 1 step=merge at="0,15,30" examined=3 enough=true      slices between these events; an output has ten
 //! task registered 1 jobs="1,3,0" closed=true error=down refused=taken
@@ -35,6 +36,8 @@ use moso_queue::records::command::{
     Action, Amend, Command, Extend, Input, MergeOptions, ParentOptions, Rerun, StepChange, Submit, SubmitWorkflow,
     Update, WorkflowOptions,
 };
+use moso_queue::records::dropped::{Dropped, Dropping};
+use moso_queue::records::ranges::Ranges;
 use moso_queue::records::retention::RetentionCommand;
 use moso_queue::records::workflow::slices::{Cursor, Slice, Sliced, Slicing};
 use moso_queue::records::workflow::{FINISH_CODE, Outputs, fingerprint};
@@ -67,6 +70,10 @@ impl Fields {
             Ok((jobs.parse()?, storages.replace('+', ",").into()))
         };
         self.texts(name)?.iter().map(|text| run(text)).collect()
+    }
+
+    fn positions(&mut self, name: &str) -> Built<Ranges> {
+        self.texts(name)?.iter().map(|at| Ok(at.parse().map(|at: u32| at..at + 1)?)).collect()
     }
 
     pub fn maybe<T: std::str::FromStr<Err: Error + 'static>>(&mut self, name: &str) -> Built<Option<T>> {
@@ -108,6 +115,15 @@ impl Context<'_> {
                 let (submission, jobs) = (submission(self.now_ms, self.number), fields.take("jobs", 1)?);
                 Command::Extend(Box::new(Extend { submission, jobs, amend, ..store.extension(machine, task) }))
             }
+            "drop" => {
+                let extend = store.extension(machine, task);
+                let ended_ms =
+                    fields.take("ended_ms", extend.ended.as_ref().map_or(0, |ended| ended.0.task.ended_ms))?;
+                let jobs = Dropped { replaced: fields.positions("replaced")?, excluded: fields.positions("excluded")? };
+                let amend = Amend { dropping: Some(Box::new(Dropping { ended_ms, jobs })), ..Amend::default() };
+                let (submission, jobs) = (submission(self.now_ms, self.number), fields.take("jobs", 0)?);
+                Command::Extend(Box::new(Extend { submission, jobs, amend: Some(Box::new(amend)), ..extend }))
+            }
             "arrived" => {
                 update(Update::Arrived { task, waits_from: fields.maybe("waits_from")?, files: 0, note: "".into() })
             }
@@ -120,7 +136,10 @@ impl Context<'_> {
             "parent_ended" => {
                 let succeeded = Some(fields.take("succeeded", true)?);
                 let seen = Outputs { jobs: fields.take("jobs", 0)?, last_ms: 0, succeeded };
-                update(Update::ParentEnded { round: machine.rounds(), task, seen })
+                update(match fields.take("incomplete", false)? {
+                    true => Update::ParentEndedIncomplete { round: machine.rounds(), task, seen },
+                    false => Update::ParentEnded { round: machine.rounds(), task, seen },
+                })
             }
             "resume" => {
                 let amend = Some(Box::new(Amend { follows_on: true, ..Amend::default() }));

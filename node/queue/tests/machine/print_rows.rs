@@ -21,6 +21,7 @@ fn workflow(steps: Steps<'_>, store: &Store) -> String {
         ("watches", workflow.watches()),
         ("to slice", steps.unsliced().is_some()),
         ("to register", steps.needs_registration()),
+        ("incomplete", steps.work.is_incomplete()),
         ("succeeded", steps.has_ended() && steps.has_succeeded()),
     ];
     flags.iter().filter(|(_, is)| *is).for_each(|(flag, _)| write!(out, ", {flag}").unwrap());

@@ -11,6 +11,7 @@ use moso_migrate::{ChunkRequest, UploadPart};
 use moso_proto::{Code, v1};
 use moso_queue::Fault;
 use moso_queue::dispatch::caps::{QuotaCall, ShardQuota};
+use moso_queue::leader::duties;
 use moso_queue::leader::select::{RightfulTargets, Startable, Targets};
 use moso_queue::meta::Object;
 use moso_queue::records::blob::Blob;
@@ -18,7 +19,6 @@ use moso_queue::records::command::Reply;
 use moso_queue::records::notice::Notices;
 use moso_queue::records::redo::Remade;
 use moso_queue::records::schedule::Schedule;
-use moso_queue::records::workflow::Outputs;
 use std::collections::BTreeSet;
 
 /// A call that changes nothing.
@@ -104,7 +104,7 @@ calls! {
     78 Read: ListEnded<v1::TaskView> => Ends<v1::TaskView>;
     79 Read: GetInputBatch => Batch;
     80 Read: GetFinished => v1::Inputs as protobuf;
-    81 Read: GetOutputs => Vec<Option<Outputs>>;
+    81 Read: GetOutputs => Vec<Option<duties::Found>>;
     82 Read: FindCall => Vec<Found>;
     83 Read: GetWorkflows => TaskViews;
     84 Read: IsBlobKept => bool;

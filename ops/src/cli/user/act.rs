@@ -1,6 +1,7 @@
 //! `moso kill`, `hold`, `release`, `retry`, `priority`, `move`: actions on jobs.
 
 use super::change::Changes;
+use super::data::missing::{self, BadInputs};
 use super::jobs::{Filter, check_numbers};
 use crate::cli::exit::Usage;
 use crate::cli::input;
@@ -88,7 +89,7 @@ pub enum Act {
     /// Retry jobs that did not succeed.
     ///
     /// Jobs that were closed because of them are retried too. When you retry a whole task, you can also change its
-    /// resource requirements, queue, command, files, environment or table.
+    /// resource requirements, queue, command, files, environment or table, and split its jobs or exclude bad input files.
     Retry(Box<Retry>),
     /// Delete ended jobs with their payloads and returned values.
     ///
@@ -131,6 +132,8 @@ pub struct Retry {
     to_share: Option<String>,
     #[command(flatten)]
     changes: Changes,
+    #[command(flatten)]
+    bad_inputs: BadInputs,
 }
 
 /// The conditions that only ended jobs can meet.
@@ -226,7 +229,7 @@ impl Retry {
         for &task in selector.tasks.iter().filter(|_| self.finished) {
             running += client.task(task).await.map_or(0, |task| count(&task, JobState::is_leased));
         }
-        let amendment = self.changes.amendment(self.to_share)?;
+        let amendment = self.bad_inputs.add_to(self.changes.amendment(self.to_share)?);
         let retry = async |progress: &dyn Fn(u64)| {
             Ok(moso_actions::retry_selection(client, selection, request, amendment, progress).await?)
         };
@@ -253,6 +256,12 @@ impl Retry {
             say(format!(
                 "the jobs will reuse the files uploaded earlier; to replace one, run `moso retry {task} --send FILE`"
             ));
+        }
+        if let [task] = selector.tasks[..]
+            && let Ok(task) = client.task(task).await
+        {
+            // The retry has been made, so a failure to add this must not fail the command.
+            let _ = missing::tell(client, &task).await;
         }
         let jobs = if reply.jobs.is_empty() { String::new() } else { format!(": {}", text::ids(&reply.jobs)) };
         let done = if self.target.dry_run { "would run again" } else { "run again" };

@@ -1,5 +1,7 @@
 //! `moso data`: the files of tasks.
 
+pub(super) mod missing;
+
 use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
@@ -25,7 +27,7 @@ pub enum Data {
     Ls {
         /// Task ID or name, `last`, or a location such as file:/data/run7.
         what: String,
-        /// Only files in these states, separated by commas: waiting, running, done, failed, missing.
+        /// Only files in these states, separated by commas: waiting, running, done, failed, missing, excluded.
         #[arg(long = "state", value_delimiter = ',', value_name = "STATE")]
         states: Vec<String>,
         /// For a PanDA task: which files to list. Default: input.
@@ -104,6 +106,7 @@ impl Data {
                         view.state
                     ));
                 }
+                missing::tell(client, &view).await?;
                 out.show(&fetched, |fetched| {
                     format!(
                         "{} files ({}) of task {id} in {}",
@@ -138,7 +141,10 @@ impl Data {
                     }
                     table.render()
                 })?;
-                let awaited = awaited_outputs(&client.task(task).await?);
+                let view = client.task(task).await?;
+                missing::tell(client, &view).await?;
+                missing::advice(&view).into_iter().for_each(say);
+                let awaited = awaited_outputs(&view);
                 awaited.map_or(Ok(()), |why| out.cut(format!("… and any files that are still to come: {why}")))
             }
         }

@@ -235,7 +235,7 @@ pub struct Jobs {
     #[arg(long, action = ArgAction::SetTrue)]
     count: bool,
     /// Count the matching failed jobs by their error instead of listing them.
-    #[arg(long, conflicts_with_all = ["count", "jobs", "tasks", "batch_job", "partial"])]
+    #[arg(long, conflicts_with_all = ["count", "jobs", "batch_job", "partial"])]
     by_failure: bool,
     #[command(flatten)]
     partial: Partial,

@@ -2,6 +2,7 @@
 
 use super::act::Act;
 use super::change;
+use super::data::missing;
 use super::extend::Extend;
 use super::jobs;
 use super::partial::Partial;
@@ -14,6 +15,7 @@ use anyhow::Result;
 use clap::{Args, Subcommand};
 use futures::TryStreamExt;
 use moso_client::{Client, Command};
+use moso_data::Missing;
 use moso_overview::names;
 use moso_overview::progress::Progress;
 use moso_proto::v1::Selection;
@@ -71,7 +73,11 @@ impl Task {
             None => {}
         }
         let task = names::task(client, self.id.unwrap_or(last::LAST.into()).to_read(client).await?).await?;
-        let failure = if has_failed_job(&task) { jobs::failure(client, task.task_id).await } else { String::new() };
+        let failure = if has_failed_job(&task) && task.state != TaskState::Done.name() {
+            jobs::failure(client, task.task_id).await
+        } else {
+            String::new()
+        };
         // The task itself is worth showing even if its jobs cannot be read.
         let progress = Progress::ask(client, &task).await.unwrap_or_else(|_| Progress::of(&task));
         let mut value = serde_json::json!(task);
@@ -81,6 +87,13 @@ impl Task {
             value["progress"] = serde_json::json!(progress);
         }
         let mut shown = show(&task, &progress, rank);
+        if task.incomplete {
+            let lacks = Missing::of(client, &task, missing::SHOWN_MAX).await?;
+            let mut table = Table::new(["MISSING FROM THE RESULT"]);
+            missing::lines(&lacks).iter().for_each(|line| table.row([line]));
+            shown = format!("{}\n\n{}", shown.trim_end(), table.render());
+            value["missing"] = serde_json::json!(lacks);
+        }
         if let Some(Command { argv, cwd, .. }) = command_of(client, &task).await {
             let line = argv.iter().map(|word| text::quoted(word)).collect::<Vec<_>>().join(" ");
             let rows = fields([("command", &line), ("directory", &cwd.as_deref().unwrap_or_default())]);

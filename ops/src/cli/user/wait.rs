@@ -1,5 +1,6 @@
 //! `moso wait`, and what `moso submit --wait` does.
 
+use super::data::missing;
 use super::{files, jobs};
 use crate::cli::output::{Output, say};
 use crate::cli::{input, last};
@@ -45,7 +46,9 @@ pub async fn until_ended(client: &Client, id: u64, out: &Output) -> Result<()> {
     };
     bar.finish_and_clear();
     let task = task?;
-    out.show(&task, |task| format!("{}: {}", task.state, progress(task)))?;
+    let incomplete = if task.incomplete { ", incomplete" } else { "" };
+    out.show(&task, |task| format!("{}{incomplete}: {}", task.state, progress(task)))?;
+    missing::tell(client, &task).await?;
     if task.succeeded {
         files::show_notes(client, &task).await;
         return Ok(());

@@ -159,7 +159,7 @@ impl Leaders for SimHost {
     }
 
     async fn outputs(&self, task: u64) -> Result<Outputs, Fault> {
-        Ok(self.read(move |watch| upstream::outputs(watch, task, Outputs::default())).await.unwrap_or_default())
+        Ok(self.read(move |watch| upstream::outputs(watch, task, Outputs::default())).await.unwrap_or_default().outputs)
     }
 
     async fn resume(&self, task: u64, parent: Outputs, remade: Option<Remade>) -> Result<(), Fault> {

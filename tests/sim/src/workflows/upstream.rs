@@ -5,7 +5,7 @@ use crate::oracle::Oracle;
 use crate::violation::Check;
 use crate::watch::Watch;
 use moso_proto::{ShardId, TaskId};
-use moso_queue::leader::duties::{self, LastStep};
+use moso_queue::leader::duties::{self, Found, LastStep};
 use moso_queue::leader::upstream::{Dependencies, Ended, Follower, News, Query, Response, locate};
 use moso_queue::records::rows;
 use moso_queue::records::workflow::{Outputs, Steps};
@@ -30,7 +30,7 @@ pub fn follow(follower: &mut Follower, dependencies: Dependencies, watch: &Watch
     news
 }
 
-pub fn outputs(watch: &Watch, parent: u64, seen: Outputs) -> Option<Outputs> {
+pub fn outputs(watch: &Watch, parent: u64, seen: Outputs) -> Option<Found> {
     let oracle = watch.oracle(TaskId(parent).shard().expect("a parent's ID is valid").0);
     let last = oracle.workflow(TaskId(parent).seq()).and_then(|task| task.steps().map(LastStep::from));
     let Ok(now) = duties::outputs(last, seen, |key| Ok::<_, Infallible>(oracle.rows().get(key).cloned()));

@@ -5,6 +5,7 @@ use super::check::invalid;
 use super::submission::{Facts, Rejection};
 use crate::Fault;
 use crate::leader::rights::Principal;
+use crate::records::dropped::{Dropped, Dropping};
 use moso_proto::pilot::BODY_TYPE;
 use moso_proto::step::Role;
 use moso_proto::{Code, v1};
@@ -12,6 +13,13 @@ use serde_json::{Map, Value};
 
 /// The key of a body that names its list of files.
 const LIST: &str = "list";
+
+impl From<v1::DroppedJobs> for Dropping {
+    fn from(v1::DroppedJobs { ended_ms, replaced, excluded }: v1::DroppedJobs) -> Self {
+        let set = |ranges: Vec<v1::Positions>| ranges.iter().map(v1::Positions::range).collect();
+        Dropping { ended_ms, jobs: Dropped { replaced: set(replaced), excluded: set(excluded) } }
+    }
+}
 
 /// A request to extend a task, and what it refers to.
 #[derive(Clone, Copy)]

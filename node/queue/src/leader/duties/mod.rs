@@ -15,6 +15,7 @@ use crate::records::rows;
 use crate::records::workflow::{Outputs, Reopened, Steps};
 use crate::{ClassKey, Machine};
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 /// What the duties depend on besides the shard's state.
 #[derive(Clone, Copy)]
@@ -67,7 +68,25 @@ fn is_at_live_limit(class: &ClassKey, Facts { meta, usage }: Facts<'_>) -> bool 
     is_reached(&class.owner) || meta.group_name(&class.group).is_some_and(|group| is_reached(&group))
 }
 
+/// What the shard of a parent reports.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Found {
+    pub outputs: Outputs,
+    /// See [`Task::is_incomplete`](crate::Task::is_incomplete).
+    pub is_incomplete: bool,
+}
+
 impl Following {
+    /// Like [`update`](Self::update), and passes on that the parent is incomplete.
+    pub fn learn(&self, found: Option<Found>) -> Option<Update> {
+        Some(match self.update(found.map(|found| found.outputs))? {
+            Update::ParentEnded { round, task, seen } if found.is_some_and(|found| found.is_incomplete) => {
+                Update::ParentEndedIncomplete { round, task, seen }
+            }
+            update => update,
+        })
+    }
+
     /// What to record, given the parent's current [`outputs`].
     pub fn update(&self, now: Option<Outputs>) -> Option<Update> {
         let grows = now.is_some_and(|now| now.jobs > self.seen.jobs);
@@ -84,11 +103,12 @@ impl Following {
 pub struct LastStep {
     seq: u64,
     outputs: Outputs,
+    is_incomplete: bool,
 }
 
 impl From<Steps<'_>> for LastStep {
     fn from(steps: Steps<'_>) -> Self {
-        LastStep { seq: steps.last().seq, outputs: steps.outputs() }
+        LastStep { seq: steps.last().seq, outputs: steps.outputs(), is_incomplete: steps.work.is_incomplete() }
     }
 }
 
@@ -101,15 +121,18 @@ pub fn outputs<E>(
     parent: Option<LastStep>,
     seen: Outputs,
     row: impl Fn(&[u8]) -> Result<Option<Bytes>, E>,
-) -> Result<Option<Outputs>, E> {
-    let Some(LastStep { seq, outputs }) = parent else { return Ok(Some(Outputs { succeeded: Some(false), ..seen })) };
+) -> Result<Option<Found>, E> {
+    let Some(LastStep { seq, outputs, is_incomplete }) = parent else {
+        return Ok(Some(Found { outputs: Outputs { succeeded: Some(false), ..seen }, is_incomplete: false }));
+    };
     let end_ms = |jobs: u32| match jobs.checked_sub(1) {
         Some(last) => row(&rows::finished(seq, last)).map(|row| row.map(|row| rows::end_of(&row).0)),
         None => Ok(Some(0)),
     };
     let last_ms = end_ms(outputs.jobs)?.unwrap_or(0);
     // Counts are not compared, because a registration that a restore has undone is repeated for the same jobs.
-    Ok((end_ms(seen.jobs)? == Some(seen.last_ms)).then_some(Outputs { last_ms, ..outputs }))
+    Ok((end_ms(seen.jobs)? == Some(seen.last_ms))
+        .then_some(Found { outputs: Outputs { last_ms, ..outputs }, is_incomplete }))
 }
 
 /// The command that lets a downstream task, live or ended, read on after its parent was reopened. Returns `None` if it

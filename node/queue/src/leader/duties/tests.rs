@@ -90,6 +90,8 @@ fn only_news_is_recorded_and_a_blocked_task_gets_no_more_jobs() {
     }
     let ended = seen(1, Some(true));
     assert_eq!(blocked.update(Some(ended)), Some(Update::ParentEnded { round: 0, task: TASK, seen: ended }));
+    let incomplete = blocked.learn(Some(Found { outputs: ended, is_incomplete: true }));
+    assert_eq!(incomplete, Some(Update::ParentEndedIncomplete { round: 0, task: TASK, seen: ended }));
 }
 
 #[test]
@@ -98,13 +100,14 @@ fn a_restored_or_deleted_parent_is_recognised() {
         let nth = (1..=2_u32).find(|nth| key == rows::finished(5, nth - 1));
         Ok::<_, ()>(nth.map(|nth| Bytes::from([u64::from(nth) * 10, 0].map(u64::to_be_bytes).concat())))
     };
-    let parent = Some(LastStep { seq: 5, outputs: Outputs { jobs: 2, ..Outputs::default() } });
+    let parent = Some(LastStep { seq: 5, outputs: Outputs { jobs: 2, ..Outputs::default() }, is_incomplete: true });
+    let found = |outputs, is_incomplete| Ok(Some(Found { outputs, is_incomplete }));
     for jobs in 0..=2 {
-        assert_eq!(outputs(parent, seen(jobs, None), row), Ok(Some(seen(2, None))));
+        assert_eq!(outputs(parent, seen(jobs, None), row), found(seen(2, None), true));
     }
     assert_eq!(outputs(parent, seen(3, None), row), Ok(None));
     assert_eq!(outputs(parent, Outputs { last_ms: 11, ..seen(1, None) }, row), Ok(None));
-    assert_eq!(outputs(None, seen(1, None), row), Ok(Some(seen(1, Some(false)))));
+    assert_eq!(outputs(None, seen(1, None), row), found(seen(1, Some(false)), false));
 }
 
 #[test]

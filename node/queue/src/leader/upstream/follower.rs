@@ -1,7 +1,7 @@
 //! Decides what to ask the shards of upstream tasks, and what their responses mean.
 
 use super::locate;
-use crate::leader::duties::Following;
+use crate::leader::duties::{Following, Found};
 use crate::records::command::Update;
 use crate::records::workflow::Outputs;
 use moso_proto::TaskState;
@@ -56,7 +56,7 @@ pub enum Query {
 
 pub enum Response {
     Ends(Ended),
-    Outputs(Vec<Option<Outputs>>),
+    Outputs(Vec<Option<Found>>),
 }
 
 /// A query for a shard. If it fails, drop it: the next round asks again.
@@ -136,7 +136,7 @@ impl Follower {
             Response::Outputs(outputs) => {
                 let readers = poll.readers.into_iter().zip(outputs);
                 readers
-                    .filter_map(|((shard, reader), now)| Some((shard, News::Update(reader.update(now)?.into()))))
+                    .filter_map(|((shard, reader), now)| Some((shard, News::Update(reader.learn(now)?.into()))))
                     .collect()
             }
         }

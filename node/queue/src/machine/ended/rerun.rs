@@ -206,7 +206,8 @@ impl Machine {
         let has_ended =
             task.position(old.seq).is_some_and(|at| !task.is_unmade(at)) && self.jobs.get(old.seq).is_none();
         let is_counted = old.state.is_final() && task.counts[old.state as usize] > 0;
-        let may_run = is_counted && (old.state != JobState::Finished || self.can_redo(task, old.seq));
+        let is_dropped = task.position(old.seq).is_some_and(|at| task.is_dropped(at));
+        let may_run = is_counted && !is_dropped && (old.state != JobState::Finished || self.can_redo(task, old.seq));
         let children: Vec<u64> = match (task.deps(), task.position(old.seq)) {
             (Some(deps), Some(at)) => deps.children(at).map(|child| task.first() + u64::from(child)).collect(),
             _ => Vec::new(),

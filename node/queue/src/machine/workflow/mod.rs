@@ -2,6 +2,7 @@
 //! command the workflow draws all consequences at once.
 
 mod act;
+mod dropped;
 mod end;
 mod feed;
 mod redo;
@@ -298,9 +299,12 @@ impl Machine {
             Update::Parent { seen: Some(Outputs { succeeded: Some(_), .. }), .. }
                 if self.level.fences_parent_ends() => {}
             Update::Parent { task, seen } => self.see_parent(task, seen),
-            Update::ParentEnded { round, task, seen } if round == self.rounds => self.see_parent(task, Some(seen)),
+            Update::ParentEnded { round, task, seen } if round == self.rounds => self.see_parent_end(task, seen, false),
+            Update::ParentEndedIncomplete { round, task, seen } if round == self.rounds => {
+                self.see_parent_end(task, seen, true)
+            }
             // The leader reads the parent again.
-            Update::ParentEnded { .. } => {}
+            Update::ParentEnded { .. } | Update::ParentEndedIncomplete { .. } => {}
             Update::Registered { task, jobs, closed, error, refused } if self.workflows.contains_key(&task) => {
                 let (workflow, mut finished) = (&self.workflows[&task], [0; 3]);
                 for (&role, finished) in Role::ALL.iter().zip(&mut finished) {

@@ -153,6 +153,7 @@ impl Machine {
         let mut stale = step.redo().map(|redo| redo.stale.clone()).unwrap_or_default();
         stale.cover(positions, RANGES_MAX);
         stale.remove(step.jobs..u32::MAX);
+        step.dropped().iter().flat_map(|jobs| jobs.iter()).for_each(|range| _ = stale.remove(range));
         for &(start, end) in &step.rest {
             stale.remove(start..end);
         }

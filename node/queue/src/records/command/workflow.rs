@@ -3,6 +3,7 @@
 use super::Submit;
 use crate::base::tagged::tagged_fields;
 use crate::records::class::ClassKey;
+use crate::records::dropped::Dropping;
 use crate::records::near::Run;
 use crate::records::notice::Notices;
 use crate::records::plan::InputSizes;
@@ -118,6 +119,9 @@ pub struct Amend {
     /// The steps that get other [requirements for sites](crate::records::site_needs).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub site_needs: Vec<(Role, Vec<String>)>,
+    /// For an extension of an ended task. Its new jobs are then closed, and wait for a retry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dropping: Option<Box<Dropping>>,
 }
 
 tagged_fields!(Amend {
@@ -135,7 +139,7 @@ tagged_fields!(Amend {
         outdated,
         if_ended_with
     ],
-    tagged: [1 => build_request, 2 => fed, 3 => site_needs],
+    tagged: [1 => build_request, 2 => fed, 3 => site_needs, 4 => dropping],
 });
 
 /// Empty texts and zeros change nothing.
@@ -232,6 +236,8 @@ pub enum Update {
     PendingOutputs(PendingOutputs),
     /// Deletes what was stored for these jobs and attempts.
     SettledOutputs(Vec<(u64, u32)>),
+    /// Like `ParentEnded`, for a parent that is [incomplete](crate::Task::is_incomplete).
+    ParentEndedIncomplete { round: u64, task: u64, seen: Outputs },
 }
 
 /// How a task has ended.

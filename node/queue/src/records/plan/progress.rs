@@ -3,6 +3,7 @@
 use super::feed::Feed;
 use super::waste::CpuUse;
 use crate::base::tagged::tagged_fields;
+use crate::records::dropped::Dropped;
 use crate::records::near::Near;
 use crate::records::redo::Redo;
 use crate::records::rest_end::RestEnd;
@@ -38,6 +39,10 @@ pub struct TaskProgress {
     pub scout_cpu: CpuUse,
     /// The awaited tasks that satisfied the dependency when they were last seen. They still do once they have expired.
     pub met: Box<[u64]>,
+    /// Set if the owner has replaced or excluded jobs of this work step.
+    pub dropped: Option<Box<Dropped>>,
+    /// The task whose outputs this step reads was [incomplete](crate::Task::is_incomplete) when it last ended.
+    pub has_incomplete_parent: bool,
 }
 
 // The tags are shared with `TaskPolicy`.
@@ -55,7 +60,7 @@ tagged_fields!(TaskProgress {
         slicing,
         uncounted
     ],
-    tagged: [1 => build_requests, 2 => feed, 3 => scout_cpu, 10 => met],
+    tagged: [1 => build_requests, 2 => feed, 3 => scout_cpu, 7 => dropped, 8 => has_incomplete_parent, 10 => met],
 });
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -209,8 +209,11 @@ impl<'a> Steps<'a> {
             return self.live_state();
         }
         let failed = self.iter().any(|step| step.counts[JobState::Failed as usize] > 0);
+        let is_whole = !self.work.is_incomplete();
         match self.work.finished() {
-            finished if finished == self.work.jobs && self.has_succeeded() && !self.lacks_input() => TaskState::Done,
+            finished if finished == self.work.needed() && is_whole && self.has_succeeded() && !self.lacks_input() => {
+                TaskState::Done
+            }
             _ if self.workflow.stop == Some(Stop::Kill) => TaskState::Aborted,
             1.. => TaskState::Finished,
             0 if failed || self.work.jobs == 0 && self.workflow.stop.is_none() => TaskState::Failed,

@@ -37,7 +37,7 @@ impl JobsApi {
             Extension { request: &request, task: &view, watch_job: watch_job.as_ref(), by_panda: of_panda.is_some() };
         let who = &extension.admit(self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
         let by_watch = watch_job.map(|job| (JobId(job.job_id).seq(), request.watch_attempt));
-        let v1::ExtendRequest { task_id, jobs, from, body, files, replaces, near, .. } = request;
+        let v1::ExtendRequest { task_id, jobs, from, body, files, replaces, near, dropped, .. } = request;
         let near = check::near(near, jobs)?;
         let queue = meta.queue(&view.queue).ok_or_else(|| unknown(kind::QUEUE, &view.queue))?;
         let (control, mut summary) = (self.control(who), TaskSummary::from(&view));
@@ -67,6 +67,7 @@ impl JobsApi {
             if_ended_with,
             site_needs,
             fed: fed.map(Box::new),
+            dropping: dropped.map(|dropped| Box::new(dropped.into())),
             ..Amend::default()
         };
         amend.inputs = request.inputs.map(check::input_sizes).transpose()?;

@@ -6,11 +6,12 @@ use crate::serve::status::invalid;
 use crate::shards::calls::{CountKinds, Counted, GroupFailures, Read};
 use crate::shards::query::ShardCall;
 use futures::{StreamExt, stream};
-use moso_proto::{ShardId, v1};
+use moso_proto::{JobState, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::select::Caller;
 use moso_queue::leader::select::kinds::{KindCount, KindCounts};
+use moso_queue::records::failure::Cause;
 use moso_store::state::LAST_KEY;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -21,6 +22,8 @@ const SHARDS: usize = 8;
 /// Maximum number of rows in a reply, and while it is prepared.
 const ROWS_MAX: usize = 1_000;
 const HELD_ROWS_MAX: usize = 100_000;
+/// Number of a task's failed jobs that are read at a time. Each has up to 4 KiB of output.
+const PAGE_JOBS: u32 = 1_000;
 /// Counting stops after half of a client's default deadline.
 const COUNT_TIME: Duration = Duration::from_secs(5);
 
@@ -50,29 +53,59 @@ impl JobsApi {
 
     pub(super) async fn failures(&self, who: &Principal, selection: v1::Selection) -> Result<v1::FailureGroups, Fault> {
         let scope = self.scope_of(&selection, Of::Jobs, who).await?;
-        if scope.by_id || selection.selector.iter().flat_map(|selector| &selector.states).any(|state| state != "failed")
-        {
+        let selector = selection.selector.clone().unwrap_or_default();
+        if !selector.jobs.is_empty() || selector.states.iter().any(|state| state != "failed") {
             return Err(invalid(
-                "failures can be grouped within a queue, kind, owner, group, share or label, but not by ID or state",
+                "failures can be grouped within a task, queue, kind, owner, group, share or label, but not by job or \
+                 state",
             ));
         }
         let call = |(shard, filter)| (shard, GroupFailures { filter, caller: Caller(who.clone()), below: LAST_KEY });
         let mut all = BTreeMap::<String, (u64, (u64, u64))>::new();
-        let add = |shard, counts: BTreeMap<String, (u64, (u64, u64))>| {
+        let mut add = |shard: u16, counts: BTreeMap<String, (u64, (u64, u64))>| {
             for (failure, (jobs, (ended_ms, seq))) in counts {
                 let (sum, last) = all.entry(failure).or_default();
                 (*sum, *last) = (*sum + jobs, (ended_ms, ShardId(shard).id(seq)).max(*last));
             }
             all.len()
         };
-        let calls = scope.filters.into_iter().map(call).collect();
-        let incomplete = self.count_all(calls, |call, below| GroupFailures { below, ..call }, add).await?;
+        let incomplete = if scope.by_id {
+            self.count_listed(who, selection, &mut add).await?
+        } else {
+            let calls = scope.filters.into_iter().map(call).collect();
+            self.count_all(calls, |call, below| GroupFailures { below, ..call }, add).await?
+        };
         let group =
             |(failure, (jobs, (last_ms, last_job_id)))| v1::FailureGroup { failure, jobs, last_ms, last_job_id };
         let mut groups: Vec<_> = all.into_iter().map(group).collect();
         groups.sort_by_key(|group| Reverse((group.jobs, group.last_ms)));
         groups.truncate(ROWS_MAX);
         Ok(v1::FailureGroups { groups, incomplete })
+    }
+
+    /// Like [`count_all`](Self::count_all), for the failed jobs of some tasks. The index of failures has those of all tasks.
+    async fn count_listed(
+        &self,
+        who: &Principal,
+        mut selection: v1::Selection,
+        add: &mut impl FnMut(u16, BTreeMap<String, (u64, (u64, u64))>) -> usize,
+    ) -> Result<String, Fault> {
+        selection.selector.get_or_insert_default().states = vec![JobState::Failed.to_string()];
+        let (began, caller, mut cursor, mut rows) = (Instant::now(), Caller(who.clone()), String::new(), 0);
+        loop {
+            let page = v1::SelectionPage { selection: Some(selection.clone()), limit: PAGE_JOBS, cursor };
+            let (jobs, next) = self.unredacted_jobs(who, page).await?;
+            for job in jobs {
+                let error = job.errors.first().map(|error| (&*error.source, error.code, &*error.text));
+                let cause = caller.sees(&Cause::new(error, job.exit_code), &job.owner, &job.group).to_owned();
+                let (shard, seq) = self.job_shard(job.job_id)?;
+                rows = add(shard, [(cause, (1, (job.ended_ms, seq)))].into());
+            }
+            if next.is_empty() || began.elapsed() >= COUNT_TIME || rows >= HELD_ROWS_MAX {
+                return Ok(why_incomplete(next.is_empty(), rows));
+            }
+            cursor = next;
+        }
     }
 
     /// Repeats the calls until all shards are done. `add` returns the number of rows so far. The result says why the
@@ -99,12 +132,18 @@ impl JobsApi {
         }
         Ok(if !is_indexed {
             "jobs that failed before the upgrade are still being indexed: try again in a few minutes".into()
-        } else if !calls.is_empty() {
-            format!("counting took more than {COUNT_TIME:?}: try again, select fewer jobs, or use `moso jobs --count`")
-        } else if rows > ROWS_MAX {
-            format!("only {ROWS_MAX} of {rows} rows are shown: select fewer jobs")
         } else {
-            String::new()
+            why_incomplete(calls.is_empty(), rows)
         })
+    }
+}
+
+fn why_incomplete(is_done: bool, rows: usize) -> String {
+    if !is_done {
+        format!("counting took more than {COUNT_TIME:?}: try again, select fewer jobs, or use `moso jobs --count`")
+    } else if rows > ROWS_MAX {
+        format!("only {ROWS_MAX} of {rows} rows are shown: select fewer jobs")
+    } else {
+        String::new()
     }
 }

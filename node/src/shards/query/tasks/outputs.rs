@@ -8,7 +8,7 @@ use moso_proto::step::Role;
 use moso_proto::{Code, JobState, ShardId, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::base::codec::decode_value;
-use moso_queue::leader::duties::{self, LastStep};
+use moso_queue::leader::duties::{self, Found, LastStep};
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::rows;
@@ -100,7 +100,7 @@ impl ShardQuery<'_> {
     }
 
     /// How far each of these tasks has come since it was seen. `None`: a restore has set it back.
-    async fn outputs(&self, seen: Vec<(u64, Outputs)>) -> Result<Vec<Option<Outputs>>, Fault> {
+    async fn outputs(&self, seen: Vec<(u64, Outputs)>) -> Result<Vec<Option<Found>>, Fault> {
         let (store, tasks) = (self.archive()?.store, seen.iter().map(|(task, _)| *task).collect::<Vec<_>>());
         let live = on_reactor(self.local, self.shard, move |s| {
             let outputs = |task| s.machine.steps(task).map(LastStep::from);
@@ -154,7 +154,7 @@ impl ShardCall for GetFinished {
 }
 
 impl ShardCall for GetOutputs {
-    async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<Option<Outputs>>, Fault> {
+    async fn run(self, asked: ShardQuery<'_>) -> Result<Vec<Option<Found>>, Fault> {
         asked.outputs(self.seen).await
     }
 }

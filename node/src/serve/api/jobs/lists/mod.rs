@@ -69,6 +69,15 @@ impl JobsApi {
             .await
     }
 
+    /// A page of the selected jobs, whose private parts the caller must not pass on.
+    pub(super) async fn unredacted_jobs(
+        &self,
+        who: &Principal,
+        page: v1::SelectionPage,
+    ) -> Result<(Vec<v1::JobView>, String), Fault> {
+        self.list_without(who, page, &mut Missing::default(), Deadline::default()).await
+    }
+
     async fn list_without<V: View>(
         &self,
         who: &Principal,
