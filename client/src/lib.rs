@@ -92,7 +92,7 @@ pub use bodies::command::Command;
 #[doc(hidden)]
 pub use bodies::shell::{Script, UnixAccount};
 #[doc(hidden)]
-pub use bodies::staged::{BadBody, StagedCommand, StagedKind};
+pub use bodies::staged::{BadBody, Replaced, StagedCommand, StagedKind};
 pub use client::Client;
 #[doc(hidden)]
 pub use cluster::backup::ShardCopy;

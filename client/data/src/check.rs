@@ -8,7 +8,6 @@ use crate::target::{Merged, Target, Targets};
 use crate::{overwrite, placeholders};
 use moso_client::{Command, StagedCommand};
 use std::collections::HashSet;
-use std::path::Path;
 use std::sync::Arc;
 
 /// Maximum number of outputs with which a merge command is tried. No command can have the names of so many.
@@ -37,54 +36,6 @@ pub(crate) async fn work(body: &StagedCommand, jobs: &Arc<Jobs>, first: u32, tar
         blocking(move || overwrite::check_stream_names(&targets, &jobs, first, writer)).await?;
     }
     placeholders::check(body, jobs, first, targets)
-}
-
-/// Warns if the folder for outputs has some of earlier tasks that will stay. Whoever reads it would take them for this
-/// task's.
-pub(crate) async fn warn_of_others(jobs: &Arc<Jobs>, targets: &Targets) -> Result<()> {
-    let Some(folder) = targets.output.as_ref().and_then(Target::local_folder).map(Path::to_owned) else {
-        return Ok(());
-    };
-    let (jobs, targets) = (jobs.clone(), targets.clone());
-    blocking(move || {
-        let merged = targets.merged.iter().flat_map(|merged| merged.names(jobs.count));
-        let own = targets.of_work().flat_map(|target| target.names(&jobs, 0)).chain(merged);
-        if let Some(other) = overwrite::other_output(&folder, own) {
-            tracing::warn!(
-                "outputs of earlier tasks, such as {}, will remain alongside this task's outputs",
-                other.display()
-            );
-        }
-        Ok(())
-    })
-    .await
-}
-
-/// Warns if a new task replaces the local outputs of an equivalent one. Its results may still differ, because neither
-/// inherited variables nor the contents of scripts are compared.
-pub(crate) async fn warn_of_replaced(jobs: &Arc<Jobs>, targets: &Targets) -> Result<()> {
-    let (jobs, targets) = (jobs.clone(), targets.clone());
-    blocking(move || {
-        if let Some(target) = &targets.output
-            && let Some(folder) = target.local_folder()
-            && let Some(file) = overwrite::existing(folder, &Vec::from_iter(target.names(&jobs, 0)))?.first()
-        {
-            tracing::warn!(
-                "existing outputs, such as {}, will be replaced, and tasks that have read them will not be marked as \
-                 stale. To keep the results of each submission, give each its own --output",
-                file.display()
-            );
-        }
-        if let Some(file) = overwrite::existing_stream(&targets, &jobs) {
-            tracing::warn!(
-                "existing stdout or stderr files, such as {}, will be replaced. To keep those of each submission, put \
-                 {{task}} in the paths of --stdout and --stderr",
-                file.display()
-            );
-        }
-        Ok(())
-    })
-    .await
 }
 
 /// Refuses names in a folder that the jobs also give to their outputs in a target.

@@ -117,7 +117,7 @@ async fn copy(
 }
 
 /// The size of a file if its copy is there already.
-fn equal(file: &Path, copy: &Path) -> io::Result<Option<u64>> {
+pub(crate) fn equal(file: &Path, copy: &Path) -> io::Result<Option<u64>> {
     let (own, Ok(other)) = (file.metadata()?, copy.metadata()) else { return Ok(None) };
     if (own.dev(), own.ino()) == (other.dev(), other.ino()) && !copy.is_symlink() {
         return Ok(Some(own.len()));

@@ -195,7 +195,8 @@ impl Manifest {
             false => task.files.clone(),
         };
         let mut longest: Option<Manifest> = None;
-        for name in names.iter().filter(|name| **name != build_file(task.task_id)) {
+        // Each job may have stored a result.
+        for name in names.iter().filter(|name| **name != build_file(task.task_id) && !name.starts_with("value.")) {
             let found = match Manifest::open(client, name).await {
                 // The task's bundle.
                 Err(Error::Damaged(_)) => continue,

@@ -1,6 +1,7 @@
 //! What jobs have written. A worker reports it with the job's result, and the cluster passes it on to the jobs of a
 //! merge or of a follower.
 
+use crate::bundle::kept::Kept;
 use crate::error::{Error, Result, refuse};
 use crate::location::{Input, Location};
 use crate::manifest::Manifest;
@@ -86,6 +87,9 @@ pub struct Outputs {
     /// What the job's owner should know although it has succeeded, such as which of its files were not kept.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,
+    /// The new files in the private directory of a job that declares no output.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept: Option<Kept>,
 }
 
 /// What outputs inherit along a chain of tasks.
@@ -108,7 +112,7 @@ pub struct Source {
 impl Outputs {
     /// What a job has written. `source`: that of the outputs that it has read, or the default.
     pub fn new(files: Vec<Output>, source: Source) -> Outputs {
-        Outputs { files, source, notes: Vec::new() }
+        Outputs { files, source, notes: Vec::new(), kept: None }
     }
 
     /// What the details of a job's result say. Results that versions up to 0.2 have stored say nothing.

@@ -208,7 +208,7 @@ impl JobFiles {
 }
 
 /// A job's step and its position there.
-fn place(task: &TaskView, job: &JobView) -> Option<(Role, u32)> {
+pub(crate) fn place(task: &TaskView, job: &JobView) -> Option<(Role, u32)> {
     // The jobs of a plain task are numbered in the order of their IDs.
     let index = if task.steps.is_empty() { job.job_id.checked_sub(task.first_job_id)? as u32 } else { job.index };
     Some((Role::named(&job.step)?, index))
@@ -411,7 +411,7 @@ impl TaskFiles {
     /// The same as [`fetch_outputs`](Self::fetch_outputs).
     pub async fn fetch_unmerged(&self, folder: &Path) -> Result<Fetched> {
         let Some(target) = self.manifest.output() else {
-            refuse!("the jobs of task {} have no output files", self.task.task_id)
+            return Box::pin(crate::bundle::kept::fetch(&self.client, &self.task, folder, self.overwrites)).await;
         };
         let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.jobs().await? });
         self.fetch_work(Some(target), &jobs, folder).await

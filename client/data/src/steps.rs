@@ -5,8 +5,9 @@ use crate::placeholders::common_directory;
 use crate::target::Merged;
 use bytes::Bytes;
 use moso_client::v1::{Needs, RetryPolicy, StepSpec, TaskView};
-use moso_client::{Client, Command, StagedCommand, StagedKind};
+use moso_client::{Client, Command, Replaced, StagedCommand, StagedKind};
 use moso_proto::step::Role;
+use std::collections::BTreeSet;
 
 /// The step that merges the outputs of a task's jobs, once these have succeeded. In its command, `{inputs}` stands for
 /// the outputs in the order of the task's inputs, and `{output}` for the file to write.
@@ -102,11 +103,16 @@ pub(crate) fn watching(tags: Vec<String>, every_s: u32) -> StepSpec {
     StepSpec { body_type: StagedCommand::BODY_TYPE.into(), body: body.encode(), needs, retry, ..StepSpec::default() }
 }
 
-/// The step that closes these datasets. `None`: there are none.
-pub(crate) fn closing(mut datasets: impl Iterator<Item = String>) -> Option<StepSpec> {
-    let (first, others) = (datasets.next()?, Vec::from_iter(datasets));
-    let body = StagedCommand::default().with_kind(StagedKind::Close { dataset: &first, others: &others });
-    Some(StepSpec { body_type: StagedCommand::BODY_TYPE.into(), body: body.encode(), ..StepSpec::default() })
+/// The step that deletes obsolete outputs, on workers with these tags, and closes these datasets. `None`: there are none.
+pub(crate) fn closing(datasets: &[String], replaced: &[Replaced], tags: &BTreeSet<String>) -> Option<StepSpec> {
+    let mut body = match datasets {
+        [] if replaced.is_empty() => return None,
+        [] => StagedCommand::default(),
+        [dataset, others @ ..] => StagedCommand::default().with_kind(StagedKind::Close { dataset, others }),
+    };
+    body.removes = replaced.to_vec();
+    let needs = (!tags.is_empty()).then(|| Needs { tags: tags.iter().cloned().collect(), ..Needs::default() });
+    Some(StepSpec { body_type: StagedCommand::BODY_TYPE.into(), body: body.encode(), needs, ..StepSpec::default() })
 }
 
 /// The body of the build that prepares this work.
@@ -133,5 +139,6 @@ fn beside(work: &StagedCommand, command: &Command) -> StagedCommand {
     (body.account, body.limits) = (work.account, work.limits.clone());
     body.image.clone_from(&work.image);
     (body.digest, body.owner_digest, body.overwrites) = (work.digest, work.owner_digest, work.overwrites);
+    (body.variant, body.is_revised) = (work.variant, work.is_revised);
     body
 }

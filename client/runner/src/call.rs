@@ -14,6 +14,7 @@ use crate::process::{Cause, Ended, Process};
 use crate::python::interpreter::{Interpreter, Line, Purpose, Reply, Usage};
 use crate::python::setup::Setup;
 use crate::shortage::cannot_start;
+use crate::stage::store_kept;
 use bytes::Bytes;
 use moso_client::v1::Outcome;
 use moso_client::{Command, Job, JobOutcome, Stop};
@@ -84,7 +85,7 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
                 host.interpreters.put(interpreter);
                 return Err(JobOutcome::not_started(why));
             }
-            Ok(Reply::Ended { value, error, cpu, has_children }) => {
+            Ok(Reply::Ended { value, files, error, cpu, has_children }) => {
                 // An exception would come again, and is the call's result.
                 let ended = error.map_or_else(JobOutcome::finished, |text| {
                     JobOutcome::failed("exe", 1, text).exit_code(1).no_retry()
@@ -95,7 +96,17 @@ pub(crate) async fn run(job: &Job, host: &Arc<Host>) -> Attempt {
                     true => interpreter.end(END_WAIT).await,
                     false => host.interpreters.put(interpreter),
                 }
-                return returned(job, host, ended, value).await;
+                if files.is_empty() {
+                    return returned(job, host, ended, value).await;
+                }
+                let kept = tokio::select! {
+                    biased;
+                    kept = Box::pin(job.with_lease(store_kept(&host.cache.client, job, files))) => kept,
+                    _ = job.stopped_at_once() => return Ok(JobOutcome::cancelled()),
+                };
+                let kept =
+                    kept.map_err(|error| JobOutcome::failed("worker", STAGE_OUT, error.to_string()).no_retry())?;
+                return returned(job, host, ended.details(kept.encode()), value).await;
             }
             Err(Ok(ended)) => return broken(host, Ended { output, ..ended }).await,
             Err(Err(error)) => return Err(Setup::parse(&purpose.setup)?.cannot_start(&error)),

@@ -14,9 +14,9 @@ use crate::sandbox::{Access, Sandbox};
 use crate::shortage::{is_shortage, says_disk_is_full};
 use crate::stage::{Stage, Streams, blocking, patience};
 use moso_client::v1::Outcome;
-use moso_client::{Code, Job, JobOutcome, Phase, StagedCommand, StagedKind, Stop};
+use moso_client::{Code, Job, JobOutcome, Phase, Replaced, StagedCommand, StagedKind, Stop};
 use moso_data::outputs::Outputs;
-use moso_data::overwrite::ClosedStream;
+use moso_data::overwrite::{ClosedStream, replaced};
 use moso_data::storage::rucio;
 use moso_data::{Error, Extension, Location, LogStore};
 use moso_proto::call::is_python;
@@ -34,6 +34,8 @@ use tokio::sync::watch;
 const WITHHELD: Duration = Duration::from_secs(1);
 /// Converting an image of many gigabytes takes a good part of this.
 const PULL_TIMEOUT: Duration = Duration::from_secs(3_600);
+/// Maximum time between two checks whether a task still reads obsolete outputs.
+const READER_WAIT_MAX: Duration = Duration::from_secs(60);
 
 pub(crate) async fn run(job: Job, host: Arc<Host>) -> JobOutcome {
     let ended = match is_python(&job.body_type) {
@@ -66,12 +68,43 @@ fn naming_account(outcome: JobOutcome) -> JobOutcome {
 async fn run_body(job: &Job, host: &Host) -> Attempt {
     let staged = StagedCommand::decode(&job.body_type, &job.body)
         .map_err(|error| JobOutcome::failed("worker", NOT_RUN, error.to_string()))?;
+    if !staged.removes.is_empty()
+        && let Some(outcome) = Box::pin(remove_obsolete(job, host, &staged.removes)).await?
+    {
+        return Ok(outcome);
+    }
     match staged.kind() {
+        StagedKind::Remove(_) => Ok(JobOutcome::finished()),
         StagedKind::Close { dataset, others } => Box::pin(close(job, [&[dataset.to_owned()], others].concat())).await,
         StagedKind::Watch { unchanged_s } => Box::pin(look(job, host, unchanged_s)).await,
         StagedKind::Transfer { dataset, site } => Box::pin(bring(job, &host.cache.client, dataset, site)).await,
         _ => host.run_command(job, staged).await,
     }
+}
+
+/// Returns the job's outcome if it cannot go on now.
+async fn remove_obsolete(job: &Job, host: &Host, all: &[Replaced]) -> Result<Option<JobOutcome>, JobOutcome> {
+    let failed = |error: Error| match &error {
+        Error::Cluster(cause) if cause.is_retryable() => JobOutcome::released(),
+        _ => JobOutcome::failed("worker", STAGE_OUT, error.to_string()),
+    };
+    for old in all {
+        if let Location::Path(directory) = old.folder.parse::<Location>().map_err(failed)? {
+            host.view_of(job).iter().try_for_each(|view| view.check(&directory, Access::Write)).map_err(failed)?;
+            if !directory.is_dir() {
+                return Err(JobOutcome::unsuitable(format!("the output directory {} does not exist", old.folder)));
+            }
+        }
+        let user = tokio::select! {
+            user = while_confirmed(job, || replaced::remove(&host.cache.client, job.task, old)) => user.map_err(failed)?,
+            _ = job.stopped() => return Ok(Some(JobOutcome::cancelled())),
+        };
+        if let Some(task) = user {
+            let later = JobOutcome::retry_after(Duration::from_secs(job.attempt.into()).min(READER_WAIT_MAX));
+            return Ok(Some(later.error("worker", 0, format!("task {task} still uses old outputs in {}", old.folder))));
+        }
+    }
+    Ok(None)
 }
 
 async fn close(job: &Job, datasets: Vec<String>) -> Attempt {
@@ -181,11 +214,14 @@ impl Host {
     async fn run_staged(&self, job: &Job, stage: &Stage<'_>) -> Attempt {
         let scratch = self.scratches_of(job).take(&self.cache.guard);
         let not_started = |error: &io::Error| JobOutcome::not_started(error.to_string());
-        let sandbox = match &scratch {
+        let mut sandbox = match &scratch {
             Ok(scratch) => self.sandbox(stage.view.clone(), &scratch.path).map_err(|error| not_started(&error))?,
             Err(error) if is_shortage(error) || self.sandboxes.is_some() => return Err(not_started(error)),
             Err(_) => None,
         };
+        if let Some(sandbox) = sandbox.as_mut().filter(|_| stage.command.cwd.is_none()) {
+            sandbox.add_work().map_err(|error| not_started(&error))?;
+        }
         let streams = stage.streams(job).await?;
         // On a machine that has no place for temporary files at all, most jobs still do their work.
         let lack = scratch.as_ref().err().map(|error| format!("could not create a scratch directory in {error}"));
@@ -212,7 +248,8 @@ impl Host {
         if let Some(sandbox) = sandbox.as_ref().filter(|_| ended.exit_code == 0 && closed.is_ok()) {
             closed = Box::pin(stage.check_results(&sandbox.view)).await;
         }
-        let mut attempt = self.conclude(job, stage, path, &ended, closed, disk_kib).await;
+        let private = sandbox.as_ref().and_then(|sandbox| sandbox.work.as_deref());
+        let mut attempt = self.conclude(job, stage, (path, private), &ended, closed, disk_kib).await;
         let may_be_cut_short = ended.cause == Cause::Exited && ended.catches_sigterm;
         if !printed.is_empty()
             && attempt.as_ref().is_ok_and(|outcome| outcome.outcome() == Outcome::Finished)
@@ -240,7 +277,7 @@ impl Host {
         &self,
         job: &Job,
         stage: &Stage<'_>,
-        scratch: Option<&Path>,
+        (scratch, private): (Option<&Path>, Option<&Path>),
         ended: &Ended,
         closed: moso_data::Result<()>,
         disk_kib: u64,
@@ -256,7 +293,7 @@ impl Host {
         }
         closed.map_err(|error| with_usage(JobOutcome::failed("worker", STAGE_OUT, error.to_string()), ended))?;
         tokio::select! {
-            published = Box::pin(stage.publish(job, scratch)) => match published {
+            published = Box::pin(stage.publish(job, scratch, private)) => match published {
                 Ok(mut outputs) => {
                     outputs.notes.extend(stage.notes().iter().chain(&ended.left).cloned());
                     Ok(if outputs == Outputs::default() { outcome } else { outcome.details(outputs.encode()) })
@@ -281,7 +318,7 @@ impl Host {
         self.interpreters.make_room(gpus.devices()).await;
         let mut command = stage.command.clone();
         let scratch = sandbox.map(|sandbox| &*sandbox.scratch).or(scratch);
-        command.cwd = command.cwd.or_else(|| Some(sandbox?.scratch.to_string_lossy().into_owned()));
+        command.cwd = command.cwd.or_else(|| Some(sandbox?.work.as_ref()?.to_string_lossy().into_owned()));
         environment::add_to(&mut command, job, stage.index(job), scratch, gpus.variables());
         if let Some(image) = &stage.image {
             let runtime =

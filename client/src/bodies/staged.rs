@@ -63,6 +63,16 @@ pub struct StagedCommand {
     /// task with the same digest has written. `None`: it replaces any file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub digest: Option<u64>,
+    /// Stands for the rest of what the results depend on, such as inherited variables and the contents of scripts and
+    /// uploads. An output does not replace a file that is marked with another one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub variant: Option<u64>,
+    /// The task was changed after its submission, so a repeat of that submission does not replace its outputs.
+    #[serde(default, skip_serializing_if = "Not::not")]
+    pub is_revised: bool,
+    /// Outputs of earlier tasks that the worker deletes, instead of running a command.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub removes: Vec<Replaced>,
     /// Stands for the owner. An output does not replace a file that is marked with another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub owner_digest: Option<u64>,
@@ -96,6 +106,20 @@ pub struct StagedCommand {
     pub is_slurm_array: bool,
 }
 
+/// The outputs in one directory that a task has made obsolete.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Replaced {
+    /// The location of the directory.
+    pub folder: String,
+    /// The template of the outputs' names.
+    pub name: String,
+    /// Stand for the tasks that wrote them.
+    pub authors: Vec<u64>,
+    /// All such outputs are obsolete. Otherwise only those are that were made from an input of the job's task.
+    pub is_whole: bool,
+}
+
 /// What a [`StagedCommand`] tells its worker to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -118,6 +142,8 @@ pub enum StagedKind<'a> {
         /// Any further datasets.
         others: &'a [String],
     },
+    /// Delete [obsolete outputs](StagedCommand::removes). A job that closes datasets does that too.
+    Remove(&'a [Replaced]),
     /// Look for new input files of the job's task.
     Watch {
         /// How long a file must have been unchanged, in seconds.
@@ -145,6 +171,7 @@ impl StagedCommand {
     pub fn kind(&self) -> StagedKind<'_> {
         match self {
             Self { closes: Some(dataset), also_closes, .. } => StagedKind::Close { dataset, others: also_closes },
+            Self { removes, .. } if !removes.is_empty() => StagedKind::Remove(removes),
             Self { watches: Some(seconds), .. } => StagedKind::Watch { unchanged_s: *seconds },
             Self { brings: Some((dataset, site)), .. } => StagedKind::Transfer { dataset, site },
             Self { builds: true, .. } => StagedKind::Build,
@@ -159,8 +186,10 @@ impl StagedCommand {
         let also_closes = Vec::new();
         let work =
             Self { closes: None, also_closes, watches: None, brings: None, builds: false, merges_to: None, ..self };
+        let work = Self { removes: Vec::new(), ..work };
         match kind {
             StagedKind::Work => work,
+            StagedKind::Remove(replaced) => Self { removes: replaced.to_vec(), ..work },
             StagedKind::Build => Self { builds: true, ..work },
             StagedKind::Merge { folder, name } => Self { merges_to: Some((folder.into(), name.into())), ..work },
             StagedKind::Close { dataset, others } => {
@@ -237,6 +266,7 @@ mod tests {
         let (mut body, others) = (StagedCommand::from(Command::new(["true"])), ["b".to_owned()]);
         for kind in [
             StagedKind::Close { dataset: "a", others: &others },
+            StagedKind::Remove(&[Replaced::default()]),
             StagedKind::Watch { unchanged_s: 5 },
             StagedKind::Transfer { dataset: "a", site: "CERN" },
             StagedKind::Build,

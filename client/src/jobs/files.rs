@@ -42,6 +42,15 @@ impl Client {
         self.put(FileBytes { data: content, job_id, attempt, value: false }).await
     }
 
+    /// Stores a result of any job, as the worker that holds this attempt. Only the job's owner can read the file, which
+    /// has at most 100 MiB and is deleted with the job.
+    ///
+    /// # Errors
+    /// [`Code::TooLarge`](crate::Code::TooLarge) if the owner's quota is full.
+    pub async fn put_result_file(&self, job_id: u64, attempt: u32, content: Bytes) -> Result<FileView> {
+        self.put(FileBytes { data: content, job_id, attempt, value: true }).await
+    }
+
     pub(crate) async fn put(&self, whole: FileBytes) -> Result<FileView> {
         let put = |node, call: Request<FileBytes>| async move {
             let mut first = call.into_inner();

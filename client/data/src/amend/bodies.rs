@@ -1,6 +1,6 @@
 //! Makes the new bodies of a task's steps, and checks them as at a submission.
 
-use super::{Amendment, results};
+use super::Amendment;
 use crate::environment;
 use crate::error::{Result, blocking, refuse};
 use crate::manifest::Manifest;
@@ -66,6 +66,13 @@ impl Amendment {
             bodies.changed = self.checked(client, task, &mut work, commands).await?;
         }
         self.renew_script(task, &mut work, is_edited)?;
+        let digest = |body: &StagedCommand| body.script.as_ref().map(|script| script.digest);
+        let is_changed = !self.sent.is_empty()
+            || work.command != before.command
+            || self.changes_environment()
+            || self.parameters.is_some()
+            || digest(&work) != digest(&before);
+        work.is_revised |= is_changed && work.variant.is_some();
         if (&work.manifest, &work.bundle) != (&before.manifest, &before.bundle) && !task.steps.is_empty() {
             bodies.files = work.manifest.iter().chain(&work.bundle).cloned().collect();
         }
@@ -91,7 +98,6 @@ impl Amendment {
                 None => None,
             };
             if let Some(directory) = work.command.cwd.take_if(|_| old.is_none() && !work.uses_build) {
-                results::check_leaving(client, task, &directory).await?;
                 work.fills_cwd = false;
                 tracing::warn!("the jobs will run in a copy of the uploaded files, and no longer in {directory:?}");
             }

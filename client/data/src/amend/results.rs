@@ -51,19 +51,6 @@ pub(super) fn warn_of_running(view: &TaskView, jobs: u32) {
     );
 }
 
-/// Refuses to move jobs from their directory to a temporary one if none of the files that they write would be kept.
-pub(super) async fn check_leaving(client: &Client, task: &TaskView, directory: &str) -> Result<()> {
-    if Manifest::of(client, task).await?.is_none_or(|manifest| manifest.output().is_none()) {
-        refuse!(
-            "--send would move the jobs of task {} from {directory:?} to a temporary directory, and their files would \
-             be discarded because the task has no --output. To use files that you edited in place, leave out --send. \
-             If the workers cannot access the directory, submit a new task with --send",
-            task.task_id
-        );
-    }
-    Ok(())
-}
-
 /// Says how to apply a new merge command to the merge jobs that have finished. `task` is the view before the change.
 pub(super) async fn warn_of_old_merges(client: &Client, task: &TaskView) -> Result<()> {
     let finished = JobState::Finished.name();

@@ -1,6 +1,7 @@
 //! The files that a task sends along, such as the user's scripts: an archive that each job gets in its own folder.
 
 mod again;
+pub mod kept;
 
 pub(crate) use again::repack;
 
@@ -191,7 +192,7 @@ fn unreadable_in(path: &Path) -> Option<io::Error> {
 /// If a file cannot be read, or if the archive exceeds 256 MiB.
 pub fn pack_build(folder: &Path, attempt: u32) -> Result<Bytes> {
     let stamp = format!("{attempt} {}", UNIX_EPOCH.elapsed().unwrap_or_default().as_nanos());
-    let packed = GzBuilder::new().comment(stamp).write(Bounded(Vec::new()), Compression::default());
+    let packed = GzBuilder::new().comment(stamp).write(Bounded(Vec::new(), BYTES_MAX), Compression::default());
     let mut archive = tar::Builder::new(packed);
     archive.follow_symlinks(false);
     // Each job unpacks the folder somewhere else.
@@ -210,12 +211,12 @@ pub fn pack_build(folder: &Path, attempt: u32) -> Result<Bytes> {
     }
 }
 
-/// Memory for an archive, so that a build of any size cannot take all of the worker's.
-struct Bounded(Vec<u8>);
+/// Memory for an archive and its maximum size, so that a job's files cannot take all of the worker's.
+struct Bounded(Vec<u8>, usize);
 
 impl io::Write for Bounded {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.0.len() + bytes.len() > BYTES_MAX {
+        if self.0.len() + bytes.len() > self.1 {
             return Err(io::ErrorKind::FileTooLarge.into());
         }
         self.0.write(bytes)

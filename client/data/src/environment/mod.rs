@@ -77,6 +77,20 @@ pub fn unpack(body: &mut StagedCommand) -> Result<()> {
     Ok(())
 }
 
+/// The inherited variables that may influence a result, in a form that is the same in the submitter's next terminal.
+pub(crate) fn settings(body: &StagedCommand) -> Result<BTreeMap<String, String>> {
+    let mut body = body.clone();
+    unpack(&mut body)?;
+    let mut variables = body.inherited.unwrap_or_default();
+    variables.retain(|name, _| !names::describes_session(name));
+    // A nested shell adds the same directories again.
+    for (_, list) in variables.iter_mut().filter(|(name, _)| name.ends_with("PATH") || name.ends_with("_DIRS")) {
+        let mut seen = std::collections::HashSet::new();
+        *list = Vec::from_iter(list.split(':').filter(|directory| seen.insert(*directory))).join(":");
+    }
+    Ok(variables)
+}
+
 /// A process's environment, divided into the variables that jobs inherit and those that are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]

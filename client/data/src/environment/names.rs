@@ -25,6 +25,14 @@ const MACHINE_SPECIFIC: [&str; 7] = [
 /// direnv, mise and shadowenv keep encoded copies of the variables that they have set, including secrets.
 const SNAPSHOTS: &str = "DIRENV_* __MISE_DIFF __MISE_SESSION __shadowenv_data";
 
+/// Jobs inherit these, but terminals, prompts, desktops and CI systems give them a new value in each session.
+const SESSION: &str = "*_SESSION *_SESSION_ID *_SESSION_KEY *SESSIONID *_WINDOW_ID *_PID *_SOCK *_SOCKET *_TTY *_SHLVL \
+    KITTY_* ALACRITTY_* WEZTERM_* KONSOLE_* ITERM_* GHOSTTY_* TERMINATOR_* TILIX_* VTE_* WT_* WARP_* ZELLIJ* BYOBU_* \
+    WINDOW WINDOWPATH COLORFGBG LC_TERMINAL* TERMINFO* INSIDE_EMACS NVIM GIT_ASKPASS ATUIN_* STARSHIP_* MCFLY_* P9K_* \
+    _P9K_* POSH_* HIST* WSL_INTEROP WSLENV XPC_* __CF* LaunchInstanceID DESKTOP_* XDG_ACTIVATION_TOKEN GIO_LAUNCHED_* \
+    MANAGERPID* MEMORY_PRESSURE_* MOTD_SHOWN SELINUX_* __LMOD_* __MODULES_* _ModuleTable* PYTEST_CURRENT_TEST \
+    GITHUB_* RUNNER_* CI_*";
+
 const SOFTWARE: &str = "PATH *LIBRARY_PATH *PREFIX_PATH *INCLUDE_PATH PKG_CONFIG_PATH CPATH CLASSPATH MANPATH *HOME \
     LD_* PYTHONPATH PYTHONUSERBASE VIRTUAL_ENV* CONDA_* _CONDA_* MAMBA_* PERL5LIB R_LIBS* JULIA_DEPOT_PATH \
     JULIA_LOAD_PATH ROOTSYS CC CXX FC SSL_CERT_* SHELL BASH_ENV ENV BASH_FUNC_* MODULEPATH LOADEDMODULES LMOD_*";
@@ -38,6 +46,11 @@ pub fn is_machine_specific(name: &str) -> bool {
 /// Whether a variable holds copies of others. A job gets neither its submitter's nor its worker's.
 pub(super) fn is_snapshot(name: &str) -> bool {
     matches(SNAPSHOTS, name)
+}
+
+/// Whether a variable tells one session from the next, and has no bearing on results.
+pub(super) fn describes_session(name: &str) -> bool {
+    matches(SESSION, name)
 }
 
 /// Whether a variable says where programs and libraries are installed.

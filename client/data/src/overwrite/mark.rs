@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 const ATTRIBUTE: &str = "user.moso.output";
-const OWNER: &str = "user.moso.owner";
+const ORIGIN: &str = "user.moso.owner";
 const FOLDER: &str = ".moso-marks";
 /// More than any mark has.
 const BYTES_MAX: usize = 64 + beside::BYTES_MAX;
@@ -72,8 +72,8 @@ impl Flag {
 }
 
 fn write_for(state: u64, output: &Path, destination: &Path, writer: Writer, names: &[String]) -> io::Result<()> {
-    if let Some(owner) = writer.owner() {
-        store(OWNER, &owner, output, &file(destination, state).with_added_extension(OWNER))?;
+    if let Some(origin) = writer.origin() {
+        store(ORIGIN, &origin, output, &file(destination, state).with_added_extension(ORIGIN))?;
     }
     store(ATTRIBUTE, &format!("{state:x} {writer} {}", beside::encode(names)), output, &file(destination, state))
 }
@@ -102,8 +102,8 @@ fn read_for(state: u64, output: &Path) -> Option<(Writer, Vec<String>)> {
     let file = file(output, state);
     let text = load(ATTRIBUTE, output, &file)?;
     let (writer, names) = text.strip_prefix(&format!("{state:x} "))?.split_once(' ')?;
-    let owner = load(OWNER, output, &file.with_added_extension(OWNER));
-    Some((Writer::parse(writer)?.with_owner(owner.as_deref()), beside::decode(names)))
+    let origin = load(ORIGIN, output, &file.with_added_extension(ORIGIN));
+    Some((Writer::parse(writer)?.with_origin(origin.as_deref()), beside::decode(names)))
 }
 
 fn load(attribute: &str, output: &Path, file: &Path) -> Option<String> {
@@ -114,9 +114,9 @@ fn load(attribute: &str, output: &Path, file: &Path) -> Option<String> {
     })
 }
 
-/// Deletes the file of a mark or flag, and that of the mark's owner.
+/// Deletes the file of a mark or flag, and that of the mark's origin.
 pub fn remove(file: PathBuf) -> io::Result<()> {
-    let _ = fs::remove_file(file.with_added_extension(OWNER));
+    let _ = fs::remove_file(file.with_added_extension(ORIGIN));
     fs::remove_file(file)
 }
 

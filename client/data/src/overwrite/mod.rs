@@ -6,12 +6,13 @@
 pub(crate) mod beside;
 mod mark;
 mod previous;
+pub mod replaced;
 mod stream_file;
 mod stream_names;
 
 pub use crate::writer::Writer;
 pub use stream_file::{ClosedStream, StreamFile};
-pub(crate) use stream_names::{check_stream_names, existing_stream};
+pub(crate) use stream_names::check_stream_names;
 
 use crate::error::{Error, IoContext as _, Result, blocking, refuse};
 use crate::find::in_parallel;
@@ -23,7 +24,7 @@ use crate::target::Target;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io;
@@ -37,8 +38,6 @@ const LINKS_MAX: usize = 41;
 const NAME_BYTES_MAX: usize = 255;
 /// Maximum number of objects that are looked at at a time.
 const CALLS_MAX: usize = 16;
-/// Maximum number of entries of a folder among which earlier outputs are looked for.
-const OTHERS_MAX: usize = 1_000;
 /// So many objects are listed in the time in which one is looked at.
 const LISTED_PER_LOOK: usize = 100;
 
@@ -277,17 +276,9 @@ pub(crate) async fn check_names(
     }
 }
 
-/// An output in a folder that has none of these names. Only the first entries are looked at.
-pub(crate) fn other_output(folder: &Path, names: impl Iterator<Item = String>) -> Option<PathBuf> {
-    let entries = fs::read_dir(folder).ok()?.flatten().take(OTHERS_MAX);
-    let mut others: BTreeSet<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
-    if !others.is_empty() {
-        names.for_each(|name| _ = others.remove(&name));
-    }
-    // What was written beside an output has the writer of that one.
-    let is_output =
-        |name: &&String| mark::read(&folder.join(name)).is_some_and(|(writer, _)| writer == writer.job(&[name, ""]));
-    others.iter().find(is_output).map(|name| folder.join(name))
+/// Whether a file or directory is an output that nobody has changed.
+pub(crate) fn is_output(path: &Path) -> bool {
+    mark::read(path).is_some()
 }
 
 /// Refuses names that are taken in a bucket. Only workers need credentials for it, so without any this is left to them.
@@ -330,7 +321,7 @@ fn without_missing(folder: &Path) -> PathBuf {
 }
 
 /// The paths of those names that a folder has.
-pub(crate) fn existing(folder: &Path, names: &[String]) -> Result<Vec<PathBuf>> {
+fn existing(folder: &Path, names: &[String]) -> Result<Vec<PathBuf>> {
     let entries = fs::read_dir(folder).and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
     let entries: HashSet<_> = match entries {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),

@@ -10,9 +10,6 @@ use std::collections::HashMap;
 use std::hash::BuildHasher as _;
 use std::path::{Path, PathBuf};
 
-/// Maximum number of jobs whose files are looked up for a warning, because each lookup may go to a file server.
-const LOOKED_UP_MAX: u32 = 1_000;
-
 /// Refuses a file that two jobs would write, and one that the jobs from `first` on may not replace.
 pub(crate) fn check_stream_names(targets: &Targets, jobs: &Jobs, first: u32, writer: Writer) -> Result<()> {
     // Hashes, because the paths of ten million jobs would take gigabytes.
@@ -52,15 +49,6 @@ pub(crate) fn check_stream_names(targets: &Targets, jobs: &Jobs, first: u32, wri
         refuse!("a job would overwrite the input {}: choose another directory for stdout and stderr", input.path);
     }
     check_streams(&new, &[&jobs.inputs[..], &jobs.sources].concat(), writer)
-}
-
-/// An existing file to which one of the first jobs would print.
-pub(crate) fn existing_stream(targets: &Targets, jobs: &Jobs) -> Option<PathBuf> {
-    (0..jobs.count.min(LOOKED_UP_MAX)).find_map(|index| {
-        let parameters = jobs.parameters.row(index);
-        let names = Names { index, inputs: jobs.files(index), parameters: &parameters, ids: unused_ids(index) };
-        targets.streams.paths(names).ok()?.into_iter().flatten().find(|path| path.is_file())
-    })
 }
 
 /// IDs that no task or job has, so that file names which contain them are free.

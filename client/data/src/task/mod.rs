@@ -1,6 +1,6 @@
 //! Submits a task with the files that it sends along, reads and writes.
 
-mod concurrent;
+mod identity;
 mod key;
 mod periodic;
 mod prepare;
@@ -206,8 +206,8 @@ impl FileTask {
         self
     }
 
-    /// Lets outputs replace any file but an input. Otherwise they replace only what a task with the same command, inputs
-    /// and seed has written, and a name that is taken is refused.
+    /// Lets outputs replace any file but an input. Once the task has succeeded, the outputs of earlier tasks that would
+    /// count its inputs twice are deleted. Otherwise outputs replace only what the very same submission has written.
     pub fn overwrite(mut self, overwrites: bool) -> Self {
         self.overwrites = overwrites;
         self
@@ -413,11 +413,13 @@ impl FileTask {
         let mut tags = self.needs(&files.tags).unwrap_or_default().tags;
         tags.retain(|tag| matches!(Requirement::of_tag(tag), Requirement::Tag(_) | Requirement::Python(_)));
         let every_s = |every: Duration| u32::try_from(every.as_secs()).unwrap_or(u32::MAX);
+        let datasets: BTreeSet<String> = datasets.map(Location::to_string).collect();
         TaskSubmission {
+            close_leaves_open: datasets.is_empty() && !files.replaced.is_empty(),
             watch: self
                 .watch
                 .map(|every| v1::Watch { step: Some(steps::watching(tags, every_s(every))), every_s: every_s(every) }),
-            close: steps::closing(datasets.map(Location::to_string).collect::<BTreeSet<_>>().into_iter()),
+            close: steps::closing(&Vec::from_iter(datasets), &files.replaced, &files.replaced_tags),
             near: files.near.clone(),
             files: work.manifest.iter().chain(&work.bundle).cloned().collect(),
             build: self.build.as_ref().map(|command| step(steps::build_body(work, command), &no_tags)),

@@ -1,19 +1,20 @@
 //! Finds and checks the files of a new task, and stores their list.
 
-use super::{FileTask, concurrent};
+use super::FileTask;
 use crate::chain::{self, Written};
 use crate::environment::{self, limits, script};
 use crate::error::{Error, Result, blocking};
 use crate::find::{absolute, search};
 use crate::location::{Input, Location};
 use crate::manifest::{self, Source};
+use crate::overwrite::replaced;
 use crate::parameters::Row;
 use crate::split::Jobs;
 use crate::steps::Merge;
 use crate::streams::{Names, Streams};
 use crate::target::{Target, Targets};
 use crate::{bundle, check, locality, placeholders, stamp, storage, watch};
-use moso_client::{Client, Command, StagedCommand, v1};
+use moso_client::{Client, Command, Replaced, StagedCommand, v1};
 use moso_proto::object::kind::QUEUE;
 use moso_rucio::near::Site;
 use std::collections::BTreeSet;
@@ -33,6 +34,9 @@ pub(super) struct Files {
     /// The tags of the workers that see the files of the work, and those of the merge.
     pub tags: BTreeSet<String>,
     pub merge_tags: BTreeSet<String>,
+    /// The outputs that the task makes obsolete, and the tags of the workers that see them.
+    pub replaced: Vec<Replaced>,
+    pub replaced_tags: BTreeSet<String>,
     pub transfers: Vec<(Location, String)>,
     pub near: Vec<v1::Near>,
 }
@@ -133,7 +137,7 @@ impl FileTask {
         let inputs = (inputs, places, stamp::digest(&files), self.rule.files, self.rule.bytes);
         let sent: Vec<_> = self.sent.iter().map(|path| std::path::absolute(path).unwrap_or_default()).collect();
         let sent: Vec<_> = sent.iter().map(|path| path.to_string_lossy()).collect();
-        // Inherited variables do not count, because some differ from one login to the next.
+        // Stored marks have this digest, so anything else belongs in the variant.
         let Command { argv, env, cwd } = &body.command;
         let mut all = vec![serde_json::json!([argv, env, cwd, inputs, sent, body.seed, body.events]).to_string()];
         all.extend(self.parameters.iter().map(|parameters| parameters.digest().to_string()));
@@ -198,17 +202,20 @@ impl FileTask {
         let owner =
             if self.spec.owner.is_empty() { client.user().unwrap_or_default() } else { self.spec.owner.clone() };
         body.digest = writes.then(|| self.digest(body, &places, &jobs));
-        body.owner_digest = (writes && !owner.is_empty()).then(|| stamp::digest(&[owner]));
+        body.owner_digest = (writes && !owner.is_empty()).then(|| stamp::digest(&[&owner]));
+        if writes {
+            body.variant = Some(self.variant(body, &jobs, &targets).await?);
+        }
         let jobs = Arc::new(jobs);
         check::work(body, &jobs, 0, &targets).await?;
-        if !self.overwrites {
-            check::warn_of_replaced(&jobs, &targets).await?;
-            Box::pin(concurrent::warn(client, body, &targets)).await;
-        }
-        check::warn_of_others(&jobs, &targets).await?;
+        let task = replaced::Successor { body, owner: &owner, after: &self.plan.after, jobs: &jobs, targets: &targets };
+        let replaced = Box::pin(task.find(client)).await?;
         let queues = client.find_objects(QUEUE).await?;
         let tags = locality::tags(&queues, &jobs.inputs, targets.of_work().chain(&targets.of_streams()))?;
-        let mut files = Files { tags, ..Files::default() };
+        let merged = targets.merged.iter().map(|merged| &merged.target);
+        let is_replaced = |target: &&Target| replaced.iter().any(|old| old.folder == target.folder.to_string());
+        let replaced_tags = locality::tags(&queues, &[], targets.of_work().chain(merged).filter(is_replaced))?;
+        let mut files = Files { tags, replaced, replaced_tags, ..Files::default() };
         if self.watch.is_some() {
             files.tags.extend(locality::tags(&queues, &watch::examples(words), [])?);
         }

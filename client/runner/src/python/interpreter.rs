@@ -17,7 +17,7 @@ use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-const REPLY_HEAD_BYTES: usize = 18;
+const REPLY_HEAD_BYTES: usize = 22;
 
 /// What the calls of one interpreter have in common.
 #[derive(Clone, Debug, PartialEq)]
@@ -33,7 +33,8 @@ pub struct Purpose {
 
 pub enum Reply {
     /// `error`: the call has raised this exception, which is then its value. `has_children`: it has left processes behind.
-    Ended { value: Bytes, error: Option<String>, cpu: Duration, has_children: bool },
+    /// `files`: an archive of what it has written in a private directory, which is usually empty.
+    Ended { value: Bytes, files: Bytes, error: Option<String>, cpu: Duration, has_children: bool },
     /// A module has changed since the interpreter has loaded it, so the call has not begun.
     Outdated,
     /// This installation cannot read the call, for this reason.
@@ -100,20 +101,23 @@ impl Line {
         let mut head = &head[..];
         let (kind, has_children, cpu) = (head.get_u8(), head.get_u8() > 0, Duration::from_micros(head.get_u64_le()));
         let (text, value) = (head.get_u32_le() as usize, head.get_u32_le() as usize);
-        if kind > 3 || text.max(value) > VALUE_BYTES_MAX {
+        let files = head.get_u32_le() as usize;
+        if kind > 3 || text.max(value).max(files) > VALUE_BYTES_MAX {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidData,
                 "the Python function wrote unexpected data to the worker's internal socket",
             ));
         }
-        let mut rest = vec![0; text + value];
+        let mut rest = vec![0; text + value + files];
         self.socket.read_exact(&mut rest).await?;
         let line = String::from_utf8_lossy(&rest[..text]).into_owned();
+        let rest = Bytes::from(rest);
         Ok(match kind {
             2 => Reply::Outdated,
             3 => Reply::Unsuitable(line),
             _ => Reply::Ended {
-                value: Bytes::from(rest).slice(text..),
+                value: rest.slice(text..text + value),
+                files: rest.slice(text + value..),
                 error: (kind == 1).then_some(line),
                 cpu,
                 has_children,

@@ -9,8 +9,9 @@ A request has the numbers of REQUEST, a function unless it is the last one again
 positional and named ones, or a list of positional ones for several calls. A function is a line of JSON with the setup, a line
 that names its executor, and its pickle.
 
-A reply has the numbers of REPLY, the text of an exception, and a value. That begins with a letter: V for one pickled value, L
-for a list of them, E for an exception as `raised` describes it. If the setup asks for it, a report of `provenance.py` may follow.
+A reply has the numbers of REPLY, the text of an exception, a value, and an archive of new files. The value begins with a letter:
+V for one pickled value, L for a list of them, E for an exception as `raised` describes it. If the setup asks for it, a report
+of `provenance.py` may follow it.
 """
 
 from __future__ import annotations
@@ -46,8 +47,8 @@ with contextlib.suppress(ImportError):
 
 # Job, task, index, attempt, and the lengths of the function and the arguments.
 REQUEST = struct.Struct("<QQIIII")
-# One of the kinds below, whether processes are left, CPU time in microseconds, and the lengths of the text and the value.
-REPLY = struct.Struct("<B?QII")
+# One of the kinds below, whether processes are left, CPU time in microseconds, and the lengths of the three parts.
+REPLY = struct.Struct("<B?QIII")
 RETURNED, RAISED, OUTDATED, UNSUITABLE = range(4)
 VARIABLES = ("MOSO_JOB_ID", "MOSO_TASK_ID", "MOSO_ARRAY_INDEX", "MOSO_ATTEMPT")
 PROTOCOL = 5
@@ -233,7 +234,9 @@ class Surroundings:
 
     def __init__(self, setup: dict[str, Any]) -> None:
         self.setup = setup
-        self.scratch, self.umask = os.getcwd(), os.umask(0o077)
+        # For calls whose own directory this worker lacks. Temporary files go to its parent.
+        self.private, self.is_private = os.path.join(os.getcwd(), "work"), False
+        self.umask = os.umask(0o077)
         self.executors: set[bytes] = set()
         sys.path[:0] = [folder for folder in setup["path"] if folder not in sys.path]
         self.provenance = provenance.Provenance(setup["modules"], setup.get("copies")) if "modules" in setup else None
@@ -257,14 +260,50 @@ class Surroundings:
             advice = "functions cannot be sent to another minor version, so choose another interpreter with python="
             raise RuntimeError(f"{sys.executable} is Python {VERSION} on this worker, but the caller has {version}: {advice}")
         os.umask(self.umask)
+        self.is_private = False
         try:
             os.chdir(self.setup["cwd"])
         except OSError as error:
             if self.setup["needs_cwd"]:
                 error.strerror = f"this worker cannot enter the call's working directory: {error.strerror}"
                 raise
-            os.chdir(self.scratch)
+            try:
+                os.chdir(self.private)
+            except FileNotFoundError:
+                os.makedirs(self.private)
+                os.chdir(self.private)
+            self.is_private = True
         os.environ["PWD"] = os.getcwd()
+
+    def has_new_files(self) -> bool:
+        try:
+            return self.is_private and bool(os.listdir(self.private))
+        except FileNotFoundError:
+            return False
+
+    def pack_new_files(self) -> bytes:
+        """An archive of the regular files in the private directory, or nothing if there are none."""
+        import tarfile
+
+        paths = [os.path.join(folder, name) for folder, _, names in os.walk(self.private) for name in names]
+        paths = [path for path in paths if os.path.isfile(path) and not os.path.islink(path)]
+        with tarfile.open(fileobj=(packed := Archive()), mode="w:gz", compresslevel=1) as archive:
+            for path in paths:
+                archive.add(path, os.path.relpath(path, self.private))
+        return packed.getvalue() if paths else b""
+
+    def delete_new_files(self) -> None:
+        import shutil
+
+        shutil.rmtree(self.private, ignore_errors=True)
+
+
+class Archive(io.BytesIO):
+    def write(self, data: Any) -> int:
+        if self.tell() + len(data) > LIMIT:
+            advice = "write results to a shared directory, and temporary files to $TMPDIR"
+            raise ValueError(f"cannot keep the call's new files, because they exceed {LIMIT >> 20} MiB when packed: {advice}")
+        return super().write(data)
 
 
 def has_children() -> bool:
@@ -291,13 +330,15 @@ def serve() -> None:
             setup, executor, function = requests.read(function_bytes).split(b"\n", 2)
             surroundings = surroundings or Surroundings(json.loads(setup))
             kind = OUTDATED if surroundings.is_outdated_for(executor) else kind
-        arguments = requests.read(argument_bytes)
+        arguments, files = requests.read(argument_bytes), b""
         variables.reset(numbers)
         try:
             if surroundings and kind != OUTDATED:
                 surroundings.enter()
                 line, value = call(function, arguments)
                 kind = RAISED if line else RETURNED
+                if not line and os.getpid() == pid and surroundings.has_new_files():
+                    files = surroundings.pack_new_files()
         except UnsuitableError as error:
             kind, line = UNSUITABLE, str(error)
         except BaseException as error:
@@ -311,14 +352,18 @@ def serve() -> None:
         if os.getpid() != pid:
             # The call has forked, and its child must not answer too.
             os._exit(kind)
+        if surroundings and surroundings.has_new_files():
+            surroundings.delete_new_files()
         report = surroundings.provenance.report(executor) if value and surroundings and surroundings.provenance else b""
         if len(value) + len(report) <= LIMIT:
             value += report
         text = line.encode(errors="replace")
-        replies.write(REPLY.pack(kind, has_children(), (time.process_time_ns() - began) // 1000, len(text), len(value)) + text)
+        cpu = (time.process_time_ns() - began) // 1000
+        replies.write(REPLY.pack(kind, has_children(), cpu, len(text), len(value), len(files)) + text)
         replies.write(value)
+        replies.write(files)
         replies.flush()
-        del arguments, value
+        del arguments, value, files
 
 
 serve()

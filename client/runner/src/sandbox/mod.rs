@@ -124,7 +124,7 @@ impl Sandboxes {
         fs::create_dir(&scratch)?;
         fs::create_dir(&tmp)?;
         view.add(&scratch, Access::Write).map_err(io::Error::other)?;
-        Ok(Sandbox { shared: self, view, scratch, tmp })
+        Ok(Sandbox { shared: self, view, scratch, work: None, tmp })
     }
 }
 
@@ -132,10 +132,23 @@ impl Sandboxes {
 pub struct Sandbox<'a> {
     shared: &'a Sandboxes,
     pub view: View,
-    /// The job's scratch directory, which is also its default home and working directory.
+    /// The job's scratch directory, which is also its default home.
     pub scratch: PathBuf,
+    /// The working directory of a job that has no other.
+    pub work: Option<PathBuf>,
     /// The directory that the job sees as `/tmp`. It is on disk, because a tmpfs would escape the job's memory limit.
     tmp: PathBuf,
+}
+
+impl Sandbox<'_> {
+    /// Creates a working directory apart from the scratch directory, so that results can be told from temporary files.
+    pub fn add_work(&mut self) -> io::Result<()> {
+        let work = self.scratch.with_file_name("work");
+        fs::create_dir(&work)?;
+        self.view.add(&work, Access::Write).map_err(io::Error::other)?;
+        self.work = Some(work);
+        Ok(())
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@
 mod access;
 mod disk;
 mod inputs;
+mod kept;
 mod outputs;
 mod script;
 mod shell;
@@ -19,7 +20,9 @@ use crate::rescue;
 use crate::sandbox::{Access, View};
 use crate::shortage::is_due_to_shortage;
 use inputs::Inputs;
+pub use kept::store_kept;
 use moso_client::{Command, Job, JobOutcome, StagedCommand, StagedKind};
+use moso_data::bundle::kept::Listing;
 use moso_data::outputs::Outputs;
 use moso_data::overwrite::{Writer, remove_folder};
 use moso_data::parameters::{self, Row};
@@ -40,7 +43,7 @@ pub use streams::Streams;
 const HIDDEN: &str = ".moso";
 /// Maximum number of attempts to create a folder while other jobs delete the empty folder above it.
 const CREATIONS_MAX: usize = 100;
-/// Pause before a build is sent to the cluster again.
+/// Pause before a build or a result is sent to the cluster again.
 const STORE_AGAIN: Duration = Duration::from_secs(1);
 /// Maximum number of names in a note.
 const NAMES_MAX: usize = 10;
@@ -71,8 +74,8 @@ pub struct Stage<'a> {
     outputs: Vec<Output>,
     /// The folder of a build, which is its result.
     built: Option<PathBuf>,
-    /// The folder in which the job runs, if that is deleted with it, and what it had at first.
-    sent: Option<(PathBuf, BTreeSet<PathBuf>)>,
+    /// The folder in which the job runs, if that is deleted with it, and what it had at first if the job has no outputs.
+    sent: Option<(PathBuf, Listing)>,
 }
 
 impl<'a> Stage<'a> {
@@ -280,7 +283,7 @@ impl<'a> Stage<'a> {
             // The inputs of a follower are not all known at its submission, when the names of outputs are checked.
             let may_collide = staged.reads_outputs && staged.kind() == StagedKind::Work && !target.tells_inputs_apart();
             let input = self.inputs.files.first().filter(|_| may_collide).map_or("", |input| &input.path);
-            let writer = Writer::of(staged).job(&[&name, input]);
+            let writer = Writer::of(staged).job(&[&name, input]).making(job.task, &target.name, &self.inputs.files);
             if let Some(folder) = target.local_folder() {
                 [&*name, HIDDEN].iter().try_for_each(|entry| self.check_writable(&folder.join(entry)))?;
             }
@@ -295,6 +298,12 @@ impl<'a> Stage<'a> {
                 is_beside: false,
                 beside: Vec::new(),
             });
+        }
+        if self.outputs.is_empty()
+            && let Some((directory, before)) = &mut self.sent
+        {
+            let directory = directory.clone();
+            *before = blocking(move || Listing::of(&directory)).await?;
         }
         if !self.inputs.files.is_empty() {
             self.check_inputs_are_readable().await?;
@@ -350,11 +359,8 @@ impl<'a> Stage<'a> {
         let files = create(own.join("files"))?;
         self.command.cwd = Some(text(&files)?);
         self.built = is_build.then(|| files.clone());
-        self.sent = blocking(move || {
-            archive.map_or(Ok(()), |archive| bundle::unpack(&archive, &files))?;
-            Ok((!is_build).then(|| (files.clone(), all_in(&files, &BTreeSet::new(), true))))
-        })
-        .await?;
+        self.sent = (!is_build).then(|| (files.clone(), Listing::default()));
+        blocking(move || archive.map_or(Ok(()), |archive| bundle::unpack(&archive, &files))).await?;
         Ok(())
     }
 
@@ -387,9 +393,16 @@ impl<'a> Stage<'a> {
     }
 
     /// Moves the outputs of a job that has succeeded to their destinations, or stores the folder of a build. Returns
-    /// what was published. `Err`: the job's outcome, as that is impossible.
-    pub async fn publish(&self, job: &Job, scratch: Option<&Path>) -> std::result::Result<Outputs, JobOutcome> {
-        if self.folders.is_empty() {
+    /// what was published. `Err`: the job's outcome, as that is impossible. `private`: the working directory that a
+    /// sandbox has given it.
+    pub async fn publish(
+        &self,
+        job: &Job,
+        scratch: Option<&Path>,
+        private: Option<&Path>,
+    ) -> std::result::Result<Outputs, JobOutcome> {
+        let keeps_files = self.has_files_to_keep(private);
+        if self.folders.is_empty() && !keeps_files {
             return Ok(Outputs::default());
         }
         outputs::check_written(&self.outputs).map_err(|text| JobOutcome::failed("worker", NO_OUTPUT, text))?;
@@ -403,18 +416,14 @@ impl<'a> Stage<'a> {
             if let Some(folder) = &self.built {
                 self.store_build(folder.clone(), job).await?;
             }
+            if keeps_files {
+                return self.keep_files(job, private).await;
+            }
             let temporary = Vec::from_iter(self.folders.iter().cloned().chain(scratch.map(Path::to_owned)));
             let (files, dropped) =
                 outputs::publish(&self.outputs, &self.inputs.files, &temporary, job, self.site, self.umask).await?;
             let mut published = Outputs::new(files, self.inputs.source);
             published.notes.extend(note("hidden and special files beside the output were not kept", dropped));
-            if let Some((folder, sent)) = self.sent.clone() {
-                let made = blocking(move || Ok(all_in(&folder, &sent, false))).await?;
-                published.notes.extend(note(
-                    "these files in the job's directory are not declared as outputs and were not kept",
-                    made,
-                ));
-            }
             Ok(published)
         };
         Box::pin(published).await.map_err(|error: Error| {
@@ -470,27 +479,6 @@ fn reason(error: &Error) -> String {
         Error::Storage { .. } if !error.is_temporary() => format!("refused: {error}"),
         error => error.to_string(),
     }
-}
-
-/// The paths below a folder that are not `known`. `enters_new`: also those in folders that are not known.
-fn all_in(folder: &Path, known: &BTreeSet<PathBuf>, enters_new: bool) -> BTreeSet<PathBuf> {
-    let (mut next, mut found) = (vec![PathBuf::new()], BTreeSet::new());
-    while let Some(inner) = next.pop() {
-        for entry in fs::read_dir(folder.join(&inner))
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter(|entry| entry.file_name() != "__pycache__")
-        {
-            let path = inner.join(entry.file_name());
-            let is_new = !known.contains(&path);
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) && (enters_new || !is_new) {
-                next.push(path.clone());
-            }
-            found.extend(is_new.then_some(path));
-        }
-    }
-    found
 }
 
 fn note(what: &str, paths: impl IntoIterator<Item = PathBuf>) -> Option<String> {

@@ -11,8 +11,9 @@ use crate::format::{job, text};
 use anyhow::{Result, ensure};
 use clap::{Subcommand, ValueEnum};
 use moso_client::Client;
+use moso_data::bundle::kept;
 use moso_data::storage::rucio;
-use moso_data::{FileState, FileStatus, Input, Location, RowStatus, TaskFiles, find, locality, panda};
+use moso_data::{FileState, FileStatus, Input, Location, Manifest, RowStatus, TaskFiles, find, locality, panda};
 use moso_overview::names;
 use moso_proto::object::kind::QUEUE;
 use moso_proto::v1::DatasetKind;
@@ -38,6 +39,8 @@ pub enum Data {
         datasets: bool,
     },
     /// Copy a task's output files to a directory. If the task has a merge step, copies the merged files.
+    ///
+    /// Without --output, these are the files that the jobs wrote in their private working directories.
     Get {
         /// Task ID or name, or `last`.
         #[arg(value_parser = input::task)]
@@ -93,6 +96,8 @@ impl Data {
                 let (fetched, view) = if task.body_type == pilot::BODY_TYPE {
                     let kind = if unmerged { DatasetKind::Unmerged } else { DatasetKind::Output };
                     (panda::fetch(&client.panda_files(id, kind).await?, &folder, overwrite).await?, task)
+                } else if Manifest::of_task(client, id).await?.is_none() {
+                    (kept::fetch(client, &task, &folder, overwrite).await?, task)
                 } else {
                     let task = TaskFiles::open(client, task.task_id).await?.overwrite(overwrite);
                     let fetched =

@@ -67,8 +67,8 @@ pub struct FileArgs {
     /// Like --stdout, but for standard error. Both may use the same file.
     #[arg(long, value_name = "FILE", conflicts_with = "body_file")]
     stderr: Option<String>,
-    /// Allow outputs to overwrite any existing file except an input. By default, they overwrite only the outputs of a
-    /// task with the same owner, command and inputs.
+    /// Allow outputs to overwrite any existing file except an input. Old outputs that would count an input twice are
+    /// deleted once the task has succeeded. By default, outputs overwrite only those of the very same submission.
     #[arg(long)]
     overwrite: bool,
     /// Where the jobs write: `{output}` in the command stands for a file in this folder, or for its name if that has

@@ -25,7 +25,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 /// The metadata in which moso keeps an object's checksum, who has written it, and which files beside it.
 const ADLER32: &str = "x-amz-meta-adler32";
 const WRITER: &str = "x-amz-meta-moso";
-const OWNER: &str = "x-amz-meta-moso-owner";
+const ORIGIN: &str = "x-amz-meta-moso-owner";
 const BESIDE: &str = "x-amz-meta-moso-beside";
 /// Maximum number of buckets whose connections are kept.
 const OPEN_MAX: usize = 64;
@@ -73,7 +73,9 @@ impl Head {
         Head {
             sums,
             e_tag: e_tag.map(str::to_owned),
-            writer: header(reply, WRITER).and_then(Writer::parse).map(|writer| writer.with_owner(header(reply, OWNER))),
+            writer: header(reply, WRITER)
+                .and_then(Writer::parse)
+                .map(|writer| writer.with_origin(header(reply, ORIGIN))),
             beside: beside::decode(header(reply, BESIDE).unwrap_or_default()),
         }
     }
@@ -210,6 +212,17 @@ impl Bucket {
             Some(head) => writer.check(head.writer, &self.location(key)),
             None => Ok(()),
         }
+    }
+
+    /// Who has written an object. `None`: not moso, or there is no such object.
+    pub(crate) async fn author(&self, key: &str) -> Result<Option<Writer>> {
+        Ok(self.head(key, &Patience::brief()).await?.and_then(|head| head.writer))
+    }
+
+    pub(crate) async fn delete(&self, key: &str) -> Result<()> {
+        let (request, patience) = (Request { method: Method::DELETE, key, ..Request::default() }, Patience::brief());
+        self.0.send(&request, &patience).await??;
+        Ok(())
     }
 
     fn location(&self, key: &str) -> Location {

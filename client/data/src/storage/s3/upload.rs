@@ -3,7 +3,7 @@
 
 use super::condition::Condition;
 use super::request::{Failure, Request, read};
-use super::{ADLER32, BESIDE, Bucket, Head, OWNER, WRITER};
+use super::{ADLER32, BESIDE, Bucket, Head, ORIGIN, WRITER};
 use crate::error::{Error, IoContext as _, Result, refuse};
 use crate::overwrite::beside;
 use crate::stamp;
@@ -150,7 +150,7 @@ impl Upload<'_> {
         let own = [
             (ADLER32.into(), format!("{:08x}", self.sums.adler32.unwrap_or(1))),
             (WRITER.into(), self.writer.to_string()),
-            (OWNER.into(), self.writer.owner().unwrap_or_default()),
+            (ORIGIN.into(), self.writer.origin().unwrap_or_default()),
             (BESIDE.into(), beside::encode(self.beside)),
         ];
         own.into_iter().filter(|(_, value)| !value.is_empty()).chain(self.bucket.0.encryption()).collect()
