@@ -10,7 +10,8 @@ use std::path::Path;
 
 impl FileTask {
     /// Creates or replaces a schedule that submits this task periodically. Files that are [sent](Self::send) are
-    /// uploaded once, now, whereas each run reads the command's script anew. Each run replaces the [outputs](Self::output) of the previous one.
+    /// uploaded once, now, whereas each run reads the command's script anew. Each run replaces the
+    /// [outputs](Self::output) of the previous one.
     ///
     /// # Errors
     /// As for [`submit`](Self::submit), and [`Error::Invalid`] if the task has inputs, a key, a dependency or a fixed

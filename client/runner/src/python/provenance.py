@@ -99,7 +99,7 @@ class Provenance:
             return None
         finders = [finder for finder in sys.meta_path[sys.meta_path.index(self) + 1 :] if hasattr(finder, "find_spec")]
         spec = next(filter(None, (finder.find_spec(name, path, target) for finder in finders)), None)
-        if not spec or not isinstance(spec.loader, importlib.machinery.SourceFileLoader):
+        if not spec or not spec.origin or not isinstance(spec.loader, importlib.machinery.SourceFileLoader):
             return None
         if name in self.copies:
             spec.loader = CopyLoader(name, spec.origin)
