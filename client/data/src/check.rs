@@ -8,13 +8,17 @@ use crate::target::{Merged, Target, Targets};
 use crate::{overwrite, placeholders};
 use moso_client::{Command, StagedCommand};
 use std::collections::HashSet;
+use std::path::Path;
 use std::sync::Arc;
 
 /// Maximum number of outputs with which a merge command is tried. No command can have the names of so many.
 const TRIED_MAX: usize = 200_000;
+/// Larger files in a command are not searched for the name of a variable, bytes.
+const SCRIPT_BYTES_MAX: u64 = 1 << 20;
 
 /// Checks the jobs from `first` on.
 pub(crate) async fn work(body: &StagedCommand, jobs: &Arc<Jobs>, first: u32, targets: &Targets) -> Result<()> {
+    check_skips(&body.command, jobs, first).await?;
     let writer = Writer::of(body);
     for (number, target) in targets.of_work().enumerate() {
         target.check_names(jobs)?;
@@ -36,6 +40,35 @@ pub(crate) async fn work(body: &StagedCommand, jobs: &Arc<Jobs>, first: u32, tar
         blocking(move || overwrite::check_stream_names(&targets, &jobs, first, writer)).await?;
     }
     placeholders::check(body, jobs, first, targets)
+}
+
+/// Refuses jobs from `first` on that share a file, if their command cannot tell which part of it is theirs.
+async fn check_skips(command: &Command, jobs: &Jobs, first: u32) -> Result<()> {
+    const VARIABLE: &str = "MOSO_SKIP_EVENTS";
+    // If earlier jobs share files, the command has passed this check where its script was at hand.
+    let is_new = jobs.events.iter().position(|events| events.skip > 0).is_some_and(|job| job >= first as usize);
+    if !is_new || command.argv.iter().any(|word| word.contains("{skip}") || word.contains(VARIABLE)) {
+        return Ok(());
+    }
+    let folder = Path::new(command.cwd.as_deref().unwrap_or("."));
+    let files: Vec<_> =
+        command.argv.iter().flat_map(|text| text.split_whitespace()).map(|word| folder.join(word)).collect();
+    blocking(move || {
+        let scripts = files
+            .iter()
+            .filter(|path| path.metadata().is_ok_and(|found| found.is_file() && found.len() <= SCRIPT_BYTES_MAX));
+        if !scripts
+            .filter_map(|path| std::fs::read(path).ok())
+            .any(|text| String::from_utf8_lossy(&text).contains(VARIABLE))
+        {
+            refuse!(
+                "jobs that share an input file would process the same events, because the command does not say where \
+                 to begin: pass {{skip}} to it, or start it with `env {VARIABLE}={{skip}}` if it reads that variable"
+            );
+        }
+        Ok(())
+    })
+    .await
 }
 
 /// Refuses names in a folder that the jobs also give to their outputs in a target.

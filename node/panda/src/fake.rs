@@ -26,6 +26,7 @@ use moso_queue::records::plan::feed::Fed;
 use moso_queue::records::rows::PendingOutputs;
 use moso_queue::records::rows::batch;
 use moso_queue::records::workflow::Registration;
+use moso_queue::records::workflow::groups::{Group, Grouped};
 use moso_queue::records::workflow::slices::{Slice, Sliced, Unsliced};
 use moso_uploads::{Chunks, Host, Sandboxes, Uploads};
 use std::collections::{BTreeMap, BTreeSet};
@@ -154,6 +155,12 @@ impl Node for FakeNode {
         Vec::new()
     }
     async fn sliced(&self, _: TaskId, _: Role, _: Sliced) -> Result<(), Fault> {
+        beyond()
+    }
+    async fn group(&self, _: JobId) -> Result<Group, Fault> {
+        beyond()
+    }
+    async fn grouped(&self, _: TaskId, _: Grouped) -> Result<(), Fault> {
         beyond()
     }
     async fn unregistered(&self) -> Vec<Unregistered> {

@@ -18,6 +18,7 @@ use moso_queue::records::plan::feed::Fed;
 use moso_queue::records::rows::PendingOutputs;
 use moso_queue::records::rows::batch;
 use moso_queue::records::workflow::Registration;
+use moso_queue::records::workflow::groups::{Group, Grouped};
 use moso_queue::records::workflow::slices::{Slice, Sliced, Unsliced};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -165,6 +166,11 @@ pub trait Node: moso_uploads::Host {
     async fn unsliced(&self) -> Vec<(TaskId, Unsliced)>;
 
     async fn sliced(&self, task: TaskId, role: Role, sliced: Sliced) -> Result<(), Fault>;
+
+    /// What a merge job reads, without the disk that it needs.
+    async fn group(&self, job: JobId) -> Result<Group, Fault>;
+
+    async fn grouped(&self, task: TaskId, grouped: Grouped) -> Result<(), Fault>;
 
     /// What there is to register in the shards that this node leads.
     async fn unregistered(&self) -> Vec<Unregistered>;

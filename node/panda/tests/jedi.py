@@ -3,7 +3,8 @@
 usage: jedi.py SOURCES < MAPS
 
 SOURCES is the unpacked source archive of panda-server. MAPS is a JSON list of task parameters, in which each input has
-the contents of its dataset as `files`.
+the contents of its dataset as `files`. For a map with `mergeOutput`, the script prints the merge jobs instead. Each input
+file then has its `dataset`, and under `written` the sizes and events of the outputs of the job that reads it.
 
 PanDA's refiner, file feeder, splitter and argument code do the work. This script stands in for the database, for Rucio
 and for a site without limits.
@@ -11,9 +12,11 @@ and for a site without limits.
 
 import ast
 import contextlib
+import copy
 import json
 import sys
 import warnings
+from itertools import groupby
 from pathlib import Path
 from types import MethodType, SimpleNamespace
 from typing import Any
@@ -71,6 +74,8 @@ FILTER = Stub(isMatched=MethodType(load(f"{SPECS}/db_proxy_mods/task_utils_modul
 read_rules, refine, set_rule = (load(REFINER, name, **NAMES) for name in ("extractCommon", "doBasicRefine", "setSplitRule"))
 feed = load("pandajedi/jediorder/ContentsFeeder.py", "feed_contents_to_tasks", **NAMES)
 insert_files = load(DATABASE, "insertFilesForDataset_JEDI", get_task_utils_module=lambda _: FILTER, **NAMES)
+SPLITTER = Stub()
+load("pandajedi/jediorder/JobSplitter.py", "__init__")(SPLITTER)
 split = load("pandajedi/jediorder/JobSplitter.py", "doSplit", **NAMES)
 name_outputs = load(DATABASE, "getOutputFiles_JEDI", **NAMES)
 make_arguments = load("pandajedi/jediorder/JobGenerator.py", "makeJobParameters", TIME_PROFILE_DEEP=1)
@@ -106,7 +111,7 @@ def insert(dataset: Any, *args: Any, **options: Any) -> dict[str, Any]:
 
 def read_task(params: dict[str, Any]) -> Any:
     refiner = Stub(inMasterDatasetSpec=[], inSecDatasetSpecList=[], outDatasetSpecList=[], outputTemplateMap={}, in_content_dataset_specs=[])
-    refiner.ddmIF = Stub(getInterface=lambda *_: Stub(listDatasets=lambda name: [name]))
+    refiner.ddmIF = Stub(getInterface=lambda *_: Stub(listDatasets=lambda name: [name], expandContainer=lambda name: [name], listDatasetReplicas=lambda _: {}))
     refiner.unmergeMasterDatasetSpec, refiner.unmergeDatasetSpecMap = {}, {}
     refiner.getParamsForEventServiceMerging = lambda _: None
     refiner.setJobParamsTemplate = lambda template: setattr(refiner.taskSpec, "jobParamsTemplate", template)
@@ -140,13 +145,14 @@ def fill(task: Any, params: dict[str, Any], datasets: list[Any], contents: dict[
     run(json.dumps({key: value for key, value in params.items() if key != "nFiles"}), datasets[1:])
 
 
-def chunks(task: Any, datasets: list[Any]) -> list[Any]:
+def chunks(task: Any, datasets: list[Any], *, merges: bool = False) -> list[Any]:
     chunk = NAMES["InputChunk"](task, datasets[0], datasets[1:])
+    chunk.isMerging = merges
     chunk.setUseScout(False)
     chunk.siteCandidates["site"] = candidate = Stub(siteName="site", get_overridden_attribute=lambda _: None)
     chunk.getOneSiteCandidate = lambda *_, **__: (candidate, "")
     site = Stub(maxwdir=10**9, maxtime=0, mintime=0, coreCount=1, corepower=10, get_job_chunk_size=lambda: None)
-    _, batches, _ = split(NOTHING, task, chunk, Stub(getSite=lambda _: site))
+    _, batches, _ = split(SPLITTER, task, chunk, Stub(getSite=lambda _: site))
     return [inputs for batch in batches for inputs in batch["subChunks"]]
 
 
@@ -170,12 +176,39 @@ def job(refiner: Any, params: dict[str, Any], position: int, inputs: list[Any]) 
     return {"arguments": arguments.rstrip(), "inputs": list(read), "outputs": [file.lfn for file in written.values()]}
 
 
-def jobs(params: dict[str, Any]) -> list[dict[str, Any]]:
+def unmerged(refiner: Any, files: list[dict[str, Any]]) -> list[Any]:
+    """The datasets of the logs and outputs that the jobs for these input files have written, the logs first."""
+    templates = [*refiner.unmergeMasterDatasetSpec.values(), *refiner.unmergeDatasetSpecMap.values()]
+    datasets = [copy.copy(template) for template in templates]
+    fields = refiner.taskSpec.getFieldNumToLFN() if refiner.taskSpec.useFileAsSourceLFN() else []
+    for number, dataset in enumerate(datasets):
+        dataset.datasetID, dataset.masterID, dataset.Files = number + 1, 1 if number else None, []
+        for file in files:
+            source, spec = NAMES["JediFileSpec"](), NAMES["JediFileSpec"]()
+            source.lfn = file["lfn"]
+            # PanDA expects the middle name after the fourth field, where prun puts it.
+            spec.lfn = f"panda.um.user.me{source.extractFieldsStr(fields)}.{number}.{file['lfn']}"
+            spec.fsize, spec.nEvents = file["written"][number - 1] if number else (0, None)
+            spec.GUID = file["lfn"]
+            dataset.addFile(spec)
+    return datasets
+
+
+def merge_jobs(refiner: Any, files: list[dict[str, Any]]) -> list[list[str]]:
+    """The input files behind each merge job. PanDA's database keeps the unmerged files of each primary dataset apart."""
+    by_dataset = {name: list(own) for name, own in groupby(files, lambda file: file["dataset"])}
+    samples = [unmerged(refiner, by_dataset[dataset.datasetName]) for dataset in refiner.inMasterDatasetSpec]
+    return [[log.GUID for log in inputs[0][1]] for sample in samples for inputs in chunks(refiner.taskSpec, sample, merges=True)]
+
+
+def jobs(params: dict[str, Any]) -> list[Any]:
     params = dict.fromkeys(REQUIRED.split(), "") | params | {"skipScout": True}
     contents = {item["dataset"]: item.pop("files") for item in params["jobParameters"] if "files" in item}
     # PanDA removes the template's last character even if the last item has no padding. moso keeps it.
     params["jobParameters"].append({"type": "constant", "value": ""})
     refiner = read_task(params)
+    if params.get("mergeOutput"):
+        return merge_jobs(refiner, *contents.values())
     datasets = [dataset for dataset in refiner.inMasterDatasetSpec + refiner.inSecDatasetSpecList if dataset.type != "random_seed"]
     fill(refiner.taskSpec, params, datasets, contents)
     return [job(refiner, params, *numbered) for numbered in enumerate(chunks(refiner.taskSpec, datasets))]

@@ -33,6 +33,7 @@ use moso_queue::records::plan::NameSeries;
 use moso_queue::records::plan::feed::Fed;
 use moso_queue::records::rows::PendingOutputs;
 use moso_queue::records::rows::batch;
+use moso_queue::records::workflow::groups::{Group, Grouped};
 use moso_queue::records::workflow::slices::{Slice, Sliced, Unsliced};
 use moso_queue::records::workflow::{Registration, Steps};
 use moso_queue::{Fault, Machine, Task};
@@ -182,11 +183,11 @@ impl Node for ThisNode {
     }
 
     async fn finished(&self, task: TaskId, role: Role, jobs: Range<u32>) -> Result<v1::Inputs, Fault> {
-        self.jobs.finished(Batch { task: task.0, role: Some(role), jobs, slice: None }).await
+        self.jobs.finished(Batch::new(task.0, Some(role), jobs)).await
     }
 
     async fn final_outputs(&self, task: TaskId, jobs: Range<u32>) -> Result<v1::Inputs, Fault> {
-        self.jobs.finished(Batch { task: task.0, role: None, jobs, slice: None }).await
+        self.jobs.finished(Batch::new(task.0, None, jobs)).await
     }
 
     async fn unfed(&self) -> Vec<TaskId> {
@@ -244,6 +245,16 @@ impl Node for ThisNode {
     async fn sliced(&self, task: TaskId, role: Role, sliced: Sliced) -> Result<(), Fault> {
         let (shard, task) = locate(task.0);
         self.router.update(shard, Update::Sliced { task, role, sliced }).await
+    }
+
+    async fn group(&self, job: JobId) -> Result<Group, Fault> {
+        let Batch { jobs, writer, .. } = self.jobs.batch_of(job.0).await?;
+        Ok(Group { outputs: jobs, writer, disk_mib: 0 })
+    }
+
+    async fn grouped(&self, task: TaskId, grouped: Grouped) -> Result<(), Fault> {
+        let (shard, task) = locate(task.0);
+        self.router.update(shard, Update::Grouped { task, grouped }).await
     }
 
     async fn unregistered(&self) -> Vec<Unregistered> {

@@ -31,7 +31,7 @@ const ARGUMENTS: &str = "
     --maxWalltime 2
     --nEvents 10
     --nEventsPerJob 5
-    --nEventsPerFile 10 --nEventsPerJob 5 --pfnList files
+    --nEventsPerFile 10 --nEventsPerJob 5 --pfnList files --exec %SKIPEVENTS
     --nJobs 2
     --split 2
     --nFiles 1 --pfnList files

@@ -342,6 +342,25 @@ async fn two_tasks_cannot_share_an_output() {
 
 #[needs(rucio)]
 #[tokio::test]
+async fn no_retry_overwrites_the_output_of_another_task() {
+    let grid = Grid::start().await;
+    let address = &grid.cluster.nodes.panda_addrs()[0];
+    let output = json!({"type": "template", "param_type": "output", "value": "${SN}.txt", "dataset": "user.mock.no/"});
+    let task = json!({"taskName": "user.mock.no", "userName": "mock", "site": "Q_CERN", "noInput": true,
+        "nJobs": 1, "maxAttempt": 1, "jobParameters": [output]});
+    let reply = post(address, "/api/v1/task/submit", &json!({ "task_parameters": task })).await.json();
+    let task = reply["data"].as_u64().unwrap_or_else(|| panic!("{reply}"));
+    update(address, &acquired_at(address, "Q_CERN").await, json!({"job_status": "failed"})).await;
+    grid.cluster.ended_task(task).await;
+    grid.python("out = c.add_replica('CERN', 'user.mock', '000001.txt', 5, '0123abcd')").await;
+    let said = post(address, "/api/v1/task/retry", &json!({ "task_id": task })).await.json();
+    assert!(said["message"].as_str().unwrap().contains("another task has written"), "{said}");
+    moso(&grid.cluster.nodes.addrs()[0], &["retry", &task.to_string()]).await.refused(&["another task has written"]);
+    assert_eq!(grid.cluster.task(task).await.state, "failed");
+}
+
+#[needs(rucio)]
+#[tokio::test]
 async fn a_restored_task_replaces_the_outputs_that_were_registered_after_the_backup() {
     let mut grid = Grid::start().await;
     let address = &grid.cluster.nodes.panda_addrs()[0];

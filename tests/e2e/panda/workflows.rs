@@ -210,6 +210,44 @@ async fn failures_pause_a_task_that_obeys_the_limit_of_its_framework() {
 }
 
 #[tokio::test]
+async fn samples_are_merged_apart_and_a_retry_divides_a_failed_merge() {
+    let (cluster, mut storage) = (panda_cluster().await, Storage::default());
+    let address = &cluster.nodes.panda_addrs()[0];
+    let sample = |name: &str| [0, 1].map(|at| format!("in.{name}.{at}"));
+    let files = ["a", "b"].map(|set| sample(set).map(|name| json!({"lfn": name, "dataset": format!("mc.{set}")})));
+    let input = json!({"type": "template", "param_type": "input", "value": "${IN/T}", "dataset": "mc.all/",
+        "expand": true, "files": files.concat()});
+    let more = json!({"noInput": false, "nFilesPerJob": 1, "mergeOutput": true, "addNthFieldToLFN": "2",
+        "mergeSpec": {"jobParameters": "-r ."}, "jobParameters": [input, output("out${MIDDLENAME}")]});
+    let id = accepted(&cluster, &task("user.ann.samples/", more)).await;
+    let mut jobs = BTreeMap::new();
+    for _ in 0..4 {
+        let job = acquired(address).await;
+        jobs.insert(job["inFiles"].as_str().unwrap().to_owned(), job);
+    }
+    for name in ["in.b.1", "in.a.0", "in.b.0", "in.a.1"] {
+        storage.run(address, &jobs[name]).await;
+    }
+    // The merge of the second sample fails in all its three attempts.
+    for _ in 0..4 {
+        let job = acquired(address).await;
+        assert_eq!(job["maxDiskCount"], 512, "{job}");
+        match job["outFiles"].as_str().unwrap().starts_with("out.a.") {
+            true => storage.run(address, &job).await,
+            false => _ = update(address, &job, json!({"job_status": "failed"})).await,
+        }
+    }
+    both_say(&cluster, &id, "finished").await;
+    call(address, "retry", json!({"task_id": id, "new_parameters": {"nFilesPerMergeJob": 1}})).await;
+    storage.run_some(&cluster, 2).await;
+    both_say(&cluster, &id, "done").await;
+    assert_eq!(storage.content("out.a.000001"), sample("a"));
+    assert_eq!([storage.content("out.b.000002"), storage.content("out.b.000003")], [["in.b.0"], ["in.b.1"]]);
+    let ids = http::get(address, &format!("/api/v1/task/get_job_ids?task_id={id}")).await.json();
+    assert_eq!(ids["data"].as_array().unwrap().len(), 4 + 3);
+}
+
+#[tokio::test]
 async fn a_retry_changes_group_label_and_the_size_of_merges() {
     let (cluster, mut storage, files) = (panda_cluster().await, Storage::default(), inputs(40));
     upload_sources(&cluster).await;

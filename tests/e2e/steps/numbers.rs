@@ -14,6 +14,8 @@ async fn each_event_of_each_file_is_read_once() {
     let list = format!("@{}", site.path("list").display());
     let mut submit = site.command(&["submit", "--queue", "Q", "--events-per-job", "3"]);
     crate::common::run(submit.args(["--input", &list, "--", "true"])).await.refused(&["b^x", "FILE^EVENTS"]);
+    let mut submit = site.command(&["submit", "--queue", "Q", "--events-per-job", "3", "--events-per-file", "2"]);
+    crate::common::run(submit.args(["--input", &list, "--", "true"])).await.refused(&["same events", "{skip}"]);
     let line =
         "submit --queue Q --output json --events-per-job 3 --events-per-file 2 --output @/out --merged @/all --merge";
     let mut submit = site.command(&line.split(' ').collect::<Vec<_>>());

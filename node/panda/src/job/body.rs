@@ -79,9 +79,16 @@ pub struct TaskBody {
     /// The time of the last backup that had been restored when the task was accepted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup_ms: Option<u64>,
-    /// Set if the task's files are in its shard. A merge step has it while its middle name must be looked up there.
+    /// Set if the task's files are in its shard. A merge step has it if its middle names must be looked up there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<Source>,
+    /// Whether its merge jobs keep samples apart. This is fixed at submission, because the shard forms the merge jobs of
+    /// some stored tasks by counting.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub merges_by_sample: bool,
+    /// The middle names of the merge jobs that have been looked up, by position. Other jobs get the first of them.
+    #[serde(skip)]
+    pub middle_names: Arc<BTreeMap<u32, String>>,
     /// The jobs whose files have been loaded from the shard, by position.
     #[serde(skip)]
     pub jobs: BTreeMap<u32, JobFiles>,

@@ -14,6 +14,7 @@ use crate::job::merge;
 use crate::job::params::{Params, TaskParams, guid, outputs, primary, request_id, scope};
 use crate::job::spec::{self, Spec};
 use crate::job::split_rule::JobInput;
+use crate::job::template::middle_name;
 use serde_json::{Map, Value, json};
 
 /// Where the wrapper of user jobs is served.
@@ -111,6 +112,11 @@ pub fn job(body: &TaskBody, task: u64, index: u32, base: &str) -> Spec {
 }
 
 fn attempt_of(body: &TaskBody, task: u64, position: u32, attempt: u32, base: &str, stamp: Option<u32>) -> Spec {
+    if let Some(name) = body.middle_names.get(&position).or(body.middle_names.values().next()) {
+        let mut own = TaskBody { middle_names: Default::default(), ..body.clone() };
+        middle_name::fill_in(name, &mut own.params);
+        return attempt_of(&own, task, position, attempt, base, stamp);
+    }
     let unloaded = JobFiles::default();
     let own = body.is_fed().then(|| body.jobs.get(&position).unwrap_or(&unloaded));
     let files: Vec<&Value> = own.iter().flat_map(|own| &own.primary).collect();

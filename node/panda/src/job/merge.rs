@@ -3,19 +3,16 @@
 //! The jobs write their outputs under other names and to other datasets, as in PanDA. A merge job is told what to read
 //! when a pilot takes it, because only then is it known which jobs have finished, and at which attempt.
 
+pub mod groups;
+
 use crate::job::attempt;
+use crate::job::body::TaskBody;
 use crate::job::build;
 use crate::job::params::{Params, StepParams, TaskParams, outputs};
 use crate::job::report;
-use crate::job::select::{bytes, bytes_of};
 use crate::job::spec::{self, Spec};
-use moso_queue::leader::feeding::Limits;
-use moso_queue::records::plan::feed::{InputFile, Position};
-use moso_queue::records::workflow::slices::{Cursor, SLICES_MAX, Slice, Sliced, Slicing};
 use serde_json::{Map, Value, json};
 
-/// Number of jobs whose outputs one job merges, if the task does not say: PanDA's default.
-const JOBS: u64 = 50;
 /// Begins or ends the names of unmerged files, as in PanDA.
 const UNMERGED: &str = "panda.um";
 /// Parameters of a task that its merge step has too, unlike its build.
@@ -31,26 +28,18 @@ pub fn is_asked(params: &Params) -> bool {
     TaskParams::of(params).merge_output
 }
 
-/// How much one merge job reads. The outputs of one finished job count as one file of this [`size`].
-pub fn limits(params: &Params) -> Limits {
-    let task = TaskParams::of(params);
-    Limits {
-        ranges: task.n_files_per_merge_job.or(task.n_max_files_per_merge_job).unwrap_or(JOBS),
-        bytes: bytes(task.n_gb_per_merge_job.0),
-        events: task.n_events_per_merge_job,
-        ..Limits::default()
-    }
-}
-
-/// Whether the groups depend on what the jobs report. Otherwise the shard forms them by counting.
-pub fn is_sliced(params: &Params) -> bool {
-    let limits = limits(params);
-    is_asked(params) && limits.bytes.or(limits.events).is_some()
+/// Whether the groups depend on what the jobs report. Otherwise the task is a stored one, and the shard forms them by
+/// counting.
+pub fn is_sliced(work: &TaskBody) -> bool {
+    let task = TaskParams::of(&work.params);
+    task.merge_output
+        && (work.merges_by_sample || task.n_gb_per_merge_job.0.is_some() || task.n_events_per_merge_job.is_some())
 }
 
 /// Says why a retry cannot have these new parameters.
-pub fn check_change(old: &Params, new: &Params) -> Result<(), &'static str> {
-    if is_asked(new) && TaskParams::of(old).um_name_at_end != TaskParams::of(new).um_name_at_end {
+pub fn check_change(old: &TaskBody, new: &TaskBody) -> Result<(), &'static str> {
+    let [was, asked] = [old, new].map(|work| TaskParams::of(&work.params));
+    if asked.merge_output && was.um_name_at_end != asked.um_name_at_end {
         return Err("umNameAtEnd cannot be changed, because it has determined the names of existing files");
     }
     if is_sliced(new) && !is_sliced(old) {
@@ -59,36 +48,9 @@ pub fn check_change(old: &Params, new: &Params) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// The most that a job adds to any merged file. An unknown number of events counts as none.
-pub fn size((job, details): &Finished) -> InputFile {
-    let files: Vec<Value> = spec::files(job, &["output"]).filter_map(|file| as_input(file, details)).collect();
-    let events = files.iter().filter_map(|file| file["events"].as_u64()).max().unwrap_or(0);
-    InputFile { bytes: files.iter().filter_map(bytes_of).max(), events: Some(events), ..InputFile::default() }
-}
-
-/// The next merge jobs. `outputs` has the [`size`] of each finished job from `from.output` on.
-pub fn slice(params: &Params, from: Cursor, outputs: &[InputFile], is_last: bool) -> Sliced {
-    let cursor =
-        |output: u32, total_events| Cursor { output, total_files: output.into(), total_events, ..Cursor::default() };
-    let start = Position { file: from.output, events: from.total_events, ..Position::default() };
-    let mut splitter = limits(params).split(start, outputs, is_last);
-    let slices = splitter
-        .by_ref()
-        .take(SLICES_MAX)
-        .map(|(job, _)| Slice {
-            start: cursor(job.files.start, job.events_before),
-            end: job.files.end,
-            files: job.files.len() as u32,
-            events: job.events,
-        })
-        .collect();
-    let next = cursor(splitter.position.file, splitter.position.events);
-    Sliced { from, slices, to: Slicing { next, examined: next.output, has_enough: false } }
-}
-
 /// The maximum number of jobs whose outputs one job merges.
 pub fn share(params: &Params) -> u32 {
-    u32::try_from(limits(params).ranges).unwrap_or(u32::MAX)
+    u32::try_from(groups::Limits::of(params).jobs).unwrap_or(u32::MAX)
 }
 
 /// The number of merge jobs for the outputs of this many jobs.
@@ -151,6 +113,10 @@ pub fn set_apart(job: &mut Spec, task: &TaskParams<'_>) {
     }
 }
 
+fn reads_logs(step: &TaskParams<'_>) -> bool {
+    step.items().any(|item| item.value.contains("TRN_LOG"))
+}
+
 /// The files that a merge job reads.
 #[derive(Debug, Default)]
 pub struct Unmerged {
@@ -165,7 +131,7 @@ impl Unmerged {
     /// `params` are those of the merge step.
     pub fn of(params: &Params, finished: &[Finished]) -> Unmerged {
         let step = TaskParams::of(params);
-        let reads_logs = step.items().any(|item| item.value.contains("TRN_LOG"));
+        let reads_logs = reads_logs(&step);
         let (mut outputs, mut logs, mut files) = (vec![Vec::new(); outputs(params).count()], Vec::new(), Vec::new());
         for (job, details) in finished {
             let log = spec::files(job, &["log"]).next().filter(|_| reads_logs).map(|file| (&mut logs, file));

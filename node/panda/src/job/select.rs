@@ -11,9 +11,10 @@ use serde_json::Value;
 pub const FILES_MAX: u64 = 200;
 /// The key that marks an input file which no site had at the submission.
 pub const LOST: &str = "lost";
-/// The warning for a task whose program is not told where in a file to begin.
-pub const CANNOT_SKIP: &str = "jobs that share an input file may process the same events, because their arguments lack \
-                               ${SKIPEVENTS} (%SKIPEVENTS in --exec or --trf)";
+/// The refusal of a task whose jobs share files, and are not told where in a file to begin.
+pub const CANNOT_SKIP: &str = "jobs that share an input file would process the same events, because their arguments lack \
+                               ${SKIPEVENTS}: add it (%SKIPEVENTS in --exec or --trf), or raise nEventsPerJob to the \
+                               number of events in a file";
 
 /// The number of events in a file. `NAME^EVENTS` in a list comes first. `each` is the task's number for all files, which
 /// replaces Rucio's if it `overrides`.

@@ -8,6 +8,7 @@ use crate::job::needs::{self, Defaults};
 use crate::job::params::{Params, TaskParams};
 use crate::job::spec::{self, BODY_TYPE, Role};
 use crate::job::split_rule::SplitRule;
+use crate::job::template::middle_name::MiddleName;
 use crate::job::template::{self, middle_name};
 use moso_proto::{Requirement, v1};
 use moso_queue::base::codec::cut;
@@ -18,6 +19,7 @@ use moso_queue::records::plan::NameSeries;
 use moso_queue::records::plan::feed::{Fed, Feed};
 use moso_uploads::{Hash, hex};
 use sha2::{Digest as _, Sha256};
+use std::sync::Arc;
 
 impl TaskBody {
     /// Makes the body of a task's work that of another step.
@@ -28,12 +30,12 @@ impl TaskBody {
             Role::Build => build::params(&self.params).unwrap_or_default(),
             Role::Merge => merge::params(&self.params),
         };
-        // A build may run before the task has any files, and a merge step looks up the first one if it is not at hand.
-        let first = self.jobs.get(&0).and_then(|job| job.primary.first()).filter(|_| role == Role::Merge);
-        let has_middle_name = !TaskParams::of(&self.params).add_nth_field_to_lfn.is_empty();
-        let source = self.source.filter(|_| role == Role::Merge && has_middle_name && self.jobs.is_empty());
+        // Each merge job takes its middle name from its input. A build may run before the task has any files.
+        let middle = MiddleName::parse(&TaskParams::of(&self.params), &self.params).unwrap_or_default();
+        let source = self.source.filter(|_| role == Role::Merge && middle.is_set());
+        let first = self.jobs.get(&0).filter(|_| source.is_some()).map(|job| (0, middle.of(job.primary.first())));
         if source.is_none() {
-            middle_name::hand_down(&self.params, || first, &mut params);
+            middle_name::hand_down(&self.params, || None, &mut params);
         }
         template::hand_down_counters(&self.params, &mut params);
         TaskBody {
@@ -42,6 +44,7 @@ impl TaskBody {
             split_rule: Some(SplitRule::default()),
             wrapper: None,
             source,
+            middle_names: Arc::new(first.into_iter().collect()),
             jobs: Default::default(),
             largest: Default::default(),
             ..self
@@ -72,6 +75,7 @@ pub fn encode(body: &TaskBody, short: Option<&Params>) -> bytes::Bytes {
         split_rule: body.split_rule.clone(),
         site_needs: body.site_needs.clone(),
         jobs: Default::default(),
+        middle_names: Arc::default(),
         streams: Vec::new(),
         ..*body
     })

@@ -13,6 +13,7 @@ use crate::service::PandaService;
 use crate::task::feed::Purpose;
 use moso_proto::step::Role;
 use moso_proto::{Code, TaskId};
+use moso_queue::Fault;
 use moso_queue::records::plan::NameSeries;
 use moso_rucio::Rucio;
 use std::collections::BTreeSet;
@@ -48,6 +49,20 @@ impl PandaService {
             self.check_foreign_writers(work, series, jobs.end).await?;
         }
         self.check_writers(task, work, series, jobs).await
+    }
+
+    /// The check of a retry that does not come through PanDA's API.
+    pub async fn check_retry(&self, task: u64) -> Result<(), Fault> {
+        if self.catalogue.is_none() {
+            return Ok(());
+        }
+        let view = self.node.task(TaskId(task)).await?;
+        if view.body_type != BODY_TYPE {
+            return Ok(());
+        }
+        self.check_names_again(&view.into()).await.map_err(|refusal| {
+            Fault::new(if refusal.is_retryable { Code::Unavailable } else { Code::Conflict }, refusal.message)
+        })
     }
 
     /// Refuses to retry an ended task if another one has taken the names of its unfinished jobs in the meantime.

@@ -239,7 +239,8 @@ fn check_workflows(machine: &Machine) -> Result<(), String> {
         if is_blocked(steps.work) && !steps.build.is_some_and(Task::is_live) {
             return fail("its main step is waiting for a build step that has already ended");
         }
-        if steps.merge.is_some_and(is_blocked) && steps.is_work_over() && steps.is_registered() {
+        let awaits_work = |merge: &Task| is_blocked(merge) && !merge.awaits_regrouping();
+        if steps.merge.is_some_and(awaits_work) && steps.is_work_over() && steps.is_registered() {
             return fail("its merge step is waiting for a main step that has already ended");
         }
         if steps.watch.is_some_and(|step| step.jobs - step.ended() > 1 || workflow.watches() && !step.is_live()) {

@@ -122,6 +122,11 @@ pub fn slice(job: u64) -> Vec<u8> {
     numbered(0x14, job)
 }
 
+/// This is among the rows of slices, and is deleted with them.
+pub fn merge_group(job: u64) -> Vec<u8> {
+    with(slice(job), &[1])
+}
+
 pub fn input_file(task: u64, list: List, n: u32) -> Vec<u8> {
     with(with(numbered(0x15, task), &[list as u8]), &n.to_be_bytes())
 }

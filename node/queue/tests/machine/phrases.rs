@@ -14,6 +14,7 @@
 //! task remade 1 output=0 round=1 the parent remakes an output
 //! task parent 1 jobs=3; task parent_ended 1 jobs=3 succeeded=false incomplete=true; task set_back 1
 //! task submit sliced=work        or merge: this step reads slices
+//! task grouped 1 jobs=0 new=4 add="0+2,1+3"      groups of outputs; without `new`: keep="0:1" for retried jobs
 //! task sliced 1 step=merge at="0,15,30" examined=3 enough=true      slices between these events; an output has ten
 //! task registered 1 jobs="1,3,0" closed=true error=down refused=taken
 //! task notify 1 add="x,y" stop=true; task notified 1 to=x event=1 error=down
@@ -39,6 +40,7 @@ use moso_queue::records::command::{
 use moso_queue::records::dropped::{Dropped, Dropping};
 use moso_queue::records::ranges::Ranges;
 use moso_queue::records::retention::RetentionCommand;
+use moso_queue::records::workflow::groups::{Group, GroupSource, Grouped};
 use moso_queue::records::workflow::slices::{Cursor, Slice, Sliced, Slicing};
 use moso_queue::records::workflow::{FINISH_CODE, Outputs, fingerprint};
 use std::error::Error;
@@ -151,6 +153,7 @@ impl Context<'_> {
                 let (output, round) = (fields.take("output", 0)?, fields.take("round", 1)?);
                 store.mark_stale(machine, task, output, round).ok_or("nothing to mark")?
             }
+            "grouped" => update(Update::Grouped { task, grouped: grouped(&mut fields)? }),
             "sliced" => update(sliced(task, &mut fields)?),
             "set_back" => update(Update::Parent { task, seen: None }),
             "registered" => {
@@ -234,6 +237,23 @@ impl Context<'_> {
             other => return Err(format!("no verb {other}").into()),
         })
     }
+}
+
+/// Each output needs 1,024 MiB of disk.
+fn grouped(fields: &mut Fields) -> Built<Grouped> {
+    let group = |text: &str| -> Built<Group> {
+        let outputs: Vec<u32> = text.split('+').map(str::parse).collect::<Result<_, _>>()?;
+        let disk_mib = 1_024 * outputs.len() as u32;
+        Ok(Group { outputs: outputs.iter().map(|&n| n..n + 1).collect(), writer: 0, disk_mib })
+    };
+    let mut kept = Vec::new();
+    for text in fields.texts("keep")? {
+        let (position, outputs) = text.split_once(':').ok_or("`keep` needs POSITION:OUTPUTS")?;
+        kept.push((position.parse()?, group(outputs)?));
+    }
+    let added = fields.texts("add")?.iter().map(|text| group(text)).collect::<Built<_>>()?;
+    let source = fields.maybe("new")?.map_or(GroupSource::Retried(kept), GroupSource::New);
+    Ok(Grouped { jobs: fields.take("jobs", 0)?, added, source })
 }
 
 fn sliced(task: u64, fields: &mut Fields) -> Built<Update> {

@@ -9,6 +9,7 @@ use moso_queue::records::ended::EndedTask;
 use moso_queue::records::notice::Notices;
 use moso_queue::records::rows;
 use moso_queue::records::workflow::Steps;
+use moso_queue::records::workflow::groups::Group;
 use moso_queue::records::workflow::slices::Slice;
 use std::fmt::Write as _;
 
@@ -35,7 +36,13 @@ fn workflow(steps: Steps<'_>, store: &Store) -> String {
                 Some(row) => decode_value::<Slice>(row, "slice").unwrap().outputs(),
                 None => batches.of(at),
             };
-            write!(out, "; reads {}", list((0..step.jobs).map(|at| format!("{:?}", reads(at))))).unwrap();
+            let shown = |at: u32| match store.rows.get(&rows::merge_group(step.first() + u64::from(at))) {
+                Some(row) => {
+                    format!("{:?}", Vec::from_iter(decode_value::<Group>(row, "group").unwrap().outputs.iter()))
+                }
+                None => format!("{:?}", reads(at)),
+            };
+            write!(out, "; reads {}", list((0..step.jobs).map(shown))).unwrap();
         }
         if step.stale() > 0 {
             let jobs = (step.first()..).take(step.jobs as usize).filter(|&job| step.is_stale(job));

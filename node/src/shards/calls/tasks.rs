@@ -8,6 +8,7 @@ use bytes::Bytes;
 use moso_proto::step::Role;
 use moso_queue::records::notice::Notices;
 use moso_queue::records::plan::NameSeries;
+use moso_queue::records::ranges::Ranges;
 use moso_queue::records::redo::Remade;
 use moso_queue::records::workflow::Outputs;
 use moso_queue::records::workflow::slices::Slice;
@@ -70,10 +71,18 @@ pub struct Batch {
     pub task: u64,
     /// `None`: its last step.
     pub role: Option<Role>,
-    pub jobs: Range<u32>,
+    pub jobs: Ranges,
+    /// See [`Group::writer`](moso_queue::records::workflow::groups::Group::writer). 0 unless a job reads a group.
+    pub writer: u32,
     /// The part of their outputs that a job reads, if its step reads slices.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub slice: Option<Slice>,
+}
+
+impl Batch {
+    pub fn new(task: u64, role: Option<Role>, jobs: Range<u32>) -> Batch {
+        Batch { task, role, jobs: jobs.into(), writer: 0, slice: None }
+    }
 }
 
 /// Asks how far each of these tasks has come since it was last seen.

@@ -109,11 +109,9 @@ impl FileArgs {
             .events_per_job
             .filter(|per_job| self.events.is_none() && self.events_per_file.is_none_or(|all| all > *per_job));
         let whole = self.events.and(self.events_per_job);
-        for (given, word, variable) in [
-            (self.seed, "{seed}", "MOSO_SEED"),
-            (parts.or(whole), "{events}", "MOSO_EVENTS"),
-            (parts, "{skip}", "MOSO_SKIP_EVENTS"),
-        ] {
+        for (given, word, variable) in
+            [(self.seed, "{seed}", "MOSO_SEED"), (parts.or(whole), "{events}", "MOSO_EVENTS")]
+        {
             if given.is_some() && !argv.iter().any(|argument| argument.contains(word) || argument.contains(variable)) {
                 say(format!("the command has no {word} placeholder; make sure that it reads ${variable} instead"));
             }

@@ -99,7 +99,7 @@ pub async fn changes(
             "a retry cannot add a build step, skip a failed build step, or add or remove the merge step",
         ));
     }
-    merge::check_change(&old.params, params).map_err(reject)?;
+    merge::check_change(old, &new).map_err(reject)?;
     if renames_logs(old, params) {
         return Err(reject(
             "the name, dataset and offset of log cannot be changed, because they identify existing logs",

@@ -29,7 +29,7 @@ pub fn ids(task: &ClientTask, merges: bool) -> Vec<Range<u64>> {
 /// `task/get_job_ids`.
 pub async fn get_job_ids(service: &PandaService, call: &Call) -> Reply {
     let task = known(service, call).await?;
-    let ids: Vec<u64> = ids(&task, false).into_iter().flatten().take(JOBS_MAX + 1).collect();
+    let ids: Vec<u64> = task.job_ids().into_iter().flat_map(|(_, ids)| ids).take(JOBS_MAX + 1).collect();
     if ids.len() > JOBS_MAX {
         let remedy = format!("use `moso jobs --task {}`", task.id);
         return Err(Refusal::new(format!(

@@ -59,8 +59,8 @@ async fn draft(
     let here = host(&asked.source_url) == host(&call.base);
     let after = ancestry.live_parent.iter().filter(|_| !asked.no_wait_parent).flat_map(ClientTask::selected).collect();
     let (user, parent, backup_ms) = (user.to_owned(), ancestry.parent, service.backup_ms());
-    let body =
-        TaskBody { params, user, site, wrapper, processor, site_needs, here, parent, backup_ms, ..TaskBody::default() };
+    let plain = TaskBody { merges_by_sample: TaskParams::of(&params).merge_output, ..TaskBody::default() };
+    let body = TaskBody { params, user, site, wrapper, processor, site_needs, here, parent, backup_ms, ..plain };
     let mut task =
         Prepared { body, after, notes, incomplete_parent: ancestry.incomplete_parent, ..Prepared::default() };
     with_source(service, &mut task, &ancestry, reasons).await?;
@@ -123,6 +123,13 @@ async fn with_source(
     task.parent = ancestry.source.and(ancestry.parent);
     if let Some(id) = task.parent {
         let view = service.node.task(TaskId(id)).await?;
+        // Otherwise the child would stop only when its parent has written the first file.
+        let asked = TaskParams::of(&params);
+        let shares_files =
+            rule::range_events(&asked).zip(rule::declared_events(&asked)).is_some_and(|(job, file)| job < file);
+        if source.reads_parent && shares_files && !asked.can_skip_events() {
+            return Err(Refusal::new(CANNOT_SKIP));
+        }
         task.notes.extend(child_notes(&params, source, trigger, &view));
         (state.parent, reserved) = (Some(parent_state(&view)), reserved_jobs(&params, view.jobs));
     }
@@ -206,8 +213,6 @@ fn child_notes(params: &Params, source: Source, trigger: Trigger, parent: &v1::T
     let (task, is_live) = (TaskParams::of(params), parent.ended_ms == 0);
     let is_partial = task.n_files.or(task.n_events).is_some()
         || params::primary(params).is_some_and(|item| params::Item::of(item).offset > 0);
-    let may_share =
-        rule::range_events(&task).is_some_and(|each| rule::declared_events(&task).is_none_or(|all| all > each));
     let notes = [
         (
             source.reads_parent,
@@ -222,7 +227,6 @@ fn child_notes(params: &Params, source: Source, trigger: Trigger, parent: &v1::T
             trigger == Trigger::ParentsEnd && task.no_wait_parent && is_live,
             "despite noWaitParent, this input can be listed only after the parent has ended",
         ),
-        (source.reads_parent && is_live && may_share && !task.can_skip_events(), CANNOT_SKIP),
         (
             !is_live && parent.state != "done",
             "the input may be incomplete, because the parent is not done: this task continues if you retry the parent",

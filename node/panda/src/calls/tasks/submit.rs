@@ -4,7 +4,6 @@ use super::prepare::{prepare, problems};
 use crate::calls::tasks::repeat::known;
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::job::check;
-use crate::job::merge;
 use crate::job::needs::Defaults;
 use crate::job::params::{self, Params, Reasons, TaskParams, queue_in};
 use crate::job::plan;
@@ -134,8 +133,8 @@ async fn submit_new(
         build: step(Role::Build),
         merge: step(Role::Merge).map(|step| v1::Merge {
             step: Some(step),
-            // This reserves IDs for the merge jobs, and a slice may have only one output.
-            jobs_per_job: if merge::is_sliced(params) { 1 } else { merge::share(params) },
+            // This reserves IDs for the merge jobs, and a group may have only one output.
+            jobs_per_job: 1,
             partial: true,
         }),
         grows_to: task.grows_to,
@@ -159,7 +158,7 @@ async fn submit_new(
         registers: service.catalogue.is_some(),
         shares_key: !is_unique,
         any_files: true,
-        sliced: Vec::from_iter(merge::is_sliced(params).then_some(step::Role::Merge)),
+        sliced: Vec::from_iter(asked.merge_output.then_some(step::Role::Merge)),
         feed: task.feed.clone(),
         names: task.names.clone(),
         waste: plan::waste_limits(body),

@@ -63,7 +63,7 @@ fn outcome(params: &Value) -> String {
     let last = generate::job(&body, 1, jobs - 1, "http://node");
     let submission = (task.owner(), params::queue_in(&view, &task), BelowGoal::of(&task), plan::waste_limits(&body));
     let secrets = uses_secrets(&Body::Task(body.clone()));
-    format!("{:?}", (jobs, &plan, steps, last, merge::limits(&body.params), submission, secrets))
+    format!("{:?}", (jobs, &plan, steps, last, merge::groups::Limits::of(&body.params), submission, secrets))
 }
 
 fn with(params: &Value, place: &str, changes: &Value) -> Value {

@@ -1,19 +1,23 @@
-//! Compares the jobs of random maps with those that PanDA's own code makes.
+//! Compares the jobs and merge jobs of random maps with those that PanDA's own code makes.
 //!
-//! The maps avoid only the differences that `docs/splitting.md` and `docs/templates.md` list.
+//! The maps avoid only the differences that `docs/splitting.md`, `docs/templates.md` and `docs/chains.md` list.
 
 use super::tests::accepted;
 use crate::job::generate;
-use crate::job::spec;
+use crate::job::merge::groups::{self, Output, Samples};
+use crate::job::params::Params;
+use crate::job::spec::{self, Role};
 use crate::job::template::tests::{arguments, output_names};
 use moso_needs::needs;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::process::Command;
 
 const MAPS: u64 = 2_000;
+const MERGE_MAPS: u64 = 200;
 
 fn pick<'a>(rng: &mut StdRng, choices: &[&'a str]) -> &'a str {
     choices.choose(rng).copied().unwrap()
@@ -235,4 +239,69 @@ fn random_maps_give_the_jobs_that_panda_gives() {
         differences.len(),
         differences[..differences.len().min(5)].join("\n")
     );
+}
+
+/// A task with a job for each file of up to three datasets. Each file says what its job writes.
+fn random_merge(seed: u64) -> Value {
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let mut params = json!({"transPath": "run", "nFilesPerJob": 1, "mergeOutput": true});
+    match rng.random_bool(0.2) {
+        true => choose(rng, &mut params, &[("nFilesPerMergeJob", 1.0, 1..9), ("nMaxFilesPerMergeJob", 0.3, 1..9)]),
+        false => choose(
+            rng,
+            &mut params,
+            &[("nMaxFilesPerMergeJob", 0.3, 1..9), ("nEventsPerMergeJob", 0.3, 5..90), ("nGBPerMergeJob", 0.4, 1..9)],
+        ),
+    }
+    if rng.random_bool(0.5) {
+        (params["addNthFieldToLFN"], params["useFileAsSourceLFN"]) = (2.into(), rng.random_bool(0.5).into());
+    }
+    let datasets = Vec::from_iter((0..rng.random_range(1..4)).map(|n| format!("mc.sample{n}")));
+    let (streams, largest, mut files) = (rng.random_range(1..4), 1_u64 << rng.random_range(22..33), Vec::new());
+    for (set, dataset) in datasets.iter().enumerate() {
+        let per_run = rng.random_range(1..70);
+        for n in 0..rng.random_range(1..70_u32) {
+            let events = rng.random_range(0..20_u32);
+            let written = Vec::from_iter((0..streams).map(|_| (rng.random_range(1..largest), events)));
+            let name = format!("E.run{}.{set}._{n:04}.root", n / per_run);
+            files.push(json!({"lfn": name, "dataset": dataset, "written": written}));
+        }
+    }
+    let input = json!({"type": "template", "param_type": "input", "value": "${IN}", "dataset": datasets.join(","),
+        "expand": rng.random_bool(0.8), "files": files});
+    let output = |kind, name: String| {
+        json!({"type": "template", "param_type": kind, "value": format!("{name}${{MIDDLENAME}}.${{SN}}"),
+            "dataset": format!("mc.{name}")})
+    };
+    params["jobParameters"] =
+        [input].into_iter().chain((0..streams).map(|n| output("output", format!("o{n}")))).collect();
+    params["log"] = output("log", "log".to_owned());
+    params
+}
+
+#[needs(jedi)]
+#[test]
+fn random_maps_give_the_merge_jobs_that_panda_gives() {
+    let maps: Vec<Value> = (0..MERGE_MAPS).map(random_merge).collect();
+    let expected = ask_panda("jedi.py", &json!(maps));
+    for (seed, map) in maps.iter().enumerate() {
+        let (work, count, _) = accepted(map.as_object().unwrap().clone()).unwrap();
+        let (files, samples) = (&map["jobParameters"][0]["files"], Samples::of(&work.params));
+        let mut finished = Vec::from_iter(0..count);
+        finished.shuffle(&mut StdRng::seed_from_u64(seed as u64));
+        let output = |(number, &position): (u32, &u32)| {
+            let job = generate::job(&work, 1, position, "");
+            let sizes = files[position as usize]["written"].as_array().unwrap().iter();
+            let sizes = sizes.map(|size| json!({"fsize": size[0], "nentries": size[1]}));
+            let report = Params::from_iter(output_names(&job).into_iter().zip(sizes));
+            let report = Params::from_iter([("job_output_report".to_owned(), report.into())]);
+            Output::new(number, position, samples.of_job(&work, position), &(job, report))
+        };
+        let outputs = Vec::from_iter((0..).zip(&finished).map(output));
+        let own = groups::of(&work.clone().of_step(Role::Merge).params, &outputs).into_iter().map(|group| {
+            let positions = BTreeSet::from_iter(group.outputs.iter().flatten().map(|n| finished[n as usize] as usize));
+            Value::from_iter(positions.into_iter().map(|position| files[position]["lfn"].clone()))
+        });
+        assert_eq!(Value::from_iter(own), expected[seed], "seed {seed}: {}", json!(work.params));
+    }
 }

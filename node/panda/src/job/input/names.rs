@@ -67,7 +67,7 @@ pub fn series(work: &TaskBody) -> Vec<NameSeries> {
     for (role, body) in named_steps(&work) {
         let jobs_per_name = match role {
             Role::Build => u32::MAX,
-            Role::Merge if !merge::is_sliced(&work.params) => merge::share(&work.params),
+            Role::Merge if !merge::is_sliced(&work) => merge::share(&work.params),
             _ => 1,
         };
         let step = body.generator();

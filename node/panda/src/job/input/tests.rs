@@ -20,7 +20,8 @@ fn new_files(body: &TaskBody, files: Vec<&Value>, known: &[InputFile]) -> Result
 
 /// The body of a new task that lists its files, with those of all its jobs. Also returns their number, and the notes.
 pub fn accepted(params: Params) -> Result<(TaskBody, u32, Vec<String>), Refusal> {
-    let (mut body, defaults) = (TaskBody { params, ..TaskBody::default() }, Defaults::default());
+    let merges_by_sample = TaskParams::of(&params).merge_output;
+    let (mut body, defaults) = (TaskBody { params, merges_by_sample, ..TaskBody::default() }, Defaults::default());
     if !rule::has_input(&body.params) {
         let jobs =
             body.split_rule.insert(SplitRule::without_input(&TaskParams::of(&body.params))).jobs_without_input() as u32;
@@ -47,6 +48,13 @@ fn task(mut params: Value, mut input: Value, arguments: &str) -> Params {
     serde_json::from_value(params).unwrap()
 }
 
+#[test]
+fn jobs_that_would_process_the_same_events_are_refused() {
+    let with = |arguments| accepted(task(json!({"nEventsPerJob": 8}), json!({"files": ["a^8", "b^9"]}), arguments));
+    assert!(with("${IN}").unwrap_err().message.contains("lack ${SKIPEVENTS}"));
+    assert_eq!(with("${IN} ${SKIPEVENTS}").unwrap().1, 3);
+}
+
 /// The comparison with PanDA covers all other cases.
 #[test]
 fn jobs_differ_from_pandas_where_the_manual_says_so() {
@@ -59,7 +67,6 @@ fn jobs_differ_from_pandas_where_the_manual_says_so() {
         (json!({"nFilesPerJob": 9}), true, "${IN}", "a,b,c d e", ""),
         (json!({"nEventsPerJob": 10}), false, range, "a:0:10 c,d:0:10 d:6:4 e:0:3", ""),
         (json!({"nEventsPerJob": 15}), false, "${IN}", "a,b,c d e", ""),
-        (json!({"nEventsPerJob": 8, "nFiles": 3}), false, "${IN}", "a a c", "lack ${SKIPEVENTS}"),
         (json!({"nEventsPerJob": 10, "nEvents": 3}), false, range, "a:0:3", ""),
         (json!({"nEventsPerJob": 4, "nEvents": 7}), false, range, "a:0:4", "process 4 events"),
         (json!({"nEventsPerJob": 5, "nFilesPerJob": 4}), false, range, "a,b,c,d:0:-1 e:0:-1", "has no effect"),

@@ -43,6 +43,8 @@ pub fn split(
     turn.commit.expected_s = needs::of(body, defaults).expected_s;
     load_sample(body, &turn);
     let mut reasons = Reasons::default();
+    let shares_files = rule::has_primary(&body.params) && turn.slices.iter().any(|slice| slice.skip > 0);
+    reasons.extend((shares_files && !TaskParams::of(&body.params).can_skip_events()).then(|| CANNOT_SKIP.to_owned()));
     reasons.extend(template::check(body, state.jobs + turn.commit.jobs));
     reasons.finish().map(|()| turn)
 }
@@ -159,9 +161,6 @@ pub fn notes(body: &TaskBody, turn: &Turn, defaults: &Defaults) -> Vec<String> {
         let text = "nEventsPerJob has no effect, because nFilesPerJob gives whole files to the jobs: remove \
                     nFilesPerJob to split by events";
         notes.push(text.to_owned());
-    }
-    if !task.can_skip_events() && turn.slices.iter().any(|slice| slice.skip > 0) {
-        notes.push(CANNOT_SKIP.to_owned());
     }
     let first = used().next().map(description);
     if let Some(file) = first.filter(|file| (task.respect_lb || task.order_by_lb) && file[LUMI_BLOCK].is_null()) {

@@ -1,8 +1,7 @@
 use super::*;
-use crate::job::body::{Body, TaskBody};
+use crate::job::body::Body;
 use crate::job::spec::Role;
 use crate::job::split_rule::SplitRule;
-use moso_queue::records::workflow::slices::Cursor;
 
 fn object(value: Value) -> Params {
     serde_json::from_value(value).unwrap()
@@ -59,26 +58,45 @@ fn the_wrapper_merges_the_unmerged_files() {
 #[test]
 fn outputs_are_grouped_by_files_events_or_size() {
     for (more, expected) in [
-        (json!({}), &[5][..]),
-        (json!({"nFilesPerMergeJob": 4}), &[4, 1]),
+        (json!({}), &[4, 1][..]),
+        (json!({"nFilesPerMergeJob": 5}), &[5]),
+        (json!({"nFilesPerMergeJob": 5, "nGBPerMergeJob": 4}), &[3, 2]),
         (json!({"nEventsPerMergeJob": 35}), &[3, 2]),
         (json!({"nEventsPerMergeJob": 35, "nMaxFilesPerMergeJob": 2}), &[2, 2, 1]),
         (json!({"nEventsPerMergeJob": 5}), &[1; 5]),
-        (json!({"nGBPerMergeJob": 2}), &[2, 2, 1]),
+        (json!({"nGBPerMergeJob": 3}), &[2, 2, 1]),
     ] {
         let work = task(more.clone());
-        let sizes: Vec<_> = (0..5).map(|position| size(&finished(&work, position))).collect();
-        let sliced = slice(&work.of_step(Role::Merge).params, Cursor::default(), &sizes, true);
-        assert_eq!(sliced.slices.iter().map(|slice| slice.files).collect::<Vec<_>>(), expected, "{more}");
+        let groups = groups::of(&work.clone().of_step(Role::Merge).params, &written(&work, &[0, 1, 2, 3, 4], 5));
+        assert_eq!(Vec::from_iter(groups.iter().map(|group| group.outputs.count())), expected, "{more}");
     }
 }
 
+/// The outputs of the jobs at these positions, which have finished in this order.
+fn written(work: &TaskBody, order: &[u32], per_sample: u32) -> Vec<groups::Output> {
+    (0..)
+        .zip(order)
+        .map(|(number, &at)| groups::Output::new(number, at, (at / per_sample).to_string(), &finished(work, at)))
+        .collect()
+}
+
 #[test]
-fn a_retry_can_change_limits_but_not_their_kind_or_the_names() {
+fn samples_are_merged_apart_in_whatever_order_their_jobs_finish() {
+    let work = task(json!({}));
+    let groups = groups::of(&work.clone().of_step(Role::Merge).params, &written(&work, &[4, 0, 3, 2, 1], 3));
+    let shown =
+        groups.iter().map(|group| (Vec::from_iter(group.outputs.iter().flatten()), group.writer, group.disk_mib));
+    assert_eq!(Vec::from_iter(shown), [(vec![1, 3, 4], 0, 7_259), (vec![0, 2], 3, 5_006)]);
+}
+
+#[test]
+fn a_retry_can_change_limits_but_not_the_names() {
     let [plain, by_size, by_events, renamed] =
         [json!({}), json!({"nGBPerMergeJob": 1}), json!({"nEventsPerMergeJob": 5}), json!({"umNameAtEnd": true})]
-            .map(|more| task(more).params);
+            .map(task);
     assert_eq!(check_change(&by_size, &by_events), Ok(()));
+    let sampled = |work: &TaskBody| TaskBody { merges_by_sample: true, ..work.clone() };
+    assert_eq!(check_change(&sampled(&plain), &sampled(&by_size)), Ok(()));
     assert!(check_change(&plain, &by_size).unwrap_err().contains("nGBPerMergeJob"));
     assert!(check_change(&plain, &renamed).unwrap_err().contains("umNameAtEnd"));
 }

@@ -53,15 +53,17 @@ impl MiddleName {
     }
 }
 
-/// Writes the middle name of the task's first job into the parameters of its build or merge step, which has no input of
-/// its own to take one from.
+/// Writes the middle name of the task's first job into the parameters of a step that has no input to take one from.
 pub fn hand_down<'a>(work: &Params, first_file: impl FnOnce() -> Option<&'a Value>, step: &mut Params) {
     let rule = MiddleName::parse(&TaskParams::of(work), work).unwrap_or_default();
     if rule.fields.is_empty() {
         return;
     }
-    let name = rule.of(first_file());
-    step.values_mut().for_each(|value| replace(value, &name));
+    fill_in(&rule.of(first_file()), step);
+}
+
+pub fn fill_in(name: &str, step: &mut Params) {
+    step.values_mut().for_each(|value| replace(value, name));
 }
 
 fn replace(value: &mut Value, name: &str) {

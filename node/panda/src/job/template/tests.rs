@@ -150,7 +150,7 @@ fn all_problems_of_a_template_are_named_at_once() {
     let more = json!({"addNthFieldToLFN": "1", "useFileAsSourceLFN": true, "mergeOutput": true, "encJobParams": true,
         "transPath": null});
     let problems = accept(&task(&items, more)).unwrap_err();
-    for word in wrong.into_iter().chain(["${HOME}", "OPTION=NAME", "two outputs", ".a and .b", "encJobParams"]) {
+    for word in wrong.into_iter().chain(["${HOME}", "OPTION=NAME", "two outputs", "encJobParams"]) {
         assert!(problems.contains(word), "{word}: {problems}");
     }
     let listed =
@@ -169,12 +169,12 @@ fn names_that_jobs_could_share_are_refused() {
         ("out.${SEQNUMBER/M[0*#]}", json!({}), true),
         ("${IN}.out", json!({"nFilesPerJob": 1}), false),
         ("${IN}.out", by_events(), true),
-        ("${FIRSTEVENT}.out", json!({"mergeOutput": true}), false),
-        ("${FIRSTEVENT}.out", json!({"mergeOutput": true, "nFilesPerMergeJob": 1}), true),
+        ("${FIRSTEVENT}.out", json!({}), false),
+        ("${FIRSTEVENT}.out", json!({"mergeOutput": true}), true),
         ("${SKIPEVENTS}.out", by_events(), true),
         ("${IN}.${SKIPEVENTS}.out", by_events(), false),
     ] {
-        let problems = accept(&task(&[output(name)], more)).err();
+        let problems = accept(&task(&[output(name), constant("${SKIPEVENTS}")], more)).err();
         assert_eq!(problems.map(|text| text.contains("same file")), is_refused.then_some(true), "{name}");
     }
 }
@@ -220,9 +220,10 @@ fn each_sequence_keeps_its_own_offset() {
 }
 
 #[test]
-fn outputs_for_the_datasets_of_different_samples_are_not_merged() {
+fn a_stored_task_that_cannot_keep_samples_apart_gets_no_second_one() {
     let item = with(output("o.${SN}"), json!({"dataset": "mc.out${MIDDLENAME}"}));
     let more = json!({"addNthFieldToLFN": "1", "useFileAsSourceLFN": true, "mergeOutput": true});
-    let problems = accept(&task(&[item], more)).unwrap_err();
+    let stored = TaskBody { merges_by_sample: false, ..accept(&task(&[item], more)).unwrap() };
+    let problems = super::check(&stored, 2).concat();
     assert!(problems.contains("would be merged into one file"), "{problems}");
 }

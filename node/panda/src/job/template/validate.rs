@@ -75,7 +75,7 @@ pub fn check_with(work: &TaskBody, jobs: u32, input: StepInput<'_>) -> Vec<Strin
         found.push("${FIRSTEVENT} needs the number of events of each job: set nEventsPerJob".to_owned());
     }
     let has_many_merges =
-        merge::is_asked(&work.params) && (merge::is_sliced(&work.params) || merge::count(&work.params, jobs) > 1);
+        merge::is_asked(&work.params) && (merge::is_sliced(work) && jobs > 1 || merge::count(&work.params, jobs) > 1);
     for output in template.outputs.iter().filter(|output| output.has_own_name()) {
         let Output { pattern, name, stream, .. } = output;
         // The logs of the other steps are told apart by a word before the serial number.
@@ -91,12 +91,12 @@ pub fn check_with(work: &TaskBody, jobs: u32, input: StepInput<'_>) -> Vec<Strin
         .outputs
         .iter()
         .any(|output| output.name.contains(&Part::MiddleName) || output.dataset.contains(&Part::MiddleName));
-    if has_middle && merge::is_asked(&work.params) {
+    // All merge jobs of a stored task may have one middle name.
+    if has_middle && merge::is_asked(&work.params) && !work.merges_by_sample {
         let first = middle.of(files.first().copied());
         found.extend(files.iter().map(|&file| middle.of(Some(file))).find(|name| *name != first).map(|other| {
             format!(
-                "outputs with the middle names {first} and {other} would be merged into one file: submit a task for \
-                 each sample, or remove addNthFieldToLFN or mergeOutput"
+                "outputs with the middle names {first} and {other} would be merged into one file: submit a new task"
             )
         }));
     }

@@ -2,10 +2,12 @@
 
 use crate::job::body::{Body, TaskBody};
 use crate::job::input::files;
-use crate::job::template::{Template, middle_name};
+use crate::job::params::TaskParams;
+use crate::job::template::Template;
+use crate::job::template::middle_name::MiddleName;
 use crate::service::PandaService;
 use moso_proto::step::Role;
-use moso_proto::{Code, TaskId};
+use moso_proto::{Code, JobId, TaskId};
 use moso_queue::Fault;
 use moso_queue::leader::feeding::{FeedState, InputQuery};
 use moso_queue::records::plan::feed::{InputFile, JobSlice, List};
@@ -75,14 +77,30 @@ impl PandaService {
         if step.role.is_work() {
             return self.load_task_files(task, step, positions, purpose).await;
         }
-        if step.source.take().is_some()
-            && let Body::Task(mut work) =
-                self.body_of(&self.node.finished(TaskId(task), Role::Work, 0..0).await?).await?
-        {
-            self.load_task_files(task, &mut work, vec![0], Purpose::Inputs).await?;
-            middle_name::hand_down(&work.params, || work.jobs.get(&0)?.primary.first(), &mut step.params);
+        if step.source.is_some() {
+            step.middle_names = self.middle_names(TaskId(task), positions).await?.into();
         }
         Ok(())
+    }
+
+    /// The middle names of the merge jobs at these positions. One that does not exist gets that of the task's first job.
+    async fn middle_names(&self, task: TaskId, positions: Vec<u32>) -> Result<BTreeMap<u32, String>, Fault> {
+        let Body::Task(mut work) = self.body_of(&self.node.finished(task, Role::Work, 0..0).await?).await? else {
+            return Ok(BTreeMap::new());
+        };
+        let (steps, mut writers) = (self.node.task(task).await?.steps, BTreeMap::new());
+        let merge = steps.iter().find(|step| step.step == Role::Merge.name());
+        for position in if positions.is_empty() { vec![0] } else { positions } {
+            let writer = match merge.filter(|merge| position < merge.jobs) {
+                Some(merge) => self.node.group(JobId(merge.first_job_id + u64::from(position))).await?.writer,
+                None => 0,
+            };
+            writers.insert(position, writer);
+        }
+        self.load_task_files(task.0, &mut work, writers.values().copied().collect(), Purpose::Inputs).await?;
+        let rule = MiddleName::parse(&TaskParams::of(&work.params), &work.params).unwrap_or_default();
+        let name = |writer| rule.of(work.jobs.get(&writer).and_then(|job| job.primary.first()));
+        Ok(writers.into_iter().map(|(position, writer)| (position, name(writer))).collect())
     }
 
     pub(crate) async fn load_task_files(

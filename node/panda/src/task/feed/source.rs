@@ -112,7 +112,7 @@ impl PandaService {
             }
         }
         if let Some((parent, item)) = parent.zip(item) {
-            gathered.outputs = Some(self.outputs_of(parent, item).await?);
+            gathered.outputs = Some(self.parent_outputs(parent, item).await?);
         }
         let known = if parent.is_some() { state.unsplit() } else { 0..state.feed.lists.files };
         gathered.known = self.input_files(task, List::Primary, known).await?;
@@ -120,7 +120,7 @@ impl PandaService {
     }
 
     /// The parent's unread files that are in the datasets of this input.
-    async fn outputs_of(&self, parent: &ParentState, item: &Params) -> Result<Vec<Value>, Refusal> {
+    async fn parent_outputs(&self, parent: &ParentState, item: &Params) -> Result<Vec<Value>, Refusal> {
         let (mut unread, mut outputs) = (parent.unread.clone(), Vec::new());
         while !unread.is_empty() {
             let page = self.node.final_outputs(TaskId(parent.id), unread.clone()).await?;

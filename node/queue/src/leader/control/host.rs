@@ -31,6 +31,11 @@ pub trait Host {
 
     async fn summary(&self, task: u64) -> Result<TaskSummary, Fault>;
 
+    /// Refuses to retry a workflow if its jobs would overwrite files that another task has written in a catalogue.
+    async fn check_output_names(&self, _task: u64) -> Result<(), Fault> {
+        Ok(())
+    }
+
     async fn priorities(&self, shard: ShardId, step: u64) -> Result<StepPriorities, Fault>;
 
     /// Keeps uploaded files for a task of this shard, and returns their names. With an `owner`, they must be that user's.

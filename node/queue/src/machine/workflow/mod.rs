@@ -5,6 +5,7 @@ mod act;
 mod dropped;
 mod end;
 mod feed;
+mod groups;
 mod redo;
 mod slices;
 mod submit;
@@ -179,11 +180,11 @@ impl Machine {
             0 if step.is_live() => 0,
             _ => merge.batches.take(step.jobs, finished, true, self.spare(step)),
         };
-        let step = step.seq;
+        let (awaits_groups, step) = (may_merge && step.awaits_regrouping(), step.seq);
         if steps.workflow.merge.as_ref() != Some(&merge) {
             self.workflows.edit(&seq).expect("just looked at").merge = Some(merge);
         }
-        if blocked {
+        if blocked && !awaits_groups {
             self.unblock(step, may_merge, effects);
         }
         if jobs > 0 {
@@ -271,10 +272,12 @@ impl Machine {
         self.touch(seq);
     }
 
-    /// Whether this step's jobs read all outputs, so that a later attempt may have more to read than an earlier one.
-    pub(super) fn merges_all(&self, step: u64) -> bool {
+    /// Whether a later attempt of this step's jobs may read other outputs than an earlier one: more if each job reads
+    /// all, and fewer if its group is divided.
+    pub(super) fn may_read_others(&self, step: u64) -> bool {
         let merge = self.workflow_of(step).and_then(|workflow| workflow.merge.as_ref());
         merge.is_some_and(|merge| merge.seq == step && merge.batches.size == 0)
+            || self.tasks[&step].plan.as_ref().is_some_and(|plan| plan.progress.has_groups)
     }
 
     fn edit_registration(&mut self, seq: u64, edit: impl FnOnce(&mut Registration)) {
@@ -345,6 +348,7 @@ impl Machine {
                 return self.parent_remade(round, task, ended, &remade, effects);
             }
             Update::Sliced { task, role, sliced } => self.add_slices(task, role, sliced, effects),
+            Update::Grouped { task, grouped } => self.add_groups(task, grouped, effects),
             Update::Fed { task, fed } => return self.receive_input(task, *fed, effects),
             Update::PendingOutputs(outputs) => {
                 if self.jobs.get(outputs.job).is_some_and(|job| job.attempt == outputs.attempt) {

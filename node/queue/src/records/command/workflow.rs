@@ -12,6 +12,7 @@ use crate::records::ranges::Ranges;
 use crate::records::redo::Remade;
 use crate::records::rows::PendingOutputs;
 use crate::records::setting::TaskSetting;
+use crate::records::workflow::groups::Grouped;
 use crate::records::workflow::slices::Sliced;
 use crate::records::workflow::{Outputs, Reopened, Workflow};
 use bytes::Bytes;
@@ -238,6 +239,8 @@ pub enum Update {
     SettledOutputs(Vec<(u64, u32)>),
     /// Like `ParentEnded`, for a parent that is [incomplete](crate::Task::is_incomplete).
     ParentEndedIncomplete { round: u64, task: u64, seen: Outputs },
+    /// Adds merge jobs that read groups of outputs.
+    Grouped { task: u64, grouped: Grouped },
 }
 
 /// How a task has ended.

@@ -43,6 +43,8 @@ pub struct TaskProgress {
     pub dropped: Option<Box<Dropped>>,
     /// The task whose outputs this step reads was [incomplete](crate::Task::is_incomplete) when it last ended.
     pub has_incomplete_parent: bool,
+    /// Set once a merge step has got [groups](crate::records::workflow::groups).
+    pub has_groups: bool,
 }
 
 // The tags are shared with `TaskPolicy`.
@@ -60,7 +62,7 @@ tagged_fields!(TaskProgress {
         slicing,
         uncounted
     ],
-    tagged: [1 => build_requests, 2 => feed, 3 => scout_cpu, 7 => dropped, 8 => has_incomplete_parent, 10 => met],
+    tagged: [1 => build_requests, 2 => feed, 3 => scout_cpu, 7 => dropped, 8 => has_incomplete_parent, 10 => met, 12 => has_groups],
 });
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

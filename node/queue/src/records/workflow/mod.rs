@@ -9,6 +9,7 @@
 //! ```
 
 mod batches;
+pub mod groups;
 pub mod slices;
 mod steps;
 

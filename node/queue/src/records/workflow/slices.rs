@@ -79,4 +79,8 @@ pub struct Unsliced {
     pub outputs: u32,
     /// No more outputs are expected, so the last slice may be short.
     pub is_last: bool,
+    /// The number of the step's jobs.
+    pub jobs: u32,
+    /// Retried jobs wait until their [groups](super::groups) are checked. That comes before new outputs.
+    pub regroups: bool,
 }

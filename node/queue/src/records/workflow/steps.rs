@@ -241,6 +241,12 @@ impl Task {
         self.plan.as_ref()?.progress.slicing.as_deref()
     }
 
+    /// Whether retried jobs wait until the leader has checked their [groups](super::groups).
+    pub(crate) fn awaits_regrouping(&self) -> bool {
+        self.is_live()
+            && self.plan.as_ref().is_some_and(|plan| plan.progress.has_groups && plan.progress.stage == Stage::Blocked)
+    }
+
     /// See [`Slicing::has_enough`].
     pub fn has_enough_input(&self) -> bool {
         self.slicing().is_some_and(|slicing| slicing.has_enough) || self.source() == Some(SourceState::Enough)
@@ -261,7 +267,8 @@ impl Steps<'_> {
         let (role, slicing) = (step.role?, step.slicing()?);
         let may_begin = parent.is_some() || self.is_work_over() && self.may_merge() && self.is_registered();
         let done = if is_last { slicing.next.output } else { slicing.examined };
-        let unsliced = Unsliced { role, parent, from: slicing.next, outputs, is_last };
-        (may_begin && done < outputs && step.spare() > 0).then_some(unsliced)
+        let regroups = step.awaits_regrouping();
+        let unsliced = Unsliced { role, parent, from: slicing.next, outputs, is_last, jobs: step.jobs, regroups };
+        (may_begin && (regroups || done < outputs && step.spare() > 0)).then_some(unsliced)
     }
 }

@@ -24,7 +24,7 @@ impl JobsApi {
                 format!("user {} may not read the body of task {task_id}: it belongs to {}", who.user, task.owner);
             return Err(self.guard.forbid(who, "body of a job", text));
         }
-        let no_jobs = Batch { task: task_id, role: Some(role(&task, &step)?), jobs: 0..0, slice: None };
+        let no_jobs = Batch::new(task_id, Some(role(&task, &step)?), 0..0);
         let v1::Inputs { body_type, mut body, .. } = self.finished(no_jobs).await?;
         who.redact_body(&task.owner, &mut body);
         Ok(v1::StepBody { body_type, body })

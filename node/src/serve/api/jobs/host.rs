@@ -8,7 +8,7 @@ use moso_queue::Fault;
 use moso_queue::leader::control::{Host, Ownership, TaskSummary};
 use moso_queue::leader::rights::Principal;
 use moso_queue::meta::MetaView;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 impl Host for JobsApi {
     fn meta(&self) -> Arc<MetaView> {
@@ -45,6 +45,13 @@ impl Host for JobsApi {
 
     async fn summary(&self, task: u64) -> Result<TaskSummary, Fault> {
         Ok((&self.task(task).await?).into())
+    }
+
+    async fn check_output_names(&self, task: u64) -> Result<(), Fault> {
+        match self.panda.get().and_then(Weak::upgrade) {
+            Some(panda) => Box::pin(panda.check_retry(task)).await,
+            None => Ok(()),
+        }
     }
 
     async fn priorities(&self, shard: ShardId, step: u64) -> Result<StepPriorities, Fault> {

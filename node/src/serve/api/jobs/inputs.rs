@@ -44,10 +44,17 @@ impl JobsApi {
         &self,
         v1::InputsRequest { job_id, skip }: v1::InputsRequest,
     ) -> Result<(v1::Inputs, Option<Slice>), Fault> {
-        let (shard, seq) = self.job_shard(job_id)?;
-        let batch: Batch = self.router.query(shard, &GetInputBatch { job: seq }).await?;
-        let (total, jobs) = (batch.jobs.len() as u32, batch.jobs.start.saturating_add(skip)..batch.jobs.end);
-        Ok((v1::Inputs { total, ..self.finished(Batch { jobs, slice: None, ..batch }).await? }, batch.slice))
+        let mut batch = self.batch_of(job_id).await?;
+        let (total, slice) = (batch.jobs.count(), batch.slice.take());
+        let next = batch.jobs.iter().flatten().nth(skip as usize);
+        batch.jobs.remove(0..next.unwrap_or(u32::MAX));
+        Ok((v1::Inputs { total, ..self.finished(batch).await? }, slice))
+    }
+
+    /// The finished jobs whose outputs a job reads.
+    pub(crate) async fn batch_of(&self, job_id: u64) -> Result<Batch, Fault> {
+        let (shard, job) = self.job_shard(job_id)?;
+        self.router.query(shard, &GetInputBatch { job }).await
     }
 
     /// The first jobs of a batch.

@@ -13,6 +13,7 @@ use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::EndedJob;
 use moso_queue::records::rows;
 use moso_queue::records::workflow::Outputs;
+use moso_queue::records::workflow::groups::Group;
 use moso_queue::records::workflow::slices::Slice;
 use moso_store::state::StateStore;
 
@@ -39,18 +40,23 @@ impl ShardQuery<'_> {
             .iter()
             .flat_map(EndedTask::parts)
             .any(|(step, _)| step.slicing().is_some() && step.position(job).is_some());
-        let slice = if is_sliced { Some(self.slice(job).await?) } else { None };
+        let group = if is_sliced { self.group(job).await? } else { None };
+        let slice = if is_sliced && group.is_none() { Some(self.slice(job).await?) } else { None };
         let batch = || {
             let steps = workflow.as_ref()?.steps()?;
             let (role, position) = steps.iter().find_map(|step| Some((step.role?, step.position(job)?)))?;
+            let own = Batch::new(shard.id(steps.work.seq), Some(Role::Work), 0..0);
+            if let Some(Group { outputs, writer, .. }) = group {
+                return Some(Batch { jobs: outputs, writer, ..own });
+            }
             let jobs = match slice {
                 Some(slice) => slice.outputs(),
                 None if role == Role::Watch => 0..0,
                 None => steps.workflow.batches(role)?.of(position),
             };
             Some(match steps.workflow.parent.as_ref().filter(|_| role == Role::Work) {
-                Some(parent) => Batch { task: parent.task, role: None, jobs, slice },
-                None => Batch { task: shard.id(steps.work.seq), role: Some(Role::Work), jobs, slice },
+                Some(parent) => Batch { slice, ..Batch::new(parent.task, None, jobs) },
+                None => Batch { jobs: jobs.into(), slice, ..own },
             })
         };
         batch().ok_or_else(|| {
@@ -59,6 +65,15 @@ impl ShardQuery<'_> {
                 format!("job {} does not exist, or does not read the outputs of other jobs", shard.id(job)),
             )
         })
+    }
+
+    async fn group(&self, job: u64) -> Result<Option<Group>, Fault> {
+        let store = self.archive()?.store;
+        on_disk(move || {
+            let row = store.keyed(&rows::merge_group(job)).map_err(Error::into_fault)?;
+            row.map(|row| decode_value(&row, "group").map_err(damaged)).transpose()
+        })
+        .await
     }
 
     async fn slice(&self, job: u64) -> Result<Slice, Fault> {
@@ -80,11 +95,11 @@ impl ShardQuery<'_> {
                 .and_then(|steps| role.map_or(Some(steps.last()), |_| steps.iter().find(|step| step.role == role)));
             let step = step.ok_or_else(|| not_found("task with this step", task))?;
             let body = archive.store.body(step.seq).map_err(Error::into_fault)?.unwrap_or_default();
-            let total = jobs.len() as u32;
+            let total = jobs.count();
             let mut inputs =
                 v1::Inputs { task_id: task, body_type: step.body_type.to_string(), body, jobs: Vec::new(), total };
             let mut bytes = 0;
-            for n in jobs.take(JOBS_MAX) {
+            for n in jobs.iter().flatten().take(JOBS_MAX) {
                 let job =
                     views::ended_job(archive.shard, &finished_job(&archive.store, task, step.seq, n)?, &archive.meta);
                 let v1::JobView { job_id, index, attempt, queue, details, .. } = job;

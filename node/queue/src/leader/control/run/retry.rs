@@ -51,6 +51,12 @@ impl<H: Host> Control<'_, H> {
             Selection::Task(task) => Some(task.clone()),
             Selection::Jobs { .. } => self.host.summary(id).await.ok(),
         };
+        if task.as_ref().is_some_and(|task| task.is_workflow && task.has_ended)
+            && let Some(fault) = denial(self.host.check_output_names(id).await)?
+        {
+            tally.deny(fault, plan.steps.iter().map(|step| step.jobs).sum::<u64>().max(1), id);
+            return Ok(());
+        }
         let before = tally.changed;
         for step in plan.steps {
             match self.rerun(shard, step.call, step.amendment, tally).await {
@@ -164,7 +170,7 @@ impl<H: Host> Control<'_, H> {
 /// Separates the errors that concern only one task from those that end a request.
 fn denial(admitted: Result<(), Fault>) -> Result<Option<Fault>, Fault> {
     match admitted {
-        Err(fault) if matches!(fault.code, Code::Forbidden | Code::TooLarge) => Ok(Some(fault)),
+        Err(fault) if matches!(fault.code, Code::Forbidden | Code::TooLarge | Code::Conflict) => Ok(Some(fault)),
         other => other.map(|()| None),
     }
 }
