@@ -4,6 +4,7 @@ mod corrections;
 mod cut_off;
 mod many;
 mod random;
+mod results;
 mod rules;
 mod safety;
 mod servers;

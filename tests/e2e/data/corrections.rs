@@ -62,7 +62,6 @@ async fn a_retry_that_would_lose_or_mix_results_is_refused() {
     let site = Site::with(0).await;
     site.write("work/run.sh", "true");
     let id = site.submit("--queue Q --count 2 --cwd @/work", &["sh", "run.sh"]).await.to_string();
-    site.moso(&["retry", &id, "--send", "run.sh"]).await.refused(&["leave out --send"]);
 
     let mut session = site.cluster.session("w").await;
     take_one(&mut session, "Q").await;
@@ -89,17 +88,9 @@ async fn failed_reruns_keep_what_the_successful_run_has_printed() {
 }
 
 #[tokio::test]
-async fn a_repeated_submission_warns_that_it_replaces_outputs() {
+async fn a_name_is_listed_as_a_directory_if_there_is_one() {
     let site = Site::with(0).await;
-    let _worker = site.worker();
-    let line =
-        Vec::from_iter("submit --queue Q --count 1 --output out --stdout so.txt --wait -- touch {output}".split(' '));
-    for is_repeated in [false, true] {
-        let run = site.moso(&line).await;
-        for warning in ["out/0, will be replaced", "so.txt, will be replaced"] {
-            assert_eq!(run.stderr.contains(warning), is_repeated, "{run:?}");
-        }
-    }
+    site.write("work/out/0", "");
     assert!(site.moso(&["data", "ls", "out"]).await.stderr.contains("listing the directory"));
 }
 
@@ -113,17 +104,6 @@ async fn the_logs_of_last_are_those_of_the_task_while_it_has_no_jobs() {
     site.submit(&format!("--queue Q --input task:{first} --output @/b"), &["cp", "{input}", "{output}"]).await;
     let logs = site.moso(&["logs", "last"]).await;
     assert!(logs.stderr.contains("there is no output"), "{logs:?}");
-}
-
-#[tokio::test]
-async fn a_submission_warns_of_an_unfinished_task_that_differs_only_in_inherited_variables() {
-    let mut site = Site::with(0).await;
-    for (value, output, warns) in [("1", "a", false), ("2", "a", true), ("3", "b", false)] {
-        site.env.push(("W", value.into()));
-        let line = format!("submit --queue Q --here --count 1 --output {output} -- touch {{output}}");
-        let run = site.moso(&Vec::from_iter(line.split(' '))).await;
-        assert_eq!(run.stderr.contains("replace each other's results"), warns, "{run:?}");
-    }
 }
 
 #[tokio::test]

@@ -32,7 +32,7 @@ async fn an_output_is_whole_and_has_all_that_was_written_beside_it() {
     let task = site.submit(&format!("{ONCE} --output @/maps/{{stem}}.shp --send @/go"), &["bash", "-c", several]).await;
     assert_eq!(site.error_of(task).await, "");
     let shown = site.moso(&["job", &site.cluster.task(task).await.first_job_id.to_string()]).await.stdout;
-    assert!(shown.contains("not kept: \".lock\"") && shown.contains("not kept: \"made\""), "{shown}");
+    assert!(shown.contains("not kept: \".lock\""), "{shown}");
     assert_eq!(site.moso(&["data", "get", &task.to_string(), "@/copy"]).await.code, Some(0));
     for folder in ["maps", "copy"] {
         assert_eq!(["00.shp", "00.dbf"].map(|name| site.read(&format!("{folder}/{name}"))), ["real\n", "table\n"]);

@@ -9,8 +9,12 @@ use moso_client::StagedCommand;
 use ring::digest::{Context, SHA256};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::io::{self, BufRead as _, BufReader};
+use std::io::{self, BufRead as _, BufReader, Read as _};
 use std::path::{Path, PathBuf};
+
+/// Maximum number of words of a task's commands that are looked up as files.
+const PATHS_MAX: usize = 100;
+const SCRIPT_ENDINGS: [&str; 8] = ["sh", "py", "C", "R", "jl", "pl", "rb", "js"];
 
 impl FileTask {
     /// See [`StagedCommand::variant`].
@@ -24,14 +28,34 @@ impl FileTask {
         let settings = serde_json::json!(settings).to_string();
         let merged = targets.merged.iter().map(|merged| &merged.target);
         let written: Vec<Target> = targets.of_work().chain(merged).cloned().chain(targets.of_streams()).collect();
-        let sent = self.sent.clone();
+        let commands = self.build.iter().chain(self.merge.iter().map(|merge| &merge.command));
+        let words = commands.chain([&body.command]).flat_map(|command| &command.argv);
+        let directory = body.command.cwd.as_deref().filter(|_| self.sent.is_empty());
+        let (named, sent) = (paths_in(words, directory), self.sent.clone());
         blocking(move || {
             let written = written.iter().filter_map(|target| target.local_folder()?.canonicalize().ok()).collect();
             let uploads = contents(&sent, &written).context(|| "cannot read the files to send")?;
-            Ok(stamp::digest(&[settings, uploads.to_string()]))
+            let scripts = named.iter().filter(|path| is_script(path)).filter_map(|path| checksum(path).ok());
+            let scripts = Vec::from_iter(scripts.map(|sum| sum.as_ref().to_vec()));
+            Ok(stamp::digest(&[settings, format!("{uploads} {scripts:?}")]))
         })
         .await
     }
+}
+
+/// What may be paths in commands, also in those for a shell. Relative ones count only if the jobs run in a `directory`.
+fn paths_in<'a>(words: impl Iterator<Item = &'a String>, directory: Option<&str>) -> BTreeSet<PathBuf> {
+    let parts = words.flat_map(|word| word.split(|c: char| c.is_whitespace() || ";&|()<>'\"".contains(c)));
+    let paths = parts.filter(|part| part.contains(['.', '/'])).take(PATHS_MAX);
+    paths.map(|path| Path::new(directory.unwrap_or("")).join(path)).filter(|path| path.is_absolute()).collect()
+}
+
+/// Other files that a command names may be its logs or results, which each run changes.
+fn is_script(path: &Path) -> bool {
+    let mut start = [0; 2];
+    let has_ending = path.extension().is_some_and(|ending| SCRIPT_ENDINGS.iter().any(|known| ending == *known));
+    path.is_file()
+        && (has_ending || File::open(path).and_then(|mut file| file.read_exact(&mut start)).is_ok() && start == *b"#!")
 }
 
 /// Stands for the names and contents of the files that are sent. `--send .` also sends what earlier runs have left, so
@@ -71,6 +95,17 @@ fn checksum(path: &Path) -> io::Result<ring::digest::Digest> {
 mod tests {
     use super::*;
     use crate::overwrite::Writer;
+
+    #[test]
+    fn scripts_are_found_in_a_shell_command() {
+        let tree = tempfile::tempdir().unwrap();
+        for (name, text) in [("fit.py", ""), ("setup", "#!/bin/sh"), ("log.txt", "ran")] {
+            fs::write(tree.path().join(name), text).unwrap();
+        }
+        let words = ["./setup&&python 'fit.py' >log.txt".to_owned()];
+        let scripts = |directory| paths_in(words.iter(), directory).iter().filter(|path| is_script(path)).count();
+        assert_eq!([tree.path().to_str(), None].map(scripts), [2, 0]);
+    }
 
     #[test]
     fn uploads_differ_by_their_contents_and_not_by_what_a_run_has_left() {

@@ -46,7 +46,9 @@ impl Machine {
         let (seq, task) = (job.seq, job.task);
         let report = result.report.map_or_else(Report::default, |r| *r);
         match result.outcome {
-            Outcome::Finished if waits && self.may_read_others(task) => return ResultStatus::Refused(Code::StaleAttempt),
+            Outcome::Finished if waits && self.may_read_others(task) => {
+                return ResultStatus::Refused(Code::StaleAttempt);
+            }
             Outcome::Finished if leased || waits => {
                 if waits {
                     self.keep_late(seq, JobState::Finished, &report, effects);

@@ -1,0 +1,94 @@
+//! A result belongs to the submission that produced it, and is neither lost nor counted twice.
+
+use super::{Site, names};
+use crate::common::until;
+
+impl Site {
+    async fn line(&self, line: &str) -> crate::common::Run {
+        self.moso(&Vec::from_iter(line.split(' '))).await
+    }
+}
+
+#[tokio::test]
+async fn only_the_very_same_submission_replaces_a_result() {
+    let mut site = Site::with(0).await;
+    let _worker = site.worker();
+    site.write("work/fit.sh", r#"echo "$MASS" > "$1""#);
+    let here = "submit --queue Q --here --output @/here --wait -- sh fit.sh {output}";
+    let sent = "submit --queue Q --send . --output sent --wait -- sh fit.sh {output}";
+    site.env.push(("MASS", "100".into()));
+    for terminal in ["1", "2"] {
+        site.env.extend(["KITTY_WINDOW_ID", "SSH_TTY"].map(|name| (name, terminal.into())));
+        for line in [here, sent] {
+            let run = site.line(line).await;
+            assert_eq!(run.code, Some(0), "{run:?}");
+        }
+    }
+    site.env.push(("MASS", "200".into()));
+    site.line(here).await.refused(&["other variables", "--overwrite"]);
+    site.env.pop();
+    site.write("work/fit.sh", r#"echo edited > "$1""#);
+    for line in [here, sent] {
+        site.line(line).await.refused(&["scripts, uploads"]);
+    }
+    assert_eq!(site.read("here/0"), "100\n");
+}
+
+#[tokio::test]
+async fn overwriting_leaves_each_input_in_one_output() {
+    let site = Site::with(6).await;
+    let _worker = site.worker();
+    let submit = async |options: &str| {
+        let line = format!("--queue Q --input @/in --files-per-job 2 {options}");
+        site.submit(&line, &["sh", "-c", "cat {inputs} > {output}"]).await
+    };
+    for output in ["--output @/out", "--output @/out/{stem}.other"] {
+        assert_eq!(site.cluster.ended_task(submit(output).await).await.state, "done");
+    }
+    site.write("out/04.txt", "edited");
+    std::fs::remove_file(site.path("in/00.txt")).unwrap();
+    // No name is taken, because all of them have shifted.
+    let again = "submit --queue Q --input @/in --files-per-job 2 --output @/out";
+    site.line(&format!("{again} -- true {{output}}")).await.refused(&["counted twice", "--overwrite"]);
+
+    let read = async || site.submit("--queue Q --input @/out/02.txt --hold", &["true"]).await;
+    let reader = read().await;
+    site.line(&format!("{again} --overwrite -- true {{output}}")).await.refused(&[&format!("--after {reader}")]);
+    site.line(&format!("kill --task {reader}")).await;
+    site.cluster.ended_task(reader).await;
+
+    let task = submit("--output @/out --overwrite --hold").await;
+    let reader = read().await;
+    site.line(&format!("release --task {task}")).await;
+    until("the closing job has met the reader", async || {
+        let steps = site.cluster.task(task).await.steps;
+        let close = steps.iter().find(|step| step.step == "close").unwrap();
+        close.jobs > 0 && site.cluster.job(close.first_job_id).await.attempt > 1
+    })
+    .await;
+    assert!(site.path("out/02.txt").exists());
+    site.line(&format!("kill --task {reader}")).await;
+    assert_eq!(site.cluster.ended_task(task).await.state, "done");
+    assert_eq!(names(&site.path("out")).join(" "), "00.other 01.txt 02.other 03.txt 04.other 04.txt 05.txt");
+
+    site.write("in/06.txt", "6\n");
+    for line in [format!("task extend {task}"), format!("wait {task}"), format!("retry {task} --finished")] {
+        let run = site.line(&line).await;
+        assert_eq!(run.code, Some(0), "{run:?}");
+    }
+    assert_eq!(site.cluster.ended_task(task).await.state, "done");
+}
+
+#[tokio::test]
+async fn the_files_of_a_job_without_outputs_are_kept() {
+    let site = Site::with(0).await;
+    let _worker = site.worker();
+    // The archive of the first job travels with its result, and that of the second is a stored file.
+    site.write("work/fit.sh", "mkdir plots; head -c ${MOSO_ARRAY_INDEX}0001 /dev/urandom > plots/a; touch $TMPDIR/t");
+    let task = site.submit("--queue Q --count 2 --send fit.sh", &["sh", "fit.sh"]).await;
+    assert_eq!(site.cluster.ended_task(task).await.state, "done");
+    assert!(site.line(&format!("wait {task}")).await.stderr.contains("moso data get"));
+    let run = site.line(&format!("data get {task} @/copy")).await;
+    assert!(run.stdout.contains("2 files"), "{run:?}");
+    assert_eq!([0, 1].map(|job| site.path(&format!("copy/{job}/plots/a")).metadata().unwrap().len()), [1, 10_001]);
+}
