@@ -52,6 +52,7 @@ pub(super) fn read_record(what: &str, bytes: &[u8]) -> Result<Value, String> {
         "checked" => read_row::<moso_queue::records::rows::batch::Checked>(bytes),
         "setbacks" => read_row::<moso_queue::machine::tables::Setbacks>(bytes),
         "slice" => read_row::<moso_queue::records::workflow::slices::Slice>(bytes),
+        "merge_group" => read_row::<moso_queue::records::workflow::groups::Group>(bytes),
         "remade" => read_row::<moso_queue::records::redo::Remade>(bytes),
         "schedule" => read_row::<moso_queue::records::schedule::Schedule>(bytes),
         "failed_starts" => read_row::<moso_queue::machine::tables::FailedStarts>(bytes),
