@@ -10,6 +10,7 @@ use futures::future::join_all;
 use moso_proto::ShardId;
 use moso_queue::Fault;
 use moso_queue::leader::duties::{self, Due, Facts};
+use moso_queue::leader::rerun::{RerunCall, RerunReply};
 use moso_queue::leader::upstream::resume::{self, Leaders};
 use moso_queue::leader::upstream::{Dependencies, Follower, News, Poll, Query, Response, locate};
 use moso_queue::records::command::Update;
@@ -26,7 +27,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Timeout for the reply of a shard without a leader. The shard is asked again in the next round.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// The pause between two checks for reopened tasks.
+/// The pause between two checks for stale jobs and reopened tasks.
 const RESUME_PAUSE: Duration = Duration::from_secs(1);
 
 /// What a poller follows. Each kind has its own rounds, so that slow polls of one do not delay the other.
@@ -118,7 +119,13 @@ pub async fn resume_reopened(router: Arc<Router>) {
 }
 
 async fn resume_in(router: &Router, shard: ShardId) {
-    for reopened in due(&router.local, shard.0).await.reopened {
+    let Due { stale, reopened, .. } = due(&router.local, shard.0).await;
+    for step in stale.into_iter().map(|step| shard.id(step)) {
+        if let Err(fault) = resume::remake(router, step).await {
+            tracing::debug!(step, reason = fault.message, "cannot rerun stale jobs; will retry");
+        }
+    }
+    for reopened in reopened {
         if let Err(fault) = resume::complete(router, shard, reopened).await {
             let task = shard.id(reopened.task);
             tracing::debug!(task, reason = fault.message, "cannot resume the downstream tasks; will retry");
@@ -149,5 +156,9 @@ impl Leaders for Router {
 
     async fn record(&self, shard: u16, update: Update) -> Result<(), Fault> {
         self.update(shard, update).await
+    }
+
+    async fn rerun_stale(&self, shard: u16, call: RerunCall) -> Result<RerunReply, Fault> {
+        self.write(shard, &call).await
     }
 }

@@ -70,6 +70,7 @@ fn plain(shard: ShardId, task: &Task, class: &ClassKey, meta: &MetaView) -> v1::
         verdict: verdict(task, shard.id(task.seq)),
         succeeded: task.has_succeeded(),
         max_running: task.max_running(),
+        changed_ms: task.revised().map(|revised| revised.changed_ms.clone()).unwrap_or_default(),
         unique_key: task.unique_key().map(|unique| unique.key.to_string()).unwrap_or_default(),
         ..v1::TaskView::default()
     }
@@ -168,14 +169,18 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
 
 /// Which jobs have read outputs that were remade later, or have run before a correction.
 fn stale_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
-    let step = steps.iter().find(|step| step.stale() > 0).filter(|_| !steps.work.is_paused())?;
+    let step = [steps.work].into_iter().chain(steps.merge).find(|step| step.stale() > 0).filter(|_| !steps.work.is_paused())?;
     let (kind, cause) = match &steps.workflow.parent {
-        _ if !step.is_task() => ("merge jobs", "outputs of this task were remade".to_owned()),
+        _ if !step.is_task() => ("merge jobs", "outputs of this task were remade or the merge command was changed".to_owned()),
         Some(parent) => ("jobs", format!("outputs of task {} were remade or the command was changed", parent.task)),
-        None => ("jobs", "the command or table was changed".to_owned()),
+        None => ("jobs", "an input, the table or the command was changed".to_owned()),
     };
     let (stale, verb) = (step.stale(), if step.stale() == 1 { "is" } else { "are" });
-    let remedy = if steps.can_redo() { format!("run `moso retry {id}`") } else { "submit it again".into() };
+    let remedy = match steps.can_redo() {
+        _ if steps.owes(step) => "it will be made again".into(),
+        true => format!("run `moso retry {id}`"),
+        false => "its outputs cannot be replaced, so submit it again".into(),
+    };
     Some(format!("{stale} of its {kind} {verb} stale, because {cause}: {remedy}"))
 }
 

@@ -262,8 +262,11 @@ impl Machine {
 
     /// Makes the array jobs without a record ready, now or at their start time.
     pub(super) fn start_rest(&mut self, task_seq: u64, effects: &mut Effects) {
-        let start_ms = self.tasks[&task_seq].not_before_ms;
-        if start_ms > self.now_ms {
+        let task = &self.tasks[&task_seq];
+        let start_ms = task.not_before_ms;
+        if task.awaits_build() {
+            self.set_rest_state(task_seq, JobState::Waiting, effects);
+        } else if start_ms > self.now_ms {
             effects.timers.push((start_ms, task_seq));
             self.set_rest_state(task_seq, JobState::Defined, effects);
         } else {
@@ -272,7 +275,7 @@ impl Machine {
     }
 
     /// Changes the state of all array jobs without a record. Setting activated again adds them to the ready index anew.
-    fn set_rest_state(&mut self, task_seq: u64, new: JobState, effects: &mut Effects) {
+    pub(super) fn set_rest_state(&mut self, task_seq: u64, new: JobState, effects: &mut Effects) {
         let task = self.tasks.edit(task_seq).expect("the caller holds a live task");
         let (count, old) = (task.rest_len(), task.rest_state);
         task.rest_state = new;

@@ -4,7 +4,7 @@ use super::Machine;
 use crate::base::error::Refusal;
 use crate::base::limits::LIVE_JOBS_MAX;
 use crate::machine::tables::Known;
-use crate::records::command::{Extend, Reply};
+use crate::records::command::{Amend, Extend, Reply};
 use crate::records::effect::Effects;
 use crate::records::plan::{ENDED_MAX, Plan};
 use crate::records::workflow::Workflow;
@@ -30,16 +30,20 @@ impl Machine {
                 ));
             }
         }
+        if amend.as_ref().is_some_and(|amend| amend.revision.is_some()) {
+            self.keep_goal(task, self.tasks[&task].reached_goal());
+        }
         let is_watched = amend.as_ref().is_some_and(|amend| amend.by_watch.is_some());
         if !body.is_empty() {
             self.replace_body(task, body, effects);
         }
         let dropping = amend.as_mut().and_then(|amend| amend.dropping.take());
-        let first = if is_watched {
+        let first = if jobs == 0 {
+ task + 1 + u64::from(self.tasks[&task].jobs)
+} else if is_watched {
             self.add_batches(task, jobs, effects)
         } else if dropping.is_some() {
-            let first = task + 1 + u64::from(self.tasks[&task].jobs);
-            if jobs > 0 { self.grow(task, jobs, false, effects) } else { first }
+            self.grow(task, jobs, false, effects)
         } else {
             // A step whose jobs have all ended is still in memory.
             let reopens = reopens || !self.tasks[&task].is_live();
@@ -99,8 +103,10 @@ impl Machine {
                 format!("task {id} gets its jobs from other jobs' outputs: extend the first task"),
             );
         }
+        let outdates = |amend: &Amend| amend.revision.is_some() && !amend.outdated.is_empty();
+        let only_outdates = extend.jobs == 0 && extend.amend.as_deref().is_some_and(outdates);
         let steps = self.steps(task.seq).or(ended.and_then(|ended| ended.steps()));
-        if steps.is_some_and(|steps| steps.is_sealed()) {
+        if !only_outdates && steps.is_some_and(|steps| steps.is_sealed()) {
             return refuse(
                 Code::WrongState,
                 format!("task {id} cannot be extended because its output datasets are being closed: submit a new task"),
@@ -119,7 +125,7 @@ impl Machine {
             return refuse(Code::Conflict, text);
         }
         dropping.map_or(Ok(()), |dropping| dropping.check(task, extend.jobs, id))?;
-        if extend.jobs == 0 && !only_drops || extend.jobs > task.spare() {
+        if extend.jobs == 0 && !only_drops && !only_outdates || extend.jobs > task.spare() {
             let text = format!(
                 "task {id} can be extended by at most {} jobs, but {} were requested: submit a new task",
                 task.spare(),

@@ -162,6 +162,10 @@ impl Machine {
         if job.reason == Reason::Held || self.tasks[&job.task].is_paused() {
             self.set_state(seq, JobState::Throttled, Reason::Held, effects);
             self.jobs.edit(seq).expect("just set").ready_ms = ready_ms;
+        } else if self.tasks[&job.task].awaits_build() {
+            self.jobs.edit(seq).expect("the caller holds a live job").ready_ms = ready_ms;
+            self.advance(seq, Reason::BackOff, effects);
+            self.touch(job.task);
         } else if reason == Reason::Postponed {
             self.make_ready(seq, ready_ms, reason, effects);
         } else {

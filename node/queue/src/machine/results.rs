@@ -45,10 +45,10 @@ impl Machine {
         let waits = matches!(job.state, JobState::Activated | JobState::Defined | JobState::Throttled);
         let (seq, task) = (job.seq, job.task);
         let report = result.report.map_or_else(Report::default, |r| *r);
+        let is_outdated = self.is_outdated(task, seq);
         match result.outcome {
-            Outcome::Finished if waits && self.may_read_others(task) => {
-                return ResultStatus::Refused(Code::StaleAttempt);
-            }
+            _ if leased && is_outdated => self.restart(task, seq, report, effects),
+            Outcome::Finished if waits && (is_outdated || self.may_read_others(task)) => return ResultStatus::Refused(Code::StaleAttempt),
             Outcome::Finished if leased || waits => {
                 if waits {
                     self.keep_late(seq, JobState::Finished, &report, effects);

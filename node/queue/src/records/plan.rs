@@ -130,7 +130,7 @@ impl Plan {
             Stage::After => Some(Reason::AfterTasks),
             Stage::Blocked => Some(Reason::EarlierStep),
             Stage::Scouts if position >= self.policy.scouts => Some(Reason::Scouts),
-            _ => None,
+            _ => self.progress.revised.as_ref().filter(|revised| revised.awaits_build).map(|_| Reason::EarlierStep),
         }
     }
 
@@ -162,8 +162,12 @@ impl Plan {
 
     /// Whether this number of finished jobs reaches the goal.
     pub fn is_reached(&self, jobs: u32, finished: u32) -> bool {
+        self.meets(self.policy.goal, jobs, finished)
+    }
+
+    pub(crate) fn meets(&self, goal: u32, jobs: u32, finished: u32) -> bool {
         // Other jobs count on an output that is being remade, so its job must neither be closed nor be left failed.
-        reaches(finished, jobs, self.policy.goal)
+        reaches(finished, jobs, goal)
             && !self.expects_input()
             && self.progress.redo.as_ref().is_none_or(|redo| redo.unfinished.is_empty())
     }

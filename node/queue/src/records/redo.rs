@@ -21,6 +21,25 @@ pub struct Redo {
     pub parent_round: u64,
 }
 
+/// Maximum number of times that a task's code can change, because its record keeps the time of each change.
+pub const CHANGES_MAX: usize = 1_000;
+
+/// What [revisions](crate::records::command::Revision) have left in the record of a step or an array. A step that has
+/// this cannot succeed with stale jobs, even if they cannot run again.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Revised {
+    /// Positions of the stale jobs that the cluster runs again by itself.
+    pub owed: Ranges,
+    /// The task is being built again, so no job may start.
+    pub awaits_build: bool,
+    /// A goal that was reached before jobs came back or were added. It still decides on success, but closes no jobs.
+    pub reached_goal: u32,
+    /// When each version of the code after the first took effect. A job has the version of the time of its lease.
+    pub changed_ms: Vec<u64>,
+    /// The last few requests that were applied, oldest first.
+    pub requests: Vec<u64>,
+}
+
 /// Outputs of a task's last step that are remade. The record stays until the downstream tasks have been told.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Remade {

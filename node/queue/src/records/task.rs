@@ -201,9 +201,9 @@ impl Task {
     /// Whether the task has succeeded: all jobs that it needs have finished, or enough for its plan's goal.
     pub fn has_succeeded(&self) -> bool {
         let finished = self.counts[JobState::Finished as usize];
-        finished == self.jobs
-            || finished > 0 && finished == self.needed()
-            || self.plan.as_ref().is_some_and(|plan| plan.is_reached(self.jobs, finished))
+        let earlier_goal = self.revised().filter(|_| !self.is_live()).map_or(0, |revised| revised.reached_goal);
+        let meets = |goal: u32| self.plan.as_ref().is_some_and(|plan| plan.meets(goal, self.jobs, finished));
+        finished == self.jobs || finished > 0 && finished == self.needed() || self.reached_goal() > 0 || meets(earlier_goal)
     }
 
     /// Reopens the plan of an ended task that a user reruns or extends: a reached goal or a verdict no longer stops it.

@@ -161,6 +161,21 @@ impl JobsApi {
         Ok(job)
     }
 
+    /// Adds the version of its task's code. That costs a read of the task, which the jobs of a service are spared.
+    async fn with_version(&self, mut job: v1::JobView) -> Result<v1::JobView, Fault> {
+        let is_command = job.step.is_empty() && job.body_type.starts_with("command");
+        if job.attempt > 0 && (is_command || job.step == moso_proto::step::Role::Work.name()) {
+            let changed_ms = match self.task(job.task_id).await {
+                Err(fault) if fault.code == moso_proto::Code::NotFound => Vec::new(),
+                task => task?.changed_ms,
+            };
+            if !changed_ms.is_empty() {
+                job.version = 1 + changed_ms.iter().filter(|&&time_ms| time_ms <= job.leased_ms).count() as u32;
+            }
+        }
+        Ok(job)
+    }
+
     pub(crate) async fn task(&self, id: u64) -> Result<v1::TaskView, Fault> {
         successors::task(&self.router, self.job_shard(id)?).await
     }

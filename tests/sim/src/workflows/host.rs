@@ -179,4 +179,8 @@ impl Leaders for SimHost {
     async fn record(&self, shard: u16, update: Update) -> Result<(), Fault> {
         self.wait(|receipt| Operation::Propose(shard, Command::Update(update.into()), receipt)).await
     }
+
+    async fn rerun_stale(&self, shard: u16, call: RerunCall) -> Result<RerunReply, Fault> {
+        Ok(self.rerun(ShardId(shard), call, None).await?.0)
+    }
 }

@@ -13,6 +13,7 @@ use moso_proto::{ShardId, v1};
 use moso_queue::leader::admission::Facts;
 use moso_queue::leader::control::retry::{Retry, Selection};
 use moso_queue::leader::control::{Control, Host, Tally};
+use moso_queue::leader::duties;
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::upstream::resume;
 use moso_queue::records::workflow::Steps;
@@ -34,6 +35,8 @@ enum Kind {
     Amend,
     /// A leader's duty for the reopened task with this ID.
     Resume(u64),
+    /// A leader's duty for the stale jobs of the step with this ID.
+    Remake(u64),
 }
 
 struct Request {
@@ -108,6 +111,11 @@ impl Requests {
 
     fn start_for_leaders(&mut self, watch: &Watch) {
         for machine in watch.oracles.values().map(|oracle| oracle.machine()) {
+            for step in duties::stale_steps(machine).into_iter().map(|step| machine.shard().id(step)) {
+                if self.running.iter().all(|request| request.kind != Kind::Remake(step)) {
+                    self.start(Kind::Remake(step), machine.now_ms(), async move |host| resume::remake(host, step).await);
+                }
+            }
             for reopened in machine.reopened() {
                 let (shard, kind) = (machine.shard(), Kind::Resume(machine.shard().id(reopened.task)));
                 if self.running.iter().all(|request| request.kind != kind) {
@@ -148,6 +156,7 @@ impl Request {
                 Kind::Retry => "requests: retries",
                 Kind::Amend => "requests: amendments",
                 Kind::Resume(_) => "requests: downstream tasks resumed",
+                Kind::Remake(_) => "requests: stale jobs remade",
             });
             return false;
         }

@@ -21,6 +21,11 @@ impl From<v1::DroppedJobs> for Dropping {
     }
 }
 
+/// The name of a body's list of files, and all the rest. `None`: it is not a JSON object.
+pub(crate) fn split_list(body: &[u8]) -> Option<(Option<Value>, Map<String, Value>)> {
+    serde_json::from_slice::<Map<String, Value>>(body).ok().map(|mut body| (body.remove(LIST), body))
+}
+
 /// A request to extend a task, and what it refers to.
 #[derive(Clone, Copy)]
 pub struct Extension<'a> {
@@ -87,10 +92,7 @@ impl Extension<'_> {
     /// A watch may give a task another list of files, but neither another command nor other code.
     fn changes_only_the_list(&self) -> bool {
         let v1::ExtendRequest { replaces, body, files, .. } = self.request;
-        let read = |body: &[u8]| {
-            serde_json::from_slice::<Map<String, Value>>(body).ok().map(|mut body| (body.remove(LIST), body))
-        };
-        match (read(replaces), read(body)) {
+        match (split_list(replaces), split_list(body)) {
             (Some((list, old)), Some((_, new))) => {
                 let is_kept = |name: &String| files.contains(name) || list == Some(name.as_str().into());
                 old == new && self.task.files.iter().all(is_kept)

@@ -13,7 +13,7 @@ use crate::records::ended::EndedTask;
 use crate::records::redo::Remade;
 use crate::records::rows;
 use crate::records::workflow::{Outputs, Reopened, Steps};
-use crate::{ClassKey, Machine};
+use crate::{ClassKey, Machine, Task};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -30,6 +30,8 @@ pub struct Due {
     pub following: Vec<Following>,
     /// Tasks whose downstream tasks must be [resumed](resume). [`Update::Resumed`] records that this was done.
     pub reopened: Vec<Reopened>,
+    /// Steps whose stale jobs must be [remade](crate::leader::upstream::resume::remake).
+    pub stale: Vec<u64>,
 }
 
 /// A task that still expects outputs from its parent.
@@ -51,7 +53,17 @@ pub fn due(machine: &Machine, facts: Facts<'_>) -> Due {
         let may_grow = may_grow(machine, steps, facts);
         Some(Following { task: steps.work.seq, parent: parent.task, seen: parent.seen, may_grow, round })
     });
-    Due { following: following.collect(), reopened: machine.reopened().collect() }
+    Due { following: following.collect(), reopened: machine.reopened().collect(), stale: stale_steps(machine) }
+}
+
+/// The steps that have stale jobs which have ended, and must run again now.
+pub fn stale_steps(machine: &Machine) -> Vec<u64> {
+    let has_ended_jobs = |step: &&Task| {
+        let mut owed = step.revised().into_iter().flat_map(|revised| revised.owed.iter().flatten());
+        owed.any(|at| machine.job(step.first() + u64::from(at)).is_none())
+    };
+    let due = machine.due_workflows().flat_map(|steps| steps.iter().filter(move |step| steps.may_remake(step)));
+    due.filter(has_ended_jobs).map(|step| step.seq).collect()
 }
 
 /// Whether the owner's limits allow more jobs for a task.
@@ -171,7 +183,7 @@ pub fn mark_stale(record: &EndedTask, remade: Remade, round: u64) -> Option<Upda
         record.encode(&mut encoded);
         encoded.into()
     });
-    Some(Update::Stale { round, task: steps.work.seq, ended, remade })
+    Some(Update::Remake { round, task: steps.work.seq, ended, remade })
 }
 
 /// The command that deletes those of the `ended` tasks that ended before `until_ms`. A task outlasts its downstream

@@ -40,6 +40,9 @@ pub struct RerunCall {
     /// Also the stale jobs.
     #[serde(default)]
     pub stale: bool,
+    /// The cluster's own call for the stale jobs that it [owes](crate::records::redo::Revised::owed).
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub remakes: bool,
     /// Also these jobs if they have finished.
     #[serde(default)]
     pub finished: BTreeSet<u64>,
@@ -58,6 +61,13 @@ pub struct RerunCall {
     /// In a deletion: also the jobs that cannot be written to the history.
     #[serde(default)]
     pub overrides_history: bool,
+}
+
+impl RerunCall {
+    /// The call that reruns the stale jobs of a step, if they are due.
+    pub fn remake(step: u64) -> RerunCall {
+        RerunCall { task: step, remakes: true, ended_ms: 0..u64::MAX, actor: "moso".into(), ..RerunCall::default() }
+    }
 }
 
 /// What one step has done.

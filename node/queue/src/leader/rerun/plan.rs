@@ -2,11 +2,12 @@
 
 use super::{Amendment, ArchivedTask, Force, RerunCall, RerunReply};
 use crate::ClassKey;
-use crate::records::command::{Amend, Rerun};
+use crate::records::command::{Amend, Rerun, Revision};
 use crate::records::job::EndedJob;
+use crate::records::ranges::Ranges;
 use crate::{Fault, Task};
 use bytes::Bytes;
-use moso_proto::Code;
+use moso_proto::{Code, JobState};
 use std::ops::Range;
 
 /// No read of the archive takes longer, ms.
@@ -48,6 +49,10 @@ impl RerunCall {
     pub(crate) fn selects(&self, ended: &EndedJob, step: &Task, window: Window) -> bool {
         let (seq, state) = (ended.job.seq, ended.job.state);
         let has_code = |code: i32| ended.report.exit_code == code || ended.report.errors.iter().any(|e| e.1 == code);
+        if self.remakes {
+            // A job that its owner has killed stays stale.
+            return step.owes(seq) && state != JobState::Cancelled;
+        }
         (self.jobs.is_empty() || self.jobs.contains(&seq))
             && (self.states.contains(&state) || self.finished.contains(&seq) || self.stale && step.is_stale(seq))
             && self.error.is_none_or(has_code)
@@ -68,6 +73,9 @@ impl ArchivedTask {
         window: Window,
         storage: &impl Storage,
     ) -> Result<(RerunReply, Option<Rerun>), Fault> {
+        if call.remakes {
+            return self.plan_remake(call, window, storage);
+        }
         let step = self.step().clone();
         let refused = self.redo(|job| call.selects(job, &step, window)).err();
         let (mut reply, rerun) = self.next_batch(call, window, storage)?;
@@ -91,8 +99,43 @@ impl ArchivedTask {
         }
         let is_forced = force != Force::Never && (self.lives || self.task.workflow.is_some());
         // Without a change, the command is a retry, which also lets a live downstream task read on.
-        let amend = amend.filter(|amend| force != Force::Always || *amend != Amend::default()).map(Box::new);
+        let mut amend = amend.filter(|amend| force != Force::Always || *amend != Amend::default()).map(Box::new);
+        // Most retries concern neither outputs nor a goal, and their commands stay small.
+        if !rerun.outputs.is_empty() || !rerun.jobs.is_empty() && step.reached_goal() > 0 {
+            amend.get_or_insert_default().revision.get_or_insert_default();
+        }
         let is_proposed = !call.dry_run && (is_forced || !rerun.jobs.is_empty());
+        Ok((reply, is_proposed.then_some(Rerun { amend, ..rerun })))
+    }
+
+    /// Reruns the owed jobs of a window, and gives up on those that cannot run, so that their task can end.
+    fn plan_remake(
+        mut self,
+        call: &RerunCall,
+        window: Window,
+        storage: &impl Storage,
+    ) -> Result<(RerunReply, Option<Rerun>), Fault> {
+        let step = self.step().clone();
+        let is_due = self.lives && self.task.steps().is_some_and(|steps| steps.may_remake(&step));
+        let Some(mut owed) = step.revised().filter(|_| is_due).map(|revised| revised.owed.clone()) else {
+            return Ok((RerunReply { now_ms: window.now_ms, ..RerunReply::default() }, None));
+        };
+        let ended = Vec::from_iter(self.jobs.keys().chain(self.finished.keys()).copied());
+        // Too many jobs may be running again already. Then the others stay owed.
+        let must_wait = self.redo(|job| call.selects(job, &step, window)).is_err();
+        let (mut reply, rerun) = self.next_batch(call, window, storage)?;
+        let covered = call.from..reply.next.unwrap_or(step.jobs);
+        let settled: Ranges = match step.is_live() {
+            true if must_wait => Ranges::default(),
+            true => ended.into_iter().filter(|at| covered.contains(at) && owed.contains(*at)).map(|at| at..at + 1).collect(),
+            // This includes the jobs whose records have expired.
+            false => covered.clone().into(),
+        };
+        owed.remove(0..covered.end);
+        reply.next = owed.iter().next().map(|range| range.start);
+        let is_proposed = !settled.is_empty() || !rerun.jobs.is_empty();
+        let revision = Some(Revision { settled: Some(settled), ..Revision::default() });
+        let amend = Some(Box::new(Amend { revision, ..Amend::default() }));
         Ok((reply, is_proposed.then_some(Rerun { amend, ..rerun })))
     }
 

@@ -1,7 +1,8 @@
-//! Lets downstream tasks read on after their parent was reopened. Every step is safe to repeat.
+//! Remakes stale jobs, and lets downstream tasks read on after their parent was reopened. Every step is safe to repeat.
 
 use super::locate;
 use crate::Fault;
+use crate::leader::rerun::{RerunCall, RerunReply};
 use crate::records::command::Update;
 use crate::records::redo::Remade;
 use crate::records::workflow::{Outputs, Reopened};
@@ -21,6 +22,17 @@ pub trait Leaders {
     async fn resume(&self, task: u64, parent: Outputs, remade: Option<Remade>) -> Result<(), Fault>;
 
     async fn record(&self, shard: u16, update: Update) -> Result<(), Fault>;
+
+    async fn rerun_stale(&self, shard: u16, call: RerunCall) -> Result<RerunReply, Fault>;
+}
+
+/// Reruns the stale jobs of the task or step with this ID, if they are due.
+pub async fn remake(leaders: &impl Leaders, step: u64) -> Result<(), Fault> {
+    let ((shard, step), mut next) = (locate(step), Some(0));
+    while let Some(from) = next {
+        next = leaders.rerun_stale(shard, RerunCall { from, ..RerunCall::remake(step) }).await?.next;
+    }
+    Ok(())
 }
 
 /// Resumes the tasks that read a task's outputs, where necessary, and marks their stale jobs. Returns the ID and result
@@ -34,6 +46,10 @@ pub async fn readers_of(leaders: &impl Leaders, id: u64) -> Result<Vec<(u64, Res
     let mut results = Vec::new();
     for reader in readers {
         results.push((reader, leaders.resume(reader, outputs, remade.clone()).await));
+        if remade.is_some() {
+            // If this fails, the reader's leader does it.
+            let _ = remake(leaders, reader).await;
+        }
     }
     if let Some(remade) = remade.filter(|_| results.iter().all(|(_, result)| result.is_ok())) {
         // Recorded at once, so that tasks that are submitted next are not marked. If this fails, the leader repeats it.

@@ -10,7 +10,9 @@ use crate::records::effect::Effects;
 use crate::records::ended::EndedTask;
 use crate::records::job::{EndedJob, Job, Reason};
 use crate::records::plan::Stage;
+use crate::records::redo::CHANGES_MAX;
 use crate::records::rows::{self, Row};
+use crate::records::task::Task;
 use bytes::Bytes;
 use moso_proto::{Code, JobState};
 
@@ -31,6 +33,10 @@ impl Machine {
         }
         self.rounds += 1;
         let accepted = self.accepted_part(task, ended.as_ref().map(|ended| &ended.0), &jobs);
+        let revision = amend.as_ref().and_then(|amend| amend.revision.as_ref());
+        let (is_revision, is_remake) = (revision.is_some(), revision.is_some_and(|revision| revision.settled.is_some()));
+        let record = self.task(task).or_else(|| Some(ended.as_ref()?.0.parts().find(|(part, _)| part.seq == task)?.0));
+        let goal = record.filter(|_| is_revision).map_or(0, Task::reached_goal);
         let reopens = ended.is_some();
         let reopened = ended.is_some_and(|mut ended| {
             if ended.0.workflow.is_none() {
@@ -44,6 +50,7 @@ impl Machine {
                 "the task ended while the request was being processed: try again",
             ));
         }
+        self.keep_goal(task, goal);
         let retries = reopens || amend.is_none() || !jobs.is_empty();
         amend.iter().for_each(|amend| self.build_again(task, amend, effects));
         if !jobs.is_empty() {
@@ -67,10 +74,13 @@ impl Machine {
             }
         }
         if !back.is_empty() {
-            self.remake(task, &outputs);
+            self.remake(task, &outputs, is_revision, effects);
         }
         if retries {
             self.tasks.edit(task).expect("it is live, or was just reopened").forgive();
+        }
+        // The cluster's own reruns undo no stop.
+        if retries && !is_remake {
             self.resume_workflow(task);
         }
         if let Some(accepted) = accepted.filter(|_| !back.is_empty()) {
@@ -143,7 +153,10 @@ impl Machine {
         }
         let workflow = self.workflow_of(task).or(ended.and_then(|ended| Some(&ended.workflow.as_ref()?.workflow)));
         amend.iter().try_for_each(|amend| amend.check_replaced(workflow))?;
-        match workflow.is_some_and(|workflow| workflow.is_full()) {
+        let work = self.task(workflow.map_or(task, |workflow| workflow.seq)).or(ended.map(|ended| &ended.task));
+        let changes = work.and_then(Task::revised).map_or(0, |revised| revised.changed_ms.len());
+        let has_new_code = amend.and_then(|amend| amend.revision.as_ref()).is_some_and(|new| new.has_new_code);
+        match workflow.is_some_and(|workflow| workflow.is_full()) || has_new_code && changes >= CHANGES_MAX {
             true => Err(Refusal::new(Code::TooLarge, "the task has been retried too many times: submit a new task")),
             false => Ok(()),
         }

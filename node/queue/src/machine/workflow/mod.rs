@@ -7,6 +7,7 @@ mod end;
 mod feed;
 mod groups;
 mod redo;
+mod revise;
 mod slices;
 mod submit;
 mod watch;
@@ -59,7 +60,7 @@ impl Machine {
         Box::new(self.by_owner.range((owner.clone(), 0)..(owner, below)).rev().map(|&(_, seq)| seq))
     }
 
-    /// The workflows for which the leader has something to do: follow a parent, bring input, or register outputs.
+    /// The workflows for which the leader has something to do: follow a parent, bring input, register or remake outputs.
     pub fn due_workflows(&self) -> impl Iterator<Item = Steps<'_>> {
         self.due_workflows.iter().filter_map(|&seq| self.steps(seq))
     }
@@ -98,6 +99,7 @@ impl Machine {
     }
 
     fn advance_workflow(&mut self, seq: u64, effects: &mut Effects) {
+        self.end_rebuild(seq, effects);
         self.start_work(seq, effects);
         self.follow_parent(seq, effects);
         self.look_again(seq, effects);
@@ -177,7 +179,7 @@ impl Machine {
                 merge.batches.taken = finished;
                 0
             }
-            0 if step.is_live() => 0,
+            0 if step.is_live() || steps.owes(step) => 0,
             _ => merge.batches.take(step.jobs, finished, true, self.spare(step)),
         };
         let (awaits_groups, step) = (may_merge && step.awaits_regrouping(), step.seq);
@@ -345,7 +347,10 @@ impl Machine {
                 return Reply::Refused(Refusal::new(Code::Unavailable, text));
             }
             Update::Stale { round, task, ended, remade } => {
-                return self.parent_remade(round, task, ended, &remade, effects);
+                return self.parent_remade((round, task, ended), &remade, false, effects);
+            }
+            Update::Remake { round, task, ended, remade } => {
+                return self.parent_remade((round, task, ended), &remade, true, effects);
             }
             Update::Sliced { task, role, sliced } => self.add_slices(task, role, sliced, effects),
             Update::Grouped { task, grouped } => self.add_groups(task, grouped, effects),

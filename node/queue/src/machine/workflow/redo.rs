@@ -15,7 +15,7 @@ use moso_proto::step::Role;
 use moso_proto::{Code, JobState};
 
 /// No worker has this session, so a job with it accepts no late or repeated result of its last attempt.
-const NO_SESSION: u64 = 0;
+pub(super) const NO_SESSION: u64 = 0;
 
 /// How an owner has said that a part of a task is enough. A retry cancels that, but remaking outputs must not.
 #[derive(Clone, Copy)]
@@ -77,21 +77,19 @@ impl Machine {
             return;
         }
         job.session = NO_SESSION;
-        if let Some(step) = self.tasks.edit_if(job.task, |task| task.role.is_some()) {
+        self.make_fresh(job.task, job.seq);
+        if let Some(step) = self.tasks.edit_if(job.task, |task| had_finished && task.role.is_some()) {
             let at = step.position(job.seq).expect("the job is the step's");
-            step.redo_mut().stale.remove(at..at + 1);
-            if had_finished {
-                step.redo_mut().unfinished.insert(at..at + 1);
-            }
+            step.redo_mut().unfinished.insert(at..at + 1);
         }
     }
 
     /// Marks the merge jobs that have read these outputs of a step, or leaves the downstream tasks to the leader.
-    pub(crate) fn remake(&mut self, step: u64, outputs: &Ranges) {
+    pub(crate) fn remake(&mut self, step: u64, outputs: &Ranges, is_owed: bool, effects: &mut Effects) {
         let Some(steps) = self.steps(step).filter(|_| !outputs.is_empty()) else { return };
         let (task, last, round) = (steps.work.seq, steps.last().seq, self.rounds);
         if step != last {
-            return self.mark_readers(last, Role::Merge, outputs);
+            return self.mark_readers((last, Role::Merge), outputs, is_owed, effects);
         }
         let mut all = self.remade.remove(&task).unwrap_or_default().outputs;
         all.cover(outputs, RANGES_MAX);
@@ -99,13 +97,12 @@ impl Machine {
         self.reopened.insert(Reopened { task, round });
     }
 
-    /// A task that had ended is reopened for the change, and ends again.
+    /// A task that had ended is reopened for the change.
     pub(super) fn parent_remade(
         &mut self,
-        round: u64,
-        task: u64,
-        ended: Option<Bytes>,
+        (round, task, ended): (u64, u64, Option<Bytes>),
         remade: &Remade,
+        is_owed: bool,
         effects: &mut Effects,
     ) -> Reply {
         let conflict = || {
@@ -126,7 +123,7 @@ impl Machine {
                 return conflict();
             }
         }
-        self.mark_readers(task, Role::Work, &remade.outputs);
+        self.mark_readers((task, Role::Work), &remade.outputs, is_owed, effects);
         self.tasks.edit(task).expect("a live workflow has its steps").redo_mut().parent_round = remade.round;
         Reply::Done
     }
@@ -134,17 +131,14 @@ impl Machine {
     /// Notes that a job has been leased again, and so gets the current body and inputs. The end of its earlier attempt
     /// is too early for this, because a late result may still be accepted.
     pub(crate) fn clear_stale(&mut self, step: u64, job: u64) {
-        if let Some(step) = self.tasks.edit_if(step, |step| step.is_stale(job)) {
-            let at = step.position(job).expect("the job is the step's");
-            step.redo_mut().stale.remove(at..at + 1);
-        }
+        self.make_fresh(step, job);
     }
 
-    /// Marks the jobs of a step that read these outputs as stale.
-    fn mark_readers(&mut self, seq: u64, role: Role, outputs: &Ranges) {
+    /// Marks the jobs of a step that read these outputs as stale. `is_owed`: the cluster runs them again.
+    fn mark_readers(&mut self, (seq, role): (u64, Role), outputs: &Ranges, is_owed: bool, effects: &mut Effects) {
         let Some(batches) = self.live_steps(seq).workflow.batches(role) else { return };
         let readers = batches.readers(outputs, self.tasks[&seq].jobs);
-        self.mark_stale(seq, &readers);
+        if is_owed { self.outdate(seq, &readers, effects) } else { self.mark_stale(seq, &readers) }
     }
 
     /// Marks the jobs of a step at these positions, except those that have yet to start.

@@ -104,7 +104,7 @@ pub struct Amend {
     /// The steps whose new body has another type.
     #[serde(default)]
     pub body_types: Vec<(Role, Box<str>)>,
-    /// Positions of the work jobs that become stale if this changes the work's body.
+    /// Positions of the work jobs that become stale. Without a `revision`, only if this changes the work's body.
     #[serde(default)]
     pub outdated: Ranges,
     /// An extension is refused unless the task has ended with this many finished work jobs. That protects one that
@@ -123,6 +123,22 @@ pub struct Amend {
     /// For an extension of an ended task. Its new jobs are then closed, and wait for a retry.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dropping: Option<Box<Dropping>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub revision: Option<Revision>,
+}
+
+/// Puts a command under the rule for results: the cluster remakes the jobs that it makes stale, no job starts with code
+/// that it replaces, and a goal that was reached still counts.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct Revision {
+    /// Identifies a request that may take several commands, of which only the first makes jobs stale; 0: none.
+    pub request: u64,
+    /// The work gets another version of its command, build, uploads or environment.
+    pub has_new_code: bool,
+    /// The merge gets another command.
+    pub merges_again: bool,
+    /// Set if the cluster itself reruns stale jobs: the positions that it no longer owes afterwards.
+    pub settled: Option<Ranges>,
 }
 
 tagged_fields!(Amend {
@@ -140,7 +156,7 @@ tagged_fields!(Amend {
         outdated,
         if_ended_with
     ],
-    tagged: [1 => build_request, 2 => fed, 3 => site_needs, 4 => dropping],
+    tagged: [1 => build_request, 2 => fed, 3 => site_needs, 4 => dropping, 5 => revision],
 });
 
 /// Empty texts and zeros change nothing.
@@ -221,8 +237,7 @@ pub enum Update {
     /// Like `Parent`, for a parent that has ended. It is ignored if the round has changed since the parent was read,
     /// because the parent may have been reopened, and the task resumed.
     ParentEnded { round: u64, task: u64, seen: Outputs },
-    /// Marks the jobs that have read these outputs of the task's parent as stale. `ended` is the task's encoded archive
-    /// record if it has ended.
+    /// Like `Remake`, but leaves the stale jobs to a retry. Only in old logs.
     Stale { round: u64, task: u64, ended: Option<Bytes>, remade: Remade },
     /// Adds jobs to a step that reads slices.
     Sliced { task: u64, role: Role, sliced: Sliced },
@@ -241,6 +256,9 @@ pub enum Update {
     ParentEndedIncomplete { round: u64, task: u64, seen: Outputs },
     /// Adds merge jobs that read groups of outputs.
     Grouped { task: u64, grouped: Grouped },
+    /// Marks the jobs that have read these outputs of the task's parent as stale, to be remade. `ended` is the task's
+    /// encoded archive record if it has ended.
+    Remake { round: u64, task: u64, ended: Option<Bytes>, remade: Remade },
 }
 
 /// How a task has ended.

@@ -5,7 +5,7 @@ use super::waste::CpuUse;
 use crate::base::tagged::tagged_fields;
 use crate::records::dropped::Dropped;
 use crate::records::near::Near;
-use crate::records::redo::Redo;
+use crate::records::redo::{Redo, Revised};
 use crate::records::rest_end::RestEnd;
 use crate::records::workflow::slices::Slicing;
 
@@ -37,6 +37,7 @@ pub struct TaskProgress {
     /// Set if the step's jobs read slices of its own lists of files.
     pub feed: Option<Box<Feed>>,
     pub scout_cpu: CpuUse,
+    pub revised: Option<Box<Revised>>,
     /// The awaited tasks that satisfied the dependency when they were last seen. They still do once they have expired.
     pub met: Box<[u64]>,
     /// Set if the owner has replaced or excluded jobs of this work step.
@@ -62,7 +63,7 @@ tagged_fields!(TaskProgress {
         slicing,
         uncounted
     ],
-    tagged: [1 => build_requests, 2 => feed, 3 => scout_cpu, 7 => dropped, 8 => has_incomplete_parent, 10 => met, 12 => has_groups],
+    tagged: [1 => build_requests, 2 => feed, 3 => scout_cpu, 7 => dropped, 8 => has_incomplete_parent, 10 => met, 12 => has_groups, 13 => revised],
 });
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

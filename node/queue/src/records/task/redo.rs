@@ -1,7 +1,7 @@
 //! A step's finished jobs that [run again](crate::records::redo), and its stale jobs.
 
 use super::Task;
-use crate::records::redo::Redo;
+use crate::records::redo::{Redo, Revised};
 
 impl Task {
     pub(crate) fn redo(&self) -> Option<&Redo> {
@@ -11,6 +11,25 @@ impl Task {
     /// Only for steps.
     pub(crate) fn redo_mut(&mut self) -> &mut Redo {
         self.plan.as_mut().expect("a step has a plan").progress.redo.get_or_insert_default()
+    }
+
+    pub(crate) fn revised(&self) -> Option<&Revised> {
+        self.plan.as_ref()?.progress.revised.as_deref()
+    }
+
+    pub(crate) fn awaits_build(&self) -> bool {
+        self.revised().is_some_and(|revised| revised.awaits_build)
+    }
+
+    /// Whether this job is stale, and the cluster is to run it again.
+    pub(crate) fn owes(&self, job: u64) -> bool {
+        self.revised().zip(self.position(job)).is_some_and(|(revised, at)| revised.owed.contains(at))
+    }
+
+    /// Its goal, if that is reached; otherwise 0.
+    pub(crate) fn reached_goal(&self) -> u32 {
+        let plan = self.plan.as_ref().filter(|plan| plan.is_reached(self.jobs, self.finished()));
+        plan.map_or(0, |plan| plan.policy.goal)
     }
 
     /// Number of a step's jobs that have ever finished. Unlike [`finished`](Self::finished), it never falls.

@@ -52,7 +52,7 @@ impl<'a> Steps<'a> {
             || self.workflow.follows()
             || self.workflow.watches()
             || self.watch.is_some_and(Task::is_live);
-        !self.build.is_some_and(Task::is_live) && !self.work.is_live() && !grows
+        !self.build.is_some_and(Task::is_live) && !self.work.is_live() && !grows && !self.owes(self.work)
     }
 
     /// Whether the work must get no more jobs from a parent or a watch.
@@ -92,9 +92,23 @@ impl<'a> Steps<'a> {
         self.work.jobs == 0 && self.is_built() && self.has_all_input()
     }
 
-    /// Whether stale jobs keep a step from succeeding. If they cannot run again, they are only shown.
+    /// Whether stale jobs keep a step from succeeding.
     fn must_redo(&self, step: &Task) -> bool {
-        step.redo().is_some_and(|redo| !redo.stale.is_empty()) && self.can_redo()
+        step.redo().is_some_and(|redo| !redo.stale.is_empty()) && (self.can_redo() || step.revised().is_some())
+    }
+
+    /// Whether the task stays live for stale jobs of this step.
+    pub(crate) fn owes(&self, step: &Task) -> bool {
+        step.revised().is_some_and(|revised| !revised.owed.is_empty())
+            && self.workflow.stop != Some(Stop::Kill)
+            && !self.workflow.is_full()
+            && (step.role == Some(Role::Work) || step.role == Some(Role::Merge) && self.may_merge())
+    }
+
+    /// Whether the leader must now rerun the stale jobs of this step that have ended.
+    pub(crate) fn may_remake(&self, step: &Task) -> bool {
+        let is_held = self.workflow.held || step.is_paused() && step.is_live();
+        self.owes(step) && !is_held && (step.role == Some(Role::Work) || self.is_work_over())
     }
 
     /// Whether its finished jobs can run again. Files in a catalogue cannot be replaced, and that is where the outputs
@@ -140,7 +154,8 @@ impl<'a> Steps<'a> {
     /// Whether no job is live, and none will be added. Only the registration may be left.
     pub fn is_over(&self) -> bool {
         let waits_to_merge = self.unmerged() > 0 && !self.is_registered() && self.may_merge();
-        self.is_work_over() && !self.iter().any(Task::is_live) && !waits_to_merge && self.unsliced().is_none()
+        let is_busy = self.iter().any(|step| step.is_live() || self.owes(step));
+        self.is_work_over() && !is_busy && !waits_to_merge && self.unsliced().is_none()
     }
 
     pub(crate) fn may_merge(&self) -> bool {
@@ -166,6 +181,7 @@ impl<'a> Steps<'a> {
             || self.workflow.follows()
             || self.needs_registration()
             || self.needs_transfer()
+            || self.iter().any(|step| self.owes(step))
             || self.unsliced().is_some()
     }
 

@@ -9,10 +9,11 @@ use moso_proto::{Code, JobId, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::admission::extension::Extension;
 use moso_queue::leader::control::TaskSummary;
-use moso_queue::leader::control::amend::{replaced, site_needs};
+use moso_queue::leader::control::amend::{self, replaced, site_needs};
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::rights::start::{Start, Way};
-use moso_queue::records::command::{Amend, Command, Extend, Reply};
+use moso_queue::leader::upstream::resume;
+use moso_queue::records::command::{Amend, Command, Extend, Reply, Revision};
 use prost::Message as _;
 
 impl JobsApi {
@@ -37,12 +38,12 @@ impl JobsApi {
             Extension { request: &request, task: &view, watch_job: watch_job.as_ref(), by_panda: of_panda.is_some() };
         let who = &extension.admit(self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
         let by_watch = watch_job.map(|job| (JobId(job.job_id).seq(), request.watch_attempt));
-        let v1::ExtendRequest { task_id, jobs, from, body, files, replaces, near, dropped, .. } = request;
+        let v1::ExtendRequest { task_id, jobs, from, body, files, replaces, near, dropped, changed_jobs, .. } = request;
         let near = check::near(near, jobs)?;
         let queue = meta.queue(&view.queue).ok_or_else(|| unknown(kind::QUEUE, &view.queue))?;
         let (control, mut summary) = (self.control(who), TaskSummary::from(&view));
         let moso_panda::Extension { steps, if_ended_with, fed } = of_panda.clone().unwrap_or_default();
-        let site_needs = site_needs(&steps);
+        let (site_needs, outdated) = (site_needs(&steps), amend::changed_jobs(&summary, &changed_jobs)?);
         let steps = control.step_changes(&mut summary, steps, Way::Extend).await?;
         let waits = of_panda.is_some() && meta.is_offline(queue, self.clock.wall_ms());
         let mut start = Start { queue: (!waits).then_some(queue), ..summary.ownership.start(Way::Extend) };
@@ -68,6 +69,8 @@ impl JobsApi {
             site_needs,
             fed: fed.map(Box::new),
             dropping: dropped.map(|dropped| Box::new(dropped.into())),
+            outdated,
+            revision: of_panda.is_none().then(Revision::default),
             ..Amend::default()
         };
         amend.inputs = request.inputs.map(check::input_sizes).transpose()?;
@@ -77,8 +80,13 @@ impl JobsApi {
         match self.router.write(shard, &ExtendTask { command: command.into() }).await? {
             Reply::Submitted { task: before, jobs, repeated } => {
                 self.count_submission(jobs, repeated);
+                let outdates = !changed_jobs.is_empty();
+                if outdates {
+                    // If this fails, the shard's leader does it.
+                    let _ = resume::remake(&*self.router, task_id).await;
+                }
                 // The node that took the first call may have failed before it came here.
-                if summary.is_workflow && (summary.has_ended || repeated) {
+                if summary.is_workflow && (summary.has_ended || repeated || outdates) {
                     self.resume_followers(task_id).await;
                 }
                 Ok(v1::SubmitReply {

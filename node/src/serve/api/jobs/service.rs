@@ -51,7 +51,8 @@ impl Jobs for JobsApi {
     async fn get_job(&self, request: Request<v1::JobRequest>) -> Result<Response<v1::JobView>, Status> {
         let who = caller(&request)?;
         let request = request.into_inner();
-        self.answer(self.job_for(&who, request.job_id, request.body).await)
+        let job = async { self.with_version(self.job_for(&who, request.job_id, request.body).await?).await };
+        self.answer(job.await)
     }
 
     async fn list_jobs(&self, request: Request<v1::ListRequest>) -> Result<Response<v1::JobList>, Status> {

@@ -11,6 +11,7 @@ use crate::leader::rerun::{Amendment, Force, RerunCall, StepPriorities};
 use crate::leader::rights::start::Way;
 use crate::records::command::StepChange;
 use crate::records::workflow::FILES_MAX;
+use moso_proto::step::Role;
 use moso_proto::{Code, v1};
 
 impl<H: Host> Control<'_, H> {
@@ -31,22 +32,41 @@ impl<H: Host> Control<'_, H> {
                 .map_err(|rejection| self.rejected(rejection))?;
         }
         let (call, mut amend) = amend::plan_amend(&task, &request, self.facts(&self.host.meta()))?;
+        let changed = amend::changed_jobs(&task, &request.changed_jobs)?;
+        // PanDA's API rewrites all bodies with every change, and its outputs cannot be replaced.
+        amend.revision = amend::revision(&request, request_id).filter(|_| !by_panda);
         let way = if request.retry { Way::Retry } else { Way::Change };
         amend.steps = self.step_changes(&mut task, request.steps, way).await?;
         amend.files = self.new_files(&task, request.files, by_panda).await?;
         amend.build_request = amend.steps.iter().any(|change| change.again).then_some(request_id);
         let mut tally = Tally::default();
+        if !amend.outdated.is_empty() {
+            self.check_all_can_rerun(task.id, &call).await?;
+        }
+        changed.iter().for_each(|range| amend.outdated.insert(range));
+        let may_remake = amend.revision.is_some() && task.is_workflow;
         if request.retry {
-            if !amend.outdated.is_empty() {
-                self.check_all_can_rerun(task.id, &call).await?;
-            }
-            self.retry_with(&Selection::Task(task), &call, Some(&amend), &mut tally).await?;
+            self.retry_with(&Selection::Task(task.clone()), &call, Some(&amend), &mut tally).await?;
             tally.check()?;
         } else {
             self.rerun(shard_of(task.id), call, Some(Amendment { amend, force: Force::IfLive }), &mut tally).await?;
             tally.changed = task.live_jobs();
         }
+        if may_remake {
+            self.remake(&task, &mut tally).await;
+        }
         Ok(tally)
+    }
+
+    /// Reruns stale jobs at once, so that the reply names them. The shard's leader makes up for a failure.
+    async fn remake(&self, task: &TaskSummary, tally: &mut Tally) {
+        let before = tally.changed;
+        for step in [Role::Work, Role::Merge].into_iter().filter_map(|role| task.step(role)) {
+            let _ = self.rerun(shard_of(task.id), RerunCall::remake(step.seq), None, tally).await;
+        }
+        if tally.changed > before {
+            self.host.resume_downstream(task.id).await;
+        }
     }
 
     /// Otherwise the task would have the new command or table, and the results of the old one.
