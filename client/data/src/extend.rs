@@ -1,17 +1,18 @@
-//! Adds jobs to a task: further runs of its command, or jobs for files that are new.
+//! Adds jobs to a task: further runs of its command, or jobs for files that are new. Those whose files have changed run again.
 
 use crate::error::{Error, Result, refuse};
 use crate::find::search;
 use crate::location::Input;
 use crate::manifest::{self, Manifest};
+use crate::split::Jobs;
 use crate::watch::PathCheck;
-use crate::{check, locality, steps, storage, watch};
+use crate::{check, locality, stale, steps, storage, watch};
 use moso_client::v1::{AmendRequest, ExtendRequest, InputSizes, SubmitReply, TaskView};
 use moso_client::{Client, Code, StagedCommand};
 use moso_proto::object::Queue;
 use moso_proto::object::kind::QUEUE;
 use moso_proto::step::Role;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -55,6 +56,8 @@ pub struct Extended {
     pub files: u64,
     /// Size of the new input files.
     pub bytes: u64,
+    /// Number of earlier jobs whose input files have changed. Those that had started run again.
+    pub changed_jobs: u32,
 }
 
 impl Extension {
@@ -112,10 +115,11 @@ impl Extension {
         }
         manifest.iter().try_for_each(|manifest| check_writable(&task, manifest))?;
         let reply = self.client.extend(ExtendRequest { task_id: self.task, jobs, ..ExtendRequest::default() }).await?;
-        Ok(Extended { reply, files: 0, bytes: 0 })
+        Ok(Extended { reply, files: 0, bytes: 0, changed_jobs: 0 })
     }
 
-    /// Adds jobs for the files that the task does not have yet. `None`: there are none.
+    /// Adds jobs for the files that the task does not have yet, and reruns those whose files have changed. `None`: there
+    /// are neither.
     ///
     /// # Errors
     /// [`Error::Invalid`] if the task reads no files; otherwise as for [`FileTask::submit`](crate::FileTask::submit).
@@ -151,7 +155,7 @@ impl Extension {
     /// takes the files that have not changed for the time `rest`.
     ///
     /// # Errors
-    /// As for [`add_new_files`](Self::add_new_files), and [`Error::Refused`] if a file of the task has changed.
+    /// The same as [`add_new_files`](Self::add_new_files).
     pub async fn look(&mut self, job: u64, attempt: u32, rest: Duration) -> Result<Option<Extended>> {
         (self.watch, self.rest) = (Some((job, attempt)), rest);
         let (mut files_max, mut all) = (usize::MAX, None::<Extended>);
@@ -175,7 +179,7 @@ impl Extension {
     }
 
     async fn add_files(&mut self, only_settled: bool, files_max: usize) -> Result<Option<Extended>> {
-        let (task, staged, manifest) = self.open().await?;
+        let (task, mut staged, manifest) = self.open().await?;
         let Some(manifest) = manifest.filter(Manifest::has_inputs) else {
             return Err(Error::Invalid(format!(
                 "task {} has no input files: specify the number of jobs to add",
@@ -206,12 +210,24 @@ impl Extension {
             let before = self.seen.replace(new.iter().cloned().collect()).unwrap_or_default();
             new.retain(|input| before.contains(input));
         }
-        new.truncate(files_max);
         if let Some(check) = &self.check_path {
             new.iter().filter(|input| input.is_path()).try_for_each(|input| check(Path::new(&input.path)))?;
         }
+        let changed = take_known(&mut new, &jobs);
+        let is_unattended = only_settled || self.watch.is_some();
+        let changed_jobs = stale::accept(&self.client, (&task, &manifest), &mut jobs, changed, is_unattended).await?;
+        let (count, mut outdated) = (changed_jobs.iter().map(|range| range.end - range.start).sum(), None);
+        // A request of its own, because the change counts even if the new files are refused.
+        if count > 0 {
+            let name = self.store(manifest::write(&jobs, manifest.targets().clone(), Some(source.clone()))).await?;
+            let request = ExtendRequest { changed_jobs, ..ExtendRequest::default() };
+            let reply = self.extend(&task, staged.clone(), request, name.clone()).await?;
+            (staged.manifest, outdated) =
+                (Some(name), Some(Extended { reply, files: 0, bytes: 0, changed_jobs: count }));
+        }
+        new.truncate(files_max);
         if new.is_empty() {
-            return Ok(None);
+            return Ok(outdated);
         }
         let queues = self.client.find_objects(QUEUE).await?;
         self.check_reach(&task, &manifest, &new, &queues).await?;
@@ -223,31 +239,28 @@ impl Extension {
         let sites = if task.steps.is_empty() { Vec::new() } else { crate::sites::of(&queues, &task.queue) };
         let near = locality::near_of(&locality::prefer(&sites, (&jobs, first), None, false).await?);
         let longer = manifest::write(&jobs, manifest.targets().clone(), Some(source.clone()));
-        let stored = match self.watch {
-            Some((job, attempt)) => self.client.put_job_file(job, attempt, longer).await?,
-            None => self.client.put_file(longer).await?,
-        };
+        let stored = self.store(longer).await?;
         let inputs = Some(InputSizes::of_added(first, || jobs.copied(first))).filter(|sizes| sizes.largest_mib() > 0);
         let added = ExtendRequest { jobs: jobs.count - first, inputs, near, ..ExtendRequest::default() };
-        Ok(Some(Extended { reply: self.extend(&task, staged, added, stored.name).await?, files, bytes }))
+        Ok(Some(Extended {
+            reply: self.extend(&task, staged, added, stored).await?,
+            files,
+            bytes,
+            changed_jobs: count,
+        }))
     }
 
-    /// The files that the task lacks, and that a watch can take now. `is_last`: it was told to stop.
+    /// Stores a manifest, and returns its name.
+    async fn store(&self, manifest: bytes::Bytes) -> Result<String> {
+        Ok(match self.watch {
+            Some((job, attempt)) => self.client.put_job_file(job, attempt, manifest).await?.name,
+            None => self.client.put_file(manifest).await?.name,
+        })
+    }
+
+    /// The files that are new or have changed, and that a watch can take now. `is_last`: it was told to stop.
     async fn new_among(&self, found: Vec<Input>, known: &[Input], is_last: bool) -> Result<Vec<Input>> {
-        let (id, (new, changed)) = (self.task, watch::new_among(found, known));
-        match changed {
-            Some(path) if self.watch.is_some() => refuse!(
-                "{path} has changed or was replaced since it was added to the task. If its job has finished, move \
-                 the file away, or rename it to process it as a new input. Then run `moso retry {id}` to continue"
-            ),
-            Some(path) => {
-                tracing::warn!(
-                    "{path} has changed since it was added to task {id}: it will be read again only if its \
-                     job is retried"
-                )
-            }
-            None => {}
-        }
+        let new = watch::new_among(found, known);
         match self.watch {
             None => Ok(new),
             Some(_) if is_last => watch::await_rest(new, self.rest.min(watch::LAST_REST_MAX)).await,
@@ -329,6 +342,19 @@ impl Extension {
             None => Ok(()),
         }
     }
+}
+
+/// Removes the files that `jobs` has already, and returns them by their positions among its inputs.
+fn take_known(files: &mut Vec<Input>, jobs: &Jobs) -> BTreeMap<usize, Input> {
+    let known: HashSet<&str> = jobs.inputs.iter().map(|file| &*file.path).collect();
+    let taken: Vec<Input> = files.extract_if(.., |file| known.contains(&*file.path)).collect();
+    let by_path: HashMap<&str, &Input> = taken.iter().map(|file| (&*file.path, file)).collect();
+    // A file is listed again for each job that has replaced another.
+    let now = |(at, then): (usize, &Input)| {
+        let now = by_path.get(&*then.path).filter(|now| then.differs_from(now))?;
+        Some((at, Input { bytes: now.bytes, stamp: now.stamp, ..then.clone() }))
+    };
+    jobs.inputs.iter().enumerate().filter_map(now).collect()
 }
 
 /// Refuses further jobs of a task whose results are final, as those in Rucio are.

@@ -95,6 +95,7 @@ pub mod parameters;
 pub mod placeholders;
 mod sites;
 mod split;
+mod stale;
 mod stamp;
 mod status;
 mod steps;

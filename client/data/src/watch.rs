@@ -45,16 +45,17 @@ pub(crate) async fn await_rest(mut files: Vec<Input>, rest: Duration) -> Result<
     }
 }
 
-/// Sorts out the files that a task has, also under another name. Returns the new ones, and one that has changed.
-pub(crate) fn new_among(mut found: Vec<Input>, known: &[Input]) -> (Vec<Input>, Option<String>) {
+/// Sorts out the files that a task has, also under another name. Returns those that are new or have changed.
+pub(crate) fn new_among(mut found: Vec<Input>, known: &[Input]) -> Vec<Input> {
     let by_path: HashMap<&str, &Input> = known.iter().map(|input| (input.path.as_str(), input)).collect();
     let key = |input: &Input| (input.stamp.identity, input.stamp.modified_ms, input.bytes);
     let by_identity: HashSet<_> =
         known.iter().filter(|input| input.is_path() && input.stamp.identity != 0).map(key).collect();
-    let changed = found.iter().find(|now| by_path.get(now.path.as_str()).is_some_and(|then| then.differs_from(now)));
-    let changed = changed.map(|input| input.path.clone());
-    found.retain(|input| !by_path.contains_key(input.path.as_str()) && !by_identity.contains(&key(input)));
-    (found, changed)
+    found.retain(|now| match by_path.get(now.path.as_str()) {
+        Some(then) => then.differs_from(now),
+        None => !by_identity.contains(&key(now)),
+    });
+    found
 }
 
 /// Refuses a list with a relative path, which would mean another file to a worker.

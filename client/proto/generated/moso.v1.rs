@@ -268,6 +268,7 @@ pub struct MoreMemory {
 /// @limit near 10000 ranges of preferred storages
 /// @limit dropped.replaced 10000 ranges of replaced jobs
 /// @limit dropped.excluded 10000 ranges of excluded jobs
+/// @limit changed_jobs 10000 ranges of changed jobs
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ExtendRequest {
     /// as in SubmitRequest: a repeat adds nothing
@@ -306,6 +307,9 @@ pub struct ExtendRequest {
     /// together with the other unsuccessful ones.
     #[prost(message, optional, tag = "12")]
     pub dropped: ::core::option::Option<DroppedJobs>,
+    /// as in AmendRequest. With these, `jobs` may be 0
+    #[prost(message, repeated, tag = "13")]
+    pub changed_jobs: ::prost::alloc::vec::Vec<Positions>,
 }
 /// The unsuccessful work jobs that a task goes on without. No retry runs them, and the task succeeds once all others have
 /// finished. These lists take the place of the task's present ones, and may include the jobs that the request adds.
@@ -580,6 +584,10 @@ pub struct JobView {
     /// of the running attempt, if its worker has reported any
     #[prost(message, optional, tag = "42")]
     pub progress: ::core::option::Option<JobProgress>,
+    /// GetJob only, for jobs that run a command: the version of the task's code that its last attempt got, from 1 (see
+    /// TaskView.changed_ms). 0: it has not started, or the code was never changed.
+    #[prost(uint32, tag = "45")]
+    pub version: u32,
 }
 /// How much of its work a running job has done, in a unit of its own choice.
 #[derive(serde::Serialize)]
@@ -763,6 +771,9 @@ pub struct TaskView {
     /// as in TaskSpec; only for those who may read the task's bodies
     #[prost(string, tag = "30")]
     pub unique_key: ::prost::alloc::string::String,
+    /// when the work got another command, build, upload or environment: versions 2, 3, ...
+    #[prost(uint64, repeated, tag = "35")]
+    pub changed_ms: ::prost::alloc::vec::Vec<u64>,
     /// The fields from here on are those of tasks of the service `Tasks`. `first_job_id`, `jobs`, `counts` and `body_type`
     /// then describe the work step.
     ///
@@ -811,7 +822,7 @@ pub struct StepView {
     /// as in TaskView
     #[prost(string, tag = "5")]
     pub verdict: ::prost::alloc::string::String,
-    /// jobs whose inputs or body were replaced after they had started; a retry runs them again
+    /// jobs whose inputs or body were replaced after they had started, until they run again
     #[prost(uint32, tag = "6")]
     pub stale: u32,
 }
@@ -7816,6 +7827,7 @@ pub struct Parent {
 }
 /// @limit steps 100
 /// @limit files 1000
+/// @limit changed_jobs 10000 ranges of changed jobs
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AmendRequest {
     #[prost(uint64, tag = "1")]
@@ -7840,7 +7852,7 @@ pub struct AmendRequest {
     #[prost(bool, tag = "8")]
     pub ends_watch: bool,
     /// With `retry`, also run all finished work jobs again, or the listed ones (at most 10,000).
-    /// If the work gets a new body, these jobs are stale until they run again, so any retry completes an interrupted call.
+    /// If a step gets a new body, these jobs are stale, like `changed_jobs`.
     #[prost(bool, tag = "9")]
     pub finished: bool,
     #[prost(uint64, repeated, tag = "10")]
@@ -7848,8 +7860,12 @@ pub struct AmendRequest {
     /// as in AgainRequest
     #[prost(uint64, tag = "11")]
     pub asked_ago_ms: u64,
+    /// The jobs of a task with steps whose inputs or rows have changed. Those that have started are stale: the cluster runs
+    /// them again, and all that was derived from them. The task does not succeed before that.
+    #[prost(message, repeated, tag = "20")]
+    pub changed_jobs: ::prost::alloc::vec::Vec<Positions>,
 }
-/// Empty fields change nothing. Jobs that are running get the change with their next attempt.
+/// Empty fields change nothing. Work that is running gets the change with its next attempt. A merge with a new body runs again.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StepChange {
     /// as in StepView; empty: work
@@ -7867,7 +7883,7 @@ pub struct StepChange {
     /// without tags
     #[prost(message, optional, tag = "6")]
     pub needs: ::core::option::Option<Needs>,
-    /// build once more, although the last build has finished
+    /// build once more, or restart the running build. No job starts meanwhile
     #[prost(bool, tag = "7")]
     pub again: bool,
     /// changes that of all steps

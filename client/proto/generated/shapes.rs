@@ -16,6 +16,7 @@ impl Shape for v1::AmendRequest {
         List { path: &[2], max: 100, name: "steps" },
         List { path: &[2, 6, 6], max: 1000, name: "tags" },
         List { path: &[3], max: 1000, name: "files" },
+        List { path: &[20], max: 10000, name: "ranges of changed jobs" },
     ];
 }
 impl Shape for v1::AuditList {}
@@ -73,6 +74,7 @@ impl Shape for v1::ExtendRequest {
         List { path: &[11, 2], max: 320000, name: "storages" },
         List { path: &[12, 2], max: 10000, name: "ranges of replaced jobs" },
         List { path: &[12, 3], max: 10000, name: "ranges of excluded jobs" },
+        List { path: &[13], max: 10000, name: "ranges of changed jobs" },
     ];
 }
 impl Shape for v1::FailureGroups {}

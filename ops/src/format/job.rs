@@ -59,6 +59,7 @@ pub fn details(job: &JobView) -> String {
         ("progress", &job.progress.as_ref().map(progress).unwrap_or_default()),
         ("held up", &job.waits),
         ("attempt", &format!("{} of {}", job.attempt, job.max_attempts)),
+        ("version", &text::some(job.version.into())),
         ("queue", &job.queue),
         ("failed at", &job.avoids),
         ("input at", &job.near.join(", ")),

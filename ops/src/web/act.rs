@@ -8,12 +8,13 @@ use moso_proto::v1::bulk_request::Action as Bulk;
 use moso_proto::v1::{ActReply, ActRequest, AgainRequest, Hold, Release, Selector, SetPriority};
 use serde::Serialize;
 
-const INPUTS_ACCEPTED: &str = "Input files have changed since the submission. Their current contents will be used.";
+const INPUTS_ACCEPTED: &str =
+    "Input files have changed since the submission. Their jobs run again with the current contents.";
 const INPUTS_KEPT: &str = "If you have repaired an input file, run `moso retry` on the whole task to accept it.";
 const ONLY_NEWEST: &str = "Only the newest 1,000 jobs were searched for this error. To change all of them, use the \
                            groups of failures on the queue's page.";
-const REMADE: &str = "Finished jobs replace their outputs. Merge jobs that have read these run again, and downstream \
-                      tasks are marked as stale.";
+const REMADE: &str = "Finished jobs replace their outputs. The merges and downstream jobs that have read these \
+                      run again.";
 
 #[derive(Template, Serialize)]
 #[template(path = "act.html")]

@@ -1,28 +1,24 @@
-//! Lets a retry read input files that were mended after their jobs had failed.
+//! Lets a retry read the input files as they are now.
 
+use super::NewList;
 use crate::error::{Error, Result, blocking};
 use crate::find::in_parallel;
 use crate::location::{Input, Location};
 use crate::manifest::{self, Manifest};
+use crate::stale;
 use crate::storage::s3::Bucket;
-use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use moso_client::v1::{Selector, TaskView};
+use futures::{StreamExt as _, stream};
+use moso_client::v1::TaskView;
 use moso_client::{Client, Code, StagedCommand};
-use moso_proto::JobState;
-use moso_proto::step::Role;
-use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
 /// Maximum number of objects that are looked at at a time.
 const CALLS_MAX: usize = 16;
 
-/// A manifest in which the files of unsuccessful jobs are as they are now. `None`: none of them has changed.
+/// A manifest in which the files are as they are now. `None`: none of them has changed.
 /// With `roots`, only files in these directories are looked at.
-pub(crate) async fn manifest(client: &Client, task: &TaskView, roots: Option<Vec<PathBuf>>) -> Result<Option<Bytes>> {
-    let unsuccessful = [JobState::Failed, JobState::Cancelled, JobState::Closed].map(|state| state.name().to_owned());
-    let has_failed = task.counts.iter().any(|count| unsuccessful.contains(&count.state));
-    if !has_failed || task.steps.is_empty() || !StagedCommand::is_body_type(&task.body_type) {
+pub(super) async fn manifest(client: &Client, task: &TaskView, roots: Option<Vec<PathBuf>>) -> Result<Option<NewList>> {
+    if task.steps.is_empty() || !StagedCommand::is_body_type(&task.body_type) {
         return Ok(None);
     }
     let manifest = match Manifest::of(client, task).await {
@@ -32,23 +28,9 @@ pub(crate) async fn manifest(client: &Client, task: &TaskView, roots: Option<Vec
     };
     let Some(manifest) = manifest.filter(Manifest::has_inputs) else { return Ok(None) };
     let mut jobs = manifest.jobs().await?;
-    // The jobs of an ended task that have no record were closed before they ran.
-    let states = if task.ended_ms > 0 { vec![JobState::Finished.name().to_owned()] } else { unsuccessful.to_vec() };
-    let listed = client.stream_jobs(Selector { tasks: vec![task.task_id], states, ..Selector::default() });
-    let listed: BTreeSet<u32> = listed
-        .try_filter_map(async |job| Ok((job.step == Role::Work.name()).then_some(job.index)))
-        .try_collect()
-        .await?;
-    let mut is_free = vec![true; jobs.inputs.len()];
-    for (index, files) in (0..).zip(&jobs.ranges) {
-        // A file that several jobs share stays as it is unless all of them run again.
-        if listed.contains(&index) == (task.ended_ms > 0) {
-            is_free[files.clone()].fill(false);
-        }
-    }
     let (targets, source) = (manifest.targets().clone(), manifest.source().cloned());
-    let free: Vec<(usize, Input)> = jobs.inputs.iter().cloned().enumerate().filter(|(at, _)| is_free[*at]).collect();
-    let (local, mut remote): (Vec<_>, Vec<_>) = free.into_iter().partition(|(_, input)| input.is_path());
+    let (local, mut remote): (Vec<_>, Vec<_>) =
+        jobs.inputs.iter().cloned().enumerate().partition(|(_, input)| input.is_path());
     if roots.is_some() {
         remote.clear();
     }
@@ -66,11 +48,11 @@ pub(crate) async fn manifest(client: &Client, task: &TaskView, roots: Option<Vec
         now.extend(found);
     }
     now.retain(|(at, now)| now.differs_from(&jobs.inputs[*at]));
-    if now.is_empty() {
+    let changed_jobs = stale::accept(client, (task, &manifest), &mut jobs, now.into_iter().collect(), false).await?;
+    if changed_jobs.is_empty() {
         return Ok(None);
     }
-    now.into_iter().for_each(|(at, now)| jobs.inputs[at] = now);
-    blocking(move || Ok(Some(manifest::write(&jobs, targets, source)))).await
+    blocking(move || Ok(Some(NewList { manifest: manifest::write(&jobs, targets, source), changed_jobs }))).await
 }
 
 /// An object as it is now. The files of Rucio never change.

@@ -10,17 +10,24 @@ mod table;
 use crate::error::{Error, Result};
 use crate::parameters::Parameters;
 use crate::steps;
-use moso_client::v1::{AgainReply, AmendRequest, Needs, StepChange, TaskView};
+use bytes::Bytes;
+use moso_client::v1::{AgainReply, AmendRequest, Needs, Positions, StepChange, TaskView};
 use moso_client::{Client, Code, StagedCommand};
 use moso_proto::step::Role;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use table::Correction;
 
 /// Maximum number of tries while the task is being extended.
 const TRIES_MAX: u32 = 5;
 
-/// A change of a task's commands, parameters, environment, needs, queue or share. Jobs that are running get it with their next attempt.
+/// A task's list of files or rows after a correction, and the jobs that this makes stale.
+struct NewList {
+    manifest: Bytes,
+    changed_jobs: Vec<Positions>,
+}
+
+/// A change of a task's commands, parameters, environment, needs, queue or share. It applies to every job that starts
+/// from now on. The cluster also runs again what it makes stale: a build, a merge, and the jobs of corrected rows.
 ///
 /// ```no_run
 /// # async fn example(client: moso_client::Client) -> moso_data::Result<()> {
@@ -82,7 +89,7 @@ impl Amendment {
         self
     }
 
-    /// Replaces the program and the arguments of a step. Its files and variables stay. A build then runs again.
+    /// Replaces the program and the arguments of a step. Its files and variables stay. A build or merge then runs again.
     pub fn command(mut self, step: Role, argv: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.commands.insert(step, argv.into_iter().map(Into::into).collect());
         self
@@ -120,8 +127,8 @@ impl Amendment {
         self
     }
 
-    /// Replaces the task's table with one that has the same columns and number of rows. A retry then also runs the
-    /// finished jobs whose rows have changed.
+    /// Replaces the task's table with one that has the same columns and number of rows. The jobs whose rows
+    /// have changed run again.
     pub fn parameters(mut self, corrected: Parameters) -> Self {
         self.parameters = Some(corrected);
         self
@@ -197,7 +204,7 @@ impl Amendment {
         self.ask(client, task, true, attempts).await
     }
 
-    /// Whether a task's script, or input files of its unsuccessful jobs, have changed. Only [`retry`](Self::retry) accepts that.
+    /// Whether a task's script, or any of its input files, has changed. Only [`retry`](Self::retry) accepts that.
     ///
     /// # Errors
     /// If a call of the cluster fails.
@@ -219,56 +226,32 @@ impl Amendment {
         let mut tries = 1;
         loop {
             let task = client.task(task).await?;
-            let correction = match &self.parameters {
-                Some(table) => Correction::new(client, &task, table).await?,
-                None => None,
-            };
-            let request = Box::pin(self.request(client, &task, retry, correction.as_ref())).await?;
+            let request = Box::pin(self.request(client, &task, retry)).await?;
             let request = AmendRequest { retry, attempts, finished: self.includes_finished, ..request };
             if request.finished && !request.replaces.is_empty() {
                 results::check_none_running(&task)?;
             }
-            // A new list of inputs or rows also replaces the body, but changes no settings.
-            let has_settings = !self.commands.is_empty() || !self.sent.is_empty() || self.changes_environment();
-            let running = if has_settings { results::running_with_old_body(&task, &request) } else { 0 };
-            let keeps_merges = self.commands.contains_key(&Role::Merge) && !request.finished;
-            let reply = match correction {
-                Some(correction) => correction.send(client, request).await,
-                None => client.amend(request).await.map_err(Error::from),
-            };
-            if reply.is_ok() && running > 0 {
-                results::warn_of_running(&task, running);
-            }
-            match reply {
+            match client.amend(request).await.map_err(Error::from) {
                 Err(Error::Cluster(error)) if error.code() == Some(Code::Conflict) && tries < TRIES_MAX => tries += 1,
-                Ok(reply) if keeps_merges => {
-                    // The change has been made, so a failure to give advice must not fail the call.
-                    let _ = Box::pin(results::warn_of_old_merges(client, &task)).await;
-                    return Ok(reply);
-                }
                 reply => return reply,
             }
         }
     }
 
-    async fn request(
-        &self,
-        client: &Client,
-        task: &TaskView,
-        retry: bool,
-        correction: Option<&Correction>,
-    ) -> Result<AmendRequest> {
+    async fn request(&self, client: &Client, task: &TaskView, retry: bool) -> Result<AmendRequest> {
         let task_id = task.task_id;
         if let Some(role) = self.commands.keys().chain(&self.only).find(|role| !steps::has(task, **role)) {
             return Err(Error::Invalid(format!("task {task_id} has no {} step", role.name())));
         }
-        let manifest = match correction {
-            Some(correction) => Some(correction.manifest.clone()),
-            None if retry => inputs::manifest(client, task, self.input_roots.clone()).await?.inspect(|_| {
-                tracing::warn!("input files of task {task_id} have changed; their current contents will be used");
-            }),
+        if self.commands.contains_key(&Role::Merge) {
+            results::check_merging_again(client, task).await?;
+        }
+        let list = match &self.parameters {
+            Some(table) => table::corrected(client, task, table).await?,
+            None if retry => inputs::manifest(client, task, self.input_roots.clone()).await?,
             None => None,
         };
+        let (manifest, changed_jobs) = list.map_or((None, Vec::new()), |list| (Some(list.manifest), list.changed_jobs));
         let bodies::Bodies { mut changed, replaces, files } = self.bodies(client, task, manifest, retry).await?;
         let mut steps = Vec::new();
         for role in Role::ALL.iter().copied().filter(|role| steps::has(task, *role)) {
@@ -286,6 +269,6 @@ impl Amendment {
             let change = change.filter(|change| *change != StepChange::default());
             steps.extend(change.map(|change| StepChange { step: role.name().into(), ..change }));
         }
-        Ok(AmendRequest { task_id, steps, replaces, files, ..AmendRequest::default() })
+        Ok(AmendRequest { task_id, steps, replaces, files, changed_jobs, ..AmendRequest::default() })
     }
 }

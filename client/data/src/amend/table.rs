@@ -1,88 +1,52 @@
 //! Replaces a task's table with a corrected one. Rows are matched by position, so each keeps its job and its seed.
 
+use super::NewList;
 use crate::error::{Result, blocking, refuse};
 use crate::manifest::{self, Manifest};
 use crate::parameters::{INDEX, Parameters};
 use crate::split::Jobs;
-use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _, stream};
+use crate::{stale, storage};
 use moso_client::Client;
-use moso_client::v1::{AgainReply, AmendRequest, JobView, TaskView};
+use moso_client::v1::TaskView;
 use moso_proto::JobState;
 use std::collections::{BTreeSet, HashSet};
 
-/// Maximum number of changed rows, because a request can name no more jobs.
-const CHANGED_ROWS_MAX: usize = 10_000;
-/// Maximum number of jobs that are read at a time.
-const CALLS_MAX: usize = 16;
-
-pub(super) struct Correction {
-    pub manifest: Bytes,
-    /// The jobs whose rows have changed.
-    jobs: Vec<u64>,
-}
-
-impl Correction {
-    /// Returns `None` if no row has changed.
-    pub async fn new(client: &Client, task: &TaskView, table: &Parameters) -> Result<Option<Correction>> {
-        let id = task.task_id;
-        let Some(manifest) = Manifest::of(client, task).await?.filter(|manifest| !manifest.columns().is_empty()) else {
-            refuse!("task {id} was not submitted with a table or list, so there is none to correct");
-        };
-        if task.steps.is_empty() {
-            refuse!("cannot correct the table of task {id}, which is stored without steps: submit a new task");
-        }
-        let old = manifest.jobs().await?.parameters;
-        let new = aligned(&old, table)?;
-        let changed = changed_rows(&old, &new)?;
-        if changed.is_empty() {
-            tracing::warn!("no row differs from the table that task {id} already has");
-            return Ok(None);
-        }
-        if let Some(target) = manifest.output() {
-            let file = |table: &Parameters, at: u32| target.file_with(at, &[], &table.row(at));
-            if let Some(&at) = changed.iter().find(|&&at| file(&old, at) != file(&new, at)) {
-                tracing::warn!("some output names change; existing files such as {} are not deleted", file(&old, at));
+/// Returns `None` if no row has changed.
+pub(super) async fn corrected(client: &Client, task: &TaskView, table: &Parameters) -> Result<Option<NewList>> {
+    let id = task.task_id;
+    let Some(manifest) = Manifest::of(client, task).await?.filter(|manifest| !manifest.columns().is_empty()) else {
+        refuse!("task {id} was not submitted with a table or list, so there is none to correct");
+    };
+    if task.steps.is_empty() {
+        refuse!("cannot correct the table of task {id}, which is stored without steps: submit a new task");
+    }
+    let old = manifest.jobs().await?.parameters;
+    let new = aligned(&old, table)?;
+    let changed = changed_rows(&old, &new)?;
+    if changed.is_empty() {
+        tracing::warn!("no row differs from the table that task {id} already has");
+        return Ok(None);
+    }
+    if manifest.targets().folders().any(storage::must_be_closed) {
+        for job in changed.iter().map(|&at| task.first_job_id + u64::from(at)) {
+            let state = client.job(job).await?.state.parse::<JobState>();
+            if state.is_ok_and(|state| state == JobState::Finished || state.is_leased()) {
+                refuse!(
+                    "task {id} was not changed, because job {job} has started with its old values, and its output \
+                         in Rucio cannot be replaced: submit a new task"
+                );
             }
         }
-        let (jobs, targets) = (Jobs { parameters: new, ..Jobs::default() }, manifest.targets().clone());
-        let manifest = blocking(move || Ok(manifest::write(&jobs, targets, None))).await?;
-        Ok(Some(Correction { manifest, jobs: changed.iter().map(|&at| task.first_job_id + u64::from(at)).collect() }))
     }
-
-    /// Sends the request that installs the table, so that no changed row silently keeps a result of its old values.
-    pub async fn send(self, client: &Client, mut request: AmendRequest) -> Result<AgainReply> {
-        let mut waiting = Vec::new();
-        for JobView { job_id, state, attempt, .. } in read(client, self.jobs).await? {
-            match state.parse::<JobState>().ok() {
-                Some(JobState::Finished) if request.retry => request.finished_jobs.push(job_id),
-                Some(JobState::Finished) => {
-                    refuse!("job {job_id} has already finished with its old values: use `moso retry` to run it again")
-                }
-                Some(state) if state.is_leased() => refuse!(
-                    "job {job_id} is running with its old values: wait for it to end, or stop it with \
-                     `moso kill --job {job_id}`"
-                ),
-                Some(state) if state.is_final() => {}
-                _ => waiting.push((job_id, attempt)),
-            }
+    if let Some(target) = manifest.output() {
+        let file = |table: &Parameters, at: u32| target.file_with(at, &[], &table.row(at));
+        if let Some(&at) = changed.iter().find(|&&at| file(&old, at) != file(&new, at)) {
+            tracing::warn!("some output names change; existing files such as {} are not deleted", file(&old, at));
         }
-        let reply = client.amend(request).await?;
-        let now = read(client, waiting.iter().map(|(job, _)| *job).collect()).await?;
-        let started = now.iter().zip(waiting).filter(|(job, (_, attempt))| job.attempt > *attempt);
-        let started = started.map(|(job, _)| job.job_id.to_string()).collect::<Vec<_>>().join(",");
-        if !started.is_empty() {
-            tracing::warn!(
-                "some jobs started during the change and may have their old values: once they have ended, run \
-                 `moso retry --finished --job {started}`"
-            );
-        }
-        Ok(reply)
     }
-}
-
-async fn read(client: &Client, jobs: Vec<u64>) -> Result<Vec<JobView>> {
-    Ok(stream::iter(jobs).map(|job| client.job(job)).buffered(CALLS_MAX).try_collect().await?)
+    let (jobs, targets) = (Jobs { parameters: new, ..Jobs::default() }, manifest.targets().clone());
+    let manifest = blocking(move || Ok(manifest::write(&jobs, targets, None))).await?;
+    Ok(Some(NewList { manifest, changed_jobs: stale::ranges(changed) }))
 }
 
 /// The new table with the old one's selection of rows and order of columns.
@@ -115,9 +79,6 @@ fn aligned(old: &Parameters, new: &Parameters) -> Result<Parameters> {
 
 fn changed_rows(old: &Parameters, new: &Parameters) -> Result<Vec<u32>> {
     let changed: Vec<usize> = (0..old.len()).filter(|&at| old.values(at).ne(new.values(at))).collect();
-    if changed.len() > CHANGED_ROWS_MAX {
-        refuse!("{} rows have changed, but the maximum is {CHANGED_ROWS_MAX}: submit a new task", changed.len());
-    }
     // Sorting a spreadsheet would otherwise run most rows again, with other seeds.
     let replaced: HashSet<Vec<&str>> = changed.iter().map(|&at| old.values(at).collect()).collect();
     let moved = changed.iter().filter(|&&at| replaced.contains(&Vec::from_iter(new.values(at)))).count();

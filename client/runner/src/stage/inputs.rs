@@ -48,6 +48,13 @@ impl Inputs {
         Inputs { files, sizes, since: "when the task was submitted", must_stay, ..Inputs::default() }
     }
 
+    /// Lets the job read its listed files in shared directories as they are now.
+    pub fn accept_changes(&mut self) {
+        for (file, size) in self.files.iter_mut().zip(&mut self.sizes).filter(|(file, _)| file.is_path()) {
+            (*file, *size) = (Input::new(std::mem::take(&mut file.path), file.bytes), None);
+        }
+    }
+
     /// Outputs of other jobs.
     pub fn written(outputs: Outputs) -> Inputs {
         let (files, sizes) = outputs.files.iter().map(|file| (file.to_input(), file.bytes)).unzip();

@@ -272,6 +272,10 @@ impl<'a> Stage<'a> {
         }
         self.inputs = Inputs::listed(inputs, staged.digest.is_some());
         (self.inputs.source.origin, self.inputs.source.offset) = origin.unzip();
+        // Otherwise the job itself may have damaged the file, or other jobs may have read parts of its previous version.
+        if job.attempt == 1 && staged.events.is_none() && staged.digest.is_some() {
+            self.inputs.accept_changes();
+        }
         if staged.reads_outputs {
             self.inputs = Inputs::written(Outputs::read_by(&self.cache.client, job.id).await?);
         }

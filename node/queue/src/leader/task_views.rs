@@ -169,9 +169,15 @@ fn whole_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
 
 /// Which jobs have read outputs that were remade later, or have run before a correction.
 fn stale_verdict(steps: Steps<'_>, id: u64) -> Option<String> {
-    let step = [steps.work].into_iter().chain(steps.merge).find(|step| step.stale() > 0).filter(|_| !steps.work.is_paused())?;
+    let step = [steps.work]
+        .into_iter()
+        .chain(steps.merge)
+        .find(|step| step.stale() > 0)
+        .filter(|_| !steps.work.is_paused())?;
     let (kind, cause) = match &steps.workflow.parent {
-        _ if !step.is_task() => ("merge jobs", "outputs of this task were remade or the merge command was changed".to_owned()),
+        _ if !step.is_task() => {
+            ("merge jobs", "outputs of this task were remade or the merge command was changed".to_owned())
+        }
         Some(parent) => ("jobs", format!("outputs of task {} were remade or the command was changed", parent.task)),
         None => ("jobs", "an input, the table or the command was changed".to_owned()),
     };

@@ -39,8 +39,8 @@ impl Machine {
         }
         let dropping = amend.as_mut().and_then(|amend| amend.dropping.take());
         let first = if jobs == 0 {
- task + 1 + u64::from(self.tasks[&task].jobs)
-} else if is_watched {
+            task + 1 + u64::from(self.tasks[&task].jobs)
+        } else if is_watched {
             self.add_batches(task, jobs, effects)
         } else if dropping.is_some() {
             self.grow(task, jobs, false, effects)

@@ -139,7 +139,8 @@ fn is_spared(task: &Task, action: &Action) -> bool {
 
 /// Why an action leaves the array jobs without a record as they are, if it does.
 pub(super) fn rest_refusal(task: &Task, action: &Action) -> Option<ActRefusal> {
-    let is_blocked = task.rest_state == JobState::Waiting && (task.stage() == Some(Stage::Blocked) || task.awaits_build());
+    let is_blocked =
+        task.rest_state == JobState::Waiting && (task.stage() == Some(Stage::Blocked) || task.awaits_build());
     match action {
         _ if is_spared(task, action) => Some(ActRefusal::Same),
         Action::Priority(priority) if task.priority == *priority => Some(ActRefusal::Same),

@@ -48,7 +48,9 @@ impl Machine {
         let is_outdated = self.is_outdated(task, seq);
         match result.outcome {
             _ if leased && is_outdated => self.restart(task, seq, report, effects),
-            Outcome::Finished if waits && (is_outdated || self.may_read_others(task)) => return ResultStatus::Refused(Code::StaleAttempt),
+            Outcome::Finished if waits && (is_outdated || self.may_read_others(task)) => {
+                return ResultStatus::Refused(Code::StaleAttempt);
+            }
             Outcome::Finished if leased || waits => {
                 if waits {
                     self.keep_late(seq, JobState::Finished, &report, effects);

@@ -21,7 +21,7 @@ pub use super::submit::{Submit, SubmitJob};
 pub use encoding::{encode_submit, has_results, is_action, is_chunk, is_submission, set_content, unless_waiting};
 pub use entry::{EntryBuilder, read_entry};
 pub use workflow::{
-    Amend, EndedAs, Input, MergeOptions, ParentOptions, StepChange, SubmitWorkflow, Update, WorkflowOptions,
+    Amend, EndedAs, Input, MergeOptions, ParentOptions, Revision, StepChange, SubmitWorkflow, Update, WorkflowOptions,
 };
 
 /// How an attempt ended.

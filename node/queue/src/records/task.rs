@@ -203,7 +203,10 @@ impl Task {
         let finished = self.counts[JobState::Finished as usize];
         let earlier_goal = self.revised().filter(|_| !self.is_live()).map_or(0, |revised| revised.reached_goal);
         let meets = |goal: u32| self.plan.as_ref().is_some_and(|plan| plan.meets(goal, self.jobs, finished));
-        finished == self.jobs || finished > 0 && finished == self.needed() || self.reached_goal() > 0 || meets(earlier_goal)
+        finished == self.jobs
+            || finished > 0 && finished == self.needed()
+            || self.reached_goal() > 0
+            || meets(earlier_goal)
     }
 
     /// Reopens the plan of an ended task that a user reruns or extends: a reached goal or a verdict no longer stops it.

@@ -59,7 +59,11 @@ impl Store {
     /// Tells a task that its parent remakes an output.
     pub fn mark_stale(&self, machine: &Machine, task: u64, output: u32, round: u64) -> Option<Command> {
         let remade = Remade { task: 7, round, outputs: (output..output + 1).into() };
-        duties::mark_stale(&self.archived(machine, task)?.task, remade, machine.rounds()).map(update)
+        // The scripts have no leader that remakes jobs, so they get the command of old logs.
+        match duties::mark_stale(&self.archived(machine, task)?.task, remade, machine.rounds())? {
+            Update::Remake { round, task, ended, remade } => Some(update(Update::Stale { round, task, ended, remade })),
+            _ => None,
+        }
     }
 
     pub fn notify(&self, machine: &Machine, task: u64, stop: bool, add: Vec<Box<str>>) -> Command {

@@ -39,8 +39,9 @@ use moso_base::clock::Clock;
 use moso_panda::PandaService;
 use moso_proto::id::shard_of_name;
 use moso_proto::object::kind;
+use moso_proto::step::Role;
 use moso_proto::v1;
-use moso_proto::{Code, JobId, ShardId};
+use moso_proto::{Code, JobId, ShardId, body_type};
 use moso_queue::Fault;
 use moso_queue::leader::rights::{Principal, redact};
 use moso_queue::meta::MetaView;
@@ -163,10 +164,10 @@ impl JobsApi {
 
     /// Adds the version of its task's code. That costs a read of the task, which the jobs of a service are spared.
     async fn with_version(&self, mut job: v1::JobView) -> Result<v1::JobView, Fault> {
-        let is_command = job.step.is_empty() && job.body_type.starts_with("command");
-        if job.attempt > 0 && (is_command || job.step == moso_proto::step::Role::Work.name()) {
+        let is_command = job.step.is_empty() && [body_type::COMMAND, body_type::STAGED].contains(&&*job.body_type);
+        if job.attempt > 0 && (is_command || job.step == Role::Work.name()) {
             let changed_ms = match self.task(job.task_id).await {
-                Err(fault) if fault.code == moso_proto::Code::NotFound => Vec::new(),
+                Err(fault) if fault.code == Code::NotFound => Vec::new(),
                 task => task?.changed_ms,
             };
             if !changed_ms.is_empty() {

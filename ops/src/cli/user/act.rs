@@ -224,9 +224,9 @@ impl Retry {
             finished: self.finished,
             ..AgainRequest::default()
         };
-        let (sends, changes_merge) = (self.changes.sends(), self.changes.changes_merge());
+        let sends = self.changes.sends();
         let mut running = 0;
-        for &task in selector.tasks.iter().filter(|_| self.finished) {
+        for &task in selector.tasks.iter().filter(|_| self.finished && !self.changes.changes_code()) {
             running += client.task(task).await.map_or(0, |task| count(&task, JobState::is_leased));
         }
         let amendment = self.bad_inputs.add_to(self.changes.amendment(self.to_share)?);
@@ -242,7 +242,7 @@ impl Retry {
         if reply.changed == 0 {
             Target::check_kinds(client, &selector).await?;
         }
-        if let ([task], false, 0) = (&selector.tasks[..], self.finished || changes_merge, reply.matched)
+        if let ([task], false, 0) = (&selector.tasks[..], self.finished, reply.matched)
             && client
                 .task(*task)
                 .await

@@ -40,8 +40,8 @@ pub struct Changes {
     /// are kept, and the build step, if any, runs again.
     #[arg(long, value_name = "PATH")]
     send: Vec<PathBuf>,
-    /// Corrected table, with the same columns and the rows in the same order. A retry also runs the finished jobs whose
-    /// rows have changed.
+    /// Corrected table, with the same columns and the rows in the same order. The jobs whose rows have changed
+    /// run again.
     #[arg(long, visible_alias = "params", value_name = "FILE")]
     parameters: Option<PathBuf>,
     /// Like --parameters, for a task that was submitted with --each-line.
@@ -62,7 +62,7 @@ pub struct Changes {
     /// New shell command for the build step, which then runs again.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     build: Option<String>,
-    /// New shell command for the merge step.
+    /// New shell command for the merge step, which then runs again.
     #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
     merge: Option<String>,
     /// New command and arguments for the work step. Its files and environment variables are kept.
@@ -75,8 +75,14 @@ impl Changes {
         !self.send.is_empty()
     }
 
-    pub fn changes_merge(&self) -> bool {
-        self.merge.is_some()
+    /// Whether the work gets another version.
+    pub fn changes_code(&self) -> bool {
+        self.sends()
+            || self.here
+            || self.cwd.is_some()
+            || self.build.is_some()
+            || !self.env.is_empty()
+            || !self.argv.is_empty()
     }
 
     /// `None`: nothing is to change.
@@ -170,6 +176,6 @@ impl Change {
             Some(amendment) => amendment.apply(client, id).await?,
             None => AgainReply::default(),
         };
-        out.show(&reply, |_| format!("task {id} updated; running jobs keep their old settings for the current attempt"))
+        out.show(&reply, |_| format!("task {id} updated"))
     }
 }

@@ -22,8 +22,8 @@ pub struct Extend {
     /// Run the command N more times.
     #[arg(long, visible_alias = "array", value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     count: Option<u32>,
-    /// Input files to add, as with `moso submit`; may be repeated. Files already in the task are skipped. Default: new
-    /// files in the task's original input locations.
+    /// Input files to add, as with `moso submit`; may be repeated. Files already in the task are processed again only
+    /// if they have changed. Default: the files in the task's original input locations.
     #[arg(long, value_name = "FILES", conflicts_with = "count")]
     input: Vec<String>,
     /// Keep checking for new files at this interval, such as 5m, until interrupted. A file is added once it has stopped
@@ -54,7 +54,10 @@ impl Extend {
                 None => self.every.is_none(),
             };
             let added = if is_last { extension.add_new_files().await? } else { extension.add_settled_files().await? };
-            if let Some(added) = added {
+            if let Some(added) = added.as_ref().filter(|added| added.changed_jobs > 0) {
+                say(format!("the input files of {} jobs have changed", added.changed_jobs));
+            }
+            if let Some(added) = added.filter(|added| added.files > 0) {
                 say(format!("{} new files ({}) in {} jobs", added.files, text::bytes(added.bytes), added.reply.jobs));
                 let first_job_id = if all.jobs > 0 { all.first_job_id } else { added.reply.first_job_id };
                 all = SubmitReply { first_job_id, jobs: all.jobs + added.reply.jobs, ..added.reply };

@@ -219,6 +219,7 @@ fn show(task: &TaskView, progress: &Progress, rank: i32) -> String {
     let ends = progress.expected_end_ms.map(|ms| format!("{}, at {}", progress.left(), text::time(ms)));
     let waits = if progress.waits == task.verdict { "" } else { &progress.waits };
     let jobs = if task.jobs == 0 { "0".to_owned() } else { format!("{} ({})", task.jobs, counts(task)) };
+    let version = task.changed_ms.last().map(|&ms| format!("{}, since {}", task.changed_ms.len() + 1, text::time(ms)));
     let shown = fields([
         ("task", &task.task_id),
         ("name", &task.name),
@@ -245,6 +246,7 @@ fn show(task: &TaskView, progress: &Progress, rank: i32) -> String {
         ("max running", &text::some(task.max_running.into())),
         ("body type", &task.body_type),
         ("created", &text::time(task.created_ms)),
+        ("version", &version.unwrap_or_default()),
         ("ended", &text::time(task.ended_ms)),
         ("time", &text::between_ms(task.created_ms, task.ended_ms)),
     ]);

@@ -83,16 +83,16 @@ fn outdated(task: &TaskSummary, request: &v1::AmendRequest) -> Result<Ranges, Fa
 }
 
 /// The positions of the work jobs whose inputs or rows a request says have changed.
-pub fn changed_jobs(task: &TaskSummary, ranges: &[v1::JobRange]) -> Result<Ranges, Fault> {
+pub fn changed_jobs(task: &TaskSummary, ranges: &[v1::Positions]) -> Result<Ranges, Fault> {
     if !ranges.is_empty() && !task.is_workflow {
         return Err(invalid(format!("task {} has no steps, so its jobs cannot be stale: submit a new task", task.id)));
     }
-    let check = |&v1::JobRange { first, jobs }: &v1::JobRange| {
-        let end = first.checked_add(jobs).filter(|&end| jobs > 0 && end <= task.work_jobs);
-        end.map(|end| first..end).ok_or_else(|| {
-            let (id, all) = (task.id, task.work_jobs);
-            invalid(format!("cannot mark {jobs} jobs from position {first} as changed: task {id} has {all} work jobs"))
-        })
+    let check = |&v1::Positions { start, end }: &v1::Positions| match start < end && end <= task.work_jobs {
+        true => Ok(start..end),
+        false => Err(invalid(format!(
+            "cannot mark the positions {start}..{end} as changed: task {} has {} work jobs",
+            task.id, task.work_jobs
+        ))),
     };
     ranges.iter().map(check).collect()
 }
@@ -102,13 +102,18 @@ pub(super) fn revision(request: &v1::AmendRequest, request_id: u64) -> Option<Re
     let change = |role| request.steps.iter().find(|change| Role::named(&change.step) == Some(role));
     let code = |body: &[u8]| split_list(body).map(|(_, code)| code);
     // A new list of files or rows is no new code.
-    let is_new = |body: &[u8]| *body != *request.replaces && code(body).is_none_or(|new| Some(new) != code(&request.replaces));
+    let is_new =
+        |body: &[u8]| *body != *request.replaces && code(body).is_none_or(|new| Some(new) != code(&request.replaces));
     let has_new_code = change(Role::Build).is_some_and(|build| build.again)
         || change(Role::Work).is_some_and(|work| !work.body.is_empty() && is_new(&work.body));
     let merges_again = change(Role::Merge).is_some_and(|merge| !merge.body.is_empty());
     let has_body = request.steps.iter().any(|change| !change.body.is_empty());
-    (has_new_code || has_body || !request.changed_jobs.is_empty())
-        .then_some(Revision { request: request_id, has_new_code, merges_again, settled: None })
+    (has_new_code || has_body || !request.changed_jobs.is_empty()).then_some(Revision {
+        request: request_id,
+        has_new_code,
+        merges_again,
+        settled: None,
+    })
 }
 
 /// The new requirements for sites in changes that [`Control::step_changes`](super::Control::step_changes) accepts.

@@ -127,7 +127,9 @@ impl ArchivedTask {
         let covered = call.from..reply.next.unwrap_or(step.jobs);
         let settled: Ranges = match step.is_live() {
             true if must_wait => Ranges::default(),
-            true => ended.into_iter().filter(|at| covered.contains(at) && owed.contains(*at)).map(|at| at..at + 1).collect(),
+            true => {
+                ended.into_iter().filter(|at| covered.contains(at) && owed.contains(*at)).map(|at| at..at + 1).collect()
+            }
             // This includes the jobs whose records have expired.
             false => covered.clone().into(),
         };

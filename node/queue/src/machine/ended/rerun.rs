@@ -34,7 +34,8 @@ impl Machine {
         self.rounds += 1;
         let accepted = self.accepted_part(task, ended.as_ref().map(|ended| &ended.0), &jobs);
         let revision = amend.as_ref().and_then(|amend| amend.revision.as_ref());
-        let (is_revision, is_remake) = (revision.is_some(), revision.is_some_and(|revision| revision.settled.is_some()));
+        let (is_revision, is_remake) =
+            (revision.is_some(), revision.is_some_and(|revision| revision.settled.is_some()));
         let record = self.task(task).or_else(|| Some(ended.as_ref()?.0.parts().find(|(part, _)| part.seq == task)?.0));
         let goal = record.filter(|_| is_revision).map_or(0, Task::reached_goal);
         let reopens = ended.is_some();
