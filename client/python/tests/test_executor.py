@@ -145,6 +145,22 @@ def test_a_call_has_its_folder_and_variables_but_no_credentials(queue: Queue, tm
     assert isinstance(pool.submit(input).exception(), EOFError)
 
 
+def test_the_files_of_a_call_without_its_folder_are_kept(
+    queue: Queue, pool: moso.Executor, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def write() -> str:
+        Path("result").write_text("42")
+        Path(os.environ["TMPDIR"], "temporary").touch()
+        return os.environ["MOSO_TASK_ID"]
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "getcwd", lambda: str(tmp_path / "missing"))
+        task = pool.submit(write).result()
+        assert pool.submit(os.listdir).result() == []
+    assert queue.cluster.run("data", "get", task, tmp_path)["files"] == 1
+    assert [path.read_text() for path in tmp_path.rglob("result")] == ["42"]
+
+
 def test_wrong_options_are_refused_by_name(queue: Queue) -> None:
     for options, words in [({"memory": "lots"}, "memory="), ({"wall_time": "2"}, "wall_time="), ({"cores": 0}, "cores")]:
         with pytest.raises(ValueError, match=words):

@@ -40,8 +40,9 @@ async fn overwriting_leaves_each_input_in_one_output() {
     let _worker = site.worker();
     let submit = async |options: &str| {
         let line = format!("--queue Q --input @/in --files-per-job 2 {options}");
-        site.submit(&line, &["sh", "-c", "cat {inputs} > {output}"]).await
+        site.submit(&line, &["sh", "-c", "until [ -e @/go ]; do sleep 0.05; done; cat {inputs} > {output}"]).await
     };
+    site.write("go", "");
     for output in ["--output @/out", "--output @/out/{stem}.other"] {
         assert_eq!(site.cluster.ended_task(submit(output).await).await.state, "done");
     }
@@ -51,15 +52,16 @@ async fn overwriting_leaves_each_input_in_one_output() {
     let again = "submit --queue Q --input @/in --files-per-job 2 --output @/out";
     site.line(&format!("{again} -- true {{output}}")).await.refused(&["counted twice", "--overwrite"]);
 
-    let read = async || site.submit("--queue Q --input @/out/02.txt --hold", &["true"]).await;
+    let read = async || site.submit("--queue Q --input @/out/02.txt --not-before 1h", &["true"]).await;
     let reader = read().await;
     site.line(&format!("{again} --overwrite -- true {{output}}")).await.refused(&[&format!("--after {reader}")]);
     site.line(&format!("kill --task {reader}")).await;
     site.cluster.ended_task(reader).await;
 
-    let task = submit("--output @/out --overwrite --hold").await;
+    std::fs::remove_file(site.path("go")).unwrap();
+    let task = submit("--output @/out --overwrite").await;
     let reader = read().await;
-    site.line(&format!("release --task {task}")).await;
+    site.write("go", "");
     until("the closing job has met the reader", async || {
         let steps = site.cluster.task(task).await.steps;
         let close = steps.iter().find(|step| step.step == "close").unwrap();

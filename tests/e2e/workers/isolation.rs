@@ -105,6 +105,17 @@ async fn an_isolating_worker_opens_only_files_that_the_job_may_use() {
 
 #[needs(bubblewrap)]
 #[tokio::test]
+async fn the_results_of_an_isolated_job_are_kept_without_its_temporary_files() {
+    let site = Site::start().await;
+    let job = site.submit("", "echo 42 > result; touch $TMPDIR/a $HOME/b").await;
+    site.result(job, "finished").await;
+    let task = site.cluster.job(job).await.task_id;
+    assert_eq!(run(&mut site.moso(&format!("data get {task} copy"))).await.json()["files"], 1);
+    assert_eq!(fs::read_to_string(site.path("copy/result")).unwrap(), "42\n");
+}
+
+#[needs(bubblewrap)]
+#[tokio::test]
 async fn an_isolated_job_ends_like_any_other() {
     let site = Site::start().await;
     let submit = async |script: &str| {
