@@ -185,7 +185,7 @@ async fn what_is_missing_is_named() {
     let cat = ["--output", "json", "--", "cp", "{input}", "{output}"];
     let task = site.moso(&[&line[..], &cat].concat()).await.json()["task_id"].as_u64().unwrap();
     fs::remove_file(site.path("in/01.txt")).unwrap();
-    fs::write(site.path("in/02.txt"), "has grown").unwrap();
+    fs::remove_file(site.path("in/02.txt")).unwrap();
     let id = task.to_string();
     let stuck = site.moso(&["data", "stuck", &id]).await;
     assert!(stuck.stdout.contains("worker"), "{stuck:?}");
@@ -197,7 +197,7 @@ async fn what_is_missing_is_named() {
     let wanted = ["done", "missing", "missing", "done"];
     eventually("the files' states", async || (states().await == wanted).then_some(())).await;
     let stuck = site.moso(&["data", "stuck", &id]).await;
-    assert!(stuck.stdout.contains("01.txt") && stuck.stdout.contains("but now has 9"), "{stuck:?}");
+    assert!(stuck.stdout.contains("01.txt") && stuck.stdout.contains("02.txt"), "{stuck:?}");
     assert_eq!(names(&site.path("out")), ["00.txt", "03.txt"]);
 
     let seen = site.moso(&["data", "where", "file:@/in"]).await;

@@ -3,6 +3,7 @@
 mod incomplete;
 mod numbers;
 mod old;
+mod random;
 mod redo;
 mod watch;
 
@@ -277,7 +278,7 @@ async fn a_merge_that_cannot_work_or_would_destroy_a_file_is_refused() {
 }
 
 #[tokio::test]
-async fn an_input_that_was_rewritten_fails_its_job_and_a_retry_reads_it_as_it_is() {
+async fn an_input_that_was_rewritten_is_read_as_it_is_and_merged_again() {
     let site = site(2).await;
     let line = "--max-attempts 1 --input @/in --output @/out --merged @/all";
     let task = site.task(line, &[&["--merge", CAT, "--"], &COPY[..]].concat()).await;
@@ -285,11 +286,12 @@ async fn an_input_that_was_rewritten_fails_its_job_and_a_retry_reads_it_as_it_is
     let earlier = std::time::SystemTime::now() - std::time::Duration::from_secs(60);
     fs::File::open(site.path("in/01.txt")).unwrap().set_modified(earlier).unwrap();
     let _worker = site.worker();
-    site.ends(task, "finished").await;
-    assert!(site.run(&format!("task {task}"), &[]).await.stdout.contains("01.txt has a different modification time"));
-    site.run(&format!("retry {task} --output json"), &[]).await.json();
     site.ends(task, "done").await;
     assert_eq!(site.read("all"), "0\n9\n");
+    site.write("in/00.txt", "corrected\n");
+    site.run(&format!("retry {task} --output json"), &[]).await.json();
+    site.ends(task, "done").await;
+    assert_eq!(site.read("all"), "corrected\n9\n");
 }
 
 #[tokio::test]

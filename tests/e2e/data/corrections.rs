@@ -67,8 +67,10 @@ async fn a_retry_that_would_lose_or_mix_results_is_refused() {
     take_one(&mut session, "Q").await;
     site.moso(&["retry", &id, "--finished", "--env", "V=2"]).await.refused(&["old settings"]);
     assert!(site.moso(&["retry", &id, "--finished"]).await.stderr.contains("not restarted"));
-    let changed = site.moso(&["retry", &id, "--env", "V=4"]).await;
-    assert!(changed.stderr.contains("1 running job keeps the old settings"), "{changed:?}");
+    site.moso(&["task", "change", &id, "--env", "V=4", "--json"]).await.json();
+    assert!(site.moso(&["task", &id]).await.stdout.contains("2, since"));
+    let job = site.cluster.job(id.parse::<u64>().unwrap() + 1).await;
+    assert_eq!(job.version, 1);
 }
 
 #[tokio::test]
@@ -116,12 +118,15 @@ async fn a_retry_with_a_new_command_ends_a_backoff() {
 }
 
 #[tokio::test]
-async fn a_change_during_the_build_says_how_to_build_again() {
+async fn a_change_stops_the_running_build_and_builds_again() {
     let site = Site::with(0).await;
-    site.write("work/Makefile", "all:");
-    let id = site.submit("--queue Q --send Makefile --build true", &["true"]).await.to_string();
-    let mut session = site.cluster.session("w").await;
-    take_one(&mut session, "Q").await;
-    let changed = site.moso(&["retry", &id, "--build", "make"]).await;
-    assert!(changed.stderr.contains("the running build keeps the old settings"), "{changed:?}");
+    let _worker = site.worker();
+    site.write("work/build.sh", &format!("touch {}; sleep 600", site.path("building").display()));
+    let id = site.submit("--queue Q --max-attempts 1 --send build.sh --build sh<build.sh", &["cat", "program"]).await;
+    until("the build runs", async || site.path("building").exists()).await;
+    site.write("work/build.sh", "echo new > program");
+    site.moso(&["task", "change", &id.to_string(), "--send", "build.sh", "--json"]).await.json();
+    assert_eq!(site.cluster.ended_task(id).await.state, "done");
+    let job = site.cluster.job(id + 1).await;
+    assert_eq!((&job.output[..], job.version), (&b"new\n"[..], 2));
 }

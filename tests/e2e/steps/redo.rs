@@ -9,7 +9,7 @@ use serde_json::json;
 use std::fs;
 
 #[tokio::test]
-async fn a_lost_output_is_remade_and_merged_and_its_readers_are_stale() {
+async fn a_lost_output_is_remade_with_all_that_was_derived_from_it() {
     let site = site(2).await;
     site.write("word", "old\n");
     let _worker = site.worker();
@@ -28,19 +28,13 @@ async fn a_lost_output_is_remade_and_merged_and_its_readers_are_stale() {
     site.ends(task, "done").await;
     assert_eq!(site.read("all"), "old\nnewer\n");
 
-    let stale = site.ends(follower, "finished").await;
-    assert!(stale.steps[0].stale == 1 && stale.verdict.contains("is stale"), "{stale:?}");
-    for line in [format!("wait {follower}"), format!("data get {follower} @/got")] {
-        let run = site.run(&line, &[]).await;
-        assert!(run.stderr.contains("has stale results"), "{run:?}");
-    }
-    assert_eq!(site.run(&format!("retry {follower} --output json"), &[]).await.json()["jobs"], json!([follower + 1]));
     site.ends(follower, "done").await;
     assert_eq!(site.read("copy/all"), "old\nnewer\n");
 
-    let changed = site.run(&format!("retry {task}"), &["--merge", "wc {inputs} > {output}"]).await;
-    assert!(changed.stderr.contains(&format!("--finished --job {merge}`")), "{changed:?}");
-    assert!(!changed.stderr.contains("add --finished"), "{changed:?}");
+    let changed = site.run(&format!("retry {task} --output json"), &["--merge", "sort {inputs} > {output}"]).await;
+    assert_eq!(changed.json()["jobs"], json!([merge]));
+    site.ends(follower, "done").await;
+    assert_eq!(site.read("copy/all"), "newer\nold\n");
 }
 
 /// Submits a task with one work job, and returns a request that corrects this job.
@@ -67,15 +61,9 @@ async fn a_correction_reruns_its_jobs_once_or_changes_nothing() {
     let request = correctable(&cluster, None).await;
     let (id, job) = (request.task_id, finish_one(&cluster).await.job_id);
     cluster.ended_task(id).await;
-    // A request that is older than the job's end installs the change but reruns nothing, like an interrupted one.
-    let late = AmendRequest { asked_ago_ms: 3_600_000, ..request };
-    cluster.client.amend(late.clone()).await.unwrap();
-    let stale = cluster.ended_task(id).await;
-    assert!(!stale.succeeded && stale.verdict.contains("1 of its jobs is stale"), "{stale:?}");
-    cluster.client.amend(AmendRequest { task_id: id, retry: true, ..AmendRequest::default() }).await.unwrap();
+    // The call itself reruns no job that ended after it was sent, but the cluster does.
+    cluster.client.amend(AmendRequest { asked_ago_ms: 3_600_000, ..request }).await.unwrap();
     assert_eq!(finish_one(&cluster).await.body, "new");
-    cluster.ended_task(id).await;
-    cluster.client.amend(late).await.unwrap();
     assert_eq!((&*cluster.ended_task(id).await.state, cluster.job(job).await.attempt), ("done", 2));
 
     // The outputs of a task with a closing step are in a catalogue.

@@ -47,7 +47,7 @@ async fn the_end_of_a_watch_waits_for_files_that_still_grow_but_not_for_its_own_
 }
 
 #[tokio::test]
-async fn a_watch_waits_for_a_folder_that_is_away_and_stops_at_a_file_that_has_changed() {
+async fn a_watch_waits_for_a_folder_that_is_away_and_reads_a_file_again_that_has_changed() {
     let site = site(1).await;
     let _worker = site.worker();
     let task = site.task("--watch 1s --input @/in --output @/out --", &COPY).await;
@@ -57,15 +57,10 @@ async fn a_watch_waits_for_a_folder_that_is_away_and_stops_at_a_file_that_has_ch
         .await;
     site.write("away/00.txt", "9\n");
     fs::rename(site.path("away"), site.path("in")).unwrap();
-    site.ends(task, "finished").await;
-    assert!(site.run(&format!("task {task}"), &[]).await.stdout.contains("00.txt has changed"));
-
-    fs::rename(site.path("in/00.txt"), site.path("in/01.txt")).unwrap();
-    site.run(&format!("retry {task} --output json"), &[]).await.json();
-    until("the file is done under its new name", async || site.finished(task).await == 2).await;
+    until("the file is done again", async || site.read("out/00.txt") == "9\n").await;
     site.run(&format!("task unwatch {task} --output json"), &[]).await.json();
     site.ends(task, "done").await;
-    assert_eq!(site.read("out/01.txt"), "9\n");
+    assert_eq!(site.cluster.job(task + 1).await.attempt, 2);
 }
 
 #[tokio::test]

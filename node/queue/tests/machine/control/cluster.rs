@@ -12,7 +12,7 @@ use moso_queue::leader::control::retry::{Retry, Selection};
 use moso_queue::leader::control::{Control, Host, Ownership, Tally, TaskSummary};
 use moso_queue::leader::rerun::{Amendment, Priorities, RerunCall, RerunReply, StepPriorities, Storage, Window};
 use moso_queue::leader::rights::Principal;
-use moso_queue::leader::task_views;
+use moso_queue::leader::{duties, task_views};
 use moso_queue::machine::check;
 use moso_queue::meta::{MetaView, example};
 use moso_queue::records::command::{EntryBuilder, JobResult, Outcome};
@@ -125,7 +125,12 @@ impl Cluster {
     }
 
     pub fn attempt(&self, role: Role, outcome: Outcome, exit_code: i32) {
-        let seq = self.step(role).first() + u64::from(self.live(role)[0]);
+        self.report(self.lease(role, self.live(role)[0]).unwrap(), outcome, exit_code);
+    }
+
+    /// Returns the number of the job at this position and its attempt, if it is ready.
+    pub fn lease(&self, role: Role, position: u32) -> Option<(u64, u32)> {
+        let seq = self.step(role).first() + u64::from(position);
         self.apply(&Command::Lease {
             session: 7,
             worker: "w".into(),
@@ -134,7 +139,17 @@ impl Cluster {
             queue: 0,
             jobs: vec![seq],
         });
-        let attempt = self.machine().job(seq).filter(|job| job.state == JobState::Sent).unwrap().attempt;
+        self.machine().job(seq).filter(|job| job.state == JobState::Sent).map(|job| (seq, job.attempt))
+    }
+
+    /// Does what the leader owes to stale jobs.
+    pub fn remake(&self) {
+        for step in duties::stale_steps(&self.machine()) {
+            finish(self.rerun(SHARD, RerunCall::remake(step), None)).unwrap();
+        }
+    }
+
+    pub fn report(&self, (seq, attempt): (u64, u32), outcome: Outcome, exit_code: i32) {
         let report = Some(Box::new(Report { exit_code, ..Report::default() }));
         self.apply(&Command::Results {
             session: 7,

@@ -6,3 +6,4 @@ pub mod bulk;
 mod cluster;
 mod overtaken;
 mod retry;
+mod revise;
