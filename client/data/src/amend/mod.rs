@@ -200,7 +200,7 @@ impl Amendment {
     /// # Errors
     /// The same as [`apply`](Self::apply).
     pub async fn retry(&self, client: &Client, task: u64, attempts: u32) -> Result<AgainReply> {
-        Box::pin(self.cut.apply(client, task)).await?;
+        Box::pin(self.cut.apply(client, task, self.overwrites)).await?;
         self.ask(client, task, true, attempts).await
     }
 

@@ -63,8 +63,8 @@ impl Cut {
         self.files_per_job.is_some() || !self.excluded_files.is_empty()
     }
 
-    /// Does nothing if the task's jobs are as wanted already.
-    pub async fn apply(&self, client: &Client, id: u64) -> Result<()> {
+    /// Does nothing if the task's jobs are as wanted already. `overwrites`: the retry lets outputs replace other files.
+    pub async fn apply(&self, client: &Client, id: u64, overwrites: bool) -> Result<()> {
         if *self == Cut::default() {
             return Ok(());
         }
@@ -91,7 +91,7 @@ impl Cut {
         let (replaced, excluded) = (ranges(&after.replaced), ranges(&after.excluded));
         let dropped = Some(DroppedJobs { ended_ms: task.ended_ms, replaced, excluded });
         let added = match manifest.filter(|_| jobs.count > task.jobs) {
-            Some(manifest) => Box::pin(extension(client, &task, &manifest, jobs)).await?,
+            Some(manifest) => Box::pin(extension(client, &task, &manifest, jobs, overwrites)).await?,
             None => ExtendRequest::default(),
         };
         client.extend(ExtendRequest { task_id: id, from: task.jobs, dropped, ..added }).await?;
@@ -197,13 +197,21 @@ async fn manifest_of(client: &Client, task: &TaskView) -> Result<Manifest> {
 }
 
 /// Checks the pieces like any new jobs, and stores the manifest that has them.
-async fn extension(client: &Client, task: &TaskView, manifest: &Manifest, jobs: Jobs) -> Result<ExtendRequest> {
+async fn extension(
+    client: &Client,
+    task: &TaskView,
+    manifest: &Manifest,
+    jobs: Jobs,
+    overwrites: bool,
+) -> Result<ExtendRequest> {
     let (jobs, first) = (Arc::new(jobs), task.jobs);
     let (mut body, replaces) = steps::work_body(client, task, None).await?;
     if body.manifest.as_ref().is_some_and(|name| !task.files.contains(name)) {
         refuse!("task {} was extended or changed while its jobs were being split: try again", task.task_id);
     }
-    check::work(&body, &jobs, first, manifest.targets()).await?;
+    let mut retried = body.clone();
+    retried.overwrites |= overwrites;
+    check::work(&retried, &jobs, first, manifest.targets()).await?;
     let sites = sites::of(&client.find_objects(QUEUE).await?, &task.queue);
     let near = locality::near_of(&locality::prefer(&sites, (&jobs, first), None, false).await?);
     let inputs = Some(InputSizes::of_added(first, || jobs.copied(first))).filter(|sizes| sizes.largest_mib() > 0);
