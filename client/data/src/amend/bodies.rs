@@ -69,10 +69,14 @@ impl Amendment {
         let digest = |body: &StagedCommand| body.script.as_ref().map(|script| script.digest);
         let is_changed = !self.sent.is_empty()
             || work.command != before.command
+            || self.commands.contains_key(&Role::Build)
             || self.changes_environment()
             || self.parameters.is_some()
             || digest(&work) != digest(&before);
         work.is_revised |= is_changed && work.variant.is_some();
+        if let Some(merge) = bodies.changed.get_mut(&Role::Merge) {
+            merge.is_revised = work.is_revised || self.commands.contains_key(&Role::Merge) && work.variant.is_some();
+        }
         if (&work.manifest, &work.bundle) != (&before.manifest, &before.bundle) && !task.steps.is_empty() {
             bodies.files = work.manifest.iter().chain(&work.bundle).cloned().collect();
         }
