@@ -33,10 +33,13 @@ struct Origin {
     template: u64,
     /// Stand for the job's first, middle and last input. A mark has no room for all.
     inputs: [u64; 3],
+    /// Stands for the name under which the file was published. Copies and renamed files keep their marks.
+    name: u64,
 }
 
 impl Origin {
-    const UNKNOWN: Origin = Origin { owner: 0, variant: 0, is_revised: false, task_id: 0, template: 0, inputs: [0; 3] };
+    const UNKNOWN: Origin =
+        Origin { owner: 0, variant: 0, is_revised: false, task_id: 0, template: 0, inputs: [0; 3], name: 0 };
 }
 
 fn differ(one: u64, other: u64) -> bool {
@@ -70,6 +73,17 @@ impl Writer {
         Writer { origin: Origin { task_id, template: stamp::digest(&[template]), inputs, ..self.origin }, ..self }
     }
 
+    /// Adds the name of the file that gets the mark.
+    #[must_use]
+    pub fn named(self, name: &str) -> Writer {
+        Writer { origin: Origin { name: stamp::digest(&[name]), ..self.origin }, ..self }
+    }
+
+    /// Whether somebody has copied or moved the output to this name.
+    pub(crate) fn is_renamed_to(self, name: &str) -> bool {
+        differ(self.origin.name, stamp::digest(&[name]))
+    }
+
     /// The same for the files that a job writes beside its output, whose names nobody has checked at the submission.
     /// They replace no other file in a folder that `has_inputs`, and none if the task is of version 0.2.
     #[must_use]
@@ -97,16 +111,16 @@ impl Writer {
 
     /// The stored form of its [`Origin`]. `None`: nothing is known.
     pub(crate) fn origin(self) -> Option<String> {
-        let Origin { owner, variant, is_revised, task_id, template, inputs: [first, middle, last] } = self.origin;
-        let numbers = [owner, variant, is_revised.into(), task_id, template, first, middle, last];
+        let Origin { owner, variant, is_revised, task_id, template, inputs: [first, middle, last], name } = self.origin;
+        let numbers = [owner, variant, is_revised.into(), task_id, template, first, middle, last, name];
         (self.origin != Origin::UNKNOWN).then(|| numbers.map(|number| format!("{number:x}")).join("."))
     }
 
     pub(crate) fn with_origin(self, stored: Option<&str>) -> Writer {
         let mut numbers = stored.unwrap_or_default().split('.').map(|text| u64::from_str_radix(text, 16));
-        let [owner, variant, revised, task_id, template, inputs @ ..]: [u64; 8] =
+        let [owner, variant, revised, task_id, template, inputs @ .., name]: [u64; 9] =
             std::array::from_fn(|_| numbers.next().and_then(|number| number.ok()).unwrap_or(0));
-        Writer { origin: Origin { owner, variant, is_revised: revised != 0, task_id, template, inputs }, ..self }
+        Writer { origin: Origin { owner, variant, is_revised: revised != 0, task_id, template, inputs, name }, ..self }
     }
 
     /// Whether this job is the author, as far as the mark tells.
@@ -175,7 +189,7 @@ mod tests {
         let authors = [(0, 0, false), (8, 5, false), (9, 5, false), (8, 6, false), (8, 5, true)];
         assert_eq!(authors.map(|author| replaces((8, 5, false), author)), [true, true, false, false, false]);
         assert_eq!(authors.map(|author| replaces((8, 5, true), author)), [true, true, false, false, true]);
-        let whole = writer((8, 5, true)).making(17, "{name}", &[Input::new("/a", 1), Input::new("/b", 1)]);
+        let whole = writer((8, 5, true)).making(17, "{name}", &[Input::new("/a", 1), Input::new("/b", 1)]).named("a");
         assert_eq!((stored(whole), &*whole.to_string()), (whole, "7.3"));
     }
 }

@@ -2,6 +2,7 @@
 
 use super::{Site, names};
 use crate::common::until;
+use crate::steps::CAT;
 
 impl Site {
     async fn line(&self, line: &str) -> crate::common::Run {
@@ -47,6 +48,8 @@ async fn overwriting_leaves_each_input_in_one_output() {
         assert_eq!(site.cluster.ended_task(submit(output).await).await.state, "done");
     }
     site.write("out/04.txt", "edited");
+    // Like `mv` and `cp -a`, this keeps the mark.
+    std::fs::hard_link(site.path("out/02.txt"), site.path("out/kept.txt")).unwrap();
     std::fs::remove_file(site.path("in/00.txt")).unwrap();
     // No name is taken, because all of them have shifted.
     let again = "submit --queue Q --input @/in --files-per-job 2 --output @/out";
@@ -71,7 +74,7 @@ async fn overwriting_leaves_each_input_in_one_output() {
     assert!(site.path("out/02.txt").exists());
     site.line(&format!("kill --task {reader}")).await;
     assert_eq!(site.cluster.ended_task(task).await.state, "done");
-    assert_eq!(names(&site.path("out")).join(" "), "00.other 01.txt 02.other 03.txt 04.other 04.txt 05.txt");
+    assert_eq!(names(&site.path("out")).join(" "), "00.other 01.txt 02.other 03.txt 04.other 04.txt 05.txt kept.txt");
 
     site.write("in/06.txt", "6\n");
     for line in [format!("task extend {task}"), format!("wait {task}"), format!("retry {task} --finished")] {
@@ -79,6 +82,49 @@ async fn overwriting_leaves_each_input_in_one_output() {
         assert_eq!(run.code, Some(0), "{run:?}");
     }
     assert_eq!(site.cluster.ended_task(task).await.state, "done");
+}
+
+#[tokio::test]
+async fn a_repeat_leaves_no_merged_file_over_and_replaces_none_of_another_command() {
+    let site = Site::with(4).await;
+    let _worker = site.worker();
+    let line = "--input @/in --output @/out --merged @/parts/{index} --merge-every 2";
+    let commands = ["--merge", CAT, "--", "cp", "{input}", "{output}"];
+    let submit = async |more: &str| site.ends(site.task(&format!("{line} {more}"), &commands).await, "done").await;
+    let repeat = async || site.run(&format!("submit --queue Q {line}"), &commands).await;
+    let remove = |name: &str| std::fs::remove_file(site.path(name)).unwrap();
+    let first = submit("").await.task_id;
+    site.write("in/04.txt", "4\n");
+    site.run(&format!("task extend {first} --output json"), &[]).await.json();
+    site.ends(first, "done").await;
+    remove("in/04.txt");
+    submit("").await;
+    assert_eq!(site.numbers("parts"), [0, 1, 2, 3]);
+
+    ["in/00.txt", "in/01.txt"].into_iter().for_each(remove);
+    repeat().await.refused(&["--overwrite"]);
+    submit("--overwrite").await;
+    assert_eq!(site.numbers("parts"), [2, 3]);
+
+    let last = submit("").await.task_id;
+    site.run(&format!("retry {last} --output json"), &["--merge", "echo 7 > {output}; : {inputs}"]).await.json();
+    site.ends(last, "done").await;
+    repeat().await.refused(&["parts/0", "--overwrite"]);
+    assert_eq!(site.numbers("parts"), [7]);
+}
+
+#[tokio::test]
+async fn pieces_replace_other_files_only_if_the_retry_says_so() {
+    let site = Site::with(2).await;
+    let _worker = site.worker();
+    let line = "--max-attempts 1 --input @/in --files-per-job 2 --output @/out --";
+    let task = site.task(line, &["sh", "-c", r#"set -- {inputs}; [ -z "$2" ] && cat "$1" > {output}"#]).await;
+    site.ends(task, "failed").await;
+    site.write("out/01.txt", "foreign");
+    site.line(&format!("retry {task} --files-per-job 1")).await.refused(&["--overwrite"]);
+    site.line(&format!("retry {task} --files-per-job 1 --overwrite --output json")).await.json();
+    site.ends(task, "done").await;
+    assert_eq!(site.numbers("out"), [0, 1]);
 }
 
 #[tokio::test]

@@ -63,10 +63,15 @@ impl Successor<'_> {
             return Ok(None);
         }
         let taken = self.own_among(&names);
-        names.retain(|name| writer.overwrites || !taken.contains(name));
+        let is_series = is_whole && self.targets.merged.as_ref().is_some_and(|merged| merged.target == *target);
+        names.retain(|name| writer.overwrites || is_series || !taken.contains(name));
         let mut found = marks(folder, names).await?;
-        // A repeat of a submission simply replaces these.
-        found.retain(|(name, author)| !(taken.contains(name) && writer.repeats(*author)));
+        // A repeat of a submission simply replaces these, unless a split or an extension has led to more merged files.
+        let further = found.iter().filter(|(name, _)| is_series && !taken.contains(name));
+        let has_more: HashSet<u64> = further.map(|(_, author)| author.author()).collect();
+        found.retain(|(name, author)| {
+            !(taken.contains(name) && writer.repeats(*author)) || has_more.contains(&author.author())
+        });
         if found.is_empty() {
             return Ok(None);
         }
@@ -146,7 +151,10 @@ pub async fn remove(client: &Client, task: u64, replaced: &Replaced) -> Result<O
     let own = manifest.jobs().await?.inputs;
     let (inputs, read) = (digests(&own), names_in(&folder, &own));
     let mut obsolete = marks(&folder, list(&folder, true).await?).await?;
-    obsolete.retain(|(name, author)| is_obsolete(replaced, *author, &inputs) && !read.contains(name));
+    // The same submission in another cluster may have had this ID, and would then be the same author.
+    obsolete.retain(|(name, author)| {
+        author.task_id() != task && is_obsolete(replaced, *author, &inputs) && !read.contains(name)
+    });
     let waits_for_this = |other: &TaskView| other.task_id == task || other.after.contains(&task);
     if let Some(id) = live_user(client, &view.owner, &folder, &obsolete, waits_for_this).await? {
         return Ok(Some(id));
@@ -209,11 +217,14 @@ async fn list(folder: &Location, all: bool) -> Result<BTreeSet<String>> {
     }
 }
 
-/// The outputs among these names that nobody has changed.
+/// The outputs among these names that nobody has changed. One that was copied or renamed is its user's file.
 async fn marks(folder: &Location, names: BTreeSet<String>) -> Result<Vec<Marked>> {
     let names = Vec::from_iter(names);
     if let Location::Path(folder) = folder.clone() {
-        let look = move |name: &String| Ok(mark::read(&folder.join(name)).map(|(author, _)| (name.clone(), author)));
+        let look = move |name: &String| {
+            let author = mark::read(&folder.join(name)).map(|(author, _)| author);
+            Ok(author.filter(|author| !author.is_renamed_to(name)).map(|author| (name.clone(), author)))
+        };
         return blocking(move || in_parallel(&names, look)).await;
     }
     let look = |name: String| async move {
@@ -221,7 +232,7 @@ async fn marks(folder: &Location, names: BTreeSet<String>) -> Result<Vec<Marked>
         Ok::<_, Error>(Bucket::open(&bucket)?.author(&key).await?.map(|author| (name, author)))
     };
     let found: Vec<Option<Marked>> = stream::iter(names).map(look).buffered(CALLS_MAX).try_collect().await?;
-    Ok(found.into_iter().flatten().collect())
+    Ok(found.into_iter().flatten().filter(|(name, author)| !author.is_renamed_to(name)).collect())
 }
 
 /// The names of a directory's entries that are among these inputs, or contain one.

@@ -22,7 +22,9 @@ impl FileTask {
         let steps = (&self.build, self.merge.as_ref().map(|merge| &merge.command));
         let script = body.script.as_ref().map(|script| script.digest);
         // One more file gives all that follow other numbers.
-        let is_numbered = self.seed.is_some() || targets.of_work().any(|target| target.name.contains("{index}"));
+        let is_numbered = self.seed.is_some()
+            || targets.of_work().any(|target| target.name.contains("{index}"))
+            || targets.merged.as_ref().is_some_and(|merged| merged.jobs_per_job > 0);
         let files: Vec<&str> = jobs.inputs.iter().filter(|_| is_numbered).map(|input| &*input.path).collect();
         let settings = (steps, script, environment::settings(body)?, stamp::digest(&files), self.rule.events_per_file);
         let settings = serde_json::json!(settings).to_string();

@@ -297,8 +297,8 @@ impl<'a> Stage<'a> {
                 label,
                 written,
                 folder: target.folder,
+                writer: writer.named(&name),
                 name,
-                writer,
                 is_beside: false,
                 beside: Vec::new(),
             });

@@ -152,7 +152,7 @@ fn with_those_beside(asked: Vec<Output>, inputs: &[Input], own: &[PathBuf]) -> R
                 continue;
             }
             if has_content && (!name.starts_with('.') || is_needed()) {
-                let (written, writer) = (entry.path(), output.writer.beside(*has_inputs));
+                let (written, writer) = (entry.path(), output.writer.beside(*has_inputs).named(&name));
                 all[at].beside.push(name.clone());
                 all.push(Output { written, name, writer, is_beside: true, ..output.clone() });
             } else {

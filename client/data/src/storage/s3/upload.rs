@@ -105,7 +105,7 @@ impl Upload<'_> {
             replaced.beside.iter().filter(|name| !self.beside.contains(name)).map(|name| format!("{folder}{name}"))
         {
             let head = self.bucket.head(&key, self.patience).await?;
-            if head.is_some_and(|head| head.writer.is_some() && head.writer == replaced.writer) {
+            if head.and_then(|head| head.writer).zip(replaced.writer).is_some_and(|(own, main)| own.is(main)) {
                 let request = Request { method: Method::DELETE, key: &key, ..Request::default() };
                 let deleted = self.bucket.0.send(&request, self.patience).await?;
                 deleted.map_err(|failure| {
