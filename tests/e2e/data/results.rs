@@ -114,6 +114,19 @@ async fn a_repeat_leaves_no_merged_file_over_and_replaces_none_of_another_comman
 }
 
 #[tokio::test]
+async fn a_task_is_replaced_although_it_has_not_written_anything_yet() {
+    let site = Site::with(4).await;
+    let commands = ["--", "sh", "-c", CAT];
+    let first = site.task("--input @/in --output @/out", &commands).await;
+    let line = "--input @/in --files-per-job 2 --output @/out --overwrite";
+    site.run(&format!("submit --queue Q {line}"), &commands).await.refused(&[&format!("--after {first}")]);
+    let second = site.task(&format!("{line} --after {first}"), &commands).await;
+    let _worker = site.worker();
+    site.ends(second, "done").await;
+    assert_eq!(site.numbers("out"), [0, 1, 2, 3]);
+}
+
+#[tokio::test]
 async fn pieces_replace_other_files_only_if_the_retry_says_so() {
     let site = Site::with(2).await;
     let _worker = site.worker();

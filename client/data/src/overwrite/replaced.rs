@@ -11,9 +11,9 @@ use crate::find::in_parallel;
 use crate::location::{Input, Location};
 use crate::manifest::Manifest;
 use crate::split::Jobs;
-use crate::stamp;
 use crate::storage::s3::Bucket;
 use crate::target::{Target, Targets};
+use crate::{stamp, steps};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_client::v1::{FindRequest, TaskView};
 use moso_client::{Client, Code, Replaced, StagedCommand};
@@ -45,15 +45,63 @@ impl Successor<'_> {
         let is_whole = self.body.reads_outputs || self.body.events.is_some() && self.jobs.inputs.is_empty();
         let mut targets: Vec<(&Target, bool)> = self.targets.of_work().map(|target| (target, is_whole)).collect();
         targets.extend(self.targets.merged.iter().map(|merged| (&merged.target, merged.jobs_per_job > 0)));
+        let rivals = Box::pin(self.rivals(client)).await?;
         let mut all = Vec::new();
         for (target, is_whole) in targets {
-            match self.find_in(client, target, is_whole).await {
+            let found = match self.find_in(client, target, is_whole).await {
                 // Only workers need credentials for a bucket. The check of the names has reported their lack.
-                Err(Error::Storage { is_temporary: false, .. }) => {}
-                found => all.extend(found?),
+                Err(Error::Storage { is_temporary: false, .. }) => None,
+                found => found?,
+            };
+            let mut replaced = found.unwrap_or_else(|| Self::replaced(target, is_whole, &[], &[].into(), &[].into()));
+            for (_, author) in rivals.iter().filter(|(shared, _)| shared == target) {
+                let id = author.task_id();
+                if !self.after.contains(&id) {
+                    return Err(in_use(id, &target.folder));
+                }
+                replaced.authors.push(author.author());
             }
+            replaced.authors.sort_unstable();
+            replaced.authors.dedup();
+            all.extend(Some(replaced).filter(|replaced| !replaced.authors.is_empty()));
         }
         Ok(all)
+    }
+
+    /// The owner's live tasks that an overwriting task replaces, with the targets that they share with it. They may not
+    /// have written anything yet, so no mark would show them.
+    async fn rivals(&self, client: &Client) -> Result<Vec<(Target, Writer)>> {
+        let (writer, mut rivals) = (Writer::of(self.body), Vec::new());
+        if !self.body.overwrites || self.targets.output.is_none() {
+            return Ok(rivals);
+        }
+        let inputs: HashSet<&str> = self.jobs.inputs.iter().map(|input| &*input.path).collect();
+        let own_merged = self.targets.merged.as_ref().map(|merged| &merged.target);
+        for task in live_tasks(client, self.owner).await? {
+            let Some(manifest) = manifest_of(client, &task).await? else { continue };
+            let theirs = manifest.targets();
+            let mut shared: Vec<&Target> =
+                self.targets.of_work().filter(|own| theirs.of_work().any(|other| other == *own)).collect();
+            if !shared.is_empty() {
+                let jobs = Jobs { count: task.jobs, ..manifest.jobs().await? };
+                let has_same_input = jobs.inputs.iter().any(|input| inputs.contains(&*input.path));
+                shared.retain(|target| {
+                    has_same_input || {
+                        let own: HashSet<String> = target.names(self.jobs, 0).collect();
+                        target.names(&jobs, 0).any(|name| own.contains(&name))
+                    }
+                });
+            }
+            shared.extend(own_merged.filter(|own| theirs.merged.as_ref().is_some_and(|other| other.target == **own)));
+            if shared.is_empty() {
+                continue;
+            }
+            let author = Writer::of(&steps::work_body(client, &task, None).await?.0).making(task.task_id, "", &[]);
+            if !writer.repeats(author) {
+                rivals.extend(shared.into_iter().map(|target| (target.clone(), author)));
+            }
+        }
+        Ok(rivals)
     }
 
     async fn find_in(&self, client: &Client, target: &Target, is_whole: bool) -> Result<Option<Replaced>> {
@@ -89,10 +137,7 @@ impl Successor<'_> {
         }
         let is_awaited = |task: &TaskView| self.after.contains(&task.task_id);
         if let Some(id) = live_user(client, self.owner, folder, &lost, is_awaited).await? {
-            refuse!(
-                "task {id} has not ended, and uses outputs in {folder} that this task would replace: add --after \
-                 {id}, or run `moso kill {id}` first"
-            );
+            return Err(in_use(id, folder));
         }
         // What was written beside an output has the writer of that one.
         let other = others.iter().find(|(name, author)| *author == author.job(&[name, ""]));
@@ -100,7 +145,7 @@ impl Successor<'_> {
             let file = folder.join(name);
             tracing::warn!("outputs of earlier tasks, such as {file}, will remain alongside this task's outputs");
         }
-        Ok(Some(replaced).filter(|replaced| !replaced.authors.is_empty()))
+        Ok(Some(replaced))
     }
 
     /// Those of the names that the task gives to outputs.
@@ -126,6 +171,13 @@ impl Successor<'_> {
         (replaced.authors, replaced.is_whole) = (authors.into_iter().collect(), is_whole);
         replaced
     }
+}
+
+fn in_use(id: u64, folder: &Location) -> Error {
+    Error::Refused(format!(
+        "task {id} has not ended, and uses outputs in {folder} that this task would replace: add --after {id}, or run \
+         `moso kill {id}` first"
+    ))
 }
 
 fn is_obsolete(replaced: &Replaced, author: Writer, inputs: &HashSet<u64>) -> bool {
@@ -263,36 +315,45 @@ async fn live_user(
         return Ok(None);
     }
     let writers: HashSet<u64> = outputs.iter().map(|(_, author)| author.task_id()).filter(|id| *id > 0).collect();
-    let mut request = FindRequest { since_ms: i64::MAX as u64, limit: PAGE_TASKS, ..FindRequest::default() };
-    loop {
-        let page = client.find_tasks(request.clone()).await?;
-        for task in page.tasks {
-            if task.ended_ms > 0 || is_exempt(&task) {
-                continue;
-            }
-            if writers.contains(&task.task_id) || writers.contains(&task.parent) {
+    for task in live_tasks(client, "").await?.iter().filter(|task| !is_exempt(task)) {
+        if writers.contains(&task.task_id) || writers.contains(&task.parent) {
+            return Ok(Some(task.task_id));
+        }
+        if task.owner == owner
+            && let Some(manifest) = manifest_of(client, task).await?.filter(Manifest::has_inputs)
+        {
+            let read = names_in(folder, &manifest.jobs().await?.inputs);
+            if outputs.iter().any(|(name, _)| read.contains(name)) {
                 return Ok(Some(task.task_id));
             }
-            if task.owner == owner && StagedCommand::is_body_type(&task.body_type) {
-                let read = names_in(folder, &inputs_of(client, &task).await?);
-                if outputs.iter().any(|(name, _)| read.contains(name)) {
-                    return Ok(Some(task.task_id));
-                }
-            }
         }
+    }
+    Ok(None)
+}
+
+/// An empty owner stands for all.
+async fn live_tasks(client: &Client, owner: &str) -> Result<Vec<TaskView>> {
+    let (owner, since_ms) = (owner.to_owned(), i64::MAX as u64);
+    let mut request = FindRequest { owner, since_ms, limit: PAGE_TASKS, ..FindRequest::default() };
+    let mut tasks = Vec::new();
+    loop {
+        let page = client.find_tasks(request.clone()).await?;
+        tasks.extend(page.tasks.into_iter().filter(|task| task.ended_ms == 0));
         if page.cursor.is_empty() {
-            return Ok(None);
+            return Ok(tasks);
         }
         request.cursor = page.cursor;
     }
 }
 
-/// Empty if the caller may not read them, as a worker that serves several users may not.
-async fn inputs_of(client: &Client, task: &TaskView) -> Result<Vec<Input>> {
+/// `None` also if the caller may not read it, as a worker that serves several users may not.
+async fn manifest_of(client: &Client, task: &TaskView) -> Result<Option<Manifest>> {
+    if !StagedCommand::is_body_type(&task.body_type) {
+        return Ok(None);
+    }
     match Manifest::of(client, task).await {
-        Ok(Some(manifest)) if manifest.has_inputs() => Ok(manifest.jobs().await?.inputs),
-        Err(Error::Cluster(error)) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Ok(Vec::new()),
-        other => other.map(|_| Vec::new()),
+        Err(Error::Cluster(error)) if matches!(error.code(), Some(Code::NotFound | Code::Forbidden)) => Ok(None),
+        other => other,
     }
 }
 
