@@ -63,7 +63,7 @@ mod tests {
     use crate::streams::Streams;
 
     fn checked(stdout: &str, stderr: &str) -> std::result::Result<[Option<PathBuf>; 2], String> {
-        let parameters = Parameters::from_csv("task,odd\nfit,..\nsum,a/b\n").unwrap();
+        let parameters = Parameters::from_csv("task,odd\nfit,..\nscan,a/b\n").unwrap();
         let (row, jobs) = (parameters.row(0), Jobs { count: 2, parameters, ..Jobs::default() });
         let names = Names { parameters: &row, ids: (7, 8, 1), ..Names::default() };
         let paths = Streams::parse(Some(stdout), Some(stderr), names).and_then(|streams| {
