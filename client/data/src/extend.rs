@@ -214,6 +214,7 @@ impl Extension {
             new.iter().filter(|input| input.is_path()).try_for_each(|input| check(Path::new(&input.path)))?;
         }
         let changed = take_known(&mut new, &jobs);
+        watch::check_not_renamed(&new, &jobs.inputs)?;
         let is_unattended = only_settled || self.watch.is_some();
         let changed_jobs = stale::accept(&self.client, (&task, &manifest), &mut jobs, changed, is_unattended).await?;
         let (count, mut outdated) = (changed_jobs.iter().map(|range| range.end - range.start).sum(), None);

@@ -58,6 +58,26 @@ pub(crate) fn new_among(mut found: Vec<Input>, known: &[Input]) -> Vec<Input> {
     found
 }
 
+/// Refuses a new file that may be a known one under another name, on a file system that cannot tell.
+pub(crate) fn check_not_renamed(new: &[Input], known: &[Input]) -> Result<()> {
+    let is_anonymous = |input: &&Input| input.is_path() && input.stamp.identity == 0 && input.stamp.modified_ms != 0;
+    let key = |input: &Input| (input.stamp.modified_ms, input.bytes);
+    let by_key: HashMap<_, &Input> = new.iter().filter(is_anonymous).map(|input| (key(input), input)).collect();
+    for then in known.iter().filter(is_anonymous) {
+        if let Some(now) = by_key.get(&key(then))
+            && !Path::new(&then.path).exists()
+        {
+            refuse!(
+                "{} has the size and time of the input {}, which is gone, so it may be counted twice: rename it back, \
+                 or touch it if it is another file",
+                now.path,
+                then.path
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Refuses a list with a relative path, which would mean another file to a worker.
 pub(crate) async fn check_lists(words: &[String]) -> Result<()> {
     for list in words.iter().filter_map(|word| word.strip_prefix('@')) {
@@ -123,6 +143,21 @@ pub(crate) fn check_apart(words: &[String], targets: &Targets) -> Result<()> {
 mod tests {
     use super::*;
     use crate::target::Target;
+
+    #[test]
+    fn a_file_that_may_have_been_renamed_is_not_taken_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = |name: &str, modified_ms| {
+            let mut file = Input::new(directory.path().join(name).to_str().unwrap().to_owned(), 7);
+            file.stamp.modified_ms = modified_ms;
+            [file]
+        };
+        let refusal = check_not_renamed(&file("new", 1), &file("old", 1)).unwrap_err().to_string();
+        assert!(refusal.contains("counted twice"), "{refusal}");
+        check_not_renamed(&file("new", 2), &file("old", 1)).unwrap();
+        std::fs::write(directory.path().join("old"), "").unwrap();
+        check_not_renamed(&file("new", 1), &file("old", 1)).unwrap();
+    }
 
     #[test]
     fn outputs_stay_out_of_what_is_watched() {
