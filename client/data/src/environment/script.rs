@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 /// Programs whose first operand is a script, without their version numbers. Shells read it while it runs.
 const SHELLS: [&str; 7] = ["sh", "bash", "dash", "zsh", "ksh", "csh", "tcsh"];
 const INTERPRETERS: [&str; 7] = ["python", "pypy", "perl", "ruby", "Rscript", "julia", "node"];
+/// Programs that run the rest of their command line on this machine.
+const LAUNCHERS: [&str; 9] = ["env", "timeout", "time", "nice", "ionice", "nohup", "stdbuf", "taskset", "numactl"];
 /// Larger files are not taken for scripts, because every job reads its script once more.
 const BYTES_MAX: u64 = 1 << 20;
 /// Maximum size of a compressed copy. It must leave room in a body of 64 KiB.
@@ -22,13 +24,31 @@ fn program(word: &str) -> &str {
     word.rsplit('/').next().unwrap_or(word).trim_end_matches(|c: char| c.is_ascii_digit() || c == '.')
 }
 
+/// The position of the program that any launchers start. `None`: it is missing, or runs in another directory.
+fn start(argv: &[String]) -> Option<usize> {
+    let (mut words, mut launcher) = (argv.iter().enumerate(), "");
+    loop {
+        let (at, word) = words.next()?;
+        let name = word.trim_start_matches("/usr").trim_start_matches("/bin/");
+        match (launcher, word.as_str()) {
+            _ if LAUNCHERS.contains(&name) => launcher = name,
+            ("", _) => return Some(at),
+            ("env", word) if word.starts_with("-C") || word.starts_with("--chdir") => return None,
+            ("env", "-u") | ("time", "-o" | "--output" | "-f") | ("timeout", "-s" | "--signal") => drop(words.next()),
+            (_, word) if word.starts_with(|c: char| c == '-' || c.is_ascii_digit()) || word.contains('=') => {}
+            _ => return Some(at),
+        }
+    }
+}
+
 /// The position of the word that may name a script.
 pub(crate) fn position(argv: &[String]) -> Option<usize> {
-    let name = program(argv.first()?);
+    let start = start(argv)?;
+    let name = program(&argv[start]);
     if !SHELLS.contains(&name) && !INTERPRETERS.contains(&name) {
-        return argv[0].contains('/').then_some(0);
+        return argv[start].contains('/').then_some(start);
     }
-    let mut words = argv.iter().enumerate().skip(1);
+    let mut words = argv.iter().enumerate().skip(start + 1);
     loop {
         match words.next()? {
             (at, word) if !word.starts_with('-') => return Some(at),
@@ -49,6 +69,8 @@ pub fn path(command: &Command, position: usize) -> Option<PathBuf> {
 /// A script as it is on this machine now.
 pub struct Found {
     position: usize,
+    /// The position of its interpreter, or its own if the command names none.
+    start: usize,
     content: Vec<u8>,
     metadata: fs::Metadata,
 }
@@ -60,7 +82,8 @@ impl Found {
         let metadata = path.metadata().ok().filter(|found| found.is_file() && found.len() <= BYTES_MAX)?;
         let mut content = Vec::new();
         File::open(path).ok()?.take(BYTES_MAX).read_to_end(&mut content).ok()?;
-        (content.starts_with(b"#!") || !content.contains(&0)).then_some(Found { position, content, metadata })
+        let start = start(&command.argv).unwrap_or(0).min(position);
+        (content.starts_with(b"#!") || !content.contains(&0)).then_some(Found { position, start, content, metadata })
     }
 
     pub(crate) fn of(command: &Command) -> Option<Found> {
@@ -74,7 +97,7 @@ impl Found {
 
     /// Whether the command can start this file. A copy needs neither a `#!` line nor the permission.
     pub fn can_start(&self) -> bool {
-        self.position > 0 || self.content.starts_with(b"#!") && self.metadata.mode() & 0o111 != 0
+        self.position > self.start || self.content.starts_with(b"#!") && self.metadata.mode() & 0o111 != 0
     }
 
     /// Whether a command that has opened this file earlier goes on reading the `later` one.
@@ -83,7 +106,11 @@ impl Found {
     }
 
     fn is_run_by(&self, command: &Command, programs: &[&str]) -> bool {
-        let line: &[String] = if self.position == 0 { &interpreter(&self.content) } else { &command.argv[..1] };
+        let line: &[String] = if self.position == self.start {
+            &interpreter(&self.content)
+        } else {
+            &command.argv[self.start..=self.start]
+        };
         line.iter().flat_map(|words| words.split(' ')).any(|word| programs.contains(&program(word)))
     }
 
@@ -133,6 +160,7 @@ pub(crate) fn digest_of(command: &Command) -> Option<u64> {
 /// If the copy is damaged, or cannot be written.
 pub fn use_copy(command: &mut Command, script: &Script, directory: &Path) -> Result<()> {
     let original = self::path(command, script.position);
+    let start = start(&command.argv).unwrap_or(0).min(script.position);
     let Some((word, copy)) = command.argv.get_mut(script.position).zip(script.copy.as_ref()) else { return Ok(()) };
     let path = directory.join(Path::new(word).file_name().unwrap_or("script".as_ref()));
     let content = packed::unpack(copy)?;
@@ -143,11 +171,11 @@ pub fn use_copy(command: &mut Command, script: &Script, directory: &Path) -> Res
         .context(|| "cannot write the copy of the script")?;
     *word = path.to_string_lossy().into_owned();
     // The copy may be on a noexec file system, or still be open in another job that is just being started.
-    if script.position == 0 {
-        command.argv.splice(..0, interpreter(&content));
+    if script.position == start {
+        command.argv.splice(start..start, interpreter(&content));
     }
     // Python imports from the directory of its script.
-    if command.argv.iter().take(2).any(|word| program(word).starts_with("py"))
+    if command.argv.iter().skip(start).take(2).any(|word| program(word).starts_with("py"))
         && let Some(directory) = original.and_then(|path| Some(path.canonicalize().ok()?.parent()?.to_owned()))
     {
         let others = command.env.remove("PYTHONPATH").filter(|others| !others.is_empty());
@@ -178,6 +206,11 @@ mod tests {
             ("sh -ec ./job.sh", None),
             ("cat job.sh", None),
             ("bash -O extglob job.sh", Some(3)),
+            ("timeout -s KILL 1h bash job.sh", Some(5)),
+            ("/usr/bin/time -o logs/time env DATA=/data nice -n 5 ./job.sh", Some(8)),
+            ("nice cat ./data", None),
+            ("env -C other ./job.sh", None),
+            ("./time ./data", Some(0)),
         ] {
             assert_eq!(position(&Command::new(line.split(' ')).argv), expected, "{line}");
         }
@@ -186,7 +219,8 @@ mod tests {
     #[test]
     fn a_copy_keeps_the_content_and_a_change_is_noticed() {
         let [home, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
-        let mut command = Command { cwd: home.path().to_str().map(Into::into), ..Command::new(["./job.sh", "a"]) };
+        let mut command =
+            Command { cwd: home.path().to_str().map(Into::into), ..Command::new(["nice", "./job.sh", "a"]) };
         assert!(Found::of(&command).is_none());
         fs::write(home.path().join("job.sh"), "#! /usr/bin/env bash\necho 1").unwrap();
         let found = Found::of(&command).unwrap();
@@ -195,8 +229,8 @@ mod tests {
         let later = Found::of(&command).unwrap();
         assert!(later.digest() != script.digest && found.is_still_read_as(&later, &command));
         use_copy(&mut command, &script, scratch.path()).unwrap();
-        assert_eq!(command.argv[..2], ["/usr/bin/env", "bash"]);
-        assert!(fs::read_to_string(&command.argv[2]).unwrap().ends_with("echo 1"));
+        assert_eq!(command.argv[..3], ["nice", "/usr/bin/env", "bash"]);
+        assert!(fs::read_to_string(&command.argv[3]).unwrap().ends_with("echo 1"));
     }
 
     #[test]
