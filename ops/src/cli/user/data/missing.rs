@@ -60,7 +60,11 @@ pub async fn tell(client: &Client, task: &TaskView) -> Result<()> {
 pub fn advice(task: &TaskView) -> Option<String> {
     let (id, finished) = (task.task_id, count(task, |state| state == JobState::Finished));
     let dropped: u32 = task.replaced.iter().chain(&task.excluded).map(|range| range.end - range.start).sum();
-    let split = if task.parent == 0 { "`--files-per-job 1` to find a bad input file, or " } else { "" };
+    let split = if task.parent == 0 && task.replaced.is_empty() {
+        "`--files-per-job 1` to find a bad input file, or "
+    } else {
+        ""
+    };
     let applies = task.ended_ms > 0 && !task.steps.is_empty() && task.body_type != pilot::BODY_TYPE;
     (applies && finished + dropped < task.jobs)
         .then(|| format!("run `moso retry {id}`, and add {split}`--exclude-failed` to go on without the failed jobs"))
