@@ -238,7 +238,8 @@ fn plan_task(task: &TaskSummary, call: &RerunCall, amend: Option<&Amend>) -> Ret
     }
     let is_done = task.has_ended && task.has_succeeded;
     // A workflow that is done keeps a change for the jobs that it may still get.
-    let continues = amend.is_some() && (!is_done || task.has_parent || task.is_workflow && !changes.is_empty());
+    let has_changes = !changes.is_empty() || amend.is_some_and(|amend| amend.revision.is_some());
+    let continues = amend.is_some() && (!is_done || task.has_parent || task.is_workflow && has_changes);
     let fallback = amend.filter(|_| continues && !rebuilds).map(|amend| StepRetry {
         role: Role::Work,
         call: RerunCall { task: TaskId(task.id).seq(), ended_ms: 0..0, ..call.clone() },
