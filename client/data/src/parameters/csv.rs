@@ -2,6 +2,7 @@
 
 use super::in_line;
 use crate::error::{Error, Result};
+use std::ops::Range;
 
 const SEPARATORS: [u8; 4] = *b",;\t|";
 /// The separator of a table with one column. Text does not contain it.
@@ -66,6 +67,12 @@ fn quoted(cell: &str) -> String {
     format!("\"{}\"", cell.replace('"', "\"\""))
 }
 
+/// The number of lines that end in this part of the text. For the parser, a carriage return alone ends one too.
+fn line_ends(text: &str, part: Range<usize>) -> usize {
+    let bytes = text.as_bytes();
+    part.filter(|&at| bytes[at] == b'\n' || bytes[at] == b'\r' && bytes.get(at + 1) != Some(&b'\n')).count()
+}
+
 /// The rows that are not empty. Blanks around a value count only within quotes.
 fn records(text: &str, separator: u8) -> impl Iterator<Item = Record<'_>> {
     let mut builder = csv::ReaderBuilder::new();
@@ -74,10 +81,10 @@ fn records(text: &str, separator: u8) -> impl Iterator<Item = Record<'_>> {
     let all = std::iter::from_fn(move || {
         // Text in memory is UTF-8, and rows may differ in length, so nothing can fail.
         reader.read_record(&mut record).ok().filter(|is_read| *is_read)?;
-        let whole = &text[std::mem::replace(&mut done, reader.position().byte() as usize)..done];
-        let raw = whole.trim_start_matches(['\n', '\r']);
-        let first = line + whole[..whole.len() - raw.len()].matches('\n').count();
-        line += whole.matches('\n').count();
+        let start = std::mem::replace(&mut done, reader.position().byte() as usize);
+        let raw = text[start..done].trim_start_matches(['\n', '\r']);
+        let first = line + line_ends(text, start..done - raw.len());
+        line += line_ends(text, start..done);
         let cell = |cell: &str| match cell.trim() {
             bare if bare != cell && raw.contains(&quoted(cell)) => cell.to_owned(),
             // The parser knows a quote only right after the separator.

@@ -21,6 +21,7 @@ fn a_table_is_the_same_however_it_was_saved() {
         "\n;;\nname;rate;;\na, b;007;;\n;;;\n\nc;1e-3;;\n;;;\n",
         "sep=\\t\nname\trate\na, b\t007\nc\t1e-3\n",
         ",name,rate\n0,\"a, b\",007\n1,c,1e-3\n",
+        "name;rate\ra, b;007\rc;1e-3\n",
         "name ; rate\n a, b ; \"007\"\nc ; 1e-3 \n",
     ] {
         assert_eq!(shown(Parameters::from_csv(text)), "name|rate / a, b|007 / c|1e-3", "{text:?}");
@@ -34,6 +35,7 @@ fn values_stay_as_they_are() {
     assert_eq!(of("Größe (m);x-y\n0,5;-1\n"), "Größe_m|x_y / 0,5|-1");
     assert_eq!(of("sample;mass, GeV\ntt;172\n"), "sample|mass_GeV / tt|172");
     assert_eq!(of("depth\nNone\n5\n10\n"), "depth / None / 5 / 10");
+    assert_eq!(of("a,b\r1,x\r2,\"y\nz\"\r3,w"), "a|b / 1|x / 2|y\nz / 3|w");
     assert_eq!(of("op\nsum\nmean\n"), "op / sum / mean");
     assert_eq!(of("# mass,width\n1,2\n"), "mass|width / 1|2");
     assert_eq!(of("a,b,\n1,2,a note\n"), "a|b / 1|2");
