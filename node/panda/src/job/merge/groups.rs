@@ -67,7 +67,8 @@ pub struct Samples {
 
 impl Samples {
     pub fn of(work: &Params) -> Samples {
-        let has_datasets = primary(work).map(Item::of).is_some_and(|item| item.expand || item.dataset.contains(','));
+        let has_datasets =
+            primary(work).map(Item::of).is_some_and(|item| item.expand || item.dataset.contains([',', '*']));
         Samples { has_datasets, middle_name: MiddleName::parse(&TaskParams::of(work), work).unwrap_or_default() }
     }
 

@@ -90,6 +90,15 @@ fn samples_are_merged_apart_in_whatever_order_their_jobs_finish() {
 }
 
 #[test]
+fn the_datasets_of_a_list_or_pattern_are_samples_even_without_expand() {
+    for (dataset, has_samples) in [("mc.a,mc.b", true), ("mc.*", true), ("mc.all/", false)] {
+        let input = json!({"type": "template", "param_type": "input", "value": "${IN}", "dataset": dataset});
+        let params = json!({ "jobParameters": [input] });
+        assert_eq!(groups::Samples::of(params.as_object().unwrap()).need_files(), has_samples, "{dataset}");
+    }
+}
+
+#[test]
 fn a_retry_can_change_limits_but_not_the_names() {
     let [plain, by_size, by_events, renamed] =
         [json!({}), json!({"nGBPerMergeJob": 1}), json!({"nEventsPerMergeJob": 5}), json!({"umNameAtEnd": true})]
