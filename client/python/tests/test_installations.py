@@ -110,7 +110,7 @@ def test_a_named_map_runs_its_modules_as_they_were_submitted(queue: Queue, tmp_p
 WAITING = """
 import sys
 sys.dont_write_bytecode = True
-import moso, pathlib, own, time
+import moso.sources, pathlib, own, time
 moso.sources.COPIES_BYTES_MAX = int(sys.argv[2])
 def lazy():
     import later
