@@ -47,7 +47,13 @@ impl Machine {
         let report = result.report.map_or_else(Report::default, |r| *r);
         let is_outdated = self.is_outdated(task, seq);
         match result.outcome {
-            _ if leased && is_outdated => self.restart(task, seq, report, effects),
+            outcome if leased && is_outdated => {
+                self.restart(task, seq, report, effects);
+                // A success that was accepted always ends its job.
+                if outcome == Outcome::Finished {
+                    return ResultStatus::Refused(Code::StaleAttempt);
+                }
+            }
             Outcome::Finished if waits && (is_outdated || self.may_read_others(task)) => {
                 return ResultStatus::Refused(Code::StaleAttempt);
             }

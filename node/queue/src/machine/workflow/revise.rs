@@ -7,7 +7,7 @@ use super::redo::NO_SESSION;
 use crate::machine::Machine;
 use crate::records::command::{Amend, Outcome, Revision};
 use crate::records::effect::Effects;
-use crate::records::job::{Reason, Report};
+use crate::records::job::{Job, Reason, Report};
 use crate::records::plan::{Plan, Stage};
 use crate::records::ranges::Ranges;
 use crate::records::redo::Revised;
@@ -29,10 +29,11 @@ impl Machine {
             return;
         }
         if revision.has_new_code {
-            // Leases in this millisecond had the previous version.
-            self.now_ms = self.now_ms.saturating_add(1);
-            let now_ms = self.now_ms;
-            self.revised_mut(work).changed_ms.push(now_ms);
+            // A job that was leased in this millisecond has the previous version, unless it is restarted below.
+            let restarts = self.steps(work).is_some_and(|steps| steps.can_redo());
+            let keeps_old = |job: &Job| job.leased_ms == self.now_ms && (!restarts || job.state == JobState::Running);
+            let changed_ms = self.now_ms.saturating_add(self.jobs_of(work).any(keeps_old).into());
+            self.revised_mut(work).changed_ms.push(changed_ms);
         }
         let Some(steps) = self.steps(work) else { return };
         let is_rebuilt = amend.steps.iter().any(|change| change.again && change.role() == Role::Build);
