@@ -458,8 +458,14 @@ impl Oracle {
             };
             let before = self.jobs.get(&seq);
             // A job that must produce a new output forgets its session, so that a late result is refused.
-            let forgets =
-                job.session == 0 && self.ledger.has(seq) && matches!(command, Command::Rerun(_) | Command::Update(_));
+            let remakes = match command {
+                // A running job that has become stale starts again when its attempt reports.
+                Command::Results { results, .. } => {
+                    results.iter().any(|result| result.seq == seq && self.is_leased((seq, result.attempt), None))
+                }
+                _ => matches!(command, Command::Rerun(_) | Command::Update(_)),
+            };
+            let forgets = job.session == 0 && self.ledger.has(seq) && remakes;
             let same =
                 before.is_none_or(|known| known.attempt == job.attempt && (known.session == job.session || forgets));
             ensure_that!("I5 attempts rise by one", same, "job {seq} was {before:?} and is {job:?}");
