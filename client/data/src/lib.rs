@@ -119,7 +119,7 @@ pub use manifest::Manifest;
 pub use parameters::Parameters;
 pub use split::{Events, JOB_FILES_MAX, SplitRule};
 pub use status::{FileState, FileStatus, Indices, JobFiles, RowStatus, Stuck, TaskFiles};
-pub use status::{Missing, MissingInput};
+pub use status::{Missing, MissingInput, fetch_kept};
 pub use steps::{Merge, command_of};
 pub use target::Target;
 pub use task::{FileTask, Submitted};

@@ -1,9 +1,11 @@
 //! How far a task is with its files, and its outputs.
 
 mod indices;
+mod kept;
 mod missing;
 
 pub use indices::Indices;
+pub use kept::fetch_kept;
 pub use missing::{Missing, MissingInput};
 
 use crate::copy::{Copies, Fetched, Reported, copy_all};
@@ -411,7 +413,7 @@ impl TaskFiles {
     /// The same as [`fetch_outputs`](Self::fetch_outputs).
     pub async fn fetch_unmerged(&self, folder: &Path) -> Result<Fetched> {
         let Some(target) = self.manifest.output() else {
-            return Box::pin(crate::bundle::kept::fetch(&self.client, &self.task, folder, self.overwrites)).await;
+            return Box::pin(fetch_kept(&self.client, &self.task, folder, self.overwrites)).await;
         };
         let jobs = Arc::new(Jobs { count: self.task.jobs, ..self.jobs().await? });
         self.fetch_work(Some(target), &jobs, folder).await

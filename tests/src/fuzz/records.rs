@@ -8,7 +8,7 @@ use moso_queue::machine::check;
 use moso_queue::records::command::{Command, EntryBuilder, read_entry};
 use moso_queue::{Effects, Machine};
 
-pub(super) const KINDS: [&str; 25] = [
+pub(super) const KINDS: [&str; 26] = [
     "job",
     "task",
     "class",
@@ -34,6 +34,7 @@ pub(super) const KINDS: [&str; 25] = [
     "index_group",
     "index_entry",
     "index_total",
+    "merge_group",
 ];
 
 /// Reads the bytes as the sample `name`. Each value has one encoding.

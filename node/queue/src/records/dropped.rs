@@ -1,5 +1,6 @@
-//! The unsuccessful work jobs that a workflow goes on without.
+//! Lets a workflow go on without some of its unsuccessful work jobs.
 
+use super::plan::Dropped;
 use super::ranges::Ranges;
 use super::redo::RANGES_MAX;
 use super::task::Task;
@@ -7,31 +8,12 @@ use crate::base::error::Refusal;
 use moso_proto::Code;
 use serde::{Deserialize, Serialize};
 
-/// Positions of jobs that no retry runs, and that the task does not need for its success.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub struct Dropped {
-    /// Later jobs have their input. They stay replaced, because that input would otherwise be read twice.
-    pub replaced: Ranges,
-    /// Their input is missing from the result, so the task is incomplete.
-    pub excluded: Ranges,
-}
-
 /// Gives an ended task other [`Dropped`] jobs, as part of an extension.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Dropping {
     /// The end at which the owner has seen that these jobs were unsuccessful. The machine keeps no states of ended jobs.
     pub ended_ms: u64,
     pub jobs: Dropped,
-}
-
-impl Dropped {
-    pub fn count(&self) -> u32 {
-        self.replaced.count().saturating_add(self.excluded.count())
-    }
-
-    pub fn iter(&self) -> impl Iterator<Item = std::ops::Range<u32>> {
-        self.replaced.iter().chain(self.excluded.iter())
-    }
 }
 
 impl Dropping {

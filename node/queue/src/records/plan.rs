@@ -7,6 +7,7 @@
 //! Later the number of jobs that have finished and failed decides, as the machine counts them: the others are held
 //! after too many failures, and closed once as many have finished as the owner wants.
 
+mod dropped;
 pub mod feed;
 mod input_sizes;
 mod names;
@@ -26,6 +27,7 @@ use moso_proto::rules::FaultThen;
 use moso_proto::state::STATES;
 use moso_proto::{JobState, TaskState};
 
+pub use dropped::Dropped;
 pub use input_sizes::InputSizes;
 pub use names::NameSeries;
 pub use policy::{Pause, TaskPolicy};

@@ -37,7 +37,8 @@ use moso_queue::records::command::{
     Action, Amend, Command, Extend, Input, MergeOptions, ParentOptions, Rerun, StepChange, Submit, SubmitWorkflow,
     Update, WorkflowOptions,
 };
-use moso_queue::records::dropped::{Dropped, Dropping};
+use moso_queue::records::dropped::Dropping;
+use moso_queue::records::plan::Dropped;
 use moso_queue::records::ranges::Ranges;
 use moso_queue::records::retention::RetentionCommand;
 use moso_queue::records::workflow::groups::{Group, GroupSource, Grouped};

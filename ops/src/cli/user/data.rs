@@ -11,7 +11,6 @@ use crate::format::{job, text};
 use anyhow::{Result, ensure};
 use clap::{Subcommand, ValueEnum};
 use moso_client::Client;
-use moso_data::bundle::kept;
 use moso_data::storage::rucio;
 use moso_data::{FileState, FileStatus, Input, Location, Manifest, RowStatus, TaskFiles, find, locality, panda};
 use moso_overview::names;
@@ -97,7 +96,7 @@ impl Data {
                     let kind = if unmerged { DatasetKind::Unmerged } else { DatasetKind::Output };
                     (panda::fetch(&client.panda_files(id, kind).await?, &folder, overwrite).await?, task)
                 } else if Manifest::of_task(client, id).await?.is_none() {
-                    (kept::fetch(client, &task, &folder, overwrite).await?, task)
+                    (moso_data::fetch_kept(client, &task, &folder, overwrite).await?, task)
                 } else {
                     let task = TaskFiles::open(client, task.task_id).await?.overwrite(overwrite);
                     let fetched =

@@ -1,8 +1,8 @@
 //! Lets a workflow go on without some of its [jobs](crate::records::dropped).
 
 use crate::machine::Machine;
-use crate::records::dropped::Dropped;
 use crate::records::effect::Effects;
+use crate::records::plan::Dropped;
 use crate::records::workflow::Outputs;
 use moso_proto::JobState;
 

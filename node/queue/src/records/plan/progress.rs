@@ -1,9 +1,9 @@
 //! How far a task has come.
 
+use super::dropped::Dropped;
 use super::feed::Feed;
 use super::waste::CpuUse;
 use crate::base::tagged::tagged_fields;
-use crate::records::dropped::Dropped;
 use crate::records::near::Near;
 use crate::records::redo::{Redo, Revised};
 use crate::records::rest_end::RestEnd;
