@@ -6,6 +6,12 @@ use nix::sys::time::TimeVal;
 use std::fs::File;
 use std::io::Read;
 use std::path::Path;
+use std::sync::atomic::AtomicU64;
+
+/// Syncs of the Raft log since the start.
+pub static LOG_SYNCS: AtomicU64 = AtomicU64::new(0);
+/// Writes of a shard's applied changes to RocksDB since the start.
+pub static STATE_WRITES: AtomicU64 = AtomicU64::new(0);
 
 pub fn rss_bytes() -> u64 {
     figure("/proc/self/status", "VmRSS:") * 1024

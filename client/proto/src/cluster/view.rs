@@ -64,6 +64,15 @@ pub struct NodeView {
     pub cpu_us: u64,
     /// Bytes written to disk since the start, according to the kernel.
     pub written_bytes: u64,
+    /// Syncs of the Raft log since the start.
+    #[serde(default)]
+    pub log_syncs: u64,
+    /// Writes of a shard's changes to its store since the start.
+    #[serde(default)]
+    pub state_writes: u64,
+    /// Frames received from other nodes since the start.
+    #[serde(default)]
+    pub peer_frames: u64,
     /// Free space on the data folder's disk, bytes.
     pub disk_free_bytes: u64,
     /// Worker sessions connected here.

@@ -172,6 +172,7 @@ fn commit<M: Records>(store: &StateStore, write: &Write<M>) -> Outcome {
     let mut batch = store.writer_for(M::bytes(&write.changes));
     M::put(write, &mut batch);
     store.commit(batch, Applied { index: write.at.index, term: write.at.term }, write.members.as_ref())?;
+    moso_base::process::STATE_WRITES.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
     metrics::histogram!("moso_stage_seconds", "stage" => "state").record(start.elapsed());
     Ok(true)
 }

@@ -111,6 +111,7 @@ impl Writer {
         }
         *turn = 1 - *turn;
         file.sync_data().map_err(|error| Error::fatal("syncing the Raft log", error))?;
+        moso_base::process::LOG_SYNCS.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         present.iter().try_for_each(Present::check)
     }
 }
