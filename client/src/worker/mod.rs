@@ -33,7 +33,7 @@ use control::Control;
 use job::Job;
 use lifetime::{Leaving, Lifetime};
 use moso_proto::counts::Counts;
-use moso_proto::v1::{Allocation, LeaseRequest, Resources};
+use moso_proto::v1::{Allocation, LeaseRequest, Resources, ResultAck};
 use outcome::JobOutcome;
 use run::Run;
 use std::sync::Arc;
@@ -111,6 +111,7 @@ pub struct Worker {
     shutdown_timeout: Option<Duration>,
     allocation: Option<Allocation>,
     on_leave: Arc<dyn Fn(Leaving) + Send + Sync>,
+    on_ack: Arc<dyn Fn(&ResultAck) + Send + Sync>,
     free_disk: Option<Arc<dyn Fn() -> Option<u32> + Send + Sync>>,
     batch: usize,
     prefetch: prefetch::Rule,
@@ -137,6 +138,7 @@ impl Worker {
             shutdown_timeout: None,
             allocation: None,
             on_leave: Arc::new(|_| {}),
+            on_ack: Arc::new(|_| {}),
             free_disk: None,
             batch: 100,
             prefetch: prefetch::Rule::up_to(0),
@@ -276,6 +278,13 @@ impl Worker {
     /// Calls a function when the worker begins to end for another reason than its [handle](Self::handle).
     pub fn on_leave(mut self, listener: impl Fn(Leaving) + Send + Sync + 'static) -> Self {
         self.on_leave = Arc::new(listener);
+        self
+    }
+
+    /// Calls a function with each answer to the worker's results, on the thread that sends heartbeats.
+    #[doc(hidden)]
+    pub fn on_ack(mut self, listener: impl Fn(&ResultAck) + Send + Sync + 'static) -> Self {
+        self.on_ack = Arc::new(listener);
         self
     }
 

@@ -80,6 +80,7 @@ impl Run {
     }
 
     pub(super) fn on_ack(&mut self, ack: ResultAck, now: Instant) {
+        (self.worker.on_ack)(&ack);
         for refusal in &ack.refused {
             tracing::warn!(
                 job = refusal.job_id,
