@@ -203,11 +203,12 @@ class Futures:
     def collect_ended(self, ends: list[_native.End]) -> None:
         # First, so that slow callbacks do not hold up the next calls.
         futures = {future.job: future for future in self.forget([end[0] for end in ends])}
-        # A call that has failed can be retried, and then needs its arguments.
-        finished = [futures[job] for job, _, failure in ends if failure is None and job in futures]
-        files = [future._file for future in finished if future._file]
+        files = []
         for end in values.fetch(self.client, ends, deletes=True):
             if future := futures.pop(end[0], None):
+                # A call that has failed can be retried, and then needs its arguments.
+                if future._file and not values.has_failed(end):
+                    files.append(future._file)
                 self.collect(future, end)
         if files:
             self.client.delete_files(files)

@@ -236,7 +236,7 @@ class Results:
         try:
             while feeder.unread or not feeder.is_done:
                 for end in values.fetch(self.client, self.next_ends(deadline, warner), not self.is_named):
-                    feeder.has_read(end[0], failed=end[2] is not None)
+                    feeder.has_read(end[0], failed=values.has_failed(end))
                     if self.is_cancelled and values.is_cancelled(end):
                         raise concurrent.futures.CancelledError
                     returned = deque(values.unpickled(end))

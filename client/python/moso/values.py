@@ -49,6 +49,11 @@ def is_cancelled(end: Fetched) -> bool:
     return end[2] is not None and end[2][0] in ("cancelled", "closed")
 
 
+def has_failed(end: Fetched) -> bool:
+    """An exception is the value of a failed job. One that could not be read may be an exception too."""
+    return end[2] is not None or not isinstance(end[1], bytes) or end[1].startswith(b"E")
+
+
 def unpickled(end: Fetched) -> list[Any]:
     """What the calls of a job have returned; or raises what one has raised."""
     job, value, failure = end
