@@ -1,12 +1,17 @@
-//! Leaders after a start, and submissions without a majority of nodes. `bench.rs` kills, pauses and restarts nodes
-//! under load.
+//! Leaders after a start, submissions without a majority of nodes, and a retry that loses a node. `bench.rs` kills,
+//! pauses and restarts nodes under load.
 
 use crate::common::{Cluster, DEADLINE, task, until};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use moso_client::{Client, ClientOptions, Submission};
+use moso_client::v1::{CountRequest, Selection, Selector, bulk_request::Action};
+use moso_client::{Client, ClientOptions, Job, JobOutcome, Submission, Worker};
 use moso_local::{LocalCluster, LocalOptions};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
 
 /// Number of submissions. A third are for the node's own shards, and these alone reach a stream's maximum of pending
 /// submissions. The node must go on reading the stream while they wait for a quorum.
@@ -83,4 +88,37 @@ fn slow_elections() -> LocalOptions {
 async fn leaders(nodes: &LocalCluster) -> Vec<u32> {
     let view = Client::connect(nodes.addrs()).await.unwrap().cluster().await.unwrap();
     view.shards.iter().map(|shard| shard.leader).collect()
+}
+
+/// The jobs fail again at once, so the retry would find them again if it did not remember them.
+#[tokio::test]
+async fn a_retry_of_many_tasks_runs_each_job_once_more_although_a_node_is_killed() {
+    const JOBS: usize = 300;
+    let (mut cluster, runs) = (Cluster::start().await, Arc::new(Mutex::new(BTreeMap::<u64, u32>::new())));
+    cluster.queue("Q").await;
+    futures::future::join_all((0..JOBS).map(|_| cluster.submit_one(task("Q")))).await;
+    let (client, counted) = (cluster.client.clone(), runs.clone());
+    let fail = move |job: Job| {
+        *counted.lock().unwrap().entry(job.id).or_default() += 1;
+        std::future::ready(JobOutcome::failed("test", 1, "it always fails").no_retry())
+    };
+    let _worker = JoinSet::from_iter([Worker::new(&client).queue("Q").slots(64).run(fail)]);
+    let have_ended = async || {
+        let rows = client.count_live(CountRequest::default()).await;
+        rows.is_ok_and(|rows| rows.iter().all(|row| row.waiting + row.ready + row.running == 0))
+    };
+    until("the jobs have failed", have_ended).await;
+
+    let (failed, has_begun) =
+        (Selector { queue: "Q".into(), states: vec!["failed".into()], ..Selector::default() }, Notify::new());
+    let retry =
+        client.bulk(Selection::from(failed).bulk(Action::Again(Default::default())), |_| has_begun.notify_one());
+    let kill = async {
+        has_begun.notified().await;
+        cluster.nodes.kill(1).unwrap();
+    };
+    tokio::join!(retry, kill).0.unwrap();
+    cluster.nodes.restart(1).await.unwrap();
+    until("the jobs have failed again", have_ended).await;
+    assert_eq!(runs.lock().unwrap().values().collect::<Vec<_>>(), [&2; JOBS]);
 }

@@ -4,6 +4,7 @@ use crate::cluster::Cluster;
 use crate::reports::Reports;
 use crate::workload::{TaskSpec, Worker, pilot, task, worker};
 use moso_queue::dispatch::past_usage::Weights;
+use moso_queue::meta::example::view;
 
 const ENDLESS: u32 = 100_000;
 
@@ -114,6 +115,20 @@ fn shares_get_their_targets() {
     let tasks =
         [(100, TaskSpec { share: "A", ..task("ann", 200) }), (1, TaskSpec { share: "B", ..task("bob", ENDLESS) })];
     check(1.0 / 3.0, &shares, &tasks, (9, worker(16)));
+}
+
+#[test]
+fn a_changed_target_takes_effect_as_jobs_end() {
+    let objects = |target| [("queue", "Q", "{}"), ("share", "A", target), ("share", "B", r#"{"target":3}"#)];
+    let mut cluster = Cluster::new(1, 3, 64, &objects(r#"{"target":1}"#)[1..]);
+    cluster.submit(TaskSpec { share: "A", ..task("ann", ENDLESS) });
+    cluster.submit(TaskSpec { share: "B", ..task("bob", ENDLESS) });
+    cluster.workers = vec![worker(16); 9];
+    cluster.run(60);
+    cluster.facts.meta = view(3, &objects(r#"{"target":9}"#)).into();
+    cluster.run(60);
+    let [ann, bob] = cluster.measure(60, ["ann", "bob"]);
+    assert!((1.0 / 1.1..1.1).contains(&(ann / bob / 3.0)), "{ann} and {bob} cores");
 }
 
 #[test]
