@@ -20,8 +20,8 @@ ROUNDS = 3
 # The arguments of each benchmark. Those without `--rounds` are repeated here.
 RUNS = {
     "nodes": f"scale-out --rounds {ROUNDS} --seconds 10",
-    "service": f"compare --rounds {ROUNDS} --jobs 30000 --tables service --only production,bullmq",
-    "peaks": f"compare --rounds {ROUNDS} --jobs 20000 --tables single,batches --only production,redis,valkey,nats",
+    "service": f"compare --rounds {ROUNDS} --seconds 60 --tables service --only production,bullmq",
+    "peaks": f"compare --rounds {ROUNDS} --seconds 60 --tables single,batches --only production,redis,valkey,nats",
     "latency": "latency --tls --rate 500 --seconds 10",
     "running": "running --tls --jobs 500000 --heartbeat 15s --seconds 15 --through 0 --failover",
 }
@@ -58,7 +58,7 @@ def describe_machine() -> dict[str, Any]:
 
 def read_report(path: Path) -> Any:
     """Leaves out its bulk and the details of this machine. A run that ends with an error has no report."""
-    omitted = {"setup", "options", "histograms", "samples"}
+    omitted = {"setup", "options", "histograms"}
     text = path.read_text() if path.exists() else ""
     return json.loads(text or "{}", object_pairs_hook=lambda pairs: {k: v for k, v in pairs if k not in omitted})
 
@@ -87,13 +87,17 @@ def measure_figures() -> None:
             status, report = bench(programs, arguments)
             if status:
                 sys.exit(f"the benchmark {name} ended with status {status}, so nothing was published")
-            reports.append(report)
+            reports.append(report if isinstance(report, list) else {key: value for key, value in report.items() if key != "readings"})
         figures[name] = {"arguments": shlex.join(arguments), "reports": reports}
-    store(HERE / "figures.json", figures, started)
+    (HERE / "figures.json").write_text(json_line(figures | {"minutes": minutes_since(started)}))
 
 
-def store(path: Path, record: dict[str, Any], started: float) -> None:
-    path.write_text(json.dumps(record | {"minutes": round((time.monotonic() - started) / 60)}, ensure_ascii=False) + "\n")
+def minutes_since(started: float) -> int:
+    return round((time.monotonic() - started) / 60)
+
+
+def json_line(record: dict[str, Any]) -> str:
+    return json.dumps(record, ensure_ascii=False) + "\n"
 
 
 if __name__ == "__main__":

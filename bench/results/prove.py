@@ -1,4 +1,7 @@
-"""Runs the steps of `bench/prove`. The programs and logs are kept in `target/proof`, and the reports in this directory."""
+"""Runs the steps of `bench/prove`. The programs and logs are kept in `target/proof`, and the reports in this directory.
+
+A run replaces the report of its step, and adds a line to `proofs.jsonl`.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,12 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from measure import CHECKOUT, HERE, committed_head, describe_machine, output, read_report, refuse_node_settings, store
+from measure import CHECKOUT, HERE, committed_head, describe_machine, json_line, minutes_since, output, read_report, refuse_node_settings
 
 WORK = CHECKOUT / "target/proof"
 RUN_MINUTES_MAX = 70
@@ -121,8 +124,39 @@ class Proof:
             status = run_logged([*command, *arguments, "--json", report], log)
             found = read_report(report)
         passed = status == 0 and (name != "grid" or found["running_min"] >= GRID_RUNNING_MIN)
-        store(self.path(name), setup | {"arguments": shlex.join(arguments), "passed": passed, "report": found}, started)
+        record = setup | {"arguments": shlex.join(arguments), "passed": passed, "minutes": minutes_since(started)}
+        self.path(name).write_text(json_line(record | {"report": found}))
+        with (self.reports / "proofs.jsonl").open("a") as runs:
+            runs.write(json_line({"name": name, **record, "finding": ". ".join([summarise(found), *doubts(found)])}))
         return passed
+
+
+def summarise(report: Any) -> str:
+    if not report:
+        return "No report"
+    if "trials" in report:
+        return f"At most {report['jobs_per_s'] or 0:,.0f} jobs/s"
+    if "growth" in report["checks"]:
+        trends = (trend for trend in report["trends"] if trend["earlier"] and trend["later"])
+        return "; ".join("{name}: {earlier:,.0f} on the first steady day, {later:,.0f} on the last".format(**trend) for trend in trends)
+    if "steps" in report:
+        return f"{report['interrupted']:,} of {report['jobs']:,} jobs interrupted"
+    if "cycles" in report:
+        return f"Disks filled and emptied {len(report['cycles'])} times"
+    if "each_fault" in report:
+        return f"{len(report['each_fault'])} faults"
+    running = f", at least {report['running_min']:,} running outside incidents" if report.get("running_min") else ""
+    return f"{report['ended']:,} jobs ended{running}, {report['nodes_killed']} nodes killed"
+
+
+def doubts(report: Any) -> Iterator[str]:
+    """Yields what has failed, and what the run could not decide."""
+    for name, check in report.get("checks", {}).items():
+        if not check["passed"]:
+            yield f"{name.title()}: {check['problems']['examples'][0]}"
+        elif check["inconclusive"]:
+            yield f"{name.title()} is **inconclusive**: {check['inconclusive']}"
+    yield from filter(None, [report.get("overload"), *report.get("problems", [])[:1]])
 
 
 def run_logged(command: Sequence[str | Path], log: Path) -> int:

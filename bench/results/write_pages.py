@@ -24,7 +24,7 @@ Loads = dict[str, dict[str, dict[str, list[float]]]]
 def spread(values: Iterable[float]) -> str:
     ordered = sorted(values)
     middle = median(ordered)
-    form = ",.0f" if middle >= 100 or not any(ordered) else ".1f" if middle >= 10 else ".2f"
+    form = ",.0f" if middle >= 100 or not any(ordered) else ".1f" if middle >= 10 else ".2f" if middle >= 0.1 else ".3f"
     return f"{middle:{form}} ({ordered[0]:{form}}–{ordered[-1]:{form}})"
 
 
@@ -83,6 +83,9 @@ def peak_rates(figures: Any, loads: Loads) -> list[str]:
     blocks = [section("Peak rates", *runs), chart("rates", "Peak rates of moso and other queues", rates)]
     for load, systems in loads.items():
         blocks.append(table([load, *columns], ([system, *(spread(cells[c]) for c in columns)] for system, cells in systems.items())))
+    counts = [name for name in next(iter(loads.values()))[MOSO] if name.endswith("per job")]
+    rows = ([name[0].upper() + name[1:], *(spread(systems[MOSO][name]) for systems in loads.values())] for name in counts)
+    blocks.append(table(["moso's counts", *loads], rows))
     versions = dict(pair for run in runs for pair in run["reports"][0]["versions"])
     return [*blocks, table(["System", "Version"], versions.items())]
 
@@ -95,9 +98,9 @@ def latency(run: Any) -> list[str]:
 
 def running(run: Any) -> list[str]:
     reports = run["reports"]
-    costs = {"settled_bytes_per_running_job": "Memory per job on each node, bytes", "heartbeat_cpu_cores": "Cores for heartbeats"}
+    costs = {"bytes_per_running_job": "Memory per job on each node, bytes", "heartbeat_cpu_cores": "Cores for heartbeats"}
     effects = {"no_lease_worst_s": "Longest pause of a shard, s", "leases_live_s": "All leases confirmed, s", "leases_lost": "Leases lost"}
-    held = [[name, spread(r["server"][key] for r in reports)] for key, name in costs.items()]
+    held = [[name, spread(r[key] for r in reports)] for key, name in costs.items()]
     killed = [[name, *(spread(r["failovers"][fault][key] for r in reports) for fault in (0, 1))] for key, name in effects.items()]
     tables = table(["While jobs run", "Cost"], held), table(["After killing", "The busiest node", "All nodes"], killed)
     return [section("Running jobs and failover", run), *tables]
@@ -140,44 +143,28 @@ def course(name: str, readings: Any) -> str:
     return save(figure, f"proof-{name}", f"The course of the {name} run")
 
 
-def finding(report: Any) -> str:
-    if "trials" in report:
-        return f"At most {report['jobs_per_s'] or 0:,.0f} jobs/s"
-    if "growth" in report.get("checks", ()):
-        trends = (trend for trend in report["trends"] if trend["earlier"] and trend["later"])
-        return "; ".join("{name}: {earlier:,.0f} on the first steady day, {later:,.0f} on the last".format(**trend) for trend in trends)
-    if "readings" in report:
-        running = f", at least {report['running_min']:,} running outside incidents" if report["running_min"] else ""
-        return f"{report['counts']['ended']:,} jobs ended{running}, {report['nodes_killed']} nodes killed"
-    if "steps" in report:
-        return f"{report['interrupted']:,} of {report['jobs']:,} jobs interrupted"
-    if "cycles" in report:
-        return f"Disks filled and emptied {len(report['cycles'])} times"
-    return f"{len(report['each_fault'])} faults" if "each_fault" in report else "No report"
-
-
-def failed_checks(report: Any) -> str:
-    checks = report["checks"] if "readings" in report else {}
-    problems = (f"{name.title()}: {check['problems']['examples'][0]}" for name, check in checks.items() if not check["passed"])
-    return "".join(f". {problem}" for problem in problems)
-
-
 def proofs() -> list[str]:
-    found = {name: json.loads(path.read_text()) for name in RUNS if (path := HERE / f"proof-{name}.json").exists()}
-    if not found:
-        return []
-    rows, machines = [], list(dict.fromkeys(proof["machine"] for proof in found.values()))
-    for name, proof in found.items():
-        verdict = f"[{'Passed' if proof['passed'] else '**Failed**'}](../results/proof-{name}.json)"
-        setup = [f"`{proof['arguments']}`", f"`{proof['commit']}`", str(machines.index(proof["machine"]) + 1), str(proof["minutes"])]
-        rows.append([*setup, f"{verdict}. {finding(proof['report'])}{failed_checks(proof['report'])}"])
-    introduction = "[`bench/prove`](method.md#long-runs) made these runs with the packaged programs, as an ordinary user."
-    if any("OLD" in proof["arguments"].split() for proof in found.values()):
+    """Lists all runs of each step on the commit of its latest run."""
+    runs = [json.loads(line) for line in (HERE / "proofs.jsonl").read_text().splitlines()]
+    latest = {run["name"]: run for run in runs}
+    listed = [run for name in RUNS for run in runs if run["name"] == name and run["commit"] == latest[name]["commit"]]
+    rows, machines = [], list(dict.fromkeys(run["machine"] for run in listed))
+    for run in listed:
+        verdict = "Passed" if run["passed"] else "**Failed**"
+        if run is latest[run["name"]]:
+            verdict = f"[{verdict}](../results/proof-{run['name']}.json)"
+        setup = [f"`{run['arguments']}`", f"`{run['commit']}`", str(machines.index(run["machine"]) + 1), str(run["minutes"])]
+        rows.append([*setup, f"{verdict}. " + " ".join(run["finding"].replace("|", "/").split())])
+    introduction = (
+        "[`bench/prove`](method.md#long-runs) made these runs with the packaged programs, as an ordinary user. The table has every\n"
+        "attempt on these commits, and links to the report of the last one."
+    )
+    if any("OLD" in run["arguments"].split() for run in listed):
         introduction += " `OLD` is the node of `34c29726`."
-    charts = [course(name, found[name]["report"]["readings"]) for name in ["service"] if "readings" in found.get(name, {}).get("report", {})]
-    runs = table(["Arguments of `moso-bench`", "Commit", "Machine", "Minutes", "Result"], rows)
+    readings = json.loads((HERE / "proof-service.json").read_text())["report"].get("readings")
+    attempts = table(["Arguments of `moso-bench`", "Commit", "Machine", "Minutes", "Result"], rows)
     legend = "\n".join(f"{number}. {machine}" for number, machine in enumerate(machines, 1))
-    return ["## Long runs", introduction, runs, "The machines were:", legend, *charts]
+    return ["## Long runs", introduction, attempts, "The machines were:", legend, *([course("service", readings)] if readings else [])]
 
 
 def main() -> None:

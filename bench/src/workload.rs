@@ -55,10 +55,6 @@ impl Workload {
         runs.chain(gaps).max().unwrap_or(0)
     }
 
-    pub fn truncate(&mut self, records: usize) {
-        self.records.truncate(records);
-    }
-
     pub fn per_site(&self) -> Vec<u64> {
         let mut count = vec![0; self.sites.len()];
         for record in &self.records {

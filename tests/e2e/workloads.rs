@@ -20,6 +20,11 @@ async fn bench(args: &str) -> Value {
 
 async fn soak(args: &str) -> Value {
     let report = bench(&format!("soak --minutes 0.07 --rate 60 --production --svg chart.svg --workload {args}")).await;
+    assert!(
+        report["checks"]["ageing"]["inconclusive"].is_string(),
+        "so short a run proves nothing: {}",
+        report["checks"]
+    );
     assert_eq!(report["checks"]["jobs"]["passed"], true, "{:#}", report["checks"]);
     for (name, cost) in report["costs"].as_object().unwrap() {
         assert!(cost.as_f64() > Some(0.0), "{name}: {cost}");
@@ -55,7 +60,11 @@ async fn capacity_searches_with_a_workload() {
 async fn a_wrong_path_or_budget_is_refused_before_the_run() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("b.json"), r#"{"workload=service rate=500 minutes=60": {"cpu": 1}}"#).unwrap();
-    for (option, advice) in [("--json=no/a.json", "create its directory"), ("--budget=b.json", "use nodes_cpu_us")] {
+    for (option, advice) in [
+        ("--json=no/a.json", "create its directory"),
+        ("--json=.", "it is a directory"),
+        ("--budget=b.json", "use nodes_cpu_us"),
+    ] {
         let mut command = Command::new(program("moso-bench"));
         command.args(["soak", "--workload", "service", option]).current_dir(&directory);
         let run = Program::start(&mut command).end_within(DEADLINE).await;

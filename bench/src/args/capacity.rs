@@ -16,7 +16,7 @@ pub struct Capacity {
     #[arg(long, default_value_t = 1_000.0, value_parser = positive)]
     pub rate: f64,
     /// Run time of each job, such as 50ms or 2h; it may be longer than the test
-    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = bounded_duration, conflicts_with = "workload")]
+    #[arg(long, value_name = "TIME", default_value = "0s", value_parser = bounded_duration)]
     pub job_duration: Duration,
     /// Size of each job's body, in bytes
     #[arg(long, default_value_t = 1024, value_parser = body_bytes)]
@@ -25,13 +25,13 @@ pub struct Capacity {
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u32).range(1..=10_000))]
     pub batch: u32,
     /// Number of jobs that wait in another queue throughout the test
-    #[arg(long, default_value_t = 0, conflicts_with = "workload")]
+    #[arg(long, default_value_t = 0)]
     pub backlog: u32,
     /// Number of workers, each with its own connections
     #[arg(long, default_value_t = 16, value_parser = value_parser!(u32).range(1..=100_000))]
     pub workers: u32,
     /// Jobs that each worker runs at once; by default, enough for the rate
-    #[arg(long, value_parser = value_parser!(u32).range(1..), conflicts_with = "workload")]
+    #[arg(long, value_parser = value_parser!(u32).range(1..))]
     pub slots: Option<u32>,
     /// Maximum number of concurrent submissions
     #[arg(long, default_value_t = 512, value_parser = value_parser!(u32).range(1..=100_000))]

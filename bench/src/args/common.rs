@@ -2,7 +2,7 @@
 
 use super::{Invocation, duration};
 use anyhow::Context as _;
-use clap::Args;
+use clap::{Args, ValueEnum};
 use moso_client::{Discovery, Source};
 use moso_local::{LocalCluster, LocalOptions};
 use std::path::PathBuf;
@@ -21,23 +21,22 @@ pub struct Common {
     /// Load the running cluster of this saved login (see `moso context`); implies --login
     #[arg(long, global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// Number of nodes in the local cluster (default: 3); for `scale`, the cluster sizes to model
-    #[arg(long, global = true, value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
-    pub nodes: Vec<u32>,
-    /// Number of shards in the local cluster (default: 6); for `scale`, the shard counts to model
-    #[arg(long, global = true, value_delimiter = ',', value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4_095))]
-    pub shards: Vec<u16>,
+    /// Number of nodes in the local cluster (default: 3)
+    #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub nodes: Option<u32>,
+    /// Number of shards in the local cluster (default: 6, or 64 for --production, --workload, `compare` and `scale-out`)
+    #[arg(long, global = true, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=4_095))]
+    pub shards: Option<u16>,
     /// Data directory of the local cluster; a temporary directory by default
     #[arg(long, global = true, value_name = "DIR")]
     pub data: Option<PathBuf>,
     /// Start the cluster with TLS and tokens
     #[arg(long, global = true)]
     pub tls: bool,
-    /// Start the cluster with production settings: TLS and tokens, 64 shards, 4 reactors and 4 API threads (for
-    /// capacity, chaos, overload, running, scale-out, survive, upkeep and soak --workload)
-    #[arg(long, global = true, conflicts_with = "connect")]
+    /// Start the cluster with production settings: TLS and tokens, 64 shards, 4 reactors and 4 API threads
+    #[arg(long, global = true)]
     pub production: bool,
-    /// CA certificate (PEM) of the running cluster; for `pages`, that of the web UI
+    /// CA certificate (PEM) of the running cluster
     #[arg(long, global = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
     /// File with an operator's token for the running cluster
@@ -49,7 +48,7 @@ pub struct Common {
     /// Write the report as JSON
     #[arg(long, global = true, value_name = "FILE")]
     pub json: Option<PathBuf>,
-    /// Write an SVG chart of queued, running and ended jobs over time
+    /// Write an SVG chart of the jobs and their costs over time
     #[arg(long, global = true, value_name = "FILE")]
     pub svg: Option<PathBuf>,
     /// Write all latency percentiles (text, HdrHistogram's format)
@@ -59,7 +58,7 @@ pub struct Common {
     #[arg(long, global = true, default_value_t = 1)]
     pub seed: u64,
     /// Number of load generator threads
-    #[arg(long, global = true, default_value_t = 2)]
+    #[arg(long, global = true, default_value_t = 2, value_parser = clap::builder::RangedU64ValueParser::<usize>::from(1..=1_024))]
     pub threads: usize,
     /// Timeout: give up when no job has made progress for this long
     #[arg(long = "patience", value_name = "PATIENCE", global = true, default_value = "180s", value_parser = duration)]
@@ -67,11 +66,26 @@ pub struct Common {
     /// How long to wait before reading the nodes' counters, which are updated with a delay
     #[arg(long, global = true, default_value = "1500ms", value_parser = duration)]
     pub settle: Duration,
+    /// Cause this damage on purpose, to see that the run fails
+    #[arg(long, global = true, value_enum, value_delimiter = ',', hide = true)]
+    pub plant: Vec<Plant>,
     /// How to connect with `--login`.
     #[arg(skip)]
     pub discovery: Option<Discovery>,
     #[arg(skip)]
     pub invocation: Arc<Invocation>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Plant {
+    /// A submission counts as acknowledged, but is not sent
+    Lost,
+    /// A submission is sent twice
+    Doubled,
+    /// A payload is changed on its way
+    Payload,
+    /// The nodes get work that grows with the number of ended jobs
+    Ageing,
 }
 
 impl Common {
@@ -81,11 +95,10 @@ impl Common {
 
     /// Applies `--login`. Afterwards, `connect` is empty only if a local cluster is to be started.
     pub fn find_cluster(&mut self) -> anyhow::Result<()> {
-        if !self.uses_login() || !self.invocation.has_effect("login") {
+        if !self.uses_login() {
             anyhow::ensure!(self.token_file.is_none() || self.ca.is_some(), "--token-file requires --ca");
             return Ok(());
         }
-        anyhow::ensure!(!self.production, "--production starts a cluster and cannot be used with --login or --context");
         let mut discovery = Discovery::from_env();
         // As in `moso`, an option that names a cluster wins over the variables that describe another.
         if self.context.is_some() && self.connect.is_empty() && !discovery.addresses.is_empty() {
@@ -111,15 +124,27 @@ impl Common {
         Ok(())
     }
 
-    /// The cluster of a command that cannot use a running one.
-    pub fn own_cluster(&self, command: &str) -> anyhow::Result<LocalOptions> {
+    /// The options of a local cluster with this name.
+    pub fn own_cluster(&self, name: &str) -> LocalOptions {
+        let threads = ["MOSO_NODE_REACTORS", "MOSO_NODE_API_THREADS"].map(|name| (name.into(), "4".into()));
+        LocalOptions {
+            nodes: self.nodes.unwrap_or(3),
+            shards: self.shards.unwrap_or(if self.production { 64 } else { 6 }),
+            data: self.data.clone(),
+            cluster: name.to_owned(),
+            secure: self.tls || self.production,
+            env: if self.production { threads.into() } else { Vec::new() },
+            ..LocalOptions::default()
+        }
+    }
+
+    pub fn require_spare_node(&self) -> anyhow::Result<()> {
+        let nodes = self.own_cluster("").nodes;
         anyhow::ensure!(
-            self.connect.is_empty(),
-            "{command} starts its own cluster and cannot be used with --connect or --login"
+            nodes >= 3,
+            "a cluster needs at least 3 nodes to survive the loss of one, but --nodes is {nodes}"
         );
-        let (nodes, shards) = self.size()?;
-        let (data, cluster) = (self.data.clone(), command.to_owned());
-        Ok(LocalOptions { nodes, shards, data, cluster, ..LocalOptions::default() })
+        Ok(())
     }
 
     /// Like [`own_cluster`](Self::own_cluster), for a command that changes settings, clocks or queues with fixed names.
@@ -130,7 +155,7 @@ impl Common {
                 "--data contains the cluster {other:?}, which this command could damage: use an empty directory"
             );
         }
-        self.own_cluster(name)
+        Ok(self.own_cluster(name))
     }
 
     /// A temporary directory for one of several clusters or servers, inside `--data` if that is given.
@@ -138,26 +163,5 @@ impl Common {
         let parent = self.data.clone().unwrap_or_else(std::env::temp_dir);
         let made = std::fs::create_dir_all(&parent).and_then(|()| tempfile::tempdir_in(&parent));
         made.with_context(|| format!("cannot create a directory in {}", parent.display()))
-    }
-
-    /// Applies `--tls` and `--production`.
-    pub fn hardened(&self, mut options: LocalOptions) -> LocalOptions {
-        options.secure = self.tls || self.production;
-        if self.production {
-            options.env.extend(["MOSO_NODE_REACTORS", "MOSO_NODE_API_THREADS"].map(|name| (name.into(), "4".into())));
-        }
-        options
-    }
-
-    pub fn size(&self) -> anyhow::Result<(u32, u16)> {
-        let (nodes, shards) = (self.nodes.as_slice(), self.shards.as_slice());
-        anyhow::ensure!(
-            nodes.len() <= 1 && shards.len() <= 1,
-            "only `scale` takes several values for --nodes and --shards"
-        );
-        Ok((
-            nodes.first().copied().unwrap_or(3),
-            shards.first().copied().unwrap_or(if self.production { 64 } else { 6 }),
-        ))
     }
 }

@@ -1,4 +1,4 @@
-//! How the program was called, for reports and warnings.
+//! How the program was called, for reports.
 
 use super::{Cli, effect, help};
 use clap::parser::ValueSource;
@@ -7,9 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
 use std::sync::{Arc, OnceLock};
 use std::time::SystemTime;
-
-/// Arguments that may contain a password or a key.
-const SECRET: [&str; 2] = ["url", "address"];
 
 /// Options are identified by their long names, without the dashes.
 #[derive(Debug, Default)]
@@ -20,27 +17,16 @@ pub struct Invocation {
     /// The cluster under test, as it described itself.
     pub cluster: OnceLock<serde_json::Value>,
     given: BTreeSet<String>,
-    /// The options that have no effect, each with the circumstance that causes this.
-    unused: BTreeMap<String, String>,
 }
 
 impl Invocation {
     pub fn is_given(&self, option: &str) -> bool {
         self.given.contains(option)
     }
-
-    pub fn has_effect(&self, option: &str) -> bool {
-        !self.unused.contains_key(option)
-    }
-
-    pub fn warnings(&self) -> Vec<String> {
-        let given = self.unused.iter().filter(|(option, _)| self.is_given(option));
-        given.map(|(option, when)| format!("--{option} has no effect {when}")).collect()
-    }
 }
 
 impl Cli {
-    /// Parses a command line, and fills in its [`Invocation`].
+    /// Parses a command line, and fills in its [`Invocation`]. It refuses options that have no effect.
     pub fn read(args: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Cli, clap::Error> {
         let mut parser = help::grouped(Cli::command());
         let matches = parser.try_get_matches_from_mut(args)?;
@@ -50,12 +36,14 @@ impl Cli {
         for arg in parser.find_subcommand(command).expect("it was just parsed").get_arguments() {
             let id = arg.get_id().as_str();
             let name = arg.get_long().unwrap_or(id);
-            if matches.value_source(id) == Some(ValueSource::CommandLine) {
-                invocation.given.insert(name.to_owned());
-            }
+            let is_given = matches.value_source(id) == Some(ValueSource::CommandLine);
+            invocation.given.extend(is_given.then(|| name.to_owned()));
             if let Some(when) = effect::lacking(&cli, command, name, arg.is_global_set()) {
-                invocation.unused.insert(name.to_owned(), when);
-            } else if let Some(values) = matches.get_raw(id).filter(|_| !SECRET.contains(&name)) {
+                if is_given {
+                    let message = format!("--{name} has no effect {when}: leave it out\n");
+                    return Err(clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, message));
+                }
+            } else if let Some(values) = matches.get_raw(id) {
                 let values: Vec<_> = values.map(|value| value.to_string_lossy()).collect();
                 invocation.options.insert(name.to_owned(), values.join(","));
             }
@@ -70,11 +58,9 @@ mod tests {
     use crate::args::parse;
 
     #[test]
-    fn options_are_recorded_with_defaults_and_without_secrets() {
-        let options = |args| parse(args).unwrap().common.invocation.options.clone();
-        let peer = options("--seed 7 peer --kind redis --url redis://:hunter2@localhost --jobs 5 --nodes 9");
-        assert_eq!(["seed", "jobs", "batch", "patience"].map(|name| peer[name].as_str()), ["7", "5", "100", "180s"]);
-        assert!(!peer.contains_key("nodes"));
-        assert!(!format!("{peer:?} {:?}", options("pages http://localhost/?key=hunter2")).contains("hunter2"));
+    fn the_options_that_have_an_effect_are_recorded_with_their_defaults() {
+        let options = parse("--seed 7 panda --jobs 5").unwrap().common.invocation.options.clone();
+        assert_eq!(["seed", "jobs", "pilots", "patience"].map(|name| options[name].as_str()), ["7", "5", "64", "180s"]);
+        assert!(!options.contains_key("seconds"));
     }
 }

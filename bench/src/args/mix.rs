@@ -20,7 +20,7 @@ pub enum Workload {
 #[derive(Clone, Debug, Args)]
 pub struct WorkloadArgs {
     /// Run a realistic mix of users, jobs and failures on a new local cluster with TLS and 64 shards
-    #[arg(long, value_enum, ignore_case = true, conflicts_with_all = ["batch", "body", "workers", "submitters"])]
+    #[arg(long, value_enum, ignore_case = true)]
     pub workload: Option<Workload>,
     /// Change properties of the workload, such as unique=50%,users=8; an unknown name lists them all
     #[arg(long, value_name = "NAME=VALUE", value_delimiter = ',', requires = "workload")]

@@ -3,40 +3,38 @@
 mod capacity;
 mod chaos;
 mod common;
+mod compare;
+mod counts;
 mod effect;
 mod fault_kind;
 mod help;
-mod http;
 mod invocation;
 mod loads;
 mod mix;
-mod peers;
-mod placement;
+mod panda;
 mod runs;
-mod scale;
 mod scale_out;
-mod sizes;
+mod soak;
 mod survive;
-mod typed;
 
 pub use capacity::Capacity;
 pub use chaos::Chaos;
-pub use common::Common;
+pub use common::{Common, Plant};
+pub use compare::{Compare, Part};
+pub use counts::Counts;
 pub use fault_kind::FaultKind;
-pub use http::{Pages, Panda};
 pub use invocation::Invocation;
-pub use loads::{Latency, Lifecycle, Overload, QUEUES_SERVED, Replay, Running};
+pub use loads::{Latency, Lifecycle, Replay, Running};
 pub use mix::{Mix, Workload, WorkloadArgs};
-pub use peers::{BareNode, Compare, Kind, Part, Peer};
-pub use placement::{BrokenSites, WideJobs};
+pub use panda::Panda;
 pub use runs::{Cleanup, Merge};
-pub use scale::Scale;
 pub use scale_out::ScaleOut;
-pub use sizes::{Against, Axis, Counts, Growth, Maintenance, Plans, Rest, Shares, Soak, Tasks, name_of};
+pub use soak::Soak;
 pub use survive::{Disruption, Survive};
-pub use typed::{Failures, Typed};
 
-use clap::{Parser, Subcommand};
+use clap::builder::RangedI64ValueParser;
+use clap::{Parser, Subcommand, ValueEnum};
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// Generate load, measure, replay traces and inject faults against a moso cluster
@@ -68,55 +66,19 @@ pub enum Command {
     Replay(Replay),
     /// Inject faults into a cluster under load, and check all replies to clients for consistency
     Chaos(Chaos),
-    /// Repeat `lifecycle` with more and more shards, queues, sessions or queued jobs, or with larger job bodies
-    Growth(Growth),
     /// Measure how the highest rate grows with the number of nodes, when each node has the same CPU budget
     ScaleOut(ScaleOut),
-    /// Compare CPU time per job with another version, by alternating short runs on two clusters
-    #[command(mut_arg("jobs", |jobs| jobs.default_value("4000").help("Number of jobs per run")))]
-    Against(Against),
-    /// Compare the rate of the typed Rust API with that of `lifecycle`
-    Typed(Typed),
-    /// Measure how fast failed jobs are found behind millions of successful ones, and retry them while a node fails
-    Failures(Failures),
     /// Count the nodes' instructions, system calls, allocations, messages and bytes per job (needs valgrind)
     Counts(Counts),
-    /// Measure the CPU usage of idle nodes in clusters of several sizes
-    Rest(Rest),
-    /// Measure how long maintenance (restarts, node replacement, backup, restore) takes on a cluster with many jobs,
-    /// and how it affects users
-    #[command(name = "upkeep")]
-    Maintenance(Maintenance),
-    /// Run a constant load or a realistic workload for an hour, and check that memory, disk usage and latency do not grow
+    /// Run a constant load or a realistic workload for an hour, and check that costs, memory and disk use do not grow
     Soak(Soak),
-    /// Overload a cluster while jobs are running, and check that no lease is lost
-    Overload(Overload),
-    /// Estimate how far a cluster can scale and what limits it, from the costs of individual operations
-    Scale(Box<Scale>),
-    /// Run the `lifecycle` benchmark on a server other than moso, for comparison
-    Peer(Peer),
-    /// Start moso and other servers, and benchmark each in turn
+    /// Start moso, other builds of it and other systems, and measure each in turn
     Compare(Compare),
-    /// Run a node of a minimal replicated log (used by `compare`)
-    #[command(hide = true)]
-    BareNode(BareNode),
-    /// Measure the cost of tasks that depend on each other, and how soon jobs leave a queue that closes
-    Plans(Plans),
-    /// Replay a trace while some sites fail every job, and measure the wasted attempts (jobs may run at any site)
-    BrokenSites(BrokenSites),
-    /// Measure core utilization and wait times with a mix of multi-core and single-core jobs
-    WideJobs(WideJobs),
-    /// Measure fair share: whether each share of a full grid gets its target, and how soon a new target takes effect
-    Shares(Shares),
     /// Simulate PanDA pilots: get a job, report it running, report it finished, with one HTTP request each
     Panda(Panda),
-    /// Compare the latency of task API calls on clusters with few and with many tasks
-    Tasks(Tasks),
-    /// Measure the page load times of a running `moso web`, and the load that its users put on the nodes
-    Pages(Pages),
     /// Combine the JSON reports of several load generators
     Merge(Merge),
-    /// List or remove the queues, shares and jobs that killed runs left on a cluster
+    /// List or remove the queues and jobs that killed runs left on a cluster
     Cleanup(Cleanup),
 }
 
@@ -127,6 +89,23 @@ impl Command {
             _ => false,
         }
     }
+}
+
+/// The name of a value on the command line.
+pub fn name_of(value: &impl ValueEnum) -> String {
+    value.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
+}
+
+fn program(text: &str) -> Result<PathBuf, String> {
+    std::path::absolute(text)
+        .ok()
+        .filter(|path| path.is_file())
+        .ok_or_else(|| "must be the path of a moso-node".to_owned())
+}
+
+/// The cluster counts the jobs of at most 10,000 queues at once, and may have others.
+fn queues() -> RangedI64ValueParser<u32> {
+    (1..=5_000).into()
 }
 
 /// Reads `250ms`, `20s`, `1.5m` or `2h`; a plain number is seconds.
@@ -188,18 +167,8 @@ mod tests {
         use clap::CommandFactory;
         Cli::command().debug_assert();
         let cli = parse("replay --nodes 5 --kill-every=20s").expect("global options may follow the command");
-        assert_eq!(cli.common.size().expect("one size"), (5, 6));
+        assert_eq!(cli.common.nodes, Some(5));
         assert!(matches!(cli.command, Command::Replay(r) if r.kill_every.is_some()));
-    }
-
-    #[test]
-    fn only_scale_takes_several_sizes() {
-        let several = parse("scale --nodes 10,100 --shards 64").expect("several sizes").common;
-        assert_eq!((several.nodes.as_slice(), several.shards.as_slice()), ([10, 100].as_slice(), [64].as_slice()));
-        assert!(several.size().is_err());
-        assert_eq!(parse("running").expect("the defaults").common.size().expect("one size"), (3, 6));
-        assert!(parse("scale --shards 4096").is_err());
-        assert!(parse("scale --running=-1").is_err());
     }
 
     #[test]
@@ -212,21 +181,5 @@ mod tests {
         assert_eq!(one.parallel(one.workers), 64);
         let many = lifecycle("lifecycle --workers 3");
         assert_eq!((many.parallel(many.submitters), many.parallel(many.workers)), (16, 3));
-        assert_eq!(many.warmup_jobs(), 20_000);
-    }
-
-    #[test]
-    fn another_server_takes_the_load_of_a_life_cycle() {
-        let cli = parse("peer --kind nats --url nats://localhost:4222 --replicas 3 --jobs 10 --batch 1 --json r.json");
-        let Ok(Cli { command: Command::Peer(peer), common }) = cli else { panic!("{cli:?}") };
-        assert_eq!((peer.kind, peer.replicas, peer.replace), (Kind::Nats, 3, false));
-        assert_eq!((peer.load.jobs, peer.load.batch, peer.load.body, peer.load.queues), (10, 1, 1024, 8));
-        assert!(common.json.is_some());
-        for kind in ["postgres", "rabbitmq", "redis"] {
-            assert!(parse(&format!("peer --kind {kind} --url x")).is_ok(), "{kind}");
-        }
-        for bad in ["peer --kind kafka --url x", "peer --kind redis", "peer --url x", "peer --kind nats --replicas 0"] {
-            assert!(parse(bad).is_err(), "{bad}");
-        }
     }
 }

@@ -1,6 +1,6 @@
 //! Options of `scale-out`.
 
-use super::{body_bytes, positive};
+use super::{body_bytes, positive, program};
 use clap::{Args, value_parser};
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ pub struct ScaleOut {
     #[arg(long, conflicts_with = "cpu", value_parser = positive)]
     pub rate: Option<f64>,
     /// The moso-node to measure; repeat the option to compare builds (default: the one next to moso-bench)
-    #[arg(long = "program", value_name = "PROGRAM")]
+    #[arg(long = "program", value_name = "PROGRAM", value_parser = program)]
     pub programs: Vec<PathBuf>,
     /// Number of rounds; each measures every size once, on a new cluster
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..))]

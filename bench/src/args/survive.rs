@@ -1,6 +1,6 @@
 //! Options of `survive`.
 
-use super::duration;
+use super::{duration, program};
 use clap::{Args, ValueEnum};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,11 +23,8 @@ pub struct Survive {
     #[arg(long, default_value = "5m", value_parser = duration)]
     pub outage: Duration,
     /// Start the cluster with this moso-node of the same feature level, and first upgrade it node by node while the jobs run
-    #[arg(long, value_name = "PROGRAM")]
+    #[arg(long, value_name = "PROGRAM", value_parser = program)]
     pub upgrade_from: Option<PathBuf>,
-    /// Run jobs with `PROGRAM worker` instead of the built-in worker
-    #[arg(long, value_name = "PROGRAM")]
-    pub worker_program: Option<PathBuf>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -44,6 +41,8 @@ pub enum Disruption {
     Partition,
     /// Disconnect the node with the most workers from one other node
     Link,
+    /// Flood the nodes with submissions; they must answer heartbeats, and stay within their memory
+    Overload,
     /// Add a node, then remove the node with the most workers using `moso cluster remove-node`
     RemoveNode,
     /// Kill all nodes

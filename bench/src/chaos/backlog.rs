@@ -1,61 +1,43 @@
-//! A submitter and a slower worker, which build up a backlog of long-waiting jobs.
+//! Jobs with large bodies and a slow worker. They wait for so long that the nodes store them and truncate their log
+//! entries. The driver's ledger checks them.
 
 use super::load::{Load, Phase, endless};
-use super::waiting::QUEUE;
-use crate::harness::load::task;
-use crate::harness::workers::worker::labelled_worker;
+use crate::driver::ledger::End;
+use crate::driver::run::Run;
+use crate::driver::work::worker;
+use crate::workloads::body::Bodies;
+use crate::workloads::plain::{Plain, Tasks, task};
+use moso_client::Client;
 use moso_client::v1::TaskSpec;
-use moso_client::{Client, Job, JobOutcome};
-use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
 
 /// Twenty jobs arrive each second and four leave, so those with a low priority wait until the run ends.
 const PACE: Duration = Duration::from_millis(200);
-const SLOTS: usize = 32;
+const TASK_JOBS: u32 = 4;
+const SLOTS: u32 = 32;
 const JOB_TIME: Duration = Duration::from_secs(8);
 /// Few enough jobs to drain within seconds.
-const WAITING_MAX: usize = 2_000;
+const WAITING_MAX: u64 = 2_000;
 
-/// Submits until the load ends.
-pub(super) async fn produce(load: Arc<Load>, seed: u64) {
-    let mut rng = StdRng::seed_from_u64(seed);
+/// Submits until the load ends. The worker then runs the remaining jobs as fast as possible.
+pub(super) async fn produce(load: Arc<Load>, run: Arc<Run>, queue: String, workers: Client) {
+    let course = Box::new(|_, _| (JOB_TIME, End::Finished));
+    let plain = Arc::new(Plain { bodies: Bodies(1_024..=8_192), course, ..Plain::new(&run, TASK_JOBS, 0) });
+    plain.start_worker(worker(&workers, 1_000, SLOTS).queue(&queue));
+    let task = Box::new(move |nth| {
+        let (owner, priority) = ("chaos".to_owned(), 990 + (nth * 7 % 11) as i32);
+        TaskSpec { owner, group: String::new(), priority, retry: Some(endless()), ..task(&queue) }
+    });
+    let tasks = Tasks { task, ..Tasks::new(load.client.clone(), &[]) };
+    run.sleep_until(Duration::ZERO).await;
     while load.phase() == Phase::Load {
-        let priority = rng.random_range(990..=1_000);
-        let spec = TaskSpec {
-            owner: "chaos".to_owned(),
-            group: String::new(),
-            priority,
-            retry: Some(endless()),
-            ..task(QUEUE)
-        };
-        if load.waiting.left() < WAITING_MAX
-            && let Err(error) = load.waiting.submit(&load.client, spec).await
+        if run.tally().due_to_run() < WAITING_MAX
+            && let Err(error) = plain.send(&tasks, plain.batches.next(), TASK_JOBS, run.clock()).await
         {
             tracing::debug!(%error, "a submission was not acknowledged");
         }
-        sleep(PACE).await;
+        tokio::time::sleep(PACE).await;
     }
-}
-
-/// Runs jobs slowly until the load ends, and then as fast as possible.
-pub(super) async fn work(load: Arc<Load>, client: Client) {
-    let shared = load.clone();
-    let working = labelled_worker(&client).queue(QUEUE).slots(SLOTS).name(QUEUE).run(move |job: Job| {
-        let load = shared.clone();
-        load.waiting.on_lease(&job);
-        async move {
-            let _ = timeout(JOB_TIME, load.reached(Phase::Drain)).await;
-            JobOutcome::finished()
-        }
-    });
-    tokio::select! {
-        ended = working => load.problem(format!("the worker of the queue {QUEUE} ended early: {ended:?}")),
-        () = load.reached(Phase::Over) => {}
-    }
-    if let Err(error) = load.waiting.check() {
-        load.problem(error.to_string());
-    }
+    run.release.send_replace(true);
 }

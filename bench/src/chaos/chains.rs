@@ -2,7 +2,7 @@
 //! and a merge, and a second task that follows it. Each job reports the inputs that have gone into its output.
 
 use super::load::{Load, Phase};
-use crate::harness::hook::Hook;
+use crate::chaos::hook::Hook;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use moso_client::v1::{self, JobResult, Lease, Outcome, StepSpec, SubmitRequest, TaskSpec, TaskSubmission, TaskView};

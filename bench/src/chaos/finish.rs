@@ -4,7 +4,7 @@ use super::history::{SubmissionId, What};
 use super::load::Load;
 use super::site::Site;
 use super::typed;
-use crate::harness::check::list;
+use crate::driver::census::list;
 use anyhow::{Context, Result};
 use moso_client::Client;
 use moso_client::v1::{JobView, TaskView};

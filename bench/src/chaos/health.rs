@@ -1,8 +1,8 @@
 //! The checks of `--repairs`: that `moso doctor` tells the truth, and that the cluster is whole at the end.
 
 use super::site::Site;
-use crate::harness::cluster::access::{operator_command, program, timed};
-use crate::harness::cluster::shard_table;
+use crate::cluster::access::{operator_command, program, timed};
+use crate::cluster::shard_table;
 use anyhow::{Result, ensure};
 use moso_client::Client;
 use std::time::{Duration, Instant};

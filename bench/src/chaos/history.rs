@@ -161,10 +161,6 @@ impl History {
         ns
     }
 
-    pub fn ns_of(&self, time: Instant) -> u64 {
-        time.duration_since(self.started).as_nanos() as u64
-    }
-
     pub fn now_ns(&self) -> u64 {
         self.started.elapsed().as_nanos() as u64
     }

@@ -1,8 +1,8 @@
 //! State shared by submitters, workers and the run.
 
+use super::body;
 use super::history::{History, SubmissionId};
-use super::waiting::{self, Waiting, body};
-use crate::harness::cluster::namespace::LABEL;
+use crate::cluster::namespace::LABEL;
 use moso_client::v1::{JobSpec, RetryPolicy, TaskSpec};
 use moso_client::{Client, Submission};
 use parking_lot::Mutex;
@@ -17,8 +17,8 @@ use tokio::sync::watch;
 
 /// More attempts than any run needs, so that every job can succeed.
 pub(super) const ATTEMPTS: u32 = 1_000;
-/// Maximum number of bytes of a body after the submission's id.
-const BODY_MAX: usize = 512;
+/// Its jobs do not count towards the backlog.
+pub(super) const WAITING_QUEUE: &str = "chaos-waiting";
 const TASK_JOBS_MAX: u32 = 10;
 
 /// Share of the submissions whose last job waits for the first.
@@ -59,7 +59,6 @@ pub(super) struct Load {
     pub operations: Mutex<Operations>,
     /// The session of each worker, by its name.
     pub sessions: Mutex<HashMap<String, u64>>,
-    pub waiting: Waiting,
     pub queue: String,
     /// Submitters pause while this many jobs are ready.
     pub backlog: u64,
@@ -81,7 +80,6 @@ impl Load {
     ) -> Load {
         Load {
             sessions: Mutex::default(),
-            waiting: Waiting::default(),
             client,
             workers,
             history,
@@ -115,7 +113,7 @@ impl Load {
         while self.phase() < Phase::Over {
             let asked_ns = self.history.now_ns();
             if let Ok(cluster) = self.client.cluster().await {
-                let queues = cluster.queues.iter().filter(|queue| queue.queue != waiting::QUEUE);
+                let queues = cluster.queues.iter().filter(|queue| queue.queue != WAITING_QUEUE);
                 self.ready.store(queues.map(|queue| queue.ready).sum(), Relaxed);
                 self.ready_ns.store(asked_ns, Relaxed);
             }
@@ -146,7 +144,7 @@ impl Load {
     /// The task's name and the jobs' bodies contain the submission's id.
     pub fn draw_submission(&self, rng: &mut StdRng) -> (Submission, u32) {
         let id = self.client.submission_id();
-        let body = |position: u32| body::make(id, position, 0..=BODY_MAX);
+        let body = |position: u32| body::make(id, position);
         let jobs = rng.random_range(1..=TASK_JOBS_MAX);
         let is_array = rng.random_bool(0.3);
         let task = TaskSpec {
@@ -184,8 +182,5 @@ pub(super) fn endless() -> RetryPolicy {
 
 /// The submission named by a job's body, if the body is intact.
 pub(super) fn submission_of(leased: &[u8], index: u32) -> Option<SubmissionId> {
-    [index, body::SHARED]
-        .into_iter()
-        .find_map(|position| body::verified(leased, position, 0..=BODY_MAX))
-        .map(SubmissionId)
+    [index, body::SHARED].into_iter().find_map(|position| body::verified(leased, position)).map(SubmissionId)
 }

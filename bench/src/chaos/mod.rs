@@ -9,13 +9,16 @@
 //! | `health` | whether `moso doctor` is right, and the cluster is whole |
 //! | `load`, `submitter`, `worker` | its clients |
 //! | `typed` | clients that use the typed API |
-//! | `backlog`, `waiting` | jobs that wait for a long time, and the check of bodies |
+//! | `session`, `body` | the loop of those workers, and the bodies of their jobs |
+//! | `backlog`, `bystanders` | jobs that wait for a long time, and healthy workers |
 //! | `chains` | tasks with steps, their workers, and their checks |
 //! | `history`, `checker` | what the clients did and were told, and whether it is consistent |
 //! | `usage` | whether the cluster's history has the CPU time that workers reported |
 //! | `gaps`, `report`, `finish` | the end of a run, and its report |
 
 mod backlog;
+mod body;
+mod bystanders;
 mod chains;
 mod checker;
 mod disk;
@@ -25,30 +28,32 @@ mod finish;
 mod gaps;
 mod health;
 mod history;
+mod hook;
 mod load;
 mod power;
 mod report;
+mod session;
 mod site;
 mod submitter;
 mod sweep;
 mod tools;
 mod typed;
 mod usage;
-mod waiting;
 mod worker;
 
 use crate::args::{Chaos, Common, FaultKind};
-use crate::harness::cluster::access::Access;
-use crate::harness::cluster::links::Proxy;
-use crate::harness::hook::Hook;
-use crate::harness::report::write_json;
-use crate::harness::workers::bystanders::Bystanders;
-use crate::harness::workers::fleet::Interruption;
+use crate::cluster::access::Access;
+use crate::cluster::links::Proxy;
+use crate::driver::Driver;
+use crate::driver::plan::Plan;
+use crate::driver::report::Report;
 use anyhow::{Context, Result};
+use bystanders::Bystanders;
 use chains::Chains;
 use futures::future::try_join_all;
-use history::{History, What};
-use load::{Load, Phase};
+use history::History;
+use hook::Hook;
+use load::{Load, Phase, WAITING_QUEUE};
 use moso_client::{Client, ClientOptions};
 use moso_local::LocalOptions;
 use moso_proto::grant::Role;
@@ -56,9 +61,8 @@ use moso_proto::object::{Queue, kind as object_kind};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
-use report::{Calm, Report};
+use report::{Calm, Findings};
 use site::Site;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
@@ -80,36 +84,23 @@ const WARM_UP: Duration = Duration::from_secs(2);
 
 /// `true`: no rule was broken. Dropping the future ends all processes that it started.
 pub async fn run(common: &Common, args: &Chaos) -> Result<bool> {
-    let cluster = common.hardened(common.dedicated_cluster("chaos")?);
+    let cluster = common.dedicated_cluster("chaos")?;
     if let Some(stride) = args.sweep {
-        anyhow::ensure!(
-            common.json.is_none() && !cluster.secure,
-            "--sweep cannot be used with --json, --tls or --production"
-        );
-        return sweep::run(args.sweep_from.unwrap_or(stride), stride, args.ignore_syncs.clone(), args.bound).await;
+        return sweep::run(common, args.sweep_from.unwrap_or(stride), stride, args.ignore_syncs.clone(), args.bound)
+            .await;
     }
     if !args.small_disks.is_empty() {
         return Box::pin(filling::run(common, args, cluster)).await;
     }
-    let report = match &args.check {
-        Some(path) => check_again(path)?,
-        None => make_faults(common, args, cluster).await?,
-    };
-    print!("{}", report.text());
-    write_json(common, &report)?;
-    Ok(report.ok)
-}
-
-/// Checks a history written earlier, without what only its run could observe.
-fn check_again(path: &Path) -> Result<Report> {
+    let Some(path) = &args.check else { return Box::pin(make_faults(common, args, cluster)).await };
+    // A history lacks what only its run could observe.
     let events = history::read(path)?;
-    let mut report = Report { command: "chaos".to_owned(), ..Report::default() };
-    report.take_history(&events);
-    report.judge(checker::check(&events));
-    Ok(report)
+    let mut findings = Findings { verdict: checker::check(&events), ..Findings::default() };
+    findings.take_history(&events);
+    findings.publish(common, Report::unmeasured("chaos"))
 }
 
-async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -> Result<Report> {
+async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -> Result<bool> {
     let LocalOptions { nodes, shards, .. } = cluster;
     let scratch = tempfile::tempdir().context("cannot create a temporary directory")?;
     let tools = Tools::find(args, scratch.path(), nodes).await;
@@ -129,38 +120,48 @@ async fn make_faults(common: &Common, args: &Chaos, mut cluster: LocalOptions) -
     );
     let (load, _proxies) = open_load(args, &site, history.clone()).await?;
     let load = Arc::new(load);
-    let mut report = Report {
-        command: "chaos".to_owned(),
-        seed: common.seed,
+    let mut findings = Findings {
         nodes,
         shards,
         calm: Calm { least_per_s: args.min_rate, ..Calm::default() },
         skipped: skipped.into_iter().map(|(kind, reason)| (kind.name(), reason)).collect(),
-        ..Report::default()
+        ..Findings::default()
     };
     let chains = Chains::open(&operator(args, &site).await?, load.clone(), hook).await?;
     // With fewer nodes or with zones, faults of any kind may take a majority.
     let mixed = nodes >= 3 && args.zones.is_none();
-    let mut bystanders = Bystanders::start(&site.cluster, &operator(args, &site).await?, mixed).await?;
+    let bystanders = Bystanders::start(&site.cluster, &operator(args, &site).await?, history, mixed).await?;
     let access = Access::worker(&site.cluster)?;
     let typed_workers = try_join_all((0..typed::WORKERS).map(|_| access.client())).await?;
     let mut crowd = Crowd::start(args, &load, Arc::new(chains), typed_workers, common.seed);
-    crowd.workers.spawn(backlog::work(load.clone(), access.client().await?));
-    let began = Instant::now();
-    disturb(args, &kinds, &mut site, &load, &mut rng, &mut report.calm).await?;
-    (report.seconds, report.zone_failovers_ms) = (began.elapsed().as_secs_f64(), site.failovers_ms.clone());
-    match bystanders.finish(args.bound).await {
-        Ok(jobs) => report.healthy_jobs = jobs,
-        Err(error) => site.problem(format!("{error:#}")),
-    }
-    for (job, Interruption { at, attempt, stop, had_grace }) in bystanders.interruptions() {
-        let how = stop.map_or("a second start".to_owned(), |stop| format!("stopped: {stop:?}"));
-        history.add(What::Interrupted { job, attempt, at_ns: history.ns_of(at), how, had_grace });
-    }
-    drop(bystanders);
-    conclude(args, &mut site, &load, &mut crowd, &mut report).await?;
+    let driver = Driver::with_client(common, operator(args, &site).await?, Plan::new("chaos"));
+    driver.census().add_queues(&[WAITING_QUEUE.to_owned()], &Queue::default()).await?;
+    crowd.submitters.spawn(backlog::produce(
+        load.clone(),
+        driver.run.clone(),
+        WAITING_QUEUE.to_owned(),
+        access.client().await?,
+    ));
+    let course = async {
+        disturb(args, &kinds, &mut site, &load, &mut rng, &mut findings.calm).await?;
+        match bystanders.finish(args.bound).await {
+            Ok(jobs) => findings.healthy_jobs = jobs,
+            Err(error) => site.problem(format!("{error:#}")),
+        }
+        drain(args, &mut site, &load, &mut crowd).await
+    };
+    let mut drained = None;
+    let measured = driver.measure(async { course.await.map(|time| drained = Some(time)) }).await;
+    let Some(drained) = drained else { return measured.map(|()| false) };
+    // A cluster that no longer answers gets no report from the driver, but its replies can still be checked.
+    let report = async { measured.map(|()| driver.conclude())?.await }.await;
+    let report =
+        report.inspect_err(|error| site.problem(format!("{error:#}"))).unwrap_or_else(|_| Report::unmeasured("chaos"));
+    (findings.operations, findings.chains) = (*load.operations.lock(), crowd.chains.finish());
+    findings.zone_failovers_ms = site.failovers_ms.clone();
+    check(args, &mut site, &load, drained, &mut findings).await?;
     site.cluster.stop().await.context("cannot stop the local cluster")?;
-    Ok(report)
+    findings.publish(common, report)
 }
 
 fn client_options(retry_budget: Duration) -> ClientOptions {
@@ -178,7 +179,7 @@ async fn operator(args: &Chaos, site: &Site) -> Result<Client> {
 async fn open_load(args: &Chaos, site: &Site, history: Arc<History>) -> Result<(Load, Vec<Proxy>)> {
     let queue = Queue { lease_ttl_ms: LEASE_MS, heartbeat_ms: HEARTBEAT_MS, ..Queue::default() };
     let operator = operator(args, site).await?;
-    for name in [QUEUE, typed::QUEUE, waiting::QUEUE] {
+    for name in [QUEUE, typed::QUEUE] {
         operator.put_object(object_kind::QUEUE, name, &queue, None).await.context("cannot configure the queue")?;
     }
     let options = ClientOptions { call_deadline: CALL_DEADLINE, ..client_options(RETRY_BUDGET) };
@@ -223,7 +224,6 @@ impl Crowd {
         for client in typed_workers {
             workers.spawn(typed::work(load.clone(), client, seeds.random()));
         }
-        submitters.spawn(backlog::produce(load.clone(), seeds.random()));
         Crowd { submitters, workers, chains }
     }
 }
@@ -265,13 +265,8 @@ async fn disturb(
     }
 }
 
-async fn conclude(
-    args: &Chaos,
-    site: &mut Site,
-    load: &Arc<Load>,
-    crowd: &mut Crowd,
-    report: &mut Report,
-) -> Result<()> {
+/// Ends the load. Returns how long the jobs then took to end, if they did.
+async fn drain(args: &Chaos, site: &mut Site, load: &Load, crowd: &mut Crowd) -> Result<Option<Duration>> {
     load.enter(Phase::Drain);
     let ended = async { while crowd.submitters.join_next().await.is_some() {} };
     if tokio::time::timeout(args.bound, ended).await.is_err() {
@@ -282,36 +277,44 @@ async fn conclude(
         crowd.submitters.shutdown().await;
     }
     let drained = finish::drain(site, args.bound).await?;
-    match &drained {
-        Ok(time) => report.drain_seconds = time.as_secs_f64(),
-        Err(left) => site.problem(format!("work is still pending {:?} after the last fault: {left}", args.bound)),
+    if let Err(left) = &drained {
+        site.problem(format!("work is still pending {:?} after the last fault: {left}", args.bound));
     }
     load.enter(Phase::Over);
     if tokio::time::timeout(args.bound, async { while crowd.workers.join_next().await.is_some() {} }).await.is_err() {
         crowd.workers.shutdown().await;
     }
-    (report.operations, report.chains) = (*load.operations.lock(), crowd.chains.finish());
+    Ok(drained.ok())
+}
+
+async fn check(
+    args: &Chaos,
+    site: &mut Site,
+    load: &Load,
+    drained: Option<Duration>,
+    findings: &mut Findings,
+) -> Result<()> {
     let read = async { finish::read(&operator(args, site).await?, load).await }.await;
     if let Err(error) = &read {
         site.problem(format!("cannot list the jobs at the end of the run: {error:#}"));
     }
     let events = load.history.finish()?;
-    report.take_history(&events);
+    findings.take_history(&events);
     let mut verdict = checker::check(&events);
     if read.is_err() {
         // Jobs that could not be read are not lost.
         verdict.violations.retain(|violation| violation.rule != checker::Rule::Lost);
     }
-    if drained.is_ok() {
+    if let Some(time) = drained {
+        findings.drain_seconds = time.as_secs_f64();
         let history = moso_history::History::of_cluster(&operator(args, site).await?).await?;
-        let usage = report.usage.insert(usage::check(&history, QUEUE, &events, args.bound).await?);
+        let usage = findings.usage.insert(usage::check(&history, QUEUE, &events, args.bound).await?);
         usage.problem().into_iter().for_each(|problem| site.problem(problem));
     }
     if args.repairs {
         site.await_whole(&operator(args, site).await?).await?;
         site.check_data().await.unwrap_or_else(|error| site.problem(format!("{error:#}")));
     }
-    report.problems = [site.problems(), &load.problems()].concat();
-    report.judge(verdict);
+    (findings.problems, findings.verdict) = ([site.problems(), &load.problems()].concat(), verdict);
     Ok(())
 }

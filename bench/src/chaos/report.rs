@@ -1,10 +1,13 @@
-//! The report of a chaos run, as JSON and text.
+//! What a chaos run adds to the report.
 
 use super::checker::{Rule, Verdict, Violation};
 use super::gaps::{Impact, KindImpact, by_kind, impacts};
 use super::history::{Event, What};
 use super::load::Operations;
 use super::usage::Usage;
+use crate::args::Common;
+use crate::driver::meter::costs;
+use crate::driver::report::Report;
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -34,14 +37,10 @@ impl Calm {
 }
 
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Report {
-    pub command: String,
-    pub seed: u64,
+pub(super) struct Findings {
     pub nodes: u32,
     pub shards: u16,
-    /// Time from the start of the load until the last submission.
-    pub seconds: f64,
-    /// Time from then until every job had ended.
+    /// Time from the last submission until every job had ended.
     pub drain_seconds: f64,
     pub operations: Operations,
     pub calm: Calm,
@@ -62,24 +61,15 @@ pub(super) struct Report {
     pub chains: u64,
     /// Jobs of the typed API whose output was read.
     pub typed_jobs: u64,
-    /// Acknowledged jobs or tasks that are missing at the end.
-    pub lost: u64,
-    /// Jobs with two successes or two records, and submissions with two tasks.
-    pub doubled: u64,
     /// Jobs that ran in healthy workers of the client crate.
     pub healthy_jobs: u64,
-    /// Those of them that were stopped or run again.
-    pub interrupted: u64,
-    /// Results accepted although a later attempt had been leased.
-    pub stale_accepted: u64,
     /// `None`: the history was not compared.
     pub usage: Option<Usage>,
     pub verdict: Verdict,
     pub problems: Vec<String>,
-    pub ok: bool,
 }
 
-impl Report {
+impl Findings {
     pub fn take_history(&mut self, events: &[Event]) {
         self.each_fault = impacts(events);
         self.faults = by_kind(&self.each_fault);
@@ -97,30 +87,38 @@ impl Report {
         }
     }
 
-    pub fn judge(&mut self, verdict: Verdict) {
-        self.lost = verdict.broken(Rule::Lost);
-        self.doubled = verdict.broken(Rule::Doubled) + verdict.broken(Rule::SubmissionDoubled);
-        self.interrupted = verdict.broken(Rule::Interrupted);
-        self.stale_accepted = verdict.broken(Rule::StaleAccepted);
+    /// Adds the checker's verdict to the report on the jobs in the driver's ledger.
+    fn judge(&mut self, report: &mut Report) {
         if self.calm.per_s < self.calm.least_per_s {
             let Calm { per_s, least_per_s, .. } = self.calm;
-            let text = format!("only {per_s:.1} operations/s between faults, below --min-rate {least_per_s}");
-            self.problems.push(text);
+            self.problems.push(format!("only {per_s:.1} operations/s between faults, below --min-rate {least_per_s}"));
         }
-        self.ok = verdict.violations.is_empty() && self.problems.is_empty();
-        self.verdict = verdict;
+        self.problems.extend(report.checks.values().flat_map(|check| check.problems.examples.clone()));
+        let (verdict, other_jobs) = (&self.verdict, self.verdict.jobs + self.healthy_jobs);
+        (report.jobs, report.ended) =
+            (report.jobs + other_jobs, report.ended + other_jobs - verdict.broken(Rule::NotEnded).min(other_jobs));
+        report.lost += verdict.broken(Rule::Lost);
+        report.doubled += verdict.broken(Rule::Doubled) + verdict.broken(Rule::SubmissionDoubled);
+        report.interrupted += verdict.broken(Rule::Interrupted);
+        report.wrong_payloads += verdict.broken(Rule::WrongJob);
+        report.ok = verdict.violations.is_empty() && self.problems.is_empty();
+        report.jobs_per_s = None;
+        report.costs = costs(&report.period, if report.readings.is_empty() { 0 } else { report.ended });
     }
 
-    pub fn text(&self) -> String {
+    pub fn publish(mut self, common: &Common, mut report: Report) -> anyhow::Result<bool> {
+        self.judge(&mut report);
         let mut text = String::new();
-        // Writing to a string cannot fail.
-        let _ = self.write(&mut text);
-        text
+        self.write(&report, &mut text)?;
+        print!("{text}");
+        report.details = serde_json::from_value(serde_json::to_value(self)?)?;
+        report.write_files(common, "chaos")
     }
 
-    fn write(&self, out: &mut String) -> std::fmt::Result {
-        let Report { seed, nodes, shards, seconds, drain_seconds, submits_refused, results_refused, .. } = self;
-        let Report { submits_unknown, leases_unknown, results_unknown, workers_died, chains, typed_jobs, .. } = self;
+    fn write(&self, report: &Report, out: &mut String) -> std::fmt::Result {
+        let Findings { nodes, shards, drain_seconds, submits_refused, results_refused, .. } = self;
+        let Report { seed, seconds, lost, doubled, interrupted, .. } = report;
+        let Findings { submits_unknown, leases_unknown, results_unknown, workers_died, chains, typed_jobs, .. } = self;
         let Operations { submits, leases, heartbeats, results } = self.operations;
         let Calm { times, seconds: calm_seconds, per_s, slowest_per_s, .. } = self.calm;
         let Verdict { jobs, jobs_unacknowledged, successes, successes_unseen, leases_again, .. } = self.verdict;
@@ -145,14 +143,15 @@ drained     every job ended {drain_seconds:.1} s after the load
             writeln!(out, "CPU time    {recorded_ms} ms in the history; workers reported {reported}")?;
         }
         self.write_faults(out)?;
-        writeln!(out, "lost {}, doubled {}, stale accepted {}", self.lost, self.doubled, self.stale_accepted)?;
-        let (Report { interrupted, healthy_jobs, .. }, apart) = (self, self.verdict.interrupted_without_grace);
+        writeln!(out, "{}", report.costs_and_details())?;
+        writeln!(out, "lost {lost}, doubled {doubled}, stale accepted {}", self.verdict.broken(Rule::StaleAccepted))?;
+        let (healthy_jobs, apart) = (self.healthy_jobs, self.verdict.interrupted_without_grace);
         writeln!(
             out,
             "interrupted {interrupted} of {healthy_jobs} jobs of healthy workers, and {apart} without a grace period in outages"
         )?;
         self.write_violations(out)?;
-        writeln!(out, "{}", if self.ok { "ok: no rule was broken" } else { "NOT OK" })
+        writeln!(out, "{}", if report.ok { "ok: no rule was broken" } else { "NOT OK" })
     }
 
     fn write_faults(&self, out: &mut String) -> std::fmt::Result {
@@ -190,17 +189,21 @@ drained     every job ended {drain_seconds:.1} s after the load
 mod tests {
     use super::*;
 
+    fn judged(mut findings: Findings) -> (Report, String) {
+        let (mut report, mut text) = (Report::default(), String::new());
+        findings.judge(&mut report);
+        findings.write(&report, &mut text).unwrap();
+        (report, text)
+    }
+
     #[test]
     fn an_idle_run_is_not_ok() {
-        let mut report = Report { calm: Calm { least_per_s: 50.0, ..Calm::default() }, ..Report::default() };
-        report.calm.add(2.0, 140);
-        report.calm.add(2.0, 40);
-        assert_eq!((report.calm.per_s, report.calm.slowest_per_s), (45.0, 20.0));
-        report.judge(Verdict::default());
-        assert!(!report.ok && report.text().contains("45.0 operations/s"), "{}", report.text());
-        let mut report = Report::default();
-        report.judge(Verdict::default());
-        assert!(report.ok);
+        let mut calm = Calm { least_per_s: 50.0, ..Calm::default() };
+        calm.add(2.0, 140);
+        calm.add(2.0, 40);
+        assert_eq!((calm.per_s, calm.slowest_per_s), (45.0, 20.0));
+        let (report, text) = judged(Findings { calm, ..Findings::default() });
+        assert!(!report.ok && text.contains("only 45.0 operations/s") && judged(Findings::default()).0.ok, "{text}");
     }
 
     #[test]
@@ -208,9 +211,8 @@ mod tests {
         let violation = |rule| Violation { rule, ns: 1_500_000_000, text: "job 7".to_owned() };
         let rules = [Rule::Lost, Rule::Doubled, Rule::SubmissionDoubled, Rule::StaleAccepted];
         let verdict = Verdict { violations: rules.map(violation).to_vec(), ..Verdict::default() };
-        let mut report = Report::default();
-        report.judge(verdict);
-        assert_eq!((report.lost, report.doubled, report.stale_accepted, report.ok), (1, 2, 1, false));
-        assert!(report.text().contains("VIOLATION submission_doubled at 1.500 s: job 7"), "{}", report.text());
+        let (report, text) = judged(Findings { verdict, ..Findings::default() });
+        assert_eq!((report.lost, report.doubled, report.ok), (1, 2, false));
+        assert!(text.contains("VIOLATION submission_doubled at 1.500 s: job 7"), "{text}");
     }
 }

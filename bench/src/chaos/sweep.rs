@@ -3,14 +3,17 @@
 
 use super::load::endless;
 use super::power::{self, Power};
-use super::waiting::Waiting;
-use crate::harness::cluster::access::{operator_command, program, timed};
-use crate::harness::load::task;
-use crate::harness::workers::worker::labelled_worker;
+use crate::args::Common;
+use crate::cluster::access::{operator_command, program, timed};
+use crate::driver::Driver;
+use crate::driver::plan::Plan;
+use crate::driver::work::worker;
+use crate::workloads::body::Bodies;
+use crate::workloads::plain::{Plain, Tasks, task};
 use anyhow::{Context, Result, ensure};
 use futures::{StreamExt as _, stream};
+use moso_client::Client;
 use moso_client::v1::TaskSpec;
-use moso_client::{Client, Job, JobOutcome};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
 use moso_proto::object::{Queue, Setting, kind};
 use rand::SeedableRng as _;
@@ -30,7 +33,7 @@ const LATER: &str = "later";
 /// Tasks submitted to each node: more entries than a log always keeps, and several of its smallest segments.
 const TASKS: u32 = 400;
 /// One task in this many waits until the trial ends, so that old segments are left nearly empty.
-const LATER_EVERY: u32 = 16;
+const LATER_EVERY: u64 = 16;
 /// Jobs that end sooner than this may never be stored.
 const STORED_AFTER: Duration = Duration::from_secs(3);
 
@@ -51,12 +54,18 @@ impl Hooks for Crash {
 
 /// Tries every `stride`-th step from `first` on, until the victim gets through without a crash. Returns whether all
 /// trials passed.
-pub(super) async fn run(first: u32, stride: u32, ignored: Option<String>, bound: Duration) -> Result<bool> {
+pub(super) async fn run(
+    common: &Common,
+    first: u32,
+    stride: u32,
+    ignored: Option<String>,
+    bound: Duration,
+) -> Result<bool> {
     let scratch = tempfile::tempdir()?;
     let power = Arc::new(Power::new(scratch.path(), ignored)?);
     let cases = (first..).step_by(stride as usize).flat_map(|step| [(step, false), (step, true)]);
     let run = async |case| {
-        (case, tokio::time::timeout(bound, trial(power.clone(), case)).await.context("timed out").flatten())
+        (case, tokio::time::timeout(bound, trial(common, power.clone(), case)).await.context("timed out").flatten())
     };
     let (mut trials, mut count) = (stream::iter(cases).map(run).buffered(TRIALS_AT_ONCE), 0);
     while let Some(((step, loses_power), crashed)) = trials.next().await {
@@ -83,7 +92,7 @@ pub(super) async fn run(first: u32, stride: u32, ignored: Option<String>, bound:
 }
 
 /// Returns whether the victim has reached the step.
-async fn trial(power: Arc<Power>, (step, loses_power): (u32, bool)) -> Result<bool> {
+async fn trial(common: &Common, power: Arc<Power>, (step, loses_power): (u32, bool)) -> Result<bool> {
     let scratch = tempfile::tempdir()?;
     let dir = scratch.path().canonicalize()?;
     let hooks = Arc::new(Crash { power, data: dir.join(format!("node-{VICTIM}")), step: step.into() });
@@ -97,16 +106,17 @@ async fn trial(power: Arc<Power>, (step, loses_power): (u32, bool)) -> Result<bo
     for name in [SOON, LATER] {
         client.put_object(kind::QUEUE, name, &queue, None).await?;
     }
-    let later = Waiting::default();
-    fill_log(&client, &later).await?;
+    let driver = Driver::with_client(common, client.clone(), Plan::new("chaos"));
+    let jobs = Arc::new(Plain { bodies: Bodies(1_024..=8_192), ..Plain::new(&driver.run, 1, 0) });
+    fill_log(&client, &jobs).await?;
     let (mut there, mut back) = (operator_command(&cluster)?, operator_command(&cluster)?);
     cluster.add_node()?;
     client.put_object(kind::NODE, &VICTIM.to_string(), &cluster.object(VICTIM)?, None).await?;
     let steps = async {
         timed(there.args("cluster move 1 --from 1 --to 2".split(' '))).await?;
-        fill_log(&client, &later).await?;
+        fill_log(&client, &jobs).await?;
         timed(back.args(["cluster", "remove-node", "2"])).await?;
-        run_jobs(&client, LATER, &later).await
+        run_jobs(&client, &jobs, LATER, 0).await
     };
     let mut has_crashed = false;
     let restart = async {
@@ -134,27 +144,22 @@ async fn trial(power: Arc<Power>, (step, loses_power): (u32, bool)) -> Result<bo
 }
 
 /// Submits enough jobs for the log to be truncated, and finishes most of them once they are stored.
-async fn fill_log(client: &Client, later: &Waiting) -> Result<()> {
-    let soon = Waiting::default();
-    for number in 0..TASKS {
-        let (jobs, queue) = if number.is_multiple_of(LATER_EVERY) { (later, LATER) } else { (&soon, SOON) };
-        jobs.submit(client, TaskSpec { retry: Some(endless()), ..task(queue) }).await?;
+async fn fill_log(client: &Client, jobs: &Arc<Plain>) -> Result<()> {
+    let queue = |nth: u64| if nth.is_multiple_of(LATER_EVERY) { LATER } else { SOON };
+    let task = Box::new(move |nth| TaskSpec { retry: Some(endless()), ..task(queue(nth)) });
+    let tasks = Tasks { task, ..Tasks::new(client.clone(), &[]) };
+    for _ in 0..TASKS {
+        jobs.send(&tasks, jobs.batches.next(), 1, None).await?;
     }
     tokio::time::sleep(STORED_AFTER).await;
-    run_jobs(client, SOON, &soon).await
+    run_jobs(client, jobs, SOON, jobs.batches.get() / LATER_EVERY).await
 }
 
-/// Finishes the jobs of a queue, and checks their bodies.
-async fn run_jobs(client: &Client, queue: &str, jobs: &Waiting) -> Result<()> {
-    let worker = labelled_worker(client).queue(queue).slots(100);
-    let handle = worker.handle();
-    let finish = |job: Job| {
-        jobs.on_lease(&job);
-        if jobs.left() == 0 {
-            handle.drain();
-        }
-        std::future::ready(JobOutcome::finished())
-    };
-    worker.run(finish).await?;
-    jobs.check()
+/// Finishes the jobs of a queue, after which `left` jobs remain.
+async fn run_jobs(client: &Client, jobs: &Arc<Plain>, queue: &str, left: u64) -> Result<()> {
+    let run = &jobs.run;
+    jobs.start_worker(worker(client, 0, 100).queue(queue));
+    run.unless_failed(async { Ok(run.drain_to(left, run.patience).await) }).await?;
+    run.stop_workers().await;
+    run.tally().judge(run.tally().due_to_run().saturating_sub(left))
 }

@@ -1,7 +1,7 @@
 //! The tools for faults that this machine has.
 
 use crate::args::{Chaos, FaultKind};
-use crate::harness::cluster::clock::working_faketime;
+use crate::cluster::clock::working_faketime;
 use anyhow::{Result, bail};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

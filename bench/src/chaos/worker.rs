@@ -3,9 +3,8 @@
 
 use super::history::{Leased, Outcome, SubmissionId, What};
 use super::load::{Load, Phase, submission_of};
+use super::session::{Work, drive, heartbeat, lease_request};
 use super::usage::cpu_ms;
-use crate::harness::workers::worker::{Work, drive, heartbeat, lease_request};
-use anyhow::Result;
 use moso_client::v1::{Heartbeat, HeartbeatReply, JobResult, LeaseReply, LeaseRequest, ResultAck};
 use moso_client::{Error, NodeRef, Session, SessionOptions, Turn};
 use rand::rngs::StdRng;
@@ -74,10 +73,7 @@ async fn live(load: Arc<Load>, mut session: Session, seed: u64) {
                 () = sleep_until(dies_at.min(silent_at)) => {}
             }
         };
-        if let Err(error) = drive(&mut session, &mut worker, event).await {
-            load.problem(format!("a worker failed: {error:#}"));
-            return worker.end(&session);
-        }
+        drive(&mut session, &mut worker, event).await;
         if load.phase() == Phase::Over {
             worker.end(&session);
             // A failure to close the session does not affect the result.
@@ -119,8 +115,6 @@ struct Worker {
 }
 
 impl Work for Worker {
-    const SEND_MAX: Duration = Duration::from_secs(5);
-
     fn gives_up(&self) -> bool {
         self.beats.front().is_some_and(|(_, sent)| sent.elapsed() > SILENCE_MAX)
     }
@@ -132,13 +126,13 @@ impl Work for Worker {
         Turn { results, heartbeat, complete, lease: self.due_request(session, now) }
     }
 
-    fn wakes_at(&self, session: &Session) -> Option<Instant> {
+    fn wakes_at(&self, session: &Session) -> Instant {
         let due = self.held.values().map(|held| held.due).min();
         let lease = (!session.awaits_lease() && self.held.len() < SLOTS).then_some(self.lease_at);
         let silence = self.beats.front().map(|(_, sent)| *sent + SILENCE_MAX);
         let next = [due, lease, silence].into_iter().flatten().fold(self.beat_at, Instant::min);
         // A time that has just passed must not cause a busy loop.
-        Some(next.max(Instant::now() + Duration::from_millis(2)))
+        next.max(Instant::now() + Duration::from_millis(2))
     }
 
     fn on_results(&mut self, session: &Session, ack: ResultAck) {
@@ -175,11 +169,11 @@ impl Work for Worker {
         self.load.history.add(What::BeatOk { session: session.number(), seq, lost, unknown });
     }
 
-    fn on_leases(&mut self, session: &Session, reply: LeaseReply) -> Result<()> {
+    fn on_leases(&mut self, session: &Session, reply: LeaseReply) {
         let (session, request) = (session.number(), reply.request_id);
         if reply.fault.is_some() {
             self.load.history.add(What::LeaseUnknown { session, request });
-            return Ok(());
+            return;
         }
         let mut leases = Vec::with_capacity(reply.leases.len());
         let now = Instant::now();
@@ -205,7 +199,6 @@ impl Work for Worker {
         }
         self.load.operations.lock().leases += leases.len() as u64;
         self.load.history.add(What::LeaseOk { session, request, leases });
-        Ok(())
     }
 
     fn on_broken(&mut self, session: &Session) {
@@ -221,11 +214,10 @@ impl Work for Worker {
         self.beat_at = Instant::now();
     }
 
-    fn on_error(&mut self, error: Error) -> Result<()> {
+    fn on_error(&mut self, error: Error) {
         if let Error::Defect { message, .. } = &error {
             self.load.problem(format!("a session failed with an internal error: {message}"));
         }
-        Ok(())
     }
 }
 

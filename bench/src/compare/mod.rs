@@ -1,74 +1,58 @@
-//! `peer`: the life cycle of jobs on another server, for comparison. A server implements the trait `Peer`; loops,
-//! ledger and report are the same for all. The clients are behind the feature `peers`.
+//! `compare`: the same load on moso, on other builds of it and on other systems, in turns.
+//!
+//! The clients of Redis and NATS are behind the feature `peers`.
 
-#[cfg(feature = "peers")]
-mod bare;
-#[cfg(feature = "peers")]
-mod bare_node;
-#[cfg(any(test, feature = "peers"))]
-mod drive;
+mod commands;
 #[cfg(test)]
 mod fake;
 #[cfg(feature = "peers")]
 mod nats;
-#[cfg(feature = "peers")]
-mod postgres;
-#[cfg(feature = "peers")]
-mod rabbitmq;
+#[cfg(any(test, feature = "peers"))]
+mod peer;
 #[cfg(feature = "peers")]
 mod redis;
-#[cfg(feature = "peers")]
-mod rounds;
-#[cfg(feature = "peers")]
+mod rows;
 mod servers;
+mod service;
 
-use crate::args::{BareNode, Common, Compare, Peer as PeerArgs};
-use anyhow::Result;
+use crate::args::{Common, Compare, Part};
+use crate::driver::setup::write_json;
+use crate::driver::table::Tables;
+use anyhow::{Result, ensure};
+use clap::ValueEnum as _;
+use rows::Row;
 
-#[cfg(not(feature = "peers"))]
-fn not_built<T>(what: impl std::fmt::Debug) -> Result<T> {
-    anyhow::bail!(
-        "this build does not include the clients for other servers (needed for {what:?}); rebuild with:\n  cargo \
-         build --release -p moso-bench --features peers"
-    )
-}
-
-#[cfg(not(feature = "peers"))]
-pub async fn peer(_: &Common, args: &PeerArgs) -> Result<bool> {
-    not_built(args.kind)
-}
-
-#[cfg(not(feature = "peers"))]
-pub async fn run(_: &Common, _: &Compare) -> Result<bool> {
-    not_built("compare")
-}
-
-#[cfg(not(feature = "peers"))]
-pub async fn bare_node(_: &BareNode) -> Result<bool> {
-    not_built("bare-node")
-}
-
-/// `true`: every job ended exactly once.
-#[cfg(feature = "peers")]
-pub async fn peer(common: &Common, args: &PeerArgs) -> Result<bool> {
-    use crate::args::Kind;
-    match args.kind {
-        Kind::Postgres => drive::command(common, args, postgres::Postgres::open(args).await?).await,
-        Kind::Nats => drive::command(common, args, nats::Nats::open(args).await?).await,
-        Kind::Rabbitmq => drive::command(common, args, rabbitmq::Rabbitmq::open(args).await?).await,
-        Kind::Redis => drive::command(common, args, redis::Redis::open(args).await?).await,
-        Kind::Bare => drive::command(common, args, bare::Bare::open(args)).await,
-    }
-}
-
-#[cfg(feature = "peers")]
+/// Returns whether every run passed its own checks. If one fails, the others are still measured.
 pub async fn run(common: &Common, args: &Compare) -> Result<bool> {
-    let (common, args) = (common.clone(), args.clone());
-    tokio::task::spawn_blocking(move || rounds::run(&common, &args)).await?
-}
-
-#[cfg(feature = "peers")]
-pub async fn bare_node(args: &BareNode) -> Result<bool> {
-    let args = args.clone();
-    tokio::task::spawn_blocking(move || bare_node::run(&args)).await?
+    let parts = if args.tables.is_empty() { Part::value_variants() } else { &args.tables };
+    let mut planned = rows::choose(args, parts).await?;
+    ensure!(planned.iter().any(|(_, rows)| !rows.is_empty()), "none of the chosen systems is available");
+    let (mut tables, mut failures) = (Tables::default(), 0);
+    for round in 1..=args.rounds {
+        for (title, rows) in &mut planned {
+            for Row { name, system, .. } in rows.iter() {
+                eprintln!("round {round}, {title}: {name}");
+                let directory = common.scratch_directory()?;
+                let common = &Common { data: Some(directory.path().into()), ..common.clone() };
+                match Box::pin(system.measure(common, args)).await {
+                    Ok((report, version)) if report.ok => {
+                        tables.add_report(title, name, &report);
+                        tables.set_version(name, &version);
+                    }
+                    failed => {
+                        failures += 1;
+                        println!(
+                            "FAILED: {title}, {name}: {}",
+                            failed.map_or_else(|it| format!("{it:#}"), |it| it.0.to_string())
+                        );
+                    }
+                }
+            }
+            tables.end_round(title, rows.iter().filter(|row| row.is_base).map(|row| &row.name));
+            // A steady change of the machine's speed then favours no system.
+            rows.reverse();
+        }
+    }
+    print!("{tables}");
+    write_json(common, &tables).map(|()| failures == 0)
 }

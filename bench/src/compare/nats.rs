@@ -1,14 +1,14 @@
 //! NATS JetStream: per queue a work-queue stream on file and a durable pull consumer; the server confirms
 //! acknowledgements.
 
-use super::drive::{LEASE, Leased, Peer, Submitter, Worker};
-use crate::args::Peer as PeerArgs;
-use crate::harness::report::PeerServer;
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use super::peer::{Peer, Submitter, Worker};
+use super::servers::READY;
+use crate::driver::run::eventually;
+use anyhow::{Context, Result, anyhow, ensure};
+use async_nats::jetstream;
 use async_nats::jetstream::consumer::{AckPolicy, PullConsumer, pull};
 use async_nats::jetstream::stream::{Config, RetentionPolicy, StorageType};
-use async_nats::jetstream::{self, ErrorCode};
-use async_nats::{Client, ConnectErrorKind, ConnectOptions};
+use async_nats::{Client, ConnectOptions};
 use bytes::Bytes;
 use futures::StreamExt;
 use futures::future::try_join_all;
@@ -20,7 +20,8 @@ const WAIT: Duration = Duration::from_secs(1);
 const LINGER: Duration = Duration::from_millis(20);
 /// Maximum number of jobs that are leased and unacknowledged.
 const PENDING_MAX: i64 = 1_000_000;
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A worker that is silent for this long loses its jobs, as by default in moso.
+const LEASE: Duration = Duration::from_secs(60);
 
 pub struct Nats {
     url: String,
@@ -37,44 +38,28 @@ fn subject(queue: u32) -> String {
 }
 
 impl Nats {
-    pub async fn open(args: &PeerArgs) -> Result<(Nats, PeerServer)> {
-        let client = connect(&args.url).await?;
-        let settings = [("storage", "file".to_owned()), ("replicas", args.replicas.to_string())];
-        let about = PeerServer::new("nats", client.server_info().version, settings);
-        let context = context(client);
-        let nats = Nats { url: args.url.clone(), context, queues: args.load.queues };
-        if args.replace {
-            nats.remove().await?;
+    /// Creates the queues on a new cluster of three servers, and also returns their version.
+    pub async fn open(url: &str, queues: u32) -> Result<(Nats, String)> {
+        let client = eventually(READY, async || connect(url).await).await?;
+        let nats = Nats { url: url.to_owned(), context: context(client.clone()), queues };
+        for queue in 0..queues {
+            // The servers first have to find their leader, and do not answer until then.
+            eventually(READY, async || tokio::time::timeout(3 * WAIT, nats.create(queue)).await?).await?;
         }
-        for queue in 0..nats.queues {
-            nats.make(queue, args.replicas).await?;
-        }
-        Ok((nats, about))
+        Ok((nats, client.server_info().version))
     }
 
-    async fn make(&self, queue: u32, replicas: u8) -> Result<()> {
+    async fn create(&self, queue: u32) -> Result<()> {
         let name = stream(queue);
-        // Creating an existing stream with the same settings is no error, so look first.
-        if self.context.get_stream(&name).await.is_ok() {
-            bail!(
-                "stream {name} already exists (another run is in progress or was killed): use \
-                 --replace to delete the streams"
-            );
-        }
         let config = Config {
             name: name.clone(),
             subjects: vec![subject(queue)],
             retention: RetentionPolicy::WorkQueue,
             storage: StorageType::File,
-            num_replicas: replicas.into(),
+            num_replicas: 3,
             ..Config::default()
         };
-        let made = self.context.create_stream(config).await.with_context(|| {
-            format!(
-                "cannot create stream {name}: NATS must run with JetStream (-js) on at least \
-                 {replicas} nodes (--replicas)"
-            )
-        })?;
+        let made = self.context.create_stream(config).await.with_context(|| format!("cannot create stream {name}"))?;
         let config = pull::Config {
             durable_name: Some(CONSUMER.to_owned()),
             ack_policy: AckPolicy::Explicit,
@@ -89,25 +74,7 @@ impl Nats {
 
 async fn connect(url: &str) -> Result<Client> {
     // Requests may take as long as a lease.
-    let options =
-        ConnectOptions::new().name("moso-bench").connection_timeout(CONNECT_TIMEOUT).request_timeout(Some(LEASE));
-    options.connect(url).await.map_err(|error| {
-        let advice = advice(error.kind());
-        anyhow!(error).context(advice)
-    })
-}
-
-fn advice(kind: ConnectErrorKind) -> &'static str {
-    match kind {
-        ConnectErrorKind::Authentication | ConnectErrorKind::AuthorizationViolation => {
-            "the server rejected the user or password in --url (format: nats://USER:PASSWORD@HOST:PORT)"
-        }
-        ConnectErrorKind::ServerParse => "--url: nats://[USER:PASSWORD@]HOST:PORT",
-        ConnectErrorKind::Dns | ConnectErrorKind::TimedOut | ConnectErrorKind::Io => {
-            "cannot reach the server: is it running at the host and port in --url?"
-        }
-        _ => "the server refused the connection",
-    }
+    Ok(ConnectOptions::new().name("moso-bench").request_timeout(Some(LEASE)).connect(url).await?)
 }
 
 fn context(client: Client) -> jetstream::Context {
@@ -138,23 +105,6 @@ impl Peer for Nats {
         }
         Ok(left)
     }
-
-    async fn remove(&self) -> Result<()> {
-        for queue in 0..self.queues {
-            let name = stream(queue);
-            match self.context.delete_stream(&name).await {
-                Ok(_) => {}
-                Err(error) if is_missing(&error) => {}
-                Err(error) => return Err(error).with_context(|| format!("cannot delete stream {name}")),
-            }
-        }
-        Ok(())
-    }
-}
-
-fn is_missing(error: &jetstream::context::DeleteStreamError) -> bool {
-    use jetstream::context::GetStreamErrorKind::JetStream;
-    matches!(error.kind(), JetStream(error) if error.error_code() == ErrorCode::STREAM_NOT_FOUND)
 }
 
 pub struct Submissions {
@@ -186,7 +136,7 @@ impl Worker for Jobs {
     /// The acknowledgement's subject, which identifies the delivery.
     type Receipt = async_nats::Subject;
 
-    async fn lease(&mut self, max: u32) -> Result<Vec<Leased<async_nats::Subject>>> {
+    async fn lease(&mut self, max: u32) -> Result<Vec<(Bytes, async_nats::Subject)>> {
         let max = max as usize;
         // A single job is awaited; a batch takes whatever is there, or else whatever arrives within a moment.
         let request = if max == 1 {
@@ -201,28 +151,15 @@ impl Worker for Jobs {
         while let Some(message) = messages.next().await {
             let message = message.map_err(|error| anyhow!(error)).context("delivery failed")?.message;
             let receipt = message.reply.context("cannot acknowledge a delivered message")?;
-            jobs.push(Leased { body: message.payload, receipt });
+            jobs.push((message.payload, receipt));
         }
         self.empty = jobs.is_empty();
         Ok(jobs)
     }
 
-    async fn finish(&mut self, jobs: Vec<async_nats::Subject>) -> Result<Vec<bool>> {
+    async fn finish(&mut self, jobs: Vec<async_nats::Subject>) -> Result<()> {
         let ack = |receipt| self.client.request::<async_nats::Subject>(receipt, Bytes::from_static(b"+ACK"));
-        let count = jobs.len();
         try_join_all(jobs.into_iter().map(ack)).await.context("acknowledgement failed")?;
-        Ok(vec![true; count])
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_refused_connection_says_what_to_do() {
-        assert!(advice(ConnectErrorKind::AuthorizationViolation).contains("user or password"));
-        assert!(advice(ConnectErrorKind::Io).contains("is it running"));
-        assert!(advice(ConnectErrorKind::ServerParse).contains("--url"));
+        Ok(())
     }
 }

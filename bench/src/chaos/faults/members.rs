@@ -2,7 +2,7 @@
 
 use crate::args::FaultKind;
 use crate::chaos::site::Site;
-use crate::harness::cluster::{set_drain, shard_table};
+use crate::cluster::{set_drain, shard_table};
 use anyhow::Result;
 use moso_client::proto::object::kind;
 use moso_client::{Client, ClientOptions, Code, Error};

@@ -11,8 +11,8 @@ pub(super) use members::{add_nodes, await_parts};
 
 use super::site::Site;
 use crate::args::FaultKind;
-use crate::harness::cluster::links::LinkState;
-use crate::harness::cluster::metrics::Metrics;
+use crate::cluster::links::LinkState;
+use crate::cluster::metrics::Metrics;
 use anyhow::{Context, Result, bail};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;

@@ -4,7 +4,7 @@ use super::members::client;
 use crate::args::FaultKind;
 use crate::chaos::power;
 use crate::chaos::site::Site;
-use crate::harness::cluster::access::timed;
+use crate::cluster::access::timed;
 use anyhow::{Context, Result};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;

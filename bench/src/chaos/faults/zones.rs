@@ -2,8 +2,8 @@
 
 use crate::args::FaultKind;
 use crate::chaos::site::Site;
-use crate::harness::cluster::links::LinkState;
-use crate::harness::cluster::shard_table;
+use crate::cluster::links::LinkState;
+use crate::cluster::shard_table;
 use anyhow::{Result, bail};
 use futures::future::join_all;
 use moso_client::proto::ShardId;

@@ -1,97 +1,71 @@
-//! The jobs that fill the disks, and the check that each has run with its own body.
+//! The jobs that fill the disks. The driver's ledger checks that each runs with its own body.
 
-use crate::chaos::waiting::body;
-use crate::harness::cluster::access::Access;
-use crate::harness::load::task;
-use crate::harness::workers::worker::labelled_worker;
-use anyhow::{Result, bail, ensure};
+use crate::cluster::access::Access;
+use crate::driver::ledger::Destiny;
+use crate::driver::run::Run;
+use crate::workloads::body::Bodies;
+use crate::workloads::plain::{Batch, Plain, Sink, task};
+use anyhow::Result;
 use futures::future::try_join_all;
-use moso_client::{Client, ClientOptions, Job, JobOutcome, Submission};
+use moso_client::{Client, ClientOptions, Submission};
 use moso_local::LocalCluster;
-use parking_lot::Mutex;
-use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
-use tokio::time::sleep;
 
 /// The queues are named after what happens to their jobs. They share the segments of the log.
 pub const QUEUES: [&str; 3] = ["run", "retry", "delete"];
-const BODY_BYTES: RangeInclusive<usize> = 1_024..=32_768;
 const TASK_JOBS: u32 = 32;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// By job, its queue and the ID of its submission.
-type Jobs = BTreeMap<u64, (&'static str, [u8; 16])>;
-
-#[derive(Default)]
-pub struct Backlog {
-    /// The jobs that were acknowledged, and have not run with the right body.
-    owed: Arc<Mutex<Jobs>>,
-}
+/// The load of each queue.
+pub struct Backlog(pub [Arc<Plain>; 3]);
 
 impl Backlog {
-    pub fn count(&self, queue: &str) -> usize {
-        self.owed.lock().values().filter(|job| job.0 == queue).count()
+    pub fn new(run: &Arc<Run>) -> Backlog {
+        Backlog(QUEUES.map(|queue| {
+            let destiny = if queue == "delete" { Destiny::IsKilled { is_array: false } } else { Destiny::Runs };
+            Arc::new(Plain { bodies: Bodies(1_024..=32_768), destiny, ..Plain::new(run, TASK_JOBS, 0) })
+        }))
     }
 
     /// Submits until `is_enough`, or until the cluster refuses for lack of space.
     pub async fn fill(&self, cluster: &LocalCluster, bound: Duration, is_enough: impl Fn() -> bool) -> Result<()> {
-        let submitter = async |queue| {
+        let submitter = async |(queue, plain): (&'static str, &Arc<Plain>)| {
             let options = ClientOptions { retry_budget: Duration::from_secs(5), ..ClientOptions::default() };
-            let client = Access::submitter(cluster)?.client_with(options).await?;
-            while !is_enough() && self.submit(&client, queue, bound).await? {}
+            let sink = Insistent { client: Access::submitter(cluster)?.client_with(options).await?, queue, bound };
+            while !is_enough() {
+                match plain.send(&sink, plain.batches.next(), TASK_JOBS, None).await {
+                    Err(error) if is_full(&error) => break,
+                    sent => sent.map_err(|error| error.context("cannot submit"))?,
+                }
+            }
             Ok(())
         };
-        try_join_all(QUEUES.map(submitter)).await.map(drop)
+        try_join_all(QUEUES.into_iter().zip(&self.0).map(submitter)).await.map(drop)
     }
+}
 
-    /// Returns `false` if the disks are full.
-    async fn submit(&self, client: &Client, queue: &'static str, bound: Duration) -> Result<bool> {
-        let (id, began) = (client.submission_id(), Instant::now());
-        let empty = Submission::new(task(queue)).with_id(id);
-        let submission = (0..TASK_JOBS).fold(empty, |all, position| all.job(body::make(id, position, BODY_BYTES)));
+fn is_full(error: &impl ToString) -> bool {
+    error.to_string().contains("nearly full")
+}
+
+/// Repeats a submission for up to `bound`, unless the disks are full.
+struct Insistent {
+    client: Client,
+    queue: &'static str,
+    bound: Duration,
+}
+
+impl Sink for Insistent {
+    async fn send(&self, _: &Run, batch: Batch) -> Result<u64> {
+        let (submission, began) =
+            (batch.bodies.into_iter().fold(Submission::new(task(self.queue)), Submission::job), Instant::now());
         loop {
-            match client.submit(submission.clone()).await {
-                Ok(reply) => {
-                    self.owed
-                        .lock()
-                        .extend((reply.first_job_id..).take(TASK_JOBS as usize).map(|job| (job, (queue, id))));
-                    return Ok(true);
-                }
-                Err(error) if error.to_string().contains("nearly full") => return Ok(false),
-                Err(error) if error.is_retryable() && began.elapsed() < bound => sleep(PAUSE).await,
-                Err(error) => bail!("cannot submit: {error}"),
+            match self.client.submit(submission.clone()).await {
+                Err(error) if error.is_retryable() && !is_full(&error) && began.elapsed() < self.bound => {}
+                reply => return Ok(reply?.first_job_id),
             }
+            tokio::time::sleep(PAUSE).await;
         }
-    }
-
-    /// Runs the jobs of a queue. Fails if one is lost, or has a wrong body.
-    pub async fn run(&self, client: &Client, queue: &str, bound: Duration) -> Result<()> {
-        let (worker, owed) = (labelled_worker(client).queue(queue).slots(64), self.owed.clone());
-        let handle = worker.handle();
-        let working = worker.run(move |job: Job| {
-            let (id, mut owed) = (body::verified(&job.body, job.index, BODY_BYTES), owed.lock());
-            if owed.get(&job.id).map(|known| known.1) == id {
-                owed.remove(&job.id);
-            }
-            async { JobOutcome::finished() }
-        });
-        let watching = async {
-            let (mut least, mut since) = (usize::MAX, Instant::now());
-            while let left @ 1.. = self.count(queue) {
-                if left < least {
-                    (least, since) = (left, Instant::now());
-                }
-                ensure!(
-                    since.elapsed() < bound,
-                    "{left} jobs of queue {queue} were acknowledged, but never ran with their own bodies"
-                );
-                sleep(PAUSE).await;
-            }
-            handle.drain();
-            Ok(())
-        };
-        tokio::try_join!(async { Ok(working.await?) }, watching).map(drop)
     }
 }

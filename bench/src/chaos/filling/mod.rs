@@ -5,16 +5,20 @@ mod backlog;
 mod nodes;
 
 use crate::args::{Chaos, Common};
-use crate::harness::cluster::access::Access;
-use crate::harness::report::write_json;
+use crate::cluster::access::Access;
+use crate::driver::Driver;
+use crate::driver::plan::{Check, Plan};
+use crate::driver::run::Run;
 use anyhow::{Result, ensure};
 use backlog::{Backlog, QUEUES};
+use futures::FutureExt as _;
 use moso_local::LocalOptions;
 use nodes::Nodes;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
 use serde::Serialize;
+use std::sync::Arc;
 use std::time::Instant;
 
 /// A node is stopped at this fill level, so that its old states leave little room for snapshots.
@@ -25,7 +29,7 @@ const SLACK_MIB: u64 = 160;
 
 #[derive(Serialize)]
 struct Cycle {
-    jobs: usize,
+    jobs: u64,
     /// The fill level of the fullest disk when submissions were refused.
     full_percent: u64,
     /// The time from the last deletion until the space was back.
@@ -44,7 +48,7 @@ enum Action {
 struct Trial {
     nodes: Nodes,
     rng: StdRng,
-    began: Instant,
+    run: Arc<Run>,
     empty_mib: u64,
 }
 
@@ -56,26 +60,28 @@ pub async fn run(common: &Common, args: &Chaos, options: LocalOptions) -> Result
         nodes.moso(&format!("queue create {queue}")).await?;
     }
     let empty_mib = nodes.used_mib().into_iter().max().unwrap_or(0);
-    let mut trial = Trial { nodes, rng: StdRng::seed_from_u64(common.seed), began: Instant::now(), empty_mib };
+    let plan = Plan { checks: vec![Check::Jobs, Check::Recovery], ..Plan::new("chaos") };
+    let driver = Driver::with_client(common, nodes.operator().await?, plan);
+    let mut trial = Trial { nodes, rng: StdRng::seed_from_u64(common.seed), run: driver.run.clone(), empty_mib };
     trial.say("the cluster is empty");
-    let (mut cycles, mut problem) = (Vec::new(), None);
-    while problem.is_none() && (cycles.is_empty() || trial.began.elapsed().as_secs_f64() < args.minutes * 60.0) {
-        match trial.cycle().await {
-            Ok(cycle) => cycles.push(cycle),
-            Err(error) => problem = Some(format!("{error:#}")),
+    let mut cycles = Vec::new();
+    let all_cycles = async {
+        while cycles.is_empty() || driver.run.now().as_secs_f64() < args.minutes * 60.0 {
+            cycles.push(trial.cycle().await?);
         }
-    }
-    let verdict = problem.as_ref().map_or("ok".to_owned(), |problem| format!("NOT OK: {problem}"));
-    trial.say(&format!("after {} complete cycles: {verdict}", cycles.len()));
+        Ok(())
+    };
+    driver.measure(all_cycles.map(|outcome| driver.run.note(Check::Recovery, outcome)).map(Ok)).await?;
+    let mut report = driver.conclude().await?;
     trial.nodes.cluster.stop().await?;
-    let ok = problem.is_none();
-    write_json(common, &serde_json::json!({ "command": "chaos", "ok": ok, "cycles": cycles, "problem": problem }))
-        .map(|()| ok)
+    report.show("complete cycles", cycles.len().to_string());
+    report.add("cycles", cycles);
+    report.publish(common, "chaos with small disks")
 }
 
 impl Trial {
     fn say(&self, text: &str) {
-        println!("{:6.0} s  {:4?} MiB  {text}", self.began.elapsed().as_secs_f64(), self.nodes.used_mib());
+        self.run.say(&format!("{:4?} MiB  {text}", self.nodes.used_mib()));
     }
 
     fn any_node(&mut self) -> u32 {
@@ -83,7 +89,8 @@ impl Trial {
     }
 
     async fn cycle(&mut self) -> Result<Cycle> {
-        let (backlog, bound, away) = (Backlog::default(), self.nodes.bound, self.any_node());
+        let (backlog, bound, away) = (Backlog::new(&self.run), self.nodes.bound, self.any_node());
+        let before = self.run.tally().due_to_run();
         backlog.fill(&self.nodes.cluster, bound, || self.nodes.percent() >= AWAY_PERCENT).await?;
         self.say(&format!("node {away} is stopped"));
         self.nodes.stop(away, self.rng.random()).await?;
@@ -100,7 +107,7 @@ impl Trial {
             // The nodes free what they can, so there may be room again.
             backlog.fill(&self.nodes.cluster, bound, || false).await?;
         }
-        let jobs = QUEUES.iter().map(|queue| backlog.count(queue)).sum();
+        let jobs = self.run.tally().due_to_run() - before;
         self.drain(&backlog).await?;
 
         let (drained, most) = (Instant::now(), self.empty_mib + SLACK_MIB.min(self.nodes.disks[0].usage_mib()?.1 / 4));
@@ -138,12 +145,18 @@ impl Trial {
             self.nodes.moso(line).await?;
         }
         self.say("the remaining jobs run, and the other killed ones are retried");
+        let (run, workers) = (self.run.clone(), [worker]);
+        for (plain, queue) in backlog.0.iter().zip(QUEUES).take(2) {
+            plain.start_workers(&workers, &[queue.to_owned()], 64);
+        }
         let retry = async {
             self.act(Action::Crash).await?;
             // A retry needs space like a submission.
             self.nodes.until(async |nodes| nodes.moso("retry --queue retry").await).await
         };
-        tokio::try_join!(retry, backlog.run(&worker, "run", bound), backlog.run(&worker, "retry", 3 * bound))?;
+        retry.await?;
+        ensure!(run.drain_to(0, bound).await, "{} jobs were acknowledged, but never ran", run.tally().due_to_run());
+        run.stop_workers().await;
         self.say("the ended jobs are deleted");
         for queue in QUEUES {
             self.nodes.moso(&format!("delete --queue {queue}")).await?;

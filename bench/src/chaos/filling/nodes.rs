@@ -1,8 +1,8 @@
 //! The nodes on their small disks, and what an operator does with them.
 
 use crate::chaos::disk::SmallDisk;
-use crate::harness::cluster::access::{operator_command, timed};
-use crate::harness::cluster::shard_table;
+use crate::cluster::access::{operator_command, timed};
+use crate::cluster::shard_table;
 use anyhow::{Context, Error, Result, ensure};
 use moso_client::v1::{JobResult, Outcome};
 use moso_client::{Client, ClientOptions};

@@ -1,0 +1,6 @@
+//! The jobs that the driver submits and runs.
+
+pub mod body;
+pub mod mixed;
+pub mod pilots;
+pub mod plain;
