@@ -53,6 +53,20 @@ apt_unpack() {
     rm ./*.deb
 }
 
+# Like apt_unpack, from Debian's suite `testing`. The system's own lists of packages stay as they are.
+apt_unpack_testing() {
+    local mirror
+    apt-get update -qq 2>/dev/null || true
+    mirror=$(apt-get indextargets --format '$(REPO_URI)' 'Origin: Debian' 'Label: Debian' | sed -n 1p)
+    [[ -n $mirror ]] || missing "use Debian, whose suite testing has a current ${*:2}"
+    mkdir -p lists/partial
+    echo "deb $mirror testing main" >sources.list
+    printf 'Dir::%s "%s";\n' Etc::SourceList "$PWD/sources.list" Etc::SourceParts - State::Lists "$PWD/lists" Cache "$PWD" >apt.conf
+    APT_CONFIG=$PWD/apt.conf apt-get update -qq -o "APT::Sandbox::User=$(id -un)"
+    APT_CONFIG=$PWD/apt.conf apt_unpack "$@"
+    rm -rf lists ./*.bin
+}
+
 python_with_venv() {
     python3 -c 'import ensurepip, venv' 2>/dev/null || apt_install python3-venv
     python3 -c 'import tomllib' 2>/dev/null || missing "install Python 3.11 or later"
