@@ -16,7 +16,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("node/panda/old/src", &["rules", "steps", "parts"]),
     ("node/uploads/src", &["limits", "slots", "host", "disk", "names", "stored", "receive"]),
     ("node/migrate/src", &["folder", "host", "objects", "copy", "uploads", "notices", "migration", "restore"]),
-    ("bench/src", &["args", "harness", "chaos", "mix", "scenarios", "compare"]),
+    ("bench/src", &["args", "cluster", "driver", "workloads", "chaos", "commands", "compare"]),
     ("ops/src", &["error", "format", "fields", "setup", "shares", "sites", "provision", "web", "cli"]),
     ("client/actions/src", &[]),
     ("client/data/src", &[]),
