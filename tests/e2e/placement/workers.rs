@@ -88,7 +88,10 @@ async fn only_short_jobs_fill_the_room_that_is_kept() {
     let long = common::eventually("the worker keeps room", async || {
         number += 1;
         let long = cluster.submit_one(task(1, 7_200, 2)).await;
-        cluster.job_in(cluster.submit_one(task(1, 60, 1)).await, "finished").await;
+        // After one short job, the worker's node may know neither of the others yet.
+        for _ in 0..8 {
+            cluster.job_in(cluster.submit_one(task(1, 60, 1)).await, "finished").await;
+        }
         (cluster.job(long).await.attempt == 0).then_some(long)
     })
     .await;
