@@ -72,7 +72,7 @@ async fn a_lost_doubled_or_damaged_job_fails_each_kind_of_run() {
         "capacity --nodes 1 --rate 20 --seconds 1 --warmup 0 --workers 2",
         "running --nodes 1 --jobs 600 --seconds 1 --workers 2 --through 0",
         "replay --nodes 1 --jobs 50 --speedup 1e7 --workers 2",
-        "panda --nodes 1 --jobs 4000 --pilots 8",
+        "panda --nodes 1 --jobs 40 --pilots 2",
         "survive --workers 6 --slots 5 --hold 1s",
         "soak --nodes 1 --minutes 0.03 --rate 50 --batch 2 --workers 2",
         "soak --nodes 1 --shards 2 --minutes 0.03 --rate 20 --workload service",

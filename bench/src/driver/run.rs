@@ -237,6 +237,10 @@ impl Run {
                     break;
                 }
             }
+            // A doubled job hides a lost one from that count, and such a run has failed anyway.
+            if idle > SETTLING / 2 && self.tally().doubled > 0 {
+                break;
+            }
             sleep(POLL).await;
         }
         if idle > self.patience {
