@@ -316,8 +316,9 @@ async fn a_task_that_is_done_keeps_a_change_for_its_extension() {
     site.ends(task, "done").await;
     let first = site.read("all");
     let change = ["--merge", "cat {inputs} | tr n N > {output}", "--", "sh", "-c", "echo new > {output}"];
-    assert_eq!(site.run(&format!("retry {task} --output json"), &change).await.json()["changed"], 0);
+    assert_eq!(site.run(&format!("retry {task} --output json"), &change).await.json()["changed"], 1);
     site.ends(task, "done").await;
+    assert_eq!(site.read("all"), first.replace('n', "N"), "only the merge runs again");
     site.write("in/late.txt", "late\n");
     site.run(&format!("task extend {task} --output json"), &[]).await.json();
     site.ends(task, "done").await;

@@ -241,7 +241,8 @@ async fn a_worker_with_a_sites_token_isolates_by_default() {
     let mut worker = site.worker(&token(&site.cluster, "site", &[], &["worker:Q"]), "");
     let _worker = Program::start(worker.env("AWS_SECRET_ACCESS_KEY", "PRIVATE").env("RUCIO_ACCOUNT", "PRIVATE"));
     let file = site.directory.path().join("token");
-    let script = format!("test -e {} && echo token; env | grep PRIVATE; echo done > ~/made; cat made", file.display());
+    let script =
+        format!("test -e {} && echo token; env | grep PRIVATE; echo done > ~/made; cat ~/made", file.display());
     for owner in ["ann", "bob"] {
         assert_eq!(site.cluster.job_in(site.submit(owner, &script).await, "finished").await.output, "done\n");
     }
