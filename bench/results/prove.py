@@ -18,7 +18,17 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from measure import CHECKOUT, HERE, committed_head, describe_machine, json_line, minutes_since, output, read_report, refuse_node_settings
+from measure import (
+    CHECKOUT,
+    HERE,
+    committed_head,
+    describe_machine,
+    json_line,
+    minutes_since,
+    output,
+    read_report,
+    refuse_node_settings,
+)
 
 WORK = CHECKOUT / "target/proof"
 RUN_MINUTES_MAX = 70
