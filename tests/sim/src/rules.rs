@@ -48,6 +48,10 @@ pub fn remakes(command: &Command) -> bool {
     matches!(command, Command::Rerun(rerun) if !rerun.outputs.is_empty())
 }
 
+fn is_revision(command: &Command) -> bool {
+    matches!(command, Command::Rerun(rerun) if rerun.amend.as_ref().is_some_and(|amend| amend.revision.is_some()))
+}
+
 /// The end of a job may release, hold or close others of its task.
 fn is_consequence(from: Option<JobState>, to: JobState) -> bool {
     matches!(
@@ -67,6 +71,9 @@ pub fn allowed_in_step(command: &Command, from: Option<JobState>, to: JobState) 
             matches!(command, Command::Rerun(_) | Command::RerunAll { .. }) && to == Closed
         }
         Some(Finished) => remakes(command) && to == Closed,
+        // No job starts while the build runs again, neither one that was ready nor one that has lost its attempt.
+        Some(Defined | Activated) if to == Waiting => is_revision(command),
+        Some(from) if from.is_leased() && to == Waiting => allowed(command, Some(from), Activated),
         // A watch that is told to stop looks at once.
         Some(Defined) if matches!(command, Command::Rerun(rerun) if rerun.amend.as_ref().is_some_and(|amend| amend.ends_watch)) => {
             to == Activated || is_consequence(from, to)
