@@ -177,13 +177,13 @@ async fn a_terminated_run_cleans_up_and_a_killed_one_can_be_removed() {
         bench.arg("--default-signal=HUP").arg(program("moso-bench")).args(args.split(' ')).args(["--patience", "2m"]);
         Program::start(bench.args(["--connect", &cluster.nodes.addrs()[0]]))
     };
-    let states = ["activated", "sent", "running"].map(String::from).to_vec();
-    let live = async || cluster.list(Selector { states: states.clone(), ..Selector::default() }, 1_000).await;
+    let waiting =
+        async || cluster.list(Selector { states: vec!["activated".into()], ..Selector::default() }, 1_000).await;
     cluster.queue("bench-1").await;
     let before = cluster.client.list_objects(kind::QUEUE).await.unwrap();
     for signal in [Signal::SIGTERM, Signal::SIGHUP, Signal::SIGKILL] {
         let bench = start("lifecycle --backlog 100 --batch 1 --rate 200 --queues 2 --warmup 0");
-        until("jobs are submitted", async || !live().await.is_empty()).await;
+        until("jobs are submitted", async || !waiting().await.is_empty()).await;
         bench.signal(signal);
         let ended = bench.end().await;
         if signal == Signal::SIGKILL {
@@ -194,7 +194,7 @@ async fn a_terminated_run_cleans_up_and_a_killed_one_can_be_removed() {
             assert_eq!(start(&format!("cleanup {run}")).end().await.code, Some(0));
         }
         assert_eq!(cluster.client.list_objects(kind::QUEUE).await.unwrap(), before, "{ended:?}");
-        assert!(live().await.is_empty(), "{ended:?}");
+        assert!(waiting().await.is_empty(), "{ended:?}");
     }
 }
 

@@ -12,6 +12,7 @@ mod invocation;
 mod loads;
 mod mix;
 mod panda;
+mod read;
 mod runs;
 mod scale_out;
 mod soak;

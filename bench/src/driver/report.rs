@@ -1,5 +1,6 @@
 //! The report of a run.
 
+use super::Measured;
 use super::budget::Budget;
 use super::latency::{Histograms, Percentiles, STEPS, Timeliness, Times, encode_all, write_tables};
 use super::ledger::Tally;
@@ -7,10 +8,7 @@ use super::meter::{Costs, Reading, costs};
 use super::plan::{Check, Goal};
 use super::rate::Rate;
 use super::run::{Problems, Run};
-use super::setup::write_json;
 use super::trends::{self, Trend};
-use super::{Measured, text};
-use crate::args::Common;
 use anyhow::{Context, Result, anyhow};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
@@ -151,30 +149,11 @@ impl Report {
         self.lines.push((label.to_owned(), value));
     }
 
-    /// Adds a number to both.
-    pub fn figure(&mut self, key: &str, value: f64, label: &str) {
-        self.add(key, value);
-        self.show(label, text::number(value));
-    }
-
     pub fn check_budget(&mut self, budget: &Budget, costs: &Costs) {
         let cost = |name: &str| costs.get(name).copied();
         let describe = |name: &String| format!("{name} is {}, and the limit is {}", json!(cost(name)), budget.0[name]);
         self.over_budget = budget.exceeded(cost).iter().map(describe).collect();
         self.ok &= self.over_budget.is_empty();
-    }
-
-    /// Prints the report, writes the files that the options ask for, and returns whether the run has passed.
-    pub fn publish(&self, common: &Common, title: &str) -> Result<bool> {
-        print!("{self}");
-        self.write_files(common, title)
-    }
-
-    pub fn write_files(&self, common: &Common, title: &str) -> Result<bool> {
-        write_json(common, self)?;
-        common.svg.iter().try_for_each(|path| text::draw(&self.readings, path, title))?;
-        common.hdr.iter().try_for_each(|path| write_percentiles(&self.histograms, path))?;
-        Ok(self.ok)
     }
 }
 

@@ -3,7 +3,9 @@
 use super::latency::STEPS;
 use super::meter::{COUNTS, CPU, Reading};
 use super::picture::{self, Panel};
-use super::report::{Report, Verdict};
+use super::report::{Report, Verdict, write_percentiles};
+use super::setup::write_json;
+use crate::args::Common;
 use anyhow::Result;
 use std::fmt;
 use std::path::Path;
@@ -37,7 +39,7 @@ pub fn line(from: &Reading, to: &Reading) -> String {
 }
 
 /// Draws the figures that the run has.
-pub fn draw(readings: &[Reading], path: &Path, title: &str) -> Result<()> {
+fn draw(readings: &[Reading], path: &Path, title: &str) -> Result<()> {
     // The last interval may be too short for a rate.
     let intervals = || readings.windows(2).take(readings.len().saturating_sub(2).max(1));
     let panel = |(name, figure): Figure| {
@@ -60,6 +62,25 @@ pub fn number(value: f64) -> String {
 }
 
 impl Report {
+    /// Adds a number to the JSON and to the text.
+    pub fn figure(&mut self, key: &str, value: f64, label: &str) {
+        self.add(key, value);
+        self.show(label, number(value));
+    }
+
+    /// Prints the report, writes the files that the options ask for, and returns whether the run has passed.
+    pub fn publish(&self, common: &Common, title: &str) -> Result<bool> {
+        print!("{self}");
+        self.write_files(common, title)
+    }
+
+    pub fn write_files(&self, common: &Common, title: &str) -> Result<bool> {
+        write_json(common, self)?;
+        common.svg.iter().try_for_each(|path| draw(&self.readings, path, title))?;
+        common.hdr.iter().try_for_each(|path| write_percentiles(&self.histograms, path))?;
+        Ok(self.ok)
+    }
+
     /// The text without the verdicts.
     pub fn figures(&self) -> String {
         let mut lines = Vec::new();
