@@ -50,11 +50,7 @@ impl Gates {
                 }
             }
             (Command::Plan { task, step }, _) => match (self.0.get_mut(task), step) {
-                (Some(gate), Step::Seen(met)) => {
-                    if gate.after.iter().all(|task| met.contains(task)) {
-                        gate.after.clear();
-                    }
-                }
+                (Some(gate), Step::Seen(met)) if gate.after.iter().all(|task| met.contains(task)) => gate.after.clear(),
                 (Some(gate), _) if gate.after.is_empty() && gate.scouts < gate.jobs => {
                     (gate.scouts, gate.counted) = (gate.jobs, (0, 0));
                 }
