@@ -126,7 +126,7 @@ pub struct Failure {
     pub failed_ms: u64,
 }
 
-/// Counts of tasks and jobs. Only the first ten and the last two include the tasks that are killed.
+/// Counts of tasks and jobs. Only the first nine and the last two include the tasks that are killed.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Tally {
     pub tasks: u64,
@@ -139,10 +139,8 @@ pub struct Tally {
     pub wrong_payloads: u64,
     /// Results that the cluster refused.
     pub stale_refused: u64,
-    /// Attempts that a kill may have overtaken.
-    pub killable_attempts: u64,
-    /// Leases that workers have lost, or whose results were refused.
-    pub void_leases: u64,
+    /// Those of them that no kill explains.
+    pub wrongly_refused: u64,
     pub finished: u64,
     /// Includes the jobs that were retried afterwards.
     pub failed: u64,
@@ -167,17 +165,13 @@ impl Tally {
 
     /// The rule for every run: each job ran once, undisturbed, and with its own payload.
     pub fn judge(&self, lost: u64) -> Result<()> {
-        let Tally { doubled, interrupted, wrong_payloads, void_leases, killable_attempts, .. } = self;
+        let Tally { doubled, interrupted, wrong_payloads, wrongly_refused, .. } = self;
         ensure!(
             lost + doubled + interrupted + wrong_payloads == 0,
             "{lost} jobs were lost, {doubled} doubled and {interrupted} interrupted, and {wrong_payloads} had a wrong \
              payload"
         );
-        // A kill ends a job at once if it is not yet known to run.
-        ensure!(
-            void_leases <= killable_attempts,
-            "{void_leases} leases were lost or had their result refused, but kills explain at most {killable_attempts}"
-        );
+        ensure!(*wrongly_refused == 0, "the cluster refused {wrongly_refused} results of healthy workers");
         Ok(())
     }
 }
@@ -234,7 +228,6 @@ impl Ledger {
     pub fn start(&mut self, (number, index): Key, id: u64, may_be_killed: bool) -> Option<Attempt> {
         let tally = &mut self.tally;
         tally.attempts += 1;
-        tally.killable_attempts += u64::from(may_be_killed);
         let Some(task) = self.tasks.get_mut(&number) else {
             tally.doubled += u64::from(!may_be_killed);
             return None;
@@ -396,8 +389,10 @@ mod tests {
     fn any_lost_doubled_interrupted_or_damaged_job_fails_the_run() {
         let sound = Tally::default();
         assert!(sound.judge(0).is_ok() && sound.judge(1).is_err());
-        let killed = Tally { in_killed_tasks: 1_000, killable_attempts: 2, ..sound };
-        assert_eq!([2, 3].map(|void_leases| Tally { void_leases, ..killed }.judge(0).is_ok()), [true, false]);
+        assert_eq!(
+            [0, 1].map(|wrongly_refused| Tally { stale_refused: 9, wrongly_refused, ..sound }.judge(0).is_ok()),
+            [true, false]
+        );
         let wrong =
             [Tally { doubled: 1, ..sound }, Tally { interrupted: 1, ..sound }, Tally { wrong_payloads: 1, ..sound }];
         assert!(wrong.iter().all(|tally| tally.judge(0).is_err()));

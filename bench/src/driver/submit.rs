@@ -53,7 +53,7 @@ impl Pacer {
             let _ = tokio::task::spawn_blocking(move || std::thread::sleep(rest)).await;
         }
         if due < plan.length && run.now() > plan.length.saturating_add(plan.lateness_max()) {
-            let percent = 100.0 * due.div_duration_f64(plan.length);
+            let percent = (100.0 * due.div_duration_f64(plan.length)).floor();
             run.lateness.get_or_init(|| format!("only {percent:.0} % of the jobs could be submitted in time"));
         } else if run.tally().due_to_run() > LIVE_JOBS_MAX {
             run.overloaded(anyhow!("more than {LIVE_JOBS_MAX} jobs are waiting"));

@@ -85,8 +85,16 @@ impl Run {
     /// Lets a worker tell the run which of its results are answered.
     pub fn observe(self: &Arc<Self>, worker: Worker) -> Worker {
         let run = self.clone();
-        worker
-            .on_ack(move |ack| run.recorded(ack.accepted.iter().copied().chain(ack.refused.iter().map(|it| it.job_id))))
+        worker.on_ack(move |ack| {
+            run.recorded(ack.accepted.iter().copied());
+            for refused in &ack.refused {
+                // A kill ends a job at once if it is not yet known to run, so only the others are `reported`.
+                let is_wrong = run.reported.lock().remove(&refused.job_id).is_some();
+                let tally = &mut run.ledger.lock().tally;
+                tally.stale_refused += 1;
+                tally.wrongly_refused += u64::from(is_wrong);
+            }
+        })
     }
 
     /// Runs a plain or typed worker that was [observed](Self::observe), until the workers are stopped.
@@ -104,14 +112,8 @@ impl Run {
             }
             let drained = tokio::time::timeout(run.patience, working).await;
             let report = drained.context("a worker could not report its results within --patience");
-            run.note(Check::Jobs, report.and_then(|report| Ok(report?)).map(|report| run.count_void_leases(report)));
+            run.note(Check::Jobs, report.and_then(|report| Ok(report?)).map(drop));
         });
-    }
-
-    fn count_void_leases(&self, report: WorkerReport) {
-        let tally = &mut self.ledger.lock().tally;
-        tally.void_leases += report.lost + report.refused;
-        tally.stale_refused += report.refused;
     }
 
     /// Runs any other kind of worker, and drops it when the workers are stopped.
