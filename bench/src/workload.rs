@@ -1,6 +1,6 @@
 //! The jobs of a replay, with their sites, users, submission and run times, read from a trace or drawn from a seed.
 
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 const SPAN_S: u32 = 11 * 86_400;
 /// The n-th site gets work in proportion to 1 / n^`SITE_ZIPF`, and so do users.

@@ -12,7 +12,7 @@ use moso_proto::v1::{
     ResultAck, WorkerFrame, WorkerStatus,
 };
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
-use rand::Rng;
+use rand::RngExt;
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::time::{Duration, Instant};
 

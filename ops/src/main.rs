@@ -50,7 +50,7 @@ fn main() -> ExitCode {
         tracing::warn!(%error, "cannot install a SIGHUP handler, so SIGHUP will terminate this process");
     }
     // For the login provider; connections to nodes name their own. This fails only if it was done before.
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = moso_tls::provider().install_default();
     match cli::run(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

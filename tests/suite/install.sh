@@ -89,7 +89,7 @@ pip_unpack() {
 }
 
 npm_install() {
-    { have npm && node -e 'process.exit(+(parseInt(process.versions.node) < 20))'; } || missing "install npm and Node.js 20 or later"
+    { have npm && node -e 'process.exit(+(parseInt(process.versions.node) < 26))'; } || missing "install npm and Node.js 26 or later"
     npm install --silent --no-audit --no-fund --prefix . "$@"
 }
 

@@ -1,7 +1,7 @@
 //! Bodies that follow from a submission's id and the job's position, so that a worker can check every byte.
 
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 
 /// The position of a body that all jobs of an array share.
 pub const SHARED: u32 = u32::MAX;

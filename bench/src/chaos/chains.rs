@@ -10,7 +10,7 @@ use moso_client::{Client, Session, SessionOptions};
 use moso_proto::object::{Queue, User, kind};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -6,7 +6,7 @@ use crate::cluster::namespace::LABEL;
 use moso_client::v1::{JobSpec, RetryPolicy, TaskSpec};
 use moso_client::{Client, Submission};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use serde::Serialize;
 use std::collections::HashMap;

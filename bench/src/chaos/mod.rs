@@ -60,7 +60,7 @@ use moso_proto::grant::Role;
 use moso_proto::object::{Queue, kind as object_kind};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use report::{Calm, Findings};
 use site::Site;
 use std::sync::Arc;

@@ -9,7 +9,7 @@ use crate::cluster::clock::Clocks;
 use crate::cluster::links::Links;
 use anyhow::{Context, Result, anyhow};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -4,7 +4,7 @@ use super::history::{SubmissionId, What};
 use super::load::{Load, Phase};
 use moso_client::{Error, Submission};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::sync::Arc;
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use super::history::{Leased, Outcome, SubmissionId, What};
 use super::load::{ATTEMPTS, Load, Phase};
 use moso_client::{Client, Context, Error, JobError, JobHandle, JobKind, JobOptions, OutputError};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use super::usage::cpu_ms;
 use moso_client::v1::{Heartbeat, HeartbeatReply, JobResult, LeaseReply, LeaseRequest, ResultAck};
 use moso_client::{Error, NodeRef, Session, SessionOptions, Turn};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;

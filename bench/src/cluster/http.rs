@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject as _};
-use tokio_rustls::rustls::{ClientConfig, RootCertStore, client::Resumption, crypto::ring};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore, client::Resumption};
 
 const REPLY_BYTES_MAX: usize = 16 << 20;
 
@@ -35,7 +35,7 @@ impl Connector {
         let Some(tls) = &options.tls else { return Ok(connector) };
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(&tls.ca)?);
-        let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+        let builder = ClientConfig::builder_with_provider(Arc::new(moso_tls::provider()));
         let builder = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots);
         let mut config = match &tls.identity {
             Some((cert, key)) => {

@@ -109,7 +109,7 @@ async fn apply_plain(driver: &Driver<Moso<'_>>, target: &Target, args: &Soak) ->
 
 /// Gives the nodes a cost that grows with the ended jobs: they list all of them again and again.
 async fn plant_ageing(driver: &Driver<Moso<'_>>) {
-    for step in 1.. {
+    for step in 1..=u32::MAX {
         driver.run.sleep_until(Duration::from_secs(3) * step).await;
         let _ = driver.census().states().await;
     }

@@ -3,7 +3,7 @@
 
 use crate::args::Mix;
 use rand::rngs::SmallRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use std::time::Duration;
 
 /// Much larger than the window of any compressor in a server, so that overlapping texts do not help it.

@@ -66,7 +66,7 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
 pub fn pem(bytes: &[u8]) -> io::Result<Vec<u8>> {
     let invalid = |why| format!("expected PEM format, not DER or PKCS #12, but {why}");
     let text = decode(bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, invalid(why)))?;
-    Ok(text.lines().flat_map(|line| line.trim().bytes().chain([b'\n'])).collect())
+    Ok(text.lines().flat_map(|line| line.trim().bytes().chain(*b"\n")).collect())
 }
 
 #[cfg(test)]

@@ -149,6 +149,7 @@ async fn broken(host: &Host, ended: Ended) -> Attempt {
 }
 
 /// Makes the call. `Err`: how the interpreter has ended instead.
+#[expect(clippy::result_large_err, reason = "a call returns once, after a round trip to another process")]
 async fn converse(
     job: &Job,
     interpreter: &mut Interpreter,

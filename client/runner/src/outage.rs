@@ -43,12 +43,12 @@ pub async fn while_confirmed<F: Future>(job: &Job, begin: impl Fn() -> F) -> F::
 pub async fn suspend_when_unconfirmed(job: &Job, suspension: &Suspension) -> Infallible {
     // A job that runs only once cannot meet another attempt, and one without a grace period is stopped instead.
     if job.runs_once() || job.allows_overlap() || job.outage_grace().is_zero() {
-        return pending().await;
+        pending::<()>().await;
     }
     loop {
         job.unconfirmed().await;
         if job.stop().is_some() {
-            return pending().await;
+            pending::<()>().await;
         }
         tracing::warn!("job {} is suspended until the cluster confirms its lease", job.id);
         suspension.set(true);

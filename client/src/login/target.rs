@@ -296,7 +296,7 @@ impl ServerCertVerifier for Anybody {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        rustls::crypto::ring::default_provider().signature_verification_algorithms.supported_schemes()
+        moso_tls::provider().signature_verification_algorithms.supported_schemes()
     }
 }
 

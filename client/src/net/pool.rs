@@ -6,7 +6,7 @@ use crate::net::connector::{Connection, Connector};
 use crate::net::sticky::Sticky;
 use moso_proto::health::Status;
 use moso_proto::id::{ShardId, name_shard, shard_of_submission};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::seq::IndexedRandom as _;
 use std::collections::HashMap;
 use std::sync::atomic::Ordering::Relaxed;

@@ -5,7 +5,7 @@ use crate::error::NO_ANSWER;
 use crate::error::{Error, Result};
 use crate::net::pool::Node;
 use moso_proto::{Code, META_CODE, META_LEADER, META_LEASE, META_RETRY_AFTER};
-use rand::Rng;
+use rand::RngExt;
 use std::future::Future;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::{Duration, Instant};

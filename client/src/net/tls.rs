@@ -5,7 +5,6 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use moso_proto::grant::Named;
 use moso_proto::{Secret, text};
-use rustls::crypto::ring;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};
@@ -223,7 +222,7 @@ pub(crate) fn named(chain: &[CertificateDer<'_>]) -> Option<Named> {
 }
 
 pub(crate) fn builder() -> ConfigBuilder<ClientConfig, WantsVerifier> {
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(moso_tls::provider()));
     builder.with_safe_default_protocol_versions().expect("the provider has what its own versions need")
 }
 

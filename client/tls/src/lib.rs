@@ -1,4 +1,5 @@
-//! TLS for connections to servers outside the cluster, such as storage systems and identity providers.
+//! The cryptography behind all TLS connections, and the verification of servers outside the cluster, such as storage
+//! systems and identity providers.
 //!
 //! `openssl req -x509` marks a self-signed certificate as a CA, and rustls does not accept a CA certificate from a
 //! server. curl and Python do if that very certificate is trusted, and so does this crate.
@@ -7,13 +8,22 @@
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
     CertificateError, ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
 use std::sync::Arc;
+
+/// The cipher suites, key exchanges and signature algorithms of every connection.
+#[expect(
+    deprecated,
+    reason = "ring has no post-quantum key exchange, but tokens and certificates already depend on it"
+)]
+pub fn provider() -> CryptoProvider {
+    ring::default_provider()
+}
 
 /// The CA certificates of the operating system. A minimal container has none.
 pub fn system_certificates() -> Vec<CertificateDer<'static>> {
@@ -23,7 +33,7 @@ pub fn system_certificates() -> Vec<CertificateDer<'static>> {
 /// Configures a client that accepts servers whose certificate is one of `trusted`, or is issued by one of them.
 /// Malformed certificates are ignored.
 pub fn trusting(trusted: Vec<CertificateDer<'static>>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-    ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    ClientConfig::builder_with_provider(Arc::new(provider()))
         .with_safe_default_protocol_versions()
         .expect("ring supports the default protocol versions")
         .dangerous()
@@ -41,7 +51,7 @@ impl Verifier {
     fn new(trusted: Vec<CertificateDer<'static>>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(trusted.iter().cloned());
-        Verifier { trusted, roots, algorithms: ring::default_provider().signature_verification_algorithms }
+        Verifier { trusted, roots, algorithms: provider().signature_verification_algorithms }
     }
 }
 

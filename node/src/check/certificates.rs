@@ -5,7 +5,6 @@ use crate::config::Config;
 use crate::net::tls::trust::{check_authority, date, valid_until};
 use crate::net::tls::{Files, Tls, certificate};
 use moso_proto::grant::{Named, Subject};
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::sign::CertifiedKey;
@@ -72,7 +71,7 @@ fn check_owner(config: &Config, chain: &Chain) -> Result<(), String> {
 }
 
 fn check_key(config: &Config, chain: &Chain, key: PrivateKeyDer<'static>) -> Result<(), String> {
-    let pair = CertifiedKey::from_der(chain.clone(), key, &default_provider());
+    let pair = CertifiedKey::from_der(chain.clone(), key, &moso_tls::provider());
     pair.map(drop).map_err(|error| format!("it does not match tls_key = {}: {error}", config.tls_key.display()))
 }
 

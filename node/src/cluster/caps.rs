@@ -5,7 +5,7 @@ use futures::FutureExt;
 use moso_proto::object::Subject;
 use moso_queue::dispatch::caps::{Capped, QuotaCall};
 use parking_lot::Mutex;
-use rand::Rng;
+use rand::RngExt;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 use std::time::Duration;

@@ -26,7 +26,7 @@ pub enum HintFrame {
 
 impl HintFrame {
     pub fn encode(&self) -> Bytes {
-        postcard::to_stdvec(self).expect("numbers and texts encode into memory").into()
+        postcard::to_vec(self).expect("numbers and texts encode into memory").into()
     }
 
     /// `None`: the frame is malformed, and must be ignored.

@@ -49,7 +49,7 @@ pub fn encode_answers(answers: Vec<Answer>) -> Bytes {
     let encode = |answer: Answer| {
         let mut encoded = ShardAnswer::default();
         encoded.outcome = encoding::encode(&answer.map(|(leases, mut findings)| {
-            encoded.left = postcard::to_stdvec(&findings.left.take()).expect("numbers encode into memory").into();
+            encoded.left = postcard::to_vec(&findings.left.take()).expect("numbers encode into memory").into();
             encoded.leases = leases;
             findings
         }));

@@ -89,7 +89,7 @@ impl Seen {
     /// If the worker reports a job twice, its next heartbeat corrects the count.
     pub fn ends(&self, jobs: usize) {
         let less = |held: u32| Some(held.saturating_sub(jobs as u32));
-        let _ = self.jobs.fetch_update(Relaxed, Relaxed, less);
+        let _ = self.jobs.try_update(Relaxed, Relaxed, less);
     }
 
     pub fn says_goodbye(&self) {

@@ -170,7 +170,7 @@ pub fn decode_conf_state(key: &[u8], bytes: &[u8]) -> Decoded<ConfState> {
     let mut list = || -> Decoded<Vec<u64>> {
         let number = take(&mut rest, 2)?;
         let number = usize::from(u16::from_be_bytes([number[0], number[1]]));
-        Ok(take(&mut rest, number * 8)?.chunks_exact(8).map(be_u64).collect())
+        Ok(take(&mut rest, number * 8)?.as_chunks().0.iter().copied().map(u64::from_be_bytes).collect())
     };
     let conf_state = ConfState {
         voters: list()?,

@@ -4,7 +4,6 @@ use super::LocalError;
 use crate::ca::{Authority, CaError, all_roles, private};
 use moso_client::{ClientOptions, TlsOptions, Token};
 use moso_proto::grant::Grants;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::{ClientConfig, RootCertStore};
@@ -102,7 +101,7 @@ fn http(ca: &Path, cert: &Path, key: &Path) -> Result<Arc<ClientConfig>, LocalEr
         roots.add(certificate).map_err(|error| wrong(ca, error.to_string()))?;
     }
     let private = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong(key, error.to_string()))?;
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
+    let config = ClientConfig::builder_with_provider(Arc::new(moso_tls::provider()))
         .with_safe_default_protocol_versions()
         .expect("the provider has what its own versions need")
         .with_root_certificates(roots)

@@ -8,7 +8,7 @@ use super::oidc::{Provider, RefreshError, TokenKind, Tokens};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use oauth2::RefreshToken;
-use rand::Rng as _;
+use rand::RngExt as _;
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};

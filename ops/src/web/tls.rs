@@ -37,7 +37,8 @@ impl Pair {
         let chain: Result<_, _> = CertificateDer::pem_slice_iter(&read(&self.cert)?).collect();
         let chain = chain.with_context(|| named(&self.cert))?;
         let key = PrivateKeyDer::from_pem_slice(&read(&self.key)?).with_context(|| named(&self.key))?;
-        let config = ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key);
+        let builder = ServerConfig::builder_with_provider(Arc::new(moso_tls::provider()));
+        let config = builder.with_safe_default_protocol_versions()?.with_no_client_auth().with_single_cert(chain, key);
         Ok(TlsAcceptor::from(Arc::new(config.with_context(|| named(&self.cert))?)))
     }
 

@@ -12,7 +12,7 @@ use axum::response::{AppendHeaders, IntoResponse, Response};
 use moso_client::{Client, ClientOptions, Code, Secret, TlsOptions, Token};
 use moso_proto::object::EVERYBODY;
 use moso_proto::object::kind;
-use rand::Rng;
+use rand::RngExt;
 use reqwest::Url;
 use serde::Serialize;
 use std::collections::HashMap;

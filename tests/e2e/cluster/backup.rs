@@ -13,7 +13,7 @@ use moso_client::v1::{
 };
 use moso_client::{JobOutcome, Submission, Worker};
 use moso_local::{LocalCluster, LocalOptions};
-use rand::RngCore;
+use rand::Rng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;

@@ -6,7 +6,7 @@ use moso_client::Submission;
 use moso_client::v1::{JobSpec, SubmitRequest, TaskSpec, TaskSubmission};
 use moso_local::LocalOptions;
 use moso_proto::backup::{Backup, LIST};
-use rand::{RngCore as _, SeedableRng as _};
+use rand::{Rng as _, SeedableRng as _};
 use std::cell::Cell;
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ use moso_client::v1::{ActReply, ActRequest, JobSpec, JobView, ListRequest, Selec
 use moso_client::{Client, ClientOptions, Session, SessionOptions, Submission};
 use moso_local::{LocalCluster, LocalOptions};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::sync::Mutex;
 use std::time::Duration;
 

@@ -47,7 +47,7 @@ async fn hook() -> (String, UnboundedReceiver<(String, Value)>) {
 async fn mail_server() -> (String, String, UnboundedReceiver<String>) {
     let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let key = PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()).into();
-    let builder = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+    let builder = ServerConfig::builder_with_provider(Arc::new(moso_tls::provider()));
     let builder = builder.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
     let tls = TlsAcceptor::from(Arc::new(builder.with_single_cert(vec![made.cert.der().clone()], key).unwrap()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

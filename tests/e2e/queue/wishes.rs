@@ -157,8 +157,8 @@ async fn ended(client: &Client, task: u64) {
 
 /// Kills a node and pauses the queue, again and again.
 async fn disturb(cluster: &mut Cluster) {
-    for kill in 0.. {
-        cluster.kill_and_restart(kill % 3 + 1).await;
+    for node in (1..=3).cycle() {
+        cluster.kill_and_restart(node).await;
         for state in [QueueState::Paused, QueueState::Online] {
             let queue = Queue { lease_ttl_ms: 15_000, heartbeat_ms: 5_000, state, ..Queue::default() };
             cluster.queue_with(QUEUE, queue).await;

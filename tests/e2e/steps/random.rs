@@ -3,7 +3,7 @@
 use crate::data::{Site, names};
 use moso_data::Manifest;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 

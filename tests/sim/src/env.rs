@@ -14,7 +14,7 @@ use super::trace::Trace;
 use super::violation::Check;
 use super::watch::Watch;
 use super::{Env, Event, World};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::BTreeMap;
 

@@ -6,7 +6,7 @@ use super::placement::replace_later;
 use super::time::Span;
 use super::violation::Check;
 use super::{Env, World};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::{IteratorRandom, SliceRandom};
 use std::collections::BTreeSet;
 

@@ -30,7 +30,7 @@ use moso_shard::jobs::{Jobs, LeaseTo};
 use moso_shard::leadership::Leadership;
 use moso_shard::limits::UNPERSISTED_MAX;
 use moso_shard::{Append, Error, Floors, Message, MessageType};
-use rand::Rng;
+use rand::RngExt;
 use snapshots::Restoring;
 use std::collections::BTreeMap;
 

@@ -12,7 +12,7 @@ use super::watch::Watch;
 use super::{Env, node_of};
 use moso_queue::records::command::Reply;
 use moso_shard::ConfState;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::collections::{BTreeMap, VecDeque};
 

@@ -9,7 +9,7 @@ use moso_proto::{Code, JobState, TaskState};
 use moso_queue::records::command::{Action, Command, Reply, Target};
 use moso_queue::records::job::Job;
 use moso_queue::records::task::Task;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 /// Time between two steps of an operator, ms.

@@ -10,7 +10,7 @@ use moso_proto::object::{Timeout, TimeoutAction, TimeoutSince, Timeouts};
 use moso_shard::jobs::Policy;
 use moso_shard::jobs::leases::ExpiryPolicy;
 use moso_shard::jobs::timeouts::TimeoutTable;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::sync::Arc;
 

@@ -13,7 +13,7 @@ use moso_proto::{Code, ShardId, v1};
 use moso_queue::leader::admission::{Facts, admit};
 use moso_queue::leader::rights::Principal;
 use moso_queue::records::command::{Command, Extend, Reply, Submit};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::collections::BTreeMap;
 
@@ -311,12 +311,7 @@ fn draw_plan(env: &mut Env) -> v1::Plan {
     let mut after = Vec::new();
     if env.once_in(2) {
         let count = env.rng.random_range(1..=2);
-        after = env
-            .history
-            .acked
-            .iter()
-            .map(|acked| ShardId(acked.shard).id(acked.task))
-            .choose_multiple(&mut env.rng, count);
+        after = env.history.acked.iter().map(|acked| ShardId(acked.shard).id(acked.task)).sample(&mut env.rng, count);
     }
     let elsewhere = v1::RetryRule { code: None, text: "".into(), then: Some(v1::retry_rule::Then::Elsewhere(true)) };
     v1::Plan {

@@ -12,7 +12,7 @@ use moso_proto::Code;
 use moso_queue::records::command::{Command, JobResult, Outcome, Reply, ResultStatus};
 use moso_queue::records::job::Report;
 use moso_shard::jobs::HeartbeatReply;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@ use moso_client::v1::{Heartbeat, Hello, JobResult, Outcome, WorkerFrame};
 use moso_client::{Client, SessionOptions, Turn};
 use prost::Message;
 use prost::encoding::encode_varint;
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::time::Instant;
 
 const SESSION: &str = "/moso.v1.Workers/Session";
@@ -125,7 +125,7 @@ fn random_fields() -> Script {
 }
 
 /// A well-formed message of no particular kind: fields with low numbers and any contents, nested up to `depth`.
-fn random_message(rng: &mut impl RngCore, depth: u32) -> Vec<u8> {
+fn random_message(rng: &mut impl Rng, depth: u32) -> Vec<u8> {
     let mut out = Vec::new();
     for _ in 0..rng.next_u32() % 8 {
         let field = 1 + rng.next_u32() % 16;

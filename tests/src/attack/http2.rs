@@ -3,7 +3,7 @@
 use super::client::Script;
 use super::raw::{self, END_HEADERS, END_STREAM, kind};
 use super::{Group, How::Play};
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 
 /// Frames in one write.
 const FRAMES: usize = 200;

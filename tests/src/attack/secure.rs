@@ -3,7 +3,6 @@
 use super::victim::Target;
 use anyhow::{Context, Result};
 use moso_local::ca::Pair;
-use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
@@ -28,7 +27,7 @@ fn config(target: &Target, pair: Option<&Pair>, protocol: &[u8]) -> Result<Clien
     for certificate in CertificateDer::pem_file_iter(target.ca())? {
         roots.add(certificate?)?;
     }
-    let builder = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
+    let builder = ClientConfig::builder_with_provider(Arc::new(moso_tls::provider()));
     let builder = builder.with_safe_default_protocol_versions()?.with_root_certificates(roots);
     let mut config = match pair {
         None => builder.with_no_client_auth(),

@@ -10,7 +10,7 @@ use super::{
     How::{Cut, EachPort, Own, Play},
 };
 use anyhow::{Result, bail, ensure};
-use rand::{RngCore, SeedableRng, rngs::SmallRng};
+use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 

@@ -7,7 +7,7 @@ use moso_proto::history::day_folder;
 use moso_proto::v1::{ErrorPair, JobView, Needs};
 use moso_proto::{JobState, ShardId};
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};

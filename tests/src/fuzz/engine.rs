@@ -5,7 +5,7 @@ use super::mutate::mutate;
 use super::{BYTES_PER_BYTE, Target, taken};
 use peak_alloc::PeakAlloc;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::BTreeSet;
 use std::fmt;
 use std::fs::{self, File};

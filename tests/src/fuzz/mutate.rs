@@ -1,6 +1,6 @@
 //! Changes inputs.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 
 const BYTES: [u8; 10] = [0, 1, 2, 0x7f, 0x80, 0xff, b'0', b'.', b'"', b'\n'];

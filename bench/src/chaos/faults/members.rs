@@ -6,7 +6,7 @@ use crate::cluster::{set_drain, shard_table};
 use anyhow::Result;
 use moso_client::proto::object::kind;
 use moso_client::{Client, ClientOptions, Code, Error};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::{Duration, Instant};
 

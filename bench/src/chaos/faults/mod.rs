@@ -16,7 +16,7 @@ use crate::cluster::metrics::Metrics;
 use anyhow::{Context, Result, bail};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::time::{Duration, Instant};
 
 /// How long killed nodes are down, s: from less than an election to several.

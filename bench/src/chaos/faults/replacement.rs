@@ -9,7 +9,7 @@ use crate::chaos::site::Site;
 use crate::cluster::access::{operator_command, timed};
 use crate::cluster::{set_drain, shard_table};
 use anyhow::Result;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::{Duration, Instant};
 

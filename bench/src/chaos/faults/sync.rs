@@ -5,7 +5,7 @@ use crate::chaos::site::Site;
 use anyhow::{Context, Result};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::path::PathBuf;
 use std::process::Stdio;

@@ -10,7 +10,7 @@ use moso_client::proto::ShardId;
 use moso_client::proto::id::SEQ_MAX;
 use moso_client::proto::object::kind;
 use moso_client::{Client, ClientOptions, Code};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::time::{Duration, Instant};
 

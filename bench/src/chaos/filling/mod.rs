@@ -16,7 +16,7 @@ use moso_local::LocalOptions;
 use nodes::Nodes;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde::Serialize;
 use std::sync::Arc;
 use std::time::Instant;

@@ -6,7 +6,7 @@
 //! file it is its size at the last sync, followed by the offset, length and old bytes of each overwrite since then.
 
 use anyhow::{Context, Result, ensure};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 use std::fs::{self, File};
 use std::io;

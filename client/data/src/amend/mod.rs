@@ -258,7 +258,7 @@ impl Amendment {
             // The jobs of a watch or a closing step need next to nothing, whatever the others need.
             let needs = self.change.needs.clone().filter(|_| role <= Role::Merge || self.only == Some(role));
             let change = StepChange { needs, ..self.change.clone() };
-            let mut change = Some(change).filter(|_| self.only.is_none_or(|only| only == role));
+            let mut change = self.only.is_none_or(|only| only == role).then_some(change);
             if let Some(body) = changed.remove(&role) {
                 let body_type =
                     if bodies::needs_new_type(task, role, &body) { moso_client::StagedCommand::BODY_TYPE } else { "" }

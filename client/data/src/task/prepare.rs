@@ -89,7 +89,7 @@ impl FileTask {
             false => shares_files && self.sent.is_empty() && self.build.is_none(),
         };
         // Each run of a schedule is a new submission, so it reads the file, as with cron.
-        body.script = Some(recorded).filter(|_| self.copies_script || is_same_file && !self.is_periodic);
+        body.script = (self.copies_script || is_same_file && !self.is_periodic).then_some(recorded);
         Ok(())
     }
 

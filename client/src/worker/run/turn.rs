@@ -4,7 +4,7 @@ use super::{HEARTBEAT_IDLE, RECALL_TIMEOUT, Run};
 use crate::limits::{FRAME_RESULTS_MAX, UNACKED_MAX};
 use crate::session::Turn;
 use moso_proto::v1::{Heartbeat, LeaseRequest};
-use rand::Rng;
+use rand::RngExt;
 use std::time::{Duration, Instant};
 
 /// How long a result waits for others to share its frame, as long as other jobs are running.

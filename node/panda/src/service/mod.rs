@@ -146,7 +146,6 @@ impl PandaService {
     }
 
     /// Reads a request's head: the caller, and the arguments of the query if the verb has no body.
-    #[expect(clippy::result_large_err, reason = "the error is the response itself")]
     pub(crate) fn read_head(&self, head: Parts) -> Result<Call, Response> {
         let caller = self.caller(&head).map_err(|fault| unidentified(&fault, &head))?;
         let args = match head.method {

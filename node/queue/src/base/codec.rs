@@ -87,7 +87,8 @@ pub fn encode_value(value: &impl Serialize) -> Vec<u8> {
     // Enough for a typical unique key. Growing the buffer costs more than the encoding.
     let mut bytes = Vec::with_capacity(96);
     bytes.push(VALUE_FORMAT);
-    postcard::to_extend(value, bytes).expect("records can be written to memory")
+    postcard::to_extend(value, &mut bytes).expect("records can be written to memory");
+    bytes
 }
 
 /// Decodes what [`encode_value`] wrote. `what` names the record in errors.

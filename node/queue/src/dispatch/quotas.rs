@@ -187,7 +187,7 @@ impl ShardQuotas {
 mod tests {
     use super::*;
     use rand::rngs::StdRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     const CAP: u64 = 7;
 

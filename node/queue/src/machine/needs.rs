@@ -17,7 +17,7 @@ impl Machine {
     /// Adds the input of an array's new jobs to the disk that they need, unless the owner has said how much they need
     /// in all. The larger ones get records, and classes of their own.
     pub(super) fn add_inputs(&mut self, seq: u64, inputs: &InputSizes, effects: &mut Effects) {
-        let counted = |task: &Task| Some(task.plan.as_ref()?.policy.inputs.as_ref()?.usual_mib).filter(|_| task.array);
+        let counted = |task: &Task| task.array.then_some(task.plan.as_ref()?.policy.inputs.as_ref()?.usual_mib);
         let Some(mut usual_mib) = self.task(seq).and_then(counted) else { return };
         let add = |more_mib: u32| move |key: &mut ClassKey| key.disk_mib = key.disk_mib.saturating_add(more_mib);
         let raised_mib = rounded(inputs.usual_mib.into());

@@ -80,8 +80,7 @@ impl MetaCommand {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![VERSION])
-            .expect("a command of strings and numbers always encodes into a growing buffer")
+        postcard::to_vec(&(VERSION, self)).expect("a command of strings and numbers encodes into memory")
     }
 
     /// # Errors

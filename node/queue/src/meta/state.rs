@@ -294,8 +294,7 @@ fn audit_key(seq: u64) -> Vec<u8> {
 }
 
 fn encode_record(record: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(record, vec![RECORD_VERSION])
-        .expect("a record of strings and numbers always encodes into a growing buffer")
+    postcard::to_vec(&(RECORD_VERSION, record)).expect("a record of strings and numbers encodes into memory")
 }
 
 fn decode_record<T: DeserializeOwned>(key: &[u8], value: &[u8]) -> Result<T, MetaError> {

@@ -91,7 +91,7 @@ fn resting_interval_ms(peers: usize) -> Option<u64> {
 /// A hash of all that other nodes act on: ready jobs, usage, vitals, and the queues for which requests wait.
 fn digest(hints: &NodeHints, vitals: &Vitals, awaited: &[u32]) -> u64 {
     let work: Vec<_> = hints.shards.iter().map(|shard| &shard.queues).collect();
-    let bytes = postcard::to_stdvec(&(work, &hints.usage, vitals, awaited));
+    let bytes = postcard::to_vec(&(work, &hints.usage, vitals, awaited));
     let mut hasher = DefaultHasher::new();
     hasher.write(&bytes.expect("numbers and texts encode into memory"));
     hasher.finish()

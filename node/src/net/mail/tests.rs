@@ -25,7 +25,7 @@ impl Relay {
     async fn start(implicit_tls: bool, script: &[(&str, &str)]) -> Relay {
         let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
         let (certificate, key) = (made.cert.der().clone(), PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
-        let config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let config = ServerConfig::builder_with_provider(Arc::new(moso_tls::provider()));
         let config = config.with_safe_default_protocol_versions().unwrap().with_no_client_auth();
         let tls = TlsAcceptor::from(Arc::new(config.with_single_cert(vec![certificate.clone()], key.into()).unwrap()));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -4,7 +4,7 @@ use super::Files;
 use super::validity::Validity;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
@@ -33,7 +33,7 @@ pub(super) struct Loaded {
 
 /// Reads the files. An error names the configuration key and the file.
 pub(super) fn load(files: &Files) -> Result<Loaded, String> {
-    let provider = Arc::new(ring::default_provider());
+    let provider = Arc::new(moso_tls::provider());
     let trusted = certificates("tls_ca", &files.ca)?;
     let roots = Arc::new(roots(&files.ca, &trusted)?);
     let chain = certificates("tls_cert", &files.cert)?;

@@ -1,7 +1,6 @@
 //! Checks a node's own certificate against the CAs that it trusts.
 
 use rustls::RootCertStore;
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
@@ -18,7 +17,7 @@ pub fn check_authority(
     let own = EndEntityCert::try_from(&chain[0]).map_err(|error| format!("cannot parse the certificate: {error}"))?;
     // Its end is reported separately.
     let time = chain.iter().filter_map(valid_until).fold(UnixTime::now(), UnixTime::min);
-    let algorithms = default_provider().signature_verification_algorithms.all;
+    let algorithms = moso_tls::provider().signature_verification_algorithms.all;
     let verify = |usage| own.verify_for_usage(algorithms, &roots.roots, &chain[1..], time, usage, None, None).map(drop);
     match verify(KeyUsage::server_auth()).and_then(|()| has_peers.then(KeyUsage::client_auth).map_or(Ok(()), verify)) {
         Ok(()) => Ok(()),

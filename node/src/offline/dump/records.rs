@@ -27,7 +27,7 @@ pub fn dump(replica: &ReplicaFolder, shared: &SharedRocks, printer: &mut Printer
         Err(error) => return printer.error(shard, &error),
     };
     let applied = store.applied();
-    let (at, conf) = applied.map_or_else(Default::default, |(at, conf)| (at, conf));
+    let (at, conf) = applied.unwrap_or_default();
     let head = Line::new("replica")
         .with("shard", shard)
         .with("peer", replica.peer)

@@ -96,7 +96,7 @@ impl Ledger {
         let missing =
             |promised| Budget { promised, ..budget }.floor(draw).saturating_add(bytes).saturating_sub(budget.free);
         let granted =
-            self.promised.fetch_update(Relaxed, Relaxed, |promised| (missing(promised) == 0).then(|| promised + bytes));
+            self.promised.try_update(Relaxed, Relaxed, |promised| (missing(promised) == 0).then(|| promised + bytes));
         granted.map(|_| Claim { promised: self.promised.clone(), bytes }).map_err(missing)
     }
 

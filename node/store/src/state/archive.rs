@@ -139,7 +139,7 @@ impl StateStore {
                     return Ok(found);
                 }
                 let time_ms = keys::history_row(key).map_or(0, |(time_ms, _)| time_ms);
-                found.extend(seqs.chunks_exact(8).map(|seq| (time_ms, keys::be_u64(seq))));
+                found.extend(seqs.as_chunks().0.iter().map(|seq| (time_ms, u64::from_be_bytes(*seq))));
                 iter.next();
             }
             iter.status().map_err(|error| self.read_error("end time index", times.start, error))?;

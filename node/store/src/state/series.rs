@@ -180,7 +180,7 @@ mod tests {
     use crate::{Applied, SharedOptions, SharedRocks};
     use raft::eraftpb::ConfState;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn series_keep_their_stored_format() {

@@ -12,7 +12,7 @@ use moso_shard::core::sources::Source;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use raft::eraftpb::{ConfState, Entry};
 use rand::rngs::SmallRng;
-use rand::{Rng, RngCore, SeedableRng};
+use rand::{Rng, RngExt, SeedableRng};
 use std::collections::BTreeMap;
 use std::fs;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use moso_queue::meta::limits::DAY_MS;
 use raft::eraftpb::ConfState;
 use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 
 const NUMBERS: u64 = 400;

@@ -10,7 +10,7 @@ use moso_queue::meta::{MetaCommand, MetaMachine, MetaReply, MetaView};
 use moso_queue::records::command::EntryBuilder;
 use moso_queue::records::command::{Command, Reply, Submit, SubmitJob};
 use moso_queue::{Effects, Machine};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::SmallRng;
 use std::collections::BTreeMap;
 

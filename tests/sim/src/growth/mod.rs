@@ -11,7 +11,7 @@ use moso_proto::ShardId;
 use moso_proto::id::{name_shard, shard_of_name, shard_of_submission};
 use rand::rngs::SmallRng;
 use rand::seq::{IndexedRandom, IteratorRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use std::collections::{BTreeMap, BTreeSet};
 
 const STEPS: usize = 2_500;

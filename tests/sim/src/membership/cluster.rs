@@ -9,7 +9,7 @@ use moso_queue::meta::placement::{self, Facts, Layout};
 use moso_queue::meta::repair::{self, Health};
 use moso_queue::meta::voters::{self, Membership};
 use moso_shard::members::{Members, Step};
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -15,7 +15,7 @@ use moso_queue::meta::repair;
 use moso_shard::lifecycle::{Decision, decide};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use std::rc::Rc;
 
 const SHARDS: u16 = 64;

@@ -17,7 +17,7 @@ use moso_queue::records::notice::Notices;
 use moso_queue::records::rows;
 use moso_queue::records::workflow::Steps;
 use moso_queue::records::workflow::slices::{Slice, Sliced, Slicing, Unsliced};
-use rand::Rng;
+use rand::RngExt;
 
 /// Stands for the weeks for which an ended task is kept, ms.
 const KEPT_MS: u64 = 5_000;

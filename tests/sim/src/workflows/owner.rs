@@ -19,7 +19,7 @@ use moso_queue::records::rows;
 use moso_queue::records::setting::TaskSetting;
 use moso_queue::records::workflow::{FINISH_CODE, Steps, Watch as Watched, WatchEnd};
 use moso_queue::{Machine, Task};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 pub fn decide(env: &mut Env, watch: &mut Watch, shard: u16) -> Vec<Command> {

@@ -18,7 +18,7 @@ use moso_queue::leader::rights::Principal;
 use moso_queue::leader::upstream::resume;
 use moso_queue::records::workflow::Steps;
 use moso_queue::{Fault, Reply};
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 use std::pin::Pin;
 use std::rc::Rc;

@@ -55,7 +55,7 @@ impl TaskPlan {
             user: dice.below(spec.mix.users),
             is_array: dice.chance(mix.arrays) || jobs > LISTED_JOBS_MAX,
             has_follower: dice.chance(mix.dependent / (1.0 - mix.dependent)),
-            killed_after: Some(dice.exponential(mean_duration(spec))).filter(|_| action < mix.killed),
+            killed_after: (action < mix.killed).then_some(dice.exponential(mean_duration(spec))),
             is_retried: action >= 1.0 - mix.retried,
             priority: 1_000 - 100 * dice.below(mix.priorities) as i32,
             cores: if dice.chance(mix.multicore) { 8 } else { 1 },

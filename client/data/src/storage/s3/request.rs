@@ -80,7 +80,7 @@ pub type Answer = std::result::Result<Response, Failure>;
 impl Server {
     pub fn new(bucket: &str) -> Result<Server> {
         // `reqwest` needs a default. If the program has chosen one, this changes nothing.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = moso_tls::provider().install_default();
         let settings = Settings::of_environment()?;
         let wrong = |error: reqwest::Error| Error::storage(&error, false).during("invalid S3 settings");
         let mut http = Client::builder().redirect(reqwest::redirect::Policy::none()).http1_only();

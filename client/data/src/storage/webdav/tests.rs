@@ -61,7 +61,7 @@ async fn server() -> (Doors, String, Arc<Mutex<Option<Bytes>>>) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(axum::serve(listener, axum::Router::new().fallback(serve)).into_future());
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = moso_tls::provider().install_default();
     let http = Client::builder().no_proxy().redirect(reqwest::redirect::Policy::none()).build().unwrap();
     (Doors { http, token: || Some("secret".into()), certificate: Box::new(|| "none".into()) }, address, stored)
 }

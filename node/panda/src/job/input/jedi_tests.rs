@@ -11,7 +11,7 @@ use crate::job::template::tests::{arguments, output_names};
 use moso_needs::needs;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::process::Command;

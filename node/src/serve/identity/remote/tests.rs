@@ -48,7 +48,7 @@ impl Server {
         let key = KeyPair::generate().unwrap();
         let host = CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
         let certificate = host.signed_by(&key, &Issuer::new(params, ca_key)).unwrap();
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(moso_tls::provider());
         let config = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().unwrap();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
         let config = config.with_no_client_auth().with_single_cert(vec![certificate.der().clone()], key).unwrap();

@@ -74,7 +74,7 @@ impl Reads {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn jobs_that_end_or_are_retried_while_paging_are_listed_once() {

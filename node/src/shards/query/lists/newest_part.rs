@@ -61,7 +61,7 @@ mod tests {
     use moso_base::clock::day_of;
     use moso_proto::v1::JobView;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
 
     #[test]
     fn stopping_early_finds_the_same_newest_jobs() {

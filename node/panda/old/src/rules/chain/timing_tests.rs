@@ -6,7 +6,7 @@ use crate::rules::tests::{plan_with, with_rule};
 use moso_panda::job::body::Body;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
 /// The name of one of the parent's files, and the number of events that was reported for it.

@@ -4,7 +4,7 @@ use crate::rules::{Old, select};
 use moso_panda::job::body::TaskBody;
 use moso_panda::job::params::name_of;
 use rand::rngs::SmallRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::json;
 
 #[test]

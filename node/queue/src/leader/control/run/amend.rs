@@ -130,7 +130,7 @@ impl<H: Host> Control<'_, H> {
             return Err(invalid(format!("task {} has no steps: use KeepFile to attach files to it", task.id)));
         }
         let (retained, new): (Vec<String>, _) = files.into_iter().partition(|name| task.files.contains(name));
-        let owner = Some(&*self.who.user).filter(|_| !of_any_user && !self.who.operator && !self.who.is_anyone());
+        let owner = (!of_any_user && !self.who.operator && !self.who.is_anyone()).then_some(&*self.who.user);
         let mut files = self.host.keep_files(new, shard_of(task.id), owner).await?;
         files.extend(retained.into_iter().map(Into::into));
         files.sort_unstable();

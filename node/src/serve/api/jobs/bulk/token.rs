@@ -27,9 +27,7 @@ pub struct Token {
 
 impl Token {
     pub fn encode(&self) -> Bytes {
-        postcard::to_extend(&(&self.began_ms, *self.live_from.lock()), Vec::new())
-            .expect("numbers encode into memory")
-            .into()
+        postcard::to_vec(&(&self.began_ms, *self.live_from.lock())).expect("numbers encode into memory").into()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<Token, Fault> {

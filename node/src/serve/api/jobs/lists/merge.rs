@@ -88,7 +88,7 @@ impl<T> Merge<T> {
 mod tests {
     use super::*;
     use rand::rngs::SmallRng;
-    use rand::{Rng, SeedableRng};
+    use rand::{RngExt, SeedableRng};
     use std::cell::Cell;
     use std::future::ready;
 
