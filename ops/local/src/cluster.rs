@@ -488,8 +488,8 @@ fn matching(record: Record, options: &LocalOptions, folder: &Path) -> Result<Rec
     Ok(record)
 }
 
-/// Finds the node program: named by the caller or the environment, or next to this program. Test programs are one
-/// folder further down.
+/// Finds the node program: named by the caller or the environment, or next to this program. Cargo puts examples and
+/// test programs further down.
 fn find_binary(named: Option<&Path>) -> Result<PathBuf, LocalError> {
     let named = named.map(Path::to_owned);
     let path = match named.or_else(|| std::env::var_os(BINARY_ENV).map(PathBuf::from)) {
@@ -497,11 +497,13 @@ fn find_binary(named: Option<&Path>) -> Result<PathBuf, LocalError> {
         None => {
             let program =
                 std::env::current_exe().map_err(LocalError::io("cannot find the path of the current executable"))?;
-            let mut folder = program.parent().unwrap_or(Path::new("."));
-            if folder.ends_with("deps") || folder.ends_with("examples") {
-                folder = folder.parent().unwrap_or(folder);
-            }
-            folder.join("moso-node")
+            let names: Vec<_> = program.iter().map(|name| name.to_str().unwrap_or_default()).collect();
+            let depth = match names[..] {
+                [.., "build", _package, _hash, "out", _] => 5,
+                [.., "examples", _] => 2,
+                _ => 1,
+            };
+            program.ancestors().nth(depth).unwrap_or(Path::new(".")).join("moso-node")
         }
     };
     match path.is_file() {

@@ -8,7 +8,7 @@ use tokio::process::{Child, Command};
 
 pub fn program(name: &str) -> PathBuf {
     let test = std::env::current_exe().expect("a running program has a path");
-    let folder = test.ancestors().nth(2).expect("test programs are in target/PROFILE/deps");
+    let folder = test.ancestors().nth(5).expect("test programs are in target/PROFILE/build/PACKAGE/HASH/out");
     let path = folder.join(name);
     assert!(path.exists(), "{} is missing: build it with `cargo build --workspace --bins --examples`", path.display());
     path
