@@ -17,13 +17,13 @@ from typing import Any
 HERE = Path(__file__).resolve().parent
 CHECKOUT = HERE.parents[1]
 ROUNDS = 3
-# The arguments of each benchmark. Those without `--rounds` are repeated here.
+# The arguments of each benchmark. Those without `--rounds` are repeated here. Short ones come first, to fail early.
 RUNS = {
+    "latency": "latency --tls --rate 500 --seconds 10",
+    "running": "running --tls --jobs 500000 --heartbeat 15s --seconds 15 --through 0 --failover",
     "nodes": f"scale-out --rounds {ROUNDS} --seconds 10",
     "service": f"compare --rounds {ROUNDS} --seconds 60 --tables service --only production,bullmq",
     "peaks": f"compare --rounds {ROUNDS} --seconds 60 --tables single,batches --only production,redis,valkey,nats",
-    "latency": "latency --tls --rate 500 --seconds 10",
-    "running": "running --tls --jobs 500000 --heartbeat 15s --seconds 15 --through 0 --failover",
 }
 
 
