@@ -126,7 +126,7 @@ pub struct Failure {
     pub failed_ms: u64,
 }
 
-/// Counts of tasks and jobs. Only the first nine and the last two include the tasks that are killed.
+/// Counts of tasks and jobs. Only the first eight and the last two include the tasks that are killed.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub struct Tally {
     pub tasks: u64,
@@ -139,8 +139,6 @@ pub struct Tally {
     pub wrong_payloads: u64,
     /// Results that the cluster refused.
     pub stale_refused: u64,
-    /// Those of them that no kill explains.
-    pub wrongly_refused: u64,
     pub finished: u64,
     /// Includes the jobs that were retried afterwards.
     pub failed: u64,
@@ -165,13 +163,12 @@ impl Tally {
 
     /// The rule for every run: each job ran once, undisturbed, and with its own payload.
     pub fn judge(&self, lost: u64) -> Result<()> {
-        let Tally { doubled, interrupted, wrong_payloads, wrongly_refused, .. } = self;
+        let Tally { doubled, interrupted, wrong_payloads, .. } = self;
         ensure!(
             lost + doubled + interrupted + wrong_payloads == 0,
             "{lost} jobs were lost, {doubled} doubled and {interrupted} interrupted, and {wrong_payloads} had a wrong \
              payload"
         );
-        ensure!(*wrongly_refused == 0, "the cluster refused {wrongly_refused} results of healthy workers");
         Ok(())
     }
 }
@@ -389,10 +386,6 @@ mod tests {
     fn any_lost_doubled_interrupted_or_damaged_job_fails_the_run() {
         let sound = Tally::default();
         assert!(sound.judge(0).is_ok() && sound.judge(1).is_err());
-        assert_eq!(
-            [0, 1].map(|wrongly_refused| Tally { stale_refused: 9, wrongly_refused, ..sound }.judge(0).is_ok()),
-            [true, false]
-        );
         let wrong =
             [Tally { doubled: 1, ..sound }, Tally { interrupted: 1, ..sound }, Tally { wrong_payloads: 1, ..sound }];
         assert!(wrong.iter().all(|tally| tally.judge(0).is_err()));

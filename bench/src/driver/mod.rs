@@ -19,6 +19,7 @@ pub mod picture;
 pub mod plan;
 pub mod rate;
 pub mod report;
+mod reported;
 pub mod run;
 pub mod setup;
 pub mod submit;

@@ -8,12 +8,13 @@ use super::ledger::{Ledger, Tally};
 use super::meter::Watched;
 use super::plan::{Check, Goal, Plan};
 use super::rate::Pacing;
+use super::reported::Reported;
 use crate::args::{Common, Plant};
 use anyhow::Result;
 use indicatif::ProgressBar;
 use parking_lot::Mutex;
 use serde::Serialize;
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, UNIX_EPOCH};
 use tokio::sync::watch;
@@ -76,8 +77,7 @@ pub struct Run {
     pub(super) progress: ProgressBar,
     /// Damage that is yet to be done on purpose.
     pub(super) plants: Mutex<Vec<Plant>>,
-    /// The results that await their acknowledgement: when the job was due, and when it ended.
-    pub(super) reported: Mutex<HashMap<u64, (Option<Duration>, Duration)>>,
+    pub(super) reported: Mutex<Reported>,
     pub(super) workers: Mutex<JoinSet<()>>,
     pub(super) stop_workers: watch::Sender<()>,
     /// What users have yet to do, such as awaiting a reply or killing a task.

@@ -3,6 +3,7 @@
 use super::latency::Step;
 use super::ledger::{Attempt, End, Key};
 use super::plan::Check;
+use super::reported::{Sent, judge_refusal};
 use super::run::{Run, unix_ms};
 use crate::cluster::namespace::LABEL;
 use anyhow::{Context as _, Result};
@@ -18,6 +19,8 @@ use tokio::sync::watch;
 pub struct Leased {
     pub id: u64,
     pub task_id: u64,
+    /// As the cluster counts them.
+    pub attempt: u32,
     /// According to the payload. `None` if that is too damaged to tell.
     pub key: Option<Key>,
     pub is_intact: bool,
@@ -65,16 +68,17 @@ impl Run {
 
     /// Call this before the result is sent, and [`recorded`](Self::recorded) once it is answered.
     pub fn end_job(&self, Started { job, key, .. }: Started, end: End) {
-        // A worker sends no result for a lease that it has lost.
+        // A worker sends no result for a lease that it has lost, and a kill ends a job at once if it is not yet known to run.
         if end != End::Stopped && end != End::AttemptFailed && !job.may_be_killed {
-            self.reported.lock().insert(job.id, (job.due, self.now()));
+            let (attempt, is_last) = (job.attempt, end != End::FailedUntilRetry);
+            self.reported.lock().insert(job.id, Sent { attempt, is_last, due: job.due, ended: self.now() });
         }
         self.ledger.lock().end(key, (job.id, job.task_id), end, unix_ms());
     }
 
     pub fn recorded(&self, jobs: impl IntoIterator<Item = u64>) {
         let (now, mut reported) = (self.now(), self.reported.lock());
-        for (due, ended) in jobs.into_iter().filter_map(|job| reported.remove(&job)) {
+        for Sent { due, ended, .. } in jobs.into_iter().filter_map(|job| reported.remove(&job)) {
             if let Some(due) = due.filter(|due| *due >= self.plan.warmup) {
                 self.latencies.record(Step::Finish, ended, now);
                 self.latencies.record(Step::Whole, due, now);
@@ -88,11 +92,9 @@ impl Run {
         worker.on_ack(move |ack| {
             run.recorded(ack.accepted.iter().copied());
             for refused in &ack.refused {
-                // A kill ends a job at once if it is not yet known to run, so only the others are `reported`.
-                let is_wrong = run.reported.lock().remove(&refused.job_id).is_some();
-                let tally = &mut run.ledger.lock().tally;
-                tally.stale_refused += 1;
-                tally.wrongly_refused += u64::from(is_wrong);
+                run.ledger.lock().tally.stale_refused += 1;
+                let verdict = judge_refusal(&mut run.reported.lock(), refused);
+                run.note(Check::Jobs, verdict);
             }
         })
     }

@@ -183,7 +183,12 @@ impl Plain {
 
     async fn handle(self: Arc<Self>, job: Job) -> JobOutcome {
         let run = &self.run;
-        let leased = Leased { id: job.id, task_id: job.task, ..self.bodies.read(&run.noise, &job.body, job.index) };
+        let leased = Leased {
+            id: job.id,
+            task_id: job.task,
+            attempt: job.attempt,
+            ..self.bodies.read(&run.noise, &job.body, job.index)
+        };
         let Some((started, (number, _))) = run.start_job(leased).zip(leased.key) else {
             return JobOutcome::failed("bench", 1, "the ledger does not expect this job").no_retry();
         };

@@ -96,6 +96,7 @@ impl Slots {
         let started = run.start_job(Leased {
             id: job.id,
             task_id: job.task,
+            attempt: job.attempt,
             key: task.map(|task| (task.number, job.index)),
             is_intact: task.is_some_and(|task| task.body(spec, &run.noise, job.index) == job.body),
             due: None,

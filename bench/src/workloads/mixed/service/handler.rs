@@ -53,6 +53,7 @@ impl Handler {
         let leased = Leased {
             id,
             task_id: ctx.task_id(),
+            attempt: ctx.attempt(),
             key: Some((number, 0)),
             is_intact: payload.text == run.noise.get(job.body),
             due: (job.delay_ms == 0).then(|| Duration::from_micros(payload.due_us)),
