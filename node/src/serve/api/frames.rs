@@ -183,7 +183,17 @@ pub fn tobekilled(job_id: u64, attempt: u32) -> v1::JobCommand {
     v1::JobCommand { job_id, attempt, command: v1::CommandKind::Tobekilled as i32 }
 }
 
-/// Adds a part to an outgoing frame.
+/// Adds parts to an outgoing frame, until it has the reply to a heartbeat. A reply names lost jobs without their attempts, so
+/// under the number of a later heartbeat it would stop a job that the worker has leased again.
+pub fn fill(out: &mut v1::NodeFrame, mut parts: impl Iterator<Item = v1::NodeFrame>) {
+    while out.heartbeat.is_none()
+        && let Some(part) = parts.next()
+    {
+        merge(out, part);
+    }
+}
+
+/// At most one of the two may have the reply to a heartbeat.
 pub fn merge(out: &mut v1::NodeFrame, part: v1::NodeFrame) {
     out.commands.extend(part.commands);
     // If the frame already has leases, those of the part are the empty end of an earlier request.
@@ -199,15 +209,7 @@ pub fn merge(out: &mut v1::NodeFrame, part: v1::NodeFrame) {
         (all @ None, more) => *all = more,
         (Some(_), None) => {}
     }
-    match (&mut out.heartbeat, part.heartbeat) {
-        (Some(all), Some(more)) => {
-            all.seq = all.seq.max(more.seq);
-            all.lost.extend(more.lost);
-            all.unknown.extend(more.unknown);
-        }
-        (all @ None, more) => *all = more,
-        (Some(_), None) => {}
-    }
+    out.heartbeat = out.heartbeat.take().or(part.heartbeat);
 }
 
 /// Adds a message from another part of the node to an outgoing frame.
@@ -239,6 +241,19 @@ mod tests {
         let mut out = v1::NodeFrame::default();
         merge(&mut out, lease(1, &[]));
         assert_eq!(out, lease(1, &[]));
+    }
+
+    #[test]
+    fn replies_to_two_heartbeats_do_not_share_a_frame() {
+        let reply = |seq, lost: &[u64]| v1::NodeFrame {
+            heartbeat: Some(v1::HeartbeatReply { seq, lost: lost.into(), ..Default::default() }),
+            ..Default::default()
+        };
+        let mut parts = [lease(1, &[9]), reply(1, &[7]), reply(2, &[])].into_iter();
+        let mut out = v1::NodeFrame::default();
+        fill(&mut out, &mut parts);
+        assert_eq!(out, v1::NodeFrame { heartbeat: reply(1, &[7]).heartbeat, ..lease(1, &[9]) });
+        assert_eq!(parts.next(), Some(reply(2, &[])));
     }
 
     #[test]

@@ -8,7 +8,7 @@ mod progress;
 
 use super::caller::{caller, over_now};
 use super::frames::{
-    Measured, ShardMeasures, fault_of, measured, merge, push_into, read, refusal, settle, split, tobekilled,
+    Measured, ShardMeasures, fault_of, fill, measured, merge, push_into, read, refusal, settle, split, tobekilled,
 };
 use super::{check, offer};
 use crate::cluster::dispatch::{Dispatcher, Leases};
@@ -249,9 +249,7 @@ impl Session {
                 (reply, leased) = poll_fn(|_| leasing.poll()) => (out.lease, leases) = (Some(reply), leased),
             }
             // Everything else that is ready shares the frame.
-            while let Some(Some(part)) = futures::FutureExt::now_or_never(parts.next()) {
-                merge(&mut out, part);
-            }
+            fill(&mut out, std::iter::from_fn(|| futures::FutureExt::now_or_never(parts.next()).flatten()));
             if out.lease.is_none()
                 && let Poll::Ready((reply, leased)) = leasing.poll()
             {
