@@ -48,22 +48,21 @@ class Run:
     mounts: bool = False
 
 
-def workload_runs(name: str, mix: str = "", short_days_mix: str = "") -> dict[str, Run]:
+def workload_runs(name: str, mix: str = "") -> dict[str, Run]:
     """A workload always has TLS, tokens and 64 shards. It is timed, so its nodes keep the number of threads that suits the machine."""
-    load, rate = f"--workload {name}", f"{name}-rate"
+    load, rate = f"--workload {name} {mix}", f"{name}-rate"
     soak = f"soak {load} --rate RATE"
     return {
-        rate: Run(f"capacity {load} {mix} --rate 1000", "--seconds 60 --trials 6", "--seconds 20 --trials 2"),
-        name: Run(f"{soak} {mix}", "--minutes 60 --kill-every 10m", "--minutes 6 --kill-every 1m", rate),
-        f"{name}-days": Run(soak, f"{mix} --minutes 30 --day 5m", f"{short_days_mix} --minutes 11 --day 2m", rate, ("faketime",)),
+        rate: Run(f"capacity {load} --rate 1000", "--seconds 60 --trials 6", "--seconds 20 --trials 2"),
+        name: Run(soak, "--minutes 60 --kill-every 10m", "--minutes 6 --kill-every 1m", rate),
+        f"{name}-days": Run(soak, "--minutes 30 --day 5m", "--minutes 11 --day 2m", rate, ("faketime",)),
     }
 
 
 RUNS = {
     **workload_runs("service"),
     # 200,000 jobs must be running, although some slots always wait for a job, and killing the largest task frees 10,000 at once.
-    # Disk use levels off only when the first backlog has been replaced, so a short run needs a smaller one.
-    **workload_runs("grid", mix="--mix workers=2120", short_days_mix="--mix workers=212"),
+    **workload_runs("grid", mix="--mix workers=2120"),
     "survive": Run(
         "survive --production --slots 100 --faults kill,hang,outage,restart",
         "--workers 10000 --hold 70s --outage 5m",

@@ -133,16 +133,23 @@ pub fn growth(readings: &[Reading], day: Duration) -> Vec<Trend> {
     let first = until_steady(day).div_duration_f64(day);
     // The clocks wait for slow submissions, so the days may overlap a little.
     let last = readings.last().map(|last| last.days - 1.0).filter(|last| *last >= first + 0.8);
-    let trend = |name, bytes: fn(&Reading) -> u64| {
+    // The bodies of a backlog that was submitted at once need less disk than those that replace them.
+    let backlog = readings.first().map_or(0, |at| at.waiting + at.running);
+    let is_early = readings.iter().find(|at| at.days >= first).is_some_and(|at| at.ended < backlog);
+    let early = is_early.then(|| format!("the first {backlog} jobs were not replaced within two days: raise --day"));
+    let trend = |name, bytes: fn(&Reading) -> u64, doubt| {
         let mean = |from: f64| {
             let day = readings.iter().filter(|reading| reading.days > from && reading.days <= from + 1.0);
             let mib: Vec<f64> = day.map(|reading| bytes(reading) as f64 / f64::from(1 << 20)).collect();
             mib.iter().sum::<f64>() / mib.len() as f64
         };
         let (earlier, later) = (mean(first), last.map_or(f64::NAN, mean));
-        Trend { check: Check::Growth, name, earlier, later, ratio_max: GROWTH_MAX, doubt: None }
+        Trend { check: Check::Growth, name, earlier, later, ratio_max: GROWTH_MAX, doubt }
     };
-    vec![trend("nodes' memory, MiB", |at| at.memory_bytes), trend("nodes' disk use, MiB", |at| at.disk_bytes)]
+    vec![
+        trend("nodes' memory, MiB", |at| at.memory_bytes, None),
+        trend("nodes' disk use, MiB", |at| at.disk_bytes, early),
+    ]
 }
 
 #[cfg(test)]
@@ -228,6 +235,21 @@ mod tests {
             ..Reading::default()
         };
         growth(&(0..=hours).map(reading).collect::<Vec<_>>(), day).iter().map(|it| it.problem().is_none()).collect()
+    }
+
+    #[test]
+    fn disk_use_proves_nothing_until_the_first_backlog_is_replaced() {
+        let fails = |waiting| {
+            let reading = |at: u32| Reading {
+                days: f64::from(at) / 10.0,
+                ended: at.into(),
+                disk_bytes: at.into(),
+                waiting,
+                ..Reading::default()
+            };
+            growth(&Vec::from_iter((0..=60).map(reading)), Duration::from_mins(5))[1].problem().is_some()
+        };
+        assert_eq!([20, 21].map(fails), [true, false]);
     }
 
     #[test]
