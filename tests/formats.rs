@@ -22,6 +22,10 @@ const RENAMED: &[(&str, &str)] = &[
 const CHANGED: &[(&str, &str)] = &[
     // The limits that users inherit are now among those of all names.
     ("user_default: User {", "user: Limits {\nuser: User {"),
+    // The fields of accounts and quotas are now those of users.
+    ("accounts: {},\n", ""),
+    ("quotas: {},\n", ""),
+    ("},\nmax_cores:", "max_cores:"),
     // The default rule for a lack of memory holds for workers too, and is no longer only tried.
     (
         "source: \"pilot\",\ntext: \"\",\nqueue: \"\",\nlabel: \"\",\nthen: Memory {\npercent: 150,\nmost_mib: 0,\n},\n\

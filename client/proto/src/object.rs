@@ -1,18 +1,19 @@
 //! The operator's objects, which the meta group stores as JSON: queues, shares, users, time-outs, retry rules,
 //! settings, nodes and the shard table. Unknown fields are refused, so that typing errors do not go unnoticed.
 
-pub mod account;
 pub mod outages;
 mod queue_config;
 pub mod share_rules;
 mod subject;
+pub mod user;
 
 pub use crate::rules::Rules;
 pub use crate::shards::ShardTable;
 use crate::state::JobState;
 pub use queue_config::QueueConfig;
 use serde::{Deserialize, Serialize};
-pub use subject::{EVERYBODY, LIMIT, Subject};
+pub use subject::{EVERY_GROUP, EVERYBODY, GROUP, LABEL, LIMIT, Subject};
+pub use user::{Limits, User};
 
 /// The kinds of objects, by their names in the API.
 pub mod kind {
@@ -34,10 +35,6 @@ pub mod kind {
     pub const SHARDS: &str = "shards";
     /// Fields that override those in the queue data for pilots. Named after the queue.
     pub const PANDA_QUEUE: &str = "panda_queue";
-    /// [`super::account::Account`].
-    pub const ACCOUNT: &str = "account";
-    /// [`super::account::Quota`].
-    pub const QUOTA: &str = "quota";
     /// [`super::share_rules::ShareRules`]. There is one, named `default`.
     pub const SHARE_RULES: &str = "share_rules";
     /// [`super::outages::Outages`]. Named after the queue.
@@ -48,7 +45,7 @@ pub mod kind {
     /// The kinds that operators may change.
     pub fn all() -> Vec<&'static str> {
         let basic = [QUEUE, SHARE, USER, TIMEOUTS, RULES, SETTING, NODE, SHARDS, PANDA_QUEUE];
-        [&basic[..], &[ACCOUNT, SHARE_RULES, crate::exclusion::KIND, OUTAGES, BACKUP, QUOTA]].concat()
+        [&basic[..], &[SHARE_RULES, crate::exclusion::KIND, OUTAGES, BACKUP]].concat()
     }
 
     /// A task of a PanDA client, and the moso tasks with its jobs.
@@ -164,41 +161,6 @@ pub struct Share {
 pub fn share_above(name: &str, exists: impl Fn(&str) -> bool) -> Option<&str> {
     let above = std::iter::successors(name.rsplit_once('/'), |(above, _)| above.rsplit_once('/'));
     above.map(|(above, _)| above).find(|above| exists(above))
-}
-
-/// Limits of one user, or with the name `group:NAME` of all jobs of a group. `label:NAME` has the share of jobs with a
-/// label. Fields that are not set are [inherited](account::Accounts::limits) from the user `*`.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct User {
-    /// Jobs leased at once (PanDA's CAP_RUNNING_USER_JOBS, 10,000); 0: no limit.
-    pub max_running: u64,
-    /// Whether they may not start jobs.
-    pub banned: bool,
-    /// Whether all their calls are refused.
-    #[serde(skip_serializing_if = "is_default")]
-    pub locked: bool,
-    /// Tokens issued before this time are refused, Unix s. Set it to revoke stolen tokens; 0: none are revoked.
-    #[serde(skip_serializing_if = "is_default")]
-    pub tokens_from_s: u64,
-    /// Calls per second at each node; 0: no limit. A stream counts as one call.
-    #[serde(skip_serializing_if = "is_default")]
-    pub calls_per_s: u32,
-    /// Jobs submitted per second at each node; 0: no limit. Bursts of twice as many are allowed.
-    #[serde(skip_serializing_if = "is_default")]
-    pub jobs_per_s: u32,
-    /// Jobs that have not ended, waiting or running; 0: no limit. Enforced with figures up to 400 ms old.
-    #[serde(skip_serializing_if = "is_default")]
-    pub max_live: u64,
-    /// Highest priority that they may give their jobs; 0: the default, 1000. Operators may use any.
-    #[serde(skip_serializing_if = "is_default")]
-    pub max_priority: u32,
-    /// The share of jobs that name none, to which it confines a user; empty: as for the group, the label or `*`.
-    #[serde(skip_serializing_if = "is_default")]
-    pub share: String,
-    /// Jobs that may start in a minute, if this is a limit that jobs share; 0: any number.
-    #[serde(skip_serializing_if = "is_default")]
-    pub starts_per_min: u64,
 }
 
 /// Newer fields are only written when used, so that existing objects keep their stored form.

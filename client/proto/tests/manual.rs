@@ -79,11 +79,18 @@ fn every_field_of_a_user_is_listed() {
         share,
         // Of limits only, which `moso limit` sets.
         starts_per_min: 0,
+        max_cores: 1,
+        max_gpus: 1,
+        shares: vec!["x".to_owned()],
+        usage_factor: 1.0,
+        // The text describes these two.
+        own_workers: Vec::new(),
+        exempt: Vec::new(),
     };
     for (field, value) in json!(user).as_object().unwrap() {
         let default = match value {
             Value::Bool(_) => "`false`",
-            Value::String(_) => "",
+            Value::String(_) | Value::Array(_) => "",
             _ => "0",
         };
         assert_eq!(row("users.md", field)[1], default, "{field}");

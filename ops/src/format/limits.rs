@@ -1,8 +1,7 @@
 //! The limits of users and groups, and what they hold back.
 
 use super::text;
-use moso_proto::object::Subject;
-use moso_proto::object::account::Limits;
+use moso_proto::object::{Limits, Subject};
 use moso_proto::v1::{LiveCount, Selector};
 
 /// Selects the jobs of a user, or of `group:NAME`.
@@ -55,13 +54,13 @@ mod tests {
     #[test]
     fn what_stops_a_user_is_named() {
         let mut limits = Limits::default();
-        (limits.user.max_running, limits.user.max_live, limits.max_cores) = (5, 9, 20);
+        (limits.user.max_running, limits.user.max_live, limits.user.max_cores) = (5, 9, 20);
         let live = |running, ready, cores| LiveCount { running, ready, cores, ..LiveCount::default() };
         assert_eq!(obstacles(&limits, &live(4, 1, 4)), Vec::<String>::new());
         assert_eq!(obstacles(&limits, &live(5, 1, 5)), ["5 jobs are running, and the limit is 5 (max_running)"]);
         assert_eq!(obstacles(&limits, &live(2, 1, 16)), ["running jobs use 16 cores, and the limit is 20 (max_cores)"]);
         assert_eq!(obstacles(&limits, &live(5, 4, 5)).len(), 2);
-        limits.max_gpus = 2;
+        limits.user.max_gpus = 2;
         let on_gpus = LiveCount { gpus: 2, ..live(2, 1, 2) };
         assert_eq!(obstacles(&limits, &on_gpus), ["running jobs use 2 GPUs, and the limit is 2 (max_gpus)"]);
         limits.user.banned = true;

@@ -8,8 +8,7 @@ use crate::format::shares::{self, Part, parts, usage};
 use askama::Template;
 use moso_history::{DAY, Group};
 use moso_proto::history::column;
-use moso_proto::object::account::{Accounts, Limits};
-use moso_proto::object::{EVERYBODY, Subject, kind};
+use moso_proto::object::{EVERYBODY, Limits, Subject, User, kind};
 use moso_proto::v1::{CountRequest, LiveCount, TaskView};
 use serde::Serialize;
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,21 +35,24 @@ struct Row {
     stopped_by: Vec<String>,
 }
 
-async fn accounts(visit: &Visit<'_>) -> Result<Accounts, PageError> {
-    let all = Accounts::new(visit.objects(kind::USER).await?, visit.objects(kind::ACCOUNT).await?);
-    Ok(all.with_quotas(visit.objects(kind::QUOTA).await?))
+async fn user_objects(visit: &Visit<'_>) -> Result<BTreeMap<String, User>, PageError> {
+    Ok(visit.objects(kind::USER).await?.into_iter().collect())
 }
 
 pub async fn users(visit: &Visit<'_>, ask: &PageRequest) -> Result<Users, PageError> {
     let line = ask.field("q").trim().to_owned();
     let live = visit.count_live(CountRequest { by_owner: true, ..CountRequest::default() }).await?;
-    let all = accounts(visit).await?;
+    let all = user_objects(visit).await?;
     let with_jobs: BTreeSet<&str> = live.iter().map(|live| live.owner.as_str()).collect();
-    let others = all.names().into_iter().filter(|name| *name != EVERYBODY && !with_jobs.contains(name));
+    let others = all.keys().map(String::as_str).filter(|name| *name != EVERYBODY && !with_jobs.contains(name));
     let users =
         live.iter().map(|live| (&*live.owner, live.clone())).chain(others.map(|name| (name, LiveCount::default())));
-    let row =
-        |(name, live): (&str, _)| Row { name: name.to_owned(), live, limits: all.limits(name), stopped_by: Vec::new() };
+    let row = |(name, live): (&str, _)| Row {
+        name: name.to_owned(),
+        live,
+        limits: Limits::of(name, &all),
+        stopped_by: Vec::new(),
+    };
     let mut users: Vec<Row> = users.map(row).collect();
     users.retain(|user| {
         !Subject::of_key(&user.name).is_limit() && user.name.to_lowercase().contains(&line.to_lowercase())
@@ -90,8 +92,8 @@ pub async fn user(visit: &Visit<'_>, name: &str) -> Result<UserPage, PageError> 
     let count =
         CountRequest { selector: Some(selector.clone()), by_queue: true, by_share: true, ..CountRequest::default() };
     let (live, (tasks, _)) = tokio::try_join!(visit.count_live(count), visit.newest_tasks(selector.clone(), TASKS))?;
-    let all = accounts(visit).await?;
-    let (limits, common) = (all.limits(name), !all.names().contains(&name));
+    let all = user_objects(visit).await?;
+    let (limits, common) = (Limits::of(name, &all), !all.contains_key(name));
     let (by, whose) = match Subject::of_key(name) {
         Subject::Group(group) => (column::WORKING_GROUP, group),
         _ => (column::OWNER, name),

@@ -38,7 +38,7 @@ impl<'a> Subject<'a> {
             .unwrap_or(Subject::User(key))
     }
 
-    /// The name under which its objects are stored and its usage is reported, such as `group:higgs`.
+    /// The name under which its object is stored and its usage is reported, such as `group:higgs`.
     pub fn key(self) -> Cow<'a, str> {
         match self {
             Subject::User(name) => name.into(),

@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_job_counts_for_its_owner_and_its_group() {
-        let meta = view(1, &[("account", "*", r#"{"max_cores":8}"#), ("user", "group:*", r#"{"max_running":3}"#)]);
+        let meta = view(1, &[("user", "*", r#"{"max_cores":8}"#), ("user", "group:*", r#"{"max_running":3}"#)]);
         let class = |group: &str| ClassKey { owner: "ann".into(), group: group.into(), cores: 4, ..Default::default() };
         let (cores, jobs) = (Capped::Cores("ann".into()), Capped::User("group:higgs".into()));
         assert_eq!(Capped::of(1, &class("higgs"), &meta), [(cores.clone(), 8), (jobs.clone(), 3)]);

@@ -79,7 +79,7 @@ mod tests {
     fn a_factor_multiplies_what_counts_against_a_user() {
         let meta = crate::meta::example::view(
             1,
-            &[("account", "ann", r#"{"usage_factor":0.5}"#), ("account", "bob", r#"{"usage_factor":4}"#)],
+            &[("user", "ann", r#"{"usage_factor":0.5}"#), ("user", "bob", r#"{"usage_factor":4}"#)],
         );
         let means = [("ann".to_owned(), 9.0), ("eve".to_owned(), 9.5)].into();
         let weights = Weights::new(means, &meta);

@@ -1,12 +1,13 @@
 //! Validates the names and contents of objects.
 
+use super::old_users::{self, ACCOUNT, Account, QUOTA, Quota};
 use super::replay::Level;
-use super::{RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, limits};
+use super::{MetaError, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, limits};
 use moso_proto::backup::LastBackup;
 use moso_proto::exclusion::{self, Exclusion};
-use moso_proto::object::account::{Account, Quota, fields_of};
 use moso_proto::object::outages::{Downtime, Outages};
 use moso_proto::object::share_rules::{self, ShareRules};
+use moso_proto::object::user::fields_of;
 use moso_proto::object::{Node, ObjectError, Queue, Rules, Setting, ShardTable, Share, Timeouts, User, kind};
 use moso_proto::rules::FaultThen;
 use moso_proto::{id::SHARD_MAX, pool, setting};
@@ -27,9 +28,12 @@ pub(super) fn canonical(object_kind: &str, name: &str, json: &str, level: Level)
         kind::QUEUE if pool::is_pool(name) => typed(object_kind, json, check_pool),
         kind::QUEUE => typed(object_kind, json, check_queue),
         kind::SHARE => typed(object_kind, json, check_share),
-        kind::USER => typed(object_kind, json, |_: &User| Ok(())),
-        kind::ACCOUNT => typed(object_kind, json, |value| check_account(name, value, level)),
-        kind::QUOTA => typed(object_kind, json, |_: &Quota| check_quota_fields(json, level)),
+        kind::USER if level.has_merged_users() => {
+            typed(object_kind, json, |user: &User| check_user(name, user.usage_factor, &user.exempt, level))
+        }
+        kind::USER => typed(object_kind, json, |_: &old_users::User| Ok(())),
+        ACCOUNT => typed(object_kind, json, |old: &Account| check_user(name, old.usage_factor, &old.exempt, level)),
+        QUOTA => typed(object_kind, json, |_: &Quota| check_quota_fields(json, level)),
         kind::SHARE_RULES => typed(object_kind, json, |rules| check_share_rules(name, rules)),
         kind::TIMEOUTS => typed(object_kind, json, check_timeouts),
         kind::RULES => typed(object_kind, json, check_rules),
@@ -50,6 +54,12 @@ pub(super) fn canonical(object_kind: &str, name: &str, json: &str, level: Level)
 
 pub(super) fn parse<T: DeserializeOwned>(object_kind: &str, json: &str) -> Result<T> {
     serde_json::from_str(json).map_err(|e| ObjectError::Json { kind: object_kind.to_owned(), error: e.to_string() })
+}
+
+/// Parses a stored object.
+pub(super) fn read<T: DeserializeOwned>(object: &Object) -> std::result::Result<T, MetaError> {
+    parse(&object.kind, &object.json)
+        .map_err(|e| MetaError::Record { key: format!("{}/{}", object.kind, object.name), error: e.to_string() })
 }
 
 pub(super) fn to_json(object: &impl Serialize) -> String {
@@ -152,17 +162,17 @@ fn check_share(share: &Share) -> Result<()> {
     })
 }
 
-fn check_account(name: &str, account: &Account, level: Level) -> Result<()> {
-    let (factor, max) = (account.usage_factor, limits::USAGE_FACTOR_MAX);
+fn check_user(name: &str, factor: f64, exempt: &[String], level: Level) -> Result<()> {
+    let max = limits::USAGE_FACTOR_MAX;
     require((0.0..=max).contains(&factor), || format!("usage_factor is a number from 0 to {max}, not {factor}"))?;
     let is_known = |field: &str| fields_of(name).contains(&field) && level.has_limit(field);
-    let unknown = account.exempt.iter().find(|field| !is_known(field));
+    let unknown = exempt.iter().find(|field| !is_known(field));
     require(unknown.is_none(), || format!("exempt: {name} has no field {:?}", unknown.map_or("", |field| field)))
 }
 
 /// Readers ignore unknown fields, but a writer must learn that one would have no effect.
 fn check_quota_fields(json: &str, level: Level) -> Result<()> {
-    let fields: serde_json::Map<String, serde_json::Value> = parse(kind::QUOTA, json)?;
+    let fields: serde_json::Map<String, serde_json::Value> = parse(QUOTA, json)?;
     match fields.keys().filter(|field| !Quota::FIELDS.contains(&field.as_str()) || !level.has_limit(field)).min() {
         Some(field) => Err(range(format!("a quota has no field {field:?}"))),
         None => Ok(()),

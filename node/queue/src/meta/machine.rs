@@ -1,5 +1,6 @@
 //! Applies the meta group's commands: checks them, and gives objects their numbers.
 
+use super::old_users::{MERGED_KINDS, merge::merged_users};
 use super::replay::{self, Level};
 use super::state::{Counters, Key, MetaMachine};
 use super::{MetaCommand, MetaError, Object, SHARDS_NAME, SHARE_UNDEFINED, TIMEOUTS_NAME, check, limits};
@@ -50,7 +51,8 @@ impl MetaMachine {
     /// Applies a command. `time_ms` is the leader's time in the entry.
     ///
     /// # Errors
-    /// [`MetaError::Command`] if the command cannot be decoded. Nothing was changed, and the replica must stop.
+    /// [`MetaError::Command`] if the command cannot be decoded, and [`MetaError::Record`] if it needs a damaged object.
+    /// Nothing was changed, and the replica must stop.
     pub fn apply(&mut self, time_ms: u64, command: &[u8]) -> Result<MetaReply, MetaError> {
         let result = match MetaCommand::decode(command)? {
             MetaCommand::Put { kind, name, json, expected_version, author } => {
@@ -69,7 +71,12 @@ impl MetaMachine {
             MetaCommand::Found { cluster, nodes, shards, level } => {
                 self.found(time_ms, cluster, &nodes, &shards, level)
             }
-            MetaCommand::Level(level) => self.raise_level(time_ms, level),
+            MetaCommand::Level(level) => {
+                if Level(level).has_merged_users() && !self.rules().has_merged_users() {
+                    self.merge_users(time_ms)?;
+                }
+                self.raise_level(time_ms, level)
+            }
         };
         Ok(match result {
             Ok(object) => MetaReply::Ok(object),
@@ -92,6 +99,25 @@ impl MetaMachine {
         let key = (kind::SETTING.to_owned(), setting::FEATURE_LEVEL.name.to_owned());
         let json = check::to_json(&Setting { value: level.max(self.level()).into() });
         Ok(self.record(time_ms, key, json, AUTHOR_MOSO.to_owned(), 0))
+    }
+
+    /// Replaces each user's old objects with one. Like the level, this needs no room: the number of objects cannot grow.
+    fn merge_users(&mut self, time_ms: u64) -> Result<(), MetaError> {
+        for (name, user) in merged_users(self)? {
+            let (key, json) = ((kind::USER.to_owned(), name), check::to_json(&user));
+            if self.object(&key).is_none_or(|stored| stored.json != json) {
+                // Nothing looks a user up by number, so running out of them must not lose the limits.
+                let id = self.number_for(&key).unwrap_or_default();
+                self.record(time_ms, key, json, AUTHOR_MOSO.to_owned(), id);
+            }
+        }
+        for kind in MERGED_KINDS {
+            let names: Vec<String> = self.list(kind).map(|old| old.name.clone()).collect();
+            for name in names {
+                self.record(time_ms, (kind.to_owned(), name), String::new(), AUTHOR_MOSO.to_owned(), 0);
+            }
+        }
+        Ok(())
     }
 
     fn put(
@@ -128,9 +154,7 @@ impl MetaMachine {
 
     fn delete(&mut self, time_ms: u64, key: Key, expected: Option<u64>, author: String) -> Result<Object, Refusal> {
         self.check_ready(&author)?;
-        if !self.rules().can_delete(&key.0)
-            || (!kind::all().contains(&key.0.as_str()) && !kind::PANDA.contains(&key.0.as_str()))
-        {
+        if !self.rules().can_delete(&key.0) || (!is_operators(&key.0) && !kind::PANDA.contains(&key.0.as_str())) {
             return Err(ObjectError::Kind(key.0).into());
         }
         let Some(object) = self.object(&key) else {
@@ -234,7 +258,7 @@ impl MetaMachine {
 
     fn check_space(&self, key: &Key, json_bytes: usize) -> Result<(), Refusal> {
         let old = self.object(key);
-        let is_users = !kind::all().contains(&key.0.as_str()) && self.rules().limits_users_objects();
+        let is_users = !is_operators(&key.0) && self.rules().limits_users_objects();
         if is_users {
             self.check_room(key, json_bytes)?;
         }
@@ -353,6 +377,11 @@ impl MetaMachine {
         });
         next.ok_or_else(|| Refusal::new(Code::TooLarge, format!("all numbers of kind {} are used", key.0)))
     }
+}
+
+/// Whether operators write objects of this kind, or did so in old entries.
+fn is_operators(object_kind: &str) -> bool {
+    kind::all().contains(&object_kind) || MERGED_KINDS.contains(&object_kind)
 }
 
 fn check_bootstrap(cluster: &str, nodes: &[(u32, Node)], shards: &ShardTable) -> Result<(), Refusal> {

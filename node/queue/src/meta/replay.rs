@@ -3,6 +3,7 @@
 //! As in a data shard, all of them hold for new entries, and the entries of earlier releases must keep their effect. That
 //! includes the text of a refusal, because the audit log stores it. Never change or remove a condition.
 
+use super::old_users::{ACCOUNT, QUOTA};
 use moso_proto::object::kind;
 use moso_proto::{exclusion, setting};
 
@@ -50,18 +51,28 @@ const SETTINGS: [&str; 31] = [
 pub(super) struct Level(pub u32);
 
 impl Level {
-    /// `false` for a kind that was introduced later.
+    /// `false` for a kind that was introduced later, or merged into another.
     pub fn can_put(self, object_kind: &str) -> bool {
         match object_kind {
-            kind::ACCOUNT | kind::SHARE_RULES | exclusion::KIND => self.0 >= 8,
-            kind::QUOTA | kind::OUTAGES | kind::BACKUP => self.0 >= 9,
+            ACCOUNT | QUOTA if self.has_merged_users() => false,
+            ACCOUNT | kind::SHARE_RULES | exclusion::KIND => self.0 >= 8,
+            QUOTA | kind::OUTAGES | kind::BACKUP => self.0 >= 9,
             _ => true,
         }
     }
 
     /// `false` if a deletion is refused because of the kind, and not because the object is missing.
     pub fn can_delete(self, object_kind: &str) -> bool {
-        object_kind != kind::QUOTA || self.0 >= 9
+        match object_kind {
+            ACCOUNT | QUOTA if self.has_merged_users() => false,
+            QUOTA => self.0 >= 9,
+            _ => true,
+        }
+    }
+
+    /// A user is one object, and not those of [`super::old_users`].
+    pub fn has_merged_users(self) -> bool {
+        self.0 >= 11
     }
 
     /// `false` for a limit of users that was introduced later.

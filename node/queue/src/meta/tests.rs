@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod levels;
+mod users;
 
 use super::*;
 use moso_proto::Code;
@@ -557,12 +558,5 @@ fn a_kind_that_users_write_fills_only_its_own_room() {
     assert_eq!(refused, Some(1_000));
     for (kind, name) in [(kind::PANDA_HARVESTER, "h7"), (kind::PANDA_SECRETS, "ann"), (kind::QUEUE, "Q")] {
         assert!(write(kind, name).starts_with(kind), "{kind}");
-    }
-}
-
-#[test]
-fn accounts_and_quotas_refuse_each_others_fields() {
-    for (kind, json) in [(kind::ACCOUNT, r#"{"max_gpus":2}"#), (kind::QUOTA, r#"{"max_cores":2}"#)] {
-        assert!(check::canonical(kind, "ann", json, replay::Level(LEVEL)).is_err(), "{kind}");
     }
 }

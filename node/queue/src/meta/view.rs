@@ -5,18 +5,18 @@ mod users;
 
 pub use users::Traits;
 
+use super::check::read;
 use super::growth_record::{self, Growth};
-use super::replay::MOVED_KINDS;
+use super::old_users::{MERGED_KINDS, merge::merged_users};
+use super::replay::{Level, MOVED_KINDS};
 use super::{MetaError, MetaMachine, Object, RULES_NAME, SHARDS_NAME, SHARE_UNDEFINED, Site, TIMEOUTS_NAME, check};
 use crate::records::class::Numbers;
 use moso_proto::exclusion::{self, Exclusion, State};
-use moso_proto::object::account::{Account, Quota};
 use moso_proto::object::outages::Outages;
 use moso_proto::object::share_rules::ShareRules;
 use moso_proto::object::{Node, Queue, QueueState, Rules, Setting, ShardTable, Share, Timeouts, User, kind};
 use moso_proto::setting::{self, Schema};
 use moso_proto::{ShardId, pool};
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -108,8 +108,6 @@ pub struct MetaView {
     removed_nodes: Vec<u32>,
     shares: Arc<Named<ShareEntry>>,
     users: Arc<Named<UserEntry>>,
-    accounts: Arc<BTreeMap<String, Account>>,
-    quotas: Arc<BTreeMap<String, Quota>>,
     /// `None`: they must be recomputed.
     limits: Option<Arc<AllLimits>>,
     sharing: Arc<Sharing>,
@@ -189,7 +187,7 @@ impl MetaView {
         for object in machine.live() {
             view.put(&object.kind, &object.name, Some(object))?;
         }
-        Ok(view.of(machine))
+        view.of(machine)
     }
 
     /// Updates a view to the machine's current state. Reads only what has changed since, unless that is too long ago.
@@ -202,12 +200,19 @@ impl MetaView {
         for (kind, name) in changes {
             view.put(kind, name, machine.get(kind, name))?;
         }
-        Ok(view.of(machine))
+        view.of(machine)
     }
 
-    fn of(self, machine: &MetaMachine) -> MetaView {
+    fn of(self, machine: &MetaMachine) -> Result<MetaView, MetaError> {
         let pools = self.pools.clone().unwrap_or_else(|| Pools::new(&self.queues).into());
-        let limits = Some(self.limits.clone().unwrap_or_else(|| AllLimits::new(&self).into()));
+        let limits = Some(match &self.limits {
+            Some(limits) => limits.clone(),
+            None if Level(self.level()).has_merged_users() => {
+                AllLimits::new(&self.users().map(|entry| (entry.name.clone(), entry.user.clone())).collect()).into()
+            }
+            // A node enforces limits, bans and locks also before it has applied the level.
+            None => AllLimits::new(&merged_users(machine)?).into(),
+        });
         let (cluster, has_moved) =
             (machine.cluster().to_owned(), MOVED_KINDS.map(|kind| machine.list(kind).next().is_some()));
         let readers = self.readers.clone().or_else(|| Some(readers(&self.queues).into()));
@@ -218,7 +223,7 @@ impl MetaView {
         let (version, counters) = (machine.version(), machine.counters());
         let numbered = Numbers { queue: counters.queue, share: counters.share };
         let removed_nodes = counters.gone_nodes.clone();
-        MetaView {
+        Ok(MetaView {
             version,
             cluster,
             numbered,
@@ -229,7 +234,7 @@ impl MetaView {
             has_moved,
             growth,
             ..self
-        }
+        })
     }
 
     /// Whether the queue and the share with these numbers were created before this view. Only then does a missing one
@@ -248,7 +253,7 @@ impl MetaView {
 
     /// Updates an object; `None`: it was deleted.
     fn put(&mut self, kind: &str, name: &str, object: Option<&Object>) -> Result<(), MetaError> {
-        if [kind::USER, kind::ACCOUNT, kind::QUOTA, kind::SETTING].contains(&kind) {
+        if kind == kind::USER || MERGED_KINDS.contains(&kind) {
             self.limits = None;
         }
         match kind {
@@ -256,11 +261,9 @@ impl MetaView {
                 let entry = object.map(queue_entry).transpose()?;
                 self.put_queue(name, entry);
             }
-            exclusion::KIND => {
-                set(Arc::make_mut(&mut self.exclusions), name.to_owned(), object.map(typed).transpose()?)
-            }
+            exclusion::KIND => set(Arc::make_mut(&mut self.exclusions), name.to_owned(), object.map(read).transpose()?),
             kind::BACKUP => self.last_backup_ms = object.map(|object| object.time_ms),
-            kind::OUTAGES => set(Arc::make_mut(&mut self.outages), name.to_owned(), object.map(typed).transpose()?),
+            kind::OUTAGES => set(Arc::make_mut(&mut self.outages), name.to_owned(), object.map(read).transpose()?),
             kind::SHARE => {
                 let entry = object.map(share_entry).transpose()?;
                 Arc::make_mut(&mut self.shares).put(name, entry.map(|e| (e.id, e)), |e| e.id);
@@ -273,40 +276,38 @@ impl MetaView {
                 let entry = object.map(user_entry).transpose()?;
                 Arc::make_mut(&mut self.users).put(name, entry.map(|e| (e.id, e)), |e| e.id);
             }
-            kind::QUOTA => set(Arc::make_mut(&mut self.quotas), name.to_owned(), object.map(typed).transpose()?),
-            kind::ACCOUNT => set(Arc::make_mut(&mut self.accounts), name.to_owned(), object.map(typed).transpose()?),
             kind::SHARE_RULES => {
-                self.sharing = Arc::new(object.map(typed::<ShareRules>).transpose()?.unwrap_or_default().into());
+                self.sharing = Arc::new(object.map(read::<ShareRules>).transpose()?.unwrap_or_default().into());
             }
             kind::SETTING => {
-                let setting: Option<Setting> = object.map(typed).transpose()?;
+                let setting: Option<Setting> = object.map(read).transpose()?;
                 set(&mut self.settings, name.to_owned(), setting.map(|s| s.value));
             }
             kind::NODE => {
                 let number = check::node_number(name).unwrap_or_default();
-                set(Arc::make_mut(&mut self.nodes), number, object.map(typed).transpose()?);
+                set(Arc::make_mut(&mut self.nodes), number, object.map(read).transpose()?);
             }
             kind::TIMEOUTS if name == TIMEOUTS_NAME => {
-                let stored: Option<Timeouts> = object.map(typed).transpose()?;
+                let stored: Option<Timeouts> = object.map(read).transpose()?;
                 self.timeouts = Arc::new(stored.unwrap_or_default().in_force());
             }
             kind::RULES if name == RULES_NAME => {
-                self.rules = Arc::new(object.map(typed).transpose()?.unwrap_or_default());
+                self.rules = Arc::new(object.map(read).transpose()?.unwrap_or_default());
             }
             kind::SHARDS if name == SHARDS_NAME => {
-                self.shards = Arc::new(object.map(typed).transpose()?.unwrap_or_default());
+                self.shards = Arc::new(object.map(read).transpose()?.unwrap_or_default());
                 self.shards_version = object.map(|object| object.version);
             }
-            growth_record::KIND => self.growth = Arc::new(object.map(typed).transpose()?.unwrap_or_default()),
+            growth_record::KIND => self.growth = Arc::new(object.map(read).transpose()?.unwrap_or_default()),
             kind::PANDA_DEBUG => {
-                let command: Option<Value> = object.map(typed).transpose()?;
+                let command: Option<Value> = object.map(read).transpose()?;
                 if let Ok(job) = name.parse() {
                     let command = command.as_ref().and_then(|c| c["command"].as_str()).map(str::to_owned);
                     set(Arc::make_mut(&mut self.debug), job, command);
                 }
             }
             kind::PANDA_QUEUE => {
-                set(Arc::make_mut(&mut self.queue_data), name.to_owned(), object.map(typed).transpose()?);
+                set(Arc::make_mut(&mut self.queue_data), name.to_owned(), object.map(read).transpose()?);
                 self.put_queue(name, self.queues.by_name.get(name).map(|entry| QueueEntry::clone(entry)));
             }
             _ => {}
@@ -531,7 +532,7 @@ impl MetaView {
 }
 
 fn queue_entry(object: &Object) -> Result<QueueEntry, MetaError> {
-    Ok(QueueEntry { id: object.id, name: object.name.clone(), queue: typed(object)?, site: Arc::default() })
+    Ok(QueueEntry { id: object.id, name: object.name.clone(), queue: read(object)?, site: Arc::default() })
 }
 
 fn readers(queues: &Named<QueueEntry>) -> BTreeMap<String, Vec<u32>> {
@@ -544,12 +545,12 @@ fn readers(queues: &Named<QueueEntry>) -> BTreeMap<String, Vec<u32>> {
 }
 
 fn share_entry(object: &Object) -> Result<ShareEntry, MetaError> {
-    let share: Share = typed(object)?;
+    let share: Share = read(object)?;
     Ok(ShareEntry { id: object.id, name: object.name.clone(), target: share.target })
 }
 
 fn user_entry(object: &Object) -> Result<UserEntry, MetaError> {
-    Ok(UserEntry { id: object.id, name: object.name.clone(), user: typed(object)? })
+    Ok(UserEntry { id: object.id, name: object.name.clone(), user: read(object)? })
 }
 
 fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
@@ -557,9 +558,4 @@ fn set<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: Option<V>) {
         Some(value) => drop(map.insert(key, value)),
         None => drop(map.remove(&key)),
     }
-}
-
-fn typed<T: DeserializeOwned>(object: &Object) -> Result<T, MetaError> {
-    check::parse(&object.kind, &object.json)
-        .map_err(|e| MetaError::Record { key: format!("{}/{}", object.kind, object.name), error: e.to_string() })
 }

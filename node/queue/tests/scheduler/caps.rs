@@ -3,7 +3,7 @@
 use crate::cluster::{Cluster, STRICT_PRIORITY};
 use crate::workload::{TaskSpec, Worker, pilot, task, worker};
 
-const FOUR_GPUS: (&str, &str, &str) = ("quota", "ann", r#"{"max_gpus":4}"#);
+const FOUR_GPUS: (&str, &str, &str) = ("user", "ann", r#"{"max_gpus":4}"#);
 
 fn gpu_task(gpus: u32) -> TaskSpec {
     TaskSpec { run_ms: 2_000, ..task("ann", 1_000).tag(&format!("count:gpu={gpus}")) }

@@ -106,7 +106,7 @@ fn a_gpu_counts_as_eight_cores() {
 
 #[test]
 fn a_usage_factor_divides_a_users_part() {
-    check(3.0, &[("account", "bob", r#"{"usage_factor":3}"#)], &many_and_one(), (120, pilot()));
+    check(3.0, &[("user", "bob", r#"{"usage_factor":3}"#)], &many_and_one(), (120, pilot()));
 }
 
 #[test]

@@ -32,8 +32,8 @@ fn cluster(seed: u64) -> (Cluster, Caps) {
             ("share", "A", r#"{"target":3}"#),
             ("share", "B", r#"{"target":1}"#),
             ("user", "ann", &format!(r#"{{"max_running":{ann_jobs}}}"#)),
-            ("account", "bob", &format!(r#"{{"max_cores":{bob_cores}}}"#)),
-            ("quota", "group:lab", &format!(r#"{{"max_gpus":{group_gpus}}}"#)),
+            ("user", "bob", &format!(r#"{{"max_cores":{bob_cores}}}"#)),
+            ("user", "group:lab", &format!(r#"{{"max_gpus":{group_gpus}}}"#)),
             ("user", "limit:licence", &format!(r#"{{"max_running":{licences}}}"#)),
         ],
     );

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use moso_base::error::{Error, damaged_record};
 use moso_proto::object::kind;
 use moso_queue::Machine;
-use moso_queue::meta::MetaMachine;
+use moso_queue::meta::{MERGED_KINDS, MetaMachine};
 use moso_queue::records::ended::EndedTask;
 use moso_queue::records::job::{EndedJob, Job};
 use moso_queue::records::schedule::Schedule;
@@ -214,7 +214,7 @@ fn dump_meta(machine: &MetaMachine, printer: &mut Printer<'_>) -> io::Result<()>
     let head =
         Line::new("machine").with("shard", 0).with("cluster", machine.cluster()).with("version", machine.version());
     printer.print(&head)?;
-    for object in kind::all().into_iter().flat_map(|kind| machine.list(kind)) {
+    for object in kind::all().into_iter().chain(MERGED_KINDS).flat_map(|kind| machine.list(kind)) {
         let line = Line::new("object")
             .with("shard", 0)
             .with("kind", &*object.kind)

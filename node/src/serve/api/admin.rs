@@ -8,7 +8,7 @@ use crate::node_state::registry::{Member, WorkerPage};
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
 use crate::shards::calls::{ListWorkers, MetaQueryCall};
-use moso_proto::object::account::fields_of;
+use moso_proto::object::user::fields_of;
 use moso_proto::object::{Queue, kind};
 use moso_proto::v1::{self, admin_server::Admin};
 use moso_proto::worker::machine_of;
@@ -16,7 +16,7 @@ use moso_proto::{Code, setting};
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
 use moso_queue::meta::limits::{JSON_BYTES_MAX, TABLE_BYTES_MAX};
-use moso_queue::meta::{AuditEvent, MetaCommand, Object, SHARDS_NAME, repair};
+use moso_queue::meta::{AuditEvent, MERGED_KINDS, MetaCommand, Object, SHARDS_NAME, repair};
 use serde_json::{Map, Value, json};
 use std::sync::Arc;
 use std::time::Duration;
@@ -56,6 +56,12 @@ impl AdminApi {
             self.guard.tried(who, &format!("{} {kind} {name}", if delete { "delete" } else { "put" }));
             return Err(self.guard.forbid(who, "not an operator", text));
         }
+        if MERGED_KINDS.contains(&kind.as_str()) {
+            return Err(invalid(format!(
+                "there are no objects of kind {kind:?}: their fields belong to the object of kind \"user\" with the same \
+                 name, so change that one, for example with `moso user set`"
+            )));
+        }
         if !kind::all().contains(&kind.as_str()) {
             return Err(invalid(format!("unknown object kind {kind:?}; valid kinds are {}", kind::all().join(", "))));
         }
@@ -73,7 +79,7 @@ impl AdminApi {
             let message = format!("the object is {} bytes, but at most {max} are allowed", json.len());
             return Err(Fault::new(Code::TooLarge, message));
         }
-        if !delete && [kind::USER, kind::ACCOUNT, kind::QUOTA].contains(&kind.as_str()) {
+        if !delete && kind == kind::USER {
             check_fields(&name, &json)?;
         }
         if !delete && kind == kind::QUEUE {
@@ -222,6 +228,11 @@ fn object_view(object: Object) -> v1::Object {
 
 #[moso_async_impl::async_impl]
 impl Admin for AdminApi {
+    async fn dry_run(&self, request: Request<v1::DryRunRequest>) -> Result<Response<v1::DryRunReply>, Status> {
+        let who = caller(&request)?;
+        self.answer(super::dry_run::consequences(&self.router, &self.guard, &who, request.into_inner().changes).await)
+    }
+
     async fn put_object(&self, request: Request<v1::PutObjectRequest>) -> Result<Response<v1::Object>, Status> {
         let who = caller(&request)?;
         self.answer(self.put(&who, request.into_inner(), false).await)

@@ -11,7 +11,7 @@ use clap::Subcommand;
 use import::Import;
 use moso_client::Client;
 use moso_proto::object::share_rules::is_within;
-use moso_proto::object::{Share as Target, Subject, kind};
+use moso_proto::object::{Limits, Share as Target, Subject, kind};
 use moso_proto::v1::LiveCount;
 use serde::Serialize;
 use std::path::Path;
@@ -80,8 +80,8 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
     let week =
         groups.transpose()?.map(|groups| groups.into_iter().map(|(mut group, sum)| (group.remove(0), sum.cpu_ms)));
     let parts = parts(targets, &live, week.map(Iterator::collect));
-    let (rules, accounts) = (crate::shares::rules::read(client).await?, super::users::accounts(client).await?);
-    let limits: Vec<_> = accounts.names().into_iter().map(|name| (name, accounts.limits(name))).collect();
+    let (rules, users) = (crate::shares::rules::read(client).await?, super::users::objects(client).await?);
+    let limits: Vec<_> = users.keys().map(|name| (name.as_str(), Limits::of(name, &users))).collect();
     let row = |part: Part| {
         let only_for = rules.restriction(&part.name).map(|whole| {
             let opens = |given: &String| is_within(&part.name, given) && is_within(given, whole);

@@ -12,11 +12,11 @@ use clap::{Args, Subcommand};
 use moso_client::Client;
 use moso_history::{DAY, Query};
 use moso_proto::history::column;
-use moso_proto::object::account::{Accounts, Limits};
-use moso_proto::object::{Subject, kind};
+use moso_proto::object::{self, Limits, Subject, kind};
 use moso_proto::v1::{CountRequest, LiveCount, Selector};
 use serde::Serialize;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::path::Path;
 
 #[derive(Debug, Args)]
@@ -75,9 +75,9 @@ impl User {
             (Some(Change::Set { name, fields, .. }), _) => set::set(client, name, fields).await?,
             _ => {}
         }
-        let all = accounts(client).await?;
-        let names = all.names().into_iter().filter(|name| !Subject::of_key(name).is_limit());
-        let users: Vec<(&str, Limits)> = names.map(|name| (name, all.limits(name))).collect();
+        let all = objects(client).await?;
+        let names = all.keys().map(String::as_str).filter(|name| !Subject::of_key(name).is_limit());
+        let users: Vec<(&str, Limits)> = names.map(|name| (name, Limits::of(name, &all))).collect();
         let rows: Vec<_> = users
             .iter()
             .map(|(name, user)| {
@@ -140,14 +140,9 @@ fn shares(limits: &Limits) -> String {
     format!("{}{further}", limits.share).trim_start().to_owned()
 }
 
-/// The objects of all users and groups.
-pub async fn accounts(client: &Client) -> Result<Accounts> {
-    let (users, accounts, quotas) = tokio::try_join!(
-        client.find_objects(kind::USER),
-        client.find_objects(kind::ACCOUNT),
-        client.find_objects(kind::QUOTA)
-    )?;
-    Ok(Accounts::new(users, accounts).with_quotas(quotas))
+/// The objects of all users and groups, by name.
+pub async fn objects(client: &Client) -> Result<BTreeMap<String, object::User>> {
+    Ok(client.find_objects(kind::USER).await?.into_iter().collect())
 }
 
 async fn live(client: &Client, selector: Selector) -> Result<LiveCount> {
@@ -167,7 +162,7 @@ struct Shown {
 }
 
 async fn show(client: &Client, name: &str, out: &Output) -> Result<()> {
-    let (live, limits) = (live(client, jobs_of(name)).await?, accounts(client).await?.limits(name));
+    let (live, limits) = (live(client, jobs_of(name)).await?, Limits::of(name, &objects(client).await?));
     let (by, whose) = match Subject::of_key(name) {
         Subject::Group(group) => (column::WORKING_GROUP, group),
         _ => (column::OWNER, name),

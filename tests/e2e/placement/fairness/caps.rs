@@ -4,8 +4,9 @@ use super::ways::amendment;
 use super::{Caller, Site, own, says};
 use crate::common::{eventually, report, result, take, take_one, takes_nothing, until};
 use moso_client::Session;
+use moso_client::proto::object::kind;
 use moso_client::v1::{Lease, Needs, Outcome, StepChange, TaskSpec};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -21,8 +22,25 @@ async fn caps_hold_for_users_groups_and_cores_in_all_shards() {
         "user set wide max_running=0 max_cores=10",
     ])
     .await;
+    a_user_is_one_object(&site).await;
     let parts = (inheritance(&site), groups(&site), cores(&site), live_jobs(&site));
     tokio::join!(Box::pin(parts.0), Box::pin(parts.1), Box::pin(parts.2), Box::pin(parts.3));
+}
+
+async fn a_user_is_one_object(site: &Site) {
+    let client = &site.cluster.client;
+    site.run("user set one max_running=0 max_cores=2 max_gpus=3 own_workers=CORES").await.json();
+    let expected = json!({
+        "max_running": 0, "banned": false, "max_cores": 2, "max_gpus": 3, "own_workers": ["CORES"], "exempt": ["max_running"],
+    });
+    // A change with one invalid field changes no other.
+    let refused = site.run("user set one max_cores=9 max_live=9 usage_factor=5000").await;
+    assert!(refused.stderr.contains("usage_factor is a number from 0 to 1000"), "{}", refused.stderr);
+    assert_eq!(client.require_object::<Value>(kind::USER, "one").await.unwrap().0, expected);
+    for old in ["account", "quota"] {
+        let error = client.put_object(old, "one", &json!({}), None).await.unwrap_err();
+        assert!(error.to_string().contains("moso user set"), "{error}");
+    }
 }
 
 /// Submits tasks of one job, so that these are in several shards.
@@ -84,7 +102,7 @@ async fn groups(site: &Site) {
     let task_id = fay.submit(own("GROUP", "top"), 1).await.unwrap().task_id;
     assert_eq!(take_one(&mut worker, "GROUP").await.job_id, task_id + 1, "each group has a cap of its own");
     let change = StepChange { group: Some("higgs".into()), ..StepChange::default() };
-    fay.client.amend(amendment(task_id, change, false)).await.unwrap();
+    fay.client.update_task(amendment(task_id, change, false)).await.unwrap();
     assert_eq!(site.cluster.job(task_id + 1).await.group, "top", "a running job counts where it began");
 
     report(&mut worker, vec![result(&leases[0], Outcome::Finished)]).await;
@@ -102,12 +120,12 @@ async fn cores(site: &Site) {
 
     let narrower = |task_id| amendment(task_id, StepChange { needs: needs(1), ..StepChange::default() }, false);
     let running = site.cluster.job(leases[0].job_id).await.task_id;
-    wide.client.amend(narrower(running)).await.unwrap();
+    wide.client.update_task(narrower(running)).await.unwrap();
     assert_eq!(site.cluster.job(leases[0].job_id).await.needs, needs(3), "a running job keeps its cores");
     report(&mut worker, vec![result(&leases[0], Outcome::Finished)]).await;
     let mut leases = [&leases[1..], &takes_only(&mut worker, "CORES", 1).await].concat();
 
-    wide.client.amend(narrower(site.cluster.job(never[0]).await.task_id)).await.unwrap();
+    wide.client.update_task(narrower(site.cluster.job(never[0]).await.task_id)).await.unwrap();
     report(&mut worker, leases.drain(..).map(|lease| result(&lease, Outcome::Finished)).collect()).await;
     assert!(take(&mut worker, "CORES", 3).await.iter().any(|lease| lease.job_id == never[0]));
 }
@@ -119,7 +137,7 @@ async fn live_jobs(site: &Site) {
     let hal = site.caller(token, Duration::ZERO).await;
     let outside = gil.submit(own("LIVE", ""), 4).await.unwrap().task_id;
     let change = StepChange { group: Some("small".into()), ..StepChange::default() };
-    says(gil.client.amend(amendment(outside, change, false)).await, "group small is limited to 3 live jobs");
+    says(gil.client.update_task(amendment(outside, change, false)).await, "group small is limited to 3 live jobs");
     // Other nodes hear of the first jobs a moment later.
     let refusal = eventually("the group is full", async || hal.submit(own("LIVE", "small"), 2).await.err()).await;
     assert!(refusal.contains("group small has"), "{refusal}");

@@ -31,7 +31,7 @@ fn a_share_is_open_until_it_is_restricted_or_the_user_has_another() {
         (kind::SHARE_RULES, "default", r#"{"restricted":["Production","Analysis/Express"]}"#),
         (kind::USER, "ann", r#"{"share":"Analysis"}"#),
         (kind::USER, "group:higgs", r#"{"share":"Production/MC"}"#),
-        (kind::ACCOUNT, "tom", r#"{"shares":["Test","Production"]}"#),
+        (kind::USER, "tom", r#"{"shares":["Test","Production"]}"#),
     ];
     let meta = view(&objects);
     for (owner, group, expected) in [
@@ -54,7 +54,7 @@ fn a_task_gets_the_first_share_that_it_may_use() {
         {"share":"Open","name":"*.open.*"}]}"#;
     let objects = [
         (kind::SHARE_RULES, "default", rules),
-        (kind::ACCOUNT, "group:top", r#"{"shares":["Production"]}"#),
+        (kind::USER, "group:top", r#"{"shares":["Production"]}"#),
         (kind::USER, "ann", r#"{"share":"Analysis/Express"}"#),
         (kind::USER, "*", r#"{"share":"Analysis"}"#),
     ];

@@ -123,7 +123,7 @@ mod tests {
 
     #[test]
     fn a_worker_gets_only_the_jobs_that_its_rights_cover() {
-        let meta = view(1, &[("queue", "Q", "{}"), ("quota", "*", r#"{"own_workers":["Q"]}"#)]);
+        let meta = view(1, &[("queue", "Q", "{}"), ("user", "*", r#"{"own_workers":["Q"]}"#)]);
         let ann = Principal { user: "ann".into(), submitter: true, ..Principal::default() };
         let reader = Principal { submitter: false, ..ann.clone() };
         let site = Principal::sponsored("site", &["R".into()]);

@@ -8,7 +8,7 @@ fn put_level(level: u32) -> MetaCommand {
 }
 
 /// A cluster that an earlier release has founded and raised to this level.
-fn old(level: u32) -> MetaMachine {
+pub(super) fn old(level: u32) -> MetaMachine {
     let MetaCommand::Found { cluster, nodes, shards, .. } = bootstrap() else { unreachable!() };
     let mut machine = MetaMachine::new();
     run(&mut machine, 1_000, &MetaCommand::Bootstrap { cluster, nodes, shards });
@@ -41,19 +41,14 @@ fn an_old_entry_gets_the_reply_of_its_level() {
     // The first level with the present reply, and how the replies below it begin.
     for (since, command, before) in [
         (5, new(kind::QUEUE, "CERN*", "{}"), r#"invalid: queue name "CERN*": only letters"#),
-        (8, new(kind::ACCOUNT, "ann", "{}"), no_kind),
         (8, new(kind::SHARE_RULES, "default", "{}"), no_kind),
         (8, new(moso_proto::exclusion::KIND, "CERN", "[]"), no_kind),
         (8, new(kind::SHARDS, SHARDS_NAME, one_shard), "invalid: the cluster was made with 2 shards"),
-        (9, new(kind::QUOTA, "ann", r#"{"max_gpus":2}"#), no_kind),
         (9, new(kind::OUTAGES, "CERN", "{}"), no_kind),
         (9, new(kind::BACKUP, "last", "{}"), no_kind),
-        (9, delete(kind::QUOTA, "ann", None), no_kind),
-        (9, new(kind::ACCOUNT, "ann", r#"{"exempt":["max_gpus"]}"#), "invalid: "),
         (9, new(kind::SETTING, "worker_arrival_s", r#"{"value":4}"#), no_setting),
         (9, new(kind::SETTING, "cores_per_gpu", r#"{"value":4}"#), no_setting),
         (10, new(kind::SETTING, "keep_finished_s", r#"{"value":4}"#), no_setting),
-        (10, new(kind::QUOTA, "ann", r#"{"own_workers":["*"]}"#), "invalid: "),
         (1, new(kind::SETTING, "probe_every_s", r#"{"value":4}"#), ""),
     ] {
         let now = line(&run(&mut ready(), 2_000, &command));

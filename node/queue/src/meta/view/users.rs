@@ -2,9 +2,8 @@
 
 use super::MetaView;
 use crate::meta::{SHARE_UNDEFINED, USER_DEFAULT};
-use moso_proto::object::Subject;
-use moso_proto::object::account::{Accounts, EVERY_GROUP, Limits};
 use moso_proto::object::share_rules::{ShareRules, is_within};
+use moso_proto::object::{EVERY_GROUP, Limits, Subject, User};
 use moso_proto::pilot;
 use moso_proto::pool::Patterns;
 use std::collections::BTreeMap;
@@ -37,14 +36,13 @@ pub(super) struct AllLimits {
 static NONE: std::sync::LazyLock<AllLimits> = std::sync::LazyLock::new(AllLimits::default);
 
 impl AllLimits {
-    pub(super) fn new(view: &MetaView) -> Self {
-        let users = view.users().map(|entry| (entry.name.clone(), entry.user.clone()));
-        let all = Accounts::new(users, BTreeMap::clone(&view.accounts)).with_quotas(BTreeMap::clone(&view.quotas));
-        let by_name: BTreeMap<_, _> = all.names().into_iter().map(|name| (name.to_owned(), all.limits(name))).collect();
+    pub(super) fn new(users: &BTreeMap<String, User>) -> Self {
+        let by_name: BTreeMap<_, _> = users.keys().map(|name| (name.clone(), Limits::of(name, users))).collect();
         let caps_live = by_name.values().any(|limits| limits.max_live > 0);
         let caps_running =
             by_name.values().any(|limits| limits.max_running > 0 || limits.max_cores > 0 || limits.max_gpus > 0);
-        AllLimits { by_name, user: all.limits(USER_DEFAULT), group: all.limits(EVERY_GROUP), caps_live, caps_running }
+        let [user, group] = [USER_DEFAULT, EVERY_GROUP].map(|name| Limits::of(name, users));
+        AllLimits { by_name, user, group, caps_live, caps_running }
     }
 }
 

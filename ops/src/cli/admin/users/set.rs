@@ -1,4 +1,4 @@
-//! `moso user set`. The fields of a name are in three objects, which people need not know.
+//! `moso user set`: changes the fields of a user or group, or shows what a change would do.
 
 use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table};
@@ -8,15 +8,14 @@ use anyhow::Result;
 use futures::TryStreamExt as _;
 use moso_client::Client;
 use moso_proto::TaskState;
-use moso_proto::object::account::{Account, Accounts, EVERY_GROUP, Quota, fields_of, parent_of};
-use moso_proto::object::{EVERYBODY, Subject, User, kind};
+use moso_proto::object::user::{fields_of, parent_of};
+use moso_proto::object::{EVERY_GROUP, EVERYBODY, Limits, Subject, User, kind};
 use moso_proto::v1::{CountRequest, LiveCount, Selector};
 use serde::Serialize;
 use serde_json::{Value, json};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// The fields that are in an [`Account`].
-const OF_ACCOUNT: [&str; 3] = ["max_cores", "shares", "usage_factor"];
+type Users = BTreeMap<String, User>;
 
 /// The value of a field that is not set.
 fn unset(field: &str) -> Value {
@@ -29,74 +28,42 @@ fn unset(field: &str) -> Value {
     }
 }
 
-/// Sets those fields of an object that are `its`. An empty value unsets one.
-fn assign<T>(object: &T, fields: &[(String, String)], its: impl Fn(&str) -> bool) -> Result<T>
-where
-    T: Serialize + serde::de::DeserializeOwned,
-{
-    let fields = fields.iter().filter(|(field, _)| its(field));
-    let unused: Vec<(&str, Value)> = fields.clone().map(|(field, _)| (field.as_str(), unset(field))).collect();
+/// Sets fields, and unsets those with an empty value. `0` and `false` mean what they say, so they exempt the user from
+/// what would be inherited from `all` now.
+fn assign(user: &User, name: &str, fields: &[(String, String)], all: &Users) -> Result<User> {
+    let unused: Vec<(&str, Value)> = fields.iter().map(|(field, _)| (field.as_str(), unset(field))).collect();
     let text = |(field, value): &(String, String)| match unset(field) {
         unset @ (Value::Bool(_) | Value::Number(_)) if value.is_empty() => (field.clone(), unset.to_string()),
         _ => (field.clone(), value.clone()),
     };
-    fields::assign_also(object, &unused, &fields.map(text).collect::<Vec<_>>())
-}
-
-fn user_with(user: &User, fields: &[(String, String)]) -> Result<User> {
-    assign(user, fields, |field| !OF_ACCOUNT.contains(&field) && !Quota::FIELDS.contains(&field))
-}
-
-fn quota_with(quota: &Quota, fields: &[(String, String)]) -> Result<Quota> {
-    assign(quota, fields, |field| Quota::FIELDS.contains(&field))
-}
-
-/// `0` and `false` mean what they say, so they exempt from what would be inherited now.
-fn account_with(account: &Account, name: &str, fields: &[(String, String)], all: &Accounts) -> Result<Account> {
-    let mut account = assign(account, fields, |field| OF_ACCOUNT.contains(&field))?;
-    let parents = parent_of(name).map_or(Value::Null, |parent| json!(all.limits(parent)));
-    // Without an account, a user's object has admitted them. Setting another field must not shut them out.
-    if all.users.contains_key(name) && !all.accounts.contains_key(name) {
-        let own = json!(all.limits(name));
-        let is_spared = |field: &&str| parents[*field] == true && own[*field] != true;
-        account.exempt.extend(["banned", "locked"].into_iter().filter(is_spared).map(str::to_owned));
-    }
-    let own =
-        [json!(user_with(&User::default(), fields)?), json!(account), json!(quota_with(&Quota::default(), fields)?)];
+    let mut user = fields::assign_also(user, &unused, &fields.iter().map(text).collect::<Vec<_>>())?;
+    let (own, parents) = (json!(user), json!(parent_of(name).and_then(|parent| all.get(parent))));
     for (field, value) in fields {
         let is_set = |object: &Value| object.get(field).is_some_and(|value| *value != unset(field));
-        account.exempt.retain(|other| other != field);
-        if !value.is_empty() && !own.iter().any(is_set) && is_set(&parents) {
-            account.exempt.push(field.clone());
+        user.exempt.retain(|other| other != field);
+        if !value.is_empty() && !is_set(&own) && is_set(&parents) {
+            user.exempt.push(field.clone());
         }
     }
-    Ok(account)
+    Ok(user)
 }
 
-/// All objects as they would be after the change.
-async fn changed(client: &Client, all: &Accounts, name: &str, fields: &[(String, String)]) -> Result<Accounts> {
+/// Checks a change, and returns the object as it would be afterwards.
+async fn check(client: &Client, all: &Users, name: &str, fields: &[(String, String)]) -> Result<User> {
     if let Some((field, _)) = fields.iter().find(|(field, _)| !fields_of(name).contains(&field.as_str())) {
         let known = fields_of(name).join(", ");
         return Err(Usage(format!("there is no field {field:?} for {name}; the fields are {known}")).into());
     }
-    let mut then = all.clone();
-    let user = user_with(&all.users.get(name).cloned().unwrap_or_default(), fields)?;
-    let account = account_with(&all.accounts.get(name).cloned().unwrap_or_default(), name, fields, all)?;
+    let old = all.get(name).cloned().unwrap_or_default();
+    let new = assign(&old, name, fields, all)?;
     // A share that is assigned may be created later.
-    for share in account.shares.iter().filter(|_| fields.iter().any(|(field, _)| field == "shares")) {
+    for share in new.shares.iter().filter(|_| fields.iter().any(|(field, _)| field == "shares")) {
         client.require_object::<Value>(kind::SHARE, share).await?;
     }
-    let old_quota = all.quotas.get(name).cloned().unwrap_or_default();
-    let quota = quota_with(&old_quota, fields)?;
-    if quota != old_quota {
-        for queue in quota.own_workers.iter().filter(|queue| *queue != "*" && !old_quota.own_workers.contains(queue)) {
-            client.require_object::<Value>(kind::QUEUE, queue).await?;
-        }
-        then.quotas.insert(name.to_owned(), quota);
+    for queue in new.own_workers.iter().filter(|queue| *queue != "*" && !old.own_workers.contains(queue)) {
+        client.require_object::<Value>(kind::QUEUE, queue).await?;
     }
-    then.users.insert(name.to_owned(), user);
-    then.accounts.insert(name.to_owned(), account);
-    Ok(then)
+    Ok(new)
 }
 
 /// A share may be created after it was assigned, but more often its name is mistyped.
@@ -112,18 +79,9 @@ pub async fn warn_of_share(client: &Client, fields: &[(String, String)], out: &O
 }
 
 pub async fn set(client: &Client, name: &str, fields: &[(String, String)]) -> Result<()> {
-    let all = super::accounts(client).await?;
-    let then = changed(client, &all, name, fields).await?;
-    // This comes first, so that a new user is at no moment free of a ban of everybody.
-    if all.accounts.get(name) != then.accounts.get(name) {
-        let change = |account: &mut Account| account_with(account, name, fields, &all).map(|new| *account = new);
-        client.change_or_create_object(kind::ACCOUNT, name, change).await?;
-    }
-    if all.quotas.get(name) != then.quotas.get(name) {
-        let change = |quota: &mut Quota| quota_with(quota, fields).map(|new| *quota = new);
-        client.change_or_create_object(kind::QUOTA, name, change).await?;
-    }
-    let change = |user: &mut User| user_with(user, fields).map(|new| *user = new);
+    let all = super::objects(client).await?;
+    check(client, &all, name, fields).await?;
+    let change = |user: &mut User| assign(user, name, fields, &all).map(|new| *user = new);
     client.change_or_create_object(kind::USER, name, change).await.map(drop)
 }
 
@@ -138,11 +96,12 @@ struct Effect {
 
 /// Shows whose limits would change, among those with jobs, and what would hold them back.
 pub async fn preview(client: &Client, name: &str, fields: &[(String, String)], out: &Output) -> Result<()> {
-    let now = super::accounts(client).await?;
-    let then = changed(client, &now, name, fields).await?;
+    let now = super::objects(client).await?;
+    let mut then = now.clone();
+    then.insert(name.to_owned(), check(client, &now, name, fields).await?);
     let effect = |(name, live): (String, LiveCount)| {
-        let limits = then.limits(&name);
-        let [old, new] = [json!(now.limits(&name)), json!(limits)];
+        let limits = Limits::of(&name, &then);
+        let [old, new] = [json!(Limits::of(&name, &now)), json!(limits)];
         let change = |field: &&str| {
             let [old, new] = [&old, &new].map(|limits| limits.get(field).cloned().unwrap_or_else(|| unset(field)));
             (old != new).then(|| format!("{field} {old} -> {new}"))
@@ -194,17 +153,23 @@ mod tests {
 
     #[test]
     fn zero_exempts_from_a_cap_and_nothing_inherits_it() {
-        let everybody = (EVERYBODY.to_owned(), User { max_running: 5, ..User::default() });
-        let (mut all, mut account) = (Accounts::new([everybody], []), Account::default());
-        for (word, expected) in
-            [("banned=false", 5), ("max_running=0", 0), ("max_cores=4", 0), ("max_running=", 5), ("max_running=7", 7)]
-        {
+        let everybody = User { max_running: 5, banned: true, ..User::default() };
+        let mut all = Users::from([(EVERYBODY.to_owned(), everybody), ("ann".to_owned(), User::default())]);
+        for (word, expected) in [
+            ("locked=false", (5, true)),
+            ("max_running=0", (0, true)),
+            ("banned=false", (0, false)),
+            ("max_cores=4", (0, false)),
+            ("max_running=", (5, false)),
+            ("banned=", (5, true)),
+            ("max_running=7", (7, true)),
+        ] {
             let fields = [crate::cli::input::assignment(word).unwrap()];
-            account = account_with(&account, "ann", &fields, &all).unwrap();
-            all.users.insert("ann".into(), user_with(&User::default(), &fields).unwrap());
-            all.accounts.insert("ann".into(), account.clone());
-            assert_eq!(all.limits("ann").max_running, expected, "{word}");
+            let ann = assign(&all["ann"], "ann", &fields, &all).unwrap();
+            all.insert("ann".to_owned(), ann);
+            let limits = Limits::of("ann", &all);
+            assert_eq!((limits.max_running, limits.banned), expected, "{word}");
         }
-        assert_eq!((account.max_cores, account.exempt.len()), (4, 0));
+        assert_eq!(all["ann"], User { max_running: 7, max_cores: 4, ..User::default() });
     }
 }
