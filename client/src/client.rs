@@ -10,6 +10,7 @@ use crate::net::stubs::admin;
 use crate::net::submissions::Submissions;
 use crate::net::view::parse;
 use crate::net::waiters::Waiters;
+use crate::net::watches::Watches;
 use crate::options::ClientOptions;
 use moso_proto::v1::ClusterRequest;
 use moso_proto::view::Cluster;
@@ -31,6 +32,7 @@ struct Inner {
     submissions: Submissions,
     pushed_ends: PushedEnds,
     waiters: Waiters,
+    watches: Watches,
     options: ClientOptions,
     /// Renews the token, if it is a context's.
     renewal: Option<Arc<Renewal>>,
@@ -76,9 +78,9 @@ impl Client {
     }
 
     fn new(pool: Pool, options: ClientOptions, renewal: Option<Arc<Renewal>>, recorder: Option<Recorder>) -> Self {
-        let (submissions, pushed_ends, waiters) = Default::default();
+        let (submissions, pushed_ends, waiters, watches) = Default::default();
         Client {
-            inner: Arc::new(Inner { pool, submissions, pushed_ends, waiters, options, renewal, recorder }),
+            inner: Arc::new(Inner { pool, submissions, pushed_ends, waiters, watches, options, renewal, recorder }),
             missing: None,
         }
     }
@@ -134,6 +136,10 @@ impl Client {
 
     pub(crate) fn pushed_ends(&self) -> &PushedEnds {
         &self.inner.pushed_ends
+    }
+
+    pub(crate) fn watches(&self) -> &Watches {
+        &self.inner.watches
     }
 
     pub(crate) fn waiters(&self) -> &Waiters {

@@ -18,7 +18,12 @@ async fn unknown_ids_and_forged_results_change_nothing() {
         assert_eq!(refusal(cluster.client.task(task).await).0, Code::NotFound, "task {task}");
     }
     let list = |selector, cursor: &str| {
-        cluster.client.list_jobs(ListRequest { selector: Some(selector), limit: 5, cursor: cursor.into() })
+        cluster.client.list_jobs(ListRequest {
+            selector: Some(selector),
+            limit: 5,
+            cursor: cursor.into(),
+            ..ListRequest::default()
+        })
     };
     let of_queue = |queue: &str| Selector { queue: queue.into(), ..Selector::default() };
     assert_eq!(refusal(list(of_queue("none"), "").await).0, Code::NotFound);

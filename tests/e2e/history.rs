@@ -2,7 +2,7 @@
 
 use crate::common::{self, Cluster, Run, http, program, report, result, take, until};
 use crate::data::{server, stores};
-use moso_client::v1::{AgainRequest, JobView, Outcome, Selector};
+use moso_client::v1::{JobView, Outcome, Selector};
 use moso_local::LocalOptions;
 use moso_needs::needs;
 use moso_parquet::{Day, Layout, Reader, Row};
@@ -146,8 +146,8 @@ async fn neither_a_retry_nor_a_restore_takes_rows_away() {
     let mut session = cluster.session("w").await;
     let lease = common::take_one(&mut session, "Q").await;
     report(&mut session, vec![common::failure(&lease, 7, "no disk")]).await;
-    let selector = Some(Selector { tasks: vec![cluster.job(job).await.task_id], ..Selector::default() });
-    cluster.client.again(AgainRequest { selector, ..AgainRequest::default() }).await.unwrap();
+    let selector = Selector { tasks: vec![cluster.job(job).await.task_id], ..Selector::default() };
+    cluster.client.retry(selector).await.unwrap();
     let lease = common::take_one(&mut session, "Q").await;
     report(&mut session, vec![result(&lease, Outcome::Finished)]).await;
     session.close().await.unwrap();

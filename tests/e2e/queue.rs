@@ -8,4 +8,5 @@ mod messages;
 mod plans;
 mod pools;
 mod schedules;
+mod selectors;
 mod wishes;

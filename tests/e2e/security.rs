@@ -89,7 +89,7 @@ fn of_anna() -> Selector {
 async fn kill(client: &Client, selector: Selector, code: u32) -> ActReply {
     let selector = Some(selector);
     let action = Some(Action::Kill(Kill { code }));
-    client.act(ActRequest { selector, action, dry_run: false, actor: "somebody else".into() }).await.unwrap()
+    client.act(ActRequest { selector, action, actor: "somebody else".into(), ..Default::default() }).await.unwrap()
 }
 
 /// Whether the audit log has such an entry.
@@ -309,7 +309,7 @@ async fn outputs_are_for_their_owners() {
     assert_eq!(&anna.job(job).await.unwrap().output[..], b"the mass is 125");
     assert!(bob.job(job).await.unwrap().output.is_empty());
     for selector in [one(job), Selector::default()] {
-        let request = ListRequest { selector: Some(selector), limit: 10, cursor: String::new() };
+        let request = ListRequest { selector: Some(selector), limit: 10, ..ListRequest::default() };
         let listed = |list: moso_client::v1::JobList| list.jobs.into_iter().find(|found| found.job_id == job).unwrap();
         assert!(listed(bob.list_jobs(request.clone()).await.unwrap()).output.is_empty());
         assert!(!listed(anna.list_jobs(request).await.unwrap()).output.is_empty());

@@ -213,12 +213,9 @@ async fn a_repeat_with_the_same_key_submits_nothing() {
     site.run("submit --queue Q --task-key plain -- false", &[]).await.refused(&[&mine.to_string(), "another command"]);
     // Without the client's look for the key, as in a race.
     let submit = async |body: &'static str| {
-        let task = Some(moso_client::v1::TaskSpec { body: body.into(), ..crate::common::task("Q") });
-        let work = Some(moso_client::v1::SubmitRequest { task, array: 1, ..Default::default() });
-        site.cluster
-            .client
-            .submit_task(moso_client::v1::TaskSubmission { work, key: "raw".into(), ..Default::default() })
-            .await
+        let task = moso_client::v1::TaskSpec { body: body.into(), ..crate::common::task("Q") };
+        let work = moso_client::Submission::new(task).array(1);
+        site.cluster.client.submit(work.steps(moso_client::v1::Steps { key: "raw".into(), ..Default::default() })).await
     };
     let (one, other) = tokio::join!(submit("one"), submit("other"));
     assert!(one.is_ok() != other.is_ok(), "{one:?} {other:?}");

@@ -5,8 +5,8 @@ use super::load::{Load, Phase};
 use crate::chaos::hook::Hook;
 use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
-use moso_client::v1::{self, JobResult, Lease, Outcome, StepSpec, SubmitRequest, TaskSpec, TaskSubmission, TaskView};
-use moso_client::{Client, Session, SessionOptions};
+use moso_client::v1::{self, JobResult, Lease, Outcome, StepSpec, Steps, TaskSpec, TaskView};
+use moso_client::{Client, Session, SessionOptions, Submission};
 use moso_proto::object::{Queue, User, kind};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
@@ -113,7 +113,7 @@ impl Chains {
         }
     }
 
-    fn task(&self, key: String, step: &Step, array: u32) -> TaskSubmission {
+    fn submission(&self, steps: &Steps, step: &Step, array: u32) -> Submission {
         let tags = if array > 0 { vec![LIMIT.to_owned()] } else { Vec::new() };
         let task = TaskSpec {
             queue: QUEUE.into(),
@@ -124,8 +124,8 @@ impl Chains {
             retry: Some(super::load::endless()),
             ..TaskSpec::default()
         };
-        let work = Some(SubmitRequest { task: Some(task), array, ..SubmitRequest::default() });
-        TaskSubmission { work, key, notify: vec![format!("{}/ended", self.hook.server)], ..TaskSubmission::default() }
+        let notify = vec![format!("{}/ended", self.hook.server)];
+        Submission::new(task).array(array).steps(Steps { notify, ..steps.clone() })
     }
 
     async fn chain(&self, seed: u64, jobs: u32) -> Result<()> {
@@ -135,17 +135,19 @@ impl Chains {
             let (needs, retry) = (Some(v1::Needs::default()), Some(super::load::endless()));
             Some(StepSpec { body: json(&step), needs, retry, ..StepSpec::default() })
         };
-        let first = TaskSubmission {
+        let steps = Steps {
             build: step(Step::Build { seed }),
             merge: Some(v1::Merge { step: step(Step::Join), jobs_per_job: 3, partial: false }),
             files: vec![file.clone()],
-            ..self.task(format!("first-{seed}"), &Step::Work { seed, file }, jobs)
+            key: format!("first-{seed}"),
+            ..Steps::default()
         };
+        let first = (steps, Step::Work { seed, file }, jobs);
         // Each call has another submission id, so only the key keeps a repeat from making a second task.
-        let submit = |task: &TaskSubmission| client.submit_task(task.clone());
+        let submit = |(steps, step, jobs): &(Steps, Step, u32)| client.submit(self.submission(steps, step, *jobs));
         let parent = patiently(|| submit(&first)).await.context("submission failed")?.task_id;
         let follows = Some(v1::Parent { task_id: parent, jobs_per_job: 2, any_end: false });
-        let second = TaskSubmission { parent: follows, ..self.task(format!("second-{seed}"), &Step::Join, 0) };
+        let second = (Steps { parent: follows, key: format!("second-{seed}"), ..Steps::default() }, Step::Join, 0);
         let follower = patiently(|| submit(&second)).await.context("cannot submit the downstream task")?.task_id;
         let again = patiently(|| submit(&first)).await.context("cannot repeat the submission")?.task_id;
         ensure!(again == parent, "resubmitting task {parent} with the same key created a second task, {again}");

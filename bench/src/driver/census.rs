@@ -98,7 +98,8 @@ pub async fn list<T>(
     let mut cursor = String::new();
     loop {
         let selector = Some(Selector { queue: queue.to_owned(), ..Selector::default() });
-        let (entries, next) = page(ListRequest { selector, limit: PAGE, cursor: cursor.clone() }).await?;
+        let (entries, next) =
+            page(ListRequest { selector, limit: PAGE, cursor: cursor.clone(), ..ListRequest::default() }).await?;
         entries.into_iter().for_each(&mut take);
         if next.is_empty() {
             return Ok(());

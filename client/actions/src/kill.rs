@@ -1,7 +1,7 @@
 //! Kills jobs, and optionally the tasks that depend on them.
 
+use futures::TryStreamExt as _;
 use moso_client::Client;
-use moso_client::v1::{BulkRequest, Selection, bulk_request};
 use moso_data::{Error, Result};
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{self, ActReply, ActRequest, Selector};
@@ -27,26 +27,25 @@ impl Kill {
     /// # Errors
     /// [`Error::Invalid`] if [`downstream`](Self::downstream) is set and the selector does not select whole tasks.
     pub async fn run(self, client: &Client, selector: Selector) -> Result<ActReply> {
-        Ok(client.bulk(self.request(client, selector.into()).await?, drop).await?.result.unwrap_or_default().into())
+        Ok(client.act(self.request(client, selector).await?).await?)
     }
 
-    /// The request for [`Client::bulk`] that kills the selected jobs.
+    /// The request for [`Client::act`] that kills the selected jobs.
     ///
     /// # Errors
     /// The same as [`run`](Self::run).
-    pub async fn request(self, client: &Client, mut selection: Selection) -> Result<BulkRequest> {
+    pub async fn request(self, client: &Client, mut selector: Selector) -> Result<ActRequest> {
         let Kill { code, soft, downstream, dry_run } = self;
         if downstream {
-            let tasks = std::mem::take(&mut selection.selector.get_or_insert_default().tasks);
-            if tasks.is_empty() || !selection.is_empty() {
+            let tasks = std::mem::take(&mut selector.tasks);
+            if tasks.is_empty() || !selector.is_empty() {
                 let text = "downstream tasks can be killed only with whole tasks: use --task, and no other filter";
                 return Err(Error::Invalid(text.into()));
             }
-            selection.selector.get_or_insert_default().tasks = with_downstream(client, tasks).await?;
+            selector.tasks = with_downstream(client, tasks).await?;
         }
         let action = if soft { Action::Finish(v1::Finish { code }) } else { Action::Kill(v1::Kill { code }) };
-        let request = ActRequest { action: Some(action), dry_run, ..ActRequest::default() };
-        Ok(selection.bulk(bulk_request::Action::Act(request)))
+        Ok(ActRequest { dry_run, ..ActRequest::new(selector, action) })
     }
 }
 
@@ -54,7 +53,8 @@ impl Kill {
 async fn with_downstream(client: &Client, mut unvisited: Vec<u64>) -> Result<Vec<u64>> {
     let mut found: BTreeSet<u64> = unvisited.iter().copied().collect();
     while !unvisited.is_empty() {
-        unvisited = client.downstream_tasks(unvisited).await?;
+        let downstream = client.stream_tasks(Selector { upstream: unvisited, ..Selector::default() });
+        unvisited = downstream.map_ok(|task| task.task_id).try_collect().await?;
         unvisited.retain(|task| found.insert(*task));
     }
     Ok(found.into_iter().collect())

@@ -1,45 +1,36 @@
 //! Runs unsuccessful jobs again.
 
 use moso_client::Client;
-use moso_client::v1::{Selection, bulk_request::Action};
 use moso_data::{Amendment, Error, Result};
 use moso_overview::text;
-use moso_proto::v1::{AgainReply, AgainRequest, Selector};
+use moso_proto::v1::act_request::Action;
+use moso_proto::v1::{ActReply, ActRequest, Retry, Selector};
 use std::path::PathBuf;
 
-/// Retries the selected jobs, after applying `amendment` to their tasks. A retry of whole tasks also accepts input
-/// files that were repaired since the submission, if this machine can access them.
+/// Carries out a request to retry jobs, after applying `amendment` to their tasks. A retry of whole tasks also accepts
+/// input files that were repaired since the submission, if this machine can access them. `progress` is as in
+/// [`Client::act_with_progress`].
 ///
 /// # Errors
 /// [`Error::Invalid`] if there is an amendment, but the request does not select whole tasks or is a dry run.
-pub async fn retry(client: &Client, request: AgainRequest, amendment: Option<Amendment>) -> Result<AgainReply> {
-    let selection = Selection { selector: request.selector.clone(), ..Selection::default() };
-    retry_selection(client, selection, request, amendment, drop).await
-}
-
-/// Like [`retry`], but `selection` replaces the request's selector, and `progress` is as in [`Client::bulk`].
-///
-/// # Errors
-/// The same as [`retry`].
-pub async fn retry_selection(
+pub async fn retry(
     client: &Client,
-    selection: Selection,
-    request: AgainRequest,
+    request: ActRequest,
     amendment: Option<Amendment>,
     progress: impl FnMut(u64),
-) -> Result<AgainReply> {
-    let request = AgainRequest { selector: selection.selector.clone(), ..request };
-    match whole_tasks(&request).filter(|_| selection.is_plain()) {
-        Some(tasks) if amendment.is_some() || has_changed_inputs(client, &tasks, &Amendment::default()).await => {
-            amend_and_retry(client, &tasks, &amendment.unwrap_or_default().finished(request.finished), request.attempts)
-                .await
+) -> Result<ActReply> {
+    match whole_tasks(&request).filter(|_| !request.dry_run) {
+        Some((tasks, retry))
+            if amendment.is_some() || has_changed_inputs(client, &tasks, &Amendment::default()).await =>
+        {
+            amend_and_retry(client, &tasks, amendment.unwrap_or_default(), retry).await
         }
         None if amendment.is_some() => Err(Error::Invalid(
             "settings can be changed only when retrying whole tasks: specify the tasks without other filters or \
              --dry-run (to change the queue, use --to)"
                 .into(),
         )),
-        _ => Ok(client.bulk(selection.bulk(Action::Again(request)), progress).await?.result.unwrap_or_default()),
+        _ => Ok(client.act_with_progress(request, progress).await?.result.unwrap_or_default()),
     }
 }
 
@@ -48,35 +39,30 @@ pub async fn retry_selection(
 ///
 /// # Errors
 /// If the cluster refuses the retry or cannot be reached.
-pub async fn retry_within(
-    client: &Client,
-    request: AgainRequest,
-    roots: Option<&[PathBuf]>,
-) -> Result<(AgainReply, bool)> {
+pub async fn retry_within(client: &Client, request: ActRequest, roots: Option<&[PathBuf]>) -> Result<(ActReply, bool)> {
     let amendment = match roots {
-        Some([]) => return Ok((client.again(request).await?, false)),
+        Some([]) => return Ok((client.act(request).await?, false)),
         Some(roots) => Amendment::default().inputs_under(roots.to_vec()),
         None => Amendment::default(),
     };
-    let tasks = whole_tasks(&AgainRequest { dry_run: false, ..request.clone() }).unwrap_or_default();
+    let (tasks, retry) = whole_tasks(&request).unwrap_or_default();
     let has_changed = has_changed_inputs(client, &tasks, &amendment).await;
     let reply = if has_changed && !request.dry_run {
-        amend_and_retry(client, &tasks, &amendment.finished(request.finished), request.attempts).await?
+        amend_and_retry(client, &tasks, amendment, retry).await?
     } else {
-        client.again(request).await?
+        client.act(request).await?
     };
     Ok((reply, has_changed))
 }
 
-/// The tasks that a request retries as a whole. `None`: it has other filters, or is a dry run.
-fn whole_tasks(request: &AgainRequest) -> Option<Vec<u64>> {
-    let mut tasks = request.selector.as_ref()?.tasks.clone();
-    let selector = Some(Selector { tasks: tasks.clone(), ..Selector::default() });
+/// The tasks that a request retries as a whole, and how. `None`: it has other filters.
+fn whole_tasks(request: &ActRequest) -> Option<(Vec<u64>, Retry)> {
+    let (Some(selector), Some(Action::Retry(retry))) = (&request.selector, &request.action) else { return None };
+    let mut tasks = selector.tasks.clone();
+    let is_whole = !tasks.is_empty() && *selector == Selector::of_tasks(tasks.clone());
     tasks.sort_unstable();
     tasks.dedup();
-    (*request
-        == AgainRequest { selector, attempts: request.attempts, finished: request.finished, ..AgainRequest::default() })
-    .then_some(tasks)
+    is_whole.then_some((tasks, *retry))
 }
 
 async fn has_changed_inputs(client: &Client, tasks: &[u64], amendment: &Amendment) -> bool {
@@ -89,10 +75,11 @@ async fn has_changed_inputs(client: &Client, tasks: &[u64], amendment: &Amendmen
     false
 }
 
-async fn amend_and_retry(client: &Client, tasks: &[u64], amendment: &Amendment, attempts: u32) -> Result<AgainReply> {
-    let mut all = AgainReply::default();
+async fn amend_and_retry(client: &Client, tasks: &[u64], amendment: Amendment, retry: Retry) -> Result<ActReply> {
+    let amendment = amendment.finished(retry.finished);
+    let mut all = ActReply::default();
     for (done, &task) in tasks.iter().enumerate() {
-        let reply = amendment.retry(client, task, attempts).await;
+        let reply = amendment.retry(client, task, retry.attempts).await;
         if reply.is_err() && done > 0 {
             let retried = text::ids(&tasks[..done]);
             tracing::warn!("retried {retried}, then failed to retry task {task} and skipped any remaining tasks");
@@ -112,16 +99,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_filtered_retry_or_a_dry_run_amends_no_task() {
-        let tasks = Selector { tasks: vec![9, 5, 9], ..Selector::default() };
-        let whole = AgainRequest { selector: Some(tasks.clone()), attempts: 2, ..AgainRequest::default() };
-        assert_eq!(whole_tasks(&whole), Some(vec![5, 9]));
-        for request in [
-            AgainRequest { dry_run: true, ..whole.clone() },
-            AgainRequest { error: Some(137), ..whole.clone() },
-            AgainRequest { selector: Some(Selector { queue: "Q".into(), ..tasks }), ..whole },
-        ] {
-            assert_eq!(whole_tasks(&request), None);
-        }
+    fn a_filtered_retry_amends_no_task() {
+        let (tasks, retry) = (Selector::of_tasks([9, 5, 9]), Retry { attempts: 2, finished: false });
+        let whole = |selector| whole_tasks(&ActRequest::new(selector, Action::Retry(retry)));
+        assert_eq!(whole(tasks.clone()), Some((vec![5, 9], retry)));
+        assert_eq!(whole(Selector { error: Some(137), ..tasks.clone() }), None);
+        assert_eq!(whole(Selector { queue: "Q".into(), ..tasks }), None);
     }
 }

@@ -7,7 +7,7 @@ use crate::manifest::{self, Manifest};
 use crate::split::Jobs;
 use crate::watch::PathCheck;
 use crate::{check, locality, stale, steps, storage, watch};
-use moso_client::v1::{AmendRequest, ExtendRequest, InputSizes, SubmitReply, TaskView};
+use moso_client::v1::{ExtendRequest, InputSizes, SubmitReply, TaskView, UpdateTaskRequest};
 use moso_client::{Client, Code, StagedCommand};
 use moso_proto::object::Queue;
 use moso_proto::object::kind::QUEUE;
@@ -147,7 +147,9 @@ impl Extension {
                 self.task
             );
         }
-        self.client.amend(AmendRequest { task_id: self.task, ends_watch: true, ..AmendRequest::default() }).await?;
+        self.client
+            .update_task(UpdateTaskRequest { task_id: self.task, ends_watch: true, ..UpdateTaskRequest::default() })
+            .await?;
         Ok(())
     }
 

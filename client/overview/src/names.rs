@@ -3,7 +3,7 @@
 use moso_client::{Client, Code, Error};
 use moso_proto::object::{Queue, kind::QUEUE};
 use moso_proto::pool::is_pool;
-use moso_proto::v1::{FindRequest, Selector, TaskView};
+use moso_proto::v1::{Selector, TaskView};
 
 /// Names have no index, so only this many of the newest tasks are searched.
 pub const SEARCHED: u32 = 9_999;
@@ -29,10 +29,10 @@ pub async fn named(client: &Client, owner: &str, name: &str) -> Result<Vec<TaskV
     if !tasks.is_empty() || owner.is_empty() {
         return Ok(tasks);
     }
-    match client.find_tasks(FindRequest { owner: owner.into(), key: name.into(), ..FindRequest::default() }).await {
+    match client.task_with_key(owner, name).await {
         // Not every name can be one.
         Err(error) if matches!(error.code(), Some(Code::Invalid | Code::TooLarge)) => Ok(tasks),
-        found => Ok(found?.tasks),
+        found => Ok(Vec::from_iter(found?)),
     }
 }
 

@@ -29,7 +29,6 @@ const VIEWS: &[&str] = &[
     "Explanation",
     "Gate",
     "ActReply",
-    "AgainReply",
     "ActRefusal",
     "SubmitReply",
     "Object",
@@ -100,6 +99,8 @@ fn generate() -> Result<[(&'static str, Vec<u8>); 4]> {
         .btree_map(".moso.v1.LeaseRequest")
         .btree_map(".moso.v1.Lease")
         .btree_map(".moso.v1.WorkerStatus")
+        // Most submissions have none, and are moved many times.
+        .boxed(".moso.v1.SubmitRequest.steps")
         .bytes(".moso.v1")
         .type_attribute(".moso.v1.Resources", "#[derive(serde::Serialize, serde::Deserialize)]");
     for view in VIEWS {

@@ -33,10 +33,11 @@ pub use site::{exclusion, pilot, pool, queue_data, worker};
 pub use auth::secret::Secret;
 pub use code::Code;
 pub use id::{JobId, ShardId, TaskId};
-pub use job::order::ListOrder;
 pub use job::requirements::{Requirement, Requirements};
 pub use job::state::{JobState, TaskState};
 pub use tag::BadTag;
+#[cfg(feature = "messages")]
+pub use v1::ListOrder;
 
 /// Messages and service stubs generated from `proto/*.proto`, where the API is documented.
 #[cfg(feature = "messages")]
@@ -57,11 +58,5 @@ pub const META_CODE: &str = "moso-code";
 pub const META_RETRY_AFTER: &str = "moso-retry-after-ms";
 /// Metadata key of the address of the shard's leader.
 pub const META_LEADER: &str = "moso-leader";
-/// Metadata key with which a request for a list of jobs or tasks accepts one without the shards that have no leader.
-pub const META_PARTIAL: &str = "moso-partial";
-/// Metadata key of the shards that such a list leaves out, separated by commas.
-pub const META_MISSING_SHARDS: &str = "moso-missing-shards";
-/// Metadata key of a random text that is the same in all repeats of a call to `Amend`.
-pub const META_REQUEST_ID: &str = "moso-request-id";
 /// Metadata key with which a worker names the lease for which it reads, as `JOB.ATTEMPT`.
 pub const META_LEASE: &str = "moso-lease";

@@ -3,7 +3,7 @@
 use crate::error::{Failure, Result};
 use crate::spec::{Table, parsed};
 use moso_client::Client;
-use moso_client::v1::{AgainRequest, Needs, Selector};
+use moso_client::v1::{ActRequest, Needs, Retry, Selector, act_request::Action};
 use moso_data::Amendment;
 use moso_overview::parse;
 use moso_proto::step::Role;
@@ -65,9 +65,9 @@ pub async fn retry(client: &Client, id: u64, jobs: Vec<u64>, finished: bool, cha
         return Err(Failure::Invalid("a change applies to the whole task, so it cannot be combined with jobs".into()));
     }
     let tasks = Vec::from_iter(jobs.is_empty().then_some(id));
-    let selector = Some(Selector { tasks, jobs, ..Selector::default() });
-    let reply =
-        moso_actions::retry(client, AgainRequest { selector, finished, ..AgainRequest::default() }, amendment).await?;
+    let (selector, action) =
+        (Selector { tasks, jobs, ..Selector::default() }, Action::Retry(Retry { attempts: 0, finished }));
+    let reply = moso_actions::retry(client, ActRequest::new(selector, action), amendment, drop).await?;
     match reply.refused.first().filter(|_| reply.changed == 0 && !reply.interrupted) {
         Some(refusal) => Err(Failure::Other(format!("no job of task {id} can be retried: {}", refusal.reason))),
         None => Ok((reply.changed, reply.interrupted)),

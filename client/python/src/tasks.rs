@@ -4,7 +4,7 @@ use crate::error::Result;
 use crate::spec::{self, parsed};
 use moso_actions::Kill;
 use moso_client::Client;
-use moso_client::v1::{FindRequest, ListRequest, Selector};
+use moso_client::v1::{ListOrder, ListRequest, Selector};
 use moso_history::{History, Query};
 use moso_overview::progress::Progress;
 use moso_overview::{names, parse, terminal};
@@ -22,8 +22,7 @@ pub async fn submit(client: &Client, options: &str) -> Result<u64> {
 
 /// The caller's task with this key, or else their newest with this name.
 pub async fn find(client: &Client, name: &str) -> Result<u64> {
-    let request = FindRequest { owner: spec::owner(client), key: name.into(), ..FindRequest::default() };
-    let mut tasks = client.find_tasks(request).await.map(|list| list.tasks).unwrap_or_default();
+    let mut tasks = Vec::from_iter(client.task_with_key(&spec::owner(client), name).await.unwrap_or_default());
     if tasks.is_empty() {
         tasks = names::named(client, &client.user().unwrap_or_default(), name).await?;
     }
@@ -54,7 +53,9 @@ pub async fn progress(client: &Client, id: u64) -> Result<(u64, u64, String)> {
 /// A page of a task's jobs, and the cursor of the next.
 pub async fn jobs(client: &Client, id: u64, states: Vec<String>, cursor: String) -> Result<(String, String)> {
     let selector = Some(Selector { tasks: vec![id], states, ..Selector::default() });
-    let page = client.list_jobs_with_repeats(ListRequest { selector, limit: PAGE as u32, cursor }).await?;
+    let page = client
+        .list_jobs(ListRequest { cursor, ..ListRequest::first_page(selector, ListOrder::Complete, PAGE as u32) })
+        .await?;
     let rows = page.jobs.iter().map(|job| {
         json!({
             "id": job.job_id, "index": job.index, "step": job.step, "state": job.state, "reason": job.reason,

@@ -7,9 +7,7 @@ use crate::net::pool::new_id;
 use bytes::Bytes;
 use moso_proto::Code;
 use moso_proto::call::is_python;
-use moso_proto::v1::{
-    ArgumentList, Call, Data, ExtendRequest, FindRequest, ListHead, SubmitRequest, TaskSpec, TaskSubmission, TaskView,
-};
+use moso_proto::v1::{ArgumentList, Call, Data, ExtendRequest, ListHead, Steps, SubmitRequest, TaskSpec, TaskView};
 use prost::Message as _;
 use std::ops::Range;
 
@@ -34,8 +32,7 @@ impl NamedMap {
     /// # Errors
     /// [`Code::Conflict`] if that task has another type of body.
     pub async fn open(client: &Client, spec: TaskSpec, function: Bytes, grows_to: u32) -> Result<Self> {
-        let request = FindRequest { owner: spec.owner.clone(), key: spec.name.clone(), ..FindRequest::default() };
-        let found = patiently(|| client.find_tasks(request.clone())).await?.tasks.pop();
+        let found = patiently(|| client.task_with_key(&spec.owner, &spec.name)).await?;
         let body = match &found {
             Some(task) => {
                 let fits = task.body_type == spec.body_type || is_python(&task.body_type) && is_python(&spec.body_type);
@@ -107,22 +104,16 @@ impl NamedMap {
             }
             None => {
                 let task = Some(TaskSpec { body, ..self.spec.clone() });
-                let work = Some(SubmitRequest { submission_id, task, array: jobs, ..SubmitRequest::default() });
+                let work = SubmitRequest { submission_id, task, array: jobs, ..SubmitRequest::default() };
                 let (key, grows_to) = (self.spec.name.clone(), self.grows_to);
-                let task = TaskSubmission {
-                    work,
-                    key,
-                    files,
-                    grows_to,
-                    command_digest: COMMAND_DIGEST,
-                    ..TaskSubmission::default()
-                };
-                let reply = patiently(|| client.submit_task(task.clone())).await?;
+                let steps = Steps { key, files, grows_to, command_digest: COMMAND_DIGEST, ..Steps::default() };
+                let task = crate::Submission::try_from(work.with_steps(steps))?;
+                let reply = patiently(|| client.submit(task.clone())).await?;
                 // A repeat of this very submission is answered like one of its key.
                 if reply.repeated && !client.task(reply.task_id).await?.files.contains(&call.list) {
                     return Err(conflict(format!(
                         "another process has just started a map() call with the same name, {:?} (task {})",
-                        task.key, reply.task_id
+                        self.spec.name, reply.task_id
                     )));
                 }
                 self.task = Some((reply.task_id, reply.first_job_id));

@@ -4,7 +4,10 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::net::stubs::admin;
 use moso_proto::Code;
-use moso_proto::v1::{AuditList, AuditRequest, Object, ObjectKey, PutObjectRequest, WorkerList, WorkersRequest};
+use moso_proto::v1::{
+    AuditList, AuditRequest, Consequence, DryRunRequest, Object, ObjectKey, PutObjectRequest, WorkerList,
+    WorkersRequest,
+};
 use serde::Serialize;
 use serde_json::{Map, Value};
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
@@ -18,6 +21,16 @@ fn contains(stored: &str, sent: &str) -> bool {
 }
 
 impl Client {
+    /// Says what these changes of queues, their data for pilots or the timeouts would mean for the jobs that exist now.
+    /// Nothing is changed.
+    ///
+    /// # Errors
+    /// The same as [`put_object`](Self::put_object).
+    pub async fn dry_run(&self, changes: Vec<PutObjectRequest>) -> Result<Vec<Consequence>> {
+        let ask = |node, call| async move { admin(&node).dry_run(call).await };
+        Ok(self.call(None, DryRunRequest { changes }, ask).await?.consequences)
+    }
+
     /// Creates or changes an object; [`proto::object`](crate::proto::object) has the kinds and their types.
     /// `expected_version` is the version that the object must have, 0 if it must not exist yet, or `None` to overwrite
     /// any version.

@@ -5,6 +5,5 @@ pub mod backup;
 pub mod login;
 pub mod objects;
 pub mod provision;
-pub mod sites;
 pub mod status;
 pub mod user;

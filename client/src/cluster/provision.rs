@@ -4,12 +4,9 @@ use crate::client::Client;
 use crate::error::Result;
 use crate::net::connector::Connection;
 use crate::net::pool::Node;
-use moso_proto::v1::delegations_client::DelegationsClient;
 use moso_proto::v1::provisioning_client::ProvisioningClient;
-use moso_proto::v1::worker_tokens_client::WorkerTokensClient;
 use moso_proto::v1::{
-    Demand, DemandRequest, Leave, OwnerTokenRequest, ServedOwner, ServedOwnerRequest, StopWorkersRequest,
-    WorkerTokenRequest,
+    Demand, DemandRequest, Leave, ServedOwner, ServedOwnerRequest, StopWorkersRequest, WorkerTokenRequest,
 };
 use moso_proto::{MESSAGE_BYTES_MAX, Secret};
 use std::time::Duration;
@@ -47,9 +44,7 @@ impl Client {
     /// See [`Error`](crate::Error). The caller must be allowed to take jobs from the queues, and `lifetime` must be at most
     /// 90 days.
     pub async fn worker_token(&self, queues: Vec<String>, lifetime: Duration) -> Result<Secret> {
-        let ask = |node: Node, call| async move { WorkerTokensClient::new(node.channel.clone()).issue(call).await };
-        let lifetime_s = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
-        Ok(Secret::new(self.call(None, WorkerTokenRequest { queues, lifetime_s }, ask).await?.token))
+        self.owner_worker_token(queues, "", lifetime).await
     }
 
     /// Like [`worker_token`](Self::worker_token), but the workers can take and read only the jobs of `owner`.
@@ -57,11 +52,9 @@ impl Client {
     /// # Errors
     /// The same.
     pub async fn owner_worker_token(&self, queues: Vec<String>, owner: &str, lifetime: Duration) -> Result<Secret> {
-        let ask = |node: Node, call| async move {
-            DelegationsClient::new(node.channel.clone()).issue_owner_token(call).await
-        };
+        let ask = |node: Node, call| async move { provisioning(&node).issue_worker_token(call).await };
         let lifetime_s = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
-        let request = OwnerTokenRequest { token: Some(WorkerTokenRequest { queues, lifetime_s }), owner: owner.into() };
+        let request = WorkerTokenRequest { queues, lifetime_s, owner: owner.into() };
         Ok(Secret::new(self.call(None, request, ask).await?.token))
     }
 
@@ -72,8 +65,7 @@ impl Client {
     /// See [`Error`](crate::Error). It is refused if the caller may not take these jobs, or if the credentials are not those
     /// of `owner`.
     pub async fn served_owner(&self, queues: Vec<String>, owner: &str) -> Result<ServedOwner> {
-        let ask =
-            |node: Node, call| async move { DelegationsClient::new(node.channel.clone()).get_served_owner(call).await };
+        let ask = |node: Node, call| async move { provisioning(&node).get_served_owner(call).await };
         self.call(None, ServedOwnerRequest { queues, owner: owner.into() }, ask).await
     }
 

@@ -1,14 +1,15 @@
-//! Long lists of jobs and tasks as streams, which fetch their pages as they are read.
+//! Lists of jobs and tasks: single pages, and streams that fetch their pages as they are read.
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::net::stubs::attempts;
+use crate::net::pool::Node;
+use crate::net::stubs::jobs;
 use futures::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use moso_proto::ListOrder;
-use moso_proto::v1::{JobList, JobView, ListAttemptsRequest, ListRequest, Selector, TaskList, TaskView};
-use moso_proto::v1::{Selection, SelectionPage};
+use moso_proto::v1::{JobList, JobView, ListRequest, Selector, TaskList, TaskView};
 use std::cmp::Reverse;
 use std::collections::HashMap;
+use tonic::{Request, Response, Status};
 
 /// Entries of the first page. Each further page is ten times as long, so the cost follows what the caller reads.
 const PAGE_FIRST: u32 = 128;
@@ -16,6 +17,67 @@ const PAGE_FIRST: u32 = 128;
 const PAGE_MAX: u32 = 10_000;
 
 impl Client {
+    /// A page of the jobs that match a selector. Pass the reply's `cursor` to get the next page; it is empty on the
+    /// last one.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn list_jobs(&self, request: ListRequest) -> Result<JobList> {
+        self.page(request, |node, call| async move { jobs(&node).list_jobs(call).await }, job_page).await
+    }
+
+    /// A page of the tasks that match a selector. Pages work as in [`list_jobs`](Self::list_jobs).
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn list_tasks(&self, request: ListRequest) -> Result<TaskList> {
+        let ask = |node, call| async move { jobs(&node).list_tasks(call).await };
+        self.page(request, ask, |page: &TaskList| (page.tasks.len(), &page.cursor, &page.missing_shards)).await
+    }
+
+    /// The task that a selector names, for example by a key, or else the first that it matches.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn find_task(&self, selector: Selector) -> Result<Option<TaskView>> {
+        Ok(self.list_tasks(ListRequest::first_page(selector, ListOrder::ByShard, 1)).await?.tasks.pop())
+    }
+
+    /// The newest task with this [key](moso_proto::v1::Steps::key). An empty owner stands for the caller.
+    ///
+    /// # Errors
+    /// See [`Error`](crate::Error).
+    pub async fn task_with_key(&self, owner: &str, key: &str) -> Result<Option<TaskView>> {
+        // Without a key, the selector would match any task.
+        if key.is_empty() {
+            return Ok(None);
+        }
+        self.find_task(Selector { owner: owner.into(), key: key.into(), ..Selector::default() }).await
+    }
+
+    /// Skips the pages that a node has sent empty, because its search reached the deadline.
+    async fn page<T, F>(
+        &self,
+        mut request: ListRequest,
+        ask: impl Fn(Node, Request<ListRequest>) -> F,
+        parts: fn(&T) -> (usize, &str, &[u32]),
+    ) -> Result<T>
+    where
+        F: Future<Output = std::result::Result<Response<T>, Status>>,
+    {
+        request.partial |= self.missing.is_some();
+        let is_single_page = request.order() == ListOrder::Newest && request.cursor.is_empty();
+        loop {
+            let page = self.call(None, request.clone(), |node, call| Box::pin(ask(node, call))).await?;
+            let (entries, next, missing) = parts(&page);
+            self.note_missing(missing);
+            if entries > 0 || next.is_empty() || is_single_page {
+                return Ok(page);
+            }
+            request.cursor = next.to_owned();
+        }
+    }
+
     /// All jobs that match a selector, each at most once. The stream ends after its first error.
     ///
     /// Unless the selector names tasks or jobs, the stream omits array jobs that ended without ever starting, and may
@@ -34,67 +96,36 @@ impl Client {
     /// # }
     /// ```
     pub fn stream_jobs(&self, selector: Selector) -> BoxStream<'static, Result<JobView>> {
-        self.stream_selected_jobs(selector.into())
-    }
-
-    /// Like [`stream_jobs`](Self::stream_jobs), with a kind or a failure.
-    pub fn stream_selected_jobs(&self, selection: Selection) -> BoxStream<'static, Result<JobView>> {
         let client = self.clone();
-        let jobs = paged(Selector::default(), move |request| {
-            let (client, request) =
-                (client.clone(), SelectionPage { selection: Some(selection.clone()), ..request.into() });
-            async move { client.page_with_repeats(request).await.map(|page| (page.jobs, page.cursor)) }
+        let jobs = paged(selector, ListOrder::Complete, move |request| {
+            let client = client.clone();
+            async move { client.list_jobs(request).await.map(|page| (page.jobs, page.cursor)) }
         });
         distinct(jobs, |job: &JobView| job.job_id)
     }
 
-    /// Like [`list_jobs`](Self::list_jobs), but it misses no job of the selector's tasks that is retried during the
-    /// listing. In return, live jobs may come twice. [`stream_jobs`](Self::stream_jobs) drops the repeats.
-    ///
-    /// # Errors
-    /// See [`Error`](crate::Error).
-    pub async fn list_jobs_with_repeats(&self, request: ListRequest) -> Result<JobList> {
-        self.page_with_repeats(request.into()).await
-    }
-
-    async fn page_with_repeats(&self, mut request: SelectionPage) -> Result<JobList> {
-        let selector = request.selection.as_ref().and_then(|selection| selection.selector.as_ref());
-        if request.cursor.is_empty() && selector.is_some_and(|selector| !selector.tasks.is_empty()) {
-            request.cursor = ListOrder::Complete.first_cursor().into();
-        }
-        self.list_selected_jobs(request).await
-    }
-
-    /// The attempts that match a selector and ended on the day of this Unix time in ms or later, except for last ones
-    /// that their job's own view tells in full. Each is a view of its job as that attempt left it, without output.
-    /// The stream ends after its first error.
+    /// The attempts that match a selector and ended at this Unix time in ms or later, except for last ones that their
+    /// job's own view tells in full. Each is a view of its job as that attempt left it, without output. The stream ends
+    /// after its first error.
     pub fn stream_attempts(&self, selector: Selector, from_ms: u64) -> BoxStream<'static, Result<JobView>> {
-        let client = self.clone();
-        paged(selector, move |ListRequest { selector, limit, cursor }| {
-            let (client, request) = (client.clone(), ListAttemptsRequest { selector, limit, cursor, from_ms });
-            async move { client.list_attempts(request).await.map(|page| (page.jobs, page.cursor)) }
+        let (client, ended_from_ms) = (self.clone(), selector.ended_from_ms.max(from_ms));
+        paged(Selector { ended_from_ms, ..selector }, ListOrder::ByShard, move |request| {
+            let (client, ask) = (client.clone(), |node, call| async move { jobs(&node).list_attempts(call).await });
+            async move { client.page(request, ask, job_page).await.map(|page| (page.jobs, page.cursor)) }
         })
-    }
-
-    async fn list_attempts(&self, request: ListAttemptsRequest) -> Result<JobList> {
-        self.call(None, request, |node, call| async move {
-            attempts(&node).list_attempts(self.allow_partial(call)).await.inspect(|page| self.note_missing(page))
-        })
-        .await
     }
 
     /// All tasks that match a selector. The stream ends after its first error.
     pub fn stream_tasks(&self, selector: Selector) -> BoxStream<'static, Result<TaskView>> {
-        self.stream_selected_tasks(selector.into())
+        self.stream_tasks_in(selector, ListOrder::ByShard)
     }
 
-    /// Like [`stream_tasks`](Self::stream_tasks), with a kind.
-    pub fn stream_selected_tasks(&self, selection: Selection) -> BoxStream<'static, Result<TaskView>> {
+    /// Like [`stream_tasks`](Self::stream_tasks), in another order.
+    pub fn stream_tasks_in(&self, selector: Selector, order: ListOrder) -> BoxStream<'static, Result<TaskView>> {
         let client = self.clone();
-        let tasks = paged(Selector::default(), move |request| {
-            let (client, request) =
-                (client.clone(), SelectionPage { selection: Some(selection.clone()), ..request.into() });
-            async move { client.list_selected_tasks(request).await.map(|page| (page.tasks, page.cursor)) }
+        let tasks = paged(selector, order, move |request| {
+            let client = client.clone();
+            async move { client.list_tasks(request).await.map(|page| (page.tasks, page.cursor)) }
         });
         distinct(tasks, |task: &TaskView| task.task_id)
     }
@@ -105,30 +136,29 @@ impl Client {
     /// # Errors
     /// See [`Error`](crate::Error).
     pub async fn newest_tasks(&self, selector: Selector, limit: u32) -> Result<(Vec<TaskView>, bool)> {
-        self.newest_selected_tasks(selector.into(), limit).await
-    }
-
-    /// Like [`newest_tasks`](Self::newest_tasks), with a kind.
-    ///
-    /// # Errors
-    /// See [`Error`](crate::Error).
-    pub async fn newest_selected_tasks(&self, selection: Selection, limit: u32) -> Result<(Vec<TaskView>, bool)> {
-        let cursor = ListOrder::Newest.first_cursor().into();
-        let request = SelectionPage { selection: Some(selection), limit: limit.saturating_add(1), cursor };
-        let TaskList { mut tasks, cursor } = self.list_selected_tasks(request).await?;
+        let request = ListRequest::first_page(selector, ListOrder::Newest, limit.saturating_add(1));
+        let TaskList { mut tasks, cursor, .. } = self.list_tasks(request).await?;
         let is_cut = tasks.len() >= PAGE_MAX as usize || !cursor.is_empty();
         let has_older = keep_newest(&mut tasks, limit as usize) || is_cut;
         Ok((tasks, has_older))
     }
 }
 
+fn job_page(page: &JobList) -> (usize, &str, &[u32]) {
+    (page.jobs.len(), &page.cursor, &page.missing_shards)
+}
+
 /// The entries of all pages. `fetch` returns a page's entries and the cursor of the next page.
-fn paged<T, F>(selector: Selector, fetch: impl Fn(ListRequest) -> F + Send + 'static) -> BoxStream<'static, Result<T>>
+fn paged<T, F>(
+    selector: Selector,
+    order: ListOrder,
+    fetch: impl Fn(ListRequest) -> F + Send + 'static,
+) -> BoxStream<'static, Result<T>>
 where
     T: Send + 'static,
     F: Future<Output = Result<(Vec<T>, String)>> + Send + 'static,
 {
-    let first = ListRequest { selector: Some(selector), limit: PAGE_FIRST, cursor: String::new() };
+    let first = ListRequest::first_page(selector, order, PAGE_FIRST);
     let pages = stream::try_unfold(Some(first), move |request: Option<ListRequest>| {
         let page = request.map(|request| (fetch(request.clone()), request));
         async move {
@@ -182,7 +212,7 @@ mod tests {
             let cursor = if next == end { String::new() } else { next.to_string() };
             async move { Ok(((first..next).collect(), cursor)) }
         };
-        (paged(Selector::default(), fetch), limits)
+        (paged(Selector::default(), ListOrder::ByShard, fetch), limits)
     }
 
     #[tokio::test]
@@ -201,7 +231,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stream_ends_after_an_error() {
-        let failing = paged::<u32, _>(Selector::default(), |_| async { Err(Error::invalid("no")) });
+        let failing = paged::<u32, _>(Selector::default(), ListOrder::ByShard, |_| async { Err(Error::invalid("no")) });
         assert_eq!(failing.map(|entry| entry.is_err()).collect::<Vec<_>>().await, [true]);
     }
 

@@ -1,18 +1,13 @@
-//! Reads and changes jobs and tasks.
+//! Reads and counts jobs and tasks.
 
 use crate::client::Client;
 use crate::error::Result;
-use crate::net::pool::Node;
 use crate::net::stubs::jobs;
-use moso_proto::v1::BulkRequest;
-use moso_proto::v1::bulk_request::Action;
 use moso_proto::v1::{
-    ActReply, ActRequest, AgainReply, AgainRequest, CountRequest, EndedList, EndedRequest, Explanation, JobList,
-    JobRequest, JobView, ListRequest, LiveCount, NotifyReply, NotifyRequest, TaskList, TaskRequest, TaskView,
+    CountRequest, EndedList, EndedRequest, Explanation, FailureGroups, JobRequest, JobView, KindCounts, KindsRequest,
+    LiveCount, NotifyReply, NotifyRequest, Selector, TaskRequest, TaskView,
 };
 use moso_proto::{JobId, TaskId};
-use std::time::Instant;
-use tonic::Request;
 
 fn shard_of_job(id: u64) -> Option<u16> {
     JobId(id).shard().map(|shard| shard.0)
@@ -53,81 +48,21 @@ impl Client {
         self.call(shard_of_task(id), request, |node, call| async move { jobs(&node).get_task(call).await }).await
     }
 
-    /// A page of the jobs that match a selector. Pass the reply's `cursor` to get the next page; it is empty on the
-    /// last one.
+    /// Groups the selected failed jobs by their error.
     ///
     /// # Errors
     /// See [`Error`](crate::Error).
-    pub async fn list_jobs(&self, request: ListRequest) -> Result<JobList> {
-        self.list_selected_jobs(request.into()).await
+    pub async fn group_failures(&self, selector: Selector) -> Result<FailureGroups> {
+        self.call(None, selector, |node, call| async move { jobs(&node).group_failures(call).await }).await
     }
 
-    /// A page of the tasks that match a selector. Pages work as in [`list_jobs`](Self::list_jobs).
+    /// Counts the live and failed jobs of a queue by their kind.
     ///
     /// # Errors
     /// See [`Error`](crate::Error).
-    pub async fn list_tasks(&self, request: ListRequest) -> Result<TaskList> {
-        self.list_selected_tasks(request.into()).await
-    }
-
-    /// Kills, holds, releases, retries or re-prioritises the jobs that match a selector. If `actor` is empty, the
-    /// client's author is used.
-    ///
-    /// # Errors
-    /// See [`Error`](crate::Error). Jobs that could not be changed are not an error; the reply counts them.
-    pub async fn act(&self, request: ActRequest) -> Result<ActReply> {
-        match &request.selector {
-            Some(selector) if selector.jobs.is_empty() && selector.tasks.is_empty() => {
-                Ok(self.in_bulk(Action::Act(request)).await?.into())
-            }
-            _ => self.act_in_one_call(request).await,
-        }
-    }
-
-    async fn in_bulk(&self, action: Action) -> Result<AgainReply> {
-        let request = BulkRequest { action: Some(action), ..BulkRequest::default() };
-        Ok(Box::pin(self.bulk(request, drop)).await?.result.unwrap_or_default())
-    }
-
-    async fn act_in_one_call(&self, mut request: ActRequest) -> Result<ActReply> {
-        if request.actor.is_empty() {
-            request.actor.clone_from(&self.options().author);
-        }
-        let changes = !request.dry_run;
-        let (mut reply, repeated) =
-            self.call_tracked(None, request, |node, call| async move { jobs(&node).act(call).await }).await?;
-        reply.interrupted |= changes && repeated;
-        Ok(reply)
-    }
-
-    /// Runs jobs again that ended without success, those that were closed because of them, and stale ones. With
-    /// `finished`, finished jobs run again too. If an answer is lost, the call is repeated, but does nothing twice. If
-    /// `actor` is empty, the client's author is used.
-    ///
-    /// # Errors
-    /// The same as [`act`](Self::act).
-    pub async fn again(&self, request: AgainRequest) -> Result<AgainReply> {
-        match &request.selector {
-            Some(selector) if selector.jobs.len() != 1 => {
-                self.in_bulk(Action::Again(AgainRequest { asked_ago_ms: 0, ..request })).await
-            }
-            _ => self.again_in_one_call(request).await,
-        }
-    }
-
-    async fn again_in_one_call(&self, mut request: AgainRequest) -> Result<AgainReply> {
-        if request.actor.is_empty() {
-            request.actor.clone_from(&self.options().author);
-        }
-        let first = Instant::now();
-        let attempt = |node: Node, mut call: Request<AgainRequest>| {
-            call.get_mut().asked_ago_ms = first.elapsed().as_millis() as u64;
-            async move { jobs(&node).again(call).await }
-        };
-        let changes = !request.dry_run;
-        let (mut reply, repeated) = self.call_tracked(None, request, attempt).await?;
-        reply.interrupted |= changes && repeated;
-        Ok(reply)
+    pub async fn count_kinds(&self, queue: &str) -> Result<KindCounts> {
+        let request = KindsRequest { queue: queue.to_owned() };
+        self.call(None, request, |node, call| async move { jobs(&node).count_kinds(call).await }).await
     }
 
     /// Counts the jobs that have not ended, by queue, owner or share. It is cheap however many there are.

@@ -6,13 +6,10 @@ use crate::jobs::query::shard_of_task;
 use crate::limits::SUBMISSION_SHARED_BYTES_MAX;
 use crate::net::pool::new_id;
 use crate::net::stubs::jobs;
-use crate::net::stubs::waiting_jobs;
 use crate::net::submission_id::SubmissionId;
 use bytes::Bytes;
 use moso_proto::id::{shard_of_submission, shard_of_unique_key};
-use moso_proto::v1::{
-    ExtendRequest, JobSpec, Needs, Plan, PlanRequest, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission,
-};
+use moso_proto::v1::{ExtendRequest, JobSpec, Needs, Plan, Steps, SubmitReply, SubmitRequest, TaskSpec};
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
 use std::sync::Arc;
 use tonic::{Request, Response, Status};
@@ -27,6 +24,7 @@ pub struct Submission {
     jobs: Vec<JobSpec>,
     array: u32,
     plan: Option<Plan>,
+    steps: Option<Box<Steps>>,
     /// A task that has started does not make this one a duplicate.
     pub(crate) unless_waiting: bool,
 }
@@ -39,7 +37,7 @@ impl Submission {
 
     /// Like [`new`](Self::new), for a caller that builds the same submission again instead of keeping a clone.
     pub(crate) fn sharing_id(task: TaskSpec, id: Arc<SubmissionId>) -> Self {
-        Submission { id, task, jobs: Vec::new(), array: 0, plan: None, unless_waiting: false }
+        Submission { id, task, jobs: Vec::new(), array: 0, plan: None, steps: None, unless_waiting: false }
     }
 
     /// Adds jobs, each with its own body. They get consecutive ids in this order.
@@ -79,6 +77,12 @@ impl Submission {
         self
     }
 
+    /// Adds steps, files, notifications or a key. The jobs must then be an [array](Self::array).
+    pub fn steps(mut self, steps: Steps) -> Self {
+        self.steps = (steps != Steps::default()).then(|| Box::new(steps));
+        self
+    }
+
     /// Uses an existing id: one of [`Client::submission_id`], or 6 bytes of Unix time in ms, big endian, then 10 random
     /// bytes.
     pub fn with_id(self, id: [u8; 16]) -> Self {
@@ -115,15 +119,9 @@ impl Submission {
         self.jobs.iter().map(job).sum::<usize>() + texts + tags(&task.needs) + task.body.len() + 4 * EACH
     }
 
-    /// The task that a schedule submits. The cluster gives each period an ID of its own.
-    pub(crate) fn into_template(mut self) -> Result<TaskSubmission> {
-        let plan = self.plan.take();
-        Ok(TaskSubmission { work: Some(self.into_request()?), plan, ..TaskSubmission::default() })
-    }
-
-    /// Each attempt fills in the ID.
-    fn into_request(self) -> Result<SubmitRequest> {
-        if self.jobs.is_empty() == (self.array == 0) {
+    /// Each attempt fills in the ID, as does each period of a schedule.
+    pub(crate) fn into_request(self) -> Result<SubmitRequest> {
+        if self.steps.is_none() && self.jobs.is_empty() == (self.array == 0) {
             return Err(Error::invalid(
                 "a submission must contain either a list of jobs or a non-empty job array, but not both",
             ));
@@ -135,7 +133,24 @@ impl Submission {
                 message: format!("the submission is {bytes} bytes, but must be less than {MESSAGE_BYTES_MAX} bytes"),
             });
         }
-        Ok(SubmitRequest { submission_id: Bytes::new(), task: Some(self.task), jobs: self.jobs, array: self.array })
+        let Submission { task, jobs, array, plan, steps, unless_waiting, .. } = self;
+        Ok(SubmitRequest { submission_id: Bytes::new(), task: Some(task), jobs, array, plan, steps, unless_waiting })
+    }
+}
+
+impl TryFrom<SubmitRequest> for Submission {
+    type Error = Error;
+
+    /// A request without an ID gets one.
+    fn try_from(request: SubmitRequest) -> Result<Self> {
+        let SubmitRequest { submission_id, task, jobs, array, plan, steps, unless_waiting } = request;
+        let submission = Submission { jobs, array, plan, unless_waiting, ..Submission::new(task.unwrap_or_default()) }
+            .steps(*steps.unwrap_or_default());
+        match submission_id[..].try_into() {
+            Ok(id) => Ok(submission.with_id(id)),
+            Err(_) if submission_id.is_empty() => Ok(submission),
+            Err(_) => Err(Error::invalid(format!("submission_id must be 16 bytes long, not {}", submission_id.len()))),
+        }
     }
 }
 
@@ -153,41 +168,26 @@ impl Client {
     /// # Errors
     /// See [`Error`]. After [`Error::Unavailable`] or [`Error::Unreachable`] the task may or may not exist. It is safe
     /// to submit a clone of the same submission, which returns the first task's id.
-    pub async fn submit(&self, mut submission: Submission) -> Result<SubmitReply> {
+    pub async fn submit(&self, submission: Submission) -> Result<SubmitReply> {
         if let Some(recorder) = self.recorder() {
             return submission.into_request().map(|request| recorder.record(request));
         }
         self.refresh_if_idle().await;
         let id = &submission.id.clone();
-        let (bytes, unless_waiting) = (submission.bytes(), submission.unless_waiting);
-        let plan = submission.plan.take();
+        let bytes = submission.bytes();
         let request = submission.into_request()?;
         let shards = self.pool().shards();
-        let shard = (shards > 0).then(|| match request.task.as_ref().filter(|task| !task.unique_key.is_empty()) {
-            Some(task) => shard_of_unique_key(&task.queue, &task.unique_key, shards).0,
-            None => shard_of_submission(&id.current(self.pool()), shards).0,
+        // The node finds the shard of a task with steps, which may depend on its key or its parent.
+        let shard = (shards > 0 && request.steps.is_none()).then(|| {
+            match request.task.as_ref().filter(|task| !task.unique_key.is_empty()) {
+                Some(task) => shard_of_unique_key(&task.queue, &task.unique_key, shards).0,
+                None => shard_of_submission(&id.current(self.pool()), shards).0,
+            }
         });
         self.pool().note_submission(request.jobs.len() as u64 + u64::from(request.array));
-        // Calls are boxed, because every small submission would otherwise carry their size.
-        if plan.is_some() {
-            let request = PlanRequest { request: Some(request), plan };
-            let submit = |node, mut call: Request<PlanRequest>| async move {
-                call.get_mut().request.get_or_insert_default().submission_id = id.begin(self.pool());
-                jobs(&node).submit_plan(call).await.inspect_err(|status| self.submission_failed(id, status))
-            };
-            return Box::pin(self.call(shard, request, submit)).await;
-        }
-        if unless_waiting {
-            let submit = |node, mut call: Request<SubmitRequest>| async move {
-                call.get_mut().submission_id = id.begin(self.pool());
-                waiting_jobs(&node)
-                    .submit_unless_waiting(call)
-                    .await
-                    .inspect_err(|status| self.submission_failed(id, status))
-            };
-            return Box::pin(self.call(shard, request, submit)).await;
-        }
-        if bytes > SUBMISSION_SHARED_BYTES_MAX {
+        // The limits on the lists of plans and steps would apply to a shared frame as a whole. The call is boxed, because
+        // every small submission would otherwise carry its size.
+        if bytes > SUBMISSION_SHARED_BYTES_MAX || request.plan.is_some() || request.steps.is_some() {
             let submit = |node, mut call: Request<SubmitRequest>| async move {
                 call.get_mut().submission_id = id.begin(self.pool());
                 jobs(&node).submit(call).await.inspect_err(|status| self.submission_failed(id, status))

@@ -12,4 +12,5 @@ pub mod submissions;
 pub mod tls;
 pub mod view;
 pub mod waiters;
+pub mod watches;
 pub mod wire;

@@ -4,24 +4,17 @@ use crate::net::connector::Connection;
 use crate::net::pool::Node;
 use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::v1::admin_client::AdminClient;
-use moso_proto::v1::attempts_client::AttemptsClient;
 use moso_proto::v1::backups_client::BackupsClient;
 use moso_proto::v1::datasets_client::DatasetsClient;
 use moso_proto::v1::files_client::FilesClient;
 use moso_proto::v1::jobs_client::JobsClient;
-use moso_proto::v1::selections_client::SelectionsClient;
 use moso_proto::v1::tasks_client::TasksClient;
-use moso_proto::v1::waiting_jobs_client::WaitingJobsClient;
 use moso_proto::v1::workers_client::WorkersClient;
 
 pub(crate) fn admin(node: &Node) -> AdminClient<Connection> {
     AdminClient::new(node.channel.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-pub(crate) fn attempts(node: &Node) -> AttemptsClient<Connection> {
-    AttemptsClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 pub(crate) fn backups(node: &Node) -> BackupsClient<Connection> {
@@ -52,12 +45,4 @@ pub(crate) fn workers(node: &Node) -> WorkersClient<Connection> {
     WorkersClient::new(node.channel.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-pub(crate) fn selections(node: &Node) -> SelectionsClient<Connection> {
-    SelectionsClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-pub(crate) fn waiting_jobs(node: &Node) -> WaitingJobsClient<Connection> {
-    WaitingJobsClient::new(node.channel.clone())
 }

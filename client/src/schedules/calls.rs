@@ -1,16 +1,15 @@
 //! Creates, lists and changes schedules.
 
-use super::info::{ScheduleAuthor, ScheduleInfo};
+use super::info::ScheduleInfo;
 use super::spec::ScheduleSpec;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::jobs::submit::Submission;
 use crate::net::connector::Connection;
 use crate::net::pool::Node;
-use moso_proto::v1::delegations_client::DelegationsClient;
 use moso_proto::v1::schedules_client::SchedulesClient;
 use moso_proto::v1::{
-    ListSchedulesRequest, OverlapPolicy, PauseScheduleRequest, ScheduleKey, ScheduleView, SubmitReply, TaskSubmission,
+    ListSchedulesRequest, OverlapPolicy, PauseScheduleRequest, ScheduleKey, ScheduleView, SubmitReply, SubmitRequest,
 };
 use moso_proto::{Code, MESSAGE_BYTES_MAX};
 
@@ -25,16 +24,8 @@ impl Client {
     /// [`Code::Invalid`] for a wrong cron expression or time zone, or a task with a start time,
     /// deadline, key or dependency.
     pub async fn put_schedule(&self, spec: ScheduleSpec, submission: Submission) -> Result<ScheduleInfo> {
-        self.put_task_schedule(spec, submission.into_template()?).await
-    }
-
-    /// Like [`put_schedule`](Self::put_schedule), for a task with steps, files or notifications.
-    ///
-    /// # Errors
-    /// The same as [`put_schedule`](Self::put_schedule).
-    pub async fn put_task_schedule(&self, spec: ScheduleSpec, mut task: TaskSubmission) -> Result<ScheduleInfo> {
-        if let Some(task) = task.work.as_mut().and_then(|work| work.task.as_mut()).filter(|task| task.owner.is_empty())
-        {
+        let mut task = submission.into_request()?;
+        if let Some(task) = task.task.as_mut().filter(|task| task.owner.is_empty()) {
             task.owner = default_owner(self);
         }
         let put = |node: Node, call| async move { stub(&node).put_schedule(call).await };
@@ -59,24 +50,6 @@ impl Client {
             cursor = next;
         }
         Ok(all)
-    }
-
-    /// The authors of all schedules.
-    ///
-    /// # Errors
-    /// See [`Error`](crate::Error).
-    pub async fn schedule_authors(&self) -> Result<Vec<ScheduleAuthor>> {
-        let list = |node: Node, call| async move { delegations(&node).list_schedule_authors(call).await };
-        let (mut all, mut cursor) = (Vec::new(), String::new());
-        loop {
-            let page =
-                self.call(None, ListSchedulesRequest { owner: String::new(), limit: PAGE, cursor }, list).await?;
-            all.extend(page.schedules.into_iter().map(Into::into));
-            if page.cursor.is_empty() {
-                return Ok(all);
-            }
-            cursor = page.cursor;
-        }
     }
 
     /// A page of up to 1,000 [`schedules`](Self::schedules), and the cursor of the next page if there is one.
@@ -131,15 +104,6 @@ impl ScheduleHandle {
         self.client.call(None, self.key.clone(), get).await
     }
 
-    /// Who has declared the schedule.
-    ///
-    /// # Errors
-    /// As for [`info`](Self::info).
-    pub async fn author(&self) -> Result<ScheduleAuthor> {
-        let get = |node: Node, call| async move { delegations(&node).get_schedule_author(call).await };
-        Ok(self.client.call(None, self.key.clone(), get).await?.into())
-    }
-
     /// Submits the schedule's task once, with the caller's rights. The schedule does not count it or wait for it.
     ///
     /// # Errors
@@ -155,18 +119,13 @@ impl ScheduleHandle {
             let message = format!("the schedule {name:?} allows no overlap: wait for its task {last}, or kill it");
             return Err(Error::Refused { code: Code::WrongState, message });
         }
-        let (mut work, plan) = (template.work.take().unwrap_or_default(), template.plan.take());
-        let task = work.task.get_or_insert_default();
+        let task = template.task.get_or_insert_default();
         task.name = format!("{}-manual", if task.name.is_empty() { name } else { &task.name });
         if view.expires_after_ms > 0 {
             let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
             task.expires_at_ms = now_ms.saturating_add(view.expires_after_ms);
         }
-        if template != TaskSubmission::default() {
-            return client.submit_task(TaskSubmission { work: Some(work), plan, ..template }).await;
-        }
-        let plain = Submission::new(work.task.unwrap_or_default()).plan(plan.unwrap_or_default());
-        client.submit(if work.jobs.is_empty() { plain.array(work.array) } else { plain.jobs(work.jobs) }).await
+        client.submit(template.try_into()?).await
     }
 
     /// Declares the schedule again as it is, with the caller's present rights. The caller becomes its author.
@@ -215,12 +174,12 @@ impl ScheduleHandle {
 }
 
 /// The schedule's task, in the name of its owner. Otherwise an operator would run the owner's code under their own name.
-fn template(view: &ScheduleView, verb: &str) -> Result<TaskSubmission> {
+fn template(view: &ScheduleView, verb: &str) -> Result<SubmitRequest> {
     let mut template = view.task.clone().ok_or_else(|| Error::Refused {
         code: Code::Forbidden,
         message: format!("you may not {verb} the schedule {:?}: it belongs to {}", view.name, view.owner),
     })?;
-    template.work.get_or_insert_default().task.get_or_insert_default().owner.clone_from(&view.owner);
+    template.task.get_or_insert_default().owner.clone_from(&view.owner);
     Ok(template)
 }
 
@@ -231,8 +190,4 @@ pub(crate) fn default_owner(client: &Client) -> String {
 
 fn stub(node: &Node) -> SchedulesClient<Connection> {
     SchedulesClient::new(node.channel.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-fn delegations(node: &Node) -> DelegationsClient<Connection> {
-    DelegationsClient::new(node.channel.clone())
 }

@@ -2,7 +2,7 @@
 
 use super::spec::{Missed, Overlap};
 use bytes::Bytes;
-use moso_proto::v1::{self, MissedPolicy, OverlapPolicy, ScheduleView};
+use moso_proto::v1::{MissedPolicy, OverlapPolicy, ScheduleView};
 use serde::Serialize;
 
 /// A schedule and what it has done so far. Times are Unix times in milliseconds.
@@ -13,6 +13,8 @@ pub struct ScheduleInfo {
     pub owner: String,
     /// Unique among the owner's schedules.
     pub name: String,
+    /// Who last declared it. Its tasks are submitted on their behalf. Empty in a cluster without authentication.
+    pub author: String,
     /// The cron expression.
     pub cron: String,
     /// The time zone of the expression.
@@ -69,13 +71,14 @@ impl From<ScheduleView> for ScheduleInfo {
             MissedPolicy::RunOnce => Missed::RunOnce,
             MissedPolicy::Skip => Missed::Skip,
         };
-        let work = view.task.and_then(|task| task.work).unwrap_or_default();
+        let work = view.task.unwrap_or_default();
         let own_body = work.jobs.into_iter().next().map(|job| job.body).filter(|body| !body.is_empty());
         let (body_type, body) = work.task.map(|task| (task.body_type, own_body.unwrap_or(task.body))).unzip();
         let (has_task, has_error) = (view.last_task_id > 0, !view.last_error.is_empty());
         ScheduleInfo {
             owner: view.owner,
             name: view.name,
+            author: view.author,
             cron: view.cron,
             time_zone: if view.time_zone.is_empty() { "UTC".into() } else { view.time_zone },
             overlap,
@@ -98,25 +101,5 @@ impl From<ScheduleView> for ScheduleInfo {
             body_type,
             body,
         }
-    }
-}
-
-/// The user who last declared a schedule. Its tasks are submitted on their behalf.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct ScheduleAuthor {
-    /// The owner of the schedule.
-    pub owner: String,
-    /// The name of the schedule.
-    pub name: String,
-    /// Empty in a cluster without authentication.
-    pub author: String,
-    /// Whether its task needs the author's [rights as an operator](ScheduleInfo::rights_until_ms).
-    pub operator: bool,
-}
-
-impl From<v1::ScheduleAuthor> for ScheduleAuthor {
-    fn from(v1::ScheduleAuthor { owner, name, author, operator }: v1::ScheduleAuthor) -> Self {
-        ScheduleAuthor { owner, name, author, operator }
     }
 }

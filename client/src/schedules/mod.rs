@@ -16,5 +16,5 @@ mod spec;
 
 pub use calls::ScheduleHandle;
 pub(crate) use calls::default_owner;
-pub use info::{ScheduleAuthor, ScheduleInfo};
+pub use info::ScheduleInfo;
 pub use spec::{Missed, Overlap, ScheduleSpec};

@@ -1,6 +1,6 @@
 //! When a schedule submits its task.
 
-use moso_proto::v1::{self, MissedPolicy, OverlapPolicy, TaskSubmission};
+use moso_proto::v1::{self, MissedPolicy, OverlapPolicy, SubmitRequest};
 use serde::Serialize;
 use std::str::FromStr;
 use std::time::Duration;
@@ -105,7 +105,7 @@ impl ScheduleSpec {
         ScheduleSpec { expires_after: Some(time), ..self }
     }
 
-    pub(super) fn into_request(self, task: TaskSubmission) -> v1::ScheduleSpec {
+    pub(super) fn into_request(self, task: SubmitRequest) -> v1::ScheduleSpec {
         let overlap = match self.overlap {
             Overlap::Skip => OverlapPolicy::Skip,
             Overlap::Allow => OverlapPolicy::Allow,

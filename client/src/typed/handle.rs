@@ -7,12 +7,9 @@ use super::status::{JobStatus, OutputError, returned_value};
 use crate::JobOptions;
 use crate::client::Client;
 use crate::error::{Error, Result};
-use crate::net::stubs::waiting_jobs;
 use moso_proto::Code;
 use moso_proto::v1::act_request::Action;
-use moso_proto::v1::{ActRefusal, ActRequest, AgainRequest, Kill, Selector, SubmitReply};
-use moso_proto::v1::{KeyRequest, RescheduleRequest};
-use moso_proto::v1::{Selection, bulk_request};
+use moso_proto::v1::{ActRefusal, ActReply, ActRequest, Delete, Kill, Reschedule, Retry, Selector, SubmitReply};
 use std::fmt;
 use std::marker::PhantomData;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -62,12 +59,19 @@ impl Queue {
     /// The same as for [`find`](Self::find).
     pub async fn find_as<K: JobKind>(&self, kind: &str, key: impl ToString) -> Result<Option<JobHandle<K>>> {
         let task = self.spec(kind, &JobOptions::new())?;
-        let request = KeyRequest { queue: task.queue, owner: task.owner, kind: task.body_type, key: key.to_string() };
-        let reply = self
-            .client
-            .call(None, request, |node, call| async move { waiting_jobs(&node).find_by_key(call).await })
-            .await?;
-        Ok((reply.task_id > 0).then(|| JobHandle::submitted(self.client.clone(), &reply, 0)))
+        let (queue, owner, kind, unique_key) = (task.queue, task.owner, task.body_type, key.to_string());
+        // Without a key, the selector would match any job.
+        if unique_key.is_empty() {
+            return Ok(None);
+        }
+        let found = self.client.find_task(Selector { queue, owner, kind, unique_key, ..Selector::default() }).await?;
+        Ok(found.map(|task| JobHandle {
+            client: self.client.clone(),
+            id: task.first_job_id,
+            task_id: task.task_id,
+            is_duplicate: false,
+            kind: PhantomData,
+        }))
     }
 }
 
@@ -123,8 +127,7 @@ impl<K: JobKind> JobHandle<K> {
     /// # Errors
     /// [`Error::Refused`] if the caller may not cancel the job.
     pub async fn cancel(&self) -> Result<()> {
-        let action = Some(Action::Kill(Kill::default()));
-        let reply = self.client.act(ActRequest { selector: self.selector(), action, ..ActRequest::default() }).await?;
+        let reply = self.act(Action::Kill(Kill::default())).await?;
         if reply.changed > 0 || self.status().await?.state.has_ended() {
             return Ok(());
         }
@@ -137,7 +140,7 @@ impl<K: JobKind> JobHandle<K> {
     /// # Errors
     /// [`Error::Refused`] with the reason if the job cannot run again.
     pub async fn retry(&self) -> Result<bool> {
-        let reply = self.client.again(AgainRequest { selector: self.selector(), ..AgainRequest::default() }).await?;
+        let reply = self.act(Action::Retry(Retry::default())).await?;
         if reply.changed > 0 {
             return Ok(true);
         }
@@ -151,11 +154,7 @@ impl<K: JobKind> JobHandle<K> {
     /// [`Code::WrongState`] if a worker has the job, or if it has ended.
     pub async fn reschedule(&self, time: impl Into<SystemTime>) -> Result<()> {
         let start_ms = start_ms(time.into().duration_since(UNIX_EPOCH).unwrap_or_default())?;
-        let request = RescheduleRequest { job_id: self.id, start_ms, actor: self.client.options().author.clone() };
-        let reply = self
-            .client
-            .call(None, request, |node, call| async move { waiting_jobs(&node).reschedule(call).await })
-            .await?;
+        let reply = self.act(Action::Reschedule(Reschedule { start_ms })).await?;
         self.check_refusals("reschedule", &reply.refused)
     }
 
@@ -187,14 +186,11 @@ impl<K: JobKind> JobHandle<K> {
     }
 
     async fn send_deletion(&self, force: bool) -> Result<()> {
-        let request = moso_proto::v1::DeleteRequest { force, ..Default::default() };
-        let selection = Selection { selector: self.selector(), ..Selection::default() };
-        let done = self.client.bulk(selection.bulk(bulk_request::Action::Delete(request)), drop).await?;
-        self.check_refusals("delete", &done.result.unwrap_or_default().refused)
+        self.check_refusals("delete", &self.act(Action::Delete(Delete { force })).await?.refused)
     }
 
-    fn selector(&self) -> Option<Selector> {
-        Some(Selector { jobs: vec![self.id], ..Selector::default() })
+    async fn act(&self, action: Action) -> Result<ActReply> {
+        self.client.act(ActRequest::new(Selector::of_jobs([self.id]), action)).await
     }
 
     fn check_refusals(&self, action: &str, refusals: &[ActRefusal]) -> Result<()> {

@@ -5,8 +5,8 @@ use super::{JobKind, JobState, JobStatus, Queue};
 use crate::{Code, Error, Result};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, future};
-use moso_proto::v1::bulk_request::Action;
-use moso_proto::v1::{self, ActRequest, JobView, Selection, Selector};
+use moso_proto::v1::act_request::Action;
+use moso_proto::v1::{self, ActRequest, JobView, Selector};
 use serde::Serialize;
 use std::collections::BTreeMap;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -108,7 +108,7 @@ impl JobQuery {
 
     /// Lists the jobs in no particular order, fetching pages as they are read. The stream ends after its first error.
     pub fn list(&self) -> BoxStream<'static, Result<JobInfo>> {
-        let jobs = self.selection().map(|selection| self.queue.client.stream_selected_jobs(selection));
+        let jobs = self.selection().map(|selection| self.queue.client.stream_jobs(selection));
         let exists = |job: &Result<_>| future::ready(!matches!(job, Err(Error::Refused { code: Code::NotFound, .. })));
         futures::stream::iter([jobs]).try_flatten().filter(exists).map(|job| info(job?)).boxed()
     }
@@ -132,24 +132,23 @@ impl JobQuery {
     /// Runs the failed and cancelled jobs again, each once, and ends the delay of those that await a retry.
     ///
     /// # Errors
-    /// See [`Client::bulk`](crate::Client::bulk).
+    /// See [`Client::act`](crate::Client::act).
     pub async fn retry(&self) -> Result<Changed> {
-        self.act(Action::Again(Default::default())).await
+        self.act(Action::Retry(Default::default())).await
     }
 
     /// Cancels the jobs that have not ended.
     ///
     /// # Errors
-    /// See [`Client::bulk`](crate::Client::bulk).
+    /// See [`Client::act`](crate::Client::act).
     pub async fn cancel(&self) -> Result<Changed> {
-        let action = Some(v1::act_request::Action::Kill(v1::Kill::default()));
-        self.act(Action::Act(ActRequest { action, ..ActRequest::default() })).await
+        self.act(Action::Kill(Default::default())).await
     }
 
     /// Deletes the jobs that have ended, with their payloads and outputs.
     ///
     /// # Errors
-    /// See [`Client::bulk`](crate::Client::bulk).
+    /// See [`Client::act`](crate::Client::act).
     pub async fn delete(&self) -> Result<Changed> {
         self.act(Action::Delete(Default::default())).await
     }
@@ -158,28 +157,29 @@ impl JobQuery {
     /// then be missing from it for good.
     ///
     /// # Errors
-    /// See [`Client::bulk`](crate::Client::bulk).
+    /// See [`Client::act`](crate::Client::act).
     pub async fn force_delete(&self) -> Result<Changed> {
-        self.act(Action::Delete(v1::DeleteRequest { force: true, ..Default::default() })).await
+        self.act(Action::Delete(v1::Delete { force: true })).await
     }
 
     async fn act(&self, action: Action) -> Result<Changed> {
-        let reply = self.queue.client.bulk(self.selection()?.bulk(action), drop).await?.result.unwrap_or_default();
+        let reply = self.queue.client.act(ActRequest::new(self.selection()?, action)).await?;
         let skipped = reply.refused.into_iter().map(|refusal| (refusal.reason, refusal.jobs)).collect();
         Ok(Changed { jobs: reply.changed, skipped, interrupted: reply.interrupted })
     }
 
-    pub(super) fn selection(&self) -> Result<Selection> {
+    pub(super) fn selection(&self) -> Result<Selector> {
         if [&self.kind, &self.failure].into_iter().flatten().any(String::is_empty) {
             return Err(Error::invalid("an empty kind or failure cannot be selected"));
         }
         let states = moso_proto::JobState::ALL.into_iter().map(|state| state.to_string());
         let states = states.filter(|name| JobState::parse(name).ok() == self.state).collect();
-        let selector = Some(Selector { queue: self.queue.checked_name()?.into(), states, ..Selector::default() });
-        Ok(Selection {
-            selector,
+        Ok(Selector {
+            queue: self.queue.checked_name()?.into(),
+            states,
             kind: self.kind.clone().unwrap_or_default(),
             failure: self.failure.clone().unwrap_or_default(),
+            ..Selector::default()
         })
     }
 }

@@ -1,6 +1,6 @@
 //! Single calls: which failures are retried, on which node, and which errors are returned.
 
-use crate::node::{Node, QUIET, QUIET_STATE, describe, options, status, within};
+use crate::node::{Node, describe, options, status, within};
 use futures::StreamExt;
 use moso_client::proto::object::Queue;
 use moso_client::v1::{ActRequest, TaskSpec, TaskView};
@@ -156,13 +156,13 @@ async fn without_any_node_it_says_so() {
 async fn a_broken_watch_goes_on_until_the_task_has_ended() {
     let node = Node::start().await;
     let view = |state: &str| Ok(TaskView { state: state.into(), ..TaskView::default() });
-    node.watch(vec![view("ready"), Err(status(Code::NotLeader, None, None))]);
-    node.watch(vec![view("running")]);
-    node.watch(vec![view("running"), view("done"), view("never asked for")]);
+    node.show_task(vec![view("ready"), Err(status(Code::NotLeader, None, None))]);
+    node.show_task(vec![view("running")]);
+    node.show_task(vec![view("running"), view("done")]);
     let client = Client::connect([node.address.clone()]).await.unwrap();
     let views: Vec<_> = within(client.watch_task(17).collect()).await;
     let states: Vec<_> = views.into_iter().map(|view| view.unwrap().state).collect();
-    assert_eq!(states, ["ready", "running", "running", "done"]);
+    assert_eq!(states, ["ready", "running", "done"]);
 
     let views: Vec<_> = within(client.watch_task(17).collect()).await;
     assert_eq!(views.len(), 1);
@@ -170,14 +170,17 @@ async fn a_broken_watch_goes_on_until_the_task_has_ended() {
 }
 
 #[tokio::test]
-async fn a_watch_that_was_quiet_for_longer_than_the_retry_budget_goes_on() {
+async fn a_slow_reader_sees_the_end_of_a_task_that_is_retried_at_once() {
     let node = Node::start().await;
     let view = |state: &str| Ok(TaskView { state: state.into(), ..TaskView::default() });
-    node.watch(vec![view("running"), view(QUIET_STATE), Err(status(Code::NotLeader, None, None))]);
-    node.watch(vec![view("done")]);
-    let options = ClientOptions { retry_budget: QUIET, ..options() };
-    let client = Client::connect_with([node.address.clone()], options).await.unwrap();
-    assert_eq!(within(client.wait_for_task(17)).await.unwrap().state, "done");
+    node.show_task(vec![view("running"), view("failed")]);
+    let client = Client::connect([node.address.clone()]).await.unwrap();
+    let mut slow = client.watch_task(17);
+    let first = within(slow.next()).await.unwrap().unwrap();
+    // This watch reads the remaining view at the latest, and then learns that the task is gone.
+    while within(client.wait_for_task(17)).await.is_ok() {}
+    let rest: Vec<_> = within(slow.collect()).await;
+    assert_eq!(rest.into_iter().map(Result::unwrap).next_back().unwrap_or(first).state, "failed");
 }
 
 #[tokio::test]

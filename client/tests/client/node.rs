@@ -21,10 +21,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 type Answer<T> = Result<Response<T>, Status>;
 
-/// A watch does not send a view with this state, but is silent for [`QUIET`].
-pub const QUIET_STATE: &str = "quiet";
-pub const QUIET: Duration = Duration::from_secs(2);
-
 /// What the node has received, and how it will answer.
 #[derive(Default)]
 struct Script {
@@ -32,8 +28,8 @@ struct Script {
     submissions: Vec<SubmitRequest>,
     /// Answers to submissions, actions and changes of objects. Without any, these succeed.
     refusals: VecDeque<Status>,
-    /// Views for each watch, which then ends.
-    watches: VecDeque<Vec<Result<TaskView, Status>>>,
+    /// The answers to the next reads of a task.
+    views: VecDeque<Result<TaskView, Status>>,
     objects: Vec<PutObjectRequest>,
     /// Submission streams that were opened.
     streams: usize,
@@ -117,8 +113,8 @@ impl Node {
         self.script.lock().unwrap().refusals.push_back(status);
     }
 
-    pub fn watch(&self, views: Vec<Result<TaskView, Status>>) {
-        self.script.lock().unwrap().watches.push_back(views);
+    pub fn show_task(&self, views: Vec<Result<TaskView, Status>>) {
+        self.script.lock().unwrap().views.extend(views);
     }
 
     pub fn submissions(&self) -> Vec<SubmitRequest> {
@@ -287,13 +283,9 @@ impl Workers for Service {
 
 #[tonic::async_trait]
 impl Jobs for Service {
-    type WatchTaskStream = BoxStream<'static, Result<TaskView, Status>>;
+    type ActOnJobsStream = BoxStream<'static, Result<ActProgress, Status>>;
 
     type SubmitStreamStream = ReceiverStream<Result<SubmitAnswers, Status>>;
-
-    async fn submit_plan(&self, request: Request<PlanRequest>) -> Answer<SubmitReply> {
-        self.submit(request.map(|asked| asked.request.unwrap_or_default())).await
-    }
 
     async fn submit(&self, call: Request<SubmitRequest>) -> Answer<SubmitReply> {
         self.script.lock().unwrap().submit(call.into_inner()).map(Response::new)
@@ -328,17 +320,12 @@ impl Jobs for Service {
         Ok(Response::new(ReceiverStream::new(answers)))
     }
 
-    async fn watch_task(&self, _: Request<TaskRequest>) -> Answer<Self::WatchTaskStream> {
-        let views = self.script.lock().unwrap().watches.pop_front();
-        let views = views.ok_or_else(|| status(Code::NotFound, None, None))?;
-        let views = futures::StreamExt::filter_map(futures::stream::iter(views), async |view| {
-            if view.as_ref().is_ok_and(|view| view.state == QUIET_STATE) {
-                tokio::time::sleep(QUIET).await;
-                return None;
-            }
-            Some(view)
-        });
-        Ok(Response::new(Box::pin(views)))
+    async fn list_attempts(&self, _: Request<ListRequest>) -> Answer<JobList> {
+        Err(Status::unimplemented("not played"))
+    }
+
+    async fn count_kinds(&self, _: Request<KindsRequest>) -> Answer<KindCounts> {
+        Err(Status::unimplemented("not played"))
     }
 
     async fn get_job(&self, call: Request<JobRequest>) -> Answer<JobView> {
@@ -350,7 +337,8 @@ impl Jobs for Service {
     }
 
     async fn get_task(&self, _: Request<TaskRequest>) -> Answer<TaskView> {
-        Err(Status::unimplemented("not played"))
+        let view = self.script.lock().unwrap().views.pop_front();
+        view.unwrap_or_else(|| Err(status(Code::NotFound, None, None))).map(Response::new)
     }
 
     async fn list_tasks(&self, _: Request<ListRequest>) -> Answer<TaskList> {
@@ -361,15 +349,17 @@ impl Jobs for Service {
         Err(Status::unimplemented("not played"))
     }
 
-    async fn act(&self, _: Request<ActRequest>) -> Answer<ActReply> {
-        self.script.lock().unwrap().refusals.pop_front().map_or_else(|| Ok(Response::new(ActReply::default())), Err)
+    async fn act_on_jobs(&self, _: Request<ActRequest>) -> Answer<Self::ActOnJobsStream> {
+        self.script.lock().unwrap().refusals.pop_front().map_or(Ok(()), Err)?;
+        let last = ActProgress { result: Some(ActReply::default()), ..ActProgress::default() };
+        Ok(Response::new(Box::pin(futures::stream::iter([Ok(last)]))))
     }
 
     async fn extend(&self, _: Request<ExtendRequest>) -> Answer<SubmitReply> {
         Err(Status::unimplemented("not played"))
     }
 
-    async fn again(&self, _: Request<AgainRequest>) -> Answer<AgainReply> {
+    async fn group_failures(&self, _: Request<Selector>) -> Answer<FailureGroups> {
         Err(Status::unimplemented("not played"))
     }
 
@@ -388,6 +378,10 @@ impl Jobs for Service {
 
 #[tonic::async_trait]
 impl Admin for Service {
+    async fn dry_run(&self, _: Request<DryRunRequest>) -> Answer<DryRunReply> {
+        Err(Status::unimplemented("not played"))
+    }
+
     async fn put_object(&self, call: Request<PutObjectRequest>) -> Answer<Object> {
         let request = call.into_inner();
         let mut script = self.script.lock().unwrap();

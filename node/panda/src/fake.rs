@@ -89,15 +89,15 @@ impl Node for FakeNode {
     fn shards(&self) -> u16 {
         1
     }
-    async fn submit(&self, _: &Principal, request: v1::SubmitRequest, _: v1::Plan) -> Result<v1::SubmitReply, Fault> {
+    async fn submit(&self, _: &Principal, request: v1::SubmitRequest) -> Result<v1::SubmitReply, Fault> {
         let mut tasks = self.submitted.lock().unwrap();
         tasks.push(request);
         Ok(v1::SubmitReply { task_id: tasks.len() as u64 * TASKS, ..v1::SubmitReply::default() })
     }
-    async fn submit_task(&self, _: &Principal, _: v1::TaskSubmission, _: TaskExtras) -> Result<v1::SubmitReply, Fault> {
+    async fn submit_task(&self, _: &Principal, _: v1::SubmitRequest, _: TaskExtras) -> Result<v1::SubmitReply, Fault> {
         Ok(v1::SubmitReply { task_id: 1, ..v1::SubmitReply::default() })
     }
-    async fn amend(&self, _: &Principal, _: v1::AmendRequest) -> Result<v1::AgainReply, Fault> {
+    async fn amend(&self, _: &Principal, _: v1::UpdateTaskRequest) -> Result<v1::ActReply, Fault> {
         beyond()
     }
     async fn extend(
@@ -111,7 +111,7 @@ impl Node for FakeNode {
     async fn why_waiting(&self, _: &v1::TaskView) -> Option<String> {
         None
     }
-    async fn find_tasks(&self, _: v1::FindRequest) -> Result<v1::TaskList, Fault> {
+    async fn find_tasks(&self, _: v1::ListRequest) -> Result<v1::TaskList, Fault> {
         Ok(v1::TaskList::default())
     }
     async fn inputs(&self, _: v1::InputsRequest) -> Result<(v1::Inputs, Option<Slice>), Fault> {

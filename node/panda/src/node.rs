@@ -107,21 +107,16 @@ pub trait Node: moso_uploads::Host {
 
     fn shards(&self) -> u16;
 
-    async fn submit(
-        &self,
-        caller: &Principal,
-        request: v1::SubmitRequest,
-        plan: v1::Plan,
-    ) -> Result<v1::SubmitReply, Fault>;
+    async fn submit(&self, caller: &Principal, request: v1::SubmitRequest) -> Result<v1::SubmitReply, Fault>;
 
     async fn submit_task(
         &self,
         caller: &Principal,
-        task: v1::TaskSubmission,
+        task: v1::SubmitRequest,
         extras: TaskExtras,
     ) -> Result<v1::SubmitReply, Fault>;
 
-    async fn amend(&self, caller: &Principal, request: v1::AmendRequest) -> Result<v1::AgainReply, Fault>;
+    async fn amend(&self, caller: &Principal, request: v1::UpdateTaskRequest) -> Result<v1::ActReply, Fault>;
 
     /// Adds jobs and changes steps, in one command.
     async fn extend(
@@ -134,7 +129,7 @@ pub trait Node: moso_uploads::Host {
     /// Why no job of a live task runs. `None`: one does, or none waits.
     async fn why_waiting(&self, task: &v1::TaskView) -> Option<String>;
 
-    async fn find_tasks(&self, request: v1::FindRequest) -> Result<v1::TaskList, Fault>;
+    async fn find_tasks(&self, request: v1::ListRequest) -> Result<v1::TaskList, Fault>;
 
     /// The jobs whose outputs a job reads, and which part of them if its step reads slices.
     async fn inputs(&self, request: v1::InputsRequest) -> Result<(v1::Inputs, Option<Slice>), Fault>;

@@ -14,11 +14,16 @@ const NAMED: usize = 3;
 /// The view of a task, by shard and number. If the task waits for others, its verdict describes their states.
 pub async fn task(router: &Router, at: (u16, u64)) -> Result<v1::TaskView, Fault> {
     let mut task = read(router, at).await?;
+    describe(router, &mut task).await;
+    Ok(task)
+}
+
+/// Gives a task that waits for others a verdict with their states.
+pub async fn describe(router: &Router, task: &mut v1::TaskView) {
     if task.state == TaskState::Pending.name() && !task.after.is_empty() {
         let others = task.after.iter().map(|&id| async move { (id, read(router, locate(id)).await) });
-        task.verdict = waits_for(&task, &join_all(others).await);
+        task.verdict = waits_for(task, &join_all(others).await);
     }
-    Ok(task)
 }
 
 pub async fn read(router: &Router, (shard, seq): (u16, u64)) -> Result<v1::TaskView, Fault> {

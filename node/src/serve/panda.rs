@@ -138,27 +138,22 @@ impl Node for ThisNode {
         self.node_state().shards.known()
     }
 
-    async fn submit(
-        &self,
-        caller: &Principal,
-        mut request: v1::SubmitRequest,
-        plan: v1::Plan,
-    ) -> Result<v1::SubmitReply, Fault> {
+    async fn submit(&self, caller: &Principal, mut request: v1::SubmitRequest) -> Result<v1::SubmitReply, Fault> {
         self.jobs.choose_shard(&mut request)?;
-        self.jobs.submit_request(caller, request, plan).await
+        self.jobs.submit_request(caller, request).await
     }
 
     async fn submit_task(
         &self,
         caller: &Principal,
-        task: v1::TaskSubmission,
+        task: v1::SubmitRequest,
         extras: TaskExtras,
     ) -> Result<v1::SubmitReply, Fault> {
         self.jobs.submit_workflow(caller, task, extras).await
     }
 
-    async fn amend(&self, caller: &Principal, request: v1::AmendRequest) -> Result<v1::AgainReply, Fault> {
-        self.jobs.amend_request(caller, request, None, true).await
+    async fn amend(&self, caller: &Principal, request: v1::UpdateTaskRequest) -> Result<v1::ActReply, Fault> {
+        self.jobs.amend_request(caller, request, true).await
     }
 
     async fn extend(
@@ -174,8 +169,8 @@ impl Node for ThisNode {
         crate::cluster::explain::why_waiting(task, &self.dispatcher).await
     }
 
-    async fn find_tasks(&self, request: v1::FindRequest) -> Result<v1::TaskList, Fault> {
-        self.jobs.find(request).await
+    async fn find_tasks(&self, request: v1::ListRequest) -> Result<v1::TaskList, Fault> {
+        self.jobs.unredacted_tasks(request).await
     }
 
     async fn inputs(&self, request: v1::InputsRequest) -> Result<(v1::Inputs, Option<Slice>), Fault> {
@@ -311,7 +306,7 @@ impl Node for ThisNode {
 
     async fn list_jobs(&self, request: v1::ListRequest) -> Result<v1::JobList, Fault> {
         let (jobs, cursor) = self.jobs.list::<v1::JobView>(request).await?;
-        Ok(v1::JobList { jobs, cursor })
+        Ok(v1::JobList { jobs, cursor, missing_shards: Vec::new() })
     }
 
     async fn counts(&self) -> Result<Vec<QueueJobs>, Fault> {

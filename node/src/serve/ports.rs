@@ -10,7 +10,6 @@ use crate::node_state::sessions::Sessions;
 use crate::serve::api::admin::AdminApi;
 use crate::serve::api::caller::{identify, mark_public};
 use crate::serve::api::datasets::DatasetsApi;
-use crate::serve::api::delegations::DelegationsApi;
 use crate::serve::api::files::FilesApi;
 use crate::serve::api::health::HealthApi;
 use crate::serve::api::jobs::JobsApi;
@@ -18,7 +17,6 @@ use crate::serve::api::login::LoginApi;
 use crate::serve::api::output::OutputApi;
 use crate::serve::api::provisioning::ProvisioningApi;
 use crate::serve::api::reflection;
-use crate::serve::api::sites::SitesApi;
 use crate::serve::api::workers::WorkersApi;
 use crate::serve::backup::BackupsApi;
 use crate::serve::gate::call::CallLayer;
@@ -41,23 +39,16 @@ use moso_panda::PandaService;
 use moso_panda::limits as panda_limits;
 use moso_proto::MESSAGE_BYTES_MAX;
 use moso_proto::v1::admin_server::AdminServer;
-use moso_proto::v1::attempts_server::AttemptsServer;
 use moso_proto::v1::backups_server::BackupsServer;
 use moso_proto::v1::datasets_server::DatasetsServer;
-use moso_proto::v1::delegations_server::DelegationsServer;
 use moso_proto::v1::ends_server::EndsServer;
 use moso_proto::v1::files_server::FilesServer;
 use moso_proto::v1::jobs_server::JobsServer;
 use moso_proto::v1::live_output_server::LiveOutputServer;
 use moso_proto::v1::login_server::LoginServer;
 use moso_proto::v1::provisioning_server::ProvisioningServer;
-use moso_proto::v1::ranks_server::RanksServer;
 use moso_proto::v1::schedules_server::SchedulesServer;
-use moso_proto::v1::selections_server::SelectionsServer;
-use moso_proto::v1::sites_server::SitesServer;
 use moso_proto::v1::tasks_server::TasksServer;
-use moso_proto::v1::waiting_jobs_server::WaitingJobsServer;
-use moso_proto::v1::worker_tokens_server::WorkerTokensServer;
 use moso_proto::v1::workers_server::WorkersServer;
 use moso_rucio::Rucio;
 use moso_uploads::{Sandboxes, Uploads};
@@ -219,12 +210,7 @@ async fn serve_api(
     let tasks = TasksServer::new(jobs.clone())
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
-    let attempts = AttemptsServer::new(jobs.clone())
-        .max_decoding_message_size(MESSAGE_BYTES_MAX)
-        .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
     let output = OutputApi { jobs: jobs.clone(), router: router.clone(), sessions: sessions.clone() };
-    let selections = SelectionsServer::new(jobs.clone());
-    let waiting = WaitingJobsServer::new(jobs.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX);
     let ends = EndsServer::new(jobs.clone());
     let schedules = SchedulesServer::new(jobs.clone());
     let jobs = JobsServer::new(jobs)
@@ -235,7 +221,6 @@ async fn serve_api(
     let workers = WorkersServer::new(workers)
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
         .max_encoding_message_size(MESSAGE_BYTES_MAX * 2);
-    let sites = SitesServer::new(SitesApi { router: router.clone(), guard: guard.clone() });
     let admin = AdminServer::new(AdminApi::new(router, guard.clone(), info.clone()));
     // These requests are small, and callers without credentials may send no more.
     let health =
@@ -257,21 +242,11 @@ async fn serve_api(
         .add_service(jobs)
         .add_service(tasks)
         .add_service(schedules)
-        .add_service(attempts)
         .add_service(ends)
-        .add_service(selections)
-        .add_service(waiting)
-        .add_service(RanksServer::new(files.jobs.clone()))
         .add_service(LiveOutputServer::new(output))
         .add_service(DatasetsServer::new(datasets))
         .add_service(workers)
         .add_service(admin)
-        .add_service(sites)
-        .add_service(DelegationsServer::new(DelegationsApi {
-            jobs: files.jobs.clone(),
-            provisioning: provisioning.clone(),
-        }))
-        .add_service(WorkerTokensServer::new(provisioning.clone()))
         .add_service(ProvisioningServer::new(provisioning))
         .add_service(login)
         .add_service(health)

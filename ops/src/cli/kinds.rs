@@ -4,7 +4,7 @@ use super::output::{Output, Table, say};
 use anyhow::Result;
 use moso_client::Client;
 use moso_overview::text;
-use moso_proto::v1::{KindCount, KindCounts, Selection};
+use moso_proto::v1::{KindCount, KindCounts, Selector};
 
 pub fn table(queue: &str, counts: &KindCounts) -> String {
     if !counts.incomplete.is_empty() {
@@ -26,8 +26,8 @@ pub fn table(queue: &str, counts: &KindCounts) -> String {
     format!("\n{}{}", table.render(), next.unwrap_or_default())
 }
 
-pub async fn failures(client: &Client, selection: Selection, limit: u32, out: &Output) -> Result<()> {
-    let all = client.group_failures(selection).await?;
+pub async fn failures(client: &Client, selector: Selector, limit: u32, out: &Output) -> Result<()> {
+    let all = client.group_failures(selector).await?;
     let (groups, others) = all.groups.split_at(all.groups.len().min(limit as usize));
     out.show(&groups, |_| {
         let mut table = Table::new(["JOBS", "LAST", "LAST JOB", "FAILURE"]);

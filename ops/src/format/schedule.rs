@@ -1,7 +1,7 @@
 //! A schedule as text.
 
 use super::text;
-use moso_client::schedules::{Missed, Overlap, ScheduleAuthor, ScheduleInfo};
+use moso_client::schedules::{Missed, Overlap, ScheduleInfo};
 use moso_client::{Command, StagedCommand};
 
 pub fn state(schedule: &ScheduleInfo) -> &'static str {
@@ -29,8 +29,7 @@ pub fn next_ms(schedule: &ScheduleInfo) -> u64 {
 }
 
 /// The schedule's fields, a line each. `last_state` is the state of its last task.
-pub fn details(schedule: &ScheduleInfo, last_state: Option<&str>, author: Option<&ScheduleAuthor>) -> String {
-    let author = author.filter(|found| !found.author.is_empty());
+pub fn details(schedule: &ScheduleInfo, last_state: Option<&str>) -> String {
     let last_task = schedule.last_task_id.zip(schedule.last_period_ms).map(|(id, period_ms)| {
         let state = last_state.map(|state| format!(" ({state})")).unwrap_or_default();
         format!("{id}{state}, for {}", text::time(period_ms))
@@ -43,7 +42,7 @@ pub fn details(schedule: &ScheduleInfo, last_state: Option<&str>, author: Option
         ("state", &state(schedule)),
         ("owner", &schedule.owner),
         ("group", &schedule.group),
-        ("author", &author.map_or("", |found| &found.author)),
+        ("author", &schedule.author),
         ("rights", &rights(schedule).unwrap_or_default()),
         ("cron", &schedule.cron),
         ("time zone", &schedule.time_zone),
@@ -83,7 +82,7 @@ mod tests {
         (schedule.body_type, schedule.body) = (Some("command".into()), Some(Command::shell("echo a").encode()));
         (schedule.last_task_id, schedule.last_period_ms) = (Some(17), Some(1_000));
         (schedule.last_error, schedule.last_error_ms) = (Some("no such queue".into()), Some(2_000));
-        let shown = details(&schedule, Some("done"), None);
+        let shown = details(&schedule, Some("done"));
         for part in ["failing", "sh -c 'echo a'", "17 (done), for 1970", "no such queue"] {
             assert!(shown.contains(part), "{part} in {shown}");
         }

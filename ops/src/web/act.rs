@@ -2,10 +2,8 @@
 
 use super::{PageError, PageRequest, Visit, show};
 use askama::Template;
-use moso_proto::v1::DeleteRequest;
 use moso_proto::v1::act_request::Action;
-use moso_proto::v1::bulk_request::Action as Bulk;
-use moso_proto::v1::{ActReply, ActRequest, AgainRequest, Hold, Release, Selector, SetPriority};
+use moso_proto::v1::{ActReply, ActRequest, Hold, Release, Selector, SetPriority};
 use serde::Serialize;
 
 const INPUTS_ACCEPTED: &str =
@@ -58,31 +56,30 @@ pub async fn act(visit: &Visit<'_>, ask: &PageRequest) -> Result<Acted, PageErro
     let page = Acted { line, action: name.into(), value: value.into(), done, reply: ActReply::default(), note };
     let noted = |other| if note.is_empty() { other } else { note };
     let request = match name {
-        "retry" if selection.is_plain() => {
-            let request = AgainRequest { selector: selection.selector, dry_run, ..AgainRequest::default() };
+        "retry" => {
+            let request = ActRequest { dry_run, ..ActRequest::new(selection, Action::Retry(Default::default())) };
             // Files are accessed with this process's identity, which only the holder of its key may use freely.
             let roots = (!visit.own).then_some(visit.input_roots);
             let (reply, accepts_inputs) =
                 moso_actions::retry_within(client, request, roots).await.map_err(anyhow::Error::new)?;
             return Ok(Acted {
-                reply: reply.into(),
+                reply,
                 note: noted(if accepts_inputs { INPUTS_ACCEPTED } else { INPUTS_KEPT }),
                 ..page
             });
         }
-        "retry" | "rerun" => {
-            selection.bulk(Bulk::Again(AgainRequest { finished: name == "rerun", dry_run, ..Default::default() }))
-        }
-        "delete" => selection.bulk(Bulk::Delete(DeleteRequest { dry_run, ..DeleteRequest::default() })),
-        _ => {
-            selection.bulk(Bulk::Act(ActRequest { action: Some(action(name, value)?), dry_run, ..Default::default() }))
-        }
+        "rerun" => ActRequest::new(selection, Action::Retry(moso_proto::v1::Retry { attempts: 0, finished: true })),
+        "delete" => ActRequest::new(selection, Action::Delete(Default::default())),
+        _ => ActRequest::new(selection, action(name, value)?),
     };
+    let request = ActRequest { dry_run, ..request };
     // The action must be completed even if the browser or a proxy stops waiting for it.
     let client = client.clone();
-    let last = tokio::spawn(async move { client.bulk(request, drop).await }).await.map_err(anyhow::Error::new)??;
+    let last = tokio::spawn(async move { client.act_with_progress(request, drop).await })
+        .await
+        .map_err(anyhow::Error::new)??;
     let note = noted(if name == "rerun" { REMADE } else { "" });
-    Ok(Acted { reply: last.result.unwrap_or_default().into(), note, ..page })
+    Ok(Acted { reply: last.result.unwrap_or_default(), note, ..page })
 }
 
 fn action(name: &str, value: &str) -> Result<Action, PageError> {

@@ -118,7 +118,7 @@ impl Visit<'_> {
             return Ok(Failures::Own(all));
         }
         let selector = Some(Selector { jobs, ..Selector::default() });
-        let found = self.list_jobs(ListRequest { selector, limit: ERRORS as u32, cursor: String::new() }).await?.jobs;
+        let found = self.list_jobs(ListRequest { selector, limit: ERRORS as u32, ..Default::default() }).await?.jobs;
         for failed in all.iter_mut().filter(|failed| !failed.pattern.is_empty()) {
             let errors =
                 found.iter().filter(|job| job.job_id == failed.sum.last_job).flat_map(|job| job.errors.first());
@@ -134,7 +134,7 @@ impl Visit<'_> {
 
 /// The conditions as columns of the history. `None`: the history has no such columns.
 fn columns(selector: &Selector) -> Option<Vec<(String, String)>> {
-    let Selector { jobs, tasks, queue, states: _, owner, group, share, label } = selector;
+    let Selector { jobs, tasks, queue, states: _, owner, group, share, label, .. } = selector;
     let task = tasks.first().map(u64::to_string).unwrap_or_default();
     let fields = [
         ("task", &task),

@@ -1,7 +1,6 @@
 //! The filter line of lists: `state:failed,closed queue:CERN owner:"Ann Smith"`. It is also part of their addresses.
 
 use crate::format::{job::last_change, parse, states, text};
-use moso_proto::v1::Selection;
 use moso_proto::v1::{JobView, Selector};
 use moso_proto::worker::machine_of;
 use std::fmt;
@@ -14,7 +13,7 @@ const KEYS: &str = "job, task, name, state, queue, owner, group, share, label, k
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Filter {
     pub selector: Selector,
-    /// These two are as in [`Selection`].
+    /// These two are as in [`Selector`].
     pub kind: String,
     pub failure: String,
     /// An error's code, a part of its text, or its [`pattern`]. The cluster does not know this condition.
@@ -84,8 +83,8 @@ impl Filter {
     }
 
     /// The conditions that the cluster knows.
-    pub fn selection(&self) -> Selection {
-        Selection { selector: Some(self.selector.clone()), kind: self.kind.clone(), failure: self.failure.clone() }
+    pub fn selection(&self) -> Selector {
+        Selector { kind: self.kind.clone(), failure: self.failure.clone(), ..self.selector.clone() }
     }
 
     /// Whether it has conditions that the cluster does not know, so that the newest jobs must be searched.
@@ -152,7 +151,7 @@ fn words(line: &str) -> Result<Vec<String>, String> {
 
 impl fmt::Display for Filter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Selector { jobs, tasks, queue, states, owner, group, share, label } = &self.selector;
+        let Selector { jobs, tasks, queue, states, owner, group, share, label, .. } = &self.selector;
         let list = |ids: &[u64]| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
         let fields = [
             ("job", &list(jobs)),

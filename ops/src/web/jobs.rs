@@ -15,7 +15,6 @@ use moso_data::{JobFiles, LogStore};
 use moso_proto::JobState;
 use moso_proto::ListOrder;
 use moso_proto::v1::{Explanation, JobView, ListRequest, OutputChunk, Selector, StatusChange};
-use moso_proto::v1::{Selection, SelectionPage};
 use serde::{Serialize, Serializer};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -24,7 +23,14 @@ use tokio::fs::File;
 use tokio::io::AsyncReadExt as _;
 
 /// The cursor that asks for the newest jobs.
-pub const NEWEST: &str = ListOrder::Newest.first_cursor();
+pub const NEWEST: &str = "newest";
+
+pub fn page(selector: Selector, limit: u32, cursor: &str) -> ListRequest {
+    match cursor {
+        NEWEST => ListRequest::first_page(selector, ListOrder::Newest, limit),
+        _ => ListRequest { cursor: cursor.into(), ..ListRequest::first_page(selector, ListOrder::ByShard, limit) },
+    }
+}
 /// Rows on a page.
 const ROWS: usize = 100;
 /// Maximum number of jobs that are read to find those with a certain error, worker or age.
@@ -67,13 +73,13 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageErro
     let mut stopped_early = false;
     if searched {
         (jobs, _) = visit.search(&filter).await?;
-        if filter.worker.is_empty() && filter.since.is_empty() && filter.selection().is_plain() {
+        if filter.worker.is_empty() && filter.since.is_empty() && filter.kind.is_empty() && filter.failure.is_empty() {
             let listed: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
             jobs.extend(visit.retried_after(&filter).await?.into_iter().filter(|job| !listed.contains(&job.job_id)));
         }
     } else {
         let cursor = Some(cursor(ask)).filter(|cursor| *cursor != NEWEST).unwrap_or(first_cursor(&filter.selector));
-        let request = SelectionPage { selection: Some(filter.selection()), limit: ROWS as u32, cursor: cursor.into() };
+        let request = page(filter.selection(), ROWS as u32, cursor);
         let list = visit.list_jobs(request).await?;
         stopped_early = cursor == NEWEST && !list.cursor.is_empty();
         next = if cursor == NEWEST && list.jobs.len() == ROWS { "first".to_owned() } else { list.cursor };
@@ -142,7 +148,7 @@ impl Visit<'_> {
             return Ok(Vec::new());
         }
         let selector = Some(Selector { jobs, ..Selector::default() });
-        Ok(self.list_jobs(ListRequest { selector, limit: ROWS as u32, cursor: String::new() }).await?.jobs)
+        Ok(self.list_jobs(ListRequest { selector, limit: ROWS as u32, ..Default::default() }).await?.jobs)
     }
 
     /// Those of the newest jobs that meet the conditions which the cluster does not know. Also returns whether
@@ -152,10 +158,10 @@ impl Visit<'_> {
         if selector.states.is_empty() && !filter.error.is_empty() {
             selector.states.push(JobState::Failed.to_string());
         }
-        let cursor = first_cursor(&selector).into();
-        let selection = Some(Selection { selector: Some(selector), ..filter.selection() });
-        let moso_proto::v1::JobList { mut jobs, cursor } =
-            self.list_jobs(SelectionPage { selection, cursor, limit: READ as u32 }).await?;
+        let cursor = first_cursor(&selector);
+        let selection = Selector { kind: filter.kind.clone(), failure: filter.failure.clone(), ..selector };
+        let moso_proto::v1::JobList { mut jobs, cursor, .. } =
+            self.list_jobs(page(selection, READ as u32, cursor)).await?;
         // A shard lists only half as many of its live jobs.
         let has_older =
             !cursor.is_empty() || jobs.len() == READ || jobs.iter().filter(|job| job.ended_ms == 0).count() >= READ / 2;

@@ -14,7 +14,7 @@ use moso_proto::v1::{
     CountRequest, DatasetFile, DatasetList, ErrorPair, Explanation, JobList, JobView, ListRequest, LiveCount,
     OutputChunk, OutputRequest, Selector, TaskList, TaskView, WorkerList, WorkersRequest,
 };
-use moso_proto::v1::{FailureGroups, KindCounts, Selection, SelectionPage};
+use moso_proto::v1::{FailureGroups, KindCounts};
 use moso_proto::view::Cluster;
 use serde::de::DeserializeOwned;
 use std::any::Any;
@@ -123,13 +123,12 @@ impl Visit<'_> {
 
     pub async fn newest_tasks(
         &self,
-        selection: impl Into<Selection>,
+        selection: impl Into<Selector>,
         limit: u32,
     ) -> Result<(Vec<TaskView>, bool), Error> {
         let selection = selection.into();
         let question = ("tasks", selection.clone(), limit);
-        let (tasks, more) =
-            self.replies.get(question, self.replies.client.newest_selected_tasks(selection, limit)).await?;
+        let (tasks, more) = self.replies.get(question, self.replies.client.newest_tasks(selection, limit)).await?;
         Ok((self.redacted(tasks), more))
     }
 
@@ -157,17 +156,16 @@ impl Visit<'_> {
         }
         let limit = tasks.len() as u32;
         let request =
-            ListRequest { selector: Some(Selector { tasks, ..Selector::default() }), limit, cursor: String::new() };
+            ListRequest { selector: Some(Selector { tasks, ..Selector::default() }), limit, ..Default::default() };
         let found =
             self.replies.get_for(FIXED, ("names", &request), self.replies.client.list_tasks(request.clone())).await;
         let named = found.unwrap_or_default().tasks.into_iter().filter(|task| !task.name.is_empty());
         TaskNames(named.map(|task| (task.task_id, task.name)).collect())
     }
 
-    pub async fn list_tasks(&self, request: SelectionPage) -> Result<TaskList, Error> {
-        let list =
-            self.replies.get(("all tasks", request.clone()), self.replies.client.list_selected_tasks(request)).await?;
-        Ok(TaskList { tasks: self.redacted(list.tasks), cursor: list.cursor })
+    pub async fn list_tasks(&self, request: ListRequest) -> Result<TaskList, Error> {
+        let list = self.replies.get(("all tasks", request.clone()), self.replies.client.list_tasks(request)).await?;
+        Ok(TaskList { tasks: self.redacted(list.tasks), ..list })
     }
 
     /// The newest tasks of an owner that wait for others or read their outputs.
@@ -240,12 +238,12 @@ impl Visit<'_> {
 
 /// Data that depend on the visitor's rights.
 impl Visit<'_> {
-    pub async fn list_jobs(&self, request: impl Into<SelectionPage>) -> Result<JobList, Error> {
+    pub async fn list_jobs(&self, request: impl Into<ListRequest>) -> Result<JobList, Error> {
         let request = request.into();
-        self.replies.get((&self.secret, request.clone()), self.client.list_selected_jobs(request)).await
+        self.replies.get((&self.secret, request.clone()), self.client.list_jobs(request)).await
     }
 
-    pub async fn failure_groups(&self, selection: Selection) -> Result<FailureGroups, Error> {
+    pub async fn failure_groups(&self, selection: Selector) -> Result<FailureGroups, Error> {
         self.replies.get((&self.secret, selection.clone()), self.client.group_failures(selection)).await
     }
 

@@ -14,7 +14,6 @@ use moso_history::DAY;
 use moso_overview::progress::Progress;
 use moso_proto::ListOrder;
 use moso_proto::step::Role;
-use moso_proto::v1::SelectionPage;
 use moso_proto::v1::{JobView, ListRequest, Selector, TaskView};
 use moso_proto::{JobState, pilot};
 use serde::Serialize;
@@ -49,9 +48,7 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Tasks, PageErr
     filter.selector.queue = visit.queue_name(&filter.selector.queue).await?;
     let (line, since_ms, from) = (filter.to_string(), filter.since_ms(), cursor(ask));
     if filter.name.is_empty() && since_ms == 0 && from != NEWEST {
-        let page = visit
-            .list_tasks(SelectionPage { selection: Some(filter.selection()), limit: ROWS, cursor: from.into() })
-            .await?;
+        let page = visit.list_tasks(super::jobs::page(filter.selection(), ROWS, from)).await?;
         return Ok(Tasks {
             line,
             tasks: page.tasks,
@@ -157,7 +154,7 @@ async fn work_jobs(visit: &Visit<'_>, task: &TaskView) -> Result<Vec<WorkJob>, P
     let list = |states: &[JobState]| {
         let states = states.iter().map(JobState::to_string).collect();
         let selector = Some(Selector { tasks: vec![task.task_id], states, ..Selector::default() });
-        visit.list_jobs(ListRequest { selector, limit: FILES, cursor: String::new() })
+        visit.list_jobs(ListRequest { selector, limit: FILES, ..Default::default() })
     };
     let mut found = Vec::new();
     if show::unsuccessful(task) > 0 {

@@ -3,7 +3,7 @@
 use crate::common::{Cluster, eventually, failure, now_ms, refusal, report, result, retry};
 use crate::common::{program, run, take_one, task, until};
 use moso_client::Submission;
-use moso_client::v1::{AgainRequest, EndedRequest, Outcome, Selector, TaskSpec};
+use moso_client::v1::{EndedRequest, Outcome, Selector, TaskSpec};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
 use moso_needs::needs;
 use std::sync::Arc;
@@ -114,9 +114,7 @@ async fn a_clock_that_was_years_ahead_does_no_lasting_harm_under_libfaketime() {
         assert!(ended(&cluster, &mut cursor, 0).await.is_empty());
     }
     for job in [before, during] {
-        let selector = Some(Selector { jobs: vec![job], ..Selector::default() });
-        let again = AgainRequest { selector, to_ms: now_ms(), ..AgainRequest::default() };
-        cluster.client.again(again).await.unwrap();
+        cluster.client.retry(Selector { ended_before_ms: now_ms(), ..Selector::of_jobs([job]) }).await.unwrap();
         cluster.job_in(job, "activated").await;
     }
     cluster.nodes.stop().await.unwrap();

@@ -3,7 +3,7 @@
 use super::backup::{moso, restored_with};
 use crate::common::{Cluster, task};
 use moso_client::Submission;
-use moso_client::v1::{JobSpec, SubmitRequest, TaskSpec, TaskSubmission};
+use moso_client::v1::{JobSpec, Steps, TaskSpec};
 use moso_local::LocalOptions;
 use moso_proto::backup::{Backup, LIST};
 use rand::{Rng as _, SeedableRng as _};
@@ -67,8 +67,8 @@ async fn submit_with_file(cluster: &Cluster, content: Vec<u8>, is_plain: bool) -
     let reply = if is_plain {
         cluster.client.submit(Submission::new(TaskSpec { files, ..task("Q") }).array(1)).await
     } else {
-        let work = Some(SubmitRequest { task: Some(task("Q")), array: 1, ..SubmitRequest::default() });
-        cluster.client.submit_task(TaskSubmission { work, files, ..TaskSubmission::default() }).await
+        let work = Submission::new(task("Q")).array(1);
+        cluster.client.submit(work.steps(Steps { files, ..Steps::default() })).await
     };
     (reply.unwrap().task_id, name, content)
 }

@@ -5,7 +5,7 @@ use crate::common::load::Load;
 use crate::common::{self, Cluster, DEADLINE, Program, http, program, result, run, task, until};
 use moso_client::proto::view::NodeView;
 use moso_client::schedules::ScheduleSpec;
-use moso_client::v1::{AgainRequest, JobSpec, Outcome, Selector, TaskSpec};
+use moso_client::v1::{JobSpec, Outcome, Selector, TaskSpec};
 use moso_client::{Client, ClientOptions, Code, Submission};
 use moso_local::{Hooks, LocalCluster, LocalOptions};
 use moso_needs::needs;
@@ -113,15 +113,14 @@ async fn submissions_and_retries_need_space_on_a_majority() {
     };
     let submit = async || alone.submit(Submission::new(task("Q")).job("x")).await;
     until("node 3 refuses submissions", async || submit().await.is_err_and(blames_followers)).await;
-    let selector = Some(Selector { tasks: vec![cluster.job(job).await.task_id], ..Selector::default() });
-    let retry = AgainRequest { selector, ..AgainRequest::default() };
-    until("it refuses retries", async || alone.again(retry.clone()).await.is_err_and(blames_followers)).await;
+    let retry = Selector::of_tasks([cluster.job(job).await.task_id]);
+    until("it refuses retries", async || alone.retry(retry.clone()).await.is_err_and(blames_followers)).await;
     assert_eq!(cluster.job(job).await.state, "failed");
 
     low.0.store(1, Ordering::Relaxed);
     cluster.kill_and_restart(2).await;
     until("submissions are accepted", async || submit().await.is_ok()).await;
-    assert_eq!(cluster.client.again(retry).await.unwrap().changed, 1);
+    assert_eq!(cluster.client.retry(retry).await.unwrap().changed, 1);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@
 use crate::common::{Cluster, DEADLINE, task, until};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use moso_client::v1::{CountRequest, Selection, Selector, bulk_request::Action};
+use moso_client::v1::{ActRequest, CountRequest, Selector, act_request::Action};
 use moso_client::{Client, ClientOptions, Job, JobOutcome, Submission, Worker};
 use moso_local::{LocalCluster, LocalOptions};
 use std::collections::BTreeMap;
@@ -111,8 +111,8 @@ async fn a_retry_of_many_tasks_runs_each_job_once_more_although_a_node_is_killed
 
     let (failed, has_begun) =
         (Selector { queue: "Q".into(), states: vec!["failed".into()], ..Selector::default() }, Notify::new());
-    let retry =
-        client.bulk(Selection::from(failed).bulk(Action::Again(Default::default())), |_| has_begun.notify_one());
+    let retry = client
+        .act_with_progress(ActRequest::new(failed, Action::Retry(Default::default())), |_| has_begun.notify_one());
     let kill = async {
         has_begun.notified().await;
         cluster.nodes.kill(1).unwrap();

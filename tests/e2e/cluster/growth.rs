@@ -6,7 +6,7 @@ use crate::common::{Cluster, Program, eventually, program, refusal, run, task, u
 use moso_client::proto::id::{ShardId, name_shard};
 use moso_client::proto::object::kind;
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{EndedRequest, Selector, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
+use moso_client::v1::{EndedRequest, Selector, Steps, SubmitReply, TaskSpec};
 use moso_client::{Code, Submission};
 use moso_local::LocalOptions;
 use moso_needs::needs;
@@ -39,9 +39,9 @@ fn in_shard(cluster: &Cluster, shard: u16) -> Submission {
 }
 
 async fn with_key(cluster: &Cluster, key: usize) -> u64 {
-    let work = Some(SubmitRequest { task: Some(task(QUEUE)), array: 1, ..SubmitRequest::default() });
-    let task = TaskSubmission { work, key: format!("key-{key}"), ..TaskSubmission::default() };
-    cluster.client.submit_task(task).await.unwrap().task_id
+    let work = Submission::new(task(QUEUE)).array(1);
+    let task = work.steps(Steps { key: format!("key-{key}"), ..Steps::default() });
+    cluster.client.submit(task).await.unwrap().task_id
 }
 
 async fn with_unique_key(cluster: &Cluster, key: usize) -> SubmitReply {

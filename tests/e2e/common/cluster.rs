@@ -154,7 +154,8 @@ impl Cluster {
     }
 
     pub async fn act(&self, selector: Selector, action: Action) -> ActReply {
-        let request = ActRequest { selector: Some(selector), action: Some(action), dry_run: false, actor: "op".into() };
+        let request =
+            ActRequest { selector: Some(selector), action: Some(action), actor: "op".into(), ..Default::default() };
         self.client.act(request).await.unwrap()
     }
 
@@ -163,7 +164,8 @@ impl Cluster {
         let mut jobs = Vec::new();
         let mut cursor = String::new();
         loop {
-            let request = ListRequest { selector: Some(selector.clone()), limit: page, cursor };
+            let request =
+                ListRequest { selector: Some(selector.clone()), limit: page, cursor, ..ListRequest::default() };
             let list = self.client.list_jobs(request).await.unwrap();
             assert!(list.jobs.len() <= page as usize, "{} jobs on a page of {page}", list.jobs.len());
             jobs.extend(list.jobs);

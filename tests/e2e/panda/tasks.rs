@@ -363,7 +363,7 @@ async fn a_task_of_which_a_step_is_refused_leaves_no_jobs() {
     assert!(refused["message"].as_str().unwrap().contains("submit fewer"), "{refused}");
     let selector = Some(Selector { owner: "ann".into(), ..Selector::default() });
     let tasks =
-        cluster.client.list_tasks(ListRequest { selector, limit: 10, cursor: String::new() }).await.unwrap().tasks;
+        cluster.client.list_tasks(ListRequest { selector, limit: 10, ..ListRequest::default() }).await.unwrap().tasks;
     assert_eq!(tasks, []);
     let tasks =
         http::get(&addresses[0], "/api/v1/task/get_tasks_modified_since?since=2020-01-01%2000:00:00&dn=ann").await;

@@ -3,7 +3,7 @@
 use crate::common::{self, Cluster, Run, eventually, failure, http, program, report, result, take_one, until};
 use crate::web::Site;
 use moso_client::proto::object::Queue;
-use moso_client::v1::{AgainRequest, JobResult, Kill, Measures, Outcome, Selector, TaskSpec, act_request::Action};
+use moso_client::v1::{JobResult, Kill, Measures, Outcome, Selector, TaskSpec, act_request::Action};
 use moso_local::LocalOptions;
 use moso_needs::needs;
 use serde_json::{Value, json};
@@ -43,8 +43,8 @@ async fn failed_attempts_and_earlier_rounds_count_once_whoever_leads() {
         let (output, failed) = (format!("words of {attempt}").into(), failure(&lease, 7, "no <disk>"));
         report(&mut bad, vec![JobResult { cpu_ms: HOUR_MS, memory_peak_kib: 2_048, output, ..failed }]).await;
     }
-    let selector = Some(Selector { tasks: vec![cluster.job(job).await.task_id], ..Selector::default() });
-    cluster.client.again(AgainRequest { selector, ..AgainRequest::default() }).await.unwrap();
+    let selector = Selector { tasks: vec![cluster.job(job).await.task_id], ..Selector::default() };
+    cluster.client.retry(selector).await.unwrap();
     for node in 1..=3 {
         cluster.kill_and_restart(node).await;
     }

@@ -6,9 +6,10 @@ use crate::panda::files::acquired_at;
 use crate::panda::pilots;
 use crate::panda::rucio::Grid;
 use moso_client::Code;
+use moso_client::Submission;
 use moso_client::proto::object::Queue;
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{ExtendRequest, Hold, Near, Release, Selector, SubmitRequest, TaskSubmission};
+use moso_client::v1::{ExtendRequest, Hold, Near, Release, Selector, Steps};
 use moso_needs::needs;
 use serde_json::json;
 
@@ -16,9 +17,9 @@ fn near(jobs: u32, storage: &str) -> Near {
     Near { jobs, storages: vec![storage.into()] }
 }
 
-fn submission(array: u32, near: Vec<Near>) -> TaskSubmission {
-    let work = Some(SubmitRequest { task: Some(task("*")), array, ..SubmitRequest::default() });
-    TaskSubmission { work, near, ..TaskSubmission::default() }
+fn submission(array: u32, near: Vec<Near>) -> Submission {
+    let work = Submission::new(task("*")).array(array);
+    work.steps(Steps { near, ..Steps::default() })
 }
 
 fn whole(task: u64) -> Selector {
@@ -32,10 +33,10 @@ async fn each_site_gets_its_own_jobs_of_a_large_array() {
         cluster.queue_with(name, Queue { tags: vec![format!("rse:{name}_DISK")], ..Queue::default() }).await;
     }
     for (near, code) in [(near(2, "A_DISK"), Code::TooLarge), (near(1, "A,B"), Code::Invalid)] {
-        assert_eq!(refusal(cluster.client.submit_task(submission(1, vec![near])).await).0, code);
+        assert_eq!(refusal(cluster.client.submit(submission(1, vec![near])).await).0, code);
     }
     let halves = vec![near(500_000, "A_DISK"), near(500_000, "B_DISK")];
-    let id = cluster.client.submit_task(submission(1_000_000, halves)).await.unwrap().task_id;
+    let id = cluster.client.submit(submission(1_000_000, halves)).await.unwrap().task_id;
     assert_eq!(cluster.job(id + 1_000_000).await.near, ["B_DISK"]);
     let more = ExtendRequest { task_id: id, jobs: 1, near: vec![near(1, "C_DISK")], ..ExtendRequest::default() };
     cluster.client.extend(more).await.unwrap();

@@ -4,7 +4,7 @@ use crate::common::{self, Cluster, after, now_ms, report, result, take_one, take
 use moso_client::proto::object::{Queue, QueueState, Share, kind};
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{
-    AgainRequest, CommandKind, Explanation, Hold, JobSpec, Kill, Outcome, Release, Selector, TaskSpec,
+    ActRequest, CommandKind, Explanation, Hold, JobSpec, Kill, Outcome, Release, Selector, TaskSpec,
 };
 
 fn job(id: u64) -> Selector {
@@ -81,9 +81,9 @@ async fn what_did_not_succeed_runs_again_once() {
     assert_eq!(state().await, "finished", "the second job is closed with the first");
 
     let again = async |error: Option<i32>, dry_run: bool| {
-        let selector = Some(Selector { tasks: vec![task], ..Selector::default() });
-        let request = AgainRequest { selector, error, dry_run, ..AgainRequest::default() };
-        let reply = cluster.client.again(request).await.unwrap();
+        let (selector, action) = (Selector { error, ..Selector::of_tasks([task]) }, Action::Retry(Default::default()));
+        let request = ActRequest { dry_run, ..ActRequest::new(selector, action) };
+        let reply = cluster.client.act(request).await.unwrap();
         assert!(reply.refused.is_empty() && reply.changed == reply.jobs.len() as u64, "{reply:?}");
         reply.jobs
     };

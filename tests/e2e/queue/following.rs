@@ -6,6 +6,7 @@ use crate::common::{
 use crate::security::{secure, token};
 use crate::web::Site;
 use moso_client::proto::object::{Queue, QueueState};
+use moso_client::v1::ListOrder;
 use moso_client::v1::{ListRequest, Needs, Outcome, Selector, TaskSpec};
 use moso_client::{JobOutcome, Worker};
 use tokio::process::Command;
@@ -142,7 +143,7 @@ async fn the_newest_jobs_of_a_task_are_its_own() {
         tasks.push(cluster.submit_array(task("Q"), 2).await.task_id);
     }
     let newest = async |selector| {
-        let request = ListRequest { selector: Some(selector), limit: 100, cursor: "newest".into() };
+        let request = ListRequest::first_page(selector, ListOrder::Newest, 100);
         cluster.client.list_jobs(request).await.unwrap().jobs.iter().map(|job| job.job_id).collect::<Vec<_>>()
     };
     for id in tasks {
@@ -167,11 +168,10 @@ async fn a_task_lists_its_live_jobs_first_and_misses_none_that_is_retried() {
     let shown: Vec<u64> = shown.as_array().unwrap().iter().map(|job| job["job_id"].as_u64().unwrap()).collect();
     assert_eq!(shown, expected);
 
-    let request = ListRequest { selector: Some(selector), limit: 2, cursor: String::new() };
-    let cursor = cluster.client.list_jobs_with_repeats(request.clone()).await.unwrap().cursor;
-    assert!(cursor.starts_with("complete"), "{cursor}");
+    let request = ListRequest::first_page(selector, ListOrder::Complete, 2);
+    let cursor = cluster.client.list_jobs(request.clone()).await.unwrap().cursor;
     assert_eq!(moso(&cluster, "retry fit --json").await.json()["changed"], 1);
-    let rest = cluster.client.list_jobs_with_repeats(ListRequest { cursor, ..request }).await.unwrap();
+    let rest = cluster.client.list_jobs(ListRequest { cursor, ..request }).await.unwrap();
     assert_eq!(rest.jobs[0].job_id, id + 1);
 
     cluster.submit_array(named("unstarted", "ann"), 3).await;

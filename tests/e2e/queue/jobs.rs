@@ -117,7 +117,7 @@ async fn lists_are_complete_for_any_page_size() {
     let mut seen = BTreeSet::new();
     let mut cursor = String::new();
     loop {
-        let request = ListRequest { selector: Some(owner("ann")), limit: 5, cursor };
+        let request = ListRequest { selector: Some(owner("ann")), limit: 5, cursor, ..ListRequest::default() };
         let page = cluster.client.list_tasks(request).await.unwrap();
         page.tasks.iter().for_each(|t| assert!(seen.insert(t.task_id), "task {} came twice", t.task_id));
         cursor = page.cursor;

@@ -4,7 +4,7 @@ use crate::common::{Cluster, eventually, failure, program, refusal, report, resu
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use moso_client::Code;
-use moso_client::v1::{AgainRequest, NotifyRequest, Outcome, Selector};
+use moso_client::v1::{NotifyRequest, Outcome, Selector};
 use moso_local::LocalOptions;
 use rustls::ServerConfig;
 use rustls::pki_types::PrivatePkcs8KeyDer;
@@ -139,8 +139,8 @@ async fn people_and_programs_are_told_when_a_task_ends() {
     until("the cluster knows that both were told", noted).await;
 
     // It runs again, and its next end is told.
-    let selector = Some(Selector { tasks: vec![id], ..Selector::default() });
-    cluster.client.again(AgainRequest { selector, ..AgainRequest::default() }).await.unwrap();
+    let selector = Selector { tasks: vec![id], ..Selector::default() };
+    cluster.client.retry(selector).await.unwrap();
     let leases = take(&mut session, "Q", 1).await;
     report(&mut session, vec![result(&leases[0], Outcome::Finished)]).await;
     let third = told.recv().await.unwrap();

@@ -6,7 +6,7 @@ use crate::common::{
 use crate::workers::worker;
 use moso_client::proto::id::shard_of_submission;
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{AgainRequest, ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskSpec};
+use moso_client::v1::{ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskSpec};
 use moso_client::{Code, Submission};
 use moso_needs::needs;
 use std::collections::BTreeSet;
@@ -30,8 +30,7 @@ fn after(task: u64) -> Plan {
 }
 
 async fn again(cluster: &Cluster, task: u64) -> u64 {
-    let request = AgainRequest { selector: Some(of(task)), ..AgainRequest::default() };
-    cluster.client.again(request).await.unwrap().changed
+    cluster.client.retry(of(task)).await.unwrap().changed
 }
 
 /// Runs one job of the queue to this end.
@@ -179,7 +178,9 @@ async fn people_start_end_and_move_tasks_that_wait() {
     assert_eq!(cluster.job(chain[2] + 1).await.queue, "other");
     moso(&cluster, &["move", "--task", &first.to_string(), "--to", "nowhere"]).await.refused(&["nowhere"]);
 
-    assert_eq!(cluster.client.downstream_tasks(vec![chain[1]]).await.unwrap(), [chain[2]]);
+    let (downstream, _) =
+        cluster.client.newest_tasks(Selector { upstream: vec![chain[1]], ..Selector::default() }, 9).await.unwrap();
+    assert_eq!(downstream.iter().map(|task| task.task_id).collect::<Vec<_>>(), [chain[2]]);
     let killed = moso(&cluster, &["kill", "--followers", "--task", &chain[1].to_string()]).await;
     assert!(killed.stdout.contains("3 jobs match, 3 changed"), "{killed:?}");
     until("the others have ended", async || cluster.task(chain[3]).await.state == "aborted").await;

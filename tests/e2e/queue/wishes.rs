@@ -6,7 +6,7 @@ use futures::future::ready;
 use futures::{StreamExt, stream};
 use moso_client::proto::object::{Queue, QueueState};
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{ActRequest, AgainRequest, Hold, JobSpec, JobView, Kill, Release, Selector, TaskSpec};
+use moso_client::v1::{ActRequest, Hold, JobSpec, JobView, Kill, Release, Retry, Selector, TaskSpec};
 use moso_client::{Client, Job, JobOutcome, Submission, Worker};
 use moso_needs::needs;
 use std::collections::VecDeque;
@@ -125,7 +125,10 @@ async fn own(client: &Client, wish: Wish) -> Vec<(Wish, u64)> {
         Wish::RunAgain => {
             ended(client, task).await;
             client
-                .again(AgainRequest { selector: of(task), attempts: ATTEMPTS, ..AgainRequest::default() })
+                .act(ActRequest::new(
+                    Selector::of_tasks([task]),
+                    Action::Retry(Retry { attempts: ATTEMPTS, finished: false }),
+                ))
                 .await
                 .unwrap();
         }
@@ -146,7 +149,7 @@ fn of(task: u64) -> Option<Selector> {
 }
 
 async fn act(client: &Client, task: u64, action: Action) {
-    let request = ActRequest { selector: of(task), action: Some(action), dry_run: false, actor: "ann".into() };
+    let request = ActRequest { selector: of(task), action: Some(action), actor: "ann".into(), ..Default::default() };
     client.act(request).await.unwrap();
 }
 

@@ -3,9 +3,7 @@
 use super::{HOUR, forbidden, own, raw, token, user};
 use crate::common::{Cluster, report, result, retry, take_one, until};
 use moso_client::schedules::ScheduleSpec;
-use moso_client::v1::{
-    AmendRequest, Merge, Needs, Outcome, StepChange, StepSpec, SubmitRequest, TaskSpec, TaskSubmission,
-};
+use moso_client::v1::{Merge, Needs, Outcome, StepChange, StepSpec, Steps, TaskSpec, UpdateTaskRequest};
 use moso_client::{Client, SessionOptions, StagedCommand, Submission};
 use moso_data::Amendment;
 use moso_local::LocalOptions;
@@ -26,15 +24,14 @@ async fn cluster() -> Cluster {
 async fn submit(cluster: &Cluster) -> (Client, u64) {
     let anna = user(cluster, "anna", &["higgs"], &["submitter"]).await;
     let body_type = StagedCommand::BODY_TYPE.into();
-    let task = Some(TaskSpec { group: "higgs".into(), body_type, retry: retry(1, 0), body: BODY.into(), ..own("Q") });
+    let task = TaskSpec { group: "higgs".into(), body_type, retry: retry(1, 0), body: BODY.into(), ..own("Q") };
     let step = Some(StepSpec { body: "merge".into(), ..StepSpec::default() });
-    let submission = TaskSubmission {
-        work: Some(SubmitRequest { task, array: 1, ..SubmitRequest::default() }),
+    let submission = Submission::new(task).array(1).steps(Steps {
         merge: Some(Merge { step, ..Merge::default() }),
         files: vec![anna.put_file("private".into()).await.unwrap().name],
-        ..TaskSubmission::default()
-    };
-    let id = anna.submit_task(submission).await.unwrap().task_id;
+        ..Steps::default()
+    });
+    let id = anna.submit(submission).await.unwrap().task_id;
     (anna, id)
 }
 
@@ -43,17 +40,17 @@ async fn a_production_manager_changes_the_needs_of_a_task_but_not_its_code() {
     let cluster = cluster().await;
     let (anna, task_id) = submit(&cluster).await;
     let carol = user(&cluster, "carol", &[], &["submitter", "production:higgs"]).await;
-    let amendment = |change| AmendRequest { task_id, steps: vec![change], ..AmendRequest::default() };
+    let amendment = |change| UpdateTaskRequest { task_id, steps: vec![change], ..UpdateTaskRequest::default() };
     for step in ["work", "merge"] {
         let same = StepChange { step: step.into(), ..StepChange::default() };
         let needs = Some(Needs { memory_mib: 100, ..Needs::default() });
-        carol.amend(amendment(StepChange { needs, ..same.clone() })).await.unwrap();
+        carol.update_task(amendment(StepChange { needs, ..same.clone() })).await.unwrap();
         let code = amendment(StepChange { body: "other".into(), ..same });
-        forbidden(carol.amend(code.clone()).await);
-        anna.amend(code).await.unwrap();
+        forbidden(carol.update_task(code.clone()).await);
+        anna.update_task(code).await.unwrap();
     }
     let files = vec![carol.put_file("code".into()).await.unwrap().name];
-    forbidden(carol.amend(AmendRequest { task_id, files, ..AmendRequest::default() }).await);
+    forbidden(carol.update_task(UpdateTaskRequest { task_id, files, ..UpdateTaskRequest::default() }).await);
 
     let mut session = cluster.session("wn").await;
     let lease = take_one(&mut session, "Q").await;

@@ -2,7 +2,7 @@
 
 use super::{own, secure, user};
 use crate::common::{failure, refusal, report, result, retry, take_one};
-use moso_client::v1::{AgainRequest, JobResult, Outcome, Selector, TaskSpec, TraceContext};
+use moso_client::v1::{JobResult, Outcome, Selector, TaskSpec, TraceContext};
 use moso_client::{Code, Submission};
 
 #[tokio::test]
@@ -34,12 +34,12 @@ async fn a_unique_key_is_private_and_held_until_its_task_ends() {
     assert!(anna.submit(submission()).await.unwrap().duplicate);
 
     let selector = Some(Selector { tasks: vec![task], ..Selector::default() });
-    let again = AgainRequest { selector, ..AgainRequest::default() };
-    anna.again(again.clone()).await.unwrap();
+    let again = selector.unwrap();
+    anna.retry(again.clone()).await.unwrap();
     let lease = take_one(&mut session, "Q").await;
     report(&mut session, vec![failure(&lease, 1, "broken")]).await;
     for client in [&anna, &bob] {
         assert!(!client.submit(submission()).await.unwrap().duplicate);
     }
-    assert_eq!(refusal(anna.again(again).await).0, Code::Conflict);
+    assert_eq!(refusal(anna.retry(again).await).0, Code::Conflict);
 }

@@ -6,7 +6,7 @@ use crate::common::{Cluster, Program, program, report, result, retry, run, take_
 use moso_client::proto::object::{User, kind};
 use moso_client::proto::step::build_file;
 use moso_client::schedules::ScheduleSpec;
-use moso_client::v1::{Outcome, SubmitRequest, TaskSpec, TaskSubmission};
+use moso_client::v1::{Outcome, Steps, TaskSpec};
 use moso_client::{Client, ClientOptions, Code, Command, JobOutcome, SessionOptions, Submission};
 use moso_local::LocalOptions;
 use moso_needs::needs;
@@ -168,8 +168,8 @@ async fn a_worker_reads_a_file_only_for_a_leased_job_that_needs_it() {
         (user(&cluster, "ann", &[], &["submitter"]).await, user(&cluster, "site", &[], &["worker:Q"]).await);
     let submit = async || {
         let file = ann.put_file("private".into()).await.unwrap().name;
-        let work = Some(SubmitRequest { task: Some(task("Q")), array: 1, ..Default::default() });
-        (ann.submit_task(TaskSubmission { work, files: vec![file.clone()], ..Default::default() }).await.unwrap(), file)
+        let work = Submission::new(task("Q")).array(1);
+        (ann.submit(work.steps(Steps { files: vec![file.clone()], ..Steps::default() })).await.unwrap(), file)
     };
     let reads = async |file: &str| site.get_file(file, 0, 0).await.is_ok();
     let (first, one) = submit().await;
@@ -222,12 +222,8 @@ async fn a_personal_worker_reads_what_an_operator_has_uploaded_for_its_job() {
     let upload = async |text: &'static str| cluster.client.put_file(text.into()).await.unwrap().name;
     let (listed, other, ann) = (upload("a").await, upload("b").await, user(&cluster, "ann", &[], &["submitter"]).await);
     let spec = TaskSpec { owner: "ann".into(), body: other.clone().into(), ..task("Q") };
-    let work = Some(SubmitRequest { task: Some(spec), array: 1, ..Default::default() });
-    cluster
-        .client
-        .submit_task(TaskSubmission { work, files: vec![listed.clone()], ..Default::default() })
-        .await
-        .unwrap();
+    let work = Submission::new(spec).array(1);
+    cluster.client.submit(work.steps(Steps { files: vec![listed.clone()], ..Steps::default() })).await.unwrap();
     let (started, mut jobs) = tokio::sync::mpsc::unbounded_channel();
     tokio::spawn(moso_client::Worker::new(&ann).queue("Q").run(move |job| {
         started.send(job).unwrap();

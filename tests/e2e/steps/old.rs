@@ -3,9 +3,7 @@
 use crate::common::{Cluster, http, report, result, retry, run, take_one, task, until};
 use moso_client::proto::object::{Setting, ShardTable, kind};
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{
-    FindRequest, Hold, Kill, Outcome, Parent, Plan, Selector, SubmitRequest, TaskSpec, TaskSubmission,
-};
+use moso_client::v1::{Hold, Kill, ListOrder, ListRequest, Outcome, Parent, Plan, Selector, Steps, TaskSpec};
 use moso_client::{Code, Submission};
 use moso_local::LocalOptions;
 use moso_needs::needs;
@@ -20,10 +18,10 @@ const LEADERLESS_S: &str = "MOSO_LEADERLESS_S";
 /// A task of one job with a file of its own. Returns its id and the file's name.
 async fn submit(cluster: &Cluster, queue: &str, parent: Option<u64>) -> (u64, String) {
     let file = cluster.client.put_file("list".into()).await.unwrap().name;
-    let work = SubmitRequest { task: Some(task(queue)), array: parent.is_none().into(), ..SubmitRequest::default() };
+    let work = Submission::new(task(queue)).array(parent.is_none().into());
     let parent = parent.map(|task_id| Parent { task_id, jobs_per_job: 1, any_end: false });
-    let task = TaskSubmission { work: Some(work), parent, files: vec![file.clone()], ..TaskSubmission::default() };
-    (cluster.client.submit_task(task).await.unwrap().task_id, file)
+    let task = work.steps(Steps { parent, files: vec![file.clone()], ..Steps::default() });
+    (cluster.client.submit(task).await.unwrap().task_id, file)
 }
 
 fn set_clock(folder: &Path, days: u32) {
@@ -123,7 +121,7 @@ async fn what_nothing_needs_any_more_is_deleted_under_libfaketime() {
     let is_gone = |error: Option<moso_client::Error>| error.is_some_and(|error| error.code() == Some(Code::NotFound));
     until("the task's file is deleted", async || is_gone(cluster.client.get_file(&unneeded, 0, 0).await.err())).await;
     until("its pool is deleted", async || is_gone(cluster.client.get_object(kind::QUEUE, "?").await.err())).await;
-    let known = cluster.client.find_tasks(FindRequest::default()).await.unwrap().tasks;
+    let known = cluster.client.list_tasks(ListRequest::first_page(None, ListOrder::WithSteps, 0)).await.unwrap().tasks;
     assert_eq!(
         known.iter().map(|task| (task.task_id, &*task.queue)).collect::<Vec<_>>(),
         [(follower, "Q*"), (parent, "Q")]

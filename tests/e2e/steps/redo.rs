@@ -3,8 +3,9 @@
 use super::{CAT, COPY, site};
 use crate::common::{Cluster, report, result, take_one, task};
 use moso_client::Code;
+use moso_client::Submission;
 use moso_client::proto::step::Role;
-use moso_client::v1::{AmendRequest, Lease, Outcome, StepChange, StepSpec, SubmitRequest, TaskSpec, TaskSubmission};
+use moso_client::v1::{Lease, Outcome, StepChange, StepSpec, Steps, TaskSpec, UpdateTaskRequest};
 use serde_json::json;
 use std::fs;
 
@@ -38,13 +39,13 @@ async fn a_lost_output_is_remade_with_all_that_was_derived_from_it() {
 }
 
 /// Submits a task with one work job, and returns a request that corrects this job.
-async fn correctable(cluster: &Cluster, close: Option<StepSpec>) -> AmendRequest {
+async fn correctable(cluster: &Cluster, close: Option<StepSpec>) -> UpdateTaskRequest {
     let spec = TaskSpec { body: "old".into(), ..task("Q") };
-    let work = SubmitRequest { task: Some(spec), array: 1, ..SubmitRequest::default() };
-    let submission = TaskSubmission { work: Some(work), close, ..TaskSubmission::default() };
-    let task_id = cluster.client.submit_task(submission).await.unwrap().task_id;
+    let work = Submission::new(spec).array(1);
+    let submission = work.steps(Steps { close, ..Steps::default() });
+    let task_id = cluster.client.submit(submission).await.unwrap().task_id;
     let steps = vec![StepChange { body: "new".into(), ..StepChange::default() }];
-    AmendRequest { task_id, steps, retry: true, finished_jobs: vec![task_id + 1], ..AmendRequest::default() }
+    UpdateTaskRequest { task_id, steps, retry: true, finished_jobs: vec![task_id + 1], ..UpdateTaskRequest::default() }
 }
 
 async fn finish_one(cluster: &Cluster) -> Lease {
@@ -62,15 +63,15 @@ async fn a_correction_reruns_its_jobs_once_or_changes_nothing() {
     let (id, job) = (request.task_id, finish_one(&cluster).await.job_id);
     cluster.ended_task(id).await;
     // The call itself reruns no job that ended after it was sent, but the cluster does.
-    cluster.client.amend(AmendRequest { asked_ago_ms: 3_600_000, ..request }).await.unwrap();
+    cluster.client.update_task(UpdateTaskRequest { asked_ago_ms: 3_600_000, ..request }).await.unwrap();
     assert_eq!(finish_one(&cluster).await.body, "new");
     assert_eq!((&*cluster.ended_task(id).await.state, cluster.job(job).await.attempt), ("done", 2));
 
     // The outputs of a task with a closing step are in a catalogue.
     let listed = correctable(&cluster, Some(StepSpec { body: "close".into(), ..StepSpec::default() })).await;
     let id = finish_one(&cluster).await.task_id;
-    for request in [listed.clone(), AmendRequest { finished: true, finished_jobs: Vec::new(), ..listed }] {
-        let error = cluster.client.amend(request).await.unwrap_err();
+    for request in [listed.clone(), UpdateTaskRequest { finished: true, finished_jobs: Vec::new(), ..listed }] {
+        let error = cluster.client.update_task(request).await.unwrap_err();
         assert!(error.code() == Some(Code::WrongState) && error.to_string().contains("Rucio"), "{error}");
         assert_eq!(cluster.client.step_body(id, Role::Work).await.unwrap().body, "old");
     }

@@ -263,7 +263,7 @@ pub fn draw_id(env: &mut Env) -> [u8; 16] {
 /// A random submission, as a node admits it; with `bytes`, a single large job.
 pub fn draw_submit(env: &mut Env, bytes: usize) -> Submit {
     let (submission_id, task) = (draw_id(env).to_vec().into(), Some(draw_task(env)));
-    let mut request = v1::SubmitRequest { submission_id, task, jobs: Vec::new(), array: 0 };
+    let mut request = v1::SubmitRequest { submission_id, task, ..Default::default() };
     if bytes > 0 {
         request.jobs.push(v1::JobSpec { body: vec![7; bytes].into(), ..v1::JobSpec::default() });
     } else if env.once_in(3) {
@@ -273,9 +273,9 @@ pub fn draw_submit(env: &mut Env, bytes: usize) -> Submit {
         let (count, linked) = (env.rng.random_range(1..=env.plan.jobs_max), env.once_in(3));
         request.jobs = (0..count).map(|at| draw_job(env, at as u32, linked)).collect();
     }
-    let plan = if bytes == 0 && env.once_in(4) { draw_plan(env) } else { v1::Plan::default() };
+    request.plan = (bytes == 0 && env.once_in(4)).then(|| draw_plan(env));
     let who = &Principal { user: (*pick(env, &["ann", "bob"])).into(), submitter: true, ..Principal::default() };
-    let admitted = admit(request, plan, Facts { who, meta: &USUAL, now_ms: env.client_wall_ms() });
+    let admitted = admit(request, Facts { who, meta: &USUAL, now_ms: env.client_wall_ms() });
     Submit { content: env.rng.random(), ..admitted.expect("the request is valid") }
 }
 

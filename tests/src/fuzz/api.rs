@@ -125,7 +125,7 @@ pub(super) fn select_seeds() -> Vec<Vec<u8>> {
         seeds.into_iter().map(move |seed| [&[kind], seed.as_slice()].concat()).collect::<Vec<_>>()
     };
     let queue = v1::Selector { queue: "EXAMPLE".into(), states: vec!["failed".into()], ..Default::default() };
-    let list = v1::ListRequest { selector: Some(queue), cursor: "2.e.19000.7".into(), limit: 7 };
+    let list = v1::ListRequest { selector: Some(queue), cursor: "2.e.19000.7".into(), limit: 7, ..Default::default() };
     let mut seeds = [tagged(0, seeds_of("api/ListRequest")), tagged(1, seeds_of("api/ActRequest"))].concat();
     seeds.extend(tagged(0, vec![list.encode_to_vec()]));
     seeds

@@ -19,9 +19,9 @@ macro_rules! messages {
 
 messages! {
     SubmitRequest SubmitReply SubmitFrame SubmitAnswers JobRequest TaskRequest ListRequest JobView JobList TaskView TaskList
-    Explanation ActRequest ActReply AgainRequest AgainReply ExtendRequest WorkerFrame NodeFrame ObjectKey Object
+    Explanation ActRequest ActReply ExtendRequest WorkerFrame NodeFrame ObjectKey Object
     ObjectList PutObjectRequest AuditRequest AuditList ClusterRequest ClusterReply CountRequest CountReply
-    WorkersRequest WorkerList PlanRequest NotifyRequest NotifyReply EndedRequest EndedList FileBytes FileView FileList
+    WorkersRequest WorkerList NotifyRequest NotifyReply EndedRequest EndedList FileBytes FileView FileList
     KeepRequest FilePart BackupRequest BackupPart
 }
 

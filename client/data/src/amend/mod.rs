@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::parameters::Parameters;
 use crate::steps;
 use bytes::Bytes;
-use moso_client::v1::{AgainReply, AmendRequest, Needs, Positions, StepChange, TaskView};
+use moso_client::v1::{ActReply, Needs, Positions, StepChange, TaskView, UpdateTaskRequest};
 use moso_client::{Client, Code, StagedCommand};
 use moso_proto::step::Role;
 use std::collections::BTreeMap;
@@ -187,7 +187,7 @@ impl Amendment {
     ///
     /// # Errors
     /// If the task has no such step, if a file's name could run as a part of a new command, or if the cluster refuses.
-    pub async fn apply(&self, client: &Client, task: u64) -> Result<AgainReply> {
+    pub async fn apply(&self, client: &Client, task: u64) -> Result<ActReply> {
         if self.cut != pieces::Cut::default() {
             return Err(Error::Invalid("jobs can be split or excluded only as part of a retry".into()));
         }
@@ -199,7 +199,7 @@ impl Amendment {
     ///
     /// # Errors
     /// The same as [`apply`](Self::apply).
-    pub async fn retry(&self, client: &Client, task: u64, attempts: u32) -> Result<AgainReply> {
+    pub async fn retry(&self, client: &Client, task: u64, attempts: u32) -> Result<ActReply> {
         Box::pin(self.cut.apply(client, task, self.overwrites)).await?;
         self.ask(client, task, true, attempts).await
     }
@@ -222,23 +222,23 @@ impl Amendment {
             || inputs::manifest(client, &task, self.input_roots.clone()).await?.is_some())
     }
 
-    async fn ask(&self, client: &Client, task: u64, retry: bool, attempts: u32) -> Result<AgainReply> {
+    async fn ask(&self, client: &Client, task: u64, retry: bool, attempts: u32) -> Result<ActReply> {
         let mut tries = 1;
         loop {
             let task = client.task(task).await?;
             let request = Box::pin(self.request(client, &task, retry)).await?;
-            let request = AmendRequest { retry, attempts, finished: self.includes_finished, ..request };
+            let request = UpdateTaskRequest { retry, attempts, finished: self.includes_finished, ..request };
             if request.finished && !request.replaces.is_empty() {
                 results::check_none_running(&task)?;
             }
-            match client.amend(request).await.map_err(Error::from) {
+            match client.update_task(request).await.map_err(Error::from) {
                 Err(Error::Cluster(error)) if error.code() == Some(Code::Conflict) && tries < TRIES_MAX => tries += 1,
                 reply => return reply,
             }
         }
     }
 
-    async fn request(&self, client: &Client, task: &TaskView, retry: bool) -> Result<AmendRequest> {
+    async fn request(&self, client: &Client, task: &TaskView, retry: bool) -> Result<UpdateTaskRequest> {
         let task_id = task.task_id;
         if let Some(role) = self.commands.keys().chain(&self.only).find(|role| !steps::has(task, **role)) {
             return Err(Error::Invalid(format!("task {task_id} has no {} step", role.name())));
@@ -269,6 +269,6 @@ impl Amendment {
             let change = change.filter(|change| *change != StepChange::default());
             steps.extend(change.map(|change| StepChange { step: role.name().into(), ..change }));
         }
-        Ok(AmendRequest { task_id, steps, replaces, files, changed_jobs, ..AmendRequest::default() })
+        Ok(UpdateTaskRequest { task_id, steps, replaces, files, changed_jobs, ..UpdateTaskRequest::default() })
     }
 }

@@ -15,15 +15,14 @@ use crate::storage::s3::Bucket;
 use crate::target::{Target, Targets};
 use crate::{stamp, steps};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use moso_client::v1::{FindRequest, TaskView};
+use moso_client::v1::{ListOrder, Selector, TaskView};
 use moso_client::{Client, Code, Replaced, StagedCommand};
+use moso_proto::TaskState;
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::fs;
 
 /// Maximum number of entries of a directory that a submission looks at, unless it overwrites.
 const OTHERS_MAX: usize = 1_000;
-/// Number of live tasks that are listed at a time.
-const PAGE_TASKS: u32 = 1_000;
 
 /// The name of an output, and its author.
 type Marked = (String, Writer);
@@ -333,17 +332,9 @@ async fn live_user(
 
 /// An empty owner stands for all.
 async fn live_tasks(client: &Client, owner: &str) -> Result<Vec<TaskView>> {
-    let (owner, since_ms) = (owner.to_owned(), i64::MAX as u64);
-    let mut request = FindRequest { owner, since_ms, limit: PAGE_TASKS, ..FindRequest::default() };
-    let mut tasks = Vec::new();
-    loop {
-        let page = client.find_tasks(request.clone()).await?;
-        tasks.extend(page.tasks.into_iter().filter(|task| task.ended_ms == 0));
-        if page.cursor.is_empty() {
-            return Ok(tasks);
-        }
-        request.cursor = page.cursor;
-    }
+    let states = TaskState::LIVE.map(|state| state.name().to_owned()).to_vec();
+    let selector = Selector { owner: owner.to_owned(), states, ..Selector::default() };
+    Ok(client.stream_tasks_in(selector, ListOrder::WithSteps).try_collect().await?)
 }
 
 /// `None` also if the caller may not read it, as a worker that serves several users may not.

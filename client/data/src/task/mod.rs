@@ -11,7 +11,7 @@ use crate::parameters::Parameters;
 use crate::split::SplitRule;
 use crate::steps::{self, Merge};
 use crate::{chain, storage, submission};
-use moso_client::v1::{self, Needs, Plan, RetryPolicy, StepSpec, SubmitReply, SubmitRequest, TaskSpec, TaskSubmission};
+use moso_client::v1::{self, Needs, Plan, RetryPolicy, StepSpec, Steps, SubmitReply, TaskSpec};
 use moso_client::{Client, Command, StagedCommand, StagedKind, Submission};
 use moso_proto::Requirement;
 use prepare::Files;
@@ -293,8 +293,8 @@ impl FileTask {
         {
             return Ok(Submitted { reply, ..Submitted::default() });
         }
-        let (task, files) = self.assemble(client, parent).await?;
-        let reply = submission::send(client, TaskSubmission { command_digest, ..task }).await?;
+        let (work, steps, files) = self.assemble(client, parent).await?;
+        let reply = client.submit(work.steps(Steps { command_digest, ..steps })).await?;
         let (inputs, transfers) = (&files.jobs.inputs, files.transfers);
         Ok(Submitted {
             reply,
@@ -322,8 +322,8 @@ impl FileTask {
     }
 
     /// Stores the task's files, starts the transfers that it must wait for, and builds its submission.
-    async fn assemble(mut self, client: &Client, parent: Option<u64>) -> Result<(TaskSubmission, Files)> {
-        let (mut task, mut files) = (TaskSubmission::default(), Files::default());
+    async fn assemble(mut self, client: &Client, parent: Option<u64>) -> Result<(Submission, Steps, Files)> {
+        let (mut task, mut files) = (Steps::default(), Files::default());
         let mut array = self.array.unwrap_or(1);
         if let Some(mut body) = self.staged(parent)? {
             files = self.store(client, &mut body, parent).await?;
@@ -344,10 +344,9 @@ impl FileTask {
             let any_end = self.plan.after_any && self.plan.after.contains(&task_id);
             v1::Parent { task_id, jobs_per_job: self.rule.files, any_end }
         });
-        task.work = Some(SubmitRequest { task: Some(self.spec.clone()), array, ..SubmitRequest::default() });
-        task.plan = (self.plan != Plan::default()).then_some(self.plan);
+        let work = Submission::new(self.spec.clone()).array(array).plan(self.plan);
         (task.key, task.notify) = (self.key.unwrap_or_default(), self.notify);
-        Ok((task, files))
+        Ok((work, task, files))
     }
 
     fn has_manifest(&self) -> bool {
@@ -398,8 +397,8 @@ impl FileTask {
         Err(Error::Invalid(why.into()))
     }
 
-    /// A submission with the files and the other steps of this work.
-    fn with_steps(&self, work: &StagedCommand, files: &Files) -> TaskSubmission {
+    /// The files and the other steps of this work.
+    fn with_steps(&self, work: &StagedCommand, files: &Files) -> Steps {
         let step = |body: StagedCommand, tags| StepSpec {
             body_type: StagedCommand::BODY_TYPE.into(),
             body: body.encode(),
@@ -414,7 +413,7 @@ impl FileTask {
         tags.retain(|tag| matches!(Requirement::of_tag(tag), Requirement::Tag(_) | Requirement::Python(_)));
         let every_s = |every: Duration| u32::try_from(every.as_secs()).unwrap_or(u32::MAX);
         let datasets: BTreeSet<String> = datasets.map(Location::to_string).collect();
-        TaskSubmission {
+        Steps {
             close_leaves_open: datasets.is_empty() && !files.replaced.is_empty(),
             watch: self
                 .watch
@@ -428,7 +427,7 @@ impl FileTask {
                 jobs_per_job: merged.jobs_per_job,
                 partial: false,
             }),
-            ..TaskSubmission::default()
+            ..Steps::default()
         }
     }
 

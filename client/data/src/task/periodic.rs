@@ -20,8 +20,8 @@ impl FileTask {
         self.make_repeatable(spec.overlap)?;
         self.is_periodic = true;
         self.normalize(client)?;
-        let (task, _) = self.assemble(client, None).await?;
-        Ok(client.put_task_schedule(spec, task).await?)
+        let (work, steps, _) = self.assemble(client, None).await?;
+        Ok(client.put_schedule(spec, work.steps(steps)).await?)
     }
 
     fn make_repeatable(&mut self, overlap: Overlap) -> Result<()> {

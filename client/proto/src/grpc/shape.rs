@@ -106,16 +106,14 @@ mod tests {
             [(v1::SubmitRequest { task, ..empty() }, "tags"), (v1::SubmitRequest { jobs, ..empty() }, "tags of jobs")]
         {
             assert_eq!(refused(request.clone()).name, name);
-            assert_eq!(refused(v1::PlanRequest { request: Some(request.clone()), plan: None }).name, name);
             let submissions = vec![v1::NumberedSubmission { number: 1, request: Some(request) }];
             assert_eq!(refused(v1::SubmitFrame { submissions }).name, name);
         }
         let plan = Some(v1::Plan { rules: vec![v1::RetryRule::default(); 1_001], ..Default::default() });
-        assert_eq!(refused(v1::PlanRequest { request: None, plan }).name, "rules");
+        assert_eq!(refused(v1::SubmitRequest { plan, ..empty() }).name, "rules");
         let selector = || Some(v1::Selector { states: texts(1_001), ..Default::default() });
         assert_eq!(refused(v1::ListRequest { selector: selector(), ..Default::default() }).name, "states");
         assert_eq!(refused(v1::ActRequest { selector: selector(), ..Default::default() }).name, "states");
-        assert_eq!(refused(v1::AgainRequest { selector: selector(), ..Default::default() }).name, "states");
         assert_eq!(refused(v1::CountRequest { selector: selector(), ..Default::default() }).name, "states");
         assert_eq!(refused(v1::NotifyRequest { targets: texts(1_001), ..Default::default() }).name, "targets");
     }

@@ -4,19 +4,18 @@ pub mod body_type;
 pub mod call;
 pub mod counts;
 pub mod history;
-pub mod order;
 pub mod output;
 #[cfg(feature = "messages")]
 mod positions;
 pub mod progress;
 pub mod reason;
+#[cfg(feature = "messages")]
+mod requests;
 pub mod requirements;
 #[cfg(feature = "messages")]
 mod resources;
 pub mod result;
 pub mod rules;
-#[cfg(feature = "messages")]
-mod selection;
 #[cfg(feature = "messages")]
 mod sizes;
 pub mod split;

@@ -174,8 +174,9 @@ pub async fn submit(service: &PandaService, call: &Call) -> Reply {
             task: Some(task),
             jobs: common[start..end].iter().zip(&specs[start..end]).map(job).collect(),
             array: 0,
+            ..Default::default()
         };
-        match service.node.submit(&call.caller, request, v1::Plan::default()).await {
+        match service.node.submit(&call.caller, request).await {
             Ok(reply) => out.extend(specs[start..end].iter().zip(reply.first_job_id..).map(submitted)),
             Err(fault) if start == 0 => return Err(fault.into()),
             // The jobs before these are submitted, so the client gets their ids, and `null` for the rest.
@@ -248,8 +249,8 @@ pub async fn kill_one(service: &PandaService, call: &Call, id: u64, code: u32) -
     let request = v1::ActRequest {
         selector: Some(v1::Selector { jobs: vec![id], ..v1::Selector::default() }),
         action: Some(v1::act_request::Action::Kill(v1::Kill { code })),
-        dry_run: false,
         actor: cut(&call.caller.user, 256).to_owned(),
+        ..Default::default()
     };
     let reply = service.node.act(&call.caller, request).await?;
     match reply.refused.first().map(|refusal| refusal.reason.as_str()) {
@@ -304,8 +305,8 @@ async fn reassign_one(service: &PandaService, call: &Call, job: &v1::JobView) ->
         let request = v1::ActRequest {
             selector: Some(v1::Selector { jobs: vec![id.0], ..v1::Selector::default() }),
             action: Some(v1::act_request::Action::Move(v1::Move { queue })),
-            dry_run: false,
             actor: cut(&call.caller.user, 256).to_owned(),
+            ..Default::default()
         };
         service.node.act(&call.caller, request).await?;
     }

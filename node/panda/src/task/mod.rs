@@ -157,7 +157,8 @@ impl ClientTask {
 
     /// The user's newest task with this name.
     pub async fn named(service: &PandaService, user: &str, name: &str) -> Result<Option<ClientTask>, Fault> {
-        let request = v1::FindRequest { owner: user.to_owned(), key: steps::key(name), ..v1::FindRequest::default() };
+        let selector = v1::Selector { owner: user.to_owned(), key: steps::key(name), ..Default::default() };
+        let request = v1::ListRequest::first_page(selector, v1::ListOrder::WithSteps, 1);
         match service.node.find_tasks(request).await?.tasks.pop() {
             Some(view) => Ok(Some(view.into())),
             None => {
@@ -311,7 +312,10 @@ impl PandaService {
     ) -> Result<(Vec<JobView>, Option<String>), Fault> {
         let states = state.into_iter().map(str::to_owned).collect();
         let selector = v1::Selector { tasks: vec![task], states, ..v1::Selector::default() };
-        let page = self.node.list_jobs(v1::ListRequest { selector: Some(selector), limit, cursor }).await?;
+        let page = self
+            .node
+            .list_jobs(v1::ListRequest { selector: Some(selector), limit, cursor, ..Default::default() })
+            .await?;
         Ok((page.jobs, Some(page.cursor).filter(|cursor| !cursor.is_empty())))
     }
 
@@ -333,7 +337,7 @@ impl PandaService {
         let mut found = Vec::with_capacity(ids.len());
         for jobs in ids.chunks(IDS_STEP) {
             let selector = v1::Selector { jobs: jobs.to_vec(), ..v1::Selector::default() };
-            let request = v1::ListRequest { selector: Some(selector), limit: PAGE, cursor: String::new() };
+            let request = v1::ListRequest { selector: Some(selector), limit: PAGE, ..Default::default() };
             found.extend(self.node.list_jobs(request).await?.jobs);
         }
         Ok(found)

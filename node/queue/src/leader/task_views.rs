@@ -70,6 +70,7 @@ fn plain(shard: ShardId, task: &Task, class: &ClassKey, meta: &MetaView) -> v1::
         verdict: verdict(task, shard.id(task.seq)),
         succeeded: task.has_succeeded(),
         max_running: task.max_running(),
+        rank: task.rank().get(),
         changed_ms: task.revised().map(|revised| revised.changed_ms.clone()).unwrap_or_default(),
         unique_key: task.unique_key().map(|unique| unique.key.to_string()).unwrap_or_default(),
         ..v1::TaskView::default()

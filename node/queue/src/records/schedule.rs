@@ -64,7 +64,7 @@ pub struct Definition {
     /// 0: its tasks do not expire.
     pub expires_after_ms: u64,
     pub author: Author,
-    /// An encoded `TaskSubmission`. The remaining fields are copied from it, so that readers need not decode it.
+    /// A submission in its stored form. The remaining fields are copied from it, so that readers need not decode it.
     pub template: Bytes,
     pub group: Box<str>,
     pub queue: Box<str>,

@@ -2,7 +2,7 @@
 
 use crate::cluster::dispatch::Dispatcher;
 use crate::cluster::successors;
-use crate::shards::calls::GetRank;
+use crate::shards::calls::GetTask;
 use moso_proto::step::Role;
 use moso_proto::v1::JobView;
 use moso_queue::ClassKey;
@@ -32,7 +32,7 @@ pub async fn passed_by(job: &JobView, dispatcher: &Dispatcher) -> Option<String>
     }
     let (best, (shard, task)) = (best?, successors::locate(job.task_id));
     let is_work = Role::named(&job.step) == Some(Role::Work);
-    let rank = if is_work { dispatcher.router().query(shard, &GetRank { task }).await.ok()? } else { 0 };
+    let rank = if is_work { dispatcher.router().query(shard, &GetTask { seq: task }).await.ok()?.rank } else { 0 };
     (best > rank)
         .then(|| format!("it is ready, but its rank is {rank}, and its owner's jobs with rank {best} start first"))
 }

@@ -2,32 +2,27 @@
 
 mod act;
 mod admission;
-mod amend;
 mod awaited;
 mod bodies;
 mod bulk;
-mod downstream;
 mod ended;
 mod extend;
-mod find;
 mod followers;
 mod host;
 mod inputs;
 mod kinds;
 mod lists;
 mod live;
-mod ranks;
-mod rerun;
+mod retry;
 mod schedules;
-mod selections;
+mod select;
 mod service;
 mod submissions;
 mod submit;
 pub(super) mod task_files;
-mod waiting;
+mod update;
 mod workflow;
 
-use super::selector::{Of, Scope, scope};
 use crate::cluster::router::Router;
 use crate::cluster::successors;
 use crate::node_state::Counters;
@@ -38,7 +33,6 @@ use crate::shards::calls::GetJob;
 use moso_base::clock::Clock;
 use moso_panda::PandaService;
 use moso_proto::id::shard_of_name;
-use moso_proto::object::kind;
 use moso_proto::step::Role;
 use moso_proto::v1;
 use moso_proto::{Code, JobId, ShardId, body_type};
@@ -55,8 +49,8 @@ use tonic::{Response, Status};
 pub(crate) const PAGE_MAX: u32 = 10_000;
 /// Default number of jobs on a page.
 const PAGE: u32 = 100;
-/// Maximum tasks watched at the same time through this node. Each costs ten reads per second.
-const WATCHES_MAX: usize = 1_000;
+/// Maximum number of calls to `AwaitJobs` that wait at the same time on this node. Each keeps reading its jobs.
+const AWAITS_MAX: usize = 1_000;
 /// Maximum number of bulk actions at the same time on this node. Each holds a batch of up to a few MiB.
 const BULK_ACTIONS_MAX: usize = 64;
 
@@ -67,7 +61,7 @@ pub struct JobsApi {
     clock: Clock,
     /// How long a stored file stays that no task needs, ms.
     upload_life_ms: u64,
-    watches: Arc<Semaphore>,
+    awaits: Arc<Semaphore>,
     bulk_actions: Arc<Semaphore>,
     /// Room for jobs whose ends are pushed.
     callers: Arc<Semaphore>,
@@ -87,15 +81,15 @@ impl JobsApi {
         stopping: watch::Receiver<bool>,
     ) -> Self {
         let (clock, upload_life_ms) = (router.node_state.clock, upload_life.as_millis() as u64);
-        let [watches, bulk_actions, callers] =
-            [WATCHES_MAX, BULK_ACTIONS_MAX, awaited::pushed::CALLERS_MAX].map(|max| Arc::new(Semaphore::new(max)));
+        let [awaits, bulk_actions, callers] =
+            [AWAITS_MAX, BULK_ACTIONS_MAX, awaited::pushed::CALLERS_MAX].map(|max| Arc::new(Semaphore::new(max)));
         JobsApi {
             router,
             panda: Arc::default(),
             guard,
             clock,
             upload_life_ms,
-            watches,
+            awaits,
             bulk_actions,
             callers,
             gate,
@@ -179,16 +173,5 @@ impl JobsApi {
 
     pub(crate) async fn task(&self, id: u64) -> Result<v1::TaskView, Fault> {
         successors::task(&self.router, self.job_shard(id)?).await
-    }
-
-    async fn scope_of(&self, selection: &v1::Selection, of: Of, who: &Principal) -> Result<Scope, Fault> {
-        let mut scope = self.scope(&selection.selector.clone().unwrap_or_default(), of).await?;
-        scope.narrow(selection, of, who).map(|()| scope)
-    }
-
-    async fn scope(&self, selector: &v1::Selector, of: Of) -> Result<Scope, Fault> {
-        let named = [(kind::QUEUE, selector.queue.as_str()), (kind::SHARE, &selector.share)];
-        let named: Vec<_> = named.into_iter().filter(|(_, name)| !name.is_empty()).collect();
-        scope(selector, of, &*self.router.meta_with(&named).await?, self.shards())
     }
 }

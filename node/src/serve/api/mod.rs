@@ -1,10 +1,9 @@
 //! The gRPC services. They check and translate calls, and pass them to the router and the dispatcher.
 
 pub mod admin;
-mod attempts;
 pub mod caller;
 pub mod datasets;
-pub mod delegations;
+mod dry_run;
 pub mod files;
 pub mod fingerprint;
 #[doc(hidden)]
@@ -17,7 +16,6 @@ pub mod output;
 pub mod provisioning;
 pub mod reflection;
 pub mod selector;
-pub mod sites;
 mod tasks;
 pub mod workers;
 

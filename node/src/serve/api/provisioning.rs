@@ -10,7 +10,7 @@ use crate::node_state::sessions::Sessions;
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
 use moso_proto::Code;
-use moso_proto::v1::{self, provisioning_server::Provisioning, worker_tokens_server::WorkerTokens};
+use moso_proto::v1::{self, provisioning_server::Provisioning};
 use moso_proto::worker::TOKEN_LIFETIME_S_MAX;
 use moso_queue::Fault;
 use moso_queue::leader::rights::{Binding, Principal};
@@ -23,7 +23,6 @@ const NOTE_BYTES_MAX: usize = 1_000;
 /// How long other nodes may take to look for a worker.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-#[derive(Clone)]
 pub struct ProvisioningApi {
     pub router: Arc<Router>,
     pub guard: Arc<Guard>,
@@ -54,14 +53,8 @@ impl ProvisioningApi {
         Ok(v1::DemandReply { demands: demands.collect() })
     }
 
-    /// With an empty `owner`, the token is for all jobs that the caller may take.
-    pub(super) async fn token(
-        &self,
-        who: &Principal,
-        request: v1::WorkerTokenRequest,
-        owner: String,
-    ) -> Result<v1::WorkerToken, Fault> {
-        let v1::WorkerTokenRequest { queues, lifetime_s } = request;
+    async fn token(&self, who: &Principal, request: v1::WorkerTokenRequest) -> Result<v1::WorkerToken, Fault> {
+        let v1::WorkerTokenRequest { queues, lifetime_s, owner } = request;
         if !(1..=TOKEN_LIFETIME_S_MAX).contains(&lifetime_s) {
             return Err(invalid(format!(
                 "the lifetime of a worker token must be 1 to {TOKEN_LIFETIME_S_MAX} s, not {lifetime_s}"
@@ -131,12 +124,23 @@ impl Provisioning for ProvisioningApi {
         let who = caller(&request)?;
         self.answer(self.stop(&who, request.into_inner()).await)
     }
-}
 
-#[moso_async_impl::async_impl]
-impl WorkerTokens for ProvisioningApi {
-    async fn issue(&self, request: Request<v1::WorkerTokenRequest>) -> Result<Response<v1::WorkerToken>, Status> {
+    async fn issue_worker_token(
+        &self,
+        request: Request<v1::WorkerTokenRequest>,
+    ) -> Result<Response<v1::WorkerToken>, Status> {
         let who = caller(&request)?;
-        self.answer(self.token(&who, request.into_inner(), String::new()).await)
+        self.answer(self.token(&who, request.into_inner()).await)
+    }
+
+    async fn get_served_owner(
+        &self,
+        request: Request<v1::ServedOwnerRequest>,
+    ) -> Result<Response<v1::ServedOwner>, Status> {
+        let (who, v1::ServedOwnerRequest { queues, owner }) = (caller(&request)?, request.into_inner());
+        let needs_sandbox = who.holder().is_none() && owner.is_empty();
+        let worker = v1::LeaseRequest { queues, owner, exposes_credentials: !needs_sandbox, ..Default::default() };
+        let permitted = offer::permitted(&worker, &who, &self.router, &self.guard).await;
+        self.answer(permitted.map(|(_, offer)| v1::ServedOwner { owner: offer.owner.into(), needs_sandbox }))
     }
 }

@@ -8,7 +8,7 @@ use moso_queue::Fault;
 use moso_queue::base::limits::TEXT_BYTES_MAX;
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::select::Caller;
-use moso_queue::leader::select::Filter;
+use moso_queue::leader::select::{Ending, Filter};
 use moso_queue::meta::MetaView;
 use std::collections::BTreeMap;
 
@@ -68,19 +68,21 @@ pub fn scope(selector: &v1::Selector, of: Of, meta: &MetaView, shards: u16) -> R
 }
 
 impl Scope {
-    /// Adds the conditions that a selection has besides its selector.
-    pub fn narrow(
-        &mut self,
-        v1::Selection { kind, failure, .. }: &v1::Selection,
-        of: Of,
-        who: &Principal,
-    ) -> Result<(), Fault> {
+    /// Adds the conditions that the classes of jobs do not show.
+    pub fn narrow(&mut self, selector: &v1::Selector, of: Of, who: &Principal) -> Result<(), Fault> {
+        let v1::Selector { kind, failure, error, .. } = selector;
+        if of == Of::Tasks && (error.is_some() || !selector.jobs.is_empty()) {
+            return Err(invalid(
+                "tasks cannot be selected by an error code, by job IDs or by a batch job: list jobs instead",
+            ));
+        }
         check::name("kind", kind)?;
         if failure.len() > TEXT_BYTES_MAX {
             return Err(Fault::new(Code::TooLarge, format!("the failure is longer than {TEXT_BYTES_MAX} bytes")));
         }
         for filter in self.filters.values_mut() {
             filter.kind.clone_from(kind);
+            filter.ending = selector.has_ending().then(|| Ending { error: *error, ended_ms: selector.ended_ms() });
             if failure.is_empty() {
                 continue;
             }

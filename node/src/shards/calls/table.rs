@@ -132,7 +132,6 @@ calls! {
     106 Read: ReadInput => InputReply;
     107 Read: FindWriters => Vec<u64>;
     108 Read: TasksWithFile => Vec<u64>;
-    109 Read: GetRank => i32;
     110 Read: GetSchedule => Option<Schedule>;
     111 Read: ListSchedules => Vec<Schedule>;
     120 Read: GetRemade => Option<Remade>;

@@ -108,12 +108,6 @@ impl FindDownstream {
     pub const TASKS_MAX: usize = 10_000;
 }
 
-/// Reads the rank of a live task.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct GetRank {
-    pub task: u64,
-}
-
 /// Reads the priorities in a step or plain task.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GetPriorities {

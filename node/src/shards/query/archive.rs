@@ -76,7 +76,7 @@ impl Archive {
 
     pub fn matching_task(&self, filter: &Filter, seq: u64, bytes: Bytes) -> Result<Option<v1::TaskView>, Fault> {
         let ended = EndedTask::decode(seq, bytes).map_err(damaged)?;
-        let wanted = filter.task(seq, &ended.key, || ended.state());
+        let wanted = filter.task(seq, &ended.key, || ended.state()) && filter.end(ended.task.ended_ms, None);
         Ok(wanted.then(|| views::ended_task(self.shard, &ended, &self.meta)))
     }
 

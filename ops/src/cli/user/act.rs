@@ -18,9 +18,7 @@ use moso_client::Client;
 use moso_data::Amendment;
 use moso_proto::JobState;
 use moso_proto::v1::act_request::Action;
-use moso_proto::v1::{self, ActRefusal, ActReply, ActRequest, AgainRequest, Selector};
-use moso_proto::v1::{BulkRequest, DeleteRequest, Selection, bulk_request};
-use std::time::Duration;
+use moso_proto::v1::{self, ActRefusal, ActRequest, Selector};
 
 #[derive(Debug, Args)]
 pub struct Target {
@@ -97,8 +95,6 @@ pub enum Act {
     Delete {
         #[command(flatten)]
         target: Target,
-        #[command(flatten)]
-        ended: Ended,
         /// Also delete jobs that cannot be written to the history. They may then be missing from it for good, and so
         /// from usage reports.
         #[arg(long)]
@@ -121,8 +117,6 @@ pub struct Retry {
     /// Also run finished jobs again, for example to remake a lost output. Merges that read their outputs are redone.
     #[arg(long)]
     finished: bool,
-    #[command(flatten)]
-    ended: Ended,
     /// Number of additional attempts; also applies to jobs that have not ended. Default: ended jobs get their original
     /// number of attempts again.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
@@ -136,28 +130,6 @@ pub struct Retry {
     bad_inputs: BadInputs,
 }
 
-/// The conditions that only ended jobs can meet.
-#[derive(Debug, Args)]
-pub struct Ended {
-    /// Only jobs that ended with this exit code or error code.
-    #[arg(long, value_name = "CODE", allow_negative_numbers = true)]
-    error: Option<i32>,
-    /// Only jobs that ended within this time, such as 2h.
-    #[arg(long, value_parser = input::offset, value_name = "TIME")]
-    since: Option<Duration>,
-    /// Only jobs that ended longer ago than this.
-    #[arg(long, value_parser = input::offset, value_name = "TIME")]
-    before: Option<Duration>,
-}
-
-impl Ended {
-    /// The bounds of the end time as Unix times, of which 0 stands for none.
-    fn times_ms(&self) -> [u64; 2] {
-        [self.since, self.before]
-            .map(|ago| ago.map_or(0, |ago| text::now_ms().saturating_sub(ago.as_millis() as u64).max(1)))
-    }
-}
-
 impl Act {
     pub fn move_task(task: Named, to: String) -> Act {
         Act::Move { target: Target { named: vec![task], filter: Filter::default(), dry_run: false }, to }
@@ -169,41 +141,24 @@ impl Act {
             Act::Kill { target, code, soft, followers } => {
                 let mut kill = Kill::default();
                 (kill.code, kill.soft, kill.downstream, kill.dry_run) = (code, soft, followers, target.dry_run);
-                let selection = target.selection(client).await?;
+                let selector = target.selector(client).await?;
                 return target
-                    .run(kill.request(client, selection.clone()).await?, selection, client, out)
+                    .run(kill.request(client, selector.clone()).await?, selector, client, out)
                     .await
                     .map(drop);
             }
-            Act::Delete { target, ended, force } => {
+            Act::Delete { target, force } => {
                 target.filter.refuse_empty_names()?;
-                let (selection, [from_ms, to_ms]) = (target.selection(client).await?, ended.times_ms());
-                let request = DeleteRequest {
-                    error: ended.error,
-                    from_ms,
-                    to_ms,
-                    dry_run: target.dry_run,
-                    force,
-                    ..Default::default()
-                };
-                return target
-                    .run(selection.clone().bulk(bulk_request::Action::Delete(request)), selection, client, out)
-                    .await
-                    .map(drop);
+                (target, Action::Delete(v1::Delete { force }))
             }
             Act::Hold { target, reason } => (target, Action::Hold(v1::Hold { reason })),
             Act::Release { target, now, held: _ } => (target, Action::Release(v1::Release { now })),
             Act::Move { target, to } => (target, Action::Move(v1::Move { queue: to })),
             Act::Priority { target, priority } => (target, Action::Priority(v1::SetPriority { priority })),
         };
-        let (selection, holds) =
-            (target.selection(client).await?, matches!(action, Action::Hold(_)) && !target.dry_run);
-        let action = bulk_request::Action::Act(ActRequest {
-            action: Some(action),
-            dry_run: target.dry_run,
-            ..Default::default()
-        });
-        let changed = target.run(selection.clone().bulk(action), selection, client, out).await?;
+        let (selector, holds) = (target.selector(client).await?, matches!(action, Action::Hold(_)) && !target.dry_run);
+        let request = ActRequest { dry_run: target.dry_run, ..ActRequest::new(selector.clone(), action) };
+        let changed = target.run(request, selector, client, out).await?;
         if holds && changed > 0 && target.filter.queue.is_some() && !out.is_json() {
             say("jobs that arrive later are not held: `moso queue pause` stops those too");
         }
@@ -213,26 +168,16 @@ impl Act {
 
 impl Retry {
     async fn run(self, client: &Client, out: &Output) -> Result<()> {
-        let selection = self.target.selection(client).await?;
-        let (selector, [from_ms, to_ms]) = (selection.selector.clone().unwrap_or_default(), self.ended.times_ms());
-        let request = AgainRequest {
-            error: self.ended.error,
-            from_ms,
-            to_ms,
-            attempts: self.attempts.unwrap_or(0),
-            dry_run: self.target.dry_run,
-            finished: self.finished,
-            ..AgainRequest::default()
-        };
+        let selector = self.target.selector(client).await?;
+        let action = Action::Retry(v1::Retry { attempts: self.attempts.unwrap_or(0), finished: self.finished });
+        let request = ActRequest { dry_run: self.target.dry_run, ..ActRequest::new(selector.clone(), action) };
         let sends = self.changes.sends();
         let mut running = 0;
         for &task in selector.tasks.iter().filter(|_| self.finished && !self.changes.changes_code()) {
             running += client.task(task).await.map_or(0, |task| count(&task, JobState::is_leased));
         }
         let amendment = self.bad_inputs.add_to(self.changes.amendment(self.to_share)?);
-        let retry = async |progress: &dyn Fn(u64)| {
-            Ok(moso_actions::retry_selection(client, selection, request, amendment, progress).await?)
-        };
+        let retry = async |progress: &dyn Fn(u64)| Ok(moso_actions::retry(client, request, amendment, progress).await?);
         let reply = follow(self.target.dry_run, retry).await?;
         if running > 0 {
             say(format!(
@@ -282,28 +227,28 @@ impl Target {
         }
     }
 
-    async fn selection(&self, client: &Client) -> Result<Selection> {
+    async fn selector(&self, client: &Client) -> Result<Selector> {
         let tasks = [&self.named[..], &self.filter.tasks].concat();
-        let selection = Filter { tasks, ..self.filter.clone() }.selection(client, true).await?;
-        if selection.is_empty() {
+        let selector = Filter { tasks, ..self.filter.clone() }.selector(client, true).await?;
+        if selector.is_unbounded() {
             let help = "specify a task, or select jobs with --job, --task, --queue, --kind, --state, --owner, --group, \
                         --share or --label";
             return Err(Usage(help.into()).into());
         }
-        Ok(selection)
+        Ok(selector)
     }
 
     /// Returns the number of jobs that have changed.
-    async fn run(&self, request: BulkRequest, selection: Selection, client: &Client, out: &Output) -> Result<u64> {
+    async fn run(&self, request: ActRequest, selector: Selector, client: &Client, out: &Output) -> Result<u64> {
         let changed = match (&request.action, self.dry_run) {
-            (Some(bulk_request::Action::Delete(_)), true) => "would be deleted",
-            (Some(bulk_request::Action::Delete(_)), false) => "deleted",
+            (Some(Action::Delete(_)), true) => "would be deleted",
+            (Some(Action::Delete(_)), false) => "deleted",
             (_, true) => "would change",
             (_, false) => "changed",
         };
-        let done = follow(self.dry_run, async |progress| Ok(client.bulk(request, progress).await?)).await?;
-        let reply = ActReply::from(done.result.unwrap_or_default());
-        let selector = selection.selector.unwrap_or_default();
+        let done =
+            follow(self.dry_run, async |progress| Ok(client.act_with_progress(request, progress).await?)).await?;
+        let reply = done.result.unwrap_or_default();
         if reply.changed == 0 {
             Target::check_kinds(client, &selector).await?;
         }

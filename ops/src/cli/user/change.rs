@@ -9,7 +9,7 @@ use clap::builder::NonEmptyStringValueParser;
 use moso_client::{Client, Command};
 use moso_data::{Amendment, Parameters};
 use moso_proto::step::Role;
-use moso_proto::v1::{AgainReply, Needs};
+use moso_proto::v1::{ActReply, Needs};
 use std::path::PathBuf;
 
 #[derive(Debug, Args)]
@@ -174,7 +174,7 @@ impl Change {
                 amendment.apply(client, id).await.with_context(|| format!("changed only {settings}"))?
             }
             Some(amendment) => amendment.apply(client, id).await?,
-            None => AgainReply::default(),
+            None => ActReply::default(),
         };
         out.show(&reply, |_| format!("task {id} updated"))
     }

@@ -20,11 +20,11 @@ use moso_data::outputs::Outputs;
 use moso_overview::names;
 use moso_proto::JobState;
 use moso_proto::ListOrder;
-use moso_proto::v1::Selection;
 use moso_proto::v1::{Attempt, Explanation, JobView, ListRequest, Selector, TaskView};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
+use std::time::Duration;
 
 /// Lines of a failed job's output that are shown with its task.
 const FAILURE_LINES: usize = 5;
@@ -108,6 +108,13 @@ pub async fn check_numbers(client: &Client, selector: &Selector) -> Result<()> {
     if let [job] = selector.jobs[..] {
         find(client, job, false).await?;
     }
+    if !selector.batch_job.is_empty() {
+        let batch_job = selector.batch_job.clone();
+        if client.stream_jobs(Selector { batch_job, ..Selector::default() }).try_next().await?.is_none() {
+            let message = format!("found no moso jobs that ran in the batch job {:?}", selector.batch_job);
+            return Err(moso_client::Error::Refused { code: Code::NotFound, message }.into());
+        }
+    }
     warn_of_case(client, selector).await;
     Ok(())
 }
@@ -163,6 +170,24 @@ pub struct Filter {
     /// Only failed jobs of this group, as `moso jobs --by-failure` names it.
     #[arg(long, value_parser = NonEmptyStringValueParser::new(), value_name = "TEXT")]
     pub failure: Option<String>,
+    /// Only jobs that ended with this exit code or error code.
+    #[arg(long, value_name = "CODE", allow_negative_numbers = true)]
+    pub error: Option<i32>,
+    /// Only jobs that ended within this time, such as 2h.
+    #[arg(long, value_parser = input::offset, value_name = "TIME")]
+    pub since: Option<Duration>,
+    /// Only jobs that ended longer ago than this.
+    #[arg(long, value_parser = input::offset, value_name = "TIME")]
+    pub before: Option<Duration>,
+    /// Only jobs that PanDA pilots ran in this batch job. Specify a batch ID, or a Harvester worker such as
+    /// CERN_central_A/812.
+    #[arg(long, value_parser = batch_job, value_name = "ID")]
+    pub batch_job: Option<String>,
+}
+
+/// An empty name would select all jobs.
+fn batch_job(text: &str) -> Result<String, &'static str> {
+    Some(text.trim().to_owned()).filter(|name| !name.is_empty()).ok_or("the name is empty")
 }
 
 impl Filter {
@@ -182,7 +207,7 @@ impl Filter {
     }
 
     /// `changes`: the jobs are to be acted on, so a name must leave no doubt.
-    pub async fn selection(&self, client: &Client, changes: bool) -> Result<Selection> {
+    pub async fn selector(&self, client: &Client, changes: bool) -> Result<Selector> {
         let mut jobs: Vec<u64> =
             self.jobs.iter().cloned().flatten().map(|id| last::job_for(client, id, changes)).collect::<Result<_>>()?;
         let (mut tasks, mut has_indices) = (Vec::new(), false);
@@ -205,7 +230,9 @@ impl Filter {
                 Usage("specify either whole tasks or jobs, each of them as TASK:INDEX: scan:3,scan:5".into()).into()
             );
         }
-        let selector = Some(Selector {
+        let [ended_from_ms, ended_before_ms] = [self.since, self.before]
+            .map(|ago| ago.map_or(0, |ago| text::now_ms().saturating_sub(ago.as_millis() as u64).max(1)));
+        Ok(Selector {
             jobs,
             tasks,
             queue: names::queue(client, self.queue.as_deref().unwrap_or_default()).await,
@@ -214,9 +241,14 @@ impl Filter {
             group: self.group.clone().unwrap_or_default(),
             share: self.share.clone().unwrap_or_default(),
             label: self.label.clone().unwrap_or_default(),
-        });
-        let [kind, failure] = [&self.kind, &self.failure].map(|text| text.clone().unwrap_or_default());
-        Ok(Selection { selector, kind, failure })
+            kind: self.kind.clone().unwrap_or_default(),
+            failure: self.failure.clone().unwrap_or_default(),
+            error: self.error,
+            ended_from_ms,
+            ended_before_ms,
+            batch_job: self.batch_job.clone().unwrap_or_default(),
+            ..Selector::default()
+        })
     }
 }
 
@@ -224,10 +256,6 @@ impl Filter {
 pub struct Jobs {
     #[command(flatten)]
     filter: Filter,
-    /// Only jobs that PanDA pilots ran in this batch job. Specify a batch ID, or a Harvester worker such as
-    /// CERN_central_A/812.
-    #[arg(long, value_name = "ID", conflicts_with_all = ["jobs", "tasks"])]
-    batch_job: Option<String>,
     /// List at most this many jobs. Default: 100, or no limit with --count.
     #[arg(long)]
     limit: Option<u32>,
@@ -235,7 +263,7 @@ pub struct Jobs {
     #[arg(long, action = ArgAction::SetTrue)]
     count: bool,
     /// Count the matching failed jobs by their error instead of listing them.
-    #[arg(long, conflicts_with_all = ["count", "jobs", "batch_job", "partial"])]
+    #[arg(long, conflicts_with_all = ["count", "partial"])]
     by_failure: bool,
     #[command(flatten)]
     partial: Partial,
@@ -246,25 +274,17 @@ impl Jobs {
         self.partial.run(client, async |client| self.list(client, out).await).await
     }
 
-    async fn list(mut self, client: &Client, out: &Output) -> Result<()> {
-        if let Some(name) = &self.batch_job {
-            self.filter.jobs = client.find_by_batch_job(name.trim()).await?.into_iter().map(|id| id..=id).collect();
-            if self.filter.jobs.is_empty() {
-                let message = format!("found no moso jobs that ran in the batch job {name:?}");
-                return Err(moso_client::Error::Refused { code: Code::NotFound, message }.into());
-            }
-        }
-        let selection = self.filter.selection(client, false).await?;
+    async fn list(self, client: &Client, out: &Output) -> Result<()> {
+        let selector = self.filter.selector(client, false).await?;
         if self.by_failure {
-            return crate::cli::kinds::failures(client, selection, self.limit.unwrap_or(100), out).await;
+            return crate::cli::kinds::failures(client, selector, self.limit.unwrap_or(100), out).await;
         }
-        let selector = selection.selector.clone().unwrap_or_default();
         states::left_out(&selector).into_iter().for_each(say);
         if self.count {
-            return self.count(client, selection, out).await;
+            return self.count(client, selector, out).await;
         }
         let limit = self.limit.unwrap_or(100);
-        let found = client.stream_selected_jobs(selection.clone());
+        let found = client.stream_jobs(selector.clone());
         let mut jobs: Vec<JobView> = found.take(limit as usize + 1).try_collect().await?;
         if jobs.is_empty() {
             check_numbers(client, &selector).await?;
@@ -272,7 +292,7 @@ impl Jobs {
         let more = jobs.len() > limit as usize;
         if !more {
             let listed = jobs.iter().filter(|job| states::may_be_unstarted(&job.state)).count();
-            note_unstarted(client, selection, listed as u64).await;
+            note_unstarted(client, selector, listed as u64).await;
         }
         jobs.truncate(limit as usize);
         let indices = indices::of(client, &jobs).await;
@@ -310,10 +330,9 @@ impl Jobs {
         }
     }
 
-    async fn count(&self, client: &Client, selection: Selection, out: &Output) -> Result<()> {
-        let selector = selection.selector.clone().unwrap_or_default();
+    async fn count(&self, client: &Client, selector: Selector, out: &Output) -> Result<()> {
         let mut counts: BTreeMap<JobState, u64> = BTreeMap::new();
-        let mut jobs = client.stream_selected_jobs(selection.clone());
+        let mut jobs = client.stream_jobs(selector.clone());
         let mut counted = jobs.by_ref().take(self.limit.map_or(usize::MAX, |limit| limit as usize));
         while let Some(job) = counted.try_next().await? {
             job.state.parse().into_iter().for_each(|state| *counts.entry(state).or_default() += 1);
@@ -325,7 +344,7 @@ impl Jobs {
         if !more {
             let listed: u64 =
                 counts.iter().filter(|(state, _)| states::may_be_unstarted(state.name())).map(|(_, jobs)| jobs).sum();
-            note_unstarted(client, selection, listed).await;
+            note_unstarted(client, selector, listed).await;
         }
         let rows: Vec<_> = counts.iter().map(|(state, jobs)| json!({ "state": state, "jobs": jobs })).collect();
         out.show(&rows, |_| {
@@ -341,16 +360,17 @@ impl Jobs {
 }
 
 /// Prints a note unless the `listed` cancelled and closed jobs are all that the matching tasks have.
-async fn note_unstarted(client: &Client, selection: Selection, listed: u64) {
-    let selector = selection.selector.clone().unwrap_or_default();
-    if !selection.failure.is_empty()
+async fn note_unstarted(client: &Client, selector: Selector, listed: u64) {
+    if !selector.failure.is_empty()
+        || selector.has_ending()
+        || !selector.batch_job.is_empty()
         || !selector.tasks.is_empty()
         || !selector.jobs.is_empty()
         || !selector.states.is_empty()
     {
         return;
     }
-    let Ok((tasks, false)) = client.newest_selected_tasks(selection, TASKS_CHECKED).await else {
+    let Ok((tasks, false)) = client.newest_tasks(selector, TASKS_CHECKED).await else {
         return say(states::UNSTARTED);
     };
     let plain = tasks.iter().filter(|task| task.steps.is_empty()).flat_map(|task| &task.counts);

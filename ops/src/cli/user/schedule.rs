@@ -159,14 +159,11 @@ async fn show(client: &Client, schedule: &ScheduleInfo, out: &Output) -> Result<
         Some(id) => client.task(id).await.ok().map(|task| task.state),
         None => None,
     };
-    // The schedule may just have been removed.
-    let author = client.schedule(&schedule.name).owner(&schedule.owner).author().await.ok();
     let mut value = json!(schedule);
-    value["author"] = json!(author.as_ref().map(|found| &found.author));
-    value["operator_rights"] = json!(author.as_ref().map(|found| found.operator));
+    value["operator_rights"] = json!(schedule.rights_until_ms.is_some());
     value["last_task_state"] = json!(last_state);
     value["body"] = json!(schedule.body.as_deref().map(String::from_utf8_lossy));
-    out.show(&value, |_| format::details(schedule, last_state.as_deref(), author.as_ref()))
+    out.show(&value, |_| format::details(schedule, last_state.as_deref()))
 }
 
 fn table(schedules: &[ScheduleInfo]) -> String {

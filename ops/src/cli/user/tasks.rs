@@ -18,7 +18,6 @@ use moso_client::{Client, Command};
 use moso_data::Missing;
 use moso_overview::names;
 use moso_overview::progress::Progress;
-use moso_proto::v1::Selection;
 use moso_proto::v1::{Selector, TaskView};
 use moso_proto::{JobState, TaskState};
 use std::collections::BTreeMap;
@@ -81,12 +80,10 @@ impl Task {
         // The task itself is worth showing even if its jobs cannot be read.
         let progress = Progress::ask(client, &task).await.unwrap_or_else(|_| Progress::of(&task));
         let mut value = serde_json::json!(task);
-        let rank = client.rank(task.task_id).await?;
         if task.ended_ms == 0 {
-            value["rank"] = rank.into();
             value["progress"] = serde_json::json!(progress);
         }
-        let mut shown = show(&task, &progress, rank);
+        let mut shown = show(&task, &progress);
         if task.incomplete {
             let lacks = Missing::of(client, &task, missing::SHOWN_MAX).await?;
             let mut table = Table::new(["MISSING FROM THE RESULT"]);
@@ -153,8 +150,8 @@ impl Tasks {
     }
 
     /// The newest of all matching tasks, with one more than the limit if there are so many.
-    async fn search_all(&self, client: &Client, selection: Selection) -> Result<Vec<TaskView>> {
-        let (mut all, mut newest) = (client.stream_selected_tasks(selection), BTreeMap::new());
+    async fn search_all(&self, client: &Client, selector: Selector) -> Result<Vec<TaskView>> {
+        let (mut all, mut newest) = (client.stream_tasks(selector), BTreeMap::new());
         while let Some(task) = all.try_next().await? {
             newest.extend(self.has_name(&task).then_some(((task.created_ms, task.task_id), task)));
             if newest.len() > self.limit as usize + 1 {
@@ -172,11 +169,11 @@ impl Tasks {
             owner: self.owner.clone(),
             ..Selector::default()
         };
-        let selection = Selection { kind: self.kind.clone(), ..selector.clone().into() };
+        let selection = Selector { kind: self.kind.clone(), ..selector.clone() };
         let searched = if self.name.is_some() { names::SEARCHED } else { self.limit };
         let (mut tasks, has_older) = match self.all {
             true => (self.search_all(client, selection).await?, false),
-            false => client.newest_selected_tasks(selection, searched).await?,
+            false => client.newest_tasks(selection, searched).await?,
         };
         tasks.retain(|task| self.has_name(task));
         let more = tasks.len() + usize::from(has_older) > self.limit as usize;
@@ -215,7 +212,7 @@ fn list(tasks: &[TaskView]) -> String {
     table.render()
 }
 
-fn show(task: &TaskView, progress: &Progress, rank: i32) -> String {
+fn show(task: &TaskView, progress: &Progress) -> String {
     let ends = progress.expected_end_ms.map(|ms| format!("{}, at {}", progress.left(), text::time(ms)));
     let waits = if progress.waits == task.verdict { "" } else { &progress.waits };
     let jobs = if task.jobs == 0 { "0".to_owned() } else { format!("{} ({})", task.jobs, counts(task)) };
@@ -242,7 +239,7 @@ fn show(task: &TaskView, progress: &Progress, rank: i32) -> String {
         ("share", &task.share),
         ("label", &task.label),
         ("priority", &task.priority),
-        ("rank", &if rank == 0 { String::new() } else { rank.to_string() }),
+        ("rank", &if task.rank == 0 { String::new() } else { task.rank.to_string() }),
         ("max running", &text::some(task.max_running.into())),
         ("body type", &task.body_type),
         ("created", &text::time(task.created_ms)),
@@ -280,7 +277,7 @@ mod tests {
         assert_eq!(count(&task, JobState::is_leased), 7);
         assert_eq!(count(&task, JobState::is_final), 8);
         assert_eq!(counts(&task), "5 finished, 2 failed, 1 closed, 3 sent, 4 running");
-        assert!(show(&task, &Progress::of(&task), 0).contains("10 to 24"));
+        assert!(show(&task, &Progress::of(&task)).contains("10 to 24"));
         assert!(list(&[task]).lines().nth(1).unwrap().contains("15"));
     }
 }

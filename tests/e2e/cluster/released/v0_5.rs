@@ -27,7 +27,7 @@ async fn the_data_directory_and_the_backup_have_the_state_that_it_wrote() {
 async fn its_work_goes_on_in_place_and_after_a_restore() {
     continue_work("v0.5", 1_798_965_197, async |cluster| {
         failures_are_found_and_retried(&cluster).await;
-        assert_eq!(cluster.client.rank(RANKED).await.unwrap(), 1);
+        assert_eq!(cluster.client.task(RANKED).await.unwrap().rank, 1);
         assert_eq!(take_one(&mut cluster.session("w").await, "RANK").await.task_id, RANKED);
         bodies_are_whole(&cluster).await;
         the_remaining_files_are_read(&cluster).await;

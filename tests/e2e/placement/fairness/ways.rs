@@ -157,7 +157,7 @@ impl<'a> Owner<'a> {
             Release | PandaResume => drop(cluster.act(of_task(id), Action::Hold(v1::Hold::default())).await),
             ChangeShare | PandaShare => {
                 let change = StepChange { share: OTHER.into(), ..StepChange::default() };
-                cluster.client.amend(amendment(id, change, false)).await.unwrap();
+                cluster.client.update_task(amendment(id, change, false)).await.unwrap();
             }
             _ => {}
         }
@@ -201,11 +201,9 @@ impl<'a> Owner<'a> {
             let request = v1::ActRequest { selector: Some(of_task(id)), action: Some(action), ..Default::default() };
             client.act(request).await.map(|reply| reply.refused)
         };
-        let again = async |selector| {
-            let request = v1::AgainRequest { selector: Some(selector), ..Default::default() };
-            client.again(request).await.map(|reply| reply.refused)
-        };
-        let amend = async |change, retry| client.amend(amendment(id, change, retry)).await.map(|reply| reply.refused);
+        let again = async |selector| client.retry(selector).await.map(|reply| reply.refused);
+        let amend =
+            async |change, retry| client.update_task(amendment(id, change, retry)).await.map(|reply| reply.refused);
         let more_memory =
             StepChange { needs: Some(v1::Needs { memory_mib: 3_000, ..Default::default() }), ..Default::default() };
         let added = match way {
@@ -215,8 +213,8 @@ impl<'a> Owner<'a> {
                 client.submit(Submission::new(TaskSpec { priority: 0, ..self.spec() }).jobs(jobs.into())).await
             }
             SubmitWithSteps => {
-                let work = Some(v1::SubmitRequest { task: Some(self.spec()), array: JOBS, ..Default::default() });
-                client.submit_task(v1::TaskSubmission { work, ..Default::default() }).await
+                let work = Submission::new(self.spec()).array(JOBS);
+                client.submit(work.steps(v1::Steps { grows_to: JOBS, ..Default::default() })).await
             }
             Extend => client.extend(v1::ExtendRequest { task_id: id, jobs: JOBS, ..Default::default() }).await,
             Retry => return again(of_task(id)).await,
@@ -225,7 +223,7 @@ impl<'a> Owner<'a> {
                 return again(Selector { owner: self.name.clone(), label: "lost".into(), ..Selector::default() }).await;
             }
             RetryChanged => return amend(more_memory, true).await,
-            Attempts => return act(Action::Retry(v1::Retry { attempts: 2 })).await,
+            Attempts => return act(Action::Retry(v1::Retry { attempts: 2, finished: false })).await,
             Release => return act(Action::Release(v1::Release::default())).await,
             Move => return act(Action::Move(v1::Move { queue: format!("{}_TO", self.name) })).await,
             Priority => return act(Action::Priority(v1::SetPriority { priority: PRIORITY + 1 })).await,
@@ -244,6 +242,6 @@ fn of_task(id: u64) -> Selector {
     Selector { tasks: vec![id], ..Selector::default() }
 }
 
-pub fn amendment(task_id: u64, change: StepChange, retry: bool) -> v1::AmendRequest {
-    v1::AmendRequest { task_id, steps: vec![change], retry, ..Default::default() }
+pub fn amendment(task_id: u64, change: StepChange, retry: bool) -> v1::UpdateTaskRequest {
+    v1::UpdateTaskRequest { task_id, steps: vec![change], retry, ..Default::default() }
 }

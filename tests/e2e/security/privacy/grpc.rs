@@ -6,13 +6,12 @@ use crate::common::{checkout, task};
 use crate::security::raw;
 use moso_client::Submission;
 use moso_client::proto::object::kind;
+use moso_client::v1::act_request::Action;
 use moso_client::v1::{
-    self, admin_client::AdminClient, attempts_client::AttemptsClient, backups_client::BackupsClient,
-    datasets_client::DatasetsClient, delegations_client::DelegationsClient, ends_client::EndsClient,
-    files_client::FilesClient, jobs_client::JobsClient, live_output_client::LiveOutputClient,
-    login_client::LoginClient, provisioning_client::ProvisioningClient, ranks_client::RanksClient,
-    schedules_client::SchedulesClient, selections_client::SelectionsClient, sites_client::SitesClient,
-    tasks_client::TasksClient, waiting_jobs_client::WaitingJobsClient, worker_tokens_client::WorkerTokensClient,
+    self, admin_client::AdminClient, backups_client::BackupsClient, datasets_client::DatasetsClient,
+    ends_client::EndsClient, files_client::FilesClient, jobs_client::JobsClient, live_output_client::LiveOutputClient,
+    login_client::LoginClient, provisioning_client::ProvisioningClient, schedules_client::SchedulesClient,
+    tasks_client::TasksClient,
 };
 use std::fmt::Debug;
 use tokio_stream::once;
@@ -56,13 +55,13 @@ macro_rules! message {
     }};
 }
 
-/// Records the reply to a call, optionally after passing it through a function.
+/// Records the reply to a call, optionally after passing it through a function. A variant gets its own row in the table.
 macro_rules! call {
-    ($caller:ident, $client:ident.$method:ident($message:expr) $(, $then:ident)?) => {
+    ($caller:ident, $($variant:literal,)? $client:ident.$method:ident($message:expr) $(, $then:ident)?) => {
         Box::pin(async {
             let reply = $client::new($caller.channel.clone()).$method($caller.request($message)).await;
             $(let reply = $then(reply).await;)?
-            $caller.record(concat!(stringify!($client), ".", stringify!($method)), reply);
+            $caller.record(concat!(stringify!($client), ".", stringify!($method) $(, ":", $variant)?), reply);
         })
         .await
     };
@@ -93,8 +92,6 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
     }
     for &task_id in &scene.tasks {
         call!(by, JobsClient.get_task(message!(TaskRequest { task_id })));
-        call!(by, RanksClient.get_rank(message!(TaskRequest { task_id })));
-        call!(by, JobsClient.watch_task(message!(TaskRequest { task_id })), first);
         call!(by, JobsClient.notify(message!(NotifyRequest { task_id })));
         call!(by, DatasetsClient.list_datasets(message!(DatasetsRequest { task_id })));
         call!(by, DatasetsClient.list_dataset_files(message!(DatasetFilesRequest { task_id })));
@@ -103,11 +100,12 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
             call!(by, TasksClient.get_step_body(message!(StepBodyRequest { task_id, step: step.into() })));
         }
     }
-    for cursor in ["", "newest", "attempts.0"] {
-        call!(by, JobsClient.list_jobs(message!(ListRequest { cursor: cursor.into() })));
+    use v1::ListOrder::{ByShard, Complete, Newest, WithSteps};
+    for order in [ByShard, Newest, Complete] {
+        call!(by, JobsClient.list_jobs(v1::ListRequest::first_page(None, order, 0)));
     }
-    for cursor in ["", "newest"] {
-        call!(by, JobsClient.list_tasks(message!(ListRequest { cursor: cursor.into() })));
+    for order in [ByShard, Newest, WithSteps] {
+        call!(by, JobsClient.list_tasks(v1::ListRequest::first_page(None, order, 0)));
     }
     for tasks in [false, true] {
         call!(by, JobsClient.list_ended(message!(EndedRequest { tasks })));
@@ -118,28 +116,28 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
         call!(by, AdminClient.history(message!(ObjectKey { kind: kind.into(), name: "ann".into() })));
     }
     call!(by, EndsClient.await_stream(once(message!(AwaitFrame { job_ids: scene.jobs.clone() }))), first);
-    call!(by, SelectionsClient.list_selected_jobs(message!(SelectionPage {})));
-    call!(by, SelectionsClient.list_selected_tasks(message!(SelectionPage {})));
-    call!(by, SelectionsClient.count_kinds(message!(KindsRequest {})));
-    call!(by, SelectionsClient.group_failures(message!(Selection {})));
-    call!(by, WaitingJobsClient.find_by_key(message!(KeyRequest { owner: "ann".into() })));
-    call!(by, AttemptsClient.list_attempts(message!(ListAttemptsRequest {})));
+    call!(by, JobsClient.count_kinds(message!(KindsRequest {})));
+    call!(by, JobsClient.group_failures(message!(Selector {})));
+    let keyed = message!(Selector { owner: "ann".into(), queue: "Q".into(), unique_key: "key".into() });
+    call!(by, "unique_key", JobsClient.list_tasks(message!(ListRequest { selector: Some(keyed) })));
+    call!(by, JobsClient.list_attempts(message!(ListRequest {})));
     call!(by, JobsClient.count_live(message!(CountRequest { by_owner: true })));
-    call!(by, TasksClient.find_tasks(message!(FindRequest {})));
-    call!(by, TasksClient.find_downstream(message!(TaskIds { task_ids: scene.tasks.clone() })));
-    call!(by, SchedulesClient.get_schedule(message!(ScheduleKey { owner: "ann".into(), name: SCHEDULE.into() })));
-    call!(by, SchedulesClient.list_schedules(message!(ListSchedulesRequest {})));
     call!(
         by,
-        DelegationsClient.get_schedule_author(message!(ScheduleKey { owner: "ann".into(), name: SCHEDULE.into() }))
+        JobsClient
+            .list_tasks(message!(ListRequest { selector: Some(message!(Selector { upstream: scene.tasks.clone() })) }))
     );
-    call!(by, DelegationsClient.list_schedule_authors(message!(ListSchedulesRequest {})));
+    call!(by, SchedulesClient.get_schedule(message!(ScheduleKey { owner: "ann".into(), name: SCHEDULE.into() })));
+    call!(by, SchedulesClient.list_schedules(message!(ListSchedulesRequest {})));
     call!(by, AdminClient.audit(message!(AuditRequest {})));
     call!(by, AdminClient.cluster(message!(ClusterRequest {})));
     call!(by, AdminClient.list_workers(message!(WorkersRequest {})));
     call!(by, LoginClient.get_login_offer(message!(LoginOfferRequest {})));
-    call!(by, SitesClient.dry_run(message!(DryRunRequest {})));
-    call!(by, SitesClient.find_by_batch_job(message!(BatchJobRequest { name: "1".into() })));
+    call!(by, AdminClient.dry_run(message!(DryRunRequest {})));
+    call!(
+        by,
+        JobsClient.list_jobs(message!(ListRequest { selector: Some(message!(Selector { batch_job: "1".into() })) }))
+    );
     let worker = Some(message!(LeaseRequest { queues: vec!["Q".into()], owner: "ann".into() }));
     call!(by, ProvisioningClient.demand(message!(DemandRequest { worker })));
     let without_content = async |reply| first(reply).await.map(drop);
@@ -158,7 +156,9 @@ pub async fn change(scene: &Scene, token: &str) -> Replies {
         message!(SubmitRequest { submission_id, task: Some(spec), array })
     };
     // These calls come before the jobs may be moved to another queue.
-    call!(by, WaitingJobsClient.reschedule(message!(RescheduleRequest { job_id: scene.jobs[4] })));
+    let reschedule =
+        v1::ActRequest::new(v1::Selector::of_jobs([scene.jobs[4]]), Action::Reschedule(Default::default()));
+    call!(by, "reschedule", JobsClient.act_on_jobs(reschedule), last);
     call!(by, FilesClient.put_file(once(message!(FileBytes { job_id: scene.jobs[1], attempt: 1, value: true }))));
     for &task_id in [0].iter().chain(&scene.tasks) {
         for queue in ["Q", "R"] {
@@ -167,36 +167,36 @@ pub async fn change(scene: &Scene, token: &str) -> Replies {
         }
     }
     for &task_id in &scene.tasks {
-        let selector = || Some(message!(Selector { tasks: vec![task_id] }));
-        let action = Some(v1::act_request::Action::Move(v1::Move { queue: "R".into() }));
-        call!(by, JobsClient.act(message!(ActRequest { selector: selector(), action })));
-        call!(by, JobsClient.again(message!(AgainRequest { selector: selector() })));
+        let act = |action| v1::ActRequest::new(v1::Selector::of_tasks([task_id]), action);
+        call!(by, "move", JobsClient.act_on_jobs(act(Action::Move(v1::Move { queue: "R".into() }))), last);
+        call!(by, "retry", JobsClient.act_on_jobs(act(Action::Retry(Default::default()))), last);
         let submission_id = work("", 1).submission_id;
         call!(by, JobsClient.extend(message!(ExtendRequest { submission_id, task_id, jobs: 1 })));
-        call!(by, TasksClient.amend(message!(AmendRequest { task_id, retry: true })));
-        call!(by, TasksClient.set_max_running(message!(MaxRunningRequest { task_id })));
+        call!(by, "retry", TasksClient.update_task(message!(UpdateTaskRequest { task_id, retry: true })));
+        call!(
+            by,
+            "max_running",
+            TasksClient.update_task(message!(UpdateTaskRequest { task_id, max_running: Some(0) }))
+        );
         let plan = Some(message!(Plan { after: vec![task_id] }));
-        call!(by, JobsClient.submit_plan(message!(PlanRequest { request: Some(work("", 1)), plan })));
+        call!(by, "plan", JobsClient.submit(v1::SubmitRequest { plan, ..work("", 1) }));
         let parent = Some(message!(Parent { task_id, jobs_per_job: 1 }));
-        call!(by, TasksClient.submit_task(message!(TaskSubmission { work: Some(work("", 0)), parent })));
-        call!(by, RanksClient.set_rank(message!(RankRequest { task_id, rank: 1 })));
+        call!(by, "steps", JobsClient.submit(work("", 0).with_steps(message!(Steps { parent }))));
+        call!(by, "rank", TasksClient.update_task(message!(UpdateTaskRequest { task_id, rank: Some(1) })));
     }
     call!(by, JobsClient.submit(work("ann", 1)));
     let mut unique = work("ann", 1);
     unique.task.as_mut().unwrap().unique_key = "key".into();
-    call!(by, WaitingJobsClient.submit_unless_waiting(unique));
+    call!(by, "unless_waiting", JobsClient.submit(v1::SubmitRequest { unless_waiting: true, ..unique }));
 
-    let selection = v1::Selection::from(message!(Selector { owner: "ann".into() }));
-    let mut delete = selection.bulk(v1::bulk_request::Action::Delete(Default::default()));
-    let begun = last(SelectionsClient::new(by.channel.clone()).run_bulk(by.request(delete.clone())).await).await;
-    delete.token = begun.ok().flatten().unwrap_or_default().token;
-    call!(by, SelectionsClient.run_bulk(delete), last);
+    let delete = v1::ActRequest::new(message!(Selector { owner: "ann".into() }), Action::Delete(Default::default()));
+    call!(by, "delete", JobsClient.act_on_jobs(delete), last);
     let submissions = vec![message!(NumberedSubmission { request: Some(work("ann", 1)) })];
     call!(by, JobsClient.submit_stream(once(message!(SubmitFrame { submissions }))), first);
 
     let (owner, name) = (|| "ann".to_owned(), || SCHEDULE.to_owned());
     let template = v1::SubmitRequest { submission_id: Default::default(), ..work("ann", 1) };
-    let task = Some(message!(TaskSubmission { work: Some(template) }));
+    let task = Some(template);
     call!(by, SchedulesClient.put_schedule(message!(ScheduleSpec { name: name(), cron: "@daily".into(), task })));
     call!(by, SchedulesClient.pause_schedule(message!(PauseScheduleRequest { owner: owner(), name: name() })));
     call!(by, SchedulesClient.remove_schedule(message!(ScheduleKey { owner: owner(), name: name() })));
@@ -208,10 +208,14 @@ pub async fn change(scene: &Scene, token: &str) -> Replies {
         ProvisioningClient
             .stop_workers(message!(StopWorkersRequest { name: scene.cluster.job(scene.jobs[0]).await.worker }))
     );
-    let token = Some(message!(WorkerTokenRequest { queues: vec!["Q".into()], lifetime_s: 60 }));
-    call!(by, DelegationsClient.issue_owner_token(message!(OwnerTokenRequest { token, owner: owner() })));
-    call!(by, DelegationsClient.get_served_owner(message!(ServedOwnerRequest { queues: vec!["Q".into()] })));
-    call!(by, WorkerTokensClient.issue(message!(WorkerTokenRequest { queues: vec!["Q".into()], lifetime_s: 60 })));
+    let token = message!(WorkerTokenRequest { queues: vec!["Q".into()], lifetime_s: 60, owner: owner() });
+    call!(by, "owner", ProvisioningClient.issue_worker_token(token));
+    call!(by, ProvisioningClient.get_served_owner(message!(ServedOwnerRequest { queues: vec!["Q".into()] })));
+    call!(
+        by,
+        ProvisioningClient
+            .issue_worker_token(message!(WorkerTokenRequest { queues: vec!["Q".into()], lifetime_s: 60 }))
+    );
     by.replies
 }
 
@@ -233,7 +237,9 @@ pub fn assert_complete(replies: &Replies) {
                 ["service", name, ..] => service = name,
                 ["rpc", name, ..] => {
                     let method = format!("{service}Client.{name}");
-                    let is_called = replies.iter().any(|(made, _)| made.replace('_', "").eq_ignore_ascii_case(&method));
+                    let is_called = replies.iter().any(|(made, _)| {
+                        made.split(':').any(|made| made.replace('_', "").eq_ignore_ascii_case(&method))
+                    });
                     assert!(is_called, "add a call of {service}.{name} to {}", file!());
                 }
                 _ => {}

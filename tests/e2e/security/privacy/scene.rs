@@ -62,7 +62,10 @@ impl Scene {
             vec![format!("{:?} {:?}", client.schedules(Some("ann")).await, client.get_file(&self.file, 0, 0).await)];
         for &id in &self.tasks {
             let v1::TaskView { jobs, priority, queue, max_running, .. } = client.task(id).await.unwrap();
-            state.push(format!("{id} {jobs} {priority} {queue} {max_running} {:?}", client.rank(id).await));
+            state.push(format!(
+                "{id} {jobs} {priority} {queue} {max_running} {:?}",
+                client.task(id).await.map(|task| task.rank)
+            ));
         }
         for &id in &self.jobs {
             let v1::JobView { attempt, max_attempts, ended_ms, priority, queue, reason, .. } =
@@ -142,14 +145,13 @@ fn with_output(result: JobResult) -> JobResult {
 /// A task whose work has finished and whose merge is running.
 async fn with_steps(ann: &Client, session: &mut Session, file: &str, hook: &str) -> Vec<Lease> {
     let step = Some(v1::StepSpec { body: Command::new([marked("merge")]).encode(), ..Default::default() });
-    let submission = v1::TaskSubmission {
-        work: Some(v1::SubmitRequest { task: Some(spec("Q", command())), array: 1, ..Default::default() }),
+    let submission = Submission::new(spec("Q", command())).array(1).steps(v1::Steps {
         merge: Some(v1::Merge { step, ..Default::default() }),
         files: vec![file.to_owned()],
         notify: vec![format!("{hook}/{}", marked("hook"))],
         ..Default::default()
-    };
-    ann.submit_task(submission).await.unwrap();
+    });
+    ann.submit(submission).await.unwrap();
     let work = take_one(session, "Q").await;
     report(session, vec![with_output(result(&work, Outcome::Finished))]).await;
     vec![work, take_one(session, "Q").await]

@@ -154,7 +154,7 @@ fn extend(env: &mut Env, oracle: &Oracle, task: EndedTask) -> Option<Command> {
 fn act(machine: &Machine, task: u64, action: Action) -> Vec<Command> {
     let filter = Filter { tasks: vec![task], by_id: true, ..Filter::default() };
     let targets = targets::find(machine, &filter, 0, usize::MAX, &mut |_| true);
-    let act = Act { action, selection: Default::default(), actor: "owner".into(), dry_run: false };
+    let act = Act { action, selector: Default::default(), actor: "owner".into(), dry_run: false };
     let page = RightfulTargets { targets, ..Default::default() };
     act.commands(machine.shard(), &filter, page, &mut Tally::default()).0
 }

@@ -10,7 +10,6 @@ use crate::violation::Check;
 use crate::watch::Watch;
 use moso_proto::step::Role;
 use moso_proto::{ShardId, v1};
-use moso_queue::leader::admission::Facts;
 use moso_queue::leader::control::retry::{Retry, Selection};
 use moso_queue::leader::control::{Control, Host, Tally};
 use moso_queue::leader::duties;
@@ -88,10 +87,10 @@ impl Requests {
         let task = oracle.workflow(read.or_else(|| oracle.ledger.kept().choose(&mut env.rng))?)?;
         let (id, now_ms, who) = (shard.id(task.task.seq), oracle.machine().now_ms(), Principal::anyone());
         if env.once_in(2) {
-            let selector = Some(v1::Selector { tasks: vec![id], ..Default::default() });
-            let request = v1::AgainRequest { selector, finished: env.once_in(2), ..Default::default() };
+            let action = v1::act_request::Action::Retry(v1::Retry { attempts: 0, finished: env.once_in(2) });
+            let request = v1::ActRequest::new(v1::Selector::of_tasks([id]), action);
             self.start(Kind::Retry, now_ms, async move |host| {
-                let retry = Retry::new(request, Facts { who: &who, meta: &host.meta(), now_ms })?;
+                let retry = Retry::new(request, &who)?;
                 let task = Selection::Task(host.summary(id).await?);
                 Control { host, who: &who }.retry(&retry, &task, &mut Tally::default()).await
             });
@@ -128,7 +127,7 @@ impl Requests {
     }
 }
 
-fn draw_amendment(env: &mut Env, task_id: u64, steps: Steps<'_>) -> v1::AmendRequest {
+fn draw_amendment(env: &mut Env, task_id: u64, steps: Steps<'_>) -> v1::UpdateTaskRequest {
     let work = v1::StepChange {
         body: (*pick(env, &["", "step", "corrected"])).into(),
         priority: env.once_in(3).then_some(300),
@@ -140,7 +139,7 @@ fn draw_amendment(env: &mut Env, task_id: u64, steps: Steps<'_>) -> v1::AmendReq
     let is_corrected = retry && steps.work.jobs > 0 && env.once_in(3);
     let finished_jobs =
         Vec::from_iter(is_corrected.then(|| task_id + u64::from(env.rng.random_range(1..=steps.work.jobs))));
-    v1::AmendRequest {
+    v1::UpdateTaskRequest {
         task_id,
         steps: build.into_iter().chain([work]).collect(),
         retry,

@@ -61,7 +61,7 @@ fn declare(env: &mut Env, name: &str, cron: &str) -> Change {
         cron: cron.into(),
         overlap: env.once_in(2).into(),
         missed: env.once_in(2).into(),
-        task: Some(v1::TaskSubmission { work, ..Default::default() }),
+        task: work,
         ..Default::default()
     };
     let who = Principal { user: "ann".into(), submitter: true, ..Principal::default() };

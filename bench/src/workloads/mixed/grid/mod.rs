@@ -17,7 +17,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use moso_client::Client;
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{self, ActRequest, AgainRequest, Kill, LeaseRequest, ListRequest, Selector};
+use moso_client::v1::{self, ActRequest, Kill, LeaseRequest, ListRequest, Selector};
 use moso_proto::JobState;
 use moso_proto::grant::{Grants, Role};
 use moso_proto::object::{Queue, QueueState, Share, kind};
@@ -224,7 +224,7 @@ impl Grid {
         let client = self.users[task.user as usize].client().await?;
         client.wait_for_task(id).await?;
         let failed = self.run.ledger.lock().allow_retry(task.number);
-        let reply = client.again(AgainRequest { selector: select(id), ..AgainRequest::default() }).await?;
+        let reply = client.retry(Selector::of_tasks([id])).await?;
         let reasons = reply.refused.iter().map(|refusal| &refusal.reason).collect::<Vec<_>>();
         ensure!(
             reply.changed == failed || reply.interrupted,

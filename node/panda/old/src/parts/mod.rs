@@ -413,7 +413,7 @@ async fn end_tasks(service: &PandaService, tasks: Vec<u64>, why: &str) -> Result
     let selector = v1::Selector { tasks, ..v1::Selector::default() };
     for action in [Action::Hold(v1::Hold { reason: why.to_owned() }), Action::Kill(v1::Kill { code: ABORTED })] {
         let (selector, action) = (Some(selector.clone()), Some(action));
-        let request = v1::ActRequest { selector, action, dry_run: false, actor: "moso".to_owned() };
+        let request = v1::ActRequest { selector, action, actor: "moso".to_owned(), ..Default::default() };
         service.node.act(&Principal::anyone(), request).await?;
     }
     Ok(())

@@ -39,10 +39,11 @@ async fn start(
             spec.needs.get_or_insert_default().memory_mib = 0;
         }
         let submission_id = service.submission_id().to_vec().into();
-        let request = v1::SubmitRequest { submission_id, task: Some(spec), jobs: Vec::new(), array: jobs };
+        let request = v1::SubmitRequest { submission_id, task: Some(spec), array: jobs, ..Default::default() };
         // A retry is submitted in the name of the task's owner, although the caller may have no right to submit for that
         // user.
-        let id = service.node.submit(&Principal::anyone(), request, plan).await?.task_id;
+        let id =
+            service.node.submit(&Principal::anyone(), v1::SubmitRequest { plan: Some(plan), ..request }).await?.task_id;
         task.parts.push(TaskPart { task: id, ..part });
         previous = task.parts.last().cloned();
     }

@@ -41,7 +41,7 @@ async fn is_part(service: &PandaService, task: u64) -> Result<bool, Fault> {
     let live = moso_proto::JobState::ALL.into_iter().filter(|state| !state.is_final());
     let states = live.map(|state| state.to_string()).collect();
     let selector = v1::Selector { tasks: vec![task], states, ..v1::Selector::default() };
-    let request = v1::ListRequest { selector: Some(selector), limit: 1, cursor: String::new() };
+    let request = v1::ListRequest { selector: Some(selector), limit: 1, ..Default::default() };
     let Some(job) = service.node.list_jobs(request).await?.jobs.pop() else { return Ok(false) };
     let job = service.node.job(JobId(job.job_id), true).await?;
     Ok(matches!(service.decode(&job.body), Some(Body::Task(body)) if body.foreign.is_some()))

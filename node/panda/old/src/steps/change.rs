@@ -71,7 +71,7 @@ pub async fn add_files(
     check_template(&body, jobs)?;
     let inputs = needs::inputs(&body, task.jobs);
     let near = near(service, &task.queue, &body, &listed, task.jobs);
-    let v1::AmendRequest { steps, files, .. } = changes(service, &task.clone().into(), old, body, true).await?;
+    let v1::UpdateTaskRequest { steps, files, .. } = changes(service, &task.clone().into(), old, body, true).await?;
     let (submission_id, jobs) = (service.submission_id().to_vec().into(), jobs.saturating_sub(task.jobs));
     let request = v1::ExtendRequest {
         submission_id,

@@ -28,11 +28,11 @@ pub(super) async fn amend_and_count(
     call: &Call,
     task: &ClientTask,
     params: &Params,
-    changed: v1::AmendRequest,
+    changed: v1::UpdateTaskRequest,
 ) -> Result<u64, Refusal> {
     let actor = cut(&call.caller.user, NAME_BYTES_MAX).to_owned();
-    let request = v1::AmendRequest { task_id: task.id, retry: true, actor, ..changed };
-    let amend = |steps| service.node.amend(&call.caller, v1::AmendRequest { steps, ..request.clone() });
+    let request = v1::UpdateTaskRequest { task_id: task.id, retry: true, actor, ..changed };
+    let amend = |steps| service.node.amend(&call.caller, v1::UpdateTaskRequest { steps, ..request.clone() });
     let reply = with_own_rights(service, call, task, params, request.steps.clone(), amend).await?;
     // Users count the jobs that they asked for, not a build or the merging.
     let is_work = |job: &&u64| (task.id + 1..=task.id + u64::from(task.jobs)).contains(*job);
@@ -88,12 +88,12 @@ pub async fn changes(
     old: &TaskBody,
     mut new: TaskBody,
     will_run: bool,
-) -> Result<v1::AmendRequest, Refusal> {
+) -> Result<v1::UpdateTaskRequest, Refusal> {
     let is_built = service.has_library(task.id, &new.params).await?;
     let is_unbuilt =
         !is_built && new.processor.is_some() && has_ended_unbuilt(&service.node.task(TaskId(task.id)).await?);
     let queue = service.change_environment(old, &mut new, is_unbuilt)?;
-    let (params, mut request) = (&new.params, v1::AmendRequest::default());
+    let (params, mut request) = (&new.params, v1::UpdateTaskRequest::default());
     if !task.has_steps_for(params) {
         return Err(reject(
             "a retry cannot add a build step, skip a failed build step, or add or remove the merge step",

@@ -3,7 +3,7 @@
 use super::{amend, live};
 use crate::http::reply::{Done, Refusal, Reply};
 use crate::service::{Call, PandaService};
-use moso_proto::v1::AmendRequest;
+use moso_proto::v1::UpdateTaskRequest;
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::NAME_BYTES_MAX;
 
@@ -31,7 +31,7 @@ pub async fn change_attribute(service: &PandaService, call: &Call) -> Reply {
     let changes = amend::changes(service, &task, &old, new, false).await?;
     let has_effect = changes.steps.iter().any(|step| step.needs.is_some());
     let actor = cut(&call.caller.user, NAME_BYTES_MAX).to_owned();
-    service.node.amend(&call.caller, AmendRequest { task_id: task.id, actor, attempts: 0, ..changes }).await?;
+    service.node.amend(&call.caller, UpdateTaskRequest { task_id: task.id, actor, attempts: 0, ..changes }).await?;
     Ok(Done::says(match has_effect {
         true => "1 tasks changed",
         false => "1 tasks changed, but its jobs request the same resources as before",

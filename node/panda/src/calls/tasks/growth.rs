@@ -103,7 +103,7 @@ async fn feed_again(
         return Ok(0);
     }
     service.check_output_names(Some(task.id), &lean, &state.names, state.jobs..state.jobs + jobs).await?;
-    let v1::AmendRequest { steps, files, replaces, .. } =
+    let v1::UpdateTaskRequest { steps, files, replaces, .. } =
         changes(service, task, old, TaskBody { params, ..old.clone() }, true).await?;
     let (submission_id, mut token) = (service.submission_id().to_vec().into(), rand::random());
     let request = v1::ExtendRequest { submission_id, task_id: task.id, jobs, files, replaces, ..Default::default() };

@@ -59,7 +59,7 @@ pub async fn act(
         ..v1::Selector::default()
     };
     let actor = cut(&call.caller.user, 256).to_owned();
-    let request = v1::ActRequest { selector: Some(selector), action: Some(action), dry_run: false, actor };
+    let request = v1::ActRequest { selector: Some(selector), action: Some(action), actor, ..Default::default() };
     let reply = service.node.act(&call.caller, request).await?;
     match reply.refused.iter().any(|refusal| refusal.reason == NOT_OWNER) {
         true => Err(Fault::new(Code::Forbidden, NOT_YOURS)),
@@ -188,7 +188,7 @@ pub async fn reassign(service: &PandaService, call: &Call) -> Reply {
 pub async fn increase_attempts(service: &PandaService, call: &Call) -> Reply {
     let more = call.args.opt_int("increase")?.unwrap_or(3).clamp(1, 1_000) as u32;
     let task = live(service, call).await?;
-    act(service, call, task.selected(), &[], Action::Retry(v1::Retry { attempts: more })).await?;
+    act(service, call, task.selected(), &[], Action::Retry(v1::Retry { attempts: more, finished: false })).await?;
     Ok(registered("increase"))
 }
 

@@ -133,7 +133,7 @@ async fn retry_with(service: &PandaService, call: &Call, mut new: Params) -> Rep
                  that has ended";
             return Err(refused(WRONG_STATE, text));
         }
-        let more = Action::Retry(v1::Retry { attempts: 3 });
+        let more = Action::Retry(v1::Retry { attempts: 3, finished: false });
         return Ok(said(act(service, call, task.selected(), &[], more).await?));
     }
     let old = task.params(service).await?;
@@ -156,7 +156,7 @@ async fn amend_and_retry(
             changes(service, task, &body, TaskBody { params: params.clone(), ..body.clone() }, will_run).await?
         }
         None if *old != params => return Err(reject("the task has no PanDA parameters")),
-        _ => v1::AmendRequest::default(),
+        _ => v1::UpdateTaskRequest::default(),
     };
     amend_and_count(service, call, task, &params, changed).await
 }

@@ -50,7 +50,7 @@ async fn change(service: &PandaService, call: &Call, task: &ClientTask, share: &
         let steps = view.steps.into_iter().map(|step| step.step).chain(plain);
         let steps = steps.map(|step| v1::StepChange { step, share: share.into(), ..Default::default() }).collect();
         let actor = cut(&call.caller.user, NAME_BYTES_MAX).to_owned();
-        service.node.amend(&call.caller, v1::AmendRequest { task_id, steps, actor, ..Default::default() }).await?;
+        service.node.amend(&call.caller, v1::UpdateTaskRequest { task_id, steps, actor, ..Default::default() }).await?;
     }
     Ok(())
 }

@@ -127,9 +127,9 @@ async fn submit_new(
     let (submission_id, spec) = (service.submission_id().to_vec().into(), steps::spec(&view, body, Some(&short)));
 
     let name = asked.task_name.to_string();
-    let submission = v1::TaskSubmission {
-        work: Some(v1::SubmitRequest { submission_id, task: Some(spec), jobs: Vec::new(), array: *jobs }),
-        plan: Some(plan),
+    let work =
+        v1::SubmitRequest { submission_id, task: Some(spec), array: *jobs, plan: Some(plan), ..Default::default() };
+    let submission = work.with_steps(v1::Steps {
         build: step(Role::Build),
         merge: step(Role::Merge).map(|step| v1::Merge {
             step: Some(step),
@@ -141,8 +141,8 @@ async fn submit_new(
         parent: task.parent.map(|task_id| v1::Parent { task_id, jobs_per_job: 1, any_end: true }),
         key: steps::key(&name),
         files: service.files_of_task(params, &short).await?,
-        ..v1::TaskSubmission::default()
-    };
+        ..v1::Steps::default()
+    });
     let long_name =
         if name.len() > NAME_BYTES_MAX { cut(&name, Note::NAME_BYTES_MAX).to_owned() } else { String::new() };
     let note = Note {

@@ -56,14 +56,17 @@ pub async fn list_since(service: &PandaService, call: &Call) -> Reply {
     foreign.retain(|task| (user.is_empty() || task.user == user) && task.changed_ms >= since);
     foreign.sort_by_key(|task| std::cmp::Reverse(task.created_ms));
     let limit = max as u32;
-    let mut next = Some(v1::FindRequest { owner: user, since_ms: since, limit, ..v1::FindRequest::default() });
+    let selector = v1::Selector { owner: user, ..Default::default() };
+    let mut next = Some(v1::ListRequest::first_page(selector, v1::ListOrder::WithSteps, limit));
     let (late, early): (Vec<_>, Vec<_>) = Filter::all(&filters).into_iter().partition(Filter::needs_counts);
     let (mut rows, mut counter) = (Vec::new(), ListCounter::start());
     while rows.len() < max && (next.is_some() || !foreign.is_empty()) {
         let tasks = match next.take() {
             Some(request) => {
-                let v1::TaskList { tasks, cursor } = service.node.find_tasks(request.clone()).await?;
-                next = (!cursor.is_empty()).then_some(v1::FindRequest { cursor, ..request });
+                let v1::TaskList { mut tasks, cursor, .. } = service.node.find_tasks(request.clone()).await?;
+                let too_old = tasks.iter().position(|task| (1..since).contains(&task.ended_ms));
+                tasks.truncate(too_old.unwrap_or(tasks.len()));
+                next = (too_old.is_none() && !cursor.is_empty()).then_some(v1::ListRequest { cursor, ..request });
                 tasks.into_iter().map(ClientTask::from).collect()
             }
             None => foreign.drain(..foreign.len().min(max)).collect::<Vec<_>>(),

@@ -170,7 +170,9 @@ pub async fn stages(node: &dyn Node, view: &TaskView) -> Result<Vec<Stage>, Faul
     let selector = Some(v1::Selector { tasks: vec![view.task_id], states, ..v1::Selector::default() });
     let (mut next, mut listed) = (Some(String::new()), 0);
     while let Some(cursor) = next {
-        let page = node.list_jobs(v1::ListRequest { selector: selector.clone(), limit: PAGE, cursor }).await?;
+        let page = node
+            .list_jobs(v1::ListRequest { selector: selector.clone(), limit: PAGE, cursor, ..Default::default() })
+            .await?;
         for job in page.jobs.iter().filter(|job| job.step == Role::Work.name()) {
             let stage = Stage::of(job);
             set(job.index, stage);

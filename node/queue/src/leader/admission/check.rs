@@ -164,7 +164,7 @@ pub(super) fn task(
     body_bytes_max: usize,
 ) -> Result<Submit, Fault> {
     if !spec.files.is_empty() {
-        return Err(invalid("the files of a task with steps or of a schedule belong in `TaskSubmission.files`"));
+        return Err(invalid("the files of a task with steps or of a schedule belong in `Steps.files`"));
     }
     let label = if spec.label.is_empty() { LABEL_DEFAULT } else { name("label", &spec.label)? };
     let base = ClassKey {
@@ -350,7 +350,7 @@ mod tests {
             submission_id: vec![1; 16].into(),
             task: Some(v1::TaskSpec { queue: "Q".into(), ..Default::default() }),
             jobs: vec![v1::JobSpec::default()],
-            array: 0,
+            ..Default::default()
         }
     }
 

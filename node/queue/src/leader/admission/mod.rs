@@ -9,6 +9,7 @@ pub mod check;
 pub mod extension;
 pub mod space;
 mod steps;
+pub mod stored;
 mod submission;
 #[cfg(test)]
 mod tests;

@@ -59,7 +59,7 @@ struct JobCounts {
 }
 
 /// The requirements of all steps but the work.
-pub fn step_needs(task: &v1::TaskSubmission) -> Vec<&v1::Needs> {
+pub fn step_needs(task: &v1::Steps) -> Vec<&v1::Needs> {
     let merge = task.merge.iter().flat_map(|merge| &merge.step);
     let watch = task.watch.iter().flat_map(|watch| &watch.step);
     task.build.iter().chain(merge).chain(watch).chain(&task.close).flat_map(|step| &step.needs).collect()
@@ -70,12 +70,12 @@ pub fn step_needs(task: &v1::TaskSubmission) -> Vec<&v1::Needs> {
 /// # Errors
 /// The first check that fails.
 pub fn admit_task(
-    mut task: v1::TaskSubmission,
+    mut request: v1::SubmitRequest,
     extras: TaskExtras,
     upstream: Option<&Upstream>,
     facts: Facts<'_>,
 ) -> Result<AdmittedTask, Rejection> {
-    let (mut request, plan) = (task.work.take().unwrap_or_default(), task.plan.take().unwrap_or_default());
+    let (mut task, plan) = (*request.steps.take().unwrap_or_default(), request.plan.take().unwrap_or_default());
     check_shape(&task, &request, &plan, extras.feed.is_some())?;
     let counts = match &task.parent {
         // Its parent is one of PanDA's tasks, which everybody may read.
@@ -136,12 +136,7 @@ pub fn admit_task(
 }
 
 /// Refuses options that are out of range or exclude each other.
-fn check_shape(
-    task: &v1::TaskSubmission,
-    work: &v1::SubmitRequest,
-    plan: &v1::Plan,
-    is_fed: bool,
-) -> Result<(), Fault> {
+fn check_shape(task: &v1::Steps, work: &v1::SubmitRequest, plan: &v1::Plan, is_fed: bool) -> Result<(), Fault> {
     if task.grows_to > ARRAY_JOBS_MAX {
         return Err(invalid(format!("a task can grow to at most {ARRAY_JOBS_MAX} jobs, not {}", task.grows_to)));
     }
@@ -151,7 +146,7 @@ fn check_shape(
     if !work.jobs.is_empty() {
         return Err(invalid("the main step of a multi-step task must be an array, not a list of jobs"));
     }
-    if work.task.as_ref().is_some_and(|spec| !spec.unique_key.is_empty()) {
+    if work.unless_waiting || work.task.as_ref().is_some_and(|spec| !spec.unique_key.is_empty()) {
         return Err(invalid(
             "a task with steps, files or notifications cannot have a unique_key: set its `key` instead",
         ));
@@ -203,12 +198,7 @@ fn count_downstream(
     Ok(JobCounts { expected: batches(jobs), initial: batches(finished) })
 }
 
-fn options(
-    task: &mut v1::TaskSubmission,
-    jobs: u32,
-    extras: TaskExtras,
-    facts: Facts<'_>,
-) -> Result<WorkflowOptions, Fault> {
+fn options(task: &mut v1::Steps, jobs: u32, extras: TaskExtras, facts: Facts<'_>) -> Result<WorkflowOptions, Fault> {
     let near = check::near(std::mem::take(&mut task.near), jobs)?;
     let merge = task.merge.as_ref().map(|merge| MergeOptions { batch: merge.jobs_per_job, partial: merge.partial });
     Ok(WorkflowOptions {

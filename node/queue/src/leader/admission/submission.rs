@@ -96,7 +96,11 @@ impl<'a> Prerequisites<'a> {
 ///
 /// # Errors
 /// The first check that fails.
-pub fn admit(mut request: v1::SubmitRequest, plan: v1::Plan, facts: Facts<'_>) -> Result<Submit, Rejection> {
+pub fn admit(mut request: v1::SubmitRequest, facts: Facts<'_>) -> Result<Submit, Rejection> {
+    if request.unless_waiting && request.task.as_ref().is_none_or(|task| task.unique_key.is_empty()) {
+        return Err(check::invalid("`unless_waiting` needs a unique_key").into());
+    }
+    let plan = request.plan.take().unwrap_or_default();
     let Authorized { queue, share, plan } = authorize(&mut request, plan, IfOffline::Refuse, facts)?;
     Ok(Submit { plan, ..check::submit(request, queue, share, facts.body_bytes_max())? })
 }

@@ -24,7 +24,7 @@ fn cluster() -> MetaView {
 fn request(change: impl FnOnce(&mut v1::TaskSpec)) -> v1::SubmitRequest {
     let mut spec = v1::TaskSpec { queue: "Q".into(), priority: PRIORITY_DEFAULT, ..Default::default() };
     change(&mut spec);
-    v1::SubmitRequest { submission_id: vec![1; 16].into(), task: Some(spec), jobs: Vec::new(), array: 3 }
+    v1::SubmitRequest { submission_id: vec![1; 16].into(), task: Some(spec), array: 3, ..Default::default() }
 }
 
 fn list(priorities: &[Option<i32>]) -> v1::SubmitRequest {
@@ -37,7 +37,7 @@ fn tagged(tag: &str) -> Option<v1::Needs> {
 }
 
 fn plain(request: v1::SubmitRequest) -> Result<Submit, Rejection> {
-    admit(request, v1::Plan::default(), Facts { who: &user("anna"), meta: &cluster(), now_ms: 0 })
+    admit(request, Facts { who: &user("anna"), meta: &cluster(), now_ms: 0 })
 }
 
 #[track_caller]
@@ -54,7 +54,7 @@ fn defaults_come_from_the_caller() {
     assert_eq!((submit.class.queue, submit.class.share), (meta.queue("Q").unwrap().id, meta.share("Open").unwrap().id));
     let who = &Principal { operator: true, ..user("olga") };
     let request = request(|spec| (spec.owner, spec.share) = ("anna".into(), "Test".into()));
-    let submit = admit(request, v1::Plan::default(), Facts { who, meta: &meta, now_ms: 0 }).unwrap();
+    let submit = admit(request, Facts { who, meta: &meta, now_ms: 0 }).unwrap();
     assert_eq!((&*submit.class.owner, submit.class.share), ("anna", meta.share("Test").unwrap().id));
 }
 
@@ -86,7 +86,8 @@ fn unique_keys_and_trace_contexts_are_checked() {
     let submit = plain(keyed.clone()).unwrap();
     let key = submit.unique_key().unwrap();
     assert_eq!([&*key.key, &*key.owner, &*key.queue, &*key.body_type], ["k", "anna", "Q", "resize"]);
-    refused(task(None, |task| task.work = Some(keyed)), "cannot have a unique_key");
+    refused(task(None, |work, _| *work = keyed), "cannot have a unique_key");
+    refused(plain(v1::SubmitRequest { unless_waiting: true, ..request(|_| ()) }), "needs a unique_key");
     refused(plain(request(|spec| spec.unique_key = "k".repeat(257))), "unique_key is 257 bytes");
     assert!(plain(request(|spec| spec.trace_context = Some(trace()))).unwrap().origin.is_some());
     refused(plain(request(|spec| spec.trace_context = Some(Default::default()))), "traceparent");
@@ -98,9 +99,12 @@ fn scouts_and_the_input_sizes_of_an_array_become_a_plan() {
     let scouts = v1::Plan { scouts: 1, ..Default::default() };
     let sizes = v1::Plan { inputs: Some(Default::default()), ..Default::default() };
     for (plan, is_kept) in [(v1::Plan::default(), false), (scouts, true), (sizes.clone(), true)] {
-        assert_eq!(admit(request(|_| ()), plan, facts).unwrap().plan.is_some(), is_kept);
+        assert_eq!(
+            admit(v1::SubmitRequest { plan: Some(plan), ..request(|_| ()) }, facts).unwrap().plan.is_some(),
+            is_kept
+        );
     }
-    refused(admit(list(&[None]), sizes, facts), "only for job arrays");
+    refused(admit(v1::SubmitRequest { plan: Some(sizes), ..list(&[None]) }, facts), "only for job arrays");
 }
 
 #[test]
@@ -114,19 +118,22 @@ fn prerequisites_name_all_objects_and_guard_pools() {
     refused(Prerequisites::of(&foreign, None, facts), "check: Role");
 }
 
-fn task(upstream: Option<&Upstream>, change: impl FnOnce(&mut v1::TaskSubmission)) -> Result<AdmittedTask, Rejection> {
-    let work = request(|spec| (spec.body_type, spec.max_failed, spec.max_running) = ("text".into(), 2, 2));
-    let mut task = v1::TaskSubmission { work: Some(work), ..Default::default() };
-    change(&mut task);
+fn task(
+    upstream: Option<&Upstream>,
+    change: impl FnOnce(&mut v1::SubmitRequest, &mut v1::Steps),
+) -> Result<AdmittedTask, Rejection> {
+    let mut work = request(|spec| (spec.body_type, spec.max_failed, spec.max_running) = ("text".into(), 2, 2));
+    let mut steps = v1::Steps::default();
+    change(&mut work, &mut steps);
     let extras = TaskExtras { note: "note".into(), registers: true, ..TaskExtras::default() };
-    admit_task(task, extras, upstream, Facts { who: &user("anna"), meta: &cluster(), now_ms: 0 })
+    admit_task(work.with_steps(steps), extras, upstream, Facts { who: &user("anna"), meta: &cluster(), now_ms: 0 })
 }
 
 #[test]
 fn a_task_can_wait_for_an_offline_queue_but_not_enter_a_draining_one() {
     let submit = |json, waits_if_offline| {
         let meta = &view(&[(kind::QUEUE, "Q", json)]);
-        let task = v1::TaskSubmission { work: Some(request(|_| ())), ..Default::default() };
+        let task = request(|_| ());
         let extras = TaskExtras { waits_if_offline, ..TaskExtras::default() };
         admit_task(task, extras, None, Facts { who: &user("anna"), meta, now_ms: 0 })
     };
@@ -141,8 +148,8 @@ fn watch(every_s: u32) -> Option<v1::Watch> {
 
 #[test]
 fn steps_inherit_from_the_work_and_the_build_waits_for_other_tasks() {
-    let admitted = task(None, |task| {
-        task.plan = Some(v1::Plan { after: vec![9], after_any: true, ..Default::default() });
+    let admitted = task(None, |work, task| {
+        work.plan = Some(v1::Plan { after: vec![9], after_any: true, ..Default::default() });
         task.build = Some(v1::StepSpec { label: "user".into(), ..Default::default() });
         task.merge = Some(v1::Merge { step: None, jobs_per_job: 5, partial: true });
         (task.key, task.files, task.notify, task.grows_to) = ("k".into(), vec!["f".into()], vec!["n".into()], 8);
@@ -162,22 +169,22 @@ fn steps_inherit_from_the_work_and_the_build_waits_for_other_tasks() {
 
 #[test]
 fn contradictory_options_are_refused() {
-    refused(task(None, |task| task.grows_to = ARRAY_JOBS_MAX + 1), "can grow to");
-    refused(task(None, |task| task.work = Some(list(&[None]))), "must be an array");
-    refused(task(None, |task| task.work = Some(list(&[]))), "at least one job");
-    refused(task(None, |task| task.notify = vec![String::new(); TARGETS_MAX + 1]), "notification targets");
-    refused(task(None, |task| task.key = "\n".into()), "key");
-    refused(task(None, |task| task.parent = Some(Default::default())), "job count");
+    refused(task(None, |_, task| task.grows_to = ARRAY_JOBS_MAX + 1), "can grow to");
+    refused(task(None, |work, _| *work = list(&[None])), "must be an array");
+    refused(task(None, |work, _| *work = list(&[])), "at least one job");
+    refused(task(None, |_, task| task.notify = vec![String::new(); TARGETS_MAX + 1]), "notification targets");
+    refused(task(None, |_, task| task.key = "\n".into()), "key");
+    refused(task(None, |_, task| task.parent = Some(Default::default())), "job count");
     let limited = v1::StepSpec { needs: tagged("limit:none"), ..Default::default() };
-    refused(task(None, |task| task.close = Some(limited)), "not defined");
+    refused(task(None, |_, task| task.close = Some(limited)), "not defined");
     for (every_s, scouts, goal_permille) in [(0, 1, 0), (86_401, 0, 1)] {
-        refused(task(None, |task| task.watch = watch(every_s)), "watch interval");
+        refused(task(None, |_, task| task.watch = watch(every_s)), "watch interval");
         let plan = || Some(v1::Plan { scouts, goal_permille, ..Default::default() });
-        refused(task(None, |task| (task.watch, task.plan) = (watch(1), plan())), "goal or scouts");
+        refused(task(None, |work, task| (task.watch, work.plan) = (watch(1), plan())), "goal or scouts");
         let parent = Some(Default::default());
-        refused(task(None, |task| (task.work, task.parent, task.plan) = (None, parent, plan())), "goal or scouts");
+        refused(task(None, |work, task| (work.array, task.parent, work.plan) = (0, parent, plan())), "goal or scouts");
     }
-    let empty = task(None, |task| (task.work, task.watch) = (Some(list(&[])), watch(60))).unwrap();
+    let empty = task(None, |work, task| (*work, task.watch) = (list(&[]), watch(60))).unwrap();
     assert_eq!((empty.initial_jobs, empty.command.work.array, empty.command.options.watch_s), (1, 0, 60));
 }
 
@@ -190,8 +197,8 @@ fn a_downstream_task_is_sized_by_its_parent() {
         };
         let steps = steps.iter().map(step).collect();
         let view = v1::TaskView { owner: owner.into(), jobs: 100, steps, ..Default::default() };
-        let (work, parent) = (Some(list(&[])), Some(v1::Parent { task_id: 7, jobs_per_job, any_end: true }));
-        let admitted = task(Some(&Upstream { view, is_watched }), |task| (task.work, task.parent) = (work, parent))?;
+        let (empty, parent) = (list(&[]), Some(v1::Parent { task_id: 7, jobs_per_job, any_end: true }));
+        let admitted = task(Some(&Upstream { view, is_watched }), |work, task| (*work, task.parent) = (empty, parent))?;
         let expected = ParentOptions { task: 7, batch: jobs_per_job, any_end: true };
         assert_eq!(admitted.command.options.parent, Some(expected));
         Ok((admitted.command.work.array, admitted.initial_jobs))

@@ -17,7 +17,7 @@ use moso_proto::{Code, JobState, ShardId, v1};
 #[derive(Clone, Debug)]
 pub struct Act {
     pub action: Action,
-    pub selection: v1::Selection,
+    pub selector: v1::Selector,
     pub actor: Box<str>,
     pub dry_run: bool,
 }
@@ -33,21 +33,18 @@ pub enum Permission {
 }
 
 impl Act {
+    /// A retry only gives more attempts here. [`Retry`](super::retry::Retry) also runs ended jobs again.
     pub fn new(request: v1::ActRequest, facts: Facts<'_>) -> Result<Act, Rejection> {
-        Act::within(request, v1::Selection::default(), facts)
-    }
-
-    /// `conditions` narrows the request's selector.
-    pub fn within(request: v1::ActRequest, conditions: v1::Selection, facts: Facts<'_>) -> Result<Act, Rejection> {
         let action = action(request.action.ok_or_else(|| invalid("no action was specified"))?, facts)?;
-        let selector = check_selector(request.selector, &conditions)?;
+        let selector = check_selector(request.selector)?;
+        if selector.has_ending() || !selector.failure.is_empty() {
+            return Err(invalid("the selected jobs have ended, so they can only be retried or deleted").into());
+        }
+        if matches!(action, Action::Reschedule(_)) && selector.jobs.is_empty() {
+            return Err(invalid("to reschedule jobs, specify them by their IDs").into());
+        }
         let actor = check::name("actor", facts.who.name_or(&request.actor))?.into();
-        Ok(Act {
-            action,
-            selection: v1::Selection { selector: Some(selector), ..conditions },
-            actor,
-            dry_run: request.dry_run,
-        })
+        Ok(Act { action, selector, actor, dry_run: request.dry_run })
     }
 
     pub fn permission(&self, who: &Principal) -> Permission {
@@ -111,12 +108,8 @@ impl Act {
 }
 
 /// Refuses a selector that would match every job.
-pub(super) fn check_selector(
-    selector: Option<v1::Selector>,
-    conditions: &v1::Selection,
-) -> Result<v1::Selector, Fault> {
-    let selector = Some(selector.unwrap_or_default())
-        .filter(|selector| *selector != v1::Selector::default() || !conditions.is_plain());
+pub(super) fn check_selector(selector: Option<v1::Selector>) -> Result<v1::Selector, Fault> {
+    let selector = selector.filter(|selector| !selector.is_unbounded());
     selector.ok_or_else(|| invalid("the selector is empty: specify jobs, tasks, a queue, an owner, or states"))
 }
 
@@ -145,6 +138,8 @@ fn action(requested: Requested, Facts { meta, now_ms, .. }: Facts<'_>) -> Result
         Requested::Retry(retry) if retry.attempts == 0 => Action::Retry(3),
         Requested::Retry(retry) => Action::Retry(check_attempts(retry.attempts)?),
         Requested::Priority(priority) => Action::Priority(check::priority(priority.priority)?),
+        Requested::Reschedule(v1::Reschedule { start_ms }) => Action::Reschedule(start_ms),
+        Requested::Delete(_) => return Err(invalid("only jobs that have ended can be deleted").into()),
         Requested::Move(v1::Move { queue }) => {
             let queue = meta.queue(&queue).ok_or_else(|| unknown(kind::QUEUE, &queue))?;
             check_queue(queue, meta, now_ms)?;

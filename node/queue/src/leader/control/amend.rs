@@ -28,10 +28,10 @@ pub fn replaced(task: &TaskSummary, body: &[u8]) -> Option<u64> {
 /// Checks and converts a request, except for its steps and files.
 pub(super) fn plan_amend(
     task: &TaskSummary,
-    request: &v1::AmendRequest,
+    request: &v1::UpdateTaskRequest,
     facts: Facts<'_>,
 ) -> Result<(RerunCall, Amend), Fault> {
-    let v1::AmendRequest { attempts, ends_watch, .. } = *request;
+    let v1::UpdateTaskRequest { attempts, ends_watch, .. } = *request;
     if attempts > ATTEMPTS_MAX || attempts > 0 && !request.retry {
         return Err(invalid(format!(
             "attempts can be set only for a retry, and must be at most {ATTEMPTS_MAX}, not {attempts}"
@@ -60,7 +60,7 @@ pub(super) fn plan_amend(
 }
 
 /// The positions of the work jobs that run again even if they have finished.
-fn outdated(task: &TaskSummary, request: &v1::AmendRequest) -> Result<Ranges, Fault> {
+fn outdated(task: &TaskSummary, request: &v1::UpdateTaskRequest) -> Result<Ranges, Fault> {
     let ids = &request.finished_jobs;
     if !request.finished && ids.is_empty() {
         return Ok(Ranges::default());
@@ -98,7 +98,7 @@ pub fn changed_jobs(task: &TaskSummary, ranges: &[v1::Positions]) -> Result<Rang
 }
 
 /// What a request means for the task's results. `None`: nothing.
-pub(super) fn revision(request: &v1::AmendRequest, request_id: u64) -> Option<Revision> {
+pub(super) fn revision(request: &v1::UpdateTaskRequest, request_id: u64) -> Option<Revision> {
     let change = |role| request.steps.iter().find(|change| Role::named(&change.step) == Some(role));
     let code = |body: &[u8]| split_list(body).map(|(_, code)| code);
     // A new list of files or rows is no new code.

@@ -13,14 +13,14 @@ use bytes::Bytes;
 use moso_proto::{JobState, ShardId, v1};
 use std::collections::BTreeSet;
 
-/// Checks a request. Returns its selection, and the conditions on each job, which are those of a retry.
+/// Checks a request. Returns its selector, and the conditions on each job, which are those of a retry.
 pub fn check_request(
-    request: v1::DeleteRequest,
-    conditions: v1::Selection,
+    request: v1::ActRequest,
+    v1::Delete { force }: v1::Delete,
     who: &Principal,
-) -> Result<(v1::Selection, RerunCall), Fault> {
-    let v1::DeleteRequest { selector, error, from_ms, to_ms, dry_run, actor, force } = request;
-    let selector = check_selector(selector, &conditions)?;
+) -> Result<(v1::Selector, RerunCall), Fault> {
+    let v1::ActRequest { selector, dry_run, actor, .. } = request;
+    let selector = check_selector(selector)?;
     let mut states = Vec::new();
     for name in &selector.states {
         match name.parse::<JobState>().map_err(|error| invalid(error.to_string()))? {
@@ -34,13 +34,13 @@ pub fn check_request(
     }
     if states.is_empty() {
         let is_selected =
-            |state: &JobState| *state == JobState::Failed || state.is_final() && conditions.failure.is_empty();
+            |state: &JobState| *state == JobState::Failed || state.is_final() && selector.failure.is_empty();
         states.extend(JobState::ALL.into_iter().filter(is_selected));
     }
-    let ended_ms = from_ms..if to_ms == 0 { u64::MAX } else { to_ms };
+    let (error, ended_ms) = (selector.error, selector.ended_ms());
     let actor = check::name("actor", who.name_or(&actor))?.into();
     let call = RerunCall { states, error, ended_ms, actor, dry_run, overrides_history: force, ..RerunCall::default() };
-    Ok((v1::Selection { selector: Some(selector), ..conditions }, call))
+    Ok((selector, call))
 }
 
 /// What a window does not show about its task.

@@ -3,7 +3,6 @@
 use super::act::{Act, check_attempts, check_selector};
 use super::{Ownership, Skipped, StepSummary, TaskSummary};
 use crate::Fault;
-use crate::leader::admission::Facts;
 use crate::leader::admission::check::{self, invalid};
 use crate::leader::rerun::{Amendment, Force, RerunCall};
 use crate::leader::rights::Principal;
@@ -34,17 +33,13 @@ pub enum LiveJobs {
 }
 
 impl Retry {
-    pub fn new(request: v1::AgainRequest, facts: Facts<'_>) -> Result<Retry, Fault> {
-        Retry::within(request, v1::Selection::default(), facts)
-    }
-
-    /// `conditions` narrows the request's selector.
-    pub fn within(request: v1::AgainRequest, conditions: v1::Selection, facts: Facts<'_>) -> Result<Retry, Fault> {
-        let Facts { who, now_ms, .. } = facts;
-        let v1::AgainRequest { selector, error, from_ms, to_ms, attempts, dry_run, actor, asked_ago_ms, finished } =
-            request;
-        let (mut selector, attempts) = (check_selector(selector, &conditions)?, check_attempts(attempts)?);
-        if selector.states.is_empty() && !conditions.failure.is_empty() {
+    pub fn new(request: v1::ActRequest, who: &Principal) -> Result<Retry, Fault> {
+        let v1::ActRequest { selector, action, dry_run, actor, .. } = request;
+        let Some(v1::act_request::Action::Retry(v1::Retry { attempts, finished })) = action else {
+            return Err(invalid("the action is not a retry"));
+        };
+        let (mut selector, attempts) = (check_selector(selector)?, check_attempts(attempts)?);
+        if selector.states.is_empty() && !selector.failure.is_empty() {
             selector.states.push(JobState::Failed.to_string());
         }
         if finished && selector.jobs.is_empty() && selector.tasks.is_empty() {
@@ -55,7 +50,7 @@ impl Retry {
         let is_selected = |state: &JobState| any_state || selector.states.iter().any(|name| name == state.name());
         let live = match attempts {
             // Only jobs that have ended can meet these conditions.
-            _ if error.is_some() || from_ms > 0 || to_ms > 0 => LiveJobs::None,
+            _ if selector.has_ending() => LiveJobs::None,
             0 if is_selected(&JobState::Defined) => LiveJobs::BackingOff,
             0 => LiveJobs::None,
             _ => LiveJobs::All,
@@ -63,21 +58,20 @@ impl Retry {
         let call = RerunCall {
             states: states(finished).filter(is_selected).collect(),
             stale: any_state,
-            error,
-            ended_ms: from_ms..cutoff_ms(now_ms, asked_ago_ms).min(if to_ms == 0 { u64::MAX } else { to_ms }),
+            error: selector.error,
+            ended_ms: selector.ended_ms(),
             attempts,
             actor: actor.into(),
             dry_run,
             ..RerunCall::default()
         };
-        let selection = v1::Selection { selector: Some(selector), ..conditions };
-        Ok(Retry { act: Act { action: Action::Retry(attempts), selection, actor: actor.into(), dry_run }, live, call })
+        Ok(Retry { act: Act { action: Action::Retry(attempts), selector, actor: actor.into(), dry_run }, live, call })
     }
 
     /// A workflow that is named without conditions continues even if none of its jobs has failed. This returns the
     /// empty amendment that has that effect.
     pub(super) fn continuation(&self, selection: &Selection) -> Option<Amend> {
-        let (call, selector) = (&self.call, self.act.selection.selector.as_ref()?);
+        let (call, selector) = (&self.call, &self.act.selector);
         let is_unconditional = call.error.is_none()
             && call.ended_ms.start == 0
             && selector.states.is_empty()

@@ -182,7 +182,7 @@ impl Tally {
         }
     }
 
-    pub fn action_reply(&self) -> v1::ActReply {
+    pub fn into_reply(self) -> v1::ActReply {
         let mut refused = Vec::new();
         for (reason, &(jobs, example)) in &self.skipped {
             refused.push(v1::ActRefusal { reason: reason.text().to_owned(), jobs, example });
@@ -190,11 +190,7 @@ impl Tally {
         refused.sort_by(|a, b| a.reason.cmp(&b.reason));
         // A workflow without live jobs counts as one.
         let matched = self.matched.max(self.changed);
-        v1::ActReply { matched, changed: self.changed, interrupted: self.interrupted, refused, waiting: self.waiting }
-    }
-
-    pub fn retry_reply(self) -> v1::AgainReply {
-        let reply = self.action_reply().into();
-        v1::AgainReply { jobs: self.retried, ..reply }
+        let Tally { changed, interrupted, waiting, retried: jobs, .. } = self;
+        v1::ActReply { matched, changed, interrupted, refused, waiting, jobs }
     }
 }

@@ -111,7 +111,7 @@ impl Firing {
         (u128::from(self.now_ms) << 80 | u128::from(hash) << 16).to_be_bytes()
     }
 
-    pub fn task(&self) -> Result<v1::TaskSubmission, Fault> {
+    pub fn task(&self) -> Result<v1::SubmitRequest, Fault> {
         let Schedule { key, definition, .. } = &self.schedule;
         task_for(key, definition, self.advance.period_ms, self.now_ms, self.submission_id())
     }

@@ -2,13 +2,12 @@
 
 use super::calendar::{Calendar, period_label};
 use crate::base::limits::NAME_BYTES_MAX;
-use crate::leader::admission::{Facts, Rejection, TaskExtras, admit, admit_task, check};
+use crate::leader::admission::{Facts, Rejection, TaskExtras, admit, admit_task, check, stored};
 use crate::leader::rights::Principal;
 use crate::meta::MetaView;
 use crate::records::schedule::{Author, Definition, Operator, Schedule, ScheduleKey, TEMPLATE_BYTES_MAX};
 use crate::{Command, Fault};
 use moso_proto::{Code, v1};
-use prost::Message as _;
 
 /// Maximum length of a schedule's name, bytes. People type it, and it is part of its tasks' names.
 const SCHEDULE_NAME_BYTES_MAX: usize = 64;
@@ -31,10 +30,9 @@ pub fn define(spec: v1::ScheduleSpec, who: &Principal, now_ms: u64) -> Result<(S
     let unknown = |field: &str, value: i32| invalid(format!("{value} is not a known value of {field}"));
     let overlap = v1::OverlapPolicy::try_from(spec.overlap).map_err(|_| unknown("overlap", spec.overlap))?;
     let missed = v1::MissedPolicy::try_from(spec.missed).map_err(|_| unknown("missed", spec.missed))?;
-    let template = spec.task.as_ref().ok_or_else(check::no_task)?;
-    let work = template.work.as_ref().ok_or_else(check::no_task)?;
-    let task = work.task.as_ref().ok_or_else(check::no_task)?;
-    check_template(template, work, task)?;
+    let work = spec.task.as_ref().ok_or_else(check::no_task)?;
+    let (task, template) = (work.task.as_ref().ok_or_else(check::no_task)?, stored::encode(work));
+    check_template(work, task, template.len())?;
     let token_issued_s = (who.expires_s > 0).then_some(who.issued_s);
     let operator = match who.operator {
         false => Operator::NotNeeded,
@@ -48,24 +46,25 @@ pub fn define(spec: v1::ScheduleSpec, who: &Principal, now_ms: u64) -> Result<(S
         skips_missed: missed == v1::MissedPolicy::Skip,
         expires_after_ms: spec.expires_after_ms,
         author: Author { user: who.user.clone(), operator, token_issued_s },
-        template: template.encode_to_vec().into(),
+        template: template.into(),
         group: task.group.as_str().into(),
         queue: task.queue.as_str().into(),
         jobs: work.array.max(work.jobs.len() as u32),
-        files: template.files.iter().map(|name| name.as_str().into()).collect(),
+        files: work.steps.iter().flat_map(|steps| &steps.files).map(|name| name.as_str().into()).collect(),
     };
     Ok((ScheduleKey::new(if task.owner.is_empty() { &who.user } else { &task.owner }, name), definition))
 }
 
-fn check_template(template: &v1::TaskSubmission, work: &v1::SubmitRequest, task: &v1::TaskSpec) -> Result<(), Fault> {
+fn check_template(work: &v1::SubmitRequest, task: &v1::TaskSpec, bytes: usize) -> Result<(), Fault> {
+    let steps = work.steps.as_deref();
     let single_use = [
         ("a submission ID", !work.submission_id.is_empty()),
-        ("a key", !template.key.is_empty()),
-        ("a unique key", !task.unique_key.is_empty()),
+        ("a key", steps.is_some_and(|steps| !steps.key.is_empty())),
+        ("a unique key", work.unless_waiting || !task.unique_key.is_empty()),
         ("a trace context", task.trace_context.is_some()),
-        ("a parent task", template.parent.is_some()),
-        ("a watch for new files", template.watch.is_some()),
-        ("tasks to wait for", template.plan.as_ref().is_some_and(|plan| !plan.after.is_empty())),
+        ("a parent task", steps.is_some_and(|steps| steps.parent.is_some())),
+        ("a watch for new files", steps.is_some_and(|steps| steps.watch.is_some())),
+        ("tasks to wait for", work.plan.as_ref().is_some_and(|plan| !plan.after.is_empty())),
         ("a start time", task.not_before_ms > 0),
         ("a fixed expiry date", task.expires_at_ms > 0),
     ];
@@ -74,7 +73,7 @@ fn check_template(template: &v1::TaskSubmission, work: &v1::SubmitRequest, task:
         return Err(Fault::new(Code::Invalid, text));
     }
     let sizes = [
-        ("task", template.encoded_len(), TEMPLATE_BYTES_MAX, "move large data into a file"),
+        ("task", bytes, TEMPLATE_BYTES_MAX, "move large data into a file"),
         ("task name", task.name.len(), TASK_NAME_BYTES_MAX, "shorten it"),
     ];
     sizes.into_iter().find(|(_, bytes, max, _)| bytes > max).map_or(Ok(()), |(what, bytes, max, advice)| {
@@ -90,12 +89,11 @@ pub fn task_for(
     period_ms: u64,
     now_ms: u64,
     id: [u8; 16],
-) -> Result<v1::TaskSubmission, Fault> {
-    let mut submission = v1::TaskSubmission::decode(definition.template.clone())
+) -> Result<v1::SubmitRequest, Fault> {
+    let mut submission = stored::decode(definition.template.clone())
         .map_err(|error| Fault::new(Code::Internal, format!("the schedule's task cannot be read: {error}")))?;
-    let work = submission.work.get_or_insert_default();
-    work.submission_id = id.to_vec().into();
-    let task = work.task.get_or_insert_default();
+    submission.submission_id = id.to_vec().into();
+    let task = submission.task.get_or_insert_default();
     let name: &str = if task.name.is_empty() { &key.name } else { &task.name };
     task.name = format!("{name}-{}", period_label(period_ms));
     if definition.expires_after_ms > 0 {
@@ -140,11 +138,9 @@ pub(super) fn renewal(ScheduleKey { owner, name }: &ScheduleKey) -> String {
 }
 
 /// Admits a schedule's task, as a plain task if it needs no more.
-pub fn admit_scheduled(mut task: v1::TaskSubmission, facts: Facts<'_>) -> Result<Command, Rejection> {
-    let (work, plan) = (task.work.take(), task.plan.take());
-    if task == v1::TaskSubmission::default() {
-        return Ok(Command::Submit(Box::new(admit(work.unwrap_or_default(), plan.unwrap_or_default(), facts)?)));
-    }
-    let admitted = admit_task(v1::TaskSubmission { work, plan, ..task }, TaskExtras::default(), None, facts)?;
-    Ok(Command::SubmitWorkflow(Box::new(admitted.command)))
+pub fn admit_scheduled(task: v1::SubmitRequest, facts: Facts<'_>) -> Result<Command, Rejection> {
+    Ok(match task.used_steps() {
+        None => Command::Submit(Box::new(admit(task, facts)?)),
+        Some(_) => Command::SubmitWorkflow(Box::new(admit_task(task, TaskExtras::default(), None, facts)?.command)),
+    })
 }

@@ -20,10 +20,9 @@ fn periods(cron: &str, date: &str) -> Vec<String> {
         .collect()
 }
 
-fn declare(cron: &str, change: impl FnOnce(&mut v1::TaskSubmission)) -> Result<Schedule, Fault> {
+fn declare(cron: &str, change: impl FnOnce(&mut v1::SubmitRequest)) -> Result<Schedule, Fault> {
     let task = Some(v1::TaskSpec { queue: "q".into(), group: "higgs".into(), ..Default::default() });
-    let work = Some(v1::SubmitRequest { task, array: 2, ..Default::default() });
-    let mut task = v1::TaskSubmission { work, ..Default::default() };
+    let mut task = v1::SubmitRequest { task, array: 2, ..Default::default() };
     change(&mut task);
     let spec = v1::ScheduleSpec {
         name: "nightly".into(),
@@ -83,8 +82,14 @@ fn invalid_declarations_are_refused_with_the_cause() {
         assert!(declare(cron, |_| ()).unwrap_err().message.contains(cause), "{cron}");
     }
     assert!(Calendar::parse("@daily", "Mars/Olympus").is_err());
-    assert!(declare("@daily", |task| task.key = "k".into()).unwrap_err().message.contains("a key"));
-    let large = declare("@daily", |task| task.notify = vec!["x".repeat(TEMPLATE_BYTES_MAX)]);
+    assert!(
+        declare("@daily", |task| task.steps.get_or_insert_default().key = "k".into())
+            .unwrap_err()
+            .message
+            .contains("a key")
+    );
+    let large =
+        declare("@daily", |task| task.steps.get_or_insert_default().notify = vec!["x".repeat(TEMPLATE_BYTES_MAX)]);
     assert!(large.unwrap_err().message.contains("at most 65536"));
 }
 
@@ -129,10 +134,10 @@ fn the_group_does_not_see_the_variables_of_any_step() {
     let body = bytes::Bytes::from(r#"{"argv":["a"],"inherited":{"A":"SECRET"}}"#);
     let step = Some(v1::StepSpec { body: body.clone(), ..Default::default() });
     let schedule = declare("@daily", |task| {
-        let work = task.work.as_mut().unwrap();
-        work.task.as_mut().unwrap().body = body.clone();
-        work.jobs = vec![v1::JobSpec { body, ..Default::default() }];
-        (task.build, task.merge) = (step.clone(), Some(v1::Merge { step, ..Default::default() }));
+        task.task.as_mut().unwrap().body = body.clone();
+        task.jobs = vec![v1::JobSpec { body, ..Default::default() }];
+        let steps = task.steps.get_or_insert_default();
+        (steps.build, steps.merge) = (step.clone(), Some(v1::Merge { step, ..Default::default() }));
     });
     let schedule = schedule.unwrap();
     let secrets = |who| format!("{:?}", view(&schedule, ShardId(1), &user(who), 0, 1)).matches("SECRET").count();
@@ -141,8 +146,10 @@ fn the_group_does_not_see_the_variables_of_any_step() {
 
 #[test]
 fn templates_and_webhooks_are_private() {
-    let schedule = declare("@daily", |task| task.notify = vec!["https://example.org/secret".into()]).unwrap();
-    let targets = |who| view(&schedule, ShardId(1), &who, 0, 1).task.map(|task| task.notify.len());
+    let schedule =
+        declare("@daily", |task| task.steps.get_or_insert_default().notify = vec!["https://example.org/secret".into()])
+            .unwrap();
+    let targets = |who| view(&schedule, ShardId(1), &who, 0, 1).task.map(|task| task.steps.unwrap().notify.len());
     assert_eq!([user("ann"), user("bob"), Principal::sponsored("ann", &[])].map(targets), [Some(1), Some(0), None]);
 }
 

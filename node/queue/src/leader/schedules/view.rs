@@ -1,11 +1,11 @@
 //! Shows a schedule to a caller.
 
 use super::calendar::Calendar;
+use crate::leader::admission::stored;
 use crate::leader::rights::Principal;
 use crate::records::schedule::Schedule;
 use bytes::Bytes;
 use moso_proto::{ShardId, v1};
-use prost::Message as _;
 
 /// The view with the next `periods` periods, without what the caller may not see.
 pub fn view(schedule: &Schedule, shard: ShardId, who: &Principal, now_ms: u64, periods: usize) -> v1::ScheduleView {
@@ -15,12 +15,12 @@ pub fn view(schedule: &Schedule, shard: ShardId, who: &Principal, now_ms: u64, p
         calendar.iter().flat_map(|calendar| calendar.open_periods(now_ms.max(schedule.after_ms), &schedule.fired));
     let next_ms = next.take(periods).collect();
     let is_shown = who.may_read(&key.owner, &definition.group) && !definition.template.is_empty();
-    let mut task = is_shown.then(|| v1::TaskSubmission::decode(definition.template.clone()).ok()).flatten();
+    let mut task = is_shown.then(|| stored::decode(definition.template.clone()).ok()).flatten();
     task.iter_mut().flat_map(bodies).for_each(|body| who.redact_body(&key.owner, body));
     let mut error = schedule.error.clone();
     // The address of a webhook is often a secret, and an error may quote it or the name of a file.
     if !who.may_steer(&key.owner, &definition.group) {
-        task.iter_mut().for_each(|task| task.notify.clear());
+        task.iter_mut().flat_map(|task| &mut task.steps).for_each(|steps| steps.notify.clear());
         error = error.map(|(time_ms, _)| (time_ms, "the task was refused; its owner can see why".into()));
     }
     let (last_error_ms, last_error) = error.unwrap_or_default();
@@ -49,14 +49,14 @@ pub fn view(schedule: &Schedule, shard: ShardId, who: &Principal, now_ms: u64, p
         task,
         expires_after_ms: definition.expires_after_ms,
         rights_until_ms: schedule.operator_until_ms().unwrap_or(0),
+        author: definition.author.user.to_string(),
     }
 }
 
-fn bodies(task: &mut v1::TaskSubmission) -> impl Iterator<Item = &mut Bytes> {
-    let work = task.work.iter_mut().flat_map(|work| {
-        let own = work.jobs.iter_mut().map(|job| &mut job.body);
-        work.task.iter_mut().map(|task| &mut task.body).chain(own)
+fn bodies(task: &mut v1::SubmitRequest) -> impl Iterator<Item = &mut Bytes> {
+    let work = task.task.iter_mut().map(|task| &mut task.body).chain(task.jobs.iter_mut().map(|job| &mut job.body));
+    let steps = task.steps.as_deref_mut().into_iter().flat_map(|v1::Steps { build, merge, close, .. }| {
+        [build.as_mut(), merge.as_mut().and_then(|merge| merge.step.as_mut()), close.as_mut()]
     });
-    let steps = [task.build.as_mut(), task.merge.as_mut().and_then(|merge| merge.step.as_mut()), task.close.as_mut()];
-    work.chain(steps.into_iter().flatten().map(|step| &mut step.body))
+    work.chain(steps.flatten().map(|step| &mut step.body))
 }

@@ -10,6 +10,7 @@ use crate::records::job::Job;
 use crate::records::task::Task;
 use moso_proto::{JobState, TaskId, TaskState, v1};
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 /// Selects jobs or tasks. Empty fields match everything.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -33,6 +34,9 @@ pub struct Filter {
     /// Only ended jobs whose cause looks like this to the caller.
     #[serde(default, skip_serializing_if = "is_default")]
     pub failure: Option<Box<(String, Caller)>>,
+    /// Only what has ended in this way.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub ending: Option<Ending>,
     /// Only jobs that are held. A search for targets also counts those that wait.
     #[serde(default, skip_serializing_if = "is_default")]
     pub only_held: bool,
@@ -41,7 +45,23 @@ pub struct Filter {
     pub waiting_before_ms: Option<u64>,
 }
 
+/// Conditions that only ended jobs and tasks meet.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Ending {
+    /// An exit code or error code.
+    pub error: Option<i32>,
+    pub ended_ms: Range<u64>,
+}
+
 impl Filter {
+    /// `ended_ms`: 0 if it has not ended. `codes`: a job's exit code and error codes.
+    pub fn end(&self, ended_ms: u64, codes: impl IntoIterator<Item = i32>) -> bool {
+        self.ending.as_ref().is_none_or(|ending| {
+            let has_code = |wanted| codes.into_iter().any(|code| code == wanted);
+            ended_ms > 0 && ending.ended_ms.contains(&ended_ms) && ending.error.is_none_or(has_code)
+        })
+    }
+
     /// `home`: the pool from which the job came to its queue, or 0.
     pub fn class(&self, class: &crate::ClassKey, home: u32) -> bool {
         self.place(class.queue, home, &class.body_type)
@@ -69,7 +89,10 @@ impl Filter {
 
     /// Whether a job meets the conditions other than IDs and states.
     pub fn ended_job(&self, ended: &EndedJob) -> bool {
-        self.class(&ended.key, ended.job.home) && self.cause(&ended.key.owner, &ended.key.group, || ended.cause())
+        let codes = ended.report.errors.iter().map(|error| error.1).chain([ended.report.exit_code]);
+        self.class(&ended.key, ended.job.home)
+            && self.end(ended.ended_ms, codes)
+            && self.cause(&ended.key.owner, &ended.key.group, || ended.cause())
     }
 
     /// Whether there are such conditions.
@@ -114,14 +137,15 @@ impl Filter {
         // A running job may have come from the wanted queue.
         let home = |class: &crate::Class| self.queue.filter(|_| class.leased() > 0).unwrap_or(0);
         let matches = |class| has_state(class) && self.class(&class.key, home(class));
-        TaskState::LIVE.into_iter().any(|state| self.task_state(state))
+        self.ending.is_none()
+            && TaskState::LIVE.into_iter().any(|state| self.task_state(state))
             && (self.by_id || machine.classes().iter().any(|(_, class)| matches(class)))
     }
 
     fn wait(&self, state: JobState, is_held: bool, since_ms: u64) -> bool {
         let waits = matches!(state, JobState::Defined | JobState::Waiting);
         let is_new = waits && self.waiting_before_ms.is_some_and(|ms| since_ms >= ms);
-        self.state(state) && (is_held || waits || !self.only_held) && !is_new
+        self.state(state) && (is_held || waits || !self.only_held) && !is_new && self.ending.is_none()
     }
 
     pub fn state(&self, state: JobState) -> bool {
@@ -142,7 +166,7 @@ impl Filter {
     /// Steps count only as parts of their task.
     pub fn live_task(&self, machine: &Machine, task: &Task) -> bool {
         let state = || machine.steps(task.seq).map_or_else(|| task.state(), |steps| steps.state());
-        task.is_task() && self.task(task.seq, &machine.classes().get(task.class).key, state)
+        task.is_task() && self.ending.is_none() && self.task(task.seq, &machine.classes().get(task.class).key, state)
     }
 
     /// The live tasks and steps that may have matching jobs from this number on.
@@ -163,13 +187,25 @@ impl Filter {
         let error = job.errors.first().map(|error| (&*error.source, error.code, &*error.text));
         (self.states.is_empty() || self.states.iter().any(|s| s.name() == job.state))
             && (self.tasks.is_empty() || self.tasks.contains(&TaskId(job.task_id).seq()))
-            && self.queue.is_none_or(|id| meta.queue_by_id(id).is_some_and(|q| *q.name == *job.queue))
-            && self.share.is_none_or(|id| meta.share_by_id(id).is_some_and(|s| *s.name == *job.share))
-            && is(&self.owner, &job.owner)
-            && is(&self.group, &job.group)
-            && is(&self.label, &job.label)
-            && is(&self.kind, if job.body_type.is_empty() { crate::ClassKey::UNTYPED } else { &job.body_type })
+            && self.names([&job.queue, &job.share, &job.owner, &job.group, &job.label, &job.body_type], meta)
+            && self.end(job.ended_ms, job.errors.iter().map(|error| error.code).chain([job.exit_code]))
             && self.cause(&job.owner, &job.group, || Cause::new(error, job.exit_code))
+    }
+
+    pub fn task_view(&self, task: &v1::TaskView, meta: &MetaView) -> bool {
+        (self.task_states.is_empty() || self.task_states.contains(&task.state))
+            && (!self.by_id || self.tasks.contains(&TaskId(task.task_id).seq()))
+            && self.names([&task.queue, &task.share, &task.owner, &task.group, &task.label, &task.body_type], meta)
+            && self.end(task.ended_ms, None)
+    }
+
+    fn names(&self, [queue, share, owner, group, label, kind]: [&str; 6], meta: &MetaView) -> bool {
+        self.queue.is_none_or(|id| meta.queue_by_id(id).is_some_and(|q| *q.name == *queue))
+            && self.share.is_none_or(|id| meta.share_by_id(id).is_some_and(|s| *s.name == *share))
+            && is(&self.owner, owner)
+            && is(&self.group, group)
+            && is(&self.label, label)
+            && is(&self.kind, if kind.is_empty() { crate::ClassKey::UNTYPED } else { kind })
     }
 
     pub fn wants_ended(&self) -> bool {

@@ -8,7 +8,7 @@ mod start;
 pub mod targets;
 
 pub use caller::Caller;
-pub use filter::Filter;
+pub use filter::{Ending, Filter};
 pub use right::{Right, RightfulTargets};
 pub use start::{Startable, Starter};
 pub use targets::{STEP_JOBS, Targets};

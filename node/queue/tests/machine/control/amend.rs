@@ -3,20 +3,20 @@ use crate::store::SHARD;
 use moso_proto::Code;
 use moso_proto::level::LEVEL;
 use moso_proto::step::Role::{Build, Merge, Work};
-use moso_proto::v1::{AmendRequest, StepChange};
+use moso_proto::v1::{StepChange, UpdateTaskRequest};
 use moso_queue::leader::rerun::Storage;
 use moso_queue::leader::rights::Principal;
 use moso_queue::records::command::{Action, Command, Target};
 
-fn request(change: StepChange) -> AmendRequest {
-    AmendRequest { steps: vec![change], ..Default::default() }
+fn request(change: StepChange) -> UpdateTaskRequest {
+    UpdateTaskRequest { steps: vec![change], ..Default::default() }
 }
 
-fn new_body() -> AmendRequest {
+fn new_body() -> UpdateTaskRequest {
     request(StepChange { body: "new".into(), ..Default::default() })
 }
 
-fn to_group(group: &str) -> AmendRequest {
+fn to_group(group: &str) -> UpdateTaskRequest {
     request(StepChange { group: Some(group.into()), ..Default::default() })
 }
 
@@ -25,7 +25,7 @@ fn has_new_body(cluster: &Cluster) -> bool {
 }
 
 #[track_caller]
-fn refused(cluster: &Cluster, request: AmendRequest) -> Code {
+fn refused(cluster: &Cluster, request: UpdateTaskRequest) -> Code {
     let before = cluster.machine().rounds();
     let fault = cluster.amend(request).unwrap_err();
     assert_eq!(cluster.machine().rounds(), before, "{fault:?}");
@@ -46,7 +46,7 @@ fn a_change_alone_reruns_nothing_and_needs_a_live_task() {
 fn a_task_that_is_done_keeps_a_change_for_later_jobs() {
     let cluster = Cluster::new("array=1");
     cluster.run(Work, &[0]);
-    assert_eq!(cluster.amend(AmendRequest { retry: true, ..new_body() }).unwrap().changed, 0);
+    assert_eq!(cluster.amend(UpdateTaskRequest { retry: true, ..new_body() }).unwrap().changed, 0);
     assert!(has_new_body(&cluster) && cluster.task().has_succeeded);
 }
 
@@ -54,12 +54,12 @@ fn a_task_that_is_done_keeps_a_change_for_later_jobs() {
 fn requests_that_do_not_fit_the_task_are_refused() {
     let (cluster, none) = (Cluster::new("array=2"), StepChange::default);
     for invalid in [
-        AmendRequest { attempts: 1, ..new_body() },
-        AmendRequest { ends_watch: true, ..new_body() },
-        AmendRequest { finished: true, ..new_body() },
-        AmendRequest { retry: true, finished_jobs: vec![SHARD.id(TASK)], ..new_body() },
-        AmendRequest { retry: true, finished_jobs: vec![SHARD.id(TASK + 3)], ..new_body() },
-        AmendRequest { steps: [to_group("a").steps, to_group("b").steps].concat(), ..new_body() },
+        UpdateTaskRequest { attempts: 1, ..new_body() },
+        UpdateTaskRequest { ends_watch: true, ..new_body() },
+        UpdateTaskRequest { finished: true, ..new_body() },
+        UpdateTaskRequest { retry: true, finished_jobs: vec![SHARD.id(TASK)], ..new_body() },
+        UpdateTaskRequest { retry: true, finished_jobs: vec![SHARD.id(TASK + 3)], ..new_body() },
+        UpdateTaskRequest { steps: [to_group("a").steps, to_group("b").steps].concat(), ..new_body() },
         request(StepChange { step: "merge".into(), ..none() }),
         request(StepChange { again: true, ..none() }),
         request(StepChange { jobs_per_job: 2, ..none() }),
@@ -68,9 +68,9 @@ fn requests_that_do_not_fit_the_task_are_refused() {
         assert_eq!(refused(&cluster, invalid.clone()), Code::Invalid, "{invalid:?}");
     }
     assert_eq!(refused(&cluster, request(StepChange { queue: "other".into(), ..none() })), Code::NotFound);
-    assert_eq!(refused(&cluster, AmendRequest { replaces: "another".into(), ..new_body() }), Code::Conflict);
+    assert_eq!(refused(&cluster, UpdateTaskRequest { replaces: "another".into(), ..new_body() }), Code::Conflict);
     let files = (0..17).map(|number| number.to_string()).collect();
-    assert_eq!(refused(&cluster, AmendRequest { files, ..new_body() }), Code::TooLarge);
+    assert_eq!(refused(&cluster, UpdateTaskRequest { files, ..new_body() }), Code::TooLarge);
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_correction_reruns_the_named_jobs_and_the_merges_that_read_them() {
     let cluster = Cluster::new("array=3 merge=1");
     cluster.run(Work, &[0, 0, 0]);
     cluster.run(Merge, &[0, 0, 0]);
-    cluster.amend(AmendRequest { retry: true, finished_jobs: vec![SHARD.id(TASK + 2)], ..new_body() }).unwrap();
+    cluster.amend(UpdateTaskRequest { retry: true, finished_jobs: vec![SHARD.id(TASK + 2)], ..new_body() }).unwrap();
     assert_eq!([Work, Merge].map(|role| cluster.live(role)), [[1], [1]]);
     assert_eq!(cluster.step(Work).stale(), 0);
 }
@@ -87,7 +87,7 @@ fn a_correction_reruns_the_named_jobs_and_the_merges_that_read_them() {
 fn a_correction_changes_nothing_if_a_finished_job_cannot_run_again() {
     let cluster = Cluster::new("array=2 close=true");
     cluster.run(Work, &[0, 1]);
-    assert_eq!(refused(&cluster, AmendRequest { retry: true, finished: true, ..new_body() }), Code::WrongState);
+    assert_eq!(refused(&cluster, UpdateTaskRequest { retry: true, finished: true, ..new_body() }), Code::WrongState);
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn a_repeated_request_builds_once() {
         let cluster = Cluster::at_level(level, "array=1 build=true");
         cluster.run(Build, &[exit_code]);
         let built = [7, 7, 8, 7].map(|request_id| {
-            cluster.amend_as(&user("ann"), AmendRequest { retry, ..rebuild.clone() }, request_id).unwrap();
+            cluster.amend_as(&user("ann"), UpdateTaskRequest { retry, ..rebuild.clone() }, request_id).unwrap();
             let count = cluster.live(Build).len();
             cluster.run(Build, &vec![0; count]);
             count
@@ -152,12 +152,14 @@ fn a_repeated_request_builds_once() {
 fn a_repeated_request_for_a_build_does_not_undo_a_kill() {
     for retry in [false, true] {
         let cluster = Cluster::new("array=1 build=true");
-        let rebuild =
-            AmendRequest { retry, ..request(StepChange { step: "build".into(), again: true, ..Default::default() }) };
+        let rebuild = UpdateTaskRequest {
+            retry,
+            ..request(StepChange { step: "build".into(), again: true, ..Default::default() })
+        };
         cluster.amend_as(&user("ann"), rebuild.clone(), 7).unwrap();
         cluster.script("kill", "");
         let killed = cluster.machine().digest();
-        cluster.amend_as(&user("ann"), AmendRequest { asked_ago_ms: 2_000, ..rebuild }, 7).unwrap();
+        cluster.amend_as(&user("ann"), UpdateTaskRequest { asked_ago_ms: 2_000, ..rebuild }, 7).unwrap();
         assert_eq!(cluster.machine().digest(), killed);
     }
 }

@@ -39,11 +39,16 @@ pub fn user(name: &str) -> Principal {
 }
 
 /// A request to retry the whole task.
-pub fn whole() -> v1::AgainRequest {
-    v1::AgainRequest {
-        selector: Some(v1::Selector { tasks: vec![SHARD.id(TASK)], ..Default::default() }),
-        ..Default::default()
-    }
+pub fn whole() -> v1::ActRequest {
+    retry_of(whole_task(), 0, false)
+}
+
+pub fn whole_task() -> v1::Selector {
+    v1::Selector::of_tasks([SHARD.id(TASK)])
+}
+
+pub fn retry_of(selector: v1::Selector, attempts: u32, finished: bool) -> v1::ActRequest {
+    v1::ActRequest::new(selector, v1::act_request::Action::Retry(v1::Retry { attempts, finished }))
 }
 
 fn finish<T>(future: impl Future<Output = T>) -> T {
@@ -166,21 +171,21 @@ impl Cluster {
         Facts { who, meta: &self.meta, now_ms: self.now_ms() }
     }
 
-    pub fn retry(&self, request: v1::AgainRequest) -> Result<Tally, Fault> {
+    pub fn retry(&self, request: v1::ActRequest) -> Result<Tally, Fault> {
         self.retry_as(&user("ann"), request, &Selection::Task(self.task()))
     }
 
-    pub fn retry_as(&self, who: &Principal, request: v1::AgainRequest, selection: &Selection) -> Result<Tally, Fault> {
-        let (retry, mut tally) = (Retry::new(request, self.facts(who))?, Tally::default());
+    pub fn retry_as(&self, who: &Principal, request: v1::ActRequest, selection: &Selection) -> Result<Tally, Fault> {
+        let (retry, mut tally) = (Retry::new(request, who)?, Tally::default());
         finish(Control { host: self, who }.retry(&retry, selection, &mut tally))?;
         tally.check().map(|()| tally)
     }
 
-    pub fn amend(&self, request: v1::AmendRequest) -> Result<Tally, Fault> {
+    pub fn amend(&self, request: v1::UpdateTaskRequest) -> Result<Tally, Fault> {
         self.amend_as(&user("ann"), request, self.now_ms())
     }
 
-    pub fn amend_as(&self, who: &Principal, request: v1::AmendRequest, request_id: u64) -> Result<Tally, Fault> {
+    pub fn amend_as(&self, who: &Principal, request: v1::UpdateTaskRequest, request_id: u64) -> Result<Tally, Fault> {
         finish(Control { host: self, who }.amend(self.task(), request, request_id, false))
     }
 }

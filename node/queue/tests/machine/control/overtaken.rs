@@ -57,7 +57,7 @@ fn page(cluster: &Cluster, filter: &Filter, action: &Action, from: u64, limit: u
     let targets = targets::find(&machine, filter, from, limit, &mut |_| true);
     assert!(targets.targets().len() <= limit + COMMAND_JOBS_MAX - PAGE_TARGETS, "{targets:?}");
     let (next, page) = (targets.next, RightfulTargets { targets, ..Default::default() });
-    let act = Act { action: action.clone(), selection: Default::default(), actor: "ann".into(), dry_run: false };
+    let act = Act { action: action.clone(), selector: Default::default(), actor: "ann".into(), dry_run: false };
     (act.commands(SHARD, filter, page, &mut Tally::default()).0, next)
 }
 

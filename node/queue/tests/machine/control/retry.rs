@@ -1,8 +1,8 @@
-use super::cluster::{Cluster, TASK, user, whole};
+use super::cluster::{Cluster, TASK, retry_of, user, whole, whole_task};
 use crate::store::SHARD;
 use moso_proto::Code;
 use moso_proto::step::Role::{Build, Merge, Work};
-use moso_proto::v1::{self, AgainRequest, AmendRequest, StepChange};
+use moso_proto::v1::{self, ActRequest, StepChange, UpdateTaskRequest};
 use moso_queue::leader::control::Skipped;
 use moso_queue::leader::control::retry::{LiveJobs, Retry, Selection, Selections};
 use moso_queue::leader::rights::Principal;
@@ -15,7 +15,7 @@ fn failed(fields: &str) -> Cluster {
     cluster
 }
 
-fn in_states(states: &[&str]) -> AgainRequest {
+fn in_states(states: &[&str]) -> ActRequest {
     let mut request = whole();
     request.selector.as_mut().unwrap().states = states.iter().map(|state| state.to_string()).collect();
     request
@@ -26,15 +26,14 @@ fn conditions_select_the_jobs_that_run_again() {
     let last_ms = failed("").machine().now_ms();
     for (request, expected) in [
         (whole(), &[1, 2][..]),
-        (AgainRequest { finished: true, ..whole() }, &[0, 1, 2]),
-        (AgainRequest { error: Some(2), ..whole() }, &[2]),
-        (AgainRequest { from_ms: last_ms, ..whole() }, &[2]),
-        (AgainRequest { to_ms: last_ms, ..whole() }, &[1]),
-        (AgainRequest { asked_ago_ms: 2_000, ..whole() }, &[1]),
+        (retry_of(whole_task(), 0, true), &[0, 1, 2]),
+        (retry_of(v1::Selector { error: Some(2), ..whole_task() }, 0, false), &[2]),
+        (retry_of(v1::Selector { ended_from_ms: last_ms, ..whole_task() }, 0, false), &[2]),
+        (retry_of(v1::Selector { ended_before_ms: last_ms, ..whole_task() }, 0, false), &[1]),
         (in_states(&["cancelled"]), &[]),
     ] {
         let cluster = failed("");
-        let trial = cluster.retry(AgainRequest { dry_run: true, ..request.clone() }).unwrap();
+        let trial = cluster.retry(ActRequest { dry_run: true, ..request.clone() }).unwrap();
         assert!(cluster.task().has_ended && cluster.resumed.get() == 0);
         let tally = cluster.retry(request.clone()).unwrap();
         assert_eq!(cluster.live(Work), expected, "{request:?}");
@@ -45,17 +44,18 @@ fn conditions_select_the_jobs_that_run_again() {
 
 #[test]
 fn live_jobs_are_affected_only_without_conditions_on_their_end() {
-    let (cluster, ann) = (failed(""), user("ann"));
-    let live = |request| Retry::new(request, cluster.facts(&ann)).map(|retry| retry.live).map_err(|fault| fault.code);
+    let ann = user("ann");
+    let live = |request| Retry::new(request, &ann).map(|retry| retry.live).map_err(|fault| fault.code);
     assert_eq!(live(whole()), Ok(LiveJobs::BackingOff));
     assert_eq!(live(in_states(&["failed"])), Ok(LiveJobs::None));
-    assert_eq!(live(AgainRequest { attempts: 2, ..whole() }), Ok(LiveJobs::All));
-    assert_eq!(live(AgainRequest { attempts: 2, error: Some(1), ..whole() }), Ok(LiveJobs::None));
+    assert_eq!(live(retry_of(whole_task(), 2, false)), Ok(LiveJobs::All));
+    assert_eq!(live(retry_of(v1::Selector { error: Some(1), ..whole_task() }, 2, false)), Ok(LiveJobs::None));
     let selector = Some(v1::Selector { queue: "Q".into(), ..Default::default() });
     for invalid in [
-        AgainRequest::default(),
-        AgainRequest { attempts: u32::MAX, ..whole() },
-        AgainRequest { selector, finished: true, ..whole() },
+        retry_of(v1::Selector::default(), 0, false),
+        retry_of(v1::Selector { ended_from_ms: 1, ..Default::default() }, 0, false),
+        retry_of(whole_task(), u32::MAX, false),
+        ActRequest { selector, ..retry_of(whole_task(), 0, true) },
     ] {
         assert_eq!(live(invalid), Err(Code::Invalid));
     }
@@ -78,7 +78,7 @@ fn a_retry_is_no_way_around_bans_and_limits() {
         assert!(cluster.task().has_ended);
     }
     let cluster = failed("").with_user("ann", r#"{"max_live":9}"#);
-    cluster.retry(AgainRequest { dry_run: true, ..whole() }).unwrap();
+    cluster.retry(ActRequest { dry_run: true, ..whole() }).unwrap();
     cluster.retry(whole()).unwrap();
     assert_eq!(cluster.charged.get(), 2);
 }
@@ -90,7 +90,7 @@ fn a_job_does_not_run_again_with_a_priority_that_an_operator_gave_it() {
     cluster.run(Work, &[1]);
     assert_eq!(cluster.retry(whole()).unwrap_err().code, Code::Forbidden);
     let steps = vec![StepChange { priority: Some(1), ..Default::default() }];
-    assert_eq!(cluster.amend(AmendRequest { steps, retry: true, ..Default::default() }).unwrap().changed, 1);
+    assert_eq!(cluster.amend(UpdateTaskRequest { steps, retry: true, ..Default::default() }).unwrap().changed, 1);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn remade_outputs_are_merged_again_but_not_built_again() {
     cluster.run(Work, &[0, 0]);
     cluster.run(Merge, &[0, 0]);
     assert_eq!((cluster.retry(whole()).unwrap().changed, cluster.resumed.get()), (0, 0));
-    let tally = cluster.retry(AgainRequest { finished: true, ..whole() }).unwrap();
+    let tally = cluster.retry(retry_of(whole_task(), 0, true)).unwrap();
     assert!(tally.skipped.is_empty(), "{tally:?}");
     assert_eq!([Build, Work, Merge].map(|role| cluster.live(role).len()), [0, 2, 2]);
 }
@@ -121,7 +121,7 @@ fn a_killed_task_without_jobs_continues_only_if_it_is_named() {
     let cluster = Cluster::new("array=2 parent=1");
     cluster.script("kill", "");
     let selector = Some(v1::Selector { queue: "Q".into(), ..Default::default() });
-    assert_eq!(cluster.retry(AgainRequest { selector, ..whole() }).unwrap().changed, 0);
+    assert_eq!(cluster.retry(ActRequest { selector, ..whole() }).unwrap().changed, 0);
     assert_eq!(cluster.retry(whole()).unwrap().changed, 1);
     assert!(!cluster.task().has_ended);
 }
@@ -131,14 +131,14 @@ fn a_task_of_a_deleted_queue_must_be_moved() {
     let cluster = failed("queue=9");
     assert_eq!(cluster.retry(whole()).unwrap_err().code, Code::NotFound);
     let steps = vec![StepChange { queue: "Q".into(), ..Default::default() }];
-    assert_eq!(cluster.amend(AmendRequest { steps, retry: true, ..Default::default() }).unwrap().changed, 2);
+    assert_eq!(cluster.amend(UpdateTaskRequest { steps, retry: true, ..Default::default() }).unwrap().changed, 2);
     assert!(!cluster.task().is_queue_deleted);
 }
 
 #[test]
 fn named_jobs_run_again_without_their_neighbours() {
     let (cluster, ann, mut selections) = (failed(""), user("ann"), Selections::default());
-    let retry = Retry::new(whole(), cluster.facts(&ann)).unwrap();
+    let retry = Retry::new(whole(), &ann).unwrap();
     let job = |index: u32, state: &str| v1::JobView {
         job_id: SHARD.id(TASK + 1 + u64::from(index)),
         task_id: SHARD.id(TASK),

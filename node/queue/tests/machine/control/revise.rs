@@ -1,18 +1,18 @@
 use super::cluster::{Cluster, user, whole};
 use moso_proto::Code;
 use moso_proto::step::Role::{self, Build, Close, Merge, Work};
-use moso_proto::v1::{AmendRequest, Positions, StepChange};
+use moso_proto::v1::{Positions, StepChange, UpdateTaskRequest};
 use moso_queue::Command;
 use moso_queue::records::command::Outcome;
 
-fn new_body(role: Role) -> AmendRequest {
+fn new_body(role: Role) -> UpdateTaskRequest {
     let change =
         StepChange { step: role.name().into(), body: "new".into(), again: role == Build, ..Default::default() };
-    AmendRequest { steps: vec![change], ..Default::default() }
+    UpdateTaskRequest { steps: vec![change], ..Default::default() }
 }
 
-fn changed(start: u32, end: u32) -> AmendRequest {
-    AmendRequest { retry: true, changed_jobs: vec![Positions { start, end }], ..Default::default() }
+fn changed(start: u32, end: u32) -> UpdateTaskRequest {
+    UpdateTaskRequest { retry: true, changed_jobs: vec![Positions { start, end }], ..Default::default() }
 }
 
 fn start(cluster: &Cluster, position: u32) -> (u64, u32) {
@@ -53,7 +53,7 @@ fn a_task_whose_stale_output_cannot_be_replaced_never_succeeds() {
     cluster.run(Work, &[0]);
     cluster.run(Close, &[0]);
     assert!(cluster.task().has_succeeded);
-    cluster.amend(AmendRequest { steps: new_body(Work).steps, ..changed(0, 1) }).unwrap();
+    cluster.amend(UpdateTaskRequest { steps: new_body(Work).steps, ..changed(0, 1) }).unwrap();
     assert!(cluster.task().has_ended && !cluster.task().has_succeeded);
 }
 

@@ -16,56 +16,42 @@ use moso_queue::leader::select::{Filter, RightfulTargets, Startable};
 use moso_queue::records::command::{Action, Reply};
 
 impl JobsApi {
-    pub(crate) async fn act_request(&self, who: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
-        self.act_at_once(who, &self.check_act(who, request, v1::Selection::default()).await?).await
-    }
-
     /// PanDA's calls select jobs by their state, and release them from that state alone.
     pub(crate) async fn act_for_panda(&self, who: &Principal, request: v1::ActRequest) -> Result<v1::ActReply, Fault> {
-        let mut act = self.check_act(who, request, v1::Selection::default()).await?;
+        let (mut act, mut tally) = (self.check_act(who, request).await?, Tally::default());
         if act.action == Action::Resume {
             act.action = Action::Release;
         }
-        self.act_at_once(who, &act).await
+        let result = self.act_on_all(who, &act, &Token::default(), &mut tally).await;
+        self.audit(who, &act, &tally);
+        result.and(tally.check()).map(|()| tally.into_reply())
     }
 
-    pub(super) async fn check_act(
-        &self,
-        who: &Principal,
-        request: v1::ActRequest,
-        conditions: v1::Selection,
-    ) -> Result<Act, Fault> {
+    pub(super) async fn check_act(&self, who: &Principal, request: v1::ActRequest) -> Result<Act, Fault> {
         let mut meta = self.meta();
         if let Some(v1::act_request::Action::Move(v1::Move { queue })) = &request.action {
             self.router.make_pool(queue).await?;
             meta = self.router.meta_with(&[(kind::QUEUE, queue)]).await?;
         }
-        Act::within(request, conditions, self.facts(who, &meta)).map_err(|rejection| self.rejected(who, rejection))
-    }
-
-    pub(super) async fn act_at_once(&self, who: &Principal, act: &Act) -> Result<v1::ActReply, Fault> {
-        let mut tally = Tally::default();
-        let result = self.act_on_all(who, act, &Token::default(), &mut tally).await;
-        self.audit(who, act, &tally);
-        result.and(tally.check()).map(|()| tally.action_reply())
+        Act::new(request, self.facts(who, &meta)).map_err(|rejection| self.rejected(who, rejection))
     }
 
     pub(super) fn audit(&self, who: &Principal, act: &Act, tally: &Tally) {
-        self.audit_as(who, (&act.actor, verb(&act.action), act.dry_run), &act.selection, tally);
+        self.audit_as(who, (&act.actor, verb(&act.action), act.dry_run), &act.selector, tally);
     }
 
     pub(super) fn audit_as(
         &self,
         who: &Principal,
         (actor, verb, dry_run): (&str, &'static str, bool),
-        selection: &v1::Selection,
+        selector: &v1::Selector,
         tally: &Tally,
     ) {
         if tally.skipped.contains_key(&Skipped::NotOwner) {
             self.guard.rejections().count("jobs of others", &who.user);
         }
         if let Some(outcome) = tally.outcome(who).filter(|_| !dry_run) {
-            self.guard.did(actor, verb, describe(selection), outcome);
+            self.guard.did(actor, verb, describe(selector), outcome);
         }
     }
 
@@ -76,7 +62,7 @@ impl JobsApi {
         token: &Token,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
-        for (shard, mut filter) in self.scope_of(&act.selection, Of::Jobs, who).await?.filters {
+        for (shard, mut filter) in self.scope_of(&act.selector, Of::Jobs, who).await?.filters {
             filter.only_held = act.action == Action::Resume;
             let ends_waits = matches!(act.action, Action::Release | Action::StartNow);
             filter.waiting_before_ms = token.began_ms(shard).filter(|_| ends_waits);
@@ -162,8 +148,7 @@ fn verb(action: &Action) -> &'static str {
 }
 
 /// Describes the selected jobs for the audit log.
-fn describe(selection: &v1::Selection) -> String {
-    let selector = selection.selector.clone().unwrap_or_default();
+fn describe(selector: &v1::Selector) -> String {
     let first = |ids: &[u64]| match ids {
         [] => String::new(),
         [one] => one.to_string(),
@@ -178,9 +163,10 @@ fn describe(selection: &v1::Selection) -> String {
         ("group", selector.group.clone()),
         ("share", selector.share.clone()),
         ("label", selector.label.clone()),
-        ("kind", selection.kind.clone()),
+        ("kind", selector.kind.clone()),
         // The rest is the private text of an error.
-        ("failure", selection.failure.split(':').next().unwrap_or_default().to_owned()),
+        ("failure", selector.failure.split(':').next().unwrap_or_default().to_owned()),
+        ("error", selector.error.map(|code| code.to_string()).unwrap_or_default()),
     ];
     let given = fields.iter().filter(|(_, value)| !value.is_empty());
     given.map(|(field, value)| format!("{field} {value}")).collect::<Vec<_>>().join(", ")

@@ -39,7 +39,7 @@ impl JobsApi {
         };
         let jobs = first.into_iter().zip(jobs).map(run).collect::<Result<_, _>>()?;
         let owner = required_owner(who).map(str::to_owned);
-        let _watch = self.watches.try_acquire().map_err(|_| self.full("requests waiting for jobs"))?;
+        let _watch = self.awaits.try_acquire().map_err(|_| self.full("requests waiting for jobs"))?;
         let (call, mut stopping) = (Awaited { jobs, wait_ms, owner }, self.stopping.clone());
         tokio::select! {
             reply = self.router.query(shard, &call) => match reply {

@@ -51,14 +51,11 @@ impl JobsApi {
         Ok(v1::KindCounts { kinds: kinds.collect(), incomplete })
     }
 
-    pub(super) async fn failures(&self, who: &Principal, selection: v1::Selection) -> Result<v1::FailureGroups, Fault> {
-        let scope = self.scope_of(&selection, Of::Jobs, who).await?;
-        let selector = selection.selector.clone().unwrap_or_default();
-        if !selector.jobs.is_empty() || selector.states.iter().any(|state| state != "failed") {
-            return Err(invalid(
-                "failures can be grouped within a task, queue, kind, owner, group, share or label, but not by job or \
-                 state",
-            ));
+    pub(super) async fn failures(&self, who: &Principal, selector: v1::Selector) -> Result<v1::FailureGroups, Fault> {
+        let Some(selector) = self.resolve(who, selector).await? else { return Ok(v1::FailureGroups::default()) };
+        let scope = self.scope_of(&selector, Of::Jobs, who).await?;
+        if selector.states.iter().any(|state| state != "failed") {
+            return Err(invalid("only failed jobs have failures: select no other state"));
         }
         let call = |(shard, filter)| (shard, GroupFailures { filter, caller: Caller(who.clone()), below: LAST_KEY });
         let mut all = BTreeMap::<String, (u64, (u64, u64))>::new();
@@ -69,8 +66,8 @@ impl JobsApi {
             }
             all.len()
         };
-        let incomplete = if scope.by_id {
-            self.count_listed(who, selection, &mut add).await?
+        let incomplete = if scope.by_id || selector.has_ending() {
+            self.count_listed(who, selector, &mut add).await?
         } else {
             let calls = scope.filters.into_iter().map(call).collect();
             self.count_all(calls, |call, below| GroupFailures { below, ..call }, add).await?
@@ -83,17 +80,18 @@ impl JobsApi {
         Ok(v1::FailureGroups { groups, incomplete })
     }
 
-    /// Like [`count_all`](Self::count_all), for the failed jobs of some tasks. The index of failures has those of all tasks.
+    /// Like [`count_all`](Self::count_all), for conditions that the index of failures does not show.
     async fn count_listed(
         &self,
         who: &Principal,
-        mut selection: v1::Selection,
+        mut selector: v1::Selector,
         add: &mut impl FnMut(u16, BTreeMap<String, (u64, (u64, u64))>) -> usize,
     ) -> Result<String, Fault> {
-        selection.selector.get_or_insert_default().states = vec![JobState::Failed.to_string()];
+        selector.states = vec![JobState::Failed.to_string()];
         let (began, caller, mut cursor, mut rows) = (Instant::now(), Caller(who.clone()), String::new(), 0);
         loop {
-            let page = v1::SelectionPage { selection: Some(selection.clone()), limit: PAGE_JOBS, cursor };
+            let page =
+                v1::ListRequest { selector: Some(selector.clone()), limit: PAGE_JOBS, cursor, ..Default::default() };
             let (jobs, next) = self.unredacted_jobs(who, page).await?;
             for job in jobs {
                 let error = job.errors.first().map(|error| (&*error.source, error.code, &*error.text));

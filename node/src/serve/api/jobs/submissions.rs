@@ -105,7 +105,7 @@ async fn stops(stopping: &mut watch::Receiver<bool>) {
 
 async fn answer(api: &JobsApi, who: &Principal, submission: v1::NumberedSubmission) -> v1::SubmitAnswer {
     let number = submission.number;
-    match api.submit_request(who, submission.request.unwrap_or_default(), v1::Plan::default()).await {
+    match api.submit_request(who, submission.request.unwrap_or_default()).await {
         Ok(reply) => v1::SubmitAnswer { number, reply: Some(reply), fault: None },
         Err(fault) => refused(api, number, fault),
     }

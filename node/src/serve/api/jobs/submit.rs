@@ -11,10 +11,10 @@ use moso_proto::object::kind;
 use moso_proto::pool::is_pool;
 use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
-use moso_queue::leader::admission::{Prerequisites, admit, check, undefined_limit};
+use moso_queue::leader::admission::{Prerequisites, TaskExtras, admit, check, step_needs, undefined_limit};
 use moso_queue::leader::rights::Principal;
 use moso_queue::meta::MetaView;
-use moso_queue::records::command::{Reply, Submit};
+use moso_queue::records::command::{Reply, Submit, unless_waiting};
 use prost::Message as _;
 use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
@@ -33,32 +33,24 @@ impl JobsApi {
         admitted
     }
 
-    pub(crate) fn submit_request(
-        &self,
-        who: &Principal,
-        request: v1::SubmitRequest,
-        plan: v1::Plan,
-    ) -> impl Future<Output = Result<v1::SubmitReply, Fault>> {
-        self.submit_as(who, request, plan, |_| ())
-    }
-
-    /// `convert` may turn the encoded submission into another command.
-    pub(super) async fn submit_as(
+    pub(crate) async fn submit_request(
         &self,
         who: &Principal,
         mut request: v1::SubmitRequest,
-        plan: v1::Plan,
-        convert: fn(&mut Vec<u8>),
     ) -> Result<v1::SubmitReply, Fault> {
+        if request.used_steps().is_some() {
+            return Box::pin(self.submit_workflow(who, request, TaskExtras::default())).await;
+        }
         let _reserved = self.reserve(request.encoded_len())?;
         let shard = match request.task.as_ref().filter(|spec| !spec.unique_key.is_empty()) {
             Some(spec) => shard_of_unique_key(&spec.queue, &spec.unique_key, self.router.node_state.shards.founding()),
             None => self.shard_of_submission(&request.submission_id).await?,
         };
-        let meta = self.fetch_prerequisites(who, &request, Vec::new()).await?;
+        let meta = self.fetch_prerequisites(who, &request).await?;
         let files = request.task.as_mut().map(|spec| std::mem::take(&mut spec.files)).unwrap_or_default();
         let names_backoff = request.task.as_ref().and_then(|spec| spec.retry?.backoff_initial_ms).is_some();
-        let mut submit = admit(request, plan, self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
+        let passes_key_on = request.unless_waiting;
+        let mut submit = admit(request, self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
         self.check_dependencies(&submit).await?;
         self.check_shard_capacity(shard, &meta)?;
         self.check_failed_payloads(&submit.class.owner, &meta)?;
@@ -71,7 +63,9 @@ impl JobsApi {
         } else {
             fingerprint::encode_with_default_backoff(&mut submit)
         };
-        convert(&mut command);
+        if passes_key_on {
+            unless_waiting(&mut command);
+        }
         let reply = match files.is_empty() {
             true => self.router.submit(shard.0, command.into()).await?,
             false => Box::pin(self.submit_with_files(shard, command.into(), files)).await?,
@@ -103,10 +97,10 @@ impl JobsApi {
         &self,
         who: &Principal,
         request: &v1::SubmitRequest,
-        steps: Vec<&v1::Needs>,
     ) -> Result<Arc<MetaView>, Fault> {
         // Not an `ArcSwap` guard: a thread has only a few fast ones, and many submissions wait at once.
         let known = self.meta();
+        let steps = request.steps.as_deref().map(step_needs).unwrap_or_default();
         let Prerequisites { queue, share, limits } =
             Prerequisites::of(request, steps, self.facts(who, &known)).map_err(|why| self.rejected(who, why))?;
         for limit in limits {

@@ -97,7 +97,7 @@ impl JobsApi {
             return Ok(true);
         }
         // A job reads the manifest of its task's parent if that task's workers did not report their outputs.
-        for id in self.downstream_of(tasks.clone()).await?.task_ids {
+        for id in self.downstream_of(tasks.clone()).await? {
             if found(self.task(id).await)?.is_some_and(|task| tasks.contains(&task.parent))
                 && self.runs_one_of(who, vec![id]).await?
             {
@@ -142,7 +142,7 @@ impl JobsApi {
         for queue in queues {
             let selector = Some(v1::Selector { queue: queue.into(), ..selector.clone() });
             let page =
-                Box::pin(self.list::<v1::JobView>(v1::ListRequest { selector, limit: 1, cursor: String::new() })).await;
+                Box::pin(self.list::<v1::JobView>(v1::ListRequest { selector, limit: 1, ..Default::default() })).await;
             if found(page)?.is_some_and(|(jobs, _)| jobs.iter().any(|job| who.is_worker_of(job))) {
                 return Ok(true);
             }

@@ -6,7 +6,7 @@ use crate::shards::calls::{Keep, SubmitUnique};
 use moso_proto::step::Role;
 use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;
-use moso_queue::leader::admission::{AdmittedTask, TaskExtras, Upstream, admit_task, capacity, step_needs};
+use moso_queue::leader::admission::{AdmittedTask, TaskExtras, Upstream, admit_task, capacity, stored};
 use moso_queue::leader::rights::Principal;
 use moso_queue::records::command::{Command, SubmitWorkflow};
 use moso_queue::records::workflow::FILES_MAX;
@@ -19,18 +19,18 @@ impl JobsApi {
     pub(crate) async fn submit_workflow(
         &self,
         who: &Principal,
-        task: v1::TaskSubmission,
+        task: v1::SubmitRequest,
         extras: TaskExtras,
     ) -> Result<v1::SubmitReply, Fault> {
         let _reserved = self.reserve(task.encoded_len())?;
-        let content = fingerprint::content(&task.encode_to_vec());
-        let work = task.work.as_ref().ok_or_else(check::no_task)?;
-        let (id, meta) = (work.submission_id.clone(), self.fetch_prerequisites(who, work, step_needs(&task)).await?);
-        let upstream = match &task.parent {
+        let content = fingerprint::content(&stored::encode(&task));
+        let (id, meta) = (task.submission_id.clone(), self.fetch_prerequisites(who, &task).await?);
+        let upstream = match task.steps.as_ref().and_then(|steps| steps.parent) {
             Some(parent) => Some(self.upstream(parent.task_id).await?),
             None => None,
         };
-        let (is_unique, any_files) = (!task.key.is_empty() && !extras.shares_key, extras.any_files || who.operator);
+        let has_key = task.steps.as_ref().is_some_and(|steps| !steps.key.is_empty());
+        let (is_unique, any_files) = (has_key && !extras.shares_key, extras.any_files || who.operator);
         let admitted = admit_task(task, extras, upstream.as_ref(), self.facts(who, &meta));
         let AdmittedTask { command: mut submit, initial_jobs } = admitted.map_err(|why| self.rejected(who, why))?;
         submit.work.content = content;

@@ -154,7 +154,7 @@ impl Archive {
                     let mut view = attempts::job_after(self.shard, &attempt, &self.meta);
                     let (end, task) = (&attempt.end, moso_proto::TaskId(view.task_id).seq());
                     let is_named = !filter.by_id || filter.tasks.contains(&task) || filter.jobs.contains(seq);
-                    if is_named && filter.state(end.job.state) && filter.class(&end.key, end.job.home) {
+                    if is_named && filter.state(end.job.state) && filter.ended_job(end) {
                         (view.output, view.attempts[0].output) = Default::default();
                         view.attempts[0].errors.clear();
                         bytes += view.encoded_len();

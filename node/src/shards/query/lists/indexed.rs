@@ -25,6 +25,12 @@ impl Archive {
         direction: Direction,
         limit: usize,
     ) -> Result<(Vec<V>, Option<Range<IndexKey>>), Fault> {
+        if let Some(ending) = &filter.ending {
+            keys = keys.start.max((ending.ended_ms.start, 0))..keys.end.min((ending.ended_ms.end, 0));
+            if keys.is_empty() {
+                return Ok((Vec::new(), None));
+            }
+        }
         let is_wanted = |group: &Group| {
             matches!(group.of, Subject::Job(_)) == (V::KIND == EndedKind::Job) && filter.index_group(group)
         };

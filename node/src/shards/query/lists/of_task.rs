@@ -65,7 +65,7 @@ impl Archive {
                 Some(record) => self.matching_job(filter, seq, record.clone())?,
                 None if window.unmade.binary_search(&at).is_ok() && filter.class(class, 0) => {
                     let view = || views::unmade_job(self.shard, (window.task.task.seq, step), class, seq, &self.meta);
-                    filter.state(step.unmade(seq).state).then(view)
+                    filter.state(step.unmade(seq).state).then(view).filter(|job| filter.end(job.ended_ms, None))
                 }
                 None => None,
             };

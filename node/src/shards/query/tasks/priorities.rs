@@ -1,7 +1,7 @@
 //! Finds the shares and priorities that the jobs of a task really have. An operator may have given a step or single jobs
 //! others than those of the task.
 
-use crate::shards::calls::{GetPriorities, GetRank, Priorities, StepPriorities};
+use crate::shards::calls::{GetPriorities, Priorities, StepPriorities};
 use crate::shards::local::LocalShards;
 use crate::shards::query::{ShardCall, ShardQuery, on_disk, on_reactor, window};
 use moso_proto::Code;
@@ -20,12 +20,5 @@ async fn of_step(local: &LocalShards, shard: u16, step: u64) -> Result<StepPrior
 impl ShardCall for GetPriorities {
     async fn run(self, asked: ShardQuery<'_>) -> Result<StepPriorities, Fault> {
         of_step(asked.local, asked.shard, self.step).await
-    }
-}
-
-impl ShardCall for GetRank {
-    async fn run(self, asked: ShardQuery<'_>) -> Result<i32, Fault> {
-        on_reactor(asked.local, asked.shard, move |s| s.machine.task(self.task).map_or(0, |task| task.rank().get()))
-            .await
     }
 }

@@ -27,7 +27,7 @@ pub async fn run(client: &Client, name: &str, dry_run: bool, out: &Output) -> Re
         .await?;
     }
     let unfinished = || format!("cannot end all schedules of {name}: run the command again");
-    let mut schedules = client.schedule_authors().await.with_context(unfinished)?;
+    let mut schedules = client.schedules(None).await.with_context(unfinished)?;
     schedules.retain(|schedule| schedule.owner == name || schedule.author == name);
     for schedule in schedules.iter().filter(|_| !dry_run) {
         let handle = client.schedule(&schedule.name).owner(&schedule.owner);

@@ -21,7 +21,7 @@ impl<H: Host> Control<'_, H> {
     pub async fn amend(
         &self,
         mut task: TaskSummary,
-        request: v1::AmendRequest,
+        request: v1::UpdateTaskRequest,
         request_id: u64,
         by_panda: bool,
     ) -> Result<Tally, Fault> {

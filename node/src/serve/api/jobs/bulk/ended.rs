@@ -142,12 +142,12 @@ impl JobsApi {
     pub(super) async fn delete_all(
         &self,
         who: &Principal,
-        (selection, call): (&v1::Selection, &RerunCall),
+        (selector, call): (&v1::Selector, &RerunCall),
         token: &Token,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
         let mut deleter = Deleter::new(&self.router, who.clone());
-        for (shard, filter) in self.scope_of(selection, Of::Jobs, who).await?.filters {
+        for (shard, filter) in self.scope_of(selector, Of::Jobs, who).await?.filters {
             let call = token.call_for(shard, call, &filter);
             if filter.by_id {
                 let [whole, of_jobs] = self.tasks_to_delete(ShardId(shard), &filter, tally).await?;

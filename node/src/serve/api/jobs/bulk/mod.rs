@@ -6,10 +6,10 @@ mod token;
 pub(super) use token::Token;
 
 use super::JobsApi;
-use crate::serve::status::{invalid, status};
+use crate::serve::status::status;
 use crate::shards::calls::RerunCall;
 use moso_base::limits::SLOW_MAX;
-use moso_proto::v1::bulk_request::Action as Requested;
+use moso_proto::v1::act_request::Action as Requested;
 use moso_proto::{Code, v1};
 use moso_queue::Fault;
 use moso_queue::leader::control::act::Act;
@@ -24,21 +24,21 @@ use tonic::Status;
 
 const PROGRESS_EVERY: Duration = Duration::from_millis(50);
 
-type Progress = Result<v1::BulkProgress, Status>;
+type Progress = Result<v1::ActProgress, Status>;
 
 /// A request that has been checked.
 enum Bulk {
     Act(Act),
     Retry(Box<Retry>),
-    Delete(v1::Selection, Box<RerunCall>),
+    Delete(v1::Selector, Box<RerunCall>),
 }
 
 impl Bulk {
-    fn selection(&self) -> &v1::Selection {
+    fn selector(&self) -> &v1::Selector {
         match self {
-            Bulk::Act(act) => &act.selection,
-            Bulk::Retry(retry) => &retry.act.selection,
-            Bulk::Delete(selection, _) => selection,
+            Bulk::Act(act) => &act.selector,
+            Bulk::Retry(retry) => &retry.act.selector,
+            Bulk::Delete(selector, _) => selector,
         }
     }
 }
@@ -47,17 +47,28 @@ impl JobsApi {
     pub(super) async fn bulk(
         &self,
         who: Principal,
-        request: v1::BulkRequest,
+        mut request: v1::ActRequest,
     ) -> Result<ReceiverStream<Progress>, Fault> {
-        let (token, (send, progress)) = (request.token.clone(), mpsc::channel(4));
-        let bulk = self.check_bulk(&who, request).await?;
-        if token.is_empty() {
-            let token = self.begin(&who, bulk.selection()).await?.encode();
-            let _ = send.try_send(Ok(v1::BulkProgress { token, ..v1::BulkProgress::default() }));
+        let (send, progress) = mpsc::channel(4);
+        let Some(selector) = self.resolve(&who, request.selector.take().unwrap_or_default()).await? else {
+            let _ = send.try_send(Ok(v1::ActProgress { result: Some(Default::default()), ..Default::default() }));
+            return Ok(progress.into());
+        };
+        let (token, prepares, dry_run) = (request.token.clone(), request.prepare, request.dry_run);
+        let is_single = selector.jobs.len() + selector.tasks.len() == 1;
+        let bulk = self.check_bulk(&who, v1::ActRequest { selector: Some(selector), ..request }).await?;
+        let token = match &bulk {
+            _ if !token.is_empty() => Token::decode(&token)?,
+            // Asking the shards for their time would double the cost of cancelling a job.
+            Bulk::Act(_) if !prepares && !dry_run => Token::default(),
+            _ => self.begin(&who, bulk.selector()).await?,
+        };
+        if prepares {
+            let _ = send.try_send(Ok(v1::ActProgress { token: token.encode(), ..Default::default() }));
             return Ok(progress.into());
         }
-        let (api, token) = (self.clone(), Token::decode(&token)?);
-        let permit = self.bulk_actions.clone().try_acquire_owned().map_err(|_| self.full("bulk actions"))?;
+        let permit = (!is_single).then(|| self.bulk_actions.clone().try_acquire_owned()).transpose();
+        let (api, permit) = (self.clone(), permit.map_err(|_| self.full("bulk actions"))?);
         tokio::spawn(async move {
             api.report(&who, &bulk, &token, send).await;
             drop(permit);
@@ -65,27 +76,21 @@ impl JobsApi {
         Ok(progress.into())
     }
 
-    async fn check_bulk(&self, who: &Principal, request: v1::BulkRequest) -> Result<Bulk, Fault> {
-        let conditions = v1::Selection { selector: None, kind: request.kind, failure: request.failure };
-        Ok(match request.action.ok_or_else(|| invalid("no action was specified"))? {
-            Requested::Act(_) if !conditions.failure.is_empty() => {
-                return Err(invalid("failed jobs have ended, so they can only be retried or deleted"));
+    async fn check_bulk(&self, who: &Principal, request: v1::ActRequest) -> Result<Bulk, Fault> {
+        Ok(match request.action {
+            Some(Requested::Retry(_)) => Bulk::Retry(Retry::new(request, who)?.into()),
+            Some(Requested::Delete(options)) => {
+                let (selector, call) = delete::check_request(request, options, who)?;
+                Bulk::Delete(selector, call.into())
             }
-            Requested::Act(request) => Bulk::Act(self.check_act(who, request, conditions).await?),
-            Requested::Again(request) => {
-                Bulk::Retry(Retry::within(request, conditions, self.facts(who, &self.meta()))?.into())
-            }
-            Requested::Delete(request) => {
-                let (selection, call) = delete::check_request(request, conditions, who)?;
-                Bulk::Delete(selection, call.into())
-            }
+            _ => Bulk::Act(self.check_act(who, request).await?),
         })
     }
 
     async fn report(&self, who: &Principal, bulk: &Bulk, token: &Token, send: mpsc::Sender<Progress>) {
         let mut tally = Tally::default();
         let changed = tally.progress.clone();
-        let progress = || v1::BulkProgress {
+        let progress = || v1::ActProgress {
             token: token.encode(),
             changed: changed.load(Ordering::Relaxed),
             ..Default::default()
@@ -104,12 +109,10 @@ impl JobsApi {
         match bulk {
             Bulk::Act(act) => self.audit(who, act, &tally),
             Bulk::Retry(retry) => self.audit(who, &retry.act, &tally),
-            Bulk::Delete(selection, call) => {
-                self.audit_as(who, (&call.actor, "delete", call.dry_run), selection, &tally)
-            }
+            Bulk::Delete(selector, call) => self.audit_as(who, (&call.actor, "delete", call.dry_run), selector, &tally),
         }
         let last = match result.and(tally.check()) {
-            Ok(()) => Ok(v1::BulkProgress { result: Some(tally.retry_reply()), ..progress() }),
+            Ok(()) => Ok(v1::ActProgress { result: Some(tally.into_reply()), ..progress() }),
             Err(fault) => {
                 let _ = send.send_timeout(Ok(progress()), SLOW_MAX).await;
                 Err(status(fault, &self.meta()))
@@ -122,7 +125,7 @@ impl JobsApi {
         match bulk {
             Bulk::Act(act) => self.act_on_all(who, act, token, tally).await,
             Bulk::Retry(retry) => self.retry_all(who, retry, token, tally).await,
-            Bulk::Delete(selection, call) => self.delete_all(who, (selection, call), token, tally).await,
+            Bulk::Delete(selector, call) => self.delete_all(who, (selector, call), token, tally).await,
         }
     }
 }

@@ -54,7 +54,9 @@ impl Token {
     /// Narrows a call to the jobs that meet the filter's conditions and had ended when the action began.
     pub fn call_for(&self, shard: u16, call: &RerunCall, filter: &Filter) -> RerunCall {
         let ended_ms = call.ended_ms.start..call.ended_ms.end.min(self.began_ms(shard).unwrap_or(u64::MAX));
-        RerunCall { only: Filter { jobs: Vec::new(), tasks: Vec::new(), ..filter.clone() }, ended_ms, ..call.clone() }
+        // The call has the conditions on the ending itself, because it corrects times for clocks that were set back.
+        let only = Filter { jobs: Vec::new(), tasks: Vec::new(), ending: None, ..filter.clone() };
+        RerunCall { only, ended_ms, ..call.clone() }
     }
 }
 
@@ -62,9 +64,9 @@ impl JobsApi {
     pub(in crate::serve::api::jobs) async fn begin(
         &self,
         who: &Principal,
-        selection: &v1::Selection,
+        selector: &v1::Selector,
     ) -> Result<Token, Fault> {
-        let shards = self.scope_of(selection, Of::Jobs, who).await?.filters.into_keys();
+        let shards = self.scope_of(selector, Of::Jobs, who).await?.filters.into_keys();
         let ask = async |shard| match tokio::time::timeout(TIME_WAIT, self.router.query(shard, &GetTime {})).await {
             Ok(Ok(now_ms)) => (shard, now_ms + 1),
             _ => (shard, self.clock.wall_ms()),

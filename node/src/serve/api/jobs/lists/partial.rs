@@ -1,18 +1,18 @@
 //! Lists that leave out the shards without a leader if the caller allows it, and pages that end before a deadline.
 
 use crate::node_state::health::HealthState;
-use moso_proto::{META_MISSING_SHARDS, META_PARTIAL};
+use moso_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
-use tonic::{Request, Response};
+use tonic::Request;
 
 /// The shards that a list leaves out.
 #[derive(Default)]
 pub struct Missing(BTreeSet<u16>);
 
 impl Missing {
-    pub fn allowed_by<T>(request: &Request<T>, health_state: &HealthState) -> Missing {
-        match request.metadata().contains_key(META_PARTIAL) {
+    pub fn allowed_by(request: &v1::ListRequest, health_state: &HealthState) -> Missing {
+        match request.partial {
             true => Missing(health_state.outlook().health.leaderless.clone()),
             false => Missing::default(),
         }
@@ -23,14 +23,8 @@ impl Missing {
         self.0.retain(|shard| needed.remove(shard).is_some());
     }
 
-    pub fn add_to<T>(&self, mut reply: Response<T>) -> Response<T> {
-        let shards: Vec<String> = self.0.iter().map(u16::to_string).collect();
-        if !shards.is_empty() {
-            reply
-                .metadata_mut()
-                .insert(META_MISSING_SHARDS, shards.join(",").parse().expect("digits and commas are ASCII"));
-        }
-        reply
+    pub fn into_shards(self) -> Vec<u32> {
+        self.0.into_iter().map(u32::from).collect()
     }
 }
 

@@ -1,13 +1,11 @@
 //! Submits the tasks of the schedules in the shards led here. It is part of the API because it shares its admission.
 
-use crate::serve::api::check;
 use crate::serve::api::jobs::JobsApi;
 use crate::shards::query::on_reactor;
 use futures::StreamExt as _;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use moso_proto::{Code, v1};
-use moso_queue::leader::admission::step_needs;
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::schedules::{self, Decision, Due, Firing};
 use moso_queue::records::schedule::{Schedule, ScheduleKey};
@@ -95,8 +93,9 @@ impl JobsApi {
     }
 
     /// Whether a task that was admitted for an operator would be refused if they were only a submitter.
-    pub(super) async fn needs_operator(&self, who: &Principal, key: &ScheduleKey, task: v1::TaskSubmission) -> bool {
-        let (submitter, files) = (Principal { operator: false, submitter: true, ..who.clone() }, task.files.clone());
+    pub(super) async fn needs_operator(&self, who: &Principal, key: &ScheduleKey, task: v1::SubmitRequest) -> bool {
+        let submitter = Principal { operator: false, submitter: true, ..who.clone() };
+        let files = task.steps.as_ref().map(|steps| steps.files.clone()).unwrap_or_default();
         if schedules::admit_scheduled(task, self.facts(&submitter, &self.meta())).is_err() {
             return true;
         }
@@ -109,11 +108,11 @@ impl JobsApi {
         &self,
         who: &Principal,
         key: &ScheduleKey,
-        task: v1::TaskSubmission,
+        task: v1::SubmitRequest,
     ) -> Result<Command, Fault> {
-        let work = task.work.as_ref().ok_or_else(check::no_task)?;
-        let meta = self.fetch_prerequisites(who, work, step_needs(&task)).await?;
-        let (files, targets) = (task.files.clone(), task.notify.clone());
+        let meta = self.fetch_prerequisites(who, &task).await?;
+        let (files, targets) =
+            task.steps.as_ref().map(|steps| (steps.files.clone(), steps.notify.clone())).unwrap_or_default();
         let command =
             schedules::admit_scheduled(task, self.facts(who, &meta)).map_err(|why| self.rejected(who, why))?;
         for target in &targets {

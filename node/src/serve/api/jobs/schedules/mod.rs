@@ -76,7 +76,7 @@ impl JobsApi {
         self.answer(schedule.map(|schedule| self.schedule_view(who, &schedule, PERIODS_SHOWN)))
     }
 
-    pub(in crate::serve) async fn schedule(&self, who: &Principal, owner: &str, name: &str) -> Result<Schedule, Fault> {
+    async fn schedule(&self, who: &Principal, owner: &str, name: &str) -> Result<Schedule, Fault> {
         let owner = check::name("owner", if owner.is_empty() { &who.user } else { owner })?;
         let call = GetSchedule { key: ScheduleKey::new(owner, check::name("name", name)?) };
         let found = self.router.query(self.shard_of_schedule(&call.key).0, &call).await?;
@@ -147,10 +147,7 @@ impl JobsApi {
     }
 
     /// Also returns the cursor of the next page.
-    pub(in crate::serve) async fn schedule_page(
-        &self,
-        request: v1::ListSchedulesRequest,
-    ) -> Result<(Vec<Schedule>, String), Fault> {
+    async fn schedule_page(&self, request: v1::ListSchedulesRequest) -> Result<(Vec<Schedule>, String), Fault> {
         let owner = check::name("owner", &request.owner)?;
         let from = match request.cursor.as_str() {
             "" => ScheduleKey::new(owner, ""),

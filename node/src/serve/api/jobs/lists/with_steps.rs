@@ -1,13 +1,16 @@
 //! Lists workflows by the shards' indexes: first the numbers of those on the page, and then their views.
 
-use super::lists::merge::Merge;
-use super::{JobsApi, PAGE, PAGE_MAX};
-use crate::serve::api::check;
+use super::merge::Merge;
+use super::page_size;
+use super::partial::Missing;
+use crate::serve::api::jobs::JobsApi;
+use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
 use crate::shards::calls::{FindCall, Found, GetWorkflows};
 use futures::future::try_join_all;
-use moso_proto::{ShardId, v1};
+use moso_proto::{ShardId, TaskId, v1};
 use moso_queue::Fault;
+use moso_queue::leader::rights::Principal;
 use std::collections::BTreeMap;
 
 /// Maximum number of views that a shard makes at once, which takes its reactor about a millisecond.
@@ -17,28 +20,41 @@ const VIEWS_MAX: usize = 500;
 type Cursor = BTreeMap<u16, (u64, u64)>;
 
 impl JobsApi {
-    pub(crate) async fn find(&self, request: v1::FindRequest) -> Result<v1::TaskList, Fault> {
-        let v1::FindRequest { owner, key, since_ms, limit, cursor, command_digest } = request;
-        let command_digest = Some(command_digest).filter(|digest| *digest != 0 && !key.is_empty());
-        [("owner", &owner), ("key", &key)]
-            .into_iter()
-            .try_for_each(|(field, name)| check::name(field, name).map(drop))?;
-        let limit = if limit == 0 { PAGE } else { limit.min(PAGE_MAX) } as usize;
-        let mut cursor = read_cursor(&cursor)?;
-        let keyed = self.shard_of_key(&owner, &key).0;
-        let read = |shard: u16, count: usize| {
-            let after = cursor.get(&shard).copied().unwrap_or((u64::MAX, u64::MAX));
-            self.find_in(
-                shard,
-                FindCall { owner: owner.clone(), key: key.clone(), command_digest, since_ms, after, limit: count },
-            )
+    pub(super) async fn list_with_steps(
+        &self,
+        who: &Principal,
+        request: v1::ListRequest,
+        missing: &mut Missing,
+    ) -> Result<(Vec<v1::TaskView>, String), Fault> {
+        let (limit, mut cursor) = (page_size(&request), read_cursor(&request.cursor)?);
+        let selector = request.selector.unwrap_or_default();
+        let since_ms = selector.ended_from_ms;
+        let mut scope = self.scope_of_list(who, selector, Of::Tasks).await?;
+        missing.take_from(&mut scope.filters);
+        let read = async |shard: u16, count: usize| {
+            let (filter, after) = (&scope.filters[&shard], cursor.get(&shard).copied().unwrap_or((u64::MAX, u64::MAX)));
+            if filter.by_id {
+                let earlier = filter.tasks.iter().rev().filter(|&&seq| seq < after.1);
+                return Ok(earlier
+                    .take(count)
+                    .map(|&seq| (Found { ended_ms: u64::MAX, created_ms: 0, seq }, shard))
+                    .collect());
+            }
+            // No task has ended that late, so only live ones are left.
+            let since_ms = if filter.wants_ended() { since_ms } else { i64::MAX as u64 };
+            let (owner, key) = (filter.owner.clone(), String::new());
+            self.find_in(shard, FindCall { owner, key, command_digest: None, since_ms, after, limit: count }).await
         };
-        let shards: Vec<u16> = if key.is_empty() { (1..=self.shards()).collect() } else { vec![keyed] };
-        let merge = Merge::<(Found, u16)> { at_once: shards.len(), shards, limit, order: |a, b| b.cmp(a) };
-        let found = merge.page(read).await?;
+        let shards: Vec<u16> = scope.filters.keys().copied().collect();
+        let merge = Merge::<(Found, u16)> { at_once: shards.len().max(1), shards, limit, order: |a, b| b.cmp(a) };
+        let found = merge.page(|shard, count| read(shard, count)).await?;
         cursor.extend(found.iter().map(|(found, shard)| (*shard, (found.ended_ms, found.seq))));
-        let cursor = if found.len() == limit && key.is_empty() { write_cursor(&cursor) } else { String::new() };
-        Ok(v1::TaskList { tasks: self.views(&found).await?, cursor })
+        let (mut tasks, meta) = (self.views(&found).await?, self.meta());
+        tasks.retain(|task| {
+            let filter = TaskId(task.task_id).shard().and_then(|shard| scope.filters.get(&shard.0));
+            !task.steps.is_empty() && filter.is_some_and(|filter| filter.task_view(task, &meta))
+        });
+        Ok((tasks, if found.len() == limit { write_cursor(&cursor) } else { String::new() }))
     }
 
     async fn find_in(&self, shard: u16, call: FindCall) -> Result<Vec<(Found, u16)>, Fault> {

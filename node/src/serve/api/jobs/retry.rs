@@ -13,18 +13,6 @@ use moso_queue::leader::rights::Principal;
 use moso_queue::leader::select::Filter;
 
 impl JobsApi {
-    pub(super) async fn rerun_request(
-        &self,
-        who: &Principal,
-        request: v1::AgainRequest,
-    ) -> Result<v1::AgainReply, Fault> {
-        let (retry, mut tally) = (Retry::new(request, self.facts(who, &self.meta()))?, Tally::default());
-        let token = self.begin(who, &retry.act.selection).await?;
-        let result = self.retry_all(who, &retry, &token, &mut tally).await;
-        self.audit(who, &retry.act, &tally);
-        result.and(tally.check()).map(|()| tally.retry_reply())
-    }
-
     pub(super) async fn retry_all(
         &self,
         who: &Principal,
@@ -42,7 +30,7 @@ impl JobsApi {
         if retry.call.states.is_empty() {
             return Ok(());
         }
-        let scope = self.scope_of(&retry.act.selection, Of::Jobs, who).await?;
+        let scope = self.scope_of(&retry.act.selector, Of::Jobs, who).await?;
         for (shard, filter) in scope.filters {
             let retry = Retry { call: token.call_for(shard, &retry.call, &filter), ..retry.clone() };
             if !filter.by_id {
@@ -62,7 +50,7 @@ impl JobsApi {
         token: &Token,
         tally: &mut Tally,
     ) -> Result<(), Fault> {
-        for (shard, filter) in self.scope_of(&act.selection, Of::Jobs, who).await?.filters {
+        for (shard, filter) in self.scope_of(&act.selector, Of::Jobs, who).await?.filters {
             let (filter, mut next) = (Filter { waiting_before_ms: token.began_ms(shard), ..filter }, Some(0));
             while let Some(from) = next {
                 let call = FindBackingOff { filter: filter.clone(), from, limit: PAGE_MAX as usize };
@@ -77,8 +65,8 @@ impl JobsApi {
 
     async fn end_backoffs_of(&self, who: &Principal, act: &Act, jobs: &[u64], tally: &mut Tally) -> Result<(), Fault> {
         for jobs in jobs.chunks(PAGE_MAX as usize) {
-            let selection = v1::Selector { jobs: jobs.to_vec(), ..v1::Selector::default() }.into();
-            self.act_on_all(who, &Act { selection, ..act.clone() }, &Token::default(), tally).await?;
+            let selector = v1::Selector::of_jobs(jobs.iter().copied());
+            self.act_on_all(who, &Act { selector, ..act.clone() }, &Token::default(), tally).await?;
             tally.list_retried(jobs.iter().copied());
         }
         Ok(())
