@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use moso_proto::id::shard_of_name;
 use moso_proto::v1::StateCount;
-use moso_proto::{Code, JobState, setting};
+use moso_proto::{Code, JobState};
 use moso_queue::Fault;
 use moso_queue::base::limits::DAY_MS;
 use moso_queue::base::limits::{CLOCK_AHEAD_MAX_MS, DEDUP_WINDOW_MS};
@@ -218,7 +218,7 @@ impl Router {
 
     /// When a successful task that ended at this time leaves the archive.
     fn archive_end_ms(&self, ended_ms: u64) -> u64 {
-        (ended_ms / DAY_MS + self.node_state.meta.load().setting(&setting::ARCHIVE_DAYS) + 1) * DAY_MS + DROP_DELAY_MS
+        (ended_ms / DAY_MS + self.node_state.meta.load().kept_days().any + 1) * DAY_MS + DROP_DELAY_MS
     }
 
     /// A task needs its blobs while it is live, is a workflow or can be retried, and its jobs' values for as long as it is kept.

@@ -5,7 +5,7 @@ use super::router::Router;
 use crate::shards::calls::FindFollowers;
 use crate::shards::query::{forget, on_reactor, outdated, sweep_batch_jobs};
 use futures::future::try_join_all;
-use moso_proto::{ShardId, setting};
+use moso_proto::ShardId;
 use moso_queue::Fault;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::command::{Command, Update};
@@ -21,21 +21,20 @@ pub async fn clean_up(router: Arc<Router>, upload_life: Duration) {
     loop {
         sleep(SWEEP_MAX.min(upload_life / 4).mul_f64(rand::random_range(0.5..1.0))).await;
         let meta = router.node_state.meta.load_full();
-        // The archive must not know a task whose results are gone.
-        let days = meta.setting(&setting::TASK_DAYS).max(meta.failed_days() + 1);
+        let kept = meta.kept_days();
         let leads_meta = router.node_state.meta.leader() == router.node_state.node;
-        if leads_meta && let Err(fault) = router.sweep_pools((days + 1) * DAY_MS).await {
+        if leads_meta && let Err(fault) = router.sweep_pools((kept.with_steps + 1) * DAY_MS).await {
             tracing::debug!(reason = fault.message, "cannot delete unused pools; will retry");
         }
         let led = router.node_state.led_here().map(|slot| slot.shard).filter(|_| meta.version() > 0);
         for shard in led.collect::<Vec<_>>() {
             let swept = async {
-                forget_old(&router, shard, days * DAY_MS).await?;
+                forget_old(&router, shard, kept.with_steps * DAY_MS).await?;
                 while router.sweep_blobs(shard, upload_life.as_millis() as u64).await? {
                     // The next search must see what this one has changed.
                     on_reactor(&router.local, shard, |_| ()).await?;
                 }
-                while sweep_batch_jobs(&router.local, shard, meta.setting(&setting::ARCHIVE_DAYS) * DAY_MS).await? {}
+                while sweep_batch_jobs(&router.local, shard, kept.any * DAY_MS).await? {}
                 Ok::<(), Fault>(())
             };
             if let Err(fault) = swept.await {

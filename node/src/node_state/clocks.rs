@@ -126,13 +126,14 @@ impl NodeState {
             let by_age = day_of(self.kept_since_ms(machine, days * DAY_MS)).min(self.day_before(machine, days));
             by_age.min(day_of(self.history_before_ms(machine)))
         };
-        let [successful, unsuccessful] = [meta.setting(&setting::ARCHIVE_DAYS), meta.failed_days()].map(first_day);
+        let kept = meta.kept_days();
+        let [successful, unsuccessful] = [kept.any, kept.unsuccessful].map(first_day);
         (meta.version() > 0).then_some(Expiry { successful, unsuccessful })
     }
 
     /// The shard's archive has all of this day and of the later ones.
     pub fn oldest_day(&self, machine: &Machine) -> u16 {
-        self.day_before(machine, self.meta.load().setting(&setting::ARCHIVE_DAYS))
+        self.day_before(machine, self.meta.load().kept_days().any)
     }
 
     fn day_before(&self, machine: &Machine, days: u64) -> u16 {

@@ -266,7 +266,7 @@ pub const TASK_DAYS: Schema = Schema {
     min: 1,
     max: 3650,
     default: 30,
-    doc: "how long a task with steps or files keeps its files and results, and can be retried, after it ends",
+    doc: "how long a task with a key, files or steps is kept, and can be retried, after it ends",
 };
 /// Maximum number of one user's tasks with steps or files in a shard.
 pub const USER_TASKS_MAX: Schema = Schema {
@@ -366,10 +366,27 @@ pub fn all() -> impl Iterator<Item = &'static Schema> {
     .iter()
 }
 
-/// For how many days unsuccessful jobs are kept. `set` returns the value of a setting that an operator has set.
-pub fn failed_days(set: impl Fn(&Schema) -> Option<u64>) -> u64 {
-    let chosen = set(&FAILED_DAYS).filter(|days| *days > 0).or(set(&ARCHIVE_DAYS)).or(set(&TASK_DAYS));
-    chosen.unwrap_or(TASK_DAYS.default).max(set(&ARCHIVE_DAYS).unwrap_or(ARCHIVE_DAYS.default))
+/// For how many days a task and its jobs are kept after their end. A task is kept for the longest period that applies to
+/// it, and each period is at least as long as the one before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeptDays {
+    /// Any task.
+    pub any: u64,
+    /// A task with a job that has not succeeded.
+    pub unsuccessful: u64,
+    /// A task with a key, files or steps. It outlasts the others by a day, because the archive drops whole days and must
+    /// not know a task whose results are gone.
+    pub with_steps: u64,
+}
+
+impl KeptDays {
+    /// `set` returns the value of a setting that an operator has set.
+    pub fn new(set: impl Fn(&Schema) -> Option<u64>) -> KeptDays {
+        let [archive, failed, task] = [&ARCHIVE_DAYS, &FAILED_DAYS, &TASK_DAYS].map(set);
+        let (any, task) = (archive.unwrap_or(ARCHIVE_DAYS.default), task.unwrap_or(TASK_DAYS.default));
+        let unsuccessful = failed.filter(|days| *days > 0).or(archive).unwrap_or(task).max(any);
+        KeptDays { any, unsuccessful, with_steps: task.max(unsuccessful + 1) }
+    }
 }
 
 /// The setting with this name.
@@ -382,12 +399,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unsuccessful_jobs_are_kept_for_a_month_unless_an_operator_says_otherwise() {
-        let days = |set: &[(&str, u64)]| failed_days(|schema| Some(set.iter().find(|one| one.0 == schema.name)?.1));
-        assert_eq!(days(&[]), 30);
-        assert_eq!(days(&[("archive_days", 3), ("task_days", 90), ("failed_days", 0)]), 3);
-        assert_eq!(days(&[("archive_days", 1), ("failed_days", 14)]), 14);
-        assert_eq!(days(&[("archive_days", 60), ("failed_days", 14)]), 60);
-        assert_eq!(days(&[("task_days", 1)]), 3);
+    fn each_period_of_retention_is_at_least_as_long_as_the_one_before() {
+        let days = |set: &[(&str, u64)]| {
+            let kept = KeptDays::new(|schema| Some(set.iter().find(|one| one.0 == schema.name)?.1));
+            [kept.any, kept.unsuccessful, kept.with_steps]
+        };
+        assert_eq!(days(&[]), [3, 30, 31]);
+        assert_eq!(days(&[("archive_days", 3), ("task_days", 90), ("failed_days", 0)]), [3, 3, 90]);
+        assert_eq!(days(&[("archive_days", 1), ("failed_days", 14)]), [1, 14, 30]);
+        assert_eq!(days(&[("archive_days", 60), ("failed_days", 14)]), [60, 60, 61]);
+        assert_eq!(days(&[("task_days", 1)]), [3, 3, 4]);
     }
 }

@@ -488,9 +488,9 @@ impl MetaView {
         self.settings.get(schema.name).copied().unwrap_or(schema.default)
     }
 
-    /// See [`setting::failed_days`].
-    pub fn failed_days(&self) -> u64 {
-        setting::failed_days(|schema| self.settings.get(schema.name).copied())
+    /// For how long ended tasks are kept.
+    pub fn kept_days(&self) -> setting::KeptDays {
+        setting::KeptDays::new(|schema| self.settings.get(schema.name).copied())
     }
 
     /// The cluster's feature level ([`moso_proto::level`]).

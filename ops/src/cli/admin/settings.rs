@@ -76,9 +76,14 @@ async fn try_out(client: &Client, out: &Output, schema: &Schema, value: u64) -> 
     let after = |schema: &Schema| if schema.name == name { Some(value) } else { before(schema) };
     let now = before(schema).unwrap_or(schema.default);
     let own = if now == value { None } else { effect(&client.cluster().await?, name, (now, value)) };
-    // Three settings decide this period, and even a higher value of one may shorten it.
-    let failed = deleted("unsuccessful jobs that ended", (setting::failed_days(before), setting::failed_days(after)));
-    let effect = own.into_iter().chain(failed).reduce(|own, failed| format!("{own}; {failed}"));
+    // The periods depend on each other, and even a higher value of one setting may shorten another period.
+    let (old, new) = (setting::KeptDays::new(before), setting::KeptDays::new(after));
+    let shortened = [
+        deleted("successful jobs that ended", (old.any, new.any)),
+        deleted("unsuccessful jobs that ended", (old.unsuccessful, new.unsuccessful)),
+        deleted("tasks with a key, files or steps that ended", (old.with_steps, new.with_steps)),
+    ];
+    let effect = own.into_iter().chain(shortened.into_iter().flatten()).reduce(|all, one| format!("{all}; {one}"));
     let all = json!({"dry_run": true, "name": name, "from": now, "to": value, "consequence": effect});
     out.show(&all, |_| {
         let (now, then, effect) = (format!("{now} {unit}"), format!("{value} {unit}"), effect.unwrap_or_default());
@@ -101,8 +106,6 @@ fn effect(cluster: &Cluster, name: &str, (now, value): (u64, u64)) -> Option<Str
         format!("{} of {} shards", cluster.shards.iter().filter(|shard| is(shard)).count(), cluster.shards.len())
     };
     match name {
-        "archive_days" => deleted("successful jobs that ended"),
-        "task_days" => deleted("tasks with steps or files that ended"),
         "audit_days" => deleted("audit log entries written"),
         "audit_entries_max" => {
             (value < now).then(|| format!("all but the newest {value} entries would be deleted permanently"))
