@@ -131,6 +131,10 @@ pub fn admit_task(
         };
         work.plan.get_or_insert_default().policy.command_digest = digest;
     }
+    // A key or a file needs a workflow, but must not change the task's state. PanDA calls every killed task aborted.
+    if [&build, &merge, &watch, &close].iter().all(|step| step.is_none()) && options.note.is_empty() {
+        work.plan.get_or_insert_default().policy.ends_like_plain = true;
+    }
     let command = SubmitWorkflow { work, build, merge, watch, close, options };
     Ok(AdmittedTask { command, initial_jobs: counts.initial })
 }

@@ -32,12 +32,14 @@ pub struct TaskPolicy {
     pub leaves_open: bool,
     /// Stands for what a task with a key was submitted to run, whatever was changed later; 0: unknown.
     pub command_digest: u64,
+    /// Of the only step of a workflow: its state after a kill follows from its jobs, as that of a plain task does.
+    pub ends_like_plain: bool,
 }
 
 // The tags are shared with `TaskProgress`.
 tagged_fields!(TaskPolicy {
     fixed: [after, after_any, scouts, scout_quorum, rules, goal, pause, inputs, default_memory],
-    tagged: [4 => names, 5 => waste, 6 => rank, 9 => leaves_open, 11 => command_digest],
+    tagged: [4 => names, 5 => waste, 6 => rank, 9 => leaves_open, 11 => command_digest, 14 => ends_like_plain],
 });
 
 /// When a task is paused.

@@ -226,11 +226,12 @@ impl<'a> Steps<'a> {
         }
         let failed = self.iter().any(|step| step.counts[JobState::Failed as usize] > 0);
         let is_whole = !self.work.is_incomplete();
+        let is_like_plain = self.work.plan.as_ref().is_some_and(|plan| plan.policy.ends_like_plain);
         match self.work.finished() {
             finished if finished == self.work.needed() && is_whole && self.has_succeeded() && !self.lacks_input() => {
                 TaskState::Done
             }
-            _ if self.workflow.stop == Some(Stop::Kill) => TaskState::Aborted,
+            _ if self.workflow.stop == Some(Stop::Kill) && !is_like_plain => TaskState::Aborted,
             1.. => TaskState::Finished,
             0 if failed || self.work.jobs == 0 && self.workflow.stop.is_none() => TaskState::Failed,
             0 => TaskState::Aborted,
