@@ -50,6 +50,7 @@ use moso_queue::dispatch::facts::Facts;
 use moso_queue::dispatch::ready::Popped;
 use moso_queue::dispatch::usage::Usage;
 use moso_queue::dispatch::view::ShardView;
+use moso_queue::leader::select::counts::Backlog;
 use moso_store::disk::Disk;
 use moso_store::state::{Expiry, StateStore};
 use parking_lot::Mutex;
@@ -81,7 +82,7 @@ pub struct ShardSlot {
     pub usage: ArcSwap<Usage>,
     pub status: ArcSwap<ShardStatus>,
     /// Ready jobs by queue; only while the shard is led here.
-    pub ready: ArcSwap<BTreeMap<u32, u64>>,
+    pub ready: ArcSwap<BTreeMap<u32, Backlog>>,
     /// The last entry that was applied here.
     pub applied: AtomicU64,
     /// Whether any task of this shard waits for other tasks; only while the shard is led here.
@@ -279,12 +280,17 @@ impl NodeState {
     }
 
     /// Ready jobs by queue in the shards led here.
-    pub fn queues_ready(&self) -> BTreeMap<u32, u64> {
+    pub fn backlogs(&self) -> BTreeMap<u32, Backlog> {
         let mut sum = BTreeMap::new();
         for slot in self.led_here() {
-            slot.ready.load().iter().for_each(|(&queue, jobs)| *sum.entry(queue).or_default() += jobs);
+            slot.ready.load().iter().for_each(|(&queue, backlog)| backlog.add_to(&mut sum, queue));
         }
         sum
+    }
+
+    /// The numbers of jobs in the [backlogs](Self::backlogs).
+    pub fn queues_ready(&self) -> BTreeMap<u32, u64> {
+        self.backlogs().into_iter().map(|(queue, backlog)| (queue, backlog.jobs)).collect()
     }
 
     /// The workers of a queue that ask this node.

@@ -8,4 +8,5 @@ mod messages;
 mod plans;
 mod pools;
 mod schedules;
+mod states;
 mod wishes;

@@ -53,7 +53,7 @@ impl Census {
         let request = CountRequest { selector: Some(selector), by_queue: true, ..CountRequest::default() };
         let rows = self.client.count_live(request).await.context("cannot count the live jobs")?;
         let queues = self.queues.lock();
-        Ok(rows.iter().filter(|row| queues.contains(&row.queue)).map(|row| row.waiting + row.ready + row.running).sum())
+        Ok(rows.iter().filter(|row| queues.contains(&row.queue)).map(|row| row.live()).sum())
     }
 
     /// The live jobs, without those of tasks that are to be killed.

@@ -86,6 +86,7 @@ impl FromStr for FileState {
         let word = text.trim().to_lowercase();
         let name = match word.as_str() {
             "ready" | "activated" | "defined" | "held" | "throttled" => "waiting",
+            "scheduled" | "retrying" | "deferred" => "waiting",
             "leased" | "sent" | "starting" => "running",
             "finished" => "done",
             "cancelled" | "canceled" | "killed" | "closed" => "failed",

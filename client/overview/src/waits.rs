@@ -33,8 +33,8 @@ pub struct Wait {
 pub struct Totals {
     pub running: u64,
     pub ready: u64,
-    /// For a time, for other jobs, or because they are held.
-    pub waiting: u64,
+    /// Scheduled, retrying, waiting or held.
+    pub deferred: u64,
     pub workers: u64,
     pub nodes: usize,
     pub nodes_up: usize,
@@ -48,7 +48,7 @@ impl Totals {
         Totals {
             running,
             ready,
-            waiting: sum(|shard| shard.live).saturating_sub(running + ready),
+            deferred: sum(|shard| shard.live).saturating_sub(running + ready),
             workers: up().map(|node| node.sessions).sum(),
             nodes: cluster.nodes.len(),
             nodes_up: up().count(),

@@ -413,6 +413,8 @@ pub struct Selector {
     pub tasks: ::prost::alloc::vec::Vec<u64>,
     #[prost(string, tag = "3")]
     pub queue: ::prost::alloc::string::String,
+    /// Any of scheduled, retrying, waiting, held, ready, running, finished, failed, cancelled and closed, in any letter case.
+    /// `deferred` stands for the first four. PanDA's names are accepted too. In a list of tasks, these are task states.
     #[prost(string, repeated, tag = "4")]
     pub states: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "5")]
@@ -826,6 +828,7 @@ pub struct StepView {
     #[prost(uint32, tag = "6")]
     pub stale: u32,
 }
+/// The states have PanDA's names. `running` includes the jobs that are `sent` or `starting`, as it does in a selector.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct StateCount {
@@ -1011,36 +1014,61 @@ pub struct ActRefusal {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CountRequest {
-    /// without jobs, tasks and states
+    /// without IDs, states and a failure
     #[prost(message, optional, tag = "1")]
     pub selector: ::core::option::Option<Selector>,
-    /// a row for each queue, likewise for the next two; otherwise one row for all
+    /// A row for each queue, and likewise for the next three; otherwise one row for all. A job from a pool is in the row of
+    /// the queue that runs it, or ran it last.
     #[prost(bool, tag = "2")]
     pub by_queue: bool,
     #[prost(bool, tag = "3")]
     pub by_owner: bool,
     #[prost(bool, tag = "4")]
     pub by_share: bool,
+    #[prost(bool, tag = "5")]
+    pub by_kind: bool,
+    /// Also count the failed, cancelled and closed jobs. These can be selected and grouped only by queue and kind.
+    #[prost(bool, tag = "6")]
+    pub unsuccessful: bool,
 }
+/// The name of each number of jobs is the state by which a selector finds exactly these jobs.
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LiveCount {
-    /// empty if not counted by it, as are the next two
+    /// empty if not counted by it, as are the next three
     #[prost(string, tag = "1")]
     pub queue: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub owner: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub share: ::prost::alloc::string::String,
-    /// for a time, other jobs or tasks, or because they are held
+    #[prost(string, tag = "10")]
+    pub kind: ::prost::alloc::string::String,
+    /// wait for their start time
+    #[prost(uint64, tag = "11")]
+    pub scheduled: u64,
+    /// wait for the delay before their next attempt
+    #[prost(uint64, tag = "12")]
+    pub retrying: u64,
+    /// wait for other jobs, other tasks or their input
     #[prost(uint64, tag = "4")]
     pub waiting: u64,
-    /// for a worker
+    #[prost(uint64, tag = "13")]
+    pub held: u64,
+    /// wait for a worker
     #[prost(uint64, tag = "5")]
     pub ready: u64,
-    /// with a worker
+    /// a worker has them
     #[prost(uint64, tag = "6")]
     pub running: u64,
+    /// this and the next two only if the request has `unsuccessful`
+    #[prost(uint64, tag = "14")]
+    pub failed: u64,
+    /// like a list without task IDs, this and the next leave out array jobs that never started
+    #[prost(uint64, tag = "15")]
+    pub cancelled: u64,
+    #[prost(uint64, tag = "16")]
+    pub closed: u64,
     /// of running jobs
     #[prost(uint64, tag = "7")]
     pub cores: u64,
@@ -1050,12 +1078,22 @@ pub struct LiveCount {
     /// the cores that these GPUs count as in shares, by the setting `cores_per_gpu`
     #[prost(uint64, tag = "9")]
     pub gpu_cores: u64,
+    /// those of the ready jobs that the `max_running` of their task holds back
+    #[prost(uint64, tag = "17")]
+    pub limited: u64,
+    /// Unix time, in whole seconds, since which the oldest ready job has been ready; 0: none is
+    #[prost(uint64, tag = "18")]
+    pub oldest_ms: u64,
 }
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CountReply {
+    /// those with the most live jobs first; a request for more than 100,000 rows is refused
     #[prost(message, repeated, tag = "1")]
     pub counts: ::prost::alloc::vec::Vec<LiveCount>,
+    /// why unsuccessful jobs are missing, which happens only just after an upgrade
+    #[prost(string, tag = "2")]
+    pub incomplete: ::prost::alloc::string::String,
 }
 /// @limit targets 1000
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1485,9 +1523,9 @@ pub mod jobs_client {
             req.extensions_mut().insert(GrpcMethod::new("moso.v1.Jobs", "Again"));
             self.inner.unary(req, path, codec).await
         }
-        /// Counts the jobs that have not ended. It costs the same however many there are.
+        /// Counts jobs by their state, for each queue, kind, owner or share. It costs the same however many jobs there are.
         /// @admission list
-        pub async fn count_live(
+        pub async fn count_jobs(
             &mut self,
             request: impl tonic::IntoRequest<super::CountRequest>,
         ) -> std::result::Result<tonic::Response<super::CountReply>, tonic::Status> {
@@ -1500,9 +1538,9 @@ pub mod jobs_client {
                     )
                 })?;
             let codec = crate::codec::Bounded::default();
-            let path = http::uri::PathAndQuery::from_static("/moso.v1.Jobs/CountLive");
+            let path = http::uri::PathAndQuery::from_static("/moso.v1.Jobs/CountJobs");
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new("moso.v1.Jobs", "CountLive"));
+            req.extensions_mut().insert(GrpcMethod::new("moso.v1.Jobs", "CountJobs"));
             self.inner.unary(req, path, codec).await
         }
         /// Sends messages when a task ends or is paused, until they have arrived.
@@ -1647,9 +1685,9 @@ pub mod jobs_server {
             &self,
             request: tonic::Request<super::AgainRequest>,
         ) -> std::result::Result<tonic::Response<super::AgainReply>, tonic::Status>;
-        /// Counts the jobs that have not ended. It costs the same however many there are.
+        /// Counts jobs by their state, for each queue, kind, owner or share. It costs the same however many jobs there are.
         /// @admission list
-        async fn count_live(
+        async fn count_jobs(
             &self,
             request: tonic::Request<super::CountRequest>,
         ) -> std::result::Result<tonic::Response<super::CountReply>, tonic::Status>;
@@ -2265,11 +2303,11 @@ pub mod jobs_server {
                     };
                     Box::pin(fut)
                 }
-                "/moso.v1.Jobs/CountLive" => {
+                "/moso.v1.Jobs/CountJobs" => {
                     #[allow(non_camel_case_types)]
-                    struct CountLiveSvc<T: Jobs>(pub Arc<T>);
+                    struct CountJobsSvc<T: Jobs>(pub Arc<T>);
                     impl<T: Jobs> tonic::server::UnaryService<super::CountRequest>
-                    for CountLiveSvc<T> {
+                    for CountJobsSvc<T> {
                         type Response = super::CountReply;
                         type Future = BoxFuture<
                             tonic::Response<Self::Response>,
@@ -2281,7 +2319,7 @@ pub mod jobs_server {
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Jobs>::count_live(&inner, request).await
+                                <T as Jobs>::count_jobs(&inner, request).await
                             };
                             Box::pin(fut)
                         }
@@ -2292,7 +2330,7 @@ pub mod jobs_server {
                     let max_encoding_message_size = self.max_encoding_message_size;
                     let inner = self.inner.clone();
                     let fut = async move {
-                        let method = CountLiveSvc(inner);
+                        let method = CountJobsSvc(inner);
                         let codec = crate::codec::Bounded::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(
@@ -9974,43 +10012,6 @@ pub struct SelectionPage {
     #[prost(string, tag = "3")]
     pub cursor: ::prost::alloc::string::String,
 }
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KindsRequest {
-    #[prost(string, tag = "1")]
-    pub queue: ::prost::alloc::string::String,
-}
-#[derive(serde::Serialize)]
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct KindCount {
-    #[prost(string, tag = "1")]
-    pub kind: ::prost::alloc::string::String,
-    /// for a worker or for other jobs, or held
-    #[prost(uint64, tag = "2")]
-    pub waiting: u64,
-    /// for a later time
-    #[prost(uint64, tag = "3")]
-    pub scheduled: u64,
-    #[prost(uint64, tag = "4")]
-    pub running: u64,
-    /// in the delay after a failed attempt
-    #[prost(uint64, tag = "5")]
-    pub retrying: u64,
-    #[prost(uint64, tag = "6")]
-    pub failed: u64,
-    /// Unix time since which the oldest of the waiting jobs has waited; 0: there is none
-    #[prost(uint64, tag = "7")]
-    pub oldest_ms: u64,
-}
-#[derive(serde::Serialize)]
-#[derive(Clone, PartialEq, ::prost::Message)]
-pub struct KindCounts {
-    /// by name, at most 1,000
-    #[prost(message, repeated, tag = "1")]
-    pub kinds: ::prost::alloc::vec::Vec<KindCount>,
-    /// why jobs are missing from the counts; empty: none are
-    #[prost(string, tag = "2")]
-    pub incomplete: ::prost::alloc::string::String,
-}
 #[derive(serde::Serialize)]
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FailureGroup {
@@ -10032,7 +10033,7 @@ pub struct FailureGroups {
     /// the largest first, at most 1,000
     #[prost(message, repeated, tag = "1")]
     pub groups: ::prost::alloc::vec::Vec<FailureGroup>,
-    /// as in KindCounts
+    /// why jobs are missing from the counts; empty: none are
     #[prost(string, tag = "2")]
     pub incomplete: ::prost::alloc::string::String,
 }
@@ -10255,29 +10256,6 @@ pub mod selections_client {
                 .insert(GrpcMethod::new("moso.v1.Selections", "ListSelectedTasks"));
             self.inner.unary(req, path, codec).await
         }
-        /// Counts the jobs of a queue by their kind.
-        /// @admission list
-        pub async fn count_kinds(
-            &mut self,
-            request: impl tonic::IntoRequest<super::KindsRequest>,
-        ) -> std::result::Result<tonic::Response<super::KindCounts>, tonic::Status> {
-            self.inner
-                .ready()
-                .await
-                .map_err(|e| {
-                    tonic::Status::unknown(
-                        format!("Service was not ready: {}", e.into()),
-                    )
-                })?;
-            let codec = crate::codec::Bounded::default();
-            let path = http::uri::PathAndQuery::from_static(
-                "/moso.v1.Selections/CountKinds",
-            );
-            let mut req = request.into_request();
-            req.extensions_mut()
-                .insert(GrpcMethod::new("moso.v1.Selections", "CountKinds"));
-            self.inner.unary(req, path, codec).await
-        }
         /// Groups the selected failed jobs by their error. The selection must not have job IDs or other states.
         /// @admission list
         pub async fn group_failures(
@@ -10358,12 +10336,6 @@ pub mod selections_server {
             &self,
             request: tonic::Request<super::SelectionPage>,
         ) -> std::result::Result<tonic::Response<super::TaskList>, tonic::Status>;
-        /// Counts the jobs of a queue by their kind.
-        /// @admission list
-        async fn count_kinds(
-            &self,
-            request: tonic::Request<super::KindsRequest>,
-        ) -> std::result::Result<tonic::Response<super::KindCounts>, tonic::Status>;
         /// Groups the selected failed jobs by their error. The selection must not have job IDs or other states.
         /// @admission list
         async fn group_failures(
@@ -10534,49 +10506,6 @@ pub mod selections_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListSelectedTasksSvc(inner);
-                        let codec = crate::codec::Bounded::default();
-                        let mut grpc = tonic::server::Grpc::new(codec)
-                            .apply_compression_config(
-                                accept_compression_encodings,
-                                send_compression_encodings,
-                            )
-                            .apply_max_message_size_config(
-                                max_decoding_message_size,
-                                max_encoding_message_size,
-                            );
-                        let res = grpc.unary(method, req).await;
-                        Ok(res)
-                    };
-                    Box::pin(fut)
-                }
-                "/moso.v1.Selections/CountKinds" => {
-                    #[allow(non_camel_case_types)]
-                    struct CountKindsSvc<T: Selections>(pub Arc<T>);
-                    impl<T: Selections> tonic::server::UnaryService<super::KindsRequest>
-                    for CountKindsSvc<T> {
-                        type Response = super::KindCounts;
-                        type Future = BoxFuture<
-                            tonic::Response<Self::Response>,
-                            tonic::Status,
-                        >;
-                        fn call(
-                            &mut self,
-                            request: tonic::Request<super::KindsRequest>,
-                        ) -> Self::Future {
-                            let inner = Arc::clone(&self.0);
-                            let fut = async move {
-                                <T as Selections>::count_kinds(&inner, request).await
-                            };
-                            Box::pin(fut)
-                        }
-                    }
-                    let accept_compression_encodings = self.accept_compression_encodings;
-                    let send_compression_encodings = self.send_compression_encodings;
-                    let max_decoding_message_size = self.max_decoding_message_size;
-                    let max_encoding_message_size = self.max_encoding_message_size;
-                    let inner = self.inner.clone();
-                    let fut = async move {
-                        let method = CountKindsSvc(inner);
                         let codec = crate::codec::Bounded::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

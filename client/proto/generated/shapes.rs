@@ -93,8 +93,6 @@ impl Shape for v1::JobRequest {}
 impl Shape for v1::JobView {}
 impl Shape for v1::KeepRequest {}
 impl Shape for v1::KeyRequest {}
-impl Shape for v1::KindCounts {}
-impl Shape for v1::KindsRequest {}
 impl Shape for v1::ListAttemptsRequest {
     const LISTS: &'static [List] = &[
         List { path: &[1, 4], max: 1000, name: "states" },

@@ -48,8 +48,6 @@ const VIEWS: &[&str] = &[
     "Allocation",
     "BatchJob",
     "Consequence",
-    "KindCount",
-    "KindCounts",
     "FailureGroup",
     "FailureGroups",
 ];

@@ -27,7 +27,7 @@ pub use grpc::admission;
 pub use grpc::shape;
 #[cfg(any(feature = "client", feature = "server"))]
 pub use grpc::{codec, corked};
-pub use job::{body_type, call, counts, history, output, progress, reason, result, rules, split, state, step};
+pub use job::{body_type, call, counts, history, output, progress, reason, result, rules, split, stage, state, step};
 pub use site::{exclusion, pilot, pool, queue_data, worker};
 
 pub use auth::secret::Secret;
@@ -35,6 +35,7 @@ pub use code::Code;
 pub use id::{JobId, ShardId, TaskId};
 pub use job::order::ListOrder;
 pub use job::requirements::{Requirement, Requirements};
+pub use job::stage::{JobStage, StateSet};
 pub use job::state::{JobState, TaskState};
 pub use tag::BadTag;
 

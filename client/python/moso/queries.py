@@ -8,7 +8,7 @@ from typing import Any, Literal, get_args
 
 from . import _native
 
-State = Literal["waiting", "ready", "running", "finished", "failed", "cancelled"]
+State = Literal["scheduled", "retrying", "waiting", "held", "ready", "running", "finished", "failed", "cancelled", "closed"]
 Rows = list[dict[str, Any]]
 
 
@@ -36,7 +36,7 @@ class JobQuery:
         self._queue, self._conditions = queue, json.dumps([kind, state, failure])
 
     def count(self) -> int:
-        """Counts the jobs. Unless they are the failed or the running ones, this reads them all."""
+        """Counts the jobs. This reads the finished jobs and those of a `failure`, but no others."""
         return self._queue.count_jobs(self._conditions)
 
     def list(self, limit: int | None = None) -> Rows:

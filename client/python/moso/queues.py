@@ -279,9 +279,9 @@ class Queue:
         return JobQuery(self._native, kind, state, failure)
 
     def counts(self) -> Rows:
-        """Returns a row for each `kind`, with its `waiting`, `scheduled`, `running`, `retrying` and `failed` jobs.
+        """Returns a row for each `kind`, with the number of its jobs under the name of each state but `finished`.
 
-        `oldest` is the time since which the oldest of the waiting jobs has waited.
+        `oldest` is the time since which the oldest of the ready jobs has been ready.
         """
         return decode_rows(self._native.counts())
 

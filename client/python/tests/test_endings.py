@@ -124,7 +124,7 @@ def test_ctrl_c_ends_the_wait_and_kills_the_calls(queue: Queue, waits: str) -> N
     source = "import moso, signal, sys, time\nsignal.signal(signal.SIGINT, signal.default_int_handler)\n"
     with script(f"{source}pool = moso.Executor(queue=sys.argv[1])\n{waits}", queue.name) as process:
         task = moso.task(until(queue.tasks)[0]["task_id"])
-        until(lambda: "running" in task.counts)
+        until(lambda: any(job["state"] == "running" for job in task.jobs()))
         process.send_signal(signal.SIGINT)
         assert process.wait() == -signal.SIGINT
     assert not task.wait()

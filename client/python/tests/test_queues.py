@@ -92,7 +92,7 @@ def test_a_delayed_job_holds_its_unique_key_until_it_ends(queue: Queue) -> None:
     jobs = moso.Queue(queue.name)
     first, second = (jobs.enqueue("mail", delay="1h", unique_key="ann") for _ in range(2))
     assert (second.id, second.is_duplicate, first.is_duplicate) == (first.id, True, False)
-    assert first.status()["state"] == "waiting"
+    assert first.status()["state"] == "scheduled"
     with pytest.raises(TimeoutError):
         first.output(timeout=0.05)
     first.cancel()
@@ -129,7 +129,7 @@ def test_failures_are_grouped_retried_and_deleted(queue: Queue) -> None:
     assert [job["id"] for job in jobs.jobs(state="failed").list()] == [failed[2].id]
     assert failed[2].payload() == "declined"
     failed[2].delete()
-    assert [(row["kind"], row["waiting"], row["failed"]) for row in jobs.counts()] == [("charge", 2, 0)]
+    assert [(row["kind"], row["ready"], row["failed"]) for row in jobs.counts()] == [("charge", 2, 0)]
 
 
 def test_a_rescheduled_job_runs_inside_the_middleware(queue: Queue) -> None:

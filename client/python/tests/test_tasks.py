@@ -160,7 +160,7 @@ def test_a_worker_pulls_its_jobs_and_leaves_the_others(queue: Queue) -> None:
     thread.start()
     try:
         first, error, last = task.results(return_exceptions=True)
-        until(lambda: "running" in waits.counts)
+        until(lambda: any(job["state"] == "running" for job in waits.jobs()))
     finally:
         run.stop(at_once=True)
         thread.join()

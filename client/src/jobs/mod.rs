@@ -1,6 +1,7 @@
 //! Calls that submit, read and change jobs and tasks.
 
 mod bulk;
+mod counts;
 mod datasets;
 pub mod files;
 pub mod lists;

@@ -7,8 +7,8 @@ use crate::net::stubs::jobs;
 use moso_proto::v1::BulkRequest;
 use moso_proto::v1::bulk_request::Action;
 use moso_proto::v1::{
-    ActReply, ActRequest, AgainReply, AgainRequest, CountRequest, EndedList, EndedRequest, Explanation, JobList,
-    JobRequest, JobView, ListRequest, LiveCount, NotifyReply, NotifyRequest, TaskList, TaskRequest, TaskView,
+    ActReply, ActRequest, AgainReply, AgainRequest, EndedList, EndedRequest, Explanation, JobList, JobRequest, JobView,
+    ListRequest, NotifyReply, NotifyRequest, TaskList, TaskRequest, TaskView,
 };
 use moso_proto::{JobId, TaskId};
 use std::time::Instant;
@@ -128,15 +128,6 @@ impl Client {
         let (mut reply, repeated) = self.call_tracked(None, request, attempt).await?;
         reply.interrupted |= changes && repeated;
         Ok(reply)
-    }
-
-    /// Counts the jobs that have not ended, by queue, owner or share. It is cheap however many there are.
-    ///
-    /// # Errors
-    /// See [`Error`](crate::Error).
-    pub async fn count_live(&self, request: CountRequest) -> Result<Vec<LiveCount>> {
-        let reply = self.call(None, request, |node, call| async move { jobs(&node).count_live(call).await }).await?;
-        Ok(reply.counts)
     }
 
     /// Jobs or tasks in the order in which they ended, from any point on. Pass the reply's `cursor` to go on from

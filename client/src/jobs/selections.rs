@@ -4,9 +4,7 @@ use crate::net::pool::Node;
 use crate::net::stubs::{jobs, selections};
 use crate::{Client, Result};
 use moso_proto::ListOrder;
-use moso_proto::v1::{
-    FailureGroups, JobList, KindCounts, KindsRequest, ListRequest, Selection, SelectionPage, TaskList,
-};
+use moso_proto::v1::{FailureGroups, JobList, ListRequest, Selection, SelectionPage, TaskList};
 use tonic::{Request, Response, Status};
 
 impl Client {
@@ -63,15 +61,6 @@ impl Client {
                 _ => return Ok(page),
             }
         }
-    }
-
-    /// Counts the live and failed jobs of a queue by their kind.
-    ///
-    /// # Errors
-    /// See [`Error`](crate::Error).
-    pub async fn count_kinds(&self, queue: &str) -> Result<KindCounts> {
-        let request = KindsRequest { queue: queue.to_owned() };
-        self.call(None, request, |node, call| async move { selections(&node).count_kinds(call).await }).await
     }
 
     /// Groups failed jobs by their error.

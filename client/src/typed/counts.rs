@@ -7,22 +7,32 @@ use serde::Serialize;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// The jobs of one kind in a queue, returned by [`Queue::counts`].
+///
+/// Each number is that of the jobs in the [`JobState`](crate::JobState) with the same name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct KindCount {
     /// The name of the kind.
     pub kind: String,
-    /// Jobs that wait for a worker, or are held.
-    pub waiting: u64,
     /// Jobs that wait for their start time.
     pub scheduled: u64,
+    /// Jobs that wait for the delay before their next attempt to pass.
+    pub retrying: u64,
+    /// Jobs that wait for other jobs.
+    pub waiting: u64,
+    /// Jobs that are on hold.
+    pub held: u64,
+    /// Jobs that wait for a worker.
+    pub ready: u64,
     /// Jobs that a worker has.
     pub running: u64,
-    /// Jobs that wait for their next attempt after a failure.
-    pub retrying: u64,
     /// Jobs that will not be retried automatically.
     pub failed: u64,
-    /// Since when the oldest of the `waiting` jobs has waited.
+    /// Jobs that a user or operator has killed.
+    pub cancelled: u64,
+    /// Jobs that the cluster has ended.
+    pub closed: u64,
+    /// Since when the oldest of the `ready` jobs has been ready, rounded down to a second.
     pub oldest: Option<SystemTime>,
 }
 
@@ -53,24 +63,30 @@ pub(super) fn or_empty<T: Default>(result: Result<T>) -> Result<T> {
 }
 
 impl Queue {
-    /// Counts the live and failed jobs of all owners, in the order of their kinds' names.
+    /// Counts the live and unsuccessful jobs of all owners, in the order of their kinds' names. It is cheap however many
+    /// jobs there are.
     ///
     /// # Errors
-    /// [`Code::TooLarge`] if there are more than 1,000 kinds or too many jobs.
-    /// [`Client::count_kinds`](crate::Client::count_kinds) returns partial counts then.
+    /// [`Code::Busy`] while the cluster indexes its unsuccessful jobs after an upgrade.
     pub async fn counts(&self) -> Result<Vec<KindCount>> {
         let reply = or_empty(self.client.count_kinds(self.checked_name()?).await)?;
-        check_complete(&reply.incomplete)?;
-        let count = |v1::KindCount { kind, waiting, scheduled, running, retrying, failed, oldest_ms }| KindCount {
-            kind,
-            waiting,
-            scheduled,
-            running,
-            retrying,
-            failed,
-            oldest: time(oldest_ms),
+        if !reply.incomplete.is_empty() {
+            return Err(Error::Refused { code: Code::Busy, message: reply.incomplete });
+        }
+        let count = |row: v1::LiveCount| KindCount {
+            kind: row.kind,
+            scheduled: row.scheduled,
+            retrying: row.retrying,
+            waiting: row.waiting,
+            held: row.held,
+            ready: row.ready,
+            running: row.running,
+            failed: row.failed,
+            cancelled: row.cancelled,
+            closed: row.closed,
+            oldest: time(row.oldest_ms),
         };
-        Ok(reply.kinds.into_iter().map(count).collect())
+        Ok(reply.counts.into_iter().map(count).collect())
     }
 
     /// To the cluster, an empty name would stand for all queues.

@@ -88,27 +88,24 @@ impl JobQuery {
         JobQuery { failure: Some(failure.into()), ..self }
     }
 
-    /// Counts the jobs. Unless they are the failed or the running ones, this reads them all: prefer [`Queue::counts`].
+    /// Counts the jobs. This reads the finished jobs and those of a [`failure`](Self::failure), but no others.
     ///
     /// # Errors
     /// See [`Error`].
     pub async fn count(&self) -> Result<u64> {
-        if let (Some(state @ (JobState::Failed | JobState::Running)), None) = (self.state, &self.failure)
-            && self.selection().is_ok()
-            && let Ok(mut kinds) = self.queue.counts().await
-        {
-            kinds.retain(|count| self.kind.as_ref().is_none_or(|kind| *kind == count.kind));
-            return Ok(kinds
-                .iter()
-                .map(|count| if state == JobState::Failed { count.failed } else { count.running })
-                .sum());
-        }
-        self.list().try_fold(0, |jobs, _| future::ok(jobs + 1)).await
+        let (counts, others) = or_empty(self.queue.client.count_stages(self.selection()?).await)?;
+        let counted = counts.values().sum();
+        let Some(others) = others else { return Ok(counted) };
+        self.list_of(Ok(others)).try_fold(counted, |jobs, _| future::ok(jobs + 1)).await
     }
 
     /// Lists the jobs in no particular order, fetching pages as they are read. The stream ends after its first error.
     pub fn list(&self) -> BoxStream<'static, Result<JobInfo>> {
-        let jobs = self.selection().map(|selection| self.queue.client.stream_selected_jobs(selection));
+        self.list_of(self.selection())
+    }
+
+    fn list_of(&self, selection: Result<Selection>) -> BoxStream<'static, Result<JobInfo>> {
+        let jobs = selection.map(|selection| self.queue.client.stream_selected_jobs(selection));
         let exists = |job: &Result<_>| future::ready(!matches!(job, Err(Error::Refused { code: Code::NotFound, .. })));
         futures::stream::iter([jobs]).try_flatten().filter(exists).map(|job| info(job?)).boxed()
     }
@@ -129,7 +126,7 @@ impl JobQuery {
             .collect())
     }
 
-    /// Runs the failed and cancelled jobs again, each once, and ends the delay of those that await a retry.
+    /// Runs the failed, cancelled and closed jobs again, each once, and ends the delay of those that await a retry.
     ///
     /// # Errors
     /// See [`Client::bulk`](crate::Client::bulk).
@@ -173,8 +170,7 @@ impl JobQuery {
         if [&self.kind, &self.failure].into_iter().flatten().any(String::is_empty) {
             return Err(Error::invalid("an empty kind or failure cannot be selected"));
         }
-        let states = moso_proto::JobState::ALL.into_iter().map(|state| state.to_string());
-        let states = states.filter(|name| JobState::parse(name).ok() == self.state).collect();
+        let states = self.state.iter().map(JobState::to_string).collect();
         let selector = Some(Selector { queue: self.queue.checked_name()?.into(), states, ..Selector::default() });
         Ok(Selection {
             selector,

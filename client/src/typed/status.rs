@@ -5,42 +5,10 @@ use moso_proto::v1::{Data, ErrorPair, JobEnd, JobView};
 use moso_proto::{Code, JobState as Detailed};
 use serde::Serialize;
 
-/// The stage of its life that a job has reached.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, serde::Deserialize)]
-#[serde(rename_all = "lowercase")]
-#[non_exhaustive]
-pub enum JobState {
-    /// The job is delayed, held, or waiting for its next attempt.
-    Waiting,
-    /// The job is waiting for a worker.
-    Ready,
-    /// A worker has the job.
-    Running,
-    /// The job has succeeded.
-    Finished,
-    /// The job has failed and will not be retried automatically.
-    Failed,
-    /// The job was killed by a user or closed by the cluster.
-    Cancelled,
-}
+pub use moso_proto::JobStage as JobState;
 
-impl JobState {
-    /// Whether the job has finished, failed or been cancelled.
-    pub fn has_ended(self) -> bool {
-        matches!(self, JobState::Finished | JobState::Failed | JobState::Cancelled)
-    }
-
-    pub(super) fn parse(name: &str) -> Result<Self, Error> {
-        let unknown = |_| Error::Defect { node: "any".into(), message: format!("unknown job state {name:?}") };
-        Ok(match name.parse::<Detailed>().map_err(unknown)? {
-            Detailed::Activated => JobState::Ready,
-            Detailed::Sent | Detailed::Starting | Detailed::Running => JobState::Running,
-            Detailed::Finished => JobState::Finished,
-            Detailed::Failed => JobState::Failed,
-            Detailed::Cancelled | Detailed::Closed => JobState::Cancelled,
-            _ => JobState::Waiting,
-        })
-    }
+fn parse_state(name: &str) -> Result<Detailed, Error> {
+    name.parse().map_err(|_| Error::Defect { node: "any".into(), message: format!("unknown job state {name:?}") })
 }
 
 /// A snapshot of a job, returned by [`JobHandle::status`](crate::JobHandle::status).
@@ -73,7 +41,7 @@ impl JobStatus {
     pub(super) fn of(job: JobView) -> Result<Self, Error> {
         let earlier_error = || job.attempts.iter().rev().find_map(|attempt| error_text(&attempt.errors));
         Ok(JobStatus {
-            state: JobState::parse(&job.state)?,
+            state: JobState::of(parse_state(&job.state)?, job.attempt),
             attempt: job.attempt,
             last_error: error_text(&job.errors).or_else(earlier_error),
             progress: job.progress.map(|it| Progress { done: it.done, total: it.total, message: it.message }),
@@ -122,9 +90,9 @@ pub(super) fn returned_value(end: JobEnd) -> Result<Data, OutputError> {
     if state.is_empty() {
         return Err(Error::Refused { code: Code::NotFound, message: reason }.into());
     }
-    match JobState::parse(&state)? {
-        JobState::Finished => Ok(value.unwrap_or_default()),
-        JobState::Cancelled => Err(OutputError::Cancelled { id, reason }),
+    match parse_state(&state)? {
+        Detailed::Finished => Ok(value.unwrap_or_default()),
+        Detailed::Cancelled | Detailed::Closed => Err(OutputError::Cancelled { id, reason }),
         _ => Err(OutputError::Failed { id, message: error_text(&errors).unwrap_or(reason) }),
     }
 }

@@ -381,7 +381,7 @@ impl Jobs for Service {
         Err(Status::unimplemented("not played"))
     }
 
-    async fn count_live(&self, _: Request<CountRequest>) -> Answer<CountReply> {
+    async fn count_jobs(&self, _: Request<CountRequest>) -> Answer<CountReply> {
         Err(Status::unimplemented("not played"))
     }
 }

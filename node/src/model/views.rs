@@ -67,7 +67,7 @@ fn base(shard: ShardId, job: &Job, step: Option<StepOf>, class: &ClassKey, meta:
         task_id: shard.id(step.map_or(job.task, |step| step.workflow)),
         step: step.map(|step| step.role.name().into()).unwrap_or_default(),
         index: job.seq.saturating_sub(job.task + 1) as u32,
-        state: job.state.name().into(),
+        state: job.reported_state().name().into(),
         reason: reason_text(job),
         attempt: job.attempt,
         max_attempts: job.last_attempt,
@@ -93,11 +93,6 @@ pub fn live_job(machine: &Machine, job: &Job, meta: &MetaView) -> v1::JobView {
     let class = &machine.classes().get(job.class).key;
     let step = machine.task(job.task).and_then(|task| step_of(task, machine.number_of(task)));
     let mut view = base(shard, job, step, class, meta);
-    // The worker's report may not be in the log yet.
-    let said = if job.phase == 2 { JobState::Running } else { JobState::Starting };
-    if job.phase > 0 && job.state.is_leased() && said > job.state {
-        view.state = said.name().into();
-    }
     if job.state.is_leased() {
         view.worker = machine.worker(job.session).to_owned();
         let progress = machine.progress(job).unwrap_or_default();

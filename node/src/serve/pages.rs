@@ -290,11 +290,10 @@ fn of_certificates(page: &mut String, tls: &Tls) {
 /// Adds the waiting and running jobs of the shards led here, by queue and share.
 fn of_queues(page: &mut String, node_state: &NodeState) {
     let meta = node_state.meta.load();
-    let (mut usage, mut ready) = (Usage::default(), BTreeMap::<u32, u64>::new());
-    for slot in node_state.led_here() {
-        usage.add(&slot.usage.load());
-        slot.ready.load().iter().for_each(|(&queue, jobs)| *ready.entry(queue).or_default() += jobs);
-    }
+    let (mut usage, backlogs, now_ms) = (Usage::default(), node_state.backlogs(), node_state.clock.wall_ms());
+    node_state.led_here().for_each(|slot| usage.add(&slot.usage.load()));
+    let ready = backlogs.iter().map(|(&queue, backlog)| (queue, backlog.jobs)).collect();
+    let ages = backlogs.iter().map(|(&queue, backlog)| (queue, now_ms.saturating_sub(backlog.oldest_ms) / 1_000));
     let mut rows = |name, help, label, figures: BTreeMap<u32, u64>, known: &dyn Fn(u32) -> Option<String>| {
         let rows = figures.into_iter().filter_map(|(id, figure)| {
             // A JSON string has the quotes and escapes that Prometheus expects.
@@ -305,10 +304,17 @@ fn of_queues(page: &mut String, node_state: &NodeState) {
     let queue = |id| meta.queue_by_id(id).filter(|queue| queue.id <= QUEUE_LABELS_MAX).map(|queue| queue.name.clone());
     let share = |id| meta.share_by_id(id).map(|share| share.name.clone());
     rows("moso_queue_ready_jobs", "jobs waiting for a worker", "queue", ready, &queue);
+    rows(
+        "moso_queue_oldest_ready_seconds",
+        "time since the oldest ready job became ready",
+        "queue",
+        ages.collect(),
+        &queue,
+    );
     rows("moso_queue_leased_jobs", "jobs leased to workers", "queue", usage.queue_leased, &queue);
     rows("moso_share_leased_cores", "cores used by jobs leased to workers", "share", usage.share_cores, &share);
     // Only one node shows them, so that sums count them once.
-    let (is_shown, now_ms) = (node_state.leader(0) == Some(node_state.node), node_state.clock.wall_ms());
+    let is_shown = node_state.leader(0) == Some(node_state.node);
     let (mut whole, mut machines) = (BTreeMap::new(), BTreeMap::new());
     let failing =
         meta.exclusions().iter().filter(|(_, e)| is_shown && e.state == exclusion::State::Failing && e.holds(now_ms));

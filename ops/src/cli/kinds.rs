@@ -1,10 +1,11 @@
 //! The tables of a queue's kinds, and of failures.
 
 use super::output::{Output, Table, say};
+use crate::format::kinds::KindCounts;
 use anyhow::Result;
 use moso_client::Client;
 use moso_overview::text;
-use moso_proto::v1::{KindCount, KindCounts, Selection};
+use moso_proto::v1::Selection;
 
 pub fn table(queue: &str, counts: &KindCounts) -> String {
     if !counts.incomplete.is_empty() {
@@ -13,9 +14,34 @@ pub fn table(queue: &str, counts: &KindCounts) -> String {
     if counts.kinds.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(["KIND", "WAITING", "SCHEDULED", "RUNNING", "RETRYING", "FAILED", "OLDEST"]);
-    for KindCount { kind, waiting, scheduled, running, retrying, failed, oldest_ms } in &counts.kinds {
-        table.row([kind, waiting, scheduled, running, retrying, failed, &text::between_ms(*oldest_ms, 0)]);
+    // Each heading is the word by which `--state` selects the jobs of its column.
+    let mut table = Table::new([
+        "KIND",
+        "READY",
+        "RUNNING",
+        "SCHEDULED",
+        "RETRYING",
+        "WAITING",
+        "HELD",
+        "FAILED",
+        "CANCELLED",
+        "CLOSED",
+        "OLDEST",
+    ]);
+    for row in &counts.kinds {
+        table.row([
+            &row.kind,
+            &row.ready,
+            &row.running,
+            &row.scheduled,
+            &row.retrying,
+            &row.waiting,
+            &row.held,
+            &row.failed,
+            &row.cancelled,
+            &row.closed,
+            &text::between_ms(row.oldest_ms, 0),
+        ]);
     }
     let worst =
         counts.kinds.iter().filter(|count| count.failed > 0 && !count.kind.is_empty()).max_by_key(|count| count.failed);

@@ -15,7 +15,7 @@ pub fn jobs_of(name: &str) -> Selector {
 
 /// What keeps the jobs of a user or group from being submitted or run, apart from the lack of workers.
 pub fn obstacles(limits: &Limits, live: &LiveCount) -> Vec<String> {
-    let all = live.running + live.ready + live.waiting;
+    let all = live.live();
     // The next job is probably as wide as those that run.
     let next = live.cores.div_ceil(live.running.max(1)).max(1);
     let next_gpus = live.gpus.div_ceil(live.running.max(1));
@@ -23,15 +23,15 @@ pub fn obstacles(limits: &Limits, live: &LiveCount) -> Vec<String> {
         (limits.locked, "the account is locked, so all requests are rejected".to_owned()),
         (limits.banned, "the account is banned and may not submit jobs".to_owned()),
         (
-            limits.max_running > 0 && live.running >= limits.max_running && live.ready > 0,
+            limits.max_running > 0 && live.running >= limits.max_running && live.startable() > 0,
             format!("{} jobs are running, and the limit is {} (max_running)", live.running, limits.max_running),
         ),
         (
-            limits.max_cores > 0 && live.cores + next > limits.max_cores && live.ready > 0,
+            limits.max_cores > 0 && live.cores + next > limits.max_cores && live.startable() > 0,
             format!("running jobs use {}, and the limit is {} (max_cores)", text::cores(live.cores), limits.max_cores),
         ),
         (
-            limits.max_gpus > 0 && live.gpus + next_gpus > limits.max_gpus && live.ready > 0,
+            limits.max_gpus > 0 && live.gpus + next_gpus > limits.max_gpus && live.startable() > 0,
             format!(
                 "running jobs use {}, and the limit is {} (max_gpus)",
                 text::counted(live.gpus, "GPU"),

@@ -45,14 +45,7 @@ fn percent(targets: &[Named], name: &str) -> f64 {
 pub fn of(live: &[LiveCount], name: &str) -> LiveCount {
     let is_part = |share: &str| share.strip_prefix(name).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
     let mut sum = LiveCount { share: name.to_owned(), ..LiveCount::default() };
-    for count in live.iter().filter(|count| is_part(&count.share)) {
-        sum.waiting += count.waiting;
-        sum.ready += count.ready;
-        sum.running += count.running;
-        sum.cores += count.cores;
-        sum.gpus += count.gpus;
-        sum.gpu_cores += count.gpu_cores;
-    }
+    live.iter().filter(|count| is_part(&count.share)).for_each(|count| sum += count);
     sum
 }
 
@@ -86,7 +79,7 @@ pub struct Part {
 
 impl Part {
     pub fn is_below(&self) -> bool {
-        self.live.ready > 0 && self.now < self.percent
+        self.live.startable() > 0 && self.now < self.percent
     }
 }
 
@@ -139,7 +132,7 @@ fn divide_below(
         let sum: f64 = open.iter().map(|share| weight(share)).sum();
         let wants = |name: &str| {
             let count = of(live, name);
-            (usage(&count) + count.ready) as f64
+            (usage(&count) + count.startable()) as f64
         };
         let part = |share: &Named| cores * weight(share) / sum;
         let (sated, hungry): (Vec<&Named>, Vec<&Named>) = open.iter().partition(|share| wants(&share.0) <= part(share));

@@ -1,46 +1,40 @@
-//! The words for states that filters accept: PanDA's names, and those that tables show for their columns.
+//! Reads the words for states that filters accept. [`moso_proto::stage`] defines them.
 
 use moso_proto::v1::Selector;
-use moso_proto::{JobState, TaskState};
+use moso_proto::{JobState, StateSet, TaskState};
 
-const ENDED_TASKS: [TaskState; 4] = [TaskState::Done, TaskState::Finished, TaskState::Failed, TaskState::Aborted];
-
-/// The states of jobs that a word stands for, in any letter case.
+/// The states that the jobs which a word selects can have.
 pub fn of_jobs(word: &str) -> Result<Vec<JobState>, String> {
-    Ok(match word.trim().to_lowercase().as_str() {
-        "ready" => vec![JobState::Activated],
-        "held" => vec![JobState::Throttled],
-        "leased" => JobState::ALL.into_iter().filter(|state| state.is_leased()).collect(),
-        "done" => vec![JobState::Finished],
-        "killed" | "canceled" => vec![JobState::Cancelled],
-        name => vec![name.parse().map_err(|_| {
-            format!(
-                "unknown job state {word:?}: use defined, waiting, held (throttled), ready (activated), leased (sent, \
-                 starting, running), finished, failed, cancelled or closed"
-            )
-        })?],
-    })
+    Ok(word.parse::<StateSet>().map_err(|error| error.to_string())?.states().collect())
 }
 
-/// Like [`of_jobs`], where only one state is possible.
+/// The one state that has this name or alias.
 pub fn of_job(word: &str) -> Result<JobState, String> {
+    if let Ok(state) = word.trim().to_lowercase().parse() {
+        return Ok(state);
+    }
     match of_jobs(word)?[..] {
-        [state] => Ok(state),
-        _ => Err(format!("{word:?} stands for several states: use sent, starting or running")),
+        [state] if state != JobState::Defined => Ok(state),
+        _ => {
+            Err(format!("{word:?} is not a single state: use defined, waiting, held, ready, sent, starting or running"))
+        }
     }
 }
 
-/// The names of these states for a selector. Refuses them if no job ever has one.
-pub fn to_select(states: &[JobState]) -> Result<Vec<String>, String> {
-    use JobState::{Assigned, Holding, Merging, Pending, Transferring};
-    match states.first() {
-        Some(first)
-            if states.iter().all(|state| [Pending, Assigned, Holding, Transferring, Merging].contains(state)) =>
-        {
-            Err(format!("moso does not use the job state {first}: queued jobs are defined, waiting, held or ready"))
-        }
-        _ => Ok(states.iter().map(JobState::to_string).collect()),
+/// The same states in the words that counts have for them. Refuses them if no job ever has one.
+pub fn to_select(words: &[impl AsRef<str>]) -> Result<Vec<String>, String> {
+    let selected = StateSet::parse(words).map_err(|error| error.to_string())?;
+    match selected.states().next() {
+        Some(first) if !selected.states().any(JobState::is_used) => Err(format!(
+            "moso does not use the job state {first}: queued jobs are scheduled, retrying, waiting, held or ready"
+        )),
+        _ => Ok(selected.words().into_iter().map(str::to_owned).collect()),
     }
+}
+
+/// Checks one word of a command line.
+pub fn word(word: &str) -> Result<String, String> {
+    of_jobs(word).map(|_| word.to_owned())
 }
 
 /// The note for a list that lacks such jobs.
@@ -59,15 +53,7 @@ pub fn left_out(selector: &Selector) -> Option<&'static str> {
 
 /// The state of tasks with this name, in any letter case.
 pub fn of_tasks(word: &str) -> Result<TaskState, String> {
-    let all = TaskState::LIVE.into_iter().chain(ENDED_TASKS);
-    let name = match of_jobs(word).as_deref() {
-        Ok([JobState::Activated]) => "ready",
-        Ok([JobState::Cancelled]) => "aborted",
-        _ => word.trim(),
-    };
-    all.clone().find(|state| state.name().eq_ignore_ascii_case(name)).ok_or_else(|| {
-        format!("unknown task state {word:?}: use {}", all.map(TaskState::name).collect::<Vec<_>>().join(", "))
-    })
+    word.parse::<TaskState>().map_err(|error| error.to_string())
 }
 
 #[cfg(test)]
@@ -88,9 +74,10 @@ mod tests {
 
     #[test]
     fn the_words_of_tables_are_states() {
-        assert!(JobState::ALL.into_iter().all(|state| of_jobs(state.name()) == Ok(vec![state])));
+        assert!(JobState::ALL.into_iter().all(|state| of_job(state.name()) == Ok(state)));
+        assert!(["leased", "retrying", "deferred"].into_iter().all(|word| of_job(word).is_err()));
         assert_eq!((of_jobs("READY"), of_jobs("leased").unwrap().len()), (Ok(vec![JobState::Activated]), 3));
-        assert!(to_select(&[JobState::Pending]).is_err() && to_select(&[JobState::Pending, JobState::Running]).is_ok());
+        assert!(to_select(&["pending"]).is_err() && to_select(&["pending", "running"]).is_ok());
         assert_eq!(of_tasks("Done"), Ok(TaskState::Done));
         assert_eq!((of_tasks("activated"), of_tasks("killed")), (Ok(TaskState::Ready), Ok(TaskState::Aborted)));
         assert_eq!(

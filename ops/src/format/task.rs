@@ -12,6 +12,20 @@ pub fn count(task: &TaskView, wanted: impl Fn(JobState) -> bool) -> u32 {
     counted.map(|count| count.jobs).sum()
 }
 
+/// Like [`count`], for the jobs of all steps. These are the jobs that selecting the task finds.
+pub fn count_all(task: &TaskView, wanted: impl Fn(JobState) -> bool) -> u32 {
+    let own = task.counts.iter().filter(|_| task.steps.is_empty());
+    let all = own.chain(task.steps.iter().flat_map(|step| &step.counts));
+    all.filter(|count| count.state.parse().is_ok_and(&wanted)).map(|count| count.jobs).sum()
+}
+
+/// The number of jobs in each state of all steps, in the order of the states.
+pub fn totals(task: &TaskView) -> Vec<StateCount> {
+    let total =
+        |wanted: JobState| StateCount { state: wanted.name().into(), jobs: count_all(task, |state| state == wanted) };
+    JobState::ALL.into_iter().map(total).filter(|count| count.jobs > 0).collect()
+}
+
 /// The number of jobs in each state, such as `3 running, 5 finished`.
 pub fn counts(task: &TaskView) -> String {
     listed(&task.counts)

@@ -78,8 +78,7 @@ pub fn parse(line: &str) -> Result<Filter, String> {
 impl Filter {
     /// The filter for jobs, with the cluster's names for their states.
     pub fn of_jobs(mut self) -> Result<Filter, String> {
-        let states = self.selector.states.iter().map(|word| states::of_jobs(word)).collect::<Result<Vec<_>, _>>()?;
-        self.selector.states = states::to_select(&states.concat())?;
+        self.selector.states = states::to_select(&self.selector.states)?;
         Ok(self)
     }
 

@@ -111,22 +111,22 @@ struct Facet {
 
 /// The most frequent states, queues and owners, unless all jobs have the same.
 fn facets(filter: &Filter, jobs: &[JobView]) -> Vec<Facet> {
-    type Field = (fn(&JobView) -> &String, fn(&mut Selector, String));
+    type Field = (fn(&JobView) -> &str, fn(&mut Selector, String));
     let fields: [Field; 3] = [
-        (|job| &job.state, |selector, state| selector.states = vec![state]),
+        (|job| job.stage().map_or("", moso_proto::JobStage::name), |selector, state| selector.states = vec![state]),
         (|job| &job.queue, |selector, queue| selector.queue = queue),
         (|job| &job.owner, |selector, owner| selector.owner = owner),
     ];
     let mut facets = Vec::new();
     for (of, narrow) in fields {
-        let mut counts = BTreeMap::<&String, usize>::new();
+        let mut counts = BTreeMap::<&str, usize>::new();
         jobs.iter().map(of).filter(|name| !name.is_empty()).for_each(|name| *counts.entry(name).or_default() += 1);
         let mut counts = Vec::from_iter(counts.into_iter().filter(|(_, count)| *count < jobs.len()));
         counts.sort_by_key(|(_, count)| Reverse(*count));
         facets.extend(counts.into_iter().take(FACETS).map(|(name, jobs)| {
             let mut filter = filter.clone();
-            narrow(&mut filter.selector, name.clone());
-            Facet { name: name.clone(), jobs, address: address("/jobs", [("q", &*filter.to_string())]) }
+            narrow(&mut filter.selector, name.to_owned());
+            Facet { name: name.to_owned(), jobs, address: address("/jobs", [("q", &*filter.to_string())]) }
         }));
     }
     facets

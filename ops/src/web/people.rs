@@ -97,15 +97,8 @@ pub async fn user(visit: &Visit<'_>, name: &str) -> Result<UserPage, PageError> 
         _ => (column::OWNER, name),
     };
     let (failed, _) = visit.failed(&selector, DAY).await?;
-    let total = live.iter().fold(LiveCount::default(), |total, more| LiveCount {
-        waiting: total.waiting + more.waiting,
-        ready: total.ready + more.ready,
-        running: total.running + more.running,
-        cores: total.cores + more.cores,
-        gpus: total.gpus + more.gpus,
-        gpu_cores: total.gpu_cores + more.gpu_cores,
-        ..total
-    });
+    let mut total = LiveCount::default();
+    live.iter().for_each(|row| total += row);
     Ok(UserPage {
         stopped_by: obstacles(&limits, &total),
         total,
@@ -146,14 +139,14 @@ pub async fn shares(visit: &Visit<'_>) -> Result<Shares, PageError> {
 }
 
 fn below(live: &[LiveCount]) -> Vec<Below> {
-    let wants = |count: &&LiveCount| count.ready + count.running > 0;
+    let wants = |count: &&LiveCount| count.startable() + count.running > 0;
     let mut shares: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for count in live.iter().filter(wants) {
         let (cores, users) = shares.entry(&count.share).or_default();
         (*cores, *users) = (*cores + usage(count), *users + 1);
     }
     let part = |count: &LiveCount| shares.get(&*count.share).map_or(0, |(cores, users)| cores / users);
-    let below = live.iter().filter(|count| count.ready > 0 && usage(count) < part(count));
+    let below = live.iter().filter(|count| count.startable() > 0 && usage(count) < part(count));
     let mut below: Vec<Below> = below.map(|count| Below { part: part(count), live: count.clone() }).collect();
     below.sort_by_key(|below| usage(&below.live) * 1_000 / below.part);
     below.truncate(BELOW);

@@ -14,7 +14,7 @@ use moso_proto::v1::{
     CountRequest, DatasetFile, DatasetList, ErrorPair, Explanation, JobList, JobView, ListRequest, LiveCount,
     OutputChunk, OutputRequest, Selector, TaskList, TaskView, WorkerList, WorkersRequest,
 };
-use moso_proto::v1::{FailureGroups, KindCounts, Selection, SelectionPage};
+use moso_proto::v1::{FailureGroups, Selection, SelectionPage};
 use moso_proto::view::Cluster;
 use serde::de::DeserializeOwned;
 use std::any::Any;
@@ -249,7 +249,7 @@ impl Visit<'_> {
         self.replies.get((&self.secret, selection.clone()), self.client.group_failures(selection)).await
     }
 
-    pub async fn kinds(&self, queue: &str) -> Result<KindCounts, Error> {
+    pub async fn kinds(&self, queue: &str) -> Result<crate::format::kinds::KindCounts, Error> {
         self.replies
             .get(("kinds", queue), async { Ok(crate::format::kinds::count(&self.replies.client, queue).await) })
             .await

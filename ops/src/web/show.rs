@@ -91,9 +91,8 @@ pub const TIMES: [(&str, &str); 6] = [
     ("365d", "a year ago"),
 ];
 
-/// States of jobs that are with a worker, and of those that wait for something else than one.
-pub const RUNNING: &str = "sent,starting,running";
-pub const WAITING: &str = "defined,waiting,throttled";
+/// The word that selects the jobs that are with a worker.
+pub const RUNNING: &str = "running";
 
 /// Cores and memory, such as `8 cores, 16.0 GiB`.
 pub use crate::format::worker::{batch_job as worker_batch_job, free, offer, state as worker_state, time_left};
@@ -135,9 +134,9 @@ pub fn part_ended(task: &TaskView) -> String {
 
 /// The parts of a task's progress bar, from the left: a state, where it begins, and its jobs. Jobs that wait have none.
 pub fn stripes(task: &TaskView) -> Vec<(&'static str, u64, u64)> {
-    use JobState::{Cancelled, Closed, Failed, Finished, Running, Sent, Starting};
+    use JobState::{Cancelled, Closed, Failed, Finished, Running};
     let (mut at, mut stripes) = (0, Vec::new());
-    for state in [Finished, Failed, Cancelled, Closed, Running, Starting, Sent].map(JobState::name) {
+    for state in [Finished, Failed, Cancelled, Closed, Running].map(JobState::name) {
         let jobs: u64 =
             progress::counts(task).filter(|count| count.state == state).map(|count| u64::from(count.jobs)).sum();
         stripes.extend((jobs > 0).then_some((state, at, jobs)));

@@ -105,7 +105,7 @@ async fn a_retry_of_many_tasks_runs_each_job_once_more_although_a_node_is_killed
     let _worker = JoinSet::from_iter([Worker::new(&client).queue("Q").slots(64).run(fail)]);
     let have_ended = async || {
         let rows = client.count_live(CountRequest::default()).await;
-        rows.is_ok_and(|rows| rows.iter().all(|row| row.waiting + row.ready + row.running == 0))
+        rows.is_ok_and(|rows| rows.iter().all(|row| row.live() == 0))
     };
     until("the jobs have failed", have_ended).await;
 

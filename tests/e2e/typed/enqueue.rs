@@ -103,7 +103,7 @@ async fn a_user_controls_a_job_by_its_id_once_an_operator_has_created_the_queue(
     cluster.queue("jobs").await;
 
     let delayed = queue.enqueue(Ping).delay(Duration::from_hours(1)).await.unwrap();
-    assert_eq!(delayed.status().await.unwrap().state, JobState::Waiting);
+    assert_eq!(delayed.status().await.unwrap().state, JobState::Scheduled);
 
     let large = "x".repeat(20_000);
     let id = queue.enqueue(Echo(large.clone())).await.unwrap().id();

@@ -72,7 +72,7 @@ async fn owners_group_retry_and_delete_their_failures_and_others_cannot() {
     assert_eq!(queue.jobs().of::<Invoice>().delete().await.unwrap().jobs, 1);
     assert_eq!(refusal(jobs[2].status().await).0, Code::NotFound);
     let counts = queue.counts().await.unwrap();
-    assert_eq!((counts[0].waiting, counts[0].failed), (2, 0));
+    assert_eq!((counts[0].ready, counts[0].failed), (2, 0));
 }
 
 #[tokio::test]
@@ -95,7 +95,7 @@ async fn commands_select_by_kind_and_release_only_held_jobs() {
         let printed = moso(&cluster, line).await;
         assert!(printed.contains(expected), "{line}: {printed}");
     }
-    assert_eq!(later.status().await.unwrap().state, JobState::Waiting);
+    assert_eq!(later.status().await.unwrap().state, JobState::Scheduled);
 }
 
 #[tokio::test]
@@ -165,7 +165,7 @@ async fn an_owner_at_the_limit_of_live_jobs_does_not_hold_up_the_retries_of_othe
     let queue = cluster.client.queue("app");
     let jobs = queue.jobs();
     let _retry = tokio::task::JoinSet::from_iter([async move { jobs.retry().await }]);
-    until("Bob's jobs are retried", async || queue.counts().await.unwrap()[0].waiting >= 13).await;
+    until("Bob's jobs are retried", async || queue.counts().await.unwrap()[0].ready >= 13).await;
 }
 
 #[tokio::test]

@@ -14,7 +14,7 @@ use rand::{Rng, SeedableRng, rngs::SmallRng};
 use std::time::Instant;
 
 const SESSION: &str = "/moso.v1.Workers/Session";
-const METHODS: [&str; 45] = [
+const METHODS: [&str; 44] = [
     "Jobs/Submit",
     "Jobs/SubmitStream",
     "Jobs/Extend",
@@ -26,7 +26,7 @@ const METHODS: [&str; 45] = [
     "Jobs/Explain",
     "Jobs/Act",
     "Jobs/Again",
-    "Jobs/CountLive",
+    "Jobs/CountJobs",
     "Jobs/Notify",
     "Jobs/ListEnded",
     "Tasks/SubmitTask",
@@ -40,7 +40,6 @@ const METHODS: [&str; 45] = [
     "Ends/AwaitStream",
     "Selections/ListSelectedJobs",
     "Selections/ListSelectedTasks",
-    "Selections/CountKinds",
     "Selections/GroupFailures",
     "Selections/RunBulk",
     "WaitingJobs/SubmitUnlessWaiting",

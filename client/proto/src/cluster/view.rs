@@ -144,7 +144,7 @@ pub struct ShardView {
 pub struct QueueView {
     /// Name of the queue.
     pub queue: String,
-    /// Jobs ready to be leased.
+    /// Ready jobs, including those that a limit holds back.
     pub ready: u64,
     /// Leased jobs.
     pub leased: u64,

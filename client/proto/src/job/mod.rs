@@ -20,6 +20,7 @@ mod selection;
 #[cfg(feature = "messages")]
 mod sizes;
 pub mod split;
+pub mod stage;
 pub mod state;
 pub mod step;
 #[cfg(feature = "messages")]

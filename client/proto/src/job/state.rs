@@ -77,6 +77,18 @@ impl JobState {
         matches!(self, JobState::Sent | JobState::Starting | JobState::Running)
     }
 
+    /// Whether a job can have this state. moso knows the others only by their names.
+    pub fn is_used(self) -> bool {
+        use JobState::{Assigned, Holding, Merging, Pending, Transferring};
+        !matches!(self, Pending | Assigned | Holding | Transferring | Merging)
+    }
+
+    /// The state under which a job is counted. A worker reports its phases only with its heartbeats, so `running` counts
+    /// and selects all jobs that a worker has.
+    pub fn counted_as(self) -> JobState {
+        if self.is_leased() { JobState::Running } else { self }
+    }
+
     /// PanDA's name.
     pub fn name(self) -> &'static str {
         match self {
@@ -154,6 +166,9 @@ impl TaskState {
     pub const LIVE: [TaskState; 5] =
         [TaskState::Pending, TaskState::Scouting, TaskState::Ready, TaskState::Running, TaskState::Paused];
 
+    /// The states of tasks whose jobs have all ended.
+    pub const ENDED: [TaskState; 4] = [TaskState::Done, TaskState::Finished, TaskState::Failed, TaskState::Aborted];
+
     /// PanDA's name.
     pub fn name(self) -> &'static str {
         match self {
@@ -172,6 +187,26 @@ impl TaskState {
     /// Whether all jobs have ended.
     pub fn is_final(self) -> bool {
         !Self::LIVE.contains(&self)
+    }
+}
+
+/// An unknown task state.
+#[derive(Debug, thiserror::Error)]
+#[error("unknown task state {0:?}: use pending, scouting, ready, running, paused, done, finished, failed or aborted")]
+pub struct UnknownTaskState(String);
+
+impl FromStr for TaskState {
+    type Err = UnknownTaskState;
+
+    /// Reads a name in any letter case. The words for ready and cancelled jobs also stand for such tasks.
+    fn from_str(word: &str) -> Result<Self, Self::Err> {
+        let name = match word.parse::<super::stage::StateSet>().map(|set| set.words()).as_deref() {
+            Ok(["ready"]) => "ready",
+            Ok(["cancelled"]) => "aborted",
+            _ => word.trim(),
+        };
+        let mut all = Self::LIVE.into_iter().chain(Self::ENDED);
+        all.find(|state| state.name().eq_ignore_ascii_case(name)).ok_or_else(|| UnknownTaskState(word.to_owned()))
     }
 }
 

@@ -9,6 +9,7 @@ use crate::records::ranges::Ranges;
 use crate::records::task::Task;
 use crate::records::workflow::{Steps, Stop, WatchEnd};
 use crate::{ClassKey, Machine};
+use moso_proto::state::STATES;
 use moso_proto::{JobState, ShardId, v1};
 
 /// Begins the name by which a queue is shown that no longer exists.
@@ -32,8 +33,10 @@ pub fn ended_task(shard: ShardId, ended: &EndedTask, meta: &MetaView) -> v1::Tas
 }
 
 fn counts(task: &Task) -> Vec<v1::StateCount> {
-    let count = |state: &JobState| v1::StateCount { state: state.name().into(), jobs: task.counts[*state as usize] };
-    JobState::ALL.iter().filter(|&&state| task.counts[state as usize] > 0).map(count).collect()
+    let mut counts = [0; STATES];
+    JobState::ALL.into_iter().for_each(|state| counts[state.counted_as() as usize] += task.counts[state as usize]);
+    let count = |state: JobState| v1::StateCount { state: state.name().into(), jobs: counts[state as usize] };
+    JobState::ALL.into_iter().filter(|&state| counts[state as usize] > 0).map(count).collect()
 }
 
 fn positions(jobs: &Ranges) -> Vec<v1::Positions> {

@@ -140,7 +140,7 @@ impl Machine {
                 self.note_use(*queue);
                 let leased = job.state.is_leased();
                 if leased {
-                    self.jobs.edit(seq).expect("just looked at").home = *queue;
+                    self.set_home(seq, *queue);
                 } else if !self.reclass(seq, |key| (key.queue, key.avoid) = (*queue, 0), effects) {
                     return Err(ActRefusal::Full);
                 }

@@ -20,6 +20,7 @@ pub fn check(machine: &Machine) -> Result<(), String> {
     check_workflows(machine)?;
     check_dependencies(machine)?;
     check_classes(machine)?;
+    check_tallies(machine)?;
     check_holders(machine)?;
     if let Some(seq) = machine.logged.keys().chain(machine.setbacks.keys()).find(|seq| machine.job(**seq).is_none()) {
         return Err(format!("job {seq} is no longer live, but its progress or failure records were not deleted"));
@@ -55,6 +56,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
             jobs: _,
             tasks: _,
             classes: _,
+            tallies: _,
             known: _,
             holders: _,
             workflows: _,
@@ -84,6 +86,7 @@ pub fn compare(memory: &Machine, loaded: &Machine) -> Result<(), String> {
     same("task", memory.tasks_from(0), loaded.tasks_from(0))?;
     same("job", memory.jobs.from(0).map(stored), loaded.jobs.from(0).cloned())?;
     same("class", memory.classes.iter(), loaded.classes.iter())?;
+    same("tally", once(&memory.tallies), once(&loaded.tallies))?;
     same("submission", memory.known.iter(), loaded.known.iter())?;
     same("workflow", memory.workflows.values(), loaded.workflows.values())?;
     same("notification", memory.notices.values(), loaded.notices.values())?;
@@ -341,6 +344,17 @@ fn check_classes(machine: &Machine) -> Result<(), String> {
     match refs.keys().next() {
         Some(id) => Err(format!("class {id} is used but does not exist")),
         None => Ok(()),
+    }
+}
+
+fn check_tallies(machine: &Machine) -> Result<(), String> {
+    let mut actual = super::tables::Tallies::default();
+    machine.jobs.from(0).for_each(|job| actual.add(job));
+    machine.tasks.values().for_each(|task| actual.update_array(task.seq, Some(task)));
+    if actual == machine.tallies {
+        Ok(())
+    } else {
+        Err(format!("the tallies are {:?}, but a recount gives {actual:?}", machine.tallies))
     }
 }
 

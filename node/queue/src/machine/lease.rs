@@ -39,7 +39,8 @@ impl Machine {
             job.beat_ms = 0;
             leased.push((seq, job.attempt));
             let is_first = job.attempt == 1;
-            let (old, class, task) = (job.enter(JobState::Sent, Reason::None, now), job.class, job.task);
+            let old = self.tallies.change(job, |job| job.enter(JobState::Sent, Reason::None, now));
+            let (class, task) = (job.class, job.task);
             self.recount(class, task, old, JobState::Sent);
             if !is_first {
                 self.clear_stale(task, seq);
@@ -47,7 +48,7 @@ impl Machine {
             if queue != 0 {
                 let home = self.classes.get(class).key.queue;
                 if queue != home && self.reclass(seq, |key| key.queue = queue, effects) {
-                    self.jobs.edit(seq).expect("just leased").home = home;
+                    self.set_home(seq, home);
                 }
             }
             effects.leased.push(seq);
@@ -76,6 +77,7 @@ impl Machine {
         if job.state == JobState::Defined {
             effects.timers.push((job.ready_ms, seq));
         }
+        self.tallies.add(&job);
         self.jobs.insert(job);
         true
     }
@@ -233,7 +235,7 @@ impl Machine {
             }
         };
         if self.reclass(job.seq, next, effects) {
-            self.jobs.edit(job.seq).expect("the caller holds a live job").home = 0;
+            self.set_home(job.seq, 0);
         }
     }
 

@@ -140,6 +140,7 @@ impl Machine {
         }
         self.unmade += u64::from(rest);
         self.task_bytes += task.memory_bytes();
+        self.tallies.update_array(seq, Some(&task));
         self.tasks.load(task, Loading);
         Ok(())
     }
@@ -162,6 +163,7 @@ impl Machine {
         if job.state.is_leased() {
             self.holders.retain(job.session, &worker);
         }
+        self.tallies.add(&job);
         self.jobs.load(job, Loading);
         Ok(())
     }

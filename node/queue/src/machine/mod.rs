@@ -38,8 +38,8 @@ mod workflow;
 use crate::base::error::Error;
 use crate::base::hash::{fingerprint, mix};
 use crate::machine::tables::{
-    ClassTable, Counters, FailedStarts, Holders, Logged, QueueUse, Records, Setbacks, Slots, Submissions, Tasks, Usage,
-    Volatile,
+    ClassTable, Counters, FailedStarts, Holders, Logged, QueueUse, Records, Setbacks, Slots, Submissions, Tallies,
+    Tasks, Usage, Volatile,
 };
 use crate::records::command::{Command, Reply, read_entry};
 use crate::records::effect::Effects;
@@ -77,6 +77,7 @@ pub struct Machine {
     pub(crate) jobs: Slots,
     pub(crate) tasks: Tasks,
     pub(crate) classes: ClassTable,
+    pub(crate) tallies: Tallies,
     pub(crate) known: Submissions,
     pub(crate) holders: Holders,
     /// Array jobs without a record, of all tasks.
@@ -118,6 +119,7 @@ impl Machine {
             jobs: Slots::default(),
             tasks: Tasks::default(),
             classes: ClassTable::default(),
+            tallies: Tallies::default(),
             known: Submissions::default(),
             holders: Holders::default(),
             unmade: 0,
@@ -154,6 +156,7 @@ impl Machine {
             replies.push(self.apply_command(command, effects));
             self.follow_up(effects);
         }
+        self.tasks.update_tallies(&mut self.tallies);
         self.jobs.take_marks(effects);
         self.tasks.take_marks(effects);
         self.classes.take_marks(effects);
@@ -317,6 +320,7 @@ impl Machine {
             + self.task_bytes
             + self.tasks.len() * 40
             + self.classes.memory_bytes()
+            + self.tallies.memory_bytes()
             + self.known.len() * 64
             + self.holders.len() * 96
             + (self.logged.len() + self.setbacks.len()) * 192

@@ -14,7 +14,7 @@ impl Machine {
         if new != old {
             self.classes.counts_mut(old)[state as usize] -= 1;
             self.classes.counts_mut(new)[state as usize] += 1;
-            self.jobs.edit(seq).expect("just looked at").class = new;
+            self.tallies.change(self.jobs.edit(seq).expect("just looked at"), |job| job.class = new);
             if state == JobState::Activated {
                 effects.unready += 1;
                 effects.ready.push((seq, new, priority));
@@ -22,6 +22,11 @@ impl Machine {
         }
         self.classes.release(old);
         true
+    }
+
+    /// Changes the queue to which a job returns after an unsuccessful attempt.
+    pub(super) fn set_home(&mut self, seq: u64, home: u32) {
+        self.tallies.change(self.jobs.edit(seq).expect("the caller holds a live job"), |job| job.home = home);
     }
 
     /// Changes the class of a task, which its array jobs without a record have too.

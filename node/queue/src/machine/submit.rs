@@ -263,6 +263,7 @@ impl Machine {
             }
             self.classes.counts_mut(class)[state as usize] += 1;
             counts[state as usize] += 1;
+            self.tallies.add(&job);
             self.jobs.insert(job);
             effects.bodies.push((seq, new.body.clone()));
         }

@@ -70,9 +70,8 @@ impl Machine {
             if job.ready_ms != task.not_before_ms || task.role == Some(Role::Watch) {
                 job.ready_ms = moved(job.ready_ms);
             }
-            for time_ms in [&mut job.changed_ms, &mut job.leased_ms, &mut job.started_ms] {
-                *time_ms = moved(*time_ms);
-            }
+            self.tallies.change(job, |job| job.changed_ms = moved(job.changed_ms));
+            (job.leased_ms, job.started_ms) = (moved(job.leased_ms), moved(job.started_ms));
         }
         let watch_ms = |task: &Task| if task.role == Some(Role::Watch) { task.not_before_ms } else { 0 };
         let newest_ms = |task: &Task| task.rest_end.map_or(0, |end| end.time_ms).max(task.created_ms);

@@ -15,7 +15,8 @@ impl Machine {
         debug_assert!(!state.is_final());
         let now = self.now_ms;
         let job = self.jobs.edit(seq).expect("the caller holds a live job");
-        let (old, class, task) = (job.enter(state, reason, now), job.class, job.task);
+        let old = self.tallies.change(job, |job| job.enter(state, reason, now));
+        let (class, task) = (job.class, job.task);
         self.recount(class, task, old, state);
         if old == JobState::Activated && !state.is_leased() {
             effects.unready += 1;
@@ -73,6 +74,7 @@ impl Machine {
         effects: &mut Effects,
     ) -> Option<u64> {
         let mut job = self.jobs.remove(seq)?;
+        self.tallies.remove(&job);
         self.setbacks.remove(&seq);
         self.failed_starts.remove(&job.task);
         if let Some(jumps) = self.jumps.get(&()) {

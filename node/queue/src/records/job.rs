@@ -224,6 +224,16 @@ impl Job {
         std::mem::replace(&mut self.state, state)
     }
 
+    /// The state that users see. It includes a phase that the worker has reported, even if that is not in the log yet.
+    pub fn reported_state(&self) -> JobState {
+        match self.phase {
+            _ if !self.state.is_leased() => self.state,
+            0 => self.state,
+            1 => self.state.max(JobState::Starting),
+            _ => JobState::Running,
+        }
+    }
+
     /// Whether it is held, or will be if its running attempt fails.
     pub fn is_held(&self) -> bool {
         self.state == JobState::Throttled || self.state.is_leased() && self.reason == Reason::Held

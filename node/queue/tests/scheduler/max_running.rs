@@ -49,7 +49,7 @@ fn check_task(spec: &TaskSpec, steps: &[(Step, usize)]) {
         let mut cluster = Cluster::new(1, nodes, shards, &[STRICT_PRIORITY]);
         cluster.submit(spec.clone().long());
         let shard = &cluster.shards[cluster.locate(0).0];
-        let startable: u64 = shard.ready.startable(&shard.machine).by_queue(&shard.machine).values().sum();
+        let startable = count_startable(&shard.ready.startable(&shard.machine), &shard.machine);
         assert_eq!(
             startable,
             u64::from(if spec.max_running > 0 { spec.max_running.min(spec.jobs) } else { spec.jobs })
@@ -59,9 +59,10 @@ fn check_task(spec: &TaskSpec, steps: &[(Step, usize)]) {
             apply(&mut cluster, step);
             cluster.run(5);
             assert_eq!(cluster.running_of(0), *running, "{case}: after step {number}, {step:?}");
-            let startable = cluster.shards.iter().flat_map(|of| of.ready.startable(&of.machine).by_queue(&of.machine));
+            let startable =
+                cluster.shards.iter().map(|of| count_startable(&of.ready.startable(&of.machine), &of.machine));
             assert!(
-                cluster.running.len() == SLOTS || startable.count() == 0,
+                cluster.running.len() == SLOTS || startable.sum::<u64>() == 0,
                 "{case}: step {number} leaves ready jobs"
             );
         }
@@ -129,4 +130,8 @@ fn a_limited_task_competes_with_its_new_priority() {
 fn the_limit_covers_the_jobs_of_an_extension() {
     let steps = [(Wait, 3), (AddJobs(10), 5), (AddJobs(10), 5), (End(4), 5), (Limit(8), 8)];
     check_task(&TaskSpec { max_running: 5, ..task("ann", 3) }, &steps);
+}
+
+fn count_startable(startable: &moso_queue::leader::ready_jobs::Startable, machine: &moso_queue::Machine) -> u64 {
+    machine.classes().iter().map(|(id, class)| startable.of(id, class)).sum()
 }

@@ -114,11 +114,14 @@ fn base(selector: &v1::Selector, of: Of, meta: &MetaView) -> Result<Filter, Faul
         ..Filter::default()
     };
     for state in &selector.states {
+        let word = check::name("a state", state)?;
         if of == Of::Tasks {
-            filter.task_states.push(check::name("a state", state)?.into());
-        } else {
-            filter.states.push(state.parse::<JobState>().map_err(|e| invalid(e.to_string()))?);
+            let state: moso_proto::TaskState = word.parse().map_err(|error| invalid(format!("{error}")))?;
+            filter.task_states.push(state.name().into());
         }
+    }
+    if of == Of::Jobs {
+        filter.select_states(moso_proto::StateSet::parse(&selector.states).map_err(|e| invalid(e.to_string()))?);
     }
     Ok(filter)
 }

@@ -4,7 +4,6 @@ use moso_queue::leader::control::Account;
 use moso_queue::leader::control::Tally;
 use moso_queue::leader::control::batch::Charges;
 use moso_queue::leader::rerun::RerunCall;
-use moso_queue::leader::select::kinds::KindCounts;
 use moso_queue::leader::select::{Caller, Filter};
 use moso_queue::records::origin::UniqueKey;
 use moso_store::state::IndexKey;
@@ -21,13 +20,6 @@ pub struct FindByKey {
     pub key: UniqueKey,
 }
 
-/// Counts live jobs from this number on. The first call also counts the failed ones.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct CountKinds {
-    pub filter: Filter,
-    pub from: u64,
-}
-
 /// Groups the failed jobs below this key.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GroupFailures {
@@ -37,16 +29,13 @@ pub struct GroupFailures {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Counted<T, Next> {
-    pub counts: T,
-    pub next: Option<Next>,
+pub struct CountedFailures {
+    /// The number of jobs for each cause, and the latest of them.
+    pub counts: BTreeMap<String, (u64, IndexKey)>,
+    pub next: Option<IndexKey>,
     /// Whether the index covers the whole archive.
     pub is_indexed: bool,
 }
-
-pub type CountedKinds = Counted<KindCounts, u64>;
-/// The number of jobs for each cause, and the latest of them.
-pub type CountedFailures = Counted<BTreeMap<String, (u64, IndexKey)>, IndexKey>;
 
 /// Finds tasks that may have ended jobs which a call selects.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -8,12 +8,12 @@ use moso_proto::{JobState, v1};
 use moso_queue::ClassKey;
 use moso_queue::base::codec::Get;
 use moso_queue::leader::select::Filter;
+use moso_queue::leader::select::counts::{By, Counts, Group};
 use moso_shard::jobs::timeouts::Late;
 use moso_store::keys::EndedKind;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
 use std::marker::PhantomData;
-use std::sync::Arc;
 
 /// What a list contains: jobs or tasks.
 pub trait View: prost::Message + Clone + Default + 'static {
@@ -150,42 +150,19 @@ pub struct TaskViews {
     pub tasks: Vec<v1::TaskView>,
 }
 
-/// Counts live jobs by queue, share or owner.
+/// Counts the live jobs, and the unsuccessful ones if asked.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct CountLive {
+pub struct CountJobs {
     pub filter: Filter,
     pub by: By,
+    pub unsuccessful: bool,
 }
 
-/// The fields to group by.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub struct By {
-    pub queue: bool,
-    pub share: bool,
-    pub owner: bool,
-}
-
-/// Queue, share and owner. Fields that are not grouped by are 0 or empty.
-pub type Group = (u32, u32, Arc<str>);
-
-/// A group's waiting, ready and running jobs, and the resources of the running ones.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub struct Counts {
-    pub waiting: u64,
-    pub ready: u64,
-    pub running: u64,
-    pub cores: u64,
-    pub gpus: u64,
-}
-
-impl std::ops::AddAssign for Counts {
-    fn add_assign(&mut self, more: Counts) {
-        self.waiting += more.waiting;
-        self.ready += more.ready;
-        self.running += more.running;
-        self.cores += more.cores;
-        self.gpus += more.gpus;
-    }
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct CountedJobs {
+    pub rows: Vec<(Group, Counts)>,
+    /// `false`: unsuccessful jobs were asked for, and the index does not cover the whole archive yet.
+    pub is_indexed: bool,
 }
 
 /// Counts live jobs by what decides where they can run.

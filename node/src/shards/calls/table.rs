@@ -99,7 +99,7 @@ calls! {
     73 Read: ListNewest<v1::TaskView> => Page<v1::TaskView>;
     74 Read: WouldAct => Reply;
     75 Read: WhichEnded => Ended;
-    76 Read: CountLive => Vec<(Group, Counts)>;
+    76 Read: CountJobs => CountedJobs;
     77 Read: ListEnded<v1::JobView> => Ends<v1::JobView>;
     78 Read: ListEnded<v1::TaskView> => Ends<v1::TaskView>;
     79 Read: GetInputBatch => Batch;
@@ -125,7 +125,6 @@ calls! {
     99 Read: FindBackingOff => Targets;
     100 Read: GetTime => u64;
     101 Read: FindByKey => Option<(u64, u32)>;
-    102 Read: CountKinds => CountedKinds;
     103 Read: GroupFailures => CountedFailures;
     104 Read: FindCandidates => Candidates;
     105 Read: FindNeeded => BTreeSet<u64>;

@@ -261,8 +261,8 @@ impl Group<JobShard> {
     fn publish_usage(&mut self, slot: &ShardSlot, now_ms: u64, node_state: &NodeState) {
         let ((_, led), leads) = (self.kind.usage_at, self.core().serves());
         (self.kind.usage_ms, self.kind.usage_at) = (now_ms, self.usage_at());
-        let ready = self.core().machine().startable().by_queue(self.core().state());
-        slot.status.store(Arc::new(self.status(leads, ready.values().sum())));
+        let ready = moso_queue::leader::select::counts::backlogs(self.core().state());
+        slot.status.store(Arc::new(self.status(leads, ready.values().map(|backlog| backlog.jobs).sum())));
         // The rest stays empty for as long as this replica follows.
         if !leads && !led && self.kind.outcomes.is_empty() {
             return;

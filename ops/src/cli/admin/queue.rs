@@ -22,7 +22,6 @@ use moso_proto::JobState;
 use moso_proto::object::kind::{OUTAGES, PANDA_QUEUE, QUEUE};
 use moso_proto::object::{Queue as Object, QueueState};
 use moso_proto::pool::{is_pool, name_of};
-use moso_proto::v1::KindCounts;
 use moso_proto::v1::{ListRequest, Selector};
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -287,7 +286,13 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
 }
 
 /// Prints a queue with the data that are set for its pilots. `all`: with the defaults too.
-async fn print(client: &Client, site: &Site, all: bool, counts: Option<KindCounts>, out: &Output) -> Result<()> {
+async fn print(
+    client: &Client,
+    site: &Site,
+    all: bool,
+    counts: Option<crate::format::kinds::KindCounts>,
+    out: &Output,
+) -> Result<()> {
     let data = if is_pool(&site.name) { Default::default() } else { site.pilot_data() };
     let mut table = Table::new(["PILOTS READ", "FROM", "VALUE"]);
     for (field, value) in data.iter().filter(|(field, _)| all || site.data.contains_key(*field)) {

@@ -190,12 +190,12 @@ async fn show(client: &Client, name: &str, out: &Output) -> Result<()> {
         let mut lines = vec![
             format!("user {}", shown.name),
             format!(
-                "  jobs      {} running on {}{}, {} ready, {} waiting",
+                "  jobs      {} running on {}{}, {} ready, {} deferred",
                 live.running,
                 text::cores(live.cores),
                 with_gpus(live.gpus),
                 live.ready,
-                live.waiting
+                live.deferred()
             ),
         ];
         if let Some([day, week, month]) = shown.cpu_hours {

@@ -139,9 +139,10 @@ pub struct Filter {
     /// Comma-separated task IDs, names or ID ranges, or `last` for the last task that you submitted from this shell.
     #[arg(long = "task", value_delimiter = ',', value_parser = input::tasks, value_name = "TASK")]
     pub tasks: Vec<last::Named>,
-    /// Job states, separated by commas, such as ready, held, running, finished or failed.
-    #[arg(long = "state", value_delimiter = ',', value_parser = states::of_jobs, value_name = "STATE")]
-    pub states: Vec<std::vec::Vec<JobState>>,
+    /// Job states, separated by commas: scheduled, retrying, waiting, held, ready, running, finished, failed, cancelled or
+    /// closed. `deferred` stands for the first four.
+    #[arg(long = "state", value_delimiter = ',', value_parser = states::word, value_name = "STATE")]
+    pub states: Vec<String>,
     /// Only jobs in this queue, or submitted to this list of queues.
     #[arg(long)]
     pub queue: Option<String>,
@@ -209,7 +210,7 @@ impl Filter {
             jobs,
             tasks,
             queue: names::queue(client, self.queue.as_deref().unwrap_or_default()).await,
-            states: states::to_select(&self.states.concat()).map_err(Usage)?,
+            states: states::to_select(&self.states).map_err(Usage)?,
             owner: self.owner.clone().unwrap_or_default(),
             group: self.group.clone().unwrap_or_default(),
             share: self.share.clone().unwrap_or_default(),
@@ -313,10 +314,18 @@ impl Jobs {
     async fn count(&self, client: &Client, selection: Selection, out: &Output) -> Result<()> {
         let selector = selection.selector.clone().unwrap_or_default();
         let mut counts: BTreeMap<JobState, u64> = BTreeMap::new();
-        let mut jobs = client.stream_selected_jobs(selection.clone());
+        // Counters know no limit, and need all shards.
+        let (stages, others) = match self.limit.is_some() || self.partial.is_set() {
+            true => (BTreeMap::new(), Some(selection.clone())),
+            false => client.count_stages(selection.clone()).await?,
+        };
+        stages.into_iter().for_each(|(stage, jobs)| *counts.entry(stage.state()).or_default() += jobs);
+        let has_all_phases = selector.states.is_empty() || selector.states.iter().any(|word| word == "running");
+        let name = |state: JobState| if has_all_phases { state.counted_as() } else { state };
+        let mut jobs = futures::stream::iter(others).flat_map(|others| client.stream_selected_jobs(others));
         let mut counted = jobs.by_ref().take(self.limit.map_or(usize::MAX, |limit| limit as usize));
         while let Some(job) = counted.try_next().await? {
-            job.state.parse().into_iter().for_each(|state| *counts.entry(state).or_default() += 1);
+            job.state.parse().into_iter().for_each(|state| *counts.entry(name(state)).or_default() += 1);
         }
         if counts.is_empty() {
             check_numbers(client, &selector).await?;

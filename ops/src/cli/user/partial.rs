@@ -13,6 +13,10 @@ pub struct Partial {
 }
 
 impl Partial {
+    pub fn is_set(self) -> bool {
+        self.partial
+    }
+
     pub async fn run(self, client: &Client, list: impl AsyncFnOnce(&Client) -> Result<()>) -> Result<()> {
         let client = if self.partial { &client.with_partial_lists() } else { client };
         let listed = list(client).await;

@@ -142,10 +142,10 @@ impl Top {
 }
 
 fn show(now: &Now) -> String {
-    let Totals { running, ready, waiting, workers, nodes, nodes_up, .. } = now.totals;
-    let [running, ready, waiting] = [running, ready, waiting].map(text::count);
+    let Totals { running, ready, deferred, workers, nodes, nodes_up, .. } = now.totals;
+    let [running, ready, deferred] = [running, ready, deferred].map(text::count);
     let jobs = match now.is_complete {
-        true => format!("{running} running, {ready} ready, {waiting} waiting"),
+        true => format!("{running} running, {ready} ready, {deferred} deferred"),
         false => "unknown".to_owned(),
     };
     let mut shown = format!(

@@ -8,7 +8,7 @@ use super::jobs;
 use super::partial::Partial;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{input, last};
-use crate::format::task::{count, counts, has_failed_job, job_ids, step_counts};
+use crate::format::task::{count_all, counts, has_failed_job, job_ids, step_counts};
 use crate::format::text::fields;
 use crate::format::{states, text};
 use anyhow::Result;
@@ -196,23 +196,42 @@ impl Tasks {
 }
 
 fn list(tasks: &[TaskView]) -> String {
-    let mut table =
-        Table::new(["TASK", "NAME", "STATE", "QUEUE", "OWNER", "JOBS", "FINISHED", "FAILED", "RUNNING", "CREATED"]);
+    let mut table = Table::new([
+        "TASK",
+        "NAME",
+        "STATE",
+        "QUEUE",
+        "OWNER",
+        "JOBS",
+        "FINISHED",
+        "FAILED",
+        "CANCELLED",
+        "CLOSED",
+        "RUNNING",
+        "CREATED",
+    ]);
+    // These columns are left out unless a task has such jobs.
+    let [has_cancelled, has_closed] = [JobState::Cancelled, JobState::Closed]
+        .map(|wanted| tasks.iter().any(|task| count_all(task, |state| state == wanted) > 0));
     for task in tasks {
+        let of = |wanted: JobState| count_all(task, |state| state.counted_as() == wanted);
+        let rare = |is_shown: bool, state| if is_shown { of(state).to_string() } else { String::new() };
         table.row([
             &task.task_id,
             &if task.name.is_empty() { format!("({})", task.body_type) } else { task.name.clone() },
             &task.state,
             &task.queue,
             &task.owner,
-            &task.jobs,
-            &count(task, |state| state == JobState::Finished),
-            &count(task, |state| state.is_final() && state != JobState::Finished),
-            &count(task, JobState::is_leased),
+            &count_all(task, |_| true),
+            &of(JobState::Finished),
+            &of(JobState::Failed),
+            &rare(has_cancelled, JobState::Cancelled),
+            &rare(has_closed, JobState::Closed),
+            &of(JobState::Running),
             &text::time(task.created_ms),
         ]);
     }
-    table.render()
+    table.without_empty("CANCELLED").without_empty("CLOSED").render()
 }
 
 fn show(task: &TaskView, progress: &Progress, rank: i32) -> String {
@@ -277,10 +296,13 @@ mod tests {
             counts: states.map(|(state, jobs)| StateCount { state: state.into(), jobs }).to_vec(),
             ..TaskView::default()
         };
-        assert_eq!(count(&task, JobState::is_leased), 7);
-        assert_eq!(count(&task, JobState::is_final), 8);
+        assert_eq!(count_all(&task, JobState::is_leased), 7);
+        assert_eq!(count_all(&task, JobState::is_final), 8);
         assert_eq!(counts(&task), "5 finished, 2 failed, 1 closed, 3 sent, 4 running");
         assert!(show(&task, &Progress::of(&task), 0).contains("10 to 24"));
-        assert!(list(&[task]).lines().nth(1).unwrap().contains("15"));
+        let table = list(&[task]);
+        let rows: Vec<Vec<_>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
+        assert_eq!(rows[0][5..10], ["JOBS", "FINISHED", "FAILED", "CLOSED", "RUNNING"]);
+        assert!(rows[1].join(" ").contains("15 5 2 1 7"), "{table}");
     }
 }

@@ -18,7 +18,6 @@ use moso_proto::ListOrder;
 use moso_proto::object::outages::Outages;
 use moso_proto::object::{Queue, QueueState, kind};
 use moso_proto::pool::{Patterns, is_pool};
-use moso_proto::v1::KindCounts;
 use moso_proto::v1::{CountRequest, Explanation, ListRequest, LiveCount, Selector, WorkerList, WorkersRequest};
 use moso_proto::view::QueueView;
 use moso_proto::{JobState, exclusion};
@@ -149,11 +148,13 @@ pub struct QueuePage {
     ended: Option<Ended>,
     /// Whose jobs wait and run here.
     users: Vec<LiveCount>,
+    /// The sum of all users. Unlike `counts`, it has the jobs of a pool that other queues run.
+    total: LiveCount,
     workers: WorkerList,
     /// Why one of the ready jobs waits.
     example: Option<Explanation>,
     failures: Vec<Failure>,
-    kinds: KindCounts,
+    kinds: crate::format::kinds::KindCounts,
 }
 
 impl QueuePage {
@@ -182,6 +183,8 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         visit.workers(WorkersRequest { queue: name.to_owned(), limit: WORKERS }),
         visit.list_jobs(ListRequest::first_page(ready, ListOrder::Newest, 1)),
     )?;
+    let mut total = LiveCount::default();
+    users.iter().for_each(|user| total += user);
     users.truncate(USERS);
     let has_it = |view: &&QueueView| !is_pool(name) && is_pool(&view.queue) && Patterns::new(&view.queue).have(name);
     let shared = cluster.queues.iter().filter(has_it).map(|pool| pool.ready).sum();
@@ -211,6 +214,7 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         day: visit.day(&only).await?,
         ended: sums.and_then(|sums| sums.first().map(|(_, sum)| Ended::of(sum))),
         users,
+        total,
         workers,
         example,
         kinds: visit.kinds(name).await?,

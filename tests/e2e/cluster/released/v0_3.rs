@@ -42,7 +42,7 @@ async fn goes_on(cluster: Cluster) {
         cluster.job(FAILS + 1).await.attempts.iter().map(|attempt| attempt.exit_code).collect::<Vec<_>>(),
         [7, 7]
     );
-    assert_eq!(counts(&cluster.task(OF_PANDA).await), [("activated", 1), ("sent", 1)].into());
+    assert_eq!(counts(&cluster.task(OF_PANDA).await), [("activated", 1), ("running", 1)].into());
 
     let _worker = crate::workers::worker(&cluster, "WAIT", "2");
     assert_eq!(counts(&cluster.ended_task(AFTER).await), [("finished", 10)].into());

@@ -120,11 +120,10 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
     call!(by, EndsClient.await_stream(once(message!(AwaitFrame { job_ids: scene.jobs.clone() }))), first);
     call!(by, SelectionsClient.list_selected_jobs(message!(SelectionPage {})));
     call!(by, SelectionsClient.list_selected_tasks(message!(SelectionPage {})));
-    call!(by, SelectionsClient.count_kinds(message!(KindsRequest {})));
     call!(by, SelectionsClient.group_failures(message!(Selection {})));
     call!(by, WaitingJobsClient.find_by_key(message!(KeyRequest { owner: "ann".into() })));
     call!(by, AttemptsClient.list_attempts(message!(ListAttemptsRequest {})));
-    call!(by, JobsClient.count_live(message!(CountRequest { by_owner: true })));
+    call!(by, JobsClient.count_jobs(message!(CountRequest { by_owner: true })));
     call!(by, TasksClient.find_tasks(message!(FindRequest {})));
     call!(by, TasksClient.find_downstream(message!(TaskIds { task_ids: scene.tasks.clone() })));
     call!(by, SchedulesClient.get_schedule(message!(ScheduleKey { owner: "ann".into(), name: SCHEDULE.into() })));

@@ -23,14 +23,11 @@ pub fn check_request(
     let selector = check_selector(selector, &conditions)?;
     let mut states = Vec::new();
     for name in &selector.states {
-        match name.parse::<JobState>().map_err(|error| invalid(error.to_string()))? {
-            state if state.is_final() => states.push(state),
-            _ => {
-                return Err(invalid(format!(
-                    "jobs in the state {name} have not ended: kill them before you delete them"
-                )));
-            }
+        let selected: moso_proto::StateSet = name.parse().map_err(|error| invalid(format!("{error}")))?;
+        if !selected.states().all(JobState::is_final) {
+            return Err(invalid(format!("jobs in the state {name} have not ended: kill them before you delete them")));
         }
+        states.extend(selected.states());
     }
     if states.is_empty() {
         let is_selected =

@@ -52,7 +52,8 @@ impl Retry {
         }
         let actor = check::name("actor", who.name_or(&actor))?;
         let any_state = selector.states.is_empty();
-        let is_selected = |state: &JobState| any_state || selector.states.iter().any(|name| name == state.name());
+        let selected = moso_proto::StateSet::parse(&selector.states).map_err(|error| invalid(error.to_string()))?;
+        let is_selected = |state: &JobState| any_state || selected.has_any(*state);
         let live = match attempts {
             // Only jobs that have ended can meet these conditions.
             _ if error.is_some() || from_ms > 0 || to_ms > 0 => LiveJobs::None,

@@ -1,6 +1,6 @@
-//! The number of jobs that could start now. The status, the alarms, the provisioner and Harvester all count with it.
+//! The number of jobs that could start now. The provisioner and Harvester count with it.
 
-use crate::{Class, ClassId, Machine};
+use crate::{Class, ClassId};
 use moso_proto::JobState;
 use std::collections::BTreeMap;
 
@@ -17,8 +17,13 @@ impl Startable {
         startable
     }
 
+    /// The ready jobs of a class that the limits of their tasks hold back.
+    pub fn held_back(&self, id: ClassId) -> u64 {
+        self.held.get(&id).copied().unwrap_or(0)
+    }
+
     pub fn of(&self, id: ClassId, class: &Class) -> u64 {
-        class.ready().saturating_sub(self.held.get(&id).copied().unwrap_or(0))
+        class.ready().saturating_sub(self.held_back(id))
     }
 
     /// The jobs of a class by state. Those that wait for their task's limit count as throttled.
@@ -27,16 +32,5 @@ impl Startable {
         counts[JobState::Activated as usize] -= held;
         counts[JobState::Throttled as usize] += held;
         JobState::ALL.into_iter().map(move |state| (state, counts[state as usize])).filter(|(_, jobs)| *jobs > 0)
-    }
-
-    /// Has only the queues with such jobs.
-    pub fn by_queue(&self, machine: &Machine) -> BTreeMap<u32, u64> {
-        let mut sum = BTreeMap::new();
-        for (id, class) in machine.classes().iter() {
-            if let jobs @ 1.. = self.of(id, class) {
-                *sum.entry(class.key.queue).or_default() += jobs;
-            }
-        }
-        sum
     }
 }

@@ -8,7 +8,7 @@ use crate::records::failure::{Cause, Entry, Group, Subject};
 use crate::records::job::EndedJob;
 use crate::records::job::Job;
 use crate::records::task::Task;
-use moso_proto::{JobState, TaskId, TaskState, v1};
+use moso_proto::{JobState, StateSet, TaskId, TaskState, v1};
 use serde::{Deserialize, Serialize};
 
 /// Selects jobs or tasks. Empty fields match everything.
@@ -21,6 +21,9 @@ pub struct Filter {
     pub by_id: bool,
     pub queue: Option<u32>,
     pub states: Vec<JobState>,
+    /// Of the jobs in the state `defined`, only those that are retrying, or only the others.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub retrying: Option<bool>,
     /// Names of task states. Only used for tasks.
     pub task_states: Vec<String>,
     pub owner: String,
@@ -42,6 +45,12 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// Selects only the jobs in these states, or all if the set is empty.
+    pub fn select_states(&mut self, states: StateSet) {
+        let [scheduled, retrying] = [0, 1].map(|attempt| states.contains(JobState::Defined, attempt));
+        (self.states, self.retrying) = (states.states().collect(), (scheduled != retrying).then_some(retrying));
+    }
+
     /// `home`: the pool from which the job came to its queue, or 0.
     pub fn class(&self, class: &crate::ClassKey, home: u32) -> bool {
         self.place(class.queue, home, &class.body_type)
@@ -109,7 +118,9 @@ impl Filter {
     /// `false` if the counts of the classes show that no live job or task matches.
     pub fn may_match_live(&self, machine: &Machine) -> bool {
         let has_state = |class: &crate::Class| {
-            self.states.is_empty() || self.states.iter().any(|&state| class.counts[state as usize] > 0)
+            // The counts lack the phases that are not in the log yet.
+            let has = |&state: &JobState| class.counts[state as usize] > 0 || state.is_leased() && class.leased() > 0;
+            self.states.is_empty() || self.states.iter().any(has)
         };
         // A running job may have come from the wanted queue.
         let home = |class: &crate::Class| self.queue.filter(|_| class.leased() > 0).unwrap_or(0);
@@ -118,18 +129,24 @@ impl Filter {
             && (self.by_id || machine.classes().iter().any(|(_, class)| matches(class)))
     }
 
-    fn wait(&self, state: JobState, is_held: bool, since_ms: u64) -> bool {
+    fn wait(&self, (state, attempt): (JobState, u32), is_held: bool, since_ms: u64) -> bool {
         let waits = matches!(state, JobState::Defined | JobState::Waiting);
         let is_new = waits && self.waiting_before_ms.is_some_and(|ms| since_ms >= ms);
-        self.state(state) && (is_held || waits || !self.only_held) && !is_new
+        self.stage(state, attempt) && (is_held || waits || !self.only_held) && !is_new
     }
 
+    fn stage(&self, state: JobState, attempt: u32) -> bool {
+        self.state(state) && (state != JobState::Defined || self.retrying.is_none_or(|only| only == (attempt > 0)))
+    }
+
+    /// Whether some jobs in this state may match.
     pub fn state(&self, state: JobState) -> bool {
         self.states.is_empty() || self.states.contains(&state)
     }
 
     pub fn job(&self, machine: &Machine, job: &Job) -> bool {
-        self.wait(job.state, job.is_held() || self.only_held && machine.is_held_by_pause(job), job.changed_ms)
+        let is_held = job.is_held() || self.only_held && machine.is_held_by_pause(job);
+        self.wait((job.reported_state(), job.attempt), is_held, job.changed_ms)
             && self.class(&machine.classes().get(job.class).key, job.home)
     }
 
@@ -155,13 +172,13 @@ impl Filter {
 
     /// Whether the array jobs without a record match.
     pub fn rest(&self, machine: &Machine, task: &Task) -> bool {
-        self.wait(task.rest_state, task.rest_state == JobState::Throttled, task.rest_since_ms())
+        self.wait((task.rest_state, 0), task.rest_state == JobState::Throttled, task.rest_since_ms())
             && self.class(&machine.classes().get(task.class).key, 0)
     }
 
     pub fn view(&self, job: &v1::JobView, meta: &MetaView) -> bool {
         let error = job.errors.first().map(|error| (&*error.source, error.code, &*error.text));
-        (self.states.is_empty() || self.states.iter().any(|s| s.name() == job.state))
+        (self.states.is_empty() || job.state.parse().is_ok_and(|state| self.stage(state, job.attempt)))
             && (self.tasks.is_empty() || self.tasks.contains(&TaskId(job.task_id).seq()))
             && self.queue.is_none_or(|id| meta.queue_by_id(id).is_some_and(|q| *q.name == *job.queue))
             && self.share.is_none_or(|id| meta.share_by_id(id).is_some_and(|s| *s.name == *job.share))

@@ -1,8 +1,8 @@
 //! Selects the jobs and tasks that a query or an action applies to, within the caller's permissions.
 
 mod caller;
+pub mod counts;
 mod filter;
-pub mod kinds;
 mod right;
 mod start;
 pub mod targets;

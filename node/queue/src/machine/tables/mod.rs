@@ -14,6 +14,7 @@ mod records;
 mod setbacks;
 mod slots;
 mod submissions;
+mod tallies;
 mod tasks;
 
 pub use classes::{Class, ClassTable};
@@ -24,6 +25,7 @@ pub(crate) use records::Records;
 pub use setbacks::{FailedStarts, Setbacks};
 pub use slots::{Slots, Volatile};
 pub(crate) use submissions::{Known, Submissions};
+pub use tallies::Tallies;
 pub(crate) use tasks::Tasks;
 
 /// Allows adding a record to a table without marking it for writing. Only for records that come from the store.

@@ -1,6 +1,6 @@
 //! The table of live tasks.
 
-use super::Marks;
+use super::{Marks, Tallies};
 use crate::base::hash::fingerprint;
 use crate::machine::tables::Loading;
 use crate::records::effect::Effects;
@@ -23,6 +23,8 @@ pub(crate) struct Tasks {
     /// Not stored: a key is taken exactly as long as its task is in this table.
     by_key: BTreeMap<HashedKey, u64>,
     marks: Marks<u64>,
+    /// The arrays among the marked tasks.
+    changed_arrays: Marks<u64>,
 }
 
 /// Gives read access only, as there is no `DerefMut`.
@@ -44,6 +46,9 @@ impl Tasks {
     pub fn edit_if(&mut self, seq: u64, condition: impl FnOnce(&Task) -> bool) -> Option<&mut Task> {
         let task = self.tasks.get_mut(&seq).filter(|task| condition(task))?;
         self.marks.add(seq);
+        if task.array {
+            self.changed_arrays.add(seq);
+        }
         Some(task)
     }
 
@@ -66,6 +71,9 @@ impl Tasks {
             effects.bodies.push((task.seq, body.into()));
         }
         self.marks.add(task.seq);
+        if task.array {
+            self.changed_arrays.add(task.seq);
+        }
         self.add(task);
     }
 
@@ -98,6 +106,9 @@ impl Tasks {
             self.by_key.remove(&hashed(key));
         }
         self.marks.add(seq);
+        if task.array {
+            self.changed_arrays.add(seq);
+        }
         Some(*task)
     }
 
@@ -108,6 +119,13 @@ impl Tasks {
     /// Counts a job that was loaded. Its task must have been loaded before.
     pub fn count_loaded(&mut self, seq: u64, state: JobState, _: Loading) {
         self.tasks.get_mut(&seq).expect("a live job has a live task").counts[state as usize] += 1;
+    }
+
+    /// Counts the arrays anew that have changed since the last call.
+    pub fn update_tallies(&mut self, tallies: &mut Tallies) {
+        for seq in self.changed_arrays.0.drain(..) {
+            tallies.update_array(seq, self.tasks.get(&seq).map(|task| &**task));
+        }
     }
 
     pub fn take_marks(&mut self, effects: &mut Effects) {

@@ -3,13 +3,14 @@
 use super::cluster::{Cluster, user};
 use crate::language::submission;
 use crate::store::{SHARD, Store};
-use moso_proto::JobState;
+use moso_proto::{JobStage, JobState};
 use moso_queue::leader::control::batch::RetryBatch;
 use moso_queue::leader::control::delete::DeleteBatch;
 use moso_queue::leader::control::{Host, Skipped, Tally};
 use moso_queue::leader::rerun::{ArchivedTask, RerunCall, Window};
 use moso_queue::leader::rights::Principal;
-use moso_queue::leader::select::{Filter, kinds};
+use moso_queue::leader::select::counts::{self, Backlog, By, Counts};
+use moso_queue::leader::select::{Filter, targets};
 use moso_queue::records::command::{Action, JobResult, Outcome, Submit, SubmitJob, Target};
 use moso_queue::records::origin::{Origin, UniqueKey};
 use moso_queue::records::retention::RetentionCommand;
@@ -181,6 +182,53 @@ fn the_later_of_a_concurrent_retry_and_deletion_is_refused() {
     }
 }
 
+/// Counts the live jobs, and checks that the name of each stage selects as many.
+fn count(machine: &Machine, filter: &Filter) -> Counts {
+    let counts = counts::count_live(machine, filter, By::default(), |_| 0).into_values().next().unwrap_or_default();
+    for stage in JobStage::ALL {
+        let mut filter = filter.clone();
+        filter.select_states(stage.name().parse().unwrap());
+        let found = targets::find(machine, &filter, 0, usize::MAX, &mut |_| true);
+        let selected = found.jobs.len() as u64 + found.rests.iter().map(|&(_, jobs)| u64::from(jobs)).sum::<u64>();
+        assert_eq!(counts.of(stage), selected, "{stage}");
+    }
+    counts
+}
+
+#[test]
+fn a_job_that_runs_for_a_pool_is_counted_in_both_queues_until_it_returns() {
+    let cluster = Cluster::empty();
+    let first = cluster.add(list("ann", "mail", 3), &[]);
+    let (worker, jobs) = ("w".into(), vec![first, first + 1]);
+    cluster.apply(&Command::Lease { session: 7, worker, ttl_ms: 60_000, request: 1, queue: 2, jobs });
+    let of = |queue| {
+        let counts = count(&cluster.machine(), &Filter { queue, ..Filter::default() });
+        [JobStage::Ready, JobStage::Running, JobStage::Retrying].map(|stage| counts.of(stage))
+    };
+    assert_eq!([None, Some(1), Some(2)].map(of), [[1, 2, 0], [1, 2, 0], [0, 2, 0]]);
+    cluster.report((first, 1), Outcome::Failed, 1);
+    assert_eq!([None, Some(1), Some(2)].map(of), [[1, 1, 1], [1, 1, 1], [0, 1, 0]]);
+}
+
+#[test]
+fn the_age_of_a_backlog_is_that_of_its_oldest_ready_job_or_array() {
+    let cluster = Cluster::empty();
+    let array_ms = cluster.now_ms();
+    let array = cluster.add(Submit { array: 1_000_000, ..list("ann", "mail", 0) }, &[]) - 1;
+    let job_ms = cluster.now_ms();
+    let job = cluster.add(list("bob", "mail", 1), &[]);
+    let backlog = || counts::backlogs(&cluster.machine()).get(&1).copied();
+    let act = |action, target| cluster.apply(&Command::Act { action, targets: vec![target], actor: "op".into() });
+    assert_eq!(backlog(), Some(Backlog { jobs: 1_000_001, oldest_ms: array_ms }));
+    act(Action::Hold("".into()), Target::Rest(array));
+    assert_eq!(backlog(), Some(Backlog { jobs: 1, oldest_ms: job_ms }));
+    act(Action::Kill(9), Target::Job(job));
+    assert_eq!(backlog(), None);
+    let released_ms = cluster.now_ms();
+    act(Action::Release, Target::Rest(array));
+    assert_eq!(backlog(), Some(Backlog { jobs: 1_000_000, oldest_ms: released_ms }));
+}
+
 #[test]
 fn counts_tell_retries_from_delays_which_a_release_of_held_jobs_does_not_end() {
     let cluster = Cluster::empty();
@@ -191,11 +239,11 @@ fn counts_tell_retries_from_delays_which_a_release_of_held_jobs_does_not_end() {
             targets: jobs.map(|at| Target::Job(first + at)).collect(),
             actor: "ann".into(),
         });
-        let count = kinds::count_live(&cluster.machine(), &Filter::default(), 0).0["mail"];
-        (count.retrying, count.scheduled, count.waiting)
+        let counts = count(&cluster.machine(), &Filter::default());
+        [JobStage::Retrying, JobStage::Scheduled, JobStage::Held, JobStage::Ready].map(|stage| counts.of(stage))
     };
-    assert_eq!(act(Action::Reschedule(cluster.now_ms() + 60_000), 1..3), (1, 2, 1));
-    assert_eq!(act(Action::Hold("".into()), 2..4), (1, 1, 2));
-    assert_eq!(act(Action::ReleaseHeld, 0..4), (1, 2, 1));
-    assert_eq!(act(Action::Reschedule(0), 0..4), (0, 0, 4));
+    assert_eq!(act(Action::Reschedule(cluster.now_ms() + 60_000), 1..3), [1, 2, 0, 1]);
+    assert_eq!(act(Action::Hold("".into()), 2..4), [1, 1, 2, 0]);
+    assert_eq!(act(Action::ReleaseHeld, 0..4), [1, 2, 0, 1]);
+    assert_eq!(act(Action::Reschedule(0), 0..4), [0, 0, 0, 4]);
 }

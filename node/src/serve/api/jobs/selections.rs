@@ -17,11 +17,6 @@ impl Selections for JobsApi {
         self.task_page(request).await
     }
 
-    async fn count_kinds(&self, request: Request<v1::KindsRequest>) -> Result<Response<v1::KindCounts>, Status> {
-        caller(&request)?;
-        self.answer(self.kinds(request.into_inner()).await)
-    }
-
     async fn group_failures(&self, request: Request<v1::Selection>) -> Result<Response<v1::FailureGroups>, Status> {
         let who = caller(&request)?;
         self.answer(self.failures(&who, request.into_inner()).await)

@@ -115,8 +115,8 @@ impl Jobs for JobsApi {
         self.answer(self.act_request(&who, request.into_inner()).await)
     }
 
-    async fn count_live(&self, request: Request<v1::CountRequest>) -> Result<Response<v1::CountReply>, Status> {
-        self.answer(self.live(request.into_inner()).await)
+    async fn count_jobs(&self, request: Request<v1::CountRequest>) -> Result<Response<v1::CountReply>, Status> {
+        self.answer(self.count(request.into_inner()).await)
     }
 
     async fn notify(&self, request: Request<v1::NotifyRequest>) -> Result<Response<v1::NotifyReply>, Status> {

@@ -1,5 +1,5 @@
 //! Counts of jobs.
 
 mod classes;
-mod kinds;
-mod live;
+mod failures;
+mod jobs;

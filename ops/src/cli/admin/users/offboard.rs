@@ -51,7 +51,7 @@ pub async fn run(client: &Client, name: &str, dry_run: bool, out: &Output) -> Re
         lines.join("\n")
     })?;
     let live = super::live(client, jobs_of(name)).await?;
-    if let jobs @ 1.. = live.running + live.ready + live.waiting {
+    if let jobs @ 1.. = live.live() {
         say(format!("their jobs ({jobs}) continue: `moso kill --owner {}` ends them", text::quoted(name)));
     } else if removed.is_empty() && paused.is_empty() {
         say(format!("found no schedules or live jobs of {name:?}: check the spelling if you expected some"));

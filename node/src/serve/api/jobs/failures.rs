@@ -1,16 +1,14 @@
-//! Counts the jobs of all shards by their kind, and failed jobs by their error.
+//! Counts the failed jobs of all shards by their error.
 
 use super::JobsApi;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::shards::calls::{CountKinds, Counted, GroupFailures, Read};
-use crate::shards::query::ShardCall;
+use crate::shards::calls::GroupFailures;
 use futures::{StreamExt, stream};
 use moso_proto::{JobState, ShardId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::rights::Principal;
 use moso_queue::leader::select::Caller;
-use moso_queue::leader::select::kinds::{KindCount, KindCounts};
 use moso_queue::records::failure::Cause;
 use moso_store::state::LAST_KEY;
 use std::cmp::Reverse;
@@ -28,33 +26,11 @@ const PAGE_JOBS: u32 = 1_000;
 const COUNT_TIME: Duration = Duration::from_secs(5);
 
 impl JobsApi {
-    pub(super) async fn kinds(&self, v1::KindsRequest { queue }: v1::KindsRequest) -> Result<v1::KindCounts, Fault> {
-        let scope = self.scope(&v1::Selector { queue, ..v1::Selector::default() }, Of::Jobs).await?;
-        let calls = scope.filters.into_iter().map(|(shard, filter)| (shard, CountKinds { filter, from: 0 })).collect();
-        let mut all = KindCounts::new();
-        let add = |_, counts: KindCounts| {
-            counts.into_iter().for_each(|(kind, count)| *all.entry(kind).or_default() += count);
-            all.len()
-        };
-        let incomplete = self.count_all(calls, |call, from| CountKinds { from, ..call }, add).await?;
-        let kinds = all.into_iter().take(ROWS_MAX).map(
-            |(kind, KindCount { waiting, scheduled, running, retrying, failed, oldest_ms })| v1::KindCount {
-                kind: kind.to_string(),
-                waiting,
-                scheduled,
-                running,
-                retrying,
-                failed,
-                oldest_ms: oldest_ms.unwrap_or(0),
-            },
-        );
-        Ok(v1::KindCounts { kinds: kinds.collect(), incomplete })
-    }
-
     pub(super) async fn failures(&self, who: &Principal, selection: v1::Selection) -> Result<v1::FailureGroups, Fault> {
         let scope = self.scope_of(&selection, Of::Jobs, who).await?;
         let selector = selection.selector.clone().unwrap_or_default();
-        if !selector.jobs.is_empty() || selector.states.iter().any(|state| state != "failed") {
+        let mut states = scope.filters.values().flat_map(|filter| &filter.states);
+        if !selector.jobs.is_empty() || states.any(|state| *state != JobState::Failed) {
             return Err(invalid(
                 "failures can be grouped within a task, queue, kind, owner, group, share or label, but not by job or \
                  state",
@@ -73,7 +49,7 @@ impl JobsApi {
             self.count_listed(who, selection, &mut add).await?
         } else {
             let calls = scope.filters.into_iter().map(call).collect();
-            self.count_all(calls, |call, below| GroupFailures { below, ..call }, add).await?
+            self.count_all(calls, add).await?
         };
         let group =
             |(failure, (jobs, (last_ms, last_job_id)))| v1::FailureGroup { failure, jobs, last_ms, last_job_id };
@@ -110,31 +86,23 @@ impl JobsApi {
 
     /// Repeats the calls until all shards are done. `add` returns the number of rows so far. The result says why the
     /// counts are incomplete, if they are.
-    async fn count_all<C, T, Next>(
+    async fn count_all(
         &self,
-        mut calls: Vec<(u16, C)>,
-        resume: fn(C, Next) -> C,
-        mut add: impl FnMut(u16, T) -> usize,
-    ) -> Result<String, Fault>
-    where
-        C: ShardCall<Reply = Counted<T, Next>> + Read,
-    {
+        mut calls: Vec<(u16, GroupFailures)>,
+        mut add: impl FnMut(u16, BTreeMap<String, (u64, (u64, u64))>) -> usize,
+    ) -> Result<String, Fault> {
         let (began, mut is_indexed, mut rows) = (Instant::now(), true, 0);
         while !calls.is_empty() && began.elapsed() < COUNT_TIME && rows < HELD_ROWS_MAX {
-            let ask = async |(shard, call): (u16, C)| (shard, self.router.query(shard, &call).await, call);
+            let ask = async |(shard, call): (u16, GroupFailures)| (shard, self.router.query(shard, &call).await, call);
             let mut replies = stream::iter(std::mem::take(&mut calls)).map(ask).buffer_unordered(SHARDS);
             while let Some((shard, reply, call)) = replies.next().await {
                 let reply = reply?;
                 is_indexed &= reply.is_indexed;
                 rows = add(shard, reply.counts);
-                calls.extend(reply.next.map(|next| (shard, resume(call, next))));
+                calls.extend(reply.next.map(|below| (shard, GroupFailures { below, ..call })));
             }
         }
-        Ok(if !is_indexed {
-            "jobs that failed before the upgrade are still being indexed: try again in a few minutes".into()
-        } else {
-            why_incomplete(calls.is_empty(), rows)
-        })
+        Ok(if !is_indexed { super::counts::NOT_INDEXED.into() } else { why_incomplete(calls.is_empty(), rows) })
     }
 }
 
