@@ -3,9 +3,6 @@
 use moso_proto::Code;
 use std::time::Duration;
 
-/// Begins the reason of an attempt that has reached its deadline.
-pub(crate) const NO_ANSWER: &str = "no answer within";
-
 /// Result of a call.
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -32,11 +29,13 @@ pub enum Error {
         retry_after: Option<Duration>,
     },
     /// The operator: no node could be reached within the retry budget. The call is safe to repeat.
-    #[error("{} {addresses}: {reason}", if reason.contains(NO_ANSWER) { "timed out waiting for" } else { "cannot reach a node at" })]
+    #[error("{} {addresses}: {reason}", if cause.is_timeout() { "timed out waiting for" } else { "cannot reach a node at" })]
     Unreachable {
         /// Addresses that were tried.
         addresses: String,
         /// Why the last attempt failed.
+        cause: Unreached,
+        /// The same in words.
         reason: String,
     },
     /// The operator: a node reports a bug or damaged data, or violates the protocol. See its log.
@@ -63,6 +62,42 @@ pub enum Error {
         /// Names the job.
         message: String,
     },
+}
+
+/// Why no node could be reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Unreached {
+    /// The connection was refused or lost.
+    Connection,
+    /// No answer came in time.
+    Timeout,
+    /// The node's certificate is not signed by a CA that this client trusts.
+    UnknownAuthority,
+    /// The node's certificate has expired, or this machine's clock is ahead.
+    ExpiredCertificate,
+    /// The cluster is running, but reports that nodes or shards are down.
+    Outage {
+        /// Whether the last attempt got no answer in time.
+        timed_out: bool,
+    },
+}
+
+impl Unreached {
+    /// Classifies an error of the transport. tonic passes those of rustls on as text.
+    pub(crate) fn of_transport(text: &str) -> Self {
+        if text.contains("BadSignature") || text.contains("UnknownIssuer") {
+            Unreached::UnknownAuthority
+        } else if text.contains("certificate expired") {
+            Unreached::ExpiredCertificate
+        } else {
+            Unreached::Connection
+        }
+    }
+
+    pub(crate) fn is_timeout(self) -> bool {
+        matches!(self, Unreached::Timeout | Unreached::Outage { timed_out: true })
+    }
 }
 
 impl Error {

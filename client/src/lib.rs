@@ -100,7 +100,7 @@ pub use cluster::backup::ShardCopy;
 pub use discovery::discover::is_loopback;
 pub use discovery::discover::{ConnectError, Discovery};
 pub use discovery::settings::{Settings, Source};
-pub use error::{Error, Result};
+pub use error::{Error, Result, Unreached};
 pub use jobs::submit::Submission;
 pub use moso_proto as proto;
 pub use moso_proto::v1;

@@ -51,6 +51,9 @@ pub struct Cli {
     /// Check the configuration and all files and directories it refers to, report all errors, and exit.
     #[arg(long)]
     pub check_config: bool,
+    /// With --check-config, print the problems as JSON, for `moso doctor`.
+    #[arg(long, hide = true, requires = "check_config")]
+    pub problems_as_json: bool,
     /// Print the effective configuration and exit.
     #[arg(long)]
     pub print_config: bool,

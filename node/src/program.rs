@@ -8,6 +8,7 @@ use crate::open_files::{self, Need};
 use clap::Parser;
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 use moso_base::error::Error;
+use moso_proto::health::EXIT_PORT_TAKEN;
 use std::ffi::OsString;
 use std::process::ExitCode;
 use tikv_jemalloc_ctl::{background_thread, max_background_threads};
@@ -31,6 +32,10 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         Some(Command::Recover(recover)) => return ended(recover.run().map(|report| print!("{report}"))),
         Some(Command::Offline(offline)) => return offline.run(),
         None => {}
+    }
+    if node.problems_as_json {
+        let printed = serde_json::to_writer(std::io::stdout(), &check::problems_with(&node));
+        return ended(printed.map_err(|error| Error::io("printing the problems", error.into())));
     }
     if node.check_config && !report_problems(&node) {
         return EXIT_CONFIG.into();
@@ -66,7 +71,10 @@ fn ended(result: Result<(), Error>) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("moso-node: {error}");
-            ExitCode::FAILURE
+            match error {
+                Error::Io { source, .. } if source.kind() == std::io::ErrorKind::AddrInUse => EXIT_PORT_TAKEN.into(),
+                _ => ExitCode::FAILURE,
+            }
         }
     }
 }

@@ -123,6 +123,7 @@ async fn jobs(moso: &Moso) -> u64 {
     assert_eq!((&counted[0]["state"], &counted[0]["jobs"]), (&"activated".into(), &20.into()));
     let why = moso.both(&format!("explain {first}")).await;
     assert!(why["verdict"].as_str().unwrap().contains("workers"), "{why}");
+    assert_eq!(why["cause"], "no_workers");
     task
 }
 

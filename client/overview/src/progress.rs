@@ -4,7 +4,7 @@ use super::waits;
 use crate::text;
 use moso_client::{Client, Error};
 use moso_proto::step::Role;
-use moso_proto::v1::{JobView, ListRequest, Selector, StateCount, TaskView};
+use moso_proto::v1::{JobView, ListRequest, Selector, StateCount, TaskView, WaitCause};
 use moso_proto::{JobState, ListOrder};
 use serde::Serialize;
 
@@ -33,6 +33,8 @@ pub struct Progress {
     pub then: &'static str,
     /// Why no job runs, or why the next ones will not. Empty: it goes on, or has ended.
     pub waits: String,
+    /// The same for programs.
+    pub cause: WaitCause,
 }
 
 fn count<'a>(counts: impl IntoIterator<Item = &'a StateCount>, wanted: fn(JobState) -> bool) -> u64 {
@@ -89,13 +91,14 @@ impl Progress {
         if held > 0 {
             let (jobs, id) = (text::counted(held, "job"), task.task_id);
             progress.waits = format!("{jobs} on hold; `moso release {id}` lifts the hold");
+            progress.cause = WaitCause::Held;
         } else if (ready > 0 || stands_still)
             && let Some(job) =
                 list(if ready > 0 { is_ready } else { |state| !state.is_final() }, ListOrder::ByShard, 1).await?.first()
         {
             let explanation = client.explain(job.job_id).await?;
             if stands_still || waits::has_no_place(&explanation) {
-                progress.waits = explanation.verdict;
+                (progress.cause, progress.waits) = (explanation.cause(), explanation.verdict);
             }
         }
         // Nobody knows when these jobs will go on.

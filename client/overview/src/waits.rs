@@ -5,7 +5,7 @@ use futures::future::try_join_all;
 use moso_client::{Client, Code, Error};
 use moso_proto::object::{Queue, QueueState, kind};
 use moso_proto::pool::is_pool;
-use moso_proto::v1::{Explanation, ListRequest, Selector, WorkersRequest};
+use moso_proto::v1::{Explanation, ListRequest, Selector, WaitCause, WorkersRequest};
 use moso_proto::view::{Cluster, QueueView};
 use moso_proto::{JobState, ListOrder};
 use serde::Serialize;
@@ -135,23 +135,23 @@ pub fn can_list(cluster: &Cluster) -> bool {
 /// Whether something keeps a job from every worker. One queue of a pool is enough.
 pub fn is_stuck(explanation: &Explanation) -> bool {
     // A task at its limit runs as its owner intends.
-    explanation.gates.iter().any(|gate| !gate.passed && gate.name != "task limit" && gate.detail == explanation.verdict)
-        && explanation.state == JobState::Activated.name()
+    let goes_on = [WaitCause::None, WaitCause::Turn, WaitCause::Outranked, WaitCause::TaskLimit];
+    explanation.state == JobState::Activated.name() && !goes_on.contains(&explanation.cause())
 }
 
 /// Whether a ready job lacks an open queue or a fitting worker. Under a cap, it would only wait for its turn.
 pub fn has_no_place(explanation: &Explanation) -> bool {
-    // The gates of a pool are named after its queues, so only the verdict tells.
-    let verdict = &explanation.verdict;
-    let is_closed = [" is paused", " is offline"].iter().any(|words| verdict.contains(words));
-    is_stuck(explanation) && (is_closed || verdict.starts_with("no worker"))
+    is_stuck(explanation)
+        && matches!(explanation.cause(), WaitCause::QueueClosed | WaitCause::NoWorkers | WaitCause::NoFittingWorker)
 }
 
 /// What the known workers lack for a job, if none of them could run it once its time has come.
 pub fn fits_no_worker(explanation: &Explanation) -> Option<&str> {
     explanation.state.parse().ok().filter(|state: &JobState| !state.is_final() && !state.is_leased())?;
-    let of_queue = explanation.gates.iter().find(|gate| gate.name == "workers" && !gate.passed);
-    Some(of_queue.map_or(&*explanation.verdict, |gate| &gate.detail)).filter(|why| why.starts_with("no worker at "))
+    // A queue of a pool counts only if it decides the verdict, because another one may take the job.
+    let mut gates = explanation.gates.iter().filter(|gate| !gate.passed && gate.queue.is_empty());
+    let of_queue = gates.find(|gate| gate.cause() == WaitCause::NoFittingWorker).map(|gate| &*gate.detail);
+    of_queue.or((explanation.cause() == WaitCause::NoFittingWorker).then_some(&*explanation.verdict))
 }
 
 /// `order` chooses the job. One that fits no worker is left over when the others have run, or was just submitted.
@@ -173,4 +173,37 @@ async fn examine(client: &Client, queue: &QueueView, order: ListOrder) -> Result
         queue: queue.queue.clone(),
         job: job_id,
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use moso_proto::v1::Gate;
+
+    fn ready(cause: WaitCause) -> Explanation {
+        // A cap whose name reads like another cause must not be taken for that one.
+        let verdict = "no worker at Q is paused".into();
+        Explanation { state: "activated".into(), cause: cause.into(), verdict, ..Explanation::default() }
+    }
+
+    #[test]
+    fn only_the_cause_decides_whether_a_job_is_stuck() {
+        let judged = |cause| {
+            let explanation = ready(cause);
+            [is_stuck(&explanation), has_no_place(&explanation), fits_no_worker(&explanation).is_some()]
+        };
+        assert_eq!([WaitCause::Turn, WaitCause::TaskLimit].map(judged), [[false; 3]; 2]);
+        assert_eq!(judged(WaitCause::Cap), [true, false, false]);
+        assert_eq!(judged(WaitCause::QueueClosed), [true, true, false]);
+        assert_eq!(judged(WaitCause::NoFittingWorker), [true; 3]);
+    }
+
+    #[test]
+    fn one_queue_of_a_pool_may_lack_fitting_workers() {
+        let warns = |queue: &str| {
+            let gate = Gate { cause: WaitCause::NoFittingWorker.into(), queue: queue.into(), ..Gate::default() };
+            fits_no_worker(&Explanation { gates: vec![gate], ..ready(WaitCause::TaskLimit) }).is_some()
+        };
+        assert_eq!(["", "A"].map(warns), [true, false]);
+    }
 }

@@ -54,6 +54,14 @@ const VIEWS: &[&str] = &[
     "FailureGroups",
 ];
 
+/// The enums that JSON shows by name, each with the messages whose field `cause` has that type.
+const CAUSES: &[(&str, &[&str])] = &[
+    ("JobCause", &["JobView", "StatusChange", "Attempt"]),
+    ("WaitCause", &["Explanation", "Gate"]),
+    ("TaskCause", &["TaskView", "StepView"]),
+    ("SkipCause", &["ActRefusal"]),
+];
+
 fn main() -> ExitCode {
     let Err(error) = run() else { return ExitCode::SUCCESS };
     eprintln!("{error}");
@@ -104,6 +112,14 @@ fn generate() -> Result<[(&'static str, Vec<u8>); 4]> {
         .type_attribute(".moso.v1.Resources", "#[derive(serde::Serialize, serde::Deserialize)]");
     for view in VIEWS {
         config = config.type_attribute(format!(".moso.v1.{view}"), "#[derive(serde::Serialize)]");
+    }
+    for (cause, views) in CAUSES {
+        let derive = r#"#[derive(serde::Serialize)] #[serde(rename_all = "snake_case")]"#;
+        config = config.type_attribute(format!(".moso.v1.{cause}"), derive);
+        for view in *views {
+            let by_name = format!(r#"#[serde(serialize_with = "crate::job::reason::name::<{cause}, _>")]"#);
+            config = config.field_attribute(format!(".moso.v1.{view}.cause"), by_name);
+        }
     }
     config.compile_fds(files)?;
     let code = [HEADER.as_bytes(), &fs::read(directory.path().join(CODE))?].concat();

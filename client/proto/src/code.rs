@@ -44,10 +44,16 @@ pub enum Code {
     Internal = 16,
     /// The caller sent no credentials, or invalid ones. The message says why.
     Unauthenticated = 17,
+    /// The owner's stored files have reached the setting `user_files_mib`. The call can succeed once some have expired.
+    FileQuota = 18,
+    /// A time in the request does not fit the cluster's time. Correct it, or the clock that is wrong.
+    WrongTime = 19,
+    /// A node with this number was removed, and a number is never used twice. Choose another one.
+    NumberRetired = 20,
 }
 
 impl Code {
-    const ALL: [Code; 17] = [
+    const ALL: [Code; 20] = [
         Code::Invalid,
         Code::NotFound,
         Code::TooLarge,
@@ -65,6 +71,9 @@ impl Code {
         Code::Forbidden,
         Code::Internal,
         Code::Unauthenticated,
+        Code::FileQuota,
+        Code::WrongTime,
+        Code::NumberRetired,
     ];
 
     /// The name used in metadata and messages.
@@ -87,6 +96,9 @@ impl Code {
             Code::Forbidden => "forbidden",
             Code::Internal => "internal",
             Code::Unauthenticated => "unauthenticated",
+            Code::FileQuota => "file_quota",
+            Code::WrongTime => "wrong_time",
+            Code::NumberRetired => "number_retired",
         }
     }
 

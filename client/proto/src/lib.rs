@@ -27,7 +27,7 @@ pub use grpc::admission;
 pub use grpc::shape;
 #[cfg(any(feature = "client", feature = "server"))]
 pub use grpc::{codec, corked};
-pub use job::{body_type, call, counts, history, output, progress, reason, result, rules, split, state, step};
+pub use job::{body_type, call, counts, history, output, progress, result, rules, split, state, step};
 pub use site::{exclusion, pilot, pool, queue_data, worker};
 
 pub use auth::secret::Secret;

@@ -133,7 +133,9 @@ async fn look(job: &Job, host: &Host, rest_s: u32) -> Attempt {
         let failure = JobOutcome::failed("worker", STAGE_IN, error.to_string());
         // An outage is waited out, but a refusal needs the task's owner.
         let is_refused = match &error {
-            Error::Cluster(error) => matches!(error.code(), Some(Code::WrongState | Code::TooLarge | Code::Forbidden)),
+            Error::Cluster(error) => {
+                matches!(error.code(), Some(Code::WrongState | Code::TooLarge | Code::FileQuota | Code::Forbidden))
+            }
             error => matches!(error, Error::Refused(_) | Error::Invalid(_) | Error::Damaged(_)),
         };
         if is_refused { failure.no_retry() } else { failure }

@@ -10,7 +10,6 @@ use crate::worker::job::Job;
 use bytes::Bytes;
 use moso_proto::Code;
 use moso_proto::call::{VALUE_BYTES_MAX, VALUE_INLINE_BYTES_MAX, too_large};
-use moso_proto::setting::USER_FILES_MIB;
 use moso_proto::v1::{AwaitRequest, Data, FileBytes, JobEnd};
 use std::ops::Range;
 use std::time::Duration;
@@ -36,9 +35,7 @@ impl Client {
         loop {
             match Box::pin(patiently(|| self.put(whole.clone()))).await {
                 // Failing the attempt would repeat work that has succeeded.
-                Err(Error::Refused { code: Code::TooLarge, message })
-                    if message.contains(USER_FILES_MIB.name) && !job.must_stop() =>
-                {
+                Err(Error::Refused { code: Code::FileQuota, message }) if !job.must_stop() => {
                     tracing::warn!(job = job.id, "cannot store the job's output yet: {message}");
                     job.set_waits(Some(&format!("its output cannot be stored yet: {message}")));
                 }

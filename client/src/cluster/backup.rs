@@ -96,15 +96,15 @@ impl ShardCopy {
 }
 
 async fn next(stream: &mut Streaming<BackupPart>, shard: u16, time: Duration) -> Result<Option<BackupPart>> {
-    let reason = match tokio::time::timeout(time, stream.message()).await {
+    let (cause, reason) = match tokio::time::timeout(time, stream.message()).await {
         Ok(Ok(part)) => return Ok(part),
         Ok(Err(status)) => match Failure::of(&status, "the leader") {
             Failure::Final(error) | Failure::Later(error) | Failure::Moved { error, .. } => return Err(error),
-            Failure::Transport(reason) => reason,
+            Failure::Transport(cause, reason) => (cause, reason),
         },
-        Err(_) => format!("no data received for {} s", time.as_secs()),
+        Err(_) => (crate::Unreached::Timeout, format!("no data received for {} s", time.as_secs())),
     };
-    Err(Error::Unreachable { addresses: format!("the leader of shard {shard}"), reason })
+    Err(Error::Unreachable { addresses: format!("the leader of shard {shard}"), cause, reason })
 }
 
 fn defect(shard: u16, what: &str) -> Error {

@@ -1,7 +1,7 @@
 //! Asks how the cluster is, and not only a node that is cut off from it.
 
 use crate::client::Client;
-use crate::error::NO_ANSWER;
+use crate::error::Unreached;
 use crate::error::{Error, Result};
 use crate::net::retry::Failure;
 use crate::net::stubs::admin;
@@ -54,12 +54,12 @@ impl Client {
     /// # Errors
     /// [`Error::Unreachable`] if it does not answer within `timeout`, or else its refusal.
     pub async fn status_at(&self, address: &str, timeout: Duration) -> Result<Status> {
-        let unreachable = |reason| Error::Unreachable { addresses: address.to_owned(), reason };
+        let unreachable = |cause, reason| Error::Unreachable { addresses: address.to_owned(), cause, reason };
         let mut node = admin(&self.pool().named(address)?);
         let reply = tokio::time::timeout(timeout, node.cluster(ClusterRequest { local: false })).await;
-        let reply = reply.map_err(|_| unreachable(format!("{NO_ANSWER} {timeout:?}")))?;
+        let reply = reply.map_err(|_| unreachable(Unreached::Timeout, format!("no answer within {timeout:?}")))?;
         let reply = reply.map_err(|status| match Failure::of(&status, address) {
-            Failure::Transport(reason) => unreachable(reason),
+            Failure::Transport(cause, reason) => unreachable(cause, reason),
             Failure::Final(error) | Failure::Later(error) | Failure::Moved { error, .. } => error,
         })?;
         parse(address, &reply.get_ref().json)
@@ -76,7 +76,7 @@ impl Client {
     /// Adds to [`Error::Unreachable`] the outage that a responding node reports, if any. A healthy node that waits for a
     /// shard's leader looks just as silent to a call as a failed one.
     pub(crate) async fn diagnose(&self, error: Error) -> Error {
-        let Error::Unreachable { addresses: tried, reason } = &error else { return error };
+        let Error::Unreachable { addresses: tried, cause, reason } = &error else { return error };
         let has_connected = self.pool().shards() > 0;
         if !has_connected {
             return error;
@@ -92,10 +92,11 @@ impl Client {
             is_up |= answer.is_ok();
             if let Some(outage) = answer.ok().as_ref().and_then(outage) {
                 let reason = format!("{reason}; {outage}: see `moso status`");
-                return Error::Unreachable { addresses: tried.clone(), reason };
+                let cause = Unreached::Outage { timed_out: cause.is_timeout() };
+                return Error::Unreachable { addresses: tried.clone(), cause, reason };
             }
         }
-        if is_up && reason.contains(NO_ANSWER) {
+        if is_up && cause.is_timeout() {
             let message = format!("the cluster is running, but the request timed out ({reason}): see `moso status`");
             return Error::Unavailable { code: crate::Code::Timeout, message, retry_after: None };
         }

@@ -1,6 +1,5 @@
 //! Actions on any number of jobs.
 
-use crate::error::NO_ANSWER;
 use crate::net::pool::Node;
 use crate::net::retry::{Failure, Tries};
 use crate::net::stubs::selections;
@@ -76,7 +75,7 @@ impl<P: FnMut(u64)> Run<'_, P> {
     /// Gets a token if there is none yet, and follows the action until it has a result.
     async fn stream(&mut self, node: &Node) -> std::result::Result<BulkProgress, Status> {
         let deadline = self.client.options().call_deadline;
-        let silence = |_| Status::unavailable(format!("{NO_ANSWER} {deadline:?}"));
+        let silence = |_| Status::deadline_exceeded("");
         for _ in 0..1 + usize::from(self.request.token.is_empty()) {
             let opened = tokio::time::timeout(deadline, selections(node).run_bulk(self.request.clone())).await;
             let mut messages = opened.map_err(silence)??.into_inner();

@@ -46,7 +46,7 @@ impl Client {
     /// has at most 100 MiB and is deleted with the job.
     ///
     /// # Errors
-    /// [`Code::TooLarge`](crate::Code::TooLarge) if the owner's quota is full.
+    /// [`Code::FileQuota`](crate::Code::FileQuota) if the owner's quota is full.
     pub async fn put_result_file(&self, job_id: u64, attempt: u32, content: Bytes) -> Result<FileView> {
         self.put(FileBytes { data: content, job_id, attempt, value: true }).await
     }

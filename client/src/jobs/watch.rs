@@ -1,8 +1,8 @@
 //! Watches a task until it has ended.
 
 use crate::client::Client;
-use crate::error::NO_ANSWER;
 use crate::error::Result;
+use crate::error::Unreached;
 use crate::jobs::query::shard_of_task;
 use crate::net::retry::{Failure, Tries};
 use crate::net::stubs::jobs;
@@ -66,7 +66,9 @@ impl Watch {
                 },
                 Some((node, views)) => match views.message().await {
                     Ok(Some(view)) => return Ok(view),
-                    Ok(None) => (node.clone(), Failure::Transport("the node closed the stream".into())),
+                    Ok(None) => {
+                        (node.clone(), Failure::Transport(Unreached::Connection, "the node closed the stream".into()))
+                    }
                     Err(status) => (node.clone(), Failure::of(&status, node)),
                 },
             };
@@ -94,7 +96,7 @@ impl Watch {
                 let failure = Failure::of(&status, &address);
                 Err((address, failure))
             }
-            Err(_) => Err((address, Failure::Transport(format!("{NO_ANSWER} {deadline:?}")))),
+            Err(_) => Err((address, Failure::timeout(deadline))),
         }
     }
 }

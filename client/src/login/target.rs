@@ -207,18 +207,19 @@ async fn ask(addresses: &[String], tls: &Tls) -> Result<(String, LoginOffer)> {
     let (started, mut backoff) = (Instant::now(), Backoff::new());
     loop {
         let (mut refused, mut reason) = (None, "no address was specified".to_owned());
+        let mut cause = crate::Unreached::Connection;
         for address in addresses {
             match tokio::time::timeout(ANSWER_TIME, ask_node(address, tls)).await {
                 Ok(Ok(offer)) => return Ok((address.clone(), offer)),
                 Ok(Err(NoOffer::Refused(why))) => refused = Some(ConnectError::Login(format!("{address}: {why}"))),
-                Ok(Err(NoOffer::Later(why))) => reason = why,
-                Err(_) => reason = format!("no answer within {ANSWER_TIME:?}"),
+                Ok(Err(NoOffer::Later(why))) => (cause, reason) = (crate::Unreached::of_transport(&why), why),
+                Err(_) => (cause, reason) = (crate::Unreached::Timeout, format!("no answer within {ANSWER_TIME:?}")),
             }
         }
         match refused {
             Some(error) => return Err(error),
             _ if started.elapsed() < ANSWER_TIME => tokio::time::sleep(backoff.wait()).await,
-            _ => return Err(Error::Unreachable { addresses: addresses.join(", "), reason }.into()),
+            _ => return Err(Error::Unreachable { addresses: addresses.join(", "), cause, reason }.into()),
         }
     }
 }

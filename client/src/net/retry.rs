@@ -1,8 +1,7 @@
 //! Decides which failed calls to retry, when, and on which node.
 
 use crate::client::Client;
-use crate::error::NO_ANSWER;
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, Unreached};
 use crate::net::pool::Node;
 use moso_proto::{Code, META_CODE, META_LEADER, META_LEASE, META_RETRY_AFTER};
 use rand::RngExt;
@@ -55,10 +54,15 @@ pub(crate) enum Failure {
     /// Retry later, on any node.
     Later(Error),
     /// Retry on another node.
-    Transport(String),
+    Transport(Unreached, String),
 }
 
 impl Failure {
+    /// The node has not answered within this time.
+    pub fn timeout(deadline: Duration) -> Self {
+        Failure::Transport(Unreached::Timeout, format!("no answer within {deadline:?}"))
+    }
+
     /// Interprets a status and its metadata. A status without a moso code comes from the transport or from a proxy.
     pub fn of(status: &Status, node: &str) -> Self {
         let meta = |key| status.metadata().get(key).and_then(|v| v.to_str().ok());
@@ -99,9 +103,9 @@ impl Failure {
             Grpc::DeadlineExceeded | Grpc::Cancelled
                 if status.code() != Grpc::Cancelled || message == tonic::TimeoutExpired(()).to_string() =>
             {
-                Failure::Transport(format!("{NO_ANSWER} the call's deadline"))
+                Failure::Transport(Unreached::Timeout, "no answer within the call's deadline".into())
             }
-            _ => Failure::Transport(message),
+            _ => Failure::Transport(Unreached::of_transport(&message), message),
         }
     }
 }
@@ -200,7 +204,7 @@ impl<'a> Tries<'a> {
                 let asked = error.retry_after().unwrap_or_default();
                 (error, self.backoff.wait() + asked)
             }
-            Failure::Transport(reason) => {
+            Failure::Transport(cause, reason) => {
                 pool.mark_failed(node, self.attempt_began, now);
                 pool.forget(now);
                 let wait = (!pool.any_up(now)).then(|| self.backoff.wait());
@@ -208,7 +212,7 @@ impl<'a> Tries<'a> {
                 self.forced = wait.map(|_| pool.pick(None, now));
                 let addresses = pool.addresses().join(", ");
                 let reason = if addresses == node { reason } else { format!("{node}: {reason}") };
-                (Error::Unreachable { addresses, reason }, wait.unwrap_or_default())
+                (Error::Unreachable { addresses, cause, reason }, wait.unwrap_or_default())
             }
         };
         if self.started.elapsed() + wait >= self.client.options().retry_budget {
@@ -282,7 +286,7 @@ impl Client {
                     return Ok(response.into_inner());
                 }
                 Ok(Err(status)) => Failure::of(&status, &address),
-                Err(_) => Failure::Transport(format!("{NO_ANSWER} {deadline:?}")),
+                Err(_) => Failure::timeout(deadline),
             };
             tracing::debug!(node = %address, ?failure, "a request attempt failed");
             tries.after(failure, &address).await?;
@@ -308,7 +312,7 @@ mod tests {
         let failure = Failure::of(&status(Code::Internal), "n:1");
         assert!(matches!(failure, Failure::Final(Error::Defect { .. })));
         let failure = Failure::of(&Status::unavailable("connection refused"), "n:1");
-        assert!(matches!(failure, Failure::Transport(_)));
+        assert!(matches!(failure, Failure::Transport(Unreached::Connection, _)));
         let failure = Failure::of(&Status::unimplemented("no"), "n:1");
         assert!(matches!(failure, Failure::Final(Error::Defect { .. })));
     }

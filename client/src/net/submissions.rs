@@ -1,7 +1,6 @@
 //! Small submissions to one node share a stream, because a call costs more than the submission itself. Those that are
 //! ready at the same time share a frame, but none waits for others.
 
-use crate::error::NO_ANSWER;
 use crate::limits::{SUBMISSIONS_FRAME_BYTES, SUBMISSIONS_FRAME_MAX, SUBMISSIONS_QUEUED_MAX};
 use crate::net::pool::Node;
 use crate::net::stubs::jobs;
@@ -70,7 +69,7 @@ async fn run(node: Node, mut asked: mpsc::Receiver<Pending>, deadline: Duration)
         // The node has refused the caller, and would refuse a single call in the same way.
         Ok(Err(status)) if status.metadata().contains_key(META_CODE) => status,
         Ok(Err(status)) => of_stream(status),
-        Err(_) => Status::unavailable(format!("{NO_ANSWER} {deadline:?}")),
+        Err(_) => Status::deadline_exceeded(""),
     };
     asked.close();
     while let Some(Pending { told, .. }) = asked.recv().await {

@@ -1,7 +1,6 @@
 //! A session's stream to one node.
 
 use crate::client::Client;
-use crate::error::NO_ANSWER;
 use crate::error::{Error, Result};
 use crate::limits::FRAMES_QUEUED_MAX;
 use crate::net::pool::Node;
@@ -81,10 +80,10 @@ impl Wire {
                     return Ok(wire);
                 }
                 Ok(Err(status)) => Failure::of(&status, &address),
-                Err(_) => Failure::Transport(format!("{NO_ANSWER} {deadline:?}")),
+                Err(_) => Failure::timeout(deadline),
             };
             tracing::debug!(node = %address, ?failure, "cannot open a session");
-            timeouts += u32::from(matches!(failure, Failure::Transport(_)) && began.elapsed() >= SLOW_FAILURE);
+            timeouts += u32::from(matches!(failure, Failure::Transport(..)) && began.elapsed() >= SLOW_FAILURE);
             tries.after(failure, &address).await?;
             // One silent node has hung. Several are overwhelmed, probably by other workers doing the same.
             if timeouts > 2 && began.elapsed() >= SLOW_FAILURE {

@@ -86,11 +86,6 @@ impl Request {
             let submission = payloads.iter().cloned().fold(task, Submission::job);
             match self.queue.client.submit(submission).await {
                 Err(Error::Refused { code: Code::NotFound, .. }) if may_create => may_create = false,
-                Err(Error::Refused { code: Code::TooLarge, message })
-                    if message.contains(setting::BODY_BYTES_MAX.name) =>
-                {
-                    return Err(too_large::<K>(&message));
-                }
                 reply => return reply,
             }
             Box::pin(self.queue.ensure()).await?;

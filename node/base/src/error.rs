@@ -37,7 +37,7 @@ pub enum Error {
     Contract { shard: u16, reason: String },
     /// The data folder belongs to another node, or cannot be used. The operator must do what the text says.
     #[error("data directory {path}: {reason}")]
-    Folder { path: PathBuf, reason: String },
+    Folder { path: PathBuf, fault: FolderFault, reason: String },
     /// A backup was damaged, or does not fit this configuration. The operator must do what the text says. Nothing was
     /// restored that a node could start with.
     #[error("backup {path}: {reason}")]
@@ -50,7 +50,23 @@ pub enum Error {
     Io { what: String, source: io::Error },
 }
 
+/// What is wrong with a data folder.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FolderFault {
+    /// It cannot be used as it is.
+    Unusable,
+    /// Files that the whole node depends on are damaged.
+    Damaged,
+    /// It knows another node with a different folder than that node has now.
+    PeerLostData,
+}
+
 impl Error {
+    /// The data folder cannot be used.
+    pub fn folder(path: impl Into<PathBuf>, reason: String) -> Self {
+        Error::Folder { path: path.into(), fault: FolderFault::Unusable, reason }
+    }
+
     pub fn is_fatal(&self) -> bool {
         matches!(self, Error::Fatal { .. })
     }

@@ -16,23 +16,25 @@ use futures::stream::{self, StreamExt as _};
 use moso_proto::JobState;
 use moso_proto::object::{QueueState, Subject};
 use moso_proto::pool::is_pool;
-use moso_proto::v1::{Explanation, Gate, JobView, TaskView};
+use moso_proto::v1::{Explanation, Gate, JobCause, JobView, TaskView, WaitCause};
+use moso_queue::ClassKey;
 use moso_queue::dispatch::caps::Capped;
 use moso_queue::dispatch::filter::WorkerOffer;
 use moso_queue::dispatch::pick::offer_at;
 use moso_queue::dispatch::share::priority_at;
 use moso_queue::leader::select::Filter;
 use moso_queue::meta::{MetaView, QueueEntry};
-use moso_queue::{ClassKey, Reason};
 use std::cmp::Reverse;
 use std::marker::PhantomData;
 
-/// Reasons for which a job waits because of its task's plan.
-const PLANNED: [Reason; 3] = [Reason::AfterTasks, Reason::Scouts, Reason::Transfer];
+/// The gates of a task's plan, each with the cause that a job has while it waits there.
+const PLANNED: [(&str, WaitCause, JobCause); 3] = [
+    ("tasks before it", WaitCause::OtherTasks, JobCause::AfterTasks),
+    ("scouts", WaitCause::Scouts, JobCause::Scouts),
+    ("input", WaitCause::Transfer, JobCause::Transfer),
+];
 /// Maximum queues of a pool whose workers are looked up concurrently.
 const QUEUES_AT_ONCE: usize = 32;
-/// The gate with what provisioners say.
-const PROVISIONER: &str = "provisioner";
 
 pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
     let node_state = dispatcher.node_state();
@@ -41,31 +43,36 @@ pub async fn explain(job: &JobView, dispatcher: &Dispatcher) -> Explanation {
     gates.extend(plan_gates(job, dispatcher).await);
     gates.extend(task_limit::gate_for(job, dispatcher.router()).await);
     let of_queue = match meta.queue(&job.queue) {
-        None => vec![gate("queue", false, format!("its queue {} no longer exists", job.queue))],
+        None => vec![gate("queue", WaitCause::NoQueue, false, format!("its queue {} no longer exists", job.queue))],
         Some(pool) if pool.is_pool() => pool_gates(job, pool, &meta, dispatcher).await,
         Some(queue) => queue_gates(job, queue, dispatcher).await.0,
     };
     // One queue of a pool is enough.
     let enough = is_pool(&job.queue) && of_queue.iter().any(|gate| gate.passed);
-    let verdict = match gates.iter().chain(of_queue.iter().filter(|_| !enough)).find(|gate| !gate.passed) {
-        _ if is_leased(job) => format!("it is leased to worker {}, attempt {}", job.worker, job.attempt),
-        Some(gate) => gate.detail.clone(),
-        None if is_pool(&job.queue) && places::returns(job, node_state) => {
-            format!("it failed at {}, and will run there again because no other queue can take it now", job.avoids)
+    let (cause, verdict) = match gates.iter().chain(of_queue.iter().filter(|_| !enough)).find(|gate| !gate.passed) {
+        _ if is_leased(job) => {
+            (WaitCause::None, format!("it is leased to worker {}, attempt {}", job.worker, job.attempt))
         }
-        None if let Some(why) = order::passed_by(job, dispatcher).await => why,
+        Some(gate) => (gate.cause(), gate.detail.clone()),
+        None if is_pool(&job.queue) && places::returns(job, node_state) => {
+            let text =
+                format!("it failed at {}, and will run there again because no other queue can take it now", job.avoids);
+            (WaitCause::Turn, text)
+        }
+        None if let Some(why) = order::passed_by(job, dispatcher).await => (WaitCause::Outranked, why),
         None => {
-            let note = of_queue.iter().find(|gate| gate.name == PROVISIONER).map(|gate| format!("; {}", gate.detail));
+            let starting = of_queue.iter().find(|gate| gate.cause() == WaitCause::WorkersStarting);
+            let note = starting.map(|gate| format!("; {}", gate.detail)).unwrap_or_default();
             let busy = match running_beside(job, &meta, dispatcher) {
                 0 => String::new(),
                 1 => "; the workers are busy with another job".to_owned(),
                 jobs => format!("; the workers are busy with {jobs} other jobs"),
             };
-            format!("it is ready for the next worker that has room for it{busy}{}", note.unwrap_or_default())
+            (WaitCause::Turn, format!("it is ready for the next worker that has room for it{busy}{note}"))
         }
     };
     gates.extend(of_queue);
-    Explanation { job_id: job.job_id, state: job.state.clone(), gates, verdict }
+    Explanation { job_id: job.job_id, state: job.state.clone(), gates, verdict, cause: cause.into() }
 }
 
 /// The number of jobs that run at the job's queue, or at the queues of its pool.
@@ -102,19 +109,23 @@ pub async fn why_waiting(task: &TaskView, dispatcher: &Dispatcher) -> Option<Str
     }
 }
 
+fn awaits_plan(job: &JobView) -> bool {
+    PLANNED.iter().any(|(.., cause)| job.cause() == *cause)
+}
+
 /// The conditions of the task's plan that hold the job back. The task's verdict has the details.
 async fn plan_gates(job: &JobView, dispatcher: &Dispatcher) -> Vec<Gate> {
-    let why = if PLANNED.iter().any(|reason| job.reason == reason.text()) {
+    let why = if awaits_plan(job) {
         let task = successors::task(dispatcher.router(), successors::locate(job.task_id)).await;
         task.map_or_else(|fault| fault.message, |task| task.verdict)
     } else {
         String::new()
     };
-    let gates = ["tasks before it", "scouts", "input"].into_iter().zip(PLANNED).filter_map(|(name, reason)| {
-        let passed = job.reason != reason.text();
+    let gates = PLANNED.into_iter().filter_map(|(name, cause, of_job)| {
+        let passed = job.cause() != of_job;
         // Few jobs have their input brought.
-        (!passed || reason != Reason::Transfer)
-            .then(|| gate(name, passed, if passed { String::new() } else { why.clone() }))
+        (!passed || cause != WaitCause::Transfer)
+            .then(|| gate(name, cause, passed, if passed { String::new() } else { why.clone() }))
     });
     gates.collect()
 }
@@ -136,16 +147,21 @@ async fn queue_gates(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher)
     gates.extend(caps.into_iter().map(|cap| match cap {
         (Capped::Starts(name), cap) => {
             let limit = Subject::of_key(&name).name();
-            gate("starts", taken, format!("at most {cap} jobs that use {limit} may start per minute"))
+            gate(
+                "starts",
+                WaitCause::StartRate,
+                taken,
+                format!("at most {cap} jobs that use {limit} may start per minute"),
+            )
         }
         cap => caps::cap_gate(cap, &class, is_leased(job), &node_state.accounting, queue),
     }));
     let has_workers = is_leased(job) || fitting.best.is_ok() || fitting.coming.is_some();
-    gates.push(gate("workers", has_workers, fitting.text(queue, &class, &node_state.accounting)));
+    gates.push(gate("workers", fitting.cause(), has_workers, fitting.text(queue, &class, &node_state.accounting)));
     let note = fitting.coming.clone().filter(|note| !note.is_empty() && !is_leased(job));
-    gates.extend(note.map(|note| gate(PROVISIONER, true, note)));
+    gates.extend(note.map(|note| gate("provisioner", WaitCause::WorkersStarting, true, note)));
     if job.state == "activated" {
-        gates.push(gate("turn", true, turn(job, queue, dispatcher)));
+        gates.push(gate("turn", WaitCause::Turn, true, turn(job, queue, dispatcher)));
     }
     (gates, fitting)
 }
@@ -155,16 +171,17 @@ async fn pool_gates(job: &JobView, pool: &QueueEntry, meta: &MetaView, dispatche
     let asked = meta.queues_of(pool.id).cloned().map(|queue| async move {
         let (gates, fitting) = queue_gates(job, &queue, dispatcher).await;
         let stop = gates.iter().position(|gate| !gate.passed);
-        let shown = stop.or_else(|| gates.iter().position(|gate| gate.name == "workers")).unwrap_or(0);
-        let own = gate(&queue.name, stop.is_none(), gates[shown].detail.clone());
-        let note = gates.iter().find(|gate| gate.name == PROVISIONER && stop.is_none()).cloned();
-        (stop.unwrap_or(gates.len()), fitting.waiting, [own].into_iter().chain(note).collect::<Vec<_>>())
+        let shown = stop.or_else(|| gates.iter().position(|gate| gate.cause() == fitting.cause())).unwrap_or(0);
+        let own = Gate { name: queue.name.clone(), ..gates[shown].clone() };
+        let note = gates.iter().find(|gate| gate.cause() == WaitCause::WorkersStarting && stop.is_none()).cloned();
+        let shown = [own].into_iter().chain(note).map(|gate| Gate { queue: queue.name.clone(), ..gate });
+        (stop.unwrap_or(gates.len()), fitting.waiting, shown.collect::<Vec<_>>())
     });
     let asked: Vec<_> = asked.collect();
     let mut found: Vec<_> = stream::iter(asked).buffered(QUEUES_AT_ONCE).collect().await;
     found.sort_by_key(|&(passed, waiting, _)| Reverse((passed, waiting)));
     if found.is_empty() {
-        return vec![gate("queue", false, format!("no queue matches {}", pool.name))];
+        return vec![gate("queue", WaitCause::NoQueue, false, format!("no queue matches {}", pool.name))];
     }
     found.into_iter().flat_map(|(.., gates)| gates).collect()
 }
@@ -194,27 +211,44 @@ fn class_of(job: &JobView, meta: &MetaView) -> ClassKey {
 
 /// Conditions of the job itself.
 fn job_gates(job: &JobView, now_ms: u64) -> [Gate; 4] {
-    let open = |name, open: bool, detail: String| gate(name, open, if open { String::new() } else { detail });
+    let open =
+        |name, cause, open: bool, detail: String| gate(name, cause, open, if open { String::new() } else { detail });
     let state = job.state.as_str();
-    let planned = PLANNED.iter().any(|reason| job.reason == reason.text());
+    let planned = awaits_plan(job);
     let wait_s = job.ready_ms.saturating_sub(now_ms).div_ceil(1_000);
     let held = job.log.iter().rev().find(|row| row.state == "throttled").map_or("held", |row| &row.reason);
     let earlier =
         if job.attempt > 0 { format!("; `moso job {}` shows what happened before", job.job_id) } else { String::new() };
     let next = match job.attempt {
         0 => "it",
-        _ if job.reason == Reason::Postponed.text() => "it asked to run again later, and",
+        _ if job.cause() == JobCause::Postponed => "it asked to run again later, and",
         _ => "its next attempt",
     };
     [
-        open("not ended", job.ended_ms == 0, format!("it has ended as {state}{}", because(&job.reason))),
-        open("dependencies", state != "waiting" || planned, format!("it waits for jobs {}", ids(&job.depends_on))),
+        open(
+            "not ended",
+            WaitCause::Ended,
+            job.ended_ms == 0,
+            format!("it has ended as {state}{}", because(&job.reason)),
+        ),
+        open(
+            "dependencies",
+            WaitCause::OtherJobs,
+            state != "waiting" || planned,
+            format!("it waits for jobs {}", ids(&job.depends_on)),
+        ),
         open(
             "hold",
+            WaitCause::Held,
             state != "throttled",
             format!("it is {held}; run `moso release --job {}` to release it", job.job_id),
         ),
-        open("time", state != "defined" || wait_s == 0, format!("{next} starts in {wait_s} s{earlier}")),
+        open(
+            "time",
+            WaitCause::Time,
+            state != "defined" || wait_s == 0,
+            format!("{next} starts in {wait_s} s{earlier}"),
+        ),
     ]
 }
 
@@ -231,7 +265,9 @@ fn queue_gate(queue: &QueueEntry, class: &ClassKey, fitting: &Fitting, in_pool: 
         QueueState::Test => "in test mode and runs only test jobs",
         QueueState::Standby => "in standby",
     };
-    gate("queue", gives, format!("{} is {state}{}", queue.name, because(&queue.queue.reason)))
+    let is_closed = matches!(queue.state_at(now_ms), QueueState::Paused | QueueState::Offline);
+    let cause = if is_closed { WaitCause::QueueClosed } else { WaitCause::QueueRestricted };
+    gate("queue", cause, gives, format!("{} is {state}{}", queue.name, because(&queue.queue.reason)))
 }
 
 /// Describes the job's position in the dispatch order.
@@ -252,8 +288,8 @@ fn turn(job: &JobView, queue: &QueueEntry, dispatcher: &Dispatcher) -> String {
     text
 }
 
-fn gate(name: &str, passed: bool, detail: String) -> Gate {
-    Gate { name: name.into(), passed, detail }
+fn gate(name: &str, cause: WaitCause, passed: bool, detail: String) -> Gate {
+    Gate { name: name.into(), cause: cause.into(), passed, detail, queue: String::new() }
 }
 
 fn is_leased(job: &JobView) -> bool {

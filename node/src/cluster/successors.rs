@@ -3,6 +3,7 @@
 use crate::cluster::router::Router;
 use crate::shards::calls::GetTask;
 use futures::future::join_all;
+use moso_proto::v1::TaskCause;
 use moso_proto::{Code, TaskState, v1};
 use moso_queue::Fault;
 
@@ -16,7 +17,8 @@ pub async fn task(router: &Router, at: (u16, u64)) -> Result<v1::TaskView, Fault
     let mut task = read(router, at).await?;
     if task.state == TaskState::Pending.name() && !task.after.is_empty() {
         let others = task.after.iter().map(|&id| async move { (id, read(router, locate(id)).await) });
-        task.verdict = waits_for(&task, &join_all(others).await);
+        let (cause, verdict) = waits_for(&task, &join_all(others).await);
+        (task.cause, task.verdict) = (cause.into(), verdict);
     }
     Ok(task)
 }
@@ -25,7 +27,7 @@ pub async fn read(router: &Router, (shard, seq): (u16, u64)) -> Result<v1::TaskV
     router.query(shard, &GetTask { seq }).await
 }
 
-fn waits_for(task: &v1::TaskView, others: &[(u64, Result<v1::TaskView, Fault>)]) -> String {
+fn waits_for(task: &v1::TaskView, others: &[(u64, Result<v1::TaskView, Fault>)]) -> (TaskCause, String) {
     let (mut live, mut ended, mut again) = (Vec::new(), Vec::new(), String::new());
     for (id, other) in others {
         match other {
@@ -43,10 +45,12 @@ fn waits_for(task: &v1::TaskView, others: &[(u64, Result<v1::TaskView, Fault>)])
         }
     }
     if ended.is_empty() {
-        return format!("it waits for {}", named(&live));
+        return (TaskCause::OtherTasks, format!("it waits for {}", named(&live)));
     }
     let retry = if again.is_empty() { again } else { format!("`moso retry{again}` reruns the unfinished jobs, or ") };
-    format!("{}: {retry}`moso release --now --task {}` starts this task anyway", named(&ended), task.task_id)
+    let text =
+        format!("{}: {retry}`moso release --now --task {}` starts this task anyway", named(&ended), task.task_id);
+    (TaskCause::OtherTaskFailed, text)
 }
 
 fn named(tasks: &[String]) -> String {
@@ -85,7 +89,8 @@ mod tests {
                 "it waits for task 1 (ready), task 2 (ready), task 3 (ready) and 2 others".to_owned(),
             ),
         ] {
-            assert_eq!(waits_for(task, &others), text);
+            let cause = if text.ends_with(release) { TaskCause::OtherTaskFailed } else { TaskCause::OtherTasks };
+            assert_eq!(waits_for(task, &others), (cause, text));
         }
     }
 }

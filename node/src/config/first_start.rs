@@ -36,7 +36,7 @@ pub fn check(file: &Path, config: &Config) -> Result<()> {
          start a new, empty cluster on purpose, run `moso cluster deploy` or `moso cluster install` with --overwrite",
         config.node
     );
-    Err(Error::Folder { path: config.data.clone(), reason })
+    Err(Error::folder(&config.data, reason))
 }
 
 /// Whether `data` has an unused permit of the installation with the configuration `file`.

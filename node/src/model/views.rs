@@ -69,6 +69,8 @@ fn base(shard: ShardId, job: &Job, step: Option<StepOf>, class: &ClassKey, meta:
         index: job.seq.saturating_sub(job.task + 1) as u32,
         state: job.state.name().into(),
         reason: reason_text(job),
+        cause: job.reason.cause().into(),
+        kill_code: job.kill.into(),
         attempt: job.attempt,
         max_attempts: job.last_attempt,
         queue: queue_name(meta, class.queue),
@@ -183,35 +185,37 @@ pub fn status_log(view: &v1::JobView, stored: &[Change]) -> Vec<v1::StatusChange
                 state: c.state.name().into(),
                 attempt: c.attempt,
                 who: c.who.to_string(),
+                cause: c.reason.cause().into(),
                 reason: [c.reason.text(), text].into_iter().filter(|t| !t.is_empty()).collect::<Vec<_>>().join(": "),
             };
             (2 * c.attempt, row)
         })
         .collect();
-    let mut row = |order: u32, time_ms: u64, state: &str, who: &str, reason: &str| {
+    let mut row = |order: u32, time_ms: u64, state: &str, who: &str, (cause, reason): (i32, &str)| {
         let attempt = order / 2;
         let known = rows.iter().any(|(_, r)| r.state == state && r.attempt == attempt && r.time_ms == time_ms);
         if time_ms > 0 && !known {
             let (state, who, reason) = (state.into(), who.into(), reason.into());
-            rows.push((order, v1::StatusChange { time_ms, state, attempt, who, reason }));
+            rows.push((order, v1::StatusChange { time_ms, state, attempt, who, reason, cause }));
         }
     };
-    row(0, view.created_ms, "defined", &view.owner, "");
+    let plain = (v1::JobCause::None.into(), "");
+    row(0, view.created_ms, "defined", &view.owner, plain);
     let before = view.attempt.saturating_sub(u32::from(view.leased_ms >= view.ready_ms && view.leased_ms > 0));
     if view.leased_ms > 0 || view.state == "activated" {
-        row(2 * before + 1, view.ready_ms, "activated", "moso", "");
+        row(2 * before + 1, view.ready_ms, "activated", "moso", plain);
     }
     let latest = 2 * view.attempt;
     if view.leased_ms >= view.ready_ms {
-        row(latest, view.leased_ms, "sent", &view.worker, "");
+        row(latest, view.leased_ms, "sent", &view.worker, plain);
         // This time comes from the worker, whose clock may differ.
         let end = if view.ended_ms > 0 { view.ended_ms } else { u64::MAX };
         let started = if view.started_ms > 0 { view.started_ms.max(view.leased_ms).min(end) } else { 0 };
-        row(latest, started, "running", &view.worker, "");
+        row(latest, started, "running", &view.worker, plain);
     }
     if view.ended_ms > 0 {
         let who = if view.state == "finished" || view.state == "failed" { view.worker.as_str() } else { "moso" };
-        row(latest + 1, view.ended_ms, &view.state, who, &view.reason);
+        row(latest + 1, view.ended_ms, &view.state, who, (view.cause, &view.reason));
     }
     rows.sort_by_key(|(order, row)| (row.time_ms, *order));
     rows.into_iter().map(|(_, row)| row).collect()

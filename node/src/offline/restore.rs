@@ -130,7 +130,7 @@ fn check_room(config: &Config, parts: &[&BackupShard]) -> Result<()> {
     let free = moso_base::process::disk_free_bytes(existing) >> 20;
     if free < needed {
         let reason = format!("its disk has {free} MiB free, but {needed} MiB are needed: free some space");
-        return Err(Error::Folder { path: config.data.clone(), reason });
+        return Err(Error::folder(&config.data, reason));
     }
     Ok(())
 }

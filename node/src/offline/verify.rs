@@ -8,6 +8,7 @@ use self::replica::Verified;
 use super::finding::{Finding, Remedy, Report};
 use super::folder::{ReplicaFolder, StoppedFolder};
 use moso_base::error::Error;
+use moso_base::error::FolderFault;
 use moso_store::{Applied, DamagedReplica, SharedOptions, SharedRocks, StateStore};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Write};
@@ -49,7 +50,7 @@ pub fn findings(folders: &[PathBuf], out: &mut dyn Write) -> io::Result<Vec<Find
                 folder.choose_states(&shared);
                 opened.push(folder);
             }
-            Err(error @ Error::Folder { .. }) if error.to_string().contains("is damaged") => {
+            Err(error @ Error::Folder { fault: FolderFault::Damaged, .. }) => {
                 report.finding("identity", error, Remedy::ReplaceNode);
             }
             Err(error) => report.finding("directory", &error, Remedy::AsSaid.unless_newer(&error)),

@@ -9,12 +9,12 @@ use tonic::{Code as GrpcCode, Status};
 /// Converts a fault to a gRPC status, with code, retry time and leader in the metadata.
 pub fn status(fault: Fault, meta: &MetaView) -> Status {
     let grpc = match fault.code {
-        Code::Invalid | Code::TooLarge | Code::SubmissionExpired => GrpcCode::InvalidArgument,
+        Code::Invalid | Code::TooLarge | Code::SubmissionExpired | Code::WrongTime => GrpcCode::InvalidArgument,
         Code::NotFound => GrpcCode::NotFound,
-        Code::Conflict => GrpcCode::AlreadyExists,
+        Code::Conflict | Code::NumberRetired => GrpcCode::AlreadyExists,
         Code::StaleAttempt | Code::ForeignLease | Code::AlreadyEnded | Code::WrongState => GrpcCode::FailedPrecondition,
         Code::Unavailable | Code::NotLeader => GrpcCode::Unavailable,
-        Code::Busy => GrpcCode::ResourceExhausted,
+        Code::Busy | Code::FileQuota => GrpcCode::ResourceExhausted,
         Code::Timeout => GrpcCode::DeadlineExceeded,
         Code::VersionMismatch => GrpcCode::Aborted,
         Code::Forbidden => GrpcCode::PermissionDenied,

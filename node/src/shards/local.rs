@@ -12,7 +12,6 @@ use moso_queue::Fault;
 use moso_queue::base::limits::ENTRY_BYTES_MAX;
 use moso_queue::dispatch::caps::Capped;
 use moso_queue::leader::admission::space::history_pause_ms;
-use moso_queue::machine::CHECK_CLOCKS;
 use moso_queue::meta::Object;
 use moso_queue::records::command::{Command, JobResult, Outcome, Reply, ResultStatus, is_chunk, is_submission};
 use moso_queue::records::job::EndedJob;
@@ -111,7 +110,7 @@ impl LocalShards {
 
     /// Adds what this node knows about clocks to a refusal for which one may be to blame.
     fn with_clocks(&self, mut fault: Fault) -> Fault {
-        if fault.message.ends_with(CHECK_CLOCKS) {
+        if matches!(fault.code, Code::SubmissionExpired | Code::WrongTime) {
             fault.message = format!("{}. {}", fault.message, self.node_state.about_clocks());
         }
         fault

@@ -3,7 +3,7 @@
 
 use super::identity::{FOLDER_FORMAT, read_sealed, write_sealed};
 use crate::folders::replicas_on_disk;
-use moso_base::error::{Error, Result};
+use moso_base::error::{Error, FolderFault, Result};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -111,7 +111,7 @@ pub fn whole_node(data: &Path, error: &Error) -> Error {
          directory (`moso-node verify` lists the damage), and add the node again with an empty directory and a new \
          node number"
     );
-    Error::Folder { path: data.to_owned(), reason }
+    Error::Folder { path: data.to_owned(), fault: FolderFault::Damaged, reason }
 }
 
 /// Deletes the directories that were moved aside for a shard.

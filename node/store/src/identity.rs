@@ -3,7 +3,7 @@
 use super::folders::sync_folder;
 use super::presence::Present;
 use super::{folders, private};
-use moso_base::error::{Error, Result};
+use moso_base::error::{Error, FolderFault, Result};
 use moso_proto::shards::FOUNDING_INCARNATION;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -29,9 +29,6 @@ const KNOWN_SHARDS: &str = "KNOWN_SHARDS";
 const LOCK: &str = "LOCK";
 /// Marks a folder into which a backup is being restored.
 const RESTORING: &str = "RESTORING";
-
-/// Part of the reason for refusing a node, by which nodes of all versions recognise it.
-pub const LOST_ITS_DATA: &str = "it lost its data folder";
 
 /// Random id of a data folder. A node that lost its folder gets a new one, so it cannot be mistaken for the node that
 /// made promises before.
@@ -358,10 +355,10 @@ impl Seen {
             }
             Some(known) if *known != StoreId::ANY_RESTORED => {
                 let reason = format!(
-                    "node {node} has store ID {store}, but previously had {known}: {LOST_ITS_DATA} and must rejoin \
-                     with a new node number"
+                    "node {node} has store ID {store}, but previously had {known}: it lost its data folder and must \
+                     rejoin with a new node number"
                 );
-                Err(refuse(&self.folder, reason))
+                Err(Error::Folder { path: self.folder.clone(), fault: FolderFault::PeerLostData, reason })
             }
             _ => {
                 let mut file = SeenFile { format: FOLDER_FORMAT, stores: stores.clone() };
@@ -375,7 +372,7 @@ impl Seen {
 }
 
 fn refuse(path: &Path, reason: String) -> Error {
-    Error::Folder { path: path.to_owned(), reason }
+    Error::folder(path, reason)
 }
 
 /// Assigns an empty folder to a node.
@@ -460,14 +457,13 @@ struct Sealed {
 
 /// Reads a file with a checksum; `None` if it does not exist.
 pub(super) fn read_sealed<T: DeserializeOwned>(folder: &Path, name: &str) -> Result<Option<T>> {
-    let damaged = |reason: String| {
-        refuse(
-            folder,
-            format!(
-                "{name} is damaged ({reason}), so this node's Raft votes and acknowledgements cannot be trusted: \
+    let damaged = |reason: String| Error::Folder {
+        path: folder.to_owned(),
+        fault: FolderFault::Damaged,
+        reason: format!(
+            "{name} is damaged ({reason}), so this node's Raft votes and acknowledgements cannot be trusted: \
                  keep the directory, and add the node again with an empty directory and a new node number"
-            ),
-        )
+        ),
     };
     let bytes = match fs::read(folder.join(name)) {
         Ok(bytes) => bytes,

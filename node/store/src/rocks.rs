@@ -249,7 +249,7 @@ pub(super) fn open_error(path: &Path, shard: u16, error: rocksdb::Error) -> Erro
     if error.as_ref().contains("No space left on device") {
         return failed_write("opening a shard's state", error.to_string());
     }
-    Error::Folder { path: path.to_owned(), reason: format!("RocksDB cannot open it: {error}") }
+    Error::folder(path, format!("RocksDB cannot open it: {error}"))
 }
 
 /// The error for a failed write. If a compaction found a damaged block, the replica is lost.

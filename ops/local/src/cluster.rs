@@ -116,7 +116,7 @@ impl LocalCluster {
         let mut tries = 1;
         loop {
             match Self::start_once(options.clone()).await {
-                Err(LocalError::Died { tail, .. }) if lost_port(&tail) && tries < STARTS_MAX => {
+                Err(LocalError::Died { status, .. }) if lost_port(status) && tries < STARTS_MAX => {
                     tries += 1;
                 }
                 result => return result,
@@ -127,8 +127,8 @@ impl LocalCluster {
     async fn start_once(options: LocalOptions) -> Result<Self, LocalError> {
         let mut cluster = Self::prepare(options)?;
         let started = cluster.start_nodes().await;
-        if let (Err(LocalError::Died { tail, .. }), true) = (&started, cluster.is_new)
-            && lost_port(tail)
+        if let (Err(LocalError::Died { status, .. }), true) = (&started, cluster.is_new)
+            && lost_port(*status)
         {
             // Nothing was stored: the next attempt chooses other ports.
             cluster.processes.clear();
@@ -523,8 +523,8 @@ fn check_free(address: &str) -> Result<(), LocalError> {
     }
 }
 
-fn lost_port(tail: &str) -> bool {
-    tail.to_lowercase().contains("address already in use")
+fn lost_port(status: std::process::ExitStatus) -> bool {
+    status.code() == Some(moso_proto::health::EXIT_PORT_TAKEN.into())
 }
 
 /// Removes what a failed start left behind, and nothing else: the user may keep other files in the folder.

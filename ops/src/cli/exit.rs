@@ -2,7 +2,7 @@
 
 pub use crate::error::Usage;
 use crate::error::{cluster_error, is_usage};
-use moso_client::{Code, ConnectError, Error};
+use moso_client::{Code, ConnectError, Error, Unreached};
 use std::io::ErrorKind;
 
 /// The command failed, or the cluster refused.
@@ -30,14 +30,14 @@ pub fn code(error: &anyhow::Error) -> u8 {
 
 /// The error and its causes on one line, with advice.
 pub fn explain(error: &anyhow::Error) -> String {
-    let is_stranger = |reason: &str| ["BadSignature", "UnknownIssuer"].iter().any(|word| reason.contains(word));
     let hint = match cluster_error(error) {
-        Some(Error::Unreachable { reason, .. }) if is_stranger(reason) => {
+        Some(Error::Unreachable { cause: Unreached::UnknownAuthority, .. }) => {
             "; the cluster's CA does not match the one from your login or --ca: run `moso login` with the cluster's \
              ca.pem or fingerprint"
         }
         // In a partial outage, the cluster is known to be running and the reason has its own advice.
-        Some(Error::Unreachable { reason, .. }) if !reason.contains("`moso status`") => {
+        Some(Error::Unreachable { cause: Unreached::Outage { .. }, .. }) => "",
+        Some(Error::Unreachable { .. }) => {
             "; is the cluster running, and does it require TLS (--ca)? `moso up` starts a local one; --connect or MOSO_CONNECT selects another"
         }
         Some(Error::Refused { code: Code::Unauthenticated, .. }) => {
@@ -66,11 +66,11 @@ mod tests {
         };
         assert_eq!(code(&refused(Code::NotFound)), NOT_FOUND);
         assert_eq!(code(&refused(Code::Invalid)), FAILED);
-        let unreachable = Error::Unreachable { addresses: "a:1".into(), reason: "refused".into() };
-        let unreachable = anyhow::Error::new(unreachable);
+        let unreached = |cause| Error::Unreachable { addresses: "a:1".into(), cause, reason: "no".into() };
+        let unreachable = anyhow::Error::new(unreached(Unreached::Connection));
         assert_eq!(code(&unreachable), UNREACHABLE);
         assert!(explain(&unreachable).contains("moso up"));
-        let partial = Error::Unreachable { addresses: "a:1".into(), reason: "timeout: see `moso status`".into() };
+        let partial = unreached(Unreached::Outage { timed_out: true });
         assert!(!explain(&partial.into()).contains("moso up"));
         assert_eq!(code(&Usage("bad".into()).into()), USAGE);
         assert_eq!(code(&ConnectError::NoCluster("none".into()).into()), UNREACHABLE);

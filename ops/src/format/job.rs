@@ -7,7 +7,6 @@ use moso_data::JobFiles;
 use moso_proto::JobState;
 use moso_proto::counts;
 use moso_proto::pilot::error;
-use moso_proto::reason::RETURNED;
 use moso_proto::step::Role;
 use moso_proto::v1::{Attempt, ErrorPair, JobProgress, JobView, Needs, StatusChange};
 use serde_json::{Value, json};
@@ -95,7 +94,7 @@ pub fn history(job: &JobView) -> Vec<StatusChange> {
     }
     // The last row of an ended job has the state of the job, not of an attempt.
     for row in rows.iter_mut().rev().skip(usize::from(job.ended_ms > 0)) {
-        if row.state == JobState::Failed.name() && RETURNED.iter().any(|reason| row.reason.starts_with(*reason)) {
+        if row.state == JobState::Failed.name() && row.cause().returns_job() {
             row.state = JobState::Closed.name().to_owned();
         }
     }
@@ -121,11 +120,8 @@ pub fn progress(JobProgress { done, total, message }: &JobProgress) -> String {
     if message.is_empty() { amount } else { format!("{amount}: {message}") }
 }
 
-/// An error with its source and code, unless its text tells these.
+/// An error with its source and code.
 pub fn error(source: &str, code: impl std::fmt::Display, text: &str) -> String {
-    if source == "exe" && text.starts_with("exit code ") {
-        return text.to_owned();
-    }
     format!("{source} {code}: {text}").trim_end_matches(": ").trim().to_owned()
 }
 
@@ -233,20 +229,21 @@ pub fn needs(needs: Option<&Needs>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use moso_proto::v1::JobCause;
 
     #[test]
     fn the_history_has_no_false_failures_or_future_events() {
-        let shown = |state: &str, reason: &str| {
+        let shown = |state: &str, cause: JobCause| {
             let log = vec![
-                StatusChange { state: "failed".into(), reason: reason.into(), ..StatusChange::default() },
+                StatusChange { state: "failed".into(), cause: cause.into(), ..StatusChange::default() },
                 StatusChange { state: "activated".into(), time_ms: 9, ..StatusChange::default() },
             ];
             let job = JobView { state: state.into(), leased_ms: 1, ready_ms: 9, log, ..JobView::default() };
             history(&job).into_iter().map(|row| row.state).collect::<Vec<_>>()
         };
-        assert_eq!(shown("defined", "asked to run again later"), ["closed"]);
-        assert_eq!(shown("activated", "given back by its worker: shutdown"), ["closed", "activated"]);
-        assert_eq!(shown("defined", "lost heartbeat"), ["failed"]);
+        assert_eq!(shown("defined", JobCause::Postponed), ["closed"]);
+        assert_eq!(shown("activated", JobCause::Released), ["closed", "activated"]);
+        assert_eq!(shown("defined", JobCause::LostHeartbeat), ["failed"]);
     }
 
     #[test]

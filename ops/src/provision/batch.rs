@@ -130,7 +130,7 @@ impl Call {
     }
 
     /// Returns what the command prints, or why it has failed.
-    pub async fn run(&self, system: &dyn BatchSystem) -> Result<String, String> {
+    pub async fn run(&self, system: &dyn BatchSystem) -> Result<String, CallError> {
         let program = &self.argv[0];
         let mut command = tokio::process::Command::new(program);
         // Ctrl-C must not reach a submission that is under way.
@@ -141,20 +141,35 @@ impl Call {
             }
         }
         let started = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
-        let mut child = started.map_err(|error| format!("cannot start {program}: {error}"))?;
+        let mut child = started.map_err(|error| CallError::Start(format!("cannot start {program}: {error}")))?;
         let input = child.stdin.take().map(async |mut input| input.write_all(self.input.as_bytes()).await);
         // A command that refuses its options does not read its input, and says why itself.
         let both = async { tokio::join!(futures::future::OptionFuture::from(input), child.wait_with_output()).1 };
         let output = tokio::time::timeout(TIMEOUT, both).await;
-        let output = output.map_err(|_| format!("{program} timed out after {} s", TIMEOUT.as_secs()))?;
-        let output = output.map_err(|error| format!("cannot read from {program}: {error}"))?;
+        let output =
+            output.map_err(|_| CallError::Failed(format!("{program} timed out after {} s", TIMEOUT.as_secs())))?;
+        let output = output.map_err(|error| CallError::Failed(format!("cannot read from {program}: {error}")))?;
         let [printed, errors] =
             [&output.stdout, &output.stderr].map(|bytes| String::from_utf8_lossy(bytes).into_owned());
         if output.status.success() {
             return Ok(printed);
         }
         let text = [errors, printed].iter().map(|text| words(text)).find(|text| !text.is_empty());
-        Err(text.unwrap_or_else(|| format!("{program} failed with {}", output.status)))
+        Err(CallError::Failed(text.unwrap_or_else(|| format!("{program} failed with {}", output.status))))
+    }
+}
+
+/// Why a command of the batch system gave no answer.
+#[derive(Debug)]
+pub enum CallError {
+    /// Its program cannot be started.
+    Start(String),
+    Failed(String),
+}
+
+impl From<CallError> for String {
+    fn from((CallError::Start(words) | CallError::Failed(words)): CallError) -> String {
+        words
     }
 }
 
@@ -171,6 +186,6 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_command_that_hangs_is_ended() {
         let answer = Call::new(["sleep", "600"]).run(&Slurm::new(Request::default()).unwrap()).await;
-        assert_eq!(answer.unwrap_err(), "sleep timed out after 60 s");
+        assert_eq!(String::from(answer.unwrap_err()), "sleep timed out after 60 s");
     }
 }

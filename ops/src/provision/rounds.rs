@@ -1,6 +1,6 @@
 //! Asks the cluster and the batch system again and again, and carries out the plan.
 
-use super::batch::{BatchJob, BatchSystem, words};
+use super::batch::{BatchJob, BatchSystem, CallError, words};
 use super::folder::Folder;
 use super::plan::{Plan, Planner, Seen};
 use super::room::{Jobs, Room};
@@ -91,11 +91,11 @@ impl Provisioner<'_> {
         self.client.demand(DemandRequest { worker: Some(worker), provisioner, note }).await
     }
 
-    pub async fn list(&self) -> Result<Vec<BatchJob>, String> {
+    pub async fn list(&self) -> Result<Vec<BatchJob>, CallError> {
         let printed = self.system.list().run(self.system).await?;
         self.system
             .read_list(&printed)
-            .ok_or_else(|| format!("cannot parse the list of batch jobs: {}", words(&printed)))
+            .ok_or_else(|| CallError::Failed(format!("cannot parse the list of batch jobs: {}", words(&printed))))
     }
 
     pub async fn refresh_credentials(&mut self) -> anyhow::Result<()> {
@@ -106,7 +106,7 @@ impl Provisioner<'_> {
 
     /// Returns whether anything was submitted.
     async fn round(&mut self, start: Instant, demand: &[Demand], workers: &[WorkerView]) -> bool {
-        let (listed, now_s) = (self.list().await, || start.elapsed().as_secs());
+        let (listed, now_s) = (self.list().await.map_err(String::from), || start.elapsed().as_secs());
         let Plan { submit, cancel, stop, wasted, .. } =
             self.planner.decide(Seen { now_s: now_s(), demand, workers, listed });
         if let Some(line) = wasted.and_then(|id| self.folder.last_line(&id)) {
@@ -123,7 +123,7 @@ impl Provisioner<'_> {
             }
         }
         for call in if cancel.is_empty() { Vec::new() } else { self.system.cancel(&cancel) } {
-            let failure = call.run(self.system).await.err().map(|words| format!(", but {words}"));
+            let failure = call.run(self.system).await.err().map(|error| format!(", but {}", String::from(error)));
             self.tell(
                 "cancel",
                 format!(

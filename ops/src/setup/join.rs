@@ -89,7 +89,7 @@ async fn admit(client: &Client, own: &mut Member, written: &[(String, Config)], 
     let object = Node { api, peer, http, zone, drain: false };
     loop {
         match client.put_object(kind::NODE, &own.node.to_string(), &object, Some(0)).await {
-            Err(Error::Refused { code: Code::Invalid, message }) if message.contains("was removed") => own.node += 1,
+            Err(Error::Refused { code: Code::NumberRetired, .. }) => own.node += 1,
             result => return Ok(result.map(|_| members)?),
         }
     }

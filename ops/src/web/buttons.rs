@@ -12,7 +12,9 @@ pub fn of_list() -> Vec<&'static str> {
 
 pub fn of_job(job: &JobView) -> Vec<&'static str> {
     // A running job that is held keeps its state until its attempt ends.
-    offered(job.ended_ms == 0, |state| job.state == state.name() || state == Throttled && job.reason == "held")
+    offered(job.ended_ms == 0, |state| {
+        job.state == state.name() || state == Throttled && job.cause() == moso_proto::v1::JobCause::Held
+    })
 }
 
 pub fn of_task(task: &TaskView) -> Vec<&'static str> {

@@ -331,7 +331,7 @@ mod tests {
             attempt,
             state: state.into(),
             who: who.into(),
-            reason: String::new(),
+            ..StatusChange::default()
         };
         let log = [
             row(1, 0, "defined", "ann"),

@@ -49,7 +49,9 @@ async fn a_second_node_does_not_disturb_the_first() {
     // The same ports with another folder.
     let other = tempfile::tempdir().unwrap();
     second["data"] = other.path().display().to_string().into();
-    start(&second, &[]).await.refused(&["127.0.0.1:"]);
+    let taken = start(&second, &[]).await;
+    taken.refused(&["127.0.0.1:"]);
+    assert_eq!(taken.code, Some(moso_proto::health::EXIT_PORT_TAKEN.into()));
     // The folder of another node.
     cluster.nodes.stop_node(3).await.unwrap();
     second["data"] = config(&cluster.nodes, 3)["data"].clone();

@@ -4,7 +4,8 @@ use crate::common::{self, Cluster, after, now_ms, report, result, take_one, take
 use moso_client::proto::object::{Queue, QueueState, Share, kind};
 use moso_client::v1::act_request::Action;
 use moso_client::v1::{
-    AgainRequest, CommandKind, Explanation, Hold, JobSpec, Kill, Outcome, Release, Selector, TaskSpec,
+    AgainRequest, CommandKind, Explanation, Hold, JobCause, JobSpec, Kill, Outcome, Release, Selector, TaskSpec,
+    WaitCause,
 };
 
 fn job(id: u64) -> Selector {
@@ -129,6 +130,7 @@ async fn explain_says_why_a_job_does_not_run() {
 
     let id = cluster.submit_one(task("Q")).await;
     assert_eq!(closed_gate(&explain(id).await).0, "workers");
+    assert_eq!(explain(id).await.cause(), WaitCause::NoWorkers);
     cluster.client.put_object(kind::SHARE, "atlas", &Share { target: 1.0 }, None).await.unwrap();
     until("a job without a share is not the last", async || {
         explain(id).await.gates.iter().any(|gate| gate.detail.contains("Undefined is number 1 of 2 in line"))
@@ -142,6 +144,7 @@ async fn explain_says_why_a_job_does_not_run() {
         ("hold", &*format!("it is held: looks wrong; run `moso release --job {id}` to release it"))
     );
     assert!(held.verdict.contains("held"), "{}", held.verdict);
+    assert_eq!((held.cause(), cluster.job(id).await.cause()), (WaitCause::Held, JobCause::Held));
     cluster.act(job(id), Action::Release(Release::default())).await;
 
     let paused = Queue { state: QueueState::Paused, reason: "power cut".into(), ..Queue::default() };
@@ -152,6 +155,7 @@ async fn explain_says_why_a_job_does_not_run() {
     })
     .await;
     assert!(explain(id).await.verdict.contains("power cut"));
+    assert_eq!(explain(id).await.cause(), WaitCause::QueueClosed);
     takes_nothing(&mut session, "Q").await;
     cluster.queue_with("Q", Queue { state: QueueState::Test, ..Queue::default() }).await;
     until("a queue in test refuses other jobs", async || explain(id).await.verdict.contains("only test jobs")).await;
@@ -172,4 +176,6 @@ async fn explain_says_why_a_job_does_not_run() {
     let later = cluster.submit_one(TaskSpec { not_before_ms: now_ms() + 3_600_000, ..task("Q") }).await;
     let starts = explain(later).await;
     assert!(closed_gate(&starts).0 == "time" && starts.verdict.starts_with("it starts in "), "{starts:?}");
+    let causes = [leased, ended, waiting, starts].map(|explanation| explanation.cause());
+    assert_eq!(causes, [WaitCause::None, WaitCause::Ended, WaitCause::OtherJobs, WaitCause::Time]);
 }

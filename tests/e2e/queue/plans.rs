@@ -6,7 +6,9 @@ use crate::common::{
 use crate::workers::worker;
 use moso_client::proto::id::shard_of_submission;
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{AgainRequest, ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskSpec};
+use moso_client::v1::{
+    AgainRequest, ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskCause, TaskSpec, WaitCause,
+};
 use moso_client::{Code, Submission};
 use moso_needs::needs;
 use std::collections::BTreeSet;
@@ -89,6 +91,7 @@ async fn the_others_ask_for_the_memory_that_scouts_needed() {
     let why = cluster.client.explain(id + 5).await.unwrap();
     let gate = why.gates.iter().find(|gate| gate.name == "scouts").unwrap();
     assert!(!gate.passed && gate.detail.contains("its first 2 jobs"), "{why:?}");
+    assert_eq!((why.cause(), cluster.task(id).await.cause()), (WaitCause::Scouts, TaskCause::Scouts));
     let used = |lease| JobResult { memory_peak_kib: 1_000 * 1_024, ..result(lease, Outcome::Finished) };
     report(&mut session, scouts.iter().map(used).collect()).await;
     let job = cluster.job_in(id + 5, "activated").await;

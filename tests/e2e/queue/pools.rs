@@ -120,7 +120,7 @@ async fn explain_says_what_each_queue_would_do() {
     let told = explain(job).await;
     let memory = "no worker at CERN offers 64,000 MiB of memory; the largest has 32,000";
     let nobody = "no workers have asked CERN-2 for work";
-    assert_eq!(told.verdict, memory);
+    assert_eq!((told.cause(), &*told.verdict), (moso_client::v1::WaitCause::NoFittingWorker, memory));
     match queues(&told)[..] {
         [("CERN", false, first), ("CERN-2", false, second), ("BNL", false, "BNL is offline: power cut")] => {
             assert!(first == memory && second.starts_with(nobody), "{told:?}");

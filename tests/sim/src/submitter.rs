@@ -176,7 +176,7 @@ impl Submitter {
             }
             Reply::Refused(refusal) => {
                 // The submission has expired, or the leader's clock is far from the client's.
-                let expected = matches!(refusal.code, Code::SubmissionExpired | Code::Invalid | Code::Busy)
+                let expected = matches!(refusal.code, Code::SubmissionExpired | Code::WrongTime | Code::Busy)
                     // The task has ended or lives again since.
                     || submission.extends && matches!(refusal.code, Code::VersionMismatch | Code::TooLarge);
                 ensure_that!("submission refused for a reason", expected, "shard {shard}: {refusal:?}");

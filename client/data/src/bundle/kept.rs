@@ -38,7 +38,7 @@ impl Kept {
             return Ok(Kept::Inline(BASE64_STANDARD.encode(archive)));
         }
         match client.put_result_file(job, attempt, archive).await {
-            Err(error) if error.code() == Some(Code::TooLarge) => {
+            Err(error) if matches!(error.code(), Some(Code::TooLarge | Code::FileQuota)) => {
                 refuse!("cannot keep the new files in the job's working directory ({error}): {ADVICE}")
             }
             stored => Ok(Kept::File(stored?.name)),

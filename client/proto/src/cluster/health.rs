@@ -3,6 +3,9 @@
 use crate::view::Cluster;
 use serde::{Deserialize, Serialize};
 
+/// The exit status of a node that cannot start because another program listens on one of its ports.
+pub const EXIT_PORT_TAKEN: u8 = 4;
+
 /// A certificate's end is announced from this long before, ms.
 pub const CERTIFICATE_WARNING_MS: u64 = 30 * 24 * 3_600_000;
 

@@ -9,6 +9,7 @@ pub mod output;
 #[cfg(feature = "messages")]
 mod positions;
 pub mod progress;
+#[cfg(feature = "messages")]
 pub mod reason;
 pub mod requirements;
 #[cfg(feature = "messages")]

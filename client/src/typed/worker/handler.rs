@@ -167,7 +167,7 @@ async fn upload<S>(ctx: &Context<S>, bytes: Bytes, grace: Duration) -> Result<Da
     unless_stopped(&ctx.job.stop, grace.min(UPLOAD_GRACE_MAX), store).await.ok_or_else(cancelled)?.map_err(|error| {
         let message = format!("cannot store the output: {error}");
         match error.code() {
-            Some(Code::TooLarge) => JobError::permanent_with_code(INVALID_OUTPUT, message),
+            Some(Code::TooLarge | Code::FileQuota) => JobError::permanent_with_code(INVALID_OUTPUT, message),
             _ => JobError::new(message),
         }
     })

@@ -96,6 +96,7 @@ impl Run {
             let addresses = self.session.node().to_owned();
             let unheard = Error::Unreachable {
                 addresses,
+                cause: crate::Unreached::Connection,
                 reason: "the node is not responding or is not recording results".into(),
             };
             self.failure.get_or_insert(self.unreached.take().unwrap_or(unheard));

@@ -13,7 +13,6 @@ use moso_proto::{Code, JobId, TaskId, pool, v1};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
 use moso_queue::base::limits::{ATTEMPTS_MAX, PRIORITY_DEFAULT, PRIORITY_MAX, SUBMISSION_JOBS_MAX};
-use moso_queue::leader::rights::NOT_OWNER;
 use moso_queue::leader::rights::start::{Start, Way};
 use moso_queue::records::command::{JobResult, Outcome};
 use moso_queue::records::job::Report;
@@ -252,12 +251,12 @@ pub async fn kill_one(service: &PandaService, call: &Call, id: u64, code: u32) -
         actor: cut(&call.caller.user, 256).to_owned(),
     };
     let reply = service.node.act(&call.caller, request).await?;
-    match reply.refused.first().map(|refusal| refusal.reason.as_str()) {
-        Some(NOT_OWNER) => {
+    match reply.refused.first() {
+        Some(refusal) if refusal.cause() == v1::SkipCause::NotOwner => {
             refused(&format!("the production role cannot kill a user's job with code {code}; use code 50"))
         }
         _ if reply.changed > 0 || describe::is_to_be_killed(&view) => Ok(Ok(())),
-        reason => refused(reason.unwrap_or("it has ended")),
+        refusal => refused(refusal.map_or("it has ended", |refusal| &refusal.reason)),
     }
 }
 

@@ -7,7 +7,7 @@ use crate::job::report;
 use crate::job::spec::{BODY_TYPE, Spec};
 use crate::service::{Call, PandaService};
 use crate::task::feed::Purpose;
-use moso_proto::v1::{Attempt, ErrorPair, JobView};
+use moso_proto::v1::{Attempt, ErrorPair, JobCause, JobView};
 use moso_proto::{Code, JobId};
 use moso_queue::Fault;
 use moso_queue::leader::rights::redact;
@@ -166,22 +166,16 @@ fn set_known(view: &JobView, row: &mut Map<String, Value>, debug: Option<String>
 
 /// Whether the job was killed and its pilot has yet to stop it.
 pub fn is_to_be_killed(view: &JobView) -> bool {
-    view.ended_ms == 0 && kill_code(view).is_some()
-}
-
-/// The code with which the job was killed, which ends its reason.
-fn kill_code(view: &JobView) -> Option<u8> {
-    let (before, code) = view.reason.rsplit_once(" code ")?;
-    code.parse().ok().filter(|_| before.ends_with("kill") || before.ends_with("killed with"))
+    view.ended_ms == 0 && view.kill_code > 0
 }
 
 /// PanDA's error for a job that was cancelled or closed.
 fn task_buffer_code(view: &JobView) -> Option<i32> {
-    matches!(view.state.as_str(), "cancelled" | "closed").then(|| match kill_code(view) {
-        Some(2 | 4) => 102,
-        Some(3) => 103,
-        Some(8) => 105,
-        None if view.reason.starts_with("expired") => 102,
+    matches!(view.state.as_str(), "cancelled" | "closed").then(|| match view.kill_code {
+        2 | 4 => 102,
+        3 => 103,
+        8 => 105,
+        0 if view.cause() == JobCause::Expired => 102,
         _ => 100,
     })
 }

@@ -22,9 +22,6 @@ const PRODUCTION_KILL_CODES: [u8; 11] = [2, 4, 7, 8, 9, 10, 50, 51, 52, 91, 99];
 /// The label of users' own jobs.
 const LABEL_USER: &str = "user";
 
-/// Why an action leaves jobs alone that the caller may not steer.
-pub const NOT_OWNER: &str = "it belongs to another user";
-
 /// Queues from which a worker may lease jobs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Queues {

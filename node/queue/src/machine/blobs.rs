@@ -72,7 +72,7 @@ impl Machine {
              {quota_bytes}: wait until old ones expire, or ask an operator to raise user_files_mib",
             new.owner
         );
-        Err(Refusal::new(Code::TooLarge, text))
+        Err(Refusal::new(Code::FileQuota, text))
     }
 
     /// Adds or removes a blob's description.

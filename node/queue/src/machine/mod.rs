@@ -59,7 +59,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 pub use load::MetaRecord;
-pub use submit::{CHECK_CLOCKS, submission_time_ms};
+pub use submit::submission_time_ms;
 
 /// A job that ends: how, and why.
 type End = (u64, JobState, Reason, Report);

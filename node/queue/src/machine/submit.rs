@@ -17,7 +17,7 @@ use crate::records::task::rest::room;
 use moso_proto::{Code, JobState};
 
 /// Ends the refusals for which a clock may be to blame. The node adds what it knows about them.
-pub const CHECK_CLOCKS: &str = "check the clocks of the client and the nodes";
+const CHECK_CLOCKS: &str = "check the clocks of the client and the nodes";
 
 /// The time in submission ids has 48 bits.
 const ID_TIME_MAX_MS: u64 = (1 << 48) - 1;
@@ -96,7 +96,7 @@ impl Machine {
         self.check_id(&submit.submission)?;
         if submit.expires_at_ms > 0 && submit.expires_at_ms <= self.now_ms {
             return Err(Refusal::new(
-                Code::Invalid,
+                Code::WrongTime,
                 format!(
                     "expires_at_ms {} is not in the future (the time is now {} ms): specify a later time, or \
                      {CHECK_CLOCKS}",
@@ -156,7 +156,7 @@ impl Machine {
         }
         if picked > self.now_ms.saturating_add(CLOCK_AHEAD_MAX_MS) {
             return Err(Refusal::new(
-                Code::Invalid,
+                Code::WrongTime,
                 format!("the timestamp in the submission ID is more than an hour in the future: {CHECK_CLOCKS}"),
             ));
         }

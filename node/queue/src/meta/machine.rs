@@ -119,7 +119,7 @@ impl MetaMachine {
         if key.0 == kind::NODE && check::node_number(&key.1).is_some_and(|id| self.counters().gone_nodes.contains(&id))
         {
             let message = format!("node {} was removed: a number is never used twice, give it another one", key.1);
-            return Err(Refusal::new(Code::Invalid, message));
+            return Err(Refusal::new(Code::NumberRetired, message));
         }
         self.check_space(&key, json.len())?;
         let id = self.number_for(&key)?;

@@ -8,8 +8,9 @@ use crate::base::codec::{Get, Put};
 use crate::base::error::Error;
 use crate::records::class::ClassId;
 use bytes::Bytes;
+use moso_proto::JobState;
 use moso_proto::step::Role;
-use moso_proto::{JobState, reason};
+use moso_proto::v1::JobCause;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -88,11 +89,11 @@ impl Reason {
             Reason::Killed => "killed",
             Reason::LostHeartbeat => "lost heartbeat",
             Reason::TimedOut => "time-out",
-            Reason::Released => reason::RELEASED,
+            Reason::Released => "given back by its worker",
             Reason::ToReassign => "toreassign",
             Reason::TaskDone => "taskdone",
             Reason::WorkerFailed => "failed at its worker",
-            Reason::Unheld => reason::UNHELD,
+            Reason::Unheld => "its lease never reached the worker",
             Reason::AfterTasks => "waits for other tasks",
             Reason::Scouts => "waits for the first jobs of its task",
             Reason::ScoutsFailed => "the first jobs of its task failed",
@@ -100,8 +101,13 @@ impl Reason {
             Reason::EarlierStep => "waits for an earlier step of its task",
             Reason::StepFailed => "an earlier step of its task did not succeed",
             Reason::Transfer => "waits for input that is on its way",
-            Reason::Postponed => reason::POSTPONED,
+            Reason::Postponed => "asked to run again later",
         }
+    }
+
+    /// The API's value for this reason, which has the same number.
+    pub fn cause(self) -> JobCause {
+        JobCause::try_from(self as i32).unwrap_or_default()
     }
 
     /// The reason with this stored number.
@@ -476,5 +482,17 @@ impl EndedJob {
         let step = if get.left() > 0 { Some(StepOf { workflow: get.u64()?, role: get.role()? }) } else { None };
         get.end()?;
         Ok(EndedJob { job, key, created_ms, ended_ms, worker: worker.into(), report, step })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_reason_has_a_cause_of_the_same_name() {
+        let reasons: Vec<_> = (0..).map_while(Reason::from_number).map(|reason| format!("{reason:?}")).collect();
+        let causes = (0..).map_while(|number| JobCause::try_from(number).ok());
+        assert_eq!(reasons, causes.map(|cause| format!("{cause:?}")).collect::<Vec<_>>());
     }
 }

@@ -3,7 +3,7 @@
 use super::gate;
 use crate::node_state::dispatch::Accounting;
 use moso_proto::object::Subject;
-use moso_proto::v1::Gate;
+use moso_proto::v1::{Gate, WaitCause};
 use moso_queue::ClassKey;
 use moso_queue::dispatch::caps::Capped;
 use moso_queue::meta::QueueEntry;
@@ -60,5 +60,5 @@ pub(super) fn cap_gate(
             (if Subject::of_key(name).is_group() { "group cores" } else { "user cores" }, used, text)
         }
     };
-    gate(name, is_leased || used + needs <= cap, text)
+    gate(name, WaitCause::Cap, is_leased || used + needs <= cap, text)
 }

@@ -3,6 +3,7 @@
 use crate::node_state::dispatch::Accounting;
 use crate::node_state::offers::Workers;
 use moso_proto::call::python_of;
+use moso_proto::v1::WaitCause;
 use moso_proto::{Requirement, body_type, counts, pilot};
 use moso_queue::ClassKey;
 use moso_queue::dispatch::filter::{Mismatch, WorkerOffer};
@@ -62,6 +63,17 @@ impl Fitting {
             coming,
             best: latest.ok_or_else(failed),
             offers: seen.into_iter().map(|(offer, _)| offer).filter(|offer| offer.can_run(class)).collect(),
+        }
+    }
+
+    /// Why no worker takes the job, if none does.
+    pub fn cause(&self) -> WaitCause {
+        match self.best {
+            Ok(_) | Err(None) => WaitCause::NoWorkers,
+            Err(Some(Mismatch::Owner)) => WaitCause::ForeignWorkers,
+            Err(Some(Mismatch::Site | Mismatch::Policy)) => WaitCause::SiteRules,
+            Err(Some(Mismatch::Storage | Mismatch::Unreadable | Mismatch::Destination)) => WaitCause::StorageClosed,
+            Err(Some(_)) => WaitCause::NoFittingWorker,
         }
     }
 

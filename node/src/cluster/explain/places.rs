@@ -4,7 +4,7 @@ use super::{class_of, gate};
 use crate::cluster::exclusions::probe_every_ms;
 use crate::node_state::NodeState;
 use moso_proto::exclusion::{self, Exclusion, State};
-use moso_proto::v1::{Gate, JobView};
+use moso_proto::v1::{Gate, JobView, WaitCause};
 use moso_queue::ClassKey;
 use moso_queue::dispatch::Place;
 use moso_queue::dispatch::preference::{Better, Why};
@@ -17,9 +17,9 @@ pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Ve
         places(queue, node_state).into_iter().partition(|place| meta.is_excluded(&queue.name, &place.machine, now_ms));
     let decided = excluded.first().and_then(|place| meta.exclusion(&queue.name, &place.machine, now_ms));
     let mut gates = Vec::new();
-    gates.extend(
-        decided.map(|(name, exclusion)| gate("excluded", !working.is_empty(), told(name, exclusion, node_state))),
-    );
+    gates.extend(decided.map(|(name, exclusion)| {
+        gate("excluded", WaitCause::Excluded, !working.is_empty(), told(name, exclusion, node_state))
+    }));
     let left: Vec<Option<Better>> =
         working.iter().map(|place| node_state.better_place_anywhere(class, place)).collect();
     let suspect = working
@@ -31,7 +31,7 @@ pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Ve
         let text = format!(
             "jobs keep failing on machine {machine}, so it gets only one job every {every_s} s until one succeeds"
         );
-        gates.push(gate("failing", true, text));
+        gates.push(gate("failing", WaitCause::Failing, true, text));
     }
     let left: Option<Vec<Better>> = left.into_iter().collect();
     if let Some(Better { why, place, wait_ms, is_awaited }) = left.into_iter().flatten().next() {
@@ -40,7 +40,7 @@ pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Ve
             false => Some(meta.queue_by_id(place.queue)?.name.clone()),
         });
         let (other, name) = (other.unwrap_or_else(|| "workers that run similar jobs".to_owned()), &queue.name);
-        let (gate_name, cause) = match why {
+        let (gate_name, text) = match why {
             Why::Suspect => ("failing", format!("jobs keep failing at {name}, so this job is left for {other}")),
             Why::Failed if class.avoid == queue.id && class.queue != queue.id => {
                 ("elsewhere", format!("it failed at {name}, so its next attempt goes to another queue"))
@@ -57,7 +57,8 @@ pub fn gates(class: &ClassKey, queue: &QueueEntry, node_state: &NodeState) -> Ve
         } else {
             format!("no similar job starts there within {wait_s} s")
         };
-        gates.push(gate(gate_name, false, format!("{cause}; it may run here if {condition}")));
+        let cause = if why == Why::Suspect { WaitCause::Failing } else { WaitCause::BetterPlace };
+        gates.push(gate(gate_name, cause, false, format!("{text}; it may run here if {condition}")));
     }
     gates
 }

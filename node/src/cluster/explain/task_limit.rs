@@ -5,7 +5,7 @@ use crate::cluster::router::Router;
 use crate::cluster::successors;
 use moso_proto::JobState;
 use moso_proto::step::Role;
-use moso_proto::v1::{Gate, JobView, TaskView};
+use moso_proto::v1::{Gate, JobView, TaskView, WaitCause};
 
 /// `None`: the job is not ready, or no limit applies to it.
 pub async fn gate_for(job: &JobView, router: &Router) -> Option<Gate> {
@@ -20,7 +20,7 @@ fn limit_gate(task: &TaskView) -> Option<Gate> {
     let running: u32 = task.counts.iter().filter(|count| is_leased(&count.state)).map(|count| count.jobs).sum();
     let limit = task.max_running;
     let detail = format!("its task limits the number of running jobs to {limit}, and has {running} running");
-    (limit > 0).then(|| gate("task limit", running < limit, detail))
+    (limit > 0).then(|| gate("task limit", WaitCause::TaskLimit, running < limit, detail))
 }
 
 #[cfg(test)]

@@ -25,6 +25,7 @@ pub fn last(job: &v1::JobView, meta: &MetaView) -> v1::Attempt {
         number: job.attempt,
         state: job.state.clone(),
         reason: job.reason.clone(),
+        cause: job.cause,
         queue: job.queue.clone(),
         worker: job.worker.clone(),
         machine: machine_of(&job.worker).to_owned(),

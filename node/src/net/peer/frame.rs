@@ -6,6 +6,7 @@
 //! hello     protocol u16 | node u32 | to u32 | store u128 | length u8 | cluster | level u32   first frame of the caller
 //! ack       like hello                                                                        its answer
 //! refused   text                                                                              or this, and the end
+//! lost      text                                                     or this, if the caller has lost its data directory
 //! raft      shard u16 | length u32 | message, repeated
 //! call      id u64 | shard u16 | kind u8 | body
 //! answer    id u64 | status u8 | body
@@ -43,6 +44,7 @@ const ANSWER: u8 = 6;
 const HINTS: u8 = 7;
 const PING: u8 = 8;
 const PONG: u8 = 9;
+const LOST: u8 = 10;
 
 /// Identifies the sender, and names the node that it wants to reach.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +63,7 @@ pub enum Frame {
     Hello(Handshake),
     Ack(Handshake),
     Refused(String),
+    Lost(String),
     Raft(Vec<(u16, Bytes)>),
     Call { id: u64, shard: u16, kind: u8, body: Bytes },
     Answer { id: u64, status: u8, body: Bytes },
@@ -92,6 +95,7 @@ impl Frame {
             Frame::Hello(handshake) => frame(out, HELLO, |out| handshake.encode(out)),
             Frame::Ack(handshake) => frame(out, ACK, |out| handshake.encode(out)),
             Frame::Refused(text) => frame(out, REFUSED, |out| out.put_slice(text.as_bytes())),
+            Frame::Lost(text) => frame(out, LOST, |out| out.put_slice(text.as_bytes())),
             Frame::Raft(messages) => {
                 encode_raft(messages.iter().map(|(shard, message)| (*shard, std::slice::from_ref(message))), out);
             }
@@ -120,6 +124,7 @@ impl Frame {
             HELLO => Frame::Hello(Handshake::decode(bytes)?),
             ACK => Frame::Ack(Handshake::decode(bytes)?),
             REFUSED => Frame::Refused(String::from_utf8_lossy(&bytes).into_owned()),
+            LOST => Frame::Lost(String::from_utf8_lossy(&bytes).into_owned()),
             RAFT => Frame::Raft(decode_messages(bytes)?),
             CALL => Frame::Call {
                 id: bytes.try_get_u64_le().map_err(|_| SHORT)?,

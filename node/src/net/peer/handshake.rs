@@ -13,6 +13,19 @@ use tokio::net::{TcpStream, lookup_host};
 /// The other side's handshake, and the connection.
 pub(super) type Greeted = (Handshake, FrameReader<ReadSide>, WriteSide);
 
+/// Why one node refuses another.
+pub(super) struct Refusal {
+    pub reason: String,
+    /// Whether the refused node is known with another data directory.
+    pub has_lost_data: bool,
+}
+
+impl From<String> for Refusal {
+    fn from(reason: String) -> Self {
+        Refusal { reason, has_lost_data: false }
+    }
+}
+
 pub(super) enum Failure {
     /// There is no connection.
     Closed,
@@ -20,8 +33,8 @@ pub(super) enum Failure {
     Silent,
     /// The other side is not the right node, for this reason.
     Stranger(String),
-    /// The other side has refused this node, for this reason.
-    Refused(String),
+    /// The other side has refused this node.
+    Refused(Refusal),
     /// The other side has sent what no node sends.
     Malformed(&'static str),
 }
@@ -52,7 +65,8 @@ pub(super) async fn connect(own: &PeerConfig, node: u32, at: &str) -> Result<Gre
         Ok(Frame::Ack(Handshake { node: other, .. })) => {
             Err(Failure::Stranger(format!("{at} identified itself as node {other}, but node {node} was expected")))
         }
-        Ok(Frame::Refused(reason)) => Err(Failure::Refused(reason)),
+        Ok(Frame::Refused(reason)) => Err(Failure::Refused(reason.into())),
+        Ok(Frame::Lost(reason)) => Err(Failure::Refused(Refusal { reason, has_lost_data: true })),
         Ok(_) => Err(Failure::Stranger(format!("{at} did not respond like a moso node"))),
         Err(ReadError::Malformed(reason)) => Err(Failure::Malformed(reason)),
         Err(ReadError::Closed) => Err(Failure::Closed),
@@ -83,7 +97,7 @@ pub(super) async fn accept(own: &PeerConfig, stream: TcpStream) -> Result<Greete
     if let Some(shown) = shown.filter(|shown| *shown != node) {
         let reason =
             format!("the certificate belongs to node {shown}, but the handshake claims to be from node {node}");
-        return Err(refuse(&mut writer, reason).await);
+        return Err(refuse(&mut writer, reason.into()).await);
     }
     Ok((handshake, reader, writer))
 }
@@ -95,8 +109,9 @@ pub(super) async fn acknowledge(own: &PeerConfig, writer: &mut WriteSide, to: u3
 }
 
 /// Tells the caller why it is refused, if it still listens.
-pub(super) async fn refuse(writer: &mut WriteSide, reason: String) -> Failure {
-    let _ = in_time(PEER_HANDSHAKE_TIMEOUT, send(writer, Frame::Refused(reason.clone()))).await;
+pub(super) async fn refuse(writer: &mut WriteSide, Refusal { reason, has_lost_data }: Refusal) -> Failure {
+    let frame = if has_lost_data { Frame::Lost(reason.clone()) } else { Frame::Refused(reason.clone()) };
+    let _ = in_time(PEER_HANDSHAKE_TIMEOUT, send(writer, frame)).await;
     Failure::Stranger(reason)
 }
 

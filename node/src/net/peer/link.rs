@@ -231,15 +231,16 @@ impl Link {
         let at = &self.address;
         match handshake::connect(&self.shared.own, self.node, at).await {
             Ok((handshake, mut reader, writer)) => {
-                self.shared.check(&handshake).await.map_err(Some)?;
+                self.shared.check(&handshake).await.map_err(|refusal| Some(refusal.reason))?;
                 reader.trust();
                 Ok((reader, writer))
             }
             Err(Failure::Silent) => Err(Some(format!("{at} did not identify itself"))),
             Err(Failure::Stranger(reason)) => Err(Some(reason)),
-            Err(Failure::Refused(text)) => {
-                let reason = format!("{at} {}: {text:?}", super::shared::REFUSES);
-                if text.contains(moso_store::identity::LOST_ITS_DATA) {
+            Err(Failure::Refused(refusal)) => {
+                let reason = format!("{at} refuses this node: {:?}", refusal.reason);
+                *self.shared.refusal.lock() = Some(reason.clone());
+                if refusal.has_lost_data {
                     self.shared.lost_data.get_or_init(|| reason.clone());
                 }
                 Err(Some(reason))

@@ -41,7 +41,9 @@ pub(super) async fn run(shared: Arc<Shared>, listener: TcpListener) {
             known.store(false, Relaxed);
             match identified {
                 Ok((from, reader, writer)) => serve(&shared, from, reader, writer).await,
-                Err(Failure::Stranger(reason) | Failure::Refused(reason)) => shared.refused(reason),
+                Err(Failure::Stranger(reason) | Failure::Refused(handshake::Refusal { reason, .. })) => {
+                    shared.refused(reason)
+                }
                 Err(Failure::Silent) => shared.refused("an incoming connection did not identify itself".to_owned()),
                 Err(Failure::Malformed(_)) => shared.counts.malformed(),
                 Err(Failure::Closed) => {}
@@ -122,7 +124,12 @@ async fn receive(shared: &Arc<Shared>, from: u32, reader: FrameReader<ReadSide>,
                     None => calls.spawn(reply),
                 };
             }
-            Frame::Hello(_) | Frame::Ack(_) | Frame::Refused(_) | Frame::Answer { .. } | Frame::Pong => {
+            Frame::Hello(_)
+            | Frame::Ack(_)
+            | Frame::Refused(_)
+            | Frame::Lost(_)
+            | Frame::Answer { .. }
+            | Frame::Pong => {
                 return shared.counts.malformed();
             }
         }

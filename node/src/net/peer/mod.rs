@@ -230,7 +230,7 @@ impl Peers {
 
     /// Why another node has refused this one since its start, if one has.
     pub fn refusal(&self) -> Option<String> {
-        self.shared.refusal()
+        self.shared.refusal.lock().clone()
     }
 
     /// The refusal of a member that knows this node with another data directory, if there has been one.

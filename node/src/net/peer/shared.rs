@@ -2,8 +2,10 @@
 
 use super::counts::Counters;
 use super::frame::{Handshake, PROTOCOL};
+use super::handshake::Refusal;
 use super::{PeerConfig, PeerHandler};
 use arc_swap::ArcSwap;
+use moso_base::error::{Error, FolderFault};
 use moso_base::limits::{PEER_HEARD_WITHIN, PEER_REFUSALS_LOGGED_MAX};
 use moso_proto::level::LEVEL;
 use parking_lot::Mutex;
@@ -29,12 +31,11 @@ pub(super) struct Shared {
     /// See [`Shared::arrival`].
     arrivals: Mutex<BTreeMap<u32, Arc<Notify>>>,
     logged: Mutex<BTreeSet<String>>,
+    /// Why another node has last refused this one.
+    pub(super) refusal: Mutex<Option<String>>,
     /// The refusal of a member that knows this node with another data directory.
     pub(super) lost_data: OnceLock<String>,
 }
-
-/// Part of the reasons that come from other nodes.
-pub(super) const REFUSES: &str = "refuses this node";
 
 impl Shared {
     pub(super) fn new(own: PeerConfig, handler: Arc<dyn PeerHandler>) -> Shared {
@@ -49,6 +50,7 @@ impl Shared {
             connections: Mutex::default(),
             arrivals: Mutex::default(),
             logged: Mutex::default(),
+            refusal: Mutex::default(),
             lost_data: OnceLock::new(),
         }
     }
@@ -85,9 +87,8 @@ impl Shared {
         self.heard.load().contains_key(&node)
     }
 
-    /// Checks that the handshake comes from a node of this cluster, that it is for this node, and that the node still
-    /// has the data folder with which it was first met.
-    pub(super) async fn check(&self, handshake: &Handshake) -> Result<(), String> {
+    /// Checks that the handshake comes from a node of this cluster, and that it is for this node.
+    fn check_member(&self, handshake: &Handshake) -> Result<(), String> {
         let Handshake { protocol, cluster, node, store, to, level } = handshake;
         let own = &self.own;
         if *protocol != PROTOCOL {
@@ -121,12 +122,21 @@ impl Shared {
                 own.node
             ));
         }
-        let (seen, node, store) = (own.seen.clone(), *node, *store);
+        Ok(())
+    }
+
+    /// Checks the handshake, and that its node still has the data folder with which it was first met.
+    pub(super) async fn check(&self, handshake: &Handshake) -> Result<(), Refusal> {
+        self.check_member(handshake)?;
+        let (seen, node, store) = (self.own.seen.clone(), handshake.node, handshake.store);
         // The first contact with a node is recorded on disk.
         let met = tokio::task::spawn_blocking(move || seen.meet(node, store)).await;
         match met {
-            Ok(met) => met.map_err(|error| error.to_string()),
-            Err(_) => Err("the node is stopping".to_owned()),
+            Ok(met) => met.map_err(|error| Refusal {
+                has_lost_data: matches!(error, Error::Folder { fault: FolderFault::PeerLostData, .. }),
+                reason: error.to_string(),
+            }),
+            Err(_) => Err("the node is stopping".to_owned().into()),
         }
     }
 
@@ -138,11 +148,6 @@ impl Shared {
             tracing::warn!(%reason, "peer refused");
             logged.insert(reason);
         }
-    }
-
-    /// Why another node has refused this one, if one has.
-    pub(super) fn refusal(&self) -> Option<String> {
-        self.logged.lock().iter().find(|reason| reason.contains(REFUSES)).cloned()
     }
 
     /// Call this when something arrives from `node`.

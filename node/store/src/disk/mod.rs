@@ -86,7 +86,7 @@ impl Disk {
                 "its disk has {free} MiB free, but a node needs {need} MiB to start: free some space, then start \
                  the node again; nothing is lost"
             );
-            return Err(Error::Folder { path: folder.to_owned(), reason });
+            return Err(Error::folder(folder, reason));
         }
         let disk = Disk {
             node,

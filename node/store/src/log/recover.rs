@@ -6,7 +6,7 @@ use super::index::{Index, Location, Retained, Segment};
 use super::pin::SegmentFile;
 use super::{direct, last_block, tail};
 use crate::value;
-use moso_base::error::{Error, Result};
+use moso_base::error::{Error, FolderFault, Result};
 use nix::sys::memfd::{MFdFlags, memfd_create};
 use raft::eraftpb::HardState;
 use std::collections::{BTreeMap, BTreeSet};
@@ -255,12 +255,16 @@ pub(super) fn no_head(dir: &Path, slot: u32, bytes: &[u8]) -> Error {
 }
 
 fn missing(dir: &Path, number: u64) -> Error {
-    Error::Folder { path: dir.to_owned(), reason: format!("segment {number} of the Raft log is missing: {WHAT_TO_DO}") }
+    Error::Folder {
+        path: dir.to_owned(),
+        fault: FolderFault::Damaged,
+        reason: format!("segment {number} of the Raft log is missing: {WHAT_TO_DO}"),
+    }
 }
 
 fn damaged(dir: &Path, slot: u32, at: u64) -> Error {
     let reason = format!("the Raft log is damaged at byte {at}: {WHAT_TO_DO}");
-    Error::Folder { path: slot_path(dir, slot), reason }
+    Error::Folder { path: slot_path(dir, slot), fault: FolderFault::Damaged, reason }
 }
 
 /// All replicas of a node share the log, so none of them can be trusted.

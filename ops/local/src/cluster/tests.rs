@@ -50,8 +50,7 @@ async fn a_node_that_hangs_is_killed() {
 #[tokio::test]
 async fn a_start_is_repeated_when_a_port_is_taken() {
     let folder = tempfile::tempdir().unwrap();
-    let script =
-        format!("echo run >> {}/runs; echo 'Address already in use (os error 98)'; exit 1", folder.path().display());
+    let script = format!("echo run >> {}/runs; exit {}", folder.path().display(), moso_proto::health::EXIT_PORT_TAKEN);
     let options = LocalOptions { nodes: 1, ..options(folder.path(), &script) };
     assert!(LocalCluster::start(options).await.is_err());
     let runs = std::fs::read_to_string(folder.path().join("runs")).unwrap();

@@ -21,7 +21,7 @@ use moso_overview::names;
 use moso_proto::JobState;
 use moso_proto::ListOrder;
 use moso_proto::v1::Selection;
-use moso_proto::v1::{Attempt, Explanation, JobView, ListRequest, Selector, TaskView};
+use moso_proto::v1::{Attempt, Explanation, JobView, ListRequest, Selector, TaskView, WaitCause};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -382,8 +382,10 @@ impl Explain {
                 let Ok(task) = client.task(task).await else { return Err(error.into()) };
                 if task.jobs == 0 && task.steps.iter().all(|step| step.jobs == 0) {
                     let verdict = awaited_outputs(&task).unwrap_or(task.verdict);
+                    let cause = if task.ended_ms > 0 { WaitCause::Ended } else { WaitCause::NoJobs }.into();
                     let text = format!("task {} is {}, and has no jobs: {verdict}", task.task_id, task.state);
-                    return out.show(&Explanation { state: task.state, verdict, ..Explanation::default() }, |_| text);
+                    return out
+                        .show(&Explanation { state: task.state, verdict, cause, ..Explanation::default() }, |_| text);
                 }
                 client.explain(waiting_job(client, &task).await?).await?
             }

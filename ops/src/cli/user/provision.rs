@@ -4,7 +4,7 @@ use crate::cli::exit::Usage;
 use crate::cli::input;
 use crate::cli::output::{Output, say};
 use crate::format::{terminal, text};
-use crate::provision::batch::{BatchSystem, Request};
+use crate::provision::batch::{BatchSystem, CallError, Request};
 use crate::provision::condor::Condor;
 use crate::provision::folder::Folder;
 use crate::provision::plan::{Planner, Policy, Seen};
@@ -363,9 +363,7 @@ async fn until_stopped(provisioner: &mut Provisioner<'_>) -> Result<()> {
     let (mut terminate, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
     let system = provisioner.system;
     // A controller that is away comes back, but a missing command does not.
-    if let Err(words) = provisioner.list().await
-        && words.starts_with("cannot start")
-    {
+    if let Err(CallError::Start(words)) = provisioner.list().await {
         return Err(anyhow!(
             "{words}. Run this where {}'s commands are on the PATH, such as on a login node",
             system.name()
@@ -396,7 +394,7 @@ async fn dry_run(provisioner: &mut Provisioner<'_>, out: &Output) -> Result<()> 
     let (demand, listed) = (provisioner.demand(String::new(), String::new()).await?, provisioner.list().await);
     let request = moso_proto::v1::WorkersRequest { queue: provisioner.worker.queues[0].clone(), limit: WORKERS_MAX };
     let workers = provisioner.client.workers(request).await?.workers;
-    let listed = listed.or_else(|words| {
+    let listed = listed.map_err(String::from).or_else(|words| {
         say(format!("{} is not responding; assuming that it has no workers: {words}", provisioner.system.name()));
         Ok(Vec::new())
     });

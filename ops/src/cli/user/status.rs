@@ -14,7 +14,7 @@ use moso_client::Client;
 use moso_overview::progress::Progress;
 use moso_overview::waits::{self, Totals};
 use moso_proto::TaskState;
-use moso_proto::v1::{Selector, TaskView};
+use moso_proto::v1::{Selector, TaskView, WaitCause};
 use moso_proto::view::QueueView;
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -170,7 +170,7 @@ fn show(now: &Now) -> String {
             let ends = match progress.waits.as_str() {
                 "" if task.state == TaskState::Pending.name() => task.verdict.clone(),
                 "" => progress.left(),
-                why if why.starts_with("it waits") => why.to_owned(),
+                why if matches!(progress.cause, WaitCause::OtherJobs | WaitCause::OtherTasks) => why.to_owned(),
                 why => format!("waits: {why}"),
             };
             let (name, percent) = (truncate_str(&task.name, NAME_WIDTH, "…"), format!("{} %", progress.percent));

@@ -3,11 +3,12 @@
 use super::etc;
 use crate::setup::files::{ETC, Files, Service};
 use anyhow::{Context, Result, bail};
+use moso_node::check::{Problem, Severity};
 use nix::unistd::User;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::Command;
 use std::time::Duration;
 
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
@@ -95,22 +96,29 @@ pub fn start(unit: &str) -> Result<()> {
     Ok(())
 }
 
-/// Runs `--check-config` as the account of the node, which may be denied files that root can read.
-pub fn check_as_node(config: &Path, account: &User) -> std::io::Result<Output> {
+/// Returns what `--check-config` finds. It runs as the given account, which may be denied files that root can read.
+pub fn check_as_node(config: &Path, account: Option<&User>) -> Result<Vec<Problem>> {
     // This path works even if the account cannot reach the program's folder.
     let mut command = Command::new("/proc/self/exe");
-    command.args(["node", "--check-config", "--config"]).arg(std::path::absolute(config)?);
-    command.current_dir(if account.dir.is_dir() { &account.dir } else { Path::new("/") });
-    command.uid(account.uid.as_raw()).gid(account.gid.as_raw()).output()
+    command.args(["node", "--check-config", "--problems-as-json", "--config"]).arg(std::path::absolute(config)?);
+    if let Some(account) = account {
+        command.current_dir(if account.dir.is_dir() { &account.dir } else { Path::new("/") });
+        command.uid(account.uid.as_raw()).gid(account.gid.as_raw());
+    }
+    let checked = command.output()?;
+    if !checked.status.success() {
+        bail!("{}", String::from_utf8_lossy(&checked.stderr).trim());
+    }
+    Ok(serde_json::from_slice(&checked.stdout)?)
 }
 
 pub fn check_node(account: &User) -> Result<()> {
-    let checked = check_as_node(&Path::new(ETC).join(Service::Node.config()), account)
+    let problems = check_as_node(&Path::new(ETC).join(Service::Node.config()), Some(account))
         .context("cannot check the node's configuration")?;
-    match checked.status.success() {
-        true => Ok(()),
-        false => bail!("{}", String::from_utf8_lossy(&checked.stderr).trim().trim_start_matches("moso-node: ")),
+    if problems.iter().any(|problem| problem.severity == Severity::Mistake) {
+        bail!("{}", problems.iter().map(Problem::to_string).collect::<Vec<_>>().join("\n"));
     }
+    Ok(())
 }
 
 fn run(program: &str, arguments: &[&str]) -> Result<()> {

@@ -57,7 +57,14 @@ impl Client for Proposer {
         let Answer::Reply(Reply::Refused(refusal)) = answer else { return Ok(()) };
         env.cover.count(&format!("workflows: refused, {}", refusal.code));
         // A stale read, a quota, a task that takes no more jobs, or a leader's clock that is far from the client's.
-        let codes = [Code::VersionMismatch, Code::TooLarge, Code::WrongState, Code::SubmissionExpired, Code::Invalid];
+        let codes = [
+            Code::VersionMismatch,
+            Code::TooLarge,
+            Code::WrongState,
+            Code::SubmissionExpired,
+            Code::WrongTime,
+            Code::Invalid,
+        ];
         // A late command may name a schedule that was removed.
         let is_removed = env.plan.schedules && refusal.code == Code::NotFound;
         ensure_that!("submission refused for a reason", is_removed || codes.contains(&refusal.code), "{refusal:?}");

@@ -27,9 +27,7 @@ use moso_proto::v1::act_request::Action;
 use moso_proto::{Code, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::base::codec::cut;
-use moso_queue::leader::rights::NOT_OWNER;
 use moso_queue::leader::rights::start::{Start, Way};
-use moso_queue::records::job::Reason;
 use moso_queue::records::near::Transfer;
 use serde_json::Value;
 
@@ -61,7 +59,7 @@ pub async fn act(
     let actor = cut(&call.caller.user, 256).to_owned();
     let request = v1::ActRequest { selector: Some(selector), action: Some(action), dry_run: false, actor };
     let reply = service.node.act(&call.caller, request).await?;
-    match reply.refused.iter().any(|refusal| refusal.reason == NOT_OWNER) {
+    match reply.refused.iter().any(|refusal| refusal.cause() == v1::SkipCause::NotOwner) {
         true => Err(Fault::new(Code::Forbidden, NOT_YOURS)),
         false => Ok(reply.changed),
     }
@@ -137,7 +135,7 @@ pub async fn release(service: &PandaService, call: &Call) -> Reply {
         .may_start(call, Start { way: Way::Release, owner, group, label, priority: None, share: None, queue: None })?;
     // Scouts come first, and all other jobs wait for the same reason, so the first page is enough.
     let waiting = task.jobs(service, Some("waiting"), BULK_MAX).await?;
-    if !waiting.iter().any(|job| job.reason == Reason::Transfer.text()) {
+    if !waiting.iter().any(|job| job.cause() == v1::JobCause::Transfer) {
         return Err(refused(WRONG_STATE, "command rejected: none of the task's jobs is waiting for an input transfer"));
     }
     let note = "its jobs were released before their input had arrived".into();

@@ -181,7 +181,8 @@ pub(super) fn task(
     let body = |at: &str, bytes: usize| {
         if bytes > body_bytes_max {
             return Err(too_large(format!(
-                "{at} is {bytes} bytes, but at most {body_bytes_max} are allowed (setting body_bytes_max)"
+                "{at} is {bytes} bytes, but at most {body_bytes_max} are allowed (setting body_bytes_max): store the \
+                 data elsewhere and enqueue a reference to it"
             )));
         }
         Ok(bytes)

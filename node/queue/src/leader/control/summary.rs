@@ -2,7 +2,6 @@
 
 use crate::leader::rights::Principal;
 use crate::leader::rights::start::{Start, Way};
-use crate::leader::task_views::DELETED_QUEUE;
 use moso_proto::state::STATES;
 use moso_proto::step::Role;
 use moso_proto::{JobId, JobState, ShardId, TaskId, v1};
@@ -101,7 +100,7 @@ impl From<&v1::TaskView> for TaskSummary {
             has_succeeded: view.succeeded,
             has_parent: view.parent > 0,
             has_unique_key: !view.unique_key.is_empty(),
-            is_queue_deleted: view.queue.starts_with(DELETED_QUEUE),
+            is_queue_deleted: view.queue_deleted,
         }
     }
 }

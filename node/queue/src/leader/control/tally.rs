@@ -2,7 +2,7 @@
 
 use crate::Fault;
 use crate::leader::rerun::{NoRedo, RerunReply};
-use crate::leader::rights::{NOT_OWNER, Principal};
+use crate::leader::rights::Principal;
 use crate::records::command::{ActRefusal, ActRefusals};
 use moso_proto::{ShardId, v1};
 use serde::{Deserialize, Serialize};
@@ -38,11 +38,34 @@ pub enum Skipped {
 }
 
 impl Skipped {
+    fn cause(&self) -> v1::SkipCause {
+        use v1::SkipCause as Cause;
+        match self {
+            Skipped::NotLive | Skipped::Refused(ActRefusal::Ended) => Cause::NotLive,
+            Skipped::NotFound => Cause::NotFound,
+            Skipped::NotOwner => Cause::NotOwner,
+            Skipped::Finished => Cause::Finished,
+            Skipped::DependencyFailed => Cause::DependencyFailed,
+            Skipped::BodyDeleted => Cause::BodyDeleted,
+            Skipped::CannotRedo(_) => Cause::CannotRedo,
+            Skipped::Refused(ActRefusal::Leased) => Cause::Leased,
+            Skipped::Refused(ActRefusal::NotHeld) => Cause::NotHeld,
+            Skipped::Refused(ActRefusal::Same) => Cause::Same,
+            Skipped::ShardFull | Skipped::Refused(ActRefusal::Full) => Cause::ShardFull,
+            Skipped::Denied(_) => Cause::Denied,
+            Skipped::KeyTaken => Cause::KeyTaken,
+            Skipped::TaskLive => Cause::TaskLive,
+            Skipped::Needed => Cause::Needed,
+            Skipped::PartOfTask => Cause::PartOfTask,
+            Skipped::NotInHistory => Cause::NotInHistory,
+        }
+    }
+
     pub fn text(&self) -> &str {
         match self {
             Skipped::NotLive => "it does not exist or has ended",
             Skipped::NotFound => "it does not exist, or is no longer in the archive",
-            Skipped::NotOwner => NOT_OWNER,
+            Skipped::NotOwner => "it belongs to another user",
             Skipped::Finished => "it has finished: use --finished to run it again",
             Skipped::DependencyFailed => {
                 "a job that it depends on has failed: retry that job, and this one will be retried too"
@@ -185,7 +208,12 @@ impl Tally {
     pub fn action_reply(&self) -> v1::ActReply {
         let mut refused = Vec::new();
         for (reason, &(jobs, example)) in &self.skipped {
-            refused.push(v1::ActRefusal { reason: reason.text().to_owned(), jobs, example });
+            refused.push(v1::ActRefusal {
+                reason: reason.text().to_owned(),
+                cause: reason.cause().into(),
+                jobs,
+                example,
+            });
         }
         refused.sort_by(|a, b| a.reason.cmp(&b.reason));
         // A workflow without live jobs counts as one.

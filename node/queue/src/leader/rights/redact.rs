@@ -25,28 +25,28 @@ pub fn redact(job: &mut JobView) {
         attempt.errors.iter_mut().for_each(|error| error.text.clear());
     }
     // The row that ends an attempt has the text of its error after the reason, and that is often a line of output.
-    let ends = job.log.iter_mut().filter(|row| row.state.parse().is_ok_and(JobState::is_final));
-    for row in ends.filter(|row| row.reason != job.reason) {
-        let first = row.reason.split(": ").next().unwrap_or_default();
-        let mut reasons = (0..=u8::MAX).map_while(Reason::from_number).map(Reason::text);
-        row.reason = reasons.find(|reason| *reason == first).unwrap_or_default().to_owned();
+    for row in job.log.iter_mut().filter(|row| row.state.parse().is_ok_and(JobState::is_final)) {
+        let is_own_end = (row.time_ms, row.attempt, row.cause) == (job.ended_ms, job.attempt, job.cause);
+        let stored = u8::try_from(row.cause).ok().and_then(Reason::from_number).unwrap_or_default();
+        row.reason = if is_own_end { job.reason.clone() } else { stored.text().to_owned() };
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use moso_proto::v1::{Attempt, ErrorPair, JobProgress, StatusChange};
+    use moso_proto::v1::{Attempt, ErrorPair, JobCause, JobProgress, StatusChange};
 
     #[test]
     fn reasons_stay_and_what_the_job_printed_is_removed() {
         let rows = [
-            ("failed", "failed at its worker: SECRET", "failed at its worker"),
-            ("finished", "SECRET: SECRET", ""),
-            ("throttled", "held: until Monday", "held: until Monday"),
-            ("cancelled", "killed, kill code 9", "killed, kill code 9"),
+            ("failed", JobCause::WorkerFailed, "failed at its worker: SECRET", "failed at its worker"),
+            ("finished", JobCause::None, "SECRET: SECRET", ""),
+            ("throttled", JobCause::Held, "held: until Monday", "held: until Monday"),
+            ("cancelled", JobCause::Killed, "killed, kill code 9", "killed, kill code 9"),
         ];
-        let log = rows.map(|(state, reason, _)| StatusChange {
+        let log = rows.map(|(state, cause, reason, _)| StatusChange {
+            cause: cause.into(),
             state: state.into(),
             reason: reason.into(),
             ..StatusChange::default()
@@ -54,6 +54,7 @@ mod tests {
         let errors = vec![ErrorPair { source: "exe".into(), code: 1, text: "SECRET".into() }];
         let mut job = JobView {
             reason: "killed, kill code 9".into(),
+            cause: JobCause::Killed.into(),
             output: "SECRET".into(),
             attempts: vec![Attempt { output: "SECRET".into(), errors: errors.clone(), ..Attempt::default() }],
             errors,

@@ -21,6 +21,7 @@ fn all() -> Vec<Frame> {
         Frame::Hello(handshake()),
         Frame::Ack(handshake()),
         Frame::Refused("because".to_owned()),
+        Frame::Lost("because".to_owned()),
         Frame::Raft(vec![]),
         Frame::Raft(vec![(1, body.clone()), (4095, Bytes::new()), (2, vec![3; 100_000].into())]),
         Frame::Call { id: u64::MAX, shard: 7, kind: 3, body: body.clone() },

@@ -114,7 +114,6 @@ async fn those_who_are_not_expected_are_told_why() {
         (Handshake { level: LEVEL + 1, ..hello(2) }, "different levels cannot run together: stop all nodes"),
         (hello(4), "node 4 is not a member"),
         (hello(1), "node 1 is not a member"),
-        (Handshake { store: StoreId(1), ..hello(3) }, "but previously had"),
     ];
     for (handshake, reason) in wrong {
         let answer = say(address, &encoded(&Frame::Hello(handshake))).await;
@@ -123,6 +122,9 @@ async fn those_who_are_not_expected_are_told_why() {
             other => panic!("{other:?}"),
         }
     }
+    let answer = say(address, &encoded(&Frame::Hello(Handshake { store: StoreId(1), ..hello(3) }))).await;
+    let answer = FrameReader::new(&answer[..]).next().await;
+    assert!(matches!(&answer, Ok(Frame::Lost(text)) if text.contains("but previously had")), "{answer:?}");
     assert_eq!(one.peers.counts().refused, 8);
     assert_eq!(one.peers.counts().malformed, 0);
     still_talk(&one, &three).await;

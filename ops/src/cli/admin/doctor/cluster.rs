@@ -4,9 +4,10 @@ use super::reach;
 use super::report::Report;
 use crate::cli::exit;
 use crate::cli::survey::{Survey, survey};
+use crate::error::cluster_error;
 use crate::format::{health, text};
 use base64::Engine as _;
-use moso_client::{Client, ClientOptions, ConnectError, Discovery, Token};
+use moso_client::{Client, ClientOptions, ConnectError, Discovery, Token, Unreached};
 use moso_proto::health::Status;
 use moso_proto::pool::is_pool;
 use std::collections::BTreeSet;
@@ -24,7 +25,7 @@ pub async fn connect(cluster: &Discovery) -> Result<Client, ConnectError> {
 /// Says why `who` cannot use the cluster.
 pub async fn refused(who: &str, cluster: &Discovery, error: ConnectError, report: &mut Report) {
     let error = anyhow::Error::new(error);
-    if format!("{error:#}").contains("certificate expired") {
+    if let Some(moso_client::Error::Unreachable { cause: Unreached::ExpiredCertificate, .. }) = cluster_error(&error) {
         let text = format!(
             "{who} cannot use the cluster: a node's certificate has expired, or this machine's clock is ahead."
         );

@@ -1,10 +1,11 @@
 //! Checks of the node, the worker and the pages that are installed on this machine.
 
 use super::reach;
-use super::report::{Report, Verdict};
+use super::report::Report;
 use crate::setup::{ETC, Service, check_as_node, host};
 use anyhow::{Context, Result, bail};
 use moso_client::Discovery;
+use moso_node::check::Severity;
 use moso_node::config::{Cli, Config};
 use nix::unistd::User;
 use std::io::ErrorKind;
@@ -83,24 +84,17 @@ fn taken(config: &Config) -> Option<&String> {
 fn files(file: &Path, report: &mut Report) {
     let is_installed = nix::unistd::geteuid().is_root() && file.starts_with(ETC);
     let account = User::from_name(Service::Node.account().0).ok().flatten().filter(|_| is_installed);
-    let checked = match account {
-        Some(account) => check_as_node(file, &account),
-        None => {
-            std::process::Command::new("/proc/self/exe").args(["node", "--check-config", "--config"]).arg(file).output()
-        }
+    let problems = match check_as_node(file, account.as_ref()) {
+        Ok(problems) => problems,
+        Err(error) => return report.problem(format!("Cannot check {}: {error}.", file.display()), ""),
     };
-    match checked {
-        Err(error) => report.problem(format!("Cannot check {}: {error}.", file.display()), ""),
-        Ok(checked) => {
-            let said = String::from_utf8_lossy(&checked.stderr);
-            let (warnings, mistakes): (Vec<_>, Vec<_>) = said.lines().partition(|line| line.contains("warning: "));
-            for line in warnings {
-                report.add(Verdict::Warning, line.split_once("warning: ").map_or(line, |(_, text)| text), "");
-            }
-            match checked.status.success() {
-                true => report.ok(format!("{} and the files that it refers to are valid.", file.display())),
-                false => report.problem(mistakes.join("\n").trim_start_matches("moso-node: "), ""),
-            }
+    if problems.iter().all(|problem| problem.severity != Severity::Mistake) {
+        report.ok(format!("{} and the files that it refers to are valid.", file.display()));
+    }
+    for problem in problems {
+        match problem.severity {
+            Severity::Mistake => report.problem(problem.text, ""),
+            _ => report.warning(problem.text, ""),
         }
     }
 }
