@@ -46,7 +46,10 @@ const CRATES: &[(&str, &[&str])] = &[
         ],
     ),
     ("client/history/src", &["error", "time", "files", "column", "sum", "query", "export", "mirror", "copy", "source"]),
-    ("client/parquet/src", &["error", "row", "runs", "access", "checksum", "file", "listing", "draft", "day", "merge"]),
+    (
+        "client/parquet/src",
+        &["error", "row", "runs", "access", "checksum", "file", "listing", "draft", "day", "merge", "retried"],
+    ),
     ("client/proto/src", &[]),
     ("client/proto/generator", &[]),
     ("client/src", &["limits", "error", "bodies"]),

@@ -1,4 +1,4 @@
-//! The history has each end of a job once, whatever happens to the nodes, and wherever it is copied.
+//! The history has each job once, whatever happens to the nodes, and wherever it is copied.
 
 use crate::common::{self, Cluster, Run, http, program, report, result, take, until};
 use crate::data::{server, stores};
@@ -7,7 +7,7 @@ use moso_local::LocalOptions;
 use moso_needs::needs;
 use moso_parquet::{Day, Layout, Reader, Row};
 use moso_proto::ShardId;
-use moso_proto::history::{ATTEMPTS, day_folder};
+use moso_proto::history::{ATTEMPTS, RETRIED, day_folder};
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt as _;
@@ -61,9 +61,13 @@ fn history(location: impl AsRef<std::ffi::OsStr>, words: &[&str]) -> Command {
 
 async fn wait_for(folder: &Path, ended: &Counts) {
     until("the files have each end once", async || by_pattern(folder).as_ref() == Some(ended)).await;
+    assert!(by_command(folder).await == *ended);
+}
+
+async fn by_command(folder: &Path) -> Counts {
     let read = common::run(&mut history(folder, &["--by", "job", "--limit", "1000000"])).await.json();
     let row = |row: &serde_json::Value| (row["job"].as_str().unwrap().parse().unwrap(), row["jobs"].as_u64().unwrap());
-    assert!(read.as_array().unwrap().iter().map(row).collect::<Counts>() == *ended);
+    read.as_array().unwrap().iter().map(row).collect()
 }
 
 async fn folder_of(cluster: &Cluster) -> PathBuf {
@@ -72,6 +76,10 @@ async fn folder_of(cluster: &Cluster) -> PathBuf {
 
 /// Adds a part with these jobs of two shards to a closed day.
 fn plant(folder: &Path, jobs: Range<u64>) {
+    plant_in(folder.join(day_folder(LONG_AGO_MS)), jobs);
+}
+
+fn plant_in(day: PathBuf, jobs: Range<u64>) {
     let mut rows = Vec::new();
     for n in jobs {
         let job_id = ShardId(n as u16 % 2 + 1).id(n);
@@ -80,7 +88,7 @@ fn plant(folder: &Path, jobs: Range<u64>) {
             &JobView { job_id, ended_ms: LONG_AGO_MS + n, state: "finished".into(), ..JobView::default() },
         );
     }
-    Day::new(folder.join(day_folder(LONG_AGO_MS)), 9).add(&mut rows, Layout::Parts, &mut || Ok(())).unwrap();
+    Day::new(day, 9).add(&mut rows, Layout::Parts, &mut || Ok(())).unwrap();
 }
 
 /// Adds a part with a failed attempt of a job that has not ended to that day.
@@ -128,9 +136,38 @@ async fn each_job_is_in_the_history_once_whoever_writes_it() {
     assert!(by_pattern(&folder) == Some(ended));
 }
 
+#[tokio::test]
+async fn jobs_that_are_killed_before_they_start_and_then_retried_count_once() {
+    let cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 1, ..LocalOptions::default() }).await;
+    cluster.queue("Q").await;
+    let (folder, task) = (folder_of(&cluster).await, cluster.submit_array(common::task("Q"), 10).await.task_id);
+    let act = async |verb: &str| {
+        let mut command = Command::new(program("moso"));
+        command.args(["--connect", &cluster.nodes.addrs()[0], verb, &task.to_string(), "--output", "json"]);
+        common::run(&mut command).await.json();
+    };
+    let has = async |wanted: serde_json::Value| {
+        until("the history has the jobs in these states", async || {
+            let groups = common::run(&mut history(&folder, &["--by", "state"])).await.json();
+            let counts = groups.as_array().unwrap().iter().map(|group| [&group["state"], &group["jobs"]]);
+            serde_json::json!(counts.collect::<Vec<_>>()) == wanted
+        })
+        .await;
+        wait_for(&folder, &(task + 1..=task + 10).map(|job| (job, 1)).collect()).await;
+    };
+    act("kill").await;
+    has(serde_json::json!([["cancelled", 10]])).await;
+
+    act("retry").await;
+    let mut session = cluster.session("w").await;
+    let leases = take(&mut session, "Q", 10).await;
+    report(&mut session, leases.iter().map(|lease| result(lease, Outcome::Finished)).collect()).await;
+    has(serde_json::json!([["finished", 10]])).await;
+}
+
 #[needs(time)]
 #[tokio::test]
-async fn neither_a_retry_nor_a_restore_takes_rows_away() {
+async fn neither_a_stop_nor_a_restore_takes_rows_away() {
     let mut cluster = Cluster::start_with(LocalOptions { nodes: 1, shards: 64, ..LocalOptions::default() }).await;
     cluster.queue("Q").await;
     let (folder, backup, mut ended) = (folder_of(&cluster).await, cluster.nodes.folder().join("backup"), Counts::new());
@@ -151,9 +188,9 @@ async fn neither_a_retry_nor_a_restore_takes_rows_away() {
     let lease = common::take_one(&mut session, "Q").await;
     report(&mut session, vec![result(&lease, Outcome::Finished)]).await;
     session.close().await.unwrap();
-    ended.insert(job, 2);
+    ended.insert(job, 1);
     assert!(cluster.nodes.stop_node(1).await.unwrap());
-    assert!(by_pattern(&folder).as_ref() == Some(&ended), "a node that stops writes its last jobs");
+    assert!(by_command(&folder).await == ended, "a node that stops writes its last jobs");
     list(&folder).into_iter().filter(|day| day.is_dir()).for_each(|day| std::fs::remove_dir_all(day).unwrap());
     cluster.nodes.restart(1).await.unwrap();
     wait_for(&folder, &ended).await;
@@ -235,4 +272,10 @@ s3.delete_object(Bucket='bucket', Key='history/day=2020-01-01/shard-1.parquet')"
     let sums = run(history(bucket, &["--since", "36000d"])).await.json();
     assert_eq!([&sums[0]["jobs"], &sums[0]["attempts"], &sums[0]["failed_attempts"]], [151, 153, 2]);
     assert_eq!(count().await, counted(151));
+
+    // One folder knows that jobs were retried, and the other still has their rows.
+    plant_in(two.join(day_folder(LONG_AGO_MS)).join(RETRIED), 40..60);
+    assert_eq!(run(history(two, &COUNT)).await.json(), counted(90));
+    assert_eq!([copy(two).await, copy(one).await, copy(two).await], [4, 0, 0]);
+    assert_eq!(count().await, counted(131));
 }

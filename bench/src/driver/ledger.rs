@@ -25,9 +25,7 @@ pub enum Destiny {
     /// It need not end in this run, for example because it is delayed.
     Waits,
     /// Its owner will kill it. A result and a kill can arrive in either order, so its jobs are not in the exact counts.
-    IsKilled {
-        is_array: bool,
-    },
+    IsKilled,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -93,7 +91,7 @@ impl Task {
 
     /// Learns the ID of the first job, which proves that the task was stored. Returns whether it is the known one.
     fn identify(&mut self, first_id: u64, tally: &mut Tally) -> bool {
-        if self.first_id.is_none() && !matches!(self.destiny, Destiny::IsKilled { .. }) {
+        if self.first_id.is_none() && !matches!(self.destiny, Destiny::IsKilled) {
             tally.unacknowledged -= self.jobs.len() as u64;
         }
         *self.first_id.get_or_insert(first_id) == first_id
@@ -151,8 +149,6 @@ pub struct Tally {
     /// Live jobs that need not end in this run.
     pub postponed: u64,
     pub in_killed_tasks: u64,
-    /// Those of them that the history may leave out, because they are array jobs that never ran.
-    pub killed_in_arrays: u64,
 }
 
 impl Tally {
@@ -200,7 +196,7 @@ impl Ledger {
         let (tally, jobs) = (&mut self.tally, u64::from(jobs));
         tally.tasks += 1;
         tally.submitted += jobs;
-        if !matches!(destiny, Destiny::IsKilled { .. }) {
+        if !matches!(destiny, Destiny::IsKilled) {
             tally.live += jobs;
             tally.unacknowledged += jobs;
             tally.postponed += if destiny == Destiny::Waits { jobs } else { 0 };
@@ -264,7 +260,7 @@ impl Ledger {
         };
         tally.interrupted += u64::from(end == End::Stopped);
         tally.ended += u64::from(*phase != Phase::Waiting);
-        if matches!(task.destiny, Destiny::IsKilled { .. }) {
+        if matches!(task.destiny, Destiny::IsKilled) {
             return;
         }
         tally.running -= 1;
@@ -321,9 +317,6 @@ impl Ledger {
     pub fn kill(&mut self, number: u64) {
         let Some(task) = self.tasks.remove(&number) else { return };
         self.tally.in_killed_tasks += task.jobs.len() as u64;
-        if task.destiny == (Destiny::IsKilled { is_array: true }) {
-            self.tally.killed_in_arrays += task.jobs.iter().filter(|job| **job == Default::default()).count() as u64;
-        }
     }
 
     /// Acknowledged jobs that should have ended by the end of the run, and have not.
@@ -411,7 +404,7 @@ mod tests {
 
     #[test]
     fn a_stop_is_an_interruption_only_before_the_kill() {
-        let mut ledger = with_task(5, Destiny::IsKilled { is_array: true });
+        let mut ledger = with_task(5, Destiny::IsKilled);
         assert!(ledger.start((1, 0), 1, true).is_some() && ledger.start((1, 1), 2, true).is_some());
         ledger.end((1, 0), (1, 1), End::Stopped, 0);
         assert!(ledger.may_run(1));
@@ -419,6 +412,6 @@ mod tests {
         assert!(!ledger.may_run(1));
         ledger.end((1, 1), (2, 1), End::Stopped, 0);
         ledger.start((1, 2), 3, true);
-        assert_eq!((ledger.tally.interrupted, ledger.tally.doubled, ledger.tally.killed_in_arrays), (1, 0, 3));
+        assert_eq!((ledger.tally.interrupted, ledger.tally.doubled, ledger.tally.in_killed_tasks), (1, 0, 5));
     }
 }

@@ -2,13 +2,15 @@
 //!
 //! Rows are copied, not files: the folders of several nodes overlap, one that was begun anew has less than the bucket,
 //! and a bucket cannot replace parts by a merged file in one step. So it has a file for each day and shard, which is
-//! only ever replaced by one with more rows.
+//! only ever replaced by one with more rows, or without those of retried jobs. A day's jobs and its retried jobs are
+//! copied together.
 
 use crate::error::{Error, Result};
 use crate::files::{self, blocking};
 use crate::mirror::{Objects, Remote};
 use crate::time::unix_ms;
-use moso_parquet::{Day, Entry, Kind, Layout, Listing, Reader};
+use moso_parquet::{Day, Entry, Kind, Layout, Listing, Reader, remove_retried};
+use moso_proto::history::RETRIED;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io;
@@ -31,13 +33,14 @@ pub async fn run(folder: &Path, remote: &Remote) -> Result<usize> {
     let (all, scratch) = (remote.objects(0).await?, files::temporary()?);
     let known = read_compared(remote, scratch.path()).await?;
     // Lines are a digest of a day in the bucket, and one of a folder's day of which that has all rows.
-    let there: BTreeSet<_> = all.keys().filter_map(|name| Some(name.rsplit_once('/')?.0)).collect();
+    let there: BTreeSet<_> = all.keys().filter_map(|name| Some(day_of(name.rsplit_once('/')?.0))).collect();
     let there: BTreeSet<_> = there.into_iter().map(|day| digest_of(&of_day(&all, day))).collect();
     let is_current = |line: &&String| line.split_once(' ').is_some_and(|(day, _)| there.contains(day));
     let mut compared: BTreeSet<String> = known.iter().filter(is_current).cloned().collect();
     let (mut written, mut failure) = (0, None);
-    for name in days {
-        let (objects, files) = (of_day(&all, &name), list(&folder.join(&name))?);
+    for name in days.into_iter().filter(|name| day_of(name) == name) {
+        let (objects, day) = (of_day(&all, &name), folder.join(&name));
+        let files = [list(&day)?, list(&day.join(RETRIED))?].concat();
         let sizes: Vec<_> = files.iter().map(|(file, bytes, _)| (&file.name, bytes)).collect();
         let line = format!("{} {}", digest_of(&objects), digest(&sizes));
         if files.is_empty() || compared.contains(&line) {
@@ -68,11 +71,16 @@ async fn read_compared(remote: &Remote, scratch: &Path) -> Result<BTreeSet<Strin
     Ok(String::from_utf8_lossy(&text).lines().map(str::to_owned).collect())
 }
 
+/// The folder with which this one is copied.
+fn day_of(folder: &str) -> &str {
+    folder.strip_suffix(RETRIED).map_or(folder, |day| day.trim_end_matches('/'))
+}
+
 fn of_day(all: &Objects, day: &str) -> Objects {
     // In ASCII, 0 follows the slash.
     let below = all.range(format!("{day}/")..format!("{day}0"));
     below
-        .filter(|(name, _)| !name[day.len() + 1..].contains('/'))
+        .filter(|(name, _)| name.rsplit_once('/').is_some_and(|(folder, _)| day_of(folder) == day))
         .map(|(name, object)| (name.clone(), object.clone()))
         .collect()
 }
@@ -112,7 +120,12 @@ async fn copy_day(folder: &Path, name: &str, remote: &Remote) -> Result<usize> {
             remote.fetch(object, scratch.path()).await?;
         }
         let (from, to) = (day.to_owned(), scratch.path().join(name));
-        let changed = blocking(move || add_rows(&from, &to)).await?;
+        let changed = blocking(move || {
+            let retried = add_rows(&from.join(RETRIED), &to.join(RETRIED))?;
+            let retried = retried.into_iter().map(|file| format!("{RETRIED}/{file}"));
+            Ok(retried.chain(add_rows(&from, &to)?).collect::<Vec<_>>())
+        });
+        let changed = changed.await?;
         if !changed.is_empty() && of_day(&remote.list(&start, "").await?, name) != objects {
             continue;
         }
@@ -134,7 +147,8 @@ async fn copy_day(folder: &Path, name: &str, remote: &Remote) -> Result<usize> {
     Err(Error::Io { what: format!("{name} in the bucket"), error: io::Error::other(why) })
 }
 
-/// Adds the rows of one day's folder to another. Returns the names of the files that have changed there.
+/// Adds the rows of one day's folder to another, and removes those of retried jobs there. Returns the names of the
+/// files that have changed.
 fn add_rows(from: &Path, to: &Path) -> Result<Vec<String>> {
     let stamps = || -> io::Result<BTreeMap<String, (u64, u64)>> {
         let stamp = |file: Entry| to.join(&file.name).metadata().map(|found| (file.name, (found.ino(), found.len())));
@@ -155,6 +169,7 @@ fn add_rows(from: &Path, to: &Path) -> Result<Vec<String>> {
         target.add(&mut rows, Layout::Shards, pace)
     };
     files::read_day(from, |files| add(files).map_err(Error::of_files))?;
+    remove_retried(to, 0, &mut || Ok(())).map_err(Error::of_files)?;
     let after = stamps().map_err(Error::of_files)?.into_iter();
     Ok(after.filter(|(name, stamp)| before.get(name) != Some(stamp)).map(|(name, _)| name).collect())
 }

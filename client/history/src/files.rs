@@ -3,7 +3,7 @@
 use crate::error::{Error, Result};
 use crate::time::{DAY, unix_ms};
 use moso_parquet::{Entry, Kind, Listing};
-use moso_proto::history::ATTEMPTS;
+use moso_proto::history::{ATTEMPTS, RETRIED};
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -19,7 +19,7 @@ pub fn days(folder: &Path, from_ms: u64) -> Result<Vec<PathBuf>> {
     moso_parquet::days(folder, from_ms).map_err(unreadable(folder))
 }
 
-/// The same, each followed by the folder of its attempts. These are the names below `folder`.
+/// The same, each followed by the folders in it. These are the names below `folder`.
 pub fn folders(folder: &Path, from_ms: u64) -> Result<Vec<String>> {
     let all = moso_parquet::folders(folder, from_ms).map_err(unreadable(folder))?;
     Ok(all.iter().filter_map(|path| Some(path.strip_prefix(folder).ok()?.to_str()?.to_owned())).collect())
@@ -74,9 +74,8 @@ pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T> + Send
         .map_err(Error::io("the operation was interrupted"))?
 }
 
-/// A temporary folder in which `*/*.parquet` and `*/_attempts/*` have each row of a history once,
-/// whatever nodes do meanwhile. It has copies
-/// of the files that may change or go, and links to the others.
+/// A temporary folder that has each file of a history once, whatever nodes do meanwhile. It has copies of the files that
+/// usually change or go, and links to the others.
 #[derive(Debug)]
 pub struct Snapshot(TempDir);
 
@@ -121,11 +120,14 @@ impl Snapshot {
             days.iter().any(|day| Listing::of(&day.join(below)).is_ok_and(|listing| !listing.files.is_empty()))
         };
         let read = |below: &str| {
-            let names = if below == ATTEMPTS { "*" } else { "*.parquet" };
+            let names = if below.is_empty() { "*.parquet" } else { "*" };
             let files = self.folder().join("*").join(below).join(names).to_string_lossy().replace('\'', "''");
             format!("SELECT * FROM read_parquet('{files}', union_by_name = true)")
         };
         let jobs = match has("") {
+            true if has(RETRIED) => {
+                format!("FROM ({}) ANTI JOIN ({}) USING (job, ended, attempt)", read(""), read(RETRIED))
+            }
             true => read(""),
             false => read(ATTEMPTS).replacen('*', "* EXCLUDE (machine, log_url, counted, late)", 1) + " LIMIT 0",
         };
@@ -139,6 +141,14 @@ impl Snapshot {
             (false, _) => last.to_owned(),
         };
         format!("CREATE VIEW jobs AS {jobs}; CREATE VIEW attempts AS {attempts}")
+    }
+
+    /// Whether a linked file has gone since, as one does when the rows of retried jobs are removed from it.
+    pub fn is_outdated(&self) -> bool {
+        let is_gone = |day: &PathBuf| {
+            Listing::of(day).is_ok_and(|all| all.files.iter().any(|file| !day.join(&file.name).exists()))
+        };
+        days(self.folder(), 0).unwrap_or_default().iter().any(is_gone)
     }
 
     /// The folder, which is removed with this value.

@@ -1,7 +1,8 @@
 //! Questions about ended jobs, also about those that the cluster has forgotten.
 //!
-//! Nodes write a row for each end of a job, and one for each attempt, to Parquet files, some seconds after it. A [`Query`] groups these rows and
-//! sums them up; a [`History`] finds the files in the cluster's folder, another folder or a bucket.
+//! Nodes write a row for each job and each attempt to Parquet files, some seconds after it has ended. A job that is retried
+//! counts only with its last end. A [`Query`] groups these rows and sums them up; a [`History`] finds the files in the
+//! cluster's folder, another folder or a bucket.
 //!
 //! ```no_run
 //! use moso_history::{DAY, History, Query};

@@ -4,7 +4,9 @@ use crate::error::{Error, Result};
 use crate::files;
 use moso_data::Location;
 use moso_data::storage::s3::{Bucket, Object};
-use moso_proto::history::{ATTEMPTS, ATTEMPTS_EXTENSION, DAY_PREFIX, EXTENSION, day_folder};
+use moso_proto::history::{
+    ATTEMPTS, ATTEMPTS_EXTENSION, DAY_PREFIX, EXTENSION, RETRIED, RETRIED_EXTENSION, day_folder,
+};
 use std::collections::BTreeMap;
 use std::path::Path;
 use tempfile::TempDir;
@@ -41,9 +43,11 @@ impl Remote {
         let depth = self.prefix.matches('/').count();
         let named = |object: Object| Some((object.key.splitn(depth + 1, '/').nth(depth)?.to_owned(), object));
         let is_wanted = |name: &str| match name.split('/').collect::<Vec<_>>()[..] {
-            [day, file] | [day, ATTEMPTS, file] => {
+            [day, file] | [day, ATTEMPTS | RETRIED, file] => {
                 day.starts_with(DAY_PREFIX)
-                    && file.rsplit_once('.').is_some_and(|(_, end)| [EXTENSION, ATTEMPTS_EXTENSION].contains(&end))
+                    && file
+                        .rsplit_once('.')
+                        .is_some_and(|(_, end)| [EXTENSION, ATTEMPTS_EXTENSION, RETRIED_EXTENSION].contains(&end))
             }
             _ => name == start,
         };

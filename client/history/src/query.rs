@@ -5,7 +5,7 @@ use crate::error::{Error, Result};
 use crate::files;
 use crate::sum::{Figures, Part, Sum};
 use crate::time::{DAY, unix_ms};
-use moso_parquet::Entry;
+use moso_parquet::{Entry, Retried};
 use moso_proto::JobState;
 use moso_proto::history::{ATTEMPTS, column};
 use parquet::file::reader::{FileReader, SerializedFileReader};
@@ -38,6 +38,8 @@ pub struct Query {
 pub type Group = (Vec<String>, Sum);
 
 type Sums = HashMap<Vec<String>, Sum>;
+/// The attempts that have rows in a day, as sorted pairs of job and number, and the day's rows that do not count.
+type OfJobs<'a> = (&'a [(i64, i64)], &'a Retried);
 
 impl Default for Query {
     fn default() -> Self {
@@ -145,17 +147,23 @@ impl Query {
         // Each row group is sorted, of which only the stable sort makes use.
         known.sort();
         let of_jobs = files::read_counted(day, |files| {
-            let mut sums = Sums::new();
-            each_group(day, files, |part| self.add_group(part, Some(&known), from_ms, &mut sums)).map(|()| sums)
+            // These are read after the listing, which may have the next ends of their jobs.
+            let (retried, mut sums) = (Retried::of(day).map_err(Error::of_files)?, Sums::new());
+            each_group(day, files, |part| self.add_group(part, Some((&known, &retried)), from_ms, &mut sums))?;
+            Ok(sums)
         })?;
         of_jobs.into_iter().for_each(|(group, sum)| sums.entry(group).or_default().add(&sum));
         Ok(sums)
     }
 
-    /// `known`: these are rows of jobs, and the day has rows for these attempts, as sorted pairs of job and number.
-    fn add_group(&self, part: &Part<'_>, known: Option<&[(i64, i64)]>, from_ms: u64, sums: &mut Sums) -> Result<()> {
+    /// `of_jobs` is set for the rows of jobs.
+    fn add_group(&self, part: &Part<'_>, of_jobs: Option<OfJobs<'_>>, from_ms: u64, sums: &mut Sums) -> Result<()> {
         let ended = part.column(column::ENDED)?;
         let mut rows: Vec<usize> = (0..ended.rows.len()).filter(|&at| ended.rows[at] >= from_ms as i64).collect();
+        if let Some((_, retried)) = of_jobs.filter(|(_, retried)| !retried.is_empty()) {
+            let (jobs, attempts) = (part.column(column::JOB)?.rows, part.column(column::ATTEMPT)?.rows);
+            rows.retain(|&at| !retried.contains(jobs[at], ended.rows[at], attempts[at]));
+        }
         for (name, value) in &self.only {
             let column = part.column(name)?;
             let wanted = column.number_of(value)?;
@@ -169,7 +177,7 @@ impl Query {
         let (groups, examples) = alike(&by, &rows);
         let mut found = vec![Sum::default(); examples.len()];
         for (&at, group) in rows.iter().zip(groups) {
-            found[group].add(&known.map_or_else(|| figures.attempt(at), |known| figures.job(at, known)));
+            found[group].add(&of_jobs.map_or_else(|| figures.attempt(at), |(known, _)| figures.job(at, known)));
         }
         for (sum, example) in found.iter().zip(examples) {
             let group = by.iter().map(|column| column.text(column.rows[example])).collect();

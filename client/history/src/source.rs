@@ -90,8 +90,8 @@ impl History {
         blocking(move || Snapshot::of(&folder)).await
     }
 
-    /// Adds the jobs that `s3://BUCKET/KEY` lacks, and removes none: several folders may be copied to one place.
-    /// Returns the number of files written there.
+    /// Adds the jobs that `s3://BUCKET/KEY` lacks, and removes only the earlier ends of retried jobs, so several folders
+    /// may be copied to one place. Returns the number of files written there.
     ///
     /// # Errors
     /// If a file cannot be read, or the bucket cannot be written.

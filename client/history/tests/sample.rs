@@ -1,6 +1,7 @@
 //! Questions about the history that version 0.2 wrote: four finished and two failed jobs of one day.
 
 use moso_history::{Error, Query, Result};
+use moso_parquet::{Day, Layout, Reader};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -78,6 +79,19 @@ fn a_file_that_is_cut_short_is_named() {
     std::fs::write(copy, &bytes[..bytes.len() / 2]).unwrap();
     let error = Query::default().since(Duration::MAX).run(folder.path()).unwrap_err();
     assert!(matches!(&error, Error::Damaged(text) if text.contains(name)), "{error}");
+}
+
+#[test]
+fn a_retried_job_stops_counting_before_its_row_is_removed() {
+    let (folder, name) = (tempfile::tempdir().unwrap(), "day=2026-12-26/shard-1.parquet");
+    let day = folder.path().join("day=2026-12-26");
+    std::fs::create_dir(&day).unwrap();
+    std::fs::copy(sample().join(name), folder.path().join(name)).unwrap();
+    let mut rows = Reader::open(&sample().join(name)).unwrap().rows(0, &mut || Ok(())).unwrap().split_off(4);
+    Day::new(day.join("_retried"), 1).add(&mut rows, Layout::Parts, &mut || Ok(())).unwrap();
+    let jobs = || Query::default().since(Duration::MAX).run(folder.path()).unwrap()[0].1.jobs;
+    assert_eq!(jobs(), 4);
+    assert_eq!((moso_parquet::remove_retried(&day, 1, &mut || Ok(())).unwrap(), jobs()), (1, 4));
 }
 
 #[test]

@@ -1,7 +1,8 @@
 //! Keeps the history from other accounts: it has the texts of all users' errors.
 
 use crate::error::at;
-use moso_proto::history::{ATTEMPTS, DAY_PREFIX};
+use crate::row::Table;
+use moso_proto::history::DAY_PREFIX;
 use std::fs::{DirBuilder, File, Permissions};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, fchown};
@@ -49,7 +50,7 @@ pub(crate) fn create_folder(path: &Path) -> io::Result<()> {
     if path.is_dir() {
         return Ok(());
     }
-    path.parent().filter(|_| path.ends_with(ATTEMPTS)).map_or(Ok(()), create_folder)?;
+    path.parent().filter(|_| Table::of(path) != Table::Jobs).map_or(Ok(()), create_folder)?;
     DirBuilder::new().recursive(true).mode(FOLDER_MODE).create(path).map_err(at(path))?;
     // Not every file system can do this.
     let _ = File::open(path).and_then(|folder| share(&folder, path, FOLDER_MODE));

@@ -4,7 +4,8 @@ use crate::draft::Draft;
 use crate::error::at;
 use crate::file::{Pace, Reader};
 use crate::listing::{Entry, Kind, Listing, is_gone, part_name};
-use crate::row::{Key, Row, shard_of};
+use crate::row::{Key, Row, Table, shard_of};
+use moso_proto::history::RETRIED;
 use std::collections::BTreeMap;
 use std::fs::Metadata;
 use std::io;
@@ -83,15 +84,18 @@ pub struct Day {
     node: u32,
     files: BTreeMap<Entry, Known>,
     losses: Vec<Loss>,
+    /// The rows that must not be added again, if these are the files of jobs.
+    retried: Option<Box<Day>>,
 }
 
 impl Day {
     /// The day in this folder, which need not exist, as this node writes it.
     pub fn new(path: PathBuf, node: u32) -> Day {
-        Day { path, node, files: BTreeMap::new(), losses: Vec::new() }
+        let retried = (Table::of(&path) == Table::Jobs).then(|| Box::new(Day::new(path.join(RETRIED), node)));
+        Day { path, node, files: BTreeMap::new(), losses: Vec::new(), retried }
     }
 
-    /// Adds those of the rows that no file has, and leaves `rows` empty. Returns the bytes written.
+    /// Adds those of the rows that no file has or has had, and leaves `rows` empty. Returns the bytes written.
     ///
     /// # Errors
     /// If the folder cannot be used. `rows` then has at least those that are still missing.
@@ -124,7 +128,7 @@ impl Day {
         bytes
     }
 
-    /// What has happened to the files since the last call, other than by merging.
+    /// What has happened to the files since the last call, other than being replaced.
     ///
     /// # Errors
     /// If the folder cannot be read.
@@ -175,7 +179,7 @@ impl Day {
             damage: None,
         };
         let gone = self.files.extract_if(.., |file, _| listing.files.binary_search(file).is_err());
-        self.losses.extend(gone.filter(|(file, _)| !listing.has_merged(file.kind)).map(|(file, _)| loss(&file)));
+        self.losses.extend(gone.filter(|(file, _)| !listing.has_replaced(file)).map(|(file, _)| loss(&file)));
         for file in listing.files.iter().filter(|file| file.kind != Kind::Foreign) {
             let known = self.files.entry(file.clone()).or_default();
             if let Kind::Shard(_) = file.kind {
@@ -191,8 +195,16 @@ impl Day {
         Ok(())
     }
 
-    /// Drops the rows that a file has. They are sorted.
+    /// Drops the rows that a file has, and those of retried jobs. They are sorted.
     fn keep_missing(&mut self, rows: &mut Vec<Row>, pace: Pace) -> io::Result<()> {
+        if let Some(retried) = &mut self.retried {
+            // This lists the files. What has happened to them concerns only their own writer.
+            retried.losses()?;
+            retried.keep_missing(rows, pace)?;
+        }
+        if self.files.is_empty() {
+            return Ok(());
+        }
         let times = rows.iter().map(|row| row.key().1);
         let ended = times.clone().min().unwrap_or(0)..=times.max().unwrap_or(0);
         let mut found = vec![false; rows.len()];

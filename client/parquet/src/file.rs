@@ -10,13 +10,16 @@ use parquet::basic::{Compression, Encoding};
 use parquet::column::reader::get_typed_column_reader;
 use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int64Type};
 use parquet::errors::ParquetError;
+use parquet::file::metadata::RowGroupMetaData;
 use parquet::file::properties::WriterProperties;
 use parquet::file::reader::{FileReader, SerializedFileReader};
+use parquet::file::statistics::Statistics;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter};
 use parquet::schema::parser::parse_message_type;
 use parquet::schema::types::ColumnPath;
 use std::fs::File;
 use std::io;
+use std::ops::RangeInclusive;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -98,8 +101,14 @@ impl Writer {
 
     /// Adds all rows of another file.
     pub fn copy(&mut self, path: &Path, pace: Pace) -> io::Result<()> {
+        self.copy_if(path, |_| true, pace)
+    }
+
+    /// Adds some rows of another file.
+    pub fn copy_if(&mut self, path: &Path, is_kept: impl Fn(&Row) -> bool, pace: Pace) -> io::Result<()> {
         let reader = Reader::open(path)?;
-        (0..reader.groups()).try_for_each(|group| self.extend(reader.rows(group, pace)?, pace))
+        (0..reader.groups())
+            .try_for_each(|group| self.extend(reader.rows(group, pace)?.into_iter().filter(&is_kept), pace))
     }
 
     /// Puts the whole file on disk.
@@ -278,6 +287,17 @@ impl Reader {
         };
         decoded(read).map_err(at(&self.path))
     }
+}
+
+/// The times between which the jobs of each row group have ended. This reads only the file's footer.
+pub(crate) fn ends_of_groups(path: &Path) -> io::Result<Vec<RangeInclusive<i64>>> {
+    let file = File::open(path).and_then(|file| decoded(|| SerializedFileReader::new(file))).map_err(at(path))?;
+    let span = |group: &RowGroupMetaData| {
+        let ended = group.columns().iter().find(|column| column.column_descr().name() == column::ENDED)?;
+        let Statistics::Int64(times) = ended.statistics()? else { return None };
+        Some(*times.min_opt()?..=*times.max_opt()?)
+    };
+    Ok(file.metadata().row_groups().iter().map(|group| span(group).unwrap_or(i64::MIN..=i64::MAX)).collect())
 }
 
 /// The decoders of `parquet` panic on some damaged pages.

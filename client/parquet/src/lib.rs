@@ -4,12 +4,14 @@
 //! ```text
 //! day=2030-01-31/
 //!   part-000017-9f3a01c2.parquet     rows of any shards; never changes
-//!   merged-000001-000016.parquet     the rows of the parts with these numbers; never changes, and stays
-//!   shard-7.parquet                  rows of one shard; replaced as a whole, by one that has more
-//!   merging-5be0c1d4.parquet         no Parquet: parts are being replaced
+//!   part-000017-9f3a01c2-r1.parquet  replaces that file, without the rows of retried jobs; likewise for the next
+//!   merged-000001-000016.parquet     the rows of the parts with these numbers; never changes
+//!   shard-7.parquet                  rows of one shard; replaced as a whole
+//!   merging-5be0c1d4.parquet         no Parquet: files are being replaced
 //!   .5be0c1d4.unfinished-2           node 2 writes this file
 //!   .5be0c1d4.claim                  this file is about to get its name
 //!   _attempts/                       the same kinds of files, with a row for each attempt, named `*.attempts`
+//!   _retried/                        the same, with the rows that no longer count as jobs, named `*.retried`
 //! ```
 //!
 //! **The files are the only record of what is written.** A job's id, its attempt and the time of the end name a row, and a writer
@@ -31,6 +33,7 @@ mod error;
 mod file;
 mod listing;
 mod merge;
+mod retried;
 mod row;
 mod runs;
 
@@ -40,4 +43,5 @@ pub use draft::tidy;
 pub use file::{Pace, Reader};
 pub use listing::{Entry, Kind, Listing, days, folders, read_day};
 pub use merge::{finish_merge, merge};
+pub use retried::{Retried, remove_retried};
 pub use row::Row;

@@ -3,10 +3,11 @@
 use crate::error::at;
 use crate::row::Table;
 use moso_proto::history::{self, DAY_PREFIX, EXTENSION, day_folder};
+use std::collections::HashMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Maximum attempts to read a day. Only a merge spoils one, and a day has few.
+/// Maximum attempts to read a day. Only a file that is replaced meanwhile spoils one.
 const ATTEMPTS: u32 = 8;
 const MARKER_PREFIX: &str = "merging-";
 
@@ -26,14 +27,23 @@ pub enum Kind {
 
 impl Kind {
     fn of(stem: &str) -> Option<Kind> {
+        let (stem, revision) = revision(stem);
         let kind = match stem.split('-').collect::<Vec<_>>()[..] {
-            ["shard", shard] => Kind::Shard(shard.parse().ok().filter(|number: &u16| number.to_string() == shard)?),
+            ["shard", shard] if revision == 0 => {
+                Kind::Shard(shard.parse().ok().filter(|number: &u16| number.to_string() == shard)?)
+            }
             ["merged", first, last] => Kind::Merged(number(first)?, number(last)?),
             ["part", part, tag] if is_tag(tag) => Kind::Part(number(part)?),
             _ => return None,
         };
         Some(kind)
     }
+}
+
+/// Splits a name without its extension into that of the first file, and how often that file has been replaced.
+fn revision(stem: &str) -> (&str, u32) {
+    let split = stem.rsplit_once("-r").and_then(|(first, number)| Some((first, number.parse().ok()?)));
+    split.filter(|(_, number)| (1..u32::MAX).contains(number)).unwrap_or((stem, 0))
 }
 
 fn number(text: &str) -> Option<u64> {
@@ -66,13 +76,26 @@ pub struct Entry {
     pub name: String,
 }
 
+impl Entry {
+    fn revision(&self) -> (&str, u32) {
+        let stem = self.name.rsplit_once('.').map_or(&*self.name, |(stem, _)| stem);
+        if self.kind == Kind::Foreign { (&self.name, 0) } else { revision(stem) }
+    }
+
+    /// The name of the file of jobs that replaces this one.
+    pub(crate) fn next_name(&self) -> String {
+        let (first, revision) = self.revision();
+        format!("{first}-r{}.{EXTENSION}", revision + 1)
+    }
+}
+
 /// What is in a day's folder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Listing {
     /// The files that together have each row once, parts in the order of their numbers.
     pub files: Vec<Entry>,
-    /// Parts whose rows are in a merged file.
+    /// Parts whose rows are in a merged file, and files that have a later revision.
     pub(crate) replaced: Vec<String>,
     pub(crate) markers: Vec<String>,
     /// Files that have no name yet.
@@ -85,12 +108,12 @@ impl Listing {
     /// # Errors
     /// If the folder cannot be read.
     pub fn of(day: &Path) -> io::Result<Listing> {
-        // A folder is not read at one moment: a list may miss both a merged file and some of its parts. But the file is
+        // A folder is not read at one moment: a list may miss both a new file and some that it replaces. But the file is
         // there before they go, so the next list has it.
         let mut listing = Listing::once(day)?;
         loop {
             let next = Listing::once(day)?;
-            if next.merged().eq(listing.merged()) {
+            if next.successors().eq(listing.successors()) {
                 return Ok(listing);
             }
             listing = next;
@@ -120,7 +143,13 @@ impl Listing {
             }
         }
         let merged: Vec<_> = listing.merged().collect();
-        let replaced = listing.files.extract_if(.., |file| is_in(&merged, file.kind));
+        let mut latest: HashMap<String, u32> = HashMap::new();
+        for (first, revision) in listing.successors().map(Entry::revision) {
+            let known = latest.entry(first.to_owned()).or_default();
+            *known = revision.max(*known);
+        }
+        let is_outdated = |(first, revision): (&str, u32)| latest.get(first).is_some_and(|latest| *latest > revision);
+        let replaced = listing.files.extract_if(.., |file| is_in(&merged, file.kind) || is_outdated(file.revision()));
         listing.replaced = replaced.map(|file| file.name).collect();
         listing.files.sort_unstable();
         Ok(listing)
@@ -130,9 +159,16 @@ impl Listing {
         self.files.iter().filter_map(|file| if let Kind::Merged(a, b) = file.kind { Some((a, b)) } else { None })
     }
 
-    /// Whether this is a part whose rows are in a merged file.
-    pub(crate) fn has_merged(&self, kind: Kind) -> bool {
-        is_in(&self.merged().collect::<Vec<_>>(), kind)
+    /// The files that have replaced others.
+    fn successors(&self) -> impl Iterator<Item = &Entry> {
+        self.files.iter().filter(|file| matches!(file.kind, Kind::Merged(..)) || file.revision().1 > 0)
+    }
+
+    /// Whether a merged file or a later revision has taken this file's place.
+    pub(crate) fn has_replaced(&self, file: &Entry) -> bool {
+        let (first, revision) = file.revision();
+        is_in(&self.merged().collect::<Vec<_>>(), file.kind)
+            || self.successors().map(Entry::revision).any(|later| later.0 == first && later.1 > revision)
     }
 
     /// The parts that are not merged, with their numbers.
@@ -155,7 +191,7 @@ impl Listing {
         self.parts().nth(1).is_some()
     }
 
-    /// Whether a merge is replacing parts, or was cut off while it did.
+    /// Whether files are being replaced, or that was cut off.
     pub fn is_being_replaced(&self) -> bool {
         !self.markers.is_empty()
     }
@@ -195,12 +231,14 @@ pub fn days(folder: &Path, from_ms: u64) -> io::Result<Vec<PathBuf>> {
     Ok(days.map(|name| folder.join(name)).collect())
 }
 
-/// Like [`days`], each followed by the folder of its attempts, which need not exist. This crate takes both for days.
+/// Like [`days`], each followed by the folders of its attempts and its retried jobs, which need not exist. This crate
+/// takes all of them for days.
 ///
 /// # Errors
 /// If the folder cannot be read.
 pub fn folders(folder: &Path, from_ms: u64) -> io::Result<Vec<PathBuf>> {
-    Ok(days(folder, from_ms)?.into_iter().flat_map(|day| [day.clone(), day.join(history::ATTEMPTS)]).collect())
+    let with_folders = |day: PathBuf| [day.clone(), day.join(history::ATTEMPTS), day.join(history::RETRIED)];
+    Ok(days(folder, from_ms)?.into_iter().flat_map(with_folders).collect())
 }
 
 /// Gives the files of attempts that versions up to 0.5 have written their own extension. Other nodes may do so too.

@@ -6,13 +6,37 @@ use crate::error::at;
 use crate::file::Pace;
 use crate::listing::{Listing, marker_name, merged_name};
 use std::io::{self, Write as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 /// Time for readers to finish a list that began too early to show the marker.
 const LISTING: Duration = Duration::from_millis(100);
-const MARKER_TEXT: &str = "moso is replacing the parts of this day by one file. Until it has, a query of all files \
-                           could count jobs twice, so this one makes it fail. Ask again, or use `moso history`.\n";
+const MARKER_TEXT: &str = "moso is replacing files of this day. Until it has, a query of all files could count jobs \
+                           twice, so this one makes it fail. Ask again, or use `moso history`.\n";
+
+/// Publishes files that replace others. Readers with a pattern fail from then on, until [`finish_merge`] is called.
+pub(crate) struct Replacement<'a> {
+    day: &'a Path,
+    /// The marker of the previous file.
+    marker: Option<PathBuf>,
+}
+
+impl<'a> Replacement<'a> {
+    pub fn in_day(day: &'a Path) -> Self {
+        Replacement { day, marker: None }
+    }
+
+    /// The draft must be claimed. It gets a marker of its own, because another node may be about to remove earlier ones.
+    pub fn publish(&mut self, draft: Draft, name: &str) -> io::Result<()> {
+        let marker = self.day.join(marker_name(self.day, &draft.tag));
+        access::create_file(&marker)?.write_all(MARKER_TEXT.as_bytes()).map_err(at(&marker))?;
+        access::sync(self.day)?;
+        if !self.marker.replace(marker).is_some_and(|previous| previous.exists()) {
+            std::thread::sleep(LISTING);
+        }
+        draft.publish(name)
+    }
+}
 
 /// Merges a day's parts. Returns their number; 0 if there are too few, or another node was faster.
 ///
@@ -31,12 +55,7 @@ pub fn merge(day: &Path, node: u32, pace: Pace) -> io::Result<usize> {
     if !now.parts().take_while(|(number, _)| *number <= last).eq(parts.iter().copied()) {
         return Ok(0);
     }
-    let marker = day.join(marker_name(day, &draft.tag));
-    let marked = access::create_file(&marker)?.write_all(MARKER_TEXT.as_bytes()).map_err(at(&marker));
-    let published = marked.and_then(|()| access::sync(day)).and_then(|()| {
-        std::thread::sleep(LISTING);
-        draft.publish(&merged_name(day, first, last))
-    });
+    let published = Replacement::in_day(day).publish(draft, &merged_name(day, first, last));
     finish_merge(day)?;
     published?;
     // Those that were there all along are of nodes that will not come back to this day.
@@ -44,7 +63,7 @@ pub fn merge(day: &Path, node: u32, pace: Pace) -> io::Result<usize> {
     Ok(parts.len())
 }
 
-/// Ends the replacing of parts, whoever has begun it, so that readers with a pattern can read the day again.
+/// Ends the replacing of files, whoever has begun it, so that readers with a pattern can read the day again.
 ///
 /// # Errors
 /// If the folder cannot be used.

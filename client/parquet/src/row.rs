@@ -1,6 +1,6 @@
 //! The columns of the history, and the values that a job has in them.
 
-use moso_proto::history::{ATTEMPTS, ATTEMPTS_EXTENSION, EXTENSION, column};
+use moso_proto::history::{ATTEMPTS, ATTEMPTS_EXTENSION, EXTENSION, RETRIED, RETRIED_EXTENSION, column};
 use moso_proto::id::SEQ_BITS;
 use moso_proto::v1::JobView;
 use parquet::data_type::ByteArray;
@@ -23,20 +23,29 @@ use Column::{Measure, Number, Text, Time};
 pub(crate) enum Table {
     Jobs,
     Attempts,
+    Retried,
 }
 
 impl Table {
     /// The table of the files in a folder.
     pub fn of(folder: &Path) -> Table {
-        if folder.ends_with(ATTEMPTS) { Table::Attempts } else { Table::Jobs }
+        match folder.file_name().and_then(|name| name.to_str()) {
+            Some(ATTEMPTS) => Table::Attempts,
+            Some(RETRIED) => Table::Retried,
+            _ => Table::Jobs,
+        }
     }
 
     pub fn extension(self) -> &'static str {
-        if self == Table::Jobs { EXTENSION } else { ATTEMPTS_EXTENSION }
+        match self {
+            Table::Jobs => EXTENSION,
+            Table::Attempts => ATTEMPTS_EXTENSION,
+            Table::Retried => RETRIED_EXTENSION,
+        }
     }
 
     pub fn columns(self) -> &'static [(&'static str, Column)] {
-        if self == Table::Jobs { &COLUMNS[..JOB_COLUMNS] } else { &COLUMNS }
+        if self == Table::Attempts { &COLUMNS } else { &COLUMNS[..JOB_COLUMNS] }
     }
 }
 

@@ -2,7 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
-use moso_parquet::{Day, Layout, Listing, Reader, Row, finish_merge, merge, prepare, read_day, tidy};
+use moso_parquet::{Day, Layout, Listing, Reader, Row, finish_merge, merge, prepare, read_day, remove_retried, tidy};
 use moso_proto::ShardId;
 use moso_proto::v1::JobView;
 use std::fs::Permissions;
@@ -264,6 +264,86 @@ fn a_released_file_keeps_its_rows_when_more_are_added() {
     Day::new(path.clone(), 1).add(&mut both, Layout::Shards, &mut || Ok(())).unwrap();
     assert_eq!(names(&path), ["shard-1.parquet"]);
     assert!(!old.is_empty() && by_listing(&path) == sorted([rows(0..1), old].concat()));
+}
+
+/// Records that these jobs were retried.
+fn retry(day: &Path, numbers: Range<u64>) {
+    add(&mut Day::new(day.join("_retried"), 1), numbers);
+}
+
+fn remove(day: &Path) -> usize {
+    remove_retried(day, 1, &mut || Ok(())).unwrap()
+}
+
+#[test]
+fn the_rows_of_retried_jobs_leave_any_kind_of_file_and_do_not_return() {
+    let (_folder, path) = folder();
+    let mut day = Day::new(path.clone(), 1);
+    day.add(&mut rows(0..2), Layout::Shards, &mut || Ok(())).unwrap();
+    (0..4).for_each(|n| assert!(add(&mut day, n * 10..(n + 1) * 10) > 0));
+    retry(&path, 25..45);
+    assert_eq!([remove(&path), remove(&path)], [2, 0], "only the files with such rows are written, and only once");
+    assert_eq!((add(&mut day, 0..45), day.losses().unwrap()), (0, vec![]));
+    assert_has(&path, 0..25);
+
+    assert_eq!(merge(&path, 1, &mut || Ok(())).unwrap(), 4);
+    for (retried, files, left) in [(20..25, 1, 0..20), (0..5, 3, 5..20)] {
+        retry(&path, retried);
+        assert_eq!(remove(&path), files);
+        assert_has(&path, left);
+    }
+    assert_eq!(names(&path), ["_retried", "merged-000001-000004-r2.parquet", "shard-1.parquet", "shard-2.parquet"]);
+    merge(&path.join("_retried"), 1, &mut || Ok(())).unwrap();
+    assert_eq!((remove(&path), add(&mut Day::new(path.clone(), 2), 0..45)), (0, 0));
+}
+
+#[test]
+fn a_removal_that_is_cut_off_fails_patterns_until_anybody_finishes_it() {
+    let (_folder, path) = folder();
+    add(&mut Day::new(path.clone(), 1), 0..10);
+    let part = path.join(&names(&path)[0]);
+    let bytes = std::fs::read(&part).unwrap();
+    retry(&path, 5..10);
+    remove(&path);
+    std::fs::write(&part, bytes).unwrap();
+    std::fs::write(path.join("merging-0123abcd.parquet"), "wait").unwrap();
+    assert!(by_pattern(&path).is_err() && by_listing(&path) == sorted(rows(0..5)));
+    finish_merge(&path).unwrap();
+    assert_has(&path, 0..5);
+}
+
+#[test]
+fn work_that_stalls_while_another_node_removes_or_merges_brings_no_row_back() {
+    type Work = fn(&Path, moso_parquet::Pace) -> io::Result<usize>;
+    let works: [Work; 3] = [
+        |path, pace| Day::new(path.to_owned(), 1).add(&mut rows(15..30), Layout::Parts, pace).map(|_| 0),
+        |path, pace| merge(path, 1, pace),
+        |path, pace| remove_retried(path, 1, pace),
+    ];
+    for (work, step, merges) in
+        works.into_iter().flat_map(|work| [(work, 0, true), (work, 20, false), (work, 20, true)])
+    {
+        let (_folder, path) = folder();
+        let mut other = Day::new(path.clone(), 2);
+        add(&mut other, 0..10);
+        add(&mut other, 10..20);
+        retry(&path, 18..20);
+        let mut steps = 0..;
+        let mut stall = || {
+            if steps.next() == Some(step) {
+                retry(&path, 15..30);
+                if merges {
+                    merge(&path, 2, &mut || Ok(())).unwrap();
+                }
+                remove_retried(&path, 2, &mut || Ok(())).unwrap();
+            }
+            Ok(())
+        };
+        if let Err(error) = work(&path, &mut stall) {
+            assert_eq!(error.kind(), io::ErrorKind::NotFound);
+        }
+        assert_has(&path, 0..15);
+    }
 }
 
 #[test]

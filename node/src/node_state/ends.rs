@@ -30,17 +30,31 @@ pub fn include(places: &mut Places, day_and_shard: (u16, u16), seqs: Range<u64>)
 /// Shard, number and the position in [`Taken::bytes`] of each record.
 type Records = Vec<(u16, u64, Range<usize>)>;
 
+/// A kind of record from which the history makes rows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The records that jobs had before they were retried.
+    EarlierEnds,
+    Attempts,
+    Jobs,
+    /// Array jobs that ended without a record, under the number of their array.
+    Rests,
+}
+
+impl Source {
+    pub const ALL: [Source; 4] = [Source::EarlierEnds, Source::Attempts, Source::Jobs, Source::Rests];
+}
+
 #[derive(Default)]
 pub struct Taken {
-    pub jobs: Records,
-    /// The same for attempts.
-    pub attempts: Records,
+    /// For each source.
+    pub records: [Records; 4],
     /// Copies, because a record may hold on to a far larger buffer.
     pub bytes: Vec<u8>,
     /// The size of the records that equal the one before them, and share its position. They count towards the limit,
     /// because each becomes a row.
     shared_bytes: usize,
-    /// Where the jobs and attempts are for which there was no room.
+    /// Where the records are for which there was no room.
     pub missed: Places,
     /// Shards that this node has begun to lead, so that their earlier ends were not passed on.
     pub begun: BTreeSet<u16>,
@@ -78,6 +92,9 @@ pub struct Ends {
     /// Wakes the history when this node begins to lead a shard. Jobs that end before the shard's archive has been read
     /// are processed twice.
     pub leads_more: Notify,
+    /// The days from whose files the rows of retried jobs must be removed, and what wakes the merger for that.
+    pub retried_days: Mutex<BTreeSet<u16>>,
+    pub removal_due: Notify,
     /// Whether the history's last write has failed.
     pub fails: AtomicBool,
     /// Since when each round of the history has succeeded but left jobs for the next, and when the last one ended.
@@ -122,18 +139,9 @@ impl Ends {
         !self.fails.load(Ordering::Relaxed)
     }
 
-    /// Takes the number, time and record of each job. Does nothing before [`enable`](Self::enable), and so on a
-    /// node without a history.
-    pub fn add(&self, shard: u16, ended: &[(u64, u64, Bytes)]) {
-        self.add_to(|taken| &mut taken.jobs, shard, ended);
-    }
-
-    /// The same for attempts.
-    pub fn add_attempts(&self, shard: u16, ended: &[(u64, u64, Bytes)]) {
-        self.add_to(|taken| &mut taken.attempts, shard, ended);
-    }
-
-    fn add_to(&self, list: fn(&mut Taken) -> &mut Records, shard: u16, ended: &[(u64, u64, Bytes)]) {
+    /// Takes records with their numbers and times. Does nothing before [`enable`](Self::enable), and so on a node without
+    /// a history.
+    pub fn add(&self, source: Source, shard: u16, ended: &[(u64, u64, Bytes)]) {
         if ended.is_empty() {
             return;
         }
@@ -151,7 +159,7 @@ impl Ends {
                     taken.bytes.extend_from_slice(record);
                     previous = place;
                 }
-                list(taken).push((shard, *seq, previous.clone()));
+                taken.records[source as usize].push((shard, *seq, previous.clone()));
             } else {
                 include(&mut taken.missed, (day_of(*time_ms), shard), *seq..seq + 1);
             }
@@ -205,7 +213,7 @@ mod tests {
         for seq in [1, 2, 3] {
             ends.take();
             ends.set_written(seq == 1);
-            ends.add(3, &[(seq, 0, "a".into())]);
+            ends.add(Source::Jobs, 3, &[(seq, 0, "a".into())]);
             tokio::time::advance(Duration::from_secs(10)).await;
         }
         assert_eq!(ends.lag().as_secs(), 30);
@@ -221,7 +229,7 @@ mod tests {
         let (ends, third) = (Ends::default(), Bytes::from(vec![1; BYTES_MAX / 3]));
         ends.enable();
         let wakes = [1, 2, 3, 4].map(|seq| {
-            ends.add(3, &[(seq, 0, third.clone())]);
+            ends.add(Source::Jobs, 3, &[(seq, 0, third.clone())]);
             ends.write_due.notified().now_or_never().is_some()
         });
         assert_eq!(wakes, [false, true, false, false]);
@@ -231,10 +239,10 @@ mod tests {
     fn equal_records_of_one_shard_share_a_copy() {
         let ends = Ends::default();
         ends.enable();
-        ends.add(3, &[(1, 0, "ab".into()), (2, 0, "ab".into()), (3, 0, "ac".into())]);
-        ends.add(4, &[(1, 0, "ac".into())]);
+        ends.add(Source::Jobs, 3, &[(1, 0, "ab".into()), (2, 0, "ab".into()), (3, 0, "ac".into())]);
+        ends.add(Source::Jobs, 4, &[(1, 0, "ac".into())]);
         let taken = ends.take();
-        assert_eq!(taken.jobs, [(3, 1, 0..2), (3, 2, 0..2), (3, 3, 2..4), (4, 1, 4..6)]);
+        assert_eq!(taken.records[Source::Jobs as usize], [(3, 1, 0..2), (3, 2, 0..2), (3, 3, 2..4), (4, 1, 4..6)]);
         assert_eq!(taken.bytes, b"abacac");
     }
 
@@ -242,16 +250,16 @@ mod tests {
     fn jobs_without_room_leave_their_place() {
         let (ends, half) = (Ends::default(), Bytes::from(vec![1; BYTES_MAX / 2]));
         ends.begin(3);
-        ends.add(3, &[(1, 0, half.clone())]);
+        ends.add(Source::Jobs, 3, &[(1, 0, half.clone())]);
         let first = ends.take();
-        assert!(first.jobs.is_empty() && first.begun == [3].into());
+        assert!(first.records[Source::Jobs as usize].is_empty() && first.begun == [3].into());
 
         ends.enable();
         let ended = [(5, 0), (6, 0), (9, 0), (7, 0), (8, DAY_MS)].map(|(seq, time)| (seq, time, half.clone()));
-        ends.add(3, &[(4, 0, Bytes::new())]);
-        ends.add(3, &ended);
+        ends.add(Source::Jobs, 3, &[(4, 0, Bytes::new())]);
+        ends.add(Source::Jobs, 3, &ended);
         let taken = ends.take();
-        assert_eq!(taken.jobs, [(3, 5, 0..half.len()), (3, 6, 0..half.len())]);
+        assert_eq!(taken.records[Source::Jobs as usize], [(3, 5, 0..half.len()), (3, 6, 0..half.len())]);
         assert_eq!(taken.missed, [((0, 3), 7..10), ((1, 3), 8..9)].into());
     }
 }

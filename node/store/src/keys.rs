@@ -115,9 +115,12 @@ pub const ATTEMPTS: u64 = u64::MAX - 2;
 /// The number under which it has the records that jobs had before they ran again.
 pub const EARLIER_ENDS: u64 = u64::MAX - 3;
 
+/// The number under which it has the array jobs that ended without a record.
+pub const ENDED_RESTS: u64 = u64::MAX - 4;
+
 /// Whether the number in a key of the status log is that of a job or task, and none of the reserved ones.
 pub fn is_status(seq: u64) -> bool {
-    seq < EARLIER_ENDS
+    seq < ENDED_RESTS
 }
 
 /// What kind of record an archive key belongs to.

@@ -254,7 +254,11 @@ pub fn rows(changes: &Changes) -> (Vec<(Key, Option<Bytes>)>, Vec<Row>) {
             Record::SubmissionsBelow(id) => (Key::Known(*id), None),
             Record::SubmissionsFrom(id) => (Key::KnownFrom(*id), None),
             Record::Row(row) => return keyed.push(row.clone()),
-            Record::Change(..) | Record::Attempt(..) | Record::EarlierEnd(..) | Record::EndedTask(..) => return,
+            Record::Change(..)
+            | Record::Attempt(..)
+            | Record::EarlierEnd(..)
+            | Record::EndedRest(..)
+            | Record::EndedTask(..) => return,
         });
     });
     (rows, keyed)

@@ -9,7 +9,7 @@ use moso_queue::records::class::ClassKey;
 use moso_queue::records::command::{Command, EntryBuilder, Reply, read_entry};
 use moso_queue::records::dependencies::Dependencies;
 use moso_queue::records::ended::EndedTask;
-use moso_queue::records::job::{Attempt, EndedJob, Job};
+use moso_queue::records::job::{Attempt, EndedJob, EndedRest, Job};
 use moso_queue::records::task::Task;
 use moso_queue::{Effects, Machine};
 use moso_shard::wire;
@@ -47,6 +47,7 @@ pub(super) fn read_record(what: &str, bytes: &[u8]) -> Result<Value, String> {
         "dependencies" => again(Dependencies::decode_body(copy, 3), Dependencies::encode),
         "shard" => again(MetaRecord::decode(copy), |record, out| out.extend(record.encode())),
         "ended_job" => again(EndedJob::decode(2, copy), EndedJob::encode),
+        "ended_rest" => again(EndedRest::decode(1, copy), EndedRest::encode),
         "ended_task" => again(EndedTask::decode(1, copy), EndedTask::encode),
         "attempt" => again(Attempt::decode(2, copy), Attempt::encode),
         "checked" => read_row::<moso_queue::records::rows::batch::Checked>(bytes),

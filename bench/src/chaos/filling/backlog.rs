@@ -23,7 +23,7 @@ pub struct Backlog(pub [Arc<Plain>; 3]);
 impl Backlog {
     pub fn new(run: &Arc<Run>) -> Backlog {
         Backlog(QUEUES.map(|queue| {
-            let destiny = if queue == "delete" { Destiny::IsKilled { is_array: false } } else { Destiny::Runs };
+            let destiny = if queue == "delete" { Destiny::IsKilled } else { Destiny::Runs };
             Arc::new(Plain { bodies: Bodies(1_024..=32_768), destiny, ..Plain::new(run, TASK_JOBS, 0) })
         }))
     }

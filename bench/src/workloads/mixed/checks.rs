@@ -63,8 +63,10 @@ pub struct Rows {
 /// Before `is_final`, tasks that are yet to be killed have some rows too.
 pub fn history_rows(rows: Rows, tally: &Tally, is_final: bool) -> Result<()> {
     compare_count("finished jobs in its history", rows.finished, tally.finished..=tally.finished)?;
-    compare_count("failed jobs in its history", rows.unsuccessful, tally.failed..=tally.failed)?;
-    let killed = tally.in_killed_tasks - tally.killed_in_arrays..=tally.in_killed_tasks;
+    // A job that is retried counts only with its last end.
+    let failed = tally.failed - tally.retried;
+    compare_count("failed jobs in its history", rows.unsuccessful, failed..=failed)?;
+    let killed = tally.in_killed_tasks..=tally.in_killed_tasks;
     if is_final { compare_count("jobs of killed tasks in its history", rows.in_killed_tasks, killed) } else { Ok(()) }
 }
 
@@ -115,12 +117,12 @@ mod tests {
 
     #[test]
     fn history_fails_for_missing_extra_or_late_rows() {
-        let tally = Tally { finished: 9, failed: 2, in_killed_tasks: 5, killed_in_arrays: 2, ..Tally::default() };
+        let tally = Tally { finished: 9, failed: 3, retried: 1, in_killed_tasks: 5, ..Tally::default() };
         let passes = |[finished, unsuccessful, in_killed_tasks]: [u64; 3]| {
             history_rows(Rows { finished, unsuccessful, in_killed_tasks }, &tally, true).is_ok()
         };
-        assert!(passes([9, 2, 3]) && passes([9, 2, 5]));
-        assert_eq!([[8, 2, 5], [10, 2, 5], [9, 1, 5], [9, 2, 2]].map(passes), [false; 4]);
+        assert!(passes([9, 2, 5]));
+        assert_eq!([[8, 2, 5], [10, 2, 5], [9, 1, 5], [9, 3, 5], [9, 2, 4]].map(passes), [false; 5]);
         assert!(history_lag(120.0).is_ok() && history_lag(121.0).is_err());
     }
 }

@@ -1,8 +1,9 @@
-//! The layout of the history: Parquet files with a row for each end of a job, which nodes write and `moso-history`
+//! The layout of the history: Parquet files with a row for each job that has ended, which nodes write and `moso-history`
 //! reads.
 //!
 //! There is a folder for each day (UTC), such as `day=2030-01-31`. `moso-parquet` describes the files in it. Its
 //! folder [`ATTEMPTS`] has files of the same kinds, with a row for each attempt that ended on that day.
+//! Its folder [`RETRIED`] has the rows that the day has lost, because their jobs were retried.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -13,6 +14,10 @@ const DATE_MS_MAX: u64 = 253_402_300_799_000;
 pub const DAY_PREFIX: &str = "day=";
 /// The folder in a day's folder that has its attempts. Readers of whole folders, such as pandas, skip names like this.
 pub const ATTEMPTS: &str = "_attempts";
+/// The folder in a day's folder that has the ends of jobs which were retried afterwards. These rows do not count as jobs.
+pub const RETRIED: &str = "_retried";
+/// Extension of the files in [`RETRIED`], which a search for the files of jobs must not find either.
+pub const RETRIED_EXTENSION: &str = "retried";
 /// Extension of the files of jobs.
 pub const EXTENSION: &str = "parquet";
 /// Extension of the files of attempts. They are Parquet too, but a recursive search for the files of jobs must not find

@@ -4,8 +4,9 @@ use super::Machine;
 use crate::machine::tables::Logged;
 use crate::records::command::Reply;
 use crate::records::effect::Effects;
-use crate::records::job::{Attempt, EndedJob, Job, Progress, Reason, Report, StepOf};
+use crate::records::job::{Attempt, EndedJob, EndedRest, Job, Progress, Reason, Report, StepOf};
 use moso_proto::{JobState, pilot};
+use std::ops::Range;
 use std::sync::Arc;
 
 impl Machine {
@@ -104,16 +105,30 @@ impl Machine {
     }
 
     /// Keeps the end and the last attempt of a job that runs again, and so loses its record.
-    pub(super) fn keep_earlier(&self, task: u64, end: EndedJob, effects: &mut Effects) {
-        // The leader makes up a record for an array job that had none. The history must not gain a row from that.
-        let may_be_made_up = end.job.attempt == 0 && self.tasks[&task].array;
-        if self.level.tracks_history() && !may_be_made_up {
+    pub(super) fn keep_earlier(&self, end: EndedJob, effects: &mut Effects) {
+        if self.level.tracks_history() {
             let record = effects.record_of(&end);
             effects.earlier_ends.push((end.job.seq, end.ended_ms, record));
         }
         if self.level.keeps_attempts() && end.has_attempt() {
             keep(&Attempt::of(end), effects);
         }
+    }
+
+    /// Keeps for the history that these jobs of an array have just ended without a record.
+    pub(super) fn keep_rest(&self, seq: u64, jobs: Vec<Range<u64>>, effects: &mut Effects) {
+        let task = &self.tasks[&seq];
+        let first = EndedJob {
+            job: task.unmade(jobs[0].start),
+            key: self.classes.get(task.class).key.clone(),
+            created_ms: task.created_ms,
+            ended_ms: self.now_ms,
+            worker: Default::default(),
+            report: Report::default(),
+            step: task.role.map(|role| StepOf { workflow: self.number_of(task), role }),
+        };
+        let record = effects.record(|out| EndedRest { jobs, first }.encode(out));
+        effects.ended_rests.push((seq, self.now_ms, record));
     }
 
     fn take_progress(&mut self, job: &Job) -> Progress {

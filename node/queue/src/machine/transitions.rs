@@ -224,7 +224,9 @@ impl Machine {
             effects.unready += u64::from(count);
         }
         task.rest_end = Some(crate::records::task::RestEnd { state, code, time_ms: now });
+        let jobs = task.rest_numbers().map(|(start, end)| start..end).collect();
         task.rest = Vec::new();
+        self.keep_rest(task_seq, jobs, effects);
         self.unmade -= u64::from(count);
         self.ended_jobs += u64::from(count);
         count

@@ -29,6 +29,8 @@ pub enum Record<'a> {
     Attempt(u64, u64, &'a [u8]),
     /// The record that a job had before it ran again: number, end time, record.
     EarlierEnd(u64, u64, &'a [u8]),
+    /// Array jobs that have ended without a record: number of the array, end time, record.
+    EndedRest(u64, u64, &'a [u8]),
     /// A body to keep although its job or array has ended: number, end time.
     Kept(u64, u64),
     /// An ended job: number, end time, record. An empty record deletes the stored one, with what was kept of the job.
@@ -71,6 +73,7 @@ struct Rows {
     changes: Vec<Change>,
     attempts: Vec<(u64, u64, Bytes)>,
     earlier_ends: Vec<(u64, u64, Bytes)>,
+    ended_rests: Vec<(u64, u64, Bytes)>,
     ended_jobs: Vec<(u64, u64, Bytes)>,
     ended_tasks: Vec<(u64, u64, Bytes)>,
     indexed_tasks: BTreeSet<u64>,
@@ -85,8 +88,8 @@ struct Rows {
 
 impl Rows {
     /// The records that are stored under the day on which they ended.
-    fn archived(&self) -> [&Vec<(u64, u64, Bytes)>; 4] {
-        [&self.ended_jobs, &self.ended_tasks, &self.attempts, &self.earlier_ends]
+    fn archived(&self) -> [&Vec<(u64, u64, Bytes)>; 5] {
+        [&self.ended_jobs, &self.ended_tasks, &self.attempts, &self.earlier_ends, &self.ended_rests]
     }
 }
 
@@ -120,6 +123,7 @@ impl Unwritten {
         rows.changes.append(&mut effects.changes);
         rows.attempts.append(&mut effects.attempts);
         rows.earlier_ends.append(&mut effects.earlier_ends);
+        rows.ended_rests.append(&mut effects.ended_rests);
         if effects.jump.is_some_and(|jump| jump.to_ms < jump.from_ms) {
             rows.eras.push((rows.ended_jobs.len(), rows.ended_tasks.len()));
         }
@@ -131,6 +135,7 @@ impl Unwritten {
             rows.changes.retain(|change| !rows.erased.contains_key(&change.seq));
             rows.attempts.retain(|(seq, ..)| !rows.erased.contains_key(seq));
             rows.earlier_ends.retain(|(seq, ..)| !rows.erased.contains_key(seq));
+            rows.ended_rests.retain(|(seq, ..)| !rows.erased.contains_key(seq));
             rows.bodies_kept.retain(|(seq, _)| !rows.erased.contains_key(seq));
         }
         rows.keyed.append(&mut effects.rows);
@@ -257,6 +262,16 @@ impl Changes {
         &self.rows.attempts
     }
 
+    /// See [`Effects::earlier_ends`].
+    pub fn earlier_ends(&self) -> &[(u64, u64, Bytes)] {
+        &self.rows.earlier_ends
+    }
+
+    /// See [`Effects::ended_rests`].
+    pub fn ended_rests(&self) -> &[(u64, u64, Bytes)] {
+        &self.rows.ended_rests
+    }
+
     /// See [`Effects::indexed_tasks`].
     pub fn indexed_tasks(&self) -> &BTreeSet<u64> {
         &self.rows.indexed_tasks
@@ -310,6 +325,7 @@ impl Changes {
         rows.changes.iter().zip(0..).for_each(|(change, n)| put(Record::Change(n, change)));
         rows.attempts.iter().for_each(|(seq, time, record)| put(Record::Attempt(*seq, *time, record)));
         rows.earlier_ends.iter().for_each(|(seq, time, record)| put(Record::EarlierEnd(*seq, *time, record)));
+        rows.ended_rests.iter().for_each(|(seq, time, record)| put(Record::EndedRest(*seq, *time, record)));
         rows.ended_jobs.iter().for_each(|(seq, time, record)| put(Record::EndedJob(*seq, *time, record)));
         rows.ended_tasks.iter().for_each(|(seq, time, record)| put(Record::EndedTask(*seq, *time, record)));
         rows.bodies_kept.iter().for_each(|&(seq, time)| put(Record::Kept(seq, time)));

@@ -56,8 +56,10 @@ pub struct Effects {
     pub changes: Vec<Change>,
     /// [Attempts](crate::records::job::Attempt) that have ended: number of the job, end time, record.
     pub attempts: Vec<(u64, u64, Bytes)>,
-    /// The records that jobs lose because they run again: number, end time, record. The history may still lack them.
+    /// The records that jobs lose because they run again: number, end time, record. The history removes their rows.
     pub earlier_ends: Vec<(u64, u64, Bytes)>,
+    /// [Array jobs that ended without a record](crate::records::job::EndedRest): number of the array, end time, record.
+    pub ended_rests: Vec<(u64, u64, Bytes)>,
     /// Ended jobs: number, end time, record. If the record is empty, the stored one is deleted.
     pub ended_jobs: Vec<(u64, u64, Bytes)>,
     /// The same for tasks.
@@ -171,6 +173,7 @@ impl Effects {
         self.changes.clear();
         self.attempts.clear();
         self.earlier_ends.clear();
+        self.ended_rests.clear();
         self.ended_jobs.clear();
         self.ended_tasks.clear();
         self.indexed_tasks.clear();

@@ -1,8 +1,10 @@
 //! The record of a live job, which is small. The body is stored separately.
 
 mod attempt;
+mod rest;
 
 pub use attempt::{Attempt, Progress};
+pub use rest::EndedRest;
 
 use crate::base::codec::{Get, Put};
 use crate::base::error::Error;

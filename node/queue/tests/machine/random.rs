@@ -208,8 +208,7 @@ fn run_from(level: u32, steps: &[Step]) -> Store {
     }
     store.check_bodies(&machine);
     check_records(&store);
-    let ended = store.ended_jobs.len() as u64;
-    assert!(ended <= machine.ended_jobs(), "array jobs never made have no record");
+    assert_eq!(store.ends, machine.ended_jobs(), "the history learns of each end once");
     store
 }
 

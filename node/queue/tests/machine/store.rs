@@ -5,7 +5,7 @@ use moso_proto::ShardId;
 use moso_queue::machine::MetaRecord;
 use moso_queue::records::command::Extend;
 use moso_queue::records::ended::EndedTask;
-use moso_queue::records::job::EndedJob;
+use moso_queue::records::job::{EndedJob, EndedRest};
 use moso_queue::records::rows::{self, Row};
 use moso_queue::{ArchivedTask, Effects, Machine};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,6 +28,10 @@ pub struct Store {
     pub submissions: BTreeMap<[u8; 16], [u8; 16]>,
     pub ended_jobs: BTreeMap<u64, Bytes>,
     pub ended_tasks: BTreeMap<u64, Bytes>,
+    /// Array jobs that have ended without a record.
+    pub ended_rests: Vec<std::ops::Range<u64>>,
+    /// How many ends the history has been told of.
+    pub ends: u64,
     /// Jobs and arrays that ended without success, whose bodies are kept.
     pub kept: BTreeSet<u64>,
     pub rows: BTreeMap<Vec<u8>, Bytes>,
@@ -62,9 +66,16 @@ impl Store {
         for seq in effects.bodies_dropped.iter().copied().chain(rerun) {
             self.kept.remove(&seq);
         }
+        for (seq, time, record) in &effects.ended_rests {
+            let EndedRest { jobs, first } = EndedRest::decode(*seq, record.clone()).unwrap();
+            assert!(first.job.state.is_final() && (first.job.seq, first.ended_ms) == (jobs[0].start, *time));
+            self.ends += jobs.iter().map(|jobs| jobs.end - jobs.start).sum::<u64>();
+            self.ended_rests.extend(jobs);
+        }
         for (seq, ..) in &effects.earlier_ends {
             let ends_here = effects.ended_jobs.iter().any(|(ended, _, record)| ended == seq && !record.is_empty());
-            assert!(ends_here || self.ended_jobs.contains_key(seq), "job {seq} has an earlier end, but had no record");
+            let was_rest = self.ended_rests.iter().any(|jobs| jobs.contains(seq));
+            assert!(ends_here || was_rest || self.ended_jobs.contains_key(seq), "job {seq} had not ended");
         }
         for (seq, time, record) in &effects.ended_jobs {
             if record.is_empty() {
@@ -77,6 +88,7 @@ impl Store {
             let ended = EndedJob::decode(*seq, record.clone()).unwrap();
             assert!(ended.job.state.is_final() && ended.ended_ms == *time);
             assert!(self.ended_jobs.insert(*seq, record.clone()).is_none(), "job {seq} ended twice");
+            self.ends += 1;
         }
         for (seq, time, record) in &effects.ended_tasks {
             if record.is_empty() {

@@ -1,6 +1,6 @@
 //! Reads those parts of the shards' archives that may have jobs which the history lacks.
 
-use crate::node_state::ends::{Places, include};
+use crate::node_state::ends::{Places, Source, include};
 use bytes::Bytes;
 use moso_base::error::Result;
 use moso_store::keys::EndedKind;
@@ -16,18 +16,7 @@ const PAGE_JOBS: usize = 1_000;
 type Page = Vec<(u64, Bytes)>;
 pub type Stores = BTreeMap<u16, Arc<StateStore>>;
 
-/// A kind of record in the archive, and of row in the history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Table {
-    Attempts,
-    Jobs,
-}
-
-impl Table {
-    pub const ALL: [Table; 2] = [Table::Attempts, Table::Jobs];
-}
-
-/// What is still to be read of a table.
+/// What is still to be read of a source.
 #[derive(Default)]
 pub struct Unread {
     /// Shards of which all days are.
@@ -51,12 +40,12 @@ impl Unread {
 
     /// The next numbers and records in one of these stores, with their shard; the last days first. `None`: there are no
     /// more.
-    pub fn next_page(&mut self, table: Table, stores: &Stores) -> Result<Option<(u16, Page)>> {
+    pub fn next_page(&mut self, source: Source, stores: &Stores) -> Result<Option<(u16, Page)>> {
         for (&shard, store) in stores {
             if self.whole.contains(&shard) {
                 for day in store.ended_days(0..=u16::MAX)? {
-                    // A day is thinned only once the history has it.
-                    if !store.is_thinned(day)? {
+                    // A day is thinned only once the history has it, but its jobs may be retried later.
+                    if source == Source::EarlierEnds || !store.is_thinned(day)? {
                         include(&mut self.places, (day, shard), 0..u64::MAX);
                     }
                 }
@@ -66,9 +55,11 @@ impl Unread {
         let last = |places: &Places| places.keys().rev().find(|(_, shard)| stores.contains_key(shard)).copied();
         let Some(place) = last(&self.begun).max(last(&self.places)) else { return Ok(None) };
         let seqs = self.begun.remove(&place).or_else(|| self.places.remove(&place)).unwrap_or_default();
-        let page = match table {
-            Table::Attempts => stores[&place.1].first_attempts(place.0, seqs.clone(), PAGE_JOBS),
-            Table::Jobs => page(&stores[&place.1], place.0, &seqs),
+        let page = match source {
+            Source::EarlierEnds => stores[&place.1].first_earlier_ends(place.0, seqs.clone(), PAGE_JOBS),
+            Source::Rests => stores[&place.1].first_ended_rests(place.0, seqs.clone(), PAGE_JOBS),
+            Source::Attempts => stores[&place.1].first_attempts(place.0, seqs.clone(), PAGE_JOBS),
+            Source::Jobs => page(&stores[&place.1], place.0, &seqs),
         };
         match &page {
             Ok(page) if page.len() < PAGE_JOBS => {}
@@ -79,19 +70,12 @@ impl Unread {
     }
 }
 
-/// The ends of the first of these jobs: [`PAGE_JOBS`] if there are so many, and the rest of the last job's.
+/// The records of the first [`PAGE_JOBS`] of these jobs.
 fn page(store: &StateStore, day: u16, seqs: &Range<u64>) -> Result<Page> {
     // No job has the number 0: its task comes before it.
     let rows = store.scan_ended(EndedKind::Job, Some((day, seqs.start.saturating_sub(1))), PAGE_JOBS)?;
     let rows = rows.into_iter().take_while(|(of, seq, _)| *of == day && *seq < seqs.end);
-    let mut page: Page = rows.map(|(_, seq, record)| (seq, record)).collect();
-    let end_of = |page: &Page| page.get(PAGE_JOBS - 1).map_or(seqs.end, |(last, _)| last + 1);
-    // These are read second, because a retry may move a record there at any moment.
-    page.extend(store.first_earlier_ends(day, seqs.start..end_of(&page), PAGE_JOBS)?);
-    page.sort_by_key(|(seq, _)| *seq);
-    let end = end_of(&page);
-    page.retain(|(seq, _)| *seq < end);
-    Ok(page)
+    Ok(rows.map(|(_, seq, record)| (seq, record)).collect())
 }
 
 #[cfg(test)]
@@ -106,7 +90,7 @@ mod tests {
         let (directory, rocks) = (tempfile::tempdir().unwrap(), SharedRocks::new(&SharedOptions::default()).unwrap());
         let store = StateStore::open(directory.path(), 1, &rocks).unwrap();
         let (mut batch, mut stored) = (store.writer(), Vec::new());
-        // Pages are filled by last ends, by earlier ends, and by both. The second day has only earlier ends.
+        // Jobs have a last end, earlier ends, or both. The second day has only earlier ends.
         for (day, seqs, has_last, earlier) in
             [(0, 1..1_500, true, 0), (0, 1_500..3_000, false, 3), (0, 3_000..4_500, true, 1), (1, 7..9, false, 1)]
         {
@@ -122,10 +106,13 @@ mod tests {
         store.commit(batch, Applied { index: 1, term: 1 }, Some(&Default::default())).unwrap();
 
         let (stores, mut read) = (Stores::from([(1, Arc::new(store))]), Vec::new());
-        let mut unread = Unread { whole: [1].into(), ..Unread::default() };
-        while let Some((_, page)) = unread.next_page(Table::Jobs, &stores).unwrap() {
-            assert!(page.len() < PAGE_JOBS + 3, "{}", page.len());
-            read.extend(page);
+        for source in Source::ALL {
+            let mut unread = Unread { whole: [1].into(), ..Unread::default() };
+            while let Some((_, page)) = unread.next_page(source, &stores).unwrap() {
+                assert!(page.len() < PAGE_JOBS + 3, "{}", page.len());
+                assert!(page.iter().all(|(_, record)| record.ends_with(b" 0") == (source == Source::Jobs)));
+                read.extend(page);
+            }
         }
         read.sort();
         stored.sort();

@@ -1,14 +1,16 @@
-//! Merges the parts of days that are over. A wrong clock makes that early or late, and does no other harm.
+//! Removes the rows of retried jobs, and merges the parts of days that are over. A wrong clock makes that early or late,
+//! and does no other harm.
 
 use super::background::{self, Shutdown};
 use crate::node_state::NodeState;
 use moso_parquet::Listing;
 use moso_proto::history::day_folder;
-use std::collections::BTreeMap;
+use moso_queue::meta::limits::DAY_MS;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 /// Interval between looks at the days that have parts. A day is merged if nothing has changed in it since the last one.
@@ -17,6 +19,8 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const SURVEY_MS: u64 = 600_000;
 /// All nodes have written a day's last jobs this long after its end, ms.
 const SETTLED_MS: u64 = 180_000;
+/// Removing rows takes at most one part in this many of the time, because it may write a whole day again.
+const REMOVAL_PART: u64 = 10;
 
 /// A day's files, and the sizes of those that are being written.
 type Seen = (Listing, Vec<u64>);
@@ -28,11 +32,18 @@ struct Merger {
     days: BTreeMap<PathBuf, Option<Seen>>,
     /// When all days were last looked at, and which was the first one that was not over.
     surveyed: Option<(u64, PathBuf)>,
+    /// The days that may have rows of retried jobs, and when to go on with them, by the monotonic clock.
+    retried: BTreeSet<PathBuf>,
+    removal_ms: u64,
 }
 
 pub async fn run(folder: PathBuf, node_state: Arc<NodeState>, mut stopping: watch::Receiver<bool>) {
-    let mut merger = Merger { folder, node: node_state.node, days: BTreeMap::new(), surveyed: None };
+    let (days, retried) = Default::default();
+    let mut merger = Merger { folder, node: node_state.node, days, surveyed: None, retried, removal_ms: 0 };
     loop {
+        for day in std::mem::take(&mut *node_state.ends().retried_days.lock()) {
+            merger.retried.insert(merger.folder.join(day_folder(u64::from(day) * DAY_MS)));
+        }
         let clock = node_state.clock;
         let look = move |shutdown: &Shutdown| {
             merger.look(clock.mono_ms(), clock.wall_ms(), shutdown);
@@ -40,8 +51,10 @@ pub async fn run(folder: PathBuf, node_state: Arc<NodeState>, mut stopping: watc
         };
         let Some(looked) = background::run(stopping.clone(), look).await else { return };
         merger = looked;
-        if tokio::time::timeout(INTERVAL, stopping.wait_for(|stopping| *stopping)).await.is_ok() {
-            return;
+        tokio::select! {
+            () = tokio::time::sleep(INTERVAL) => {}
+            () = node_state.ends().removal_due.notified() => {}
+            _ = stopping.wait_for(|stopping| *stopping) => return,
         }
     }
 }
@@ -54,7 +67,13 @@ impl Merger {
             for day in moso_parquet::folders(&self.folder, 0).unwrap_or_default() {
                 self.days.entry(day).or_default();
             }
+            self.retried.extend(moso_parquet::days(&self.folder, 0).unwrap_or_default());
             self.surveyed = Some((mono_ms, open.clone()));
+        }
+        if mono_ms >= self.removal_ms {
+            let began = Instant::now();
+            self.retried.retain(|day| remove_retried(day, self.node, shutdown));
+            self.removal_ms = mono_ms + began.elapsed().as_millis() as u64 * REMOVAL_PART;
         }
         self.days.retain(|day, seen| {
             tend(day, *day < open, seen, self.node, shutdown).unwrap_or_else(|error| {
@@ -67,10 +86,25 @@ impl Merger {
     }
 }
 
+/// Ends the work when the node begins to stop.
+fn pace(shutdown: &Shutdown) -> io::Result<()> {
+    if shutdown.has_begun() { Err(io::ErrorKind::Interrupted.into()) } else { shutdown.check() }
+}
+
+/// Returns whether to try again soon.
+fn remove_retried(day: &Path, node: u32, shutdown: &Shutdown) -> bool {
+    let Err(error) = moso_parquet::remove_retried(day, node, &mut || pace(shutdown)) else { return false };
+    // Another node may get in the way.
+    let is_passing = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::Interrupted);
+    if !is_passing {
+        tracing::warn!(%error, "cannot remove the rows of retried jobs from one day's history files; will retry");
+    }
+    is_passing
+}
+
 /// Returns whether to look at the day again soon.
 fn tend(day: &Path, is_over: bool, seen: &mut Option<Seen>, node: u32, shutdown: &Shutdown) -> io::Result<bool> {
-    let mut pace = || if shutdown.has_begun() { Err(io::ErrorKind::Interrupted.into()) } else { shutdown.check() };
-    pace()?;
+    pace(shutdown)?;
     let listing = Listing::of(day)?;
     if listing.is_being_replaced() {
         return moso_parquet::finish_merge(day).map(|()| true);
@@ -85,7 +119,7 @@ fn tend(day: &Path, is_over: bool, seen: &mut Option<Seen>, node: u32, shutdown:
         *seen = now;
         return Ok(true);
     }
-    match moso_parquet::merge(day, node, &mut pace) {
+    match moso_parquet::merge(day, node, &mut || pace(shutdown)) {
         Ok(0) => {}
         Ok(parts) => tracing::info!(day = %day.display(), parts, "merged one day's history files"),
         // Another node was faster.

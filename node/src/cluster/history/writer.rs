@@ -1,22 +1,23 @@
 //! Collects ended jobs, and decides when they are worth a file.
 
-use super::archive::{Stores, Table, Unread};
+use super::archive::{Stores, Unread};
 use super::background::Shutdown;
 use crate::model::views;
 use crate::node_state::NodeState;
-use crate::node_state::ends::{Taken, include};
+use crate::node_state::ends::{Source, Taken, include};
 use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error::damaged_record;
 use moso_parquet::{Day, Layout, Row};
 use moso_proto::ShardId;
-use moso_proto::history::{ATTEMPTS, day_folder};
+use moso_proto::history::{ATTEMPTS, RETRIED, day_folder};
 use moso_proto::v1::JobView;
 use moso_queue::meta::MetaView;
 use moso_queue::meta::limits::DAY_MS;
-use moso_queue::records::job::{Attempt, EndedJob};
+use moso_queue::records::job::{Attempt, EndedJob, EndedRest};
 use moso_queue::records::retention::HistoryMark;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,6 +32,15 @@ const FILE_EVERY_MS: u64 = 60_000;
 const BURST_FILES: u64 = 60;
 /// Number of days whose files are watched: those written last.
 const WATCHED_DAYS: usize = 2;
+
+/// The kinds of files in a day. They are written in this order, so a job's earlier end stops counting before its next one
+/// appears.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Table {
+    Retried,
+    Attempts,
+    Jobs,
+}
 
 /// Limits the number of small files.
 #[derive(Default)]
@@ -57,12 +67,15 @@ pub struct Writer {
     is_prepared: bool,
     has_collected: bool,
     is_catching_up: bool,
-    /// For each table.
-    archive: [Unread; 2],
+    /// For each source.
+    archive: [Unread; 4],
+    /// Array jobs that become rows when there is room, because millions may end at once: their day, the row of one of
+    /// them, and their IDs.
+    rests: VecDeque<(u16, Row, Range<u64>)>,
     /// Rows that may be new, by day.
     waiting: BTreeMap<(u16, Table), Vec<Row>>,
     /// Days with the files of each table. The one written last comes last.
-    watched: Vec<(u16, [Day; 2])>,
+    watched: Vec<(u16, [Day; 3])>,
     allowance: Allowance,
     /// Whether the writer has had an archive to read since the files were last complete.
     is_behind: bool,
@@ -86,6 +99,7 @@ impl Writer {
             has_collected: false,
             is_catching_up: false,
             archive,
+            rests: VecDeque::new(),
             waiting,
             watched,
             allowance,
@@ -107,7 +121,7 @@ impl Writer {
         let unread = self.unread_shards();
         self.marks
             .iter()
-            .filter(|(shard, _)| self.waiting.is_empty() && !unread.contains(shard))
+            .filter(|(shard, _)| self.waiting.is_empty() && self.rests.is_empty() && !unread.contains(shard))
             .map(|(shard, mark)| (*shard, *mark))
             .collect()
     }
@@ -134,7 +148,8 @@ impl Writer {
             return self;
         }
         self.has_collected = true;
-        let Taken { mut jobs, attempts, bytes, missed, begun, marks, is_urgent, .. } = self.node_state.ends().take();
+        let Taken { records, bytes, missed, begun, marks, is_urgent, .. } = self.node_state.ends().take();
+        let [earlier_ends, attempts, mut jobs, rests] = records;
         self.marks.extend(marks);
         self.is_urgent |= is_urgent;
         // A file is sorted by job, and records are much cheaper to sort than rows.
@@ -148,10 +163,11 @@ impl Writer {
         let today = day_of(self.node_state.clock.wall_ms());
         self.waiting.entry((today, Table::Jobs)).or_default().reserve(jobs.len());
         self.waiting.entry((today, Table::Attempts)).or_default().reserve(jobs.len() + attempts.len());
-        for (shard, seq, place) in attempts {
-            self.push(Table::Attempts, shard, (seq, bytes.slice(place)));
-            if shutdown.check().is_err() {
-                break;
+        for (source, records) in
+            [(Source::EarlierEnds, earlier_ends), (Source::Attempts, attempts), (Source::Rests, rests)]
+        {
+            for (shard, seq, place) in records.into_iter().take_while(|_| shutdown.check().is_ok()) {
+                self.push(source, shard, (seq, bytes.slice(place)));
             }
         }
         for same in jobs.chunk_by(|a, b| a.2 == b.2) {
@@ -181,10 +197,10 @@ impl Writer {
     pub fn write(mut self, stores: Stores, is_last: bool, shutdown: &Shutdown) -> Writer {
         self.is_behind |= !self.unread_shards().is_empty();
         self.is_catching_up =
-            self.knows_objects() && Table::ALL.map(|table| self.read(table, &stores, shutdown)).contains(&true);
+            self.knows_objects() && Source::ALL.map(|source| self.read(source, &stores, shutdown)).contains(&true);
         drop(stores);
         let now_ms = self.node_state.clock.mono_ms();
-        let has_read_all = self.unread_shards().is_empty();
+        let has_read_all = self.unread_shards().is_empty() && self.rests.is_empty();
         // Jobs from an archive may already have waited for a whole interval on the shard's previous leader.
         let is_overdue = self.is_behind && has_read_all && self.catch_up_allowance.allows(now_ms);
         if std::mem::take(&mut self.is_urgent)
@@ -199,6 +215,9 @@ impl Writer {
                     Ok(0) => {}
                     Ok(bytes) => {
                         metrics::counter!("moso_history_written_bytes_total").increment(bytes);
+                        if table == Table::Retried {
+                            self.node_state.ends().retried_days.lock().insert(day);
+                        }
                         if days.insert(day) {
                             self.allowance.spend(now_ms);
                             if is_overdue {
@@ -213,6 +232,9 @@ impl Writer {
                     }
                 }
             }
+            if !self.node_state.ends().retried_days.lock().is_empty() {
+                self.node_state.ends().removal_due.notify_one();
+            }
             self.node_state.ends().fails.store(!self.waiting.is_empty(), Ordering::Relaxed);
             metrics::gauge!("moso_history_failing").set(u8::from(!self.waiting.is_empty()));
         }
@@ -223,11 +245,17 @@ impl Writer {
     }
 
     /// Returns whether it has stopped because enough rows wait.
-    fn read(&mut self, table: Table, stores: &Stores, shutdown: &Shutdown) -> bool {
+    fn read(&mut self, source: Source, stores: &Stores, shutdown: &Shutdown) -> bool {
         let most = WAITING_MAX.min(self.waiting() + FILE_JOBS);
-        while self.waiting() < most && !shutdown.has_begun() && shutdown.check().is_ok() {
-            match self.archive[table as usize].next_page(table, stores) {
-                Ok(Some((shard, page))) => page.into_iter().for_each(|record| self.push(table, shard, record)),
+        loop {
+            if source == Source::Rests && !self.expand_rests(most.saturating_sub(self.waiting())) {
+                return true;
+            }
+            if self.waiting() >= most || shutdown.has_begun() || shutdown.check().is_err() {
+                break;
+            }
+            match self.archive[source as usize].next_page(source, stores) {
+                Ok(Some((shard, page))) => page.into_iter().for_each(|record| self.push(source, shard, record)),
                 Ok(None) => break,
                 Err(error) => {
                     tracing::warn!(%error, "cannot read archived jobs to write them to the history files; will retry");
@@ -238,15 +266,28 @@ impl Writer {
         self.waiting() >= most
     }
 
-    /// The rows that wait for the table that has more.
-    fn waiting(&self) -> usize {
-        let of = |table| self.waiting.iter().filter(|((_, of), _)| *of == table).map(|(_, rows)| rows.len()).sum();
-        usize::max(of(Table::Attempts), of(Table::Jobs))
+    /// Makes at most `room` rows for array jobs without a record. Returns whether none are left.
+    fn expand_rests(&mut self, mut room: usize) -> bool {
+        while let Some((day, row, jobs)) = self.rests.front_mut().filter(|_| room > 0) {
+            let rows = self.waiting.entry((*day, Table::Jobs)).or_default();
+            let before = rows.len();
+            rows.extend(jobs.take(room).map(|job| row.with_job(job)));
+            room -= rows.len() - before;
+            self.rests.pop_front_if(|(.., jobs)| Range::is_empty(jobs));
+        }
+        self.rests.is_empty()
     }
 
-    fn push(&mut self, table: Table, shard: u16, (seq, record): (u64, Bytes)) {
+    /// The rows that wait for the table that has most.
+    fn waiting(&self) -> usize {
+        let mut rows = [0; 3];
+        self.waiting.iter().for_each(|((_, table), waiting)| rows[*table as usize] += waiting.len());
+        rows.into_iter().max().unwrap_or(0)
+    }
+
+    fn push(&mut self, source: Source, shard: u16, (seq, record): (u64, Bytes)) {
         if let Some((of, same, view)) = &mut self.previous
-            && (table, shard) == (Table::Jobs, *of)
+            && (source, shard) == (Source::Jobs, *of)
             && *same == record
         {
             view.job_id = ShardId(shard).id(seq);
@@ -254,26 +295,41 @@ impl Writer {
         }
         // Reading takes long enough for a new queue to have jobs that ended.
         let meta = &self.node_state.meta.load_full();
-        let pushed = match table {
-            Table::Attempts => Attempt::decode(seq, record).map(|attempt| self.push_attempt(shard, &attempt, meta)),
-            Table::Jobs => {
+        let pushed = match source {
+            Source::EarlierEnds => EndedJob::decode(seq, record).map(|ended| {
+                let rows = self.waiting.entry((day_of(ended.ended_ms), Table::Retried)).or_default();
+                Row::push(rows, &view_of(shard, &ended, meta));
+            }),
+            Source::Attempts => Attempt::decode(seq, record).map(|attempt| self.push_attempt(shard, &attempt, meta)),
+            Source::Jobs => {
                 EndedJob::decode(seq, record.clone()).map(|ended| self.push_job(shard, record, &ended, meta))
             }
+            Source::Rests => EndedRest::decode(seq, record).map(|rest| self.push_rest(shard, rest, meta)),
         };
         if let Err(error) = pushed {
             tracing::error!(error = %damaged_record(shard, seq, &error), "job history: skipped a damaged record");
         }
     }
 
+    fn push_rest(&mut self, shard: u16, EndedRest { jobs, first }: EndedRest, meta: &MetaView) {
+        let (mut rows, id) = (Vec::new(), |seq| ShardId(shard).id(seq));
+        Row::push(&mut rows, &view_of(shard, &first, meta));
+        let day = day_of(first.ended_ms);
+        self.rests.extend(jobs.into_iter().map(|jobs| (day, rows[0].clone(), id(jobs.start)..id(jobs.end - 1) + 1)));
+    }
+
     /// Adds jobs that have the same record. The first one's rows are copied if its view can be reused.
     fn push_same(&mut self, shard: u16, mut seqs: impl Iterator<Item = u64> + Clone, record: &Bytes) {
         while let Some(seq) = seqs.next() {
-            self.push(Table::Jobs, shard, (seq, record.clone()));
+            self.push(Source::Jobs, shard, (seq, record.clone()));
             let Some((of, same, view)) = &self.previous else { continue };
             if *of != shard || same != record {
                 continue;
             }
-            for table in Table::ALL.into_iter().filter(|table| *table == Table::Jobs || !view.attempts.is_empty()) {
+            for table in [Table::Attempts, Table::Jobs]
+                .into_iter()
+                .filter(|table| *table == Table::Jobs || !view.attempts.is_empty())
+            {
                 let rows = self.waiting.entry((day_of(view.ended_ms), table)).or_default();
                 if let Some(first) = rows.last().cloned() {
                     rows.extend(seqs.clone().map(|seq| first.with_job(ShardId(shard).id(seq))));
@@ -284,8 +340,7 @@ impl Writer {
     }
 
     fn push_job(&mut self, shard: u16, record: Bytes, ended: &EndedJob, meta: &MetaView) {
-        let mut view = views::ended_job(ShardId(shard), ended, meta);
-        set_kind(&mut view);
+        let mut view = view_of(shard, ended, meta);
         if ended.has_attempt() {
             view.attempts = vec![views::attempts::last(&view, meta)];
         }
@@ -305,12 +360,12 @@ impl Writer {
         Row::push(self.waiting.entry((day_of(view.ended_ms), Table::Attempts)).or_default(), &view);
     }
 
-    fn day(&mut self, day: u16) -> &mut [Day; 2] {
+    fn day(&mut self, day: u16) -> &mut [Day; 3] {
         let files = match self.watched.iter().position(|(watched, _)| *watched == day) {
             Some(at) => self.watched.remove(at).1,
             None => {
                 let jobs = self.folder.join(day_folder(u64::from(day) * DAY_MS));
-                [jobs.join(ATTEMPTS), jobs].map(|folder| Day::new(folder, self.node_state.node))
+                [jobs.join(RETRIED), jobs.join(ATTEMPTS), jobs].map(|folder| Day::new(folder, self.node_state.node))
             }
         };
         // Old days from the archive must not displace the one on which jobs end now.
@@ -342,6 +397,12 @@ impl Writer {
     }
 }
 
+fn view_of(shard: u16, ended: &EndedJob, meta: &MetaView) -> JobView {
+    let mut view = views::ended_job(ShardId(shard), ended, meta);
+    set_kind(&mut view);
+    view
+}
+
 /// Gives every row a kind, so that all files have that column.
 fn set_kind(view: &mut JobView) {
     if view.body_type.is_empty() {
@@ -364,7 +425,7 @@ fn push_rows(waiting: &mut BTreeMap<(u16, Table), Vec<Row>>, view: &JobView) {
 mod tests {
     use super::*;
     use crate::shards::local::tests::leader;
-    use moso_queue::records::command::{Command, EntryBuilder, JobResult, Outcome, Submit};
+    use moso_queue::records::command::{Action, Command, EntryBuilder, JobResult, Outcome, Submit, Target};
     use moso_queue::{ClassKey, Effects, Machine};
     use moso_store::keys::EndedKind;
     use moso_store::state::{Applied, StateStore};
@@ -431,13 +492,48 @@ mod tests {
 
         let (_, seq, record) = stores[&1].scan_ended(EndedKind::Job, None, 1).unwrap().remove(0);
         node_state.ends().enable();
-        node_state.ends().add(1, &[(seq + 3, 0, record)]);
+        node_state.ends().add(Source::Jobs, 1, &[(seq + 3, 0, record)]);
         let mut writer = round(writer);
         assert_eq!(writer.waiting(), 1, "a job that has just ended waits as usual");
 
         writer.catch_up_allowance = used_up();
         node_state.ends().begin(1);
         assert_eq!(round(writer).waiting(), 4, "leaders that keep changing do not cause a file each time");
+    }
+
+    #[test]
+    fn a_killed_array_is_written_from_the_archive_a_file_at_a_time() {
+        let (directory, node_state) = (tempfile::tempdir().unwrap(), leader().0.node_state.clone());
+        let (class, array) = (ClassKey { queue: 1, cores: 1, ..ClassKey::default() }, FILE_JOBS as u32 + 7);
+        let (mut entry, mut effects) = (EntryBuilder::default(), Effects::default());
+        entry.push_command(&Command::Submit(Submit { class, array, ..Submit::default() }.into()));
+        entry.push_command(&Command::Act {
+            action: Action::Kill(9),
+            targets: vec![Target::Rest(1)],
+            actor: "a".into(),
+        });
+        Machine::new(ShardId(1)).apply(entry.finish(1_000), &mut effects, &mut Vec::new()).unwrap();
+        let stores = archive(&directory.path().join("state"), 0);
+        let mut batch = stores[&1].writer();
+        batch.put_ended_rest(0, 1, &effects.ended_rests[0].2);
+        stores[&1].commit(batch, Applied { index: 2, term: 1 }, None).unwrap();
+        node_state.meta.publish(moso_queue::meta::example::view(1, &[("queue", "Q", "{}")]));
+        node_state.ends().begin(1);
+        node_state.ends().add_mark(1, HistoryMark::default());
+        let (_running, stopping) = tokio::sync::watch::channel(false);
+        let (history, shutdown) = (directory.path().join("history"), Shutdown(stopping));
+        let round = |writer: Writer| writer.collect(&shutdown).write(stores.clone(), false, &shutdown);
+
+        let writer = round(Writer::new(history.clone(), node_state.clone()));
+        assert!(writer.is_catching_up() && writer.written_marks().is_empty());
+        let writer = round(writer);
+        assert!(!writer.is_catching_up() && writer.written_marks().len() == 1);
+        let day = history.join(day_folder(0));
+        let rows = |file: &moso_parquet::Entry| {
+            moso_parquet::Reader::open(&day.join(&file.name)).unwrap().rows(0, &mut || Ok(())).unwrap()
+        };
+        let jobs = moso_parquet::Listing::of(&day).unwrap().files.iter().flat_map(rows).collect::<Vec<_>>();
+        assert!(jobs.iter().map(|row| row.key().0 as u64).eq((2..).take(array as usize).map(|seq| ShardId(1).id(seq))));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use moso_base::error::{Result, damaged_record};
 use moso_queue::Machine;
 use moso_queue::meta::limits::DAY_MS;
 use moso_queue::records::ended::EndedTask;
-use moso_queue::records::job::{Attempt, EndedJob};
+use moso_queue::records::job::{Attempt, EndedJob, EndedRest};
 use moso_queue::records::task::Task;
 use moso_store::StateStore;
 use moso_store::keys::EndedKind;
@@ -132,6 +132,11 @@ fn verify_rows(store: &StateStore, machine: &Machine, report: &mut Report<'_>) -
         damage.take().map_or(Ok(()), Err)?;
         store.earlier_ends(day, 0..u64::MAX, |seq, record| {
             damage = EndedJob::decode(seq, record).err().map(|error| damaged_record(shard, seq, &error));
+            damage.is_none()
+        })?;
+        damage.take().map_or(Ok(()), Err)?;
+        store.ended_rests(day, 0..u64::MAX, |seq, record| {
+            damage = EndedRest::decode(seq, record).err().map(|error| damaged_record(shard, seq, &error));
             damage.is_none()
         })?;
         damage.map_or(Ok(()), Err)?;

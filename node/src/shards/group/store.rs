@@ -1,13 +1,11 @@
 //! A replica's state in RocksDB.
 
-use crate::node_state::ends::Ends;
+use crate::node_state::ends::{Ends, Source};
 use crate::shards::state_writer::{Outcome, StateWrite, StateWriter};
-use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error::Error;
 use moso_proto::ShardId;
 use moso_queue::machine::unwritten::Record;
-use moso_queue::records::retention::HistoryMark;
 use moso_shard::core::Write;
 use moso_shard::group::{Progress, Store};
 use moso_shard::jobs::Jobs;
@@ -35,20 +33,8 @@ pub trait Records: Machine<Changes: Send> + 'static {
     /// Adds the changes to a batch.
     fn put(write: &Write<Self>, batch: &mut StateBatch<'_>);
 
-    /// Number, time and record of the jobs that have ended.
-    fn ended_jobs(_changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
-        &[]
-    }
-
-    /// The moment in the log at which the changes end.
-    fn history_mark(_changes: &Self::Changes) -> Option<HistoryMark> {
-        None
-    }
-
-    /// Number, time and record of the attempts that have ended.
-    fn attempts(_changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
-        &[]
-    }
+    /// Tells the history what has ended.
+    fn pass_ends(_changes: &Self::Changes, _shard: u16, _ends: &Ends) {}
 }
 
 impl Records for Jobs {
@@ -60,16 +46,12 @@ impl Records for Jobs {
         changes.bytes()
     }
 
-    fn ended_jobs(changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
-        changes.ended_jobs()
-    }
-
-    fn attempts(changes: &Self::Changes) -> &[(u64, u64, Bytes)] {
-        changes.attempts()
-    }
-
-    fn history_mark(changes: &Self::Changes) -> Option<HistoryMark> {
-        Some(changes.history_mark)
+    fn pass_ends(changes: &Self::Changes, shard: u16, ends: &Ends) {
+        ends.add(Source::EarlierEnds, shard, changes.earlier_ends());
+        ends.add(Source::Attempts, shard, changes.attempts());
+        ends.add(Source::Jobs, shard, changes.ended_jobs());
+        ends.add(Source::Rests, shard, changes.ended_rests());
+        ends.add_mark(shard, changes.history_mark);
     }
 
     fn put(write: &Write<Self>, batch: &mut StateBatch<'_>) {
@@ -183,11 +165,7 @@ impl<M: Records> Store<M> for GroupStore {
 
     fn write(&mut self, write: Write<M>) {
         if let Some((shard, ends)) = &self.ends {
-            ends.add(*shard, M::ended_jobs(&write.changes));
-            ends.add_attempts(*shard, M::attempts(&write.changes));
-            if let Some(mark) = M::history_mark(&write.changes) {
-                ends.add_mark(*shard, mark);
-            }
+            M::pass_ends(&write.changes, *shard, ends);
         }
         self.ends.take_if(|_| !self.leads);
         let quick = M::count(&write.changes) <= QUICK_RECORDS && write.log_bytes <= QUICK_BYTES;
@@ -280,6 +258,7 @@ pub fn put(batch: &mut StateBatch<'_>, record: Record<'_>, position: Position) {
         }
         Record::Attempt(seq, time_ms, bytes) => batch.put_attempt(day_of(time_ms), seq, bytes),
         Record::EarlierEnd(seq, time_ms, bytes) => batch.put_earlier_end(seq, time_ms, bytes),
+        Record::EndedRest(seq, time_ms, bytes) => batch.put_ended_rest(day_of(time_ms), seq, bytes),
         Record::Kept(seq, time_ms) => batch.keep_body(day_of(time_ms), seq),
         Record::EndedJob(seq, time_ms, bytes) => batch.put_ended_job(day_of(time_ms), seq, bytes),
         Record::EndedTask(seq, time_ms, bytes) => batch.put_ended_task(day_of(time_ms), seq, bytes),

@@ -153,7 +153,7 @@ impl StateStore {
             for day in self.stored_days(first_day..=u16::MAX)? {
                 let log = [seq, seq + 1].map(|seq| keys::history_key(day, seq, 0, 0));
                 let under = |number| [seq, seq + 1].map(|seq| keys::history_key(day, number, seq, 0));
-                for [first, end] in [log, under(keys::ATTEMPTS), under(keys::EARLIER_ENDS)] {
+                for [first, end] in [log, under(keys::ATTEMPTS), under(keys::EARLIER_ENDS), under(keys::ENDED_RESTS)] {
                     let mut iter = self.iter(HIST, &first, &end, ReadOptions::default());
                     iter.seek_to_first();
                     while let Some(key) = iter.key() {

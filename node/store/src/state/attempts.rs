@@ -1,5 +1,5 @@
-//! The earlier runs of jobs: their attempts, and the ends of those that ran again. These records are in the status log,
-//! and are deleted with it.
+//! What the history needs beside the archive: attempts, the ends of jobs that ran again, and those of array jobs without
+//! a record. These records are in the status log, and are deleted with it.
 
 use super::{HIST, StateBatch, StateStore};
 use crate::keys;
@@ -7,7 +7,7 @@ use bytes::Bytes;
 use moso_base::clock::day_of;
 use moso_base::error::Result;
 use moso_queue::base::limits::DAY_MS;
-use moso_queue::records::job::Attempt;
+use moso_queue::records::job::{Attempt, EndedRest};
 use rocksdb::ReadOptions;
 use std::ops::{Range, RangeInclusive};
 
@@ -28,6 +28,11 @@ impl StateStore {
         self.runs(keys::EARLIER_ENDS, day, jobs, f)
     }
 
+    /// The same for the [jobs without a record](EndedRest) of the arrays with these numbers.
+    pub fn ended_rests(&self, day: u16, arrays: Range<u64>, f: impl FnMut(u64, Bytes) -> bool) -> Result<()> {
+        self.runs(keys::ENDED_RESTS, day, arrays, f)
+    }
+
     /// The attempts of the first of these jobs: `limit` records if there are so many, and the rest of the last job's.
     pub fn first_attempts(&self, day: u16, jobs: Range<u64>, limit: usize) -> Result<Vec<(u64, Bytes)>> {
         self.first_runs(keys::ATTEMPTS, day, jobs, limit)
@@ -36,6 +41,11 @@ impl StateStore {
     /// The same for their earlier ends.
     pub fn first_earlier_ends(&self, day: u16, jobs: Range<u64>, limit: usize) -> Result<Vec<(u64, Bytes)>> {
         self.first_runs(keys::EARLIER_ENDS, day, jobs, limit)
+    }
+
+    /// The same for the ended rests of arrays.
+    pub fn first_ended_rests(&self, day: u16, arrays: Range<u64>, limit: usize) -> Result<Vec<(u64, Bytes)>> {
+        self.first_runs(keys::ENDED_RESTS, day, arrays, limit)
     }
 
     fn runs(&self, under: u64, day: u16, jobs: Range<u64>, mut f: impl FnMut(u64, Bytes) -> bool) -> Result<()> {
@@ -65,6 +75,10 @@ impl StateStore {
 impl StateBatch<'_> {
     pub fn put_attempt(&mut self, day: u16, seq: u64, record: &[u8]) {
         self.put_history(day, keys::ATTEMPTS, seq, Attempt::position(record), record);
+    }
+
+    pub fn put_ended_rest(&mut self, day: u16, array: u64, record: &[u8]) {
+        self.put_history(day, keys::ENDED_RESTS, array, EndedRest::position(record), record);
     }
 
     /// Stores the record of a job that ended at this time, and now runs again.

@@ -19,8 +19,8 @@ const GROUPS: usize = 30;
 
 /// Summarize ended jobs and attempts.
 ///
-/// Includes jobs that are no longer stored in the cluster. The history files can also be read with DuckDB
-/// (`read_parquet('DIR/*/*.parquet')`) and pandas (`read_parquet('DIR')`).
+/// Includes jobs that are no longer stored in the cluster. A job that was retried counts once, with its last end.
+/// The history files can also be read with DuckDB (`read_parquet('DIR/*/*.parquet', union_by_name = true)`).
 #[derive(Debug, Args)]
 pub struct History {
     /// Columns to group by, such as `day,queue` or `error`. Accepts any column of the history files, plus `day`,
@@ -139,7 +139,11 @@ impl History {
             Usage(format!("cannot start duckdb, which --query requires ({error}): install it, or use --by and --where"))
         })?;
         out.raw(&ended.stdout)?;
-        if ended.status.success() { Ok(()) } else { bail!("duckdb failed to run the query") }
+        match ended.status.success() {
+            true => Ok(()),
+            false if snapshot.is_outdated() => bail!("a history file was replaced during the query: run it again"),
+            false => bail!("duckdb failed to run the query"),
+        }
     }
 }
 

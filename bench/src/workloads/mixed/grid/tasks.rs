@@ -73,7 +73,7 @@ impl TaskPlan {
     }
 
     pub fn destiny(&self) -> Destiny {
-        self.killed_after.map_or(Destiny::Runs, |_| Destiny::IsKilled { is_array: self.is_array })
+        self.killed_after.map_or(Destiny::Runs, |_| Destiny::IsKilled)
     }
 
     pub fn submission(&self, spec: &Spec, noise: &Noise, queue: &str, is_damaged: bool) -> Submission {

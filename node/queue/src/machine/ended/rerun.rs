@@ -68,7 +68,7 @@ impl Machine {
             let seq = job.job.seq;
             match self.bring_back(task, job, body, attempts, effects) {
                 true => {
-                    self.keep_earlier(task, earlier, effects);
+                    self.keep_earlier(earlier, effects);
                     back.push(seq);
                 }
                 false => tally.refuse(ActRefusal::Ended, 1, seq),
