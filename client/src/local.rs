@@ -4,7 +4,7 @@ use crate::discovery::discover::{ConnectError, Discovery};
 use rustix::process::{Pid, geteuid, test_kill_process};
 use serde::{Deserialize, Serialize};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 /// Name of the private file with the local cluster instead of which the user has chosen a context.
@@ -152,15 +152,8 @@ pub fn read_private(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// # Errors
 /// If the file cannot be written.
 pub fn write_private(path: &Path, value: &impl Serialize) -> io::Result<()> {
-    let text = serde_json::to_vec(value)?;
     // Other commands may read or write the file meanwhile.
-    let new = path.with_extension(format!("{:016x}", rand::random::<u64>()));
-    let file = std::fs::File::options().write(true).create_new(true).mode(0o600).open(&new);
-    let written = file.and_then(|mut file| io::Write::write_all(&mut file, &text));
-    written.and_then(|()| std::fs::rename(&new, path)).map_err(|error| {
-        let _ = std::fs::remove_file(&new);
-        named(path, &error)
-    })
+    moso_proto::file::replace(path, serde_json::to_vec(value)?, 0o600).map_err(|error| named(path, &error))
 }
 
 fn named(path: &Path, error: &io::Error) -> io::Error {

@@ -8,6 +8,7 @@
 mod auth;
 mod cluster;
 pub mod code;
+pub mod file;
 mod grpc;
 pub mod id;
 mod job;

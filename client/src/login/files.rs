@@ -5,8 +5,8 @@ use crate::discovery::discover::ConnectError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use std::fmt::Display;
-use std::fs::{DirBuilder, File, OpenOptions, TryLockError};
-use std::io::{ErrorKind, Write as _};
+use std::fs::{DirBuilder, File, TryLockError};
+use std::io::ErrorKind;
 #[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
@@ -38,14 +38,6 @@ pub fn create_folder(folder: &Path) -> Result<()> {
     builder.recursive(true).create(folder).map_err(|error| failed(folder, error))
 }
 
-fn private() -> OpenOptions {
-    let mut options = File::options();
-    #[cfg(unix)]
-    options.mode(0o600);
-    options.write(true);
-    options
-}
-
 /// `None`: there is no such file.
 pub fn read(path: &Path) -> Result<Option<String>> {
     match moso_proto::text::read(path) {
@@ -61,16 +53,7 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 
 /// Replaces a file. Readers see all of the old one or all of the new one, also after a crash.
 pub fn write(path: &Path, text: &str) -> Result<()> {
-    let new = path.with_file_name(format!(".new-{:016x}", rand::random::<u64>()));
-    let written = private().create_new(true).open(&new).and_then(|mut file| {
-        file.write_all(text.as_bytes())?;
-        file.sync_all()?;
-        std::fs::rename(&new, path)
-    });
-    written.map_err(|error| {
-        let _ = std::fs::remove_file(&new);
-        failed(path, error)
-    })
+    moso_proto::file::replace(path, text, 0o600).map_err(|error| failed(path, error))
 }
 
 pub fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
@@ -89,7 +72,10 @@ pub struct Lock(#[expect(dead_code, reason = "closing the file releases the lock
 impl Lock {
     /// `None`: another holds it.
     pub fn try_take(path: &Path) -> Result<Option<Lock>> {
-        let file = private().create(true).truncate(false).open(path).map_err(|error| failed(path, error))?;
+        let mut options = File::options();
+        #[cfg(unix)]
+        options.mode(0o600);
+        let file = options.write(true).create(true).truncate(false).open(path).map_err(|error| failed(path, error))?;
         match file.try_lock() {
             Ok(()) => Ok(Some(Lock(file))),
             Err(TryLockError::WouldBlock) => Ok(None),

@@ -5,7 +5,6 @@ use super::hooks::Hooks;
 use super::ports::Ports;
 use super::secure::{Credentials, NodeFiles};
 use serde::{Deserialize, Serialize};
-use std::io::Write as _;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
@@ -150,12 +149,7 @@ impl Record {
         let text = toml::to_string(self).expect("strings, numbers and tables are TOML");
         let path = Self::path(folder);
         // Nothing else says which nodes the folder has, so a crash must leave the old record or the new one.
-        let replace = || {
-            let mut new = tempfile::NamedTempFile::new_in(folder)?;
-            new.write_all(text.as_bytes()).and_then(|()| new.as_file().sync_all())?;
-            new.persist(&path).map(drop).map_err(|error| error.error)
-        };
-        replace().map_err(LocalError::io(path.display().to_string()))
+        moso_proto::file::replace(&path, text, 0o600).map_err(LocalError::io(path.display().to_string()))
     }
 
     fn node_config(&self, member: &Member, data: &Path, hooks: &dyn Hooks, files: Option<&NodeFiles>) -> String {

@@ -1,9 +1,9 @@
 //! The provisioner's folder, with the workers' credentials and logs.
 
 use anyhow::{Context as _, Result};
-use std::fs::{self, DirBuilder, OpenOptions};
-use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::fs::{self, DirBuilder};
+use std::io::{Read as _, Seek as _, SeekFrom};
+use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -30,13 +30,11 @@ impl Folder {
 
     /// Replaces a file in one step, as workers may be reading it.
     pub fn write(&self, name: &str, content: &[u8], mode: u32) -> Result<()> {
-        let (path, draft) = (self.path.join(name), self.path.join(format!(".{name}.{}", std::process::id())));
+        let path = self.path.join(name);
         if fs::read(&path).is_ok_and(|found| found == content) {
             return Ok(());
         }
-        let file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&draft);
-        let written = file.and_then(|mut file| file.write_all(content)).and_then(|()| fs::rename(&draft, &path));
-        written.with_context(|| format!("cannot write {}", path.display()))
+        moso_proto::file::replace(&path, content, mode).with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// The last line that a batch job has printed.

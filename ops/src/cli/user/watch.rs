@@ -51,7 +51,8 @@ impl Watch {
             let lines: String = jobs.chain(tasks).map(|line| line + "\n").collect();
             out.raw(crate::format::terminal::json(&lines).as_bytes())?;
             if let Some(file) = self.cursor.as_deref().filter(|_| cursor != request.cursor) {
-                write(file, &format!("{of}{cursor}\n")).with_context(|| file.display().to_string())?;
+                let written = moso_proto::file::replace(file, format!("{of}{cursor}\n"), 0o666);
+                written.with_context(|| file.display().to_string())?;
             }
             // A page of deleted jobs is empty too, but moves the cursor.
             if std::mem::replace(&mut request.cursor, cursor) == request.cursor {
@@ -75,11 +76,4 @@ fn read(file: &Path, of: &str) -> Result<String> {
             }
         },
     }
-}
-
-/// Writes the file in one step, so that a crash leaves the old position or the new one.
-fn write(file: &Path, text: &str) -> std::io::Result<()> {
-    let new = file.with_added_extension("new");
-    std::fs::write(&new, text)?;
-    std::fs::rename(new, file)
 }

@@ -2,9 +2,9 @@
 
 use crate::setup::files::Files;
 use anyhow::{Context, Result, bail};
-use std::fs::{DirBuilder, File, Permissions};
+use std::fs::{DirBuilder, Permissions};
 use std::io::{ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt, fchown};
+use std::os::unix::fs::{DirBuilderExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
 /// Has the files as they were installed last, to tell who has changed one since.
@@ -170,17 +170,12 @@ fn read(path: &Path) -> Result<Option<String>> {
 
 /// Replaces a file at once, so that a running program reads the old one or the new one.
 pub fn write(path: &Path, text: &str, mode: u32, group: Option<u32>) -> Result<()> {
-    let new = path.with_added_extension("new");
-    let write = || {
-        let _ = std::fs::remove_file(&new);
-        let mut file = File::options().write(true).create_new(true).mode(0o600).open(&new)?;
+    let written = moso_proto::file::replace_with(path, 0o600, |file| {
         file.write_all(text.as_bytes())?;
-        fchown(&file, None, group)?;
-        file.set_permissions(Permissions::from_mode(mode))?;
-        file.sync_all()?;
-        std::fs::rename(&new, path)
-    };
-    write().with_context(|| format!("cannot write {}", path.display()))
+        fchown(&*file, None, group)?;
+        file.set_permissions(Permissions::from_mode(mode))
+    });
+    written.with_context(|| format!("cannot write {}", path.display()))
 }
 
 #[cfg(test)]

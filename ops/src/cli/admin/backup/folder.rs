@@ -5,7 +5,7 @@ use moso_local::private;
 use moso_proto::backup::{Backup, BackupFile, LIST, LIST_BYTES_MAX};
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read};
 use std::path::Path;
 
 const READ_BYTES: usize = 1 << 20;
@@ -26,14 +26,8 @@ pub fn read(dir: &Path) -> Result<Backup> {
 
 /// Writes the list atomically and durably.
 pub fn write(dir: &Path, backup: &Backup) -> Result<()> {
-    let aside = dir.join(format!("{LIST}.new"));
-    let put = || -> std::io::Result<()> {
-        let mut file = File::create(&aside)?;
-        file.write_all(&backup.seal())?;
-        file.sync_all()?;
-        std::fs::rename(&aside, dir.join(LIST))
-    };
-    put().with_context(|| format!("writing {} in {}", LIST, dir.display()))?;
+    let written = moso_proto::file::replace(&dir.join(LIST), backup.seal(), 0o666);
+    written.with_context(|| format!("writing {} in {}", LIST, dir.display()))?;
     sync(dir)?;
     match dir.canonicalize().ok().as_deref().and_then(Path::parent) {
         Some(parent) => sync(parent),
