@@ -1,7 +1,7 @@
 //! moso's public API: identifiers, job states, error codes, the operator's objects, and the gRPC messages.
 //!
 //! Without features this crate has only plain types. The feature `messages` adds the protobuf messages, `client` and
-//! `server` the tonic stubs, and `tokens` functions that create and verify tokens and read certificates.
+//! `server` the tonic stubs, `tokens` the functions for tokens, and `certificates` a reader of certificates.
 
 #![warn(missing_docs)]
 
@@ -18,8 +18,10 @@ mod tag;
 pub mod text;
 
 // The directories only group the sources. Public paths do not include them.
+#[cfg(feature = "certificates")]
+pub use auth::certificate;
 #[cfg(feature = "tokens")]
-pub use auth::{certificate, token};
+pub use auth::token;
 pub use auth::{grant, secret};
 pub use cluster::{backup, health, level, setting, shards, view};
 #[cfg(feature = "server")]

@@ -1,6 +1,6 @@
 //! Identities, credentials and the rights that they grant.
 
-#[cfg(feature = "tokens")]
+#[cfg(feature = "certificates")]
 pub mod certificate;
 pub mod grant;
 pub mod secret;
