@@ -1,8 +1,6 @@
 //! Reads what a token says about itself.
 
 use super::printable;
-use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
 use serde_json::{Map, Value};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -13,8 +11,7 @@ pub struct Claims(Map<String, Value>);
 impl Claims {
     /// `None` if the text is not such a token.
     pub fn of(token: &str) -> Option<Claims> {
-        let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?.trim_end_matches('=')).ok()?;
-        serde_json::from_slice(&claims).ok().map(Claims)
+        moso_proto::token::unverified_claims(token).map(Claims)
     }
 
     /// When the token expires.

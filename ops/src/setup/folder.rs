@@ -247,10 +247,7 @@ pub fn host_token(workers: &Path, host: &str) -> PathBuf {
 
 /// Reads one of the cluster's own tokens. It is not verified: whoever can change it can read the authority's key.
 fn claims_in(path: &Path) -> Option<Claims> {
-    use base64::Engine as _;
-    let token = moso_proto::text::read(path).ok()?;
-    serde_json::from_slice(&base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?)
-        .ok()
+    moso_proto::token::unverified_claims(&moso_proto::text::read(path).ok()?)
 }
 
 fn grants_in(path: &Path) -> Option<Grants> {

@@ -5,13 +5,12 @@
 //! lasts as long as the token in the browser's other cookie.
 
 use super::oidc::{Provider, RefreshError, TokenKind, Tokens};
-use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use moso_client::login::Claims;
 use oauth2::RefreshToken;
 use rand::RngExt as _;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Mutex;
 
 /// Maximum number of sessions, each of a few KiB. The least recently used one makes room for a new one.
@@ -100,15 +99,16 @@ impl Session {
 
 /// When three quarters of a token's remaining life will have passed. The signature does not matter for that.
 fn refresh_time(token: &str, now: SystemTime) -> Option<SystemTime> {
-    let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let expires_s = serde_json::from_slice::<serde_json::Value>(&claims).ok()?["exp"].as_f64()?;
-    let expires = UNIX_EPOCH.checked_add(Duration::try_from_secs_f64(expires_s).ok()?)?;
+    let expires = Claims::of(token)?.expires()?;
     Some(now + expires.duration_since(now).unwrap_or_default() / 4 * 3)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::Engine as _;
+    use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+    use std::time::UNIX_EPOCH;
 
     #[test]
     fn a_token_is_refreshed_before_it_expires() {

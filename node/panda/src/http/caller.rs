@@ -4,8 +4,6 @@ use crate::node::Node;
 use axum::http::HeaderMap;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use moso_queue::Fault;
 use moso_queue::base::limits::NAME_BYTES_MAX;
 use moso_queue::leader::rights::Principal;
@@ -36,9 +34,7 @@ fn token(headers: &HeaderMap) -> Option<&str> {
 
 /// The name in a token's claims, as PanDA's clients read it: `name`, else `sub`.
 fn claimed_name(token: &str) -> Option<String> {
-    let claims = token.split('.').nth(1)?;
-    let claims = URL_SAFE_NO_PAD.decode(claims.trim_end_matches('=')).ok()?;
-    let claims: Value = serde_json::from_slice(&claims).ok()?;
+    let claims: Value = moso_proto::token::unverified_claims(token)?;
     let named = ["name", "sub"].iter().find_map(|key| claims.get(key)?.as_str());
     named.and_then(clean_name)
 }
@@ -53,6 +49,8 @@ pub fn clean_name(name: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::Engine as _;
+    use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
     fn of(authorization: &str) -> String {
         let mut headers = HeaderMap::new();

@@ -1,9 +1,10 @@
 //! Keys for tokens: the private one that signs them, and sets of public ones that verify them (JWKS, RFC 7517).
 
-use super::signature::{Header, PrivateKey, PublicKey, name};
+use super::signature::{install_provider, signer};
 use super::{Claims, TokenError};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,6 +15,24 @@ const KEYS_MAX: usize = 100;
 pub const KEY_SET_BYTES_MAX: usize = 256 * 1024;
 /// Maximum length of a key's id, bytes.
 const KEY_ID_BYTES_MAX: usize = 256;
+
+/// A public key. Unlike a [`DecodingKey`], it is for one algorithm, and can be compared.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum PublicKey {
+    Ed(Vec<u8>),
+    Ec(Vec<u8>),
+    Rsa { n: Vec<u8>, e: Vec<u8> },
+}
+
+impl PublicKey {
+    pub fn for_decoding(&self) -> (Algorithm, DecodingKey) {
+        match self {
+            PublicKey::Ed(key) => (Algorithm::EdDSA, DecodingKey::from_ed_der(key)),
+            PublicKey::Ec(key) => (Algorithm::ES256, DecodingKey::from_ec_der(key)),
+            PublicKey::Rsa { n, e } => (Algorithm::RS256, DecodingKey::from_rsa_raw_components(n, e)),
+        }
+    }
+}
 
 /// A set of public keys, by id.
 #[derive(Clone, Default, PartialEq, Eq)]
@@ -77,7 +96,7 @@ struct File {
 struct Jwk {
     kty: String,
     crv: String,
-    alg: Option<String>,
+    alg: Option<Algorithm>,
     #[serde(rename = "use")]
     purpose: Option<String>,
     kid: String,
@@ -100,14 +119,15 @@ fn usable(value: serde_json::Value) -> Option<(String, PublicKey)> {
         _ => return None,
     };
     let signs = jwk.purpose.is_none_or(|purpose| purpose == "sig");
-    let as_said = jwk.alg.is_none_or(|algorithm| algorithm == name(key.algorithm()));
+    let as_said = jwk.alg.is_none_or(|algorithm| algorithm == key.for_decoding().0);
     (signs && as_said && jwk.kid.len() <= KEY_ID_BYTES_MAX).then_some((jwk.kid, key))
 }
 
 /// The private key that signs the cluster's own tokens.
 pub struct SigningKey {
     pub(super) id: String,
-    pub(super) key: PrivateKey,
+    pub(super) algorithm: Algorithm,
+    pub(super) key: EncodingKey,
 }
 
 impl fmt::Debug for SigningKey {
@@ -122,7 +142,7 @@ impl SigningKey {
     /// # Errors
     /// [`TokenError::KeyFile`] if it is invalid.
     pub fn ed25519(pkcs8: &[u8], public: &[u8]) -> Result<SigningKey, TokenError> {
-        Ok(SigningKey { id: key_id(public), key: PrivateKey::ed25519(pkcs8)? })
+        SigningKey::new(key_id(public), Algorithm::EdDSA, EncodingKey::from_ed_der(pkcs8))
     }
 
     /// A P-256 key (PKCS#8), as other issuers use them.
@@ -130,7 +150,12 @@ impl SigningKey {
     /// # Errors
     /// The same as [`SigningKey::ed25519`].
     pub fn p256(pkcs8: &[u8], id: &str) -> Result<SigningKey, TokenError> {
-        Ok(SigningKey { id: id.to_owned(), key: PrivateKey::p256(pkcs8)? })
+        SigningKey::new(id.to_owned(), Algorithm::ES256, EncodingKey::from_ec_der(pkcs8))
+    }
+
+    fn new(id: String, algorithm: Algorithm, key: EncodingKey) -> Result<SigningKey, TokenError> {
+        signer(&algorithm, &key).map_err(unusable)?;
+        Ok(SigningKey { id, algorithm, key })
     }
 
     /// Signs a token with these claims.
@@ -146,16 +171,19 @@ impl SigningKey {
     /// # Errors
     /// The same as [`SigningKey::sign`].
     pub fn sign_any(&self, claims: &impl serde::Serialize) -> Result<String, TokenError> {
-        let header = Header::new(self.key.algorithm(), &self.id);
-        let json = |error: serde_json::Error| TokenError::Claims(error.to_string());
-        let header = serde_json::to_vec(&header).map_err(json)?;
-        self.key.sign(&header, &serde_json::to_vec(claims).map_err(json)?)
+        install_provider();
+        let header = Header { kid: Some(self.id.clone()), ..Header::new(self.algorithm) };
+        jsonwebtoken::encode(&header, claims, &self.key).map_err(unusable)
     }
 
     /// The key's id.
     pub fn id(&self) -> &str {
         &self.id
     }
+}
+
+fn unusable(error: jsonwebtoken::errors::Error) -> TokenError {
+    TokenError::KeyFile(format!("the key cannot be used: {error}"))
 }
 
 /// An Ed25519 public key as an entry of a key set.

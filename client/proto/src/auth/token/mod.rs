@@ -6,13 +6,15 @@
 mod keys;
 mod signature;
 
+pub use jsonwebtoken::Algorithm;
 pub use keys::{KEY_SET_BYTES_MAX, KeySet, SigningKey, ed25519_jwk};
-pub use signature::Algorithm;
 
 use crate::grant::{Grants, Role, audience};
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::{Header, Validation};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use signature::Parts;
-use std::time::{SystemTime, UNIX_EPOCH};
+use serde_json::Value;
 
 /// Maximum size of a token, bytes. Enough for a person in hundreds of groups.
 pub const TOKEN_BYTES_MAX: usize = 16 * 1024;
@@ -145,6 +147,12 @@ pub struct Expected<'a> {
 pub const ALGORITHMS: [(&str, Algorithm); 3] =
     [("EdDSA", Algorithm::EdDSA), ("RS256", Algorithm::RS256), ("ES256", Algorithm::ES256)];
 
+/// The claims of a token, without verifying anything. `None` if it is malformed, or they do not have this type.
+pub fn unverified_claims<C: DeserializeOwned>(token: &str) -> Option<C> {
+    // Some issuers pad the parts, although the standard forbids it.
+    jsonwebtoken::dangerous::insecure_decode_claims(token.replace('=', "")).ok()
+}
+
 /// The issuer that a token names, without verifying anything. Use it only to choose the keys.
 ///
 /// # Errors
@@ -154,10 +162,9 @@ pub fn claimed_issuer(token: &str) -> Result<String, TokenError> {
     struct Issuer {
         iss: String,
     }
-    let parts = Parts::of(short(token)?)?;
-    let claims: Issuer = serde_json::from_slice(&parts.claims)
-        .map_err(|_| TokenError::Malformed("it does not specify an issuer".to_owned()))?;
-    Ok(claims.iss)
+    header(token)?;
+    let issuer = unverified_claims(token).map(|claims: Issuer| claims.iss);
+    issuer.ok_or_else(|| TokenError::Malformed("it does not specify an issuer".to_owned()))
 }
 
 /// The id of the key that a token names, without verifying anything.
@@ -165,32 +172,25 @@ pub fn claimed_issuer(token: &str) -> Result<String, TokenError> {
 /// # Errors
 /// [`TokenError::Malformed`].
 pub fn claimed_key(token: &str) -> Result<String, TokenError> {
-    Ok(Parts::of(short(token)?)?.header.kid)
+    Ok(header(token)?.kid.unwrap_or_default())
 }
 
-fn short(token: &str) -> Result<&str, TokenError> {
+fn header(token: &str) -> Result<Header, TokenError> {
     if token.len() > TOKEN_BYTES_MAX {
         let text = format!("it is {} bytes, but the limit is {TOKEN_BYTES_MAX}", token.len());
         return Err(TokenError::Malformed(text));
     }
-    Ok(token)
+    // The library's message could quote any amount of a stranger's text.
+    let invalid = |_| TokenError::Malformed("it is not a JSON Web Token with a known signature algorithm".to_owned());
+    jsonwebtoken::decode_header(token).map_err(invalid)
 }
 
-/// A token may have one audience or several.
-#[derive(Deserialize)]
-#[serde(untagged)]
-enum Audience {
-    One(String),
-    Several(Vec<String>),
-}
-
-/// The claims that every token must have.
+/// The claims that are checked here. The library would accept a list of issuers, and knows only the system clock.
 #[derive(Deserialize)]
 struct Registered {
     iss: String,
     #[serde(rename = "sub")]
     _sub: String,
-    aud: Audience,
     #[serde(deserialize_with = "seconds")]
     exp: u64,
     #[serde(default, deserialize_with = "seconds")]
@@ -211,45 +211,39 @@ pub fn seconds<'de, D: serde::Deserializer<'de>>(from: D) -> Result<u64, D::Erro
 ///
 /// # Errors
 /// See [`TokenError`].
-pub fn verify<C: serde::de::DeserializeOwned>(token: &str, expected: &Expected<'_>) -> Result<C, TokenError> {
-    verify_at(token, expected, now_s())
+pub fn verify<C: DeserializeOwned>(token: &str, expected: &Expected<'_>) -> Result<C, TokenError> {
+    verify_at(token, expected, jsonwebtoken::get_current_timestamp())
 }
 
 /// Like [`verify`], but at the Unix time `now_s` instead of the time of the system clock.
 ///
 /// # Errors
 /// See [`TokenError`].
-pub fn verify_at<C: serde::de::DeserializeOwned>(
-    token: &str,
-    expected: &Expected<'_>,
-    now_s: u64,
-) -> Result<C, TokenError> {
-    let parts = Parts::of(short(token)?)?;
-    let header = &parts.header;
-    let named = ALGORITHMS.iter().find(|known| known.0 == header.alg).map(|known| known.1);
-    let algorithm = named.filter(|algorithm| expected.algorithms.contains(algorithm)).ok_or(TokenError::Algorithm)?;
-    if header.crit.is_some() {
-        return Err(TokenError::Malformed("it requires unsupported extensions".to_owned()));
-    }
-    let unknown = || TokenError::Key(header.kid.chars().take(64).collect());
-    let key = expected.keys.find(&header.kid).ok_or_else(unknown)?;
-    if key.algorithm() != algorithm {
+pub fn verify_at<C: DeserializeOwned>(token: &str, expected: &Expected<'_>, now_s: u64) -> Result<C, TokenError> {
+    let Header { alg, kid, .. } = header(token)?;
+    if !expected.algorithms.contains(&alg) {
         return Err(TokenError::Algorithm);
     }
-    parts.verify(key)?;
-    // Nothing in the token was trusted before this point.
+    let id = kid.unwrap_or_default();
+    let key = expected.keys.find(&id).ok_or_else(|| TokenError::Key(id.chars().take(64).collect()))?;
+    let (algorithm, key) = key.for_decoding();
+    let mut validation = Validation::new(algorithm);
+    validation.set_audience(expected.audience);
+    validation.set_required_spec_claims(&["aud"]);
+    validation.validate_exp = false;
+    signature::install_provider();
+    let verified = jsonwebtoken::decode::<Value>(token, &key, &validation).map_err(|error| match error.kind() {
+        ErrorKind::InvalidAlgorithm => TokenError::Algorithm,
+        ErrorKind::InvalidSignature => TokenError::Signature,
+        ErrorKind::InvalidAudience => TokenError::Audience,
+        ErrorKind::InvalidToken => TokenError::Malformed("it requires unsupported extensions".to_owned()),
+        ErrorKind::Base64(_) => TokenError::Malformed("a part is not base64url".to_owned()),
+        _ => TokenError::Claims(error.to_string()),
+    })?;
     let wrong = |error: serde_json::Error| TokenError::Claims(error.to_string());
-    let claims: Registered = serde_json::from_slice(&parts.claims).map_err(wrong)?;
+    let claims = Registered::deserialize(&verified.claims).map_err(wrong)?;
     if claims.iss != expected.issuer {
         return Err(TokenError::Issuer(claims.iss.chars().take(100).collect()));
-    }
-    let is_for = |audience: &String| expected.audience.contains(audience);
-    let here = match &claims.aud {
-        Audience::One(audience) => is_for(audience),
-        Audience::Several(audiences) => audiences.iter().any(is_for),
-    };
-    if !here {
-        return Err(TokenError::Audience);
     }
     if claims.exp.saturating_add(LEEWAY_S) <= now_s {
         return Err(TokenError::Expired);
@@ -257,12 +251,7 @@ pub fn verify_at<C: serde::de::DeserializeOwned>(
     if claims.nbf > now_s + LEEWAY_S {
         return Err(TokenError::Early);
     }
-    serde_json::from_slice(&parts.claims).map_err(wrong)
-}
-
-/// The current Unix time, s.
-fn now_s() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |time| time.as_secs())
+    serde_json::from_value(verified.claims).map_err(wrong)
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! Which tokens are accepted.
 
-use super::now_s as now;
 use super::*;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::get_current_timestamp as now;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _};
 use serde_json::json;
@@ -186,4 +186,61 @@ fn leading_zeros_of_an_rsa_modulus_are_ignored() {
     };
     assert_eq!(keys(&[0, 200, 0, 1]), keys(&[200, 0, 1]));
     assert_ne!(keys(&[200, 0, 1]), keys(&[200, 1]));
+}
+
+#[test]
+fn each_registered_claim_is_required_and_only_the_audience_may_be_a_list() {
+    let (own, good) = (own(), serde_json::to_value(claims()).unwrap());
+    let of = [audience(CLUSTER)];
+    let expected = Expected { issuer: &of[0], audience: &of, algorithms: &[Algorithm::EdDSA], keys: &own.keys };
+    let check = |claim: &str, value: Option<Value>| {
+        let mut claims = good.as_object().unwrap().clone();
+        claims.remove(claim);
+        claims.extend(value.map(|value| (claim.to_owned(), value)));
+        verify::<Value>(&own.key.sign_any(&claims).unwrap(), &expected).map(drop)
+    };
+    for claim in ["iss", "sub", "aud", "exp"] {
+        assert!(matches!(check(claim, None), Err(TokenError::Claims(_))), "{claim}");
+    }
+    assert!(matches!(check("iss", Some(json!(of))), Err(TokenError::Claims(_))));
+    assert_eq!(check("aud", Some(json!(["other", of[0]]))), Ok(()));
+    assert_eq!(check("aud", Some(json!([]))), Err(TokenError::Audience));
+}
+
+#[test]
+fn a_key_is_for_one_algorithm_even_if_others_are_allowed() {
+    let (own, of) = (own(), [audience(CLUSTER)]);
+    let algorithms = [Algorithm::EdDSA, Algorithm::ES256, Algorithm::RS256, Algorithm::HS256];
+    let expected = Expected { issuer: &of[0], audience: &of, algorithms: &algorithms, keys: &own.keys };
+    for algorithm in ["ES256", "RS256", "HS256"] {
+        let token = forged(&format!(r#"{{"alg":"{algorithm}"}}"#), &json!(claims()).to_string(), &[0; 64]);
+        assert_eq!(verify::<Claims>(&token, &expected), Err(TokenError::Algorithm), "{algorithm}");
+    }
+}
+
+#[test]
+fn a_token_that_openssl_signed_with_rsa_is_verified_at_the_given_time() {
+    const MODULUS: &str = "zWPwPBfmLPkOGw_JyQIk1i9rz4cNjkAktAebdXKboAqhtLGN90qCNBhvUXR9IjfS5WzqbLHiXPbyPA-I3qVPlDgUXA\
+        RB82wc8t_Wl36SL0L0m58p480CUdvyGPmn2D4I1L38GDcg2QfYgrd6Cyox9yE9stnuf_fyg4gOJohlrFU_HqZsAs0Q\
+        8ATO9tLu6jDjWVN9FdTStOGO6Dr5Cb2RnQCennCCVPzWEhqSRvDl1p0ZcebKggvZ9RSCa8RZWGwpkSXTz0ee5N3HxW\
+        Ys9B3zOSSaIeeDbFgyi8eERnczkr6G1WlW4S-YNQcdFdUCfE-ceYapLHSYPpc_zWmXJ8REkw";
+    const TOKEN: &str = "eyJhbGciOiJSUzI1NiIsInZlciI6MX0.eyAic3ViIjoiYW5uYSIsImlzcyI6ImlkcCIsImF1ZCI6Im1vc28iLCJleH\
+        AiOjIwMDB9.HGGcDSnJwgzVi9vZq19nHe_kMWn7Q8Wxso8yOW5KZVvRLEjQdV0TYIVxY071SG3vU7t7Rj9evnL9cVq\
+        LnT2m8o2nGSovAmGkapeIC2Z8Ty55egxcsZ3o-2m-FdCGIq6T6JuMaOkyj1-1SBdhGO5_MRTORC7J3SYt2K3W1sdPr\
+        07m1gsEmdbYwuRTOiJAKqidD_gnniSRM-NGowkET8nUi3oTApCxLmkxzbZi15CZQe3enWrQzMXEGI23e-mkZsWhNMC\
+        MsJMLyDfNJh8PTDKFE9X4GIJQOrFeC1q-7oXJK5t-57KTtk8astRrYg4OF4cOmjGPTJvUoxldfC11j8gbaQ";
+    let set = json!({ "keys": [{ "kty": "RSA", "alg": "RS256", "n": MODULUS, "e": "AQAB" }] });
+    let (keys, audience) = (KeySet::from_json(set.to_string().as_bytes()).unwrap(), ["moso".to_owned()]);
+    let expected = Expected { issuer: "idp", audience: &audience, algorithms: &[Algorithm::RS256], keys: &keys };
+    assert_eq!(verify_at::<Value>(TOKEN, &expected, 1_000).unwrap()["sub"], "anna");
+    assert_eq!(verify_at::<Value>(TOKEN, &expected, 2_000 + LEEWAY_S), Err(TokenError::Expired));
+    let renamed = TOKEN.replacen("YW5uYS", "YW5uYi", 1);
+    assert_eq!(verify_at::<Value>(&renamed, &expected, 1_000), Err(TokenError::Signature));
+}
+
+#[test]
+fn claims_are_read_without_a_valid_header_or_signature() {
+    assert_eq!(unverified_claims("x.e30.y"), Some(json!({})));
+    assert_eq!(unverified_claims("x.e30=.y"), Some(json!({})));
+    assert_eq!(unverified_claims::<Value>("opaque"), None);
 }

@@ -5,7 +5,6 @@ use super::report::Report;
 use crate::cli::exit;
 use crate::cli::survey::{Survey, survey};
 use crate::format::{health, text};
-use base64::Engine as _;
 use moso_client::{Client, ClientOptions, ConnectError, Discovery, Token};
 use moso_proto::health::Status;
 use moso_proto::pool::is_pool;
@@ -58,8 +57,7 @@ pub fn credentials(whose: &str, client: &Client, report: &mut Report) {
 
 /// When a token was issued and when it ends.
 fn lifetime_ms(token: &str) -> Option<(u64, u64)> {
-    let json = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let claims: serde_json::Value = serde_json::from_slice(&json).ok()?;
+    let claims: serde_json::Value = moso_proto::token::unverified_claims(token)?;
     let ms = |claim: &str| claims[claim].as_u64()?.checked_mul(1_000);
     ms("iat").zip(ms("exp"))
 }
