@@ -22,7 +22,7 @@ pub mod text;
 pub use auth::certificate;
 #[cfg(feature = "tokens")]
 pub use auth::token;
-pub use auth::{grant, secret};
+pub use auth::{grant, openid, secret};
 pub use cluster::{backup, health, level, setting, shards, view};
 #[cfg(feature = "server")]
 pub use grpc::admission;

@@ -13,7 +13,7 @@
 //! when the name is used again.
 
 use super::files::{self, Lock};
-use super::provider::REQUEST_TIME;
+use super::oauth::REQUEST_TIME;
 use super::refresh::Stored;
 use super::{Claims, Result};
 use crate::discovery::discover::ConnectError;

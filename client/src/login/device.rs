@@ -1,10 +1,9 @@
 //! The device flow (RFC 8628): the user agrees in any browser, while this process asks whether they have.
 
-use super::provider::{Document, Failure, OAuth, Tokens};
-use super::{Provider, Result, printable};
+use super::oauth::{Failure, OAuth, SECRET_METHODS, Tokens, new_pkce};
+use super::{Result, printable};
 use crate::discovery::discover::ConnectError;
-use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use moso_proto::openid::Configuration;
 use moso_proto::v1::LoginProvider;
 use serde::Deserialize;
 use serde_json::Value;
@@ -20,6 +19,12 @@ const INTERVAL_MAX: Duration = Duration::from_secs(60);
 /// How long a code is valid if the provider does not say so, and at most, s.
 const EXPIRY_S: u64 = 900;
 const EXPIRY_MAX_S: u64 = 24 * 3_600;
+
+/// A provider at which a cluster's users log in.
+#[derive(Clone, Debug)]
+pub struct Provider {
+    pub(super) offer: LoginProvider,
+}
 
 /// A login that waits for the user.
 pub struct DeviceLogin {
@@ -57,29 +62,34 @@ pub(super) struct Grant {
 }
 
 impl Provider {
+    /// The provider's address, as its tokens name it.
+    pub fn issuer(&self) -> String {
+        printable(&self.offer.issuer)
+    }
+
     /// Begins a login. `scope`: the scopes to request, separated by spaces, instead of the usual ones.
     ///
     /// # Errors
     /// If the provider cannot be reached, or does not allow the cluster's client the device flow.
     pub async fn start(self, scope: Option<&str>) -> Result<DeviceLogin> {
         let failed = |why: Failure| ConnectError::Login(format!("cannot log in at {}: {why}", self.issuer()));
-        let (oauth, document) = self.discover().await.map_err(failed)?;
-        let none = || {
+        let (mut oauth, document) = OAuth::discover(&self.offer).await.map_err(failed)?;
+        // Dex offers both ways, but knows only this one in the device flow.
+        oauth.secret_in_form = document.lists(SECRET_METHODS, "client_secret_post") == Some(true);
+        let none = |_| {
             Failure::Unavailable(
                 "the provider does not support the device flow: get a token another way and use --token-file".into(),
             )
         };
-        let endpoint = document.device_authorization_endpoint.as_deref().ok_or_else(none).map_err(failed)?;
+        let endpoint = document.text("device_authorization_endpoint").map_err(none).map_err(failed)?;
         let scopes = match scope.or(Some(&*self.offer.scope).filter(|scope| !scope.is_empty())) {
             Some(scope) => vec![scope.to_owned()],
             None => scopes(&self.offer, &document),
         };
-        let offers_pkce = document.code_challenge_methods_supported.iter().flatten().any(|method| method == "S256");
+        let offers_pkce = document.lists("code_challenge_methods_supported", "S256") == Some(true);
         let (mut pkce, mut tried) = (offers_pkce, 0);
         loop {
-            let verifier = if pkce { BASE64_URL_SAFE_NO_PAD.encode(rand::random::<[u8; 32]>()) } else { String::new() };
-            let digest = ring::digest::digest(&ring::digest::SHA256, verifier.as_bytes());
-            let challenge = BASE64_URL_SAFE_NO_PAD.encode(digest);
+            let (verifier, challenge) = if pkce { new_pkce() } else { Default::default() };
             let fields =
                 [("scope", &*scopes[tried]), ("code_challenge", &challenge), ("code_challenge_method", "S256")];
             match oauth.post::<Codes>(endpoint, &fields[..if pkce { 3 } else { 1 }]).await {
@@ -105,9 +115,9 @@ impl Provider {
 }
 
 /// The lists of scopes to try, the best first. Providers may offer a scope, and yet refuse it to a client.
-fn scopes(offer: &LoginProvider, document: &Document) -> Vec<String> {
-    let is_offered = |scope: &&str| document.scopes_supported.iter().flatten().any(|offered| offered == scope);
-    let is_likely = |scope: &&str| document.scopes_supported.is_none() || is_offered(scope);
+fn scopes(offer: &LoginProvider, document: &Configuration) -> Vec<String> {
+    let is_offered = |scope: &&str| document.lists("scopes_supported", scope) == Some(true);
+    let is_likely = |scope: &&str| document.lists("scopes_supported", scope) != Some(false);
     // Claims such as `wlcg.groups`, `groups` and `email` come only with the scope of the same name.
     let user = [Some("openid"), Some("profile").filter(is_likely), Some(&*offer.user_claim).filter(is_offered)];
     let (groups, offline) = (Some(&*offer.groups_claim).filter(is_offered), Some(OFFLINE).filter(is_likely));
@@ -161,7 +171,7 @@ impl DeviceLogin {
         let (mut wait, mut trouble) = (interval, String::new());
         while self.started.elapsed() < self.lifetime() {
             tokio::time::sleep(wait.min(self.lifetime().saturating_sub(self.started.elapsed()))).await;
-            let why = match self.oauth.post(&self.oauth.token_endpoint, &fields).await {
+            let why = match self.oauth.request_tokens(&fields).await {
                 Ok(tokens) => {
                     return Ok(Granted(Box::new(Grant { offer: self.provider.offer, oauth: self.oauth, tokens })));
                 }

@@ -2,7 +2,7 @@
 
 use super::contexts::Record;
 use super::device::Grant;
-use super::provider::TokenKind;
+use super::oauth::TokenKind;
 use super::refresh::Stored;
 use super::{Claims, Context, Contexts, Fingerprint, Granted, Result, Target, files, printable};
 use crate::client::Client;

@@ -22,17 +22,16 @@ mod device;
 mod enter;
 mod files;
 mod fingerprint;
-mod provider;
+pub mod oauth;
 mod refresh;
 mod renewal;
 mod target;
 
 pub use claims::Claims;
 pub use contexts::{Context, Contexts, LOCAL};
-pub use device::{DeviceLogin, Granted};
+pub use device::{DeviceLogin, Granted, Provider};
 pub use enter::Credentials;
 pub use fingerprint::Fingerprint;
-pub use provider::Provider;
 pub(crate) use renewal::Renewal;
 pub use target::{Target, Unconfirmed, node_address};
 

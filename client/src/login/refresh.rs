@@ -1,6 +1,6 @@
 //! A login's refresh token, and when and how it is exchanged for a new token.
 
-use super::provider::{Failure, OAuth, TokenKind, Tokens};
+use super::oauth::{Failure, OAuth, TokenKind};
 use super::{Claims, now_s};
 use serde::{Deserialize, Serialize};
 
@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 /// so that no short command ends in the middle of a renewal and loses the new refresh token.
 pub(super) const AT_START: u64 = 50;
 pub(super) const WHILE_RUNNING: u64 = 75;
-/// The errors for a refresh token that has ended: that of the standard, INDIGO IAM's, and Dex's.
-const ENDED: [&str; 3] = ["invalid_grant", "invalid_token", "invalid_request"];
 /// Pause after a failed renewal of a valid token, s, so that not every command waits for a provider that is down.
 const PAUSE_S: u64 = 30;
 /// Pause between two renewals of a token that is of no use, s.
@@ -72,11 +70,10 @@ impl Stored {
 
     /// Asks the provider, and notes the outcome. Returns the new token.
     pub async fn refresh(&mut self) -> Option<String> {
-        let fields = [("grant_type", "refresh_token"), ("refresh_token", self.refresh_token.as_deref()?)];
-        let (why, has_ended) = match self.oauth.post::<Tokens>(&self.oauth.token_endpoint, &fields).await {
+        let (why, has_ended) = match self.oauth.refresh(self.refresh_token.as_deref()?).await {
             Ok(tokens) => {
                 let token = tokens.get(self.kind).map(str::to_owned);
-                self.refresh_token = tokens.refresh_token.filter(|new| !new.is_empty()).or(self.refresh_token.take());
+                self.refresh_token = tokens.refresh_token;
                 if let Some(lifetime_s) = token.as_deref().and_then(|token| Claims::of(token)?.lifetime_s(now_s())) {
                     (self.obtained_s, self.lifetime_s, self.failed) = (now_s(), lifetime_s, None);
                     return token;
@@ -84,8 +81,7 @@ impl Stored {
                 // It need not give another ID token (OpenID Connect Core, 12.2).
                 ("the provider did not return a new token of the type that the cluster accepts".to_owned(), true)
             }
-            // Some providers quote the token.
-            Err(why) => (why.to_string().replace(fields[1].1, "…"), ENDED.iter().any(|word| why.is(word))),
+            Err(why) => (why.to_string(), why.ends_login()),
         };
         self.failed = Some((now_s(), why));
         self.refresh_token.take_if(|_| has_ended);

@@ -163,7 +163,7 @@ impl Target {
         };
         let names: Vec<String> = all.iter().map(|provider| printable(&provider.name)).collect();
         let choose = || ConnectError::Invalid(format!("use --provider to choose one of {}", names.join(", ")));
-        Ok(Provider::new(found.ok_or_else(choose)?.clone()))
+        Ok(Provider { offer: found.ok_or_else(choose)?.clone() })
     }
 }
 

@@ -4,9 +4,9 @@
 //! only once, so concurrent requests must share one refresh, which a cookie could not arrange. After a restart, a login
 //! lasts as long as the token in the browser's other cookie.
 
-use super::oidc::{Provider, RefreshError, TokenKind, Tokens};
+use super::oidc::Provider;
 use moso_client::login::Claims;
-use oauth2::RefreshToken;
+use moso_client::login::oauth::{TokenKind, Tokens};
 use rand::RngExt as _;
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ struct Session {
     kind: TokenKind,
     token: String,
     /// `None`: the provider has ended the session.
-    refresh_token: Option<RefreshToken>,
+    refresh_token: Option<String>,
     refresh_at: SystemTime,
 }
 
@@ -78,7 +78,7 @@ impl Session {
         };
         match provider.refresh(refresh_token).await {
             Ok(tokens) => {
-                // The reply need not contain an ID token (OpenID Connect Core, 12.2), nor a new refresh token.
+                // The reply need not contain an ID token (OpenID Connect Core, 12.2).
                 let token = tokens.get(self.kind);
                 let Some((token, at)) = token.and_then(|token| Some((token, refresh_time(token, SystemTime::now())?)))
                 else {
@@ -86,11 +86,11 @@ impl Session {
                     return;
                 };
                 (self.token, self.refresh_at) = (token.to_owned(), at);
-                self.refresh_token = tokens.refresh_token.or(self.refresh_token.take());
+                self.refresh_token = tokens.refresh_token;
             }
-            Err(RefreshError::Refused) => self.refresh_token = None,
-            Err(RefreshError::Failed(error)) => {
-                tracing::warn!("cannot refresh a login; will retry: {error:#}");
+            Err(error) if error.ends_login() => self.refresh_token = None,
+            Err(error) => {
+                tracing::warn!("cannot refresh a login; will retry: {error}");
                 self.refresh_at = SystemTime::now() + RETRY_PAUSE;
             }
         }

@@ -2,13 +2,14 @@
 //! and everybody with a token that the cluster accepts. Browsers keep the key or the token in cookies.
 
 use super::filter::address;
-use super::oidc::{self, Provider, Started, TokenKind};
+use super::oidc::{self, Provider, Started};
 use super::sessions::Sessions;
 use super::{PageError, PageRequest, cookies};
 use askama::Template;
 use axum::http::header::{AUTHORIZATION, HOST, LOCATION, ORIGIN, SET_COOKIE};
 use axum::http::{HeaderMap, HeaderName, Method, StatusCode};
 use axum::response::{AppendHeaders, IntoResponse, Response};
+use moso_client::login::oauth::TokenKind;
 use moso_client::{Client, ClientOptions, Code, Secret, TlsOptions, Token};
 use moso_proto::object::EVERYBODY;
 use moso_proto::object::kind;

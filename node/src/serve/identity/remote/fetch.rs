@@ -1,14 +1,11 @@
 //! Fetches keys over https.
 
 use crate::net::web::{Address, Roots, load_roots};
+use moso_proto::openid::Configuration;
 use moso_proto::token::{KEY_SET_BYTES_MAX, KeySet};
 use reqwest::Method;
 use reqwest::header::ACCEPT;
-use serde::Deserialize;
 use std::path::PathBuf;
-
-/// Path of an issuer's discovery document (OpenID Connect Discovery 1.0, section 4).
-const WELL_KNOWN: &str = ".well-known/openid-configuration";
 
 /// Where to fetch keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -29,23 +26,12 @@ fn at(text: &str) -> Result<Address, String> {
     address.map_err(|why| format!("cannot fetch keys from {text:.200?}: {why}"))
 }
 
-/// The fields that matter of a discovery document.
-#[derive(Deserialize)]
-struct Document {
-    issuer: String,
-    jwks_uri: String,
-}
-
 /// The URL of the keys, from an issuer's discovery document.
 ///
 /// # Errors
 /// A message if the document is invalid or belongs to another issuer.
 pub fn jwks_uri(document: &[u8], issuer: &str) -> Result<String, String> {
-    let wrong = |why: String| format!("invalid OpenID Connect configuration of {issuer}: {why}");
-    let Document { issuer: named, jwks_uri } = serde_json::from_slice(document).map_err(|e| wrong(e.to_string()))?;
-    if named != issuer {
-        return Err(wrong(format!("it specifies a different issuer, {named:.200?}")));
-    }
+    let jwks_uri = Configuration::parse(document, issuer)?.text("jwks_uri")?.to_owned();
     at(&jwks_uri)?;
     Ok(jwks_uri)
 }
@@ -54,7 +40,7 @@ impl Source {
     pub fn new(issuer: &str, keys: Option<&str>, ca: Option<PathBuf>) -> Result<Self, String> {
         let address = match keys {
             Some(address) => at(address)?,
-            None => at(&format!("{}/{WELL_KNOWN}", issuer.trim_end_matches('/')))?,
+            None => at(&Configuration::url(issuer))?,
         };
         Ok(Source { issuer: issuer.to_owned(), address, discovers: keys.is_none(), ca })
     }
