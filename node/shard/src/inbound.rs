@@ -137,15 +137,18 @@ fn has_repeats(members: &ConfState) -> bool {
 /// A leader trusts the index in a peer's reply, and reads its own log there.
 ///
 /// A peer never rejects entries after one that it acknowledged, so such a rejection is old and arrived late. raft-rs
-/// would go back to entries that may have been truncated since, and never send anything again.
+/// would go back to entries that may have been truncated since, and never send anything again. It goes back to
+/// the hinted index, and from there to the hinted term, so neither may precede the acknowledged entry's.
 fn check_append_response(raft: &Raft<Storage>, message: &Message) -> Result<()> {
     if raft.state != StateRole::Leader || message.term != raft.term {
         return Ok(());
     }
     let matched = raft.prs().get(message.from).map_or(0, |progress| progress.matched);
+    // The term is 0 if the entry has been truncated. raft-rs then goes no further back than the truncation.
+    let hints_earlier_term = || (1..raft.raft_log.term(matched).unwrap_or(0)).contains(&message.log_term);
     if !message.reject && message.index > raft.raft_log.last_index() {
         Err(Error::Refused("it acknowledges entries that were never sent"))
-    } else if message.reject && (message.index <= matched || message.reject_hint < matched) {
+    } else if message.reject && (message.index <= matched || message.reject_hint < matched || hints_earlier_term()) {
         Err(Error::Refused("it rejects entries that were already acknowledged"))
     } else {
         Ok(())

@@ -1,7 +1,7 @@
 //! The encoding of messages between replicas.
 //!
-//! A fixed layout instead of protobuf: payloads are slices of the receive buffer, and peers' input does not reach a
-//! general parser. Numbers are little endian. The first byte of everything is [`VERSION`].
+//! A fixed layout instead of protobuf: payloads are slices of the receive buffer, and of peers' input only
+//! configuration changes reach a general parser. Numbers are little endian. The first byte of everything is [`VERSION`].
 //!
 //! ```text
 //! message     version u8 | kind u8 | reject u8 | context length u8 | from to term log_term index commit commit_term

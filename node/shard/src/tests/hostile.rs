@@ -125,6 +125,41 @@ fn acknowledgements_of_what_was_not_sent_are_refused() {
     assert_refused(Message { from: 2, to: 1, index: 2, ..message(MessageType::MsgAppendResponse) });
 }
 
+/// raft 0.7 lets such a rejection move a follower's next index to or below its matched one.
+#[test]
+fn late_rejections_that_lead_behind_an_acknowledged_entry_are_refused() {
+    let mut cluster = Cluster::led_by_1();
+    cluster.replica(1).transfer_leader(3).unwrap();
+    cluster.settle();
+    // Replica 2 has acknowledged entry 2, the first of term 2, and does not get the next ones.
+    cluster.cut.insert(2);
+    cluster.propose(3, "third");
+    cluster.propose(3, "fourth");
+    cluster.settle();
+    let mut reject = |index, reject_hint, log_term| {
+        let reply = Message { from: 2, to: 3, term: 2, reject: true, ..message(MessageType::MsgAppendResponse) };
+        cluster.replica(3).step(Message { index, reject_hint, log_term, ..reply })
+    };
+    for (index, hint, term) in [(2, 2, 2), (3, 1, 0), (3, 2, 1), (4, 3, 1)] {
+        assert!(matches!(reject(index, hint, term), Err(Error::Refused(_))), "{index} {hint} {term}");
+    }
+    reject(3, 2, 2).unwrap();
+}
+
+/// RUSTSEC-2024-0437: a parser that recursed into unknown groups would overflow its stack here.
+#[test]
+fn deeply_nested_groups_in_a_configuration_change_are_refused() {
+    // The tag that starts a group as field 15, which no message has.
+    let groups = vec![(15 << 3) | 3; 1 << 20];
+    // The same inside of field 2, a single change, of 2^20 bytes.
+    let inside = [&[(2 << 3) | 2, 0x80, 0x80, 0x40], &groups[..]].concat();
+    for data in [groups, inside] {
+        let change = Entry { entry_type: EntryType::EntryConfChangeV2, data: data.into(), ..entry(2, 1) };
+        let message = append(|message| message.set_entries(vec![change].into()));
+        assert!(matches!(Cluster::led_by_1().replica(2).step(message), Err(Error::Refused(_))));
+    }
+}
+
 #[test]
 fn a_heartbeat_that_counts_on_missing_entries_reveals_the_loss() {
     let mut cluster = Cluster::led_by_1();
