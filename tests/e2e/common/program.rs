@@ -72,6 +72,11 @@ impl Program {
         let child = command
             .env_remove("MOSO_CONNECT")
             .env_remove("MOSO_LOG")
+            // No test may ask a cloud for the credentials of the machine or container that it runs on.
+            .env("AWS_EC2_METADATA_DISABLED", "true")
+            .env_remove("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI")
+            .env_remove("AWS_CONTAINER_CREDENTIALS_FULL_URI")
+            .env_remove("AWS_WEB_IDENTITY_TOKEN_FILE")
             .stdin(Stdio::null())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())

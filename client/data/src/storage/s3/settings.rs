@@ -117,8 +117,13 @@ impl Settings {
         let says = |file: &str, start: &str| std::fs::read_to_string(file).is_ok_and(|text| text.starts_with(start));
         let is_ec2 =
             || says("/sys/devices/virtual/dmi/id/sys_vendor", "Amazon EC2") || says("/sys/hypervisor/uuid", "ec2");
-        let named = ["web_identity_token_file", "container_credentials_relative_uri", "container_credentials_full_uri"];
-        named.iter().any(|name| self.has(name))
+        // With half of a pair, `object_store` would ask the metadata service instead, even where that is disabled.
+        let named = [
+            &["web_identity_token_file", "role_arn"][..],
+            &["container_credentials_relative_uri"],
+            &["container_credentials_full_uri", "container_authorization_token_file"],
+        ];
+        named.iter().any(|names| names.iter().all(|name| self.has(name)))
             || !self.is_on("ec2_metadata_disabled") && (self.metadata_endpoint().is_some() || is_ec2())
     }
 
@@ -283,7 +288,9 @@ s3 =
         std::fs::write(home.path().join(".aws/config"), CONFIG).unwrap();
         let keys = "[default]\r\naws_access_key_id=file\r\naws_secret_access_key = a#b\r\naws_session_token = t\r\n";
         std::fs::write(home.path().join(".aws/credentials"), keys).unwrap();
-        let all = variables.iter().copied().chain([("HOME", home.path().to_str().unwrap())]);
+        // The machine that runs the tests may have a role.
+        let fixed = [("HOME", home.path().to_str().unwrap()), ("AWS_EC2_METADATA_DISABLED", "true")];
+        let all = variables.iter().copied().chain(fixed);
         Settings::read(&all.map(|(name, value)| (name.into(), value.into())).collect())
     }
 
@@ -312,8 +319,17 @@ s3 =
         let why = |variables| read(variables).and_then(|found| found.source("b")).err().unwrap().to_string();
         assert!(why(&[("AWS_PROFILE", "none")]).contains("profile none"));
         assert!(why(&[("AWS_PROFILE", "borrowed")]).contains("export-credentials"));
-        let bare = [("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"), ("AWS_EC2_METADATA_DISABLED", "true")];
-        assert!(why(&bare).contains("no credentials"));
+        assert!(why(&[("AWS_SHARED_CREDENTIALS_FILE", "/dev/null")]).contains("no credentials"));
+    }
+
+    #[test]
+    fn an_incomplete_role_does_not_enable_the_metadata_service() {
+        for pair in [
+            [("AWS_WEB_IDENTITY_TOKEN_FILE", "token"), ("AWS_ROLE_ARN", "role")],
+            [("AWS_CONTAINER_CREDENTIALS_FULL_URI", "uri"), ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", "token")],
+        ] {
+            assert!(read(&pair).unwrap().has_role() && !read(&pair[..1]).unwrap().has_role(), "{pair:?}");
+        }
     }
 
     #[test]
