@@ -30,6 +30,17 @@ impl Queue {
         let payloads = encode_all(jobs.into_iter());
         EnqueueAll { payloads, options: K::options(), request: Request::new(self), kind: PhantomData }
     }
+
+    /// Like [`enqueue_all`](Self::enqueue_all), for a kind whose name is known only at run time.
+    pub fn enqueue_all_as<K: JobKind>(
+        &self,
+        kind: impl Into<String>,
+        jobs: impl IntoIterator<Item = K>,
+    ) -> EnqueueAll<K> {
+        let mut enqueue = self.enqueue_all(jobs);
+        enqueue.request.kind = Some(kind.into());
+        enqueue
+    }
 }
 
 /// The builder that [`Queue::enqueue_all`] returns. Its options apply to every job.

@@ -45,7 +45,13 @@ impl Queue {
         if job.body_type != kind {
             return Err(Error::invalid(format!("job {id} is of kind {:?}, not {kind:?}", job.body_type)));
         }
-        Ok(JobHandle { client: self.client.clone(), id, task_id: job.task_id, is_duplicate: false, kind: PhantomData })
+        Ok(self.job_from_ids(id, job.task_id))
+    }
+
+    /// Rebuilds a handle from its [`id`](JobHandle::id) and [`task_id`](JobHandle::task_id). Unlike [`job`](Self::job),
+    /// this does not contact the cluster, and so does not check the job's kind.
+    pub fn job_from_ids<K: JobKind>(&self, id: u64, task_id: u64) -> JobHandle<K> {
+        JobHandle { client: self.client.clone(), id, task_id, is_duplicate: false, kind: PhantomData }
     }
 
     /// Returns the caller's job that has this [unique key](super::Enqueue::unique_key). A job loses its key when it ends.
