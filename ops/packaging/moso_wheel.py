@@ -67,7 +67,8 @@ def metadata() -> bytes:
 
 
 def package_files(module: Path) -> dict[str, Path]:
-    sources = {file.name: file for file in sorted(PACKAGE.iterdir()) if file.suffix in (".py", ".pyi", ".typed")}
+    files = (file for file in sorted(PACKAGE.rglob("*")) if file.suffix in (".py", ".pyi", ".typed"))
+    sources = {file.relative_to(PACKAGE).as_posix(): file for file in files}
     return {**sources, "_native.abi3.so": module}
 
 
@@ -79,8 +80,8 @@ def linked(module: Path) -> Files:
     """Links to the package's files. With `client/python` itself on the module path, `tests` and `src` would be modules too."""
     package = ROOT / "target/editable/moso"
     shutil.rmtree(package, ignore_errors=True)
-    package.mkdir(parents=True)
     for name, file in package_files(module).items():
+        (package / name).parent.mkdir(parents=True, exist_ok=True)
         (package / name).symlink_to(file)
     return [("moso.pth", os.fsencode(package.parent) + b"\n")]
 

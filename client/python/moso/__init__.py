@@ -16,21 +16,19 @@ from typing import TYPE_CHECKING
 from . import joblib_hook
 from ._native import VERSION as __version__
 from .client import Client
-from .errors import Error, Incomplete, JobFailed, NotFound, RemoteError, Unavailable
+from .errors import EnqueueAllError, Error, Incomplete, JobFailed, NotFound, PermanentError, RemoteError, RetryAfter, Unavailable
 
 if TYPE_CHECKING:
     from .executor import Executor
-    from .periodic import Schedule, get_schedule, schedule, schedules
-    from .queries import JobQuery
-    from .queues import Context, JobHandle, PermanentError, Queue, QueueWorker, RetryAfter
+    from .periodic import Schedule, get_schedule, get_schedule_async, schedule, schedules
+    from .queues import Context, Enqueued, JobHandle, JobQuery, Queue, QueueWorker, TestJob, TestQueue, TraceContext
     from .tasks import Task, history, submit, submit_jobs, task
-    from .testing import Enqueued, TestQueue
     from .workers import Job, Worker, worker
 else:
 
     def __getattr__(name: str) -> object:
         """Loads these at their first use, because cloudpickle and logging take most of the time of an import."""
-        for module in ("periodic", "queues", "testing", "executor", "tasks", "workers") if name in __all__ else ():
+        for module in ("periodic", "queues", "executor", "tasks", "workers") if name in __all__ else ():
             if name in vars(found := importlib.import_module(f".{module}", __name__)):
                 return globals().setdefault(name, getattr(found, name))
         raise AttributeError(f"module 'moso' has no attribute {name!r}")
@@ -42,6 +40,7 @@ else:
 __all__ = [
     "Client",
     "Context",
+    "EnqueueAllError",
     "Enqueued",
     "Error",
     "Executor",
@@ -58,11 +57,14 @@ __all__ = [
     "RetryAfter",
     "Schedule",
     "Task",
+    "TestJob",
     "TestQueue",
+    "TraceContext",
     "Unavailable",
     "Worker",
     "__version__",
     "get_schedule",
+    "get_schedule_async",
     "history",
     "schedule",
     "schedules",

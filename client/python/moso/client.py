@@ -30,10 +30,21 @@ class Client:
             None if file is None else os.path.abspath(file) for file in (ca, token_file, cert, key)
         ]
         self._native = _native.Client([address for address in addresses if address], context, token, files)
-        self._addresses = self._native.connect()
+        self._addresses = self._native.connect().wait()
 
     def __repr__(self) -> str:
         return f"moso.Client({','.join(self._addresses)!r})"
+
+
+def unconnected(client: _native.Client) -> Client:
+    wrapper = Client.__new__(Client)
+    wrapper._native, wrapper._addresses = client, []
+    return wrapper
+
+
+def or_default(client: Client | None) -> Client:
+    """By default, a client that connects at its first call. Creating it therefore blocks no import and no event loop."""
+    return client or unconnected(_native.Client([], None, None, [None] * 4))
 
 
 def native(client: Client | None) -> _native.Client:

@@ -8,12 +8,14 @@ from datetime import datetime, timezone
 from typing import TYPE_CHECKING, Any, Literal
 
 from . import _native
-from .client import Client, native
+from .awaitables import awaitable, blocking
+from .client import Client, native, or_default
 from .options import Duration, Options, Path, counted, duration, encode
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
+    from ._native import Request
     from .tasks import Task
 
 Overlap = Literal["skip", "allow"]
@@ -31,9 +33,10 @@ class Schedule:
     def __repr__(self) -> str:
         return f"moso.get_schedule({self.name!r}, owner={self.owner!r})"
 
-    def view(self) -> dict[str, Any]:
+    @blocking
+    def view(self) -> Request[dict[str, Any]]:
         """Its settings, counters and last error, with the keys of `moso schedule list --json`."""
-        return dict(json.loads(self._schedules.info((self.owner, self.name))))
+        return self._schedules.info((self.owner, self.name)).then(json.loads)
 
     @property
     def next_runs(self) -> list[datetime]:
@@ -43,27 +46,46 @@ class Schedule:
     @property
     def last_task(self) -> Task | None:
         """The task that it submitted last, if any."""
+        id = self.view()["last_task_id"]
+        return None if id is None else self._task(id)
+
+    def _task(self, id: int) -> Task:
         # This import is slow, and users of `Queue` rarely need it.
         from .tasks import Task
 
-        id = self.view()["last_task_id"]
-        return None if id is None else Task(self._client, id)
+        return Task(self._client, id)
 
-    def pause(self) -> None:
+    @blocking
+    def run_now(self) -> Request[Task]:
+        """Submits its task once, with your rights. The schedule does not count that task or wait for it."""
+        return self._schedules.run_now((self.owner, self.name)).then(self._task)
+
+    @blocking
+    def pause(self) -> Request[None]:
         """Stops submitting tasks. Tasks that were already submitted continue."""
-        self._schedules.pause((self.owner, self.name))
+        return self._schedules.pause((self.owner, self.name))
 
-    def resume(self) -> None:
+    @blocking
+    def resume(self) -> Request[None]:
         """Continues with the next period. Periods that passed during the pause get no task."""
-        self._schedules.resume((self.owner, self.name))
+        return self._schedules.resume((self.owner, self.name))
 
-    def renew(self) -> None:
+    @blocking
+    def renew(self) -> Request[None]:
         """Declares the schedule again with your present rights. One that needs an operator's rights expires without this."""
-        self._schedules.renew((self.owner, self.name))
+        return self._schedules.renew((self.owner, self.name))
 
-    def remove(self) -> None:
+    @blocking
+    def remove(self) -> Request[None]:
         """Removes the schedule. Tasks that were already submitted continue."""
-        self._schedules.remove((self.owner, self.name))
+        return self._schedules.remove((self.owner, self.name))
+
+    view_async = awaitable(view)
+    run_now_async = awaitable(run_now)
+    pause_async = awaitable(pause)
+    resume_async = awaitable(resume)
+    renew_async = awaitable(renew)
+    remove_async = awaitable(remove)
 
 
 def encode_timing(name: str, cron: str, time_zone: str, overlap: Overlap, missed: Missed, expires_after: Duration | None) -> str:
@@ -134,10 +156,14 @@ def schedule(
     return Schedule(cluster, json.loads(_native.Schedules(cluster).put(timing, encoded)))
 
 
-def get_schedule(name: str, *, owner: str | None = None, client: Client | None = None) -> Schedule:
+@blocking
+def get_schedule(name: str, *, owner: str | None = None, client: Client | None = None) -> Request[Schedule]:
     """Finds one of your schedules, or one of another owner. Raises `NotFound` if there is none."""
-    cluster = native(client)
-    return Schedule(cluster, json.loads(_native.Schedules(cluster).info((owner or "", name))))
+    cluster = or_default(client)._native
+    return _native.Schedules(cluster).info((owner or "", name)).then(lambda view: Schedule(cluster, json.loads(view)))
+
+
+get_schedule_async = awaitable(get_schedule)
 
 
 def schedules(*, owner: str | None = None, client: Client | None = None) -> list[Schedule]:

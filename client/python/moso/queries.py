@@ -3,10 +3,18 @@
 from __future__ import annotations
 
 import json
+from collections.abc import AsyncIterator, Iterator
 from datetime import datetime, timezone
-from typing import Any, Literal, get_args
+from typing import TYPE_CHECKING, Any, Literal, get_args
 
 from . import _native
+from .awaitables import awaitable, blocking
+
+if TYPE_CHECKING:
+    from ._native import Request
+
+# The number of jobs that an iteration reads at once.
+PAGE = 1000
 
 State = Literal["waiting", "ready", "running", "finished", "failed", "cancelled"]
 Rows = list[dict[str, Any]]
@@ -26,6 +34,8 @@ def decode_rows(text: str) -> Rows:
 class JobQuery:
     """Some jobs of a queue, which each method finds anew. `Queue.jobs` creates it.
 
+    `for` and `async for` yield the rows of `list`, and fetch them as they are read.
+
     `retry`, `cancel` and `delete` return the number of changed `jobs`, the numbers of `skipped` jobs by reason, and
     whether a node failure has `interrupted` the counting.
     """
@@ -35,29 +45,61 @@ class JobQuery:
             raise ValueError(f"unknown state {state!r}: use one of {', '.join(get_args(State))}")
         self._queue, self._conditions = queue, json.dumps([kind, state, failure])
 
-    def count(self) -> int:
+    @blocking
+    def count(self) -> Request[int]:
         """Counts the jobs. Unless they are the failed or the running ones, this reads them all."""
         return self._queue.count_jobs(self._conditions)
 
-    def list(self, limit: int | None = None) -> Rows:
+    @blocking
+    def list(self, limit: int | None = None) -> Request[Rows]:
         """Returns each job's `id`, `kind`, `owner`, `created` and `ended`, with the keys of `JobHandle.status`."""
-        return decode_rows(self._queue.list_jobs(self._conditions, limit))
+        return self._queue.list_jobs(self._conditions).next(limit).then(decode_rows)
 
-    def failures(self) -> Rows:
+    @blocking
+    def failures(self) -> Request[Rows]:
         """Groups the failed jobs by their error. Returns the `failure`, `jobs` and `last_job` of the 1,000 largest groups."""
-        return decode_rows(self._queue.failures(self._conditions))
+        return self._queue.failures(self._conditions).then(decode_rows)
 
-    def retry(self) -> dict[str, Any]:
+    @blocking
+    def retry(self) -> Request[dict[str, Any]]:
         """Runs the failed and cancelled jobs again, each once, and ends the delay of those that await a retry."""
-        return dict(json.loads(self._queue.retry_jobs(self._conditions)))
+        return self._queue.retry_jobs(self._conditions).then(json.loads)
 
-    def cancel(self) -> dict[str, Any]:
+    @blocking
+    def cancel(self) -> Request[dict[str, Any]]:
         """Cancels the jobs that have not ended."""
-        return dict(json.loads(self._queue.cancel_jobs(self._conditions)))
+        return self._queue.cancel_jobs(self._conditions).then(json.loads)
 
-    def delete(self, *, force: bool = False) -> dict[str, Any]:
+    @blocking
+    def delete(self, *, force: bool = False) -> Request[dict[str, Any]]:
         """Deletes the jobs that have ended, with their payloads and outputs.
 
         `force` also deletes jobs that cannot be written to the history. They may then be missing from it for good.
         """
-        return dict(json.loads(self._queue.delete_jobs(self._conditions, force)))
+        return self._queue.delete_jobs(self._conditions, force).then(json.loads)
+
+    count_async = awaitable(count)
+    list_async = awaitable(list)
+    failures_async = awaitable(failures)
+    retry_async = awaitable(retry)
+    cancel_async = awaitable(cancel)
+    delete_async = awaitable(delete)
+
+    def __iter__(self) -> Iterator[dict[str, Any]]:
+        listing = self._queue.list_jobs(self._conditions)
+        while page := _next_page(listing):
+            yield from page
+
+    async def __aiter__(self) -> AsyncIterator[dict[str, Any]]:
+        listing = self._queue.list_jobs(self._conditions)
+        while page := await _next_page_async(listing):
+            for job in page:
+                yield job
+
+
+@blocking
+def _next_page(listing: _native.Listing) -> Request[Rows]:
+    return listing.next(PAGE).then(decode_rows)
+
+
+_next_page_async = awaitable(_next_page)

@@ -11,7 +11,7 @@ from datetime import datetime, timedelta
 from typing import TYPE_CHECKING, Any
 
 from . import _native, values
-from .client import Client, native
+from .client import Client, native, or_default
 from .errors import Incomplete
 from .options import Duration, Options, Path, argv, counted, duration, encode, words
 from .waiting import PATIENCE, Warner
@@ -423,6 +423,6 @@ def history(
     folder = folder or os.environ.get("MOSO_HISTORY") or None
     columns = [column.strip().lower() for column in (by.split(",") if isinstance(by, str) else by)]
     only = [(column, str(value.id if isinstance(value, Task) else value)) for column, value in (where or {}).items()]
-    cluster = native(client) if folder is None else _native.Client([], None, None, [None] * 4)
+    cluster = or_default(client)._native
     rows: list[dict[str, Any]] = json.loads(cluster.history(columns, only, duration(since), folder))
     return rows

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import abc
+import contextlib
+import contextvars
+import inspect
+import queue
 import signal
 import threading
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Generic, TypeVar
 
 from . import _native
@@ -24,15 +28,12 @@ def summary(error: BaseException) -> str:
     return encodable("".join(traceback.format_exception_only(type(error), error)).strip())
 
 
-def check_regular(function: Callable[..., object]) -> None:
-    import inspect
-
-    if inspect.iscoroutinefunction(function):
-        raise TypeError("jobs run in threads, so their function cannot be async: call asyncio.run in a regular function")
+def is_async(function: Callable[..., object]) -> bool:
+    return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
 
 class RunningJob:
-    _leased: _native.Job | _native.TypedJob
+    _leased: _native.Job | _native.Context
 
     @property
     def must_stop(self) -> bool:
@@ -49,15 +50,45 @@ class RunningJob:
         self._leased.set_progress(done, total, encodable(message))
 
 
+class Threads:
+    """Starts threads as they are needed. Unlike those of `ThreadPoolExecutor`, one that hangs lets the program exit."""
+
+    def __init__(self, limit: int) -> None:
+        self._limit, self._started = limit, 0
+        self._calls: queue.SimpleQueue[tuple[contextvars.Context, Callable[[], None]] | None] = queue.SimpleQueue()
+        # It has an entry for each idle thread. A list needs no lock.
+        self._idle: list[None] = []
+
+    def submit(self, call: Callable[[], None]) -> None:
+        """Runs a function that raises nothing, with a copy of the context variables. Only one thread may call this."""
+        if self._idle:
+            self._idle.pop()
+        elif self._started < self._limit:
+            threading.Thread(target=self._serve, name="moso worker", daemon=True).start()
+            self._started += 1
+        self._calls.put((contextvars.copy_context(), call))
+
+    def close(self) -> None:
+        for _ in range(self._started):
+            self._calls.put(None)
+
+    def _serve(self) -> None:
+        while call := self._calls.get():
+            call[0].run(call[1])
+            # An idle thread must not keep the payload of its last job.
+            del call
+            self._idle.append(None)
+
+
 class ThreadedWorker(abc.ABC, Generic[J]):
-    def __init__(self, connect: Callable[[], _native.Worker[J]], slots: int) -> None:
-        self._connect, self._slots = connect, slots
+    def __init__(self, slots: int) -> None:
+        self._slots = slots
         self._running: _native.Worker[J] | None = None
         self._stops: bool | None = None
 
     def stop(self, *, at_once: bool = False) -> None:
         """Takes no more jobs. `at_once` also tells the running ones to stop, and gives them back. Any thread may call this."""
-        self._stops = at_once
+        self._stops = at_once or bool(self._stops)
         if self._running:
             self._running.stop(at_once)
 
@@ -67,22 +98,43 @@ class ThreadedWorker(abc.ABC, Generic[J]):
         Returns the numbers of jobs that have finished and failed. Raises `moso.Error` if a job ignores `must_stop` for
         longer than `stop_timeout`. The program should then exit, because nothing else stops that job's thread.
         """
+        with self._session() as (running, threads), self._handling_signals():
+            try:
+                while True:
+                    started, _, report = running.take()
+                    for leased in started:
+                        self._start(leased, threads)
+                    if report:
+                        return report
+                    running.ready().wait()
+            finally:
+                running.confirm_can_exit()
+
+    @contextlib.contextmanager
+    def _session(self) -> Iterator[tuple[_native.Worker[J], Threads]]:
+        if self._running:
+            raise RuntimeError("the worker is already running: to run more jobs at once, raise `slots`")
         running = self._running = self._connect()
-        if self._stops is not None:
-            running.stop(self._stops)
-        for _ in range(self._slots):
-            threading.Thread(target=self._pull, args=[running], name="moso worker", daemon=True).start()
+        threads = Threads(self._slots)
+        try:
+            if self._stops is not None:
+                running.stop(self._stops)
+            yield running, threads
+        finally:
+            running.stop(True)
+            threads.close()
+            self._running = self._stops = None
+
+    @contextlib.contextmanager
+    def _handling_signals(self) -> Iterator[None]:
         is_main = threading.current_thread() is threading.main_thread()
         numbers = [signal.SIGINT, signal.SIGTERM] if is_main else []
         before = {number: signal.signal(number, self._on_signal) for number in numbers}
         try:
-            finished, failed = running.join()
+            yield
         finally:
-            running.stop(True)
-            self._running = self._stops = None
             for number, handler in before.items():
                 signal.signal(number, signal.SIG_DFL if handler is None else handler)
-        return {"finished": finished, "failed": failed}
 
     def _on_signal(self, number: int, frame: object) -> None:
         if self._stops:
@@ -92,5 +144,9 @@ class ThreadedWorker(abc.ABC, Generic[J]):
         self.stop(at_once=self._stops is not None)
 
     @abc.abstractmethod
-    def _pull(self, running: _native.Worker[J]) -> None:
-        """Runs jobs in one thread until the worker ends."""
+    def _connect(self) -> _native.Worker[J]:
+        """Starts leasing jobs."""
+
+    @abc.abstractmethod
+    def _start(self, leased: J, threads: Threads) -> None:
+        """Passes a job to a thread."""

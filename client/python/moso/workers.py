@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import functools
+import json
 import pickle
 import traceback
 from collections.abc import Callable, Sequence
@@ -11,8 +13,8 @@ from datetime import timedelta
 
 from . import _native, pickles
 from .client import Client, native
-from .options import duration
-from .threads import RunningJob, ThreadedWorker, check_regular, encodable
+from .options import duration, words
+from .threads import RunningJob, ThreadedWorker, Threads, encodable, is_async
 
 
 class Job(RunningJob):
@@ -30,25 +32,31 @@ class Worker(ThreadedWorker[_native.Job]):
     """A function decorated with `@moso.worker`. Calling it runs jobs until `stop`, Ctrl-C or SIGTERM."""
 
     def __init__(self, function: Callable[[Job], object], connect: Callable[[], _native.Worker[_native.Job]], slots: int) -> None:
-        check_regular(function)
-        super().__init__(connect, slots)
-        self.function = function
+        if is_async(function):
+            raise TypeError("this worker runs jobs in threads, so its function cannot be async: use the worker of a moso.Queue")
+        super().__init__(slots)
+        self.function, self._open = function, connect
 
     def __call__(self) -> dict[str, int]:
         """The same as `run`."""
         return self.run()
 
-    def _pull(self, running: _native.Worker[_native.Job]) -> None:
-        while leased := running.next():
-            try:
-                leased.end(b"V" + pickles.dumps(self.function(Job(leased))), None)
-            except BaseException as error:
-                line, text = traceback.format_exception_only(type(error), error)[-1].strip(), traceback.format_exc()
-                whole = None
-                # A constructor may want other arguments than it keeps. The reader then gets a `RemoteError`.
-                with contextlib.suppress(Exception):
-                    whole = pickles.dumps(error) if str(copy.copy(error)) == str(error) else None
-                leased.end(b"E" + pickle.dumps((line, text, whole), pickles.PROTOCOL), encodable(line))
+    def _connect(self) -> _native.Worker[_native.Job]:
+        return self._open()
+
+    def _start(self, leased: _native.Job, threads: Threads) -> None:
+        threads.submit(functools.partial(self._call, leased))
+
+    def _call(self, leased: _native.Job) -> None:
+        try:
+            leased.end(b"V" + pickles.dumps(self.function(Job(leased))), None)
+        except BaseException as error:
+            line, text = traceback.format_exception_only(type(error), error)[-1].strip(), traceback.format_exc()
+            whole = None
+            # A constructor may want other arguments than it keeps. The reader then gets a `RemoteError`.
+            with contextlib.suppress(Exception):
+                whole = pickles.dumps(error) if str(copy.copy(error)) == str(error) else None
+            leased.end(b"E" + pickle.dumps((line, text, whole), pickles.PROTOCOL), encodable(line))
 
 
 def worker(
@@ -75,10 +83,6 @@ def worker(
     """
     if slots < 1:
         raise ValueError(f"slots must be at least 1, not {slots}")
-    queues, offered = ([words] if isinstance(words, str) else list(words) for words in (queue, tags))
     grace, patience = (None if time is None else duration(time) for time in (outage_grace, stop_timeout))
-
-    def connect() -> _native.Worker[_native.Job]:
-        return _native.Worker(native(client), queues, slots, (body_type, offered), (grace, patience))
-
-    return lambda function: Worker(function, connect, slots)
+    settings = {"queues": words(queue), "slots": slots, "tags": words(tags), "outage_grace": grace, "stop_timeout": patience}
+    return lambda function: Worker(function, lambda: _native.Worker(native(client), body_type, json.dumps(settings)), slots)

@@ -1,44 +1,74 @@
 //! A connection to a cluster. Requests and answers with many fields are JSON.
 
 use crate::error::{Failure, Result};
-use crate::runtime::{Local, wait, within};
+use crate::request::Request;
+use crate::runtime::{PerProcess, spawn_detached, wait, within};
 use crate::{spec, tasks};
 use bytes::Bytes;
 use futures::future::join_all;
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, TryFutureExt as _, stream};
 use moso_client::calls::NamedMap;
 use moso_client::v1::{Data, JobSpec, TaskSpec};
 use moso_client::{ClientOptions, Discovery, Secret, Submission};
 use moso_overview::{names, terminal, waits};
+use pyo3::IntoPyObjectExt as _;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use serde_json::to_string;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
+use tokio::sync::SetOnce;
 
 const DELETES_AT_ONCE: usize = 32;
 
+/// One attempt to connect, whose result all concurrent callers share.
+type Attempt = Arc<SetOnce<Result<moso_client::Client>>>;
+
 #[pyclass(frozen, module = "moso._native")]
-pub struct Client {
-    discovery: Discovery,
-    /// Locked only with the GIL, so never during a fork.
-    connected: Mutex<Option<Local<moso_client::Client>>>,
+pub struct Client(Target);
+
+enum Target {
+    Cluster(Box<Discovery>, PerProcess<Attempt>),
+    Recorder(moso_client::Client),
 }
 
 impl Client {
-    fn connected(&self) -> MutexGuard<'_, Option<Local<moso_client::Client>>> {
-        self.connected.lock().unwrap_or_else(PoisonError::into_inner)
+    pub fn recording(client: moso_client::Client) -> Self {
+        Client(Target::Recorder(client))
     }
 
-    /// Connects once in each process.
+    /// Connects once in each process, and again after a failure.
+    fn attempt(&self, py: Python<'_>) -> PyResult<Attempt> {
+        let (discovery, latest) = match &self.0 {
+            Target::Cluster(discovery, latest) => (discovery, latest),
+            Target::Recorder(client) => return Ok(Arc::new(SetOnce::new_with(Some(Ok(client.clone()))))),
+        };
+        let start = || {
+            let (discovery, attempt) = (discovery.clone(), Attempt::default());
+            let own = attempt.clone();
+            // A task of its own, so that cancelling the first caller does not affect the others.
+            spawn_detached(py, async move {
+                let _ = own.set(discovery.connect(ClientOptions::default()).await.map_err(Failure::from));
+            })?;
+            Ok(attempt)
+        };
+        latest.get_or_replace(py, |attempt| !matches!(attempt.get(), Some(Err(_))), start)
+    }
+
+    pub fn connection(
+        &self,
+        py: Python<'_>,
+    ) -> PyResult<impl Future<Output = Result<moso_client::Client>> + Send + use<>> {
+        let attempt = self.attempt(py)?;
+        Ok(async move { attempt.wait().await.clone() })
+    }
+
+    /// Blocks unless the client is connected.
     pub fn get(&self, py: Python<'_>) -> PyResult<moso_client::Client> {
-        if let Some(client) = self.connected().as_ref().and_then(|local| local.get().ok()) {
-            return Ok(client.clone());
+        match self.attempt(py)?.get() {
+            Some(result) => Ok(result.clone()?),
+            None => wait(py, self.connection(py)?),
         }
-        let discovery = self.discovery.clone();
-        let client = wait(py, async move { Ok(discovery.connect(ClientOptions::default()).await?) })?;
-        *self.connected() = Some(Local::new(client.clone()));
-        Ok(client)
     }
 
     pub fn ask<T: Send + 'static, F: Future<Output = Result<T>> + Send + 'static>(
@@ -68,11 +98,11 @@ impl Client {
             (found.token, found.token_file, found.cert, found.key) = (token.map(Secret::new), token_file, cert, key);
         }
         found.ca = ca.or(found.ca);
-        Client { discovery: found, connected: Mutex::default() }
+        Client(Target::Cluster(Box::new(found), PerProcess::new()))
     }
 
-    fn connect(&self, py: Python<'_>) -> PyResult<Vec<String>> {
-        Ok(self.get(py)?.addresses())
+    fn connect(&self, py: Python<'_>) -> PyResult<Request> {
+        Ok(Request::new(self.connection(py)?.map_ok(|client| client.addresses())))
     }
 
     fn submit_command(&self, py: Python<'_>, options: String) -> PyResult<u64> {
@@ -178,10 +208,10 @@ impl Client {
             Ok(join_all(files.into_iter().map(|file| client.read_data(Data { file, ..Data::default() }))).await)
         })?;
         let for_python = |read: moso_client::Result<Bytes>| match read {
-            Ok(bytes) => PyBytes::new(py, &bytes).into_any(),
-            Err(error) => PyErr::from(Failure::from(error)).into_value(py).into_bound(py).into_any(),
+            Ok(bytes) => Ok(PyBytes::new(py, &bytes).into_any()),
+            Err(error) => Failure::from(error).into_bound_py_any(py),
         };
-        Ok(all.into_iter().map(for_python).collect())
+        all.into_iter().map(for_python).collect()
     }
 
     fn delete_files(&self, py: Python<'_>, files: Vec<String>) -> PyResult<()> {

@@ -1,8 +1,9 @@
 //! Turns the crates' errors into the package's exceptions.
 
 use moso_client::{Code, ConnectError, OutputError};
-use pyo3::exceptions::PyValueError;
+use pyo3::exceptions::{PyBaseException, PyValueError};
 use pyo3::prelude::*;
+use std::convert::Infallible;
 
 pyo3::import_exception!(moso.errors, Error);
 pyo3::import_exception!(moso.errors, JobFailed);
@@ -12,6 +13,7 @@ pyo3::import_exception!(moso.errors, Unavailable);
 pub type Result<T> = std::result::Result<T, Failure>;
 
 /// It becomes an exception only on the caller's thread, because the runtime's threads must not touch Python.
+#[derive(Clone)]
 pub enum Failure {
     Cluster(moso_client::Error),
     /// An argument is wrong.
@@ -81,4 +83,19 @@ impl From<Failure> for PyErr {
             Failure::Other(text) => Error::new_err(text),
         }
     }
+}
+
+/// Lets an exception be a part of a result.
+impl<'py> IntoPyObject<'py> for Failure {
+    type Target = PyBaseException;
+    type Output = Bound<'py, PyBaseException>;
+    type Error = Infallible;
+
+    fn into_pyobject(self, py: Python<'py>) -> std::result::Result<Self::Output, Infallible> {
+        Ok(PyErr::from(self).into_value(py).into_bound(py))
+    }
+}
+
+pub fn bug() -> PyErr {
+    Error::new_err("the call failed because of a bug in moso")
 }

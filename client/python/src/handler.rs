@@ -1,27 +1,42 @@
-//! The handler of typed jobs. It passes each job to one of Python's threads and waits for the answer.
+//! The handler of typed jobs. It passes each job to Python and waits for the answer.
 
 use crate::error::Failure;
-use crate::queue::{Json, duration};
-use moso_client::{Context, JobError};
+use crate::events::Events;
+use crate::options::duration;
+use crate::queue::Json;
+use crate::request::Request;
+use crate::runtime::within;
+use crate::trace::TraceContext;
+use moso_client::JobError;
 use pyo3::prelude::*;
 use serde_json::value::RawValue;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 
 type Answer = Result<Box<RawValue>, JobError>;
 
-pub async fn handle(payload: Json, context: Context, threads: mpsc::UnboundedSender<impl From<TypedJob>>) -> Answer {
+pub async fn handle(payload: Json, context: moso_client::Context, events: Arc<Events<impl From<TypedJob>>>) -> Answer {
     let (answer, mut answers) = mpsc::channel(1);
-    let _ = threads.send(TypedJob { payload, context: context.clone(), answer }.into());
-    let answer = answers.recv().await.ok_or("the handler's thread has ended")?;
+    events.add(|batch| batch.started.push(TypedJob { payload, context: context.clone(), answer }.into()));
+    let answer = tokio::select! {
+        biased;
+        answer = answers.recv() => answer,
+        () = context.cancelled() => {
+            events.add(|batch| batch.stopped.push((context.job_id(), context.attempt())));
+            // The job keeps its slot and its lease until a thread has returned, or a coroutine has cleaned up.
+            answers.recv().await
+        }
+    };
     // A function that returns early because it must stop has not done its work.
     context.check_cancelled()?;
-    answer
+    // Python drops a job only if its worker is interrupted before the handler starts.
+    answer.unwrap_or_else(|| Err(JobError::retry_after(std::time::Duration::ZERO)))
 }
 
 #[pyclass(frozen, module = "moso._native")]
 pub struct TypedJob {
     payload: Json,
-    context: Context,
+    context: moso_client::Context,
     answer: mpsc::Sender<Answer>,
 }
 
@@ -34,38 +49,69 @@ impl TypedJob {
 
 #[pymethods]
 impl TypedJob {
-    fn fields(&self) -> (u64, &str, u32, bool) {
-        let context = &self.context;
-        (context.job_id(), context.kind(), context.attempt(), context.is_last_attempt())
+    fn context(&self) -> Context {
+        Context(self.context.clone())
     }
 
     fn payload(&self) -> &str {
         self.payload.0.get()
     }
 
-    fn must_stop(&self) -> bool {
-        self.context.is_cancelled()
-    }
-
-    fn is_confirmed(&self) -> bool {
-        self.context.is_confirmed()
-    }
-
-    fn set_progress(&self, done: u64, total: u64, message: String) {
-        self.context.set_progress(done, total, &message);
-    }
-
-    fn finish(&self, output: String) -> PyResult<()> {
-        self.end(Ok(RawValue::from_string(output).map_err(Failure::from)?));
-        Ok(())
+    fn finish(&self, output: &[u8]) {
+        self.end(serde_json::from_slice(output).map_err(JobError::permanent));
     }
 
     fn fail(&self, message: String, is_permanent: bool) {
         self.end(Err(if is_permanent { JobError::permanent(message) } else { JobError::new(message) }));
     }
 
-    fn retry_after(&self, delay: String) -> PyResult<()> {
-        self.end(Err(JobError::retry_after(duration("delay", &delay)?)));
-        Ok(())
+    fn retry_after(&self, delay: &str) {
+        let delay = duration("delay", delay).map_err(|failure| PyErr::from(failure).to_string());
+        self.end(Err(delay.map_or_else(JobError::new, JobError::retry_after)));
+    }
+}
+
+#[pyclass(frozen, module = "moso._native")]
+pub struct Context(pub moso_client::Context);
+
+#[pymethods]
+impl Context {
+    fn fields(&self) -> (u64, u64, &str, &str, u32, bool) {
+        let job = &self.0;
+        (job.job_id(), job.task_id(), job.kind(), job.queue_name(), job.attempt(), job.is_last_attempt())
+    }
+
+    fn timeout(&self) -> Option<f64> {
+        self.0.timeout().map(|time| time.as_secs_f64())
+    }
+
+    fn trace_context(&self) -> Option<TraceContext> {
+        self.0.trace_context().map(TraceContext)
+    }
+
+    fn must_stop(&self) -> bool {
+        self.0.is_cancelled()
+    }
+
+    fn is_confirmed(&self) -> bool {
+        self.0.is_confirmed()
+    }
+
+    fn set_progress(&self, done: u64, total: u64, message: String) {
+        self.0.set_progress(done, total, &message);
+    }
+
+    fn write(&self, output: &[u8]) {
+        self.0.live_output().append(output);
+    }
+
+    fn stopped(&self, seconds: Option<f64>) -> Request {
+        let context = self.0.clone();
+        Request::new(async move { Ok(within(seconds, context.cancelled()).await.is_some()) })
+    }
+
+    fn confirmed(&self) -> Request {
+        let context = self.0.clone();
+        Request::unit(async move { context.confirmed().await.map_err(|error| Failure::Other(error.to_string())) })
     }
 }

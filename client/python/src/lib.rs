@@ -5,14 +5,19 @@ mod calls;
 mod client;
 mod environment;
 mod error;
+mod events;
 mod handler;
+mod options;
 mod output;
 mod queue;
+mod request;
 mod retry;
 mod runtime;
 mod schedule;
 mod spec;
 mod tasks;
+mod testing;
+mod trace;
 mod worker;
 
 #[pyo3::pymodule]
@@ -22,10 +27,13 @@ mod _native {
         calls::{Calls, Ends, InOrder, NamedMap},
         client::Client,
         environment::{here_by_default, inherited_variables, unix_account},
-        handler::TypedJob,
+        handler::{Context, TypedJob},
         output::Lines,
-        queue::Queue,
+        queue::{Listing, Queue},
+        request::{Inbox, Request},
         schedule::Schedules,
+        testing::{Recorder, TestJob},
+        trace::TraceContext,
         worker::{Job, Worker},
     };
 

@@ -1,6 +1,6 @@
 //! Runs futures for Python's threads: without the GIL, open to Ctrl-C, and in whichever process `fork` has left.
 
-use crate::error::{Error, Result};
+use crate::error::{Error, Result, bug};
 use pyo3::prelude::*;
 use std::process;
 use std::sync::{Mutex, PoisonError, mpsc};
@@ -12,14 +12,12 @@ use tracing_subscriber::EnvFilter;
 /// How often a waiting thread lets Python handle signals.
 const SIGNALS_EVERY: Duration = Duration::from_millis(50);
 
-/// With the process that has its threads. It is locked only with the GIL, so never during a fork.
-static RUNTIME: Mutex<Option<(u32, &'static Runtime)>> = Mutex::new(None);
+fn runtime(py: Python<'_>) -> PyResult<&'static Runtime> {
+    static RUNTIME: PerProcess<&'static Runtime> = PerProcess::new();
+    RUNTIME.get_or_replace(py, |_| true, start_runtime)
+}
 
-fn runtime(_gil: Python<'_>) -> PyResult<&'static Runtime> {
-    let mut known = RUNTIME.lock().unwrap_or_else(PoisonError::into_inner);
-    if let Some((_, runtime)) = known.filter(|(pid, _)| *pid == process::id()) {
-        return Ok(runtime);
-    }
+fn start_runtime() -> PyResult<&'static Runtime> {
     let filter = EnvFilter::try_from_env("MOSO_LOG").unwrap_or_else(|_| EnvFilter::new("warn"));
     // A child has its parent's.
     let _ = tracing_subscriber::fmt()
@@ -30,7 +28,7 @@ fn runtime(_gil: Python<'_>) -> PyResult<&'static Runtime> {
         .try_init();
     // One thread keeps up with any Python. Work that blocks gets others.
     let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("moso").enable_all().build()?;
-    Ok(known.insert((process::id(), Box::leak(Box::new(runtime)))).1)
+    Ok(Box::leak(Box::new(runtime)))
 }
 
 /// Ends a task when dropped.
@@ -40,6 +38,12 @@ impl Drop for Running {
     fn drop(&mut self) {
         self.0.abort();
     }
+}
+
+/// Starts a task that runs to its end, even if nobody waits for it.
+pub fn spawn_detached(py: Python<'_>, work: impl Future<Output = ()> + Send + 'static) -> PyResult<()> {
+    runtime(py)?.spawn(work);
+    Ok(())
 }
 
 pub fn spawn(py: Python<'_>, work: impl Future<Output = ()> + Send + 'static) -> PyResult<Running> {
@@ -56,9 +60,7 @@ pub fn wait<T: Send + 'static>(py: Python<'_>, work: impl Future<Output = Result
         match received {
             Ok(result) => return Ok(result?),
             Err(mpsc::RecvTimeoutError::Timeout) => py.check_signals()?,
-            Err(mpsc::RecvTimeoutError::Disconnected) => {
-                return Err(Error::new_err("the call failed because of a bug in moso"));
-            }
+            Err(mpsc::RecvTimeoutError::Disconnected) => return Err(bug()),
         }
     }
 }
@@ -84,9 +86,20 @@ impl<T> Local<T> {
     }
 
     pub fn get(&self) -> PyResult<&T> {
-        let own = self.value.as_ref().filter(|_| self.pid == process::id());
-        own.ok_or_else(|| Error::new_err("this object cannot be used after a fork: create a new one in this process"))
+        self.own().ok_or_else(forked)
     }
+
+    pub fn into_inner(mut self) -> PyResult<T> {
+        self.value.take_if(|_| self.pid == process::id()).ok_or_else(forked)
+    }
+
+    fn own(&self) -> Option<&T> {
+        self.value.as_ref().filter(|_| self.pid == process::id())
+    }
+}
+
+fn forked() -> PyErr {
+    Error::new_err("this object cannot be used after a fork: create a new one in this process")
 }
 
 impl<T> Drop for Local<T> {
@@ -94,5 +107,30 @@ impl<T> Drop for Local<T> {
         if self.pid != process::id() {
             std::mem::forget(self.value.take());
         }
+    }
+}
+
+/// A value that each process makes for itself. It is locked only with the GIL, so never during a fork.
+pub struct PerProcess<T>(Mutex<Option<Local<T>>>);
+
+impl<T: Clone> PerProcess<T> {
+    pub const fn new() -> Self {
+        PerProcess(Mutex::new(None))
+    }
+
+    /// Makes the value unless this process has one that is usable. Neither function may release the GIL.
+    pub fn get_or_replace(
+        &self,
+        _gil: Python<'_>,
+        is_usable: impl FnOnce(&&T) -> bool,
+        make: impl FnOnce() -> PyResult<T>,
+    ) -> PyResult<T> {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(value) = known.as_ref().and_then(Local::own).filter(is_usable) {
+            return Ok(value.clone());
+        }
+        let value = make()?;
+        *known = Some(Local::new(value.clone()));
+        Ok(value)
     }
 }

@@ -2,7 +2,9 @@
 
 use crate::client::Client;
 use crate::error::Result;
+use crate::request::Request;
 use crate::spec::{self, parsed};
+use futures::TryFutureExt as _;
 use moso_client::schedules::{ScheduleHandle, ScheduleSpec};
 use moso_overview::parse;
 use pyo3::prelude::*;
@@ -30,12 +32,21 @@ pub fn read_timing(json: &str) -> Result<ScheduleSpec> {
     Ok(spec)
 }
 
-/// The schedules of a cluster. Each method returns JSON.
+/// The schedules of a cluster. A schedule is returned as JSON.
 #[pyclass(frozen, module = "moso._native")]
 pub struct Schedules(Py<Client>);
 
-fn handle(client: &moso_client::Client, (owner, name): (String, String)) -> ScheduleHandle {
-    client.schedule(name).owner(owner)
+/// An owner and a name.
+type Key = (String, String);
+
+impl Schedules {
+    fn handle(
+        &self,
+        py: Python<'_>,
+        key: Key,
+    ) -> PyResult<impl Future<Output = Result<ScheduleHandle>> + Send + use<>> {
+        Ok(self.0.get().connection(py)?.map_ok(|client| client.schedule(key.1).owner(key.0)))
+    }
 }
 
 #[pymethods]
@@ -57,23 +68,27 @@ impl Schedules {
         self.0.get().ask(py, |client| async move { Ok(to_string(&client.schedules(owner.as_deref()).await?)?) })
     }
 
-    fn info(&self, py: Python<'_>, key: (String, String)) -> PyResult<String> {
-        self.0.get().ask(py, |client| async move { Ok(to_string(&handle(&client, key).info().await?)?) })
+    fn info(&self, py: Python<'_>, key: Key) -> PyResult<Request> {
+        Ok(Request::new(self.handle(py, key)?.and_then(|it| async move { Ok(to_string(&it.info().await?)?) })))
     }
 
-    fn pause(&self, py: Python<'_>, key: (String, String)) -> PyResult<String> {
-        self.0.get().ask(py, |client| async move { Ok(to_string(&handle(&client, key).pause().await?)?) })
+    fn run_now(&self, py: Python<'_>, key: Key) -> PyResult<Request> {
+        Ok(Request::new(self.handle(py, key)?.and_then(|it| async move { Ok(it.run_now().await?.task_id) })))
     }
 
-    fn resume(&self, py: Python<'_>, key: (String, String)) -> PyResult<String> {
-        self.0.get().ask(py, |client| async move { Ok(to_string(&handle(&client, key).resume().await?)?) })
+    fn pause(&self, py: Python<'_>, key: Key) -> PyResult<Request> {
+        Ok(Request::unit(self.handle(py, key)?.and_then(|it| async move { Ok(it.pause().await.map(drop)?) })))
     }
 
-    fn renew(&self, py: Python<'_>, key: (String, String)) -> PyResult<String> {
-        self.0.get().ask(py, |client| async move { Ok(to_string(&handle(&client, key).renew().await?)?) })
+    fn resume(&self, py: Python<'_>, key: Key) -> PyResult<Request> {
+        Ok(Request::unit(self.handle(py, key)?.and_then(|it| async move { Ok(it.resume().await.map(drop)?) })))
     }
 
-    fn remove(&self, py: Python<'_>, key: (String, String)) -> PyResult<String> {
-        self.0.get().ask(py, |client| async move { Ok(to_string(&handle(&client, key).remove().await?)?) })
+    fn renew(&self, py: Python<'_>, key: Key) -> PyResult<Request> {
+        Ok(Request::unit(self.handle(py, key)?.and_then(|it| async move { Ok(it.renew().await.map(drop)?) })))
+    }
+
+    fn remove(&self, py: Python<'_>, key: Key) -> PyResult<Request> {
+        Ok(Request::unit(self.handle(py, key)?.and_then(|it| async move { Ok(it.remove().await.map(drop)?) })))
     }
 }

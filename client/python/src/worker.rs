@@ -1,30 +1,34 @@
-//! A worker whose jobs Python's threads take. Its heartbeats need no GIL.
+//! A worker whose jobs Python takes. Its heartbeats need neither the GIL nor an event loop.
 
 use crate::client::Client;
-use crate::error::Failure;
+use crate::error::{Failure, Result};
+use crate::events::{Events, Report};
 use crate::handler::{self, TypedJob};
-use crate::queue::duration;
-use crate::runtime::{self, Local, Running, wait};
-use moso_client::v1::LeaseRequest;
-use moso_client::{JobOutcome, WorkerHandle, WorkerReport};
+use crate::options::{mebibytes, optional_duration};
+use crate::request::Request;
+use crate::runtime::{self, Local, Running};
+use moso_client::v1::{LeaseRequest, Resources};
+use moso_client::{JobOutcome, TypedWorker, WorkerHandle, WorkerReport};
+use moso_proto::counts::GPU;
 use moso_proto::pilot::error::STAGE_OUT;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use serde::Deserialize;
 use std::io::Write as _;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
-use tokio::sync::{Mutex, mpsc, oneshot};
+use tokio::sync::oneshot;
 
-/// How long Python may take to raise the error about a stuck handler.
+/// How long Python may take to raise the error about a stuck handler, and to end its coroutines.
 const RAISE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The numbers of jobs that have finished and failed.
-type Report = moso_client::Result<(u64, u64)>;
+/// The jobs to start, the jobs and attempts to stop, and the report if the worker has ended.
+type Taken = (Vec<Leased>, Vec<(u64, u32)>, Option<Report>);
 /// What a job has returned, and the text of its exception.
 type Answer = (Option<Vec<u8>>, Option<String>);
 
-/// A job on its way to one of Python's threads.
+/// A job on its way to Python.
 #[derive(IntoPyObject)]
 #[expect(clippy::large_enum_variant, reason = "the value is unpacked at once")]
 pub enum Leased {
@@ -71,9 +75,9 @@ impl Job {
     }
 }
 
-async fn run(client: moso_client::Client, job: moso_client::Job, threads: mpsc::UnboundedSender<Leased>) -> JobOutcome {
+async fn run(client: moso_client::Client, job: moso_client::Job, events: Arc<Events<Leased>>) -> JobOutcome {
     let (answer, answered) = oneshot::channel();
-    let _ = threads.send(Leased::Plain(Job { job: job.clone(), answer: Some(answer).into() }));
+    events.add(|batch| batch.started.push(Leased::Plain(Job { job: job.clone(), answer: Some(answer).into() })));
     let Ok((value, error)) = answered.await else { return JobOutcome::released() };
     // A function that returns early because it must stop has not done its work.
     if job.stop().is_some() {
@@ -94,125 +98,135 @@ async fn run(client: moso_client::Client, job: moso_client::Job, threads: mpsc::
     }
 }
 
-/// The outage grace and the stop timeout, unless they have their defaults.
-#[derive(FromPyObject)]
-struct Times(Option<String>, Option<String>);
-
-impl Times {
-    fn parse(self) -> Result<[Option<Duration>; 2], Failure> {
-        let parse = |name, text: Option<String>| text.map(|text| duration(name, &text)).transpose();
-        Ok([parse("outage_grace", self.0)?, parse("stop_timeout", self.1)?])
-    }
+/// The keywords of both kinds of worker. `None` keeps the crate's default.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct Settings {
+    slots: usize,
+    tags: Vec<String>,
+    queues: Vec<String>,
+    name: Option<String>,
+    prefetch: Option<usize>,
+    cores: u32,
+    memory: Option<String>,
+    gpus: Option<u32>,
+    outage_grace: Option<String>,
+    stop_timeout: Option<String>,
+    shutdown_timeout: Option<String>,
+    idle_timeout: Option<String>,
 }
 
-/// Applies what both kinds of worker have in common.
-fn configure(worker: moso_client::Worker, [outage_grace, stop_timeout]: [Option<Duration>; 2]) -> moso_client::Worker {
-    // A thread cannot be interrupted, so a cancelled job keeps its slot and its lease until its function returns.
-    let worker = worker.cancel_grace(Duration::MAX);
-    let worker = outage_grace.into_iter().fold(worker, moso_client::Worker::outage_grace);
-    stop_timeout.into_iter().fold(worker, moso_client::Worker::stop_timeout)
+impl Settings {
+    /// Parses the settings, and returns the function that applies them.
+    fn read(json: &str, body_types: Vec<String>) -> Result<impl FnOnce(moso_client::Worker) -> moso_client::Worker> {
+        use moso_client::Worker;
+        let given: Settings = serde_json::from_str(json)?;
+        let outage_grace = optional_duration("outage_grace", given.outage_grace.as_deref())?;
+        let stop_timeout = optional_duration("stop_timeout", given.stop_timeout.as_deref())?;
+        let shutdown_timeout = optional_duration("shutdown_timeout", given.shutdown_timeout.as_deref())?;
+        let idle_timeout = optional_duration("idle_timeout", given.idle_timeout.as_deref())?;
+        let memory_mib = mebibytes(given.memory.as_deref())?.unwrap_or_default();
+        Ok(move |worker: Worker| {
+            // Dropping a future would stop nothing in Python, so a cancelled job is kept until its handler has ended.
+            let worker = worker.cancel_grace(Duration::MAX).slots(given.slots);
+            let worker = worker.offer(LeaseRequest { body_types, tags: given.tags, ..LeaseRequest::default() });
+            let worker = worker.machine(Resources { cores: given.cores, memory_mib, ..Resources::default() });
+            let worker = given.gpus.into_iter().fold(worker, |worker, gpus| worker.count(GPU, gpus));
+            let worker = given.queues.into_iter().fold(worker, Worker::queue);
+            let worker = given.name.into_iter().fold(worker, Worker::name);
+            let worker = given.prefetch.into_iter().fold(worker, Worker::prefetch);
+            let worker = outage_grace.into_iter().fold(worker, Worker::outage_grace);
+            let worker = stop_timeout.into_iter().fold(worker, Worker::stop_timeout);
+            let worker = shutdown_timeout.into_iter().fold(worker, Worker::shutdown_timeout);
+            idle_timeout.into_iter().fold(worker, Worker::idle_timeout)
+        })
+    }
 }
 
 struct Work {
     handle: WorkerHandle,
-    jobs: Arc<Mutex<mpsc::UnboundedReceiver<Leased>>>,
-    ended: Arc<Mutex<mpsc::Receiver<Report>>>,
-    is_joined: Arc<AtomicBool>,
+    events: Arc<Events<Leased>>,
+    can_exit: Arc<AtomicBool>,
     _running: Running,
 }
 
 #[pyclass(frozen, module = "moso._native")]
 pub struct Worker(Local<Work>);
 
+/// A handler that holds the GIL or blocks its event loop keeps Python from raising the error, and a coroutine that
+/// survives its cancellation keeps `asyncio.run` from returning. Meanwhile its job would run again elsewhere.
+async fn exit_unless(can_exit: Arc<AtomicBool>, error: moso_client::Error) {
+    tokio::time::sleep(RAISE_TIMEOUT).await;
+    if !can_exit.load(Ordering::Relaxed) {
+        let _ = writeln!(std::io::stderr(), "moso: exiting, because Python cannot end a handler: {error}");
+        std::process::exit(1);
+    }
+}
+
 impl Worker {
     fn start(
         py: Python<'_>,
         handle: WorkerHandle,
-        jobs: mpsc::UnboundedReceiver<Leased>,
+        events: Arc<Events<Leased>>,
         run: impl Future<Output = moso_client::Result<WorkerReport>> + Send + 'static,
     ) -> PyResult<Self> {
-        let (end, ended) = mpsc::channel(1);
-        let is_joined = Arc::<AtomicBool>::default();
-        let joined = is_joined.clone();
+        let can_exit = Arc::<AtomicBool>::default();
+        let (own_events, own_can_exit) = (events.clone(), can_exit.clone());
         let running = runtime::spawn(py, async move {
-            let report = run.await.map(|report| (report.finished, report.failed));
-            let _ = end.send(report.clone()).await;
-            let Err(error @ moso_client::Error::Stuck { .. }) = report else { return };
-            // While a handler holds the GIL, no Python code runs that could end the process.
-            tokio::time::sleep(RAISE_TIMEOUT).await;
-            if !joined.load(Ordering::Relaxed) {
-                let _ = writeln!(std::io::stderr(), "moso: exiting, because a handler holds the GIL: {error}");
-                std::process::exit(1);
+            let report = run.await.map(|report| Report { finished: report.finished, failed: report.failed });
+            if let Err(error @ moso_client::Error::Stuck { .. }) = &report {
+                tokio::spawn(exit_unless(own_can_exit, error.clone()));
             }
+            own_events.add(|batch| batch.end = Some(report));
         })?;
-        let (jobs, ended) = (Arc::new(jobs.into()), Arc::new(ended.into()));
-        Ok(Worker(Local::new(Work { handle, jobs, ended, is_joined, _running: running })))
+        Ok(Worker(Local::new(Work { handle, events, can_exit, _running: running })))
     }
 }
 
 #[pymethods]
 impl Worker {
     #[new]
-    fn new(
-        py: Python<'_>,
-        client: &Client,
-        queues: Vec<String>,
-        slots: usize,
-        offer: (String, Vec<String>),
-        times: Times,
-    ) -> PyResult<Self> {
-        let (client, (body_type, tags)) = (client.get(py)?, offer);
-        let offer = LeaseRequest { body_types: vec![body_type], tags, ..LeaseRequest::default() };
-        let (threads, jobs) = mpsc::unbounded_channel();
-        let worker = queues.into_iter().fold(moso_client::Worker::new(&client), moso_client::Worker::queue);
-        let worker = configure(worker.slots(slots).offer(offer), times.parse()?);
-        Worker::start(py, worker.handle(), jobs, worker.run(move |job| run(client.clone(), job, threads.clone())))
+    fn new(py: Python<'_>, client: &Client, body_type: String, settings: &str) -> PyResult<Self> {
+        let (client, events) = (client.get(py)?, Arc::<Events<Leased>>::default());
+        let worker = Settings::read(settings, vec![body_type])?(moso_client::Worker::new(&client));
+        Worker::start(
+            py,
+            worker.handle(),
+            events.clone(),
+            worker.run(move |job| run(client.clone(), job, events.clone())),
+        )
     }
 
     #[staticmethod]
-    fn typed(
-        py: Python<'_>,
-        client: &Client,
-        queue: String,
-        slots: usize,
-        offer: (Vec<String>, Vec<String>),
-        times: Times,
-        shutdown_timeout: Option<String>,
-    ) -> PyResult<Self> {
-        let ((kinds, tags), (threads, jobs)) = (offer, mpsc::unbounded_channel());
-        let times = times.parse()?;
-        let mut worker =
-            client.get(py)?.queue(queue).worker().slots(slots).configure(|worker| configure(worker, times));
-        for kind in kinds {
-            let threads = threads.clone();
-            worker =
-                worker.handle_as(&kind, move |payload, context| handler::handle(payload, context, threads.clone()));
-        }
-        for tag in tags {
-            worker = worker.tag(tag);
-        }
-        if let Some(time) = shutdown_timeout {
-            worker = worker.shutdown_timeout(duration("shutdown_timeout", &time)?);
-        }
-        Worker::start(py, worker.shutdown_handle(), jobs, worker.run())
+    fn typed(py: Python<'_>, client: &Client, queue: String, kinds: Vec<String>, settings: &str) -> PyResult<Self> {
+        let events = Arc::<Events<Leased>>::default();
+        let add = |worker: TypedWorker, kind: &String| {
+            let events = events.clone();
+            worker.handle_as(kind, move |payload, context| handler::handle(payload, context, events.clone()))
+        };
+        let worker = client.get(py)?.queue(queue).worker().configure(Settings::read(settings, Vec::new())?);
+        let worker = kinds.iter().fold(worker, add);
+        Worker::start(py, worker.shutdown_handle(), events, worker.run())
     }
 
-    fn next(&self, py: Python<'_>) -> PyResult<Option<Leased>> {
-        let jobs = self.0.get()?.jobs.clone();
-        wait(py, async move { Ok(jobs.lock().await.recv().await) })
+    fn ready(&self) -> PyResult<Request> {
+        let events = self.0.get()?.events.clone();
+        Ok(Request::unit(async move {
+            events.ready().await;
+            Ok(())
+        }))
+    }
+
+    fn take(&self) -> PyResult<Taken> {
+        let batch = self.0.get()?.events.take();
+        Ok((batch.started, batch.stopped, batch.end.transpose().map_err(Failure::from)?))
     }
 
     fn stop(&self, at_once: bool) -> PyResult<()> {
         self.0.get().map(|work| if at_once { work.handle.abort() } else { work.handle.drain() })
     }
 
-    fn join(&self, py: Python<'_>) -> PyResult<(u64, u64)> {
-        let work = self.0.get()?;
-        let ended = work.ended.clone();
-        let report = wait(py, async move {
-            Ok(ended.lock().await.recv().await.ok_or(Failure::Other("the worker has stopped".into()))??)
-        });
-        work.is_joined.store(true, Ordering::Relaxed);
-        report
+    fn confirm_can_exit(&self) -> PyResult<()> {
+        self.0.get().map(|work| work.can_exit.store(true, Ordering::Relaxed))
     }
 }

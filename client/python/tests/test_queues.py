@@ -3,17 +3,21 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 import os
 import re
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta, timezone
 from pathlib import Path
 from typing import Any
 
 import moso
 import pytest
 from conftest import Queue, printed, until
+
+PARENT = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01"
 
 
 @contextlib.contextmanager
@@ -109,8 +113,10 @@ def test_mistakes_are_refused(queue: Queue) -> None:
         jobs.worker().run()
 
 
-def test_the_example_prints_what_it_says(queue: Queue) -> None:
-    example = "".join(re.findall(r"```python\n(.*?)```", (Path(__file__).parents[1] / "docs/queues.md").read_text(), re.DOTALL))
+@pytest.mark.parametrize("name", ["queues.md", "asyncio.md"])
+def test_the_example_prints_what_it_says(queue: Queue, name: str) -> None:
+    page = (Path(__file__).parents[1] / "docs" / name).read_text()
+    example = "".join(re.findall(r"```python\n(.*?)```", page, re.DOTALL))
     output = printed(example, env={**os.environ, "MOSO_TOKEN_FILE": str(queue.cluster.operator)})
     assert output.splitlines() == re.findall(r"print\(.*\) +# (.*)", example)
 
@@ -157,3 +163,166 @@ def test_a_test_queue_records_jobs() -> None:
     for kind in ("mail", "mail", "audit"):
         jobs.enqueue(kind, {"user": 7}, unique_key="7")
     assert [(job.kind, job.payload) for job in jobs.enqueued()] == [("mail", {"user": 7}), ("audit", {"user": 7})]
+
+
+def test_many_jobs_share_tasks_and_keep_their_order(queue: Queue) -> None:
+    def reused() -> Iterator[dict[str, int]]:
+        payload: dict[str, int] = {}
+        for number in range(1001):
+            payload["number"] = number
+            yield payload
+
+    jobs = moso.Queue(queue.name)
+    handles = jobs.enqueue_all("echo", reused(), priority=7)
+    assert [handles[index].payload() for index in (0, 999, 1000)] == [{"number": 0}, {"number": 999}, {"number": 1000}]
+    assert {job.task_id for job in handles} == {task["task_id"] for task in queue.tasks()}
+    assert len(queue.tasks()) == 2
+    assert jobs.job("echo", handles[5].id).task_id == handles[5].task_id
+    assert queue.cluster.run("job", handles[-1].id)["priority"] == 7
+    assert sorted(row["id"] for row in jobs.jobs()) == sorted(job.id for job in handles)
+    assert len(jobs.jobs().list(3)) == 3
+    assert jobs.enqueue_all("echo", []) == []
+
+
+def test_a_failed_batch_says_which_jobs_exist(queue: Queue) -> None:
+    jobs = moso.Queue(queue.name)
+    with pytest.raises(ValueError, match="JSON"):
+        jobs.enqueue_all("echo", [1, float("nan")])
+    with pytest.raises(TypeError, match="put it in a list"):
+        jobs.enqueue_all("echo", {"one": "payload"})
+    with pytest.raises(moso.EnqueueAllError, match="enqueued 1000 of the jobs.*too large") as raised:
+        jobs.enqueue_all("echo", [*range(1000), "x" * 70_000, 0])
+    assert (len(raised.value.enqueued), raised.value.uncertain, type(raised.value.__cause__)) == (1000, 0, moso.Error)
+    assert jobs.jobs().cancel()["jobs"] == 1000
+
+
+def test_a_named_limit_holds_back_single_and_bulk_jobs(queue: Queue) -> None:
+    limit = f"customer:{queue.name}"
+    queue.cluster.run("--token-file", queue.cluster.operator, "limit", "set", limit, 1)
+    with serving(queue, hang=lambda _, context: context.wait_for_stop(), echo=lambda payload, _: payload) as jobs:
+        with pytest.raises(moso.Error, match="not defined"):
+            jobs.enqueue("echo", uses="unknown")
+        first = jobs.enqueue("hang", uses=[limit])
+        until(lambda: first.status()["state"] == "running")
+        [held] = jobs.enqueue_all("echo", ["held"], uses=limit)
+        assert jobs.enqueue("echo", "free", priority=1).output() == "free"
+        assert held.status()["attempt"] == 0
+        first.cancel()
+        assert held.output() == "held"
+
+
+def test_a_worker_takes_what_fits_from_all_its_queues(queue: Queue) -> None:
+    other = Queue(queue.cluster)
+    worker = moso.Queue(queue.name, client=moso.Client(token_file=queue.cluster.worker)).worker(
+        other_queues=other.name, name="box:1", tags="ssd", cores=2, memory="1G", gpus=1, prefetch=0, idle_timeout="1h"
+    )
+
+    @worker.handle("describe")
+    def describe(_: None, context: moso.Context) -> object:
+        context.write("working\n")
+        return [context.task_id, context.queue_name, context.queue.name, context.timeout == timedelta(minutes=5)]
+
+    jobs = moso.Queue(other.name)
+    too_large = [jobs.enqueue("describe", cores=3), jobs.enqueue("describe", memory="2G"), jobs.enqueue("describe", gpus=2)]
+    job = jobs.enqueue("describe", cores=2, memory=500, gpus=1, tags=["ssd"], timeout="5m", task_name="fits", priority=1)
+    with ThreadPoolExecutor() as thread:
+        thread.submit(worker.run)
+        try:
+            assert job.output() == [job.task_id, other.name, other.name, True]
+        finally:
+            worker.stop()
+    assert [job.status()["attempt"] for job in too_large] == [0, 0, 0]
+    assert queue.cluster.run("task", job.task_id)["name"] == "fits"
+    shown = next(moso.task(job.task_id).jobs())
+    assert (shown["worker"], shown["output"]) == ("pilot:box:1", "working\n")
+
+
+def test_an_idle_worker_ends(queue: Queue) -> None:
+    worker = moso.Queue(queue.name, client=moso.Client(token_file=queue.cluster.worker)).worker(idle_timeout=0.1)
+    worker.handle("echo")(lambda payload, _: payload)
+    assert worker.run() == {"finished": 0, "failed": 0}
+
+
+def test_a_trace_context_reaches_the_handler_and_the_jobs_that_it_enqueues(queue: Queue) -> None:
+    def trace(_: None, context: moso.Context) -> object:
+        return context.trace_context and [context.trace_context.traceparent, context.trace_context.tracestate]
+
+    with serving(queue, trace=trace, parent=lambda *_: jobs.enqueue_all("trace", [None])[0].id) as jobs:
+        child = jobs.enqueue("parent", trace_context=moso.TraceContext(PARENT, "a=b")).output()
+        assert jobs.job("trace", child).output() == [PARENT, "a=b"]
+        assert jobs.job("trace", jobs.enqueue("parent").output()).output() is None
+    with pytest.raises(ValueError, match="traceparent"):
+        moso.TraceContext("00-1")
+
+
+OPENTELEMETRY = """
+import moso, sys, threading
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+from opentelemetry.sdk.trace.export import SimpleSpanProcessor
+from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+
+provider, spans = TracerProvider(), InMemorySpanExporter()
+provider.add_span_processor(SimpleSpanProcessor(spans))
+trace.set_tracer_provider(provider)
+jobs = moso.Queue(sys.argv[1])
+worker = jobs.worker()
+
+@worker.handle("first")
+async def first(_, context):
+    await context.queue.enqueue_async("second", max_attempts=1)
+
+@worker.handle("second")
+def second(*_):
+    worker.stop()
+    raise KeyError
+
+with trace.get_tracer("test").start_as_current_span("request"):
+    jobs.enqueue("first")
+with trace.get_tracer("test").start_as_current_span("worker"):
+    worker.run()
+names = {span.context.span_id: span.attributes.get("kind", span.name) for span in spans.get_finished_spans()}
+for span in spans.get_finished_spans():
+    if span.name == "job":
+        print(names[span.context.span_id], names[span.parent.span_id], span.status.is_ok)
+"""
+
+
+def test_each_attempt_is_a_span_of_its_submitters_trace(queue: Queue) -> None:
+    output = printed(OPENTELEMETRY, queue.name, env={**os.environ, "MOSO_TOKEN_FILE": str(queue.cluster.operator)})
+    assert output.splitlines() == ["first request True", "second first False"]
+
+
+def test_a_test_job_provides_a_context() -> None:
+    job, noon = moso.TestJob(id=7, attempt=3, is_last_attempt=True, timeout=5), datetime(2090, 1, 1, 12, tzinfo=timezone.utc)
+    context = job.context
+    assert (context.job_id, context.attempt, context.is_last_attempt, context.timeout) == (7, 3, True, timedelta(seconds=5))
+    context.set_progress(1, 2, "half")
+    context.queue.enqueue_all("mail", [1], run_at=noon)
+    moso.Queue("other", client=context.queue.client).enqueue("audit")
+    assert job.progress == (1, 2, "half")
+    assert [(it.queue, it.kind, it.run_at) for it in job.queue.enqueued()] == [("test", "mail", noon), ("other", "audit", None)]
+    context.wait_until_confirmed()
+    assert not context.wait_for_stop(0)
+    job.cancel()
+    assert context.must_stop and context.wait_for_stop()
+    with pytest.raises(moso.Error, match="cancelled"):
+        context.wait_until_confirmed()
+    with pytest.raises(moso.Error, match="needs a cluster"):
+        job.queue.counts()
+
+
+def test_options_that_would_be_ignored_are_refused() -> None:
+    jobs: Any = moso.TestQueue()
+    with pytest.raises(TypeError, match="unique_key"):
+        jobs.enqueue_all("mail", [1], unique_key="a")
+    with pytest.raises(TypeError, match="delay"):
+        jobs.schedule("daily", "@daily", "mail", delay=1)
+    with pytest.raises(TypeError, match="datetime"):
+        jobs.enqueue("mail", run_at=5)
+    with pytest.raises(ValueError, match="not both"):
+        jobs.enqueue("mail", delay=1, run_at=datetime.now(timezone.utc))
+    with pytest.raises(ValueError, match="not both"):
+        jobs.enqueue("mail", unique_key="a", unique_until_started="a")
+    assert jobs.enqueued() == []
+    assert inspect.signature(jobs.enqueue).return_annotation == "JobHandle"

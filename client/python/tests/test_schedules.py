@@ -48,6 +48,16 @@ def test_a_scheduled_job_has_its_kind_payload_and_options(queue: Queue) -> None:
     assert (shown["priority"], shown["typed"]) == (7, {"kind": "mail", "payload": '{"to":"ann"}', "value": None})
 
 
+def test_a_queue_lists_its_schedules_and_runs_one_at_once(queue: Queue) -> None:
+    jobs = moso.Queue(queue.name)
+    jobs.schedule("report", "@yearly", "mail", cores=2, task_name="annual")
+    [schedule] = jobs.schedules()
+    assert moso.Queue(Queue(queue.cluster).name).schedules() == []
+    task = schedule.run_now()
+    schedule.remove()
+    assert (queue.cluster.run("task", task.id)["name"], jobs.jobs("mail").count()) == ("annual-manual", 1)
+
+
 def test_mistakes_are_refused(queue: Queue, tmp_path: Path) -> None:
     with pytest.raises(moso.Error, match="cron expression"):
         moso.schedule("wrong", "nightly", "true", queue=queue.name)

@@ -20,16 +20,18 @@ enum Kind {
     LowLevel,
     Runner,
     PythonQueue,
+    PythonAsync,
     PythonFunction,
 }
 
 /// Each kind, and whether its worker must end to get rid of a job that hangs.
-const TABLE: [(Kind, bool); 6] = [
+const TABLE: [(Kind, bool); 7] = [
     (Kind::Async, false),
     (Kind::Blocking, true),
     (Kind::LowLevel, false),
     (Kind::Runner, false),
     (Kind::PythonQueue, true),
+    (Kind::PythonAsync, false),
     (Kind::PythonFunction, true),
 ];
 
@@ -45,7 +47,7 @@ impl JobKind for Step {
 }
 
 const PYTHON: &str = r#"
-import json, pathlib, pickle, sys, threading, time, types
+import asyncio, json, pathlib, pickle, sys, threading, time, types
 
 # The standard library is enough here, so cloudpickle need not be installed.
 sys.modules["moso.pickles"] = types.SimpleNamespace(dumps=pickle.dumps, PROTOCOL=4)
@@ -62,7 +64,13 @@ def step(directory, job):
     time.sleep(0.1)
     pathlib.Path(directory, "outlasted").touch()
 
-if queue == "PythonQueue":
+async def step_async(directory, job):
+    await (asyncio.Event().wait() if directory is None else asyncio.to_thread(step, directory, job))
+
+if queue == "PythonAsync":
+    worker = moso.Queue(queue, client=client).worker()
+    worker.handle("step")(step_async)
+elif queue == "PythonQueue":
     worker = moso.Queue(queue, client=client).worker(stop_timeout=1)
     worker.handle("step")(step)
 else:
@@ -113,7 +121,7 @@ fn start(cluster: &Cluster, kind: Kind, package: &Path) -> LocalBoxFuture<'stati
         }
         Kind::LowLevel => task(Worker::new(&cluster.client).queue(name).run(low_level)),
         Kind::Runner => process(worker(cluster, &name, "1")),
-        Kind::PythonQueue | Kind::PythonFunction => {
+        Kind::PythonQueue | Kind::PythonAsync | Kind::PythonFunction => {
             let mut python = tokio::process::Command::new("python3");
             process(Program::start(
                 python.args(["-B", "-c", PYTHON, &cluster.nodes.addrs()[0], &name]).current_dir(package),

@@ -1,0 +1,144 @@
+//! Calls that Python can either block on or await, so that each is bound only once.
+//!
+//! The runtime's threads never touch Python, which would be unsafe while the interpreter exits. They wake an event loop
+//! through a socket, and the task that awaits a request converts its result.
+
+use crate::error::{Result, bug};
+use crate::runtime::{self, Local, Running};
+use futures::future::BoxFuture;
+use pyo3::IntoPyObjectExt as _;
+use pyo3::prelude::*;
+use std::io::{Read as _, Write as _};
+use std::os::fd::{AsRawFd as _, RawFd};
+use std::os::unix::net::UnixStream;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use tokio::sync::oneshot;
+
+/// A result that is ready to become a Python object.
+type Reply = Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>;
+type Started = (Running, oneshot::Receiver<Result<Reply>>);
+
+/// Nothing happens until `wait` or `start` is called.
+#[pyclass(module = "moso._native")]
+pub struct Request {
+    /// The mutex only makes the class `Sync`.
+    work: Mutex<Option<BoxFuture<'static, Result<Reply>>>>,
+    started: Option<Local<Started>>,
+    convert: Option<Py<PyAny>>,
+}
+
+impl Request {
+    pub fn new<T>(work: impl Future<Output = Result<T>> + Send + 'static) -> Self
+    where
+        T: for<'py> IntoPyObject<'py> + Send + 'static,
+    {
+        let work = async move {
+            let value = work.await?;
+            Ok(Box::new(move |py: Python<'_>| value.into_py_any(py)) as Reply)
+        };
+        Request { work: Mutex::new(Some(Box::pin(work))), started: None, convert: None }
+    }
+
+    /// A request whose result is `None`. A `()` would become an empty tuple.
+    pub fn unit(work: impl Future<Output = Result<()>> + Send + 'static) -> Self {
+        Request::new(async move { work.await.map(|()| None::<bool>) })
+    }
+
+    fn take_work(&mut self) -> PyResult<BoxFuture<'static, Result<Reply>>> {
+        self.work.get_mut().unwrap_or_else(PoisonError::into_inner).take().ok_or_else(bug)
+    }
+
+    fn deliver(&self, py: Python<'_>, reply: Reply) -> PyResult<Py<PyAny>> {
+        let value = reply(py)?;
+        match &self.convert {
+            Some(convert) => convert.call1(py, (value,)),
+            None => Ok(value),
+        }
+    }
+}
+
+#[pymethods]
+impl Request {
+    fn then(mut request: PyRefMut<'_, Self>, convert: Py<PyAny>) -> PyRefMut<'_, Self> {
+        request.convert = Some(convert);
+        request
+    }
+
+    fn wait(&mut self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let reply = runtime::wait(py, self.take_work()?)?;
+        self.deliver(py, reply)
+    }
+
+    fn start(&mut self, py: Python<'_>, inbox: &Inbox, key: u64) -> PyResult<()> {
+        let (work, notice) = (self.take_work()?, Notice(inbox.0.clone(), key));
+        let (send, reply) = oneshot::channel();
+        let running = runtime::spawn(py, async move {
+            let _notice = notice;
+            drop(send.send(work.await));
+        })?;
+        self.started = Some(Local::new((running, reply)));
+        Ok(())
+    }
+
+    fn result(&mut self, py: Python<'_>) -> PyResult<Py<PyAny>> {
+        let (_, mut reply) = self.started.take().ok_or_else(bug)?.into_inner()?;
+        self.deliver(py, reply.try_recv().map_err(|_| bug())??)
+    }
+
+    fn cancel(&mut self) {
+        self.started = None;
+    }
+}
+
+/// Posts a request's key when it is dropped, so that a panic wakes the caller too.
+struct Notice(Arc<Ended>, u64);
+
+impl Drop for Notice {
+    fn drop(&mut self) {
+        let mut keys = self.0.keys();
+        keys.push(self.1);
+        if keys.len() == 1 {
+            // This cannot fail, because the socket is empty and its other end lives as long as this one.
+            let _ = (&self.0.writer).write_all(&[0]);
+        }
+    }
+}
+
+/// The socket holds one byte while there are keys, and none otherwise.
+struct Ended {
+    keys: Mutex<Vec<u64>>,
+    reader: UnixStream,
+    writer: UnixStream,
+}
+
+impl Ended {
+    fn keys(&self) -> MutexGuard<'_, Vec<u64>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Tells one event loop which of its requests have ended.
+#[pyclass(frozen, module = "moso._native")]
+pub struct Inbox(Arc<Ended>);
+
+#[pymethods]
+impl Inbox {
+    #[new]
+    fn new() -> PyResult<Self> {
+        let (reader, writer) = UnixStream::pair()?;
+        reader.set_nonblocking(true)?;
+        Ok(Inbox(Arc::new(Ended { keys: Mutex::default(), reader, writer })))
+    }
+
+    fn fileno(&self) -> RawFd {
+        self.0.reader.as_raw_fd()
+    }
+
+    fn take(&self) -> PyResult<Vec<u64>> {
+        let mut keys = self.0.keys();
+        if !keys.is_empty() {
+            (&self.0.reader).read_exact(&mut [0])?;
+        }
+        Ok(std::mem::take(&mut *keys))
+    }
+}
