@@ -8,8 +8,7 @@ const RANGES_MAX: usize = 20;
 
 /// `1 core`, `8 cores`.
 pub fn cores(number: impl Into<u64>) -> String {
-    let number = number.into();
-    format!("{number} core{}", if number == 1 { "" } else { "s" })
+    counted(number.into(), "core")
 }
 
 /// A number with its thousands, such as 10,000,000.
@@ -25,9 +24,19 @@ pub fn count(number: impl ToString) -> String {
 }
 
 /// `1 job`, `1,200 jobs`.
-pub fn counted(number: impl Into<u64>, noun: &str) -> String {
-    let number = number.into();
-    format!("{} {noun}{}", count(number), if number == 1 { "" } else { "s" })
+pub fn counted(number: impl ToString, noun: &str) -> String {
+    plural(number, noun, &format!("{noun}s"))
+}
+
+/// A number with the words that agree with it: `1 job matches`, `1,200 jobs match`.
+pub fn plural(number: impl ToString, one: &str, other: &str) -> String {
+    let number = count(number);
+    format!("{number} {}", agree(&number, one, other))
+}
+
+/// The words that agree with a number, for places where they do not follow it.
+pub fn agree<'a>(number: impl ToString, one: &'a str, other: &'a str) -> &'a str {
+    if number.to_string() == "1" { one } else { other }
 }
 
 /// A point in time in UTC, from Unix ms; empty for 0.
@@ -147,6 +156,12 @@ mod tests {
         assert_eq!(span_ms(5_025_000), "1h 23m");
         assert_eq!(between_ms(0, 5), "");
         assert_eq!(between_ms(1_000, 3_000), "2s");
+    }
+
+    #[test]
+    fn only_one_is_singular() {
+        assert_eq!([0, 1, 11, 1_001].map(|jobs| counted(jobs, "job")), ["0 jobs", "1 job", "11 jobs", "1,001 jobs"]);
+        assert_eq!([1, 2].map(|jobs| plural(jobs, "job waits", "jobs wait")), ["1 job waits", "2 jobs wait"]);
     }
 
     #[test]

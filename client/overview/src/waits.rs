@@ -64,7 +64,7 @@ fn closed(queue: &Queue) -> Option<String> {
 }
 
 fn wait(jobs: u64) -> String {
-    format!("{} {}", text::counted(jobs, "job"), if jobs == 1 { "waits" } else { "wait" })
+    text::plural(jobs, "job waits", "jobs wait")
 }
 
 /// A sentence for each queue, or one for all if they are many.

@@ -1,6 +1,7 @@
 //! Shows how far an action on many jobs has come, and what it has changed if it is interrupted.
 
 use super::output::say;
+use crate::format::text;
 use anyhow::{Result, anyhow};
 use std::cell::Cell;
 use std::io::{IsTerminal, stderr};
@@ -27,11 +28,11 @@ pub async fn follow<T>(dry_run: bool, action: impl AsyncFnOnce(&dyn Fn(u64)) -> 
             _ = terminate.recv() => break,
         }
         if jobs.get() > 0 && shown.replace(jobs.get()) != Some(jobs.get()) {
-            say(format!("{} jobs {done} so far", jobs.get()));
+            say(format!("{} {done} so far", text::counted(jobs.get(), "job")));
         }
     }
     Err(anyhow!(
-        "interrupted after {} jobs were {done}, and possibly one more batch: run the command again to complete it",
-        jobs.get()
+        "interrupted after {} {done}, and possibly one more batch: run the command again to complete it",
+        text::plural(jobs.get(), "job was", "jobs were")
     ))
 }

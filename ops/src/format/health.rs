@@ -57,7 +57,11 @@ pub fn problems(status: &Status) -> Vec<Problem> {
     let lost = cluster.shards.iter().filter(|shard| shard.leader == 0).count();
     if lost > 0 {
         found.push(Problem {
-            text: format!("{lost} of {} shards have no leader: their jobs are blocked.", cluster.shards.len()),
+            text: format!(
+                "{lost} of {} {} blocked.",
+                text::counted(cluster.shards.len(), "shard"),
+                text::agree(lost, "has no leader: its jobs are", "have no leader: their jobs are")
+            ),
             advice: match cluster.nodes.iter().all(|node| node.up) {
                 true => "All nodes are up, so an election should end within seconds. If this lasts, check the nodes' \
                          disks, load and connections to each other."

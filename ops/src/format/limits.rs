@@ -24,7 +24,11 @@ pub fn obstacles(limits: &Limits, live: &LiveCount) -> Vec<String> {
         (limits.banned, "the account is banned and may not submit jobs".to_owned()),
         (
             limits.max_running > 0 && live.running >= limits.max_running && live.ready > 0,
-            format!("{} jobs are running, and the limit is {} (max_running)", live.running, limits.max_running),
+            format!(
+                "{} running, and the limit is {} (max_running)",
+                text::plural(live.running, "job is", "jobs are"),
+                limits.max_running
+            ),
         ),
         (
             limits.max_cores > 0 && live.cores + next > limits.max_cores && live.ready > 0,
@@ -40,7 +44,11 @@ pub fn obstacles(limits: &Limits, live: &LiveCount) -> Vec<String> {
         ),
         (
             limits.max_live > 0 && all >= limits.max_live,
-            format!("{all} jobs are waiting or running, and the limit is {} (max_live)", limits.max_live),
+            format!(
+                "{} waiting or running, and the limit is {} (max_live)",
+                text::plural(all, "job is", "jobs are"),
+                limits.max_live
+            ),
         ),
     ]
     .into_iter()

@@ -1,6 +1,6 @@
 //! Describes the disks of nodes, and the replicas that do not keep up.
 
-use super::text::{bytes, span_ms};
+use super::text::{self, bytes, span_ms};
 use moso_proto::health::{DiskUsage, FailedPayloads, NodeHealth, Status};
 use moso_proto::view::NodeView;
 use std::collections::BTreeMap;
@@ -119,5 +119,5 @@ pub fn of_replicas(status: &Status) -> Vec<Finding> {
 
 fn shards(numbers: &[u16]) -> String {
     let names: Vec<String> = std::collections::BTreeSet::from_iter(numbers).iter().map(ToString::to_string).collect();
-    format!("shard{} {}", if names.len() == 1 { "" } else { "s" }, names.join(", "))
+    format!("{} {}", text::agree(names.len(), "shard", "shards"), names.join(", "))
 }

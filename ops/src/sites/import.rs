@@ -3,7 +3,7 @@
 use super::cric::{self, Entry};
 use super::site::{self, Change, Imported, Site};
 use super::{unsupported, values};
-use crate::format::text::plain;
+use crate::format::text::{self, plain};
 use anyhow::{Context as _, Result, bail};
 use futures::{StreamExt as _, TryStreamExt as _};
 use moso_client::Client;
@@ -46,7 +46,7 @@ impl QueueImport {
         let only = self.only.as_deref().unwrap_or("*");
         let patterns = Patterns::new(&only.to_ascii_uppercase().replace(' ', ""));
         if !entries.keys().any(|name| patterns.have(name)) {
-            bail!("none of the {} queues in {} matches {only:?}", entries.len(), self.source);
+            bail!("no queue in {} matches {only:?}: it has {}", self.source, text::counted(entries.len(), "queue"));
         }
         // Such as a server's error. All queues would count as missing.
         if let Some((name, Err(why))) = entries.first_key_value().filter(|_| entries.values().all(Result::is_err)) {

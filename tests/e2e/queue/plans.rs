@@ -320,7 +320,7 @@ async fn new_files_of_a_folder_extend_their_task() {
     let writer = moso(&cluster, &["submit", "--queue", "Q", "--", "sh", "-c", &script]).await.stdout;
     let followed = moso(&cluster, &["task", "extend", &id, "--until", writer.trim()]).await;
     assert!(
-        followed.stdout.contains("2 more jobs") && followed.stderr.matches("new files").count() == 2,
+        followed.stdout.contains("2 more jobs") && followed.stderr.matches("1 new file (").count() == 2,
         "{followed:?}"
     );
     moso(&cluster, &["task", "extend", &id, "--count", "1"]).await.refused(&["read input files"]);

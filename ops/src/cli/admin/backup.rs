@@ -64,7 +64,7 @@ impl Backup {
                 }
                 out.show(&list, |list| {
                     let files: usize = list.parts.iter().map(|part| part.files.len()).sum();
-                    format!("{files} files, {}: complete and undamaged\n", text::bytes(bytes(list)))
+                    format!("{}, {}: complete and undamaged\n", text::counted(files, "file"), text::bytes(bytes(list)))
                 })
             }
             Backup::Create { .. } => unreachable!("it needs a cluster"),
@@ -83,10 +83,10 @@ fn check_uploads(dir: &Path, list: &List) -> Result<()> {
     let lacking = Vec::from_iter(lacking_uploads(dir, list)?);
     if !lacking.is_empty() {
         bail!(
-            "{} can be restored, but it lacks uploaded files of {} tasks or schedules, whose jobs would fail: {}. Make a \
+            "{} can be restored, but it lacks uploaded files of {}, whose jobs would fail: {}. Make a \
              new backup",
             dir.display(),
-            lacking.len(),
+            text::plural(lacking.len(), "task or schedule", "tasks or schedules"),
             lacking[..lacking.len().min(NAMED_MAX)].join(", ")
         );
     }

@@ -2,6 +2,7 @@
 
 use crate::cli::input;
 use crate::cli::output::{Output, say};
+use crate::format::text;
 use anyhow::{Result, bail};
 use moso_client::{Client, Code, Error};
 use moso_proto::object::{Node, ShardTable, kind};
@@ -117,9 +118,10 @@ pub async fn emptied(client: &Client, node: u32, wait: &Wait) -> Result<()> {
     let stuck = nowhere_to_go(&table, node, &able(client).await?);
     if stuck > 0 {
         eprintln!(
-            "moso: {stuck} shards still have a replica on node {node} because no other node can take it: add a \
+            "moso: {} a replica on node {node} because no other node can take it: add a \
              node with `moso cluster add-node`, or cancel with `moso cluster drain {node} --undo`. Shard \
-             leadership is already being transferred"
+             leadership is already being transferred",
+            text::plural(stuck, "shard still has", "shards still have")
         );
     }
     settled(client, wait, |table| is_empty(table, node)).await
@@ -196,8 +198,8 @@ pub async fn rebalance(client: &Client, out: &Output, wait: &Wait) -> Result<()>
     })
     .await?;
     out.show(&able, |able| match wait.no_wait {
-        true => format!("replicas are being spread over {} nodes\n", able.len()),
-        false => format!("replicas are spread evenly over {} nodes\n", able.len()),
+        true => format!("replicas are being spread over {}\n", text::counted(able.len(), "node")),
+        false => format!("replicas are spread evenly over {}\n", text::counted(able.len(), "node")),
     })
 }
 

@@ -94,7 +94,7 @@ async fn test(client: &Client, out: &Output, rules: types::Rules, since: Duratio
         for (rule, (jobs, example)) in rules.rows.iter().zip(&matches) {
             table.row([&rule.name, jobs, &text::some(*example), &then(rule)]);
         }
-        format!("{}\nThe rules apply to {decided} of {failed} failed attempts.\n", table.render())
+        format!("{}\nThe rules apply to {decided} of {}.\n", table.render(), text::counted(failed, "failed attempt"))
     })
 }
 

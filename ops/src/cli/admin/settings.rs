@@ -3,8 +3,7 @@
 use super::dry_run::NOTHING_CHANGED;
 use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table};
-use crate::format::text;
-use crate::format::text::fields;
+use crate::format::text::{self, fields};
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::Client;
@@ -98,21 +97,25 @@ fn deleted(what: &str, (now, value): (u64, u64)) -> Option<String> {
 fn effect(cluster: &Cluster, name: &str, (now, value): (u64, u64)) -> Option<String> {
     let deleted = |what: &str| deleted(what, (now, value));
     let shards = |is: &dyn Fn(&ShardView) -> bool| {
-        format!("{} of {} shards", cluster.shards.iter().filter(|shard| is(shard)).count(), cluster.shards.len())
+        format!(
+            "{} of {}",
+            cluster.shards.iter().filter(|shard| is(shard)).count(),
+            text::counted(cluster.shards.len(), "shard")
+        )
     };
     match name {
         "archive_days" => deleted("successful jobs that ended"),
         "task_days" => deleted("tasks with steps or files that ended"),
         "audit_days" => deleted("audit log entries written"),
-        "audit_entries_max" => {
-            (value < now).then(|| format!("all but the newest {value} entries would be deleted permanently"))
-        }
+        "audit_entries_max" => (value < now).then(|| {
+            format!("all but the newest {} would be deleted permanently", text::plural(value, "entry", "entries"))
+        }),
         "shard_jobs_max" => Some(format!(
             "{} would refuse submissions; existing jobs are not affected",
             shards(&|shard| shard.live >= value)
         )),
         "replicas" if value > cluster.nodes.len() as u64 => {
-            Some(format!("the cluster has only {} nodes", cluster.nodes.len()))
+            Some(format!("the cluster has only {}", text::counted(cluster.nodes.len(), "node")))
         }
         "replicas" if value > 0 => Some(format!(
             "{} would change their number of replicas",

@@ -104,7 +104,7 @@ async fn list(client: &Client, out: &Output) -> Result<()> {
                 None => "all".to_owned(),
                 Some([]) => "operators".to_owned(),
                 Some(names @ ([_] | [_, _] | [_, _, _])) => names.join(" "),
-                Some(names) => format!("{} users and groups", names.len()),
+                Some(names) => text::plural(names.len(), "user or group", "users and groups"),
             };
             let LiveCount { cores, gpus, ready, .. } = &part.live;
             table.row([

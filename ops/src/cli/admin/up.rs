@@ -4,6 +4,7 @@ mod requests;
 
 use crate::cli::connect;
 use crate::cli::output::Output;
+use crate::format::text;
 use crate::web::{PAGES, Site};
 use anyhow::{Context, Result, anyhow, ensure};
 use clap::Args;
@@ -229,8 +230,8 @@ fn announce(cluster: &LocalCluster, pages: &str, out: &Output) -> Result<()> {
     let ca = cluster.credentials().map(|credentials| &credentials.folder);
     let value = json!({ "addresses": api, "http": http, "panda": panda, "pages": pages, "folder": folder, "ca": ca });
     out.show(&value, |_| {
-        let nodes = if api.len() == 1 { "node is" } else { "nodes are" };
-        let mut text = format!("{} {nodes} running; data and logs are in {folder}\n", api.len());
+        let nodes = text::plural(api.len(), "node is", "nodes are");
+        let mut text = format!("{nodes} running; data and logs are in {folder}\n");
         for (node, ((api, http), panda)) in running(cluster, 1..).into_iter().zip(api.iter().zip(&http).zip(&panda)) {
             text += &format!("node {node}  gRPC {api}  {scheme}://{http}/  PanDA {scheme}://{panda}/\n");
         }

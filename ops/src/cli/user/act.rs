@@ -264,9 +264,10 @@ impl Retry {
             let _ = missing::tell(client, &task).await;
         }
         let jobs = if reply.jobs.is_empty() { String::new() } else { format!(": {}", text::ids(&reply.jobs)) };
-        let done = if self.target.dry_run { "would run again" } else { "run again" };
+        let done =
+            if self.target.dry_run { "would run again" } else { text::agree(reply.changed, "runs again", "run again") };
         out.show(&reply, |reply| {
-            format!("{} jobs match, {} {done}{jobs}\n{}", reply.matched, reply.changed, refused(&reply.refused))
+            format!("{}, {} {done}{jobs}\n{}", matching(reply.matched), reply.changed, refused(&reply.refused))
         })?;
         check(reply.changed, &reply.refused, reply.interrupted)
     }
@@ -308,7 +309,7 @@ impl Target {
             Target::check_kinds(client, &selector).await?;
         }
         out.show(&reply, |reply| {
-            format!("{} jobs match, {} {changed}\n{}", reply.matched, reply.changed, refused(&reply.refused))
+            format!("{}, {} {changed}\n{}", matching(reply.matched), reply.changed, refused(&reply.refused))
         })?;
         if reply.waiting > 0 {
             let waiting = format!(
@@ -324,6 +325,10 @@ impl Target {
         }
         check(reply.changed, &reply.refused, reply.interrupted).map(|()| reply.changed)
     }
+}
+
+fn matching(jobs: u64) -> String {
+    text::plural(jobs, "job matches", "jobs match")
 }
 
 fn refused(refused: &[ActRefusal]) -> String {

@@ -113,8 +113,8 @@ impl Data {
                 missing::tell(client, &view).await?;
                 out.show(&fetched, |fetched| {
                     format!(
-                        "{} files ({}) of task {id} in {}",
-                        fetched.files,
+                        "{} ({}) of task {id} in {}",
+                        text::counted(fetched.files, "file"),
                         text::bytes(fetched.bytes),
                         folder.display()
                     )

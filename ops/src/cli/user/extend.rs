@@ -55,10 +55,15 @@ impl Extend {
             };
             let added = if is_last { extension.add_new_files().await? } else { extension.add_settled_files().await? };
             if let Some(added) = added.as_ref().filter(|added| added.changed_jobs > 0) {
-                say(format!("the input files of {} jobs have changed", added.changed_jobs));
+                say(format!("the input files of {} have changed", text::counted(added.changed_jobs, "job")));
             }
             if let Some(added) = added.filter(|added| added.files > 0) {
-                say(format!("{} new files ({}) in {} jobs", added.files, text::bytes(added.bytes), added.reply.jobs));
+                say(format!(
+                    "{} ({}) in {}",
+                    text::counted(added.files, "new file"),
+                    text::bytes(added.bytes),
+                    text::counted(added.reply.jobs, "job")
+                ));
                 let first_job_id = if all.jobs > 0 { all.first_job_id } else { added.reply.first_job_id };
                 all = SubmitReply { first_job_id, jobs: all.jobs + added.reply.jobs, ..added.reply };
             }
@@ -78,6 +83,11 @@ impl Extend {
 fn show(added: &SubmitReply, out: &Output) -> Result<()> {
     out.show(added, |added| match added.jobs {
         0 => "no new files".to_owned(),
-        jobs => format!("{jobs} more jobs: {} to {}", added.first_job_id, added.first_job_id + u64::from(jobs) - 1),
+        jobs => format!(
+            "{}: {} to {}",
+            text::counted(jobs, "more job"),
+            added.first_job_id,
+            added.first_job_id + u64::from(jobs) - 1
+        ),
     })
 }

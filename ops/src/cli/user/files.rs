@@ -132,7 +132,12 @@ impl FileArgs {
 /// Says how many files a task has, and for which its jobs must wait.
 pub fn report(task: &Submitted) {
     if task.files > 0 {
-        say(format!("{} files ({}) in {} jobs", task.files, text::bytes(task.bytes), task.reply.jobs));
+        say(format!(
+            "{} ({}) in {}",
+            text::counted(task.files, "file"),
+            text::bytes(task.bytes),
+            text::counted(task.reply.jobs, "job")
+        ));
     }
     for (dataset, site) in &task.transfers {
         say(format!("{dataset} is not complete at {site}: the jobs will wait until Rucio has copied it"));

@@ -4,6 +4,7 @@ use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{connect, input};
 use crate::format::conditions;
+use crate::format::text;
 use anyhow::{Result, bail};
 use clap::Args;
 use moso_client::Discovery;
@@ -112,7 +113,7 @@ impl History {
             let copied = history.copy_to(bucket).await;
             let Some(pause) = self.every else {
                 return out.show(&serde_json::json!({ "copied": copied? }), |value| {
-                    format!("{} files copied", value["copied"])
+                    format!("{} copied", text::counted(&value["copied"], "file"))
                 });
             };
             if let Err(error) = copied {

@@ -149,8 +149,9 @@ fn show(now: &Now) -> String {
         false => "unknown".to_owned(),
     };
     let mut shown = format!(
-        "cluster {}: {nodes_up} of {nodes} nodes up, {}; jobs: {jobs}\n",
+        "cluster {}: {nodes_up} of {} up, {}; jobs: {jobs}\n",
         now.cluster,
+        text::counted(nodes, "node"),
         text::counted(workers, "worker")
     );
     shown.extend(now.problems.iter().map(|problem| format!("! {}\n", terminal::line(problem))));

@@ -55,7 +55,11 @@ pub async fn create(client: &Client, dir: &Path, out: &Output) -> Result<Backup>
             std::fs::remove_dir_all(&folder).with_context(|| folder.display().to_string())?;
             continue;
         }
-        out.note(format!("shard {shard}: {} live jobs, {}", part.live_jobs, text::bytes(part.bytes())))?;
+        out.note(format!(
+            "shard {shard}: {}, {}",
+            text::counted(part.live_jobs, "live job"),
+            text::bytes(part.bytes())
+        ))?;
         parts.push(part);
         if shard == 0 {
             break;

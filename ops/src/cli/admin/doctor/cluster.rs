@@ -73,7 +73,13 @@ pub async fn check(client: &Client, report: &mut Report) {
     own_clock(&status, asked.elapsed(), report);
     let cluster = &status.cluster;
     let up: Vec<_> = cluster.nodes.iter().filter(|node| node.up).collect();
-    let nodes = format!("{} of {} nodes of the cluster {} are up", up.len(), cluster.nodes.len(), cluster.cluster);
+    let nodes = format!(
+        "{} of {} of the cluster {} {} up",
+        up.len(),
+        text::counted(cluster.nodes.len(), "node"),
+        cluster.cluster,
+        text::agree(up.len(), "is", "are")
+    );
     if 2 * up.len() <= cluster.nodes.len() {
         let text =
             format!("{nodes}, according to node {}. That node may itself be cut off from the others.", cluster.node);
@@ -118,11 +124,18 @@ pub async fn check(client: &Client, report: &mut Report) {
     super::schedules::check(client, report).await;
     let single = cluster.shards.iter().filter(|shard| shard.shard != 0 && shard.replicas.len() == 1).count();
     if single > 0 && cluster.nodes.len() >= 3 {
-        report.warning(format!("{single} shards have only one replica."), "Run `moso settings set replicas 3`.");
+        report.warning(
+            format!("{} only one replica.", text::plural(single, "shard has", "shards have")),
+            "Run `moso settings set replicas 3`.",
+        );
     }
     let queues = cluster.queues.iter().filter(|queue| !is_pool(&queue.queue));
     for queue in queues.filter(|queue| queue.ready > 0 && queue.leased + queue.waiting_workers == 0).take(QUEUES_MAX) {
-        let text = format!("{} jobs are waiting in queue {}, but none are running.", queue.ready, queue.queue);
+        let text = format!(
+            "{} waiting in queue {}, but none are running.",
+            text::plural(queue.ready, "job is", "jobs are"),
+            queue.queue
+        );
         report.warning(text, "Run `moso explain JOB` to see why.");
     }
 }

@@ -10,6 +10,7 @@ mod stopping;
 mod units;
 
 use crate::cli::output::Output;
+use crate::format::text;
 use crate::setup::{ETC, Service};
 use anyhow::{Context, Result, bail};
 use clap::Args;
@@ -54,8 +55,7 @@ impl Doctor {
         out.show(&report, Report::render)?;
         match report.count(Verdict::Problem) {
             0 => Ok(()),
-            1 => bail!("1 problem"),
-            count => bail!("{count} problems"),
+            count => bail!(text::counted(count, "problem")),
         }
     }
 }

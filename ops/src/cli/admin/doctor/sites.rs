@@ -1,6 +1,7 @@
 //! Names the queues whose data keep PanDA tasks away.
 
 use super::report::Report;
+use crate::format::text;
 use moso_client::Client;
 use moso_proto::object::kind;
 use serde_json::Value;
@@ -38,7 +39,8 @@ fn has_core_power(data: &Value) -> bool {
 fn names(queues: &[(String, Value)], is_affected: fn(&Value) -> bool) -> Option<String> {
     let all: Vec<&str> = queues.iter().filter(|(_, data)| is_affected(data)).map(|(name, _)| name.as_str()).collect();
     let (named, more) = all.split_at(all.len().min(NAMES_MAX));
-    let more = if more.is_empty() { String::new() } else { format!(" and {} more queues", more.len()) };
+    let more =
+        if more.is_empty() { String::new() } else { format!(" and {}", text::counted(more.len(), "more queue")) };
     (!all.is_empty()).then(|| named.join(", ") + &more)
 }
 

@@ -101,7 +101,11 @@ impl Init {
             return Err(Usage(format!("--hosts lists {host} twice: each node needs a machine of its own")).into());
         }
         if !zones.is_empty() && zones.len() != hosts.len() {
-            let counts = format!("--zones has {} entries, but --hosts has {}", zones.len(), hosts.len());
+            let counts = format!(
+                "--zones has {}, but --hosts has {}",
+                text::plural(zones.len(), "entry", "entries"),
+                hosts.len()
+            );
             return Err(Usage(format!("{counts}: specify a zone for each host, in the same order")).into());
         }
         let numbers = if self.numbers.is_empty() { (1..=hosts.len() as u32).collect() } else { self.numbers.clone() };

@@ -2,6 +2,7 @@
 
 use crate::cli::input;
 use crate::cli::output::{Output, Table};
+use crate::format::text;
 use crate::shares::rules::{change, conditions, read, rule};
 use anyhow::{Result, bail};
 use clap::Subcommand;
@@ -46,7 +47,10 @@ impl Rule {
             Rule::Remove { number } => {
                 let remove = |rules: &mut ShareRules| {
                     if !(1..=rules.rows.len()).contains(&number) {
-                        bail!("there is no rule {number}: `moso share rule list` shows all {} rules", rules.rows.len());
+                        bail!(
+                            "there is no rule {number}: `moso share rule list` shows {}",
+                            text::counted(rules.rows.len(), "rule")
+                        );
                     }
                     rules.rows.remove(number - 1);
                     Ok(())
