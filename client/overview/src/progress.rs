@@ -44,6 +44,12 @@ fn is_ready(state: JobState) -> bool {
     state == JobState::Activated
 }
 
+/// What the person who held a job has entered. Its log has that after the job's own reason.
+fn hold_reason(job: &JobView) -> Option<&str> {
+    let row = job.log.iter().rfind(|row| row.state == JobState::Throttled.name())?;
+    row.reason.split_once(": ").map(|(_, entered)| entered)
+}
+
 /// The counts of all steps but a watch, whose jobs are no progress.
 pub fn counts(task: &TaskView) -> impl Iterator<Item = &StateCount> {
     let steps = task.steps.iter().filter(|step| step.step != Role::Watch.name());
@@ -88,7 +94,12 @@ impl Progress {
         let stands_still = progress.jobs_per_s.is_none() && count(counts(task), JobState::is_leased) == 0;
         if held > 0 {
             let (jobs, id) = (text::counted(held, "job"), task.task_id);
-            progress.waits = format!("{jobs} on hold; `moso release {id}` lifts the hold");
+            let reason = match list(|state| state == JobState::Throttled, ListOrder::ByShard, 1).await?.first() {
+                Some(job) => hold_reason(&client.job(job.job_id).await?).map(|reason| format!(" ({reason})")),
+                None => None,
+            };
+            let reason = reason.unwrap_or_default();
+            progress.waits = format!("{jobs} on hold{reason}; `moso release {id}` lifts the hold");
         } else if (ready > 0 || stands_still)
             && let Some(job) =
                 list(if ready > 0 { is_ready } else { |state| !state.is_final() }, ListOrder::ByShard, 1).await?.first()

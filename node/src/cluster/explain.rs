@@ -198,6 +198,7 @@ fn job_gates(job: &JobView, now_ms: u64) -> [Gate; 4] {
     let state = job.state.as_str();
     let planned = PLANNED.iter().any(|reason| job.reason == reason.text());
     let wait_s = job.ready_ms.saturating_sub(now_ms).div_ceil(1_000);
+    let wait = humantime::format_duration(std::time::Duration::from_secs(wait_s));
     let held = job.log.iter().rev().find(|row| row.state == "throttled").map_or("held", |row| &row.reason);
     let earlier =
         if job.attempt > 0 { format!("; `moso job {}` shows what happened before", job.job_id) } else { String::new() };
@@ -214,7 +215,7 @@ fn job_gates(job: &JobView, now_ms: u64) -> [Gate; 4] {
             state != "throttled",
             format!("it is {held}; run `moso release --job {}` to release it", job.job_id),
         ),
-        open("time", state != "defined" || wait_s == 0, format!("{next} starts in {wait_s} s{earlier}")),
+        open("time", state != "defined" || wait_s == 0, format!("{next} starts in {wait}{earlier}")),
     ]
 }
 
