@@ -2,6 +2,7 @@
 const REFRESH_MS = 2000;
 const REFRESH_OUTPUT_MS = 1000;
 const LOCAL = new Intl.DateTimeFormat(undefined, { dateStyle: "medium", timeStyle: "long" });
+const COLUMNS_ON_PHONE = 3;
 const TODAY = new Intl.DateTimeFormat(undefined, { timeStyle: "long" });
 const UNITS = { ms: 1e-3, s: 1, m: 60, h: 3600, day: 86400, days: 86400, KiB: 2 ** 10, MiB: 2 ** 20, GiB: 2 ** 30, TiB: 2 ** 40 };
 // The chosen column and direction of each table, by its headings.
@@ -25,6 +26,15 @@ function sort(table, { column, sign }) {
   }
 }
 
+// Lets a phone show each row as a block, in which every value has its heading.
+function label(table) {
+  table.classList.add("cards");
+  for (const row of table.tBodies[0].rows) {
+    if (row.cells[0].matches(".name, .text, .group")) row.cells[0].classList.add("lead");
+    for (const cell of row.querySelectorAll("td:not(.lead)")) cell.dataset.label = table.tHead.rows[0].cells[cell.cellIndex].textContent;
+  }
+}
+
 function enhance(main) {
   const output = main.querySelector("#output");
   if (output) output.scrollTop = output.scrollHeight;
@@ -34,6 +44,7 @@ function enhance(main) {
     if (time.matches(".local")) time.textContent = date.toDateString() === new Date().toDateString() ? TODAY.format(date) : time.title;
   }
   for (const table of main.querySelectorAll("table")) {
+    if (!table.matches(".cards") && table.tHead.rows[0].cells.length > COLUMNS_ON_PHONE) label(table);
     if (table.tBodies[0].rows.length < 2) continue;
     const name = table.tHead.textContent;
     for (const heading of table.tHead.rows[0].cells) {

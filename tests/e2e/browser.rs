@@ -1,10 +1,14 @@
 //! The pages in a real browser: people find their way, see what happens and act on jobs, on a phone and in the dark.
 
+mod desk;
+mod everyday;
+
 use crate::common::browser::Browser;
 use crate::common::{self, Cluster, retry, take, until};
 use crate::typed::failures::fail;
 use crate::web::Site;
 use moso_client::proto::object::{Queue, QueueState, Share, User, kind};
+use moso_client::schedules::ScheduleSpec;
 use moso_client::v1::{Plan, TaskSpec};
 use moso_client::{Command, Job, JobOutcome, Submission, Worker};
 use moso_local::LocalOptions;
@@ -20,7 +24,7 @@ const LONG_NAME: &str =
 const LONG_USER: &str = "maximiliane-alexandra.von-und-zu-hohenstein@physics.example.org";
 const FAILING: u32 = 5;
 /// A phone and a desk.
-const WIDTHS: [u32; 2] = [400, 1_400];
+const WIDTHS: [u32; 2] = [390, 1_400];
 
 fn command(queue: &str, owner: &str, name: &str) -> TaskSpec {
     let command = Command::new(["reconstruct", "--input", "run.root", "--conditions", "latest"]);
@@ -79,6 +83,8 @@ impl World {
             .name("wn001.example.org");
         tokio::spawn(worker.run(run));
         cluster.ended_task(mixed.task_id).await;
+        let nightly = Submission::new(command("EXAMPLE", "ann", "report")).array(1);
+        cluster.client.put_schedule(ScheduleSpec::new("leap-day", "0 0 29 2 *"), nightly).await.unwrap();
         // A worker that vanishes with a job.
         cluster.queue("LOST").await;
         cluster.submit_one(command("LOST", "ann", "")).await;
@@ -111,6 +117,8 @@ impl World {
             ("job-waiting", &format!("/job/{}", self.waiting + 9)),
             ("errors", "/errors"),
             ("failures", "/failures?q=queue:EXAMPLE"),
+            ("confirmation", "/act?q=state:failed&action=delete"),
+            ("schedules", "/schedules"),
             ("queues", "/queues"),
             ("queue", "/queue?name=EXAMPLE"),
             ("queue-long", &long),
@@ -236,24 +244,26 @@ async fn people_find_what_failed_and_run_it_again() {
 
     // From the error to its jobs, which run again after a look at how many they are.
     browser.click("link text", "Errors").await;
-    browser.shows("Failures").await;
+    browser.shows("Errors").await;
+    browser.click("link text", "Failed jobs").await;
+    browser.shows("Failed jobs").await;
     browser.click("css selector", "td.number a").await;
     browser.shows("Jobs").await;
     browser.click("css selector", "button[value=retry]").await;
-    browser.shows(&format!("retry {FAILING} jobs?")).await;
+    browser.shows(&format!("Retry {FAILING} jobs?")).await;
     let state = async |state: &str| {
         let counts = world.cluster.task(world.mixed).await.counts;
         counts.iter().find(|count| count.state == state).map_or(0, |count| count.jobs)
     };
     assert_eq!(world.cluster.job(world.failed_job).await.attempt, 1, "nothing happens before it is confirmed");
     browser.click("css selector", "main form button").await;
-    browser.shows("Done: retry").await;
+    browser.shows(&format!("Done: {FAILING} jobs changed")).await;
     until("the jobs run again", async || world.cluster.job(world.failed_job).await.attempt == 2).await;
     until("and fail again", async || state("failed").await == FAILING).await;
 
     world.open(&browser, &format!("/task/{}", world.waiting)).await;
     browser.click("css selector", "button[value=kill]").await;
-    browser.shows("kill 30 jobs?").await;
+    browser.shows("Kill 30 jobs?").await;
     browser.click("css selector", "main form button").await;
     until("all jobs are killed", async || world.cluster.task(world.waiting).await.ended_ms > 0).await;
     assert_eq!(world.cluster.task(world.waiting).await.state, "aborted");
@@ -311,8 +321,8 @@ async fn a_group_of_failures_is_retried_from_the_page_of_its_queue() {
     browser.shows("Failed jobs").await;
 
     browser.click("css selector", "tbody button[value=retry]").await;
-    browser.shows("retry 2 jobs?").await;
-    browser.click("xpath", "//button[.='retry 2 jobs']").await;
+    browser.shows("Retry 2 jobs?").await;
+    browser.click("xpath", "//button[.='Retry 2 jobs']").await;
     browser.shows("Done").await;
     for (job, state) in jobs.iter().zip(["activated", "activated", "failed"]) {
         assert_eq!(cluster.job(job.id()).await.state, state);

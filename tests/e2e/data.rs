@@ -360,10 +360,10 @@ async fn retry_in_the_web_ui_accepts_a_repaired_input() {
     site.write("in/00.txt", "repaired\n");
 
     let form = format!("q=task:{id}&action=retry");
-    let preview = ui.post(&ui.key, &form).await;
+    let preview = ui.propose(&ui.key, &form).await;
     assert_eq!(preview["reply"]["changed"], 1);
-    assert!(preview["note"].as_str().unwrap().contains("have changed"), "{preview}");
+    assert!(preview["notes"][0].as_str().unwrap().contains("have changed"), "{preview}");
     assert_eq!(site.cluster.task(id).await.state, "failed", "nothing happens before it is confirmed");
-    assert_eq!(ui.post(&ui.key, &format!("{form}&confirm=yes")).await["reply"]["changed"], 1);
+    assert_eq!(ui.confirm(&ui.key, &preview).await.json()["reply"]["changed"], 1);
     assert_eq!(site.cluster.ended_task(id).await.state, "done");
 }

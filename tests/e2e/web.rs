@@ -1,11 +1,13 @@
 //! `moso web`, as a browser and as a script use it.
 
 use crate::common::http::{Reply, request};
-use crate::common::{self, Cluster, Program, failure, program, report, retry, take, task, until};
+use crate::common::{self, Cluster, Program, eventually, failure, program, report, retry, take, task, until};
 use crate::security::{raw, secure, token};
 use moso_client::Submission;
 use moso_client::proto::object::Queue;
-use moso_client::v1::{Plan, TaskSpec};
+use moso_client::v1::act_request::Action;
+use moso_client::v1::{ExtendRequest, Plan, Release, Selector, TaskSpec};
+use serde_json::Value;
 use tokio::process::Command;
 
 const NASTY: &str = "<script>alert('me')</script>";
@@ -67,9 +69,18 @@ impl Site {
         self.ask("GET", path, &[&format!("Authorization: Bearer {token}")], "").await
     }
 
-    pub async fn post(&self, secret: &str, form: &str) -> serde_json::Value {
-        let lines = [&format!("Authorization: Bearer {secret}"), "Accept: application/json"];
-        self.ask("POST", "/act", &lines, form).await.json()
+    /// Makes the dry run of an action, such as `q=job:5&action=kill`.
+    pub async fn propose(&self, secret: &str, query: &str) -> Value {
+        self.page_as(&format!("/act?json&{query}"), secret).await.json()
+    }
+
+    /// Confirms a proposal, and waits for the page with its result.
+    pub async fn confirm(&self, secret: &str, proposal: &Value) -> Reply {
+        let form = format!("id={}", proposal["id"].as_str().unwrap());
+        assert_eq!(self.ask("POST", "/act", &[&format!("Authorization: Bearer {secret}")], &form).await.code, 303);
+        let result = async || self.page_as(&format!("/act?json&{form}"), secret).await;
+        eventually("the action ends", async || Some(result().await).filter(|page| page.json()["step"] != "running"))
+            .await
     }
 }
 
@@ -83,6 +94,7 @@ async fn pages_show_what_happens_and_text_stays_text() {
         "/tasks",
         "/jobs",
         "/errors",
+        "/failures",
         "/queues",
         "/queue?name=Q",
         "/workers",
@@ -153,30 +165,105 @@ async fn people_see_what_they_change_and_may_only_what_their_token_allows() {
     cluster.queue("Q").await;
     let site = Site::start(&cluster).await;
     let job = cluster.submit_one(task("Q")).await;
-    let hold = format!("q=job:{job}&action=hold&value=why");
+    let hold = format!("q=job:{job}&action=hold");
     let anna = token(&cluster, "anna", &[], &["submitter"]);
 
-    assert_eq!(site.post(&site.key, &hold).await["reply"]["changed"], 1);
+    let proposal = site.propose(&site.key, &hold).await;
+    assert_eq!(proposal["reply"]["changed"], 1);
     assert_eq!(cluster.job(job).await.state, "activated", "nothing happens before it is confirmed");
-    let refused = site.post(&anna, &format!("{hold}&confirm=yes")).await;
+    let refused = site.confirm(&anna, &proposal).await.json();
     assert_eq!((&refused["reply"]["changed"], cluster.job(job).await.state.as_str()), (&0.into(), "activated"));
-    assert_eq!(site.post(&site.key, &format!("{hold}&confirm=yes")).await["done"], true);
+    let proposal = site.propose(&site.key, &hold).await;
+    assert_eq!(site.confirm(&site.key, &proposal).await.json()["step"], "done");
     assert_eq!(cluster.job(job).await.state, "throttled");
-    assert!(site.post(&site.key, "action=kill&confirm=yes").await["error"].as_str().unwrap().contains("every job"));
+    assert!(site.propose(&site.key, "action=kill").await["error"].as_str().unwrap().contains("every job"));
 
+    cluster.queue("F").await;
+    let failed = cluster.submit_array(TaskSpec { retry: retry(1, 0), ..task("F") }, 2).await;
+    let mut session = cluster.session("wn1").await;
+    let leases = take(&mut session, "F", 2).await;
+    report(&mut session, leases.iter().map(|lease| failure(lease, 7, "no calibration")).collect()).await;
+    let (first, second) = (failed.first_job_id, failed.first_job_id + 1);
+    for (line, example) in [(format!("job:{second}"), second), (format!("task:{}", failed.task_id), first)] {
+        let refused = site.propose(&anna, &format!("q={line}&action=retry")).await;
+        assert_eq!(refused["reply"]["refused"][0]["example"], example, "a refusal names a job: {refused}");
+    }
+    let ann = token(&cluster, "ann", &[], &["submitter"]);
+    let found = async |secret| site.page_as("/history?json&q=error:calibration", secret).await.json()["groups"].clone();
+    until("the owner finds her messages", async || found(&ann).await[0]["jobs"] == 2).await;
+    assert_eq!(found(&anna).await, serde_json::json!([]), "a filter does not reveal them to others");
+
+    let form = format!("id={}", proposal["id"].as_str().unwrap());
     let own = format!("Authorization: Bearer {}", site.key);
     for (lines, code) in [
         (&["Authorization: Bearer wrong"][..], 401),
         (&[], 401),
         (&[&own, "Origin: http://elsewhere.example"], 403),
-        (&[&own, &format!("Origin: http://{}", site.address)], 200),
+        (&[&own, &format!("Origin: http://{}", site.address)], 303),
     ] {
-        assert_eq!(site.ask("POST", "/act", lines, &hold).await.code, code, "{lines:?}");
+        assert_eq!(site.ask("POST", "/act", lines, &form).await.code, code, "{lines:?}");
     }
     let anna = format!("Authorization: Bearer {anna}");
     for (path, code) in [("/errors", 200), ("/history?by=error_code", 200), ("/history?by=error", 403)] {
         assert_eq!(site.ask("GET", path, &[&anna], "").await.code, code, "{path}: texts are for the jobs' owners");
     }
+}
+
+#[tokio::test]
+async fn a_confirmation_changes_only_the_jobs_that_were_shown_and_only_once() {
+    let cluster = Cluster::single().await;
+    cluster.queue("Q").await;
+    let site = Site::start(&cluster).await;
+    let propose = async |query: &str| site.propose(&site.key, query).await;
+    let confirm = async |proposal: &Value| site.confirm(&site.key, proposal).await.json();
+    let of_task = |task| Selector { tasks: vec![task], ..Selector::default() };
+
+    for line in ["queue:Q", "queue:Q+state:ready", "queue:Q+since:1h"] {
+        // One job leaves the selection and another joins it, so its size stays the same.
+        let (leaves, stays) = (cluster.submit_array(task("Q"), 1).await, cluster.submit_array(task("Q"), 2).await);
+        let proposal = eventually("the page has all jobs", async || {
+            Some(propose(&format!("q={line}&action=kill")).await).filter(|proposal| proposal["shown"] == 3)
+        })
+        .await;
+        cluster.act(of_task(leaves.task_id), Action::Kill(Default::default())).await;
+        let joins = cluster.submit_array(task("Q"), 1).await;
+        assert_eq!(confirm(&proposal).await["reply"]["changed"], 2, "{line}");
+        assert_eq!(cluster.task(stays.task_id).await.state, "aborted", "{line}");
+        assert_eq!(cluster.act(of_task(joins.task_id), Action::Kill(Default::default())).await.changed, 1, "{line}");
+    }
+
+    let grows = cluster.submit_array(task("Q"), 3).await;
+    let (hold, state) =
+        (format!("q=task:{}&action=hold", grows.task_id), async || cluster.job(grows.first_job_id).await.state);
+    let proposal = propose(&hold).await;
+    cluster.client.extend(ExtendRequest { task_id: grows.task_id, jobs: 2, ..Default::default() }).await.unwrap();
+    assert_eq!((&confirm(&proposal).await["step"], &*state().await), (&"outgrown".into(), "activated"));
+    let proposal = propose(&hold).await;
+    assert_eq!((&confirm(&proposal).await["reply"]["changed"], &*state().await), (&5.into(), "throttled"));
+    cluster.act(of_task(grows.task_id), Action::Release(Release::default())).await;
+    assert_eq!((&confirm(&proposal).await["reply"]["changed"], &*state().await), (&5.into(), "activated"));
+}
+
+#[tokio::test]
+async fn pages_answer_while_the_only_node_is_frozen() {
+    let mut cluster = Cluster::single().await;
+    cluster.queue("Q").await;
+    let (site, job) = (Site::start(&cluster).await, cluster.submit_one(task("Q")).await);
+    let proposal = site.propose(&site.key, &format!("q=job:{job}&action=hold")).await;
+    let form = format!("id={}", proposal["id"].as_str().unwrap());
+    cluster.nodes.pause(1).unwrap();
+    let own = format!("Authorization: Bearer {}", site.key);
+    let lines = [&*own];
+    let (confirmed, nodes, now) =
+        tokio::join!(site.ask("POST", "/act", &lines, &form), site.page("/cluster"), site.page("/"));
+    assert!(nodes.code == 200 && nodes.body.contains(">down<"), "{nodes:?}");
+    assert!(now.code == 200 && now.body.contains("Node 1 does not answer"), "{now:?}");
+    let progress = site.page(&format!("/act?{form}")).await.body;
+    assert!(confirmed.code == 303 && progress.contains("0 of 1 job changed so far"), "{progress}");
+
+    cluster.nodes.resume(1).unwrap();
+    cluster.job_in(job, "throttled").await;
+    until("the node is shown as up", async || site.page("/cluster").await.body.contains(">up<")).await;
 }
 
 /// Becomes its arguments, with a terminal as standard output. A child passes on the first line.

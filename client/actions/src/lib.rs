@@ -13,4 +13,4 @@ pub use array::Array;
 pub use kill::Kill;
 pub use moso_data::{Error, Result};
 pub use options::{TaskOptions, here_by_default};
-pub use retry::{retry, retry_selection, retry_within};
+pub use retry::{retry, retry_selection};

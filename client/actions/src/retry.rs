@@ -5,7 +5,6 @@ use moso_client::v1::{Selection, bulk_request::Action};
 use moso_data::{Amendment, Error, Result};
 use moso_overview::text;
 use moso_proto::v1::{AgainReply, AgainRequest, Selector};
-use std::path::PathBuf;
 
 /// Retries the selected jobs, after applying `amendment` to their tasks. A retry of whole tasks also accepts input
 /// files that were repaired since the submission, if this machine can access them.
@@ -41,31 +40,6 @@ pub async fn retry_selection(
         )),
         _ => Ok(client.bulk(selection.bulk(Action::Again(request)), progress).await?.result.unwrap_or_default()),
     }
-}
-
-/// Like [`retry`] without an amendment, but looks for repaired input files only under `roots` (`None`: anywhere). Also
-/// returns whether it accepted any, or in a dry run, whether it would.
-///
-/// # Errors
-/// If the cluster refuses the retry or cannot be reached.
-pub async fn retry_within(
-    client: &Client,
-    request: AgainRequest,
-    roots: Option<&[PathBuf]>,
-) -> Result<(AgainReply, bool)> {
-    let amendment = match roots {
-        Some([]) => return Ok((client.again(request).await?, false)),
-        Some(roots) => Amendment::default().inputs_under(roots.to_vec()),
-        None => Amendment::default(),
-    };
-    let tasks = whole_tasks(&AgainRequest { dry_run: false, ..request.clone() }).unwrap_or_default();
-    let has_changed = has_changed_inputs(client, &tasks, &amendment).await;
-    let reply = if has_changed && !request.dry_run {
-        amend_and_retry(client, &tasks, &amendment.finished(request.finished), request.attempts).await?
-    } else {
-        client.again(request).await?
-    };
-    Ok((reply, has_changed))
 }
 
 /// The tasks that a request retries as a whole. `None`: it has other filters, or is a dry run.

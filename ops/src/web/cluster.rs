@@ -1,13 +1,13 @@
 //! The first page, which says whether all is well; nodes and shards; and who did what.
 
 use super::chart::Chart;
-use super::errors::{Failure, by_error};
+use super::errors::Failure;
+use super::filter::Filter;
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::exclusions::Decision;
 use crate::format::health;
 use crate::format::storage;
 use askama::Template;
-use moso_history::DAY;
 use moso_overview::waits::{self, Totals, Wait};
 use moso_proto::exclusion::State;
 use moso_proto::health::Status;
@@ -51,7 +51,7 @@ pub struct Problem {
 }
 
 pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
-    let all = Selector::default();
+    let all = Filter::default();
     let status = visit.status().await?;
     let of_nodes = health::problems(&status).into_iter().map(|one| Problem { text: one.text, page: "/cluster".into() });
     let (mut problems, totals): (Vec<_>, _) = (of_nodes.collect(), Totals::of(&status.cluster));
@@ -59,11 +59,11 @@ pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
     if is_whole {
         let (waits, silent);
         ((tasks, _), waits, silent) = tokio::try_join!(
-            visit.newest_tasks(all.clone(), TASKS),
+            visit.newest_tasks(Selector::default(), TASKS),
             visit.waits(&status.cluster),
             visit.silent_workers()
         )?;
-        failures = visit.verbatim(by_error(&*visit.failed(&all, DAY).await?.0, &all, ERRORS)).await;
+        failures = visit.by_error(&visit.recent_failures(&all, "24h").await?, ERRORS).await;
         problems.extend(waits.into_iter().map(waiting));
         problems.extend(silent.map(|text| Problem { text: text + ".", page: "/workers".into() }));
         problems.extend(failing(super::queues::decisions(visit).await?));
@@ -73,7 +73,7 @@ pub async fn now(visit: &Visit<'_>) -> Result<Now, PageError> {
     let (pools, mut queues): (Vec<_>, Vec<_>) = counts.into_iter().partition(|queue| is_pool(&queue.queue));
     let more_queues = queues.len().saturating_sub(QUEUES);
     queues.truncate(QUEUES);
-    let day = visit.day(&[]).await?;
+    let day = visit.day(&all).await?;
     Ok(Now { problems, totals, day, queues, more_queues, pools, failures, tasks, is_whole })
 }
 

@@ -3,11 +3,12 @@
 use std::any::Any;
 
 /// The pages of the menu, each with the beginning of the paths that belong to it.
-const MENU: [(&str, &str, &str); 12] = [
+const MENU: [(&str, &str, &str); 13] = [
     ("Now", "/", "//"),
     ("Tasks", "/tasks", "/task"),
     ("Jobs", "/jobs", "/job"),
     ("Schedules", "/schedules", "/schedules"),
+    ("Failures", "/failures", "/failures"),
     ("Errors", "/errors", "/errors"),
     ("Queues", "/queues", "/queue"),
     ("Workers", "/workers", "/worker"),
@@ -24,6 +25,7 @@ pub struct Header {
     pub cluster: String,
     pub user: String,
     pub path: String,
+    pub is_logged_in: bool,
 }
 
 impl Header {

@@ -1,18 +1,23 @@
 //! The history of ended jobs: any two columns against time, as a chart, a table and a file for spreadsheets.
 
 use super::chart::{Chart, Series};
+use super::filter::{Filter, address};
 use super::history_cache::{Groups, chart, over_time, step, times};
 use super::reply_cache::TaskNames;
-use super::{PageError, PageRequest, Visit, filter, show};
+use super::{PageError, PageRequest, Visit, show};
 use crate::format::{conditions, parse};
 use askama::Template;
+use axum::http::StatusCode;
 use axum::http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use axum::response::{IntoResponse, Response};
 use moso_history::{Query, Sum};
+use moso_proto::history::column;
+use moso_proto::pool::is_pool;
 use serde::Serialize;
 use serde_json::{Map, Value};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Maximum number of series in a chart, one for each colour.
@@ -22,13 +27,14 @@ const ROWS: usize = 200;
 
 /// What can be shown: its name, what it is, and how it follows from a sum.
 pub type Figure = (&'static str, &'static str, fn(&Sum) -> f64);
-pub const FIGURES: [Figure; 7] = [
+pub const FIGURES: [Figure; 8] = [
     ("jobs", "Ended jobs", |sum| sum.jobs as f64),
     ("unsuccessful", "Unsuccessful jobs", |sum| (sum.jobs - sum.finished) as f64),
     ("run_hours", "Run time in hours", |sum| sum.run_ms as f64 / 3_600_000.0),
     ("core_hours", "Core hours", |sum| sum.core_ms as f64 / 3_600_000.0),
     ("attempts", "Attempts", |sum| sum.attempts as f64),
     ("failed_attempts", "Failed attempts", |sum| sum.failed_attempts as f64),
+    ("failures", "Failures", |sum| sum.failures as f64),
     ("cpu_hours", "CPU hours", |sum| sum.cpu_ms as f64 / 3_600_000.0),
 ];
 
@@ -53,7 +59,7 @@ const COLUMNS: [&str; 17] = [
     "attempt",
 ];
 
-#[derive(Template, Serialize)]
+#[derive(Default, Template, Serialize)]
 #[template(path = "history.html")]
 struct History {
     line: String,
@@ -64,12 +70,16 @@ struct History {
     /// Why the history is missing or old.
     #[serde(rename = "trouble")]
     error: String,
+    notes: Vec<&'static str>,
     /// `None`: there is no history here.
     chart: Option<Chart>,
     /// The sums over the whole time.
     #[serde(skip)]
     totals: Vec<(Vec<String>, Sum)>,
     more: usize,
+    /// Those of the last jobs of these that the cluster still has.
+    #[serde(skip)]
+    existing: Vec<u64>,
     /// The chart's values. Each row has a time, and a value for each part.
     #[serde(skip)]
     values: Vec<(String, Vec<String>)>,
@@ -83,67 +93,80 @@ struct History {
     address: String,
 }
 
+/// How far back a page looks, such as `7d`: as the filter says, or else the page's menu.
+pub fn since(filter: &Filter, ask: &PageRequest, default: &str) -> String {
+    [&*filter.since, ask.field("since")].into_iter().find(|since| !since.is_empty()).unwrap_or(default).to_owned()
+}
+
+/// That time, or as long as it takes to reach a day that the filter names.
+pub fn time(filter: &Filter, since: &str) -> Result<Duration, PageError> {
+    let time = parse::offset(since).map_err(PageError::bad_request)?;
+    Ok(time.max(conditions::reach(&filter.columns).unwrap_or_default()))
+}
+
 pub async fn page(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, PageError> {
-    let or = |name: &str, other: &'static str| match ask.field(name) {
-        "" => other.to_owned(),
-        value => value.to_owned(),
-    };
-    let (by, since, line) = (or("by", "state"), or("since", "7d"), or("q", ""));
-    let and = Some(or("and", "")).filter(|and| *and != by).unwrap_or_default();
-    let only = filter::conditions(&line).and_then(|all| all.into_iter().map(conditions::plain).collect());
-    let only: Vec<_> = only.map_err(PageError::bad_request)?;
-    let time = parse::offset(&since).map_err(PageError::bad_request)?.max(conditions::reach(&only).unwrap_or_default());
+    let by = Some(ask.field("by")).filter(|by| !by.is_empty()).unwrap_or("state");
+    let and = Some(ask.field("and")).filter(|and| *and != by).unwrap_or_default();
+    if !visit.own && [by, and].iter().any(|name| [column::ERROR, column::LOG_URL].contains(name)) {
+        let text = "only a job's owner can see its error messages and log URLs: use the error_source and error_code \
+                    columns instead";
+        return Err(PageError::new(StatusCode::FORBIDDEN, text));
+    }
+    let filter = visit.filter(ask).await?;
+    if is_pool(&filter.selector.queue) {
+        let text = "the history has the queue at which each job ended: specify a single queue, or group by queue";
+        return Err(PageError::bad_request(text));
+    }
+    let (since, line) = (since(&filter, ask, "7d"), filter.to_string());
+    let time = time(&filter, &since)?;
     let &(figure, title, value) = FIGURES.iter().find(|(name, ..)| *name == ask.field("show")).unwrap_or(&FIGURES[0]);
-    let columns = [step(time), &by, &and].into_iter().filter(|column| !column.is_empty());
-    let query = Query::by(columns).only_all(only).since(time);
-    let groups = visit.history_sums(&query).await?;
+    let columns: Vec<&str> = [step(time), by, and].into_iter().filter(|column| !column.is_empty()).collect();
+    let (table, groups) = (Query::by(columns.clone()), visit.history(&filter, &columns, time).await?);
     if let Some(groups) = &groups {
         let file = |kind: &str, ending: &str, bytes: Vec<u8>| {
             let name = format!("attachment; filename=\"moso-history.{ending}\"");
             Ok(([(CONTENT_TYPE, kind), (CONTENT_DISPOSITION, name.as_str())], bytes).into_response())
         };
         if ask.fields.contains_key("csv") {
-            return file("text/csv; charset=utf-8", "csv", query.csv(groups).into());
+            return file("text/csv; charset=utf-8", "csv", table.csv(groups).into());
         }
         if ask.fields.contains_key("parquet") {
-            return file(
-                "application/vnd.apache.parquet",
-                "parquet",
-                query.parquet(groups).map_err(PageError::bad_request)?,
-            );
+            let bytes = table.parquet(groups).map_err(PageError::bad_request)?;
+            return file("application/vnd.apache.parquet", "parquet", bytes);
         }
     }
-    let fields = [("q", &*line), ("by", &by), ("and", &and), ("show", figure), ("since", &since)];
     let mut page = History {
-        address: filter::address("/history", fields),
-        chart: None,
-        totals: Vec::new(),
-        more: 0,
-        values: Vec::new(),
-        groups: Vec::new(),
-        tasks: TaskNames::default(),
+        address: address("/history", [("q", &*line), ("by", by), ("and", and), ("show", figure), ("since", &since)]),
+        notes: visit.history_notes(&filter),
         line,
-        by,
-        and,
+        by: by.to_owned(),
+        and: and.to_owned(),
         figure,
         since,
-        error: visit.history_cache.error(),
+        ..History::default()
     };
-    if let Some(groups) = groups {
-        let (fine, time) = visit.finest(&query, groups.clone()).await?;
-        let (chart, values) = drawn(format!("{title} by {}", query.by[1..].join(" and ")), &fine, time, value);
-        (page.chart, page.values) = (Some(chart), values);
+    if let Some((groups, (fine, time))) = groups.zip(visit.finest(&filter, &columns, time).await?) {
+        let (chart, values) = draw(&format!("{title} by {}", columns[1..].join(" and ")), fine, time, value);
+        (page.chart, page.values, page.error) = (Some(chart), values, groups.error.clone());
         page.totals = totals(&groups);
         page.more = page.totals.len().saturating_sub(ROWS);
         page.totals.truncate(ROWS);
-        if let Some(at) = query.by[1..].iter().position(|column| column == "task") {
+        let last_jobs = visit.existing_jobs(page.totals.iter().map(|(_, sum)| sum.last_job)).await;
+        page.existing = last_jobs.iter().map(|job| job.job_id).collect();
+        if let Some(at) = columns[1..].iter().position(|name| *name == column::TASK) {
             page.tasks = visit.task_names(page.totals.iter().filter_map(|(group, _)| group[at].parse().ok())).await;
         }
         if ask.json {
-            page.groups = query.objects(&groups);
+            page.groups = table.objects(&groups);
         }
     }
     ask.show(&page)
+}
+
+impl History {
+    fn has_last_job(&self, sum: &Sum) -> bool {
+        self.existing.contains(&sum.last_job)
+    }
 }
 
 /// The columns to choose from, with the chosen one.
@@ -161,18 +184,14 @@ fn totals(groups: &[(Vec<String>, Sum)]) -> Vec<(Vec<String>, Sum)> {
     totals
 }
 
-/// A chart of groups whose first column is the time. The smallest series are merged.
-pub fn draw(title: String, groups: &Groups, since: Duration, value: impl Fn(&Sum) -> f64) -> Chart {
-    drawn(title, groups, since, value).0
-}
-
-fn drawn(
-    title: String,
-    groups: &Groups,
+/// A chart of groups whose first column is the time, and its values. The smallest series are merged.
+pub fn draw(
+    title: &str,
+    groups: Arc<Groups>,
     since: Duration,
-    value: impl Fn(&Sum) -> f64,
+    value: fn(&Sum) -> f64,
 ) -> (Chart, Vec<(String, Vec<String>)>) {
-    let mut series = over_time(groups, since, value);
+    let mut series = over_time(&groups, since, value);
     if series.len() > SERIES {
         let rest = series.split_off(SERIES - 1);
         let mut values = vec![0.0; rest[0].values.len()];
@@ -187,7 +206,7 @@ fn drawn(
     let row = |(at, time)| (time, series.iter().map(|series| number(series.values[at])).collect());
     let has_jobs = |(at, _): &(usize, String)| series.iter().any(|series| series.values[*at] > 0.0);
     let values = times(since).into_iter().enumerate().filter(has_jobs).map(row).collect();
-    (chart(title, series, groups, since), values)
+    (chart(title.to_owned(), series, &groups, since), values)
 }
 
 fn number(value: f64) -> String {

@@ -1,209 +1,256 @@
 //! Sums of the history of ended jobs, as pages need them: kept for a while, so that many readers cost no more than one.
 
+use super::cache::{Cache, at_least};
 use super::chart::{Chart, Series};
-use super::failed::{COLUMNS, Failed};
-use super::{PageError, Visit};
+use super::filter::{Filter, rows};
+use super::{PageError, Visit, show};
 use crate::format::text;
-use anyhow::Result;
-use axum::http::StatusCode;
-use moso_history::{DAY, HOUR, History, MINUTE, Query, Sum, period_name};
-use std::collections::HashMap;
+use moso_history::{DAY, Group, HOUR, History, MINUTE, Query, Sum, period_name};
+use moso_proto::history::column;
+use std::cmp::Reverse;
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ops::Deref;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::Duration;
 
-/// Sums are made again when they are this old, or ten times as old as they took to make.
+/// Sums are made again when they are this old.
 const FRESH: Duration = Duration::from_secs(10);
-const PAUSE: u32 = 10;
-/// Older sums are still shown while new ones are made, up to this many times that age.
-const STALE: u32 = 10;
 /// Maximum time for which a chart has a bar for each hour.
 const HOURS: Duration = Duration::from_secs(3 * 86_400);
 /// And one for each minute.
 const MINUTES: Duration = Duration::from_secs(2 * 3_600);
+/// Maximum number of jobs that are read to find out whose error messages a visitor may see.
+const PROBES: usize = 100;
+/// The columns on which that depends.
+const ACCOUNT: [&str; 2] = [column::OWNER, column::WORKING_GROUP];
 
 /// Groups of ended jobs, and when they were summed up.
 pub struct Groups {
     pub at_ms: u64,
-    groups: Vec<(Vec<String>, Sum)>,
-    failed: OnceLock<Vec<Failed>>,
-}
-
-impl Groups {
-    fn new(at_ms: u64, groups: Vec<(Vec<String>, Sum)>) -> Groups {
-        Groups { at_ms, groups, failed: OnceLock::new() }
-    }
-
-    /// The groups as failures, if the query was by [`COLUMNS`].
-    pub fn failed(&self) -> &[Failed] {
-        let failed = self.groups.iter().filter(|(_, sum)| sum.failures > 0);
-        self.failed.get_or_init(|| failed.map(|(group, sum)| Failed::of(group, *sum)).collect())
-    }
+    /// Why newer files could not be fetched from the bucket. Empty: they were.
+    pub error: String,
+    groups: Vec<Group>,
 }
 
 impl Deref for Groups {
-    type Target = [(Vec<String>, Sum)];
+    type Target = [Group];
 
-    fn deref(&self) -> &Self::Target {
+    fn deref(&self) -> &[Group] {
         &self.groups
     }
-}
-
-#[derive(Clone)]
-struct Known {
-    made: Instant,
-    fresh: Duration,
-    /// Whether newer sums are being made.
-    renewed: Arc<AtomicBool>,
-    groups: Arc<Groups>,
 }
 
 pub struct HistoryCache {
     /// `None`: the cluster's folder, if it is on this machine.
     source: Option<History>,
-    known: Mutex<HashMap<Query, Known>>,
+    sums: Cache,
     /// A query uses all cores, so only two run at a time: one over a day or less, and a longer one.
     turns: [tokio::sync::Mutex<()>; 2],
-    /// Why the bucket could not be read.
-    error: Mutex<String>,
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl HistoryCache {
-    pub fn new(location: Option<PathBuf>) -> Result<Self> {
+    pub fn new(location: Option<PathBuf>) -> anyhow::Result<Self> {
         let source = location.map(History::open).transpose()?;
-        Ok(HistoryCache { source, known: Mutex::default(), turns: Default::default(), error: Mutex::default() })
+        Ok(HistoryCache { source, sums: Cache::new(), turns: Default::default() })
     }
 
-    pub fn error(&self) -> String {
-        lock(&self.error).clone()
-    }
-
-    /// The folder with the files that a question needs. `None`: there is none.
-    async fn folder(&self, of_cluster: PathBuf, query: &Query) -> Option<PathBuf> {
-        let folder = match &self.source {
-            None => of_cluster,
-            Some(history) => {
-                let fetched = history.fetch(query).await;
-                *lock(&self.error) = fetched.map_or_else(|error| error.to_string(), |()| String::new());
-                history.folder().to_owned()
-            }
-        };
-        Some(folder).filter(|folder| folder.is_dir())
-    }
-
-    /// Sums that are not too old. `None`: there is no history.
-    async fn sums(self: &Arc<Self>, of_cluster: PathBuf, query: &Query) -> Result<Option<Arc<Groups>>> {
-        let known = lock(&self.known).get(query).cloned();
-        let Some(known) = known.filter(|known| known.made.elapsed() < known.fresh * STALE) else {
-            return self.make(of_cluster, query).await;
-        };
-        if known.made.elapsed() > known.fresh && !known.renewed.swap(true, Ordering::Relaxed) {
-            let (history_cache, query) = (self.clone(), query.clone());
-            tokio::spawn(async move { history_cache.make(of_cluster, &query).await.map(drop) });
-        }
-        Ok(Some(known.groups))
-    }
-
-    async fn make(&self, of_cluster: PathBuf, query: &Query) -> Result<Option<Arc<Groups>>> {
+    /// `None`: there is no history.
+    async fn run(&self, mut folder: PathBuf, query: Query) -> Result<Option<Arc<Groups>>, PageError> {
         let _turn = self.turns[usize::from(query.since > DAY)].lock().await;
-        // Another visitor may have run the same query meanwhile.
-        let known = lock(&self.known).get(query).cloned();
-        if let Some(known) = known.filter(|known| known.made.elapsed() < known.fresh) {
-            return Ok(Some(known.groups));
+        let (at_ms, mut error) = (text::now_ms(), String::new());
+        if let Some(history) = &self.source {
+            error = history.fetch(&query).await.err().map(|error| error.to_string()).unwrap_or_default();
+            folder = history.folder().to_owned();
         }
-        let (made, at_ms) = (Instant::now(), text::now_ms());
-        let Some(folder) = self.folder(of_cluster, query).await else { return Ok(None) };
-        let asked = query.clone();
-        let work = move || {
-            let groups = Groups::new(at_ms, asked.run(&folder)?);
-            if asked.by.first().is_some_and(|column| column == COLUMNS[0]) {
-                // Computed here, so that no reader waits for it.
-                groups.failed();
-            }
-            anyhow::Ok(groups)
-        };
-        let groups = tokio::task::spawn_blocking(work).await??;
-        let (groups, fresh) = (Arc::new(groups), FRESH.max(made.elapsed() * PAUSE));
-        let mut known = lock(&self.known);
-        known.retain(|_, known| known.made.elapsed() < known.fresh * STALE);
-        known.insert(query.clone(), Known { made, fresh, renewed: Arc::default(), groups: groups.clone() });
-        Ok(Some(groups))
+        if !folder.is_dir() {
+            return Ok(None);
+        }
+        let groups = tokio::task::spawn_blocking(move || query.run(&folder)).await.map_err(anyhow::Error::new)?;
+        Ok(Some(Arc::new(Groups { at_ms, error, groups: groups.map_err(anyhow::Error::new)? })))
     }
 }
 
-/// Asks about all queues and users instead of one, so that the readers of different pages share the answer. Also
-/// returns which values of which columns are wanted.
-fn widened(query: &Query) -> (Query, Vec<(usize, String)>) {
-    let (mut wide, mut wanted) = (query.clone(), Vec::new());
-    if query.since <= DAY {
-        for (column, value) in wide.only.extract_if(.., |(column, _)| ["queue", "owner"].contains(&column.as_str())) {
-            let at = wide.by.iter().position(|by| *by == column).unwrap_or_else(|| {
-                wide.by.push(column);
-                wide.by.len() - 1
-            });
-            wanted.push((at, value));
+/// The values of a group as a row. `columns` are those by which it was grouped.
+pub fn row_of(columns: &[impl AsRef<str>], values: &[String]) -> impl rows::Row {
+    move |name: &str| {
+        columns.iter().position(|column| column.as_ref() == name).map(|at| values[at].clone()).unwrap_or_default()
+    }
+}
+
+/// The filter's conditions on single columns, each with the values that it allows.
+fn conditions(filter: &Filter) -> Vec<(&str, BTreeSet<String>)> {
+    let (selector, code) = (&filter.selector, filter.error_code().map(|code| code.to_string()).unwrap_or_default());
+    let texts = [
+        (column::QUEUE, &selector.queue),
+        (column::OWNER, &selector.owner),
+        (column::WORKING_GROUP, &selector.group),
+        (column::SHARE, &selector.share),
+        (column::LABEL, &selector.label),
+        (column::KIND, &filter.kind),
+        (column::ERROR_CODE, &code),
+    ];
+    let texts = texts.into_iter().chain(filter.columns.iter().map(|(name, value)| (name.as_str(), value)));
+    let mut all: Vec<_> =
+        texts.filter(|(_, value)| !value.is_empty()).map(|(name, value)| (name, [value.clone()].into())).collect();
+    for (name, ids) in [(column::JOB, &selector.jobs[..]), (column::TASK, filter.tasks())] {
+        all.extend((!ids.is_empty()).then(|| (name, ids.iter().map(u64::to_string).collect())));
+    }
+    if !selector.states.is_empty() || filter.names_error() {
+        let ended = filter.states().into_iter().filter(|state| state.is_final());
+        all.push((column::STATE, ended.map(|state| state.to_string()).collect()));
+    }
+    all
+}
+
+fn searches_messages(filter: &Filter) -> bool {
+    !filter.failure.is_empty() || !filter.error.is_empty() && filter.error_code().is_none()
+}
+
+/// The query from whose groups those of the filter follow. It has a column for each condition that it does not apply.
+fn query(filter: &Filter, by: &[&str], since: Duration) -> Result<Query, PageError> {
+    // The history's groups keep only short numbers, which are mostly codes.
+    let is_lost = |word: &&str| {
+        word.contains(|c: char| c.is_ascii_digit()) && (word.len() > 3 || word.contains(char::is_alphabetic))
+    };
+    let mut words = filter.error.split(|c: char| !c.is_alphanumeric());
+    if let Some(word) = words.find(is_lost).filter(|_| filter.error_code().is_none()) {
+        return Err(PageError::bad_request(format!(
+            "the history cannot be searched for {word:?}, because it groups messages without their words that have \
+             digits: write # in its place, or search on the Jobs or Failures page"
+        )));
+    }
+    let (mut query, mut columns) = (Query::default().since(since), by.to_vec());
+    for (name, values) in conditions(filter) {
+        // The pages of all queues and users share the answer for the last day.
+        let is_shared = since <= DAY && [column::QUEUE, column::OWNER].contains(&name);
+        match values.first().filter(|_| values.len() == 1 && !is_shared) {
+            Some(value) => query = query.only(name, value),
+            None => columns.push(name),
         }
     }
-    (wide, wanted)
+    columns.extend(filter.error_code().map(|_| column::ERROR_CODE));
+    columns.extend((!filter.worker.is_empty()).then_some(column::WORKER));
+    if searches_messages(filter) || by.contains(&column::ERROR) {
+        columns.extend(rows::OF_ERROR.into_iter().chain(ACCOUNT));
+    }
+    query.by = BTreeSet::from_iter(columns).into_iter().map(str::to_owned).collect();
+    Ok(query)
+}
+
+/// Sums up those groups of the [`query`] that match the filter. Messages count as empty unless the visitor `may_read`
+/// those of the account, so that a filter cannot reveal them either.
+fn narrow(all: &Groups, query: &Query, filter: &Filter, by: &[&str], may_read: impl Fn([String; 2]) -> bool) -> Groups {
+    let mut wanted = conditions(filter);
+    wanted.retain(|(name, _)| query.by.iter().any(|column| column == name));
+    let mut sums = BTreeMap::<Vec<String>, Sum>::new();
+    for (values, sum) in all.iter() {
+        let whole = row_of(&query.by, values);
+        let row = |name: &str| match name {
+            column::ERROR if !may_read(ACCOUNT.map(&whole)) => String::new(),
+            name => whole(name),
+        };
+        if wanted.iter().all(|(name, values)| values.contains(&row(name)))
+            && filter.matches(&row)
+            && (filter.failure.is_empty() || rows::failure(&row) == filter.failure)
+        {
+            sums.entry(by.iter().map(|name| row(name)).collect()).or_default().add(sum);
+        }
+    }
+    let mut groups = Vec::from_iter(sums);
+    groups.sort_by_key(|(_, sum)| Reverse((sum.jobs, sum.attempts)));
+    Groups { at_ms: all.at_ms, error: all.error.clone(), groups }
 }
 
 impl Visit<'_> {
-    /// `None`: there is no history on this machine.
+    /// All groups of a query, whoever asks. `None`: there is no history on this machine.
     pub async fn history_sums(&self, query: &Query) -> Result<Option<Arc<Groups>>, PageError> {
-        let mut columns = query.by.iter().chain(query.only.iter().map(|(column, _)| column));
-        if !self.own && columns.any(|column| column == "error" || column == "log_url") {
-            let text = "only a job's owner can see its error messages and log URLs: use the error_source and \
-             error_code columns instead";
-            return Err(PageError::new(StatusCode::FORBIDDEN, text));
-        }
-        let (wide, wanted) = widened(query);
-        let groups = self.history_cache.sums(self.cluster().await?.history.into(), &wide).await?;
-        if wanted.is_empty() {
-            return Ok(groups);
-        }
-        let Some(groups) = groups else { return Ok(None) };
-        let fits = |group: &[String]| wanted.iter().all(|(at, value)| group[*at] == *value);
-        let parts = groups.iter().filter(|(group, _)| fits(group));
-        let parts = parts.map(|(group, sum)| (group[..query.by.len()].to_vec(), *sum)).collect();
-        Ok(Some(Arc::new(Groups::new(groups.at_ms, parts))))
+        let run = self.history_cache.run(self.cluster().await?.history.into(), query.clone());
+        self.history_cache.sums.get(query, at_least(FRESH), run).await
     }
 
-    /// The same groups with bars as fine as their age allows, so that a young cluster fills a chart. Also returns the time
-    /// that they cover. The first column of the query is its [`step`].
-    pub async fn finest(&self, query: &Query, groups: Arc<Groups>) -> Result<(Arc<Groups>, Duration), PageError> {
-        let (mut found, now_ms) = ((groups, query.since), text::now_ms());
-        for (since, period, column) in [(HOURS, HOUR, "hour"), (MINUTES, MINUTE, "minute")] {
-            let coarse = if period == HOUR { DAY } else { HOUR };
-            let first = period_name(now_ms.saturating_sub(since.as_millis() as u64), coarse);
-            let is_young = query.since <= since || found.0.iter().all(|(group, _)| group[0] > first);
-            if !is_young {
-                break;
-            }
-            let mut finer = query.clone().since(since.min(query.since));
-            finer.by[0] = column.into();
-            if finer.by != query.by
-                // The cache may still hold the finer answer from before the first job ended.
-                && let Some(groups) = self.history_sums(&finer).await?.filter(|groups| !groups.is_empty())
-            {
-                found = (groups, finer.since);
+    /// The filter's jobs and attempts, as the visitor may see them. `None`: there is no history on this machine.
+    pub async fn history(
+        &self,
+        filter: &Filter,
+        by: &[&str],
+        since: Duration,
+    ) -> Result<Option<Arc<Groups>>, PageError> {
+        let query = query(filter, by, since)?;
+        let Some(all) = self.history_sums(&query).await? else { return Ok(None) };
+        let is_private = !self.own && query.by.iter().any(|name| name == column::ERROR);
+        let readable = if is_private { Some(self.readable_accounts(filter, since).await?) } else { None };
+        let may_read = |account| readable.as_ref().is_none_or(|readable| readable.contains(&account));
+        let groups = async { Ok(Some(Arc::new(narrow(&all, &query, filter, by, may_read)))) };
+        self.history_cache.sums.get((filter, by, since, all.at_ms, &readable), at_least(FRESH), groups).await
+    }
+
+    /// The accounts whose messages the visitor may read. Only the nodes know, so this reads some failed jobs.
+    async fn readable_accounts(&self, filter: &Filter, since: Duration) -> Result<BTreeSet<[String; 2]>, PageError> {
+        // Which jobs these are must not depend on a message that the visitor is searching for.
+        let any_error = Filter { error: String::new(), failure: String::new(), ..filter.clone() };
+        let Some(failed) = any_error.only_failed() else { return Ok(BTreeSet::new()) };
+        let query = query(&failed, &[column::ERROR], since)?;
+        let Some(all) = self.history_sums(&query).await? else { return Ok(BTreeSet::new()) };
+        let (mut probes, user) = (Vec::new(), self.client.user());
+        for (values, sum) in all.iter() {
+            let row = row_of(&query.by, values);
+            if !row(column::ERROR).is_empty() {
+                probes.push((Some(row(column::OWNER)) == user, sum.failures, sum.last_job));
             }
         }
-        Ok(found)
+        probes.sort_by_key(|&probe| Reverse(probe));
+        let ids: Vec<u64> = probes.iter().take(PROBES).map(|&(.., job)| job).collect();
+        let mut verdicts = BTreeMap::new();
+        for job in self.existing_jobs(ids).await {
+            let Entry::Vacant(account) = verdicts.entry([job.owner, job.group]) else { continue };
+            // A list lacks the errors of a job that has been retried since.
+            let errors = self.errors_of(job.job_id, job.ended_ms);
+            let errors = if job.errors.is_empty() { errors.await.unwrap_or_default() } else { job.errors };
+            if !errors.is_empty() {
+                account.insert(errors.iter().any(|error| !error.text.is_empty()));
+            }
+        }
+        Ok(verdicts.into_iter().filter_map(|(account, may_read)| may_read.then_some(account)).collect())
+    }
+
+    /// What a page of the history may lack with this filter.
+    pub fn history_notes(&self, filter: &Filter) -> Vec<&'static str> {
+        let private = "Messages are searched only for owners of whom the cluster still has a job that you may read.";
+        let notes = [(!self.own && searches_messages(filter), private), (filter.has_older_tasks, show::OLDER_TASKS)];
+        notes.into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
+    }
+
+    /// Like [`history`](Self::history), with bars as fine as the groups' age allows, so that a young cluster fills a
+    /// chart. Also returns the time that they cover. The first column is the [`step`] of `since`.
+    pub async fn finest(
+        &self,
+        filter: &Filter,
+        by: &[&str],
+        since: Duration,
+    ) -> Result<Option<(Arc<Groups>, Duration)>, PageError> {
+        let Some(groups) = self.history(filter, by, since).await? else { return Ok(None) };
+        let (mut found, now_ms) = ((groups, since), text::now_ms());
+        for (time, coarse, name) in [(HOURS, DAY, "hour"), (MINUTES, HOUR, "minute")] {
+            let first = period_name(now_ms.saturating_sub(time.as_millis() as u64), coarse);
+            let is_young = since <= time || found.0.iter().all(|(group, _)| group[0] > first);
+            if !is_young || found.0.is_empty() {
+                break;
+            }
+            let (finer, time) = ([&[name], &by[1..]].concat(), time.min(since));
+            // The cache may still hold the finer answer from before the first job ended.
+            if let Some(groups) = self.history(filter, &finer, time).await?.filter(|groups| !groups.is_empty()) {
+                found = (groups, time);
+            }
+        }
+        Ok(Some(found))
     }
 
     /// How the jobs of the last day ended. `None`: there is no history, or nothing ended.
-    pub async fn day(&self, only: &[(String, String)]) -> Result<Option<Chart>, PageError> {
-        let query = Query::by(["hour", "state"]).only_all(only.to_vec()).since(DAY);
-        let Some(groups) = self.history_sums(&query).await?.filter(|groups| !groups.is_empty()) else {
-            return Ok(None);
-        };
-        let (groups, since) = self.finest(&query, groups).await?;
+    pub async fn day(&self, filter: &Filter) -> Result<Option<Chart>, PageError> {
+        let found = self.finest(filter, &["hour", column::STATE], DAY).await?;
+        let Some((groups, since)) = found.filter(|(groups, _)| !groups.is_empty()) else { return Ok(None) };
         let mut series = over_time(&groups, since, |sum| sum.jobs as f64);
         series.sort_by_key(|series| series.name != "finished");
         series.iter_mut().for_each(|series| series.class.clone_from(&series.name));
@@ -253,4 +300,50 @@ pub fn over_time(groups: &[(Vec<String>, Sum)], since: Duration, value: impl Fn(
     let size = |series: &Series| series.values.iter().sum::<f64>();
     all.sort_by(|a, b| size(b).total_cmp(&size(a)).then_with(|| a.name.cmp(&b.name)));
     all
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::web::filter::parse;
+
+    /// The owners of the matching jobs, for a visitor who may read only Ann's messages.
+    fn owners(line: &str) -> Vec<String> {
+        let filter = parse(line).unwrap();
+        let query = query(&filter, &[column::OWNER], 7 * DAY).unwrap();
+        let group = |owner: &str, state: &str| {
+            let value = |name: &String| match &**name {
+                column::OWNER => owner.to_owned(),
+                column::STATE => state.to_owned(),
+                column::ERROR_SOURCE => "exe".to_owned(),
+                column::ERROR => "no calibration for #".to_owned(),
+                _ => "7".to_owned(),
+            };
+            (query.by.iter().map(value).collect(), Sum::default())
+        };
+        let all =
+            Groups { at_ms: 0, error: String::new(), groups: vec![group("ann", "failed"), group("bob", "closed")] };
+        let found = narrow(&all, &query, &filter, &[column::OWNER], |[owner, _]| owner == "ann");
+        found.iter().map(|(values, _)| values[0].clone()).collect()
+    }
+
+    #[test]
+    fn a_condition_may_have_several_values() {
+        assert_eq!(owners("state:failed,cancelled task:7,8"), ["ann"]);
+        assert_eq!(owners("state:closed,failed error:7"), ["ann", "bob"]);
+        assert!(owners("task:8,9").is_empty() && owners("state:running").is_empty());
+    }
+
+    #[test]
+    fn a_filter_does_not_reveal_the_messages_of_others() {
+        assert_eq!(owners("error:Calibration"), ["ann"]);
+        assert_eq!(owners("failure:\"exe 7: no calibration for #\""), ["ann"]);
+        assert_eq!(owners("failure:\"exe 7\""), ["bob"]);
+    }
+
+    #[test]
+    fn a_word_that_the_groups_have_lost_is_refused() {
+        let is_refused = |line| query(&parse(line).unwrap(), &[], DAY).is_err();
+        assert_eq!(["error:run17", "error:1305", "error:\"code 137\""].map(is_refused), [true, false, false]);
+    }
 }

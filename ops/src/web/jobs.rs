@@ -1,8 +1,8 @@
 //! Lists of jobs, and a job: why it waits, what each attempt did, and what it said last.
 
-use super::filter::{Filter, address};
+use super::filter::{Filter, SEARCHED};
 use super::reply_cache::TaskNames;
-use super::{PageError, PageRequest, Visit, show};
+use super::{PageError, PageRequest, Visit, buttons, show};
 use crate::format::payload::Payload;
 use crate::format::{job as jobs, panda, states, text};
 use askama::Template;
@@ -14,8 +14,8 @@ use bytes::BytesMut;
 use moso_data::{JobFiles, LogStore};
 use moso_proto::JobState;
 use moso_proto::ListOrder;
-use moso_proto::v1::{Explanation, JobView, ListRequest, OutputChunk, Selector, StatusChange};
-use moso_proto::v1::{Selection, SelectionPage};
+use moso_proto::v1::SelectionPage;
+use moso_proto::v1::{Explanation, JobView, OutputChunk, Selector, StatusChange};
 use serde::{Serialize, Serializer};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -27,8 +27,6 @@ use tokio::io::AsyncReadExt as _;
 pub const NEWEST: &str = ListOrder::Newest.first_cursor();
 /// Rows on a page.
 const ROWS: usize = 100;
-/// Maximum number of jobs that are read to find those with a certain error, worker or age.
-const READ: usize = 1_000;
 /// Maximum number of values of each field by which a list offers to narrow it.
 const FACETS: usize = 4;
 /// Maximum number of input files that are shown. Only a merge can have more.
@@ -44,8 +42,9 @@ pub struct Jobs {
     jobs: Vec<JobView>,
     /// Where the next page starts. The newest jobs come first, then all by their numbers.
     next: String,
-    /// Only the newest jobs were searched.
+    /// The cluster could not select the jobs, so the newest were searched.
     searched: bool,
+    notes: Vec<&'static str>,
     /// The cluster has stopped its search for the newest jobs before the page was full.
     stopped_early: bool,
     /// The number of jobs that the facets count.
@@ -53,6 +52,8 @@ pub struct Jobs {
     found: usize,
     #[serde(skip)]
     facets: Vec<Facet>,
+    #[serde(skip)]
+    actions: Vec<&'static str>,
     #[serde(skip)]
     tasks: TaskNames,
     #[serde(skip)]
@@ -63,28 +64,32 @@ pub struct Jobs {
 
 pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Jobs, PageError> {
     let filter = visit.filter(ask).await?;
-    let (mut jobs, mut next, searched) = (Vec::new(), String::new(), filter.needs_search());
-    let mut stopped_early = false;
-    if searched {
-        (jobs, _) = visit.search(&filter).await?;
-        if filter.worker.is_empty() && filter.since.is_empty() && filter.selection().is_plain() {
-            let listed: Vec<u64> = jobs.iter().map(|job| job.job_id).collect();
-            jobs.extend(visit.retried_after(&filter).await?.into_iter().filter(|job| !listed.contains(&job.job_id)));
-        }
+    let mut notes = Vec::from_iter(filter.has_older_tasks.then_some(show::OLDER_TASKS));
+    let (mut next, mut stopped_early, searched) = (String::new(), false, filter.needs_search());
+    let mut jobs = if searched {
+        let (jobs, has_older) = visit.search(&filter).await?;
+        notes.extend(has_older.then_some(SEARCHED));
+        jobs
     } else {
-        let cursor = Some(cursor(ask)).filter(|cursor| *cursor != NEWEST).unwrap_or(first_cursor(&filter.selector));
+        let cursor = Some(cursor(ask)).filter(|cursor| *cursor != NEWEST).unwrap_or(filter.first_cursor());
         let request = SelectionPage { selection: Some(filter.selection()), limit: ROWS as u32, cursor: cursor.into() };
         let list = visit.list_jobs(request).await?;
         stopped_early = cursor == NEWEST && !list.cursor.is_empty();
         next = if cursor == NEWEST && list.jobs.len() == ROWS { "first".to_owned() } else { list.cursor };
-        jobs.extend(list.jobs);
-    }
+        list.jobs
+    };
     let (found, facets) = (jobs.len(), facets(&filter, &jobs));
-    jobs.truncate(ROWS);
-    let (tasks, left_out) =
-        (visit.task_names(jobs.iter().map(|job| job.task_id)).await, states::left_out(&filter.selector));
-    let indices = crate::format::indices::of(&visit.client, &jobs).await;
-    Ok(Jobs { line: filter.to_string(), indices, jobs, next, searched, stopped_early, found, facets, tasks, left_out })
+    let actions = buttons::of_list(&jobs, next.is_empty() && ask.field("from").is_empty());
+    if searched {
+        let skipped = ask.field("from").parse().unwrap_or(0).min(found);
+        jobs.drain(..skipped);
+        next = if jobs.len() > ROWS { (skipped + ROWS).to_string() } else { next };
+        jobs.truncate(ROWS);
+    }
+    let left_out = states::left_out(&filter.selection().selector.unwrap_or_default());
+    let tasks = visit.task_names(jobs.iter().map(|job| job.task_id)).await;
+    let (line, indices) = (filter.to_string(), crate::format::indices::of(&visit.client, &jobs).await);
+    Ok(Jobs { line, indices, jobs, next, searched, notes, stopped_early, found, facets, actions, tasks, left_out })
 }
 
 /// The cursor for the field `from`. The newest come first, then all by their numbers.
@@ -94,11 +99,6 @@ pub fn cursor(ask: &PageRequest) -> &str {
         "first" => "",
         cursor => cursor,
     }
-}
-
-/// The jobs of a task are listed by their numbers, because an old task's are not among the newest.
-fn first_cursor(selector: &Selector) -> &'static str {
-    if selector.tasks.is_empty() && selector.jobs.is_empty() { NEWEST } else { "" }
 }
 
 /// A value that some of the listed jobs have.
@@ -126,42 +126,10 @@ fn facets(filter: &Filter, jobs: &[JobView]) -> Vec<Facet> {
         facets.extend(counts.into_iter().take(FACETS).map(|(name, jobs)| {
             let mut filter = filter.clone();
             narrow(&mut filter.selector, name.clone());
-            Facet { name: name.clone(), jobs, address: address("/jobs", [("q", &*filter.to_string())]) }
+            Facet { name: name.clone(), jobs, address: filter.at("/jobs") }
         }));
     }
     facets
-}
-
-impl Visit<'_> {
-    /// For each queue and user, the job whose attempt last failed with an error within a day, whatever followed.
-    async fn retried_after(&self, filter: &Filter) -> Result<Vec<JobView>, PageError> {
-        let (failed, _) = self.failed(&filter.selector, moso_history::DAY).await?;
-        let alike = failed.iter().filter(|failed| failed.pattern == filter.error || failed.code == filter.error);
-        let jobs: Vec<u64> = alike.map(|failed| failed.sum.last_job).take(ROWS).collect();
-        if jobs.is_empty() || filter.selector.states.iter().any(|state| state != JobState::Failed.name()) {
-            return Ok(Vec::new());
-        }
-        let selector = Some(Selector { jobs, ..Selector::default() });
-        Ok(self.list_jobs(ListRequest { selector, limit: ROWS as u32, cursor: String::new() }).await?.jobs)
-    }
-
-    /// Those of the newest jobs that meet the conditions which the cluster does not know. Also returns whether
-    /// older ones were not searched.
-    pub async fn search(&self, filter: &Filter) -> Result<(Vec<JobView>, bool), PageError> {
-        let mut selector = filter.selector.clone();
-        if selector.states.is_empty() && !filter.error.is_empty() {
-            selector.states.push(JobState::Failed.to_string());
-        }
-        let cursor = first_cursor(&selector).into();
-        let selection = Some(Selection { selector: Some(selector), ..filter.selection() });
-        let moso_proto::v1::JobList { mut jobs, cursor } =
-            self.list_jobs(SelectionPage { selection, cursor, limit: READ as u32 }).await?;
-        // A shard lists only half as many of its live jobs.
-        let has_older =
-            !cursor.is_empty() || jobs.len() == READ || jobs.iter().filter(|job| job.ended_ms == 0).count() >= READ / 2;
-        jobs.retain(|job| filter.finds(job));
-        Ok((jobs, has_older))
-    }
 }
 
 #[derive(Template, Serialize)]

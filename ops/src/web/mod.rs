@@ -3,11 +3,12 @@
 
 mod act;
 mod buttons;
+mod cache;
 mod chart;
 mod cluster;
 mod cookies;
 mod errors;
-mod failed;
+mod failures;
 mod filter;
 mod find;
 mod graph;
@@ -29,6 +30,7 @@ mod workers;
 
 use crate::error::{cluster_error, is_usage};
 use crate::format::terminal;
+use act::Proposals;
 use anyhow::{Context, Result};
 use askama::Template;
 use axum::Router;
@@ -36,17 +38,15 @@ use axum::body::Bytes;
 use axum::extract::{DefaultBodyLimit, State};
 use axum::http::header::{
     ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_ENCODING, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderName,
-    REFERRER_POLICY,
+    LOCATION, REFERRER_POLICY,
 };
 use axum::http::{HeaderMap, Method, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use filter::Filter;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use header::Header;
 use history_cache::HistoryCache;
 use moso_client::{Client, Code, Error};
-use moso_proto::v1::Selector;
 pub use oidc::Oidc;
 use reply_cache::ReplyCache;
 use serde::Serialize;
@@ -77,8 +77,9 @@ pub struct Site {
 /// What all pages share.
 struct Shared {
     authenticator: Authenticator,
-    replies: ReplyCache,
-    history_cache: Arc<HistoryCache>,
+    replies: Arc<ReplyCache>,
+    history_cache: HistoryCache,
+    proposals: Proposals,
     input_roots: Vec<PathBuf>,
 }
 
@@ -93,8 +94,7 @@ impl Site {
         let (address, scheme) = (listener.local_addr()?, if pair.is_some() { "https" } else { "http" });
         let url = url.map_or_else(|| format!("{scheme}://{address}"), |url| url.trim_end_matches('/').to_owned());
         let provider = oidc.provider(&url)?;
-        let replies =
-            ReplyCache::new(client.clone(), client.cluster().await.map(|all| all.cluster).unwrap_or_default());
+        let replies = Arc::new(ReplyCache::new(client.clone(), client.cluster().await.unwrap_or_default()));
         let authenticator = Authenticator::new(url, address.port(), client, provider);
         Ok(Site {
             listener,
@@ -102,7 +102,8 @@ impl Site {
             shared: Shared {
                 authenticator,
                 replies,
-                history_cache: HistoryCache::new(history)?.into(),
+                history_cache: HistoryCache::new(history)?,
+                proposals: Proposals::new(),
                 input_roots: Vec::new(),
             },
         })
@@ -224,33 +225,13 @@ pub struct Visit<'a> {
     secret: String,
     /// Whether the visitor has that key, and so may see what this process may.
     own: bool,
-    replies: &'a ReplyCache,
-    history_cache: &'a Arc<HistoryCache>,
+    replies: &'a Arc<ReplyCache>,
+    history_cache: &'a HistoryCache,
+    proposals: &'a Proposals,
     input_roots: &'a [PathBuf],
 }
 
 impl Visit<'_> {
-    /// The filter line `q`, which is about jobs.
-    async fn filter(&self, ask: &PageRequest) -> Result<Filter, PageError> {
-        let mut filter = filter::parse(ask.field("q")).and_then(Filter::of_jobs).map_err(PageError::bad_request)?;
-        filter.selector.queue = self.queue_name(&filter.selector.queue).await?;
-        if !filter.name.is_empty() {
-            let name = std::mem::take(&mut filter.name);
-            let owner = Selector { owner: filter.selector.owner.clone(), ..Selector::default() };
-            let (mut found, _) = self.tasks_named(owner, &name).await?;
-            found.retain(|task| task.name.to_lowercase() == name.to_lowercase());
-            let [task] = &found[..] else {
-                let text = format!(
-                    "{} tasks are named {name:?}: specify an ID from the Tasks page, or use kind:",
-                    found.len()
-                );
-                return Err(PageError::bad_request(text));
-            };
-            filter.selector.tasks.push(task.task_id);
-        }
-        Ok(filter)
-    }
-
     async fn answer(&self, ask: &PageRequest) -> Result<Response, PageError> {
         let steps: Vec<&str> = ask.path.split('/').filter(|step| !step.is_empty()).collect();
         let number = |id: &str| {
@@ -266,7 +247,7 @@ impl Visit<'_> {
             (&Method::GET, ["job", id, "log"]) => jobs::log(self, ask, number(id)?).await,
             (&Method::GET, ["schedules"]) => ask.show(&Box::pin(schedules::list(self, ask)).await?),
             (&Method::GET, ["errors"]) => ask.show(&Box::pin(errors::page(self, ask)).await?),
-            (&Method::GET, ["failures"]) => ask.show(&Box::pin(queues::failures::page(self, ask)).await?),
+            (&Method::GET, ["failures"]) => ask.show(&Box::pin(failures::page(self, ask)).await?),
             (&Method::GET, ["queues"]) => ask.show(&Box::pin(queues::list(self, ask)).await?),
             (&Method::GET, ["queue"]) => ask.show(&Box::pin(queues::one(self, ask.field("name"))).await?),
             (&Method::GET, ["workers"]) => ask.show(&Box::pin(workers::page(self, ask)).await?),
@@ -274,12 +255,14 @@ impl Visit<'_> {
             (&Method::GET, ["users"]) => ask.show(&Box::pin(people::users(self, ask)).await?),
             (&Method::GET, ["user"]) => ask.show(&Box::pin(people::user(self, ask.field("name"))).await?),
             (&Method::GET, ["shares"]) => ask.show(&Box::pin(people::shares(self)).await?),
-            (&Method::GET, ["history"]) => history::page(self, ask).await,
+            (&Method::GET, ["history"]) => Box::pin(history::page(self, ask)).await,
             (&Method::GET, ["find"]) => find::find(self, ask).await,
             (&Method::GET, ["cluster"]) => ask.show(&Box::pin(cluster::page(self)).await?),
             (&Method::GET, ["audit"]) => ask.show(&Box::pin(cluster::audit(self, ask)).await?),
+            (&Method::GET, ["act"]) => ask.show(&Box::pin(act::page(self, ask)).await?),
             (&Method::POST, ["queue"]) => queues::change(self, ask).await,
-            (&Method::POST, ["act"]) => ask.show(&Box::pin(act::act(self, ask)).await?),
+            (&Method::POST, ["schedules"]) => Box::pin(schedules::change(self, ask)).await,
+            (&Method::POST, ["act"]) => Box::pin(act::confirm(self, ask)).await,
             _ => Err(PageError::new(StatusCode::NOT_FOUND, format!("there is no page {}", ask.path))),
         }
     }
@@ -295,10 +278,18 @@ async fn answer(
     let mut ask = PageRequest::new(method, &uri, &headers, &body);
     let page = match shared.authenticator.authenticate(&ask, &headers).await {
         Ok((client, secret)) => {
-            let Shared { authenticator, replies, history_cache, input_roots } = &*shared;
-            let visit =
-                Visit { client, own: authenticator.is_own(&secret), secret, replies, history_cache, input_roots };
+            let Shared { authenticator, replies, history_cache, proposals, input_roots } = &*shared;
+            let visit = Visit {
+                client,
+                own: authenticator.is_own(&secret),
+                secret,
+                replies,
+                history_cache,
+                proposals,
+                input_roots,
+            };
             (ask.header.cluster, ask.header.user) = (replies.cluster_name(), visit.client.user().unwrap_or_default());
+            ask.header.is_logged_in = true;
             let page = visit.answer(&ask).await;
             if ask.method != Method::GET {
                 replies.forget();
@@ -314,15 +305,20 @@ async fn answer(
     };
     page.unwrap_or_else(|error| {
         let status = error.status;
-        let has_filter = status != StatusCode::FORBIDDEN && ask.method == Method::GET && ask.fields.contains_key("q");
+        let has_filter = status != StatusCode::FORBIDDEN && ask.path != "/act" && ask.fields.contains_key("q");
         let error = PageError { filter: has_filter.then(|| ask.field("q").to_owned()), ..error };
         let shown = ask.show(&error).unwrap_or_else(|error| error.text.into_response());
         (status, shown).into_response()
     })
 }
 
+/// The reply to a form that has changed something. The browser then shows a page that is safe to load again.
+fn see_other(address: String) -> Response {
+    (StatusCode::SEE_OTHER, [(LOCATION, address)]).into_response()
+}
+
 /// Why a page can't be shown.
-#[derive(Debug, Template, Serialize)]
+#[derive(Clone, Debug, Template, Serialize)]
 #[template(path = "error.html")]
 pub struct PageError {
     #[serde(skip)]

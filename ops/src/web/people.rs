@@ -1,13 +1,13 @@
 //! Users and shares: who uses how much, and who gets less than their part.
 
 use super::chart::Chart;
-use super::errors::{Failure, by_error};
+use super::failures::{FEW, FailedJobs};
+use super::filter::Filter;
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::limits::{jobs_of, obstacles};
 use crate::format::shares::{self, Part, parts, usage};
 use askama::Template;
-use moso_history::{DAY, Group};
-use moso_proto::history::column;
+use moso_history::Group;
 use moso_proto::object::account::{Accounts, Limits};
 use moso_proto::object::{EVERYBODY, Subject, kind};
 use moso_proto::v1::{CountRequest, LiveCount, TaskView};
@@ -17,7 +17,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Rows in lists.
 const USERS: usize = 200;
 const TASKS: u32 = 20;
-const ERRORS: usize = 10;
 const BELOW: usize = 50;
 
 #[derive(Template, Serialize)]
@@ -78,7 +77,7 @@ pub struct UserPage {
     /// Whether these are the default limits, because the user has none of their own.
     common: bool,
     day: Option<Chart>,
-    failures: Vec<Failure>,
+    failures: FailedJobs,
     tasks: Vec<TaskView>,
 }
 
@@ -92,11 +91,7 @@ pub async fn user(visit: &Visit<'_>, name: &str) -> Result<UserPage, PageError> 
     let (live, (tasks, _)) = tokio::try_join!(visit.count_live(count), visit.newest_tasks(selector.clone(), TASKS))?;
     let all = accounts(visit).await?;
     let (limits, common) = (all.limits(name), !all.names().contains(&name));
-    let (by, whose) = match Subject::of_key(name) {
-        Subject::Group(group) => (column::WORKING_GROUP, group),
-        _ => (column::OWNER, name),
-    };
-    let (failed, _) = visit.failed(&selector, DAY).await?;
+    let filter = Filter::from(selector);
     let total = live.iter().fold(LiveCount::default(), |total, more| LiveCount {
         waiting: total.waiting + more.waiting,
         ready: total.ready + more.ready,
@@ -112,8 +107,8 @@ pub async fn user(visit: &Visit<'_>, name: &str) -> Result<UserPage, PageError> 
         live,
         limits,
         common,
-        day: visit.day(&[(by.to_owned(), whose.to_owned())]).await?,
-        failures: visit.verbatim(by_error(&*failed, &selector, ERRORS)).await,
+        day: visit.day(&filter).await?,
+        failures: visit.failed_jobs(&filter, FEW).await?,
         tasks,
         name: name.to_owned(),
     })

@@ -1,8 +1,9 @@
 //! The nodes' replies, cached for a moment, so that many readers cost them no more than one.
 
 use super::Visit;
-use crate::format::panda;
+use super::cache::{Cache, at_least};
 use crate::format::payload::Payload;
+use crate::format::{panda, text};
 use moso_client::schedules::ScheduleInfo;
 use moso_client::{Client, Error};
 use moso_data::{JobFiles, Missing};
@@ -15,13 +16,12 @@ use moso_proto::v1::{
     OutputChunk, OutputRequest, Selector, TaskList, TaskView, WorkerList, WorkersRequest,
 };
 use moso_proto::v1::{FailureGroups, KindCounts, Selection, SelectionPage};
-use moso_proto::view::Cluster;
+use moso_proto::view::{Cluster, NodeView, ShardView};
 use serde::de::DeserializeOwned;
-use std::any::Any;
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Debug;
-use std::sync::{Arc, Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 /// Maximum age of a reply, unless ten times the time that it took is longer.
 const FRESH: Duration = Duration::from_millis(1_500);
@@ -30,10 +30,9 @@ const STEADY: Duration = Duration::from_secs(5);
 const FIXED: Duration = Duration::from_secs(60);
 /// Maximum age of the output of a running job.
 const LIVE: Duration = Duration::from_millis(500);
-const PAUSE: u32 = 10;
-
-/// A reply, and until when it is fresh. Concurrent readers wait for the same reply.
-type Slot = Arc<tokio::sync::Mutex<Option<(Instant, Box<dyn Any + Send + Sync>)>>>;
+/// If the cluster has not told its status by then, all nodes are asked for it, and have this long.
+const HEDGE: Duration = Duration::from_secs(2);
+const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The names of some tasks.
 #[derive(Clone, Default)]
@@ -53,61 +52,72 @@ impl TaskNames {
 pub struct ReplyCache {
     /// The server's own client, used only for data that every user may read.
     client: Client,
-    cluster_name: String,
-    known: Mutex<HashMap<String, Slot>>,
+    cache: Cache,
+    /// The cluster as a node last described it.
+    last_seen: Mutex<Cluster>,
 }
 
 impl ReplyCache {
-    pub fn new(client: Client, cluster_name: String) -> Self {
-        ReplyCache { client, cluster_name, known: Mutex::default() }
+    pub fn new(client: Client, cluster: Cluster) -> Self {
+        ReplyCache { client, cache: Cache::new(), last_seen: cluster.into() }
+    }
+
+    fn last_seen(&self) -> MutexGuard<'_, Cluster> {
+        self.last_seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub fn cluster_name(&self) -> String {
-        self.cluster_name.clone()
+        self.last_seen().cluster.clone()
     }
 
     /// Empties the cache, so that the next page shows a change.
     pub fn forget(&self) {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.cache.clear();
     }
 
-    fn slot(&self, question: String) -> Slot {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let now = Instant::now();
-        let is_fresh =
-            |slot: &Slot| slot.try_lock().map_or(true, |slot| slot.as_ref().is_some_and(|(end, _)| *end > now));
-        known.retain(|_, slot| Arc::strong_count(slot) > 1 || is_fresh(slot));
-        known.entry(question).or_default().clone()
-    }
-
-    async fn get<T, E>(&self, question: impl Debug, answer: impl Future<Output = Result<T, E>>) -> Result<T, E>
+    async fn get<T>(&self, question: impl Debug, answer: impl Future<Output = Result<T, Error>>) -> Result<T, Error>
     where
         T: Clone + Send + Sync + 'static,
     {
         self.get_for(FRESH, question, answer).await
     }
 
-    async fn get_for<T, E>(
+    async fn get_for<T: Clone + Send + Sync + 'static>(
         &self,
         fresh: Duration,
         question: impl Debug,
-        answer: impl Future<Output = Result<T, E>>,
-    ) -> Result<T, E>
-    where
-        T: Clone + Send + Sync + 'static,
-    {
-        let slot = self.slot(format!("{question:?}"));
-        let mut slot = slot.lock().await;
-        let now = Instant::now();
-        if let Some((end, answer)) = &*slot
-            && *end > now
-            && let Some(answer) = answer.downcast_ref::<T>()
-        {
-            return Ok(answer.clone());
+        answer: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        self.cache.get(question, at_least(fresh), answer).await
+    }
+
+    /// People need the status most when nodes hang, so this does not wait for the client's retries. If no node
+    /// answers, it shows all that were last seen as down.
+    async fn ask_status(&self) -> Result<Status, Error> {
+        let of_any_node = async {
+            tokio::time::sleep(HEDGE).await;
+            let (addresses, mut calls) = (self.client.addresses(), Vec::new());
+            for address in &addresses {
+                calls.push(Box::pin(self.client.status_at(address, PATIENCE)));
+            }
+            futures::future::select_ok(calls).await.map(|(status, _)| status)
+        };
+        let answer = tokio::select! {
+            answer = Box::pin(self.client.status()) => answer,
+            answer = of_any_node => answer,
+        };
+        let mut cluster = match answer {
+            Err(Error::Unreachable { .. }) => self.last_seen().clone(),
+            answer => return answer.inspect(|status| self.last_seen().clone_from(&status.cluster)),
+        };
+        cluster.queues.clear();
+        for node in &mut cluster.nodes {
+            *node = NodeView { id: node.id, api: node.api.clone(), ..NodeView::default() };
         }
-        let answer = answer.await?;
-        *slot = Some((Instant::now() + fresh.max(now.elapsed() * PAUSE), Box::new(answer.clone())));
-        Ok(answer)
+        for view in &mut cluster.shards {
+            *view = ShardView { shard: view.shard, replicas: view.replicas.clone(), ..ShardView::default() };
+        }
+        Ok(Status::new(cluster, text::now_ms(), Vec::new()))
     }
 }
 
@@ -118,7 +128,8 @@ impl Visit<'_> {
     }
 
     pub async fn status(&self) -> Result<Status, Error> {
-        self.replies.get("cluster", self.replies.client.status()).await
+        // A slow answer means trouble, whose end should show at once.
+        self.replies.cache.get("cluster", |_| FRESH, self.replies.ask_status()).await
     }
 
     pub async fn newest_tasks(
@@ -265,14 +276,35 @@ impl Visit<'_> {
         self.replies.get((&self.secret, "task", id), self.client.task(id)).await
     }
 
-    /// The first error of each attempt of a job that failed at `failed_ms`, the latest first. Empty: the job is gone.
-    pub async fn errors_of(&self, id: u64, failed_ms: u64) -> Vec<ErrorPair> {
+    /// Whether a call about any job would be answered. Pages of the history do without these during an outage.
+    async fn can_read_jobs(&self) -> bool {
+        self.cluster().await.is_ok_and(|cluster| waits::can_list(&cluster))
+    }
+
+    /// The first error of each attempt of a job that failed at `failed_ms`, the latest first. `None`: the job is gone.
+    pub async fn errors_of(&self, id: u64, failed_ms: u64) -> Option<Vec<ErrorPair>> {
+        if !self.can_read_jobs().await {
+            return None;
+        }
         let errors = async {
-            let job = self.client.job(id).await.unwrap_or_default();
+            let job = match self.client.job(id).await {
+                Err(error) if error.code() == Some(moso_client::Code::NotFound) => return Ok(None),
+                job => job?,
+            };
             let earlier = job.attempts.iter().rev().filter_map(|attempt| attempt.errors.first());
-            Ok::<Vec<ErrorPair>, Error>(job.errors.first().into_iter().chain(earlier).cloned().collect())
+            Ok(Some(job.errors.first().into_iter().chain(earlier).cloned().collect()))
         };
-        self.replies.get_for(FIXED, (&self.secret, "errors", id, failed_ms), errors).await.unwrap_or_default()
+        self.replies.get_for(FIXED, (&self.secret, "errors", id, failed_ms), errors).await.ok()?
+    }
+
+    /// Those of these jobs that the cluster still has. A page does without them if they cannot be read.
+    pub async fn existing_jobs(&self, jobs: impl IntoIterator<Item = u64>) -> Vec<JobView> {
+        let jobs = Vec::from_iter(BTreeSet::from_iter(jobs));
+        if jobs.is_empty() || !self.can_read_jobs().await {
+            return Vec::new();
+        }
+        let (limit, selector) = (jobs.len() as u32, Some(Selector { jobs, ..Selector::default() }));
+        self.list_jobs(ListRequest { selector, limit, cursor: String::new() }).await.unwrap_or_default().jobs
     }
 
     pub async fn job(&self, id: u64) -> Result<JobView, Error> {
@@ -339,7 +371,8 @@ impl Visit<'_> {
             return Missing::default();
         }
         let question = (&self.secret, "missing", task.task_id, task.ended_ms);
-        self.replies.get_for(STEADY, question, Missing::of(&self.client, task, limit)).await.unwrap_or_default()
+        let missing = async { Missing::of(&self.client, task, limit).await.map_err(drop) };
+        self.replies.cache.get(question, at_least(STEADY), missing).await.unwrap_or_default()
     }
 
     /// The datasets of a PanDA task. If they cannot be listed, the note says why.

@@ -54,6 +54,10 @@ impl Sessions {
         Some(id)
     }
 
+    pub async fn end(&self, id: &str) {
+        self.0.lock().await.remove(id);
+    }
+
     /// The session's newest token, refreshed if that is due. Whether it is still valid is for the nodes to say.
     pub async fn token(&self, id: &str, provider: Arc<Provider>) -> Option<String> {
         let session = {

@@ -1,14 +1,23 @@
 //! What the templates call. Templates pass numbers from lists as references.
 
 use super::filter::{Filter, address};
-use crate::format::{task as tasks, text};
+use crate::format::{limits, task as tasks, text};
 use moso_overview::progress::{self, Progress};
 use moso_proto::JobState;
 use moso_proto::step::Role;
 use moso_proto::v1::{Selector, TaskView};
 use std::borrow::Borrow;
 
-pub use text::{count, counted};
+pub use text::{agree, count, counted, plural};
+
+/// What a page says if the filter has a task's name, and there are too many tasks to search.
+pub const OLDER_TASKS: &str =
+    "Only the newest tasks were searched for this name. To find older ones, add an owner, or use the task's ID.";
+
+pub fn capitalized(text: &str) -> String {
+    let mut rest = text.chars();
+    rest.next().into_iter().flat_map(char::to_uppercase).chain(rest).collect()
+}
 
 /// A text of the cluster in parts, and whether each is a command, which has backquotes around it.
 pub fn parts(text: &str) -> Vec<(bool, &str)> {
@@ -73,12 +82,16 @@ pub fn user(name: &str) -> String {
     address("/user", [("name", name)])
 }
 
-/// The list of jobs in a queue, of an owner or in a share, in these states. Empty: any.
+/// The list of jobs in a queue, of a user or group, or in a share, in these states. Empty: any.
 pub fn jobs(queue: &str, owner: &str, share: &str, states: &str) -> String {
-    let [queue, owner, share] = [queue, owner, share].map(str::to_owned);
+    let [queue, share] = [queue, share].map(str::to_owned);
     let states = states.split(',').filter(|state| !state.is_empty()).map(str::to_owned).collect();
-    let filter = Filter::from(Selector { queue, owner, share, states, ..Selector::default() });
-    address("/jobs", [("q", &*filter.to_string())])
+    Filter::from(Selector { queue, share, states, ..limits::jobs_of(owner) }).at("/jobs")
+}
+
+/// Whether a time is one of the [`TIMES`].
+pub fn is_offered(since: &str) -> bool {
+    TIMES.iter().any(|(time, _)| *time == since)
 }
 
 /// How far back people look.
@@ -103,9 +116,17 @@ pub fn percent(part: impl Borrow<f64>) -> String {
     format!("{:.1} %", part.borrow())
 }
 
-/// The failed jobs of all steps, without those that were cancelled or closed.
-pub fn failed(task: &TaskView) -> u32 {
-    progress::counts(task).filter(|count| count.state == JobState::Failed.name()).map(|count| count.jobs).sum()
+/// The jobs of all steps in each state, as the lists of the task's jobs have them.
+pub fn counts(task: &TaskView) -> Vec<(&'static str, u64)> {
+    let steps = task.steps.iter().flat_map(|step| &step.counts);
+    let all = steps.chain(task.counts.iter().filter(|_| task.steps.is_empty()));
+    let jobs = |state| all.clone().filter(|count| count.state == state).map(|count| u64::from(count.jobs)).sum();
+    JobState::ALL.into_iter().map(|state| (state.name(), jobs(state.name()))).filter(|(_, jobs)| *jobs > 0).collect()
+}
+
+/// Their number in this state. Empty: in any.
+pub fn jobs_in(task: &TaskView, state: &str) -> u64 {
+    counts(task).into_iter().filter(|(name, _)| state.is_empty() || *name == state).map(|(_, jobs)| jobs).sum()
 }
 
 /// The jobs that the task's progress counts, such as `8 jobs` or `9 jobs (8 work, 1 merge)`.
@@ -155,10 +176,22 @@ pub fn state(name: &str) -> &str {
     }
 }
 
+/// The cluster has no state for a task whose jobs are held. It keeps one of these.
+pub const HELD: &str = "held";
+pub const OF_HELD: [&str; 3] = ["pending", "ready", "running"];
+
+/// A task's state as the filter of the Tasks page selects it.
+pub fn task_word(task: &TaskView) -> &str {
+    let has = |state: JobState| jobs_in(task, state.name()) > 0;
+    let is_held = has(JobState::Throttled) && !has(JobState::Activated) && OF_HELD.contains(&&*task.state);
+    if is_held { HELD } else { &task.state }
+}
+
 /// The class and the words for a task's state. PanDA's `finished` means that some jobs did not succeed.
 pub fn task_state(task: &TaskView) -> (&str, &str) {
-    match task.state.as_str() {
+    match task_word(task) {
         "finished" => ("partly", "partly finished"),
+        HELD => ("throttled", HELD),
         state => (state, state),
     }
 }

@@ -1,16 +1,16 @@
 //! Lists of tasks, and a task: how far it is, what fails, where its jobs run and what they need.
 
 use super::chart::Chart;
-use super::errors::{Failure, Failures, by_error};
+use super::failures::{FEW, FailedJobs};
+use super::filter::{Filter, SEARCHED};
 use super::graph::{self, Graph};
 use super::jobs::{NEWEST, cursor};
-use super::{PageError, PageRequest, Visit, filter, show};
+use super::{PageError, PageRequest, Visit, buttons, show};
 use crate::format::panda::{DatasetRow, FileRow};
-use crate::format::{job as jobs, task as tasks, text};
+use crate::format::{job as jobs, states, task as tasks, text};
 use askama::Template;
 use moso_client::StagedCommand;
 use moso_data::{JobFiles, Missing};
-use moso_history::DAY;
 use moso_overview::progress::Progress;
 use moso_proto::ListOrder;
 use moso_proto::step::Role;
@@ -25,14 +25,12 @@ use std::collections::BTreeMap;
 const ROWS: u32 = 100;
 /// Maximum number of jobs that are read to see where a task runs and what its jobs need.
 const SAMPLE: u32 = 200;
-/// Maximum number of errors that are shown for a task.
-const ERRORS: usize = 20;
 /// Maximum number of jobs whose files are shown.
 const FILES: u32 = 20;
 /// Maximum number of characters of a command that are shown.
 const COMMAND: usize = 4_000;
 
-#[derive(Template, Serialize)]
+#[derive(Default, Template, Serialize)]
 #[template(path = "tasks.html")]
 pub struct Tasks {
     line: String,
@@ -40,48 +38,60 @@ pub struct Tasks {
     more: bool,
     /// Only the newest tasks were searched for a name.
     searched: bool,
+    notes: Vec<String>,
     /// Where the next page starts.
     next: String,
 }
 
+/// `state:` and `since:` are about the task itself. A condition that only jobs have selects the tasks with such a job.
 pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Tasks, PageError> {
-    let mut filter = filter::of_tasks(ask.field("q")).map_err(PageError::bad_request)?;
-    filter.selector.queue = visit.queue_name(&filter.selector.queue).await?;
-    let (line, since_ms, from) = (filter.to_string(), filter.since_ms(), cursor(ask));
-    if filter.name.is_empty() && since_ms == 0 && from != NEWEST {
-        let page = visit
-            .list_tasks(SelectionPage { selection: Some(filter.selection()), limit: ROWS, cursor: from.into() })
-            .await?;
-        return Ok(Tasks {
-            line,
-            tasks: page.tasks,
-            more: !page.cursor.is_empty(),
-            searched: false,
-            next: page.cursor,
-        });
+    let mut filter = visit.typed_filter(ask).await?;
+    let mut page = Tasks { line: filter.to_string(), ..Tasks::default() };
+    let (words, since_ms) = (task_states(&std::mem::take(&mut filter.selector.states))?, filter.since_ms());
+    filter.since.clear();
+    if filter.needs_search() || filter.names_error() || !filter.selector.jobs.is_empty() {
+        let (jobs, has_older) = visit.search(&filter).await?;
+        page.notes.extend(has_older.then(|| SEARCHED.to_owned()));
+        if jobs.is_empty() {
+            return Ok(page);
+        }
+        let of_jobs = Selector { tasks: jobs.iter().map(|job| job.task_id).collect(), ..Selector::default() };
+        filter = Filter { task: filter.task, name: filter.name, ..of_jobs.into() };
     }
-    if filter.name.is_empty() && since_ms == 0 {
+    let states = words.iter().flat_map(|word| if *word == show::HELD { show::OF_HELD.to_vec() } else { vec![*word] });
+    filter.selector.states = states.map(str::to_owned).collect();
+    let is_shown = |task: &TaskView| words.is_empty() || words.contains(&show::task_word(task));
+    let from = cursor(ask);
+    if filter.names_task() || since_ms > 0 {
+        let (mut tasks, has_older) = visit.named(&filter, filter.selector.clone()).await?;
+        if tasks.is_empty() && filter.name.contains(':') {
+            page.notes.push(format!("{}.", show::capitalized(&filter.no_such_task())));
+        }
+        tasks.retain(|task| task.created_ms >= since_ms && (filter.kind.is_empty() || filter.kind == task.body_type));
+        tasks.retain(is_shown);
+        let skipped = from.parse::<usize>().unwrap_or(0).min(tasks.len());
+        page.next =
+            Some(skipped + ROWS as usize).filter(|next| *next < tasks.len()).map_or(page.next, |at| at.to_string());
+        (page.tasks, page.searched) = (tasks.into_iter().skip(skipped).take(ROWS as usize).collect(), has_older);
+    } else if from == NEWEST {
         let (tasks, more) = visit.newest_tasks(filter.selection(), ROWS).await?;
-        return Ok(Tasks {
-            line,
-            tasks,
-            more,
-            searched: false,
-            next: if more { "first".into() } else { String::new() },
-        });
+        (page.tasks, page.next) = (tasks, if more { "first".into() } else { String::new() });
+    } else {
+        let request = SelectionPage { selection: Some(filter.selection()), limit: ROWS, cursor: from.into() };
+        let list = visit.list_tasks(request).await?;
+        (page.tasks, page.next) = (list.tasks, list.cursor);
     }
-    let (mut tasks, searched) = visit.tasks_named(filter.selector, &filter.name).await?;
-    tasks.retain(|task| task.created_ms >= since_ms && (filter.kind.is_empty() || filter.kind == task.body_type));
-    let skipped = from.parse::<usize>().unwrap_or(0).min(tasks.len());
-    let more = tasks.len() > skipped + ROWS as usize;
-    let tasks = tasks.into_iter().skip(skipped).take(ROWS as usize).collect();
-    Ok(Tasks {
-        line,
-        tasks,
-        more,
-        searched,
-        next: if more { (skipped + ROWS as usize).to_string() } else { String::new() },
-    })
+    page.tasks.retain(is_shown);
+    Ok(Tasks { more: !page.next.is_empty(), ..page })
+}
+
+/// The [words](show::task_word) that tasks in these states are shown with.
+fn task_states(typed: &[String]) -> Result<Vec<&'static str>, PageError> {
+    let word = |typed: &String| match &**typed {
+        show::HELD => Ok(show::HELD),
+        typed => states::of_tasks(typed).map(|state| state.name()).map_err(PageError::bad_request),
+    };
+    typed.iter().map(word).collect()
 }
 
 #[derive(Template, Serialize)]
@@ -89,7 +99,9 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Tasks, PageErr
 pub struct TaskPage {
     task: TaskView,
     progress: Progress,
-    failures: Vec<Failure>,
+    failures: FailedJobs,
+    #[serde(skip)]
+    actions: Vec<&'static str>,
     /// The queues of the newest jobs that run or have finished.
     places: Vec<QueueUse>,
     run_time: Option<Chart>,
@@ -105,14 +117,6 @@ pub struct TaskPage {
     panda: Option<PandaFiles>,
     /// The tasks before and after it.
     graph: Option<Graph>,
-}
-
-impl TaskPage {
-    /// The history lags behind the task's counts.
-    fn lacks_failures(&self) -> bool {
-        let failed = tasks::count(&self.task, |state| state == JobState::Failed);
-        self.failures.len() < ERRORS && self.failures.iter().map(|failure| failure.jobs).sum::<u64>() < failed.into()
-    }
 }
 
 /// The datasets of a PanDA task, and some of its input files.
@@ -190,13 +194,16 @@ struct QueueUse {
 pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
     let task = visit.task(id).await?;
     let selector = Selector { tasks: vec![id], ..Selector::default() };
-    // Whole days, so that many readers share a cached query.
-    let days = text::now_ms().saturating_sub(task.created_ms) / DAY.as_millis() as u64 + 1;
-    let failed = if show::unsuccessful(&task) > 0 || tasks::has_failed_job(&task) {
-        visit.failed(&selector, DAY * days as u32).await?.0
-    } else {
-        Failures::Own(Vec::new())
+    let failures = match tasks::has_failed_job(&task) {
+        true => visit.failed_jobs(&selector.clone().into(), FEW).await?,
+        false => FailedJobs::default(),
     };
+    let mut has_retrying_jobs = false;
+    if show::counts(&task).iter().any(|(state, _)| *state == JobState::Defined.name()) {
+        let delayed = Some(Selector { states: vec![JobState::Defined.to_string()], ..selector.clone() });
+        let page = visit.list_jobs(ListRequest { selector: delayed, limit: FILES, cursor: String::new() }).await?;
+        has_retrying_jobs = page.jobs.iter().any(buttons::is_retrying);
+    }
     let states = [JobState::Sent, JobState::Starting, JobState::Running, JobState::Finished];
     let well = Selector { states: states.map(|state| state.to_string()).to_vec(), ..selector.clone() };
     let request = ListRequest::first_page(well, ListOrder::Newest, SAMPLE);
@@ -227,7 +234,8 @@ pub async fn one(visit: &Visit<'_>, id: u64) -> Result<TaskPage, PageError> {
         files: files?,
         missing: visit.missing(&task, FILES as usize).await,
         graph,
-        failures: visit.verbatim(by_error(&*failed, &selector, ERRORS)).await,
+        failures,
+        actions: buttons::of_task(&task, has_retrying_jobs),
         places: places(&sample.jobs),
         run_time: chart("Run time", &run_ms, text::span_ms),
         memory: chart("Memory", &memory, text::bytes),

@@ -25,6 +25,8 @@ use tokio::sync::Mutex;
 const VISITORS_MAX: usize = 500;
 /// How long a token counts as valid after a node has accepted it.
 const RECHECK_AFTER: Duration = Duration::from_secs(10);
+/// How long a page waits for that check. People must be able to see that the nodes do not answer.
+const RECHECK_WAIT: Duration = Duration::from_secs(3);
 /// Ends of the cookies' names: for the token or key, for the id of a session, and for a login in progress.
 const TOKEN: &str = "";
 const SESSION: &str = "-session";
@@ -87,6 +89,12 @@ impl Authenticator {
         }
         if let Some(provider) = self.provider.as_ref().filter(|_| ask.path == oidc::PATH) {
             return Err(self.by_provider(provider, ask, headers).await);
+        }
+        if ask.method == Method::POST && ask.path == "/logout" {
+            if let Some(id) = cookies::get(headers, &self.cookie(SESSION)) {
+                self.sessions.end(&id).await;
+            }
+            return Err(Ok(self.admit("", None, "/")));
         }
         let given = ask.field("key").trim();
         if !given.is_empty() {
@@ -163,7 +171,7 @@ impl Authenticator {
         redirect(started.to, self.set_cookie(LOGIN, &pending, "; Max-Age=600"))
     }
 
-    /// Completes a login. Without a session, the one of an earlier login is removed from the browser.
+    /// Completes a login, or with an empty secret a logout. The cookies of an earlier login are replaced or removed.
     fn admit(&self, secret: &str, session: Option<String>, to: &str) -> Response {
         let cookies = [(TOKEN, secret), (SESSION, session.as_deref().unwrap_or_default()), (LOGIN, "")];
         redirect(on_this_site(to), cookies.map(|(name, value)| self.set_cookie(name, value, "")).concat())
@@ -203,11 +211,10 @@ impl Authenticator {
         if let Some((client, accepted)) = known {
             // Much of a page comes from the shared cache, so the nodes would not see this token otherwise.
             if accepted.elapsed() > RECHECK_AFTER {
-                let refused = client
-                    .get_object(kind::USER, EVERYBODY)
-                    .await
-                    .err()
-                    .filter(|error| matches!(error.code(), Some(Code::Unauthenticated | Code::Forbidden)));
+                let check = tokio::time::timeout(RECHECK_WAIT, client.get_object(kind::USER, EVERYBODY)).await;
+                let Ok(answer) = check else { return Ok(client) };
+                let refused =
+                    answer.err().filter(|error| matches!(error.code(), Some(Code::Unauthenticated | Code::Forbidden)));
                 if let Some(error) = refused {
                     self.visitors.lock().await.remove(secret);
                     return Err(error.to_string());

@@ -1,5 +1,6 @@
 //! The connected workers with their resources, and those that fell silent.
 
+use super::filter::Filter;
 use super::{PageError, PageRequest, Visit, show};
 use askama::Template;
 use axum::http::StatusCode;
@@ -60,6 +61,6 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<WorkerPage, PageError>
         let page = visit.list_jobs(ListRequest::first_page(selector, ListOrder::Newest, SEARCHED)).await?;
         jobs.extend(page.jobs.into_iter().filter(|job| job.worker == name));
     }
-    let machine = format!("machine:\"{}\"", worker.machine.replace('\\', "\\\\").replace('"', "\\\""));
-    Ok(WorkerPage { worker, jobs, history: super::filter::address("/history", [("q", &*machine)]) })
+    let machine = Filter { columns: vec![("machine".into(), worker.machine.clone())], ..Filter::default() };
+    Ok(WorkerPage { worker, jobs, history: machine.at("/history") })
 }

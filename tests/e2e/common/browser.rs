@@ -63,6 +63,14 @@ impl Browser {
         self.call("/url", json!({ "url": address })).await.unwrap();
     }
 
+    pub async fn reload(&self) {
+        self.call("/refresh", json!({})).await.unwrap();
+    }
+
+    pub async fn back(&self) {
+        self.call("/back", json!({})).await.unwrap();
+    }
+
     /// Runs the body of a function, and returns what it returns. A promise is waited for.
     pub async fn run(&self, script: &str) -> Value {
         self.call("/execute/sync", json!({ "script": script, "args": [] })).await.unwrap()

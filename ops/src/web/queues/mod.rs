@@ -1,17 +1,13 @@
 //! Queues: do they have workers, do their jobs succeed, and what do their jobs wait for?
 
-pub mod failures;
-
 use super::chart::Chart;
-use super::errors::{Failure, by_error};
+use super::failures::{FEW, FailedJobs};
 use super::filter::{Filter, address};
-use super::{PageError, PageRequest, Visit, show};
+use super::{PageError, PageRequest, Visit, see_other, show};
 use crate::format::exclusions::{self, Decision};
 use crate::format::{outages, text};
 use askama::Template;
-use axum::http::StatusCode;
-use axum::http::header::LOCATION;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use moso_history::{DAY, Query, Sum};
 use moso_overview::waits::is_stuck;
 use moso_proto::ListOrder;
@@ -30,7 +26,6 @@ use std::collections::HashMap;
 const QUEUES: usize = 200;
 const USERS: usize = 20;
 const WORKERS: u32 = 20;
-const ERRORS: usize = 10;
 
 #[derive(Template, Serialize)]
 #[template(path = "queues.html")]
@@ -152,7 +147,7 @@ pub struct QueuePage {
     workers: WorkerList,
     /// Why one of the ready jobs waits.
     example: Option<Explanation>,
-    failures: Vec<Failure>,
+    failures: FailedJobs,
     kinds: KindCounts,
 }
 
@@ -190,9 +185,8 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         Some(job) => Some(visit.explain(job.job_id).await?),
         None => None,
     };
-    let only = vec![("queue".to_owned(), name.to_owned())];
-    let sums = visit.history_sums(&Query::by(["queue"]).only_all(only.clone()).since(DAY)).await?;
-    let (failed, _) = visit.failed(&selector, DAY).await?;
+    let filter = Filter::from(selector);
+    let sums = visit.history(&filter, &["queue"], DAY).await?;
     let exclusions: Vec<Decision> = decisions(visit).await?.into_iter().filter(|one| one.queue == name).collect();
     let is_excluded = exclusions.iter().any(|one| one.machine.is_empty() && one.excludes());
     let outages = visit.object(kind::OUTAGES, name).await?;
@@ -208,13 +202,13 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         state: state(&settings),
         settings,
         outages: outages.unwrap_or_default(),
-        day: visit.day(&only).await?,
+        day: visit.day(&filter).await?,
         ended: sums.and_then(|sums| sums.first().map(|(_, sum)| Ended::of(sum))),
         users,
         workers,
         example,
         kinds: visit.kinds(name).await?,
-        failures: visit.verbatim(by_error(&*failed, &selector, ERRORS)).await,
+        failures: visit.failed_jobs(&filter, FEW).await?,
         name: name.to_owned(),
         counts,
         shared,
@@ -230,7 +224,7 @@ pub async fn change(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Pa
         _ => return Err(PageError::bad_request("the action must be pause or resume")),
     };
     visit.client.set_queue_state(name, state, 0, reason).await?;
-    Ok((StatusCode::SEE_OTHER, [(LOCATION, show::queue(name))]).into_response())
+    Ok(see_other(show::queue(name)))
 }
 
 /// `is_stuck`: a ready job cannot start at any worker.

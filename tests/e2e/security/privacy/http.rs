@@ -1,6 +1,6 @@
 //! Requests every HTTP route: the web UI with its exports, the PanDA API and a node's monitoring port.
 
-use super::scene::Scene;
+use super::scene::{SCHEDULE, Scene};
 use super::{Replies, source};
 use crate::security::raw;
 use crate::web::Site;
@@ -26,7 +26,7 @@ fn pieces<'a>(code: &'a str, start: &str, end: &str) -> Vec<&'a str> {
 pub async fn pages(scene: &Scene, site: &Site, secret: &str) -> Replies {
     let (code, mut replies) = (source("ops/src/web/mod.rs"), Replies::new());
     let worker = format!("name={}", scene.cluster.job(scene.jobs[1]).await.worker);
-    let queries = ["", "from=first", "name=Q", "name=ann", &worker, "q=scan", "q=error:7"];
+    let queries = ["", "from=first", "name=Q", "name=ann", &worker, "q=scan", "q=error:7", "q=owner:ann&action=kill"];
     for pattern in pieces(&code, "(&Method::GET, [", "]") {
         let route = format!("/{}", pattern.replace(", id", "/{id}").replace(", ", "/").replace('"', ""));
         let ids = if route.starts_with("/task/") { &scene.tasks } else { &scene.jobs };
@@ -58,13 +58,23 @@ pub async fn pages(scene: &Scene, site: &Site, secret: &str) -> Replies {
 
 pub async fn forms(scene: &Scene, site: &Site, secret: &str) -> Replies {
     let (code, mut replies) = (source("ops/src/web/mod.rs"), Replies::new());
-    assert_eq!(pieces(&code, "(&Method::POST, [\"", "\""), ["queue", "act"], "add the new form to {}", file!());
-    let mut forms = vec![("/queue", "name=GRID&action=pause".to_owned())];
+    let routes = pieces(&code, "(&Method::POST, [\"", "\"");
+    assert_eq!(routes, ["queue", "schedules", "act"], "add the new form to {}", file!());
     for task in &scene.tasks {
-        forms.extend(
-            ["retry", "kill", "hold&confirm=yes"].map(|action| ("/act", format!("q=task:{task}&action={action}"))),
-        );
+        for action in ["retry", "kill"] {
+            let path = format!("/act?q=task:{task}&action={action}");
+            let page = site.page_as(&path, secret).await;
+            replies.push((format!("GET web{path}"), format!("HTTP {} {}", page.code, page.body)));
+        }
+        // The rights of whoever confirms count, and not those of the operator who proposes.
+        let hold = format!("q=task:{task}&action=hold");
+        let result = site.confirm(secret, &site.propose(&site.key, &hold).await).await;
+        replies.push((format!("POST web/act {hold}"), format!("HTTP {} {}", result.code, result.body)));
     }
+    let forms = [
+        ("/queue", "name=GRID&action=pause".to_owned()),
+        ("/schedules", format!("name={SCHEDULE}&of=ann&action=pause")),
+    ];
     for (path, form) in forms {
         let reply = site
             .ask("POST", path, &[&format!("Authorization: Bearer {secret}"), "Accept: application/json"], &form)
