@@ -9,4 +9,5 @@ mod plans;
 mod pools;
 mod schedules;
 mod selectors;
+mod states;
 mod wishes;

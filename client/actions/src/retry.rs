@@ -5,7 +5,6 @@ use moso_data::{Amendment, Error, Result};
 use moso_overview::text;
 use moso_proto::v1::act_request::Action;
 use moso_proto::v1::{ActReply, ActRequest, Retry, Selector};
-use std::path::PathBuf;
 
 /// Carries out a request to retry jobs, after applying `amendment` to their tasks. A retry of whole tasks also accepts
 /// input files that were repaired since the submission, if this machine can access them. `progress` is as in
@@ -32,27 +31,6 @@ pub async fn retry(
         )),
         _ => Ok(client.act_with_progress(request, progress).await?.result.unwrap_or_default()),
     }
-}
-
-/// Like [`retry`] without an amendment, but looks for repaired input files only under `roots` (`None`: anywhere). Also
-/// returns whether it accepted any, or in a dry run, whether it would.
-///
-/// # Errors
-/// If the cluster refuses the retry or cannot be reached.
-pub async fn retry_within(client: &Client, request: ActRequest, roots: Option<&[PathBuf]>) -> Result<(ActReply, bool)> {
-    let amendment = match roots {
-        Some([]) => return Ok((client.act(request).await?, false)),
-        Some(roots) => Amendment::default().inputs_under(roots.to_vec()),
-        None => Amendment::default(),
-    };
-    let (tasks, retry) = whole_tasks(&request).unwrap_or_default();
-    let has_changed = has_changed_inputs(client, &tasks, &amendment).await;
-    let reply = if has_changed && !request.dry_run {
-        amend_and_retry(client, &tasks, amendment, retry).await?
-    } else {
-        client.act(request).await?
-    };
-    Ok((reply, has_changed))
 }
 
 /// The tasks that a request retries as a whole, and how. `None`: it has other filters.

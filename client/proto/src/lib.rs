@@ -1,13 +1,14 @@
 //! moso's public API: identifiers, job states, error codes, the operator's objects, and the gRPC messages.
 //!
 //! Without features this crate has only plain types. The feature `messages` adds the protobuf messages, `client` and
-//! `server` the tonic stubs, and `tokens` functions that create and verify tokens and read certificates.
+//! `server` the tonic stubs, `tokens` the functions for tokens, and `certificates` a reader of certificates.
 
 #![warn(missing_docs)]
 
 mod auth;
 mod cluster;
 pub mod code;
+pub mod file;
 mod grpc;
 pub mod id;
 mod job;
@@ -17,9 +18,11 @@ mod tag;
 pub mod text;
 
 // The directories only group the sources. Public paths do not include them.
+#[cfg(feature = "certificates")]
+pub use auth::certificate;
 #[cfg(feature = "tokens")]
-pub use auth::{certificate, token};
-pub use auth::{grant, secret};
+pub use auth::token;
+pub use auth::{grant, openid, secret};
 pub use cluster::{backup, health, level, setting, shards, view};
 #[cfg(feature = "server")]
 pub use grpc::admission;
@@ -27,13 +30,14 @@ pub use grpc::admission;
 pub use grpc::shape;
 #[cfg(any(feature = "client", feature = "server"))]
 pub use grpc::{codec, corked};
-pub use job::{body_type, call, counts, history, output, progress, reason, result, rules, split, state, step};
+pub use job::{body_type, call, counts, history, output, progress, result, rules, split, stage, state, step};
 pub use site::{exclusion, pilot, pool, queue_data, worker};
 
 pub use auth::secret::Secret;
 pub use code::Code;
 pub use id::{JobId, ShardId, TaskId};
 pub use job::requirements::{Requirement, Requirements};
+pub use job::stage::{JobStage, StateSet};
 pub use job::state::{JobState, TaskState};
 pub use tag::BadTag;
 #[cfg(feature = "messages")]

@@ -1,6 +1,5 @@
 //! Actions on any number of jobs.
 
-use crate::error::NO_ANSWER;
 use crate::net::pool::Node;
 use crate::net::retry::{Failure, Tries};
 use crate::net::stubs::jobs;
@@ -94,7 +93,7 @@ impl<P: FnMut(u64)> Run<'_, P> {
     /// Gets a token if it needs one, and follows the action until it has a result.
     async fn stream(&mut self, node: &Node) -> std::result::Result<ActProgress, Status> {
         let deadline = self.client.options().call_deadline;
-        let silence = |_| Status::unavailable(format!("{NO_ANSWER} {deadline:?}"));
+        let silence = |_| Status::deadline_exceeded("");
         for _ in 0..1 + usize::from(self.request.prepare) {
             let opened = tokio::time::timeout(deadline, jobs(node).act_on_jobs(self.request.clone())).await;
             let mut messages = opened.map_err(silence)??.into_inner();

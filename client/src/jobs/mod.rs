@@ -1,6 +1,7 @@
 //! Calls that submit, read and change jobs and tasks.
 
 mod act;
+mod counts;
 mod datasets;
 pub mod files;
 pub mod lists;

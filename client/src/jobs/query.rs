@@ -1,11 +1,11 @@
-//! Reads and counts jobs and tasks.
+//! Reads jobs and tasks.
 
 use crate::client::Client;
 use crate::error::Result;
 use crate::net::stubs::jobs;
 use moso_proto::v1::{
-    CountRequest, EndedList, EndedRequest, Explanation, FailureGroups, JobRequest, JobView, KindCounts, KindsRequest,
-    LiveCount, NotifyReply, NotifyRequest, Selector, TaskRequest, TaskView,
+    EndedList, EndedRequest, Explanation, FailureGroups, JobRequest, JobView, NotifyReply, NotifyRequest, Selector,
+    TaskRequest, TaskView,
 };
 use moso_proto::{JobId, TaskId};
 
@@ -54,24 +54,6 @@ impl Client {
     /// See [`Error`](crate::Error).
     pub async fn group_failures(&self, selector: Selector) -> Result<FailureGroups> {
         self.call(None, selector, |node, call| async move { jobs(&node).group_failures(call).await }).await
-    }
-
-    /// Counts the live and failed jobs of a queue by their kind.
-    ///
-    /// # Errors
-    /// See [`Error`](crate::Error).
-    pub async fn count_kinds(&self, queue: &str) -> Result<KindCounts> {
-        let request = KindsRequest { queue: queue.to_owned() };
-        self.call(None, request, |node, call| async move { jobs(&node).count_kinds(call).await }).await
-    }
-
-    /// Counts the jobs that have not ended, by queue, owner or share. It is cheap however many there are.
-    ///
-    /// # Errors
-    /// See [`Error`](crate::Error).
-    pub async fn count_live(&self, request: CountRequest) -> Result<Vec<LiveCount>> {
-        let reply = self.call(None, request, |node, call| async move { jobs(&node).count_live(call).await }).await?;
-        Ok(reply.counts)
     }
 
     /// Jobs or tasks in the order in which they ended, from any point on. Pass the reply's `cursor` to go on from

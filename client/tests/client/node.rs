@@ -324,10 +324,6 @@ impl Jobs for Service {
         Err(Status::unimplemented("not played"))
     }
 
-    async fn count_kinds(&self, _: Request<KindsRequest>) -> Answer<KindCounts> {
-        Err(Status::unimplemented("not played"))
-    }
-
     async fn get_job(&self, call: Request<JobRequest>) -> Answer<JobView> {
         Ok(Response::new(JobView { job_id: call.into_inner().job_id, ..JobView::default() }))
     }
@@ -371,7 +367,7 @@ impl Jobs for Service {
         Err(Status::unimplemented("not played"))
     }
 
-    async fn count_live(&self, _: Request<CountRequest>) -> Answer<CountReply> {
+    async fn count_jobs(&self, _: Request<CountRequest>) -> Answer<CountReply> {
         Err(Status::unimplemented("not played"))
     }
 }

@@ -1,13 +1,13 @@
 //! Users and shares: who uses how much, and who gets less than their part.
 
 use super::chart::Chart;
-use super::errors::{Failure, by_error};
+use super::failures::{FEW, FailedJobs};
+use super::filter::Filter;
 use super::{PageError, PageRequest, Visit, show};
 use crate::format::limits::{jobs_of, obstacles};
 use crate::format::shares::{self, Part, parts, usage};
 use askama::Template;
-use moso_history::{DAY, Group};
-use moso_proto::history::column;
+use moso_history::Group;
 use moso_proto::object::{EVERYBODY, Limits, Subject, User, kind};
 use moso_proto::v1::{CountRequest, LiveCount, TaskView};
 use serde::Serialize;
@@ -16,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 /// Rows in lists.
 const USERS: usize = 200;
 const TASKS: u32 = 20;
-const ERRORS: usize = 10;
 const BELOW: usize = 50;
 
 #[derive(Template, Serialize)]
@@ -80,7 +79,7 @@ pub struct UserPage {
     /// Whether these are the default limits, because the user has none of their own.
     common: bool,
     day: Option<Chart>,
-    failures: Vec<Failure>,
+    failures: FailedJobs,
     tasks: Vec<TaskView>,
 }
 
@@ -94,28 +93,17 @@ pub async fn user(visit: &Visit<'_>, name: &str) -> Result<UserPage, PageError> 
     let (live, (tasks, _)) = tokio::try_join!(visit.count_live(count), visit.newest_tasks(selector.clone(), TASKS))?;
     let all = user_objects(visit).await?;
     let (limits, common) = (Limits::of(name, &all), !all.contains_key(name));
-    let (by, whose) = match Subject::of_key(name) {
-        Subject::Group(group) => (column::WORKING_GROUP, group),
-        _ => (column::OWNER, name),
-    };
-    let (failed, _) = visit.failed(&selector, DAY).await?;
-    let total = live.iter().fold(LiveCount::default(), |total, more| LiveCount {
-        waiting: total.waiting + more.waiting,
-        ready: total.ready + more.ready,
-        running: total.running + more.running,
-        cores: total.cores + more.cores,
-        gpus: total.gpus + more.gpus,
-        gpu_cores: total.gpu_cores + more.gpu_cores,
-        ..total
-    });
+    let filter = Filter::from(selector);
+    let mut total = LiveCount::default();
+    live.iter().for_each(|row| total += row);
     Ok(UserPage {
         stopped_by: obstacles(&limits, &total),
         total,
         live,
         limits,
         common,
-        day: visit.day(&[(by.to_owned(), whose.to_owned())]).await?,
-        failures: visit.verbatim(by_error(&*failed, &selector, ERRORS)).await,
+        day: visit.day(&filter).await?,
+        failures: visit.failed_jobs(&filter, FEW).await?,
         tasks,
         name: name.to_owned(),
     })
@@ -148,14 +136,14 @@ pub async fn shares(visit: &Visit<'_>) -> Result<Shares, PageError> {
 }
 
 fn below(live: &[LiveCount]) -> Vec<Below> {
-    let wants = |count: &&LiveCount| count.ready + count.running > 0;
+    let wants = |count: &&LiveCount| count.startable() + count.running > 0;
     let mut shares: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
     for count in live.iter().filter(wants) {
         let (cores, users) = shares.entry(&count.share).or_default();
         (*cores, *users) = (*cores + usage(count), *users + 1);
     }
     let part = |count: &LiveCount| shares.get(&*count.share).map_or(0, |(cores, users)| cores / users);
-    let below = live.iter().filter(|count| count.ready > 0 && usage(count) < part(count));
+    let below = live.iter().filter(|count| count.startable() > 0 && usage(count) < part(count));
     let mut below: Vec<Below> = below.map(|count| Below { part: part(count), live: count.clone() }).collect();
     below.sort_by_key(|below| usage(&below.live) * 1_000 / below.part);
     below.truncate(BELOW);

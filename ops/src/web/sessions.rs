@@ -4,14 +4,13 @@
 //! only once, so concurrent requests must share one refresh, which a cookie could not arrange. After a restart, a login
 //! lasts as long as the token in the browser's other cookie.
 
-use super::oidc::{Provider, RefreshError, TokenKind, Tokens};
-use base64::Engine as _;
-use base64::prelude::BASE64_URL_SAFE_NO_PAD;
-use oauth2::RefreshToken;
+use super::oidc::Provider;
+use moso_client::login::Claims;
+use moso_client::login::oauth::{TokenKind, Tokens};
 use rand::RngExt as _;
 use std::collections::HashMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime};
 use tokio::sync::Mutex;
 
 /// Maximum number of sessions, each of a few KiB. The least recently used one makes room for a new one.
@@ -26,7 +25,7 @@ struct Session {
     kind: TokenKind,
     token: String,
     /// `None`: the provider has ended the session.
-    refresh_token: Option<RefreshToken>,
+    refresh_token: Option<String>,
     refresh_at: SystemTime,
 }
 
@@ -54,6 +53,10 @@ impl Sessions {
         Some(id)
     }
 
+    pub async fn end(&self, id: &str) {
+        self.0.lock().await.remove(id);
+    }
+
     /// The session's newest token, refreshed if that is due. Whether it is still valid is for the nodes to say.
     pub async fn token(&self, id: &str, provider: Arc<Provider>) -> Option<String> {
         let session = {
@@ -79,7 +82,7 @@ impl Session {
         };
         match provider.refresh(refresh_token).await {
             Ok(tokens) => {
-                // The reply need not contain an ID token (OpenID Connect Core, 12.2), nor a new refresh token.
+                // The reply need not contain an ID token (OpenID Connect Core, 12.2).
                 let token = tokens.get(self.kind);
                 let Some((token, at)) = token.and_then(|token| Some((token, refresh_time(token, SystemTime::now())?)))
                 else {
@@ -87,11 +90,11 @@ impl Session {
                     return;
                 };
                 (self.token, self.refresh_at) = (token.to_owned(), at);
-                self.refresh_token = tokens.refresh_token.or(self.refresh_token.take());
+                self.refresh_token = tokens.refresh_token;
             }
-            Err(RefreshError::Refused) => self.refresh_token = None,
-            Err(RefreshError::Failed(error)) => {
-                tracing::warn!("cannot refresh a login; will retry: {error:#}");
+            Err(error) if error.ends_login() => self.refresh_token = None,
+            Err(error) => {
+                tracing::warn!("cannot refresh a login; will retry: {error}");
                 self.refresh_at = SystemTime::now() + RETRY_PAUSE;
             }
         }
@@ -100,15 +103,16 @@ impl Session {
 
 /// When three quarters of a token's remaining life will have passed. The signature does not matter for that.
 fn refresh_time(token: &str, now: SystemTime) -> Option<SystemTime> {
-    let claims = BASE64_URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let expires_s = serde_json::from_slice::<serde_json::Value>(&claims).ok()?["exp"].as_f64()?;
-    let expires = UNIX_EPOCH.checked_add(Duration::try_from_secs_f64(expires_s).ok()?)?;
+    let expires = Claims::of(token)?.expires()?;
     Some(now + expires.duration_since(now).unwrap_or_default() / 4 * 3)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use base64::Engine as _;
+    use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+    use std::time::UNIX_EPOCH;
 
     #[test]
     fn a_token_is_refreshed_before_it_expires() {

@@ -6,7 +6,9 @@ use crate::common::{
 use crate::workers::worker;
 use moso_client::proto::id::shard_of_submission;
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskSpec};
+use moso_client::v1::{
+    ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskCause, TaskSpec, WaitCause,
+};
 use moso_client::{Code, Submission};
 use moso_needs::needs;
 use std::collections::BTreeSet;
@@ -88,6 +90,7 @@ async fn the_others_ask_for_the_memory_that_scouts_needed() {
     let why = cluster.client.explain(id + 5).await.unwrap();
     let gate = why.gates.iter().find(|gate| gate.name == "scouts").unwrap();
     assert!(!gate.passed && gate.detail.contains("its first 2 jobs"), "{why:?}");
+    assert_eq!((why.cause(), cluster.task(id).await.cause()), (WaitCause::Scouts, TaskCause::Scouts));
     let used = |lease| JobResult { memory_peak_kib: 1_000 * 1_024, ..result(lease, Outcome::Finished) };
     report(&mut session, scouts.iter().map(used).collect()).await;
     let job = cluster.job_in(id + 5, "activated").await;
@@ -321,7 +324,7 @@ async fn new_files_of_a_folder_extend_their_task() {
     let writer = moso(&cluster, &["submit", "--queue", "Q", "--", "sh", "-c", &script]).await.stdout;
     let followed = moso(&cluster, &["task", "extend", &id, "--until", writer.trim()]).await;
     assert!(
-        followed.stdout.contains("2 more jobs") && followed.stderr.matches("new files").count() == 2,
+        followed.stdout.contains("2 more jobs") && followed.stderr.matches("1 new file (").count() == 2,
         "{followed:?}"
     );
     moso(&cluster, &["task", "extend", &id, "--count", "1"]).await.refused(&["read input files"]);

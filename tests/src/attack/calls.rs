@@ -26,7 +26,7 @@ const METHODS: &[&str] = &[
     "Jobs/Explain",
     "Jobs/ActOnJobs",
     "Jobs/GroupFailures",
-    "Jobs/CountLive",
+    "Jobs/CountJobs",
     "Jobs/Notify",
     "Jobs/ListEnded",
     "Tasks/UpdateTask",

@@ -8,6 +8,7 @@ pub mod output;
 #[cfg(feature = "messages")]
 mod positions;
 pub mod progress;
+#[cfg(feature = "messages")]
 pub mod reason;
 #[cfg(feature = "messages")]
 mod requests;
@@ -19,6 +20,7 @@ pub mod rules;
 #[cfg(feature = "messages")]
 mod sizes;
 pub mod split;
+pub mod stage;
 pub mod state;
 pub mod step;
 #[cfg(feature = "messages")]

@@ -3,8 +3,7 @@
 use super::dry_run::NOTHING_CHANGED;
 use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table};
-use crate::format::text;
-use crate::format::text::fields;
+use crate::format::text::{self, fields};
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::Client;
@@ -76,9 +75,14 @@ async fn try_out(client: &Client, out: &Output, schema: &Schema, value: u64) -> 
     let after = |schema: &Schema| if schema.name == name { Some(value) } else { before(schema) };
     let now = before(schema).unwrap_or(schema.default);
     let own = if now == value { None } else { effect(&client.cluster().await?, name, (now, value)) };
-    // Three settings decide this period, and even a higher value of one may shorten it.
-    let failed = deleted("unsuccessful jobs that ended", (setting::failed_days(before), setting::failed_days(after)));
-    let effect = own.into_iter().chain(failed).reduce(|own, failed| format!("{own}; {failed}"));
+    // The periods depend on each other, and even a higher value of one setting may shorten another period.
+    let (old, new) = (setting::KeptDays::new(before), setting::KeptDays::new(after));
+    let shortened = [
+        deleted("successful jobs that ended", (old.any, new.any)),
+        deleted("unsuccessful jobs that ended", (old.unsuccessful, new.unsuccessful)),
+        deleted("tasks with a key, files or steps that ended", (old.with_steps, new.with_steps)),
+    ];
+    let effect = own.into_iter().chain(shortened.into_iter().flatten()).reduce(|all, one| format!("{all}; {one}"));
     let all = json!({"dry_run": true, "name": name, "from": now, "to": value, "consequence": effect});
     out.show(&all, |_| {
         let (now, then, effect) = (format!("{now} {unit}"), format!("{value} {unit}"), effect.unwrap_or_default());
@@ -98,21 +102,23 @@ fn deleted(what: &str, (now, value): (u64, u64)) -> Option<String> {
 fn effect(cluster: &Cluster, name: &str, (now, value): (u64, u64)) -> Option<String> {
     let deleted = |what: &str| deleted(what, (now, value));
     let shards = |is: &dyn Fn(&ShardView) -> bool| {
-        format!("{} of {} shards", cluster.shards.iter().filter(|shard| is(shard)).count(), cluster.shards.len())
+        format!(
+            "{} of {}",
+            cluster.shards.iter().filter(|shard| is(shard)).count(),
+            text::counted(cluster.shards.len(), "shard")
+        )
     };
     match name {
-        "archive_days" => deleted("successful jobs that ended"),
-        "task_days" => deleted("tasks with steps or files that ended"),
         "audit_days" => deleted("audit log entries written"),
-        "audit_entries_max" => {
-            (value < now).then(|| format!("all but the newest {value} entries would be deleted permanently"))
-        }
+        "audit_entries_max" => (value < now).then(|| {
+            format!("all but the newest {} would be deleted permanently", text::plural(value, "entry", "entries"))
+        }),
         "shard_jobs_max" => Some(format!(
             "{} would refuse submissions; existing jobs are not affected",
             shards(&|shard| shard.live >= value)
         )),
         "replicas" if value > cluster.nodes.len() as u64 => {
-            Some(format!("the cluster has only {} nodes", cluster.nodes.len()))
+            Some(format!("the cluster has only {}", text::counted(cluster.nodes.len(), "node")))
         }
         "replicas" if value > 0 => Some(format!(
             "{} would change their number of replicas",

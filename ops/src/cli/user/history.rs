@@ -4,6 +4,7 @@ use crate::cli::exit::Usage;
 use crate::cli::output::{Output, Table, say};
 use crate::cli::{connect, input};
 use crate::format::conditions;
+use crate::format::text;
 use anyhow::{Result, bail};
 use clap::Args;
 use moso_client::Discovery;
@@ -19,8 +20,8 @@ const GROUPS: usize = 30;
 
 /// Summarize ended jobs and attempts.
 ///
-/// Includes jobs that are no longer stored in the cluster. The history files can also be read with DuckDB
-/// (`read_parquet('DIR/*/*.parquet')`) and pandas (`read_parquet('DIR')`).
+/// Includes jobs that are no longer stored in the cluster. A job that was retried counts once, with its last end.
+/// The history files can also be read with DuckDB (`read_parquet('DIR/*/*.parquet', union_by_name = true)`).
 #[derive(Debug, Args)]
 pub struct History {
     /// Columns to group by, such as `day,queue` or `error`. Accepts any column of the history files, plus `day`,
@@ -112,7 +113,7 @@ impl History {
             let copied = history.copy_to(bucket).await;
             let Some(pause) = self.every else {
                 return out.show(&serde_json::json!({ "copied": copied? }), |value| {
-                    format!("{} files copied", value["copied"])
+                    format!("{} copied", text::counted(&value["copied"], "file"))
                 });
             };
             if let Err(error) = copied {
@@ -139,7 +140,11 @@ impl History {
             Usage(format!("cannot start duckdb, which --query requires ({error}): install it, or use --by and --where"))
         })?;
         out.raw(&ended.stdout)?;
-        if ended.status.success() { Ok(()) } else { bail!("duckdb failed to run the query") }
+        match ended.status.success() {
+            true => Ok(()),
+            false if snapshot.is_outdated() => bail!("a history file was replaced during the query: run it again"),
+            false => bail!("duckdb failed to run the query"),
+        }
     }
 }
 

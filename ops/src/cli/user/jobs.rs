@@ -20,7 +20,7 @@ use moso_data::outputs::Outputs;
 use moso_overview::names;
 use moso_proto::JobState;
 use moso_proto::ListOrder;
-use moso_proto::v1::{Attempt, Explanation, JobView, ListRequest, Selector, TaskView};
+use moso_proto::v1::{Attempt, Explanation, JobView, ListRequest, Selector, TaskView, WaitCause};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -146,9 +146,10 @@ pub struct Filter {
     /// Comma-separated task IDs, names or ID ranges, or `last` for the last task that you submitted from this shell.
     #[arg(long = "task", value_delimiter = ',', value_parser = input::tasks, value_name = "TASK")]
     pub tasks: Vec<last::Named>,
-    /// Job states, separated by commas, such as ready, held, running, finished or failed.
-    #[arg(long = "state", value_delimiter = ',', value_parser = states::of_jobs, value_name = "STATE")]
-    pub states: Vec<std::vec::Vec<JobState>>,
+    /// Job states, separated by commas: scheduled, retrying, waiting, held, ready, running, finished, failed, cancelled or
+    /// closed. `deferred` stands for the first four.
+    #[arg(long = "state", value_delimiter = ',', value_parser = states::word, value_name = "STATE")]
+    pub states: Vec<String>,
     /// Only jobs in this queue, or submitted to this list of queues.
     #[arg(long)]
     pub queue: Option<String>,
@@ -236,7 +237,7 @@ impl Filter {
             jobs,
             tasks,
             queue: names::queue(client, self.queue.as_deref().unwrap_or_default()).await,
-            states: states::to_select(&self.states.concat()).map_err(Usage)?,
+            states: states::to_select(&self.states).map_err(Usage)?,
             owner: self.owner.clone().unwrap_or_default(),
             group: self.group.clone().unwrap_or_default(),
             share: self.share.clone().unwrap_or_default(),
@@ -332,10 +333,18 @@ impl Jobs {
 
     async fn count(&self, client: &Client, selector: Selector, out: &Output) -> Result<()> {
         let mut counts: BTreeMap<JobState, u64> = BTreeMap::new();
-        let mut jobs = client.stream_jobs(selector.clone());
+        // Counters know no limit, and need all shards.
+        let (stages, others) = match self.limit.is_some() || self.partial.is_set() {
+            true => (BTreeMap::new(), Some(selector.clone())),
+            false => client.count_stages(selector.clone()).await?,
+        };
+        stages.into_iter().for_each(|(stage, jobs)| *counts.entry(stage.state()).or_default() += jobs);
+        let has_all_phases = selector.states.is_empty() || selector.states.iter().any(|word| word == "running");
+        let name = |state: JobState| if has_all_phases { state.counted_as() } else { state };
+        let mut jobs = futures::stream::iter(others).flat_map(|others| client.stream_jobs(others));
         let mut counted = jobs.by_ref().take(self.limit.map_or(usize::MAX, |limit| limit as usize));
         while let Some(job) = counted.try_next().await? {
-            job.state.parse().into_iter().for_each(|state| *counts.entry(state).or_default() += 1);
+            job.state.parse().into_iter().for_each(|state| *counts.entry(name(state)).or_default() += 1);
         }
         if counts.is_empty() {
             check_numbers(client, &selector).await?;
@@ -402,8 +411,10 @@ impl Explain {
                 let Ok(task) = client.task(task).await else { return Err(error.into()) };
                 if task.jobs == 0 && task.steps.iter().all(|step| step.jobs == 0) {
                     let verdict = awaited_outputs(&task).unwrap_or(task.verdict);
+                    let cause = if task.ended_ms > 0 { WaitCause::Ended } else { WaitCause::NoJobs }.into();
                     let text = format!("task {} is {}, and has no jobs: {verdict}", task.task_id, task.state);
-                    return out.show(&Explanation { state: task.state, verdict, ..Explanation::default() }, |_| text);
+                    return out
+                        .show(&Explanation { state: task.state, verdict, cause, ..Explanation::default() }, |_| text);
                 }
                 client.explain(waiting_job(client, &task).await?).await?
             }

@@ -14,7 +14,7 @@ use moso_client::Client;
 use moso_overview::progress::Progress;
 use moso_overview::waits::{self, Totals};
 use moso_proto::TaskState;
-use moso_proto::v1::{Selector, TaskView};
+use moso_proto::v1::{Selector, TaskView, WaitCause};
 use moso_proto::view::QueueView;
 use serde::Serialize;
 use std::cmp::Reverse;
@@ -142,15 +142,16 @@ impl Top {
 }
 
 fn show(now: &Now) -> String {
-    let Totals { running, ready, waiting, workers, nodes, nodes_up, .. } = now.totals;
-    let [running, ready, waiting] = [running, ready, waiting].map(text::count);
+    let Totals { running, ready, deferred, workers, nodes, nodes_up, .. } = now.totals;
+    let [running, ready, deferred] = [running, ready, deferred].map(text::count);
     let jobs = match now.is_complete {
-        true => format!("{running} running, {ready} ready, {waiting} waiting"),
+        true => format!("{running} running, {ready} ready, {deferred} deferred"),
         false => "unknown".to_owned(),
     };
     let mut shown = format!(
-        "cluster {}: {nodes_up} of {nodes} nodes up, {}; jobs: {jobs}\n",
+        "cluster {}: {nodes_up} of {} up, {}; jobs: {jobs}\n",
         now.cluster,
+        text::counted(nodes, "node"),
         text::counted(workers, "worker")
     );
     shown.extend(now.problems.iter().map(|problem| format!("! {}\n", terminal::line(problem))));
@@ -170,7 +171,7 @@ fn show(now: &Now) -> String {
             let ends = match progress.waits.as_str() {
                 "" if task.state == TaskState::Pending.name() => task.verdict.clone(),
                 "" => progress.left(),
-                why if why.starts_with("it waits") => why.to_owned(),
+                why if matches!(progress.cause, WaitCause::OtherJobs | WaitCause::OtherTasks) => why.to_owned(),
                 why => format!("waits: {why}"),
             };
             let (name, percent) = (truncate_str(&task.name, NAME_WIDTH, "…"), format!("{} %", progress.percent));

@@ -1,24 +1,19 @@
 //! Queues: do they have workers, do their jobs succeed, and what do their jobs wait for?
 
-pub mod failures;
-
 use super::chart::Chart;
-use super::errors::{Failure, by_error};
+use super::failures::{FEW, FailedJobs};
 use super::filter::{Filter, address};
-use super::{PageError, PageRequest, Visit, show};
+use super::{PageError, PageRequest, Visit, see_other, show};
 use crate::format::exclusions::{self, Decision};
 use crate::format::{outages, text};
 use askama::Template;
-use axum::http::StatusCode;
-use axum::http::header::LOCATION;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use moso_history::{DAY, Query, Sum};
 use moso_overview::waits::is_stuck;
 use moso_proto::ListOrder;
 use moso_proto::object::outages::Outages;
 use moso_proto::object::{Queue, QueueState, kind};
 use moso_proto::pool::{Patterns, is_pool};
-use moso_proto::v1::KindCounts;
 use moso_proto::v1::{CountRequest, Explanation, ListRequest, LiveCount, Selector, WorkerList, WorkersRequest};
 use moso_proto::view::QueueView;
 use moso_proto::{JobState, exclusion};
@@ -30,7 +25,6 @@ use std::collections::HashMap;
 const QUEUES: usize = 200;
 const USERS: usize = 20;
 const WORKERS: u32 = 20;
-const ERRORS: usize = 10;
 
 #[derive(Template, Serialize)]
 #[template(path = "queues.html")]
@@ -149,11 +143,13 @@ pub struct QueuePage {
     ended: Option<Ended>,
     /// Whose jobs wait and run here.
     users: Vec<LiveCount>,
+    /// The sum of all users. Unlike `counts`, it has the jobs of a pool that other queues run.
+    total: LiveCount,
     workers: WorkerList,
     /// Why one of the ready jobs waits.
     example: Option<Explanation>,
-    failures: Vec<Failure>,
-    kinds: KindCounts,
+    failures: FailedJobs,
+    kinds: crate::format::kinds::KindCounts,
 }
 
 impl QueuePage {
@@ -182,6 +178,8 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         visit.workers(WorkersRequest { queue: name.to_owned(), limit: WORKERS }),
         visit.list_jobs(ListRequest::first_page(ready, ListOrder::Newest, 1)),
     )?;
+    let mut total = LiveCount::default();
+    users.iter().for_each(|user| total += user);
     users.truncate(USERS);
     let has_it = |view: &&QueueView| !is_pool(name) && is_pool(&view.queue) && Patterns::new(&view.queue).have(name);
     let shared = cluster.queues.iter().filter(has_it).map(|pool| pool.ready).sum();
@@ -190,9 +188,8 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         Some(job) => Some(visit.explain(job.job_id).await?),
         None => None,
     };
-    let only = vec![("queue".to_owned(), name.to_owned())];
-    let sums = visit.history_sums(&Query::by(["queue"]).only_all(only.clone()).since(DAY)).await?;
-    let (failed, _) = visit.failed(&selector, DAY).await?;
+    let filter = Filter::from(selector);
+    let sums = visit.history(&filter, &["queue"], DAY).await?;
     let exclusions: Vec<Decision> = decisions(visit).await?.into_iter().filter(|one| one.queue == name).collect();
     let is_excluded = exclusions.iter().any(|one| one.machine.is_empty() && one.excludes());
     let outages = visit.object(kind::OUTAGES, name).await?;
@@ -208,13 +205,14 @@ pub async fn one(visit: &Visit<'_>, name: &str) -> Result<QueuePage, PageError> 
         state: state(&settings),
         settings,
         outages: outages.unwrap_or_default(),
-        day: visit.day(&only).await?,
+        day: visit.day(&filter).await?,
         ended: sums.and_then(|sums| sums.first().map(|(_, sum)| Ended::of(sum))),
         users,
+        total,
         workers,
         example,
         kinds: visit.kinds(name).await?,
-        failures: visit.verbatim(by_error(&*failed, &selector, ERRORS)).await,
+        failures: visit.failed_jobs(&filter, FEW).await?,
         name: name.to_owned(),
         counts,
         shared,
@@ -230,7 +228,7 @@ pub async fn change(visit: &Visit<'_>, ask: &PageRequest) -> Result<Response, Pa
         _ => return Err(PageError::bad_request("the action must be pause or resume")),
     };
     visit.client.set_queue_state(name, state, 0, reason).await?;
-    Ok((StatusCode::SEE_OTHER, [(LOCATION, show::queue(name))]).into_response())
+    Ok(see_other(show::queue(name)))
 }
 
 /// `is_stuck`: a ready job cannot start at any worker.

@@ -116,12 +116,11 @@ pub async fn read(scene: &Scene, token: &str) -> Replies {
         call!(by, AdminClient.history(message!(ObjectKey { kind: kind.into(), name: "ann".into() })));
     }
     call!(by, EndsClient.await_stream(once(message!(AwaitFrame { job_ids: scene.jobs.clone() }))), first);
-    call!(by, JobsClient.count_kinds(message!(KindsRequest {})));
     call!(by, JobsClient.group_failures(message!(Selector {})));
     let keyed = message!(Selector { owner: "ann".into(), queue: "Q".into(), unique_key: "key".into() });
     call!(by, "unique_key", JobsClient.list_tasks(message!(ListRequest { selector: Some(keyed) })));
     call!(by, JobsClient.list_attempts(message!(ListRequest {})));
-    call!(by, JobsClient.count_live(message!(CountRequest { by_owner: true })));
+    call!(by, JobsClient.count_jobs(message!(CountRequest { by_owner: true })));
     call!(
         by,
         JobsClient

@@ -77,8 +77,9 @@ impl Jobs for JobsApi {
         self.answer(self.failures(&who, request.into_inner()).await)
     }
 
-    async fn count_live(&self, request: Request<v1::CountRequest>) -> Result<Response<v1::CountReply>, Status> {
-        self.answer(self.live(request.into_inner()).await)
+    async fn count_jobs(&self, request: Request<v1::CountRequest>) -> Result<Response<v1::CountReply>, Status> {
+        let who = caller(&request)?;
+        self.answer(self.count(&who, request.into_inner()).await)
     }
 
     async fn notify(&self, request: Request<v1::NotifyRequest>) -> Result<Response<v1::NotifyReply>, Status> {
@@ -89,9 +90,5 @@ impl Jobs for JobsApi {
     async fn list_ended(&self, request: Request<v1::EndedRequest>) -> Result<Response<v1::EndedList>, Status> {
         let who = caller(&request)?;
         self.answer(self.ended(&who, request.into_inner()).await)
-    }
-
-    async fn count_kinds(&self, request: Request<v1::KindsRequest>) -> Result<Response<v1::KindCounts>, Status> {
-        self.answer(self.kinds(request.into_inner()).await)
     }
 }

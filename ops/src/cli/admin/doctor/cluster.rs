@@ -4,9 +4,9 @@ use super::reach;
 use super::report::Report;
 use crate::cli::exit;
 use crate::cli::survey::{Survey, survey};
+use crate::error::cluster_error;
 use crate::format::{health, text};
-use base64::Engine as _;
-use moso_client::{Client, ClientOptions, ConnectError, Discovery, Token};
+use moso_client::{Client, ClientOptions, ConnectError, Discovery, Token, Unreached};
 use moso_proto::health::Status;
 use moso_proto::pool::is_pool;
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ pub async fn connect(cluster: &Discovery) -> Result<Client, ConnectError> {
 /// Says why `who` cannot use the cluster.
 pub async fn refused(who: &str, cluster: &Discovery, error: ConnectError, report: &mut Report) {
     let error = anyhow::Error::new(error);
-    if format!("{error:#}").contains("certificate expired") {
+    if let Some(moso_client::Error::Unreachable { cause: Unreached::ExpiredCertificate, .. }) = cluster_error(&error) {
         let text = format!(
             "{who} cannot use the cluster: a node's certificate has expired, or this machine's clock is ahead."
         );
@@ -58,8 +58,7 @@ pub fn credentials(whose: &str, client: &Client, report: &mut Report) {
 
 /// When a token was issued and when it ends.
 fn lifetime_ms(token: &str) -> Option<(u64, u64)> {
-    let json = base64::engine::general_purpose::URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?;
-    let claims: serde_json::Value = serde_json::from_slice(&json).ok()?;
+    let claims: serde_json::Value = moso_proto::token::unverified_claims(token)?;
     let ms = |claim: &str| claims[claim].as_u64()?.checked_mul(1_000);
     ms("iat").zip(ms("exp"))
 }
@@ -73,7 +72,13 @@ pub async fn check(client: &Client, report: &mut Report) {
     own_clock(&status, asked.elapsed(), report);
     let cluster = &status.cluster;
     let up: Vec<_> = cluster.nodes.iter().filter(|node| node.up).collect();
-    let nodes = format!("{} of {} nodes of the cluster {} are up", up.len(), cluster.nodes.len(), cluster.cluster);
+    let nodes = format!(
+        "{} of {} of the cluster {} {} up",
+        up.len(),
+        text::counted(cluster.nodes.len(), "node"),
+        cluster.cluster,
+        text::agree(up.len(), "is", "are")
+    );
     if 2 * up.len() <= cluster.nodes.len() {
         let text =
             format!("{nodes}, according to node {}. That node may itself be cut off from the others.", cluster.node);
@@ -118,11 +123,18 @@ pub async fn check(client: &Client, report: &mut Report) {
     super::schedules::check(client, report).await;
     let single = cluster.shards.iter().filter(|shard| shard.shard != 0 && shard.replicas.len() == 1).count();
     if single > 0 && cluster.nodes.len() >= 3 {
-        report.warning(format!("{single} shards have only one replica."), "Run `moso settings set replicas 3`.");
+        report.warning(
+            format!("{} only one replica.", text::plural(single, "shard has", "shards have")),
+            "Run `moso settings set replicas 3`.",
+        );
     }
     let queues = cluster.queues.iter().filter(|queue| !is_pool(&queue.queue));
     for queue in queues.filter(|queue| queue.ready > 0 && queue.leased + queue.waiting_workers == 0).take(QUEUES_MAX) {
-        let text = format!("{} jobs are waiting in queue {}, but none are running.", queue.ready, queue.queue);
+        let text = format!(
+            "{} waiting in queue {}, but none are running.",
+            text::plural(queue.ready, "job is", "jobs are"),
+            queue.queue
+        );
         report.warning(text, "Run `moso explain JOB` to see why.");
     }
 }
