@@ -39,6 +39,31 @@ impl Client {
         if request.actor.is_empty() {
             request.actor.clone_from(&self.options().author);
         }
+        // A key can pass to another task, which a repeat of the action must not reach.
+        if let Some(selector) = request.selector.as_mut().filter(|it| !it.key.is_empty() || !it.unique_key.is_empty()) {
+            let Selector { key, command_digest, unique_key, owner, queue, kind, tasks, jobs, batch_job, .. } =
+                selector.clone();
+            let named = Selector {
+                key,
+                command_digest,
+                unique_key,
+                owner,
+                queue,
+                kind,
+                tasks,
+                jobs,
+                batch_job,
+                ..Selector::default()
+            };
+            let Some(task) = self.find_task(named).await? else {
+                return Ok(ActProgress { result: Some(ActReply::default()), ..ActProgress::default() });
+            };
+            if !selector.unique_key.is_empty() {
+                (selector.queue, selector.kind) = Default::default();
+            }
+            (selector.key, selector.unique_key, selector.command_digest) = Default::default();
+            selector.tasks = vec![task.task_id];
+        }
         let only_prepares = request.prepare;
         // These must not reach jobs that their own first attempt has made eligible again.
         let needs_token = matches!(request.action, Some(Action::Retry(_) | Action::Release(_) | Action::Delete(_)));

@@ -48,7 +48,9 @@ impl Client {
         let has_counter = |stage: &JobStage| !stage.has_ended() || *stage != JobStage::Finished && is_whole_queue;
         let mut stages: Vec<_> =
             JobStage::ALL.into_iter().filter(|stage| words.contains(&stage.name()) && has_counter(stage)).collect();
-        if stages.is_empty() || selector != (Selector { queue, kind, owner, group, share, label, ..Selector::default() }) {
+        if stages.is_empty()
+            || selector != (Selector { queue, kind, owner, group, share, label, ..Selector::default() })
+        {
             return Ok((BTreeMap::new(), Some(whole)));
         }
         let unsuccessful = stages.iter().any(|stage| stage.has_ended());

@@ -244,12 +244,7 @@ fn job_gates(job: &JobView, now_ms: u64) -> [Gate; 4] {
             state != "throttled",
             format!("it is {held}; run `moso release --job {}` to release it", job.job_id),
         ),
-        open(
-            "time",
-            WaitCause::Time,
-            state != "defined" || wait_s == 0,
-            format!("{next} starts in {wait}{earlier}"),
-        ),
+        open("time", WaitCause::Time, state != "defined" || wait_s == 0, format!("{next} starts in {wait}{earlier}")),
     ]
 }
 

@@ -6,9 +6,7 @@ use crate::common::{
 use crate::workers::worker;
 use moso_client::proto::id::shard_of_submission;
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{
-    ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskCause, TaskSpec, WaitCause,
-};
+use moso_client::v1::{ExtendRequest, JobResult, Outcome, Plan, Release, Selector, TaskCause, TaskSpec, WaitCause};
 use moso_client::{Code, Submission};
 use moso_needs::needs;
 use std::collections::BTreeSet;

@@ -90,6 +90,8 @@ async fn keys_and_upstream_tasks_name_the_same_jobs_in_lists_and_actions() {
         // A name that matches nothing must not turn into a selector without conditions.
         let other = Selector { tasks: vec![id + 1_000], ..selector.clone() };
         assert_eq!((listed(&cluster, &other).await.len(), matched(&cluster, &other, KILL).await), (0, 0));
+        let mixed = ActRequest::new(Selector { jobs: vec![id + 1], ..selector.clone() }, KILL);
+        assert_eq!(refusal(client.act(mixed).await).0, Code::Invalid);
         assert_eq!(cluster.act(selector, KILL).await.changed, jobs);
     }
     for unknown in [Selector { key: "other".into(), ..own.clone() }, Selector { batch_job: "812".into(), ..own }] {

@@ -7,9 +7,7 @@ use crate::web::{Site, moso};
 use futures::TryStreamExt as _;
 use moso_client::proto::JobStage;
 use moso_client::v1::act_request::Action;
-use moso_client::v1::{
-    CountRequest, Hold, JobSpec, Kill, Outcome, RetryPolicy, Selector, Steps, TaskSpec,
-};
+use moso_client::v1::{CountRequest, Hold, JobSpec, Kill, Outcome, RetryPolicy, Selector, Steps, TaskSpec};
 use moso_client::{Code, JobState, Session, Submission};
 use serde_json::Value;
 use std::collections::BTreeSet;
@@ -218,7 +216,9 @@ async fn a_key_does_not_change_the_state_of_a_killed_task() {
         let spec = TaskSpec { retry: retry(1, 0), ..task("Q") };
         let mut tasks = BTreeSet::new();
         for has_key in [false, true] {
-            let keyed = moso_client::Submission::new(spec.clone()).array(2).steps(Steps { key: state.into(), ..Steps::default() });
+            let keyed = moso_client::Submission::new(spec.clone())
+                .array(2)
+                .steps(Steps { key: state.into(), ..Steps::default() });
             let id = match has_key {
                 true => cluster.client.submit(keyed).await.unwrap().task_id,
                 false => cluster.submit_array(spec.clone(), 2).await.task_id,

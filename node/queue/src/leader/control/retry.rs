@@ -73,10 +73,7 @@ impl Retry {
     /// empty amendment that has that effect.
     pub(super) fn continuation(&self, selection: &Selection) -> Option<Amend> {
         let (call, selector) = (&self.call, &self.act.selector);
-        let is_unconditional = call.error.is_none()
-            && call.ended_ms.start == 0
-            && selector.states.is_empty()
-            && !call.only.has_conditions();
+        let is_unconditional = !selector.has_ending() && selector.states.is_empty() && !call.only.has_conditions();
         let is_workflow = matches!(selection, Selection::Task(task) if task.is_workflow);
         (is_workflow && !selector.tasks.is_empty() && is_unconditional).then(Amend::default)
     }

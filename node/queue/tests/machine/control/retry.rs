@@ -122,6 +122,8 @@ fn a_killed_task_without_jobs_continues_only_if_it_is_named() {
     cluster.script("kill", "");
     let selector = Some(v1::Selector { queue: "Q".into(), ..Default::default() });
     assert_eq!(cluster.retry(ActRequest { selector, ..whole() }).unwrap().changed, 0);
+    let long_ago = v1::Selector { ended_before_ms: 1, ..whole_task() };
+    assert_eq!(cluster.retry(retry_of(long_ago, 0, false)).unwrap().changed, 0);
     assert_eq!(cluster.retry(whole()).unwrap().changed, 1);
     assert!(!cluster.task().has_ended);
 }

@@ -25,7 +25,9 @@ impl JobsApi {
     pub(super) async fn count(&self, who: &Principal, request: v1::CountRequest) -> Result<v1::CountReply, Fault> {
         let v1::CountRequest { selector, by_queue, by_owner, by_share, by_kind, unsuccessful } = request;
         let by = By { queue: by_queue, share: by_share, owner: by_owner, kind: by_kind };
-        let Some(selector) = self.resolve(who, selector.unwrap_or_default()).await? else { return Ok(Default::default()) };
+        let Some(selector) = self.resolve(who, selector.unwrap_or_default()).await? else {
+            return Ok(Default::default());
+        };
         let scope = self.scope_of(&selector, Of::Jobs, who).await?;
         scope.filters.values().try_for_each(|filter| check(filter, by, unsuccessful))?;
         let ask = async |(shard, filter)| self.router.query(shard, &CountJobs { filter, by, unsuccessful }).await;

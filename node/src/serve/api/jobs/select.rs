@@ -34,6 +34,14 @@ impl JobsApi {
         who: &Principal,
         mut selector: v1::Selector,
     ) -> Result<Option<v1::Selector>, Fault> {
+        let finds_tasks = !(selector.key.is_empty() && selector.unique_key.is_empty() && selector.upstream.is_empty());
+        let finds_jobs = !selector.batch_job.is_empty();
+        // An action applies to named tasks and named jobs alike, so one would widen it instead of narrowing the other.
+        if finds_tasks && (finds_jobs || !selector.jobs.is_empty()) || finds_jobs && !selector.tasks.is_empty() {
+            return Err(invalid(
+                "select either tasks (by ID, key or upstream task) or jobs (by ID or batch job), not both",
+            ));
+        }
         let owner = if selector.owner.is_empty() { who.user.to_string() } else { selector.owner.clone() };
         let (key, digest) = (take(&mut selector.key), take(&mut selector.command_digest));
         let mut matches = true;
