@@ -162,6 +162,7 @@ impl StateStore {
             (ARCH, &[EndedKind::Job as u8][..]),
             (ARCH, &[EndedKind::Task as u8][..]),
             (HIST, &[][..]),
+            (HIST, &keys::ENDED_RESTS.to_be_bytes()[..]),
             (HIST, &keys::EARLIER_ENDS.to_be_bytes()[..]),
             (HIST, &keys::ATTEMPTS.to_be_bytes()[..]),
         ] {
@@ -175,7 +176,7 @@ impl StateStore {
     /// It deletes long ranges and writes their spared rows again, because a range for each gap would slow down all reads.
     fn thin(&self, family: &str, prefix: &[u8], spared: &[Range<u64>]) -> Result<bool> {
         let key_of = |seq: u64| [prefix, &seq.to_be_bytes()[..]].concat();
-        let (mut from, end, mut has_kept) = (key_of(0), key_of(keys::EARLIER_ENDS), false);
+        let (mut from, end, mut has_kept) = (key_of(0), key_of(keys::ENDED_RESTS), false);
         while from < end {
             // No commit may delete one of these rows between its read and its write.
             let known = self.known.lock();

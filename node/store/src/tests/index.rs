@@ -217,6 +217,18 @@ fn a_task_keeps_all_its_jobs_while_it_is_live_or_unsuccessful() {
 }
 
 #[test]
+fn an_expired_day_keeps_the_unstarted_jobs_of_spared_arrays() {
+    let mut shard = Shard::new();
+    let jobs = shard.add("ann", 3, JobState::Failed);
+    let mut batch = shard.store.writer();
+    jobs.iter().for_each(|&array| batch.put_ended_rest(DAY, array, b"record"));
+    commit(&shard.store, batch, shard.index + 1);
+    shard.store.drop_ended_before(DAY + 1, std::slice::from_ref(&(jobs[1]..jobs[2]))).unwrap();
+    let kept = shard.store.first_ended_rests(DAY, 0..u64::MAX, 9).unwrap();
+    assert_eq!(kept.iter().map(|(array, _)| *array).collect::<Vec<_>>(), [jobs[1]]);
+}
+
+#[test]
 fn an_expired_day_keeps_only_the_spared_jobs_of_a_pack() {
     let mut shard = Shard::new();
     let jobs = shard.add("ann", 20, JobState::Failed);
