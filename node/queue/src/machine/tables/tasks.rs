@@ -123,6 +123,8 @@ impl Tasks {
 
     /// Counts the arrays anew that have changed since the last call.
     pub fn update_tallies(&mut self, tallies: &mut Tallies) {
+        self.changed_arrays.0.sort_unstable();
+        self.changed_arrays.0.dedup();
         for seq in self.changed_arrays.0.drain(..) {
             tallies.update_array(seq, self.tasks.get(&seq).map(|task| &**task));
         }
