@@ -315,6 +315,8 @@ def test_a_cancelled_worker_gives_its_jobs_back(queue: Queue, is_left_to_asyncio
         await started.wait()
         if not is_left_to_asyncio:
             running.cancel()
+            await asyncio.sleep(0)
+            running.cancel()
             with pytest.raises(asyncio.CancelledError):
                 await running
 

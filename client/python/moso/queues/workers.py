@@ -140,8 +140,11 @@ class QueueWorker(ThreadedWorker[_native.TypedJob]):
                 try:
                     await complete(running.ready())
                 except asyncio.CancelledError as error:
-                    if cancellation or not waits_if_cancelled:
+                    if not waits_if_cancelled:
                         raise
+                    # Leaving now would abandon the leases, and cost each job an attempt. `stop_timeout` bounds the wait.
+                    if cancellation:
+                        continue
                     cancellation = error
                     # `asyncio.run` cancels the handlers too. Doing so again would interrupt their cleanup.
                     already_cancelled.update(task for task in tasks.values() if getattr(task, "cancelling", int)())
