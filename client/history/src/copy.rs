@@ -169,7 +169,11 @@ fn add_rows(from: &Path, to: &Path) -> Result<Vec<String>> {
         target.add(&mut rows, Layout::Shards, pace)
     };
     files::read_day(from, |files| add(files).map_err(Error::of_files))?;
-    remove_retried(to, 0, &mut || Ok(())).map_err(Error::of_files)?;
+    // A bucket can replace a file only under its own name. A revision beside it would double all its rows.
+    let keeps_name = |file: &Entry| matches!(file.kind, Kind::Shard(_) | Kind::Foreign);
+    if Listing::of(to).map_err(Error::of_files)?.files.iter().all(keeps_name) {
+        remove_retried(to, 0, &mut || Ok(())).map_err(Error::of_files)?;
+    }
     let after = stamps().map_err(Error::of_files)?.into_iter();
     Ok(after.filter(|(name, stamp)| before.get(name) != Some(stamp)).map(|(name, _)| name).collect())
 }
