@@ -166,8 +166,10 @@ fn narrow(all: &Groups, query: &Query, filter: &Filter, by: &[&str], may_read: i
 impl Visit<'_> {
     /// All groups of a query, whoever asks. `None`: there is no history on this machine.
     pub async fn history_sums(&self, query: &Query) -> Result<Option<Arc<Groups>>, PageError> {
-        let run = self.history_cache.run(self.cluster().await?.history.into(), query.clone());
-        self.history_cache.sums.get(query, at_least(FRESH), run).await
+        let (cache, query, folder) = (self.history_cache.clone(), query.clone(), self.cluster().await?.history.into());
+        // The query must be completed and kept even if the browser stops waiting for it.
+        let sums = async move { cache.sums.get(&query, at_least(FRESH), cache.run(folder, query.clone())).await };
+        tokio::spawn(Box::pin(sums)).await.map_err(anyhow::Error::new)?
     }
 
     /// The filter's jobs and attempts, as the visitor may see them. `None`: there is no history on this machine.

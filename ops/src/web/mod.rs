@@ -78,7 +78,7 @@ pub struct Site {
 struct Shared {
     authenticator: Authenticator,
     replies: Arc<ReplyCache>,
-    history_cache: HistoryCache,
+    history_cache: Arc<HistoryCache>,
     proposals: Proposals,
     input_roots: Vec<PathBuf>,
 }
@@ -102,7 +102,7 @@ impl Site {
             shared: Shared {
                 authenticator,
                 replies,
-                history_cache: HistoryCache::new(history)?,
+                history_cache: HistoryCache::new(history)?.into(),
                 proposals: Proposals::new(),
                 input_roots: Vec::new(),
             },
@@ -226,7 +226,7 @@ pub struct Visit<'a> {
     /// Whether the visitor has that key, and so may see what this process may.
     own: bool,
     replies: &'a Arc<ReplyCache>,
-    history_cache: &'a HistoryCache,
+    history_cache: &'a Arc<HistoryCache>,
     proposals: &'a Proposals,
     input_roots: &'a [PathBuf],
 }

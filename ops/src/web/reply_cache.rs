@@ -11,11 +11,11 @@ use moso_overview::names;
 use moso_overview::progress::Progress;
 use moso_overview::waits::{self, Wait};
 use moso_proto::health::Status;
+use moso_proto::v1::FailureGroups;
 use moso_proto::v1::{
     CountRequest, DatasetFile, DatasetList, ErrorPair, Explanation, JobList, JobView, ListRequest, LiveCount,
     OutputChunk, OutputRequest, Selector, TaskList, TaskView, WorkerList, WorkersRequest,
 };
-use moso_proto::v1::FailureGroups;
 use moso_proto::view::{Cluster, NodeView, ShardView};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeSet, HashMap};
@@ -132,14 +132,9 @@ impl Visit<'_> {
         self.replies.cache.get("cluster", |_| FRESH, self.replies.ask_status()).await
     }
 
-    pub async fn newest_tasks(
-        &self,
-        selection: Selector,
-        limit: u32,
-    ) -> Result<(Vec<TaskView>, bool), Error> {
+    pub async fn newest_tasks(&self, selection: Selector, limit: u32) -> Result<(Vec<TaskView>, bool), Error> {
         let question = ("tasks", selection.clone(), limit);
-        let (tasks, more) =
-            self.replies.get(question, self.replies.client.newest_tasks(selection, limit)).await?;
+        let (tasks, more) = self.replies.get(question, self.replies.client.newest_tasks(selection, limit)).await?;
         Ok((self.redacted(tasks), more))
     }
 
@@ -175,8 +170,7 @@ impl Visit<'_> {
     }
 
     pub async fn list_tasks(&self, request: ListRequest) -> Result<TaskList, Error> {
-        let list =
-            self.replies.get(("all tasks", request.clone()), self.replies.client.list_tasks(request)).await?;
+        let list = self.replies.get(("all tasks", request.clone()), self.replies.client.list_tasks(request)).await?;
         Ok(TaskList { tasks: self.redacted(list.tasks), ..list })
     }
 

@@ -116,16 +116,13 @@ pub fn percent(part: impl Borrow<f64>) -> String {
 }
 
 /// The jobs of all steps in each state, as the lists of the task's jobs have them.
-pub fn counts(task: &TaskView) -> Vec<(&'static str, u64)> {
-    let steps = task.steps.iter().flat_map(|step| &step.counts);
-    let all = steps.chain(task.counts.iter().filter(|_| task.steps.is_empty()));
-    let jobs = |state| all.clone().filter(|count| count.state == state).map(|count| u64::from(count.jobs)).sum();
-    JobState::ALL.into_iter().map(|state| (state.name(), jobs(state.name()))).filter(|(_, jobs)| *jobs > 0).collect()
+pub fn counts(task: &TaskView) -> Vec<(String, u64)> {
+    crate::format::task::totals(task).into_iter().map(|count| (count.state, count.jobs.into())).collect()
 }
 
 /// Their number in this state. Empty: in any.
 pub fn jobs_in(task: &TaskView, state: &str) -> u64 {
-    counts(task).into_iter().filter(|(name, _)| state.is_empty() || *name == state).map(|(_, jobs)| jobs).sum()
+    counts(task).into_iter().filter(|(name, _)| state.is_empty() || name == state).map(|(_, jobs)| jobs).sum()
 }
 
 /// The jobs that the task's progress counts, such as `8 jobs` or `9 jobs (8 work, 1 merge)`.

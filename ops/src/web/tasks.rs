@@ -76,7 +76,8 @@ pub async fn list(visit: &Visit<'_>, ask: &PageRequest) -> Result<Tasks, PageErr
         let (tasks, more) = visit.newest_tasks(filter.selection(), ROWS).await?;
         (page.tasks, page.next) = (tasks, if more { "first".into() } else { String::new() });
     } else {
-        let request = ListRequest { selector: Some(filter.selection()), limit: ROWS, cursor: from.into(), ..Default::default() };
+        let request =
+            ListRequest { selector: Some(filter.selection()), limit: ROWS, cursor: from.into(), ..Default::default() };
         let list = visit.list_tasks(request).await?;
         (page.tasks, page.next) = (list.tasks, list.cursor);
     }

@@ -204,8 +204,7 @@ async fn example_job(visit: &Visit<'_>, filter: &Filter, id: u64) -> Option<u64>
     if let Some(job) = named.iter().find(|job| job.task_id == id) {
         return Some(job.job_id);
     }
-    let selector =
-        Some(Selector { tasks: vec![id], states: filter.selection().states, ..Default::default() });
+    let selector = Some(Selector { tasks: vec![id], states: filter.selection().states, ..Default::default() });
     let page = visit.list_jobs(ListRequest { selector, limit: 1, ..ListRequest::default() }).await.ok()?;
     page.jobs.first().map(|job| job.job_id)
 }

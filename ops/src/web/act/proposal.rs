@@ -114,7 +114,14 @@ impl Proposal {
         for (selector, token) in &self.parts {
             let before = all.changed;
             let progress = move |jobs| self.changed.store(before + jobs, Ordering::Relaxed);
-            let last = client.act_with_progress(request(selector, &action, token.clone(), false), progress).await?;
+            let last = client.act_with_progress(request(selector, &action, token.clone(), false), progress).await;
+            let last = last.map_err(|error| {
+                let mut error = PageError::from(error);
+                if before > 0 {
+                    error.text += &format!("; before that, the action had changed {}", text::counted(before, "job"));
+                }
+                error
+            })?;
             add(&mut all, last.result.unwrap_or_default());
         }
         Ok(Outcome::Done(all))
@@ -178,7 +185,8 @@ async fn pin(visit: &Visit<'_>, filter: &Filter, action: &Action) -> Result<(Vec
         }
     }
     // The cluster changes an array in one step, but would need a record for each job that is named.
-    let selectors = match is_for_tasks || jobs.len() > IDS_MAX {
+    let have_records = filter.states().iter().all(|state| state.is_leased() || state.is_final());
+    let selectors = match is_for_tasks || jobs.len() > IDS_MAX && !have_records {
         true => Vec::from_iter(tasks).chunks(IDS_MAX).map(of_tasks).collect(),
         false => jobs.chunks(IDS_MAX).map(of_jobs).collect(),
     };
