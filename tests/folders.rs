@@ -11,9 +11,9 @@
 //! | 294918 | `killed` | its 3 jobs were killed before they had a record |
 //! | 360455 | `user.ann.sample/` | came from a PanDA client, and a pilot holds 1 of its 2 jobs |
 
+use moso_node::data_tools::Offline;
+use moso_node::local_shards::machine::{figures, load_machine};
 use moso_node::model::views::decode_change;
-use moso_node::offline::Offline;
-use moso_node::shards::machine::{figures, load_machine};
 use moso_proto::backup::{self, Backup};
 use moso_proto::object::kind;
 use moso_proto::{JobState, TaskState};

@@ -9,7 +9,7 @@ use std::path::Path;
 /// The sources of each crate, and its layers from the lowest to the highest. A layer is a top-level module. The crate's
 /// root and the modules that are not listed are above all layers.
 const CRATES: &[(&str, &[&str])] = &[
-    ("node/src", &["model", "config", "net", "node_state", "shards", "offline", "cluster", "serve"]),
+    ("node/src", &["model", "config", "net", "shared_state", "local_shards", "data_tools", "coordination", "serve"]),
     ("node/base/src", &[]),
     ("node/store/src", &[]),
     ("node/panda/src", &["limits", "node", "http", "job", "rucio", "service", "task", "calls"]),

@@ -1,7 +1,7 @@
 //! The command line of `moso-node`: runs a node, or works on the folder of a stopped one.
 
 use crate::config::{Cli, Config};
-use crate::offline::{Offline, restore};
+use crate::data_tools::{Offline, restore};
 use clap::{Args, Parser, Subcommand};
 use moso_base::error::Result;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ pub struct MosoNode {
 #[derive(Debug, Subcommand)]
 pub enum Command {
     Restore(Restore),
-    Recover(crate::offline::recover::Recover),
+    Recover(crate::data_tools::recover::Recover),
     #[command(flatten)]
     Offline(Offline),
 }

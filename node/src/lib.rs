@@ -4,14 +4,14 @@
 //! A request goes down these layers, and no layer imports one above it (`tests/layers.rs` checks that):
 //!
 //! ```text
-//! serve/       ports and access control: gRPC, pages, PanDA, other nodes
-//! cluster/     which node and which shard: routing, dispatch, hints, placement
-//! offline/     a stopped node's folder: verify, dump, restore
-//! shards/      replicas, the threads that own them, and requests to them
-//! node_state/  what all threads of a node share
-//! net/         TLS, and the connections between nodes
-//! config/      what the operator set
-//! model/       data that calls and hints carry
+//! serve/         ports and access control: gRPC, pages, PanDA, other nodes
+//! coordination/  which node and which shard: routing, dispatch, hints, placement
+//! data_tools/    commands for a stopped node's data: verify, dump, recover, restore
+//! local_shards/  replicas, the threads that own them, and requests to them
+//! shared_state/  what all threads of a node share
+//! net/           TLS, and the connections between nodes
+//! config/        what the operator set
+//! model/         data that calls and hints carry
 //! ```
 //!
 //! Below them, `moso-store` has the data on disk, and `moso-base` has errors, limits, the clock and the supervisor.
@@ -21,18 +21,18 @@
 
 pub mod check;
 pub mod cli;
-pub mod cluster;
+pub mod coordination;
 pub mod config;
 pub mod hangup;
 mod log_filter;
 pub mod model;
 pub mod net;
 pub mod node;
-pub mod node_state;
-pub mod offline;
+pub mod shared_state;
+pub mod data_tools;
 mod open_files;
 pub mod program;
 pub mod serve;
-pub mod shards;
+pub mod local_shards;
 
 pub use moso_queue::meta::stopping;

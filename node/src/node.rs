@@ -8,44 +8,44 @@ mod threads;
 pub use self::reload::Reloads;
 
 use self::threads::Threads;
-use crate::cluster::caps::Collector;
-use crate::cluster::dispatch::Dispatcher;
-use crate::cluster::info::ClusterInfo;
-use crate::cluster::router::Router;
-use crate::cluster::{hints, placement, rebalance};
+use crate::coordination::caps::Collector;
+use crate::coordination::dispatch::Dispatcher;
+use crate::coordination::info::ClusterInfo;
+use crate::coordination::router::Router;
+use crate::coordination::{hints, placement, rebalance};
 use crate::config::Config;
 use crate::net::notifier::Notifier;
 use crate::net::peer::{PeerConfig, Peers, find_older_member};
 use crate::net::runtime::{listen, within};
-use crate::node_state::NodeState;
-use crate::node_state::Setup;
-use crate::node_state::founding::Founding;
-use crate::node_state::health::HealthState;
-use crate::node_state::inbox::{INBOX, Inbox};
-use crate::node_state::metadata::Metadata;
-use crate::node_state::sessions::Sessions;
-use crate::node_state::shards::Shards;
+use crate::shared_state::NodeState;
+use crate::shared_state::Setup;
+use crate::shared_state::founding::Founding;
+use crate::shared_state::health::HealthState;
+use crate::shared_state::inbox::{INBOX, Inbox};
+use crate::shared_state::metadata::Metadata;
+use crate::shared_state::sessions::Sessions;
+use crate::shared_state::shards::Shards;
 use crate::serve::backup::{BackupSource, BackupsApi};
 use crate::serve::identity::{AuditTrail, Guard, Security};
 use crate::serve::nodes::{Calls, Handler};
 use crate::serve::ports::{Listeners, Ports, Services};
-use crate::shards::bootstrap;
-use crate::shards::group::AnyGroup;
-use crate::shards::local::LocalShards;
-use crate::shards::log_writer::LogWriter;
-use crate::shards::mailbox::{Mailbox, reactor_of};
-use crate::shards::maintenance::{Flusher, Maintenance};
-use crate::shards::moves::Moves;
-use crate::shards::open::Opener;
-use crate::shards::outbound::Outbound;
-use crate::shards::reactor::Reactor;
-use crate::shards::replicas::LocalReplicas;
-use crate::shards::salvage::Salvage;
-use crate::shards::scrub;
-use crate::shards::snapshot::receiver::Receiver;
-use crate::shards::snapshot::sender::Sender;
-use crate::shards::state_writer::StateWriter;
-use crate::shards::ticks::Ticks;
+use crate::local_shards::bootstrap;
+use crate::local_shards::group::AnyGroup;
+use crate::local_shards::local::LocalShards;
+use crate::local_shards::log_writer::LogWriter;
+use crate::local_shards::mailbox::{Mailbox, reactor_of};
+use crate::local_shards::maintenance::{Flusher, Maintenance};
+use crate::local_shards::moves::Moves;
+use crate::local_shards::open::Opener;
+use crate::local_shards::outbound::Outbound;
+use crate::local_shards::reactor::Reactor;
+use crate::local_shards::replicas::LocalReplicas;
+use crate::local_shards::salvage::Salvage;
+use crate::local_shards::scrub;
+use crate::local_shards::snapshot::receiver::Receiver;
+use crate::local_shards::snapshot::sender::Sender;
+use crate::local_shards::state_writer::StateWriter;
+use crate::local_shards::ticks::Ticks;
 use metrics_exporter_prometheus::PrometheusHandle;
 use moso_base::clock::Clock;
 use moso_base::error::Error;
@@ -193,7 +193,7 @@ pub async fn run(
     let local_replicas = Arc::new(local_replicas);
     tasks.restarting("scrub", &local_replicas, scrub::run);
     tasks.restarting("log cleaning", &local_replicas, move |replicas| {
-        crate::shards::cleaning::run(replicas, receiver.clone())
+        crate::local_shards::cleaning::run(replicas, receiver.clone())
     });
     let placement = placement::run(local_replicas, router.clone());
     tasks.essential("placement", async move {
@@ -208,7 +208,7 @@ pub async fn run(
     security.iter().for_each(|security| background::start_key_refresh(&mut tasks, security));
     reloads.start(config.clone(), node_state.clone(), security, &mut tasks);
     let history = (!config.history.as_os_str().is_empty())
-        .then(|| crate::cluster::history::History::start(config.history.clone(), history));
+        .then(|| crate::coordination::history::History::start(config.history.clone(), history));
     let sessions_here = sessions.clone();
     let peer_runtime = loops.peers().clone();
     let services =
@@ -368,7 +368,7 @@ fn build(config: &Config, folder: &mut DataFolder, clock: Clock, failing_tasks: 
         ..SharedOptions::default()
     })?);
     let mailboxes: Vec<Arc<Mailbox>> = (0..config.reactors.max(1)).map(|_| Arc::default()).collect();
-    crate::shards::replicas::finish_destroying(data, &log)?;
+    crate::local_shards::replicas::finish_destroying(data, &log)?;
     let opener = Opener { config, data, shared: &shared, log: &log };
     let meta = opener.meta().map_err(lost)?;
     let view = MetaView::new(meta.core().state())?;
@@ -387,7 +387,7 @@ fn build(config: &Config, folder: &mut DataFolder, clock: Clock, failing_tasks: 
     health.set_lost(damaged);
     let node_state = Arc::new(NodeState::new(config.node, setup, clock, shards, metadata, health));
     // Every open state has now pinned its segments. The log may also have the last copy of another state's bodies.
-    if crate::shards::cleaning::lacks_a_state(&node_state) {
+    if crate::local_shards::cleaning::lacks_a_state(&node_state) {
         log.segments().preserve();
     }
     log.reclaim();

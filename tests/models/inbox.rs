@@ -1,7 +1,7 @@
 //! Inboxes and mailboxes: a message wakes the reactor, which never sleeps while there is one.
 
 use super::{found_out, orders};
-use moso_node::node_state::inbox::{Bell, Inbox};
+use moso_node::shared_state::inbox::{Bell, Inbox};
 use shuttle::sync::Mutex;
 use shuttle::sync::atomic::{AtomicUsize, Ordering};
 use shuttle::thread;

@@ -1,7 +1,7 @@
 //! Waiting lease requests: while there are jobs and requests for them, at least one request is awake.
 
 use super::{found_out, orders};
-use moso_node::node_state::waiting::WaitQueues;
+use moso_node::shared_state::waiting::WaitQueues;
 use moso_queue::ReadyIndex;
 use moso_queue::dispatch::ready::Wanted;
 use moso_queue::records::class::{ClassId, ClassKey};

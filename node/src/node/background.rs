@@ -1,13 +1,13 @@
 //! The background tasks that a node restarts if they fail.
 
-use crate::cluster::router::Router;
-use crate::cluster::{exclusions, hints, messages, upstream, usage, workflows};
+use crate::coordination::router::Router;
+use crate::coordination::{exclusions, hints, messages, upstream, usage, workflows};
 use crate::config::Config;
 use crate::net::tls;
-use crate::node_state::NodeState;
+use crate::shared_state::NodeState;
 use crate::open_files;
 use crate::serve::identity::{Guard, Security, audit};
-use crate::shards::maintenance::compaction;
+use crate::local_shards::maintenance::compaction;
 use metrics_exporter_prometheus::PrometheusHandle;
 use moso_base::supervisor::{Supervisor, propagate_panic};
 use moso_queue::meta::AuditEvent;
@@ -25,13 +25,13 @@ pub fn start_duties(tasks: &mut Supervisor, config: &Config, router: &Arc<Router
     tasks.restarting("downstream tasks", router, |router| upstream::follow(router, upstream::Kind::Outputs));
     tasks.restarting("reopened tasks", router, upstream::resume_reopened);
     tasks.restarting("notifications", router, messages::run);
-    tasks.restarting("migration", router, crate::cluster::migration::run);
+    tasks.restarting("migration", router, crate::coordination::migration::run);
     tasks.restarting("cleanup", router, move |router| workflows::clean_up(router, upload_life));
-    tasks.restarting("expiry of finished jobs", router, crate::cluster::deletion::expiry::run);
-    tasks.restarting("expiry of old days", router, crate::cluster::deletion::days::run);
-    tasks.restarting("kept payloads", router, crate::cluster::deletion::quota::run);
-    tasks.restarting("shard health", router, crate::cluster::outlook::run);
-    tasks.restarting("damaged bodies", router, crate::cluster::placement::bodies::run);
+    tasks.restarting("expiry of finished jobs", router, crate::coordination::deletion::expiry::run);
+    tasks.restarting("expiry of old days", router, crate::coordination::deletion::days::run);
+    tasks.restarting("kept payloads", router, crate::coordination::deletion::quota::run);
+    tasks.restarting("shard health", router, crate::coordination::outlook::run);
+    tasks.restarting("damaged bodies", router, crate::coordination::placement::bodies::run);
     tasks.restarting("exclusions", router, exclusions::run);
     tasks.restarting("past usage", router, usage::run);
 }
@@ -39,9 +39,9 @@ pub fn start_duties(tasks: &mut Supervisor, config: &Config, router: &Arc<Router
 /// Starts the tasks that keep the replicas' files from piling up.
 pub fn start_compaction(tasks: &mut Supervisor, node_state: &Arc<NodeState>) {
     tasks.restarting("compaction monitor", node_state, compaction::watch);
-    tasks.restarting("disk usage", node_state, crate::shards::maintenance::usage::watch);
+    tasks.restarting("disk usage", node_state, crate::local_shards::maintenance::usage::watch);
     tasks.restarting("space reclamation", node_state, compaction::reclaim);
-    tasks.restarting("archive index", node_state, crate::shards::maintenance::archive::watch);
+    tasks.restarting("archive index", node_state, crate::local_shards::maintenance::archive::watch);
 }
 
 /// Starts the tasks that record who did what, and who was rejected.

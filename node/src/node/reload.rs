@@ -5,7 +5,7 @@ use crate::check::{Severity, problems_with};
 use crate::config::{Cli, Config};
 use crate::net::notifier::Notifier;
 use crate::net::tls::{LOOK_EVERY, Watched};
-use crate::node_state::NodeState;
+use crate::shared_state::NodeState;
 use crate::serve::identity::Security;
 use moso_base::error::{Error, Result};
 use moso_base::supervisor::{Supervisor, propagate_panic};

@@ -8,14 +8,14 @@
 //! An upload is in the shard that its name chooses, which may be copied before that of its task. So the operator's program
 //! then reads the uploads that have changed since, and adds them to the copies.
 
-use crate::cluster::router::Router;
-use crate::node_state::request::{self, ConfirmedState};
+use crate::coordination::router::Router;
+use crate::shared_state::request::{self, ConfirmedState};
 use crate::serve::api::caller::caller;
 use crate::serve::identity::Guard;
 use crate::serve::status::status;
-use crate::shards::local::{QUERY_TIMEOUT, in_time};
-use crate::shards::machine::{Figures, figures};
-use crate::shards::snapshot::outgoing::{Content, Outgoing};
+use crate::local_shards::local::{QUERY_TIMEOUT, in_time};
+use crate::local_shards::machine::{Figures, figures};
+use crate::local_shards::snapshot::outgoing::{Content, Outgoing};
 use moso_base::clock::Clock;
 use moso_base::error::Error;
 use moso_proto::Code;
@@ -199,7 +199,7 @@ impl BackupSource {
     /// and a reactor writes its state before it serves a read.
     async fn confirmed(&self, shard: u16) -> Result<Arc<StateStore>, Fault> {
         if shard > 0 {
-            return crate::shards::query::on_reactor(&self.router.local, shard, |snapshot| snapshot.store.clone())
+            return crate::local_shards::query::on_reactor(&self.router.local, shard, |snapshot| snapshot.store.clone())
                 .await;
         }
         let (send, answer) = oneshot::channel();

@@ -1,11 +1,11 @@
 //! This node, as the crates `moso-uploads` and `moso-panda` see it.
 
-use crate::cluster::dispatch::Dispatcher;
-use crate::cluster::router::Router;
-use crate::node_state::NodeState;
+use crate::coordination::dispatch::Dispatcher;
+use crate::coordination::router::Router;
+use crate::shared_state::NodeState;
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::identity::Guard;
-use crate::shards::calls::Keep;
+use crate::local_shards::calls::Keep;
 use bytes::Bytes;
 use moso_queue::Fault;
 use moso_queue::records::blob::Blob;

@@ -1,9 +1,9 @@
 //! The HTTP port: health checks, metrics and the cluster view.
 
-use crate::cluster::info::ClusterInfo;
+use crate::coordination::info::ClusterInfo;
 use crate::model::hints::ShardStatus;
 use crate::net::tls::{Caller, Tls, validity};
-use crate::node_state::NodeState;
+use crate::shared_state::NodeState;
 use crate::serve::gate::Gate;
 use crate::serve::gate::incoming::Counts;
 use crate::serve::identity::Guard;
@@ -191,7 +191,7 @@ fn render(state: &HttpState) -> String {
         metrics::gauge!("moso_history_lag_seconds").set(node_state.ends().lag());
     }
     state.gate.refusals.publish();
-    crate::shards::group::outcomes::register(&node_state.meta.load());
+    crate::local_shards::group::outcomes::register(&node_state.meta.load());
     metrics::counter!("moso_behind_total").absolute(state.gate.pace.falls());
     metrics::gauge!("moso_memory_in_flight_bytes").set(state.gate.in_use_bytes() as f64);
     metrics::gauge!("moso_memory_limit_bytes").set(state.memory_limit_bytes as f64);

@@ -1,17 +1,17 @@
 //! What PanDA's API (`moso-panda`) needs of this node.
 
-use crate::cluster::demand;
-use crate::cluster::dispatch::{Dispatcher, Leases, WorkRequest};
-use crate::cluster::successors::locate;
+use crate::coordination::demand;
+use crate::coordination::dispatch::{Dispatcher, Leases, WorkRequest};
+use crate::coordination::successors::locate;
 use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
 use crate::net::tls::Caller;
-use crate::node_state::Counters;
+use crate::shared_state::Counters;
 use crate::serve::api::jobs::PAGE_MAX;
 use crate::serve::host::ThisNode;
-use crate::shards::calls::{Batch, MetaQueryCall};
-use crate::shards::calls::{FindWriters, ReadInput};
-use crate::shards::query::on_reactor;
-use crate::shards::query::{peek, pending_outputs};
+use crate::local_shards::calls::{Batch, MetaQueryCall};
+use crate::local_shards::calls::{FindWriters, ReadInput};
+use crate::local_shards::query::on_reactor;
+use crate::local_shards::query::{peek, pending_outputs};
 use axum::extract::ConnectInfo;
 use axum::http::header::AUTHORIZATION;
 use axum::http::request::Parts;
@@ -166,7 +166,7 @@ impl Node for ThisNode {
     }
 
     async fn why_waiting(&self, task: &v1::TaskView) -> Option<String> {
-        crate::cluster::explain::why_waiting(task, &self.dispatcher).await
+        crate::coordination::explain::why_waiting(task, &self.dispatcher).await
     }
 
     async fn find_tasks(&self, request: v1::ListRequest) -> Result<v1::TaskList, Fault> {

@@ -1,12 +1,12 @@
 //! Serves the node's ports, except for the one for other nodes.
 
-use crate::cluster::dispatch::Dispatcher;
-use crate::cluster::info::ClusterInfo;
-use crate::cluster::router::Router;
+use crate::coordination::dispatch::Dispatcher;
+use crate::coordination::info::ClusterInfo;
+use crate::coordination::router::Router;
 use crate::config::Config;
 use crate::net::runtime::listen;
 use crate::net::tls::{Port, Tls};
-use crate::node_state::sessions::Sessions;
+use crate::shared_state::sessions::Sessions;
 use crate::serve::api::admin::AdminApi;
 use crate::serve::api::caller::{identify, mark_public};
 use crate::serve::api::datasets::DatasetsApi;

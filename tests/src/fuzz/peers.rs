@@ -6,12 +6,12 @@ use crate::samples;
 use crate::samples::peers::{encoded, frames_of};
 use bytes::Bytes;
 use moso_base::clock::Clock;
-use moso_node::cluster::hints;
+use moso_node::coordination::hints;
 use moso_node::model::hint_frame::HintFrame;
 use moso_node::net::peer::frame::{Frame, ReadError};
-use moso_node::node_state::NodeState;
-use moso_node::node_state::sessions::Sessions;
-use moso_node::node_state::shards::Shards;
+use moso_node::shared_state::NodeState;
+use moso_node::shared_state::sessions::Sessions;
+use moso_node::shared_state::shards::Shards;
 use moso_queue::Command;
 use moso_queue::meta::MetaCommand;
 use moso_store::disk::{Disk, Limits};
@@ -116,9 +116,9 @@ pub(super) fn hints(data: &[u8]) {
                 "a shard is led by a node that is not a member"
             );
         }
-        Some(HintFrame::Rejected(rows)) => moso_node::node_state::rejections::Rejections::default().heard(2, rows),
+        Some(HintFrame::Rejected(rows)) => moso_node::shared_state::rejections::Rejections::default().heard(2, rows),
         Some(HintFrame::Live(jobs)) => {
-            let live = moso_node::node_state::live::LiveJobs::default();
+            let live = moso_node::shared_state::live::LiveJobs::default();
             live.heard(2, jobs.clone());
             live.heard(3, jobs);
             live.add_told(&mut std::collections::BTreeMap::new(), |_| true);

@@ -3,10 +3,10 @@
 
 use super::{Value, unknown};
 use bytes::Bytes;
+use moso_node::local_shards::calls::{self, Receive};
 use moso_node::model::hint_frame::HintFrame;
 use moso_node::model::lease;
 use moso_node::model::rpc::Call;
-use moso_node::shards::calls::{self, Receive};
 use moso_queue::Fault;
 
 pub(super) fn read(what: &str, bytes: &[u8]) -> Result<Value, String> {

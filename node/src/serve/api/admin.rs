@@ -2,12 +2,12 @@
 
 use super::caller::caller;
 use super::check;
-use crate::cluster::info::ClusterInfo;
-use crate::cluster::router::Router;
-use crate::node_state::registry::{Member, WorkerPage};
+use crate::coordination::info::ClusterInfo;
+use crate::coordination::router::Router;
+use crate::shared_state::registry::{Member, WorkerPage};
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
-use crate::shards::calls::{ListWorkers, MetaQueryCall};
+use crate::local_shards::calls::{ListWorkers, MetaQueryCall};
 use moso_proto::object::user::fields_of;
 use moso_proto::object::{Queue, kind};
 use moso_proto::v1::{self, admin_server::Admin};
@@ -130,7 +130,7 @@ impl AdminApi {
         let parse = |json: &str| serde_json::from_str(json).ok();
         // The meta group refuses invalid JSON and an outdated version, and says why.
         let Some((old, new)) = old.and_then(|old| parse(&old.json)).zip(parse(json)) else { return Ok(()) };
-        let health = crate::cluster::outlook::look(&self.router.node_state, &self.router.peers).health;
+        let health = crate::coordination::outlook::look(&self.router.node_state, &self.router.peers).health;
         repair::check_change(&old, &new, &health).map_err(|reason| Fault::new(Code::WrongState, reason))
     }
 

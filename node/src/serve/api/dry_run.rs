@@ -1,7 +1,7 @@
 //! Tells operators what a change of the configuration would mean for the jobs that exist.
 
 use super::check;
-use crate::cluster::router::Router;
+use crate::coordination::router::Router;
 use crate::serve::identity::Guard;
 use crate::serve::status::invalid;
 use moso_proto::Code;

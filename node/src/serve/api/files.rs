@@ -2,7 +2,7 @@
 
 use super::caller::caller;
 use super::jobs::JobsApi;
-use crate::cluster::router::Router;
+use crate::coordination::router::Router;
 use crate::serve::gate::{Gate, share};
 use crate::serve::status::{busy, invalid, status_of};
 use bytes::Bytes;

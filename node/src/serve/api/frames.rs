@@ -2,9 +2,9 @@
 
 use crate::model::hints::WorkerSignal;
 use crate::model::job_output::JobOutput;
-use crate::node_state::Counters;
-use crate::node_state::sessions::Push;
-use crate::node_state::sessions::reads::OutputReads;
+use crate::shared_state::Counters;
+use crate::shared_state::sessions::Push;
+use crate::shared_state::sessions::reads::OutputReads;
 use crate::serve::status::invalid;
 use moso_base::limits::RESULTS_BYTES_MAX;
 use moso_proto::{Code, JobId, v1};

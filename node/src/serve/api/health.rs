@@ -4,7 +4,7 @@
 //! which would delay the node's shutdown.
 
 use super::reflection;
-use crate::cluster::info::ClusterInfo;
+use crate::coordination::info::ClusterInfo;
 use futures::stream::{self, BoxStream, StreamExt};
 use std::sync::Arc;
 use std::time::Duration;

@@ -23,13 +23,13 @@ pub(super) mod task_files;
 mod update;
 mod workflow;
 
-use crate::cluster::router::Router;
-use crate::cluster::successors;
-use crate::node_state::Counters;
+use crate::coordination::router::Router;
+use crate::coordination::successors;
+use crate::shared_state::Counters;
 use crate::serve::gate::{Gate, Reason};
 use crate::serve::identity::Guard;
 use crate::serve::status::{busy, status};
-use crate::shards::calls::GetJob;
+use crate::local_shards::calls::GetJob;
 use moso_base::clock::Clock;
 use moso_panda::PandaService;
 use moso_proto::id::shard_of_name;

@@ -1,7 +1,7 @@
 //! Checks what a worker offers and says about itself.
 
 use super::check;
-use crate::cluster::router::{Router, unknown};
+use crate::coordination::router::{Router, unknown};
 use crate::serve::identity::Guard;
 use crate::serve::status::invalid;
 use moso_proto::counts::{self, Counts};

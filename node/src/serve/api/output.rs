@@ -2,8 +2,8 @@
 
 use super::caller::caller;
 use super::jobs::JobsApi;
-use crate::cluster::router::Router;
-use crate::node_state::sessions::{READ_TIMEOUT, Sessions};
+use crate::coordination::router::Router;
+use crate::shared_state::sessions::{READ_TIMEOUT, Sessions};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use moso_proto::Code;
 use moso_proto::v1::live_output_server::LiveOutput;

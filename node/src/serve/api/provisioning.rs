@@ -2,11 +2,11 @@
 
 use super::caller::caller;
 use super::{check, offer};
-use crate::cluster::router::Router;
+use crate::coordination::router::Router;
 use crate::model::views;
-use crate::node_state::offers::Note;
-use crate::node_state::registry::{StopCall, Stopped};
-use crate::node_state::sessions::Sessions;
+use crate::shared_state::offers::Note;
+use crate::shared_state::registry::{StopCall, Stopped};
+use crate::shared_state::sessions::Sessions;
 use crate::serve::identity::Guard;
 use crate::serve::status::{invalid, status};
 use moso_proto::Code;

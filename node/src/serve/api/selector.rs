@@ -2,7 +2,7 @@
 
 use super::check;
 use crate::serve::status::invalid;
-use crate::shards::calls::From;
+use crate::local_shards::calls::From;
 use moso_proto::{Code, JobId, JobState, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::base::limits::TEXT_BYTES_MAX;

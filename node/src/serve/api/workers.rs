@@ -11,13 +11,13 @@ use super::frames::{
     Measured, ShardMeasures, fault_of, fill, measured, merge, push_into, read, refusal, settle, split, tobekilled,
 };
 use super::{check, offer};
-use crate::cluster::dispatch::{Dispatcher, Leases};
-use crate::cluster::router::Router;
+use crate::coordination::dispatch::{Dispatcher, Leases};
+use crate::coordination::router::Router;
 use crate::model::calls::{HeartbeatAnswer, HeartbeatCall};
 use crate::net::woken::{Woken, when_woken};
-use crate::node_state::registry::Seen;
-use crate::node_state::sessions::reads::OutputReads;
-use crate::node_state::sessions::{PUSHES, Push, STREAMS_MAX, Sessions};
+use crate::shared_state::registry::Seen;
+use crate::shared_state::sessions::reads::OutputReads;
+use crate::shared_state::sessions::{PUSHES, Push, STREAMS_MAX, Sessions};
 use crate::serve::gate::connection::Connection;
 use crate::serve::gate::{Gate, Held, Reason, share};
 use crate::serve::identity::Guard;
@@ -356,7 +356,7 @@ impl Session {
         if frame.drained {
             leasing.end();
             self.seen.says_goodbye();
-            self.api.router.node_state.dispatch.places().left(&crate::node_state::places::machine(&self.worker));
+            self.api.router.node_state.dispatch.places().left(&crate::shared_state::places::machine(&self.worker));
         }
         Ok(!frame.drained)
     }
@@ -467,8 +467,8 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::dispatch::tests::{alone, leases};
-    use crate::node_state::request::tests::released;
+    use crate::coordination::dispatch::tests::{alone, leases};
+    use crate::shared_state::request::tests::released;
     use futures::StreamExt as _;
 
     fn frame(router: &Arc<Router>) -> Out {

@@ -1,7 +1,7 @@
 //! Collects entries for the audit log. The meta group writes them as soon as it has a leader, so calls need not wait.
 //! The node's own log has them at once.
 
-use crate::cluster::router::Router;
+use crate::coordination::router::Router;
 use moso_queue::meta::limits::AUDIT_EVENTS_MAX;
 use moso_queue::meta::{AuditEvent, MetaCommand};
 use parking_lot::Mutex;

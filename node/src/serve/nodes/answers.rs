@@ -4,16 +4,16 @@ use super::Calls;
 use crate::model::calls::{HeartbeatBatch, HeartbeatCall};
 use crate::model::encoding::unreadable;
 use crate::model::rpc::Call;
-use crate::node_state::registry::StopCall;
-use crate::shards::calls::GetBody;
-use crate::shards::calls::{
+use crate::shared_state::registry::StopCall;
+use crate::local_shards::calls::GetBody;
+use crate::local_shards::calls::{
     GetNodes, GetOffers, KnownNodes, ListWorkers, MetaQueryCall, Propose, ProposeAll, ProposeMeta, ProposeResult,
     Receive, SnapshotChunk,
 };
-use crate::shards::local::HEARTBEAT_PATIENCE;
-use crate::shards::query::ShardCall;
-use crate::shards::snapshot::receiver::Receiver;
-use crate::shards::{bootstrap, query, snapshot};
+use crate::local_shards::local::HEARTBEAT_PATIENCE;
+use crate::local_shards::query::ShardCall;
+use crate::local_shards::snapshot::receiver::Receiver;
+use crate::local_shards::{bootstrap, query, snapshot};
 use bytes::Bytes;
 use futures::future::{BoxFuture, join_all};
 use moso_migrate::ChunkRequest;
@@ -141,7 +141,7 @@ impl Answer for GetNodes {
 
 impl Answer for GetBody {
     async fn answer(self, node: &Calls, shard: u16) -> Result<Self::Reply, Fault> {
-        crate::cluster::placement::bodies::own_copy(&node.local.node_state, shard, self.seq).await
+        crate::coordination::placement::bodies::own_copy(&node.local.node_state, shard, self.seq).await
     }
 }
 

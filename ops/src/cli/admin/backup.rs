@@ -9,8 +9,8 @@ use crate::format::text::fields;
 use anyhow::{Result, bail};
 use clap::Subcommand;
 use moso_client::Client;
-use moso_node::offline::restore::{missing_uploads, verify_states};
-use moso_node::offline::uploads::lacking_uploads;
+use moso_node::data_tools::restore::{missing_uploads, verify_states};
+use moso_node::data_tools::uploads::lacking_uploads;
 use moso_proto::backup::Backup as List;
 use std::path::{Path, PathBuf};
 

@@ -13,5 +13,5 @@ pub(crate) mod sync {
     pub(crate) use loom::sync::atomic::{AtomicUsize, Ordering, fence};
 }
 
-#[path = "../../../../node/src/node_state/waiting.rs"]
+#[path = "../../../../node/src/shared_state/waiting.rs"]
 pub mod waiting;

@@ -21,5 +21,5 @@ use moso_queue::{ClassId, ClassKey};
 
 #[path = "../../../../node/queue/src/dispatch/ready/mod.rs"]
 pub mod ready;
-#[path = "../../../../node/src/node_state/waiting.rs"]
+#[path = "../../../../node/src/shared_state/waiting.rs"]
 pub mod waiting;

@@ -2,7 +2,7 @@
 //! user, group and shard.
 
 use super::JobsApi;
-use crate::node_state::live::Over;
+use crate::shared_state::live::Over;
 use moso_proto::id::{name_shard, shard_of_submission};
 use moso_proto::object::Subject;
 use moso_proto::{Code, ShardId, v1};

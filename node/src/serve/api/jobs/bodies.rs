@@ -2,7 +2,7 @@
 
 use super::JobsApi;
 use crate::serve::status::invalid;
-use crate::shards::calls::Batch;
+use crate::local_shards::calls::Batch;
 use moso_proto::step::Role;
 use moso_proto::v1;
 use moso_queue::Fault;

@@ -3,7 +3,7 @@
 use super::JobsApi;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::shards::calls::CountJobs;
+use crate::local_shards::calls::CountJobs;
 use futures::{StreamExt as _, stream};
 use moso_proto::{Code, JobStage, setting, v1};
 use moso_queue::Fault;

@@ -2,8 +2,8 @@
 
 use super::{JobsApi, PAGE_MAX};
 use crate::serve::status::invalid;
-use crate::shards::calls::{Ends, ListEnded, Read, View};
-use crate::shards::query::ShardCall;
+use crate::local_shards::calls::{Ends, ListEnded, Read, View};
+use crate::local_shards::query::ShardCall;
 use futures::future::join_all;
 use moso_proto::v1;
 use moso_queue::Fault;

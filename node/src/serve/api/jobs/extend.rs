@@ -1,9 +1,9 @@
 //! Adds jobs to a task.
 
 use super::JobsApi;
-use crate::cluster::router::unknown;
+use crate::coordination::router::unknown;
 use crate::serve::api::{check, fingerprint};
-use crate::shards::calls::ExtendTask;
+use crate::local_shards::calls::ExtendTask;
 use moso_proto::object::kind;
 use moso_proto::{Code, JobId, ShardId, v1};
 use moso_queue::Fault;

@@ -3,7 +3,7 @@
 use super::JobsApi;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::shards::calls::GroupFailures;
+use crate::local_shards::calls::GroupFailures;
 use futures::{StreamExt, stream};
 use moso_proto::{JobState, ShardId, v1};
 use moso_queue::Fault;

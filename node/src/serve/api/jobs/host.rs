@@ -1,7 +1,7 @@
 //! Connects the rules for retries and amendments to this node.
 
 use super::JobsApi;
-use crate::shards::calls::{AmendTask, Amendment, GetPriorities, RerunCall, RerunReply, StepPriorities};
+use crate::local_shards::calls::{AmendTask, Amendment, GetPriorities, RerunCall, RerunReply, StepPriorities};
 use moso_proto::ShardId;
 use moso_proto::object::kind;
 use moso_queue::Fault;

@@ -1,7 +1,7 @@
 //! The finished jobs whose outputs a job reads.
 
 use super::JobsApi;
-use crate::shards::calls::{Batch, GetFinished, GetInputBatch};
+use crate::local_shards::calls::{Batch, GetFinished, GetInputBatch};
 use moso_proto::pilot;
 use moso_proto::v1;
 use moso_queue::Fault;

@@ -4,7 +4,7 @@ use super::JobsApi;
 use crate::serve::api::check;
 use crate::serve::api::selector::{Of, Scope, scope};
 use crate::serve::status::invalid;
-use crate::shards::calls::{FindByKey, FindCall, FindDownstream};
+use crate::local_shards::calls::{FindByKey, FindCall, FindDownstream};
 use futures::future::try_join_all;
 use moso_proto::id::shard_of_unique_key;
 use moso_proto::object::kind;

@@ -1,9 +1,9 @@
 //! The gRPC service for jobs. It identifies the caller, and converts faults to statuses.
 
 use super::{JobsApi, submissions};
-use crate::cluster::dispatch::Dispatcher;
-use crate::cluster::explain::explain;
-use crate::cluster::messages;
+use crate::coordination::dispatch::Dispatcher;
+use crate::coordination::explain::explain;
+use crate::coordination::messages;
 use crate::serve::api::caller::caller;
 use moso_proto::v1::{self, jobs_server::Jobs};
 use moso_queue::leader::rights::Principal;

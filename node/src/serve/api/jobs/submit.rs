@@ -1,8 +1,8 @@
 //! Gathers the facts that admission needs, and takes an admitted submission to its shard.
 
 use super::JobsApi;
-use crate::cluster::successors;
-use crate::node_state::Counters;
+use crate::coordination::successors;
+use crate::shared_state::Counters;
 use crate::serve::api::fingerprint;
 use crate::serve::gate::{Held, share};
 use crate::serve::status::invalid;

@@ -2,7 +2,7 @@
 
 use super::JobsApi;
 use crate::serve::api::check;
-use crate::shards::calls::{Keep, TasksWithFile};
+use crate::local_shards::calls::{Keep, TasksWithFile};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use moso_proto::step::build_file;

@@ -2,7 +2,7 @@
 
 use super::JobsApi;
 use crate::serve::api::{check, fingerprint};
-use crate::shards::calls::{Keep, SubmitUnique};
+use crate::local_shards::calls::{Keep, SubmitUnique};
 use moso_proto::step::Role;
 use moso_proto::{Code, ShardId, v1};
 use moso_queue::Fault;

@@ -3,7 +3,7 @@
 
 use super::Session;
 use super::acks::Serving;
-use crate::cluster::dispatch::{Leased, Leases, WorkRequest};
+use crate::coordination::dispatch::{Leased, Leases, WorkRequest};
 use crate::net::woken::Woken;
 use crate::serve::api::frames::fault_of;
 use crate::serve::api::offer::permitted;
@@ -222,7 +222,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::dispatch::tests::{alone, leases};
+    use crate::coordination::dispatch::tests::{alone, leases};
 
     #[tokio::test]
     async fn the_leases_of_a_replaced_request_are_delivered_before_the_next_reply() {

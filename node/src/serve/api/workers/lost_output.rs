@@ -2,7 +2,7 @@
 
 use super::Session;
 use crate::serve::gate::share;
-use crate::shards::calls::{GetJob, PutBatchRows};
+use crate::local_shards::calls::{GetJob, PutBatchRows};
 use bytes::Bytes;
 use moso_base::limits::QUESTION_BYTES;
 use moso_proto::result::OUTPUT_BYTES_MAX;

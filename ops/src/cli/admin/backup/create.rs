@@ -8,7 +8,7 @@ use anyhow::{Context, Result, bail};
 use moso_client::v1::{BackupHead, UploadRow};
 use moso_client::{Client, Error, ShardCopy};
 use moso_local::private;
-use moso_node::offline::uploads::OpenCopy;
+use moso_node::data_tools::uploads::OpenCopy;
 use moso_proto::backup::LastBackup;
 use moso_proto::backup::{Backup, BackupFile, BackupShard, FORMAT};
 use moso_proto::object::kind;

@@ -5,11 +5,11 @@
 
 use super::{JobsApi, required_owner};
 use crate::net::woken::when_woken;
-use crate::node_state::awaiting::{Answer, Caller};
-use crate::node_state::request::{self, JobRequest};
+use crate::shared_state::awaiting::{Answer, Caller};
+use crate::shared_state::request::{self, JobRequest};
 use crate::serve::api::caller::caller;
 use crate::serve::status::{invalid, status};
-use crate::shards::query::job_end;
+use crate::local_shards::query::job_end;
 use moso_base::limits::SLOW_MAX;
 use moso_proto::JobId;
 use moso_proto::call::AWAITED_MAX;

@@ -1,10 +1,10 @@
 //! Pages through a shard's tasks to retry or delete their ended jobs.
 
 use super::Token;
-use crate::cluster::deletion::Deleter;
+use crate::coordination::deletion::Deleter;
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::api::selector::Of;
-use crate::shards::calls::{Candidate, FindCandidates, RerunCall, RetryTasks, Search};
+use crate::local_shards::calls::{Candidate, FindCandidates, RerunCall, RetryTasks, Search};
 use moso_proto::{Code, ShardId, TaskId, v1};
 use moso_queue::Fault;
 use moso_queue::leader::control::batch::Charges;

@@ -7,7 +7,7 @@ pub(super) use token::Token;
 
 use super::JobsApi;
 use crate::serve::status::status;
-use crate::shards::calls::RerunCall;
+use crate::local_shards::calls::RerunCall;
 use moso_base::limits::SLOW_MAX;
 use moso_proto::v1::act_request::Action as Requested;
 use moso_proto::{Code, v1};

@@ -3,7 +3,7 @@
 use crate::serve::api::jobs::JobsApi;
 use crate::serve::api::selector::Of;
 use crate::serve::status::invalid;
-use crate::shards::calls::{GetTime, RerunCall};
+use crate::local_shards::calls::{GetTime, RerunCall};
 use bytes::Bytes;
 use moso_proto::v1;
 use moso_queue::Fault;

@@ -3,7 +3,7 @@
 //! An ordinary list has the live jobs followed by the ended ones, so a job that is retried in between is in neither part.
 //! The second part of a complete list has all jobs instead. Once the client has dropped the repeats, the order is the same.
 
-use crate::shards::calls::From;
+use crate::local_shards::calls::From;
 use moso_proto::JobState;
 use moso_queue::leader::select::Filter;
 

@@ -1,12 +1,12 @@
 //! The newest jobs or tasks of all shards.
 
 use super::merge::Merge;
-use crate::cluster::router::Router;
+use crate::coordination::router::Router;
 use crate::serve::api::selector::Scope;
 use crate::serve::api::selector::write_cursor;
-use crate::shards::calls::From;
-use crate::shards::calls::{ListNewest, Page, Read, View};
-use crate::shards::query::ShardCall;
+use crate::local_shards::calls::From;
+use crate::local_shards::calls::{ListNewest, Page, Read, View};
+use crate::local_shards::query::ShardCall;
 use moso_queue::Fault;
 use std::cmp::Reverse;
 use std::marker::PhantomData;

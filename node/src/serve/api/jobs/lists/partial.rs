@@ -1,6 +1,6 @@
 //! Lists that leave out the shards without a leader if the caller allows it, and pages that end before a deadline.
 
-use crate::node_state::health::HealthState;
+use crate::shared_state::health::HealthState;
 use moso_proto::v1;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
