@@ -54,6 +54,8 @@ const CRATES: &[(&str, &[&str])] = &[
     ("client/proto/generator", &[]),
     ("client/src", &["limits", "error", "bodies"]),
     ("client/rucio/src", &[]),
+    ("client/credentials/src", &[]),
+    ("client/fs/src", &[]),
     ("client/tls/src", &[]),
     ("client/python/src", &[]),
     ("node/queue/src", &["base", "records", "meta", "dispatch", "machine", "leader"]),

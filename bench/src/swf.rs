@@ -46,7 +46,7 @@ pub fn read(name: &str, from: impl Read) -> Result<Trace> {
     if from.take(BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > BYTES_MAX {
         bail!("the trace is larger than the maximum of {} GiB: shorten the file", BYTES_MAX >> 30);
     }
-    for (number, line) in (1..).zip(moso_proto::text::decode(&bytes)?.lines()) {
+    for (number, line) in (1..).zip(moso_fs::text::decode(&bytes)?.lines()) {
         builder.add(number, line.trim())?;
     }
     builder.finish(name)

@@ -153,7 +153,7 @@ pub fn read_private(path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// If the file cannot be written.
 pub fn write_private(path: &Path, value: &impl Serialize) -> io::Result<()> {
     // Other commands may read or write the file meanwhile.
-    moso_proto::file::replace(path, serde_json::to_vec(value)?, 0o600).map_err(|error| named(path, &error))
+    moso_fs::file::replace(path, serde_json::to_vec(value)?, 0o600).map_err(|error| named(path, &error))
 }
 
 fn named(path: &Path, error: &io::Error) -> io::Error {

@@ -358,7 +358,7 @@ fn read_table(cli: &Cli, env: impl IntoIterator<Item = (String, String)>) -> Res
     let missing = || Error::Config(vec!["--config FILE is required".to_owned()]);
     let file = cli.config.as_deref().ok_or_else(missing)?;
     let path = file.display();
-    let text = moso_proto::text::read(file).map_err(|error| Error::io(format!("{path}"), error))?;
+    let text = moso_fs::text::read(file).map_err(|error| Error::io(format!("{path}"), error))?;
     let mut table: Table =
         text.parse().map_err(|error: toml::de::Error| Error::Config(vec![format!("{path}: {error}")]))?;
     retired::migrate(&mut table);

@@ -7,7 +7,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper_util::rt::TokioIo;
 use moso_client::{ClientOptions, Token};
-use moso_proto::text;
+use moso_fs::text;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};

@@ -12,7 +12,7 @@ impl Budget {
     pub fn read(path: Option<&Path>, load: &str, costs: &[&str]) -> Result<Budget> {
         let Some(path) = path else { return Ok(Budget::default()) };
         let name = || path.display().to_string();
-        let text = moso_proto::text::read(path).with_context(name)?;
+        let text = moso_fs::text::read(path).with_context(name)?;
         let mut all: BTreeMap<String, Budget> = serde_json::from_str(&text).with_context(name)?;
         let budget = all.remove(load).with_context(|| {
             format!("{} does not define a performance budget for the workload {load:?}: add one", name())

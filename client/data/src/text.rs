@@ -2,12 +2,12 @@
 
 use crate::error::{Error, Result};
 
-/// Decodes a text file: UTF-8 or UTF-16, as [`moso_proto::text::decode`] does.
+/// Decodes a text file: UTF-8 or UTF-16, as [`moso_fs::text::decode`] does.
 ///
 /// # Errors
 /// [`Error::Refused`] if the bytes have another encoding.
 pub fn decode_text(bytes: &[u8]) -> Result<String> {
-    moso_proto::text::decode(bytes).map_err(|why| Error::Refused(why.to_string()))
+    moso_fs::text::decode(bytes).map_err(|why| Error::Refused(why.to_string()))
 }
 
 /// Replaces the words in braces for which there is a value. `value` gets the word and the offset of its brace.

@@ -1,28 +1,22 @@
 //! moso's public API: identifiers, job states, error codes, the operator's objects, and the gRPC messages.
 //!
-//! Without features this crate has only plain types. The feature `messages` adds the protobuf messages, `client` and
-//! `server` the tonic stubs, `tokens` the functions for tokens, and `certificates` a reader of certificates.
+//! Without features this crate has only plain types. The feature `messages` adds the protobuf messages, and `client` and
+//! `server` the tonic stubs.
 
 #![warn(missing_docs)]
 
 mod auth;
 mod cluster;
 pub mod code;
-pub mod file;
 mod grpc;
 pub mod id;
 mod job;
 pub mod object;
 mod site;
 mod tag;
-pub mod text;
 
 // The directories only group the sources. Public paths do not include them.
-#[cfg(feature = "certificates")]
-pub use auth::certificate;
-#[cfg(feature = "tokens")]
-pub use auth::token;
-pub use auth::{grant, openid, secret};
+pub use auth::{grant, secret};
 pub use cluster::{backup, health, level, setting, shards, view};
 #[cfg(feature = "server")]
 pub use grpc::admission;

@@ -62,7 +62,7 @@ fn own(file: PathBuf) -> Option<PathBuf> {
 }
 
 fn read_token(file: &Path) -> Option<String> {
-    trimmed(&moso_proto::text::read(file).ok()?)
+    trimmed(&moso_fs::text::read(file).ok()?)
 }
 
 fn trimmed(token: &str) -> Option<String> {

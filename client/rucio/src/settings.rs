@@ -25,7 +25,7 @@ impl Settings {
     }
 
     pub fn of_file(file: &Path) -> Result<Settings> {
-        let text = moso_proto::text::read(file);
+        let text = moso_fs::text::read(file);
         Ok(Settings::read(&text.map_err(|error| Error::Settings(format!("cannot read {}: {error}", file.display())))?))
     }
 

@@ -4,7 +4,7 @@ use crate::SILENCE;
 use crate::credentials::{self, Identity};
 use crate::error::{Error, Result};
 use crate::settings::{Settings, variable};
-use moso_proto::text::pem;
+use moso_fs::text::pem;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
 use rustls::crypto::ring;

@@ -16,7 +16,7 @@ impl Client {
         if let Some(token) = &options.token {
             return Claims::of(&token_text(token).ok()?)?.user();
         }
-        let pem = moso_proto::text::pem(&std::fs::read(&tls.identity.as_ref()?.0).ok()?).ok()?;
+        let pem = moso_fs::text::pem(&std::fs::read(&tls.identity.as_ref()?.0).ok()?).ok()?;
         match tls::named(&[CertificateDer::from_pem_slice(&pem).ok()?])?.subject {
             Subject::User(grants) => Some(grants.user.to_string()),
             Subject::Node(_) => None,

@@ -11,7 +11,7 @@ pub struct Claims(Map<String, Value>);
 impl Claims {
     /// `None` if the text is not such a token.
     pub fn of(token: &str) -> Option<Claims> {
-        moso_proto::token::unverified_claims(token).map(Claims)
+        moso_credentials::token::unverified_claims(token).map(Claims)
     }
 
     /// When the token expires.

@@ -3,7 +3,7 @@
 use super::oauth::{Failure, OAuth, SECRET_METHODS, Tokens, new_pkce};
 use super::{Result, printable};
 use crate::discovery::discover::ConnectError;
-use moso_proto::openid::Configuration;
+use moso_credentials::openid::Configuration;
 use moso_proto::v1::LoginProvider;
 use serde::Deserialize;
 use serde_json::Value;

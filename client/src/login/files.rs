@@ -40,7 +40,7 @@ pub fn create_folder(folder: &Path) -> Result<()> {
 
 /// `None`: there is no such file.
 pub fn read(path: &Path) -> Result<Option<String>> {
-    match moso_proto::text::read(path) {
+    match moso_fs::text::read(path) {
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(None),
         read => read.map(Some).map_err(|error| failed(path, error)),
     }
@@ -53,7 +53,7 @@ pub fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 
 /// Replaces a file. Readers see all of the old one or all of the new one, also after a crash.
 pub fn write(path: &Path, text: &str) -> Result<()> {
-    moso_proto::file::replace(path, text, 0o600).map_err(|error| failed(path, error))
+    moso_fs::file::replace(path, text, 0o600).map_err(|error| failed(path, error))
 }
 
 pub fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {

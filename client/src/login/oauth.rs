@@ -4,7 +4,7 @@ use super::printable;
 use crate::discovery::discover::is_loopback;
 use base64::Engine as _;
 use base64::prelude::{BASE64_STANDARD, BASE64_URL_SAFE_NO_PAD};
-use moso_proto::openid::Configuration;
+use moso_credentials::openid::Configuration;
 use moso_proto::v1::LoginProvider;
 use reqwest::header::{ACCEPT, CONTENT_TYPE};
 use reqwest::redirect::Policy;

@@ -3,8 +3,9 @@
 use crate::error::{Error, Result};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use moso_fs::text;
+use moso_proto::Secret;
 use moso_proto::grant::Named;
-use moso_proto::{Secret, text};
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, ConfigBuilder, RootCertStore, WantsVerifier};

@@ -98,7 +98,7 @@ pub const SUBMISSIONS_MAX: usize = 8_192;
 /// Maximum streams on one gRPC connection. Clients open another connection for more.
 pub const STREAMS_MAX: u32 = 1_024;
 /// Maximum bytes of a gRPC call's headers, uncompressed. The largest token must fit beside the other headers.
-pub const CALL_HEAD_BYTES: u32 = (moso_proto::token::TOKEN_BYTES_MAX + 4 * KIB) as u32;
+pub const CALL_HEAD_BYTES: u32 = (moso_credentials::token::TOKEN_BYTES_MAX + 4 * KIB) as u32;
 /// Maximum bytes of an incoming HTTP/2 frame. Each frame costs a system call, but its buffer must fit well within
 /// [`CONNECTION_BYTES`].
 pub const HTTP2_FRAME_BYTES_MAX: u32 = 64 * KIB as u32;

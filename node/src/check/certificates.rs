@@ -56,7 +56,7 @@ fn read_key(path: &Path) -> Result<PrivateKeyDer<'static>, String> {
 }
 
 fn read_pem(key: &str, path: &Path) -> Result<Vec<u8>, String> {
-    std::fs::read(path).and_then(|bytes| moso_proto::text::pem(&bytes)).map_err(|error| about(key, path, error))
+    std::fs::read(path).and_then(|bytes| moso_fs::text::pem(&bytes)).map_err(|error| about(key, path, error))
 }
 
 fn check_owner(config: &Config, chain: &Chain) -> Result<(), String> {

@@ -54,7 +54,7 @@ fn is_installed(file: &Path) -> bool {
 fn was_installed_without_token(file: &Path) -> bool {
     const HEADING: &str = "# The reference lists all keys, and `moso doctor` checks this file.";
     let has = |name: &str| file.with_file_name(name).exists();
-    let is_generated = || moso_proto::text::read(file).is_ok_and(|text| text.contains(HEADING));
+    let is_generated = || moso_fs::text::read(file).is_ok_and(|text| text.contains(HEADING));
     has(".installed") && (!has("worker.env") && !has("web.env") || is_generated())
 }
 

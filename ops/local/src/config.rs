@@ -107,7 +107,7 @@ impl Record {
     /// The record in this folder, if it holds a cluster.
     pub fn read(folder: &Path) -> Result<Option<Self>, LocalError> {
         let path = Self::path(folder);
-        let text = match moso_proto::text::read(&path) {
+        let text = match moso_fs::text::read(&path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
             Err(error) => return Err(LocalError::io(path.display().to_string())(error)),
@@ -149,7 +149,7 @@ impl Record {
         let text = toml::to_string(self).expect("strings, numbers and tables are TOML");
         let path = Self::path(folder);
         // Nothing else says which nodes the folder has, so a crash must leave the old record or the new one.
-        moso_proto::file::replace(&path, text, 0o600).map_err(LocalError::io(path.display().to_string()))
+        moso_fs::file::replace(&path, text, 0o600).map_err(LocalError::io(path.display().to_string()))
     }
 
     fn node_config(&self, member: &Member, data: &Path, hooks: &dyn Hooks, files: Option<&NodeFiles>) -> String {

@@ -34,7 +34,7 @@ impl Folder {
         if fs::read(&path).is_ok_and(|found| found == content) {
             return Ok(());
         }
-        moso_proto::file::replace(&path, content, mode).with_context(|| format!("cannot write {}", path.display()))
+        moso_fs::file::replace(&path, content, mode).with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// The last line that a batch job has printed.

@@ -74,7 +74,7 @@ impl Files {
             if !path.is_file() || size > FILE_BYTES_MAX {
                 bail!("{} is not a regular file, or is larger than {FILE_BYTES_MAX} bytes: {NAME_ONE}", path.display());
             }
-            let text = moso_proto::text::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            let text = moso_fs::text::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
             texts.insert(name, text);
         }
         Files::new(texts).with_context(|| folder.display().to_string())

@@ -14,10 +14,10 @@
 use super::files::{ETC, Service, WORKER_TOKEN};
 use super::host;
 use anyhow::{Context, Result, bail};
+use moso_credentials::token::Claims;
 use moso_local::ca::{self, Authority, all_roles};
 use moso_node::config::{Cli, Config, Member};
 use moso_proto::grant::{Grants, Role, is_name};
-use moso_proto::token::Claims;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -146,7 +146,7 @@ impl Folder {
     /// Refuses to go on if the next copy of `ca.pem` would drop an authority that the operator has added to a copy.
     pub fn check_authorities(&self) -> Result<()> {
         let keys = |path: &Path| {
-            let found = ca::certificates_in(&moso_proto::text::read(path).unwrap_or_default()).unwrap_or_default();
+            let found = ca::certificates_in(&moso_fs::text::read(path).unwrap_or_default()).unwrap_or_default();
             found.into_iter().map(|authority| authority.key).collect::<Vec<_>>()
         };
         let (own, copied) = (self.authority.ca(), self.path.join("ca").join(COPIED));
@@ -177,7 +177,7 @@ impl Folder {
             }
         }
         for file in [self.of_workers().join(Service::Worker.config()), self.of_web().join(Service::Web.config())] {
-            let Ok(before) = moso_proto::text::read(&file) else { continue };
+            let Ok(before) = moso_fs::text::read(&file) else { continue };
             let line = |line: &str| match line.strip_prefix("MOSO_CONNECT=") {
                 // A list without any member is the operator's own, such as a load balancer.
                 Some(list) if members.iter().any(|member| list.split(',').any(|one| one == member.api)) => {
@@ -236,7 +236,7 @@ impl Folder {
 }
 
 fn copy(from: &Path, to: &Path) -> Result<()> {
-    let text = moso_proto::text::read(from).with_context(|| format!("cannot read {}", from.display()))?;
+    let text = moso_fs::text::read(from).with_context(|| format!("cannot read {}", from.display()))?;
     Ok(ca::private(to, &text)?)
 }
 
@@ -247,7 +247,7 @@ pub fn host_token(workers: &Path, host: &str) -> PathBuf {
 
 /// Reads one of the cluster's own tokens. It is not verified: whoever can change it can read the authority's key.
 fn claims_in(path: &Path) -> Option<Claims> {
-    moso_proto::token::unverified_claims(&moso_proto::text::read(path).ok()?)
+    moso_credentials::token::unverified_claims(&moso_fs::text::read(path).ok()?)
 }
 
 fn grants_in(path: &Path) -> Option<Grants> {

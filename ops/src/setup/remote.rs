@@ -46,7 +46,7 @@ pub fn everywhere(folder: &Folder) -> Result<Vec<Target>> {
 }
 
 fn deployed(folder: &std::path::Path) -> Vec<String> {
-    moso_proto::text::read(folder.join(DEPLOYED)).unwrap_or_default().split_whitespace().map(str::to_owned).collect()
+    moso_fs::text::read(folder.join(DEPLOYED)).unwrap_or_default().split_whitespace().map(str::to_owned).collect()
 }
 
 /// Goes on after a failure, because a host that is down must not keep new certificates from the others.
@@ -74,7 +74,7 @@ fn send(ssh: &str, Target { host, folder }: &Target, options: &[&str]) -> Result
     if files.service != Service::Worker {
         options.retain(|option| *option != NO_ISOLATE);
     } else if token.exists() {
-        files.texts.insert(WORKER_TOKEN.into(), moso_proto::text::read(&token)?);
+        files.texts.insert(WORKER_TOKEN.into(), moso_fs::text::read(&token)?);
     }
     let has_run = if folder.join(STARTED).exists() { " --has-run" } else { "" };
     let starts_node = files.service == Service::Node && options.contains(&"--start");

@@ -28,8 +28,8 @@ struct Node {
 pub async fn steps(folder: &Folder) -> Result<Option<String>> {
     let nodes = folder.nodes()?;
     // Deploying needs no token, so the operator may keep it elsewhere.
-    let Ok(token) = moso_proto::text::read(folder.operator_token()) else { return Ok(None) };
-    let authorities = reqwest::Certificate::from_pem_bundle(moso_proto::text::read(folder.authority.ca())?.as_bytes())?;
+    let Ok(token) = moso_fs::text::read(folder.operator_token()) else { return Ok(None) };
+    let authorities = reqwest::Certificate::from_pem_bundle(moso_fs::text::read(folder.authority.ca())?.as_bytes())?;
     let client = reqwest::Client::builder().tls_certs_only(authorities).no_proxy().timeout(PATIENCE).build()?;
     let ask = async |address: &str| {
         let request = client.get(format!("https://{address}/v1/cluster")).bearer_auth(token.trim());

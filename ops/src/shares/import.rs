@@ -50,7 +50,7 @@ pub struct Row {
 /// Creates or updates the shares in a file, unless this is a dry run.
 pub async fn import(client: &Client, file: &Path, dry_run: bool) -> Result<Vec<Row>> {
     let cannot = || format!("cannot read {}", file.display());
-    let rows = read(&moso_proto::text::read(file).with_context(cannot)?).with_context(cannot)?;
+    let rows = read(&moso_fs::text::read(file).with_context(cannot)?).with_context(cannot)?;
     for row in rows.iter().filter(|_| !dry_run) {
         client.put_object(kind::SHARE, &row.share, &Share { target: row.target }, None).await?;
         for name in &row.takes {

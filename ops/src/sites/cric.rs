@@ -41,7 +41,7 @@ pub async fn load(source: &str) -> Result<Entries> {
     if bytes.len() > BYTES_MAX {
         bail!("the input is larger than the limit of {BYTES_MAX} bytes");
     }
-    read(&moso_proto::text::decode(&bytes)?)
+    read(&moso_fs::text::decode(&bytes)?)
 }
 
 fn bounded(reader: impl std::io::Read) -> Result<Vec<u8>> {

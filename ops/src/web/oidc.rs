@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use moso_client::is_loopback;
 use moso_client::login::oauth::{Failure, OAuth, Tokens, new_pkce};
-use moso_proto::openid::Configuration;
+use moso_credentials::openid::Configuration;
 use moso_proto::v1::LoginProvider;
 use reqwest::Url;
 use std::collections::BTreeSet;
@@ -57,12 +57,12 @@ struct SecretFile {
 
 impl SecretFile {
     fn open(path: PathBuf) -> Result<Self> {
-        let first = moso_proto::text::read(&path).with_context(|| path.display().to_string())?;
+        let first = moso_fs::text::read(&path).with_context(|| path.display().to_string())?;
         Ok(SecretFile { path, first })
     }
 
     fn get(&self) -> String {
-        let now = self.path.is_file().then(|| moso_proto::text::read(&self.path).ok()).flatten();
+        let now = self.path.is_file().then(|| moso_fs::text::read(&self.path).ok()).flatten();
         now.as_ref().unwrap_or(&self.first).trim().to_owned()
     }
 }

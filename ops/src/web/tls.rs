@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use axum::serve::Listener;
-use moso_proto::text;
+use moso_fs::text;
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -3,7 +3,7 @@
 use super::{Cluster, options, secure};
 use crate::common::{self, eventually};
 use moso_client::{Client, ClientOptions, Code};
-use moso_proto::token::{SigningKey, ed25519_jwk};
+use moso_credentials::token::{SigningKey, ed25519_jwk};
 use rcgen::{KeyPair, PKCS_ED25519};
 use rustls::ServerConfig;
 use rustls::pki_types::pem::PemObject;

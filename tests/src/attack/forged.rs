@@ -3,9 +3,9 @@
 use anyhow::{Context, Result};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use moso_credentials::token::{Claims, SigningKey};
 use moso_local::ca::{Authority, Pair};
 use moso_proto::grant::{Grants, Named, Role, Subject, audience};
-use moso_proto::token::{Claims, SigningKey};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     SanType,

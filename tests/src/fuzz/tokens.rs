@@ -1,8 +1,8 @@
 //! Tokens, and the key sets and documents of their issuers.
 
 use super::reached::{reached, result};
+use moso_credentials::token::{ALGORITHMS, Claims, Expected, KeySet, claimed_issuer, claimed_key, ed25519_jwk, verify};
 use moso_node::serve::identity::jwks_uri;
-use moso_proto::token::{ALGORITHMS, Claims, Expected, KeySet, claimed_issuer, claimed_key, ed25519_jwk, verify};
 
 const ISSUER: &str = "https://issuer.example";
 

@@ -296,7 +296,7 @@ fn text_of(path: &Path) -> Result<String> {
     if bytes.starts_with(b"PK\x03\x04") || bytes.starts_with(b"\xd0\xcf\x11\xe0") {
         return Err(in_file(path, &"this is a workbook or an archive: save the sheet as CSV in UTF-8"));
     }
-    moso_proto::text::decode(&bytes).map_err(|why| in_file(path, &why))
+    moso_fs::text::decode(&bytes).map_err(|why| in_file(path, &why))
 }
 
 fn in_file(path: &Path, why: &impl ToString) -> Error {

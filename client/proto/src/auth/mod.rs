@@ -1,9 +1,4 @@
-//! Identities, credentials and the rights that they grant.
+//! Identities, and the rights that credentials grant.
 
-#[cfg(feature = "certificates")]
-pub mod certificate;
 pub mod grant;
-pub mod openid;
 pub mod secret;
-#[cfg(feature = "tokens")]
-pub mod token;

@@ -27,7 +27,7 @@ pub fn auth_config(providers: &[LoginProvider], file: &str) -> Response {
         scopes => scopes.split_whitespace().any(|scope| scope == WLCG_GROUPS),
     };
     let config = json!({
-        "oidc_config_url": moso_proto::openid::Configuration::url(&provider.issuer),
+        "oidc_config_url": moso_credentials::openid::Configuration::url(&provider.issuer),
         "client_id": provider.client_id,
         "client_secret": provider.client_secret,
         "audience": if provider.audience.is_empty() { &provider.client_id } else { &provider.audience },

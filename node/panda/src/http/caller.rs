@@ -34,7 +34,7 @@ fn token(headers: &HeaderMap) -> Option<&str> {
 
 /// The name in a token's claims, as PanDA's clients read it: `name`, else `sub`.
 fn claimed_name(token: &str) -> Option<String> {
-    let claims: Value = moso_proto::token::unverified_claims(token)?;
+    let claims: Value = moso_credentials::token::unverified_claims(token)?;
     let named = ["name", "sub"].iter().find_map(|key| claims.get(key)?.as_str());
     named.and_then(clean_name)
 }

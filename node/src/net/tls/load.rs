@@ -164,12 +164,12 @@ fn certificates(key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 
 /// Reads a text file, and returns it in UTF-8.
 pub(crate) fn read(key: &str, path: &Path) -> Result<Vec<u8>, String> {
-    let text = moso_proto::text::decode(&read_bytes(key, path)?);
+    let text = moso_fs::text::decode(&read_bytes(key, path)?);
     text.map(String::into_bytes).map_err(|error| wrong(key, path, error))
 }
 
 pub(crate) fn read_pem(key: &str, path: &Path) -> Result<Vec<u8>, String> {
-    moso_proto::text::pem(&read_bytes(key, path)?).map_err(|error| wrong(key, path, error))
+    moso_fs::text::pem(&read_bytes(key, path)?).map_err(|error| wrong(key, path, error))
 }
 
 /// Reads a file, unless it is too large.

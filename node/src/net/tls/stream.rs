@@ -1,6 +1,6 @@
 //! A connection, in plain text or with TLS.
 
-use moso_proto::certificate::Certificate;
+use moso_credentials::certificate::Certificate;
 use moso_proto::grant::Named;
 use std::io;
 use std::net::SocketAddr;

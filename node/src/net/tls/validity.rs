@@ -1,6 +1,6 @@
 //! When the node's certificates end, and what to say about that.
 
-use moso_proto::certificate::Certificate;
+use moso_credentials::certificate::Certificate;
 use moso_proto::health::CERTIFICATE_WARNING_MS;
 use parking_lot::Mutex;
 use rustls::pki_types::{CertificateDer, UnixTime};

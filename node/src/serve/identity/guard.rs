@@ -15,7 +15,7 @@ use moso_base::clock::{Clock, coalesce};
 use moso_base::error::{Error, Result};
 use moso_proto::Code;
 use moso_proto::grant::Subject;
-use moso_proto::token::{LEEWAY_S, TokenError};
+use moso_credentials::token::{LEEWAY_S, TokenError};
 use moso_proto::v1::LoginOffer;
 use moso_queue::Fault;
 use moso_queue::leader::rights::{Binding, Principal};

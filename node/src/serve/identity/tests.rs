@@ -2,7 +2,7 @@
 
 use super::tokens::Checked;
 use super::*;
-use moso_proto::token::{SigningKey, TokenError};
+use moso_credentials::token::{SigningKey, TokenError};
 use moso_queue::leader::rights::Principal;
 use ring::rand::SystemRandom;
 use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};

@@ -5,7 +5,7 @@
 use super::session_keys::{KeyMissing, SessionKey, SessionKeys};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use moso_proto::token::{LEEWAY_S, TokenError};
+use moso_credentials::token::{LEEWAY_S, TokenError};
 use moso_queue::leader::rights::{Binding, Principal};
 use ring::hmac;
 use serde::{Deserialize, Serialize};

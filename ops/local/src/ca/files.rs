@@ -1,7 +1,7 @@
 //! Writes the files of keys and certificates atomically.
 
 use super::{CaError, Result};
-use moso_proto::file;
+use moso_fs::file;
 use std::fs::{DirBuilder, Permissions};
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::Path;
@@ -17,7 +17,7 @@ pub fn folder(path: &Path) -> Result<()> {
 }
 
 pub fn read(path: &Path) -> Result<String> {
-    moso_proto::text::read(path).map_err(io(path))
+    moso_fs::text::read(path).map_err(io(path))
 }
 
 /// Writes a file that everybody may read.

@@ -17,8 +17,8 @@ mod renew;
 
 pub use files::{folder as private_folder, private};
 use files::{public, read};
+use moso_credentials::token::{Claims, SigningKey, ed25519_jwk};
 use moso_proto::grant::{Grants, Named, Role, Subject, is_name};
-use moso_proto::token::{Claims, SigningKey, ed25519_jwk};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
     PKCS_ED25519, SanType,
@@ -296,7 +296,7 @@ fn failed(error: rcgen::Error) -> CaError {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use moso_proto::token::{Algorithm, Expected, KeySet, verify};
+    use moso_credentials::token::{Algorithm, Expected, KeySet, verify};
     use std::os::unix::fs::PermissionsExt;
 
     fn authority() -> (tempfile::TempDir, Authority) {

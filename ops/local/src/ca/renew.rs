@@ -3,9 +3,9 @@
 use super::files::{public, read};
 use super::{Authority, CaError, DAY, Result, failed, now};
 use moso_client::login::Fingerprint;
-use moso_proto::certificate::Certificate;
+use moso_credentials::certificate::Certificate;
+use moso_credentials::token::{KeySet, SigningKey};
 use moso_proto::health::CERTIFICATE_WARNING_MS;
-use moso_proto::token::{KeySet, SigningKey};
 use rcgen::KeyPair;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

@@ -64,7 +64,7 @@ async fn in_force(client: &Client) -> Result<types::Rules> {
 }
 
 fn read(file: &Path) -> Result<types::Rules> {
-    let json = moso_proto::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
+    let json = moso_fs::text::read(file).with_context(|| format!("cannot read {}", file.display()))?;
     serde_json::from_str(&json).map_err(|error| Usage(format!("{}: {error}", file.display())).into())
 }
 

@@ -51,7 +51,7 @@ impl Watch {
             let lines: String = jobs.chain(tasks).map(|line| line + "\n").collect();
             out.raw(crate::format::terminal::json(&lines).as_bytes())?;
             if let Some(file) = self.cursor.as_deref().filter(|_| cursor != request.cursor) {
-                let written = moso_proto::file::replace(file, format!("{of}{cursor}\n"), 0o666);
+                let written = moso_fs::file::replace(file, format!("{of}{cursor}\n"), 0o666);
                 written.with_context(|| file.display().to_string())?;
             }
             // A page of deleted jobs is empty too, but moves the cursor.

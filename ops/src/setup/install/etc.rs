@@ -162,7 +162,7 @@ fn not_older(path: &Path, before: &str, text: &str) -> Result<()> {
 }
 
 fn read(path: &Path) -> Result<Option<String>> {
-    match moso_proto::text::read(path) {
+    match moso_fs::text::read(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         read => read.map(Some).with_context(|| format!("cannot read {}", path.display())),
     }
@@ -170,7 +170,7 @@ fn read(path: &Path) -> Result<Option<String>> {
 
 /// Replaces a file at once, so that a running program reads the old one or the new one.
 pub fn write(path: &Path, text: &str, mode: u32, group: Option<u32>) -> Result<()> {
-    let written = moso_proto::file::replace_with(path, 0o600, |file| {
+    let written = moso_fs::file::replace_with(path, 0o600, |file| {
         file.write_all(text.as_bytes())?;
         fchown(&*file, None, group)?;
         file.set_permissions(Permissions::from_mode(mode))

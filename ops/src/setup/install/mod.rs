@@ -48,7 +48,7 @@ pub fn install(files: &Files, options: &Options) -> Result<Installed> {
     let (mut isolation, mut settled) = (None, None);
     if service == Service::Worker {
         let planned =
-            plan.text(service.config()).map_or_else(|| moso_proto::text::read(&config), |text| Ok(text.into()))?;
+            plan.text(service.config()).map_or_else(|| moso_fs::text::read(&config), |text| Ok(text.into()))?;
         let (settings, token) = (isolation::settle(&planned, options.no_isolate), Path::new(ETC).join(WORKER_TOKEN));
         if settings.contains(&*token.to_string_lossy()) && plan.text(WORKER_TOKEN).is_none() && !token.exists() {
             bail!(

@@ -12,7 +12,7 @@ pub fn check(config: &str, has_run: bool, overwrite: bool) -> Result<()> {
     // The node's own check reports a file that cannot be parsed.
     let Ok(new) = config.parse::<Table>() else { return Ok(()) };
     let path = Path::new(ETC).join(Service::Node.config());
-    let before = moso_proto::text::read(&path).ok().and_then(|text| text.parse::<Table>().ok());
+    let before = moso_fs::text::read(&path).ok().and_then(|text| text.parse::<Table>().ok());
     let folder =
         |table: &Table, key: &str| table.get(key).and_then(|value| value.as_str()).unwrap_or_default().to_owned();
     let has_own_rules = Path::new("/etc/systemd/system/moso-node.service.d").exists();
@@ -51,7 +51,7 @@ pub fn check(config: &str, has_run: bool, overwrite: bool) -> Result<()> {
 pub fn is_installed(config: &str) -> bool {
     let path = Path::new(ETC).join(Service::Node.config());
     let name_in = |text: &str| text.parse().ok().map(|table| name(&table));
-    let before = moso_proto::text::read(&path).ok().and_then(|text| name_in(&text));
+    let before = moso_fs::text::read(&path).ok().and_then(|text| name_in(&text));
     path.exists() && (before.is_none() || before == name_in(config))
 }
 

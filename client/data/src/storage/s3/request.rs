@@ -225,7 +225,7 @@ fn trusted(settings: &Settings) -> Result<Vec<CertificateDer<'static>>> {
     let proxy = settings.find("proxy_ca_certificate").unwrap_or_default();
     let mut trusted = moso_tls::system_certificates();
     for (name, pem) in [("AWS_CA_BUNDLE", &bundle[..]), ("AWS_PROXY_CA_CERTIFICATE", proxy.as_bytes())] {
-        let pem = moso_proto::text::pem(pem).context(|| format!("invalid {name}"))?;
+        let pem = moso_fs::text::pem(pem).context(|| format!("invalid {name}"))?;
         for certificate in CertificateDer::pem_slice_iter(&pem) {
             trusted.push(certificate.map_err(|error| Error::storage(&error, false).during(format!("invalid {name}")))?);
         }

@@ -198,7 +198,7 @@ fn sections(file: &str) -> Result<BTreeMap<String, Settings>> {
     let mut ini = Ini::new_cs();
     ini.set_multiline(true);
     ini.set_inline_comment_symbols(Some(&[]));
-    let text = moso_proto::text::decode(&std::fs::read(file).unwrap_or_default());
+    let text = moso_fs::text::decode(&std::fs::read(file).unwrap_or_default());
     let text = text.map_err(|why| Error::Refused(format!("{file}: {why}")))?;
     let settings = |pairs: std::collections::HashMap<String, Option<String>>| {
         Settings::of(pairs.into_iter().filter_map(|(name, value)| Some((name, value?))))

@@ -1,8 +1,8 @@
 //! Fetches keys over https.
 
 use crate::net::web::{Address, Roots, load_roots};
-use moso_proto::openid::Configuration;
-use moso_proto::token::{KEY_SET_BYTES_MAX, KeySet};
+use moso_credentials::openid::Configuration;
+use moso_credentials::token::{KEY_SET_BYTES_MAX, KeySet};
 use reqwest::Method;
 use reqwest::header::ACCEPT;
 use std::path::PathBuf;

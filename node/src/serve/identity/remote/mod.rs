@@ -14,7 +14,7 @@ mod tests;
 use arc_swap::ArcSwapOption;
 use fetch::Source;
 pub use fetch::jwks_uri;
-use moso_proto::token::KeySet;
+use moso_credentials::token::KeySet;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};

@@ -1,7 +1,7 @@
 //! Fetches keys from an https server in the test.
 
 use super::*;
-use moso_proto::token::ed25519_jwk;
+use moso_credentials::token::ed25519_jwk;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 use rustls::ServerConfig;
 use rustls::pki_types::PrivateKeyDer;

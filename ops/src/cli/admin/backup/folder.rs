@@ -26,7 +26,7 @@ pub fn read(dir: &Path) -> Result<Backup> {
 
 /// Writes the list atomically and durably.
 pub fn write(dir: &Path, backup: &Backup) -> Result<()> {
-    let written = moso_proto::file::replace(&dir.join(LIST), backup.seal(), 0o666);
+    let written = moso_fs::file::replace(&dir.join(LIST), backup.seal(), 0o666);
     written.with_context(|| format!("writing {} in {}", LIST, dir.display()))?;
     sync(dir)?;
     match dir.canonicalize().ok().as_deref().and_then(Path::parent) {

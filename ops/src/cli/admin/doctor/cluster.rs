@@ -38,7 +38,7 @@ pub async fn refused(who: &str, cluster: &Discovery, error: ConnectError, report
 pub fn credentials(whose: &str, client: &Client, report: &mut Report) {
     let (options, now_ms) = (client.options(), text::now_ms());
     let token = match &options.token {
-        Some(Token::File(path)) => moso_proto::text::read(path).ok(),
+        Some(Token::File(path)) => moso_fs::text::read(path).ok(),
         Some(Token::Text(token)) => Some(token.reveal().to_owned()),
         None => None,
     };
@@ -49,7 +49,7 @@ pub fn credentials(whose: &str, client: &Client, report: &mut Report) {
         let advice = "Create a new token with `moso cluster renew` or `moso token create`.";
         report.extend(health::ending(&format!("{whose} token"), end_ms, now_ms, advice));
     }
-    let pem = options.tls.as_ref().and_then(|tls| moso_proto::text::read(&tls.identity.as_ref()?.0).ok());
+    let pem = options.tls.as_ref().and_then(|tls| moso_fs::text::read(&tls.identity.as_ref()?.0).ok());
     if let Some(own) = pem.and_then(|pem| moso_local::ca::certificates_in(&pem).ok()?.into_iter().next()) {
         let advice = "Create a new certificate with `moso ca user`.";
         report.extend(health::ending(&format!("{whose} certificate"), own.end_ms, now_ms, advice));
@@ -58,7 +58,7 @@ pub fn credentials(whose: &str, client: &Client, report: &mut Report) {
 
 /// When a token was issued and when it ends.
 fn lifetime_ms(token: &str) -> Option<(u64, u64)> {
-    let claims: serde_json::Value = moso_proto::token::unverified_claims(token)?;
+    let claims: serde_json::Value = moso_credentials::token::unverified_claims(token)?;
     let ms = |claim: &str| claims[claim].as_u64()?.checked_mul(1_000);
     ms("iat").zip(ms("exp"))
 }

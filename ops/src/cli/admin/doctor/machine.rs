@@ -111,7 +111,7 @@ fn own_name(member: &str, listens: &str, report: &mut Report) {
 
 /// The settings with which an installed worker or the pages connect; `None` if there are none that may be read.
 pub fn settings_of(service: Service) -> Option<Discovery> {
-    let text = moso_proto::text::read(Path::new(ETC).join(service.config())).ok()?;
+    let text = moso_fs::text::read(Path::new(ETC).join(service.config())).ok()?;
     let value = |name: &str| {
         let values = text.lines().filter_map(|line| line.trim().strip_prefix(name)?.strip_prefix('='));
         values.map(|value| value.trim().trim_matches(['"', '\''])).rfind(|value| !value.is_empty())

@@ -64,7 +64,7 @@ impl Deploy {
         let folder = Folder::open(&self.folder)?;
         let targets = self.targets(&folder)?;
         for (host, config) in folder.nodes()? {
-            let pem = moso_proto::text::read(folder.of_host(&host).join("node.pem")).unwrap_or_default();
+            let pem = moso_fs::text::read(folder.of_host(&host).join("node.pem")).unwrap_or_default();
             let own = moso_local::ca::certificates_in(&pem).unwrap_or_default().into_iter().next();
             let missing = config.own_member().zip(own).map(|(member, own)| folder::missing_hosts(member, &own.hosts));
             if let Some(name) = missing.unwrap_or_default().first() {
@@ -114,7 +114,7 @@ impl Deploy {
             );
         }
         if let Some(host) = &self.web {
-            let pem = moso_proto::text::read(folder.of_web().join("web.pem")).unwrap_or_default();
+            let pem = moso_fs::text::read(folder.of_web().join("web.pem")).unwrap_or_default();
             let names = moso_local::ca::certificates_in(&pem).unwrap_or_default().into_iter().flat_map(|one| one.hosts);
             let names: Vec<_> = names.collect();
             if !names.contains(host) {

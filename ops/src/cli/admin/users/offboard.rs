@@ -6,8 +6,8 @@ use crate::format::limits::jobs_of;
 use crate::format::text;
 use anyhow::{Context as _, Result};
 use moso_client::{Client, Code};
+use moso_credentials::token::LEEWAY_S;
 use moso_proto::object::Subject;
-use moso_proto::token::LEEWAY_S;
 use serde_json::json;
 
 pub async fn run(client: &Client, name: &str, dry_run: bool, out: &Output) -> Result<()> {

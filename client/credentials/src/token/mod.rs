@@ -9,9 +9,9 @@ mod signature;
 pub use jsonwebtoken::Algorithm;
 pub use keys::{KEY_SET_BYTES_MAX, KeySet, SigningKey, ed25519_jwk};
 
-use crate::grant::{Grants, Role, audience};
 use jsonwebtoken::errors::ErrorKind;
 use jsonwebtoken::{Header, Validation};
+use moso_proto::grant::{Grants, Role, audience};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;

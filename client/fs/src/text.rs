@@ -30,7 +30,7 @@ pub enum NotText {
 /// Decodes UTF-8, or UTF-16 with a byte order mark. All lines of the result end with `\n` alone.
 ///
 /// ```
-/// assert_eq!(moso_proto::text::decode(b"\xef\xbb\xbfnode = 1\r\n").unwrap(), "node = 1\n");
+/// assert_eq!(moso_fs::text::decode(b"\xef\xbb\xbfnode = 1\r\n").unwrap(), "node = 1\n");
 /// ```
 ///
 /// # Errors
